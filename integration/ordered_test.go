@@ -87,6 +87,21 @@ func TestOrdered_NoEffectComesBeforeItsPredecessors(t *testing.T) {
 	t.Logf("%d effects, %.0f a second", keys*steps, float64(keys*steps)/time.Since(began).Seconds())
 }
 
+// A message with a large payload runs by itself, so the worker cannot take it along, and none of those behind it.
+func TestOrdered_NoMessageOvertakesOneWithALargePayload(t *testing.T) {
+	t.Parallel()
+	l := newSteps(t)
+	const steps = 9
+	l.exec(`INSERT INTO jetbox.outbox (subject, key, payload)
+		SELECT $1, 'k', json_build_object('n', n, 'x', repeat('x', (n % 3 = 1)::int * 1000000)) FROM generate_series(0, $2 - 1) n`, l.prefix+".step", steps)
+	l.start("relay", "relay", testenv.NATSURL(t))
+	l.start("worker", "worker", testenv.NATSURL(t))
+	l.eventually(steps, `SELECT count(*) FROM app.step`)
+	if n := l.count(`SELECT count(*) FROM app.inverted`); n != 0 {
+		t.Errorf("%d of %d effects came before their predecessor's", n, steps)
+	}
+}
+
 // A worker takes messages of a key along that never come from the stream. Others who read the stream see them too.
 func TestOrdered_AStreamThatOthersReadHasEveryMessage(t *testing.T) {
 	t.Parallel()

@@ -180,6 +180,10 @@ func (p *producer) enqueue(ctx context.Context, tx pgx.Tx) (key string, last int
 	rows, pad := p.size(kind)
 	if subject == "jobs.ordered" {
 		rows = min(rows, 10) // one key's messages go one by one
+		// Too large for NATS. A stream that keeps everything is judged by its payloads, and would have only a reference.
+		if p.plan.WorkQueue && p.r.IntN(100) == 0 {
+			rows, pad = 1, 1_000_000
+		}
 	}
 	var first int64
 	if err := tx.QueryRow(ctx, countSQL, key, rows).Scan(&first); err != nil {

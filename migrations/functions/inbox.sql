@@ -128,7 +128,8 @@ BEGIN
 	IF cardinality(names) > 1 THEN
 		RETURN QUERY SELECT s.id, 'shared', 0, '', interval '0', interval '0' FROM jetbox.shared(consumer_name, ids) AS s (id);
 	END IF;
-	IF current_setting('row_security') = 'on' THEN -- only a worker of an early release leaves it so
+	-- A worker of the second release is recognized by its statement. The third release has the same one, and sets jetbox.row_security before.
+	IF starts_with(current_query(), 'SELECT id, state, attempt, error FROM jetbox.known(') AND coalesce(current_setting('jetbox.row_security', true), '') = '' THEN
 		RETURN QUERY SELECT s.id, 'done', 0, '', interval '0', interval '0' FROM unnest(jetbox.spare_large(names, ids)) AS s (id);
 	END IF;
 END $$;

@@ -190,7 +190,7 @@ DECLARE
 		WHERE EXISTS (SELECT FROM jetbox.large_payload p WHERE p.message_id = k.id OFFSET 0)
 			AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.consumer = ANY (consumers) AND i.day = jetbox.inbox_day(k.id) OFFSET 0)
 			AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id AND d.consumer = ANY (consumers) OFFSET 0)
-			AND NOT EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = k.id AND r.expires_at > now() OFFSET 0) -- a newer worker asks
+			AND NOT EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = k.id AND r.expires_at > now() OFFSET 0) -- a newer worker runs it
 		ORDER BY k.id);
 	this uuid;
 BEGIN
