@@ -80,13 +80,15 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout
 	SELECT jetbox.maintain_inbox(coalesce((SELECT retention FROM jetbox.inbox_retention), '14 days'), '14 days')
 $$;
 
--- inbox_weeks lists the first day of each weekly partition.
+-- inbox_weeks lists the first day of each weekly partition. jetbox.ends calls it for each message that has ended, so it is in PL/pgSQL,
+-- which keeps the plan.
 CREATE OR REPLACE FUNCTION jetbox.inbox_weeks() RETURNS SETOF date
-LANGUAGE sql STABLE SET search_path = jetbox, pg_temp AS $$
-	SELECT to_date(substr(c.relname, 7), 'YYYYMMDD')
+LANGUAGE plpgsql STABLE SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	RETURN QUERY SELECT to_date(substr(c.relname, 7), 'YYYYMMDD')
 	FROM pg_catalog.pg_inherits i JOIN pg_catalog.pg_class c ON c.oid = i.inhrelid
-	WHERE i.inhparent = 'jetbox.inbox'::pg_catalog.regclass AND c.relname ~ '^inbox_[0-9]{8}$'
-$$;
+	WHERE i.inhparent = 'jetbox.inbox'::pg_catalog.regclass AND c.relname ~ '^inbox_[0-9]{8}$';
+END $$;
 
 -- known returns what the inbox knows of ids, whose days are given with them:
 -- which consumer_name has done, which are its dead letters, and which it has tried, with
@@ -95,29 +97,35 @@ $$;
 -- done is done for all of them. Messages that it may be about to do are shared.
 --
 -- Every batch of a worker asks this, and most of its messages are new. So this first asks of which there is anything, and only of those how
--- they ended. OFFSET 0 and LIMIT 1 make Postgres look into an index
--- once for each ID. Otherwise it might scan a partition that was empty when it was analyzed.
--- The plan is made once in a session, because making it takes ten times as long as running it.
+-- they ended. The IDs of a batch begin with nearly the same time, so one look at their range usually shows that none has failed or is dead.
+-- OFFSET 0 and LIMIT 1 make Postgres look into an index once for each ID. Otherwise it might scan a partition that was empty when it was
+-- analyzed. The plan is made once in a session, because making it takes ten times as long as running it.
 DROP FUNCTION IF EXISTS jetbox.known(text, uuid[], date[]);
 CREATE FUNCTION jetbox.known(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (id uuid, state text, attempt int, error text, trying interval, tried interval)
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
 	names CONSTANT text[] := jetbox.same_queue(consumer_name);
+	sorted CONSTANT uuid[] := ARRAY (SELECT unnest(ids) ORDER BY 1);
+	lowest CONSTANT uuid := sorted[1];
+	highest CONSTANT uuid := sorted[cardinality(sorted)];
 	have CONSTANT uuid[] := ARRAY (SELECT k.id FROM unnest(ids, days) AS k (id, day)
 		WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
-			OR EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id OFFSET 0));
+			OR CASE WHEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id BETWEEN lowest AND highest)
+				THEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id OFFSET 0) END);
 BEGIN
 	IF have <> '{}' THEN
 		RETURN QUERY SELECT e.id, CASE e.ended_as WHEN 'dead' THEN 'dead' ELSE 'done' END, 0, '', interval '0', interval '0' FROM jetbox.how_ended(have, ARRAY[consumer_name], NULL) e;
 	END IF;
-	RETURN QUERY SELECT k.id, 'tried', last.attempt, last.error, coalesce(clock_timestamp() - first.failed_at, '0'), coalesce(last.failed_at - first.failed_at, '0')
-	FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
-		SELECT f.attempt, f.error, f.failed_at FROM jetbox.failed_attempt f
-		WHERE f.message_id = k.id AND f.consumer = consumer_name ORDER BY f.attempt DESC LIMIT 1) AS last
-	LEFT JOIN LATERAL ( -- attempt 0 is none: the handler was busy
-		SELECT f.failed_at FROM jetbox.failed_attempt f
-		WHERE f.message_id = k.id AND f.consumer = consumer_name AND f.attempt > 0 ORDER BY f.attempt LIMIT 1) AS first ON true;
+	IF EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id BETWEEN lowest AND highest) THEN
+		RETURN QUERY SELECT k.id, 'tried', last.attempt, last.error, coalesce(clock_timestamp() - first.failed_at, '0'), coalesce(last.failed_at - first.failed_at, '0')
+		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
+			SELECT f.attempt, f.error, f.failed_at FROM jetbox.failed_attempt f
+			WHERE f.message_id = k.id AND f.consumer = consumer_name ORDER BY f.attempt DESC LIMIT 1) AS last
+		LEFT JOIN LATERAL ( -- attempt 0 is none: the handler was busy
+			SELECT f.failed_at FROM jetbox.failed_attempt f
+			WHERE f.message_id = k.id AND f.consumer = consumer_name AND f.attempt > 0 ORDER BY f.attempt LIMIT 1) AS first ON true;
+	END IF;
 	IF EXISTS (SELECT FROM jetbox.awaited) THEN
 		RETURN QUERY SELECT a.*, interval '0', interval '0' FROM jetbox.known_answers(consumer_name, ids) a;
 	END IF;
@@ -168,7 +176,8 @@ $$;
 -- the message is done, or a dead letter, and only has to be acknowledged. While another
 -- transaction has claimed the message, claim waits for its end. turn is the header Jetbox-Turn.
 --
--- The INSERT runs in any case: a trigger makes the COMMIT durable that an acknowledgement follows.
+-- The INSERT runs in any case: a trigger makes the COMMIT durable that an acknowledgement follows. Rare cases have an IF of their own,
+-- because a pool that resets its connections makes Postgres plan each statement anew that the call reaches.
 CREATE OR REPLACE FUNCTION jetbox.claim(consumer text, message_id text, subject text, result json DEFAULT NULL, turn text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
@@ -197,11 +206,13 @@ BEGIN
 			RETURN false;
 		END IF;
 	END IF;
-	IF others <> '{}' AND jetbox.is_queue(claim.subject) AND EXISTS (SELECT FROM jetbox.shared(claim.consumer, ARRAY[this]))
-		AND NOT EXISTS (SELECT FROM jetbox.how_ended(ARRAY[this], ARRAY[claim.consumer], NULL)) THEN
-		INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT this, o, born, '' FROM unnest(others) o ORDER BY o ON CONFLICT DO NOTHING;
-		GET DIAGNOSTICS n = ROW_COUNT;
-		lost := n < cardinality(others); -- by now
+	IF others <> '{}' THEN
+		IF jetbox.is_queue(claim.subject) AND EXISTS (SELECT FROM jetbox.shared(claim.consumer, ARRAY[this]))
+			AND NOT EXISTS (SELECT FROM jetbox.how_ended(ARRAY[this], ARRAY[claim.consumer], NULL)) THEN
+			INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT this, o, born, '' FROM unnest(others) o ORDER BY o ON CONFLICT DO NOTHING;
+			GET DIAGNOSTICS n = ROW_COUNT;
+			lost := n < cardinality(others); -- by now
+		END IF;
 	END IF;
 	INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result)
 	SELECT this, claim.consumer, born, claim.subject, claim.result
@@ -209,8 +220,9 @@ BEGIN
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = this)
 	ON CONFLICT DO NOTHING;
 	claimed := FOUND;
-	IF NOT claimed AND NOT lost AND NOT EXISTS (SELECT FROM jetbox.how_ended(ARRAY[this], ARRAY[claim.consumer], NULL)) THEN -- it has ended for others alone
-		INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result) VALUES (this, claim.consumer, born, claim.subject, claim.result) ON CONFLICT DO NOTHING;
+	IF NOT claimed AND NOT lost THEN -- it may have ended for others alone
+		INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result) SELECT this, claim.consumer, born, claim.subject, claim.result
+		WHERE NOT EXISTS (SELECT FROM jetbox.how_ended(ARRAY[this], ARRAY[claim.consumer], NULL)) ON CONFLICT DO NOTHING;
 		claimed := FOUND;
 	END IF;
 	IF waits THEN

@@ -27,7 +27,7 @@ BEGIN
 		RETURN;
 	ELSIF how.consumer IS NOT NULL THEN
 		SELECT how.ended_as, i.subject, i.consumer, i.result, i.processed_at INTO status, subject, consumer, result, changed_at
-		FROM jetbox.inbox i WHERE i.message_id = wanted AND i.day = jetbox.inbox_day(wanted) AND i.consumer = how.consumer;
+		FROM jetbox.inbox i WHERE i.message_id = wanted AND i.consumer = how.consumer; -- with the day, Postgres would plan this at each call
 		RETURN NEXT;
 		RETURN;
 	END IF;

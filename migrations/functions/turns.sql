@@ -161,7 +161,7 @@ BEGIN
 		FROM mine CROSS JOIN jetbox.relay_lease l ORDER BY id;
 	END IF;
 	at_work := EXISTS (SELECT FROM jetbox.waiting w WHERE w.turn_at IS NOT NULL);
-	waiting := EXISTS (SELECT FROM jetbox.waiting);
+	waiting := at_work OR EXISTS (SELECT FROM jetbox.waiting);
 END $$;
 
 -- The last version's relay calls this.
