@@ -74,10 +74,11 @@ func (c *change) holds(cfg jetstream.StreamConfig, subjects ...string) {
 			}
 		})
 	}
-	s, err := c.js.Stream(c.t.Context(), cfg.Name)
-	if err != nil || s.CachedInfo().State.Msgs != uint64(10*len(subjects)) {
-		c.t.Errorf("stream %s has %+v, %v, want nothing else", cfg.Name, s.CachedInfo().State, err)
-	}
+	// The relay removes messages from their old stream only after the new one has them.
+	testenv.Eventually(c.t, "nothing else in stream "+cfg.Name, func() bool {
+		s, err := c.js.Stream(c.t.Context(), cfg.Name)
+		return err == nil && s.CachedInfo().State.Msgs == uint64(10*len(subjects))
+	})
 }
 
 func TestRelay_MovesMessagesWithTheirSubject(t *testing.T) {
