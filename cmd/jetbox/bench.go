@@ -17,7 +17,7 @@ type benchCommand struct {
 	Relay  benchLoad   `cmd:"" help:"How fast the relay publishes, compared with a bare publisher." example:"jetbox bench relay"`
 	Worker benchLoad   `cmd:"" help:"How fast each kind of handler commits effects, compared with one transaction for each message, and what order and limits cost." example:"jetbox bench worker"`
 	E2E    benchE2E    `cmd:"" name:"e2e" help:"From INSERT to committed effect: throughput, then latency at a fixed rate." example:"jetbox bench e2e"`
-	Up     benchLoad   `cmd:"" help:"How fast one jetbox up is with the NATS inside it, compared with a NATS apart." example:"jetbox bench up"`
+	Up     benchLoad   `cmd:"" help:"How fast one jetbox up is with the NATS inside it, compared with a NATS apart, and with a stream in memory." example:"jetbox bench up"`
 	Insert benchInsert `cmd:"" help:"How fast an application inserts, compared with a plain table." example:"jetbox bench insert"`
 	Grow   benchGrow   `cmd:"" help:"How fast the relay publishes beside millions of old rows, and beside a long transaction." example:"jetbox bench grow"`
 	Pages  benchPages  `cmd:"" help:"The dashboard over millions of rows while messages pass, and what watching costs." example:"jetbox bench pages"`

@@ -27,6 +27,8 @@ type figures struct {
 	CopyRate   float64   `json:"copy_rate"`
 	SingleRate float64   `json:"single_rate"`
 	FreeRate   float64   `json:"free_rate"`
+	ApartRate  float64   `json:"apart_rate"`
+	MemoryRate float64   `json:"memory_rate"`
 	Keys       int       `json:"keys"`
 	Ratios     []float64 `json:"ratios"`
 	WAL        *float64  `json:"wal_bytes_per_message"`
@@ -93,6 +95,7 @@ func TestBench_MeasuresAndCleansUp(t *testing.T) {
 		t.Run("insert", func(t *testing.T) { t.Parallel(); checkInsert(t, on()) })
 		t.Run("pages", func(t *testing.T) { t.Parallel(); checkPages(t, on()) })
 		t.Run("grow", func(t *testing.T) { t.Parallel(); checkGrow(t, on()) })
+		t.Run("up", func(t *testing.T) { t.Parallel(); checkUp(t, on()) })
 	})
 	wantNothingLeft(t, db)
 }
@@ -194,6 +197,16 @@ func checkPages(t *testing.T, v vars) {
 		if p.P50 <= 0 {
 			t.Errorf("%s = %v ms, want its time", p.Path, p.P50)
 		}
+	}
+}
+
+func checkUp(t *testing.T, v vars) {
+	all := measured(t, v, "up", "--json", "--messages", "300", "--rounds", "1")
+	if len(all) != 1 {
+		t.Fatalf("%d lines, want 1", len(all))
+	}
+	if f := all[0]; f.Rate <= 0 || f.ApartRate <= 0 || f.MemoryRate <= 0 || f.Effects != 3*300 || *f.Doubled != 0 {
+		t.Errorf("up = %+v, want a rate and 300 effects for each of three setups", f)
 	}
 }
 

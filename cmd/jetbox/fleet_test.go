@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -192,6 +193,46 @@ func TestUp_GoesOnWithOrderLimitsBatchesAnswersAndSchedulesAfterATakeover(t *tes
 	}
 	beats := one[int](t, db, `SELECT count(*) FROM done WHERE subject = 'jobs.beat'`)
 	testenv.Eventually(t, "the schedule", func() bool { return one[int](t, db, `SELECT count(*) FROM done WHERE subject = 'jobs.beat'`) > beats+1 })
+}
+
+// The stream is in memory, so the only process takes all messages with it that no worker has done yet.
+func TestUp_SendsAgainWhatItsStreamInMemoryHasForgotten(t *testing.T) {
+	t.Parallel()
+	f := newUps(t)
+	if err := os.WriteFile(f.file, []byte("streams: [{name: JOBS, subjects: [jobs.>], storage: memory}]"+fleetYAML), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	const each = 100
+	const sendSQL = `INSERT INTO jetbox.outbox (subject, key, payload)
+		SELECT s, 'k' || n % 3, json_build_object('n', $1 + n) FROM unnest('{jobs.ordered,jobs.plain}'::text[]) s, generate_series(1, $2::int) n ORDER BY n`
+	const doneSQL = `SELECT count(*) FROM done WHERE subject <> 'jobs.beat'`
+	up := f.start("a")
+	execute(t, f.db, sendSQL, 0, each)
+	testenv.Eventually(t, "the first effects", func() bool { return one[int](t, f.db, doneSQL) == 2*each })
+
+	locked, err := f.db.Begin(t.Context())
+	if err == nil {
+		_, err = locked.Exec(t.Context(), `LOCK TABLE done IN SHARE MODE`)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	execute(t, f.db, sendSQL, each, each)
+	testenv.Eventually(t, "the others in the stream", func() bool {
+		return one[bool](t, f.db, `SELECT bool_and(state = 'sent') FROM jetbox.outbox_status WHERE subject = 'jobs.plain'`)
+	})
+	if err := errors.Join(up.Process.Kill(), locked.Rollback(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	f.stop("a")
+	f.start("a")
+	testenv.Eventually(t, "all effects", func() bool { return one[int](t, f.db, doneSQL) >= 4*each })
+	if n := one[int](t, f.db, `SELECT count(DISTINCT (subject, n)) FROM done WHERE subject <> 'jobs.beat'`); n != 4*each {
+		t.Errorf("%d of %d messages have an effect", n, 4*each)
+	}
+	if n := one[int](t, f.db, overtakenSQL); n != 0 {
+		t.Errorf("%d ordered messages overtook one of their key", n)
+	}
 }
 
 // As beside a Go program that has all of jetbox inside it, and no HTTP port.

@@ -6,7 +6,8 @@ import (
 	"fmt"
 )
 
-// UpResult compares a process jetbox up that has its NATS inside with the same process and a NATS apart, in medians of the rounds.
+// UpResult compares a process jetbox up that has its NATS inside with the same process and a NATS apart, and with one whose stream is in
+// memory, in medians of the rounds.
 type UpResult struct {
 	Bench     string    `json:"bench"`
 	Messages  int       `json:"messages"`
@@ -14,45 +15,53 @@ type UpResult struct {
 	ApartRate float64   `json:"apart_rate"` // the same with a NATS apart
 	Ratio     float64   `json:"ratio"`
 	Ratios    []float64 `json:"ratios"` // of each round
+	// The same with the NATS inside and storage: memory. The ratios are to Rate.
+	MemoryRate   float64   `json:"memory_rate"`
+	MemoryRatio  float64   `json:"memory_ratio"`
+	MemoryRatios []float64 `json:"memory_ratios"`
 	tally
 }
 
 func (r UpResult) String() string {
-	return fmt.Sprintf("up: %s effects/s with the NATS inside, %.2f × the %s with a NATS apart (rounds %s); %d doubled",
-		count(r.Rate), r.Ratio, count(r.ApartRate), list(r.Ratios), r.Doubled)
+	return fmt.Sprintf("up: %s effects/s with the NATS inside, %.2f × the %s with a NATS apart (rounds %s); "+
+		"%s with the stream in memory, %.2f × that on file (rounds %s); %d doubled",
+		count(r.Rate), r.Ratio, count(r.ApartRate), list(r.Ratios), count(r.MemoryRate), r.MemoryRatio, list(r.MemoryRatios), r.Doubled)
 }
 
-// up moves one database from the NATS inside to the NATS apart and back, round after round.
+// setup is one way to run jetbox up.
+type setup struct {
+	name, storage string
+	environ       []string
+	rates         []float64
+}
+
+// up moves one database from each setup to the next, round after round.
 func (l *lab) up(ctx context.Context, report *Report) error {
 	r := UpResult{Bench: "up", Messages: max(l.Messages-l.Messages%100, 100)}
-	var inside, apart []float64
+	inside := &setup{name: "NATS inside", storage: "file"}
+	apart := &setup{name: "NATS apart", storage: "file", environ: l.natsVariables()}
+	memory := &setup{name: "NATS inside, in memory", storage: "memory"}
 	for range l.Rounds {
-		for _, of := range []struct {
-			name    string
-			rates   *[]float64
-			environ []string
-		}{
-			{"NATS inside", &inside, nil},
-			{"NATS apart", &apart, l.natsVariables()},
-		} {
-			rate, err := l.runUp(ctx, &r, of.environ)
+		for _, s := range []*setup{apart, inside, memory} {
+			rate, err := l.runUp(ctx, &r, s)
 			if err != nil {
-				return fmt.Errorf("%s: %w", of.name, err)
+				return fmt.Errorf("%s: %w", s.name, err)
 			}
-			*of.rates = append(*of.rates, rate)
-			l.Say("up, %s %d/%d: %s effects/s", of.name, len(*of.rates), l.Rounds, count(rate))
+			s.rates = append(s.rates, rate)
+			l.Say("up, %s %d/%d: %s effects/s", s.name, len(s.rates), l.Rounds, count(rate))
 		}
 	}
-	r.Rate, r.ApartRate, r.Ratios = median(inside), median(apart), ratios(inside, apart)
-	r.Ratio = median(r.Ratios)
+	r.Rate, r.ApartRate, r.MemoryRate = median(inside.rates), median(apart.rates), median(memory.rates)
+	r.Ratios, r.MemoryRatios = ratios(inside.rates, apart.rates), ratios(memory.rates, inside.rates)
+	r.Ratio, r.MemoryRatio = median(r.Ratios), median(r.MemoryRatios)
 	report.Results = append(report.Results, r)
 	return nil
 }
 
 // runUp measures one process, once it has processed its first message.
-func (l *lab) runUp(ctx context.Context, r *UpResult, environ []string) (rate float64, err error) {
+func (l *lab) runUp(ctx context.Context, r *UpResult, s *setup) (rate float64, err error) {
 	handlers := fmt.Sprintf("worker: {handlers: [{subject: %q, sql: public.handle}]}\n", subject(l.jobs, "work.>"))
-	up, err := l.startWith([]string{"up", "--data-dir", l.path("up")}, handlers, environ...)
+	up, err := l.startWith([]string{"up", "--data-dir", l.path("up-" + s.storage)}, s.storage, handlers, s.environ...)
 	if err != nil {
 		return 0, err
 	}

@@ -180,13 +180,13 @@ func (l *lab) startRelay(ctx context.Context) (*process.Process, error) {
 
 // start runs a command of jetbox in a process of its own, so that its costs can be told from ours.
 func (l *lab) start(command string) (*process.Process, error) {
-	return l.startWith([]string{command}, "", l.natsVariables()...)
+	return l.startWith([]string{command}, "file", "", l.natsVariables()...)
 }
 
-// startWith is start with more lines in jetbox.yaml, and these variables.
-func (l *lab) startWith(args []string, yaml string, environ ...string) (*process.Process, error) {
+// startWith is start with a storage for the stream, more lines in jetbox.yaml, and these variables.
+func (l *lab) startWith(args []string, storage, yaml string, environ ...string) (*process.Process, error) {
 	jobs := l.jobs.CachedInfo().Config
-	yaml = fmt.Sprintf("streams: [{name: %s, subjects: [%q]}]\n", jobs.Name, jobs.Subjects[0]) + yaml
+	yaml = fmt.Sprintf("streams: [{name: %s, subjects: [%q], storage: %s}]\n", jobs.Name, jobs.Subjects[0], storage) + yaml
 	if err := os.WriteFile(l.path("jetbox.yaml"), []byte(yaml), 0o600); err != nil {
 		return nil, fmt.Errorf("write config: %w", err)
 	}
