@@ -90,6 +90,13 @@ func (g *gate) closed() error {
 	return nil
 }
 
+// isAway reports whether the gate has closed again although no message was done.
+func (g *gate) isAway() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.away > 1
+}
+
 // wait returns how long the next message waits that could not pass.
 func (g *gate) wait() time.Duration {
 	g.mu.Lock()

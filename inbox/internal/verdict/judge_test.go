@@ -131,6 +131,34 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 	})
 }
 
+// The worker that had the messages sleep may have ended, or may get none of those that find out.
+func TestJudge_WakesMessagesThatAnotherWorkerHadSleep(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j := newJudge()
+		woken := 0
+		works := func() {
+			j.Done()
+			if err := j.Wake(func(int) (int, error) { woken++; return 0, nil }); err != nil {
+				t.Fatal(err)
+			}
+		}
+		works()
+		for range 2 {
+			delay := j.RetryDelay(1, j.Interpret(Busy(time.Second, errors.New("away")), false))
+			if delay > time.Minute {
+				t.Fatalf("the only message of this worker sleeps for %s", delay)
+			}
+			time.Sleep(2 * time.Second)
+		}
+		works()
+		works()
+		if woken != 2 {
+			t.Errorf("it looked %d times for messages that sleep, want at its start and after the handler was away", woken)
+		}
+	})
+}
+
 func TestRetryDelay_IsWhatTheHandlerAskedForOrElseTheWorkers(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

@@ -50,10 +50,11 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	return max(j.retryDelay(attempt, err), 0)
 }
 
+// await returns how long a message waits for g. Every worker that finds the handler away wakes messages later, because the one that had
+// them sleep may have ended by then.
 func (j *Judge) await(g *gate) time.Duration {
-	d := g.wait()
-	if d >= longestSleep/2 {
+	if g.isAway() {
 		j.asleep.Store(true)
 	}
-	return d
+	return g.wait()
 }
