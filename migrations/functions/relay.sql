@@ -212,6 +212,7 @@ REVOKE EXECUTE ON FUNCTION jetbox.spare_large(text[], uuid[]), jetbox.lineage(),
 	jetbox.outbox_by_origin(), jetbox.adopt_outbox(), jetbox.summarize_outbox(int, bigint), jetbox.set_up_lease(), jetbox.see_consumer(text, text), jetbox.remove_letters(bigint, bigint, uuid[]), jetbox.send_again(uuid) FROM PUBLIC;
 GRANT SELECT ON jetbox.relay_position TO jetbox_relay, jetbox_api, jetbox_operator;
 GRANT SELECT (at) ON jetbox.operator_action TO jetbox_relay;
+GRANT INSERT (created_at) ON jetbox.outbox TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.owner() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.covers(pg_snapshot, pg_snapshot, bigint, bigint, xid8) TO jetbox_relay, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.copied_from() TO jetbox_worker;

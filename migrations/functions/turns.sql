@@ -133,6 +133,9 @@ END $$;
 -- give_turns has the relay publish the messages whose turn has come. The table lock lets one
 -- relay at a time do that: two would give one turn too many. All that was committed before read_until has been
 -- read. more says that it pays to look again soon.
+--
+-- A turn's row in the outbox has the same time as the turn. If the stream loses or drops the row, the relay can tell from that whether the
+-- message has got another turn since. Two readings of the clock would not do, because it may be set back between them.
 CREATE OR REPLACE FUNCTION jetbox.give_turns(read_until timestamptz, OUT more boolean, OUT at_work boolean, OUT waiting boolean)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET lock_timeout = '1s' AS $$
 DECLARE
@@ -156,8 +159,8 @@ BEGIN
 			UPDATE jetbox.waiting w SET turn_at = now()
 			WHERE w.message_id = ANY (chosen) AND coalesce(w.turn_at IS NULL AND w.due_at <= now(), false) -- it may be dead by now
 			RETURNING id, message_id, subject, key, headers, payload, payload_bytes, content_type)
-		INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn)
-		SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, l.installation
+		INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
+		SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, l.installation, now()
 		FROM mine CROSS JOIN jetbox.relay_lease l ORDER BY id;
 	END IF;
 	at_work := EXISTS (SELECT FROM jetbox.waiting w WHERE w.turn_at IS NOT NULL);

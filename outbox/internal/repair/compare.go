@@ -211,6 +211,8 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 // its answer, its next attempt, or its turn, unless this row was its last turn. If a dead letter was redriven, its message has a later row,
 // which is compared in its own batch. On a work queue any consumer may have ended a message. Nearly all are done, which one index tells, so
 // it asks jetbox.ends about the others alone. It sends those again that are older than the inbox: a worker makes dead letters of them.
+//
+// The times of the rows tell which one is the last turn, so a row is never older than the one that it repeats, even if the clock was set back.
 const (
 	resendSQL = `
 WITH before AS (
@@ -225,13 +227,13 @@ WITH before AS (
 ), ended AS MATERIALIZED (
 	SELECT e.id FROM jetbox.ends(ARRAY (SELECT message_id FROM open), CASE WHEN NOT @any THEN ARRAY[@consumer, '$relay'] END) e WHERE e.ended_as <> 'forgotten'
 )
-INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn)
-SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn
+INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
+SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, greatest(clock_timestamp(), created_at)
 FROM open o WHERE subject ~ @has AND subject ~ @takes AND message_id NOT IN (SELECT id FROM ended)
 	AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = o.message_id AND NOT a.early AND (a.consumer = @consumer OR @any))
 	AND NOT EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = o.message_id AND (p.consumer = @consumer OR @any))
 	AND NOT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = o.message_id AND (o.turn IS NULL OR w.turn_at IS NULL OR w.turn_at > o.created_at))
-	AND NOT EXISTS (SELECT FROM jetbox.operator_action a WHERE a.message_id = o.message_id AND a.action = 'redrive' AND a.at > o.created_at)
+	AND NOT EXISTS (SELECT FROM jetbox.operator_action a WHERE a.message_id = o.message_id AND a.action = 'redrive' AND a.at > o.created_at AND a.at <= clock_timestamp())
 ORDER BY id`
 	// The index on xid finds the rows of one poll: those of transactions that have ended since the batch before.
 	ofPollSQL = `jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -48,6 +49,7 @@ func TestConfirm_MissesWhatIsGoneAndNothingElse(t *testing.T) {
 		{"redriven, and not processed yet", `WITH letter AS (DELETE FROM jetbox.dead_letter RETURNING message_id, subject),
 				action AS (INSERT INTO jetbox.operator_action (actor, action, message_id) SELECT 'ada', 'redrive', message_id FROM letter)
 			INSERT INTO jetbox.outbox (message_id, subject, payload, resend) SELECT message_id, subject, '1', true FROM letter`, 0},
+		{"gone, and perhaps redriven before, while the clock was ahead", `UPDATE jetbox.operator_action SET at = now() + interval '10 minutes'`, 1},
 	} {
 		exec(tt.does)
 		info := &jetstream.StreamInfo{Config: jetstream.StreamConfig{Subjects: []string{"ours.>"}}}
@@ -64,6 +66,41 @@ func TestConfirm_MissesWhatIsGoneAndNothingElse(t *testing.T) {
 		got, err := resend(t.Context(), tx, confirmed{Stream: "S", Name: "w"}, entry{Seq: 1, First: 1, Last: 3, Age: 2 * time.Hour}, settled{stream: info, filters: []string{"ours.*"}})
 		if err = errors.Join(err, tx.Rollback(t.Context())); err != nil || got != tt.want {
 			t.Errorf("%s: %d messages are gone, %v, want %d", tt.what, got, err, tt.want)
+		}
+	}
+}
+
+// The clock is set back by ten minutes between the beginning of the transaction that gives a turn and its INSERT. Each row of that turn is lost.
+func TestConfirm_MissesATurnThatWasGivenWhileTheClockWasAhead(t *testing.T) {
+	t.Parallel()
+	conn := relaytest.Connect(t, testenv.Database(t))
+	_, err := conn.Exec(t.Context(), `
+INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at) VALUES (0, jetbox.uuidv7(), '', '', 'ours.x', '1', now());
+INSERT INTO jetbox.waiting_line VALUES ('', '', now());
+ALTER TABLE jetbox.outbox ALTER created_at SET DEFAULT clock_timestamp() - interval '10 minutes';
+SELECT jetbox.give_turns();
+UPDATE jetbox.waiting SET turn_at = turn_at + interval '10 minutes';
+UPDATE jetbox.outbox SET created_at = created_at + interval '10 minutes'`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	info := &jetstream.StreamInfo{Config: jetstream.StreamConfig{Subjects: []string{"ours.>"}}}
+	for seq := int64(1); seq <= 3; seq++ {
+		err := pgx.BeginFunc(t.Context(), conn, func(tx pgx.Tx) error {
+			e := entry{Seq: seq}
+			err := tx.QueryRow(t.Context(), `INSERT INTO jetbox.relay_batch (stream, seq, epoch, snap, n, first_id, last_id)
+				SELECT 'S', $1, 1, pg_current_snapshot(), 1, max(id), max(id) FROM jetbox.outbox RETURNING first_id, last_id`, seq).Scan(&e.First, &e.Last)
+			if err != nil {
+				return err
+			}
+			gone, err := resend(t.Context(), tx, confirmed{Stream: "S", Name: "w"}, e, settled{stream: info})
+			if gone != 1 {
+				t.Errorf("loss %d: %d messages are gone, want 1", seq, gone)
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
 	}
 }
