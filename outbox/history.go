@@ -35,12 +35,19 @@ type streamState struct {
 	LastSeq uint64    `json:"last_seq"`
 }
 
+// hasRuleSQL says that the subject of row o has a rule.
+const hasRuleSQL = `EXISTS (SELECT FROM jetbox.subject r
+		WHERE o.subject ~ ('^' || replace(replace(replace(r.pattern, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$'))`
+
 // historySQL goes by last_id: it looks at few more batches than were published while the row's transaction was open.
+//
+// A message that a worker has taken along behind another one has no row for its turn. Once it has ended, only its rule tells that it has waited.
 const historySQL = `
 SELECT o.id, o.subject, o.key, o.created_at, b.seq AS batch, b.published_at, s.name AS stream, b.stream_seq,
 	o.turn IS NOT NULL AS turn,
-	o.turn IS NULL AND coalesce(lead(o.turn IS NOT NULL) OVER (ORDER BY o.id), EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1)
-		OR EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = $1 AND i.consumer = '$relay' AND i.result ->> 'merged_into' IS NOT NULL)) AS held
+	o.turn IS NULL AND (coalesce(lead(o.turn IS NOT NULL) OVER (ORDER BY o.id), EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1)
+			OR EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = $1 AND i.consumer = '$relay' AND i.result ->> 'merged_into' IS NOT NULL))
+		OR ` + hasRuleSQL + ` AND EXISTS (SELECT FROM jetbox.ended(ARRAY[$1::uuid]))) AS held
 FROM jetbox.outbox o
 LEFT JOIN jetbox.relay_stream s ON o.subject ~ s.takes
 LEFT JOIN LATERAL (
@@ -111,8 +118,7 @@ JOIN jetbox.relay_stream s ON s.name = l.stream
 LEFT JOIN jetbox.relay_batch p ON p.stream = l.stream AND p.seq = l.seq - 1
 JOIN jetbox.outbox o ON o.id BETWEEN l.first_id AND l.last_id AND o.subject ~ s.takes
 WHERE l.stream = $3 AND l.seq > $1 AND l.seq <= $2
-	AND (o.turn IS NOT NULL OR o.unique_key IS NULL AND NOT EXISTS (SELECT FROM jetbox.subject r
-		WHERE o.subject ~ ('^' || replace(replace(replace(r.pattern, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$')))` + byBatchSQL + `
+	AND (o.turn IS NOT NULL OR o.unique_key IS NULL AND NOT ` + hasRuleSQL + `)` + byBatchSQL + `
 ORDER BY l.seq, o.id`
 
 // ReadSent returns the messages of the batches after a place, and the place to go on from. If they are too many at

@@ -37,6 +37,24 @@ func TestDashboard_ShowsWhatWaitsForItsTurn(t *testing.T) {
 	testenv.Eventually(t, "the second attempt", func() bool { return query[int](i, `SELECT count(*) FROM jetbox.failed_attempt`) == 2 })
 }
 
+// The worker takes the second message from Postgres, and runs it behind the first one.
+func TestDashboard_DoesNotCallPublishedWhatWasNeverInTheStream(t *testing.T) {
+	t.Parallel()
+	i := install(t)
+	i.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.echo', true)`)
+	i.enqueue("jobs.echo", `{}`)
+	second := i.enqueue("jobs.echo", `{}`)
+	i.relay()
+	i.worker()
+	i.until(second, "done")
+	if n := query[int](i, `SELECT count(*) FROM jetbox.outbox WHERE turn IS NOT NULL`); n != 1 {
+		t.Fatalf("%d messages went through the stream, want the first one", n)
+	}
+	if page := i.request("GET", "/messages/"+second.String(), nil).body; strings.Contains(page, "Published to NATS") || !strings.Contains(page, "Held back") {
+		t.Errorf("the page does not say that the message was held back and never published:\n%s", page)
+	}
+}
+
 // A message that waits for its turn is a new row in the outbox at each attempt.
 func TestDashboard_CountsAMessagesAgeFromItsFirstInsert(t *testing.T) {
 	t.Parallel()
