@@ -25,7 +25,7 @@ type gate struct {
 	opens time.Time
 	pause time.Duration // the last time that it was closed for
 	next  time.Time     // when the last message comes that waits
-	span  time.Duration // how long the handler took messages and was busy, the last time
+	span  time.Duration // how long the handler took messages and was busy, the last time, but at most two pauses
 	line  int64         // how many it took in span, and how many have begun to wait since
 	away  int           // how many times in a row it has closed although no message was done
 	back  int           // how many more messages come back soon while away is more than one
@@ -68,7 +68,9 @@ func (g *gate) close(err error) {
 	default:
 		g.pause = min(max(2*g.pause, FirstPause), longestPause)
 	}
-	g.span, g.line = open+g.pause, took
+	// The rate grows with each span, so a long time in which few messages came must not make the span long.
+	g.span = min(open, g.pause) + g.pause
+	g.line = int64(float64(took) * g.span.Seconds() / (open + g.pause).Seconds())
 	if took == 0 || e.closed { // nobody knows yet how much it takes
 		g.span, g.line = g.pause, findOut
 	}

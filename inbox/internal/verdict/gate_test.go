@@ -44,3 +44,23 @@ func TestGate_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
 		}
 	})
 }
+
+// The handler has taken the two messages that came in most of a minute, and is busy for five seconds just as many arrive.
+func TestGate_LetsManyPassSoonAfterALongQuietTime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := gate{log: slog.New(slog.DiscardHandler)}
+		busy := Busy(5*time.Second, errors.New("busy"))
+		g.close(busy)
+		time.Sleep(55 * time.Second)
+		g.took.Add(2)
+		g.close(busy)
+		var last time.Duration
+		for range 200 {
+			last = g.wait()
+		}
+		if last > 75*time.Second {
+			t.Errorf("the last of 200 messages waits for %s, and the handler has asked for 5s", last)
+		}
+	})
+}
