@@ -131,7 +131,7 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 	})
 }
 
-// The worker that had the messages sleep may have ended, or may get none of those that find out.
+// Another worker has put messages to sleep, and has ended since. This worker has to wake them.
 func TestJudge_WakesMessagesThatAnotherWorkerHadSleep(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -50,8 +50,8 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	return max(j.retryDelay(attempt, err), 0)
 }
 
-// await returns how long a message waits for g. Every worker that finds the handler away wakes messages later, because the one that had
-// them sleep may have ended by then.
+// await returns how long a message waits for g. If the handler is away, any worker may put messages to sleep and then end. So every
+// worker that finds the handler away calls for a wake-up once the handler works again.
 func (j *Judge) await(g *gate) time.Duration {
 	if g.isAway() {
 		j.asleep.Store(true)

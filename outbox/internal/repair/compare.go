@@ -212,7 +212,8 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 // which is compared in its own batch. On a work queue any consumer may have ended a message. Nearly all are done, which one index tells, so
 // it asks jetbox.ends about the others alone. It sends those again that are older than the inbox: a worker makes dead letters of them.
 //
-// The times of the rows tell which one is the last turn, so a row is never older than the one that it repeats, even if the clock was set back.
+// A row counts as the last turn of its message if its created_at is not before the message's turn_at. The new row therefore gets at least the
+// created_at of the lost row, even if the clock was set back.
 const (
 	resendSQL = `
 WITH before AS (
