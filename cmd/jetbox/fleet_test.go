@@ -230,6 +230,9 @@ func TestUp_SendsAgainWhatItsStreamInMemoryHasForgotten(t *testing.T) {
 	if n := one[int](t, f.db, `SELECT count(DISTINCT (subject, n)) FROM done WHERE subject <> 'jobs.beat'`); n != 4*each {
 		t.Errorf("%d of %d messages have an effect", n, 4*each)
 	}
+	if n := one[int](t, f.db, doneSQL); n != 4*each {
+		t.Errorf("%d effects of %d messages", n, 4*each)
+	}
 	if n := one[int](t, f.db, overtakenSQL); n != 0 {
 		t.Errorf("%d ordered messages overtook one of their key", n)
 	}
