@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -74,6 +73,7 @@ func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
 // takeLeaseSQL leaves its lease to a relay at rest, which holds the doorbell's lock. It takes a lease that was renewed
 // in the future: the clock has been set back since, and the lease would outlive its holder by as much. That is also why
 // a relay waits no longer than a lease lasts, and in a pause no longer than a minute, before it asks again.
+// The last column tells awaitDoorbellSQL how long to wait.
 const takeLeaseSQL = `
 WITH taken AS (
 	UPDATE jetbox.relay_lease
@@ -81,12 +81,15 @@ WITH taken AS (
 	WHERE coalesce(paused_until <= clock_timestamp(), true) AND (renewed_at > clock_timestamp() + @ttl
 		OR expires_at <= clock_timestamp() AND (rests_until <= clock_timestamp() OR pg_try_advisory_xact_lock_shared(116983976849272)))
 	RETURNING epoch)
-SELECT coalesce((SELECT epoch FROM taken), 0), paused, resting, greatest('1 ms', CASE
-	WHEN paused THEN least(paused_until - clock_timestamp(), '1 minute')
-	WHEN resting THEN rests_until - clock_timestamp()
-	ELSE least(expires_at - clock_timestamp(), @ttl) END)
-FROM jetbox.relay_lease, LATERAL (SELECT coalesce(paused_until > clock_timestamp(), false) AS paused,
-	expires_at <= clock_timestamp() AND rests_until > clock_timestamp() AS resting) AS state`
+SELECT coalesce((SELECT epoch FROM taken), 0), paused, resting, patience,
+	set_config('jetbox.patience', ceil(1000 * extract(epoch FROM patience))::text, false)
+FROM jetbox.relay_lease,
+	LATERAL (SELECT coalesce(paused_until > clock_timestamp(), false) AS paused,
+		expires_at <= clock_timestamp() AND rests_until > clock_timestamp() AS resting) AS state,
+	LATERAL (SELECT greatest('1 ms', CASE
+		WHEN paused THEN least(paused_until - clock_timestamp(), '1 minute')
+		WHEN resting THEN rests_until - clock_timestamp()
+		ELSE least(expires_at - clock_timestamp(), @ttl) END) AS patience) AS wait`
 
 const setUpLeaseSQL = `SELECT jetbox.set_up_lease()`
 
@@ -95,7 +98,7 @@ func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
 	asked := time.Now()
 	var o Obstacle
 	var epoch int64
-	err := l.Conn.QueryRow(ctx, takeLeaseSQL, pgx.StrictNamedArgs{"owner": l.Owner, "ttl": l.TTL}).Scan(&epoch, &o.Paused, &o.Resting, &o.Left)
+	err := l.Conn.QueryRow(ctx, takeLeaseSQL, pgx.StrictNamedArgs{"owner": l.Owner, "ttl": l.TTL}).Scan(&epoch, &o.Paused, &o.Resting, &o.Left, nil)
 	if errors.Is(err, pgx.ErrNoRows) { // somebody has emptied the table
 		return &o, database.Exec(ctx, l.Conn, "set up lease", setUpLeaseSQL)
 	}
@@ -112,24 +115,18 @@ func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
 
 // awaitDoorbellSQL waits for the lock that a relay at rest holds, until Postgres frees it because that relay has died.
 // The wait has an end because it holds back VACUUM, and because a frozen relay keeps its lock. DO takes no parameters, and
-// pg_stat_statements would keep a row for each text: so a setting says how long.
-const (
-	patienceSQL      = `SELECT set_config('jetbox.patience', $1, false)`
-	awaitDoorbellSQL = `
+// pg_stat_statements would keep a row for each text: so a setting of the session says how long, in milliseconds.
+const awaitDoorbellSQL = `
 DO $$ BEGIN
 	PERFORM set_config('lock_timeout', current_setting('jetbox.patience'), true);
 	PERFORM pg_advisory_xact_lock_shared(116983976849272);
 EXCEPTION WHEN lock_not_available OR query_canceled THEN
 END $$`
-)
 
-// awaitDoorbell returns when the relay at rest has woken up or died, or after d.
+// awaitDoorbell returns when the relay at rest has woken up or died, or after d, which take has just returned.
 func (l *Lease) awaitDoorbell(ctx context.Context, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, d+l.TTL) // Postgres may be gone without a word
 	defer cancel()
-	if err := database.Exec(ctx, l.Conn, "say how long to wait", patienceSQL, strconv.FormatInt(d.Milliseconds()+1, 10)); err != nil {
-		return err
-	}
 	return database.Exec(ctx, l.Conn, "wait for the relay at rest", awaitDoorbellSQL)
 }
 

@@ -132,6 +132,23 @@ func TestLease_OfARelayAtRestIsKeptWhileItsDoorbellLives(t *testing.T) {
 	}
 }
 
+// A frozen relay keeps the doorbell's lock, so the wait for it must end by itself.
+func TestLease_OfAFrozenRelayAtRestIsTakenWhenTheRestEnds(t *testing.T) {
+	t.Parallel()
+	a, b := relaytest.ConnectTwo(t)
+	if _, err := a.Exec(t.Context(), `SELECT pg_advisory_lock(116983976849272)`); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := a.Exec(t.Context(), `UPDATE jetbox.relay_lease SET owner = 'frozen', expires_at = now(), rests_until = now() + interval '2 seconds'`); err != nil {
+		t.Fatal(err)
+	}
+	waits := 0
+	err := (&Lease{Conn: b, Owner: "next", TTL: 30 * time.Second}).Acquire(t.Context(), func(Obstacle) { waits++ })
+	if err != nil || waits > 2 {
+		t.Errorf("acquire = %v after %d waits, want the lease after one", err, waits)
+	}
+}
+
 // The message that wakes the relay comes while the lease runs out.
 func TestLease_OfARelayAtRestIsRenewedThoughItRunsOutMeanwhile(t *testing.T) {
 	t.Parallel()
