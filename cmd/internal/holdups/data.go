@@ -155,6 +155,17 @@ func leaveOutCancelled(ctx context.Context, conn *pgx.Conn, list []Stream) error
 	return err
 }
 
+const isMinuteKeptSQL = `SELECT EXISTS (SELECT FROM jetbox.flow_minute WHERE minute = date_trunc('minute', now()))`
+
+// isMinuteKept reports whether some process has called keepMinute in this minute. If Postgres does not answer, the result
+// is false, and the look that follows has the error.
+func isMinuteKept(ctx context.Context, db database.DB) (kept bool) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	err := db.QueryRow(ctx, isMinuteKeptSQL).Scan(&kept)
+	return err == nil && kept
+}
+
 // keepMinuteSQL adds this minute once, however many dashboards there are, and forgets those of an hour ago.
 const keepMinuteSQL = `
 WITH old AS (DELETE FROM jetbox.flow_minute WHERE minute < now() - interval '1 hour')

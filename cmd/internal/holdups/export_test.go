@@ -25,3 +25,6 @@ func OldTransactions(ctx context.Context, conn *pgx.Conn, age time.Duration) (Fa
 	f.Outbox.Leader = "somebody" // without whom there is another hold-up
 	return f, into(&f.Transactions)(rows)
 }
+
+// IsMinuteKept is what a Watcher asks while nobody looks.
+var IsMinuteKept = isMinuteKept

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -16,7 +17,7 @@ import (
 )
 
 // Watcher keeps Facts for all who look. However many they are, it asks Postgres and
-// NATS once in two seconds; while nobody looks, once in five minutes.
+// NATS once in two seconds; while nobody looks, one Watcher of the database asks once in five minutes.
 type Watcher struct {
 	DB        *pgxpool.Pool
 	Dial      func() (*nats.Conn, error)
@@ -45,10 +46,11 @@ func (w *Watcher) init() {
 }
 
 const (
-	lookEvery   = 2 * time.Second
-	unseenEvery = 5 * time.Minute  // while nobody asks: the lines of the dashboard need it
-	effort      = 20               // the watcher rests so many times as long as it has looked
-	paceOver    = 10 * time.Second // the time whose mean a rate is
+	lookEvery    = 2 * time.Second
+	unseenEvery  = 5 * time.Minute  // while nobody asks: the lines of the dashboard need it
+	unseenSpread = 5 * time.Second  // between the watchers of one database, so that the first one looks for all
+	effort       = 20               // the watcher rests so many times as long as it has looked
+	paceOver     = 10 * time.Second // the time whose mean a rate is
 )
 
 var errStarting = errors.New("holdups: the first look at Postgres and NATS is not over")
@@ -97,7 +99,10 @@ func (w *Watcher) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-w.wanted:
-		case <-time.After(time.Until(time.Now().Truncate(unseenEvery).Add(unseenEvery))):
+		case <-time.After(time.Until(time.Now().Truncate(unseenEvery).Add(unseenEvery)) + rand.N(unseenSpread)):
+			if isMinuteKept(ctx, w.DB) {
+				continue
+			}
 		}
 		start := time.Now()
 		var away error
