@@ -105,3 +105,17 @@ func TestWorker_HasAllComeThatWaitForABusyHandlerOnceItWorks(t *testing.T) {
 	testenv.Eventually(t, "all messages of the subject", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.inbox`) == 6 })
 	e.wantCount(1, "messages of another handler, which has done none", waits)
 }
+
+// The worker first asks whether the table is empty. Its login is a role of its own here, as in production.
+func TestWorker_TakesPostponedMessagesThatRowLevelSecurityHides(t *testing.T) {
+	t.Parallel()
+	e := newCast(t)
+	e.exec(`ALTER TABLE jetbox.postponed ENABLE ROW LEVEL SECURITY`)
+	e.exec(`INSERT INTO jetbox.postponed (message_id, consumer, due_at, stream, stream_seq, stored_at, subject, payload)
+		VALUES (jetbox.uuidv7(), 'w', now(), $1, 1, now(), $2, '1')`, e.stream, e.subject("n"))
+	cfg, log := e.journaled()
+	e.startOn(e.worker, e.dial, cfg, e.effect("n"))
+	testenv.Eventually(t, "the log to name it", func() bool { return log.has("messages wait", "row level security is on") })
+	e.exec(`ALTER TABLE jetbox.postponed DISABLE ROW LEVEL SECURITY`)
+	testenv.Eventually(t, "the effect", func() bool { return query[int](e.env, `SELECT count(*) FROM effect`) == 1 })
+}

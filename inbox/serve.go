@@ -65,9 +65,7 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 	keepers.Go(func() { stop(c.Watch(ctx)) })
 
 	accept := func(d *delivery.Delivery) { w.accept(ctx, c, d, batches.Queue, calls.Queue) }
-	keepers.Go(func() {
-		c.ReadFrom(ctx, w.cfg.AckWait, func(most int) []*delivery.Delivery { return w.takePostponed(ctx, most) }, accept)
-	})
+	keepers.Go(func() { c.ReadFrom(ctx, w.takePostponed, accept) })
 	err = c.Read(ctx, accept)
 	cause := context.Cause(ctx)
 	if errors.Is(cause, broker.ErrStrays) {
@@ -107,13 +105,17 @@ func (w *Worker) newProcessor(open context.Context, c *broker.Connection, n, siz
 	}
 }
 
-// takePostponed returns messages that have waited in Postgres for their next attempt by this consumer.
-func (w *Worker) takePostponed(ctx context.Context, most int) []*delivery.Delivery {
+// takePostponed returns messages that have waited in Postgres for their next attempt by this consumer, and when to look
+// again. A message is postponed for more than five minutes, so an empty table needs fewer looks.
+func (w *Worker) takePostponed(ctx context.Context, most int) ([]*delivery.Delivery, time.Duration) {
+	if store.NonePostponed(ctx, w.postgres.Pool) {
+		return nil, 2 * w.cfg.AckWait
+	}
 	ds, err := store.Store{Consumer: w.cfg.Consumer}.TakePostponed(ctx, w.postgres.Pool, most)
 	if err != nil && ctx.Err() == nil {
 		w.log.LogAttrs(ctx, slog.LevelWarn, "postponed messages have to wait, will try again", slog.Any("error", err))
 	}
-	return ds
+	return ds, w.cfg.AckWait
 }
 
 // accept puts a message that has arrived into the queue for its handler, or gives it back.

@@ -150,20 +150,22 @@ func (c *Connection) take(ctx context.Context, d *delivery.Delivery, accept func
 	accept(d)
 }
 
-// ReadFrom hands deliveries of another source to accept until ctx is done, as far as there is room for them. take returns
-// those that are due, at most so many.
-func (c *Connection) ReadFrom(ctx context.Context, every time.Duration, take func(most int) []*delivery.Delivery, accept func(*delivery.Delivery)) {
+// Source returns the deliveries that are due, at most so many, and how long to pause if those were all.
+type Source func(ctx context.Context, most int) (ds []*delivery.Delivery, pause time.Duration)
+
+// ReadFrom hands deliveries of another source to accept until ctx is done, as far as there is room for them.
+func (c *Connection) ReadFrom(ctx context.Context, take Source, accept func(*delivery.Delivery)) {
 	for {
 		most := c.inflight.waitForRoom(ctx)
 		if most == 0 {
 			return
 		}
-		ds := take(most)
+		ds, pause := take(ctx, most)
 		for _, d := range ds {
 			c.take(ctx, d, accept)
 		}
 		if len(ds) < most {
-			wait.Sleep(ctx, every)
+			wait.Sleep(ctx, pause)
 		}
 	}
 }

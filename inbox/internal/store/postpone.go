@@ -36,6 +36,16 @@ func (s Store) Postpone(b *pgx.Batch, failed []*delivery.Delivery) {
 	Ask(b, long, func(d *delivery.Delivery) { d.Waits = true }, nil, postponeSQL, args...)
 }
 
+const nonePostponedSQL = `SELECT NOT row_security_active('jetbox.postponed') AND NOT EXISTS (SELECT FROM jetbox.postponed)`
+
+// NonePostponed reports whether jetbox.postponed is certainly empty, as it usually is. This takes one statement, where
+// TakePostponed takes four. That statement runs with the application's settings, so it may fail, or see no rows because of
+// row level security. The answer is then false, and TakePostponed finds the messages or returns the error.
+func NonePostponed(ctx context.Context, db database.DB) (none bool) {
+	err := db.QueryRow(ctx, nonePostponedSQL).Scan(&none)
+	return err == nil && none
+}
+
 const takePostponedSQL = `
 SELECT message_id, subject, coalesce(key, '') AS key, headers::text, payload::text, payload_bytes, coalesce(content_type, '') AS content_type,
 	stream, stream_seq, stored_at
