@@ -328,3 +328,26 @@ func TestWorker_RunsOneSuspectAtATime(t *testing.T) {
 	}
 	e.wantNoTrace()
 }
+
+// A daemon asks for Trouble every few seconds, so an idle worker must answer without Postgres.
+func TestTrouble_ReportsAnOutageOnceAMessageMeetsIt(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	n, db := newNetwork(t, e.db)
+	w, _ := e.startOn(db, e.dial, e.config(), e.effect("n"))
+	testenv.Eventually(t, "readiness", func() bool { return w.Ready(t.Context()) == nil })
+	n.cut()
+	if w.Ready(t.Context()) == nil { // the pool does not check a connection that was used a moment ago
+		t.Error("ready without a database")
+	}
+	if err := w.Trouble(); err != nil {
+		t.Errorf("Trouble = %v while no message waits", err)
+	}
+	e.publish("n", "")
+	testenv.Eventually(t, "the outage", func() bool { return errors.Is(w.Trouble(), errCut) })
+	n.down.Store(false)
+	e.eventuallySettled()
+	if err := w.Trouble(); err != nil {
+		t.Errorf("Trouble = %v after the message was processed", err)
+	}
+}

@@ -157,6 +157,18 @@ func (w *Worker) persist(ctx context.Context, what string, try func() (over bool
 
 // Ready returns nil while the worker consumes and Postgres answers, and otherwise what keeps it from that.
 func (w *Worker) Ready(ctx context.Context) error {
+	if err := w.Trouble(); err != nil {
+		return err
+	}
+	if err := w.postgres.Pool.Ping(ctx); err != nil {
+		return fmt.Errorf("inbox: postgres: %w", err)
+	}
+	return nil
+}
+
+// Trouble is like Ready, but sends nothing to Postgres, so it may be called often. It reports an outage of Postgres only
+// while that keeps messages waiting.
+func (w *Worker) Trouble() error {
 	connection, trouble := w.connection.Load(), w.trouble.Load()
 	switch {
 	case connection == nil && trouble != nil && *trouble != nil:
@@ -167,7 +179,7 @@ func (w *Worker) Ready(ctx context.Context) error {
 	if err := connection.Check(); err != nil {
 		return fmt.Errorf("inbox: %w", err)
 	}
-	if err := w.postgres.Check(ctx); err != nil {
+	if err := w.postgres.Outage(); err != nil {
 		return fmt.Errorf("inbox: %w", err)
 	}
 	return nil

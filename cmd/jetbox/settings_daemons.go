@@ -146,13 +146,13 @@ func host() string {
 
 func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Heartbeat {
 	published := telemetry.RateOf(s.metrics, "outbox_published_messages_total", "")
-	ready := func(ctx context.Context) error {
-		if err := relay.Ready(ctx); !errors.Is(err, outbox.ErrStarting) { // which is no trouble
+	trouble := func() error {
+		if err := relay.Ready(context.Background()); !errors.Is(err, outbox.ErrStarting) { // which is no trouble
 			return err
 		}
 		return nil
 	}
-	return s.beat(db, s.relay.Owner, "relay", ready, func() daemon.Details { return daemon.Details{PerSecond: published()} })
+	return s.beat(db, s.relay.Owner, "relay", trouble, func() daemon.Details { return daemon.Details{PerSecond: published()} })
 }
 
 func (s *settings) workerBeat(db *pgx.ConnConfig, worker *inbox.Worker) daemon.Heartbeat {
@@ -169,7 +169,7 @@ func (s *settings) workerBeat(db *pgx.ConnConfig, worker *inbox.Worker) daemon.H
 	if s.builtin() {
 		attempts["jobs.*"] = cmp.Or(s.worker.MaxAttempts, 5)
 	}
-	return s.beat(db, processName(), "worker", worker.Ready, func() daemon.Details {
+	return s.beat(db, processName(), "worker", worker.Trouble, func() daemon.Details {
 		return daemon.Details{
 			PerSecond: processed(), Attempts: attempts, Stream: s.worker.Stream, Consumer: s.worker.Consumer,
 			InHand: int(telemetry.Sum(s.metrics, "inbox_in_flight_messages", "")),
@@ -177,6 +177,6 @@ func (s *settings) workerBeat(db *pgx.ConnConfig, worker *inbox.Worker) daemon.H
 	})
 }
 
-func (s *settings) beat(db *pgx.ConnConfig, name, kind string, ready func(context.Context) error, details func() daemon.Details) daemon.Heartbeat {
-	return daemon.Heartbeat{DB: db, Name: name, Kind: kind, Host: host(), Version: version(), Details: details, Ready: ready, Logger: s.log}
+func (s *settings) beat(db *pgx.ConnConfig, name, kind string, trouble func() error, details func() daemon.Details) daemon.Heartbeat {
+	return daemon.Heartbeat{DB: db, Name: name, Kind: kind, Host: host(), Version: version(), Details: details, Trouble: trouble, Logger: s.log}
 }

@@ -26,7 +26,7 @@ type Heartbeat struct {
 	Host    string
 	Version string
 	Details func() Details
-	Ready   func(ctx context.Context) error // what keeps the daemon from its work; nil is always nothing
+	Trouble func() error // what keeps the daemon from its work; called often, so it does no I/O. Nil means nothing.
 	Logger  *slog.Logger
 }
 
@@ -65,7 +65,7 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	for alive := true; alive; {
 		limited, cancel := context.WithTimeout(ctx, beatEvery)
 		details := h.Details()
-		details.Trouble = h.trouble(limited)
+		details.Trouble = h.trouble()
 		var err error
 		conn, err = h.exec(limited, conn, beatSQL, h.Name, h.Kind, h.Host, h.Version, details)
 		cancel()
@@ -73,7 +73,7 @@ func (h Heartbeat) Run(ctx context.Context) error {
 			alive = wait.Sleep(ctx, beatAgain)
 			continue
 		}
-		for next := time.Now().Add(beatEvery); alive && time.Now().Before(next) && h.trouble(ctx) == ""; {
+		for next := time.Now().Add(beatEvery); alive && time.Now().Before(next) && h.trouble() == ""; {
 			alive = wait.Sleep(ctx, checkEvery)
 		}
 	}
@@ -96,11 +96,11 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	return conn.Close(ctx)
 }
 
-func (h Heartbeat) trouble(ctx context.Context) string {
-	if h.Ready == nil {
+func (h Heartbeat) trouble() string {
+	if h.Trouble == nil {
 		return ""
 	}
-	if err := h.Ready(ctx); err != nil {
+	if err := h.Trouble(); err != nil {
 		return err.Error()
 	}
 	return ""

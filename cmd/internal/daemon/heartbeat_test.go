@@ -90,7 +90,7 @@ func TestHeartbeat_SaysSoonThatADaemonIsNoLongerReady(t *testing.T) {
 	h := daemon.Heartbeat{
 		DB: db.Config().ConnConfig, Name: "r", Kind: "relay", Host: "h", Version: "v", Logger: slog.New(slog.DiscardHandler),
 		Details: func() daemon.Details { return daemon.Details{} },
-		Ready: func(context.Context) error {
+		Trouble: func() error {
 			if away.Load() {
 				return errors.New("standby berlin is not connected")
 			}

@@ -200,7 +200,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 				return leader != ""
 			})
 			h := l.beat(leader, "relay", daemon.Details{})
-			h.Ready = func(context.Context) error {
+			h.Trouble = func() error {
 				return errors.New("standby berlin is not connected: messages wait for it")
 			}
 			l.start(h.Run)
@@ -209,7 +209,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			r, err := outbox.NewRelay(l.db.Config().ConnConfig, l.dial, outbox.RelayConfig{Owner: "r", Streams: []jetstream.StreamConfig{l.stream}})
 			l.must(err)
 			h := l.beat("r", "relay", daemon.Details{})
-			h.Ready = r.Ready
+			h.Trouble = func() error { return r.Ready(l.t.Context()) }
 			l.start(r.Run)
 			l.start(h.Run)
 			js := l.jetStream()
@@ -222,7 +222,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 		}, holdups.StreamGone, []string{"Stream JOBS does not exist, and the relay has not made it.", "name stream BILLING in jetbox.yaml", "Correct this error."}},
 		"a relay that runs cannot lead": {func(l *lab) {
 			h := l.beat("r", "relay", daemon.Details{})
-			h.Ready = func(context.Context) error { return errors.New("connect to nats: connection refused") }
+			h.Trouble = func() error { return errors.New("connect to nats: connection refused") }
 			l.start(h.Run)
 			l.enqueue("jobs.a", 2)
 		}, holdups.NoRelay, []string{"No relay leads.", "It reports: connect to nats: connection refused.", "The relay then goes on by itself"}},

@@ -77,12 +77,8 @@ func (p *Postgres) NoteOutage(err error) {
 	}
 }
 
-// Check returns an error while Postgres does not answer, or an outage keeps messages waiting.
-func (p *Postgres) Check(ctx context.Context) error {
-	// The pool asks a connection that was idle whether Postgres answers.
-	if err := p.Pool.AcquireFunc(ctx, func(*pgxpool.Conn) error { return nil }); err != nil {
-		return fmt.Errorf("postgres: %w", err)
-	}
+// Outage returns an error while an outage keeps messages waiting.
+func (p *Postgres) Outage() error {
 	if o := p.outage.Load(); o != nil && time.Since(o.at) < 15*time.Second { // while it lasts, a message meets it every few seconds
 		return fmt.Errorf("messages wait: %w", o.err)
 	}
