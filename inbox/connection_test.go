@@ -51,7 +51,18 @@ func TestWorker_LeavesAloneWhatIsStillAtWork(t *testing.T) {
 			if n := calls.Load(); n != 1 {
 				t.Errorf("the handler was called %d times, want once", n)
 			}
+			inboxLock, err := e.db.Begin(t.Context())
+			if err == nil {
+				_, err = inboxLock.Exec(t.Context(), `LOCK TABLE jetbox.inbox IN SHARE MODE`)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
 			close(end)
+			time.Sleep(3 * time.Second) // it also comes between the end of the call and the COMMIT
+			if err := inboxLock.Rollback(t.Context()); err != nil {
+				t.Fatal(err)
+			}
 			e.eventuallySettled()
 			if n := calls.Load(); n != 1 {
 				t.Errorf("the handler was called %d times, want once", n)

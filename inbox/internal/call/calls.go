@@ -35,7 +35,7 @@ func (c *Calls) Stuck() int { return int(c.stuck.Load()) }
 func (c *Calls) Longer(d time.Duration) []*Call {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.DeleteFunc(slices.Collect(maps.Keys(c.all)), func(c *Call) bool { return time.Since(c.Began) < d })
+	return slices.DeleteFunc(slices.Collect(maps.Keys(c.all)), func(c *Call) bool { return c.duration() < d })
 }
 
 // Has reports whether a call for the message id goes on that has begun before a time.
@@ -58,7 +58,8 @@ type Call struct {
 
 	of        *Calls
 	cancel    context.CancelFunc
-	cancelled atomic.Bool // its message was cancelled
+	cancelled atomic.Bool               // its message was cancelled
+	ended     atomic.Pointer[time.Time] // when its handler returned, if it stays listed after that
 
 	mu     sync.Mutex
 	said   map[uuid.UUID]Progress // by message; under uuid.Nil what holds for all
@@ -85,10 +86,24 @@ func (c *Calls) begin(ds []*delivery.Delivery, tx pgx.Tx, cancel context.CancelF
 	return this
 }
 
-func (c *Call) end(err error) error {
+func (c *Call) unlist() {
 	c.of.mu.Lock()
+	defer c.of.mu.Unlock()
 	delete(c.of.all, c)
-	c.of.mu.Unlock()
+}
+
+// HasEnded reports whether the handler has returned. The call is then listed only until its result is committed.
+func (c *Call) HasEnded() bool { return c.ended.Load() != nil }
+
+// duration does not include the wait for the COMMIT.
+func (c *Call) duration() time.Duration {
+	if ended := c.ended.Load(); ended != nil {
+		return ended.Sub(c.Began)
+	}
+	return time.Since(c.Began)
+}
+
+func (c *Call) end(err error) error {
 	if c.cancelled.Load() {
 		return errors.Join(verdict.ErrCancelled, err)
 	}

@@ -21,9 +21,32 @@ type outcome struct {
 	err     error
 }
 
-// Run calls the handler of ds in a goroutine of its own: so a panic and a Goexit become errors, and a handler that
-// ignores its context can be left behind. Go cannot stop it.
-func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (_ []*string, err error) {
+// Run calls the handler of ds in tx.
+func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
+	call, results, err := c.run(ctx, tx, ds)
+	call.unlist()
+	return results, err
+}
+
+// RunOutside calls the handler of d outside of a transaction, and decides how d ended. A call that has succeeded stays in
+// the list until the caller has tried to commit its result and calls unlist. Until that COMMIT, only the list keeps
+// another delivery of the message from repeating the call.
+func (c *Calls) RunOutside(ctx context.Context, d *delivery.Delivery) (unlist func()) {
+	call, results, err := c.run(ctx, nil, []*delivery.Delivery{d})
+	if err != nil {
+		call.unlist() // the next attempt may follow at once
+		err = d.Handler.Judge.Interpret(err, d.MetFailure())
+		d.Decide(nil, d.Blame(err))
+		return func() {}
+	}
+	call.ended.Store(new(time.Now()))
+	d.Decide(results[0], nil)
+	return call.unlist
+}
+
+// run lists a call, and runs the handler in a goroutine of its own: so a panic and a Goexit become errors, and a handler
+// that ignores its context can be left behind. Go cannot stop it.
+func (c *Calls) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (call *Call, _ []*string, err error) {
 	h := ds[0].Handler
 	limit := h.Limits.Timeout
 	ctx, cancel := context.WithTimeoutCause(delivery.Traced(ctx, ds), limit, verdict.ErrTimeout)
@@ -34,7 +57,7 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (_ 
 		copies[i], own[i] = *d, &copies[i]
 		copies[i].Declined = false
 	}
-	call := c.begin(own, tx, cancel)
+	call = c.begin(own, tx, cancel)
 	defer func() {
 		err = call.end(err)
 		if len(ds) == 1 { // else nobody knows which message it is about
@@ -72,7 +95,7 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (_ 
 				<-ended
 				c.stuck.Add(-1)
 			}()
-			return nil, fmt.Errorf("%w: %w", verdict.ErrTimeout, verdict.ErrAbandoned)
+			return call, nil, fmt.Errorf("%w: %w", verdict.ErrTimeout, verdict.ErrAbandoned)
 		}
 	}
 	for i, d := range ds {
@@ -81,18 +104,7 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (_ 
 	if o.err != nil && errors.Is(context.Cause(ctx), verdict.ErrTimeout) {
 		o.err = fmt.Errorf("%w after %v: %w", verdict.ErrTimeout, limit, o.err)
 	}
-	return o.results, o.err
-}
-
-// RunOutside calls the handler of d outside of a transaction, and decides how d ended.
-func (c *Calls) RunOutside(ctx context.Context, d *delivery.Delivery) {
-	results, err := c.Run(ctx, nil, []*delivery.Delivery{d})
-	if err != nil {
-		err = d.Handler.Judge.Interpret(err, d.MetFailure())
-		d.Decide(nil, d.Blame(err))
-		return
-	}
-	d.Decide(results[0], nil)
+	return call, o.results, o.err
 }
 
 // PanicError returns the error for a recovered panic, with the top of its stack.

@@ -115,7 +115,8 @@ func (p *Processor) keepCursor(ctx context.Context, d *delivery.Delivery) {
 // attempt runs d, and insists on putting the end of that on record.
 func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) error {
 	if d.RunsOutside() {
-		p.Calls.RunOutside(ctx, d)
+		unlist := p.Calls.RunOutside(ctx, d)
+		defer unlist()
 		if ctx.Err() != nil && d.Failure != nil {
 			p.keepCursor(ctx, d)
 			return fmt.Errorf("%w: %w", transact.ErrHalt, d.Failure)

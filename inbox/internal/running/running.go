@@ -139,7 +139,7 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 		}
 		now.at = time.Now()
 		long[id] = now
-		if now.cursor != row.cursor {
+		if now.cursor != row.cursor && !now.call.HasEnded() { // its COMMIT removes the cursor
 			moved = append(moved, now.message)
 		}
 		due, subjects, attempts = append(due, now.message.ID()), append(subjects, now.message.Subject()), append(attempts, now.message.Attempt)
@@ -194,6 +194,9 @@ func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUI
 		ds = append(ds, r.message)
 	}
 	store.Ask(b, ds, func(d *delivery.Delivery) {
+		if long[d.Env.ID].call.HasEnded() { // this worker has just committed it
+			return
+		}
 		l.Log.LogAttrs(ctx, slog.LevelInfo, "handler is stopped: its message was cancelled, or another worker has done it", slog.String("message_id", d.Env.ID.String()))
 		long[d.Env.ID].call.Cancel()
 	}, nil, cancelledSQL, l.Consumer, delivery.IDs(ds), delivery.Dates(ds))
