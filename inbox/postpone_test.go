@@ -119,3 +119,14 @@ func TestWorker_TakesPostponedMessagesThatRowLevelSecurityHides(t *testing.T) {
 	e.exec(`ALTER TABLE jetbox.postponed DISABLE ROW LEVEL SECURITY`)
 	testenv.Eventually(t, "the effect", func() bool { return query[int](e.env, `SELECT count(*) FROM effect`) == 1 })
 }
+
+func TestWorker_TakesAPostponedMessageSoonThoughItsAckWaitIsLong(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`INSERT INTO jetbox.postponed (message_id, consumer, due_at, stream, stream_seq, stored_at, subject, payload)
+		VALUES (jetbox.uuidv7(), 'w', now() + interval '10 seconds', $1, 1, now(), $2, '1')`, e.stream, e.subject("n"))
+	cfg := e.config()
+	cfg.AckWait = time.Hour
+	e.start(cfg, e.effect("n"))
+	testenv.Eventually(t, "the effect", func() bool { return query[int](e, `SELECT count(*) FROM effect`) == 1 })
+}

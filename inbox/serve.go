@@ -108,14 +108,15 @@ func (w *Worker) newProcessor(open context.Context, c *broker.Connection, n, siz
 // takePostponed returns messages that have waited in Postgres for their next attempt by this consumer, and when to look
 // again. A message is postponed for more than five minutes, so an empty table needs fewer looks.
 func (w *Worker) takePostponed(ctx context.Context, most int) ([]*delivery.Delivery, time.Duration) {
+	pause := min(w.cfg.AckWait, 30*time.Second)
 	if store.NonePostponed(ctx, w.postgres.Pool) {
-		return nil, 2 * w.cfg.AckWait
+		return nil, 2 * pause
 	}
 	ds, err := store.Store{Consumer: w.cfg.Consumer}.TakePostponed(ctx, w.postgres.Pool, most)
 	if err != nil && ctx.Err() == nil {
 		w.log.LogAttrs(ctx, slog.LevelWarn, "postponed messages have to wait, will try again", slog.Any("error", err))
 	}
-	return ds, w.cfg.AckWait
+	return ds, pause
 }
 
 // accept puts a message that has arrived into the queue for its handler, or gives it back.
