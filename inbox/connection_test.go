@@ -59,7 +59,7 @@ func TestWorker_LeavesAloneWhatIsStillAtWork(t *testing.T) {
 				t.Fatal(err)
 			}
 			close(end)
-			time.Sleep(3 * time.Second) // it also comes between the end of the call and the COMMIT
+			time.Sleep(3 * time.Second) // the lock delays the COMMIT, and NATS delivers the message again each second
 			if err := inboxLock.Rollback(t.Context()); err != nil {
 				t.Fatal(err)
 			}

@@ -17,7 +17,7 @@ func TestUp_ThreeIdleProcessesAskPostgresLessThanOnceASecond(t *testing.T) {
 		l.start("up", name, "", "--data-dir", filepath.Join(l.dir, name))
 	}
 	l.exec(`SELECT jetbox.enqueue('jobs.x', '{"n": 1}')`)
-	await := func(what string) { // seldom, because these transactions count too
+	await := func(what string) { // polls seldom, because its transactions count too
 		for began := time.Now(); l.count(`SELECT (`+what+`)::int`) == 0; time.Sleep(2 * time.Second) {
 			if time.Since(began) > 2*time.Minute {
 				t.Fatalf("timed out waiting for %s", what)
@@ -27,7 +27,7 @@ func TestUp_ThreeIdleProcessesAskPostgresLessThanOnceASecond(t *testing.T) {
 	await(`SELECT count(*) = 6 FROM jetbox.daemon WHERE details ->> 'trouble' IS NULL`)
 	await(`SELECT count(*) = 1 FROM app.effect`)
 	await(`SELECT rests_until > now() AND expires_at < now() FROM jetbox.relay_lease`)
-	time.Sleep(12 * time.Second)
+	time.Sleep(12 * time.Second) // until the statistics include the transactions above
 
 	const transactions = `SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = current_database()`
 	for range 3 {

@@ -26,5 +26,5 @@ func OldTransactions(ctx context.Context, conn *pgx.Conn, age time.Duration) (Fa
 	return f, into(&f.Transactions)(rows)
 }
 
-// IsMinuteKept is what a Watcher asks while nobody looks.
+// IsMinuteKept reports whether jetbox.flow_minute has a row for this minute.
 var IsMinuteKept = isMinuteKept

@@ -17,7 +17,8 @@ import (
 )
 
 // Watcher keeps Facts for all who look. However many they are, it asks Postgres and
-// NATS once in two seconds; while nobody looks, one Watcher of the database asks once in five minutes.
+// NATS once in two seconds. Without callers, it reads the facts every five minutes for the charts,
+// unless another process has already stored that minute.
 type Watcher struct {
 	DB        *pgxpool.Pool
 	Dial      func() (*nats.Conn, error)
@@ -47,8 +48,8 @@ func (w *Watcher) init() {
 
 const (
 	lookEvery    = 2 * time.Second
-	unseenEvery  = 5 * time.Minute  // while nobody asks: the lines of the dashboard need it
-	unseenSpread = 5 * time.Second  // between the watchers of one database, so that the first one looks for all
+	unseenEvery  = 5 * time.Minute  // between two points of the dashboard's charts while Facts has no callers
+	unseenSpread = 5 * time.Second  // the longest random delay, so that one process stores a point before the others check
 	effort       = 20               // the watcher rests so many times as long as it has looked
 	paceOver     = 10 * time.Second // the time whose mean a rate is
 )

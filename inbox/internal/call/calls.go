@@ -92,7 +92,7 @@ func (c *Call) unlist() {
 	delete(c.of.all, c)
 }
 
-// HasEnded reports whether the handler has returned. The call is then listed only until its result is committed.
+// HasEnded reports whether a call of RunOutside has succeeded. It is then listed only until its result is committed.
 func (c *Call) HasEnded() bool { return c.ended.Load() != nil }
 
 // duration does not include the wait for the COMMIT.

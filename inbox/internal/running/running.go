@@ -194,7 +194,7 @@ func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUI
 		ds = append(ds, r.message)
 	}
 	store.Ask(b, ds, func(d *delivery.Delivery) {
-		if long[d.Env.ID].call.HasEnded() { // this worker has just committed it
+		if long[d.Env.ID].call.HasEnded() { // no handler is left to stop
 			return
 		}
 		l.Log.LogAttrs(ctx, slog.LevelInfo, "handler is stopped: its message was cancelled, or another worker has done it", slog.String("message_id", d.Env.ID.String()))
