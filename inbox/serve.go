@@ -22,6 +22,9 @@ import (
 // errAllAbandoned ends a worker once as many handlers have been left behind as it may run at once.
 var errAllAbandoned = errors.New("inbox: too many handlers ignore their context and run on: restart the worker")
 
+// interruptions end the use of a connection although the worker is not stopping.
+var interruptions = []error{broker.ErrSilent, broker.ErrTaken, broker.ErrStrays, broker.ErrClosed, broker.ErrLost, errAllAbandoned}
+
 // slots bound what runs at once, whichever connection it came from.
 type slots struct{ batches, calls chan struct{} }
 
@@ -30,6 +33,12 @@ type slots struct{ batches, calls chan struct{} }
 func (w *Worker) serve(ctx, work context.Context) (finish func() error, err error) {
 	c, err := w.broker.Connect(ctx)
 	if err != nil {
+		return nil, err
+	}
+	s, err := w.openSession(ctx, c)
+	if err != nil {
+		w.closeSession(ctx, s)
+		c.Close()
 		return nil, err
 	}
 	w.connection.Store(c)
@@ -63,25 +72,33 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 	keep, done := context.WithCancel(work)
 	keepers.Go(func() { c.KeepAll(keep) })
 	keepers.Go(func() { stop(c.Watch(ctx)) })
+	keepers.Go(func() {
+		if err := c.AwaitClose(open); err != nil { // the messages that are still queued will be delivered again
+			stop(err)
+			halt()
+		}
+	})
 
-	accept := func(d *delivery.Delivery) { w.accept(ctx, c, d, batches.Queue, calls.Queue) }
+	accept := func(d *delivery.Delivery) { w.accept(ctx, c, s, d, batches.Queue, calls.Queue) }
 	keepers.Go(func() { c.ReadFrom(ctx, w.takePostponed, accept) })
 	err = c.Read(ctx, accept)
 	cause := context.Cause(ctx)
 	if errors.Is(cause, broker.ErrStrays) {
 		w.broker.DropStrays()
 	}
-	if err == nil && slices.ContainsFunc([]error{broker.ErrSilent, broker.ErrTaken, broker.ErrStrays, errAllAbandoned}, func(e error) bool { return errors.Is(cause, e) }) {
+	if err == nil && slices.ContainsFunc(interruptions, func(e error) bool { return errors.Is(cause, e) }) {
 		err = cause
 	}
 	stop(nil)
 	if err == nil { // a stop is to cause no redelivery. But this waits not long: other workers could begin the rest at once
-		settled, cancel := context.WithTimeout(work, w.cfg.DrainTimeout/10)
+		settled, cancel := context.WithTimeout(open, w.cfg.DrainTimeout/10)
+		keepers.Go(func() { s.haltWhenSuperseded(settled, halt) })
 		c.WaitForNone(settled)
 		cancel()
 	}
 	halt()
 	c.GiveBack(work, append(batches.Queue.Empty(), calls.Queue.Empty()...), 0)
+	w.closeSession(work, s)
 	return func() error {
 		defer c.Close()
 		processors.Wait()
@@ -120,7 +137,7 @@ func (w *Worker) takePostponed(ctx context.Context, most int) ([]*delivery.Deliv
 }
 
 // accept puts a message that has arrived into the queue for its handler, or gives it back.
-func (w *Worker) accept(ctx context.Context, c *broker.Connection, d *delivery.Delivery, batches, calls *queue.Queue) {
+func (w *Worker) accept(ctx context.Context, c *broker.Connection, s *session, d *delivery.Delivery, batches, calls *queue.Queue) {
 	if !streams.FiltersTake(w.cfg.FilterSubjects, d.Subject()) { // it is for another worker of this consumer
 		c.ReturnStray(ctx, d, w.cfg.RetryDelay)
 		return
@@ -130,12 +147,14 @@ func (w *Worker) accept(ctx context.Context, c *broker.Connection, d *delivery.D
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, 10*time.Second)
 		return
 	}
-	d.MayBeAtWork = d.Redelivered() || c.IsYoung()
+	older := c.Follows(d)
+	d.MayBeAtWork = d.Redelivered() || c.IsYoung() || older
+	d.AfterCrash = older && s.isSuspect()
 	before := c.Since // only an earlier connection can have brought what is new on this one
 	if d.Redelivered() {
 		before = time.Now()
 	}
-	if d.MayBeAtWork && w.calls.Has(d.Env.ID, before) {
+	if (d.Redelivered() || c.IsYoung()) && w.calls.Has(d.Env.ID, before) {
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, delivery.AskAgain)
 		return
 	}

@@ -70,7 +70,7 @@ func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store
 	var calls call.Calls
 	t := transact.BeginIn(tx, &calls)
 	if d.RunsOutside() {
-		calls.RunOutside(ctx, d)
+		calls.RunOutside(ctx, context.Background(), d)
 	}
 	if err := t.Run(ctx, t.Triage([]*delivery.Delivery{d}), nil); err != nil {
 		return Outcome{}, err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cenkalti/backoff/v5"
+	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -30,7 +31,9 @@ type Dialer func() (*nats.Conn, error)
 
 // Worker processes the messages of one durable consumer.
 type Worker struct {
+	id        uuid.UUID
 	cfg       WorkerConfig
+	capacity  int // how many messages the worker holds at most
 	log       *slog.Logger
 	metrics   *metrics.Metrics
 	admission *delivery.Admission
@@ -58,7 +61,7 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 	}
 	log := cfg.Logger.With(slog.String("consumer", cfg.Consumer))
 	w := &Worker{
-		cfg: cfg, log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
+		id: uuid.New(), cfg: cfg, capacity: cfg.capacity(handlers), log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
 		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log)},
 		postgres:  &transact.Postgres{Pool: db, Patience: cfg.AckWait, Log: log},
 		consumers: store.Consumers{DB: db, Stream: cfg.Stream},
@@ -67,7 +70,7 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
 	w.broker = broker.New(broker.Config{
 		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, FilterSubjects: cfg.FilterSubjects,
-		AckWait: cfg.AckWait, Capacity: cfg.capacity(handlers), OwnStream: cfg.OwnStream, Registry: w.consumers, Metrics: m, Log: log,
+		AckWait: cfg.AckWait, Capacity: w.capacity, OwnStream: cfg.OwnStream, Registry: w.consumers, Metrics: m, Log: log,
 		Crowd: func(crowded bool) {
 			for _, h := range w.admission.Handlers {
 				h.Judge.Crowd(crowded)

@@ -37,6 +37,7 @@ type upkeep struct {
 	atRest     func() bool
 	uncovered  chan struct{}   // the BRIN lacks rows
 	waiting    chan<- struct{} // messages may have got their turn
+	untidy     chan struct{}   // the keeper is in the middle of a large partition
 }
 
 // duties returns what is done at intervals. If several are due, they are done in this order.
@@ -49,6 +50,7 @@ func (u *upkeep) duties() []*duty {
 		{name: "allow batches", every: time.Minute, do: u.allowBatches, last: began.Add(lookEvery - time.Minute)},
 		{name: "look for losses", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
 		{name: "note what streams have dropped", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
+		{name: "restore pauses", every: lookEvery, atRest: time.Minute, do: u.restorePauses, last: began},
 		{name: "remove past streams", every: time.Minute, do: u.RemovePast, last: began},
 		{name: "sweep payloads", every: time.Minute, do: u.sweepPayloads, last: began},
 		{name: "tidy the outbox", every: time.Minute, atRest: hourly, do: u.tidy},
@@ -68,6 +70,8 @@ func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 		{name: "give turns", do: u.giveTurns},
 	}
 	whenUncovered := []*duty{{name: "cover the outbox", do: u.cover}}
+	whenUntidy := []*duty{{name: "tidy the outbox", do: u.tidy}}
+	u.untidy = make(chan struct{}, 1)
 	regular := u.duties()
 	wait.Signal(u.uncovered)
 	for look := time.After(0); ; {
@@ -79,6 +83,8 @@ func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 			todo = whenDue
 		case <-u.uncovered:
 			todo = whenUncovered
+		case <-u.untidy:
+			todo = whenUntidy
 		case now := <-look:
 			look = time.After(lookEvery)
 			atRest := u.atRest() && u.comparison.Complete
@@ -110,7 +116,11 @@ func (u *upkeep) cover(ctx context.Context) error {
 
 func (u *upkeep) tidy(ctx context.Context) error {
 	wait.Signal(u.uncovered) // should it have failed
-	return u.keeper.Tidy(ctx)
+	more, err := u.keeper.Tidy(ctx, repair.Stragglers{Conn: u.conn, JS: u.js, Log: u.cfg.Logger, Metrics: u.m}.Find)
+	if more {
+		wait.Signal(u.untidy)
+	}
+	return err
 }
 
 // checkStreams ends the pipeline of each stream that is not as it is to be: somebody may have changed it. The next
@@ -151,6 +161,13 @@ func (u *upkeep) lookForLosses(ctx context.Context) error {
 		return err
 	}
 	return nil
+}
+
+func (u *upkeep) restorePauses(ctx context.Context) error {
+	if !u.cfg.OwnBroker {
+		return nil
+	}
+	return repair.RestorePauses(ctx, u.conn, u.js)
 }
 
 // endDropped notes what each stream has dropped for its age.

@@ -35,7 +35,7 @@ var layers = map[string]string{
 	"outbox/internal/publish":    "declared lease metrics records route turns",
 	"outbox/internal/read":       "declared metrics partitions records",
 	"outbox/internal/relaytest":  "postgres",
-	"outbox/internal/repair":     "declared ledger metrics ownership postgres records",
+	"outbox/internal/repair":     "declared ledger metrics ownership partitions postgres records",
 	"outbox/internal/route":      "",
 	"outbox/internal/schedules":  "",
 	"outbox/internal/turns":      "declared read records",

@@ -115,7 +115,7 @@ type resumeConsumerCommand struct {
 
 func (c resumeConsumerCommand) Run(ctx context.Context, w console) error { return c.set(ctx, w, 0) }
 
-// set pauses the consumer for d; zero lets it go on. NATS keeps that over restarts of all parts.
+// set pauses the consumer for d, or resumes it if d is zero.
 func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Duration) error {
 	c.Consumer = cmp.Or(c.Name, c.Consumer)
 	place, err := c.place(w, c.upDatabaseFlags)

@@ -116,6 +116,9 @@ DECLARE
 BEGIN
 	IF have <> '{}' THEN
 		RETURN QUERY SELECT e.id, CASE e.ended_as WHEN 'dead' THEN 'dead' ELSE 'done' END, 0, '', interval '0', interval '0' FROM jetbox.how_ended(have, ARRAY[consumer_name], NULL) e;
+		RETURN QUERY SELECT k.id, 'dead', 0, '', interval '0', interval '0' FROM unnest(have) AS k (id) -- the relay found it too old for the inbox
+		WHERE CASE WHEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id AND d.consumer = '$relay' OFFSET 0)
+			THEN NOT jetbox.inbox_covers(jetbox.inbox_day(k.id)) END;
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id BETWEEN lowest AND highest) THEN
 		RETURN QUERY SELECT k.id, 'tried', last.attempt, last.error, coalesce(clock_timestamp() - first.failed_at, '0'), coalesce(last.failed_at - first.failed_at, '0')

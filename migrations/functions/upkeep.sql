@@ -9,8 +9,14 @@ DECLARE
 	ended CONSTANT uuid[] := ARRAY (SELECT jetbox.ended(ARRAY (SELECT o.message_id FROM jetbox.waiting o WHERE o.turn_at IS NOT NULL ORDER BY o.turn_at LIMIT 2000)));
 BEGIN
 	PERFORM jetbox.end_turns(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ended) FOR UPDATE SKIP LOCKED)) WHERE ended <> '{}';
-	WITH lost AS ( -- the worker is dead, and the stream has lost the carrier
-		UPDATE jetbox.waiting w SET turn_at = NULL, carrier = NULL WHERE w.carrier IS NOT NULL AND w.carried_until < now() RETURNING w.pattern, w.line)
+	-- A turn that a worker passed on is freed when its carrier is redelivered. If the stream has been lost since, that will not happen.
+	-- The turn is then freed as soon as no worker lists the message as running, and otherwise after the handler's timeout.
+	WITH lost AS (
+		UPDATE jetbox.waiting w SET turn_at = NULL, carrier = NULL
+		WHERE w.carrier IS NOT NULL AND (w.carried_until < now() OR w.turn_at < now() - interval '5 seconds'
+			AND EXISTS (SELECT FROM jetbox.relay_batch b WHERE b.rewound_to IS NOT NULL AND b.lost_until IS NOT NULL AND b.published_at > w.turn_at - interval '1 minute')
+			AND NOT EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = w.message_id AND r.expires_at > now()))
+		RETURNING w.pattern, w.line)
 	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM lost;
 END $$;
 

@@ -19,6 +19,7 @@ import (
 	"github.com/jetboxhq/jetbox/cmd/internal/message"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -124,17 +125,37 @@ func PauseRelay(ctx context.Context, db database.DB, actor string, d time.Durati
 	return audit.Do(ctx, db, did, func(tx pgx.Tx) error { return outbox.Pause(ctx, tx, d) })
 }
 
-// PauseConsumer has the broker give a consumer's messages to nobody for d; zero lets
-// them go on. The broker does it first: the audit never tells of what did not happen.
+const setPauseSQL = `SELECT jetbox.set_pause($1, $2, $3, $4)`
+
+// PauseConsumer stops the delivery of a consumer's messages for d, or resumes it if d is zero. The pause is recorded in
+// Postgres first, so that it survives the loss of the NATS server. If NATS refuses the change, the record is reverted.
 func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, actor, stream, consumer string, d time.Duration) error {
-	var err error
-	if d > 0 {
-		_, err = js.PauseConsumer(ctx, stream, consumer, time.Now().Add(d))
-	} else {
-		_, err = js.ResumeConsumer(ctx, stream, consumer)
-	}
-	if err != nil {
+	refused := func(err error) error {
 		return fmt.Errorf("%s consumer %s of stream %s: %w: %w", pauseAction(d), consumer, stream, ErrBroker, err)
+	}
+	c, err := js.Consumer(ctx, stream, consumer)
+	if err != nil {
+		return refused(err)
+	}
+	record := func(ctx context.Context, until *time.Time) (previous *time.Time, err error) {
+		err = database.Transact(ctx, db, func(tx pgx.Tx) error {
+			return tx.QueryRow(ctx, setPauseSQL, stream, consumer, until, streams.Filters(c.CachedInfo().Config)).Scan(&previous)
+		})
+		return previous, err
+	}
+	until := streams.Resumed
+	if d > 0 {
+		until = time.Now().Add(d)
+	}
+	previous, err := record(ctx, &until)
+	if err != nil {
+		return fmt.Errorf("%s consumer %s: %w", pauseAction(d), consumer, err)
+	}
+	if err := streams.SetPause(ctx, js, stream, consumer, until); err != nil {
+		reverting, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+		defer cancel()
+		_, notReverted := record(reverting, previous)
+		return errors.Join(refused(err), notReverted)
 	}
 	return audit.Record(ctx, db, audit.Entry{Actor: actor, Action: pauseAction(d), Consumer: &consumer})
 }

@@ -67,6 +67,12 @@ type Registry interface {
 	// TakeOver notes that a consumer is new, and gets the messages of the stream after floor: other workers may still
 	// have some of them in hand.
 	TakeOver(ctx context.Context, consumer string, floor uint64) error
+	// IsEmbedded reports whether the database is served by an embedded NATS server.
+	IsEmbedded(ctx context.Context) (bool, error)
+	// Pauses returns the consumer's own pause, if it has one, and then the pauses of the consumers that it may be replacing.
+	Pauses(ctx context.Context, consumer string) ([]Pause, error)
+	// AdoptPause records a pause that exists only in NATS.
+	AdoptPause(ctx context.Context, consumer string, p Pause) error
 }
 
 // Connect returns a connection that receives from the consumer. It creates the consumer if that does not exist.
@@ -115,6 +121,9 @@ func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (jetstream.Co
 		return nil, err
 	}
 	b.paused = nil
+	if err := b.syncPause(ctx, js, consumer.CachedInfo()); err != nil {
+		return nil, err
+	}
 	if info := consumer.CachedInfo(); info.TimeStamp.Sub(info.Created) <= time.Minute {
 		err = b.cfg.Registry.TakeOver(ctx, b.cfg.Consumer, info.AckFloor.Stream)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -31,9 +32,39 @@ type Connection struct {
 	strays   atomic.Bool  // one has come more often
 }
 
+// ServerID returns the ID of the NATS server, which is new each time the server starts.
+func (c *Connection) ServerID() string { return c.conn.ConnectedServerId() }
+
 // IsYoung reports whether the connection has been made in the last minute. What other connections had in hand then may
 // come once more, as a new message if another server has the stream now.
 func (c *Connection) IsYoung() bool { return time.Since(c.Since) < time.Minute }
+
+// Follows reports whether d may have been enqueued before the connection was made.
+func (c *Connection) Follows(d *delivery.Delivery) bool {
+	enqueued, known := uuidv7.Time(d.Env.ID)
+	return !known || enqueued.Before(c.Since)
+}
+
+// AwaitClose returns an error as soon as the connection is closed for good, or nil when ctx is done. Read notices that only
+// when the worker has room for more messages.
+func (c *Connection) AwaitClose(ctx context.Context) error {
+	closed := c.conn.StatusChanged(nats.CLOSED)
+	defer c.conn.RemoveStatusListener(closed)
+	if !c.conn.IsClosed() {
+		select {
+		case <-closed:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	if err := c.conn.LastError(); err != nil {
+		return fmt.Errorf("%w: %w", ErrLost, err)
+	}
+	return ErrClosed
+}
+
+// ErrLost reports a connection that has failed and does not reconnect.
+var ErrLost = errors.New("the connection to NATS was lost")
 
 // Read hands deliveries to accept until ctx is done. It asks for as many as there is room for: those that wait in the
 // client's own buffer would be delivered again after AckWait.

@@ -52,7 +52,11 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 		return nil, err
 	}
 	if info == nil {
-		c, err := b.put(ctx, js, b.consumerConfig(), js.CreateConsumer)
+		cfg, err := b.newConsumerConfig(ctx)
+		if err != nil {
+			return nil, err
+		}
+		c, err := b.put(ctx, js, cfg, js.CreateConsumer)
 		if !errors.Is(err, jetstream.ErrConsumerExists) {
 			return c, err
 		}

@@ -31,11 +31,20 @@ type Calls struct {
 // Stuck returns how many handlers were abandoned and still run.
 func (c *Calls) Stuck() int { return int(c.stuck.Load()) }
 
-// Longer returns the calls that take longer than d.
+// Expose marks the external calls that are running now, so that Longer returns them however short they are.
+func (c *Calls) Expose() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for call := range c.all {
+		call.exposed = call.outside
+	}
+}
+
+// Longer returns the calls that have been running for longer than d, and the calls that Expose has marked.
 func (c *Calls) Longer(d time.Duration) []*Call {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.DeleteFunc(slices.Collect(maps.Keys(c.all)), func(c *Call) bool { return c.duration() < d })
+	return slices.DeleteFunc(slices.Collect(maps.Keys(c.all)), func(c *Call) bool { return !c.exposed && c.duration() < d })
 }
 
 // Has reports whether a call for the message id goes on that has begun before a time.
@@ -43,7 +52,7 @@ func (c *Calls) Has(id uuid.UUID, before time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for call := range c.all {
-		if call.Began.Before(before) && slices.ContainsFunc(call.Messages, func(d *delivery.Delivery) bool { return d.Env.ID == id }) {
+		if !call.failed.Load() && call.Began.Before(before) && slices.ContainsFunc(call.Messages, func(d *delivery.Delivery) bool { return d.Env.ID == id }) {
 			return true
 		}
 	}
@@ -57,6 +66,9 @@ type Call struct {
 	Log      log
 
 	of        *Calls
+	outside   bool        // it runs outside of a transaction
+	exposed   bool        // guarded by of.mu
+	failed    atomic.Bool // its next attempt may follow before it is unlisted
 	cancel    context.CancelFunc
 	cancelled atomic.Bool               // its message was cancelled
 	ended     atomic.Pointer[time.Time] // when its handler returned, if it stays listed after that
@@ -73,7 +85,7 @@ type Progress struct {
 }
 
 func (c *Calls) begin(ds []*delivery.Delivery, tx pgx.Tx, cancel context.CancelFunc) *Call {
-	this := &Call{of: c, Messages: ds, Began: time.Now(), cancel: cancel}
+	this := &Call{of: c, Messages: ds, Began: time.Now(), cancel: cancel, outside: tx == nil}
 	if tx != nil && tx.Conn() != nil {
 		tx.Conn().PgConn().CustomData()[onConn] = this
 	}
@@ -92,7 +104,7 @@ func (c *Call) unlist() {
 	delete(c.of.all, c)
 }
 
-// HasEnded reports whether a call of RunOutside has succeeded. It is then listed only until its result is committed.
+// HasEnded reports whether the handler of a call of RunOutside has returned. It is then listed only until its result is committed.
 func (c *Call) HasEnded() bool { return c.ended.Load() != nil }
 
 // duration does not include the wait for the COMMIT.

@@ -14,7 +14,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/cause"
 )
 
-var errGoexit = errors.New("handler called runtime.Goexit")
+var (
+	errGoexit     = errors.New("handler called runtime.Goexit")
+	errNotStarted = errors.New("the worker starts no more calls")
+)
 
 type outcome struct {
 	results []*string
@@ -23,30 +26,31 @@ type outcome struct {
 
 // Run calls the handler of ds in tx.
 func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
-	call, results, err := c.run(ctx, tx, ds)
+	call, results, err := c.run(ctx, context.Background(), tx, ds)
 	call.unlist()
 	return results, err
 }
 
-// RunOutside calls the handler of d outside of a transaction, and decides how d ended. A call that has succeeded stays in
-// the list until the caller has tried to commit its result and calls unlist. Until that COMMIT, only the list keeps
-// another delivery of the message from repeating the call.
-func (c *Calls) RunOutside(ctx context.Context, d *delivery.Delivery) (unlist func()) {
-	call, results, err := c.run(ctx, nil, []*delivery.Delivery{d})
-	if err != nil {
-		call.unlist() // the next attempt may follow at once
-		err = d.Handler.Judge.Interpret(err, d.MetFailure())
-		d.Decide(nil, d.Blame(err))
-		return func() {}
-	}
+// RunOutside calls the handler of d outside of a transaction, and decides how d ended. If open is done, it does not call the
+// handler, and d stays undecided. The call stays in the list until the caller has tried to commit its outcome and calls
+// unlist. Until that COMMIT, only the list keeps another delivery of the message from repeating the call.
+func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unlist func()) {
+	call, results, err := c.run(ctx, open, nil, []*delivery.Delivery{d})
 	call.ended.Store(new(time.Now()))
-	d.Decide(results[0], nil)
+	switch {
+	case errors.Is(err, errNotStarted):
+	case err != nil:
+		call.failed.Store(true)
+		d.Decide(nil, d.Blame(d.Handler.Judge.Interpret(err, d.MetFailure())))
+	default:
+		d.Decide(results[0], nil)
+	}
 	return call.unlist
 }
 
 // run lists a call, and runs the handler in a goroutine of its own: so a panic and a Goexit become errors, and a handler
 // that ignores its context can be left behind. Go cannot stop it.
-func (c *Calls) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (call *Call, _ []*string, err error) {
+func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Delivery) (call *Call, _ []*string, err error) {
 	h := ds[0].Handler
 	limit := h.Limits.Timeout
 	ctx, cancel := context.WithTimeoutCause(delivery.Traced(ctx, ds), limit, verdict.ErrTimeout)
@@ -58,6 +62,9 @@ func (c *Calls) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (ca
 		copies[i].Declined = false
 	}
 	call = c.begin(own, tx, cancel)
+	if open.Err() != nil { // checked after begin, so that Expose sees every call that starts
+		return call, nil, errNotStarted
+	}
 	defer func() {
 		err = call.end(err)
 		if len(ds) == 1 { // else nobody knows which message it is about

@@ -50,6 +50,7 @@ type Delivery struct {
 	Postponed   bool // it has waited in Postgres for this consumer alone: NATS has it no more
 	PassedOn    bool // from the queue of batches to that of calls
 	MayBeAtWork bool // another worker may run it although the broker has delivered it again
+	AfterCrash  bool // a worker crashed while it may have had the message from a NATS server that has since been lost
 
 	Noted     bool   // this attempt is on record, as one that did not end
 	waited    bool   // it is on record that its handler was busy
@@ -192,9 +193,10 @@ func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
 func (d *Delivery) IsSuspect() bool { return d.broken >= maxBroken-1 }
 
 // Unaccounted reports whether an earlier delivery of d has no attempt on record: a worker may have died of it. A message
-// that waits for its turns is published anew for each attempt, so NATS counts its deliveries from 1 again.
+// that waits for its turns is published anew for each attempt, so NATS counts its deliveries from 1 again. So it does after
+// the loss of an embedded server.
 func (d *Delivery) Unaccounted() bool {
-	return d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered()
+	return d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered() || d.AfterCrash
 }
 
 // MetFailure reports whether d has waited for its busy handler, or failed, before this run.

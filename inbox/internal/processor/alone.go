@@ -25,6 +25,9 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 	last := first
 	for d := first; d != nil; d = d.Next {
 		if err := p.runAlone(ctx, d); err != nil {
+			if d != first {
+				p.releaseTurn(ctx, first)
+			}
 			return err
 		}
 		last = d
@@ -35,6 +38,25 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 	}
 	p.Broker.Ack(ctx, first, delivery.OutcomeCommitted)
 	return nil
+}
+
+// releaseTurn frees the turn that was passed on from first. Redelivering first does the same, but its server may be gone.
+func (p *Processor) releaseTurn(ctx context.Context, first *delivery.Delivery) {
+	err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.EndTurns(b, []*delivery.Delivery{first}, nil) })
+	if err != nil {
+		p.Log.LogAttrs(ctx, slog.LevelDebug, "could not release a turn, so the next message is delayed", first.Attrs(err)...)
+	}
+}
+
+// cleanUp commits the statements that queue adds, even if the worker is stopping.
+func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
+	defer cancel()
+	return database.Transact(ctx, p.Postgres.Pool, func(tx pgx.Tx) error {
+		var b pgx.Batch
+		queue(&b)
+		return tx.SendBatch(ctx, &b).Close()
+	})
 }
 
 // runAlone runs d by itself until it is settled. If a worker may have died of it, that is on record meanwhile.
@@ -83,14 +105,7 @@ func (p *Processor) noteAttempt(ctx context.Context, d *delivery.Delivery) error
 
 // removeAttempt is for a transaction that failed. Should this fail too, the attempt counts.
 func (p *Processor) removeAttempt(ctx context.Context, d *delivery.Delivery) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
-	defer cancel()
-	err := database.Transact(ctx, p.Postgres.Pool, func(tx pgx.Tx) error {
-		var b pgx.Batch
-		p.Inbox.RemoveAttempt(&b, d)
-		return tx.SendBatch(ctx, &b).Close()
-	})
-	if err != nil {
+	if err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.RemoveAttempt(b, d) }); err != nil {
 		p.Log.LogAttrs(ctx, slog.LevelWarn, "interrupted attempt stays on record", d.Attrs(err)...)
 	}
 }
@@ -100,12 +115,8 @@ func (p *Processor) keepCursor(ctx context.Context, d *delivery.Delivery) {
 	if d.StoppedAt == "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
-	defer cancel()
-	err := database.Transact(ctx, p.Postgres.Pool, func(tx pgx.Tx) error {
-		var b pgx.Batch
-		p.Inbox.KeepCursors(&b, []*delivery.Delivery{d}, func(d *delivery.Delivery) string { return d.StoppedAt })
-		return tx.SendBatch(ctx, &b).Close()
+	err := p.cleanUp(ctx, func(b *pgx.Batch) {
+		p.Inbox.KeepCursors(b, []*delivery.Delivery{d}, func(d *delivery.Delivery) string { return d.StoppedAt })
 	})
 	if err != nil {
 		p.Log.LogAttrs(ctx, slog.LevelWarn, "the next attempt goes on a little earlier: the last cursor is not kept", d.Attrs(err)...)
@@ -115,8 +126,11 @@ func (p *Processor) keepCursor(ctx context.Context, d *delivery.Delivery) {
 // attempt runs d, and insists on putting the end of that on record.
 func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) error {
 	if d.RunsOutside() {
-		unlist := p.Calls.RunOutside(ctx, d)
+		unlist := p.Calls.RunOutside(ctx, p.Open, d)
 		defer unlist()
+		if !d.Decided {
+			return transact.ErrHalt
+		}
 		if ctx.Err() != nil && d.Failure != nil {
 			p.keepCursor(ctx, d)
 			return fmt.Errorf("%w: %w", transact.ErrHalt, d.Failure)

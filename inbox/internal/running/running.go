@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -36,11 +37,12 @@ type List struct {
 	Consumer string
 	Log      *slog.Logger
 
-	name   string
-	conn   *pgx.Conn
-	rows   map[uuid.UUID]listed
-	needed time.Time // the last time that there was a long call or a row
-	asked  time.Time // the last time that it looked for cancelled messages
+	mu      sync.Mutex // guards the fields below
+	stopped bool       // Run has returned
+	conn    *pgx.Conn
+	rows    map[uuid.UUID]listed
+	needed  time.Time // the last time that there was a long call or a row
+	asked   time.Time // the last time that it looked for cancelled messages
 }
 
 // listed is a row as it was last written.
@@ -54,26 +56,29 @@ type listed struct {
 
 // Run keeps the rows until ctx is done, and then removes them. An error only means that people see less.
 func (l *List) Run(ctx context.Context) {
-	host, err := os.Hostname()
-	if err != nil {
-		host = "localhost"
-	}
-	l.name, l.rows = fmt.Sprintf("%s/%d", host, os.Getpid()), map[uuid.UUID]listed{}
 	for wait.Sleep(ctx, lookEvery) {
 		if err := l.look(ctx); err != nil && ctx.Err() == nil {
 			l.Log.LogAttrs(ctx, slog.LevelDebug, "what is at work cannot be listed, will try again", slog.Any("error", err))
-			l.close(ctx)
 			wait.Sleep(ctx, longCall)
 		}
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stopped = true
 	if l.conn != nil && len(l.rows) > 0 {
 		if err := l.write(ctx, nil); err != nil {
 			l.Log.LogAttrs(ctx, slog.LevelDebug, "what was at work stays listed for some seconds", slog.Any("error", err))
 		}
 	}
 	l.close(ctx)
+}
+
+// ListAll lists every external call that is running, however short it is. When it returns nil, other workers can see them.
+func (l *List) ListAll(ctx context.Context) error {
+	l.Calls.Expose()
+	return l.look(ctx)
 }
 
 func (l *List) close(ctx context.Context) {
@@ -83,7 +88,17 @@ func (l *List) close(ctx context.Context) {
 	}
 }
 
-func (l *List) look(ctx context.Context) error {
+func (l *List) look(ctx context.Context) (err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.stopped {
+		return nil
+	}
+	defer func() {
+		if err != nil {
+			l.close(ctx)
+		}
+	}()
 	long := map[uuid.UUID]listed{}
 	for _, c := range l.Calls.Longer(longCall) {
 		for _, d := range c.Messages {
@@ -100,12 +115,19 @@ func (l *List) look(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, listedFor)
 	defer cancel()
 	if l.conn == nil || l.conn.IsClosed() {
-		var err error
 		if l.conn, err = connectAs(ctx, l.Pool); err != nil {
 			return fmt.Errorf("connect: %w", err)
 		}
 	}
 	return l.write(ctx, long)
+}
+
+func workerName() string {
+	host, err := os.Hostname()
+	if err != nil {
+		host = "localhost"
+	}
+	return fmt.Sprintf("%s/%d", host, os.Getpid())
 }
 
 // connectAs opens a connection as the pool does, and not in it.
@@ -157,7 +179,7 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 		b.Queue(unlistSQL, l.Consumer, gone)
 	}
 	if len(due) > 0 {
-		b.Queue(listSQL, l.Consumer, l.name, listedFor, due, subjects, attempts, ages, percents, notes)
+		b.Queue(listSQL, l.Consumer, workerName(), listedFor, due, subjects, attempts, ages, percents, notes)
 	}
 	store.Store{Consumer: l.Consumer}.KeepCursors(&b, moved, func(d *delivery.Delivery) string { return long[d.Env.ID].cursor })
 	if len(long) > 0 && time.Since(l.asked) >= time.Second {

@@ -43,13 +43,19 @@ func (s Store) Look(b *pgx.Batch, ds []*delivery.Delivery) {
 	Ask(b, ds, func(d *delivery.Delivery) { d.Leads = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
 }
 
+// atWorkSQL finds messages that are running, and messages whose next attempt is not due yet. A short delay, up to $3, passes
+// in NATS. A longer one passes in Postgres.
 const atWorkSQL = `
-SELECT message_id, attempt FROM jetbox.running
-WHERE consumer = $1 AND worker <> '' AND expires_at > clock_timestamp() AND message_id = ANY ($2)`
+SELECT message_id, attempt, false, false FROM jetbox.running
+WHERE consumer = $1 AND worker <> '' AND expires_at > clock_timestamp() AND message_id = ANY ($2)
+UNION ALL
+SELECT message_id, 0, retry_at <= clock_timestamp() + $3::interval, jetbox.is_postponed(message_id) FROM jetbox.failed_attempt
+WHERE consumer = $1 AND retry_at > clock_timestamp() AND message_id = ANY ($2)`
 
-// findAtWork queues the question which of ds another worker runs. NATS has delivered them once more although nobody has
-// died, as after a failover of NATS. It asks once: later the answer would be this worker's own run. A run whose failure is
-// on record has ended, though its row may stay for a moment.
+// findAtWork queues a query for the deliveries that have come too early, as they do after a failover of NATS: another
+// worker is still running the message, or its last attempt has failed and the retry delay has not passed. Each delivery is
+// checked only once, because later the query would find this worker's own run. A run whose failure is recorded has ended,
+// although its row may stay for a moment.
 func (s Store) findAtWork(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) == 0 {
 		return
@@ -57,12 +63,17 @@ func (s Store) findAtWork(b *pgx.Batch, ds []*delivery.Delivery) {
 	for _, d := range ds {
 		d.MayBeAtWork = false
 	}
-	var attempt int
+	var running int // the attempt
+	var delayed, postponed bool
 	Ask(b, ds, func(d *delivery.Delivery) {
-		if d.State == delivery.New && attempt >= d.Attempt {
+		switch {
+		case d.State != delivery.New:
+		case postponed && !d.HasTurn() && !d.Postponed:
+			d.State = delivery.NotYet
+		case running >= d.Attempt, delayed && !d.HasTurn() && !d.Postponed:
 			d.State = delivery.AtWork
 		}
-	}, []any{&attempt}, atWorkSQL, s.Consumer, delivery.IDs(ds))
+	}, []any{&running, &delayed, &postponed}, atWorkSQL, s.Consumer, delivery.IDs(ds), LongWait)
 }
 
 // Know queues the question what the inbox has of ds.

@@ -64,9 +64,18 @@ func (l *ringLab) tidy() {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(l.t.Context(), 30*time.Second)
 	defer cancel()
-	if err := l.ring.Tidy(ctx); err != nil {
-		l.t.Fatal(err)
+	for more := true; more; {
+		var err error
+		if more, err = l.ring.Tidy(ctx, l.findStragglers); err != nil {
+			l.t.Fatal(err)
+		}
 	}
+}
+
+// findStragglers treats the messages with the subject stuck as unfinished.
+func (l *ringLab) findStragglers(ctx context.Context, child int64, from, to uint32) ([]Straggler, error) {
+	return database.Collect[Straggler](ctx, l.db, "find stragglers", fmt.Sprintf(`SELECT id, xid, 100 AS bytes FROM jetbox.outbox_%d
+		WHERE subject = 'stuck' AND ctid >= '(%d,0)' AND ctid < '(%d,0)'`, child, from, to))
 }
 
 // want checks how many messages the outbox holds. On a busy machine the ring may

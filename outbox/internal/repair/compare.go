@@ -159,7 +159,8 @@ WHERE stream = $1 AND name = $2`
 // set back. Rows over which the relay went back after a loss are empty here: it publishes again what has not ended, and later rows have
 // that. The relay reads them before it asks the consumer: a later message may still be on its way.
 const entriesSQL = `
-SELECT seq, CASE WHEN again THEN 0 ELSE coalesce(first_id, 0) END AS first, coalesce(last_id, 0) AS last, coalesce(stream_created, 0) AS created,
+SELECT seq, NOT again AND seq > coalesce(lag(seq) OVER (ORDER BY seq), $2, 0) + 1 AS after_gap,
+	CASE WHEN again THEN 0 ELSE coalesce(first_id, 0) END AS first, coalesce(last_id, 0) AS last, coalesce(stream_created, 0) AS created,
 	CASE WHEN again THEN 0 ELSE coalesce(stream_seq, 0) END AS stream_seq, pos_id IS NOT NULL AS in_window, clock_timestamp() - published_at AS age
 FROM (
 	SELECT b.*, bool_and(published_at NOT BETWEEN clock_timestamp() - $3::interval AND clock_timestamp()) OVER (ORDER BY seq) AS old,
@@ -171,6 +172,7 @@ WHERE old ORDER BY seq`
 type entry struct {
 	Seq, First, Last, Created, StreamSeq int64
 	InWindow                             bool
+	AfterGap                             bool // the rows of the ledger before it were pruned before they had been compared
 	Age                                  time.Duration
 }
 
@@ -207,13 +209,11 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 	return nil
 }
 
-// resendSQL enqueues again the messages of a batch that have not ended for the consumer, and that do not come again by themselves: for
-// its answer, its next attempt, or its turn, unless this row was its last turn. If a dead letter was redriven, its message has a later row,
-// which is compared in its own batch. On a work queue any consumer may have ended a message. Nearly all are done, which one index tells, so
-// it asks jetbox.ends about the others alone. It sends those again that are older than the inbox: a worker makes dead letters of them.
+// resendSQL enqueues the current rows of a batch again if their messages have not ended for the consumer. On a work queue, any consumer
+// may have ended a message. Nearly all messages are done, which a single index lookup shows, so jetbox.ends is called only for the rest.
+// Messages that are older than the inbox are enqueued too, and a worker turns them into dead letters.
 //
-// A row counts as the last turn of its message if its created_at is not before the message's turn_at. The new row therefore gets at least the
-// created_at of the lost row, even if the clock was set back.
+// The new row gets at least the created_at of the lost row, even if the clock was set back, because currentSQL compares that with turn_at.
 const (
 	resendSQL = `
 WITH before AS (
@@ -230,11 +230,7 @@ WITH before AS (
 )
 INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
 SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, greatest(clock_timestamp(), created_at)
-FROM open o WHERE subject ~ @has AND subject ~ @takes AND message_id NOT IN (SELECT id FROM ended)
-	AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = o.message_id AND NOT a.early AND (a.consumer = @consumer OR @any))
-	AND NOT EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = o.message_id AND (p.consumer = @consumer OR @any))
-	AND NOT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = o.message_id AND (o.turn IS NULL OR w.turn_at IS NULL OR w.turn_at > o.created_at))
-	AND NOT EXISTS (SELECT FROM jetbox.operator_action a WHERE a.message_id = o.message_id AND a.action = 'redrive' AND a.at > o.created_at AND a.at <= clock_timestamp())
+FROM open o WHERE subject ~ @has AND subject ~ @takes AND message_id NOT IN (SELECT id FROM ended) AND ` + currentSQL + `
 ORDER BY id`
 	// The index on xid finds the rows of one poll: those of transactions that have ended since the batch before.
 	ofPollSQL = `jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid)
@@ -247,7 +243,10 @@ ORDER BY id`
 
 // resend enqueues again what is gone of b: it goes the usual way from there.
 func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n int, err error) {
-	maxAge := s.stream.Config.MaxAge
+	maxAge, queue := s.stream.Config.MaxAge, s.stream.Config.Retention == jetstream.WorkQueuePolicy
+	if e.AfterGap && queue { // the entry also stands for the pruned batches, whose stragglers are still in the outbox
+		e.First, e.Last, e.InWindow = 1, math.MaxInt64, false
+	}
 	if e.First == 0 || maxAge > 0 && e.Age > maxAge-time.Second { // what the stream has dropped by its age is no loss
 		return 0, nil
 	}
@@ -265,8 +264,7 @@ func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n
 	}
 	tag, err := tx.Exec(ctx, fmt.Sprintf(resendSQL, rows), pgx.StrictNamedArgs{
 		"stream": of.Stream, "seq": e.Seq, "first": e.First, "last": e.Last, "consumer": of.Name,
-		"any": s.stream.Config.Retention == jetstream.WorkQueuePolicy,
-		"has": has, "takes": streams.Pattern(takes),
+		"any": queue, "has": has, "takes": streams.Pattern(takes),
 	})
 	if err != nil {
 		return 0, fmt.Errorf("compare with inbox: %w", err)

@@ -62,6 +62,9 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 			slog.String("stream", name), slog.Int64("recorded_seq", newest.Last), slog.Uint64("has_seq", has.LastSeq), slog.Bool("recreated", recreated))
 		l.Metrics.Rewinds.Inc()
 	}
+	if err == nil && recreated && info.Config.Retention == jetstream.WorkQueuePolicy {
+		err = resendMoved(ctx, db, name)
+	}
 	if err != nil {
 		return err
 	}

@@ -2,7 +2,6 @@ package repair
 
 import (
 	"context"
-	"fmt"
 	"strconv"
 	"strings"
 
@@ -10,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/outbox/internal/postgres"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
@@ -39,12 +39,19 @@ func xmax(snapshot string) uint64 {
 	return n
 }
 
-// overSQL also finds what waits for its turn or its answer: that comes again by itself. A message that has its turn has two
-// rows in the outbox, and only the one without the turn is over.
-const overSQL = `
-SELECT jetbox.ended_for_all($1, $2) AS id, false AS waits
-UNION ALL SELECT a.message_id, false FROM jetbox.awaited a WHERE a.message_id = ANY ($1) AND NOT a.early
-UNION ALL SELECT w.message_id, true FROM jetbox.waiting w WHERE w.message_id = ANY ($1)`
+// unneededSQL returns the rows of a batch that need not be published again. Most messages have ended, which their IDs
+// alone show. The outbox is read only for the rest.
+const unneededSQL = `
+WITH ended AS MATERIALIZED (
+	SELECT k.id, k.message_id, k.message_id IN (SELECT jetbox.ended_for_all(@messages, @subjects)) AS ended FROM unnest(@ids::bigint[], @messages::uuid[]) AS k (id, message_id)
+), open AS MATERIALIZED (
+	SELECT o.id, o.message_id, o.turn, o.created_at FROM jetbox.outbox o
+	WHERE o.id BETWEEN (SELECT min(id) FROM ended WHERE NOT ended) AND (SELECT max(id) FROM ended WHERE NOT ended)
+		AND (o.id, o.message_id) IN (SELECT * FROM unnest(@ids::bigint[], @messages::uuid[]))
+)
+SELECT id, message_id FROM ended WHERE ended
+UNION ALL
+SELECT o.id, o.message_id FROM open o WHERE NOT ` + currentSQL
 
 // Close closes the connection. It may be called on nil.
 func (w *WayBack) Close() {
@@ -58,27 +65,26 @@ func (w *WayBack) LeaveOut(ctx context.Context, b *records.Batch) error {
 	if w == nil || w.end == 0 || len(b.Rows) == 0 {
 		return nil
 	}
-	var ids []pgtype.UUID
+	var ids []int64
+	var messages []pgtype.UUID
 	var subjects []string
 	for _, r := range b.Rows {
-		ids, subjects = append(ids, pgtype.UUID{Bytes: r.MessageID, Valid: true}), append(subjects, r.Subject)
+		ids, messages, subjects = append(ids, r.ID), append(messages, pgtype.UUID{Bytes: r.MessageID, Valid: true}), append(subjects, r.Subject)
 	}
-	over, waits := map[uuid.UUID]bool{}, map[uuid.UUID]bool{}
-	var id uuid.UUID
-	var waiting bool
-	rows, _ := w.Conn.Query(ctx, overSQL, ids, subjects) // its error comes from the rows again
-	_, err := pgx.ForEachRow(rows, []any{&id, &waiting}, func() error {
-		if waiting {
-			waits[id] = true
-		} else {
-			over[id] = true
-		}
-		return nil
-	})
+	type row struct { // after a restore, two rows can have the same id
+		ID        int64
+		MessageID uuid.UUID
+	}
+	list, err := database.Collect[row](ctx, w.Conn, "find the rows that need not be published again", unneededSQL,
+		pgx.StrictNamedArgs{"ids": ids, "messages": messages, "subjects": subjects, "consumer": "", "any": true})
 	if err != nil {
-		return fmt.Errorf("leave out what has ended: %w", err)
+		return err
 	}
-	b.LeaveOut(func(r *records.Row) bool { return over[r.MessageID] || r.Turn == "" && waits[r.MessageID] })
+	unneeded := make(map[row]bool, len(list))
+	for _, r := range list {
+		unneeded[r] = true
+	}
+	b.LeaveOut(func(r *records.Row) bool { return unneeded[row{r.ID, r.MessageID}] })
 	if !b.After.Open() && xmax(b.After.Snap) >= w.end {
 		w.end = 0 // all that follows is new
 	}

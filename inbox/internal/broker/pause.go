@@ -1,0 +1,69 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// Pause is a pause of a consumer as Postgres has recorded it.
+type Pause struct {
+	Own     bool     // it belongs to the worker's consumer, and not to one that this consumer may be replacing
+	Filters []string // the subjects of the paused consumer
+	Until   time.Time
+}
+
+// recordedPause returns the pause with which the consumer has to be created: its own, or else that of the consumer whose
+// subjects it takes over. It returns nil if there is none.
+func (b *Broker) recordedPause(ctx context.Context) (*Pause, error) {
+	pauses, err := b.cfg.Registry.Pauses(ctx, b.cfg.Consumer)
+	if err != nil {
+		return nil, fmt.Errorf("consumer: %w", err)
+	}
+	for _, p := range pauses {
+		if p.Own || streams.Overlap(p.Filters, b.cfg.FilterSubjects) {
+			return &p, nil
+		}
+	}
+	return nil, nil
+}
+
+// newConsumerConfig returns the configuration for a consumer that does not exist, including its pause.
+func (b *Broker) newConsumerConfig(ctx context.Context) (jetstream.ConsumerConfig, error) {
+	cfg := b.consumerConfig()
+	p, err := b.recordedPause(ctx)
+	if p != nil && p.Until.After(time.Now()) {
+		cfg.PauseUntil = later(cfg.PauseUntil, &p.Until)
+	}
+	return cfg, err
+}
+
+// syncPause makes a consumer of an embedded NATS server agree with Postgres. The server may have kept the consumer from an
+// earlier time as the leader, and missed a pause or resume command since. An external server misses none, and its
+// operator may also pause consumers with other tools, so it is left alone.
+func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *jetstream.ConsumerInfo) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	if embedded, err := b.cfg.Registry.IsEmbedded(ctx); err != nil || !embedded {
+		return err
+	}
+	p, err := b.recordedPause(ctx)
+	switch {
+	case err != nil:
+		return err
+	case p != nil && p.Own:
+		if streams.HasPause(info, p.Until) {
+			return nil
+		}
+		if err := streams.SetPause(ctx, js, b.cfg.Stream, b.cfg.Consumer, p.Until); err != nil {
+			return fmt.Errorf("consumer: restore its pause: %w", err)
+		}
+	case info.Paused:
+		return b.cfg.Registry.AdoptPause(ctx, b.cfg.Consumer, Pause{Filters: streams.Filters(info.Config), Until: *info.Config.PauseUntil})
+	}
+	return nil
+}

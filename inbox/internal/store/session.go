@@ -1,0 +1,55 @@
+package store
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// Session records that a worker is receiving messages from one embedded NATS server. migrations/functions/sessions.sql
+// explains why.
+type Session struct {
+	DB             database.DB
+	Worker         uuid.UUID
+	Stream, Server string
+}
+
+const openSessionSQL = `SELECT jetbox.open_session($1::text::uuid, $2, $3)`
+
+// Open records the session. If NATS is external, it does nothing and returns false.
+func (s Session) Open(ctx context.Context) (opened bool, err error) {
+	err = database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
+		return tx.QueryRow(ctx, openSessionSQL, s.Worker.String(), s.Stream, s.Server).Scan(&opened)
+	})
+	if err != nil {
+		return false, fmt.Errorf("open the worker's session: %w", err)
+	}
+	return opened, nil
+}
+
+const otherSessionsSQL = `SELECT open, crashed FROM jetbox.other_sessions($1, $2, $3)`
+
+// Others reports whether a session on another server is still open, and whether a worker is presumed to have crashed there.
+// With giveUp, the workers whose sessions are still open are presumed to have crashed.
+func (s Session) Others(ctx context.Context, giveUp bool) (open, crashed bool, err error) {
+	err = database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
+		return tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, giveUp).Scan(&open, &crashed)
+	})
+	if err != nil {
+		return false, false, fmt.Errorf("check the sessions of other workers: %w", err)
+	}
+	return open, crashed, nil
+}
+
+const closeSessionSQL = `SELECT jetbox.close_session($1::text::uuid)`
+
+// Close removes the session.
+func (s Session) Close(ctx context.Context) error {
+	return database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
+		return database.Exec(ctx, tx, "close the worker's session", closeSessionSQL, s.Worker.String())
+	})
+}

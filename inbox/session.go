@@ -1,0 +1,76 @@
+package inbox
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/broker"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+const (
+	// handoverTimeout is how long a worker waits for other workers to leave the previous server before it presumes that they
+	// have crashed.
+	handoverTimeout = 3 * time.Second
+	handoverPoll    = 20 * time.Millisecond
+)
+
+// session is a worker's connection to one embedded NATS server. It carries over what the previous server knew about
+// deliveries, by the protocol in migrations/functions/sessions.sql. With an external NATS it does nothing.
+type session struct {
+	store.Session
+	opened   bool
+	suspects atomic.Int64 // how many more deliveries may be the cause of a crash
+}
+
+// openSession returns when no other worker can start a call that it received from a previous server.
+func (w *Worker) openSession(ctx context.Context, c *broker.Connection) (_ *session, err error) {
+	s := &session{Session: store.Session{DB: w.postgres.Pool, Worker: w.id, Stream: w.cfg.Stream, Server: c.ServerID()}}
+	if s.opened, err = s.Open(ctx); err != nil || !s.opened {
+		return s, err
+	}
+	for deadline := time.Now().Add(handoverTimeout); ; wait.Sleep(ctx, handoverPoll) {
+		if c.Check() != nil {
+			return s, broker.ErrClosed // the others may be on the newer server
+		}
+		open, crashed, err := s.Others(ctx, time.Now().After(deadline))
+		if err != nil || !open {
+			if crashed {
+				s.suspects.Store(int64(w.capacity))
+			}
+			return s, err
+		}
+	}
+}
+
+// isSuspect reports whether the next delivery from before the failover may have crashed a worker. A worker holds only the
+// oldest unfinished messages, and these are published again first.
+func (s *session) isSuspect() bool { return s.suspects.Load() > 0 && s.suspects.Add(-1) >= 0 }
+
+// haltWhenSuperseded calls halt as soon as other workers are waiting for this one on a newer server, unless ctx is done first.
+func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {
+	for s.opened && wait.Sleep(ctx, handoverPoll) {
+		if open, _, err := s.Others(ctx, false); err == nil && open { // after an error, the next poll tries again
+			halt()
+		}
+	}
+}
+
+// closeSession lets other workers receive messages from the next server. The caller has already stopped starting calls.
+func (w *Worker) closeSession(ctx context.Context, s *session) {
+	if !s.opened {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handoverTimeout)
+	defer cancel()
+	err := w.list.ListAll(ctx)
+	if err == nil {
+		err = s.Close(ctx)
+	}
+	if err != nil {
+		w.log.LogAttrs(ctx, slog.LevelWarn, "could not hand over running calls to other workers, so some calls may be repeated", slog.Any("error", err))
+	}
+}

@@ -1,0 +1,29 @@
+-- Pauses of consumers. NATS enforces a pause, and jetbox.consumer.paused_until keeps it across the loss of the NATS server.
+
+-- set_pause records the end of a consumer's pause, and returns the previous value. A time in the past resumes the consumer. filters are
+-- the consumer's subjects, by which a consumer that replaces it finds the pause. A consumer without an inbox in this database has no row.
+CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4)
+	FROM jetbox.consumer old WHERE c.stream = $1 AND c.name = $2 AND old.stream = $1 AND old.name = $2
+	RETURNING old.paused_until
+$$;
+
+-- adopt_pause records a pause that a worker has found in NATS, unless Postgres already has one for the consumer.
+CREATE OR REPLACE FUNCTION jetbox.adopt_pause(stream text, name text, until timestamptz, filters text[]) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4) WHERE c.stream = $1 AND c.name = $2 AND c.paused_until IS NULL
+$$;
+
+-- pauses returns the recorded pauses that may apply to a consumer. Its own comes first. Those of the consumers that it may be replacing
+-- follow, the most recently active first: the other consumers of its work queue, and the consumers of streams that are no longer declared.
+CREATE OR REPLACE FUNCTION jetbox.pauses(stream text, name text) RETURNS TABLE (own boolean, filters text[], until timestamptz)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	SELECT c.stream = $1 AND c.name = $2, c.filters, c.paused_until FROM jetbox.consumer c
+	WHERE c.paused_until IS NOT NULL AND (c.stream = $1 AND (c.name = $2 OR c.queue) OR c.stream IN (SELECT f.name FROM jetbox.former_stream f))
+	ORDER BY 1 DESC, c.seen_at DESC
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.set_pause(text, text, timestamptz, text[]), jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.set_pause(text, text, timestamptz, text[]) TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text) TO jetbox_worker;

@@ -1,0 +1,54 @@
+-- How workers move from one embedded NATS server to the next.
+--
+-- The new server does not know which messages the old one had delivered. That matters twice: a message whose external call is still
+-- running must not be started again, and a message that crashes its process must use up its attempts. Recording every delivery in
+-- Postgres would be expensive, so a worker records only which server it is connected to:
+--
+-- 1. Before it receives messages, the worker opens a session.
+-- 2. When it loses the server or stops, it starts no more calls, lists its running calls in jetbox.running, and closes the session.
+-- 3. On the new server, workers wait until the sessions of other servers are closed. Then jetbox.running is complete.
+-- 4. A session that stays open belongs to a worker that has crashed. The first messages of the new server may have caused that, so
+--    workers record an attempt before they run each of them.
+
+-- nats_is_embedded reports whether the relay that leads, or led last, has the NATS server in its own process.
+CREATE OR REPLACE FUNCTION jetbox.nats_is_embedded() RETURNS boolean
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	SELECT EXISTS (SELECT FROM jetbox.broker b WHERE b.url <> '')
+$$;
+
+-- open_session returns false and does nothing if NATS is external.
+CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	IF NOT jetbox.nats_is_embedded() THEN
+		RETURN false;
+	END IF;
+	DELETE FROM jetbox.worker_session s WHERE s.worker = open_session.worker OR s.stream = open_session.stream AND s.crashed_before <> open_session.server;
+	INSERT INTO jetbox.worker_session (worker, stream, server) VALUES (open_session.worker, open_session.stream, open_session.server);
+	RETURN true;
+END $$;
+
+CREATE OR REPLACE FUNCTION jetbox.close_session(worker uuid) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	DELETE FROM jetbox.worker_session s WHERE s.worker = close_session.worker
+$$;
+
+-- other_sessions reports whether a worker of the stream is still connected to another server, and whether one is presumed to have
+-- crashed there. With give_up, the sessions that are still open are marked as crashed first.
+CREATE OR REPLACE FUNCTION jetbox.other_sessions(stream text, server text, give_up boolean, OUT open boolean, OUT crashed boolean)
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	UPDATE jetbox.worker_session s SET crashed_before = $2 WHERE give_up AND s.stream = $1 AND s.server <> $2 AND s.crashed_before IS NULL;
+	SELECT count(*) FILTER (WHERE s.crashed_before IS NULL) > 0, count(*) FILTER (WHERE s.crashed_before = $2) > 0
+	FROM jetbox.worker_session s WHERE s.stream = $1 AND s.server <> $2
+$$;
+
+-- is_postponed reports whether a message is waiting in Postgres for its next attempt, and will be published again from there.
+CREATE OR REPLACE FUNCTION jetbox.is_postponed(message_id uuid) RETURNS boolean
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	SELECT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND w.pattern = '')
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.nats_is_embedded(), jetbox.open_session(uuid, text, text), jetbox.close_session(uuid),
+	jetbox.other_sessions(text, text, boolean), jetbox.is_postponed(uuid) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.nats_is_embedded(), jetbox.open_session(uuid, text, text), jetbox.close_session(uuid),
+	jetbox.other_sessions(text, text, boolean), jetbox.is_postponed(uuid) TO jetbox_worker;

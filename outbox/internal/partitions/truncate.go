@@ -1,0 +1,155 @@
+package partitions
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// Straggler is a row that has to survive the truncation of its partition, because its message is unfinished.
+type Straggler struct {
+	ID    int64
+	XID   uint64
+	Bytes int64
+}
+
+// Finder returns the stragglers in the pages of a partition from page from up to, but not including, page to.
+type Finder func(ctx context.Context, child int64, from, to uint32) ([]Straggler, error)
+
+const (
+	// pagesPerStep is 16 MB, or up to 100,000 rows.
+	pagesPerStep = 2048
+	// Readers of the outbox, including the relay, wait while stragglers are written back. These limits keep that to about a
+	// second. A partition with more stragglers is left as it is until they have finished.
+	maxStragglers     = 100_000
+	maxStragglerBytes = 256 << 20
+)
+
+// scan is a search for stragglers in the partition of one lap.
+type scan struct {
+	lap        int64
+	snapshot   string // rows that are not visible in it may have been missed
+	next, end  uint32 // pages
+	stragglers []Straggler
+	bytes      int64
+}
+
+func (s *scan) done() bool { return s.next >= s.end }
+
+func (s *scan) overflows() bool {
+	return len(s.stragglers) > maxStragglers || s.bytes > maxStragglerBytes
+}
+
+func (s *scan) advance(ctx context.Context, find Finder) error {
+	found, err := find(ctx, s.lap%children, s.next, s.next+pagesPerStep)
+	if err != nil {
+		return err
+	}
+	s.next += pagesPerStep
+	s.stragglers = append(s.stragglers, found...)
+	for _, one := range found {
+		s.bytes += one.Bytes
+	}
+	return nil
+}
+
+const (
+	// An INSERT into the child queues behind our wait for its lock, and all else while we have it.
+	// Without statistics Postgres takes a third of the child for pending, and would read all of it to
+	// find none. If a stream has stood still for long, the look takes too long, and the child stays.
+	quicklySQL = `
+SELECT set_config('lock_timeout', '50ms', true), set_config('statement_timeout', '5s', true),
+	set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)`
+	// A late writer may have put a row with an old id into the child. A stream that walks a backlog
+	// has published what it sees up to its place.
+	pendingSQL = `
+SELECT coalesce(bool_or(coalesce(p.pos_id < $1, false)
+	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax(coalesce(p.snap, '1:1:')) AND (p.takes = '' OR subject ~ p.takes))
+	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip(p.snap))) AND (p.takes = '' OR subject ~ p.takes))), true),
+	pg_current_snapshot()::text, pg_relation_size('jetbox.outbox_%[1]d') / current_setting('block_size')::int
+FROM jetbox.relay_position p`
+	// Nobody can be writing to the child while we hold this.
+	lockChildSQL = `LOCK TABLE jetbox.outbox_%d IN ACCESS EXCLUSIVE MODE`
+	lateSQL      = `
+SELECT EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax($1::text::pg_snapshot))
+	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip($1::text::pg_snapshot))))`
+	truncateSQL = `TRUNCATE jetbox.outbox_%d`
+	compactSQL  = `SELECT jetbox.compact_outbox($1, $2, $3)`
+)
+
+// beginScan returns nil if the partition of lap still holds an unpublished message.
+func (r *Keeper) beginScan(ctx context.Context, lap int64) (s *scan, err error) {
+	err = r.quickly(ctx, lap, func(tx pgx.Tx) (err error) {
+		s, err = checkPublished(ctx, tx, lap)
+		return err
+	})
+	return s, err
+}
+
+// checkPublished returns a new scan if every row in the partition of lap is published, and otherwise nil.
+func checkPublished(ctx context.Context, tx pgx.Tx, lap int64) (*scan, error) {
+	s := &scan{lap: lap}
+	var pending bool
+	if err := tx.QueryRow(ctx, fmt.Sprintf(pendingSQL, lap%children), LastID(lap)).Scan(&pending, &s.snapshot, &s.end); err != nil {
+		return nil, fmt.Errorf("look for pending messages: %w", err)
+	}
+	if pending {
+		return nil, nil
+	}
+	return s, nil
+}
+
+// truncate removes every row of a scanned partition except its stragglers. It does nothing if a row was added or the relay
+// was rewound since the scan began.
+func (r *Keeper) truncate(ctx context.Context, s *scan) (truncated bool, err error) {
+	child := s.lap % children
+	err = r.quickly(ctx, s.lap, func(tx pgx.Tx) error {
+		if published, err := checkPublished(ctx, tx, s.lap); published == nil {
+			return err
+		}
+		if err := database.Exec(ctx, tx, "lock", fmt.Sprintf(lockChildSQL, child)); err != nil {
+			return err
+		}
+		var late bool
+		if err := tx.QueryRow(ctx, fmt.Sprintf(lateSQL, child), s.snapshot).Scan(&late); err != nil {
+			return fmt.Errorf("look for messages that came since: %w", err)
+		}
+		if late {
+			return nil
+		}
+		err := keepOnly(ctx, tx, child, s.stragglers)
+		truncated = err == nil
+		return err
+	})
+	return truncated && err == nil, err
+}
+
+func keepOnly(ctx context.Context, tx pgx.Tx, child int64, stragglers []Straggler) error {
+	if len(stragglers) == 0 {
+		return database.Exec(ctx, tx, "truncate", fmt.Sprintf(truncateSQL, child))
+	}
+	ids, xids := make([]int64, len(stragglers)), make([]uint64, len(stragglers))
+	for i, s := range stragglers {
+		ids[i], xids[i] = s.ID, s.XID
+	}
+	return database.Exec(ctx, tx, "keep unfinished messages", compactSQL, child, ids, xids)
+}
+
+// quickly runs do in a transaction with short timeouts. A timeout is not an error: the next call of Tidy tries again.
+func (r *Keeper) quickly(ctx context.Context, lap int64, do func(pgx.Tx) error) error {
+	err := pgx.BeginFunc(ctx, r.conn, func(tx pgx.Tx) error {
+		if err := database.Exec(ctx, tx, "bound the time", quicklySQL); err != nil {
+			return err
+		}
+		return do(tx)
+	})
+	if database.IsLockTimeout(err) || database.Code(err) == "57014" { // query_canceled
+		r.log.LogAttrs(ctx, slog.LevelDebug, "outbox partition is in use and will be truncated later", slog.Int64("partition", lap%children), slog.Any("error", err))
+		return nil
+	}
+	return err
+}

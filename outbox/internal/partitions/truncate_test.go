@@ -1,0 +1,110 @@
+package partitions
+
+import (
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+)
+
+const stuckRowsSQL = `SELECT coalesce(string_agg(o::text, ' ' ORDER BY id), '') FROM jetbox.outbox o WHERE subject = 'stuck'`
+
+func (l *ringLab) stuckRows() (rows string) {
+	l.t.Helper()
+	if err := l.db.QueryRow(l.t.Context(), stuckRowsSQL).Scan(&rows); err != nil {
+		l.t.Fatal(err)
+	}
+	return rows
+}
+
+func TestRing_StaysSmallAndKeepsAStragglerUnchangedForTenRetentions(t *testing.T) {
+	t.Parallel()
+	l := newRingLab(t)
+	l.exec(`INSERT INTO jetbox.outbox (subject, key, headers, payload_bytes)
+		SELECT 'stuck', 'k', '{"a": "b"}', string_agg(sha256(n::text::bytea), '') FROM generate_series(1, 1000) n`) // large enough for TOAST
+	before := l.stuckRows()
+	for lap := range int64(40) { // a lap lasts a quarter of the retention
+		l.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT 'a', '1' FROM generate_series(1, 10)`)
+		l.publish(2 * time.Hour)
+		l.want(11, "only the straggler and the newest messages are left")
+		l.tidy()
+		l.insert()
+		if last, err := NewestID(t.Context(), l.ring.conn); err != nil || Lap(last) != lap+1 {
+			t.Fatalf("after lap %d the ring is in lap %d, %v: a straggler must not stop it", lap, Lap(last), err)
+		}
+		l.exec(`DELETE FROM jetbox.outbox WHERE id = (SELECT max(id) FROM jetbox.outbox)`)
+	}
+	if after := l.stuckRows(); after != before {
+		t.Errorf("the straggler has changed from %.200s to %.200s", before, after)
+	}
+}
+
+func TestRing_KeepsStragglersWhenItIsFull(t *testing.T) {
+	t.Parallel()
+	l := newRingLab(t)
+	l.insert()
+	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('stuck', '1')`)
+	l.exec(`SELECT setval('jetbox.outbox_id_seq', (7 << 24) + (1 << 23))`)
+	l.insert()
+	l.publish(time.Second)
+	l.want(2, "the oldest partition is needed, so only its straggler stays")
+	if l.stuckRows() == "" {
+		t.Error("the straggler is gone")
+	}
+}
+
+func TestRing_RemovesAStragglerOnceItHasFinished(t *testing.T) {
+	t.Parallel()
+	l := newRingLab(t)
+	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('a', '1'), ('stuck', '1')`)
+	l.publish(2 * time.Hour)
+	l.nextChild()
+	l.want(1, "the straggler stays")
+	l.exec(`UPDATE jetbox.outbox SET subject = 'finished'`)
+	l.ring.visits[0].at = time.Now().Add(-time.Hour)
+	l.want(0, "the partition is searched again after an hour")
+}
+
+func TestRing_SearchesALargePartitionInSteps(t *testing.T) {
+	t.Parallel()
+	l := newRingLab(t)
+	l.exec(`ALTER TABLE jetbox.outbox_0 SET (fillfactor = 10)`)
+	l.exec(`INSERT INTO jetbox.outbox (subject, payload)
+		SELECT CASE WHEN n % 1000 = 0 THEN 'stuck' ELSE 'a' END, to_json(repeat('x', 500)) FROM generate_series(1, 5000) n`) // one row per page
+	l.publish(2 * time.Hour)
+	l.nextChild()
+	if more, err := l.ring.Tidy(t.Context(), l.findStragglers); err != nil || !more {
+		t.Errorf("Tidy returns %v, %v after one step, want more", more, err)
+	}
+	l.want(5, "the stragglers of every step stay")
+}
+
+func TestRing_LeavesAPartitionWithALargeBacklogAsItIs(t *testing.T) {
+	t.Parallel()
+	l := newRingLab(t)
+	l.insert()
+	l.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT 'stuck', '1' FROM generate_series(0, $1::int)`, maxStragglers)
+	l.publish(2 * time.Hour)
+	l.nextChild()
+	l.tidy()
+	l.want(maxStragglers+2, "writing the backlog back would block the relay for too long")
+}
+
+// pg_dump may have taken its snapshot already, and would find the partition empty.
+func TestRing_WritesNoStragglerBackWhileADumpIsRunning(t *testing.T) {
+	t.Parallel()
+	l := newRingLab(t)
+	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('a', '1'), ('stuck', '1')`)
+	l.publish(2 * time.Hour)
+	l.nextChild()
+	cfg := l.ring.conn.Config()
+	cfg.RuntimeParams["application_name"] = "pg_dump"
+	dump, err := pgx.ConnectConfig(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.tidy()
+	l.want(2, "a dump is running")
+	dump.Close(t.Context())
+	l.want(1, "the dump has ended")
+}

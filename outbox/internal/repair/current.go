@@ -1,0 +1,16 @@
+package repair
+
+// currentSQL is true for the outbox row o from which an unfinished message has to be published again if its stream loses it.
+// A message can have several rows, and publishing more than one of them could run its handler twice at the same time.
+//
+// A row is not current if the message is waiting in Postgres, from where it is published when its answer, its next attempt or its
+// turn is due. Of the rows that carry a turn, only the latest is current: its created_at is not before the message's turn_at.
+// A row is also replaced by the copy that an operator's redrive or retry has added. Retrying a message that has a turn adds no copy.
+//
+// The arguments are @consumer, and @any, which is true on a work queue, where it does not matter which consumer has the message.
+const currentSQL = `(
+	NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = o.message_id AND NOT a.early AND (a.consumer = @consumer OR @any) OFFSET 0)
+	AND NOT EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = o.message_id AND (p.consumer = @consumer OR @any) OFFSET 0)
+	AND NOT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = o.message_id AND (o.turn IS NULL OR w.turn_at IS NULL OR w.turn_at > o.created_at) OFFSET 0)
+	AND NOT EXISTS (SELECT FROM jetbox.operator_action a WHERE a.message_id = o.message_id AND a.at > o.created_at AND a.at <= clock_timestamp()
+		AND (a.action = 'redrive' OR a.action = 'try now' AND o.turn IS NULL) OFFSET 0))`

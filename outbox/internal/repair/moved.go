@@ -1,0 +1,39 @@
+package repair
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
+)
+
+// resendMovedSQL finds a row in change only if the relay has not seen the lost stream since the configuration changed. gained lists the
+// streams that were created by that change, each with the snapshot from which it began to read the outbox.
+const resendMovedSQL = `
+WITH change AS MATERIALIZED (
+	SELECT p.takes, p.changed_at FROM jetbox.past_position p
+	WHERE p.stream = @stream AND (SELECT b.reason FROM jetbox.relay_batch b WHERE b.stream = @stream ORDER BY b.seq DESC LIMIT 1) = @declared
+	ORDER BY p.changed_at DESC LIMIT 1
+), gained AS MATERIALIZED (
+	SELECT c.takes AS took, s.takes, b.snap FROM change c, jetbox.relay_stream s JOIN jetbox.relay_batch b ON b.stream = s.name AND b.rewound_to IS NOT NULL
+	WHERE s.name <> @stream AND b.reason = @declared AND b.stream_created IS NULL AND b.published_at >= c.changed_at
+), open AS MATERIALIZED (
+	SELECT o.* FROM jetbox.outbox o
+	WHERE EXISTS (SELECT FROM gained) AND CASE
+		WHEN EXISTS (SELECT FROM gained g WHERE o.subject ~ g.took AND o.subject ~ g.takes AND pg_visible_in_snapshot(o.xid, g.snap))
+		THEN NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) OFFSET 0) END
+)
+INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
+SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, greatest(clock_timestamp(), created_at)
+FROM open o WHERE message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_id FROM open))) AND ` + currentSQL + `
+ORDER BY id`
+
+// resendMoved is for a work queue that was lost in the same deploy that gave some of its subjects to a new stream. Rewinding
+// the lost stream does not publish those subjects, and the new stream finds nothing to move. So their unfinished messages are
+// enqueued again.
+func resendMoved(ctx context.Context, db database.DB, stream string) error {
+	return database.Exec(ctx, db, "enqueue the lost messages of subjects that have moved", resendMovedSQL,
+		pgx.StrictNamedArgs{"stream": stream, "declared": ledger.DeclaredAnew, "consumer": "", "any": true})
+}

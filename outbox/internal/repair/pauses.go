@@ -1,0 +1,49 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+const (
+	pausedConsumersSQL = `SELECT stream, name FROM jetbox.consumer WHERE paused_until IS NOT NULL AND stream IN (SELECT name FROM jetbox.relay_stream)`
+	pausedUntilSQL     = `SELECT paused_until FROM jetbox.consumer WHERE stream = $1 AND name = $2`
+)
+
+// RestorePauses makes the consumers of an embedded NATS server follow the pauses that Postgres has recorded. Workers do the
+// same when they connect. This catches a pause or resume command that reached the old server during a failover.
+func RestorePauses(ctx context.Context, db database.DB, js jetstream.JetStream) error {
+	consumers, err := database.Collect[struct{ Stream, Name string }](ctx, db, "list paused consumers", pausedConsumersSQL)
+	for _, c := range consumers {
+		if failed := restorePause(ctx, db, js, c.Stream, c.Name); failed != nil {
+			err = errors.Join(err, fmt.Errorf("restore the pause of consumer %s of stream %s: %w", c.Name, c.Stream, failed))
+		}
+	}
+	return err
+}
+
+// restorePause reads NATS before Postgres. A command writes them in the opposite order, so its change is never undone here.
+func restorePause(ctx context.Context, db database.DB, js jetstream.JetStream, stream, name string) error {
+	consumer, err := js.Consumer(ctx, stream, name)
+	if errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {
+		return nil // the worker that creates it applies the pause
+	}
+	if err != nil {
+		return err
+	}
+	var until *time.Time
+	if err := db.QueryRow(ctx, pausedUntilSQL, stream, name).Scan(&until); err != nil {
+		return err
+	}
+	if until == nil || streams.HasPause(consumer.CachedInfo(), *until) {
+		return nil
+	}
+	return streams.SetPause(ctx, js, stream, name, *until)
+}

@@ -1,0 +1,169 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
+)
+
+// A watermark says that the messages of some subjects are finished up to a batch of the ledger. Watermarks save a lookup in
+// the inbox for each row, and they cover the messages about which the inbox knows nothing: those of consumers without an inbox
+// in this database, and those that the inbox has forgotten.
+type watermark struct {
+	subjects, except string // regular expressions; an empty except excludes nothing
+	onlyForgotten    bool   // the watermark applies only to messages that are older than the inbox
+	batch            int64
+	snapshot         string // the rows that are visible in it were published up to batch
+}
+
+type watermarks []watermark
+
+func (ms watermarks) args() pgx.StrictNamedArgs {
+	var subjects, except, snapshots []string
+	var forgotten []bool
+	for _, m := range ms {
+		subjects, except, snapshots = append(subjects, m.subjects), append(except, m.except), append(snapshots, m.snapshot)
+		forgotten = append(forgotten, m.onlyForgotten)
+	}
+	return pgx.StrictNamedArgs{"subjects": subjects, "except": except, "snapshots": snapshots, "forgotten": forgotten}
+}
+
+// queue is a work queue as Postgres knows it.
+type queue struct {
+	Name, Takes string
+	Former      bool  // it is no longer declared
+	Unknown     bool  // the stream has just been declared, and may not be a work queue
+	Settled     int64 // the messages up to this batch have left the stream
+}
+
+const queuesSQL = `
+SELECT name, takes, false AS former, queue IS NULL AS unknown, coalesce(settled, 0) AS settled FROM jetbox.relay_stream WHERE queue IS NOT FALSE
+UNION ALL
+SELECT name, takes, true, false, confirmed FROM jetbox.former_stream WHERE queue IS NOT FALSE`
+
+// watermarks returns the subjects of each work queue, as a regular expression, and the watermarks of all work queues.
+func (s Stragglers) watermarks(ctx context.Context) (subjects []string, all watermarks, err error) {
+	queues, err := database.Collect[queue](ctx, s.Conn, "list work queues", queuesSQL)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, q := range queues {
+		if q.Unknown {
+			return nil, nil, fmt.Errorf("the relay has not opened stream %s yet, so it does not know which of its messages are unfinished", q.Name)
+		}
+		marks, err := s.watermarksOf(ctx, q)
+		if err != nil {
+			return nil, nil, fmt.Errorf("stream %s: %w", q.Name, err)
+		}
+		subjects, all = append(subjects, q.Takes), append(all, marks...)
+	}
+	return subjects, all, nil
+}
+
+// localConsumer has its inbox in this database.
+type localConsumer struct {
+	Name      string
+	Filters   []string
+	Confirmed int64 // the messages up to this batch were found in the inbox, or enqueued again
+}
+
+const localConsumersSQL = `
+SELECT name, coalesce(nullif(filters, '{}'), '{>}') AS filters, coalesce(confirmed, 0) AS confirmed FROM jetbox.consumer WHERE stream = $1`
+
+// snapshotSQL returns the snapshot of a batch. If the relay was rewound to an earlier batch since, that batch counts instead.
+const snapshotSQL = `
+WITH RECURSIVE back (seq) AS (SELECT @batch::bigint` + ledger.FurtherBackSQL + `)
+SELECT coalesce((SELECT coalesce(prev_snap, snap) FROM jetbox.relay_batch WHERE stream = @stream AND seq = (SELECT min(seq) FROM back)), '1:1:')::text`
+
+func (s Stragglers) watermarksOf(ctx context.Context, q queue) (watermarks, error) {
+	locals, err := database.Collect[localConsumer](ctx, s.Conn, "list consumers", localConsumersSQL, q.Name)
+	if err != nil {
+		return nil, err
+	}
+	// A message that has left the stream may have been purged. If a local consumer takes its subject, it counts as finished
+	// only once the relay has also compared it with the inbox.
+	var marks watermarks
+	var filters []string
+	for _, c := range locals {
+		filters = append(filters, c.Filters...)
+		marks = append(marks,
+			watermark{subjects: both(q.Takes, c.Filters), batch: min(q.Settled, c.Confirmed)},
+			watermark{subjects: both(q.Takes, c.Filters), batch: c.Confirmed, onlyForgotten: true})
+	}
+	marks = append(marks, watermark{subjects: q.Takes, except: streams.Pattern(filters), batch: q.Settled})
+	if !q.Former {
+		foreign, err := s.foreignWatermarks(ctx, q, locals)
+		if err != nil {
+			return nil, err
+		}
+		marks = append(marks, foreign...)
+	}
+	for i, m := range marks {
+		if err := s.Conn.QueryRow(ctx, snapshotSQL, pgx.StrictNamedArgs{"stream": q.Name, "batch": m.batch}).Scan(&marks[i].snapshot); err != nil {
+			return nil, fmt.Errorf("read the ledger: %w", err)
+		}
+	}
+	return marks, nil
+}
+
+// both returns a regular expression for the subjects that match the regular expression takes and one of filters.
+func both(takes string, filters []string) string {
+	if takes == "" {
+		return streams.Pattern(filters)
+	}
+	return "^(?=" + takes + ")" + streams.Pattern(filters)
+}
+
+const deliveredSQL = `SELECT coalesce(max(seq), 0) FROM jetbox.relay_batch WHERE stream = $1 AND stream_created = ANY ($2) AND stream_seq <= $3`
+
+// foreignWatermarks returns how far the consumers without an inbox in this database have got. Postgres never learns when such
+// a consumer finishes a message, so a message counts as finished once it has been delivered.
+func (s Stragglers) foreignWatermarks(ctx context.Context, q queue, locals []localConsumer) (marks watermarks, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	stream, err := s.JS.Stream(ctx, q.Name)
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	info := stream.CachedInfo()
+	if info.State.Msgs == 0 || info.State.Consumers == 0 {
+		return nil, nil // q.Settled says all that there is to know
+	}
+	var consumers []*jetstream.ConsumerInfo
+	list := stream.ListConsumers(ctx)
+	for c := range list.Info() {
+		if !slices.ContainsFunc(locals, func(l localConsumer) bool { return l.Name == c.Name }) {
+			consumers = append(consumers, c)
+		}
+	}
+	if err := list.Err(); err != nil {
+		return nil, fmt.Errorf("list consumers: %w", err)
+	}
+	created := []int64{streams.Incarnation(info).UnixNano(), info.Created.UnixNano()}
+	for _, c := range consumers {
+		m, delivered := watermark{subjects: q.Takes}, c.Delivered.Stream
+		if filters := streams.Filters(c.Config); len(filters) > 0 {
+			m.subjects = both(q.Takes, filters)
+		}
+		if c.NumPending == 0 && delivered > 0 {
+			delivered = info.State.LastSeq
+		}
+		if err := s.Conn.QueryRow(ctx, deliveredSQL, q.Name, created, int64(delivered)).Scan(&m.batch); err != nil {
+			return nil, fmt.Errorf("read the ledger: %w", err)
+		}
+		marks = append(marks, m)
+	}
+	return marks, nil
+}
