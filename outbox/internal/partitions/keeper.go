@@ -75,14 +75,15 @@ func (r *Keeper) Tidy(ctx context.Context, find Finder) (more bool, err error) {
 }
 
 // expiredSQL returns the size of a partition, and whether its retention has passed. That is the case if later ids were
-// published longer ago than the retention, or if nothing was published since then.
+// published longer ago than the retention. Without later messages, it is the case after two weeks, the inbox's default
+// retention, so that a straggler becomes a dead letter in an idle system too.
 //
 // On a stream that is not a work queue, the relay must also have compared the lap with the inbox of every active consumer.
 // Work queues need no such condition, because their unfinished messages are kept as stragglers.
 const expiredSQL = StreamsSQL + `
 SELECT pg_relation_size('jetbox.outbox_%d'),
 	(EXISTS (SELECT FROM jetbox.relay_batch WHERE last_id > $1 AND published_at < now() - $2::interval)
-		OR NOT EXISTS (SELECT FROM streams s WHERE now() - $2::interval <= (
+		OR NOT EXISTS (SELECT FROM streams s WHERE now() - greatest($2::interval, '14 days') <= (
 			SELECT b.published_at FROM jetbox.relay_batch b WHERE b.stream = s.stream AND b.last_id IS NOT NULL ORDER BY b.last_id DESC LIMIT 1)))
 	AND NOT EXISTS (
 		SELECT FROM jetbox.consumer c JOIN jetbox.relay_batch b ON b.stream = c.stream AND b.seq > coalesce(c.confirmed, 0)

@@ -163,11 +163,7 @@ func TestRing_KeepsTheRowOfALateWriterWithAnOldID(t *testing.T) {
 	if _, err := late.Exec(t.Context(), `INSERT INTO jetbox.outbox (id, subject, payload) VALUES (currval('jetbox.outbox_id_seq'), 'a', '1')`); err != nil {
 		t.Fatal(err)
 	}
-	start := time.Now()
-	l.tidy()
-	if waited := time.Since(start); waited > 5*time.Second {
-		t.Errorf("the ring waited %v for a writer", waited)
-	}
+	l.tidy() // it would time out if it waited for the writer, who commits only afterwards
 	if err := late.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}

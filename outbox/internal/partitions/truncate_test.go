@@ -65,6 +65,18 @@ func TestRing_RemovesAStragglerOnceItHasFinished(t *testing.T) {
 	l.want(0, "the partition is searched again after an hour")
 }
 
+func TestRing_TruncatesTheLastLapOfAnIdleOutboxAfterTwoWeeks(t *testing.T) {
+	t.Parallel()
+	l := newRingLab(t)
+	l.insert()
+	l.publish(13 * 24 * time.Hour)
+	l.nextChild()
+	l.tidy()
+	l.want(1, "no later message was published")
+	l.exec(`UPDATE jetbox.relay_batch SET published_at = now() - interval '15 days'`)
+	l.want(0, "two weeks have passed")
+}
+
 func TestRing_SearchesALargePartitionInSteps(t *testing.T) {
 	t.Parallel()
 	l := newRingLab(t)

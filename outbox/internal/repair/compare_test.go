@@ -118,3 +118,32 @@ func TestConfirm_PassesOverNoBatchThatIsTooYoung(t *testing.T) {
 		t.Errorf("the comparison gets %+v, %v, want the first two batches", got, err)
 	}
 }
+
+func TestConfirm_MissesAStragglerWhoseBatchWasPruned(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	conn := relaytest.Connect(t, db)
+	testenv.Exec(t, db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('ours.x', '1')`)
+	testenv.Exec(t, db, `INSERT INTO jetbox.relay_batch (stream, seq, epoch, snap, n) SELECT 'S', seq, 1, pg_current_snapshot(), 0 FROM generate_series(8, 9) seq`)
+	queue := &jetstream.StreamInfo{Config: jetstream.StreamConfig{Subjects: []string{"ours.>"}, Retention: jetstream.WorkQueuePolicy}}
+	for confirmedUpTo, want := range map[int64]int{2: 1, 7: 0} {
+		entries, err := database.Collect[entry](t.Context(), conn, "read ledger", entriesSQL, "S", confirmedUpTo, time.Duration(0))
+		if err != nil {
+			t.Fatal(err)
+		}
+		gone := 0
+		for _, e := range entries {
+			err := pgx.BeginFunc(t.Context(), conn, func(tx pgx.Tx) error {
+				n, err := resend(t.Context(), tx, confirmed{Stream: "S", Name: "w"}, e, settled{stream: queue})
+				gone += n
+				return err
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		if gone != want {
+			t.Errorf("compared up to batch %d: %d messages are gone, want %d", confirmedUpTo, gone, want)
+		}
+	}
+}

@@ -1,0 +1,226 @@
+package embedded_test
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/embedded"
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+// These tests replace the embedded NATS server. Each start has an empty directory unless the test names one.
+
+type deployment struct {
+	t  *testing.T
+	db *pgxpool.Pool
+}
+
+func newDeployment(t *testing.T) deployment {
+	d := deployment{t, testenv.Database(t)}
+	d.exec(`CREATE TABLE handled (position bigserial, n int, at timestamptz DEFAULT clock_timestamp())`)
+	return d
+}
+
+func (d deployment) start(cfg embedded.Config, handlers ...inbox.Handler) (stop func()) {
+	if cfg.Dir == "" {
+		cfg.Dir = d.t.TempDir()
+	}
+	cfg.Logger = slog.New(slog.NewTextHandler(d.t.Output(), nil))
+	return testenv.Start(d.t, func(ctx context.Context) error { return embedded.Run(ctx, d.db, cfg, handlers...) })
+}
+
+func (d deployment) exec(sql string, args ...any) {
+	d.t.Helper()
+	testenv.Exec(d.t, d.db, sql, args...)
+}
+
+func (d deployment) await(what, condition string, args ...any) {
+	d.t.Helper()
+	testenv.Eventually(d.t, what, func() bool { return testenv.Value[bool](d.t, d.db, `SELECT coalesce((`+condition+`), false)`, args...) })
+}
+
+func (d deployment) send(subject string, n int) {
+	d.t.Helper()
+	d.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ($1, $1, to_json($2::int))`, subject, n)
+}
+
+func (d deployment) awaitPublished() {
+	d.t.Helper()
+	d.await("the outbox to be published", `SELECT bool_and(state = 'sent') FROM jetbox.outbox_status`)
+}
+
+func (d deployment) awaitHandled(want string) {
+	d.t.Helper()
+	d.await("the messages "+want+" to be handled in this order", `SELECT string_agg(n::text, ' ' ORDER BY position) = $1 FROM handled`, want)
+}
+
+func record(subject string) inbox.Handler {
+	return inbox.HandleTx(subject, func(ctx context.Context, tx pgx.Tx, m inbox.Message[int]) (any, error) {
+		_, err := tx.Exec(ctx, `INSERT INTO handled (n) VALUES ($1)`, m.Payload)
+		return nil, err
+	})
+}
+
+func TestRun_PublishesMessagesOlderThanTheRetentionAgainInOrder(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	kept := embedded.Config{Dir: t.TempDir()}
+	stop := d.start(kept, record("jobs.now"))
+	d.send("jobs.later", 1)
+	d.send("jobs.now", 0)
+	d.awaitHandled("0")
+	d.exec(`SELECT setval('jetbox.outbox_id_seq', 1001::bigint << 24)`) // a thousand laps later, in the next partition
+	d.send("jobs.later", 2)
+	d.awaitPublished()
+	d.exec(`SELECT setval('jetbox.outbox_id_seq', 1002::bigint << 24)`)
+	d.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.filler', 'k', '0' FROM generate_series(1, 5000)`) // more than one poll
+	d.send("jobs.later", 3)
+	d.awaitPublished()
+	d.exec(`UPDATE jetbox.relay_batch SET published_at = published_at - interval '3 days'`)
+	testenv.Eventually(t, "the finished message to leave the outbox", func() bool {
+		stop() // a relay cleans up the outbox when it starts, and then only once per minute
+		stop = d.start(kept, record("jobs.now"))
+		return wait.Until(t.Context(), 10*time.Second, func() (bool, error) {
+			return testenv.Value[bool](t, d.db, `SELECT NOT EXISTS (SELECT FROM jetbox.outbox WHERE subject = 'jobs.now')`), nil
+		}) == nil
+	})
+	stop()
+	d.start(embedded.Config{}, record("jobs.now"), record("jobs.later"))
+	d.awaitHandled("0 1 2 3")
+}
+
+func TestRun_LosesNothingWhenADeployMovesASubjectToANewStream(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	queue := func(name string, subjects ...string) jetstream.StreamConfig {
+		return jetstream.StreamConfig{Name: name, Subjects: subjects, Retention: jetstream.WorkQueuePolicy}
+	}
+	var cfg embedded.Config
+	cfg.Relay.Streams = []jetstream.StreamConfig{queue("JOBS", "jobs.>", "mail.>")}
+	stop := d.start(cfg, record("jobs.a"))
+	d.send("mail.a", 1)
+	d.awaitPublished()
+	stop()
+	cfg.Relay.Streams, cfg.Worker.Stream = []jetstream.StreamConfig{queue("JOBS", "jobs.>"), queue("MAIL", "mail.>")}, "MAIL"
+	d.start(cfg, record("mail.a"))
+	d.awaitHandled("1")
+}
+
+func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	const pauseSQL = `SELECT jetbox.set_pause('JOBS', $1, now() + $2::interval, '{jobs.a}')`
+	var cfg embedded.Config
+	cfg.Dir = t.TempDir()
+	stop := d.start(cfg, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	stop()
+	d.exec(pauseSQL, "worker", time.Hour)
+	d.send("jobs.a", 2)
+
+	renamed := embedded.Config{Worker: inbox.WorkerConfig{Consumer: "renamed"}}
+	for _, cfg := range []embedded.Config{cfg, {}, renamed} { // a server that missed the pause, an empty one, and a new consumer
+		stop = d.start(cfg, record("jobs.a"))
+		d.await("the worker", `SELECT count(*) = 1 FROM jetbox.worker_session`)
+		d.awaitPublished()
+		stop() // a stopping worker finishes what it has received
+	}
+	stop = d.start(renamed, record("jobs.a"))
+	d.await("the worker", `SELECT count(*) = 1 FROM jetbox.worker_session`)
+	resumed := testenv.Value[time.Time](t, d.db, `SELECT clock_timestamp()`)
+	d.exec(pauseSQL, "renamed", -time.Hour) // only in Postgres, as when the command reaches a server that is being replaced
+	d.awaitHandled("1 2")
+	if at := testenv.Value[time.Time](t, d.db, `SELECT at FROM handled WHERE n = 2`); at.Before(resumed) {
+		t.Errorf("the message ran %v before the end of the pause", resumed.Sub(at))
+	}
+	stop()
+	d.send("jobs.a", 3)
+	d.start(cfg, record("jobs.a")) // this server still has the paused consumer
+	d.exec(pauseSQL, "worker", -time.Hour)
+	d.awaitHandled("1 2 3")
+}
+
+func TestRun_DoesNotRepeatACallThatIsRunningDuringAHandover(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	var calls atomic.Int32
+	started, release := make(chan struct{}, 2), make(chan struct{})
+	call := inbox.Handle("jobs.call", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
+		calls.Add(1)
+		started <- struct{}{}
+		select {
+		case <-release:
+		case <-ctx.Done():
+		}
+		return nil, ctx.Err()
+	})
+	cfg := embedded.Config{Worker: inbox.WorkerConfig{DrainTimeout: 5 * time.Minute, HandlerTimeout: 5 * time.Minute}}
+	leader, stopLeader := context.WithCancel(t.Context())
+	defer stopLeader()
+	first := cfg
+	first.Dir, first.Logger = t.TempDir(), slog.New(slog.DiscardHandler)
+	testenv.Start(t, func(context.Context) error { return embedded.Run(leader, d.db, first, call, record("jobs.probe")) })
+	d.send("jobs.probe", 1)
+	d.awaitHandled("1")
+	d.send("jobs.call", 0)
+	<-started
+	stopLeader()
+	d.start(cfg, call, record("jobs.probe"))
+	d.await("the rewind", `SELECT count(*) > 0 FROM jetbox.relay_batch WHERE lost_until IS NOT NULL`)
+	d.send("jobs.probe", 2)
+	d.awaitHandled("1 2")
+	close(release)
+	d.await("the call to be recorded", `SELECT count(*) = 3 FROM jetbox.inbox`)
+	if n := calls.Load(); n != 1 {
+		t.Errorf("the handler was called %d times, want once", n)
+	}
+}
+
+// A process that is killed leaves its session open.
+func TestRun_RecordsAnAttemptInAdvanceOnlyAfterACrash(t *testing.T) {
+	t.Parallel()
+	for name, crashed := range map[string]bool{"after a crash": true, "after an orderly stop": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := newDeployment(t)
+			stop := d.start(embedded.Config{}, record("jobs.a"))
+			d.send("jobs.a", 0)
+			d.awaitHandled("0")
+			stop()
+			want := "0 0"
+			if crashed {
+				d.exec(`INSERT INTO jetbox.worker_session (worker, stream, server) VALUES (gen_random_uuid(), 'JOBS', 'gone')`)
+				want = "0 1"
+			}
+			d.send("jobs.a", 0)
+			d.start(embedded.Config{}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
+				_, err := tx.Exec(ctx, `INSERT INTO handled (n) SELECT count(*) FROM jetbox.failed_attempt`)
+				return nil, err
+			}))
+			d.awaitHandled(want)
+		})
+	}
+}
+
+func TestRun_FreesATurnThatACrashedWorkerHadPassedOn(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	stop := d.start(embedded.Config{}, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	stop()
+	d.exec(`INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, turn_at, carrier, carried_until)
+		SELECT 2, jetbox.uuidv7(), '', '', subject, '2', now(), now() - interval '6 seconds', message_id, now() + interval '1 hour' FROM jetbox.outbox`)
+	d.start(embedded.Config{}, record("jobs.a"))
+	d.awaitHandled("1 2")
+}

@@ -1,0 +1,81 @@
+package inbox_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/wire"
+)
+
+const failedOnceSQL = `
+INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) VALUES ($1, 'w', 1, 'no', now() + $2::interval) RETURNING retry_at`
+
+// The server that was counting down the retry delay is gone, and the new one delivers the message immediately.
+func TestWorker_KeepsTheRetryDelayOfAMessageThatIsPublishedAgain(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	id := uuid.Must(uuid.NewV7())
+	e.startReady(e.db, e.config(), e.effect("n"))
+	due := query[time.Time](e, failedOnceSQL, id, 3*time.Second)
+	e.publish("n", "", replayed(id, 1))
+	e.eventuallySettled()
+	e.wantCount(1, "messages processed after the delay", `SELECT count(*) FROM jetbox.inbox WHERE processed_at >= $1`, due)
+}
+
+func TestWorker_DropsTheCopyOfAMessageThatIsWaitingInPostgresForItsNextAttempt(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	id := uuid.Must(uuid.NewV7())
+	due := query[time.Time](e, failedOnceSQL, id, time.Hour)
+	e.exec(`INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, due_at) VALUES (1, $1, '', '', $2, $3)`, id, e.subject("n"), due)
+	e.publish("n", "", replayed(id, 1))
+	e.start(e.config(), e.effect("n"))
+	e.eventuallySettled()
+	e.wantEffects(0)
+	e.wantCount(1, "waiting messages", `SELECT count(*) FROM jetbox.waiting`)
+}
+
+func TestWorker_AddsNoDeadLetterForAMessageThatTheRelayFoundTooOld(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	id := uuidv7.At(time.Now().AddDate(0, -2, 0), uuid.New())
+	e.exec(`INSERT INTO jetbox.dead_letter (message_id, consumer, subject, reason) VALUES ($1, '$relay', $2, 'too old')`, id, e.subject("n"))
+	e.publish("n", "", withID(id))
+	e.start(e.config(), e.effect("n"))
+	e.eventuallySettled()
+	e.wantCount(1, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
+}
+
+// If the lock were released, the relay could give the successor a turn of its own, and exceed the concurrency limit.
+func TestWorker_KeepsPrefetchedSuccessorsLockedAfterAFailure(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.declare(true)
+	head := uuid.Must(uuid.NewV7())
+	e.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ($1, 1)`, e.subject("n"))
+	e.exec(`INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, turn_at)
+		VALUES (1, $1, $2, '', $2, '1', now(), now()), (2, jetbox.uuidv7(), $2, '', $2, '2', now(), NULL)`, head, e.subject("n"))
+	var unlocked atomic.Int32
+	e.start(e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, _ pgx.Tx, m inbox.Message[int]) (none, error) {
+		if m.ID == head {
+			return none{}, errTest
+		}
+		var n int32
+		err := e.db.QueryRow(ctx, `SELECT count(*) FROM (SELECT FROM jetbox.waiting WHERE id = 2 FOR UPDATE SKIP LOCKED) w`).Scan(&n)
+		unlocked.Add(n)
+		return none{}, err
+	}))
+	e.publish("n", "1", withID(head), func(m *wire.Envelope) { m.Turn = uuid.NewString() })
+	testenv.Eventually(t, "the successor to be done", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.inbox`) == 1 })
+	if unlocked.Load() != 0 {
+		t.Error("the successor ran while its row was not locked")
+	}
+}
