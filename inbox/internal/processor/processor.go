@@ -177,6 +177,9 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 	t.Unstarted = later
 	if mode != transact.Alone {
 		along, settled, failure := p.Successors.TakeAlong(ctx, t.Tx, todo)
+		if len(along) > 0 {
+			t.KeepLocks()
+		}
 		todo, t.Settled, err = append(todo, along...), append(t.Settled, settled...), failure
 	}
 	if err == nil {

@@ -102,6 +102,10 @@ func teachUUID(conn *pgx.Conn) {
 	types.TryWrapEncodePlanFuncs = slices.Insert(types.TryWrapEncodePlanFuncs, 0, pgtype.TryWrapEncodePlanFunc(pgxuuid.TryWrapUUIDEncodePlan))
 }
 
+// KeepLocks makes the next call set a new savepoint. Rolling back to the previous one would release the row locks that the
+// transaction has taken since.
+func (t *Transaction) KeepLocks() { t.fresh = false }
+
 // Triage notes how ds end that need no run, and returns the others.
 func (t *Transaction) Triage(ds []*delivery.Delivery) (todo []*delivery.Delivery) {
 	for _, d := range ds {
