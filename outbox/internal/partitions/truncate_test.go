@@ -17,6 +17,13 @@ func (l *ringLab) stuckRows() (rows string) {
 	return rows
 }
 
+// expireLap moves on to the next partition, and publishes all messages longer ago than any retention.
+func (l *ringLab) expireLap() {
+	l.t.Helper()
+	l.publish(15 * 24 * time.Hour)
+	l.nextChild()
+}
+
 func TestRing_StaysSmallAndKeepsAStragglerUnchangedForTenRetentions(t *testing.T) {
 	t.Parallel()
 	l := newRingLab(t)
@@ -57,8 +64,7 @@ func TestRing_RemovesAStragglerOnceItHasFinished(t *testing.T) {
 	t.Parallel()
 	l := newRingLab(t)
 	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('a', '1'), ('stuck', '1')`)
-	l.publish(2 * time.Hour)
-	l.nextChild()
+	l.expireLap()
 	l.want(1, "the straggler stays")
 	l.exec(`UPDATE jetbox.outbox SET subject = 'finished'`)
 	l.ring.visits[0].at = time.Now().Add(-time.Hour)
@@ -83,8 +89,7 @@ func TestRing_SearchesALargePartitionInSteps(t *testing.T) {
 	l.exec(`ALTER TABLE jetbox.outbox_0 SET (fillfactor = 10)`)
 	l.exec(`INSERT INTO jetbox.outbox (subject, payload)
 		SELECT CASE WHEN n % 1000 = 0 THEN 'stuck' ELSE 'a' END, to_json(repeat('x', 500)) FROM generate_series(1, 5000) n`) // one row per page
-	l.publish(2 * time.Hour)
-	l.nextChild()
+	l.expireLap()
 	if more, err := l.ring.Tidy(t.Context(), l.findStragglers); err != nil || !more {
 		t.Errorf("Tidy returns %v, %v after one step, want more", more, err)
 	}
@@ -96,8 +101,7 @@ func TestRing_LeavesAPartitionWithALargeBacklogAsItIs(t *testing.T) {
 	l := newRingLab(t)
 	l.insert()
 	l.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT 'stuck', '1' FROM generate_series(0, $1::int)`, maxStragglers)
-	l.publish(2 * time.Hour)
-	l.nextChild()
+	l.expireLap()
 	l.tidy()
 	l.want(maxStragglers+2, "writing the backlog back would block the relay for too long")
 }
@@ -107,8 +111,7 @@ func TestRing_WritesNoStragglerBackWhileADumpIsRunning(t *testing.T) {
 	t.Parallel()
 	l := newRingLab(t)
 	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('a', '1'), ('stuck', '1')`)
-	l.publish(2 * time.Hour)
-	l.nextChild()
+	l.expireLap()
 	cfg := l.ring.conn.Config()
 	cfg.RuntimeParams["application_name"] = "pg_dump"
 	dump, err := pgx.ConnectConfig(t.Context(), cfg)
