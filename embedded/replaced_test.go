@@ -115,6 +115,27 @@ func TestRun_LosesNothingWhenADeployMovesASubjectToANewStream(t *testing.T) {
 	d.awaitHandled("1")
 }
 
+func TestRun_DoesNotReviveAMessageThatOutlivedItsMaxAgeWhileNothingRan(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	var cfg embedded.Config
+	cfg.Relay.Streams = []jetstream.StreamConfig{{Name: "JOBS", Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy, MaxAge: time.Hour}}
+	stop := d.start(cfg, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	d.exec(`SELECT jetbox.set_pause('JOBS', 'worker', now() + interval '1 day', NULL)`)
+	stop()
+	stop = d.start(cfg, record("jobs.a"))
+	d.send("jobs.a", 2)
+	d.awaitPublished()
+	stop()
+	d.exec(`UPDATE jetbox.relay_batch SET published_at = published_at - interval '2 hours'; UPDATE jetbox.consumer SET paused_until = 'epoch'`)
+	d.send("jobs.a", 3)
+	d.start(cfg, record("jobs.a"))
+	d.awaitHandled("1 3")
+	d.await("the old message to expire", `SELECT count(*) = 1 FROM jetbox.inbox WHERE ended_as = 'expired'`)
+}
+
 func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
 	t.Parallel()
 	d := newDeployment(t)

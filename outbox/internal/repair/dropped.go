@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -15,7 +15,7 @@ const endDroppedSQL = `SELECT jetbox.end_dropped($1, $2, $3, $4)`
 
 // EndDropped notes which messages a stream has dropped for its max_age before a worker processed them. Nobody waits for
 // their end any longer.
-func EndDropped(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, stream string) error {
+func EndDropped(ctx context.Context, db database.DB, js jetstream.JetStream, stream string) error {
 	info, err := streams.Info(ctx, js, stream)
 	if err != nil {
 		return err

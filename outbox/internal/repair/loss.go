@@ -63,7 +63,8 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 		l.Metrics.Rewinds.Inc()
 	}
 	if err == nil && recreated && info.Config.Retention == jetstream.WorkQueuePolicy {
-		err = resendMoved(ctx, db, name)
+		// Messages that have outlived the stream's max_age expire now, so that the rewind does not revive them.
+		err = errors.Join(EndDropped(ctx, db, l.JS, name), resendMoved(ctx, db, name))
 	}
 	if err != nil {
 		return err
