@@ -121,7 +121,7 @@ func (s *settings) proof(h config.Handler) (header http.Header, signWith []strin
 		if err == nil && strings.TrimSpace(secrets) == "" {
 			err = fmt.Errorf("sign_with: %s is not set", h.SignWith)
 		}
-		signWith, errs = strings.Fields(secrets), append(errs, err)
+		signWith, errs = handlers.SplitSecrets(secrets), append(errs, err)
 	}
 	return header, signWith, errors.Join(errs...)
 }
