@@ -20,7 +20,8 @@ type guard struct{ private bool }
 func (g guard) transport() *http.Transport {
 	dialer := &net.Dialer{Timeout: 10 * time.Second, KeepAlive: 30 * time.Second, Control: g.control}
 	return &http.Transport{
-		DialContext:            dialer.DialContext, // and no proxy, which would hide the address
+		DialContext:            dialer.DialContext,
+		Proxy:                  limitSends, // it never selects a proxy, which would hide the address
 		ForceAttemptHTTP2:      true,
 		HTTP2:                  &http.HTTP2Config{SendPingTimeout: silence, PingTimeout: pingTimeout},
 		DisableCompression:     true, // so that maxResult bounds what is read

@@ -10,6 +10,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"net/http"
 	"net/netip"
@@ -128,7 +129,7 @@ func (h *HTTP) send(ctx context.Context, msg inbox.Message[[]byte], p *proof) (*
 
 // post returns no answer, or one whose body is read, as far as that went well.
 func (h *HTTP) post(ctx context.Context, to string, msg inbox.Message[[]byte], p *proof) (*http.Response, []byte, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, bytes.NewReader(msg.Payload))
+	req, err := http.NewRequestWithContext(countSends(ctx), http.MethodPost, to, bytes.NewReader(msg.Payload))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -281,10 +282,11 @@ func patience(first time.Duration, attempt int) time.Duration {
 // delays: messages that wait take the places of others, of every subject.
 const maxRetryAfter = 5 * time.Minute
 
-// retryAfter reads the header: seconds, or a date. Zero is none, or one that has passed.
+// retryAfter parses the header Retry-After, which has a number of seconds or a date. The standard allows only whole seconds,
+// but some rate limiters send a fraction. It returns zero for an invalid value and for a date in the past.
 func retryAfter(text string) time.Duration {
-	if seconds, err := strconv.ParseUint(text, 10, 31); err == nil {
-		return min(time.Duration(seconds)*time.Second, maxRetryAfter)
+	if seconds, err := strconv.ParseFloat(text, 64); err == nil && seconds >= 0 && !math.IsInf(seconds, 0) {
+		return time.Duration(min(seconds, maxRetryAfter.Seconds()) * float64(time.Second))
 	}
 	at, err := http.ParseTime(text)
 	if err != nil {

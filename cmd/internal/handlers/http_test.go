@@ -108,13 +108,14 @@ func TestRetryAfter_IsSecondsOrADateWithinFiveMinutes(t *testing.T) {
 	date := func(d time.Duration) string { return time.Now().Add(d).UTC().Format(http.TimeFormat) }
 	for text, want := range map[string]struct{ from, to time.Duration }{
 		"0": {0, 0}, "7": {7 * time.Second, 7 * time.Second}, "99999": {5 * time.Minute, 5 * time.Minute},
+		"12.5": {12500 * time.Millisecond, 12500 * time.Millisecond}, "99999999999999999999": {5 * time.Minute, 5 * time.Minute},
 		date(-time.Minute): {0, 0}, date(48 * time.Hour): {5 * time.Minute, 5 * time.Minute}, date(time.Minute): {20 * time.Second, time.Minute},
 	} {
 		if got := retryAfter(text); got < want.from || got > want.to {
 			t.Errorf("%s: %v, want %v to %v", text, got, want.from, want.to)
 		}
 	}
-	for _, text := range []string{"", "-1", "1.5", "soon"} {
+	for _, text := range []string{"", "-1", "NaN", "Inf", "soon"} {
 		if retryAfter(text) != 0 {
 			t.Errorf("%q passes for a delay", text)
 		}

@@ -1,0 +1,34 @@
+package handlers
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"sync/atomic"
+)
+
+// If a reused connection is closed before the response, net/http sends a request with an Idempotency-Key again on the next
+// idle connection, without a limit. One repetition is useful, because the server may have closed the connection for being
+// idle. More would let a request that crashes the endpoint do so once for each connection in the pool.
+const maxSends = 2
+
+var errNoResponse = errors.New("the endpoint closed the connection without a response")
+
+type sendsKey struct{}
+
+// countSends returns a context for one request, which counts how often the request is sent.
+func countSends(ctx context.Context) context.Context {
+	sends := new(atomic.Int32)
+	return httptrace.WithClientTrace(context.WithValue(ctx, sendsKey{}, sends), &httptrace.ClientTrace{WroteHeaders: func() { sends.Add(1) }})
+}
+
+// limitSends fails a request that has been sent maxSends times. It is installed as http.Transport.Proxy, the only hook that
+// runs before each repetition and can return an error.
+func limitSends(req *http.Request) (*url.URL, error) {
+	if sends, ok := req.Context().Value(sendsKey{}).(*atomic.Int32); ok && sends.Load() >= maxSends {
+		return nil, errNoResponse
+	}
+	return nil, nil
+}
