@@ -3,6 +3,7 @@ package handlers
 import (
 	"encoding/json"
 	"html"
+	"maps"
 	"net/http"
 	"regexp"
 	"slices"
@@ -30,13 +31,15 @@ func answered(body []byte, sent http.Header, msg inbox.Message[[]byte]) string {
 	if text == "" || strings.ContainsRune(text, 0) { // it is no text
 		return ""
 	}
+	return "\n" + redact(text, slices.Concat(slices.Collect(maps.Values(sent))...), msg)
+}
+
+// redact replaces the configured values, and the values in the message's headers and payload, with … wherever they appear
+// in text. Errors are logged, and are shown to users who may not read payloads.
+func redact(text string, configured []string, msg inbox.Message[[]byte]) string {
 	var secrets []string
-	for _, headers := range []map[string][]string{sent, msg.Headers} {
-		for _, values := range headers {
-			for _, v := range values {
-				secrets = append(secrets, strings.Fields(v)...) // such as Bearer and a token
-			}
-		}
+	for _, v := range slices.Concat(configured, slices.Concat(slices.Collect(maps.Values(msg.Headers))...)) {
+		secrets = append(secrets, strings.Fields(v)...) // such as Bearer and a token
 	}
 	var payload any
 	if json.Unmarshal(msg.Payload, &payload) != nil {
@@ -49,7 +52,7 @@ func answered(body []byte, sent http.Header, msg inbox.Message[[]byte]) string {
 			text = strings.ReplaceAll(text, s, "…")
 		}
 	}
-	return "\n" + text
+	return text
 }
 
 var (

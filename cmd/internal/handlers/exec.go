@@ -1,7 +1,6 @@
 package handlers
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -9,17 +8,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"os/exec"
 	"runtime"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/progress"
 	"github.com/jetboxhq/jetbox/internal/tracing"
 )
 
@@ -37,6 +33,7 @@ type Exec struct {
 	path     string
 	args     []string
 	env      []string
+	secrets  []string // the values of the variables that the configuration passes
 	final    []int
 	declined []int
 }
@@ -51,7 +48,13 @@ func NewExec(cfg ExecConfig) (*Exec, error) {
 	if err := errors.Join(err, missing); err != nil {
 		return nil, err
 	}
-	return &Exec{path: path, args: cfg.Command[1:], env: env, final: cfg.Final, declined: cfg.Declined}, nil
+	e := &Exec{path: path, args: cfg.Command[1:], env: env, final: cfg.Final, declined: cfg.Declined}
+	for _, line := range env {
+		if name, value, _ := strings.Cut(line, "="); slices.Contains(cfg.Pass, name) {
+			e.secrets = append(e.secrets, value)
+		}
+	}
+	return e, nil
 }
 
 // harmless are the variables that every command gets, if they are set.
@@ -79,11 +82,12 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	defer runtime.UnlockOSThread()
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	out, log := window{size: maxResult + 1, tooMuch: end}, window{size: maxLog, slide: true}
+	out, log := window{size: maxResult + 1, tooMuch: end}, window{size: stderrWindow, slide: true}
 	tracing.Inject(ctx, msg.Headers)
 	cmd := exec.CommandContext(ctx, e.path, e.args...)
 	cmd.Env = slices.Concat(e.env, metadataOf(msg))
-	if token := inbox.ResultToken(ctx); token != "" {
+	token := inbox.ResultToken(ctx)
+	if token != "" {
 		cmd.Env = append(cmd.Env, "JETBOX_RESULT_TOKEN="+token)
 	}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(msg.Payload), &out, io.MultiWriter(&log, inbox.Log(ctx))
@@ -105,7 +109,12 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && ctx.Err() == nil && slices.Contains(e.declined, exit.ExitCode()) {
 		return declined(ctx, out.kept)
 	}
-	if err := e.judge(ctx, err, log.String()); err != nil {
+	stderr := ""
+	if err != nil {
+		stderr = redact(log.String(), append(slices.Clip(e.secrets), token), msg)
+		stderr = strings.ToValidUTF8(stderr[max(0, len(stderr)-maxLog):], "")
+	}
+	if err := e.judge(ctx, err, stderr); err != nil {
 		return nil, err
 	}
 	return result(out.kept)
@@ -162,6 +171,9 @@ func (e *Exec) isFinal(status int) bool {
 // maxLog bounds the stderr that an error has.
 const maxLog = 2048
 
+// stderrWindow is how much of stderr is redacted. It is larger than maxLog, so that cutting does not leave part of a secret.
+const stderrWindow = 8 * maxLog
+
 // maxOutput is what a command may write to stdout before it is ended: its result is too large by far.
 const maxOutput = 16 << 20
 
@@ -188,49 +200,3 @@ func (w *window) Write(p []byte) (int, error) {
 }
 
 func (w *window) String() string { return strings.TrimSpace(strings.ToValidUTF8(string(w.kept), "")) }
-
-// hearProgress gives cmd the file descriptor 3, and takes each line that comes there for its progress, or for its cursor, until the
-// caller calls quiet after cmd has ended. Windows has no such descriptors.
-func hearProgress(ctx context.Context, cmd *exec.Cmd) (quiet func(), err error) {
-	if runtime.GOOS == "windows" {
-		return func() {}, nil
-	}
-	r, w, err := os.Pipe()
-	if err != nil {
-		return nil, fmt.Errorf("open a pipe for its progress: %w", err)
-	}
-	cmd.ExtraFiles = []*os.File{w}
-	var hearing sync.WaitGroup
-	hearing.Go(func() {
-		lines := bufio.NewScanner(r)
-		lines.Buffer(nil, 4096)
-		for lines.Scan() {
-			if cursor, ok := strings.CutPrefix(lines.Text(), "cursor="); ok {
-				if progress.IsCursor(cursor) { // otherwise the next attempt goes on from the cursor before
-					inbox.KeepCursor(ctx, cursor)
-				}
-				continue
-			}
-			percent, note := readProgress(lines.Text())
-			inbox.Progress(ctx, percent, note)
-		}
-		_, _ = io.Copy(io.Discard, r) // the command must not wait for us after a line that is too long
-	})
-	return func() {
-		_ = w.Close()
-		_ = r.SetReadDeadline(time.Now().Add(time.Second)) // a process that has left the group may hold on to it
-		hearing.Wait()
-		_ = r.Close()
-	}, nil
-}
-
-// readProgress reads lines such as 40 rendering page 12, 40 % or rendering page 12.
-func readProgress(line string) (percent float64, note string) {
-	line = strings.TrimSpace(line)
-	number, rest, _ := strings.Cut(line, " ")
-	percent, err := strconv.ParseFloat(strings.TrimSuffix(number, "%"), 64)
-	if err != nil || !(percent >= 0 && percent <= 100) { // NaN is neither
-		return -1, line
-	}
-	return percent, strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(rest), "%"))
-}

@@ -62,6 +62,21 @@ func TestExec_TakesItsVerdictFromTheExitStatus(t *testing.T) {
 	}
 }
 
+func TestExec_RemovesSecretsAndPayloadValuesFromItsError(t *testing.T) {
+	t.Parallel()
+	msg := message()
+	msg.Payload = []byte(`{"account": "AC-0815"}`)
+	for _, padding := range []int{0, maxLog - 30} { // with padding, the error begins in the middle of the token
+		e := script(t, fmt.Sprintf(`echo "$API_TOKEN" >&2; head -c %d /dev/zero | tr '\0' . >&2; cat >&2; exit 1`, padding), func(c *ExecConfig) {
+			c.Environ, c.Pass = append(c.Environ, "API_TOKEN=made-up-4711"), []string{"API_TOKEN"}
+		})
+		_, err := e.Call(t.Context(), msg)
+		if text := fmt.Sprint(err); strings.Contains(text, "4711") || strings.Contains(text, "AC-0815") || !strings.Contains(text, `"account"`) {
+			t.Errorf("the error is %q, want the output without the token and the account", strings.ReplaceAll(text, "..", ""))
+		}
+	}
+}
+
 func TestExec_GivesUpAfterTheFinalCodesAloneIfThereAreAny(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

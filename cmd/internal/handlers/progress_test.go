@@ -1,6 +1,10 @@
 package handlers
 
-import "testing"
+import (
+	"slices"
+	"strings"
+	"testing"
+)
 
 func TestReadProgress_TakesANumberAndWords(t *testing.T) {
 	t.Parallel()
@@ -20,6 +24,14 @@ func TestReadProgress_TakesANumberAndWords(t *testing.T) {
 		if percent, note := readProgress(line); percent != want.percent || note != want.note {
 			t.Errorf("%q: %v %q, want %v %q", line, percent, note, want.percent, want.note)
 		}
+	}
+}
+
+func TestLines_ContinueAfterAProgressBarAndAnOverlongLine(t *testing.T) {
+	t.Parallel()
+	got := slices.Collect(lines(strings.NewReader("cursor=1\r\n\r10 %\r20 %\n" + strings.Repeat("x", 3*maxLine) + "\ncursor=2")))
+	if want := []string{"cursor=1", "10 %", "20 %", "cursor=2"}; !slices.Equal(got, want) {
+		t.Errorf("lines = %.100q, want %q", got, want)
 	}
 }
 
