@@ -10,6 +10,19 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
+// resultFormats requests the binary format for the types that value decodes, because their text depends on settings such as
+// DateStyle, extra_float_digits and bytea_output. All other types arrive as text.
+var resultFormats = func() pgx.QueryResultFormatsByOID {
+	formats := pgx.QueryResultFormatsByOID{}
+	for _, oid := range []uint32{
+		pgtype.BoolOID, pgtype.Int2OID, pgtype.Int4OID, pgtype.Int8OID, pgtype.OIDOID, pgtype.XIDOID, pgtype.CIDOID,
+		pgtype.Float4OID, pgtype.Float8OID, pgtype.DateOID, pgtype.TimestampOID, pgtype.TimestamptzOID, pgtype.ByteaOID,
+	} {
+		formats[oid] = pgx.BinaryFormatCode
+	}
+	return formats
+}()
+
 // rows are the rows of a query, of which the first may have been read already.
 type rows struct {
 	pgx.Rows

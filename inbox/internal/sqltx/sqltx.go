@@ -55,7 +55,7 @@ func (c *conn) ExecContext(ctx context.Context, query string, args []driver.Name
 }
 
 func (c *conn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
-	all := append([]any{pgx.QueryResultFormats{pgx.TextFormatCode}}, values(args)...)
+	all := append([]any{resultFormats}, values(args)...)
 	r, err := c.tx.Query(ctx, query, all...)
 	if err != nil {
 		return nil, err
