@@ -46,7 +46,8 @@ type WorkerConfig struct {
 	// RetryDelay is the longest wait for the second attempt. Later waits double, up to 5 minutes, or up to hours where a
 	// handler has Limits.GiveUpAfter. Zero means 1 s.
 	RetryDelay time.Duration
-	// Retry returns how long a message waits after attempt has failed with err. If nil, RetryDelay decides.
+	// Retry returns how long a message waits after attempt has failed with err. If it is nil or panics, RetryDelay
+	// decides.
 	Retry func(attempt int, err error) time.Duration
 	// AckWait is how long the broker waits to hear from a message's worker before it delivers the message to another
 	// worker, 100 ms at least. Zero means 30 s.
@@ -162,12 +163,21 @@ func (c WorkerConfig) ready(handlers []Handler, log *slog.Logger) []*delivery.Ha
 	return list
 }
 
-// retryDelay returns the pauses between the attempts of a handler.
+// retryDelay returns the delays between the attempts of a handler.
 func (c WorkerConfig) retryDelay(l delivery.Limits) verdict.RetryDelay {
-	if c.Retry != nil {
-		return c.Retry
+	doubling := verdict.DoublingRetryDelay(c.RetryDelay, verdict.LongestDelay(l.GiveUpAfter))
+	if c.Retry == nil {
+		return doubling
 	}
-	return verdict.DoublingRetryDelay(c.RetryDelay, verdict.LongestDelay(l.GiveUpAfter))
+	return func(attempt int, err error) (delay time.Duration) {
+		defer func() {
+			if v := recover(); v != nil {
+				delay = doubling(attempt, err)
+				c.Logger.Error("WorkerConfig.Retry panicked, so the default retry delay is used", slog.Int("attempt", attempt), slog.Any("panic", v))
+			}
+		}()
+		return c.Retry(attempt, err)
+	}
 }
 
 // capacity returns how many messages the worker holds at most: twice as many as it runs at once.
