@@ -45,16 +45,26 @@ func New(n, limit int) *Queue {
 	return q
 }
 
+// keyOf returns the key under which deliveries run one at a time, or "" if d can run beside any other. An external call that has
+// its turn already satisfies the order and the limits of its subject, so it waits only for copies of the same message.
+func keyOf(d *delivery.Delivery) string {
+	if d.HasTurn() && d.Handler != nil && d.Handler.Outside {
+		return "\x00" + d.Env.ID.String() // no message key has a control character
+	}
+	return d.Env.Key
+}
+
 // Put adds d to the messages that wait for a batch.
 func (q *Queue) Put(d *delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	c := q.keys[d.Env.Key]
+	key := keyOf(d)
+	c := q.keys[key]
 	if c == nil {
 		c = &chain{}
 	}
-	if d.Env.Key != "" {
-		q.keys[d.Env.Key] = c
+	if key != "" {
+		q.keys[key] = c
 	}
 	if !c.running {
 		q.waiting++
@@ -105,7 +115,7 @@ func (q *Queue) Finish(batch []*delivery.Delivery) {
 	defer q.mu.Unlock()
 	q.busy--
 	for _, d := range batch {
-		c := q.keys[d.Env.Key]
+		c := q.keys[keyOf(d)]
 		if c == nil || !c.running {
 			continue // no key, or seen with an earlier message
 		}
@@ -113,7 +123,7 @@ func (q *Queue) Finish(batch []*delivery.Delivery) {
 		if len(c.ds) > 0 {
 			q.line, q.waiting = append(q.line, c), q.waiting+len(c.ds)
 		} else {
-			delete(q.keys, d.Env.Key)
+			delete(q.keys, keyOf(d))
 		}
 	}
 }

@@ -1,0 +1,41 @@
+package queue
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+)
+
+func TestQueue_RunsExternalCallsOfOneKeyConcurrentlyIfTheyHaveTheirTurn(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		q := New(8, 1)
+		put := func(id uuid.UUID, turn string) {
+			d, err := (&delivery.Stored{MessageID: id, Key: "tenant"}).Delivery(nil, turn)
+			if err != nil {
+				t.Fatal(err)
+			}
+			d.Handler = &delivery.Handler{Outside: true}
+			q.Put(d)
+		}
+		twice := uuid.New()
+		put(twice, "given")
+		put(twice, "given")
+		put(uuid.New(), "given")
+		put(uuid.New(), "")
+		put(uuid.New(), "")
+		done := make(chan struct{})
+		time.AfterFunc(time.Minute, func() { close(done) })
+		running := 0
+		for q.Take(done) != nil {
+			running++
+		}
+		if running != 3 {
+			t.Errorf("%d calls run concurrently, want the two messages with a turn and the first one without", running)
+		}
+	})
+}
