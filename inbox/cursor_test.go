@@ -43,6 +43,21 @@ func TestKeepCursor_HasTheNextAttemptGoOnWhereTheLastOneStopped(t *testing.T) {
 	e.wantCount(0, "cursors of messages that are done", `SELECT count(*) FROM jetbox.kept_cursor`)
 }
 
+func TestKeepCursor_StartsOverAfterAnEmptyCursor(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.publish("n", "")
+	e.start(e.config(), inbox.Handle(e.subject("n"), func(ctx context.Context, m inbox.Message[[]byte]) (string, error) {
+		if m.Attempt == 3 {
+			return "cursor: " + m.Cursor, nil
+		}
+		inbox.KeepCursor(ctx, map[int]string{1: "expired", 2: ""}[m.Attempt])
+		return "", errTest
+	}))
+	e.eventuallySettled()
+	e.wantCount(1, "messages whose last attempt had no cursor", `SELECT count(*) FROM jetbox.inbox WHERE result::text = '"cursor: "'`)
+}
+
 func TestKeepCursor_IsUndoneWithTheWorkOfATransaction(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

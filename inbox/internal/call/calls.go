@@ -75,7 +75,7 @@ type Call struct {
 
 	mu     sync.Mutex
 	said   map[uuid.UUID]Progress // by message; under uuid.Nil what holds for all
-	cursor string                 // where the next attempt goes on
+	cursor *string                // where the next attempt continues, or nil if the handler has kept no cursor
 }
 
 // Progress is what a handler last reported.
@@ -146,15 +146,18 @@ func (c *Call) Report(id uuid.UUID, percent float64, note string) {
 func (c *Call) KeepCursor(cursor string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.cursor = cursor
+	if c.cursor == nil || *c.cursor != cursor {
+		c.cursor = &cursor
+	}
 }
 
-// Cursor returns what was last kept; empty if nothing was, or if the call's work is undone when it fails.
-func (c *Call) Cursor() string {
+// Cursor returns the cursor that was kept last. The pointer changes only when the cursor does. It is nil if no cursor was kept,
+// or if the call's work is rolled back when it fails.
+func (c *Call) Cursor() *string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.Messages[0].Handler.Outside {
-		return ""
+		return nil
 	}
 	return c.cursor
 }

@@ -52,10 +52,10 @@ type Delivery struct {
 	MayBeAtWork bool // another worker may run it although the broker has delivered it again
 	AfterCrash  bool // a worker crashed while it may have had the message from a NATS server that has since been lost
 
-	Noted     bool   // this attempt is on record, as one that did not end
-	waited    bool   // it is on record that its handler was busy
-	StoppedAt string // the cursor that the handler kept in this run, for the next one
-	broken    int    // how many transactions in a row have lost Postgres while they ran it
+	Noted     bool    // this attempt is on record, as one that did not end
+	waited    bool    // it is on record that its handler was busy
+	StoppedAt *string // the cursor that the handler kept in this run, or nil if it kept none
+	broken    int     // how many transactions in a row have lost Postgres while they ran it
 
 	// How the run ended. If Decided, there is no need for another one.
 	Decided   bool

@@ -112,11 +112,11 @@ func (p *Processor) removeAttempt(ctx context.Context, d *delivery.Delivery) {
 
 // keepCursor is for an attempt that ends because the worker stops, and is not put on record.
 func (p *Processor) keepCursor(ctx context.Context, d *delivery.Delivery) {
-	if d.StoppedAt == "" {
+	if d.StoppedAt == nil {
 		return
 	}
 	err := p.cleanUp(ctx, func(b *pgx.Batch) {
-		p.Inbox.KeepCursors(b, []*delivery.Delivery{d}, func(d *delivery.Delivery) string { return d.StoppedAt })
+		p.Inbox.KeepCursors(b, []*delivery.Delivery{d}, func(d *delivery.Delivery) *string { return d.StoppedAt })
 	})
 	if err != nil {
 		p.Log.LogAttrs(ctx, slog.LevelWarn, "the next attempt goes on a little earlier: the last cursor is not kept", d.Attrs(err)...)

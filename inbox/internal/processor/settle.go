@@ -50,7 +50,7 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) error {
 		p.Inbox.Forget(&end, slices.Concat(t.Settled, done, dead)) // AddDeadLetters has copied the attempts into the letters
 		p.Inbox.KeepLogs(&end, t.Ran, t.Failed)
 		p.Inbox.EndPostponed(&end, slices.Concat(t.Settled, t.Ran, dead))
-		p.Inbox.KeepCursors(&end, t.Failed, func(d *delivery.Delivery) string { return d.StoppedAt })
+		p.Inbox.KeepCursors(&end, t.Failed, func(d *delivery.Delivery) *string { return d.StoppedAt })
 		p.Inbox.EndCursors(&end, done)
 		p.Inbox.TakeSteps(&end, done, dead)
 		p.Inbox.EndPayloads(&end, done)

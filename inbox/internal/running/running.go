@@ -50,7 +50,7 @@ type listed struct {
 	message  *delivery.Delivery
 	call     *call.Call
 	progress call.Progress
-	cursor   string
+	cursor   *string
 	at       time.Time
 }
 
@@ -181,7 +181,7 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 	if len(due) > 0 {
 		b.Queue(listSQL, l.Consumer, workerName(), listedFor, due, subjects, attempts, ages, percents, notes)
 	}
-	store.Store{Consumer: l.Consumer}.KeepCursors(&b, moved, func(d *delivery.Delivery) string { return long[d.Env.ID].cursor })
+	store.Store{Consumer: l.Consumer}.KeepCursors(&b, moved, func(d *delivery.Delivery) *string { return long[d.Env.ID].cursor })
 	if len(long) > 0 && time.Since(l.asked) >= time.Second {
 		l.asked = time.Now()
 		l.askCancelled(ctx, &b, long)

@@ -7,12 +7,15 @@ import (
 )
 
 const keepCursorsSQL = `
-INSERT INTO jetbox.kept_cursor AS k (message_id, consumer, cursor) SELECT id, $1, cursor FROM unnest($2::uuid[], $3::text[]) AS c (id, cursor) ORDER BY id
+WITH c AS (SELECT * FROM unnest($2::uuid[], $3::text[]) AS c (id, cursor)),
+	cleared AS (DELETE FROM jetbox.kept_cursor WHERE consumer = $1 AND message_id = ANY (ARRAY (SELECT id FROM c WHERE cursor = '')))
+INSERT INTO jetbox.kept_cursor AS k (message_id, consumer, cursor) SELECT id, $1, cursor FROM c WHERE cursor <> '' ORDER BY id
 ON CONFLICT (message_id, consumer) DO UPDATE SET cursor = excluded.cursor, kept_at = excluded.kept_at`
 
-// KeepCursors keeps where the next attempt at each of ds goes on, if its handler has said so. cursor returns what it said.
-func (s Store) KeepCursors(b *pgx.Batch, ds []*delivery.Delivery, cursor func(*delivery.Delivery) string) {
-	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return cursor(d) != "" }); len(ds) > 0 {
+// KeepCursors stores the cursor of each of ds for its next attempt. A nil cursor changes nothing, and an empty one removes
+// the stored cursor.
+func (s Store) KeepCursors(b *pgx.Batch, ds []*delivery.Delivery, cursor func(*delivery.Delivery) *string) {
+	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return cursor(d) != nil }); len(ds) > 0 {
 		b.Queue(keepCursorsSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, cursor))
 	}
 }
@@ -21,7 +24,7 @@ const endCursorsSQL = `DELETE FROM jetbox.kept_cursor WHERE consumer = $1 AND me
 
 // EndCursors removes the cursors of ds, which are done.
 func (s Store) EndCursors(b *pgx.Batch, ds []*delivery.Delivery) {
-	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Cursor+d.StoppedAt != "" }); len(ds) > 0 {
+	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Cursor != "" || d.StoppedAt != nil }); len(ds) > 0 {
 		b.Queue(endCursorsSQL, s.Consumer, delivery.IDs(ds))
 	}
 }
