@@ -1,4 +1,5 @@
-// Package natsserver runs a NATS server with JetStream inside this process.
+// Package natsserver runs a NATS server with JetStream inside this process. A Server is started and stopped by its
+// caller, as in tests and benchmarks. A Disposable repairs itself by discarding its store.
 package natsserver
 
 import (
@@ -6,9 +7,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
+	"log/slog"
 	"net"
-	"os"
 	"path/filepath"
 	"strconv"
 	"sync"
@@ -19,7 +19,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/datadir"
 )
 
-const startTimeout = 60 * time.Second
+const (
+	startTimeout = 60 * time.Second
+
+	// These files are in the data directory, beside the store.
+	lockFile = "nats.lock"
+	portFile = "nats.port"
+)
 
 // Server is a JetStream server inside this process. It syncs its files every two minutes, as by default. A killed process
 // loses nothing. A power cut can, and the relay then publishes those messages again.
@@ -39,22 +45,11 @@ func Start(dir string, port int, tune ...func(*server.Options)) (*Server, error)
 	if err != nil {
 		return nil, fmt.Errorf("nats server: %w", err)
 	}
-	portFile := filepath.Join(dir, "nats.port")
-	if port == 0 {
-		port = cmp.Or(datadir.LastPort(context.Background(), portFile), server.RANDOM_PORT)
-	}
-	s := &Server{dir: dir, options: server.Options{
-		ServerName: "jetbox", Host: "127.0.0.1", Port: port,
-		JetStream: true, StoreDir: filepath.Join(dir, "nats"),
-		NoSigs: true, DisableJetStreamBanner: true,
-	}}
-	for _, f := range tune {
-		f(&s.options)
-	}
+	s := &Server{dir: dir, options: newOptions(dir, port, tune)}
 	if err := s.Start(); err != nil {
 		return nil, err
 	}
-	if err := datadir.NotePort(portFile, s.options.Port); err != nil {
+	if err := datadir.NotePort(filepath.Join(dir, portFile), s.options.Port); err != nil {
 		return nil, errors.Join(err, s.Stop())
 	}
 	return s, nil
@@ -112,33 +107,47 @@ func (s *Server) Stop() error {
 }
 
 func (s *Server) start() error {
-	unlock, err := datadir.Lock(filepath.Join(s.dir, "nats.lock"))
+	unlock, err := datadir.Lock(filepath.Join(s.dir, lockFile))
 	if err != nil {
 		return err
 	}
-	file, err := os.OpenFile(filepath.Join(s.dir, "nats.log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	running, err := run(s.options, func(slog.Level, string) {})
 	if err != nil {
-		return errors.Join(fmt.Errorf("log: %w", err), unlock())
-	}
-	options := s.options // the server changes its own
-	running, err := run(&options, serverLog{log.New(file, "", log.LstdFlags|log.LUTC|log.Lmicroseconds), make(chan string, 1)})
-	if err != nil {
-		return errors.Join(fmt.Errorf("%w (%s)", err, file.Name()), file.Close(), unlock())
+		return errors.Join(err, unlock())
 	}
 	s.options.Port = running.Addr().(*net.TCPAddr).Port
 	s.running = running
 	s.stop = func() error {
 		shutdown(running)
-		return errors.Join(file.Close(), unlock())
+		return unlock()
 	}
 	return nil
 }
 
-func run(options *server.Options, log serverLog) (*server.Server, error) {
-	s, err := server.NewServer(options)
+// newOptions describes a server on the loopback that stores in dir. Port 0 means the port that it last used there, or any
+// port if that one is taken.
+func newOptions(dir string, port int, tune []func(*server.Options)) server.Options {
+	if port == 0 {
+		port = cmp.Or(datadir.LastPort(context.Background(), filepath.Join(dir, portFile)), server.RANDOM_PORT)
+	}
+	options := server.Options{
+		ServerName: "jetbox", Host: "127.0.0.1", Port: port,
+		JetStream: true, StoreDir: filepath.Join(dir, "nats"),
+		NoSigs: true, DisableJetStreamBanner: true,
+	}
+	for _, f := range tune {
+		f(&options)
+	}
+	return options
+}
+
+// run starts a server that passes its log lines to write, and waits until it accepts connections.
+func run(options server.Options, write func(slog.Level, string)) (*server.Server, error) {
+	s, err := server.NewServer(&options)
 	if err != nil {
 		return nil, err
 	}
+	log := serverLog{write: write, fatal: make(chan string, 1)}
 	s.SetLogger(log, false, false)
 	s.Start()
 	for deadline := time.Now().Add(startTimeout); !s.ReadyForConnections(100 * time.Millisecond); {
@@ -160,24 +169,3 @@ func shutdown(s *server.Server) {
 	s.Shutdown()
 	s.WaitForShutdown()
 }
-
-// serverLog is the server's log. The server's own logger would end this process at a fatal line.
-type serverLog struct {
-	*log.Logger
-	fatal chan string // the first fatal line
-}
-
-// Fatalf notes why the server cannot start.
-func (l serverLog) Fatalf(format string, v ...any) {
-	l.Printf("FATAL "+format, v...)
-	select {
-	case l.fatal <- fmt.Sprintf(format, v...):
-	default:
-	}
-}
-
-func (l serverLog) Errorf(format string, v ...any)  { l.Printf("ERROR "+format, v...) }
-func (l serverLog) Warnf(format string, v ...any)   { l.Printf("WARN "+format, v...) }
-func (l serverLog) Noticef(format string, v ...any) { l.Printf("INFO "+format, v...) }
-func (l serverLog) Debugf(string, ...any)           {}
-func (l serverLog) Tracef(string, ...any)           {}

@@ -1,0 +1,104 @@
+package natsserver
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/nats-io/nats-server/v2/server"
+)
+
+// store is the directory in which a Disposable keeps its streams. It holds these files beside those of NATS.
+type store string
+
+const (
+	ownerFile = "jetbox.owner" // names the database whose messages the store holds
+	inUseFile = "jetbox.inuse" // exists while the server runs, and so remains after a crash
+	probeFile = "jetbox.probe" // is written and removed to test the disk
+)
+
+func (s store) path(name string) string { return filepath.Join(string(s), name) }
+
+// discard removes the store with all its streams.
+func (s store) discard() error { return os.RemoveAll(string(s)) }
+
+// probe returns an error unless a file of the given size can be written.
+func (s store) probe(size int) error {
+	if err := os.WriteFile(s.path(probeFile), make([]byte, size), 0o600); err != nil {
+		_ = os.Remove(s.path(probeFile)) // the file may not exist, and the failed write is the error that matters
+		return err
+	}
+	return os.Remove(s.path(probeFile))
+}
+
+// markInUse syncs the marker, because it has to survive a power cut.
+func (s store) markInUse() error {
+	file, err := os.OpenFile(s.path(inUseFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Sync(), file.Close())
+}
+
+func (s store) markClosed() error { return os.Remove(s.path(inUseFile)) }
+
+// inUse reports whether the marker of a running server exists.
+func (s store) inUse() bool {
+	_, err := os.Stat(s.path(inUseFile))
+	return err == nil
+}
+
+// owner returns the database that the store belongs to. Known is false if none is recorded.
+func (s store) owner() (owner string, known bool, err error) {
+	text, err := os.ReadFile(s.path(ownerFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", false, nil
+	}
+	return string(text), true, err
+}
+
+func (s store) setOwner(owner string) error {
+	return os.WriteFile(s.path(ownerFile), []byte(owner), 0o600)
+}
+
+// storedStream is a stream as its files describe it.
+type storedStream struct {
+	dir       string
+	Retention server.RetentionPolicy `json:"retention"`
+	Metadata  map[string]string      `json:"metadata"`
+}
+
+// streams lists the streams on disk, and returns an error if the configuration of one is unreadable.
+func (s store) streams() ([]storedStream, error) {
+	// The server renames a stream to a hidden directory before it deletes the files.
+	dirs, err := fs.Glob(os.DirFS(string(s)), server.JetStreamStoreDir+"/*/streams/[^.]*")
+	if err != nil {
+		return nil, err
+	}
+	list := make([]storedStream, len(dirs))
+	for i, dir := range dirs {
+		list[i].dir = s.path(filepath.FromSlash(dir))
+		text, err := os.ReadFile(filepath.Join(list[i].dir, server.JetStreamMetaFile))
+		if err == nil {
+			err = json.Unmarshal(text, &list[i])
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read the configuration of stream %s: %w", filepath.Base(dir), err)
+		}
+	}
+	return list, nil
+}
+
+// dropWorkQueues removes the work queues and keeps the streams whose history other programs may read.
+func (s store) dropWorkQueues() error {
+	list, err := s.streams()
+	for _, stream := range list {
+		if stream.Retention == server.WorkQueuePolicy {
+			err = errors.Join(err, os.RemoveAll(stream.dir))
+		}
+	}
+	return err
+}
