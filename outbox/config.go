@@ -56,6 +56,7 @@ type RelayConfig struct {
 	PublishAfterStandby string
 	// OwnBroker says that the NATS server ends with this process, and that other relays have servers of their own, as in
 	// package embedded. A relay that takes the lead then empties its work queues, and publishes again what has not ended.
+	// A relay that loses its server takes no part in the leader election until it has connected again.
 	OwnBroker bool
 	// Lead is called when the relay takes the lead under a new epoch, and runs as long as it leads. If it returns an
 	// error, the relay gives up the lead. Nil does nothing.

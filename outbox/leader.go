@@ -73,10 +73,13 @@ func (l *leader) lead(ctx context.Context) error {
 		l.m.MeasureLag(ctx, conn, true) // it grows while no relay publishes
 		return err
 	}
-	if err := l.lease.Acquire(ctx, func(o lease.Obstacle) { l.standBy(ctx, o) }); err != nil {
+	err = l.acquire(ctx)
+	if l.lease.Epoch > 0 { // also if the server stopped just as the lease was taken
+		defer func() { _ = l.lease.Release() }() // if it cannot, the lease runs out
+	}
+	if err != nil {
 		return err
 	}
-	defer func() { _ = l.lease.Release() }() // if it cannot, the lease runs out
 	l.m.Active.Set(1)
 	defer l.m.Active.Set(0)
 	if err := l.whileRenewing(ctx, l.takeStock); err != nil {
@@ -115,6 +118,21 @@ func (l *leader) connectNATS(ctx context.Context) (err error) {
 		return fmt.Errorf("ensure streams: %w", err)
 	}
 	return nil
+}
+
+// acquire waits for the lease. A relay with a server of its own leaves the election as soon as that server stops, because
+// it could not publish if it won.
+func (l *leader) acquire(ctx context.Context) error {
+	g, waiting := errgroup.WithContext(ctx)
+	watching, done := context.WithCancel(waiting)
+	g.Go(func() error {
+		defer done()
+		return l.lease.Acquire(waiting, func(o lease.Obstacle) { l.standBy(waiting, o) })
+	})
+	if l.cfg.OwnBroker {
+		g.Go(func() error { return l.watch(watching) })
+	}
+	return g.Wait()
 }
 
 // standBy measures the lag only in a pause: else the relay that leads does that.
