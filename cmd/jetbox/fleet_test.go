@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -261,7 +262,8 @@ func TestUp_LeavesALeaderWhoseDiskIsLost(t *testing.T) {
 		execute(t, f.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.plain', '{"n": 0}')`)
 		return one[bool](t, f.db, `SELECT EXISTS (SELECT FROM done)`)
 	})
-	if err := os.RemoveAll(filepath.Join(f.dir, first, "nats")); err != nil {
+	dir := filepath.Join(f.dir, first) // with a file in its place, the directory cannot be created again
+	if err := errors.Join(os.Rename(dir, dir+".lost"), os.WriteFile(dir, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	// NATS has its newest file open, and needs another one after 8 MB.
@@ -269,9 +271,7 @@ func TestUp_LeavesALeaderWhoseDiskIsLost(t *testing.T) {
 	testenv.Eventually(t, "all effects", func() bool {
 		return one[int](t, f.db, `SELECT count(DISTINCT n) FROM done WHERE subject = 'jobs.large'`) == 20
 	})
-	if leader := f.leader(); leader == first {
-		t.Errorf("%s still leads, and its NATS has no disk", leader)
-	}
+	testenv.Eventually(t, "another leader", func() bool { return f.leader() != first })
 }
 
 // The systemd unit of docs/run.md has its data where a person's commands do not look.
@@ -284,4 +284,24 @@ func TestCommands_FindTheNATSOfAJetboxUpInItsDatabase(t *testing.T) {
 		code, stdout, _ := invoke(t, v, "status")
 		return code == exitOK && strings.Contains(stdout, "workers         listening") && !strings.Contains(stdout, "NATS does not answer")
 	})
+}
+
+func TestCommands_ReachTheEmbeddedNATSWithTheOperatorsRoleAlone(t *testing.T) {
+	t.Parallel()
+	f := newUps(t)
+	f.start("a")
+	v := vars{"DATABASE_URL": dsn(f.db.Config().ConnConfig) + "&options=-crole%3Djetbox_operator"}
+	testenv.Eventually(t, "a worker that status sees", func() bool {
+		_, stdout, _ := invoke(t, v, "status", "--json")
+		return regexp.MustCompile(`"requests": ?[1-9]`).MatchString(stdout)
+	})
+	if _, stdout, _ := invoke(t, v, "doctor", "--json"); strings.Contains(stdout, `"check":"nats`) {
+		t.Errorf("doctor = %s, want no finding about NATS", stdout)
+	}
+	for _, tt := range []struct{ command, want string }{{"pause", "true"}, {"resume", "false"}} {
+		succeed(t, v, tt.command, "consumer")
+		testenv.Eventually(t, "the effect of "+tt.command, func() bool {
+			return regexp.MustCompile(`"paused": ?` + tt.want).MatchString(succeed(t, v, "status", "--json"))
+		})
+	}
 }

@@ -189,6 +189,10 @@ func (p *servers) open(ctx context.Context, w console, natsNamed bool) (err erro
 		return nil
 	}
 	p.stop = append(p.stop, p.removeEnvFile)
+	if p.postgres == nil { // commands also find the NATS server in the database, so a full disk does not prevent the start
+		p.moved(p.fleet.Login())
+		return nil
+	}
 	return p.writeEnvFile(p.fleet.Login())
 }
 
@@ -235,7 +239,7 @@ func (p *servers) writeEnvFile(login fleet.Login) error {
 // moved has the commands of this machine ask the NATS that has the streams now.
 func (p *servers) moved(login fleet.Login) {
 	if err := p.writeEnvFile(login); err != nil {
-		p.member.Logger.Warn("commands may ask the wrong NATS", slog.Any("error", err))
+		p.member.Logger.Warn("cannot write the address of the NATS server to jetbox.env", slog.Any("error", err))
 	}
 }
 

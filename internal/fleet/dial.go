@@ -1,10 +1,12 @@
 package fleet
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"net"
 	"time"
 
@@ -12,6 +14,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 const (
@@ -36,7 +39,7 @@ var (
 // another process takes the lead.
 func (m *Member) Dial(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
 	began := time.Now()
-	for complained := false; ; {
+	for {
 		m.mu.Lock()
 		at, here, ending := m.at, m.here, m.ending
 		m.mu.Unlock()
@@ -55,24 +58,37 @@ func (m *Member) Dial(name, inboxPrefix string, more ...nats.Option) (*nats.Conn
 			}
 			next = askAgain
 		}
-		if time.Since(began) > patience {
-			return nil, err
+		if at.URL != "" && at.Owner != m.cfg.Owner && time.Since(began) > m.outOfReach {
+			m.reportUnreachable(here, at, err)
 		}
-		if at.URL != "" && time.Since(began) > outOfReach && !complained {
-			complained = true
-			m.complain(at)
+		if time.Since(began) > patience {
+			return nil, m.explain(at, err)
 		}
 		select {
 		case <-here.Done():
-			began, complained = time.Now(), false
+			began = time.Now()
 		case <-time.After(next):
 		}
 	}
 }
 
+// explain returns the known cause of a failure to dial an address, or else err.
+func (m *Member) explain(at address, err error) error {
+	if at.Owner == m.cfg.Owner {
+		return cmp.Or(m.server.Trouble(), err)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return cmp.Or(m.unreachable, err)
+}
+
 // dial connects to one address while the members are there.
 func (m *Member) dial(here context.Context, at address, name, inboxPrefix string, more []nats.Option) (*nats.Conn, error) {
-	conn, err := at.dial(name, inboxPrefix, append(more[:len(more):len(more)], nats.NoReconnect(), nats.SetCustomDialer(dialer{here}))...)
+	target := at
+	if at.Owner == m.cfg.Owner && at.URL == m.own.URL {
+		target = m.loopback() // the leader's worker runs even if the advertised address is wrong
+	}
+	conn, err := target.dial(name, inboxPrefix, append(more[:len(more):len(more)], nats.NoReconnect(), nats.SetCustomDialer(dialer{here}))...)
 	if err != nil {
 		return nil, err
 	}
@@ -88,6 +104,10 @@ func (m *Member) dial(here context.Context, at address, name, inboxPrefix string
 		}
 	}
 	m.conns[conn] = true
+	if m.unreachable != nil {
+		m.unreachable = nil
+		wait.Signal(m.changed)
+	}
 	return conn, nil
 }
 
@@ -102,16 +122,29 @@ func (a address) dial(name, inboxPrefix string, more ...nats.Option) (*nats.Conn
 	return natsconn.Config{URL: a.URL, Token: a.Token}.Dial(name, inboxPrefix, more...)
 }
 
-// Server returns how to connect to the server of the process that leads, for a command that is no member. It returns nil if
-// there is none, or if the role of db may not know.
+const serverSQL = `SELECT url, certificate, relay_token, worker_token, operator_token FROM jetbox.live_broker`
+
+// Server returns a function that connects to the leader's embedded server, for a command that is not a member. It returns
+// nil if no such leader is connected to this database, as in a copy of it, or if the role of db has no token.
+//
+// The connection logs in as the NATS user that its inbox prefix belongs to: _INBOX_worker as the worker, _INBOX_operator
+// and _INBOX_doctor as the operator, and any other prefix as the relay. It fails if the role of db may not use that user.
 func Server(ctx context.Context, db database.DB) func(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
 	var at address
-	var cutOff int
-	err := db.QueryRow(ctx, addressSQL).Scan(&at.Epoch, &at.Owner, &at.URL, &at.Token, &at.Certificate, &cutOff)
-	if err != nil || at.URL == "" {
+	var relay, worker, operator string
+	err := db.QueryRow(ctx, serverSQL).Scan(&at.URL, &at.Certificate, &relay, &worker, &operator)
+	if err != nil || at.URL == "" || cmp.Or(relay, worker, operator) == "" {
 		return nil
 	}
-	return at.dial
+	tokens := map[string]string{"_INBOX_worker": worker, "_INBOX_operator": operator, "_INBOX_doctor": operator}
+	return func(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
+		login := at
+		if login.Token = cmp.Or(tokens[inboxPrefix], relay); login.Token == "" {
+			return nil, fmt.Errorf("this role of Postgres may not connect to the embedded NATS server as %q: "+
+				"commands need jetbox_operator or jetbox_api, and a worker needs jetbox_worker", name)
+		}
+		return login.dial(name, inboxPrefix, more...)
+	}
 }
 
 // dialer gives up with its context.

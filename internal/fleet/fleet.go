@@ -5,6 +5,9 @@
 // the workers move on to its server. What the old server held is in the outbox, and the new leader publishes again
 // what has not ended.
 //
+// The address counts only while the leader's process is connected to the same database, so a copy of the database never
+// uses the original's server. A process whose server cannot store messages does not become the leader.
+//
 // A connection never moves to another server by itself, as those of nats.go can. Acknowledgements of what is in hand
 // would go to the new server, and as both servers count the messages of a stream from 1, it would drop messages that
 // nobody has processed. So a Member closes the connection, and its user dials again.
@@ -48,8 +51,12 @@ type Login struct {
 // Member is one of the processes.
 type Member struct {
 	cfg    Config
-	server *natsserver.Server
+	server *natsserver.Disposable
 	own    address
+	// outOfReach is how long Dial tries the leader's address before reporting it as unreachable.
+	outOfReach time.Duration
+	// handOverTimeout is how long a leader that is stopping waits for its successor.
+	handOverTimeout time.Duration
 
 	mu     sync.Mutex
 	at     address         // of the server of the process that leads; zero: not known yet
@@ -57,18 +64,24 @@ type Member struct {
 	move   context.CancelFunc
 	conns  map[*nats.Conn]bool // to at
 	ending bool                // connections stay as they are
+	// unreachable is why this process cannot connect to at. It is nil until that has lasted for outOfReach.
+	unreachable error
 
-	cutOff chan int // how many members do not reach the server of this process
+	cutOff  chan complaints // from follow to Lead
+	changed chan struct{}   // tells report that the member's problem may have changed
 }
 
 // New returns a member. It does no I/O.
 func New(cfg Config) *Member {
-	m := &Member{cfg: cfg, conns: map[*nats.Conn]bool{}, cutOff: make(chan int, 1)}
+	m := &Member{
+		cfg: cfg, outOfReach: outOfReach, handOverTimeout: 5 * time.Second,
+		conns: map[*nats.Conn]bool{}, cutOff: make(chan complaints, 1), changed: make(chan struct{}, 1),
+	}
 	m.here, m.move = context.WithCancel(context.Background())
 	return m
 }
 
-// Start starts the member's server, with the streams that it had. The caller calls Close.
+// Start starts the member's server. If the disk is full, Run starts the server later. The caller calls Close.
 func (m *Member) Start() (err error) {
 	m.server, m.own, err = startServer(m.cfg)
 	return err
@@ -86,21 +99,23 @@ func (m *Member) Login() Login {
 }
 
 // Close stops the member's server.
-func (m *Member) Close() error { return m.server.Stop() }
+func (m *Member) Close() error { return m.server.Close() }
 
-// Run calls do, and follows the lead while do runs. If this process has the lead, Run then waits until another process
-// has taken over, so that no worker loses the server that it works with.
+// Run calls do. While do runs, Run follows the leader and restarts the member's server if its store fails. If this process
+// is the leader when do returns, Run waits until another process has taken over, so that no worker loses its server.
 func (m *Member) Run(ctx context.Context, do func(context.Context) error) error {
 	following, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	defer context.AfterFunc(ctx, m.settle)()
-	var follower sync.WaitGroup
-	follower.Go(func() { m.follow(following) })
+	var background sync.WaitGroup
+	background.Go(func() { m.follow(following) })
+	background.Go(func() { m.report(following) })
+	background.Go(func() { m.server.Run(following, func() { wait.Signal(m.changed) }) })
 	err := do(ctx)
 	m.settle()
 	m.handOver(following)
 	stop()
-	follower.Wait()
+	background.Wait()
 	return err
 }
 
@@ -115,7 +130,7 @@ func (m *Member) settle() {
 // handOver waits until another process has announced its server, and the workers have left this one. It waits for a few
 // seconds at most, and not at all if no other process is there to take over.
 func (m *Member) handOver(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, m.handOverTimeout)
 	defer cancel()
 	if !m.leads() || m.others(ctx) == 0 {
 		return

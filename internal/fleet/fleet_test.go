@@ -17,11 +17,15 @@ import (
 func TestMain(m *testing.M) { testenv.Main(m) }
 
 // join starts a member that follows until the test ends, or until leave is called.
-func join(t *testing.T, db *pgxpool.Pool, name, advertise string) (m *Member, leave func()) {
+func join(t *testing.T, db *pgxpool.Pool, name, advertise string, change ...func(*Member)) (m *Member, leave func()) {
 	t.Helper()
 	m = New(Config{DB: db.Config().ConnConfig, Owner: name, Dir: t.TempDir(), Advertise: advertise, Logger: slog.New(slog.DiscardHandler)})
+	m.outOfReach, m.handOverTimeout = 0, 0
 	if err := m.Start(); err != nil {
 		t.Fatal(err)
+	}
+	for _, f := range change {
+		f(m)
 	}
 	leave = testenv.Start(t, func(ctx context.Context) error {
 		return m.Run(ctx, func(ctx context.Context) error { <-ctx.Done(); return nil })
@@ -31,6 +35,10 @@ func join(t *testing.T, db *pgxpool.Pool, name, advertise string) (m *Member, le
 		if err := m.Close(); err != nil {
 			t.Error(err)
 		}
+	})
+	testenv.Eventually(t, name+"'s session", func() bool {
+		return testenv.Value[bool](t, db, `SELECT EXISTS (SELECT FROM pg_locks l JOIN pg_database d ON d.oid = l.database
+			WHERE d.datname = current_database() AND l.locktype = 'advisory' AND l.objid = hashtext($1)::oid)`, m.own.lockName())
 	})
 	return m, leave
 }
@@ -141,8 +149,9 @@ func TestAdvertise_EncryptsAndTrustsWhatTheDatabaseSays(t *testing.T) {
 func TestRun_WaitsForASuccessorOnlyWhereThereIsOne(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	a, leaveA := join(t, db, "a", "")
-	b, leaveB := join(t, db, "b", "")
+	patient := func(m *Member) { m.handOverTimeout = time.Minute }
+	a, leaveA := join(t, db, "a", "", patient)
+	b, leaveB := join(t, db, "b", "", patient)
 	lead(t, db, a)
 	conn := dial(t, b)
 	testenv.Eventually(t, "a to know that it leads", a.leads)
@@ -159,34 +168,11 @@ func TestRun_WaitsForASuccessorOnlyWhereThereIsOne(t *testing.T) {
 	lead(t, db, b)
 	<-ended
 	dial(t, b)
+	testenv.Eventually(t, "the end of a's session", func() bool { return b.others(t.Context()) == 0 })
 	began := time.Now()
 	leaveB()
-	if took := time.Since(began); took > 4*time.Second {
+	if took := time.Since(began); took >= time.Minute {
 		t.Errorf("the last process ended after %v, want at once: nobody can take over", took)
-	}
-}
-
-func TestLead_EndsIfTheOthersCannotReachTheServer(t *testing.T) {
-	t.Parallel()
-	db := testenv.Database(t)
-	a, _ := join(t, db, "a", "")
-	b, _ := join(t, db, "b", "")
-	join(t, db, "c", "")
-	_, gaveUp := lead(t, db, a)
-	conn := dial(t, b)
-	conn.Close()
-	b.mu.Lock()
-	at := b.at
-	b.mu.Unlock()
-	b.complain(at)
-	select {
-	case err := <-gaveUp:
-		t.Fatalf("Lead = %v, want it to go on: one of two does not reach it", err)
-	case <-time.After(500 * time.Millisecond):
-	}
-	testenv.Exec(t, db, `UPDATE jetbox.broker SET cut_off = cut_off || '{c}'; NOTIFY jetbox_broker`)
-	if err := <-gaveUp; err == nil || !strings.Contains(err.Error(), "2 of 2 other processes") || !strings.Contains(err.Error(), a.Address()) {
-		t.Errorf("Lead = %v, want how many do not reach which address", err)
 	}
 }
 

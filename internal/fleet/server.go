@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -8,32 +9,39 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"errors"
 	"fmt"
+	"io/fs"
 	"math/big"
 	"net"
+	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
+	"strings"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/datadir"
 	"github.com/jetboxhq/jetbox/internal/natsserver"
+	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // startServer returns a server and how to reach it.
-func startServer(cfg Config) (*natsserver.Server, address, error) {
+func startServer(cfg Config) (*natsserver.Disposable, address, error) {
 	dir, err := datadir.Open(cfg.Dir)
 	if err != nil {
 		return nil, address{}, err
 	}
-	token, err := datadir.KeepPassword(filepath.Join(dir, "nats.token"))
+	token, saveToken, err := loadToken(filepath.Join(dir, "nats.token"))
 	if err != nil {
 		return nil, address{}, err
 	}
 	own := address{Owner: cfg.Owner, Token: token}
-	port, tune := 0, []func(*server.Options){func(o *server.Options) { o.Authorization = token }}
+	port, tune := 0, []func(*server.Options){func(o *server.Options) { o.CustomClientAuthentication = logins{token} }}
 	if cfg.Advertise != "" {
 		var settings *tls.Config
 		var host string
@@ -45,7 +53,7 @@ func startServer(cfg Config) (*natsserver.Server, address, error) {
 		}
 		tune = append(tune, func(o *server.Options) { o.Host, o.TLS, o.TLSConfig = "0.0.0.0", true, settings })
 	}
-	s, err := natsserver.Start(dir, port, tune...)
+	s, err := natsserver.StartDisposable(natsserver.DisposableConfig{Dir: dir, Port: port, Tune: tune, Restore: saveToken, Logger: cfg.Logger})
 	if err != nil {
 		return nil, address{}, err
 	}
@@ -56,11 +64,64 @@ func startServer(cfg Config) (*natsserver.Server, address, error) {
 	return s, own, nil
 }
 
-// DialOwn connects to the server of this process, as its relay does whether it leads or not.
+var validToken = regexp.MustCompile(`^[[:graph:]]+$`)
+
+// loadToken returns the token in file, or a new one if the file is missing or damaged. Save writes the token to the file
+// unless it is there already.
+func loadToken(file string) (token string, save func() error, err error) {
+	text, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", nil, fmt.Errorf("read the NATS token: %w", err)
+	}
+	if token = strings.TrimSpace(string(text)); !validToken.MatchString(token) {
+		token = rand.Text()
+	}
+	return token, func() error {
+		if text, err := os.ReadFile(file); err == nil && string(text) == token {
+			return nil
+		}
+		return os.WriteFile(file, []byte(token), 0o600)
+	}, nil
+}
+
+// DialOwn connects the relay to the server of this process, whether it is the leader or not. It fails while the server's
+// store cannot be written, which keeps the relay out of the leader election.
+//
+// It first discards a store that was filled from another database. The relay dials again whenever it has lost Postgres, so
+// this also covers a database that is replaced while the process runs.
 func (m *Member) DialOwn(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
+	if err := m.server.Check(); err != nil {
+		return nil, err
+	}
+	if err := m.claimStore(); err != nil {
+		return nil, err
+	}
+	return m.loopback().dial(name, inboxPrefix, append(more[:len(more):len(more)], nats.NoReconnect())...)
+}
+
+// identitySQL identifies the history of a database. The installation changes when the schema is created again, and the
+// lineage when the database is restored or a standby is promoted.
+const identitySQL = `SELECT coalesce((SELECT installation::text FROM jetbox.relay_lease), ''), jetbox.lineage()`
+
+func (m *Member) claimStore() error {
+	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout)
+	defer cancel()
+	var owner streams.Owner
+	var lineage string
+	err := once(ctx, m.cfg.DB, func(conn *pgx.Conn) error {
+		return conn.QueryRow(ctx, identitySQL).Scan(&owner.Installation, &lineage)
+	})
+	if err != nil {
+		return fmt.Errorf("check which database the embedded server's store belongs to: %w", err)
+	}
+	return m.server.Claim(owner.Installation+" "+lineage, func(metadata map[string]string) bool { return owner.Other(metadata) != "" })
+}
+
+// loopback returns the address at which this process reaches its own server.
+func (m *Member) loopback() address {
 	at := m.own
 	at.URL = "nats://" + net.JoinHostPort("127.0.0.1", strconv.Itoa(m.server.Port()))
-	return at.dial(name, inboxPrefix, more...)
+	return at
 }
 
 // CheckAdvertise returns what is wrong with an address.

@@ -1,0 +1,101 @@
+package fleet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+// pollEvery is how often a member reads the address without a notification, which can be lost in a failover.
+const pollEvery = 30 * time.Second
+
+// follow keeps m.at up to date until ctx is done. While Postgres is unavailable, the last known address stays in use.
+func (m *Member) follow(ctx context.Context) {
+	for ctx.Err() == nil {
+		if err := m.listen(ctx); ctx.Err() == nil {
+			m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot query the leader's address, will retry", slog.Any("error", err))
+			wait.Sleep(ctx, time.Second)
+		}
+	}
+}
+
+// joinSQL takes the lock by which jetbox.live_broker knows that this process is connected to this database. The lock is
+// shared, so an earlier session of this process that Postgres has not yet closed cannot block it. The session gets its name
+// only after that, because the view takes a named session without a lock for a process of schema 96. The notification makes
+// the other members read the address again, in case this process is the leader and has reconnected.
+const joinSQL = `
+WITH locked AS MATERIALIZED (SELECT pg_advisory_lock_shared(1784832610, hashtext($1)))
+SELECT set_config('application_name', $2, false), pg_notify('jetbox_broker', '') FROM locked`
+
+func (m *Member) listen(ctx context.Context) error {
+	conn, err := connect(ctx, m.cfg.DB)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }() // it has no open transaction
+	if err := database.Exec(ctx, conn, "join the fleet", joinSQL, m.own.lockName(), appName); err != nil {
+		return err
+	}
+	if err := database.Exec(ctx, conn, "listen", `LISTEN jetbox_broker`); err != nil {
+		return err
+	}
+	for {
+		at, cutOff, err := readAddress(ctx, conn)
+		if err != nil {
+			return err
+		}
+		m.setAddress(at)
+		if cutOff > 0 && at.Owner == m.cfg.Owner {
+			select {
+			case <-m.cutOff: // replace a count that Lead has not read yet
+			default:
+			}
+			m.cutOff <- complaints{epoch: at.Epoch, n: cutOff}
+		}
+		if _, err := database.AwaitNotification(ctx, conn, pollEvery); err != nil {
+			return err
+		}
+	}
+}
+
+const addressSQL = `SELECT epoch, owner, url, relay_token, certificate, cardinality(cut_off) FROM jetbox.live_broker`
+
+// readAddress returns the leader's address, and how many members have reported it as unreachable. The address is zero if
+// no leader is connected to this database.
+func readAddress(ctx context.Context, conn *pgx.Conn) (at address, cutOff int, err error) {
+	err = conn.QueryRow(ctx, addressSQL).Scan(&at.Epoch, &at.Owner, &at.URL, &at.Token, &at.Certificate, &cutOff)
+	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		return address{}, 0, fmt.Errorf("read the leader's address: %w", err)
+	}
+	return at, cutOff, nil
+}
+
+// setAddress closes the connections to a server that no longer has the streams.
+func (m *Member) setAddress(at address) {
+	m.mu.Lock()
+	same, ending, conns := m.at == at, m.ending, m.conns
+	if !same {
+		m.move()
+		m.at, m.conns, m.unreachable = at, map[*nats.Conn]bool{}, nil
+		m.here, m.move = context.WithCancel(context.Background())
+		wait.Signal(m.changed)
+	}
+	m.mu.Unlock()
+	if same || ending {
+		return
+	}
+	for conn := range conns {
+		conn.Close()
+	}
+	if m.cfg.Moved != nil && at.URL != "" {
+		m.cfg.Moved(at.login())
+	}
+}

@@ -1,0 +1,135 @@
+package fleet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+// DaemonKind is the kind of the row in jetbox.daemon that a member has while it has a problem with an embedded server. The
+// problem is in the row's details, under the key trouble.
+const DaemonKind = "nats"
+
+// reportEvery is how often a lasting problem is written again, so that its row is not taken for that of a dead process.
+const reportEvery = 30 * time.Second
+
+const (
+	reportSQL = `
+INSERT INTO jetbox.daemon (name, kind, host, version, details) VALUES ($1, $2, $3, '', jsonb_build_object('trouble', $4::text))
+ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp(), details = excluded.details`
+
+	withdrawSQL = `DELETE FROM jetbox.daemon WHERE name = $1`
+)
+
+// report keeps the member's current problem in jetbox.daemon until ctx is done. A healthy member sends no query.
+func (m *Member) report(ctx context.Context) {
+	var written string
+	var writtenAt time.Time
+	for ctx.Err() == nil {
+		if problem := m.problem(); problem != written || problem != "" && time.Since(writtenAt) > reportEvery {
+			if m.writeProblem(problem) {
+				written, writtenAt = problem, time.Now()
+			}
+		}
+		select {
+		case <-ctx.Done():
+		case <-m.changed: // signalled at least after each periodic check of the store
+		}
+	}
+	if written != "" {
+		m.writeProblem("")
+	}
+}
+
+// problem returns what an operator should know about this member, or "" if it is healthy.
+func (m *Member) problem() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	own := m.server.Trouble()
+	if own == nil {
+		own = m.server.RecentError()
+	}
+	if err := errors.Join(own, m.unreachable); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// writeProblem removes the row if problem is empty. It reports whether it has succeeded.
+func (m *Member) writeProblem(problem string) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout)
+	defer cancel()
+	name := m.cfg.Owner + "/" + DaemonKind
+	host, _ := os.Hostname() // only a label
+	err := once(ctx, m.cfg.DB, func(conn *pgx.Conn) error {
+		if problem == "" {
+			return database.Exec(ctx, conn, "withdraw the problem", withdrawSQL, name)
+		}
+		return database.Exec(ctx, conn, "report the problem", reportSQL, name, DaemonKind, host, problem)
+	})
+	if err != nil { // the relay and the worker warn if Postgres is unavailable
+		m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot record the state of the embedded NATS server, will retry", slog.Any("error", err))
+	}
+	return err == nil
+}
+
+const advertiseAdvice = "processes on different machines or in different containers each need --advertise HOST:PORT " +
+	"(JETBOX_ADVERTISE, or Advertise in package embedded), with an address at which the other processes can reach them"
+
+// reportUnreachable records that dialing the leader at an address has been failing for several seconds. It does so once for
+// each address, and only if Postgres confirms that the leader is still connected.
+func (m *Member) reportUnreachable(ctx context.Context, at address, cause error) {
+	m.mu.Lock()
+	reported := m.unreachable != nil
+	m.mu.Unlock()
+	if reported {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	err := once(ctx, m.cfg.DB, func(conn *pgx.Conn) error {
+		current, _, err := readAddress(ctx, conn)
+		if err != nil || current != at {
+			return err
+		}
+		// A process that listens only on the loopback would be no better as the leader, so it does not ask for a change.
+		if m.cfg.Advertise != "" {
+			if err := database.Exec(ctx, conn, "complain", complainSQL, at.Epoch, m.cfg.Owner); err != nil {
+				return err
+			}
+		}
+		problem := fmt.Errorf("this process cannot reach the NATS server of the leader %s (%w): %s", at.Owner, cause, advertiseAdvice)
+		if m.setUnreachable(at, problem) {
+			m.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "the worker of this process receives no messages", slog.Any("error", problem))
+		}
+		return nil
+	})
+	if err != nil {
+		m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot report that the leader is unreachable, will retry", slog.Any("error", err))
+	}
+}
+
+const complainSQL = `
+WITH complained AS (
+	UPDATE jetbox.broker SET cut_off = cut_off || $2::text WHERE epoch = $1 AND $2 <> ALL (cut_off) RETURNING epoch)
+SELECT pg_notify('jetbox_broker', '') FROM complained`
+
+// setUnreachable reports whether the problem is new.
+func (m *Member) setUnreachable(at address, problem error) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.at != at || m.unreachable != nil {
+		return false
+	}
+	m.unreachable = problem
+	wait.Signal(m.changed)
+	return true
+}

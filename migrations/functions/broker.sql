@@ -1,0 +1,30 @@
+-- live_broker says how to connect to the leader's embedded NATS server. It is empty unless the leader's process has a session in this
+-- very database. A dump, a standby, a backup and a disk snapshot all contain the row of jetbox.broker, but none of them contains the
+-- session, so a copy never learns the original's address from here. A row without a URL means that the leader uses an external NATS.
+--
+-- Each process proves its presence with an advisory lock that is derived from the row that it would announce (internal/fleet/follow.go).
+-- Processes of schema 96 take no lock and accept only the relay's token. Their row counts while one of them is connected.
+--
+-- A token is empty unless the current role may use it. The restricted tokens are hashes of the relay's token, which the server
+-- computes in the same way (internal/fleet/logins.go).
+CREATE OR REPLACE VIEW jetbox.live_broker WITH (security_barrier) AS
+WITH member_lock AS MATERIALIZED (
+	SELECT l.pid, l.objid FROM pg_locks l JOIN pg_database d ON d.oid = l.database
+	WHERE d.datname = current_database() AND l.locktype = 'advisory' AND l.classid = 1784832610 AND l.objsubid = 2 AND l.granted
+)
+SELECT b.epoch, b.owner, b.url, b.certificate, b.cut_off,
+	CASE WHEN reader.trusted THEN b.token ELSE '' END AS relay_token,
+	CASE WHEN NOT leader.locked THEN ''
+		WHEN reader.trusted OR pg_has_role(to_regrole('jetbox_worker'), 'USAGE')
+		THEN encode(sha256(convert_to('worker:' || b.token, 'UTF8')), 'hex') ELSE '' END AS worker_token,
+	CASE WHEN NOT leader.locked THEN ''
+		WHEN reader.trusted OR pg_has_role(to_regrole('jetbox_operator'), 'USAGE') OR pg_has_role(to_regrole('jetbox_api'), 'USAGE')
+		THEN encode(sha256(convert_to('operator:' || b.token, 'UTF8')), 'hex') ELSE '' END AS operator_token
+FROM jetbox.broker b,
+	LATERAL (SELECT has_column_privilege('jetbox.broker'::regclass, 'token', 'SELECT') AS trusted) reader,
+	LATERAL (SELECT EXISTS (SELECT FROM member_lock l WHERE l.objid = hashtext(b.owner || b.url || b.token || b.certificate)::oid) AS locked) leader
+WHERE b.url = '' OR leader.locked OR b.locked_epoch <> b.epoch AND EXISTS (
+	SELECT FROM pg_stat_activity a
+	WHERE a.datname = current_database() AND a.application_name = 'jetbox member' AND a.pid NOT IN (SELECT pid FROM member_lock));
+
+GRANT SELECT ON jetbox.live_broker TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;
