@@ -1,0 +1,32 @@
+package holdups
+
+import (
+	"strings"
+
+	"github.com/jetboxhq/jetbox/internal/fleet"
+)
+
+// EmbeddedNATS is the check for a problem that a process has with its own embedded NATS server or with the leader's.
+const EmbeddedNATS = "embedded_nats"
+
+// embeddedServers returns what the processes of jetbox up and of package embedded report about their NATS servers.
+func (f Facts) embeddedServers() (list []Holdup) {
+	for _, d := range f.Daemons {
+		if d.Kind != fleet.DaemonKind || d.Dead() {
+			continue
+		}
+		h := Holdup{
+			Level: Slow, Check: EmbeddedNATS, What: "A process on " + d.Host + " has a problem with the embedded NATS server.",
+			Why:  "It reports: " + strings.ReplaceAll(d.Details.Trouble, "\n", "; ") + ".",
+			Next: "Check that the disk of its data directory has room and accepts writes. jetbox then restarts the server by itself",
+		}
+		if strings.Contains(d.Details.Trouble, "--advertise") {
+			h.Next = "Restart each process with --advertise, and check that no firewall blocks the advertised ports"
+		}
+		if f.Outbox.Leader == "" {
+			h.Level, h.Messages = Stopped, f.Outbox.Pending
+		}
+		list = append(list, h)
+	}
+	return list
+}
