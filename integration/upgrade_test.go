@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -127,60 +126,6 @@ func buildRelease(t *testing.T, release string) string {
 	run(t, dir, "git", "checkout", "--quiet", release)
 	run(t, dir, "go", "build", "-o", "bin/", "./cmd/jetbox")
 	return filepath.Join(dir, "bin", "jetbox")
-}
-
-const storedYAML = `
-relay: {lease: 1s}
-worker:
-  max_attempts: 2
-  retry_delay: 200ms
-  retention: 87600h
-  handlers:
-    - {subject: "jobs.>", sql: public.work}
-`
-
-// What integration/released/store has written.
-func TestUpgrade_GoesOnWithWhatEachReleaseStored(t *testing.T) {
-	t.Parallel()
-	for _, release := range testenv.Releases(t, "..") {
-		t.Run(release, func(t *testing.T) {
-			t.Parallel()
-			cfg := testenv.Database(t).Config()
-			cfg.ConnConfig = testenv.Stored(t, "..", release)
-			db, err := pgxpool.NewWithConfig(t.Context(), cfg)
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(db.Close)
-			l, broker := newBareLabOn(t, db), testenv.OwnNATS(t).URL()
-			l.write(storedYAML)
-			l.verb("migrate", "up")
-			l.exec(`SELECT jetbox.maintain_inbox('87600 hours', '14 days')`) // its messages may be years old
-			l.address(l.start("relay", "relay", broker))
-			worker := l.start("worker", "worker", broker)
-			const laterSQL = `SELECT count(*) FROM effect WHERE n IN (51, 52, 53, 60)`
-			batches := l.count(`SELECT count(*) FROM jetbox.batch`) // the first releases had none
-			l.exec(`INSERT INTO shop_order (n) VALUES (60)`)
-			if n := l.count(laterSQL); n != 0 {
-				t.Errorf("%d messages passed a relay that is paused", n)
-			}
-			l.verb("resume", "relay")
-			l.address(worker) // it waits for the stream, which the relay makes once it leads
-			l.eventually(4, laterSQL)
-			l.eventually(3, `SELECT count(*) FROM effect WHERE n BETWEEN 31 AND 33`)
-			l.eventually(7, `SELECT count(*) FROM effect WHERE n < 10 OR n IS NULL`)
-			l.eventually(3*batches, `SELECT count(*) FROM effect WHERE n IN (54, 55, 56)`)
-			l.exec(`SELECT jetbox.answer(message_id, '1') FROM jetbox.awaited`)
-			l.eventually(0, `SELECT (SELECT count(*) FROM jetbox.awaited) + (SELECT count(*) FROM jetbox.large_payload)`)
-			l.eventually(0, `SELECT count(*) - count(DISTINCT message_id) FROM effect`)
-			var ids string
-			l.scan(`SELECT string_agg(message_id::text, ' ') FROM (
-				SELECT message_id FROM jetbox.inbox UNION SELECT message_id FROM jetbox.dead_letter UNION SELECT message_id FROM jetbox.scheduled) m`, &ids)
-			for id := range strings.FieldsSeq(ids) {
-				l.verb("show", id)
-			}
-		})
-	}
 }
 
 // end stops p as a deployment does. Postgres must have refused it nothing.

@@ -1,0 +1,130 @@
+package integration_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+// The databases in these tests were written by integration/released/store.
+
+const storedYAML = `
+relay: {lease: 1s}
+worker:
+  max_attempts: 2
+  retry_delay: 200ms
+  retention: 87600h
+  handlers:
+    - {subject: "jobs.>", sql: public.work}
+`
+
+func TestUpgrade_GoesOnWithWhatEachReleaseStored(t *testing.T) {
+	t.Parallel()
+	for _, release := range testenv.Releases(t, "..") {
+		t.Run(release, func(t *testing.T) {
+			t.Parallel()
+			l, broker := upgradedLab(t, release, storedYAML), testenv.OwnNATS(t).URL()
+			l.address(l.start("relay", "relay", broker))
+			worker := l.start("worker", "worker", broker)
+			const laterSQL = `SELECT count(*) FROM effect WHERE n IN (51, 52, 53, 60)`
+			batches := l.count(`SELECT count(*) FROM jetbox.batch`) // the first releases had none
+			l.exec(`INSERT INTO shop_order (n) VALUES (60)`)
+			if n := l.count(laterSQL); n != 0 {
+				t.Errorf("%d messages passed a relay that is paused", n)
+			}
+			l.verb("resume", "relay")
+			l.address(worker) // it waits for the stream, which the relay makes once it leads
+			l.eventually(4, laterSQL)
+			l.eventually(3, `SELECT count(*) FROM effect WHERE n BETWEEN 31 AND 33`)
+			l.eventually(7, `SELECT count(*) FROM effect WHERE n < 10 OR n IS NULL`)
+			l.eventually(3*batches, `SELECT count(*) FROM effect WHERE n IN (54, 55, 56)`)
+			l.exec(`SELECT jetbox.answer(message_id, '1') FROM jetbox.awaited`)
+			l.eventually(0, `SELECT (SELECT count(*) FROM jetbox.awaited) + (SELECT count(*) FROM jetbox.large_payload)`)
+			l.eventually(0, `SELECT count(*) - count(DISTINCT message_id) FROM effect`)
+			var ids string
+			l.scan(`SELECT string_agg(message_id::text, ' ') FROM (
+				SELECT message_id FROM jetbox.inbox UNION SELECT message_id FROM jetbox.dead_letter UNION SELECT message_id FROM jetbox.scheduled) m`, &ids)
+			for id := range strings.FieldsSeq(ids) {
+				l.verb("show", id)
+			}
+		})
+	}
+}
+
+// exporterYAML has a handler whose result is the cursor that it was started with.
+const exporterYAML = `
+relay: {lease: 1s}
+streams:
+  - {name: JOBS, subjects: [jobs.>]}
+  - {name: EVENTS, subjects: [events.>], retention: limits}
+worker:
+  stream: EVENTS
+  consumer: exporter
+  retention: 87600h
+  handlers:
+    - {subject: events.export, exec: [sh, -c, 'echo "$JETBOX_CURSOR"']}
+`
+
+// firstWithCursors is the index of the first release that has postponed messages, cursors, run logs and declined results.
+const firstWithCursors = 3
+
+func TestUpgrade_ResumesAPostponedMessageAtItsCursor(t *testing.T) {
+	t.Parallel()
+	for _, release := range testenv.Releases(t, "..")[firstWithCursors:] {
+		t.Run(release, func(t *testing.T) {
+			t.Parallel()
+			l, broker := upgradedLab(t, release, exporterYAML), testenv.OwnNATS(t).URL()
+			var id string
+			l.scan(`SELECT message_id::text FROM jetbox.postponed WHERE consumer = 'exporter' AND payload->>'n' = '80'`, &id)
+			if story := l.verb("show", id); !strings.Contains(story, "the disk is full") {
+				t.Errorf("show lacks the log of the failed run:\n%s", story)
+			}
+			// The outbox no longer has the message, so it can only come from jetbox.postponed.
+			l.exec(`DELETE FROM jetbox.outbox WHERE message_id = $1`, id)
+			l.exec(`UPDATE jetbox.postponed SET due_at = now()`)
+			l.exec(`UPDATE jetbox.failed_attempt SET retry_at = now() WHERE message_id = $1`, id)
+			l.verb("resume", "relay")
+			l.address(l.start("relay", "relay", broker))
+			l.start("worker", "exporter", broker)
+			l.eventually(1, `SELECT count(*) FROM jetbox.inbox WHERE message_id = $1 AND result::text = '500'`, id)
+			l.eventually(0, `SELECT (SELECT count(*) FROM jetbox.postponed) + (SELECT count(*) FROM jetbox.kept_cursor)`)
+		})
+	}
+}
+
+func TestUpgrade_KeepsDeclinedResultsAndTheStepAfterThem(t *testing.T) {
+	t.Parallel()
+	for _, release := range testenv.Releases(t, "..")[firstWithCursors:] {
+		t.Run(release, func(t *testing.T) {
+			t.Parallel()
+			l := upgradedLab(t, release, storedYAML)
+			var id string
+			l.scan(`SELECT message_id::text FROM jetbox.inbox WHERE subject = 'jobs.card' AND result->>'n' = '70'`, &id)
+			if story := l.verb("show", id); !strings.Contains(story, "is done, and the answer is a no") {
+				t.Errorf("show does not say that the message was declined:\n%s", story)
+			}
+			l.exec(`SELECT jetbox.answer(message_id, jetbox.declined('{"n": 71}')) FROM jetbox.awaited`)
+			l.eventually(1, `SELECT count(*) FROM jetbox.outbox WHERE subject = 'jobs.work' AND payload->>'n' = '71'`)
+		})
+	}
+}
+
+// upgradedLab restores the database that release has stored, and migrates it. config becomes the jetbox.yaml.
+func upgradedLab(t *testing.T, release, config string) *lab {
+	t.Helper()
+	cfg := testenv.Database(t).Config()
+	cfg.ConnConfig = testenv.Stored(t, "..", release)
+	db, err := pgxpool.NewWithConfig(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(db.Close)
+	l := newBareLabOn(t, db)
+	l.write(config)
+	l.verb("migrate", "up")
+	l.exec(`SELECT jetbox.maintain_inbox('87600 hours', '14 days')`) // its messages may be years old
+	return l
+}
