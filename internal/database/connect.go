@@ -22,8 +22,10 @@ var ErrUnreachable = errors.New("unreachable")
 var ErrParameter = errors.New("the URL of the database has a parameter that Postgres does not know, or a wrong value of one: " +
 	"correct it, and put a password with a space in quotes")
 
-// Open opens a connection.
+// Open opens a connection with the options of OwnDriver. It does not change cfg.
 func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+	cfg = cfg.Copy()
+	OwnDriver(cfg)
 	conn, err := pgx.ConnectConfig(ctx, cfg)
 	_, connecting := errors.AsType[*pgconn.ConnectError](err)
 	if connecting && slices.Contains([]string{"42704", "22023"}, Code(err)) {

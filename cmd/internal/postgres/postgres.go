@@ -35,9 +35,9 @@ func Parse(variable, dsn, name string) (*pgxpool.Config, error) {
 	}
 	params := cfg.ConnConfig.RuntimeParams
 	params["application_name"] = cmp.Or(params["application_name"], "jetbox "+name)
-	params["client_encoding"] = "UTF8" // pgx takes what the server says for that
 	cfg.ConnConfig.ConnectTimeout = cmp.Or(cfg.ConnConfig.ConnectTimeout, 5*time.Second)
 	cfg.ConnConfig.DialFunc = dialer.DialContext
+	database.OwnDriver(cfg.ConnConfig)
 	database.OwnSessions(&cfg.ConnConfig.Config)
 	cfg.PingTimeout = gone / 3
 	return cfg, nil

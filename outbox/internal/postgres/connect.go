@@ -34,6 +34,7 @@ func Connect(ctx context.Context, db *pgx.ConnConfig, role string, settings map[
 	// A relay whose machine is gone, or which is frozen, may hold locks: the time limit frees them for the next relay.
 	limits := map[string]string{"idle_in_transaction_session_timeout": "5s"}
 	maps.Copy(limits, settings)
+	database.LastingDriver(cfg)
 	database.LastingSessions(&cfg.Config, limits)
 	conn, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {
@@ -45,7 +46,7 @@ func Connect(ctx context.Context, db *pgx.ConnConfig, role string, settings map[
 // sessionParams go with the first message of a connection: a pooler, in which the relay's locks would get lost, refuses
 // them. To compile one of the relay's statements would take longer than to run it.
 var sessionParams = map[string]string{
-	"client_encoding": "UTF8", "jit": "off", "synchronous_commit": "on",
+	"jit": "off", "synchronous_commit": "on",
 	"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "2", "tcp_keepalives_count": "3", "tcp_user_timeout": "10s",
 }
 

@@ -2,28 +2,19 @@
 package records
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"strconv"
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/uuidv7"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
-
-// RowColumns is the order in which Scan expects them, in binary format.
-const RowColumns = `id, message_id, subject, key, headers, payload, payload_bytes, content_type, resend, unique_key, wait, longest_wait, turn`
-
-// BinaryFormat asks for every column as Postgres sends it, so that nobody parses a payload on its way.
-var BinaryFormat = pgx.QueryResultFormats{pgx.BinaryFormatCode}
 
 // Row is one message of the outbox as it was read.
 type Row struct {
@@ -47,40 +38,6 @@ type Row struct {
 // Size returns about how many bytes a row has in memory and on the wire.
 func (r *Row) Size() int {
 	return len(r.Body) + len(r.Headers) + len(r.Subject) + len(r.Key) + 128
-}
-
-// Scan makes a row of the values of RowColumns, and copies them: pgx reuses its buffer at the next row.
-func Scan(v [][]byte) Row {
-	r := Row{
-		ID:          int64(binary.BigEndian.Uint64(v[0])),
-		MessageID:   uuid.UUID(v[1]),
-		Subject:     string(v[2]),
-		Key:         string(v[3]),
-		Headers:     bytes.Clone(v[4]),
-		Body:        bytes.Clone(v[5]),
-		Binary:      v[6] != nil,
-		ContentType: string(v[7]),
-		Resend:      len(v[8]) == 1 && v[8][0] == 1,
-		UniqueKey:   string(v[9]),
-		Wait:        interval(v[10]),
-		LongestWait: interval(v[11]),
-	}
-	if r.Binary {
-		r.Body = bytes.Clone(v[6])
-	}
-	if v[12] != nil {
-		r.Turn = uuid.UUID(v[12]).String()
-	}
-	return r
-}
-
-// interval reads one that has no months.
-func interval(v []byte) *time.Duration {
-	if v == nil {
-		return nil
-	}
-	micros, days := int64(binary.BigEndian.Uint64(v)), int64(int32(binary.BigEndian.Uint32(v[8:])))
-	return new(time.Duration(micros)*time.Microsecond + time.Duration(days)*24*time.Hour)
 }
 
 // Check returns the row's headers, or why no stream could ever take it. The table has the same rules, but its trigger
