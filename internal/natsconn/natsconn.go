@@ -1,7 +1,8 @@
 // Package natsconn opens the NATS connections of this binary, all alike.
 //
 // A connection keeps trying for ever once it is made. It never buffers what is published while it is away: a buffer
-// would reorder. The first dial is not repeated: the caller hears at once what is wrong. No error shows a password.
+// would reorder. The first dial is not repeated: the caller hears at once what is wrong. No error or log line shows a
+// password or token.
 package natsconn
 
 import (
@@ -115,8 +116,12 @@ func greet(url string, afterTLS bool, opts []nats.Option) (*nats.Conn, error) {
 }
 
 // Redacted returns the servers without user, password or token.
-func (c Config) Redacted() string {
-	servers := strings.Split(c.url(), ",")
+func (c Config) Redacted() string { return Redact(c.url()) }
+
+// Redact returns a list of server URLs without user, password or token. Use it instead of the redaction of nats.go and
+// net/url, which takes a token for a user name and leaves it in.
+func Redact(urls string) string {
+	servers := strings.Split(urls, ",")
 	for i, s := range servers {
 		servers[i] = "(not a URL)"
 		if u, err := parse(s); err == nil {
@@ -225,7 +230,7 @@ func checkURL(servers string) error {
 		switch {
 		case err != nil:
 			errs = append(errs, fmt.Errorf("NATS_URL: server %d is not a URL; example: nats://nats:4222 "+
-				"(in a password, percent-encode what is not a letter or a digit)", i+1))
+				"(in a password or token, percent-encode what is not a letter or a digit)", i+1))
 		case !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme):
 			errs = append(errs, fmt.Errorf("NATS_URL: server %d has scheme %q, need nats, tls, ws or wss", i+1, u.Scheme))
 		case u.Hostname() == "":
@@ -252,7 +257,12 @@ func parse(server string) (*url.URL, error) {
 	if !strings.Contains(server, "://") {
 		server = "nats://" + server
 	}
-	return url.Parse(server)
+	u, err := url.Parse(server)
+	// An unescaped /, ? or # in a secret ends the authority early, and the start of the secret would be taken for the host.
+	if err == nil && strings.Contains(u.EscapedPath()+u.RawQuery+u.EscapedFragment(), "@") && u.User == nil {
+		return nil, errors.New("the password or token is not percent-encoded")
+	}
+	return u, err
 }
 
 // checkFile refuses a secret that everyone may read. The group may: Kubernetes mounts secrets so.
@@ -286,7 +296,7 @@ func LogTo(log *slog.Logger) nats.Option {
 			}
 		}
 		o.ReconnectedCB = func(nc *nats.Conn) {
-			say(slog.LevelInfo, "reconnected to NATS", slog.String("server", nc.ConnectedUrlRedacted()))
+			say(slog.LevelInfo, "reconnected to NATS", slog.String("server", Redact(nc.ConnectedUrl())))
 		}
 		o.AsyncErrorCB = func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			if errors.Is(err, nats.ErrPermissionViolation) {
