@@ -52,6 +52,7 @@ type API struct {
 	throttle *throttle
 	needed   atomic.Bool // a token has been made: from then on each request needs one
 	uploads  *uploads
+	reads    *readQueue    // of the status of jobs
 	searches chan struct{} // of dead letters, which may take long: they leave connections for jobs
 
 	crossOrigin *http.CrossOriginProtection
@@ -76,7 +77,8 @@ func New(db *pgxpool.Pool, cfg Config) (*API, error) {
 		watcher:  &watcher{db: db, log: cfg.Logger, waiters: map[chan struct{}]uuid.UUID{}, arrived: make(chan struct{}, 1), stopped: make(chan struct{})},
 		throttle: &throttle{failures: map[netip.Prefix]*rate.Limiter{}, known: map[[32]byte]bool{}},
 		uploads:  newUploads(), searches: make(chan struct{}, MaxConns/2),
-		mux: http.NewServeMux(), crossOrigin: http.NewCrossOriginProtection(),
+		reads: newReadQueue(MaxConns-1, dbTimeout),
+		mux:   http.NewServeMux(), crossOrigin: http.NewCrossOriginProtection(),
 	}
 	a.routes()
 	return a, nil

@@ -112,9 +112,11 @@ var errUnknown = problem(http.StatusNotFound, "not_found",
 
 // status returns the status of a job that exists, and what the job waits for.
 func (a *API) status(ctx context.Context, id uuid.UUID) (message.Status, error) {
-	work, cancel := withTimeout(ctx)
-	defer cancel()
-	s, err := message.ReadStatus(work, a.db, id)
+	var s message.Status
+	err := a.reads.do(ctx, func(ctx context.Context) (err error) {
+		s, err = message.ReadStatus(ctx, a.db, id)
+		return err
+	})
 	if err == nil && s.Status == message.Unknown {
 		err = errUnknown
 	}

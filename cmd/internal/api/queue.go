@@ -1,0 +1,61 @@
+package api
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+// readQueue limits how many requests read a job's status concurrently, and keeps the others in order of arrival.
+//
+// When many jobs end together, all of their waiting clients need a read at the same moment. In the pool's own queue they
+// would delay every other request, and the last ones would time out although Postgres is answering. Here a request times
+// out only if no read at all succeeds for that long.
+type readQueue struct {
+	slots     chan struct{}
+	timeout   time.Duration
+	succeeded atomic.Int64 // how many reads have succeeded
+}
+
+func newReadQueue(concurrency int, timeout time.Duration) *readQueue {
+	return &readQueue{slots: make(chan struct{}, concurrency), timeout: timeout}
+}
+
+// do waits for a slot, and calls read with the whole timeout.
+func (q *readQueue) do(ctx context.Context, read func(context.Context) error) error {
+	if err := q.acquire(ctx); err != nil {
+		return err
+	}
+	defer func() { <-q.slots }()
+	ctx, cancel := context.WithTimeoutCause(ctx, q.timeout, errTooLong)
+	defer cancel()
+	err := read(ctx)
+	if err == nil {
+		q.succeeded.Add(1)
+	}
+	return err
+}
+
+func (q *readQueue) acquire(ctx context.Context) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	// A timer checks for progress, because a request that left the select below would lose its position.
+	var check func(before int64)
+	check = func(before int64) {
+		timer := time.AfterFunc(q.timeout, func() {
+			if now := q.succeeded.Load(); now > before {
+				check(now)
+			} else {
+				cancel(errTooLong)
+			}
+		})
+		context.AfterFunc(ctx, func() { timer.Stop() })
+	}
+	check(q.succeeded.Load())
+	select {
+	case q.slots <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
