@@ -21,14 +21,17 @@ const standIn = "jetbox-stand-in"
 // StandInFor is how long a person has to start the server with the right key.
 const StandInFor = 24 * time.Hour
 
+// RecreateCommand is what an operator runs to confirm that the files of the streams are lost.
+const RecreateCommand = "jetbox stream recreate"
+
 // StandIn makes a stand-in for the stream want.
 func StandIn(ctx context.Context, js jetstream.JetStream, want jetstream.StreamConfig) error {
 	c := anew(ctx, js, want)
 	c.Storage = jetstream.MemoryStorage
 	_, err := js.CreateStream(ctx, noted(c, standIn, time.Now().UTC().Format(time.RFC3339)))
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
-		return fmt.Errorf("NATS was started and does not know stream %s, which it had, and makes none in memory meanwhile (%w). "+
-			"Start it with its encryption key, if that was wrong. If the stream's files are lost, %s", want.Name, err, addCommand(want))
+		return fmt.Errorf("NATS has restarted without stream %s, and refuses to keep it in memory meanwhile (%w). "+
+			"If NATS has the wrong encryption key, restart it with the right one. If the server is new or has lost its disk, run: %s", want.Name, err, RecreateCommand)
 	}
 	return nil
 }

@@ -9,23 +9,20 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-const serverSQL = `SELECT coalesce(nats_server, '') FROM jetbox.relay_lease`
-
-// standIn makes stand-ins for streams that the server may not have been able to read when it started. In a cluster, the server itself
-// makes them again.
+// standIn creates in-memory stand-ins for missing streams if the server may still have their files, and only be unable to
+// decrypt them. In every other case it leaves the streams to be created as declared. A cluster restores streams itself.
 func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
-	if o.OwnBroker {
+	if o.OwnBroker || o.NC.ConnectedClusterName() != "" {
 		return nil
 	}
-	var before string
-	if err := db.QueryRow(ctx, serverSQL).Scan(&before); err != nil {
-		return fmt.Errorf("ask which server had the streams: %w", err)
-	}
-	if before == "" || before == o.NC.ConnectedServerId() || o.NC.ConnectedClusterName() != "" {
-		return nil
+	last, err := readLastSeen(ctx, db)
+	now := o.server()
+	if err != nil || last.id == "" || last.id == now.id {
+		return err
 	}
 	for _, s := range want {
 		if !streams.WasPublishedTo(s) || s.Storage == jetstream.MemoryStorage {
@@ -38,24 +35,84 @@ func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.St
 		if !errors.Is(err, jetstream.ErrStreamNotFound) {
 			return fmt.Errorf("stream %s: %w", s.Name, err)
 		}
+		if change := last.changeTo(now); change != "" {
+			o.Log.LogAttrs(ctx, slog.LevelWarn, "creating a missing stream as declared, because "+change, slog.String("stream", s.Name))
+			continue
+		}
 		if err := streams.StandIn(ctx, o.JS, s); err != nil {
 			return err
 		}
-		o.Log.LogAttrs(ctx, slog.LevelError, "NATS was started and does not know a stream that it had, so the stream is in memory for now. "+
-			"If NATS has a wrong encryption key, start it with the right one: the stream's files are still there. If they are lost, run nats stream rm "+s.Name+
-			": the relay then makes the stream on disk, and publishes again what has not ended",
+		o.Log.LogAttrs(ctx, slog.LevelError, "NATS has restarted without a stream that it had, so the stream is kept in memory for now. "+
+			"If NATS has the wrong encryption key, restart it with the right one: the stream's files are still there. "+
+			"If the server is new or has lost its disk, run: "+streams.RecreateCommand,
 			slog.String("stream", s.Name), slog.Duration("on_disk_after", streams.StandInFor))
 	}
 	return nil
 }
 
-const noteServerSQL = `UPDATE jetbox.relay_lease SET nats_server = $1 WHERE nats_server IS DISTINCT FROM $1`
+// server identifies a NATS server. An empty field is unknown.
+type server struct {
+	id      string // changes at each start
+	name    string // only if one is configured
+	address string
+}
 
-// noteServer notes no server that ends with its relay: the next one need not have its streams.
-func (o *Owner) noteServer(ctx context.Context, db database.DB) error {
-	server := o.NC.ConnectedServerId()
-	if o.OwnBroker {
-		server = ""
+func (o *Owner) server() server {
+	s := server{id: o.NC.ConnectedServerId(), name: o.NC.ConnectedServerName()}
+	if s.name == s.id { // the default name
+		s.name = ""
 	}
-	return database.Exec(ctx, db, "note which server has the streams", noteServerSQL, server)
+	if url := o.NC.ConnectedUrl(); url != "" {
+		s.address = natsconn.Redact(url)
+	}
+	return s
+}
+
+// lastSeen is the server on which the relay last saw all of its streams.
+type lastSeen struct {
+	server
+	restored bool // the database has been restored or promoted since
+}
+
+const lastSeenSQL = `
+SELECT coalesce(l.nats_server, ''), coalesce(i.server_name, ''), coalesce(i.address, ''),
+	coalesce(i.lineage <> jetbox.lineage() OR i.table_oid <> 'jetbox.nats_identity'::regclass::oid, false)
+FROM jetbox.relay_lease l LEFT JOIN jetbox.nats_identity i ON i.server_id = l.nats_server`
+
+func readLastSeen(ctx context.Context, db database.DB) (last lastSeen, err error) {
+	if err := db.QueryRow(ctx, lastSeenSQL).Scan(&last.id, &last.name, &last.address, &last.restored); err != nil {
+		return last, fmt.Errorf("read which server had the streams: %w", err)
+	}
+	return last, nil
+}
+
+// changeTo returns the change that explains why the server now lacks the streams. It returns "" if now may be the same
+// server after a restart. Configured names count for more than addresses, because one server can have several addresses.
+func (l lastSeen) changeTo(now server) string {
+	switch named := l.name != "" && now.name != ""; {
+	case l.restored:
+		return "the database was restored or promoted"
+	case named && l.name != now.name:
+		return "the NATS server is " + now.name + ", and was " + l.name
+	case !named && l.address != "" && now.address != "" && l.address != now.address:
+		return "the NATS server is at " + now.address + ", and was at " + l.address
+	}
+	return ""
+}
+
+const noteServerSQL = `
+WITH lease AS (UPDATE jetbox.relay_lease SET nats_server = $1 WHERE nats_server IS DISTINCT FROM $1)
+INSERT INTO jetbox.nats_identity (server_id, server_name, address, lineage, table_oid)
+VALUES ($1, nullif($2, ''), nullif($3, ''), jetbox.lineage(), 'jetbox.nats_identity'::regclass::oid)
+ON CONFLICT (only_one) DO UPDATE SET server_id = excluded.server_id, server_name = excluded.server_name, address = excluded.address,
+	lineage = excluded.lineage, table_oid = excluded.table_oid`
+
+// noteServer records which server has the streams. An embedded server is not recorded: it stops with its relay, and the
+// next server is not expected to have its streams.
+func (o *Owner) noteServer(ctx context.Context, db database.DB) error {
+	var s server
+	if !o.OwnBroker {
+		s = o.server()
+	}
+	return database.Exec(ctx, db, "note which server has the streams", noteServerSQL, s.id, s.name, s.address)
 }
