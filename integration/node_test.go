@@ -1,9 +1,11 @@
 package integration_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -101,6 +103,20 @@ func TestNode_GivesBackWhatItHasFetchedWhenItEnds(t *testing.T) {
 	s.node("consumer.js", "consumer-1")
 	s.shipped(orders)
 	s.onceEach(orders)
+}
+
+func TestNode_RefusesTheNATSInsideJetboxUp(t *testing.T) {
+	t.Parallel()
+	s := newNodeShop(t)
+	// The epoch is ahead of the lease, so that the shop's relay does not withdraw the announcement.
+	s.exec(`INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1000000, 'up', $1, '')`, s.broker.URL())
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	consumer := exec.CommandContext(ctx, "node", filepath.Join(s.dir, "consumer.js"))
+	consumer.Env = s.env
+	if out, err := consumer.CombinedOutput(); err == nil || !strings.Contains(string(out), "Start an external NATS server") {
+		t.Errorf("the consumer exits with %v, want an error that says what to do:\n%s", err, out)
+	}
 }
 
 // consumer waits until the consumer in NATS is what the test needs.

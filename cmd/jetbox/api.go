@@ -14,8 +14,9 @@ import (
 	"github.com/jetboxhq/jetbox/cmd/internal/daemon"
 	"github.com/jetboxhq/jetbox/cmd/internal/dashboard"
 	"github.com/jetboxhq/jetbox/cmd/internal/holdups"
+	"github.com/jetboxhq/jetbox/cmd/internal/locate"
 	"github.com/jetboxhq/jetbox/cmd/internal/typed"
-	"github.com/jetboxhq/jetbox/internal/fleet"
+	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
@@ -99,20 +100,16 @@ func (s *settings) newAPIServer(ctx context.Context, f apiFlags, db *pgxpool.Con
 	return d, err
 }
 
-// dialOperator returns what connects the dashboard. If no NATS is named, that of a jetbox up or a Go program may have the
-// streams, which the database knows. Its connections do not move to the next one, so the dashboard dials again.
+// dialOperator returns the function that connects the dashboard to NATS.
 func (s *settings) dialOperator(db *pgxpool.Pool) func() (*nats.Conn, error) {
-	dial := s.dial("operator", nats.Timeout(time.Second))
-	if s.fleet != nil || s.nats.IsNamed() {
-		return dial
+	timeout := nats.Timeout(time.Second)
+	if s.fleet != nil {
+		return s.dial("operator", timeout)
 	}
 	return func() (*nats.Conn, error) {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), locateTimeout)
 		defer cancel()
-		if leader := fleet.Server(ctx, db); leader != nil {
-			return leader("jetbox operator", "_INBOX_operator", nats.Timeout(time.Second), nats.NoReconnect())
-		}
-		return dial()
+		return locate.Dial(ctx, db, s.nats, "jetbox operator", "_INBOX_operator", timeout, natsconn.LogTo(s.log))
 	}
 }
 

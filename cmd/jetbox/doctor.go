@@ -13,6 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/cmd/internal/doctor"
 	"github.com/jetboxhq/jetbox/cmd/internal/holdups"
+	"github.com/jetboxhq/jetbox/cmd/internal/locate"
 	"github.com/jetboxhq/jetbox/cmd/internal/operator"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
@@ -77,11 +78,11 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 		found = append(found, mistake("postgres", err, "see DATABASE_URL, and whether the server runs and lets this role in"))
 	}
 	readable := err == nil && !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Check == "schema" })
-	broker, err := c.broker(w, c.DataDir)
-	if err != nil {
-		return found // the settings' finding says so
+	broker, err := c.natsFlags.config(s.env)
+	if err != nil || conn == nil && !broker.IsNamed() { // only Postgres knows which server to use
+		return found // an earlier finding has the cause
 	}
-	nc, js, away := consumerPlace{broker: broker}.open(ctx, conn)
+	nc, js, away := consumerPlace{broker: broker, nearUp: hasEnvFile(c.DataDir, s.env)}.open(ctx, conn)
 	defer func() { nc.Close() }() // does nothing if there is none
 	if err = away; err == nil {
 		var more []doctor.Finding
@@ -89,7 +90,7 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 		found = append(found, more...)
 	}
 	if err != nil {
-		found = append(found, mistake("nats", err, "see NATS_URL, and whether the server runs and lets this user in"))
+		found = append(found, unreachableNATS(err))
 	}
 	if !readable {
 		return found
@@ -101,6 +102,22 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 	return append(found, slices.DeleteFunc(more, func(f doctor.Finding) bool {
 		return slices.ContainsFunc(found, func(k doctor.Finding) bool { return k.Check == f.Check })
 	})...)
+}
+
+// unreachableNATS is the finding about a NATS server that could not be examined.
+func unreachableNATS(err error) doctor.Finding {
+	switch {
+	case errors.Is(err, locate.ErrNoLeader):
+		return doctor.Finding{
+			Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was not examined, because no process is the leader",
+			Fix: "start jetbox up, or the Go program that embeds jetbox",
+		}
+	case errors.Is(err, locate.ErrLeader):
+		return mistake("nats", err, "start jetbox up if it has stopped; if it runs on another machine, start it with --advertise")
+	case errors.Is(err, locate.ErrOverridden):
+		return mistake("nats", err, "unset NATS_URL")
+	}
+	return mistake("nats", err, "see NATS_URL, and whether the server runs and lets this user in")
 }
 
 // heldUp finds what keeps messages from going on. If none waits, it is no mistake that no relay runs yet.

@@ -68,8 +68,8 @@ func step(h holdups.Holdup, f upDatabaseFlags, c consumerFlags) string {
 		f.DataDir = ""
 	}
 	command := h.Next + ": " + f.command(args)
-	if daemon || strings.HasPrefix(args, "resume consumer ") {
-		c.Stream, c.Consumer = "", "" // args has them
+	if daemon || args == "up" || args == "stream recreate" || strings.HasPrefix(args, "resume consumer ") {
+		c.Stream, c.Consumer = "", "" // args has them, or the command does not take them
 		command += c.asFlags()
 	}
 	return command

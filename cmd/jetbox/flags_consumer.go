@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -12,9 +13,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/doctor"
+	"github.com/jetboxhq/jetbox/cmd/internal/locate"
 	"github.com/jetboxhq/jetbox/cmd/internal/operator"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
@@ -31,35 +32,51 @@ type consumerPlace struct {
 	broker       natsconn.Config
 	stream, name string
 	declared     []jetstream.StreamConfig // the relay's streams
+	nearUp       bool                     // jetbox up has left its file in the data directory
 }
 
 func (f consumerFlags) place(w console, db upDatabaseFlags) (consumerPlace, error) {
-	file, unread := newEnvironment(w.environ).file(f.Config)
+	env := newEnvironment(w.environ)
+	file, unread := env.file(f.Config)
 	file, unknown := file.For(db.Database)
-	broker, err := f.broker(w, db.DataDir)
+	broker, err := f.natsFlags.config(env)
 	p := consumerPlace{broker: broker, declared: file.StreamConfigs(), name: cmp.Or(f.Consumer, file.ConsumerName())}
+	p.nearUp = hasEnvFile(db.DataDir, env)
 	p.stream = cmp.Or(f.Stream, file.Worker.Stream, p.declared[0].Name)
 	return p, found(unread, unknown, err)
 }
 
-// open connects. The caller closes the connection, also where it is nil. If nothing names a server, the database may know
-// that of a jetbox up: db is nil if Postgres does not answer.
+func hasEnvFile(dir string, env environment) bool {
+	_, err := os.Stat(envFile(dataDir(dir, env)))
+	return err == nil
+}
+
+// open connects to the NATS server that has the streams of db. The caller closes the connection, even if it is nil.
+// db may be nil if Postgres is unreachable and a server is named.
 func (p consumerPlace) open(ctx context.Context, db *pgx.Conn) (*nats.Conn, jetstream.JetStream, error) {
-	dial, hint := p.broker.Dial, ""
-	if !p.broker.IsNamed() {
-		hint = " (NATS_URL is not set. For the NATS inside jetbox up, set JETBOX_DATA_DIR to its data directory)"
-		if db != nil {
-			if leader := fleet.Server(ctx, db); leader != nil {
-				dial, hint = leader, ""
-			}
-		}
-	}
-	nc, err := dial("jetbox operator", "_INBOX_operator")
+	nc, err := p.dial(ctx, db)
 	if err != nil {
-		return nil, nil, fmt.Errorf("%w: %w%s", database.ErrUnreachable, err, hint)
+		return nil, nil, fmt.Errorf("%w: %w", database.ErrUnreachable, err)
 	}
 	js, err := streams.Open(nc, p.broker.APIPrefix())
 	return nc, js, err
+}
+
+const neverLedSQL = `SELECT epoch = 0 FROM jetbox.relay_lease`
+
+func (p consumerPlace) dial(ctx context.Context, db *pgx.Conn) (*nats.Conn, error) {
+	const name, inboxPrefix = "jetbox operator", "_INBOX_operator"
+	if db == nil {
+		return p.broker.Dial(name, inboxPrefix)
+	}
+	if p.nearUp && !p.broker.IsNamed() {
+		// Until its first election, jetbox up has left no trace in the database. If the query fails, locate decides.
+		var neverLed bool
+		if err := db.QueryRow(ctx, neverLedSQL).Scan(&neverLed); err == nil && neverLed {
+			return nil, locate.ErrNoLeader
+		}
+	}
+	return locate.Dial(ctx, db, p.broker, name, inboxPrefix)
 }
 
 // missing explains an error about a consumer that is not there.

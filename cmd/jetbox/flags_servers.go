@@ -107,7 +107,7 @@ func (f upDatabaseFlags) connect(ctx context.Context, env environment, name stri
 }
 
 type natsFlags struct {
-	NATSURL   string `name:"nats-url" placeholder:"URL" help:"NATS servers, separated by commas (NATS_URL; default nats://127.0.0.1:4222)."`
+	NATSURL   string `name:"nats-url" placeholder:"URL" help:"NATS servers, separated by commas (NATS_URL; default nats://127.0.0.1:4222, unless jetbox up serves the database)."`
 	NATSCreds string `name:"nats-creds" placeholder:"FILE" help:"Credentials file (NATS_CREDS)."`
 	NATSNKey  string `name:"nats-nkey" placeholder:"FILE" help:"File with an nkey seed (NATS_NKEY)."`
 	NATSUser  string `name:"nats-user" help:"User; the password comes from NATS_PASSWORD or NATS_PASSWORD_FILE (NATS_USER)."`
@@ -165,18 +165,4 @@ func holdsLogin(servers string) bool {
 		}
 	}
 	return false
-}
-
-// broker returns how to reach the NATS that is named, or else that of a running jetbox up.
-func (f natsFlags) broker(w console, dir string) (natsconn.Config, error) {
-	env := newEnvironment(w.environ)
-	if !f.named(env) {
-		if url, err := fromEnvFile("NATS_URL", dataDir(dir, env)); err == nil {
-			env["NATS_URL"] = url
-			if ca, err := fromEnvFile("NATS_CA", dataDir(dir, env)); err == nil { // only a NATS that other machines reach has one
-				env["NATS_CA"] = ca
-			}
-		}
-	}
-	return f.config(env)
 }

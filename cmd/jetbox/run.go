@@ -52,6 +52,7 @@ type cli struct {
 	Replay     replayCommand     `cmd:"" help:"Publish messages again that the outbox still has." example:"jetbox replay --since 1h --dry-run"`
 	Pause      pauseCommand      `cmd:"" help:"Pause the workers of a consumer, or the relay. Messages wait meanwhile."`
 	Resume     resumeCommand     `cmd:"" help:"End a pause."`
+	Stream     streamCommand     `cmd:"" help:"Recreate streams on disk after NATS has lost its files."`
 	Doctor     doctorCommand     `cmd:"" help:"Look for mistakes in the settings, Postgres and NATS: exit code 0, 1 (warnings) or 2 (errors)." example:"jetbox doctor --json"`
 	Migrate    migrateCommand    `cmd:"" help:"Create or update the schema jetbox in a database, or show its version."`
 	Version    versionCommand    `cmd:"" help:"Show the version of this binary." example:"jetbox version --json"`

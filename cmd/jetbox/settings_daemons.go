@@ -11,14 +11,18 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/cmd/internal/daemon"
+	"github.com/jetboxhq/jetbox/cmd/internal/locate"
 	"github.com/jetboxhq/jetbox/cmd/internal/telemetry"
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -96,7 +100,7 @@ func (s *settings) newRelay(db *pgx.ConnConfig) (*outbox.Relay, error) {
 	} else if db != nil {
 		cfg.Lead = fleet.StandAside(db)
 	}
-	return outbox.NewRelay(db, s.dial("relay"), cfg)
+	return outbox.NewRelay(db, s.dialFor(db, "relay"), cfg)
 }
 
 func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Worker, error) {
@@ -109,7 +113,37 @@ func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Wo
 	}
 	cfg := s.worker
 	cfg.Metrics, cfg.Traces = s.metrics, s.traces
-	return inbox.NewWorker(pool, s.dial("worker"), cfg, s.handlers...)
+	return inbox.NewWorker(pool, s.dialFor(db.ConnConfig, "worker"), cfg, s.handlers...)
+}
+
+// locateTimeout limits how long a daemon asks Postgres which NATS server to use.
+const locateTimeout = 10 * time.Second
+
+// dialFor is dial for the relay or the worker of db. It refuses to use the default address while db is served by jetbox
+// up: a worker would wait for messages on the wrong server, and a relay would publish where no worker is listening.
+func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, error) {
+	dial := s.dial(part)
+	if s.fleet != nil || s.nats.IsNamed() {
+		return dial
+	}
+	return func() (*nats.Conn, error) {
+		ctx, cancel := context.WithTimeout(context.Background(), locateTimeout)
+		defer cancel()
+		conn, err := database.Open(ctx, db)
+		if err != nil {
+			return nil, fmt.Errorf("ask Postgres which NATS server to use: %w", err)
+		}
+		embedded, err := locate.IsEmbedded(ctx, conn)
+		_ = conn.Close(ctx) // it has only read
+		if err != nil {
+			return nil, err
+		}
+		if embedded {
+			return nil, fmt.Errorf("jetbox %s cannot use the NATS server inside jetbox up, which serves this database: "+
+				"run jetbox up instead, or set NATS_URL to move to a NATS server of your own", part)
+		}
+		return dial()
+	}
 }
 
 // serve runs services beside the HTTP server that tells how parts are.

@@ -114,7 +114,7 @@ func outputs(*testing.T) (lines []string) {
 		"status": {statusReport{}}, "send": {message.Status{}}, "show": {message.Moment{}}, "tail": {message.Passing{}},
 		"dead list": {deadletter.Group{}, deadletter.Summary{}}, "dead show": {deadletter.Full{}}, "dead redrive": {deadChanged{}},
 		"schedule list": {operator.Repeating{}, outbox.Scheduled{}}, "replay": {outbox.Replay{}}, "retry": {retried{}}, "pause": {paused{}},
-		"token list": {api.Token{}}, "doctor": {doctor.Finding{}}, "migrate status": {migrations.Migration{}}, "version": {build{}},
+		"stream recreate": {recreated{}}, "token list": {api.Token{}}, "doctor": {doctor.Finding{}}, "migrate status": {migrations.Migration{}}, "version": {build{}},
 	} {
 		for _, v := range types {
 			lines = append(lines, keysOf(command+" ", reflect.TypeOf(v), "json")...)

@@ -31,7 +31,7 @@ func (c workerCommand) Run(ctx context.Context, w console) error {
 		ctx, stop = context.WithCancel(ctx)
 		defer stop()
 		lives = append(lives, &daemon.UntilEmpty{
-			DB: db.ConnConfig, Dial: s.dial("worker"), APIPrefix: s.worker.APIPrefix,
+			DB: db.ConnConfig, Dial: s.dialFor(db.ConnConfig, "worker"), APIPrefix: s.worker.APIPrefix,
 			Stream: s.worker.Stream, Consumer: s.worker.Consumer, Logger: s.log, Stop: stop,
 		})
 	}

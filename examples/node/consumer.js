@@ -3,6 +3,7 @@
 //   DATABASE_URL=postgres://shop:shop@localhost/shop NATS_URL=localhost:4222 node consumer.js
 //
 // schema.sql has its tables and its login. Run as many as you like. If Postgres or NATS is away for long, the process ends: have it restarted.
+// It needs an external NATS server, so jetbox must run with the same NATS_URL.
 import { AckPolicy, jetstream, jetstreamManager } from '@nats-io/jetstream'
 import { connect, nanos } from '@nats-io/transport-node'
 import pg from 'pg'
@@ -67,6 +68,17 @@ async function fail(message, error) {
 const db = new pg.Pool({ connectionString: process.env.DATABASE_URL })
 db.on('error', error => console.error(error.message)) // Postgres has ended an idle connection, and the pool makes another
 db.on('connect', client => client.on('error', () => {})) // a query that has lost its connection fails, too
+
+// The NATS server inside jetbox up is replaced at each failover, and this process would keep waiting on the old one.
+async function requireExternalNATS() {
+  const { rows: [{ embedded }] } = await db.query('SELECT jetbox.nats_is_embedded() AS embedded')
+  if (!embedded) return
+  console.error('This consumer cannot use the NATS server inside jetbox up. Start an external NATS server, and set NATS_URL for jetbox and for this consumer.')
+  process.exit(2)
+}
+await requireExternalNATS()
+setInterval(() => requireExternalNATS().catch(error => console.error(error.message)), 60_000).unref()
+
 const nats = await connect({ servers: process.env.NATS_URL })
 
 // The relay compares what it published with the inbox of each consumer that it has seen lately.

@@ -24,6 +24,8 @@ const (
 	RunNow  = "run now"
 	TryNow  = "try now"
 
+	RecreateStreams = "recreate streams"
+
 	CreateToken = "create token"
 	RevokeToken = "revoke token"
 )

@@ -96,6 +96,7 @@ type mistake struct {
 // mistakes are what our errors mean to the visitor.
 var mistakes = map[error]*mistake{
 	inbox.ErrForgotten:            {http.StatusConflict, "The message is older than the inbox remembers: no worker will run it."},
+	holdups.ErrStarting:           {http.StatusServiceUnavailable, "The first check of Postgres and NATS has not finished yet."},
 	operator.ErrGone:              {http.StatusConflict, "The outbox no longer holds the message: it is tried again at its time."},
 	operator.ErrNoRepeat:          {http.StatusNotFound, "There is no such schedule, or no longer."},
 	operator.ErrFromFile:          {http.StatusConflict, "The schedule stands in jetbox.yaml: remove it there, or pause it."},

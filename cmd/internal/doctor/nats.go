@@ -101,8 +101,8 @@ func (f *findings) habits(info *jetstream.StreamInfo) {
 	f.note(c.Duplicates < 30*time.Second, Warning, "duplicate_window",
 		fmt.Sprintf("%s remembers message IDs for %s only: repeats reach the workers, whose inbox absorbs them", name, c.Duplicates), "write duplicate_window: 2m in jetbox.yaml")
 	since := streams.StandsIn(c)
-	f.note(!since.IsZero(), Error, "stream_files", fmt.Sprintf("%s is in memory since %s: NATS was started and did not know it", name, since.Format(time.DateTime+" MST")),
-		"start NATS with its encryption key, if that was wrong. If the stream's files are lost: nats stream rm "+c.Name+". The relay then makes it on disk")
+	f.note(!since.IsZero(), Error, "stream_files", fmt.Sprintf("%s has been in memory since %s, because NATS restarted without it", name, since.Format(time.DateTime+" MST")),
+		"if NATS has the wrong encryption key, restart it with the right one. If the server is new or has lost its disk, run: "+streams.RecreateCommand)
 	f.note(c.Storage == jetstream.MemoryStorage && since.IsZero(), Warning, "memory_storage", name+" is kept in memory: a restart of the server empties it, and the relay publishes again",
 		"write storage: file in jetbox.yaml, and empty and remove the stream")
 	f.note(c.MaxMsgSize > 0 && c.MaxMsgSize < largest, Error, "max_msg_size",

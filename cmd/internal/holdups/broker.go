@@ -55,6 +55,7 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 		found.Oldest = info.TimeStamp.Sub(info.State.FirstTime)
 	}
 	found.lacks, found.Fix = streams.Untaken(info.Config, want)
+	found.StandIn = !streams.StandsIn(info.Config).IsZero()
 	found.has = info.Config.Subjects
 	consumers := s.ListConsumers(ctx)
 	for c := range consumers.Info() {

@@ -47,7 +47,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 		"a report holds a lock that handlers need": {func(l *lab) {
 			l.exec(`CREATE TABLE stock (n int)`)
 			l.relay()
-			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
+			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{HandlerTimeout: time.Hour}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
 				_, err := tx.Exec(ctx, `INSERT INTO stock VALUES (1)`)
 				return nil, err
 			}))
@@ -84,7 +84,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 		"a service accepts calls and does not answer": {func(l *lab) {
 			l.relay()
 			var calls atomic.Int32
-			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{BatchSize: 1}, inbox.Handle("jobs.a", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
+			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{BatchSize: 1, HandlerTimeout: time.Hour, DrainTimeout: time.Millisecond}, inbox.Handle("jobs.a", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
 				if calls.Add(1) > 4 {
 					<-ctx.Done()
 				}
@@ -92,20 +92,20 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			}))
 			l.must(err)
 			l.start(w.Run)
+			l.polling() // or the start of the relay and the worker would count as the handler's usual time
 			l.enqueue("jobs.a", 4)
 			testenv.Eventually(l.t, "the first messages to be done", func() bool { return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.inbox`) == 4 })
 			l.enqueue("jobs.a", 3)
 		}, holdups.HandlerSlow, []string{"jobs.a takes longer than usual.", "3 messages are at work, the first for ", "none has ended since", "jetbox show "}},
 		"a certificate has expired": {func(l *lab) {
 			l.relay()
+			var calls atomic.Int64
 			l.worker(func() error {
+				now := time.Unix(1_800_000_000+calls.Add(1), 0) // each error has a time of its own
 				return inbox.RetryAfter(time.Minute, errors.New("http billing.example: tls: failed to verify certificate: x509: certificate has expired or is not yet valid: current time "+
-					time.Now().UTC().Format(time.RFC3339)+" is after 2026-01-02T03:04:05Z"))
+					now.UTC().Format(time.RFC3339)+" is after 2026-01-02T03:04:05Z"))
 			})
-			for range 3 {
-				l.enqueue("jobs.a", 1)
-				time.Sleep(time.Second) // each error has a time of its own
-			}
+			l.enqueue("jobs.a", 3)
 		}, holdups.OneError, []string{"3 messages got", "Renew the certificate of billing.example"}},
 		"the worker was never started": {func(l *lab) {
 			l.relay()
@@ -176,15 +176,20 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.enqueue("jobs.a", 2)
 		}, holdups.WorkerStuck, []string{"A worker of jobs.a has messages, and runs none.", "2 messages wait", "Postgres refuses its login", "Read the worker's log"}},
 		"an endpoint works again": {func(l *lab) {
-			var calls atomic.Int32
+			var works atomic.Bool
 			l.relay()
 			l.worker(func() error {
-				if n := calls.Add(1); n <= 3 {
-					return inbox.RetryAfter(time.Duration(n*n)*4*time.Second, errors.New("http billing.example: answered 502 Bad Gateway"))
+				if works.Load() {
+					return nil
 				}
-				return nil
+				return inbox.RetryAfter(4*time.Minute, errors.New("http billing.example: answered 502 Bad Gateway"))
 			})
-			l.enqueue("jobs.a", 3)
+			l.enqueue("jobs.a", 2)
+			testenv.Eventually(l.t, "two messages to fail", func() bool {
+				return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.failed_attempt WHERE retry_at IS NOT NULL`) == 2
+			})
+			works.Store(true)
+			l.enqueue("jobs.a", 1)
 		}, holdups.OneError, []string{"billing.example works again.", "The other 2 messages follow within ", "jetbox retry --error billing.example"}},
 		"dead letters hold up keys for one reason": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
@@ -239,7 +244,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, per_second) VALUES ('jobs.a', 1)`)
 			l.relay()
 			l.worker(free)
-			l.enqueue("jobs.a", 60)
+			l.enqueue("jobs.a", 600)
 		}, holdups.Limited, []string{"jobs.a gets more messages than its limits let through: 1 a second.", "messages wait", "jobs.a"}},
 		"somebody has paused the consumer": {func(l *lab) {
 			l.relay()

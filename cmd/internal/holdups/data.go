@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/daemon"
+	"github.com/jetboxhq/jetbox/cmd/internal/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -62,8 +63,9 @@ FROM pg_settings WHERE name = 'default_transaction_read_only'`
 const pastSQL = `SELECT coalesce(array_agg(name), '{}') FROM jetbox.former_stream`
 
 func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
+	if f.Embedded, err = locate.IsEmbedded(ctx, conn); err != nil {
+		return f, err
+	}
 	if f.Outbox, err = outbox.ReadStatus(ctx, conn); err != nil {
 		return f, err
 	}
@@ -160,7 +162,7 @@ const isMinuteKeptSQL = `SELECT EXISTS (SELECT FROM jetbox.flow_minute WHERE min
 // isMinuteKept reports whether some process has called keepMinute in this minute. If Postgres does not answer, the result
 // is false, and the look that follows has the error.
 func isMinuteKept(ctx context.Context, db database.DB) (kept bool) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, slowPostgres)
 	defer cancel()
 	err := db.QueryRow(ctx, isMinuteKeptSQL).Scan(&kept)
 	return err == nil && kept

@@ -13,6 +13,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/daemon"
 	"github.com/jetboxhq/jetbox/cmd/internal/doctor"
+	"github.com/jetboxhq/jetbox/cmd/internal/locate"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -44,6 +45,11 @@ type Facts struct {
 	// A Watcher knows how fast these grow.
 	EnqueuedPerSecond, PublishedPerSecond, DonePerSecond float64
 
+	// Embedded is set if the database is served by jetbox up or package embedded.
+	Embedded bool
+
+	away    error          // the error behind NATS
+	waited  time.Duration  // how long Read waited for a NATS that did not answer
 	NATS    string         // why nothing is known of the streams; empty is no trouble
 	Off     doctor.Finding // that NATS answers and has no JetStream; empty if not
 	Streams []Stream
@@ -52,15 +58,16 @@ type Facts struct {
 
 // Up to these numbers things are counted, and after these times they are worth a word.
 const (
-	DeadCap        = 10_000          // dead letters
-	SubjectCap     = DeadCap         // messages of a subject with a rule
-	heldCap        = 100             // keys behind dead letters
-	maxSubjects    = 10_000          // subjects of a stream
-	many           = 3               // messages with one error
-	lasting        = 5 * time.Second // a message fails, or nothing happens to it
-	Forever        = daemon.Forever  // a pause that lasts longer has no end of its own
-	oldTransaction = time.Minute     // is open, and has written to the outbox
-	patience       = 2 * time.Second // for the answer of each server
+	DeadCap        = 10_000           // dead letters
+	SubjectCap     = DeadCap          // messages of a subject with a rule
+	heldCap        = 100              // keys behind dead letters
+	maxSubjects    = 10_000           // subjects of a stream
+	many           = 3                // messages with one error
+	lasting        = 5 * time.Second  // a message fails, or nothing happens to it
+	Forever        = daemon.Forever   // a pause that lasts longer has no end of its own
+	oldTransaction = time.Minute      // is open, and has written to the outbox
+	patience       = 2 * time.Second  // for an answer from NATS, and before Read checks whether a lock blocks it
+	slowPostgres   = 30 * time.Second // for the answers from a Postgres that is only slow
 )
 
 // Pause is the last one of a consumer or, without a name, of the relay.
@@ -94,6 +101,7 @@ type Stream struct {
 	Messages   int64
 	Oldest     time.Duration // for how long the first message waits; zero where that is not known
 	Replicas   int
+	StandIn    bool // it is kept in memory in place of a stream whose files NATS may still have
 	Consumers  []Consumer
 	Untaken    []Untaken
 	Refused    []Untaken // subjects that wait in Postgres, because another program's stream does not take them
@@ -176,26 +184,44 @@ func (f Facts) ago(d time.Duration) *Minute {
 	return nil
 }
 
-// Read asks Postgres and NATS about the declared streams. A NATS that does not answer
-// is a fact and no error. Away is why there is no js.
-func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away error, declared []jetstream.StreamConfig) (Facts, error) {
-	f, err := readDatabase(ctx, conn)
+// Read asks Postgres and NATS about the declared streams. An unreachable NATS is a fact and not an error, and the time
+// spent waiting for it does not count against Postgres. If js is nil, away says why. If another session holds an
+// exclusive lock that Read needs, the error is a *BlockedError.
+func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away error, declared []jetstream.StreamConfig) (f Facts, err error) {
+	err = unlessBlocked(ctx, conn.Config(), func(ctx context.Context) (err error) {
+		if f, err = readDatabase(ctx, conn); err != nil {
+			return err
+		}
+		return errors.Join(f.readDied(ctx, conn), f.readSucceeded(ctx, conn), f.readUsual(ctx, conn))
+	})
 	if err != nil {
-		return f, fmt.Errorf("holdups: %w", orBlocked(ctx, conn.Config(), err))
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, patience, errors.New("no answer in time"))
-	defer cancel()
-	if away == nil {
-		f.Streams, away = readStreams(ctx, js, declared)
-	}
-	if err := errors.Join(f.readDied(ctx, conn), f.readSucceeded(ctx, conn), f.readUsual(ctx, conn), readRefused(ctx, conn, f.Streams), leaveOutCancelled(ctx, conn, f.Streams)); err != nil {
 		return f, fmt.Errorf("holdups: %w", err)
 	}
+	if away == nil {
+		away = f.readNATS(ctx, js, declared)
+	}
 	if away != nil {
-		f.NATS = strings.ReplaceAll(away.Error(), "\n", " ")
+		f.away, f.NATS = away, strings.ReplaceAll(away.Error(), "\n", " ")
 		f.Off, _ = doctor.JetStreamOff(away)
+		f.Embedded = f.Embedded || errors.Is(away, locate.ErrNoLeader)
 		return f, nil
+	}
+	err = unlessBlocked(ctx, conn.Config(), func(ctx context.Context) error {
+		return errors.Join(readRefused(ctx, conn, f.Streams), leaveOutCancelled(ctx, conn, f.Streams))
+	})
+	if err != nil {
+		return f, fmt.Errorf("holdups: %w", err)
 	}
 	f.Streams = append(f.Streams, readPast(ctx, js, f.past)...)
 	return f, nil
+}
+
+func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared []jetstream.StreamConfig) (err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, patience, errors.New("no answer in time"))
+	defer cancel()
+	start := time.Now()
+	if f.Streams, err = readStreams(ctx, js, declared); err != nil {
+		f.waited = time.Since(start)
+	}
+	return err
 }

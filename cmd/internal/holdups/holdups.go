@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/daemon"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -40,6 +41,7 @@ const (
 	ReadOnly       = "read_only"
 	NATSAway       = "nats_away"
 	StreamGone     = "stream_gone"
+	StreamFiles    = "stream_files"
 	StreamFull     = "stream_full"
 	NoWorker       = "no_worker"
 	WorkerStuck    = "worker_stuck"
@@ -60,9 +62,22 @@ const (
 	Behind         = "behind"
 )
 
+// The advice that forEmbedded replaces.
+const (
+	startRelay      = "jetbox relay"
+	startWorker     = "jetbox worker"
+	nextStartRelay  = "Start one"
+	nextStartWorker = "Start a worker"
+)
+
 // Find returns what holds messages up, the worst first.
 func Find(f Facts) []Holdup {
-	list := slices.Concat(f.locks(), f.relay(), f.broker(), f.workers(), f.untaken(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.growth(), f.behind())
+	list := slices.Concat(f.locks(), f.relay(), f.broker(), f.workers(), f.untaken(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.growth(), f.behind(), f.standIns())
+	if f.Embedded {
+		for i, h := range list {
+			list[i] = forEmbedded(h)
+		}
+	}
 	slices.SortStableFunc(list, func(a, b Holdup) int { return strings.Compare(b.Level, a.Level) }) // stopped before slow
 	return list
 }
@@ -84,7 +99,7 @@ func (f Facts) relay() []Holdup {
 	case o.Leader == "":
 		return []Holdup{f.orRelay(Holdup{
 			Level: Stopped, Check: NoRelay, What: "No relay runs.",
-			Why: f.pending("New messages will wait in the outbox."), Next: "Start one", Command: "jetbox relay", Messages: o.Pending,
+			Why: f.pending("New messages will wait in the outbox."), Next: nextStartRelay, Command: startRelay, Messages: o.Pending,
 		})}
 	}
 	return nil
@@ -201,6 +216,9 @@ func (f Facts) broker() (list []Holdup) {
 			Next: strings.ToUpper(f.Off.Fix[:1]) + f.Off.Fix[1:], Messages: f.Outbox.Pending,
 		}}
 	}
+	if f.NATS != "" && f.Embedded {
+		return f.unreachableLeader()
+	}
 	if f.NATS != "" {
 		refused := strings.Contains(strings.ToLower(f.NATS), "authorization")
 		return []Holdup{{
@@ -214,13 +232,28 @@ func (f Facts) broker() (list []Holdup) {
 		case s.Gone:
 			list = append(list, f.orRefusal(Holdup{
 				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its messages will wait in the outbox."),
-				Next: "Start a relay, which makes the stream. One with --streams verify does not", Command: "jetbox relay", Messages: f.Outbox.Pending,
+				Next: "Start a relay, which makes the stream. One with --streams verify does not", Command: startRelay, Messages: f.Outbox.Pending,
 			}))
 		case s.Full:
 			list = append(list, Holdup{
 				Level: Stopped, Check: StreamFull, Stream: s.Name, What: "Stream " + s.Name + " is full.",
 				Why:  f.pending("It holds " + words.Count(s.Messages, "message", "messages") + ". New ones will wait in the outbox."),
 				Next: "Start more workers, or raise max_msgs and max_bytes in jetbox.yaml", Messages: f.Outbox.Pending,
+			})
+		}
+	}
+	return list
+}
+
+// standIns explains why a stream is in memory. Its messages are processed as usual.
+func (f Facts) standIns() (list []Holdup) {
+	for _, s := range f.Streams {
+		if s.StandIn && !s.Past {
+			list = append(list, Holdup{
+				Level: Slow, Check: StreamFiles, Stream: s.Name, What: "Stream " + s.Name + " is kept in memory instead of on disk.",
+				Why: "NATS restarted without it. jetbox cannot tell a lost disk from a wrong encryption key, and creating the stream on disk " +
+					"would delete files that the right key can still read. Messages are still processed, and are republished after each restart of NATS.",
+				Next: "If the key is wrong, restart NATS with the right one. If the server is new or has lost its disk, run", Command: streams.RecreateCommand,
 			})
 		}
 	}

@@ -13,95 +13,15 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats-server/v2/server"
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/holdups"
 	"github.com/jetboxhq/jetbox/cmd/internal/operator"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/internal/natsserver"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
-
-func TestMain(m *testing.M) { testenv.Main(m) }
-
-// lab is a database and a broker, with a relay and a worker where a test starts them.
-type lab struct {
-	t      *testing.T
-	db     *pgxpool.Pool
-	broker *natsserver.Server
-	stream jetstream.StreamConfig
-}
-
-func (l *lab) dial() (*nats.Conn, error) { return nats.Connect(l.broker.URL()) }
-
-func (l *lab) jetStream() jetstream.JetStream {
-	l.t.Helper()
-	js, err := jetstream.New(testenv.Dial(l.t, l.broker.URL()))
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	return js
-}
-
-func (l *lab) must(err error) {
-	l.t.Helper()
-	if err != nil {
-		l.t.Fatal(err)
-	}
-}
-
-func (l *lab) exec(sql string, args ...any) {
-	l.t.Helper()
-	_, err := l.db.Exec(l.t.Context(), sql, args...)
-	l.must(err)
-}
-
-func (l *lab) enqueue(subject string, n int) {
-	l.t.Helper()
-	l.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT $1, '1' FROM generate_series(1, $2::int)`, subject, n)
-}
-
-// start runs a service until the test ends, or the returned function is called.
-func (l *lab) start(run func(context.Context) error) (stop func()) {
-	return testenv.Start(l.t, run)
-}
-
-func (l *lab) relay() (stop func()) {
-	l.t.Helper()
-	r, err := outbox.NewRelay(l.db.Config().ConnConfig, l.dial, outbox.RelayConfig{Streams: []jetstream.StreamConfig{l.stream}, Lease: time.Second})
-	l.must(err)
-	return l.start(r.Run)
-}
-
-// worker takes jobs.a, as fast as gate lets it.
-func (l *lab) worker(gate func() error) (stop func()) {
-	l.t.Helper()
-	w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{BatchSize: 1, Concurrency: 1, RetryDelay: 100 * time.Millisecond},
-		inbox.HandleTx("jobs.a", func(context.Context, pgx.Tx, inbox.Message[int]) (any, error) { return nil, gate() }))
-	l.must(err)
-	return l.start(w.Run)
-}
-
-func free() error { return nil }
-
-func (l *lab) holdups() []holdups.Holdup {
-	l.t.Helper()
-	nc, away := l.dial()
-	var js jetstream.JetStream
-	if away == nil {
-		defer nc.Close()
-		js, away = jetstream.New(nc)
-	}
-	var f holdups.Facts
-	l.must(l.db.AcquireFunc(l.t.Context(), func(c *pgxpool.Conn) (err error) {
-		f, err = holdups.Read(l.t.Context(), c.Conn(), js, away, []jetstream.StreamConfig{l.stream})
-		return err
-	}))
-	return holdups.Find(f)
-}
 
 // Each hold-up is provoked, and goes when its cause does.
 func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
@@ -232,15 +152,14 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 		holdups.Limited: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 1)`)
 			l.relay()
-			slow := make(chan struct{})
-			l.worker(func() error { <-slow; return nil })
+			release := l.hangingWorker()
 			l.enqueue("jobs.a", 3)
 			testenv.Eventually(l.t, "two that wait", func() bool {
 				tag, err := l.db.Exec(l.t.Context(), `UPDATE jetbox.waiting SET due_at = now() - interval '2 minutes' WHERE turn_at IS NULL`)
 				l.must(err)
 				return tag.RowsAffected() == 2
 			})
-			return func() { close(slow) }
+			return release
 		}, "jobs.a gets more messages than its limits let through: 1 at once. 2 messages wait, the oldest for 2 min"},
 		holdups.Missed: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
@@ -262,10 +181,9 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 		holdups.Growing: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done) VALUES (now() - interval '6 minutes', 0, '{"JOBS": 10}', 0, 0)`)
 			l.relay()
-			slow := make(chan struct{})
-			l.worker(func() error { <-slow; return nil })
+			release := l.hangingWorker()
 			l.enqueue("jobs.a", 30_000) // more than a consumer hands out
-			return func() { close(slow); l.exec(`DELETE FROM jetbox.flow_minute`) }
+			return func() { release(); l.exec(`DELETE FROM jetbox.flow_minute`) }
 		}, "More messages come in than the workers of stream JOBS do. 10 waited some minutes ago"},
 	} {
 		t.Run(check, func(t *testing.T) {

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -58,7 +60,8 @@ func (e *BlockedError) Error() string {
 	return e.What + " " + e.Why + " " + e.Next + ": " + e.Command
 }
 
-// exclusiveSQL reads no table of jetbox.
+// exclusiveSQL reads no table of jetbox. It ignores locks that nobody has been waiting for, such as the relay's brief
+// lock on a partition that it truncates.
 const exclusiveSQL = `
 SELECT concat_ws(', ', nullif(a.application_name, ''), 'role ' || a.usename, 'process ' || a.pid) AS holder, l.relation::regclass::text AS table,
 	coalesce(clock_timestamp() - a.xact_start, '0') AS waits, '{}'::text[] AS subjects, 0::bigint AS messages, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end,
@@ -66,23 +69,43 @@ SELECT concat_ws(', ', nullif(a.application_name, ''), 'role ' || a.usename, 'pr
 FROM pg_locks l JOIN pg_stat_activity a ON a.pid = l.pid JOIN pg_roles r ON r.oid = a.usesysid
 WHERE l.granted AND l.mode = 'AccessExclusiveLock' AND a.datname = current_database() AND l.database = a.datid
 	AND l.relation IN (SELECT oid FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND relkind IN ('r', 'p'))
+	AND EXISTS (SELECT FROM pg_locks w WHERE NOT w.granted AND w.database = l.database AND w.relation = l.relation
+		AND w.waitstart < clock_timestamp() - interval '1 second')
 ORDER BY a.xact_start LIMIT 1`
 
-// orBlocked returns err, or who keeps Postgres from answering. The connection that has waited is closed by now.
-func orBlocked(ctx context.Context, db *pgx.ConnConfig, err error) error {
-	if !errors.Is(err, context.DeadlineExceeded) {
-		return err
+// unlessBlocked calls read, and tells a slow Postgres from a blocked one. While read is slow, a second connection checks
+// for an exclusive lock on a table of jetbox. If it finds one, read is cancelled and the error is a *BlockedError.
+func unlessBlocked(ctx context.Context, db *pgx.ConnConfig, read func(context.Context) error) error {
+	ctx, stop := context.WithTimeout(ctx, slowPostgres)
+	defer stop()
+	ctx, cancel := context.WithCancelCause(ctx)
+	var check sync.WaitGroup
+	check.Go(func() {
+		for wait.Sleep(ctx, patience) {
+			if blocked := findBlocker(ctx, db); blocked != nil {
+				cancel(blocked)
+			}
+		}
+	})
+	err := read(ctx)
+	cancel(nil)
+	check.Wait()
+	if blocked, ok := errors.AsType[*BlockedError](context.Cause(ctx)); ok {
+		return blocked
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience/2)
-	defer cancel()
-	conn, failed := pgx.ConnectConfig(ctx, db)
-	if failed != nil {
-		return err
+	return err
+}
+
+// findBlocker returns nil if there is no such lock, and also if it cannot ask: the slow read then reports its own error.
+func findBlocker(ctx context.Context, db *pgx.ConnConfig) *BlockedError {
+	conn, err := database.Open(ctx, db)
+	if err != nil {
+		return nil
 	}
 	defer func() { _ = conn.Close(ctx) }() // it has only read
-	found, failed := database.Collect[Lock](ctx, conn, "who has a table to itself", exclusiveSQL)
-	if failed != nil || len(found) == 0 {
-		return err
+	found, err := database.Collect[Lock](ctx, conn, "find an exclusive lock", exclusiveSQL)
+	if err != nil || len(found) == 0 {
+		return nil
 	}
 	return &BlockedError{Facts{Locks: found}.locks()[0]}
 }

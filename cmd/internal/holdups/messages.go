@@ -81,7 +81,7 @@ func (f Facts) growth() (list []Holdup) {
 		if now := s.Waiting(); slices.ContainsFunc(s.Consumers, f.Works) && grows(before.Waiting[s.Name], now) {
 			list = append(list, Holdup{
 				Level: Slow, Check: Growing, Stream: s.Name, What: "More messages come in than the workers of stream " + s.Name + " do.",
-				Why: grown(before.Waiting[s.Name], now), Next: "Start more workers, or give them a higher concurrency", Command: "jetbox worker", Messages: now,
+				Why: grown(before.Waiting[s.Name], now), Next: "Start more workers, or give them a higher concurrency", Command: startWorker, Messages: now,
 			})
 		}
 	}

@@ -51,10 +51,12 @@ const (
 	unseenEvery  = 5 * time.Minute  // between two points of the dashboard's charts while Facts has no callers
 	unseenSpread = 5 * time.Second  // the longest random delay, so that one process stores a point before the others check
 	effort       = 20               // the watcher rests so many times as long as it has looked
+	longestPause = 40 * time.Second // between two polls that callers are waiting for
 	paceOver     = 10 * time.Second // the time whose mean a rate is
 )
 
-var errStarting = errors.New("holdups: the first look at Postgres and NATS is not over")
+// ErrStarting reports that the Watcher has no facts yet. It does not say which server is slow.
+var ErrStarting = errors.New("holdups: the first check of Postgres and NATS has not finished")
 
 // Facts returns the last ones. After a pause it waits for new ones.
 func (w *Watcher) Facts(ctx context.Context) (Facts, error) {
@@ -75,7 +77,7 @@ func (w *Watcher) Facts(ctx context.Context) (Facts, error) {
 		return w.facts, w.err
 	case <-ctx.Done():
 		if facts.At.IsZero() {
-			return facts, errStarting
+			return facts, ErrStarting
 		}
 		return facts, err
 	}
@@ -93,8 +95,8 @@ func (w *Watcher) Forget() {
 // Run looks until ctx is done.
 func (w *Watcher) Run(ctx context.Context) error {
 	w.init()
-	var nc *nats.Conn
-	defer func() { nc.Close() }() // does nothing if there is none
+	conn := connection{dial: w.Dial}
+	defer conn.close()
 	for {
 		select {
 		case <-ctx.Done():
@@ -105,24 +107,18 @@ func (w *Watcher) Run(ctx context.Context) error {
 				continue
 			}
 		}
-		start := time.Now()
-		var away error
-		if nc == nil || nc.IsClosed() { // it closes after two refused logins
-			nc, away = w.Dial()
-		}
-		w.look(ctx, nc, away)
+		nc, away := conn.get()
 		select {
-		case <-time.After(pause(time.Since(start))):
+		case <-time.After(w.look(ctx, nc, away)):
 		case <-w.forgot: // the facts have been changed
 		case <-ctx.Done():
 		}
 	}
 }
 
-// pause is how long the watcher rests after a look that took so long.
-func pause(took time.Duration) time.Duration { return max(lookEvery, effort*took) }
-
-func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) {
+// look reads the facts, and returns how long to wait before the next poll. The wait grows with the load that the poll
+// has caused. Time spent waiting for an unreachable NATS is no load, and its recovery should show soon.
+func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause time.Duration) {
 	var f Facts
 	start := time.Now()
 	minute := start.Truncate(time.Minute)
@@ -141,19 +137,21 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) {
 		w.kept = minute
 		return nil
 	})
+	pause = min(max(lookEvery, effort*(time.Since(start)-f.waited)), longestPause)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.changed.After(start) { // these facts may be older than the change
 		wait.Signal(w.wanted)
-		return
+		return pause
 	}
 	if err == nil {
 		w.measure(&f)
 		w.facts = f
 	}
-	w.err, w.until = err, time.Now().Add(2*pause(time.Since(start)))
+	w.err, w.until = err, time.Now().Add(2*pause)
 	close(w.read)
 	w.read = make(chan struct{})
+	return pause
 }
 
 // measure adds to f how fast messages come and go: since ten seconds ago, or since the last minute that was kept.

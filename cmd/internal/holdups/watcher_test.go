@@ -44,7 +44,8 @@ func TestForget_HasTheNextFactsKnowOfTheChange(t *testing.T) {
 	}
 	go func() { _, _ = w.Facts(t.Context()) }()
 	testenv.Eventually(t, "a look that waits for the lock", func() bool {
-		return testenv.Value[int](t, db, `SELECT count(*) FROM pg_locks WHERE NOT granted`) > 0
+		return testenv.Value[int](t, db, `SELECT count(*) FROM pg_locks WHERE NOT granted AND relation = 'jetbox.former_stream'::regclass
+			AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`) > 0
 	})
 	if err := operator.PauseRelay(t.Context(), db, "ada", time.Hour); err != nil {
 		t.Fatal(err)
@@ -53,7 +54,12 @@ func TestForget_HasTheNextFactsKnowOfTheChange(t *testing.T) {
 	if err := tx.Rollback(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if f, err := w.Facts(t.Context()); err != nil || f.Outbox.PausedUntil == nil {
+	var f holdups.Facts
+	testenv.Eventually(t, "the first facts", func() bool { // they are the ones that count, however long they take
+		f, err = w.Facts(t.Context())
+		return !errors.Is(err, holdups.ErrStarting)
+	})
+	if err != nil || f.Outbox.PausedUntil == nil {
 		t.Errorf("Facts = paused until %v, %v, want the pause", f.Outbox.PausedUntil, err)
 	}
 }
@@ -73,6 +79,10 @@ func TestWatcher_LearnsThatAnotherOneHasLookedInThisMinute(t *testing.T) {
 	testenv.Start(t, other.Run)
 	testenv.Eventually(t, "the minute to be kept", func() bool {
 		_, err := other.Facts(t.Context())
-		return err == nil && holdups.IsMinuteKept(t.Context(), db)
+		if err == nil && holdups.IsMinuteKept(t.Context(), db) {
+			return true
+		}
+		other.Forget() // the minute may have changed, and the watcher would pause first
+		return false
 	})
 }

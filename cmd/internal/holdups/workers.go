@@ -26,13 +26,13 @@ func (f Facts) workers() (list []Holdup) {
 		case held > 0 && !f.Works(c) && f.isPast(c.Stream):
 			list = append(list, Holdup{
 				Level: Stopped, Check: NoWorker, Stream: c.Stream, Consumer: c.Name, What: "jetbox.yaml no longer names stream " + c.Stream + ", which has messages.",
-				Why: waiting, Next: f.mover(c.Stream, c.Subjects), Command: "jetbox relay", Messages: held,
+				Why: waiting, Next: f.mover(c.Stream, c.Subjects), Command: startRelay, Messages: held,
 			})
 		case held > 0 && !f.Works(c):
 			list = append(list, f.orMend(Holdup{
 				Level: Stopped, Check: NoWorker, Stream: c.Stream, Consumer: c.Name, What: "No worker takes messages of " + words.Subjects(c.Subjects, c.Stream) + ".",
 				Why:  waiting + " No worker asks for messages of consumer " + c.Name + ".",
-				Next: "Start a worker", Command: "jetbox worker", Messages: held,
+				Next: nextStartWorker, Command: startWorker, Messages: held,
 			}))
 		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= lasting && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0:
 			list = append(list, Holdup{
@@ -58,7 +58,7 @@ func (f Facts) untaken() (list []Holdup) {
 			list = append(list, f.orMend(Holdup{
 				Level: Stopped, Check: NoWorker, Stream: s.Name, What: "No worker takes messages of stream " + s.Name + ".",
 				Why:  waits(s.Messages, s.Oldest) + " because the stream has no consumer. A worker makes it when it starts.",
-				Next: "Start a worker", Command: "jetbox worker", Messages: s.Messages,
+				Next: nextStartWorker, Command: startWorker, Messages: s.Messages,
 			}))
 			continue
 		}
@@ -73,7 +73,7 @@ func (f Facts) untaken() (list []Holdup) {
 					u.Subject + " in jetbox.yaml or in your Go program, and start its worker again"
 			}
 			if !streams.AnyCovers(s.Subjects, u.Subject) {
-				h.Next, h.Command = f.mover(s.Name, []string{u.Subject}), "jetbox relay"
+				h.Next, h.Command = f.mover(s.Name, []string{u.Subject}), startRelay
 				list = append(list, h)
 				continue
 			}

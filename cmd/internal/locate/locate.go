@@ -1,0 +1,76 @@
+// Package locate decides which NATS server a command connects to.
+//
+// A server that the user has named always wins. Otherwise the database decides: if it is served by jetbox up or package
+// embedded, the only right server is the leader's, because any other one has stale streams or those of another
+// installation. Only for other databases is the default address used.
+package locate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/fleet"
+	"github.com/jetboxhq/jetbox/internal/natsconn"
+)
+
+var (
+	// ErrNoLeader reports that the database uses the embedded NATS server, and that no process is providing it.
+	ErrNoLeader = errors.New("the embedded NATS has no leader: start jetbox up, or the Go program that embeds jetbox")
+	// ErrLeader wraps the error of a connection to the leader's embedded server.
+	ErrLeader = errors.New("the NATS server inside the leader is unreachable")
+	// ErrOverridden is added to the error of a named server if the database uses the embedded one.
+	ErrOverridden = errors.New("this database is served by jetbox up or package embedded: unset NATS_URL to use the leader's server")
+)
+
+const embeddedSQL = `SELECT jetbox.nats_is_embedded()`
+
+// notMigrated are the error codes for a missing schema and a missing function.
+var notMigrated = []string{"3F000", "42883"}
+
+// IsEmbedded reports whether db is served by jetbox up or package embedded, whether or not such a process is running.
+// It returns false for a database that has not been migrated.
+func IsEmbedded(ctx context.Context, db database.DB) (embedded bool, err error) {
+	err = db.QueryRow(ctx, embeddedSQL).Scan(&embedded)
+	if err != nil && !slices.Contains(notMigrated, database.Code(err)) {
+		return false, fmt.Errorf("ask Postgres which NATS server to use: %w", err)
+	}
+	return embedded, nil
+}
+
+// Dial connects to the NATS server that has the streams of db. A connection to an embedded server is closed when it is
+// lost, and does not reconnect: the next leader has another server, so the caller must call Dial again.
+func Dial(ctx context.Context, db database.DB, cfg natsconn.Config, name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
+	if cfg.IsNamed() {
+		nc, err := cfg.Dial(name, inboxPrefix, more...)
+		if err == nil {
+			return nc, nil
+		}
+		if embedded, unknown := IsEmbedded(ctx, db); unknown == nil && embedded { // only for the advice
+			err = fmt.Errorf("%w; %w", err, ErrOverridden)
+		}
+		return nil, err
+	}
+	if leader := fleet.Server(ctx, db); leader != nil {
+		nc, err := leader(name, inboxPrefix, append(slices.Clip(more), nats.NoReconnect())...)
+		if err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrLeader, err)
+		}
+		return nc, nil
+	}
+	switch embedded, err := IsEmbedded(ctx, db); {
+	case err != nil:
+		return nil, err
+	case embedded:
+		return nil, ErrNoLeader
+	}
+	nc, err := cfg.Dial(name, inboxPrefix, more...)
+	if err != nil {
+		return nil, fmt.Errorf("%w (NATS_URL is not set)", err)
+	}
+	return nc, nil
+}

@@ -1,0 +1,47 @@
+package main
+
+import (
+	"context"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/cmd/internal/operator"
+)
+
+type streamCommand struct {
+	Recreate recreateStreamsCommand `cmd:"" help:"Confirm that NATS has lost its files. Streams that are kept in memory for that reason are deleted, and the relay creates them on disk and republishes their messages." example:"jetbox stream recreate"`
+}
+
+type recreateStreamsCommand struct {
+	operatorFlags
+	natsFlags
+	Config string `placeholder:"FILE" help:"File that names the streams (JETBOX_CONFIG; default jetbox.yaml, if there is one)."`
+}
+
+// recreated is the contract of stream recreate --json.
+type recreated struct {
+	Streams []string `json:"streams"`
+}
+
+func (c recreateStreamsCommand) Run(ctx context.Context, w console) error {
+	place, err := consumerFlags{natsFlags: c.natsFlags, Config: c.Config}.place(w, c.upDatabaseFlags)
+	if err != nil {
+		return err
+	}
+	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		nc, js, err := place.open(ctx, conn)
+		if err != nil {
+			return err
+		}
+		defer nc.Close()
+		names, err := operator.RecreateStreams(ctx, conn, js, actor(), place.declared)
+		if err != nil {
+			return err
+		}
+		if len(names) == 0 {
+			return c.say(w, recreated{[]string{}}, "nothing to do: no stream is missing or waiting for its files")
+		}
+		return c.say(w, recreated{names}, "the relay will create "+strings.Join(names, ", ")+" as declared, and republish unfinished messages")
+	})
+}
