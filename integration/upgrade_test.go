@@ -24,13 +24,14 @@ func TestUpgrade_LosesDoublesAndRefusesNothingUnderLoad(t *testing.T) {
 	for i, release := range releases {
 		t.Run(release, func(t *testing.T) {
 			last, next := labsOfTwoVersions(t, release)
-			upgrade(t, last, next, i > 0)
+			upgrade(t, last, next, i > 0, i < firstWithCursors)
 		})
 	}
 }
 
 // upgrade has daemons of both versions work at the same time if together is true. The first release's cannot.
-func upgrade(t *testing.T, last, next *lab, together bool) {
+// locksOutbox says that the migration is known to need a lock on the outbox.
+func upgrade(t *testing.T, last, next *lab, together, locksOutbox bool) {
 	broker := testenv.NATSURL(t)
 	relay := last.start("relay", "last-relay", broker)
 	last.address(relay) // it has made the stream
@@ -44,7 +45,7 @@ func upgrade(t *testing.T, last, next *lab, together bool) {
 			last.end(p)
 		}
 	}
-	migrateBesideATransaction(t, last, next)
+	migrateBesideATransaction(t, last, next, locksOutbox)
 	if together {
 		workers = append(workers, last.start("worker", "last-worker-that-starts-again", broker))
 		last.address(workers[2])
@@ -76,7 +77,7 @@ func upgrade(t *testing.T, last, next *lab, together bool) {
 }
 
 // migrateBesideATransaction migrates while an application's transaction, which has sent a message, stays open.
-func migrateBesideATransaction(t *testing.T, last, next *lab) {
+func migrateBesideATransaction(t *testing.T, last, next *lab, locksOutbox bool) {
 	t.Helper()
 	const open = 5 * time.Second
 	release := last.hold(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('a', '1')`)
@@ -90,7 +91,11 @@ func migrateBesideATransaction(t *testing.T, last, next *lab) {
 	}()
 	select {
 	case err := <-migrated:
-		t.Fatalf("migrate up ended before the open transaction: %v", err)
+		release()
+		if err != nil || locksOutbox {
+			t.Fatalf("migrate up ended before the open transaction: %v", err)
+		}
+		return
 	case <-time.After(open):
 	}
 	release()
