@@ -72,7 +72,7 @@ const (
 
 // Find returns what holds messages up, the worst first.
 func Find(f Facts) []Holdup {
-	list := slices.Concat(f.locks(), f.relay(), f.broker(), f.workers(), f.untaken(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.growth(), f.behind(), f.standIns())
+	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.workers(), f.untaken(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.growth(), f.behind(), f.standIns())
 	if f.Embedded {
 		for i, h := range list {
 			list[i] = forEmbedded(h)
