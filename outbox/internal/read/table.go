@@ -73,8 +73,13 @@ func (t *Table) look(ctx context.Context, since string, turns bool) (f Found, er
 		if f.Overflow = len(f.Rows) == limit || size > pollBytes; f.Overflow {
 			break
 		}
-		f.Rows = append(f.Rows, records.Scan(v))
-		size += f.Rows[len(f.Rows)-1].Size()
+		row, err := records.Decode(rows.FieldDescriptions(), v)
+		if err != nil {
+			rows.Close()
+			return Found{}, err
+		}
+		f.Rows = append(f.Rows, row)
+		size += row.Size()
 	}
 	rows.Close() // reads what is left of them
 	switch {
@@ -156,7 +161,10 @@ func (t *Table) Chunk(ctx context.Context, p records.Position, to int64, each fu
 		p.Pos, to, p.Prev, p.Snap, chunkIDs, t.Takes)
 	defer rows.Close()
 	for n := 1; rows.Next(); n++ {
-		one := records.Scan(rows.RawValues())
+		one, err := records.Decode(rows.FieldDescriptions(), rows.RawValues())
+		if err != nil {
+			return 0, err
+		}
 		if err := each(one); err != nil {
 			return 0, err
 		}

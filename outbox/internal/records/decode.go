@@ -40,11 +40,6 @@ func Decode(fields []pgconn.FieldDescription, v [][]byte) (Row, error) {
 			return Row{}, fmt.Errorf("decode an outbox row: column %s has %d bytes, need %d", name, len(v[i]), want.size)
 		}
 	}
-	return Scan(v), nil
-}
-
-// Scan is Decode for values whose format and sizes have been checked.
-func Scan(v [][]byte) Row {
 	r := Row{
 		ID:          int64(binary.BigEndian.Uint64(v[0])),
 		MessageID:   uuid.UUID(v[1]),
@@ -65,7 +60,7 @@ func Scan(v [][]byte) Row {
 	if v[12] != nil {
 		r.Turn = uuid.UUID(v[12]).String()
 	}
-	return r
+	return r, nil
 }
 
 // interval counts a month as 30 days, as Postgres does when it compares intervals.
