@@ -61,6 +61,7 @@ func Run(ctx context.Context, db *pgxpool.Pool, cfg Config, handlers ...inbox.Ha
 		}
 	}
 	own := db.Config()
+	database.OwnDriver(own.ConnConfig)
 	own.ConnConfig.OnNotice = inbox.OnNotice
 	own.MaxConns = max(own.MaxConns, int32(cfg.Worker.Connections()))
 	pool, err := pgxpool.NewWithConfig(ctx, own)

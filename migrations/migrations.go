@@ -44,6 +44,7 @@ type Migration struct {
 // own is db for sessions with the settings that our statements need.
 func own(db *pgx.ConnConfig) *pgx.ConnConfig {
 	db = db.Copy()
+	database.OwnDriver(db)
 	database.OwnSessions(&db.Config)
 	return db
 }

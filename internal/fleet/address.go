@@ -46,6 +46,7 @@ func once(ctx context.Context, db *pgx.ConnConfig, run func(*pgx.Conn) error) er
 func connect(ctx context.Context, db *pgx.ConnConfig) (*pgx.Conn, error) {
 	cfg := db.Copy()
 	cfg.RuntimeParams["application_name"] = "jetbox member's question"
+	database.LastingDriver(cfg)
 	database.LastingSessions(&cfg.Config, nil)
 	conn, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {

@@ -10,12 +10,6 @@
 -- 4. A session that stays open belongs to a worker that has crashed. The first messages of the new server may have caused that, so
 --    workers record an attempt before they run each of them.
 
--- nats_is_embedded reports whether the relay that leads, or led last, has the NATS server in its own process.
-CREATE OR REPLACE FUNCTION jetbox.nats_is_embedded() RETURNS boolean
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	SELECT EXISTS (SELECT FROM jetbox.broker b WHERE b.url <> '')
-$$;
-
 -- open_session returns false and does nothing if NATS is external.
 CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
@@ -48,7 +42,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 	SELECT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND w.pattern = '')
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.nats_is_embedded(), jetbox.open_session(uuid, text, text), jetbox.close_session(uuid),
+REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid),
 	jetbox.other_sessions(text, text, boolean), jetbox.is_postponed(uuid) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.nats_is_embedded(), jetbox.open_session(uuid, text, text), jetbox.close_session(uuid),
+GRANT EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid),
 	jetbox.other_sessions(text, text, boolean), jetbox.is_postponed(uuid) TO jetbox_worker;

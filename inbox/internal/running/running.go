@@ -138,6 +138,7 @@ func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 			return nil, err
 		}
 	}
+	database.OwnDriver(cfg.ConnConfig)
 	database.OwnSessions(&cfg.ConnConfig.Config)
 	return pgx.ConnectConfig(ctx, cfg.ConnConfig)
 }
