@@ -11,8 +11,8 @@ demo: build ## prove the promise: processes are killed, nothing is lost or doubl
 up: build ## run everything in one process, data in ./jetbox-data
 	bin/jetbox up
 
-# GOTEST shows each package as it ends, then what failed and what was skipped, with the reasons. It never reruns a failed test:
-# an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
+# GOTEST shows each package as it finishes, then what failed and what was skipped, with the reasons. It never reruns a failed
+# test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
 GOTEST := go tool gotestsum --format pkgname-and-test-fails
 
 # Tests mostly wait, so four packages run at once, and those that take longest begin.
