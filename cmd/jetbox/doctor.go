@@ -80,7 +80,7 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 	readable := err == nil && !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Check == "schema" })
 	broker, err := c.natsFlags.config(s.env)
 	if err != nil || conn == nil && !broker.IsNamed() { // only Postgres knows which server to use
-		return found // an earlier finding has the cause
+		return found // an earlier finding reports the cause
 	}
 	nc, js, away := consumerPlace{broker: broker, nearUp: hasEnvFile(c.DataDir, s.env)}.open(ctx, conn)
 	defer func() { nc.Close() }() // does nothing if there is none
@@ -117,7 +117,7 @@ func unreachableNATS(err error) doctor.Finding {
 	case errors.Is(err, locate.ErrOverridden):
 		return mistake("nats", err, "unset NATS_URL")
 	}
-	return mistake("nats", err, "see NATS_URL, and whether the server runs and lets this user in")
+	return mistake("nats", err, "check NATS_URL, and that the server is running and accepts this user")
 }
 
 // heldUp finds what keeps messages from going on. If none waits, it is no mistake that no relay runs yet.

@@ -69,7 +69,7 @@ func step(h holdups.Holdup, f upDatabaseFlags, c consumerFlags) string {
 	}
 	command := h.Next + ": " + f.command(args)
 	if daemon || args == "up" || args == "stream recreate" || strings.HasPrefix(args, "resume consumer ") {
-		c.Stream, c.Consumer = "", "" // args has them, or the command does not take them
+		c.Stream, c.Consumer = "", "" // args already contains them, or the command does not accept them
 		command += c.asFlags()
 	}
 	return command

@@ -32,7 +32,7 @@ type consumerPlace struct {
 	broker       natsconn.Config
 	stream, name string
 	declared     []jetstream.StreamConfig // the relay's streams
-	nearUp       bool                     // jetbox up has left its file in the data directory
+	nearUp       bool                     // the data directory contains the jetbox.env that jetbox up writes
 }
 
 func (f consumerFlags) place(w console, db upDatabaseFlags) (consumerPlace, error) {
@@ -52,7 +52,7 @@ func hasEnvFile(dir string, env environment) bool {
 }
 
 // open connects to the NATS server that has the streams of db. The caller closes the connection, even if it is nil.
-// db may be nil if Postgres is unreachable and a server is named.
+// db may be nil if Postgres is unreachable and a NATS server is configured.
 func (p consumerPlace) open(ctx context.Context, db *pgx.Conn) (*nats.Conn, jetstream.JetStream, error) {
 	nc, err := p.dial(ctx, db)
 	if err != nil {

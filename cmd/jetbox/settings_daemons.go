@@ -116,11 +116,12 @@ func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Wo
 	return inbox.NewWorker(pool, s.dialFor(db.ConnConfig, "worker"), cfg, s.handlers...)
 }
 
-// locateTimeout limits how long a daemon asks Postgres which NATS server to use.
+// locateTimeout is the timeout for asking Postgres which NATS server a daemon should use.
 const locateTimeout = 10 * time.Second
 
-// dialFor is dial for the relay or the worker of db. It refuses to use the default address while db is served by jetbox
-// up: a worker would wait for messages on the wrong server, and a relay would publish where no worker is listening.
+// dialFor returns the dial function for the relay or the worker of db. The function refuses to use the default address
+// while db is served by jetbox up: a worker would wait for messages on the wrong server, and a relay would publish
+// where no worker is listening.
 func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, error) {
 	dial := s.dial(part)
 	if s.fleet != nil || s.nats.IsNamed() {
@@ -134,7 +135,7 @@ func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, 
 			return nil, fmt.Errorf("ask Postgres which NATS server to use: %w", err)
 		}
 		embedded, err := locate.IsEmbedded(ctx, conn)
-		_ = conn.Close(ctx) // it has only read
+		_ = conn.Close(ctx) // the connection was only used for reading
 		if err != nil {
 			return nil, err
 		}

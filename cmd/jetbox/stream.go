@@ -19,7 +19,7 @@ type recreateStreamsCommand struct {
 	Config string `placeholder:"FILE" help:"File that names the streams (JETBOX_CONFIG; default jetbox.yaml, if there is one)."`
 }
 
-// recreated is the contract of stream recreate --json.
+// recreated is the stable output format of stream recreate --json.
 type recreated struct {
 	Streams []string `json:"streams"`
 }
@@ -40,7 +40,7 @@ func (c recreateStreamsCommand) Run(ctx context.Context, w console) error {
 			return err
 		}
 		if len(names) == 0 {
-			return c.say(w, recreated{[]string{}}, "nothing to do: no stream is missing or waiting for its files")
+			return c.say(w, recreated{[]string{}}, "nothing to do: no stream is missing or temporarily kept in memory")
 		}
 		return c.say(w, recreated{names}, "the relay will create "+strings.Join(names, ", ")+" as declared, and republish unfinished messages")
 	})

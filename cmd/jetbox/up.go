@@ -189,7 +189,7 @@ func (p *servers) open(ctx context.Context, w console, natsNamed bool) (err erro
 		return nil
 	}
 	p.stop = append(p.stop, p.removeEnvFile)
-	if p.postgres == nil { // commands also find the NATS server in the database, so a full disk does not prevent the start
+	if p.postgres == nil { // commands can also find the NATS server through the database, so a full disk need not prevent startup
 		p.moved(p.fleet.Login())
 		return nil
 	}

@@ -52,7 +52,7 @@ type API struct {
 	throttle *throttle
 	needed   atomic.Bool // a token has been made: from then on each request needs one
 	uploads  *uploads
-	reads    *readQueue    // of the status of jobs
+	reads    *readQueue    // limits concurrent reads of job status
 	searches chan struct{} // of dead letters, which may take long: they leave connections for jobs
 
 	crossOrigin *http.CrossOriginProtection

@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// readQueue limits how many requests read a job's status concurrently, and keeps the others in order of arrival.
+// readQueue limits how many requests read a job's status concurrently, and queues the remaining requests in order of
+// arrival.
 //
-// When many jobs end together, all of their waiting clients need a read at the same moment. In the pool's own queue they
-// would delay every other request, and the last ones would time out although Postgres is answering. Here a request times
-// out only if no read at all succeeds for that long.
+// When many jobs finish together, all of their waiting clients need a read at the same moment. In the pool's own queue
+// they would delay every other request, and the last ones would time out although Postgres is answering. Here a request
+// times out only if no read at all succeeds during a whole timeout period.
 type readQueue struct {
 	slots     chan struct{}
 	timeout   time.Duration
@@ -21,7 +22,7 @@ func newReadQueue(concurrency int, timeout time.Duration) *readQueue {
 	return &readQueue{slots: make(chan struct{}, concurrency), timeout: timeout}
 }
 
-// do waits for a slot, and calls read with the whole timeout.
+// do waits for a slot, and then calls read with a fresh timeout.
 func (q *readQueue) do(ctx context.Context, read func(context.Context) error) error {
 	if err := q.acquire(ctx); err != nil {
 		return err
@@ -39,7 +40,7 @@ func (q *readQueue) do(ctx context.Context, read func(context.Context) error) er
 func (q *readQueue) acquire(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	// A timer checks for progress, because a request that left the select below would lose its position.
+	// A timer checks for progress, because a request that left the select below would lose its position in the queue.
 	var check func(before int64)
 	check = func(before int64) {
 		timer := time.AfterFunc(q.timeout, func() {

@@ -16,7 +16,7 @@ func TestReadQueue_TimesOutOnlyIfNoReadSucceeds(t *testing.T) {
 		longest time.Duration
 	}{
 		"a burst that takes longer than the timeout": {time.Second, false, 100 * time.Second},
-		"a database that does not answer":            {time.Hour, true, 30 * time.Second},
+		"an unresponsive database":                   {time.Hour, true, 30 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -33,7 +33,7 @@ type Exec struct {
 	path     string
 	args     []string
 	env      []string
-	secrets  []string // the values of the variables that the configuration passes
+	secrets  []string // the values of the environment variables that the configuration passes to the command
 	final    []int
 	declined []int
 }
@@ -171,7 +171,8 @@ func (e *Exec) isFinal(status int) bool {
 // maxLog bounds the stderr that an error has.
 const maxLog = 2048
 
-// stderrWindow is how much of stderr is redacted. It is larger than maxLog, so that cutting does not leave part of a secret.
+// stderrWindow is how much of stderr is redacted. It is larger than maxLog, so that truncating the output does not leave
+// part of a secret.
 const stderrWindow = 8 * maxLog
 
 // maxOutput is what a command may write to stdout before it is ended: its result is too large by far.

@@ -282,8 +282,8 @@ func patience(first time.Duration, attempt int) time.Duration {
 // delays: messages that wait take the places of others, of every subject.
 const maxRetryAfter = 5 * time.Minute
 
-// retryAfter parses the header Retry-After, which has a number of seconds or a date. The standard allows only whole seconds,
-// but some rate limiters send a fraction. It returns zero for an invalid value and for a date in the past.
+// retryAfter parses the Retry-After header, which contains a number of seconds or a date. The standard allows only whole
+// seconds, but some rate limiters send a fraction. It returns zero for an invalid value and for a date in the past.
 func retryAfter(text string) time.Duration {
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil && seconds >= 0 && !math.IsInf(seconds, 0) {
 		return time.Duration(min(seconds, maxRetryAfter.Seconds()) * float64(time.Second))

@@ -38,9 +38,9 @@ func newProof(header http.Header, secrets []string) (*proof, error) {
 // wrapped matches base64 that was wrapped over several lines, after 64 characters as openssl does or after 76 as base64 does.
 var wrapped = regexp.MustCompile(`(?m)(?:^|[ \t])(whsec_)?((?:(?:[A-Za-z0-9+/]{76}|[A-Za-z0-9+/]{64})\r?\n)+[A-Za-z0-9+/]+=*)(?:\s|$)`)
 
-// SplitSecrets returns the signing secrets in text, which are separated by white space. It joins the lines of a long secret.
-// Without the prefix whsec_, such lines could also be separate secrets, so both readings are returned: a receiver accepts a
-// request if any of its signatures is valid.
+// SplitSecrets returns the signing secrets in text, which are separated by white space. It joins the lines of a secret that
+// was wrapped. Without the prefix whsec_, such lines could also be separate secrets, so both interpretations are returned: a
+// receiver accepts a request if any of its signatures is valid.
 func SplitSecrets(text string) (secrets []string) {
 	text = wrapped.ReplaceAllStringFunc(text, func(lines string) string {
 		joined := " " + strings.Join(strings.Fields(lines), "") + " "

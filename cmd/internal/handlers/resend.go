@@ -10,8 +10,8 @@ import (
 )
 
 // If a reused connection is closed before the response, net/http sends a request with an Idempotency-Key again on the next
-// idle connection, without a limit. One repetition is useful, because the server may have closed the connection for being
-// idle. More would let a request that crashes the endpoint do so once for each connection in the pool.
+// idle connection, without a limit. One retry is useful, because the server may have closed the connection for being
+// idle. With more retries, a request that crashes the endpoint would crash it once for each connection in the pool.
 const maxSends = 2
 
 var errNoResponse = errors.New("the endpoint closed the connection without a response")
@@ -25,7 +25,7 @@ func countSends(ctx context.Context) context.Context {
 }
 
 // limitSends fails a request that has been sent maxSends times. It is installed as http.Transport.Proxy, the only hook that
-// runs before each repetition and can return an error.
+// runs before each retry and can return an error.
 func limitSends(req *http.Request) (*url.URL, error) {
 	if sends, ok := req.Context().Value(sendsKey{}).(*atomic.Int32); ok && sends.Load() >= maxSends {
 		return nil, errNoResponse

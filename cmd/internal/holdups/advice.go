@@ -9,7 +9,7 @@ import (
 // A database that is served by jetbox up or package embedded has no separate relay, worker or NATS server to start or
 // configure, so the advice differs.
 
-// unreachableLeader is the problem of an embedded NATS server that does not answer.
+// unreachableLeader returns the problem to report when the embedded NATS server is unreachable.
 func (f Facts) unreachableLeader() []Holdup {
 	h := Holdup{
 		Level: Stopped, Check: NATSAway, Messages: f.Outbox.Pending,
@@ -20,7 +20,7 @@ func (f Facts) unreachableLeader() []Holdup {
 		h.What = "The server in NATS_URL is unreachable, and this database does not use it."
 		h.Why = "The database is served by jetbox up, whose NATS server changes at each failover."
 		h.Next = "Unset NATS_URL"
-	case f.Outbox.Leader == "": // there is no server without a leader, and relay has the advice for that
+	case f.Outbox.Leader == "": // there is no server without a leader, and Facts.relay gives the advice for that case
 		return nil
 	default:
 		h.What = "The NATS server inside the leader, " + f.Outbox.Leader + ", is unreachable."

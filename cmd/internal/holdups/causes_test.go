@@ -92,7 +92,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			}))
 			l.must(err)
 			l.start(w.Run)
-			l.polling() // or the start of the relay and the worker would count as the handler's usual time
+			l.polling() // otherwise the startup of the relay and the worker would count toward the handler's usual duration
 			l.enqueue("jobs.a", 4)
 			testenv.Eventually(l.t, "the first messages to be done", func() bool { return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.inbox`) == 4 })
 			l.enqueue("jobs.a", 3)
@@ -101,7 +101,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.relay()
 			var calls atomic.Int64
 			l.worker(func() error {
-				now := time.Unix(1_800_000_000+calls.Add(1), 0) // each error has a time of its own
+				now := time.Unix(1_800_000_000+calls.Add(1), 0) // each error contains a different timestamp
 				return inbox.RetryAfter(time.Minute, errors.New("http billing.example: tls: failed to verify certificate: x509: certificate has expired or is not yet valid: current time "+
 					now.UTC().Format(time.RFC3339)+" is after 2026-01-02T03:04:05Z"))
 			})

@@ -10,7 +10,7 @@ import (
 var errStillDialing = errors.New("connect to NATS: no answer in time")
 
 // connection is the Watcher's connection to NATS. It dials in the background, because a dial to a frozen server takes
-// longer than a page of the dashboard may.
+// longer than a dashboard page can wait.
 type connection struct {
 	dial    func() (*nats.Conn, error)
 	nc      *nats.Conn

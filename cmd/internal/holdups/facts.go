@@ -48,8 +48,8 @@ type Facts struct {
 	// Embedded is set if the database is served by jetbox up or package embedded.
 	Embedded bool
 
-	away    error          // the error behind NATS
-	waited  time.Duration  // how long Read waited for a NATS that did not answer
+	away    error          // the error that the field NATS describes
+	waited  time.Duration  // how long Read waited for NATS before the read failed
 	NATS    string         // why nothing is known of the streams; empty is no trouble
 	Off     doctor.Finding // that NATS answers and has no JetStream; empty if not
 	Streams []Stream
@@ -58,16 +58,16 @@ type Facts struct {
 
 // Up to these numbers things are counted, and after these times they are worth a word.
 const (
-	DeadCap        = 10_000           // dead letters
-	SubjectCap     = DeadCap          // messages of a subject with a rule
-	heldCap        = 100              // keys behind dead letters
-	maxSubjects    = 10_000           // subjects of a stream
-	many           = 3                // messages with one error
-	lasting        = 5 * time.Second  // a message fails, or nothing happens to it
-	Forever        = daemon.Forever   // a pause that lasts longer has no end of its own
-	oldTransaction = time.Minute      // is open, and has written to the outbox
-	patience       = 2 * time.Second  // for an answer from NATS, and before Read checks whether a lock blocks it
-	slowPostgres   = 30 * time.Second // for the answers from a Postgres that is only slow
+	DeadCap        = 10_000           // the limit when counting dead letters
+	SubjectCap     = DeadCap          // the limit when counting the messages of a subject with a rule
+	heldCap        = 100              // the limit when counting keys that are blocked by dead letters
+	maxSubjects    = 10_000           // the most subjects that a stream can have for them to be listed
+	many           = 3                // how many messages with the same error count as many
+	lasting        = 5 * time.Second  // how long a message must be failing or stalled to be reported
+	Forever        = daemon.Forever   // a longer pause counts as indefinite
+	oldTransaction = time.Minute      // the age at which an open transaction that has written to the outbox is reported
+	patience       = 2 * time.Second  // the timeout for NATS, and the delay before Read checks whether a lock blocks it
+	slowPostgres   = 30 * time.Second // the timeout for Postgres when it is slow but not blocked
 )
 
 // Pause is the last one of a consumer or, without a name, of the relay.
@@ -101,7 +101,7 @@ type Stream struct {
 	Messages   int64
 	Oldest     time.Duration // for how long the first message waits; zero where that is not known
 	Replicas   int
-	StandIn    bool // it is kept in memory in place of a stream whose files NATS may still have
+	StandIn    bool // it is an in-memory substitute for a stream whose files NATS may still have
 	Consumers  []Consumer
 	Untaken    []Untaken
 	Refused    []Untaken // subjects that wait in Postgres, because another program's stream does not take them
@@ -184,9 +184,9 @@ func (f Facts) ago(d time.Duration) *Minute {
 	return nil
 }
 
-// Read asks Postgres and NATS about the declared streams. An unreachable NATS is a fact and not an error, and the time
-// spent waiting for it does not count against Postgres. If js is nil, away says why. If another session holds an
-// exclusive lock that Read needs, the error is a *BlockedError.
+// Read queries Postgres and NATS about the declared streams. If NATS is unreachable, that is recorded in the facts and
+// is not an error. The time spent waiting for NATS does not count toward the timeout for Postgres. If js is nil, away
+// says why. If another session holds an exclusive lock that Read needs, the error is a *BlockedError.
 func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away error, declared []jetstream.StreamConfig) (f Facts, err error) {
 	err = unlessBlocked(ctx, conn.Config(), func(ctx context.Context) (err error) {
 		if f, err = readDatabase(ctx, conn); err != nil {

@@ -232,7 +232,7 @@ func (f Facts) broker() (list []Holdup) {
 		case s.Gone:
 			list = append(list, f.orRefusal(Holdup{
 				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its messages will wait in the outbox."),
-				Next: "Start a relay, which makes the stream. One with --streams verify does not", Command: startRelay, Messages: f.Outbox.Pending,
+				Next: "Start a relay, which creates the stream unless it runs with --streams verify", Command: startRelay, Messages: f.Outbox.Pending,
 			}))
 		case s.Full:
 			list = append(list, Holdup{

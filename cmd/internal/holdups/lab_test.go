@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// lab is a database and a broker, with a relay and a worker where a test starts them.
+// lab is a database and a broker, with a relay and a worker if the test starts them.
 type lab struct {
 	t      *testing.T
 	db     *pgxpool.Pool
@@ -71,7 +71,7 @@ func (l *lab) relay() (stop func()) {
 	return l.start(r.Run)
 }
 
-// worker takes jobs.a, as fast as gate lets it.
+// worker starts a worker that handles jobs.a as fast as the gate parameter allows.
 func (l *lab) worker(gate func() error) (stop func()) {
 	l.t.Helper()
 	// A failing or hanging handler stays that way for as long as a slow machine needs to notice it.

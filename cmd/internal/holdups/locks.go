@@ -60,8 +60,8 @@ func (e *BlockedError) Error() string {
 	return e.What + " " + e.Why + " " + e.Next + ": " + e.Command
 }
 
-// exclusiveSQL reads no table of jetbox. It ignores locks that nobody has been waiting for, such as the relay's brief
-// lock on a partition that it truncates.
+// exclusiveSQL finds an exclusive lock without reading any jetbox table. It ignores locks that nobody has been waiting
+// for, such as the relay's brief lock on a partition that it truncates.
 const exclusiveSQL = `
 SELECT concat_ws(', ', nullif(a.application_name, ''), 'role ' || a.usename, 'process ' || a.pid) AS holder, l.relation::regclass::text AS table,
 	coalesce(clock_timestamp() - a.xact_start, '0') AS waits, '{}'::text[] AS subjects, 0::bigint AS messages, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end,
@@ -73,8 +73,9 @@ WHERE l.granted AND l.mode = 'AccessExclusiveLock' AND a.datname = current_datab
 		AND w.waitstart < clock_timestamp() - interval '1 second')
 ORDER BY a.xact_start LIMIT 1`
 
-// unlessBlocked calls read, and tells a slow Postgres from a blocked one. While read is slow, a second connection checks
-// for an exclusive lock on a table of jetbox. If it finds one, read is cancelled and the error is a *BlockedError.
+// unlessBlocked calls read, and distinguishes a slow Postgres from a blocked one. While read is slow, a second
+// connection checks for an exclusive lock on a jetbox table. If it finds one, read is cancelled and the error is a
+// *BlockedError.
 func unlessBlocked(ctx context.Context, db *pgx.ConnConfig, read func(context.Context) error) error {
 	ctx, stop := context.WithTimeout(ctx, slowPostgres)
 	defer stop()
@@ -96,7 +97,8 @@ func unlessBlocked(ctx context.Context, db *pgx.ConnConfig, read func(context.Co
 	return err
 }
 
-// findBlocker returns nil if there is no such lock, and also if it cannot ask: the slow read then reports its own error.
+// findBlocker returns nil if there is no such lock, and also if the query fails: the slow read then reports its own
+// error.
 func findBlocker(ctx context.Context, db *pgx.ConnConfig) *BlockedError {
 	conn, err := database.Open(ctx, db)
 	if err != nil {

@@ -51,7 +51,7 @@ const (
 	unseenEvery  = 5 * time.Minute  // between two points of the dashboard's charts while Facts has no callers
 	unseenSpread = 5 * time.Second  // the longest random delay, so that one process stores a point before the others check
 	effort       = 20               // the watcher rests so many times as long as it has looked
-	longestPause = 40 * time.Second // between two polls that callers are waiting for
+	longestPause = 40 * time.Second // the longest interval between polls while callers are waiting
 	paceOver     = 10 * time.Second // the time whose mean a rate is
 )
 
@@ -117,7 +117,8 @@ func (w *Watcher) Run(ctx context.Context) error {
 }
 
 // look reads the facts, and returns how long to wait before the next poll. The wait grows with the load that the poll
-// has caused. Time spent waiting for an unreachable NATS is no load, and its recovery should show soon.
+// has caused. Time spent waiting for an unreachable NATS does not count as load, so that a recovery of NATS is noticed
+// soon.
 func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause time.Duration) {
 	var f Facts
 	start := time.Now()

@@ -55,7 +55,7 @@ func TestForget_HasTheNextFactsKnowOfTheChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	var f holdups.Facts
-	testenv.Eventually(t, "the first facts", func() bool { // they are the ones that count, however long they take
+	testenv.Eventually(t, "the first facts", func() bool { // the test checks the first facts, however long they take to read
 		f, err = w.Facts(t.Context())
 		return !errors.Is(err, holdups.ErrStarting)
 	})

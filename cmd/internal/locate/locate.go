@@ -1,8 +1,8 @@
 // Package locate decides which NATS server a command connects to.
 //
-// A server that the user has named always wins. Otherwise the database decides: if it is served by jetbox up or package
-// embedded, the only right server is the leader's, because any other one has stale streams or those of another
-// installation. Only for other databases is the default address used.
+// A server that the user has configured always takes precedence. Otherwise the database decides: if it is served by
+// jetbox up or package embedded, only the leader's server is correct, because any other server has stale streams or the
+// streams of another installation. The default address is used only for other databases.
 package locate
 
 import (
@@ -23,7 +23,7 @@ var (
 	ErrNoLeader = errors.New("the embedded NATS has no leader: start jetbox up, or the Go program that embeds jetbox")
 	// ErrLeader wraps the error of a connection to the leader's embedded server.
 	ErrLeader = errors.New("the NATS server inside the leader is unreachable")
-	// ErrOverridden is added to the error of a named server if the database uses the embedded one.
+	// ErrOverridden is added to the error from dialing a configured server if the database uses the embedded server.
 	ErrOverridden = errors.New("this database is served by jetbox up or package embedded: unset NATS_URL to use the leader's server")
 )
 
@@ -50,7 +50,7 @@ func Dial(ctx context.Context, db database.DB, cfg natsconn.Config, name, inboxP
 		if err == nil {
 			return nc, nil
 		}
-		if embedded, unknown := IsEmbedded(ctx, db); unknown == nil && embedded { // only for the advice
+		if embedded, unknown := IsEmbedded(ctx, db); unknown == nil && embedded { // checked only to add advice to the error
 			err = fmt.Errorf("%w; %w", err, ErrOverridden)
 		}
 		return nil, err

@@ -46,7 +46,7 @@ func RecreateStreams(ctx context.Context, db database.DB, js jetstream.JetStream
 			return nil
 		}
 		// The relay has not accepted this server yet, and would try to create stand-ins on it.
-		return database.Exec(ctx, tx, "forget which server had the streams", forgetServerSQL)
+		return database.Exec(ctx, tx, "clear the record of which server had the streams", forgetServerSQL)
 	})
 	return names, err
 }
