@@ -32,9 +32,9 @@ import (
 
 // Config tunes what runs. The zero value is ready for production.
 type Config struct {
-	// Dir is where the NATS server keeps its files. Processes on one machine need one each. If the files are damaged,
-	// deleted or from another database, Run discards them and publishes the unfinished messages again. While Dir cannot
-	// be written, this process cannot be the leader. Empty means the directory jetbox-data.
+	// Dir is where the NATS server keeps its files. Each process on a machine needs its own directory. If the files are
+	// damaged, deleted or from another database, Run discards them and publishes the unfinished messages again. While Dir
+	// cannot be written, this process cannot be the leader. Empty means the directory jetbox-data.
 	Dir string
 	// Advertise is the host and port at which other machines reach the NATS server of this process, such as
 	// 10.0.0.5:4222. The connections are encrypted. Empty means that all processes are on one machine, and the server

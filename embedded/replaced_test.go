@@ -78,7 +78,7 @@ func TestRun_PublishesMessagesOlderThanTheRetentionAgainInOrder(t *testing.T) {
 	d.send("jobs.later", 1)
 	d.send("jobs.now", 0)
 	d.awaitHandled("0")
-	d.exec(`SELECT setval('jetbox.outbox_id_seq', 1001::bigint << 24)`) // a thousand laps later, in the next partition
+	d.exec(`SELECT setval('jetbox.outbox_id_seq', 1001::bigint << 24)`) // a thousand cycles later, in the next partition
 	d.send("jobs.later", 2)
 	d.awaitPublished()
 	d.exec(`SELECT setval('jetbox.outbox_id_seq', 1002::bigint << 24)`)

@@ -46,8 +46,8 @@ type WorkerConfig struct {
 	// RetryDelay is the longest wait for the second attempt. Later waits double, up to 5 minutes, or up to hours where a
 	// handler has Limits.GiveUpAfter. Zero means 1 s.
 	RetryDelay time.Duration
-	// Retry returns how long a message waits after attempt has failed with err. If it is nil or panics, RetryDelay
-	// decides.
+	// Retry returns how long a message waits after attempt has failed with err. If it is nil or panics, the delay is
+	// derived from RetryDelay.
 	Retry func(attempt int, err error) time.Duration
 	// AckWait is how long the broker waits to hear from a message's worker before it delivers the message to another
 	// worker, 100 ms at least. Zero means 30 s.

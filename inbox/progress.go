@@ -24,7 +24,7 @@ func Progress(ctx context.Context, percent float64, note string) {
 
 // KeepCursor says where the next attempt goes on if this one does not end, such as the ID of the last row that was sent. The
 // next attempt finds it in Message.Cursor. Call it often: a worker that is killed may lose what it was told in the last second. A
-// cursor has 4,000 bytes at most, and no control characters; KeepCursor panics at any other. An empty cursor makes the next
+// cursor can have at most 4,000 bytes, and no control characters; otherwise KeepCursor panics. An empty cursor makes the next
 // attempt start from the beginning.
 //
 // It is for handlers made with Handle. In others it does nothing, because the transaction undoes the work of an attempt

@@ -22,7 +22,7 @@ import (
 // errAllAbandoned ends a worker once as many handlers have been left behind as it may run at once.
 var errAllAbandoned = errors.New("inbox: too many handlers ignore their context and run on: restart the worker")
 
-// interruptions end the use of a connection although the worker is not stopping.
+// interruptions are the errors that make the worker abandon a connection although it is not stopping.
 var interruptions = []error{broker.ErrSilent, broker.ErrTaken, broker.ErrStrays, broker.ErrClosed, broker.ErrLost, errAllAbandoned}
 
 // slots bound what runs at once, whichever connection it came from.
@@ -73,7 +73,7 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 	keepers.Go(func() { c.KeepAll(keep) })
 	keepers.Go(func() { stop(c.Watch(ctx)) })
 	keepers.Go(func() {
-		if err := c.AwaitClose(open); err != nil { // the messages that are still queued will be delivered again
+		if err := c.AwaitClose(open); err != nil { // the messages that are still queued will be redelivered
 			stop(err)
 			halt()
 		}

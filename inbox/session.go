@@ -23,10 +23,11 @@ const (
 type session struct {
 	store.Session
 	opened   bool
-	suspects atomic.Int64 // how many more deliveries may be the cause of a crash
+	suspects atomic.Int64 // how many more deliveries to treat as a possible cause of a crash
 }
 
-// openSession returns when no other worker can start a call that it received from a previous server.
+// openSession records the worker's session, and waits until no other worker can start a call that it received from a
+// previous server.
 func (w *Worker) openSession(ctx context.Context, c *broker.Connection) (_ *session, err error) {
 	s := &session{Session: store.Session{DB: w.postgres.Pool, Worker: w.id, Stream: w.cfg.Stream, Server: c.ServerID()}}
 	if s.opened, err = s.Open(ctx); err != nil || !s.opened {
@@ -34,7 +35,7 @@ func (w *Worker) openSession(ctx context.Context, c *broker.Connection) (_ *sess
 	}
 	for deadline := time.Now().Add(handoverTimeout); ; wait.Sleep(ctx, handoverPoll) {
 		if c.Check() != nil {
-			return s, broker.ErrClosed // the others may be on the newer server
+			return s, broker.ErrClosed // the other workers may already be on a newer server
 		}
 		open, crashed, err := s.Others(ctx, time.Now().After(deadline))
 		if err != nil || !open {
@@ -59,7 +60,8 @@ func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {
 	}
 }
 
-// closeSession lets other workers receive messages from the next server. The caller has already stopped starting calls.
+// closeSession unblocks the workers that are waiting to receive messages from the next server. The caller has already stopped
+// starting calls.
 func (w *Worker) closeSession(ctx context.Context, s *session) {
 	if !s.opened {
 		return

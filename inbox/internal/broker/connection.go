@@ -39,14 +39,14 @@ func (c *Connection) ServerID() string { return c.conn.ConnectedServerId() }
 // come once more, as a new message if another server has the stream now.
 func (c *Connection) IsYoung() bool { return time.Since(c.Since) < time.Minute }
 
-// Follows reports whether d may have been enqueued before the connection was made.
+// Follows reports whether d may have been enqueued before the connection was established.
 func (c *Connection) Follows(d *delivery.Delivery) bool {
 	enqueued, known := uuidv7.Time(d.Env.ID)
 	return !known || enqueued.Before(c.Since)
 }
 
-// AwaitClose returns an error as soon as the connection is closed for good, or nil when ctx is done. Read notices that only
-// when the worker has room for more messages.
+// AwaitClose returns an error as soon as the connection is closed for good, or nil when ctx is done. Read notices a closed
+// connection only when the worker has room for more messages.
 func (c *Connection) AwaitClose(ctx context.Context) error {
 	closed := c.conn.StatusChanged(nats.CLOSED)
 	defer c.conn.RemoveStatusListener(closed)

@@ -17,8 +17,8 @@ type Pause struct {
 	Until   time.Time
 }
 
-// recordedPause returns the pause with which the consumer has to be created: its own, or else that of the consumer whose
-// subjects it takes over. It returns nil if there is none.
+// recordedPause returns the pause to apply when the consumer is created: its own pause, or else the pause of the
+// consumer whose subjects it takes over. It returns nil if there is none.
 func (b *Broker) recordedPause(ctx context.Context) (*Pause, error) {
 	pauses, err := b.cfg.Registry.Pauses(ctx, b.cfg.Consumer)
 	if err != nil {
@@ -43,8 +43,8 @@ func (b *Broker) newConsumerConfig(ctx context.Context) (jetstream.ConsumerConfi
 }
 
 // syncPause makes a consumer of an embedded NATS server agree with Postgres. The server may have kept the consumer from an
-// earlier time as the leader, and missed a pause or resume command since. An external server misses none, and its
-// operator may also pause consumers with other tools, so it is left alone.
+// earlier term as the leader, and missed a pause or resume command since then. An external server misses no commands, and
+// its operator may also pause consumers with other tools, so it is left alone.
 func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *jetstream.ConsumerInfo) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

@@ -68,14 +68,14 @@ type Call struct {
 	of        *Calls
 	outside   bool        // it runs outside of a transaction
 	exposed   bool        // guarded by of.mu
-	failed    atomic.Bool // its next attempt may follow before it is unlisted
+	failed    atomic.Bool // the handler failed, so the next attempt may start before this call is unlisted
 	cancel    context.CancelFunc
 	cancelled atomic.Bool               // its message was cancelled
 	ended     atomic.Pointer[time.Time] // when its handler returned, if it stays listed after that
 
 	mu     sync.Mutex
 	said   map[uuid.UUID]Progress // by message; under uuid.Nil what holds for all
-	cursor *string                // where the next attempt continues, or nil if the handler has kept no cursor
+	cursor *string                // where the next attempt continues, or nil if the handler has saved no cursor
 }
 
 // Progress is what a handler last reported.
@@ -104,7 +104,8 @@ func (c *Call) unlist() {
 	delete(c.of.all, c)
 }
 
-// HasEnded reports whether the handler of a call of RunOutside has returned. It is then listed only until its result is committed.
+// HasEnded reports whether the handler has returned, for a call started by RunOutside. The call then stays listed only until its
+// result is committed.
 func (c *Call) HasEnded() bool { return c.ended.Load() != nil }
 
 // duration does not include the wait for the COMMIT.
@@ -151,8 +152,8 @@ func (c *Call) KeepCursor(cursor string) {
 	}
 }
 
-// Cursor returns the cursor that was kept last. The pointer changes only when the cursor does. It is nil if no cursor was kept,
-// or if the call's work is rolled back when it fails.
+// Cursor returns the most recently saved cursor. The pointer changes only when the cursor does. It is nil if no cursor was
+// saved, or if the call's work is rolled back when it fails.
 func (c *Call) Cursor() *string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

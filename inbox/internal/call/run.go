@@ -16,7 +16,7 @@ import (
 
 var (
 	errGoexit     = errors.New("handler called runtime.Goexit")
-	errNotStarted = errors.New("the worker starts no more calls")
+	errNotStarted = errors.New("the worker has stopped starting calls")
 )
 
 type outcome struct {
@@ -31,9 +31,9 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]
 	return results, err
 }
 
-// RunOutside calls the handler of d outside of a transaction, and decides how d ended. If open is done, it does not call the
-// handler, and d stays undecided. The call stays in the list until the caller has tried to commit its outcome and calls
-// unlist. Until that COMMIT, only the list keeps another delivery of the message from repeating the call.
+// RunOutside calls the handler of d outside of a transaction, and sets the outcome of d. If the context open is done, it
+// does not call the handler, and d stays undecided. The call stays in the list until the caller has tried to commit its
+// outcome and calls unlist. Until that COMMIT, only the list keeps another delivery of the message from repeating the call.
 func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unlist func()) {
 	call, results, err := c.run(ctx, open, nil, []*delivery.Delivery{d})
 	call.ended.Store(new(time.Now()))

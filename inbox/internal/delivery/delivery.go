@@ -50,12 +50,12 @@ type Delivery struct {
 	Postponed   bool // it has waited in Postgres for this consumer alone: NATS has it no more
 	PassedOn    bool // from the queue of batches to that of calls
 	MayBeAtWork bool // another worker may run it although the broker has delivered it again
-	AfterCrash  bool // a worker crashed while it may have had the message from a NATS server that has since been lost
+	AfterCrash  bool // a worker crashed, and may have received this message from a NATS server that has since been lost
 
-	Noted     bool    // this attempt is on record, as one that did not end
-	waited    bool    // it is on record that its handler was busy
-	StoppedAt *string // the cursor that the handler kept in this run, or nil if it kept none
-	broken    int     // how many transactions in a row have lost Postgres while they ran it
+	Noted     bool    // this attempt has been recorded in Postgres as unfinished
+	waited    bool    // Postgres has a record that the handler was busy
+	StoppedAt *string // the cursor that the handler saved in this run, or nil if it saved none
+	broken    int     // how many consecutive transactions lost their Postgres connection while running this delivery
 
 	// How the run ended. If Decided, there is no need for another one.
 	Decided   bool
@@ -193,8 +193,8 @@ func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
 func (d *Delivery) IsSuspect() bool { return d.broken >= maxBroken-1 }
 
 // Unaccounted reports whether an earlier delivery of d has no attempt on record: a worker may have died of it. A message
-// that waits for its turns is published anew for each attempt, so NATS counts its deliveries from 1 again. So it does after
-// the loss of an embedded server.
+// that waits for its turns is republished for each attempt, so its NATS delivery count restarts at 1. The count also
+// restarts after the loss of an embedded server.
 func (d *Delivery) Unaccounted() bool {
 	return d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered() || d.AfterCrash
 }

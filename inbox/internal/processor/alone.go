@@ -40,7 +40,8 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 	return nil
 }
 
-// releaseTurn frees the turn that was passed on from first. Redelivering first does the same, but its server may be gone.
+// releaseTurn frees the turn that was passed on from the delivery named first. A redelivery of that message would also
+// free it, but the NATS server may be gone.
 func (p *Processor) releaseTurn(ctx context.Context, first *delivery.Delivery) {
 	err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.EndTurns(b, []*delivery.Delivery{first}, nil) })
 	if err != nil {

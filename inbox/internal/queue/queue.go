@@ -45,8 +45,9 @@ func New(n, limit int) *Queue {
 	return q
 }
 
-// keyOf returns the key under which deliveries run one at a time, or "" if d can run beside any other. An external call that has
-// its turn already satisfies the order and the limits of its subject, so it waits only for copies of the same message.
+// keyOf returns the key under which deliveries run one at a time, or "" if d can run concurrently with any other delivery. An
+// external call that has its turn already satisfies the order and the limits of its subject, so it waits only for copies of the
+// same message.
 func keyOf(d *delivery.Delivery) string {
 	if d.HasTurn() && d.Handler != nil && d.Handler.Outside {
 		return "\x00" + d.Env.ID.String() // no message key has a control character

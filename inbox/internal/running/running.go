@@ -41,8 +41,8 @@ type List struct {
 	stopped bool       // Run has returned
 	conn    *pgx.Conn
 	rows    map[uuid.UUID]listed
-	needed  time.Time // the last time that there was a long call or a row
-	asked   time.Time // the last time that it looked for cancelled messages
+	needed  time.Time // when there was last a long-running call or a listed row
+	asked   time.Time // when the list last checked for cancelled messages
 }
 
 // listed is a row as it was last written.
@@ -75,7 +75,8 @@ func (l *List) Run(ctx context.Context) {
 	l.close(ctx)
 }
 
-// ListAll lists every external call that is running, however short it is. When it returns nil, other workers can see them.
+// ListAll lists every external call that is running, however short it is. When it returns nil, other workers can see these
+// calls.
 func (l *List) ListAll(ctx context.Context) error {
 	l.Calls.Expose()
 	return l.look(ctx)

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// resultFormats requests the binary format for the types that value decodes, because their text depends on settings such as
-// DateStyle, extra_float_digits and bytea_output. All other types arrive as text.
+// resultFormats requests the binary format for the types that the value method decodes, because their text format depends
+// on settings such as DateStyle, extra_float_digits and bytea_output. All other types arrive as text.
 var resultFormats = func() pgx.QueryResultFormatsByOID {
 	formats := pgx.QueryResultFormatsByOID{}
 	for _, oid := range []uint32{

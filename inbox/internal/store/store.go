@@ -43,8 +43,8 @@ func (s Store) Look(b *pgx.Batch, ds []*delivery.Delivery) {
 	Ask(b, ds, func(d *delivery.Delivery) { d.Leads = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
 }
 
-// atWorkSQL finds messages that are running, and messages whose next attempt is not due yet. A short delay, up to $3, passes
-// in NATS. A longer one passes in Postgres.
+// atWorkSQL finds messages that are running, and messages whose next attempt is not due yet. A message waits in NATS if its
+// retry delay is at most $3, and in Postgres if it is longer.
 const atWorkSQL = `
 SELECT message_id, attempt, false, false FROM jetbox.running
 WHERE consumer = $1 AND worker <> '' AND expires_at > clock_timestamp() AND message_id = ANY ($2)
@@ -52,7 +52,7 @@ UNION ALL
 SELECT message_id, 0, retry_at <= clock_timestamp() + $3::interval, jetbox.is_postponed(message_id) FROM jetbox.failed_attempt
 WHERE consumer = $1 AND retry_at > clock_timestamp() AND message_id = ANY ($2)`
 
-// findAtWork queues a query for the deliveries that have come too early, as they do after a failover of NATS: another
+// findAtWork queues a query for the deliveries that have arrived too early, as they do after a failover of NATS: another
 // worker is still running the message, or its last attempt has failed and the retry delay has not passed. Each delivery is
 // checked only once, because later the query would find this worker's own run. A run whose failure is recorded has ended,
 // although its row may stay for a moment.

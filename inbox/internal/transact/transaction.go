@@ -103,7 +103,7 @@ func teachUUID(conn *pgx.Conn) {
 }
 
 // KeepLocks makes the next call set a new savepoint. Rolling back to the previous one would release the row locks that the
-// transaction has taken since.
+// transaction has acquired since then.
 func (t *Transaction) KeepLocks() { t.fresh = false }
 
 // Triage notes how ds end that need no run, and returns the others.
