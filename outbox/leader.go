@@ -74,8 +74,8 @@ func (l *leader) lead(ctx context.Context) error {
 		return err
 	}
 	err = l.acquire(ctx)
-	if l.lease.Epoch > 0 { // also if the server stopped just as the lease was taken
-		defer func() { _ = l.lease.Release() }() // if it cannot, the lease runs out
+	if l.lease.Epoch > 0 { // even after an error: the server may have stopped just as the lease was acquired
+		defer func() { _ = l.lease.Release() }() // if the release fails, the lease expires
 	}
 	if err != nil {
 		return err

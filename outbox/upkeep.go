@@ -37,7 +37,7 @@ type upkeep struct {
 	atRest     func() bool
 	uncovered  chan struct{}   // the BRIN lacks rows
 	waiting    chan<- struct{} // messages may have got their turn
-	untidy     chan struct{}   // the keeper is in the middle of a large partition
+	untidy     chan struct{}   // signalled when the keeper has more of a large partition to search
 }
 
 // duties returns what is done at intervals. If several are due, they are done in this order.

@@ -41,7 +41,7 @@ func New() *Relay {
 	return &Relay{
 		Active:    gauge("outbox_relay_active", "1 while this relay publishes. The gauges of a standby relay are 0."),
 		Published: counter("outbox_published_messages_total", "Messages that NATS acknowledged and the ledger records."),
-		Dead:      counter("outbox_dead_messages_total", "Dead letters of the relay: messages that no stream could take, or that no worker processed within the retention of the inbox."),
+		Dead:      counter("outbox_dead_messages_total", "Dead letters of the relay: messages that no stream could accept, or that no worker processed within the retention of the inbox."),
 		Failures: counters("outbox_publish_failures_total", "reason", "Failed publishes. reason is configuration (the relay's log names the setting to correct), "+
 			"back_pressure (a stream is full or the server is busy), in_process (NATS still stores an earlier copy) or unknown (such as no answer)."),
 		Duration: doubling("outbox_publish_duration_seconds", "From sending a batch to NATS to its last acknowledgement.", 0.0005),

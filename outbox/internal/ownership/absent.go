@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// standIn creates in-memory stand-ins for missing streams if the server may still have their files, and only be unable to
+// standIn creates in-memory stand-ins for missing streams if the server may still have their files but be unable to
 // decrypt them. In every other case it leaves the streams to be created as declared. A cluster restores streams itself.
 func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
 	if o.OwnBroker || o.NC.ConnectedClusterName() != "" {
@@ -86,16 +86,17 @@ func readLastSeen(ctx context.Context, db database.DB) (last lastSeen, err error
 	return last, nil
 }
 
-// changeTo returns the change that explains why the server now lacks the streams. It returns "" if now may be the same
-// server after a restart. Configured names count for more than addresses, because one server can have several addresses.
+// changeTo returns the change that explains why the current server lacks the streams. It returns "" if this may be
+// the same server after a restart. Configured names take precedence over addresses, because one server can have several
+// addresses.
 func (l lastSeen) changeTo(now server) string {
 	switch named := l.name != "" && now.name != ""; {
 	case l.restored:
 		return "the database was restored or promoted"
 	case named && l.name != now.name:
-		return "the NATS server is " + now.name + ", and was " + l.name
+		return "the name of the NATS server changed from " + l.name + " to " + now.name
 	case !named && l.address != "" && now.address != "" && l.address != now.address:
-		return "the NATS server is at " + now.address + ", and was at " + l.address
+		return "the address of the NATS server changed from " + l.address + " to " + now.address
 	}
 	return ""
 }
@@ -114,5 +115,5 @@ func (o *Owner) noteServer(ctx context.Context, db database.DB) error {
 	if !o.OwnBroker {
 		s = o.server()
 	}
-	return database.Exec(ctx, db, "note which server has the streams", noteServerSQL, s.id, s.name, s.address)
+	return database.Exec(ctx, db, "record which server has the streams", noteServerSQL, s.id, s.name, s.address)
 }

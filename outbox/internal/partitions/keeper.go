@@ -17,7 +17,7 @@ import (
 type Keeper struct {
 	conn      *pgx.Conn
 	retention time.Duration
-	crowd     int64 // the size in bytes from which a partition is truncated early when the ring is full
+	crowd     int64 // the minimum size in bytes for truncating a partition early when the partition ring is full
 	log       *slog.Logger
 
 	scan   *scan           // the partition that is being searched for stragglers, or nil
@@ -32,13 +32,13 @@ type visit struct {
 	kept      int
 }
 
-// NewKeeper returns a keeper that leaves finished messages in the outbox for the time of retention.
+// NewKeeper returns a keeper that leaves finished messages in the outbox for the retention period.
 func NewKeeper(conn *pgx.Conn, retention time.Duration, log *slog.Logger) *Keeper {
 	return &Keeper{conn: conn, retention: retention, crowd: crowd, log: log}
 }
 
-// crowd is how many bytes make a child worth emptying early. A full child has more, even with the smallest
-// messages. One with fewer takes little room, because most of its ids were skipped.
+// crowd is the size in bytes above which a partition is worth truncating early. A full partition is larger than this,
+// even with the smallest messages. A smaller partition takes little space, because most of its ids were skipped.
 const crowd = 1 << 30
 
 // Tidy truncates old partitions, moves on to the next partition when there is little traffic, and prunes the ledger.
@@ -55,8 +55,8 @@ func (r *Keeper) Tidy(ctx context.Context, find Finder) (more bool, err error) {
 		from = r.scan.lap
 	}
 	for lap := from; lap < live; lap++ {
-		// The child after the live one is filled next. If more than seven children are filled within one
-		// retention, it must be emptied before its messages are old enough.
+		// The partition after the live one is filled next. If more than seven partitions are filled within one retention
+		// period, it must be truncated before its retention has passed.
 		crowded := lap == live-children+1 && last&(1<<lapBits-1) > 1<<(lapBits-2)
 		if err := r.clean(ctx, lap, crowded, find); err != nil {
 			return false, fmt.Errorf("truncate partition %d: %w", lap%children, err)
@@ -67,19 +67,19 @@ func (r *Keeper) Tidy(ctx context.Context, find Finder) (more bool, err error) {
 	}
 	next := r.visits[(live+1)%children]
 	return false, errors.Join(
-		database.Exec(ctx, r.conn, "move on to next child", fmt.Sprintf(moveOnSQL, (live+1)%children), pgx.StrictNamedArgs{
+		database.Exec(ctx, r.conn, "advance to the next partition", fmt.Sprintf(moveOnSQL, (live+1)%children), pgx.StrictNamedArgs{
 			"first": live << lapBits, "next": (live + 1) << lapBits, "age": r.retention / 4, "compacted": next.compacted && next.lap == live-children+1,
 		}),
 		database.Exec(ctx, r.conn, "prune ledger", pruneSQL, r.retention),
 		database.Exec(ctx, r.conn, "prune past positions", prunePastSQL, r.retention))
 }
 
-// expiredSQL returns the size of a partition, and whether its retention has passed. That is the case if later ids were
-// published longer ago than the retention. Without later messages, it is the case after two weeks, the inbox's default
-// retention, so that a straggler becomes a dead letter in an idle system too.
+// expiredSQL returns the size of a partition, and whether its retention has passed. It has passed if messages with higher
+// ids were published more than the retention period ago. If there are no later messages, it passes after two weeks, the
+// inbox's default retention, so that a straggler becomes a dead letter in an idle system too.
 //
-// On a stream that is not a work queue, the relay must also have compared the lap with the inbox of every active consumer.
-// Work queues need no such condition, because their unfinished messages are kept as stragglers.
+// On a stream that is not a work queue, the relay must also have compared the partition's messages with the inbox of every
+// active consumer. Work queues need no such condition, because their unfinished messages are kept as stragglers.
 const expiredSQL = StreamsSQL + `
 SELECT pg_relation_size('jetbox.outbox_%d'),
 	(EXISTS (SELECT FROM jetbox.relay_batch WHERE last_id > $1 AND published_at < now() - $2::interval)
@@ -89,7 +89,8 @@ SELECT pg_relation_size('jetbox.outbox_%d'),
 		SELECT FROM jetbox.consumer c JOIN jetbox.relay_batch b ON b.stream = c.stream AND b.seq > coalesce(c.confirmed, 0)
 		WHERE c.seen_at > now() - greatest($2::interval, '1 day') AND b.first_id <= $1 AND c.queue IS NOT TRUE)`
 
-// clean does the next step of truncating the partition of a lap. It leaves r.scan set if there is another step.
+// clean does the next step of truncating the partition of the given cycle. It leaves r.scan set if there is another
+// step.
 func (r *Keeper) clean(ctx context.Context, lap int64, crowded bool, find Finder) error {
 	s := r.scan
 	r.scan = nil
@@ -100,7 +101,7 @@ func (r *Keeper) clean(ctx context.Context, lap int64, crowded bool, find Finder
 	var size int64
 	var expired bool
 	if err := r.conn.QueryRow(ctx, fmt.Sprintf(expiredSQL, lap%children), LastID(lap), r.retention).Scan(&size, &expired); err != nil {
-		return fmt.Errorf("look up age: %w", err)
+		return fmt.Errorf("check the partition's age: %w", err)
 	}
 	if size == 0 || !expired && (!crowded || size < r.crowd) {
 		return nil
@@ -147,9 +148,10 @@ func (r *Keeper) finish(ctx context.Context, s *scan, expired bool) error {
 	return nil
 }
 
-// moveOnSQL jumps to the next child when the live one holds messages older than a quarter of the retention, so that a
-// quiet outbox is emptied too. The distance is there because the jump must not meet a nextval on the way. The next
-// child must be empty except for stragglers, or the rows of its previous lap would stay for another turn of the ring.
+// moveOnSQL advances the id sequence to the next partition when the live one holds messages older than a quarter of the
+// retention, so that an outbox with little traffic is truncated too. The margin on last_value keeps concurrent nextval
+// calls from passing the new value before it is set. The next partition must be empty except for stragglers, or the
+// rows of its previous cycle would stay for another rotation of the partition ring.
 const moveOnSQL = `
 SELECT setval('jetbox.outbox_id_seq', @next, false)
 FROM jetbox.outbox_id_seq
@@ -158,8 +160,8 @@ WHERE last_value < @next - (1 << 20)
 	AND EXISTS (SELECT FROM jetbox.relay_batch
 		WHERE last_id >= @first AND published_at < now() - @age::interval)`
 
-// pruneSQL keeps twice the retention of the ledger, from where a replay could start, and the newest row of each stream.
-// It looks at a bounded part of each stream.
+// pruneSQL deletes ledger rows that are older than twice the retention. A replay could start from any newer row. It
+// always keeps the newest row of each stream, and examines a bounded number of rows per stream.
 const pruneSQL = StreamsSQL + `
 DELETE FROM jetbox.relay_batch
 WHERE (stream, seq) IN (SELECT old.stream, old.seq FROM streams s CROSS JOIN LATERAL (

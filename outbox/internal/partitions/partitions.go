@@ -22,8 +22,8 @@ func Lap(id int64) int64 { return id >> lapBits }
 // Child is the number of the partition that has the row id.
 func Child(id int64) int64 { return Lap(id) % children }
 
-// FirstInRing returns the lowest id of the last eight laps, given the newest id. Rows with a lower id are stragglers, or
-// belong to a partition that could not be truncated in time.
+// FirstInRing returns the lowest id of the last eight cycles, given the newest id. Rows with a lower id are stragglers,
+// or belong to a partition that could not be truncated in time.
 func FirstInRing(newest int64) int64 { return max(0, Lap(newest)-children+1) << lapBits }
 
 // LastID is the highest id of a lap.

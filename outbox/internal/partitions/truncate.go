@@ -17,7 +17,7 @@ type Straggler struct {
 	Bytes int64
 }
 
-// Finder returns the stragglers in the pages of a partition from page from up to, but not including, page to.
+// Finder returns the stragglers in the page range [from, to) of a partition.
 type Finder func(ctx context.Context, child int64, from, to uint32) ([]Straggler, error)
 
 const (
@@ -29,7 +29,7 @@ const (
 	maxStragglerBytes = 256 << 20
 )
 
-// scan is a search for stragglers in the partition of one lap.
+// scan is a search for stragglers in the partition of one cycle.
 type scan struct {
 	lap        int64
 	snapshot   string // rows that are not visible in it may have been missed
@@ -58,21 +58,22 @@ func (s *scan) advance(ctx context.Context, find Finder) error {
 }
 
 const (
-	// An INSERT into the child queues behind our wait for its lock, and all else while we have it.
-	// Without statistics Postgres takes a third of the child for pending, and would read all of it to
-	// find none. If a stream has stood still for long, the look takes too long, and the child stays.
+	// An INSERT into the partition is blocked while we wait for its lock, and every other query on it is blocked while we
+	// hold the lock. Without statistics, Postgres estimates that a third of the rows are pending, and would scan the whole
+	// partition only to find none. If a stream has been stalled for a long time, the query times out, and the partition is
+	// not truncated.
 	quicklySQL = `
 SELECT set_config('lock_timeout', '50ms', true), set_config('statement_timeout', '5s', true),
 	set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)`
-	// A late writer may have put a row with an old id into the child. A stream that walks a backlog
-	// has published what it sees up to its place.
+	// A transaction that committed late may have inserted a row with an old id into the partition. While a stream is
+	// working through a backlog, the rows in its snapshot are published only up to its position.
 	pendingSQL = `
 SELECT coalesce(bool_or(coalesce(p.pos_id < $1, false)
 	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax(coalesce(p.snap, '1:1:')) AND (p.takes = '' OR subject ~ p.takes))
 	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip(p.snap))) AND (p.takes = '' OR subject ~ p.takes))), true),
 	pg_current_snapshot()::text, pg_relation_size('jetbox.outbox_%[1]d') / current_setting('block_size')::int
 FROM jetbox.relay_position p`
-	// Nobody can be writing to the child while we hold this.
+	// No transaction can be writing to the partition while we hold this lock.
 	lockChildSQL = `LOCK TABLE jetbox.outbox_%d IN ACCESS EXCLUSIVE MODE`
 	lateSQL      = `
 SELECT EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax($1::text::pg_snapshot))
@@ -81,7 +82,7 @@ SELECT EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax($1:
 	compactSQL  = `SELECT jetbox.compact_outbox($1, $2, $3)`
 )
 
-// beginScan returns nil if the partition of lap still holds an unpublished message.
+// beginScan returns nil if the partition of the given cycle still holds an unpublished message.
 func (r *Keeper) beginScan(ctx context.Context, lap int64) (s *scan, err error) {
 	err = r.quickly(ctx, lap, func(tx pgx.Tx) (err error) {
 		s, err = checkPublished(ctx, tx, lap)
@@ -90,12 +91,12 @@ func (r *Keeper) beginScan(ctx context.Context, lap int64) (s *scan, err error) 
 	return s, err
 }
 
-// checkPublished returns a new scan if every row in the partition of lap is published, and otherwise nil.
+// checkPublished returns a new scan if every row in the partition of the given cycle is published, and otherwise nil.
 func checkPublished(ctx context.Context, tx pgx.Tx, lap int64) (*scan, error) {
 	s := &scan{lap: lap}
 	var pending bool
 	if err := tx.QueryRow(ctx, fmt.Sprintf(pendingSQL, lap%children), LastID(lap)).Scan(&pending, &s.snapshot, &s.end); err != nil {
-		return nil, fmt.Errorf("look for pending messages: %w", err)
+		return nil, fmt.Errorf("check for pending messages: %w", err)
 	}
 	if pending {
 		return nil, nil
@@ -116,7 +117,7 @@ func (r *Keeper) truncate(ctx context.Context, s *scan) (truncated bool, err err
 		}
 		var late bool
 		if err := tx.QueryRow(ctx, fmt.Sprintf(lateSQL, child), s.snapshot).Scan(&late); err != nil {
-			return fmt.Errorf("look for messages that came since: %w", err)
+			return fmt.Errorf("check for messages inserted since the scan began: %w", err)
 		}
 		if late {
 			return nil
@@ -142,7 +143,7 @@ func keepOnly(ctx context.Context, tx pgx.Tx, child int64, stragglers []Straggle
 // quickly runs do in a transaction with short timeouts. A timeout is not an error: the next call of Tidy tries again.
 func (r *Keeper) quickly(ctx context.Context, lap int64, do func(pgx.Tx) error) error {
 	err := pgx.BeginFunc(ctx, r.conn, func(tx pgx.Tx) error {
-		if err := database.Exec(ctx, tx, "bound the time", quicklySQL); err != nil {
+		if err := database.Exec(ctx, tx, "set timeouts", quicklySQL); err != nil {
 			return err
 		}
 		return do(tx)

@@ -17,7 +17,8 @@ func (l *ringLab) stuckRows() (rows string) {
 	return rows
 }
 
-// expireLap moves on to the next partition, and publishes all messages longer ago than any retention.
+// expireLap moves on to the next partition, and marks all messages as published so long ago that any retention has
+// passed.
 func (l *ringLab) expireLap() {
 	l.t.Helper()
 	l.publish(15 * 24 * time.Hour)
@@ -30,14 +31,14 @@ func TestRing_StaysSmallAndKeepsAStragglerUnchangedForTenRetentions(t *testing.T
 	l.exec(`INSERT INTO jetbox.outbox (subject, key, headers, payload_bytes)
 		SELECT 'stuck', 'k', '{"a": "b"}', string_agg(sha256(n::text::bytea), '') FROM generate_series(1, 1000) n`) // large enough for TOAST
 	before := l.stuckRows()
-	for lap := range int64(40) { // a lap lasts a quarter of the retention
+	for lap := range int64(40) { // a cycle lasts a quarter of the retention
 		l.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT 'a', '1' FROM generate_series(1, 10)`)
 		l.publish(2 * time.Hour)
 		l.want(11, "only the straggler and the newest messages are left")
 		l.tidy()
 		l.insert()
 		if last, err := NewestID(t.Context(), l.ring.conn); err != nil || Lap(last) != lap+1 {
-			t.Fatalf("after lap %d the ring is in lap %d, %v: a straggler must not stop it", lap, Lap(last), err)
+			t.Fatalf("after cycle %d the partition ring is in cycle %d, %v: a straggler must not stop it", lap, Lap(last), err)
 		}
 		l.exec(`DELETE FROM jetbox.outbox WHERE id = (SELECT max(id) FROM jetbox.outbox)`)
 	}

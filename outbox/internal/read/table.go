@@ -21,7 +21,7 @@ type Table struct {
 	Conn    *pgx.Conn
 	Takes   string // which subjects, as jetbox.relay_stream has it; empty means all
 	Standby string // that has to have what is read; empty means none
-	ring    int64  // the first id of the last eight laps, during a walk
+	ring    int64  // the first id of the last eight cycles; set while a backlog is being read
 	rows    int    // that a poll asks for where they are large, zero for pollRows
 }
 
@@ -155,7 +155,7 @@ WHERE id > $1 AND id <= $2
 ORDER BY id LIMIT $5`
 
 // Chunk calls each with the rows of p's window after p's place up to id to, which are of one child, by id. It returns up
-// to which id it has read: it may stop before to, or skip ids after it that have no rows.
+// to which id it has read. That id can be less than to if it stops early, or greater if it skips ids that have no rows.
 func (t *Table) Chunk(ctx context.Context, p records.Position, to int64, each func(records.Row) error) (read int64, err error) {
 	rows, _ := t.Conn.Query(ctx, fmt.Sprintf(chunkSQL, partitions.Child(p.Pos+1)), records.BinaryFormat, // its error comes from the rows again
 		p.Pos, to, p.Prev, p.Snap, chunkIDs, t.Takes)
@@ -179,5 +179,5 @@ func (t *Table) Chunk(ctx context.Context, p records.Position, to int64, each fu
 	return read, err
 }
 
-// gapSQL returns the id before the next straggler. Thousands of empty laps may lie between two stragglers.
+// gapSQL returns the id before the next straggler. Thousands of empty cycles may lie between two stragglers.
 const gapSQL = `SELECT coalesce(min(id), $2) - 1 FROM jetbox.outbox WHERE id > $1 AND id < $2`

@@ -14,7 +14,7 @@ import (
 // RowColumns is the order in which Decode expects the columns.
 const RowColumns = `id, message_id, subject, key, headers, payload, payload_bytes, content_type, resend, unique_key, wait, longest_wait, turn`
 
-// BinaryFormat asks for every column in binary format, so that no payload is parsed on its way.
+// BinaryFormat asks for every column in binary format, so that payloads are passed through without parsing.
 var BinaryFormat = pgx.QueryResultFormats{pgx.BinaryFormatCode}
 
 // layout describes each of RowColumns. A size of zero means that the length varies.
@@ -23,9 +23,9 @@ var layout = [...]struct {
 	required bool
 }{{8, true}, {16, true}, {0, true}, {}, {}, {}, {}, {}, {size: 1}, {}, {size: 16}, {size: 16}, {size: 16}}
 
-// Decode makes a Row from the raw values of RowColumns. It copies them, because pgx reuses its buffer for the next row.
-// It returns an error if the values are not in binary format or do not have the expected sizes: an ID of eight digits
-// in text format would otherwise pass for a different number.
+// Decode builds a Row from the raw values of RowColumns. It copies them, because pgx reuses its buffer for the next
+// row. It returns an error if the values are not in binary format or do not have the expected sizes: an ID of eight
+// digits in text format would otherwise be misread as a different number.
 func Decode(fields []pgconn.FieldDescription, v [][]byte) (Row, error) {
 	if len(fields) < len(layout) || len(v) < len(layout) {
 		return Row{}, fmt.Errorf("decode an outbox row: got %d columns, need %d", min(len(fields), len(v)), len(layout))

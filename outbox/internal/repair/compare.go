@@ -172,7 +172,7 @@ WHERE old ORDER BY seq`
 type entry struct {
 	Seq, First, Last, Created, StreamSeq int64
 	InWindow                             bool
-	AfterGap                             bool // the rows of the ledger before it were pruned before they had been compared
+	AfterGap                             bool // the preceding ledger rows were pruned before they were compared
 	Age                                  time.Duration
 }
 
@@ -209,9 +209,9 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 	return nil
 }
 
-// resendSQL enqueues the current rows of a batch again if their messages have not ended for the consumer. On a work queue, any consumer
-// may have ended a message. Nearly all messages are done, which a single index lookup shows, so jetbox.ends is called only for the rest.
-// Messages that are older than the inbox are enqueued too, and a worker turns them into dead letters.
+// resendSQL enqueues the current rows of a batch again if the consumer has not finished their messages. On a work queue, any consumer
+// may have finished a message. Nearly all messages are done, which a single index lookup shows, so jetbox.ends is called only for the
+// rest. Messages that are older than the inbox's retention are enqueued too, and a worker turns them into dead letters.
 //
 // The new row gets at least the created_at of the lost row, even if the clock was set back, because currentSQL compares that with turn_at.
 const (

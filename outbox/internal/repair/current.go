@@ -1,6 +1,6 @@
 package repair
 
-// currentSQL is true for the outbox row o from which an unfinished message has to be published again if its stream loses it.
+// currentSQL is true if the outbox row o is current, that is, the row to republish if the stream loses the unfinished message.
 // A message can have several rows, and publishing more than one of them could run its handler twice at the same time.
 //
 // A row is not current if the message is waiting in Postgres, from where it is published when its answer, its next attempt or its

@@ -9,8 +9,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 )
 
-// resendMovedSQL finds a row in change only if the relay has not seen the lost stream since the configuration changed. gained lists the
-// streams that were created by that change, each with the snapshot from which it began to read the outbox.
+// In resendMovedSQL, the CTE change has a row only if the relay has not seen the lost stream since the configuration changed. The CTE
+// gained lists the streams that were created by that change, each with the snapshot from which it began to read the outbox.
 const resendMovedSQL = `
 WITH change AS MATERIALIZED (
 	SELECT p.takes, p.changed_at FROM jetbox.past_position p
@@ -30,7 +30,7 @@ SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, 
 FROM open o WHERE message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_id FROM open))) AND ` + currentSQL + `
 ORDER BY id`
 
-// resendMoved is for a work queue that was lost in the same deploy that gave some of its subjects to a new stream. Rewinding
+// resendMoved handles a work queue that was lost in the same deploy that gave some of its subjects to a new stream. Rewinding
 // the lost stream does not publish those subjects, and the new stream finds nothing to move. So their unfinished messages are
 // enqueued again.
 func resendMoved(ctx context.Context, db database.DB, stream string) error {

@@ -23,8 +23,9 @@ type Stragglers struct {
 	Metrics *metrics.Relay
 }
 
-// stragglersSQL returns the stragglers in a range of pages. A straggler that is older than the inbox becomes a dead letter
-// instead, because no worker could tell any more whether it has been processed. Such rows are returned with dead set.
+// stragglersSQL returns the stragglers in a range of pages. A straggler that is older than the inbox's retention becomes a
+// dead letter instead, because no worker could tell any more whether it has been processed. Such rows are returned with
+// dead set.
 //
 // The watermarks exclude nearly all rows of a healthy system. Only the remaining rows are looked up in the inbox. A message
 // that is in jetbox.scheduled is waiting there until a stream accepts its subject.

@@ -20,7 +20,7 @@ import (
 // in this database, and those that the inbox has forgotten.
 type watermark struct {
 	subjects, except string // regular expressions; an empty except excludes nothing
-	onlyForgotten    bool   // the watermark applies only to messages that are older than the inbox
+	onlyForgotten    bool   // the watermark applies only to messages that are older than the inbox's retention
 	batch            int64
 	snapshot         string // the rows that are visible in it were published up to batch
 }
@@ -125,8 +125,8 @@ func both(takes string, filters []string) string {
 
 const deliveredSQL = `SELECT coalesce(max(seq), 0) FROM jetbox.relay_batch WHERE stream = $1 AND stream_created = ANY ($2) AND stream_seq <= $3`
 
-// foreignWatermarks returns how far the consumers without an inbox in this database have got. Postgres never learns when such
-// a consumer finishes a message, so a message counts as finished once it has been delivered.
+// foreignWatermarks returns the progress of the consumers that have no inbox in this database. Postgres never learns when
+// such a consumer finishes a message, so a message counts as finished once it has been delivered.
 func (s Stragglers) foreignWatermarks(ctx context.Context, q queue, locals []localConsumer) (marks watermarks, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -139,7 +139,7 @@ func (s Stragglers) foreignWatermarks(ctx context.Context, q queue, locals []loc
 	}
 	info := stream.CachedInfo()
 	if info.State.Msgs == 0 || info.State.Consumers == 0 {
-		return nil, nil // q.Settled says all that there is to know
+		return nil, nil // the watermark at q.Settled already covers this case
 	}
 	var consumers []*jetstream.ConsumerInfo
 	list := stream.ListConsumers(ctx)

@@ -39,8 +39,8 @@ func xmax(snapshot string) uint64 {
 	return n
 }
 
-// unneededSQL returns the rows of a batch that need not be published again. Most messages have ended, which their IDs
-// alone show. The outbox is read only for the rest.
+// unneededSQL returns the rows of a batch that need not be published again. Most messages are finished, which can be
+// determined from their IDs alone. The outbox is read only for the rest.
 const unneededSQL = `
 WITH ended AS MATERIALIZED (
 	SELECT k.id, k.message_id, k.message_id IN (SELECT jetbox.ended_for_all(@messages, @subjects)) AS ended FROM unnest(@ids::bigint[], @messages::uuid[]) AS k (id, message_id)
