@@ -36,7 +36,7 @@ func TestUpgrade_GoesOnWithWhatEachReleaseStored(t *testing.T) {
 				t.Errorf("%d messages passed a relay that is paused", n)
 			}
 			l.verb("resume", "relay")
-			l.address(worker) // it waits for the stream, which the relay makes once it leads
+			l.address(worker) // it waits for the stream, which the relay creates once it is the leader
 			l.eventually(4, laterSQL)
 			l.eventually(3, `SELECT count(*) FROM effect WHERE n BETWEEN 31 AND 33`)
 			l.eventually(7, `SELECT count(*) FROM effect WHERE n < 10 OR n IS NULL`)
@@ -112,7 +112,8 @@ func TestUpgrade_KeepsDeclinedResultsAndTheStepAfterThem(t *testing.T) {
 	}
 }
 
-// upgradedLab restores the database that release has stored, and migrates it. config becomes the jetbox.yaml.
+// upgradedLab restores the database that was stored by the given release, and migrates it. config becomes the
+// jetbox.yaml.
 func upgradedLab(t *testing.T, release, config string) *lab {
 	t.Helper()
 	cfg := testenv.Database(t).Config()

@@ -1,13 +1,13 @@
 -- +goose Up
 -- What the relay knew when it last saw all of its streams. If a stream is missing later, the relay compares this row with the
--- present to tell a new server or a restored database from a server that cannot decrypt its files.
+-- current state to distinguish a new server or a restored database from a server that cannot decrypt its files.
 CREATE TABLE jetbox.nats_identity (
 	only_one    boolean PRIMARY KEY DEFAULT true CHECK (only_one),
 	server_id   text NOT NULL, -- The row is out of date if relay_lease.nats_server differs: older relays write only that column.
 	server_name text,          -- server_name in the server's configuration, or NULL if it has none
 	address     text,          -- the URL that the relay connected to, without credentials
 	lineage     text,          -- the value of jetbox.lineage()
-	table_oid   oid            -- of this table, which changes when a dump is restored over the database
+	table_oid   oid            -- the OID of this table, which changes when a dump is restored over the database
 );
 
 INSERT INTO jetbox.nats_identity (server_id, lineage)

@@ -30,9 +30,9 @@ func OwnDriver(cfg *pgx.ConnConfig) {
 	cfg.RuntimeParams["client_encoding"] = "UTF8" // pgx does not convert text
 }
 
-// LastingDriver is OwnDriver for connections that keep their session and never run the application's code, such as the
-// relay's. They always prepare their statements, receive their own notifications, and stop waiting as soon as their
-// context is done.
+// LastingDriver is like OwnDriver, but for connections that keep their session and never run the application's code,
+// such as the relay's. They always prepare their statements, receive their own notifications, and stop waiting as soon
+// as their context is done.
 func LastingDriver(cfg *pgx.ConnConfig) {
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeCacheStatement
 	cfg.StatementCacheCapacity = max(cfg.StatementCacheCapacity, cacheCapacity)

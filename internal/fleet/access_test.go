@@ -107,7 +107,7 @@ func TestDial_FindsTheLeaderAgainAfterPostgresHasClosedAllSessions(t *testing.T)
 	lead(t, db, b)
 }
 
-// A process of schema 96 holds no lock, and is known by the name of its session.
+// A process built for schema version 96 holds no lock, and is recognized by the name of its session.
 func TestServer_FindsALeaderOfThePreviousReleaseOnlyWhileItIsConnected(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -122,7 +122,7 @@ func TestServer_FindsALeaderOfThePreviousReleaseOnlyWhileItIsConnected(t *testin
 		t.Error("did not find the leader")
 	}
 	if Server(t.Context(), as(t, db, "jetbox_api")) != nil {
-		t.Error("jetbox_api got a login, but this leader has only the relay's")
+		t.Error("jetbox_api got a token, but this leader accepts only the relay's token")
 	}
 }
 

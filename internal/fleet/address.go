@@ -24,7 +24,8 @@ func (a address) login() Login {
 	return Login{URL: scheme + "://" + a.Token + "@" + host, Certificate: a.Certificate}
 }
 
-// lockName is the text from which jetbox.live_broker derives the advisory lock of the process that announced a.
+// lockName is the text from which jetbox.live_broker derives the advisory lock of the process that announced this
+// address.
 func (a address) lockName() string { return a.Owner + a.URL + a.Token + a.Certificate }
 
 // appName is what pg_stat_activity shows of the connection by which a member follows. Each member has one.

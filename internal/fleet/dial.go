@@ -140,7 +140,7 @@ func Server(ctx context.Context, db database.DB) func(name, inboxPrefix string, 
 	return func(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
 		login := at
 		if login.Token = cmp.Or(tokens[inboxPrefix], relay); login.Token == "" {
-			return nil, fmt.Errorf("this role of Postgres may not connect to the embedded NATS server as %q: "+
+			return nil, fmt.Errorf("this Postgres role may not connect to the embedded NATS server as %q: "+
 				"commands need jetbox_operator or jetbox_api, and a worker needs jetbox_worker", name)
 		}
 		return login.dial(name, inboxPrefix, more...)

@@ -5,7 +5,7 @@
 // the workers move on to its server. What the old server held is in the outbox, and the new leader publishes again
 // what has not ended.
 //
-// The address counts only while the leader's process is connected to the same database, so a copy of the database never
+// The address is valid only while the leader's process is connected to the same database, so a copy of the database never
 // uses the original's server. A process whose server cannot store messages does not become the leader.
 //
 // A connection never moves to another server by itself, as those of nats.go can. Acknowledgements of what is in hand
@@ -64,10 +64,11 @@ type Member struct {
 	move   context.CancelFunc
 	conns  map[*nats.Conn]bool // to at
 	ending bool                // connections stay as they are
-	// unreachable is why this process cannot connect to at. It is nil until that has lasted for outOfReach.
+	// unreachable is why this process cannot connect to the leader's address. It is nil until the failure has lasted for
+	// outOfReach.
 	unreachable error
 
-	cutOff  chan complaints // from follow to Lead
+	cutOff  chan complaints // follow sends Lead the number of members that cannot reach this server
 	changed chan struct{}   // tells report that the member's problem may have changed
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// pollEvery is how often a member reads the address without a notification, which can be lost in a failover.
+// pollEvery is how often a member polls for the leader's address, because a notification can be lost in a failover.
 const pollEvery = 30 * time.Second
 
 // follow keeps m.at up to date until ctx is done. While Postgres is unavailable, the last known address stays in use.
@@ -27,10 +27,11 @@ func (m *Member) follow(ctx context.Context) {
 	}
 }
 
-// joinSQL takes the lock by which jetbox.live_broker knows that this process is connected to this database. The lock is
-// shared, so an earlier session of this process that Postgres has not yet closed cannot block it. The session gets its name
-// only after that, because the view takes a named session without a lock for a process of schema 96. The notification makes
-// the other members read the address again, in case this process is the leader and has reconnected.
+// joinSQL takes the lock that tells jetbox.live_broker that this process is connected to this database. The lock is
+// shared, so an earlier session of this process that Postgres has not yet closed cannot block it. The session sets its
+// application_name only after it has the lock, because the view assumes that a named session without a lock belongs to a
+// process built for schema version 96. The notification makes the other members read the address again, in case this
+// process is the leader and has reconnected.
 const joinSQL = `
 WITH locked AS MATERIALIZED (SELECT pg_advisory_lock_shared(1784832610, hashtext($1)))
 SELECT set_config('application_name', $2, false), pg_notify('jetbox_broker', '') FROM locked`
@@ -78,7 +79,7 @@ func readAddress(ctx context.Context, conn *pgx.Conn) (at address, cutOff int, e
 	return at, cutOff, nil
 }
 
-// setAddress closes the connections to a server that no longer has the streams.
+// setAddress records the leader's address, and closes the connections to a server that no longer has the streams.
 func (m *Member) setAddress(at address) {
 	m.mu.Lock()
 	same, ending, conns := m.at == at, m.ending, m.conns

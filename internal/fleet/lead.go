@@ -19,7 +19,8 @@ type complaints struct {
 	n     int
 }
 
-// probation is how long a leader must be free of complaints before it may step down, if its predecessor had some.
+// probation is how long a leader must be free of complaints before it may step down, if there were complaints about its
+// predecessor.
 const probation = time.Minute
 
 // announceSQL returns no row if a newer leader has been elected. Otherwise it returns whether any member was unable to reach

@@ -9,7 +9,7 @@ import (
 )
 
 // The server has three users, and a client's token selects one of them. The relay's token is random, and the other two are
-// derived from it, so the view jetbox.live_broker can give each role of Postgres its token without storing it.
+// derived from it, so the view jetbox.live_broker can give each Postgres role its token without storing it.
 
 // workerPermissions allow a worker to manage its consumer and to receive and acknowledge messages.
 func workerPermissions() *server.Permissions {

@@ -15,10 +15,11 @@ import (
 )
 
 // DaemonKind is the kind of the row in jetbox.daemon that a member has while it has a problem with an embedded server. The
-// problem is in the row's details, under the key trouble.
+// problem is in the row's details, under the key "trouble".
 const DaemonKind = "nats"
 
-// reportEvery is how often a lasting problem is written again, so that its row is not taken for that of a dead process.
+// reportEvery is how often a persistent problem is written again, so that its row is not mistaken for the row of a dead
+// process.
 const reportEvery = 30 * time.Second
 
 const (
@@ -100,9 +101,10 @@ func (m *Member) reportUnreachable(ctx context.Context, at address, cause error)
 		if err != nil || current != at {
 			return err
 		}
-		// A process that listens only on the loopback would be no better as the leader, so it does not ask for a change.
+		// A process that listens only on the loopback interface would be no better as the leader, so it does not ask the
+		// leader to step down.
 		if m.cfg.Advertise != "" {
-			if err := database.Exec(ctx, conn, "complain", complainSQL, at.Epoch, m.cfg.Owner); err != nil {
+			if err := database.Exec(ctx, conn, "report the leader as unreachable", complainSQL, at.Epoch, m.cfg.Owner); err != nil {
 				return err
 			}
 		}
@@ -122,7 +124,7 @@ WITH complained AS (
 	UPDATE jetbox.broker SET cut_off = cut_off || $2::text WHERE epoch = $1 AND $2 <> ALL (cut_off) RETURNING epoch)
 SELECT pg_notify('jetbox_broker', '') FROM complained`
 
-// setUnreachable reports whether the problem is new.
+// setUnreachable records the problem, and reports whether it is new.
 func (m *Member) setUnreachable(at address, problem error) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

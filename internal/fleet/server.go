@@ -66,8 +66,8 @@ func startServer(cfg Config) (*natsserver.Disposable, address, error) {
 
 var validToken = regexp.MustCompile(`^[[:graph:]]+$`)
 
-// loadToken returns the token in file, or a new one if the file is missing or damaged. Save writes the token to the file
-// unless it is there already.
+// loadToken returns the token in file, or a new one if the file is missing or damaged. The returned function save writes
+// the token to the file unless it is already there.
 func loadToken(file string) (token string, save func() error, err error) {
 	text, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -87,8 +87,8 @@ func loadToken(file string) (token string, save func() error, err error) {
 // DialOwn connects the relay to the server of this process, whether it is the leader or not. It fails while the server's
 // store cannot be written, which keeps the relay out of the leader election.
 //
-// It first discards a store that was filled from another database. The relay dials again whenever it has lost Postgres, so
-// this also covers a database that is replaced while the process runs.
+// It first discards a store that was filled from another database. The relay dials again whenever it has lost its
+// connection to Postgres, so this also covers a database that is replaced while the process runs.
 func (m *Member) DialOwn(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
 	if err := m.server.Check(); err != nil {
 		return nil, err

@@ -1,8 +1,8 @@
 // Package natsconn opens the NATS connections of this binary, all alike.
 //
 // A connection keeps trying for ever once it is made. It never buffers what is published while it is away: a buffer
-// would reorder. The first dial is not repeated: the caller hears at once what is wrong. No error or log line shows a
-// password or token.
+// would reorder messages. The first dial is not retried, so the caller gets the error immediately. No error or log line
+// shows a password or token.
 package natsconn
 
 import (
@@ -119,7 +119,7 @@ func greet(url string, afterTLS bool, opts []nats.Option) (*nats.Conn, error) {
 func (c Config) Redacted() string { return Redact(c.url()) }
 
 // Redact returns a list of server URLs without user, password or token. Use it instead of the redaction of nats.go and
-// net/url, which takes a token for a user name and leaves it in.
+// net/url, which mistakes a token for a user name and leaves it visible.
 func Redact(urls string) string {
 	servers := strings.Split(urls, ",")
 	for i, s := range servers {
@@ -230,7 +230,7 @@ func checkURL(servers string) error {
 		switch {
 		case err != nil:
 			errs = append(errs, fmt.Errorf("NATS_URL: server %d is not a URL; example: nats://nats:4222 "+
-				"(in a password or token, percent-encode what is not a letter or a digit)", i+1))
+				"(in a password or token, percent-encode every character that is not a letter or a digit)", i+1))
 		case !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme):
 			errs = append(errs, fmt.Errorf("NATS_URL: server %d has scheme %q, need nats, tls, ws or wss", i+1, u.Scheme))
 		case u.Hostname() == "":
@@ -258,7 +258,8 @@ func parse(server string) (*url.URL, error) {
 		server = "nats://" + server
 	}
 	u, err := url.Parse(server)
-	// An unescaped /, ? or # in a secret ends the authority early, and the start of the secret would be taken for the host.
+	// An unescaped /, ? or # in a secret ends the authority early, and the start of the secret would be mistaken for the
+	// host.
 	if err == nil && strings.Contains(u.EscapedPath()+u.RawQuery+u.EscapedFragment(), "@") && u.User == nil {
 		return nil, errors.New("the password or token is not percent-encoded")
 	}

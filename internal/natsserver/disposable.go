@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	// checkEvery is how often a running server's store is tested. A standby writes nothing by itself.
+	// checkEvery is how often a running server's store is tested. A standby's server writes nothing, so it would not
+	// otherwise notice a failure.
 	checkEvery = 5 * time.Second
 	// minRoom is the space that a server needs to start: enough for a few messages of the largest size.
 	minRoom = 4 << 20
@@ -169,8 +170,9 @@ func (d *Disposable) diagnose() error {
 	return d.store.probe(4096)
 }
 
-// Claim makes sure that the store holds only messages of the database named owner, and otherwise restarts the server with
-// an empty store. If the store has no recorded owner, foreign decides by the metadata of each stream.
+// Claim ensures that the store holds only messages of the database named owner, and otherwise restarts the server with
+// an empty store. If the store has no recorded owner, foreign is called with the metadata of each stream, and reports
+// whether it belongs to another database.
 func (d *Disposable) Claim(owner string, foreign func(metadata map[string]string) bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

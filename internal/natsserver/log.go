@@ -39,7 +39,7 @@ func (l serverLog) Debugf(string, ...any) {}
 func (l serverLog) Tracef(string, ...any) {}
 
 // The server reports most failures of its store only in its log, and leaves the client without a reply. These patterns
-// classify the lines of the version in go.mod.
+// classify the log lines of the nats-server version in go.mod.
 var (
 	// routineLine matches warnings that need no action: a busy machine, an index that is rebuilt after the process was
 	// killed, or a read from a stream that is being deleted.
@@ -82,7 +82,7 @@ func (m *monitor) write(level slog.Level, line string) {
 		level = slog.LevelDebug
 	case clientLine.MatchString(line):
 		level = slog.LevelWarn
-	case !m.started, storeFailureLine.MatchString(line): // during the start, the server only warns of files that it cannot load
+	case !m.started, storeFailureLine.MatchString(line): // during startup, a file that cannot be loaded causes only a warning
 		if m.failure == "" {
 			m.failure = line
 			m.failed()

@@ -124,8 +124,8 @@ func (s *Server) start() error {
 	return nil
 }
 
-// newOptions describes a server on the loopback that stores in dir. Port 0 means the port that it last used there, or any
-// port if that one is taken.
+// newOptions returns the options for a server that listens on the loopback interface and keeps its store in dir. Port 0
+// means the port that it last used there, or any port if that one is taken.
 func newOptions(dir string, port int, tune []func(*server.Options)) server.Options {
 	if port == 0 {
 		port = cmp.Or(datadir.LastPort(context.Background(), filepath.Join(dir, portFile)), server.RANDOM_PORT)

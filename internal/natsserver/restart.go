@@ -53,7 +53,7 @@ func (d *Disposable) freePort() (int, error) {
 	return l.Addr().(*net.TCPAddr).Port, l.Close()
 }
 
-// fail stops the server, so that its clients notice at once. Run restarts it.
+// fail stops the server, so that its clients notice immediately. Run restarts it.
 func (d *Disposable) fail(cause error) {
 	err := fmt.Errorf("the embedded NATS server is stopped because its store in %s has failed: %w", d.dir, cause)
 	if before := d.trouble.Swap(&err); before == nil {

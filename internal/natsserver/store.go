@@ -11,7 +11,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// store is the directory in which a Disposable keeps its streams. It holds these files beside those of NATS.
+// store is the directory in which a Disposable keeps its streams. In addition to the files of NATS, it holds the files
+// below.
 type store string
 
 const (
@@ -51,7 +52,7 @@ func (s store) inUse() bool {
 	return err == nil
 }
 
-// owner returns the database that the store belongs to. Known is false if none is recorded.
+// owner returns the database that the store belongs to. If no owner is recorded, known is false.
 func (s store) owner() (owner string, known bool, err error) {
 	text, err := os.ReadFile(s.path(ownerFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -71,7 +72,7 @@ type storedStream struct {
 	Metadata  map[string]string      `json:"metadata"`
 }
 
-// streams lists the streams on disk, and returns an error if the configuration of one is unreadable.
+// streams lists the streams on disk, and returns an error if the configuration of any stream is unreadable.
 func (s store) streams() ([]storedStream, error) {
 	// The server renames a stream to a hidden directory before it deletes the files.
 	dirs, err := fs.Glob(os.DirFS(string(s)), server.JetStreamStoreDir+"/*/streams/[^.]*")

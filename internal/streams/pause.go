@@ -7,7 +7,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// Resumed is the end of the pause of a consumer that has been resumed. It is in the past on every clock.
+// Resumed is the pause end time that is recorded for a resumed consumer. It is in the past on every clock.
 var Resumed = time.Unix(0, 0)
 
 // SetPause pauses a consumer until the given time, or resumes it if that time has passed.

@@ -3,7 +3,8 @@
 -- session, so a copy never learns the original's address from here. A row without a URL means that the leader uses an external NATS.
 --
 -- Each process proves its presence with an advisory lock that is derived from the row that it would announce (internal/fleet/follow.go).
--- Processes of schema 96 take no lock and accept only the relay's token. Their row counts while one of them is connected.
+-- Processes built for schema version 96 take no lock and accept only the relay's token. Their row is valid while one of them is
+-- connected.
 --
 -- A token is empty unless the current role may use it. The restricted tokens are hashes of the relay's token, which the server
 -- computes in the same way (internal/fleet/logins.go).

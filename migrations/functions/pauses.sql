@@ -1,7 +1,8 @@
 -- Pauses of consumers. NATS enforces a pause, and jetbox.consumer.paused_until keeps it across the loss of the NATS server.
 
--- set_pause records the end of a consumer's pause, and returns the previous value. A time in the past resumes the consumer. filters are
--- the consumer's subjects, by which a consumer that replaces it finds the pause. A consumer without an inbox in this database has no row.
+-- set_pause records the end of a consumer's pause, and returns the previous value. A time in the past resumes the consumer. The argument
+-- filters lists the consumer's subjects, which a replacement consumer uses to find the pause. A consumer without an inbox in this
+-- database has no row.
 CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4)
@@ -15,8 +16,9 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4) WHERE c.stream = $1 AND c.name = $2 AND c.paused_until IS NULL
 $$;
 
--- pauses returns the recorded pauses that may apply to a consumer. Its own comes first. Those of the consumers that it may be replacing
--- follow, the most recently active first: the other consumers of its work queue, and the consumers of streams that are no longer declared.
+-- pauses returns the recorded pauses that may apply to a consumer. The consumer's own pause comes first. It is followed by the pauses of
+-- the consumers that it may be replacing, the most recently active first. These are the other consumers of its work queue, and the
+-- consumers of streams that are no longer declared.
 CREATE OR REPLACE FUNCTION jetbox.pauses(stream text, name text) RETURNS TABLE (own boolean, filters text[], until timestamptz)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	SELECT c.stream = $1 AND c.name = $2, c.filters, c.paused_until FROM jetbox.consumer c

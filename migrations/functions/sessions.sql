@@ -1,8 +1,8 @@
 -- How workers move from one embedded NATS server to the next.
 --
--- The new server does not know which messages the old one had delivered. That matters twice: a message whose external call is still
--- running must not be started again, and a message that crashes its process must use up its attempts. Recording every delivery in
--- Postgres would be expensive, so a worker records only which server it is connected to:
+-- The new server does not know which messages the old one had delivered. That matters for two reasons: a message whose external
+-- call is still running must not be started again, and a message that crashes its process must use up its attempts. Recording every
+-- delivery in Postgres would be expensive, so a worker records only which server it is connected to:
 --
 -- 1. Before it receives messages, the worker opens a session.
 -- 2. When it loses the server or stops, it starts no more calls, lists its running calls in jetbox.running, and closes the session.
