@@ -61,7 +61,7 @@ const (
 	DeadCap        = 10_000           // the limit when counting dead letters
 	SubjectCap     = DeadCap          // the limit when counting the messages of a subject with a rule
 	heldCap        = 100              // the limit when counting keys that are blocked by dead letters
-	maxSubjects    = 10_000           // the most subjects that a stream can have for them to be listed
+	maxSubjects    = 10_000           // a work queue with more subjects is not searched for leftover messages
 	many           = 3                // how many messages with the same error count as many
 	lasting        = 5 * time.Second  // how long a message must be failing or stalled to be reported
 	Forever        = daemon.Forever   // a longer pause counts as indefinite
