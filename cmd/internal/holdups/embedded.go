@@ -18,7 +18,7 @@ func (f Facts) embeddedServers() (list []Holdup) {
 		h := Holdup{
 			Level: Slow, Check: EmbeddedNATS, What: "A process on " + d.Host + " has a problem with the embedded NATS server.",
 			Why:  "It reports: " + strings.ReplaceAll(d.Details.Trouble, "\n", "; ") + ".",
-			Next: "Check that the disk of its data directory has room and accepts writes. jetbox then restarts the server by itself",
+			Next: "See the log of that process. If its disk is full or read-only, fix that, and jetbox restarts the server by itself",
 		}
 		if strings.Contains(d.Details.Trouble, "--advertise") {
 			h.Next = "Restart each process with --advertise, and check that no firewall blocks the advertised ports"

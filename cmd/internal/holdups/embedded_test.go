@@ -12,8 +12,8 @@ import (
 func TestEmbeddedServers_ShowsWhatLiveProcessesReport(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ trouble, leader, level, next string }{
-		{"write jetbox.probe: no space left on device", "", Stopped, "has room"},
-		{"write jetbox.probe: no space left on device", "another process", Slow, "has room"},
+		{"write jetbox.probe: no space left on device", "", Stopped, "disk is full"},
+		{"write jetbox.probe: no space left on device", "another process", Slow, "disk is full"},
 		{"connection refused: each needs --advertise HOST:PORT", "another process", Slow, "--advertise"},
 	} {
 		details := daemon.Details{Trouble: tt.trouble}

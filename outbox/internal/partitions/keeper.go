@@ -13,7 +13,7 @@ import (
 )
 
 // Keeper truncates the partitions whose messages are published and older than the retention, and prunes the ledger.
-// Unfinished messages stay in their partition. TRUNCATE leaves no dead tuples, and no INSERT waits for it longer than 50 ms.
+// Unfinished messages stay in their partition. TRUNCATE leaves no dead tuples, and never locks the partition that is being filled.
 type Keeper struct {
 	conn      *pgx.Conn
 	retention time.Duration
