@@ -39,6 +39,11 @@ func serve(t *testing.T, cfg api.Config) server {
 	t.Helper()
 	s := server{t: t, db: testenv.Database(t), log: &bytes.Buffer{}}
 	cfg.Logger = slog.New(slog.NewJSONHandler(s.log, nil))
+	t.Cleanup(func() { // it runs after the server has stopped
+		if t.Failed() {
+			t.Logf("the API's log: %.4000s", s.log)
+		}
+	})
 	pc := s.db.Config().Copy()
 	pc.MaxConns = api.MaxConns
 	pc.ConnConfig.RuntimeParams["application_name"] = "jetbox api"
