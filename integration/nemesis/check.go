@@ -85,13 +85,14 @@ func (l *lab) streams(ctx context.Context) (js jetstream.JetStream, leave func()
 type invariant struct{ name, sql string }
 
 const (
-	lost      = "lost"
-	doubled   = "doubled"
-	inverted  = "inverted"
-	overtaken = "ordered effects before their predecessor's"
-	phantom   = "effects of what was rolled back"
-	early     = "last messages of a batch before a member had ended"
-	gone      = "acknowledged commits that are gone"
+	lost        = "lost"
+	doubled     = "doubled"
+	inverted    = "inverted"
+	overtaken   = "ordered effects before their predecessor's"
+	phantom     = "effects of what was rolled back"
+	early       = "last messages of a batch before a member had ended"
+	notInOutbox = "transactions without their rows in the outbox"
+	gone        = "acknowledged commits that are gone"
 )
 
 // allows names what is no violation of a plan whose database moves. An asynchronous
@@ -147,7 +148,7 @@ var invariants = []invariant{
 	{"rows of the outbox without their transaction", `SELECT count(*) FROM jetbox.outbox o
 		WHERE o.turn IS NULL AND o.subject NOT IN ('jobs.next', 'jobs.back', 'jobs.last') AND NOT EXISTS (SELECT FROM nemesis.truth t WHERE t.id = o.message_id)`},
 	{"orders that one idempotency key made twice", `SELECT count(*) - count(DISTINCT n) FROM nemesis.truth WHERE key = 'api'`},
-	{"transactions without their rows in the outbox", `SELECT count(*) FROM nemesis.truth t
+	{notInOutbox, `SELECT count(*) FROM nemesis.truth t
 		WHERE NOT EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id = t.id)`},
 	{"effects that the inbox does not know", `SELECT count(*) FROM nemesis.effect e
 		WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = e.id)
@@ -176,6 +177,10 @@ func (l *lab) check(ctx context.Context, s *said, found map[string]int64) (err e
 		}
 		found[i.name] = n
 	}
+	if l.aged.Load() {
+		delete(found, notInOutbox) // the outbox drops rows after its retention
+	}
+	found[ranWhilePaused] = l.pauses.ran.Load()
 	if err := l.checkTeam(ctx, found); err != nil {
 		return err
 	}

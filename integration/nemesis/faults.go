@@ -22,8 +22,9 @@ const (
 	thePostgres
 	theClock // of Postgres
 	theStream
-	theFile // jetbox.yaml
-	theTeam // the second one
+	theFile     // jetbox.yaml
+	theTeam     // the second one
+	theConsumer // of several jetbox up
 )
 
 // kind is a way to break something. inject returns when it has been mended
@@ -46,6 +47,8 @@ var faults = map[string]kind{
 	"freeze-recording": {on: aRelay, inject: freezeRecording},
 
 	"data-remove": {on: anUp, inject: removeData},
+	"pause":       {on: theConsumer, longest: 8 * time.Second, inject: pauseConsumer},
+	"retention":   {on: theConsumer, longest: 8 * time.Second, inject: passRetention},
 
 	"nats-kill":   {on: aServer, inject: endServer(syscall.SIGKILL)},
 	"nats-stop":   {on: aServer, inject: endServer(syscall.SIGTERM)},

@@ -40,6 +40,8 @@ type lab struct {
 	links    map[string]*proxy.Proxy
 	acks     acks
 	first    deliveries
+	pauses   pauses
+	aged     atomic.Bool // the outbox's retention has passed
 	heard    atomic.Bool // the services get events
 	apis     []string    // URLs
 	http     *http.Client
@@ -239,7 +241,7 @@ func (l *lab) heal(ctx context.Context) error {
 		p.KeepCommits()
 	}
 	if l.plan.Servers == 0 {
-		return nil
+		return l.operate(ctx, "resume", "consumer") // a restore or a failover may have brought a pause back
 	}
 	if err := l.makeRoom(ctx); err != nil {
 		return fmt.Errorf("heal: %w", err)

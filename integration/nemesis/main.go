@@ -9,7 +9,8 @@
 // decides, up to three at a time. Then everything heals, drains and is checked.
 //
 // With -up, a run has three processes jetbox up instead, which share the Postgres and use the NATS inside the one that
-// leads. They also lose their data directories. In every run, jetbox.yaml may get other rules and be rolled back, some
+// leads. They also lose their data directories, their consumer is paused, and the outbox's retention passes while
+// messages are waiting. In every run, jetbox.yaml may get other rules and be rolled back, some
 // answers from outside come before the handler has ended, and a work queue is judged by the order in which it delivers
 // the messages of a key for the first time.
 //

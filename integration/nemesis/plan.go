@@ -60,6 +60,9 @@ func newPlan(seed uint64, duration time.Duration, way string, up bool) plan {
 	for range 3 { // or a short run would have none of them
 		kinds = append(kinds, p.movingKinds()...)
 	}
+	if up { // these two are long and share their target, so many of them do not fit into the plan
+		kinds = append(kinds, "pause", "retention")
+	}
 	for at := time.Duration(0); at < duration; at += between(r, shortest, 1500*time.Millisecond) {
 		kind := kinds[r.IntN(len(kinds))]
 		targets := p.targets(kind)
@@ -148,6 +151,10 @@ func (p plan) targets(kind string) []string {
 	case theTeam:
 		if p.hasTeam() {
 			return []string{"team"}
+		}
+	case theConsumer:
+		if p.Servers == 0 {
+			return []string{"consumer"}
 		}
 	case theStream:
 		if p.Servers > 0 {

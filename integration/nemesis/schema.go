@@ -20,6 +20,7 @@ CREATE TABLE nemesis.answered (id uuid PRIMARY KEY);
 CREATE TABLE nemesis.heard (id uuid NOT NULL, service text NOT NULL);
 CREATE INDEX ON nemesis.heard (id);
 INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.ordered', true), ('brief.ordered', true);
+CREATE TABLE nemesis.pause (id uuid, key text, n bigint NOT NULL, PRIMARY KEY (id, key));
 CREATE TABLE nemesis.overtaken (key text, n bigint);
 CREATE TABLE nemesis.truth (id uuid PRIMARY KEY, key text NOT NULL, n bigint NOT NULL, kind text NOT NULL);
 CREATE TABLE nemesis.effect (
