@@ -1,0 +1,159 @@
+package differential
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+)
+
+func observeEffects(ctx context.Context, in *installation) ([]string, error) {
+	return in.lines(ctx, `SELECT concat_ws(' ', 'effect', subject, key, name, detail) FROM app.effect`)
+}
+
+const orderSQL = `
+SELECT format('order of the effects of %s: %s', key, string_agg(right(name, 2), ' ' ORDER BY seq))
+FROM app.effect WHERE subject LIKE 'jobs.run.ordered.%' GROUP BY key`
+
+func observeOrder(ctx context.Context, in *installation) ([]string, error) {
+	return in.lines(ctx, orderSQL)
+}
+
+// deadLettersSQL omits the attempts and the reason for the rounds in $1, where a crash may have ended an attempt. The times
+// and IDs in a reason differ between the installations.
+const deadLettersSQL = `
+SELECT concat_ws(' ', 'dead letter', d.subject, d.key, coalesce(m.name, d.payload::text), CASE WHEN NOT coalesce(m.name ^@ ANY ($1), false) THEN
+	format('of %s after %s attempts: %s', d.consumer, d.attempts, regexp_replace(d.reason, '127\.0\.0\.1:\d+|[0-9a-f-]{36}', '...', 'g')) END)
+FROM jetbox.dead_letter d LEFT JOIN app.sent m ON m.id = d.message_id`
+
+func observeDeadLetters(ctx context.Context, in *installation) ([]string, error) {
+	return in.lines(ctx, deadLettersSQL, in.roundsWithCrashes())
+}
+
+// roundsWithCrashes returns the name prefixes of the rounds in which a process was killed.
+func (in *installation) roundsWithCrashes() []string {
+	prefixes := []string{}
+	for round, crashed := range in.crashed {
+		if crashed {
+			prefixes = append(prefixes, fmt.Sprintf("round%d/", round))
+		}
+	}
+	return prefixes
+}
+
+// observeCalls returns one line per external call, and the order of the calls of each ordered key. A crash may repeat a
+// call, so for a round with crashes it only reports which messages had calls, and ignores immediate repetitions in the order.
+func observeCalls(_ context.Context, in *installation) ([]string, error) {
+	text, err := os.ReadFile(in.path(callLog))
+	if err != nil {
+		return nil, err
+	}
+	var lines []string
+	order, crashes := map[string][]string{}, in.roundsWithCrashes()
+	for entry := range strings.Lines(string(text)) {
+		fields := strings.SplitN(entry, " ", 3)
+		var payload struct{ Name string }
+		if len(fields) < 3 || json.Unmarshal([]byte(fields[2]), &payload) != nil {
+			continue // the line is still being written, or the worker was killed before it had passed the payload
+		}
+		subject, key, name := fields[0], fields[1], payload.Name
+		line := fmt.Sprintf("call %s %s", subject, name)
+		crashed := slices.ContainsFunc(crashes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+		if !crashed || subject != overLimit && !slices.Contains(lines, line) {
+			lines = append(lines, line)
+		}
+		if strings.HasPrefix(subject, "jobs.run.ordered.") {
+			order[key] = append(order[key], name[len(name)-2:])
+		}
+	}
+	for key, numbers := range order {
+		lines = append(lines, fmt.Sprintf("order of the calls of %s: %v", key, slices.Compact(numbers)))
+	}
+	return lines, nil
+}
+
+// messagesSQL replaces the ID in the result of a merged message with a name. Whether an unfinished message is waiting in
+// Postgres or in the broker is not part of the comparison.
+const messagesSQL = `
+SELECT concat_ws(' ', 'message', m.name, CASE WHEN s.status IN ('queued', 'sent') THEN 'unfinished' ELSE s.status END,
+	coalesce((SELECT 'into ' || o.name FROM app.sent o WHERE o.id::text = s.result->>'merged_into'), s.result::text))
+FROM app.sent m, jetbox.message_status(m.id) s`
+
+func observeMessages(ctx context.Context, in *installation) ([]string, error) {
+	return in.lines(ctx, messagesSQL)
+}
+
+// status has the parts of jetbox status --json that name neither processes nor times.
+type status struct {
+	Outbox struct {
+		Pending, Scheduled int
+		PausedUntil        *string `json:"paused_until"`
+	}
+	Broker struct {
+		Stream, Consumer, Error string
+		Waiting                 int
+		InFlight                int `json:"in_flight"`
+		Paused                  bool
+	}
+	Inbox []struct {
+		Consumer            string
+		Processed, Retrying int
+		DeadLetters         int `json:"dead_letters"`
+	}
+	Running   []struct{ Subject string } `json:"at_work"`
+	Awaited   []struct{ Subject string }
+	Subjects  []map[string]any
+	Schedules []struct {
+		Name, Cron, Subject, Error string
+		Paused                     bool
+	}
+	Problems []struct {
+		Level, Check, Stream, Consumer, Subject string
+		Messages                                int
+	} `json:"hold_ups"`
+}
+
+// readStatus also returns lines for whatever shows that the installation is still recovering.
+func (in *installation) readStatus(ctx context.Context) (s status, lines []string, err error) {
+	out, err := in.output(ctx, "status", "--json")
+	if err != nil {
+		return s, nil, err
+	}
+	if err := json.Unmarshal(out, &s); err != nil {
+		return s, nil, fmt.Errorf("parse the output of jetbox status: %w", err)
+	}
+	if s.Broker.Error != "" {
+		lines = append(lines, unsettled+s.Broker.Error)
+	}
+	if s.Outbox.Pending > 0 || s.Broker.InFlight > 0 {
+		lines = append(lines, fmt.Sprintf("%s%d messages are pending and %d are in flight", unsettled, s.Outbox.Pending, s.Broker.InFlight))
+	}
+	return s, append(lines, fmt.Sprintf("status: relay paused %t, consumer paused %t", s.Outbox.PausedUntil != nil, s.Broker.Paused)), nil
+}
+
+func observePause(ctx context.Context, in *installation) ([]string, error) {
+	_, lines, err := in.readStatus(ctx)
+	return lines, err
+}
+
+func observeStatus(ctx context.Context, in *installation) ([]string, error) {
+	s, lines, err := in.readStatus(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if s.Broker.Waiting > 0 {
+		lines = append(lines, fmt.Sprintf("%s%d messages are waiting for the worker", unsettled, s.Broker.Waiting))
+	}
+	lines = append(lines, fmt.Sprintf("status: %d scheduled, consumer %s of stream %s", s.Outbox.Scheduled, s.Broker.Consumer, s.Broker.Stream))
+	return slices.Concat(lines, describeEach("inbox", s.Inbox), describeEach("running", s.Running), describeEach("awaited", s.Awaited),
+		describeEach("subject", s.Subjects), describeEach("schedule", s.Schedules), describeEach("problem", s.Problems)), nil
+}
+
+func describeEach[T any](kind string, list []T) (lines []string) {
+	for _, entry := range list {
+		lines = append(lines, fmt.Sprintf("status: %s %+v", kind, entry))
+	}
+	return lines
+}

@@ -1,0 +1,86 @@
+package differential
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// passRetentions returns the steps in which more time passes than the outbox, the ledger and the inbox keep their rows.
+func passRetentions() []step {
+	var steps []step
+	// The first cleanup starts a new partition, the second prunes the ledger, and the third truncates the old partition.
+	for range 3 {
+		steps = append(steps, inBoth("let two days pass, and wait for the relay's cleanup", passTwoDays))
+	}
+	return append(steps,
+		inBoth("wait until the round's messages have left the outbox", awaitTruncation),
+		inBoth("drop the inbox partitions of earlier weeks", ageInbox))
+}
+
+const (
+	// cycleSQL returns how many outbox partitions were filled before the current one.
+	cycleSQL = `SELECT last_value >> 24 FROM jetbox.outbox_id_seq`
+	// publishedSQL checks that the relay has published a message from the current partition, and that none is pending.
+	publishedSQL = `
+SELECT EXISTS (SELECT FROM jetbox.relay_batch WHERE last_id >> 24 >= $1)
+	AND NOT EXISTS (SELECT FROM jetbox.outbox o, jetbox.relay_position p WHERE NOT jetbox.covers(p.snap, p.prev_snap, p.pos_id, o.id, o.xid))`
+)
+
+// passTwoDays returns when the relay's cleanup has started a new outbox partition. That requires a published message in
+// the current partition, so it sends one first.
+func passTwoDays(ctx context.Context, in *installation) error {
+	var cycle int64
+	if err := in.db.QueryRow(ctx, cycleSQL).Scan(&cycle); err != nil {
+		return err
+	}
+	in.days += 2
+	return inOrder(
+		send(messages{subject: "sql", label: fmt.Sprint("day", in.days), count: 1, want: done}),
+		await("the relay to publish", publishedSQL, cycle),
+		ageLedger,
+		cleanUpUntil("a new outbox partition", `SELECT (`+cycleSQL+`) > $1`, cycle),
+	)(ctx, in)
+}
+
+// ageLedger moves the ledger back by more than twice the outbox's retention, which is how long the relay keeps it.
+func ageLedger(ctx context.Context, in *installation) error {
+	return in.exec(ctx, `UPDATE jetbox.relay_batch SET published_at = published_at - interval '49 hours'`)
+}
+
+// awaitTruncation makes sure that the scenario really tests a truncated outbox. The oldest of the three partitions that
+// passTwoDays has closed holds the messages that the workloads sent.
+func awaitTruncation(ctx context.Context, in *installation) error {
+	return cleanUpUntil("the outbox partition to be truncated",
+		`SELECT NOT EXISTS (SELECT FROM jetbox.outbox WHERE id >> 24 <= (`+cycleSQL+`) - 3)`)(ctx, in)
+}
+
+// cleanUpUntil triggers the relay's cleanup until the query returns true. A relay cleans up once a minute and whenever it
+// becomes the leader, so pausing and resuming it saves the wait without touching the broker.
+func cleanUpUntil(what, query string, args ...any) action {
+	return func(ctx context.Context, in *installation) error {
+		var triggered time.Time
+		return in.poll(ctx, what, func() (bool, error) {
+			if ok, err := in.holds(ctx, query, args...); ok || err != nil || time.Since(triggered) < 8*time.Second {
+				return ok, err
+			}
+			defer func() { triggered = time.Now() }()
+			if err := in.run(ctx, "pause", "relay"); err != nil {
+				return false, err
+			}
+			return false, in.run(ctx, "resume", "relay")
+		})
+	}
+}
+
+// ageInbox expires the messages with old IDs. The inbox takes a message's age from its ID, which cannot be dated back, so
+// this runs the inbox's maintenance with a short retention instead. Each call drops at most one weekly partition.
+func ageInbox(ctx context.Context, in *installation) error {
+	err := in.poll(ctx, "the inbox to drop its old partitions", func() (bool, error) {
+		return in.holds(ctx, `SELECT first_day > (now() AT TIME ZONE 'UTC')::date - 9 FROM jetbox.maintain_inbox('2 days', '14 days')`)
+	})
+	if err != nil {
+		return err
+	}
+	return in.exec(ctx, `SELECT jetbox.maintain_inbox('14 days', '14 days')`)
+}

@@ -1,0 +1,93 @@
+package differential
+
+import (
+	"context"
+	"fmt"
+	"slices"
+)
+
+// situation is the state of an installation while the workloads of a round send their messages.
+type situation struct {
+	name    string
+	crashes bool // processes crash in both installations, so external calls may be repeated
+	// steps must start the workloads and lose the broker. Afterwards, jetbox must be running and processing messages.
+	steps func(*round) []step
+}
+
+func (s situation) String() string { return s.name }
+
+var situations = []situation{
+	{name: "normal operation", steps: func(r *round) []step {
+		var steps []step
+		if r.loss.failsOver { // the standby's worker then also has calls in flight
+			steps = append(steps, inDisturbed("start a standby", startStandby))
+		}
+		return slices.Concat(steps, r.startWorkloads(), r.loseBroker(), r.maybeLoseBroker())
+	}},
+	{name: "paused consumer", steps: func(r *round) []step {
+		return slices.Concat(command("pause", "consumer"), r.maybeLoseBroker(), r.startWorkloads(), r.loseBroker(),
+			[]step{compare(whileWaiting)}, command("resume", "consumer"))
+	}},
+	{name: "consumer paused beyond the retention", steps: func(r *round) []step {
+		return slices.Concat(command("pause", "consumer"), r.startWorkloads(), passRetentions(), r.loseBroker(),
+			command("resume", "consumer"))
+	}},
+	{name: "no consumer until after the retention", steps: func(r *round) []step {
+		return slices.Concat([]step{deploy("a worker for other subjects", otherSubjects)}, r.startWorkloads(), passRetentions(),
+			r.maybeLoseBroker(), []step{compare(whileWaiting), deploy("a worker for the workloads' subjects", workloadSubjects)})
+	}},
+	{name: "paused relay", steps: func(r *round) []step {
+		return slices.Concat(command("pause", "relay"), r.startWorkloads(), r.loseBroker(), command("resume", "relay"), r.maybeLoseBroker())
+	}},
+	{name: "no process running for days", steps: func(r *round) []step {
+		return slices.Concat([]step{inBoth("stop jetbox", stop)}, r.startWorkloads(),
+			[]step{inBoth("date the ledger back", ageLedger), inBoth("start jetbox"+withEmptyDirectory, start)}, r.maybeLoseBroker())
+	}},
+	{name: "a message that kills its process", crashes: true, steps: func(r *round) []step {
+		return slices.Concat(r.startWorkloads(), []step{inBoth("send the message, and restart after each crash"+withEmptyDirectory, survivePoison)})
+	}},
+}
+
+// withEmptyDirectory describes the steps that start jetbox in both installations.
+const withEmptyDirectory = " (DISTURB: with an empty data directory)"
+
+// command returns a step that runs a jetbox command.
+func command(args ...string) []step {
+	return []step{inBoth(fmt.Sprint("jetbox ", args), func(ctx context.Context, in *installation) error { return in.run(ctx, args...) })}
+}
+
+// deploy returns a step that restarts jetbox with a worker for the given subjects.
+func deploy(what, subjects string) step {
+	return inBoth("deploy "+what+withEmptyDirectory, func(ctx context.Context, in *installation) error {
+		if err := in.configure(subjects); err != nil {
+			return err
+		}
+		return inOrder(stop, start)(ctx, in)
+	})
+}
+
+// poisonHandler kills the process that runs it. The delay gives a NATS server time to write its delivery count to disk.
+const poisonHandler = `{subject: jobs.run.poison, exec: [sh, -c, 'sleep 0.5; kill -9 $PPID'], max_attempts: 2}`
+
+// maxCrashes is generous for two attempts, because a crash is not attributed to a message that was not yet a suspect.
+const maxCrashes = 8
+
+// survivePoison sends a message that kills its process, and acts as a supervisor until the message is a dead letter.
+func survivePoison(ctx context.Context, in *installation) error {
+	if err := send(messages{subject: "poison", count: 1, want: dead})(ctx, in); err != nil {
+		return err
+	}
+	crashes := 0
+	return poll(ctx, "the message to become a dead letter", func() (bool, error) {
+		select {
+		case <-in.leader.Ended():
+			in.leader = nil
+			if crashes++; crashes > maxCrashes {
+				return false, fmt.Errorf("a message with max_attempts 2 has killed %d processes and is still not a dead letter", crashes)
+			}
+			return false, in.startProcess(ctx)
+		default:
+			return in.holds(ctx, `SELECT EXISTS (SELECT FROM jetbox.dead_letter WHERE message_id IN (`+idsSQL+`))`, in.prefix("poison"))
+		}
+	})
+}
