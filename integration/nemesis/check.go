@@ -177,9 +177,6 @@ func (l *lab) check(ctx context.Context, s *said, found map[string]int64) (err e
 		}
 		found[i.name] = n
 	}
-	if l.aged.Load() {
-		delete(found, notInOutbox) // the outbox drops rows after its retention
-	}
 	found[ranWhilePaused] = l.pauses.ran.Load()
 	if err := l.checkTeam(ctx, found); err != nil {
 		return err

@@ -98,6 +98,17 @@ func TestJetbox_LosesAndDoublesNothingWhileItsStreamIsRenamed(t *testing.T) {
 	}
 }
 
+func TestJetbox_LosesNothingWhenTheRetentionPassesDuringAPause(t *testing.T) {
+	t.Parallel()
+	r := suffers(t, plan{WorkQueue: true, Faults: []fault{{Kind: "retention", Target: "consumer", For: 4 * time.Second}}}, options{})
+	if r.failed() {
+		t.Errorf("violated: %s; kept in %s", list(r.violations), r.dir)
+	}
+	if r.truncated == 0 {
+		t.Error("no message has left the outbox, so the fault did nothing")
+	}
+}
+
 // A checker that has not been seen to fail proves nothing.
 func TestNemesis_SeesWhatItLooksFor(t *testing.T) {
 	t.Parallel()

@@ -28,6 +28,7 @@ type options struct {
 // result is what a run has counted.
 type result struct {
 	committed, effects int64
+	truncated          int64            // messages that left the outbox because its retention passed
 	faults             map[string]int64 // injected, by kind
 	recovery           time.Duration    // the worst
 	exits              []string         // of daemons, by themselves: what they said last
@@ -91,6 +92,10 @@ func (l *lab) play(ctx context.Context, o options, r *result) error {
 	err := l.phases(ctx, o, r, said)
 	if err == nil {
 		err = l.check(ctx, said, r.violations)
+	}
+	if l.aged.Load() { // the outbox is meant to drop rows after its retention
+		r.truncated = r.violations[notInOutbox]
+		delete(r.violations, notInOutbox)
 	}
 	stop()
 	err = errors.Join(err, g.Wait())

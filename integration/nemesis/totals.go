@@ -16,6 +16,7 @@ type totals struct {
 	out                io.Writer
 	runs, failures     int
 	committed, effects int64
+	truncated          int64
 	exits              []string
 	violations, faults map[string]int64
 	expected           map[string]int64
@@ -46,6 +47,7 @@ func (t *totals) add(seed uint64, r result, err error) {
 	}
 	t.committed += r.committed
 	t.effects += r.effects
+	t.truncated += r.truncated
 	t.exits = append(t.exits, r.exits...)
 	t.recovery = max(t.recovery, r.recovery)
 	t.violations = sum(t.violations, r.violations)
@@ -65,7 +67,7 @@ func sum(a, b map[string]int64) map[string]int64 {
 
 func (t *totals) String() string {
 	return fmt.Sprintf("%d runs, %d failed: ", t.runs, t.failures) +
-		result{t.committed, t.effects, t.faults, t.recovery, t.exits, t.violations, t.expected, ""}.line() +
+		result{t.committed, t.effects, t.truncated, t.faults, t.recovery, t.exits, t.violations, t.expected, ""}.line() +
 		"\nfaults by kind: " + list(t.faults)
 }
 
@@ -82,6 +84,9 @@ func (r result) line() string {
 		delete(others, said)
 	}
 	maps.DeleteFunc(others, func(_ string, n int64) bool { return n == 0 })
+	if r.truncated > 0 {
+		text += fmt.Sprintf("; %d left the outbox after its retention", r.truncated)
+	}
 	if len(r.expected) > 0 {
 		text += "; as the database moved: " + list(r.expected)
 	}
