@@ -44,7 +44,7 @@ BEGIN
 END $$;
 
 CREATE FUNCTION app.fail_first(m jetbox.message) RETURNS json LANGUAGE sql AS $$
-	SELECT CASE WHEN m.payload->>'name' LIKE '%/01' THEN app.fail(m) ELSE app.handle(m) END
+	SELECT CASE WHEN m.payload->>'name' LIKE '%/001' THEN app.fail(m) ELSE app.handle(m) END
 $$;
 
 CREATE FUNCTION app.decline(m jetbox.message) RETURNS json LANGUAGE sql AS $$ SELECT jetbox.declined(app.handle(m)) $$`
@@ -53,15 +53,17 @@ CREATE FUNCTION app.decline(m jetbox.message) RETURNS json LANGUAGE sql AS $$ SE
 const callLog = "calls.txt"
 
 const (
-	// callDuration is long enough that calls are in flight when the broker is lost.
-	callDuration = 400 * time.Millisecond
-	// slowCallDuration is long enough that calls are still in flight when the next leader has republished their messages.
-	slowCallDuration = 5 * time.Second
+	// Commands and requests take long enough to be in flight when the broker is lost, but less than the second after which
+	// a worker lists them in jetbox.running.
+	commandDuration = 400 * time.Millisecond
+	requestDuration = 800 * time.Millisecond
+	// slowRequestDuration is long enough for a call to be listed.
+	slowRequestDuration = 4 * time.Second
 )
 
 // commandHandler returns the YAML for a command that records its call and returns its payload.
 func commandHandler(log string) string {
-	return fmt.Sprintf(`[sh, -c, 'p=$(cat); echo "$JETBOX_SUBJECT ${JETBOX_KEY:--} $p" >>"$0"; sleep %g; echo "$p"', %q]`, callDuration.Seconds(), log)
+	return fmt.Sprintf(`[sh, -c, 'p=$(cat); echo "$JETBOX_SUBJECT ${JETBOX_KEY:--} $p" >>"$0"; sleep %g; echo "$p"', %q]`, commandDuration.Seconds(), log)
 }
 
 // endpoint is the service that HTTP handlers call. The path selects its behavior.
@@ -86,9 +88,9 @@ func (e *endpoint) routes(t *testing.T) http.Handler {
 			} else if err != nil {
 				t.Error(err)
 			}
-			duration := callDuration
+			duration := requestDuration
 			if path == "/slow" {
-				duration = slowCallDuration
+				duration = slowRequestDuration
 			}
 			wait.Sleep(r.Context(), duration)
 			e.end(c)

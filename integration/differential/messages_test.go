@@ -47,7 +47,7 @@ const idsSQL = `SELECT id FROM app.sent WHERE starts_with(name, $1)`
 // in milliseconds, which is replaced with the time at which the message is due or was supposedly created.
 const sendSQL = `
 WITH m AS MATERIALIZED (
-	SELECT i, @prefix || lpad(i::text, 2, '0') AS name, @prefix || 'key' || i % nullif(@keys::int, 0) AS key,
+	SELECT i, @prefix || lpad(i::text, 3, '0') AS name, @prefix || 'key' || i % nullif(@keys::int, 0) AS key,
 		overlay(replace(jetbox.uuidv7()::text, '-', '') PLACING
 			lpad(to_hex((extract(epoch FROM now() + @delay::interval - @age::interval) * 1000)::bigint), 12, '0') FROM 1)::uuid AS id
 	FROM generate_series(1, @count::int) i

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"path"
 	"slices"
 	"strings"
 )
@@ -14,7 +15,7 @@ func observeEffects(ctx context.Context, in *installation) ([]string, error) {
 }
 
 const orderSQL = `
-SELECT format('order of the effects of %s: %s', key, string_agg(right(name, 2), ' ' ORDER BY seq))
+SELECT format('order of the effects of %s: %s', key, string_agg(right(name, 3), ' ' ORDER BY seq))
 FROM app.effect WHERE subject LIKE 'jobs.run.ordered.%' GROUP BY key`
 
 func observeOrder(ctx context.Context, in *installation) ([]string, error) {
@@ -65,7 +66,7 @@ func observeCalls(_ context.Context, in *installation) ([]string, error) {
 			lines = append(lines, line)
 		}
 		if strings.HasPrefix(subject, "jobs.run.ordered.") {
-			order[key] = append(order[key], name[len(name)-2:])
+			order[key] = append(order[key], path.Base(name))
 		}
 	}
 	for key, numbers := range order {

@@ -127,7 +127,7 @@ var workloads = []workload{
 			`{subject: jobs.run.paced, per_second: 5, fair: true}`,
 		},
 		handlers: []string{`{subject: jobs.run.limited, http: "ENDPOINT/limited"}`},
-		start:    inOrder(send(messages{subject: "limited", count: 10, want: done}), send(messages{subject: "paced", count: 10, keys: 2, want: done})),
+		start:    inOrder(send(messages{subject: "limited", count: 8, want: done}), send(messages{subject: "paced", count: 10, keys: 2, want: done})),
 	},
 	{
 		name:  "ordered keys",
@@ -144,7 +144,7 @@ var workloads = []workload{
 	{
 		name:     "HTTP handler",
 		handlers: []string{`{subject: jobs.run.http, http: "ENDPOINT/ok"}`, `{subject: jobs.run.slow, http: "ENDPOINT/slow"}`},
-		start:    inOrder(send(messages{subject: "slow", count: 6, want: done}), send(messages{subject: "http", count: 40, want: done})),
+		start:    inOrder(send(messages{subject: "slow", count: 2, want: done}), send(messages{subject: "http", count: 200, want: done})),
 	},
 	{
 		name:     "command handler",
