@@ -173,16 +173,16 @@ func (in *installation) poll(ctx context.Context, what string, check func() (boo
 	})
 }
 
-// poll calls check until it returns true or an error, or until ctx is done.
+// poll calls check until it returns true or an error, or until ctx is done. It backs off, because some checks start a process.
 func poll(ctx context.Context, what string, check func() (bool, error)) error {
-	for {
+	for interval := 100 * time.Millisecond; ; interval = min(interval*3/2, time.Second) {
 		ok, err := check()
 		switch {
 		case ok && err == nil:
 			return nil
 		case err != nil && ctx.Err() == nil:
 			return fmt.Errorf("while waiting for %s: %w", what, err)
-		case !wait.Sleep(ctx, 200*time.Millisecond):
+		case !wait.Sleep(ctx, interval):
 			return fmt.Errorf("while waiting for %s: %w", what, context.Cause(ctx))
 		}
 	}
