@@ -8,14 +8,13 @@ import (
 
 // passRetentions returns the steps in which more time passes than the outbox, the ledger and the inbox keep their rows.
 func passRetentions() []step {
-	var steps []step
-	// The first cleanup starts a new partition, the second prunes the ledger, and the third truncates the old partition.
-	for range 3 {
-		steps = append(steps, inBoth("let two days pass, and wait for the relay's cleanup", passTwoDays))
+	// The first cleanup starts a new partition, and the later ones prune the ledger and truncate the old partition. The last
+	// one follows the inbox's expiry, so that both relays have seen it before the broker is lost.
+	pass := inBoth("let two days pass, and wait for the relay's cleanup", passTwoDays)
+	return []step{
+		pass, pass, inBoth("drop the inbox partitions of earlier weeks", ageInbox), pass,
+		inBoth("wait until the outbox partition with the round's messages is truncated", awaitTruncation),
 	}
-	return append(steps,
-		inBoth("wait until the round's messages have left the outbox", awaitTruncation),
-		inBoth("drop the inbox partitions of earlier weeks", ageInbox))
 }
 
 const (
@@ -48,11 +47,14 @@ func ageLedger(ctx context.Context, in *installation) error {
 	return in.exec(ctx, `UPDATE jetbox.relay_batch SET published_at = published_at - interval '49 hours'`)
 }
 
-// awaitTruncation makes sure that the scenario really tests a truncated outbox. The oldest of the three partitions that
-// passTwoDays has closed holds the messages that the workloads sent.
+// truncatedSQL checks the oldest of the three partitions that passTwoDays has closed, which holds the round's messages. It
+// also holds finished messages from before the round. Only those must disappear, because unfinished messages may stay.
+const truncatedSQL = `
+SELECT NOT EXISTS (SELECT FROM jetbox.outbox o JOIN jetbox.inbox i USING (message_id) WHERE o.id >> 24 <= (` + cycleSQL + `) - 3)`
+
+// awaitTruncation makes sure that the scenario really tests a truncated outbox.
 func awaitTruncation(ctx context.Context, in *installation) error {
-	return cleanUpUntil("the outbox partition to be truncated",
-		`SELECT NOT EXISTS (SELECT FROM jetbox.outbox WHERE id >> 24 <= (`+cycleSQL+`) - 3)`)(ctx, in)
+	return cleanUpUntil("the outbox partition to be truncated", truncatedSQL)(ctx, in)
 }
 
 // cleanUpUntil triggers the relay's cleanup until the query returns true. A relay cleans up once a minute and whenever it
