@@ -62,7 +62,7 @@ func (l *lab) whilePaused(ctx context.Context, do func() error) (err error) {
 // audit log covers a pause that was taken back before this statement.
 const markPauseSQL = `
 INSERT INTO nemesis.pause SELECT $1, key, n FROM nemesis.counter
-WHERE (SELECT action FROM jetbox.operator_action WHERE action IN ('pause', 'resume') ORDER BY id DESC LIMIT 1) = 'pause'
+WHERE (SELECT action FROM jetbox.operator_action WHERE action IN ('pause', 'resume') AND consumer IS NOT NULL ORDER BY id DESC LIMIT 1) = 'pause'
 ON CONFLICT DO NOTHING`
 
 const ranWhilePausedSQL = `SELECT count(*) FROM nemesis.pause p JOIN nemesis.effect e ON e.key = p.key AND e.n > p.n WHERE p.id = $1`

@@ -241,7 +241,8 @@ func (l *lab) heal(ctx context.Context) error {
 		p.KeepCommits()
 	}
 	if l.plan.Servers == 0 {
-		return l.operate(ctx, "resume", "consumer") // a restore or a failover may have brought a pause back
+		// A restore or a failover may have brought a pause back.
+		return errors.Join(l.operate(ctx, "resume", "relay"), l.operate(ctx, "resume", "consumer"))
 	}
 	if err := l.makeRoom(ctx); err != nil {
 		return fmt.Errorf("heal: %w", err)
