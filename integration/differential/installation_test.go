@@ -102,6 +102,7 @@ subjects: [%s]
 worker:
   subjects: ["%s"]
   concurrency: 4
+  calls: 100
   ack_wait: 5s
   retry_delay: 100ms
   max_attempts: 20

@@ -31,6 +31,7 @@ type messages struct {
 	uniqueKey bool
 	debounce  time.Duration
 	delay     time.Duration
+	spacing   time.Duration // added to the delay for each message
 	age       time.Duration // of the message IDs
 	padding   int           // bytes added to each payload
 }
@@ -49,7 +50,7 @@ const sendSQL = `
 WITH m AS MATERIALIZED (
 	SELECT i, @prefix || lpad(i::text, 3, '0') AS name, @prefix || 'key' || i % nullif(@keys::int, 0) AS key,
 		overlay(replace(jetbox.uuidv7()::text, '-', '') PLACING
-			lpad(to_hex((extract(epoch FROM now() + @delay::interval - @age::interval) * 1000)::bigint), 12, '0') FROM 1)::uuid AS id
+			lpad(to_hex((extract(epoch FROM now() + @delay::interval + i * @spacing::interval - @age::interval) * 1000)::bigint), 12, '0') FROM 1)::uuid AS id
 	FROM generate_series(1, @count::int) i
 ), sent AS (
 	INSERT INTO app.sent SELECT id, name, @want FROM m
@@ -68,7 +69,7 @@ SELECT id, subject, key, payload, unique_key, wait FROM message ORDER BY i`
 INSERT INTO app.sent
 SELECT jetbox.after(array_agg(message_id), 'jobs.run.last', json_build_object('name', @prefix || 'last')), @prefix || 'last', 'done' FROM member`
 	scheduleSQL = sendSQL + `
-SELECT jetbox.schedule(subject, payload, now() + @delay::interval, key, message_id => id) FROM message ORDER BY i`
+SELECT jetbox.schedule(subject, payload, now() + @delay::interval + i * @spacing::interval, key, message_id => id) FROM message ORDER BY i`
 )
 
 // send returns an action that sends the messages.
@@ -77,7 +78,7 @@ func send(m messages) action {
 	switch {
 	case m.batch:
 		sql = batchSQL
-	case m.delay > 0:
+	case m.delay > 0 || m.spacing > 0:
 		sql = scheduleSQL
 	}
 	if !strings.HasPrefix(subject, "jobs.") {
@@ -86,7 +87,7 @@ func send(m messages) action {
 	return func(ctx context.Context, in *installation) error {
 		return in.exec(ctx, sql, pgx.StrictNamedArgs{
 			"prefix": in.prefix(cmp.Or(m.label, m.subject)), "subject": subject, "count": m.count, "want": m.want, "keys": m.keys,
-			"unique": m.uniqueKey, "debounce": m.debounce, "delay": m.delay, "age": m.age, "padding": m.padding,
+			"unique": m.uniqueKey, "debounce": m.debounce, "delay": m.delay, "spacing": m.spacing, "age": m.age, "padding": m.padding,
 		})
 	}
 }

@@ -144,7 +144,11 @@ var workloads = []workload{
 	{
 		name:     "HTTP handler",
 		handlers: []string{`{subject: jobs.run.http, http: "ENDPOINT/ok"}`, `{subject: jobs.run.slow, http: "ENDPOINT/slow"}`},
-		start:    inOrder(send(messages{subject: "slow", count: 2, want: done}), send(messages{subject: "http", count: 200, want: done})),
+		start: inOrder(
+			send(messages{subject: "slow", count: 2, want: done}),
+			send(messages{subject: "http", count: 10, want: done}),
+			// A steady flow keeps calls in flight without occupying all of the worker's slots.
+			send(messages{subject: "http", label: "http-flow", count: 100, spacing: 50 * time.Millisecond, want: done})),
 	},
 	{
 		name:     "command handler",
