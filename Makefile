@@ -17,7 +17,7 @@ GOTEST := go tool gotestsum --format pkgname-and-test-fails
 
 # Tests mostly wait, so four packages run at once, and those that take longest begin.
 test: ## run all quick tests, against real servers: about six minutes on two cores
-	$(GOTEST) --packages="$$(go list ./outbox ./cmd/jetbox ./inbox ./... | grep -v -e '/integration$$' -e /nemesis | tr '\n' ' ')" \
+	$(GOTEST) --packages="$$(go list ./outbox ./cmd/jetbox ./inbox ./... | grep -v -e '/integration$$' -e /nemesis -e /differential | tr '\n' ' ')" \
 		-- -count=1 -timeout 30m -p 4
 	cd deploy/check && go test -count=1 .
 	cd examples && go test -count=1 ./...
@@ -25,6 +25,7 @@ test: ## run all quick tests, against real servers: about six minutes on two cor
 .PHONY: test-slow
 test-slow: ## run whole systems under load, and the core with the race detector: about 14 minutes
 	$(GOTEST) --packages=./integration -- -count=1 -timeout 35m
+	$(GOTEST) --packages=./integration/differential -- -count=1 -timeout 20m
 	$(GOTEST) --packages="$$(go list ./inbox/... ./outbox/... ./internal/... | grep -v /internal/lab/ | tr '\n' ' ')" -- -count=1 -timeout 35m -race
 
 .PHONY: test-nemesis
