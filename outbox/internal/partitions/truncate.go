@@ -1,9 +1,12 @@
 package partitions
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
+	"strconv"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -23,10 +26,10 @@ type Finder func(ctx context.Context, child int64, from, to uint32) ([]Straggler
 const (
 	// pagesPerStep is 16 MB, or up to 100,000 rows.
 	pagesPerStep = 2048
-	// Readers of the outbox, including the relay, wait while stragglers are written back. These limits keep that to about a
-	// second. A partition with more stragglers is left as it is until they have finished.
-	maxStragglers     = 100_000
-	maxStragglerBytes = 256 << 20
+	// Stragglers pass through the relay's memory, and readers of the outbox wait while they are written back. These limits
+	// keep that to about a second. A partition with more stragglers is left as it is until they have finished.
+	maxStragglers     = 50_000
+	maxStragglerBytes = 64 << 20
 )
 
 // scan is a search for stragglers in the partition of one cycle.
@@ -79,7 +82,10 @@ FROM jetbox.relay_position p`
 SELECT EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax($1::text::pg_snapshot))
 	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip($1::text::pg_snapshot))))`
 	truncateSQL = `TRUNCATE jetbox.outbox_%d`
-	compactSQL  = `SELECT jetbox.compact_outbox($1, $2, $3)`
+	copyOutSQL  = `COPY (SELECT * FROM jetbox.outbox_%d WHERE xid = ANY ('{%s}'::xid8[]) AND id = ANY ('{%s}'::bigint[]) ORDER BY id) TO STDOUT (FORMAT binary)`
+	// TRUNCATE is not MVCC-safe: a transaction with an older snapshot, such as a dump, sees neither the old rows nor rows that
+	// are inserted afterwards. FREEZE makes the copied rows visible to every snapshot.
+	copyInSQL = `COPY jetbox.outbox_%d FROM STDIN (FORMAT binary, FREEZE)`
 )
 
 // beginScan returns nil if the partition of the given cycle still holds an unpublished message.
@@ -112,6 +118,10 @@ func (r *Keeper) truncate(ctx context.Context, s *scan) (truncated bool, err err
 		if published, err := checkPublished(ctx, tx, s.lap); published == nil {
 			return err
 		}
+		rows, err := readStragglers(ctx, tx, child, s.stragglers)
+		if err != nil {
+			return err
+		}
 		if err := database.Exec(ctx, tx, "lock", fmt.Sprintf(lockChildSQL, child)); err != nil {
 			return err
 		}
@@ -122,22 +132,40 @@ func (r *Keeper) truncate(ctx context.Context, s *scan) (truncated bool, err err
 		if late {
 			return nil
 		}
-		err := keepOnly(ctx, tx, child, s.stragglers)
+		err = replaceRows(ctx, tx, child, rows)
 		truncated = err == nil
 		return err
 	})
 	return truncated && err == nil, err
 }
 
-func keepOnly(ctx context.Context, tx pgx.Tx, child int64, stragglers []Straggler) error {
+// readStragglers returns the rows of stragglers in the binary format of COPY, or nil if there are none. COPY takes no
+// parameters, so the numbers are part of the statement.
+func readStragglers(ctx context.Context, tx pgx.Tx, child int64, stragglers []Straggler) (*bytes.Buffer, error) {
 	if len(stragglers) == 0 {
-		return database.Exec(ctx, tx, "truncate", fmt.Sprintf(truncateSQL, child))
+		return nil, nil
 	}
-	ids, xids := make([]int64, len(stragglers)), make([]uint64, len(stragglers))
+	ids, xids := make([]string, len(stragglers)), make([]string, len(stragglers))
 	for i, s := range stragglers {
-		ids[i], xids[i] = s.ID, s.XID
+		ids[i], xids[i] = strconv.FormatInt(s.ID, 10), strconv.FormatUint(s.XID, 10)
 	}
-	return database.Exec(ctx, tx, "keep unfinished messages", compactSQL, child, ids, xids)
+	var rows bytes.Buffer
+	if _, err := tx.Conn().PgConn().CopyTo(ctx, &rows, fmt.Sprintf(copyOutSQL, child, strings.Join(xids, ","), strings.Join(ids, ","))); err != nil {
+		return nil, fmt.Errorf("read unfinished messages: %w", err)
+	}
+	return &rows, nil
+}
+
+// replaceRows truncates a partition and then inserts rows, which readStragglers has returned. The rows keep their id and xid,
+// so the relay still regards them as published, and a rewind finds them in their original order.
+func replaceRows(ctx context.Context, tx pgx.Tx, child int64, rows *bytes.Buffer) error {
+	if err := database.Exec(ctx, tx, "truncate", fmt.Sprintf(truncateSQL, child)); err != nil || rows == nil {
+		return err
+	}
+	if _, err := tx.Conn().PgConn().CopyFrom(ctx, rows, fmt.Sprintf(copyInSQL, child)); err != nil {
+		return fmt.Errorf("write unfinished messages back: %w", err)
+	}
+	return database.Exec(ctx, tx, "index unfinished messages", summarizeSQL, child, 0)
 }
 
 // quickly runs do in a transaction with short timeouts. A timeout is not an error: the next call of Tidy tries again.

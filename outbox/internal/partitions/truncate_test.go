@@ -3,8 +3,6 @@ package partitions
 import (
 	"testing"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 )
 
 const stuckRowsSQL = `SELECT coalesce(string_agg(o::text, ' ' ORDER BY id), '') FROM jetbox.outbox o WHERE subject = 'stuck'`
@@ -107,20 +105,38 @@ func TestRing_LeavesAPartitionWithALargeBacklogAsItIs(t *testing.T) {
 	l.want(maxStragglers+2, "writing the backlog back would block the relay for too long")
 }
 
-// pg_dump may have taken its snapshot already, and would find the partition empty.
-func TestRing_WritesNoStragglerBackWhileADumpIsRunning(t *testing.T) {
+// A dump takes its snapshot before it locks the tables, and so does every statement that calls a function.
+func TestRing_KeepsAStragglerVisibleToAnOlderSnapshot(t *testing.T) {
 	t.Parallel()
 	l := newRingLab(t)
 	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('a', '1'), ('stuck', '1')`)
 	l.expireLap()
-	cfg := l.ring.conn.Config()
-	cfg.RuntimeParams["application_name"] = "pg_dump"
-	dump, err := pgx.ConnectConfig(t.Context(), cfg)
+	dump, err := l.db.Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.tidy()
-	l.want(2, "a dump is running")
-	dump.Close(t.Context())
-	l.want(1, "the dump has ended")
+	defer func() { _ = dump.Rollback(t.Context()) }()
+	if _, err := dump.Exec(t.Context(), `SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1`); err != nil {
+		t.Fatal(err)
+	}
+	l.want(1, "only the straggler stays")
+	var rows string
+	if err := dump.QueryRow(t.Context(), stuckRowsSQL).Scan(&rows); err != nil || rows == "" {
+		t.Errorf("the older snapshot finds no straggler: %v", err)
+	}
+}
+
+func TestRing_NeedsOnlyTheRelaysRoleToKeepAStraggler(t *testing.T) {
+	t.Parallel()
+	l := newRingLab(t)
+	l.exec(`INSERT INTO jetbox.outbox (subject, headers, payload) VALUES ('a', NULL, '1'), ('stuck', '{"a": "b"}', to_json(repeat('x', 1000000)))`)
+	l.expireLap()
+	if _, err := l.ring.conn.Exec(t.Context(), `SET ROLE jetbox_relay`); err != nil {
+		t.Fatal(err)
+	}
+	before := l.stuckRows()
+	l.want(1, "only the straggler stays")
+	if after := l.stuckRows(); after != before {
+		t.Errorf("the straggler has changed from %s to %s", before, after)
+	}
 }

@@ -52,7 +52,7 @@ WITH inbox AS MATERIALIZED (
 	FROM straggler WHERE dead ORDER BY message_id, id DESC
 	ON CONFLICT DO NOTHING
 )
-SELECT id, xid, 200 + coalesce(pg_column_size(payload), pg_column_size(payload_bytes), 0) + coalesce(pg_column_size(headers), 0) AS bytes, dead
+SELECT id, xid, 200 + coalesce(octet_length(payload::text), octet_length(payload_bytes), 0) + coalesce(octet_length(headers::text), 0) AS bytes, dead
 FROM straggler`
 
 // Find implements [partitions.Finder].
