@@ -218,16 +218,18 @@ func TestRun_RecordsAnAttemptInAdvanceOnlyAfterACrash(t *testing.T) {
 			d.send("jobs.a", 0)
 			d.awaitHandled("0")
 			stop()
-			want := "0 0"
+			d.send("jobs.a", 0)
+			want := "0 0 0"
 			if crashed {
 				d.exec(`INSERT INTO jetbox.worker_session (worker, stream, server) VALUES (gen_random_uuid(), 'JOBS', 'gone')`)
-				want = "0 1"
+				want = "0 1 0"
 			}
-			d.send("jobs.a", 0)
 			d.start(embedded.Config{}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
 				_, err := tx.Exec(ctx, `INSERT INTO handled (n) SELECT count(*) FROM jetbox.failed_attempt`)
 				return nil, err
 			}))
+			d.awaitHandled(want[:3])
+			d.send("jobs.a", 0) // too new to have caused the crash
 			d.awaitHandled(want)
 		})
 	}

@@ -147,9 +147,8 @@ func (w *Worker) accept(ctx context.Context, c *broker.Connection, s *session, d
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, 10*time.Second)
 		return
 	}
-	older := c.Follows(d)
-	d.MayBeAtWork = d.Redelivered() || c.IsYoung() || older
-	d.AfterCrash = older && s.isSuspect()
+	d.MayBeAtWork = d.Redelivered() || c.IsYoung() || d.MayPredate(c.Since)
+	d.AfterCrash = s.isSuspect(d)
 	before := c.Since // only an earlier connection can have brought what is new on this one
 	if d.Redelivered() {
 		before = time.Now()

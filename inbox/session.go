@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
@@ -22,8 +23,10 @@ const (
 // deliveries, by the protocol in migrations/functions/sessions.sql. With an external NATS it does nothing.
 type session struct {
 	store.Session
-	opened   bool
-	suspects atomic.Int64 // how many more deliveries to treat as a possible cause of a crash
+	opened bool
+
+	suspectsUntil *time.Time   // a crashed worker may have received the messages enqueued before it; nil if no worker crashed
+	suspects      atomic.Int64 // how many more deliveries to treat as a possible cause of the crash
 }
 
 // openSession records the worker's session, and waits until no other worker can start a call that it received from a
@@ -37,19 +40,19 @@ func (w *Worker) openSession(ctx context.Context, c *broker.Connection) (_ *sess
 		if c.Check() != nil {
 			return s, broker.ErrClosed // the other workers may already be on a newer server
 		}
-		open, crashed, err := s.Others(ctx, time.Now().After(deadline))
-		if err != nil || !open {
-			if crashed {
-				s.suspects.Store(int64(w.capacity))
-			}
+		var open bool
+		if open, s.suspectsUntil, err = s.Others(ctx, time.Now().After(deadline)); err != nil || !open {
+			s.suspects.Store(int64(w.capacity))
 			return s, err
 		}
 	}
 }
 
-// isSuspect reports whether the next delivery from before the failover may have crashed a worker. A worker holds only the
-// oldest unfinished messages, and these are published again first.
-func (s *session) isSuspect() bool { return s.suspects.Load() > 0 && s.suspects.Add(-1) >= 0 }
+// isSuspect reports whether d may have crashed a worker on the previous server. A worker holds only the oldest unfinished
+// messages, and these are published again first.
+func (s *session) isSuspect(d *delivery.Delivery) bool {
+	return s.suspectsUntil != nil && d.MayPredate(*s.suspectsUntil) && s.suspects.Add(-1) >= 0
+}
 
 // haltWhenSuperseded calls halt as soon as other workers are waiting for this one on a newer server, unless ctx is done first.
 func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {

@@ -27,12 +27,18 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	DELETE FROM jetbox.worker_session s WHERE s.worker = close_session.worker
 $$;
 
--- other_sessions reports whether a worker of the stream is still connected to another server, and whether one is presumed to have
--- crashed there. With give_up, the sessions that are still open are marked as crashed first.
-CREATE OR REPLACE FUNCTION jetbox.other_sessions(stream text, server text, give_up boolean, OUT open boolean, OUT crashed boolean)
+-- other_sessions reports whether a worker of the stream is still connected to another server. With give_up, such workers are first
+-- marked as crashed.
+--
+-- If a worker has crashed, suspects_until is the time up to which the messages that it may have received were enqueued. That is about when
+-- the previous leader published its last batch. A crash can prevent that batch from being recorded. The message is then older than the
+-- next session, so the start of a session also counts.
+CREATE OR REPLACE FUNCTION jetbox.other_sessions(stream text, server text, give_up boolean, OUT open boolean, OUT suspects_until timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	UPDATE jetbox.worker_session s SET crashed_before = $2 WHERE give_up AND s.stream = $1 AND s.server <> $2 AND s.crashed_before IS NULL;
-	SELECT count(*) FILTER (WHERE s.crashed_before IS NULL) > 0, count(*) FILTER (WHERE s.crashed_before = $2) > 0
+	SELECT count(*) FILTER (WHERE s.crashed_before IS NULL) > 0, CASE WHEN bool_or(s.crashed_before = $2) THEN interval '1 second' + greatest(
+		max(s.started_at),
+		(SELECT b.published_at FROM jetbox.relay_batch b WHERE b.stream = $1 AND b.epoch < (SELECT l.epoch FROM jetbox.relay_lease l) ORDER BY b.seq DESC LIMIT 1)) END
 	FROM jetbox.worker_session s WHERE s.stream = $1 AND s.server <> $2
 $$;
 

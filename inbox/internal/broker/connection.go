@@ -14,7 +14,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -38,12 +37,6 @@ func (c *Connection) ServerID() string { return c.conn.ConnectedServerId() }
 // IsYoung reports whether the connection has been made in the last minute. What other connections had in hand then may
 // come once more, as a new message if another server has the stream now.
 func (c *Connection) IsYoung() bool { return time.Since(c.Since) < time.Minute }
-
-// Follows reports whether d may have been enqueued before the connection was established.
-func (c *Connection) Follows(d *delivery.Delivery) bool {
-	enqueued, known := uuidv7.Time(d.Env.ID)
-	return !known || enqueued.Before(c.Since)
-}
 
 // AwaitClose returns an error as soon as the connection is closed for good, or nil when ctx is done. Read notices a closed
 // connection only when the worker has room for more messages.

@@ -268,6 +268,12 @@ func (d *Delivery) Subject() string { return d.Msg.Subject() }
 // Redelivered reports whether this is not the message's first delivery.
 func (d *Delivery) Redelivered() bool { return d.Meta.NumDelivered > 1 }
 
+// MayPredate reports whether the message may have been enqueued before t. That is true of every ID that contains no time.
+func (d *Delivery) MayPredate(t time.Time) bool {
+	enqueued, known := uuidv7.Time(d.Env.ID)
+	return !known || enqueued.Before(t)
+}
+
 // HasTurn reports whether the message has waited in Postgres for its turn.
 func (d *Delivery) HasTurn() bool { return d.Env.Turn != "" }
 

@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
@@ -31,18 +32,19 @@ func (s Session) Open(ctx context.Context) (opened bool, err error) {
 	return opened, nil
 }
 
-const otherSessionsSQL = `SELECT open, crashed FROM jetbox.other_sessions($1, $2, $3)`
+const otherSessionsSQL = `SELECT open, suspects_until FROM jetbox.other_sessions($1, $2, $3)`
 
-// Others reports whether a session on another server is still open, and whether a worker is presumed to have crashed there.
-// With giveUp, the workers whose sessions are still open are presumed to have crashed.
-func (s Session) Others(ctx context.Context, giveUp bool) (open, crashed bool, err error) {
+// Others reports whether a session on another server is still open. With giveUp, the workers of such sessions are presumed to
+// have crashed. If a worker has crashed, it may have received the messages that were enqueued before suspectsUntil, which is
+// nil otherwise.
+func (s Session) Others(ctx context.Context, giveUp bool) (open bool, suspectsUntil *time.Time, err error) {
 	err = database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, giveUp).Scan(&open, &crashed)
+		return tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, giveUp).Scan(&open, &suspectsUntil)
 	})
 	if err != nil {
-		return false, false, fmt.Errorf("check the sessions of other workers: %w", err)
+		return false, nil, fmt.Errorf("check the sessions of other workers: %w", err)
 	}
-	return open, crashed, nil
+	return open, suspectsUntil, nil
 }
 
 const closeSessionSQL = `SELECT jetbox.close_session($1::text::uuid)`
