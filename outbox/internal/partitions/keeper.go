@@ -112,7 +112,9 @@ func (r *Keeper) clean(ctx context.Context, lap int64, crowded bool, find Finder
 			return err
 		}
 	}
-	if err := s.advance(ctx, find); err != nil {
+	if err := s.advance(ctx, find); errors.Is(err, ErrTooEarly) {
+		return nil
+	} else if err != nil {
 		return err
 	}
 	switch {

@@ -3,6 +3,7 @@ package partitions
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"strconv"
@@ -22,6 +23,10 @@ type Straggler struct {
 
 // Finder returns the stragglers in the page range [from, to) of a partition.
 type Finder func(ctx context.Context, child int64, from, to uint32) ([]Straggler, error)
+
+// ErrTooEarly is returned by a Finder that does not know yet which streams are work queues. The partition is left for the next
+// call of Tidy.
+var ErrTooEarly = errors.New("the relay has not opened all streams yet")
 
 const (
 	// pagesPerStep is 16 MB, or up to 100,000 rows.

@@ -23,9 +23,9 @@ type Stragglers struct {
 	Metrics *metrics.Relay
 }
 
-// stragglersSQL returns the stragglers in a range of pages. A straggler that is older than the inbox's retention becomes a
-// dead letter instead, because no worker could tell any more whether it has been processed. Such rows are returned with
-// dead set.
+// stragglersSQL returns the stragglers in a range of pages. No worker can run a message that is older than the inbox's retention. If
+// a consumer takes its subject, the row is kept all the same, so that the worker creates the dead letter and sends on_dead. Otherwise
+// this statement creates the dead letter, and returns the row with dead set.
 //
 // The watermarks exclude nearly all rows of a healthy system. Only the remaining rows are looked up in the inbox. A message
 // that is in jetbox.scheduled is waiting there until a stream accepts its subject.
@@ -35,14 +35,14 @@ WITH inbox AS MATERIALIZED (
 ), mark AS MATERIALIZED (
 	SELECT * FROM unnest(@subjects::text[], @except::text[], @snapshots::text[]::pg_snapshot[], @forgotten::boolean[]) AS m (subjects, but, snap, forgotten)
 ), open AS MATERIALIZED (
-	SELECT o.*, coalesce(nullif(jetbox.inbox_day(o.message_id), '-infinity') < inbox.first_day, false) AS dead
+	SELECT o.*, coalesce(nullif(jetbox.inbox_day(o.message_id), '-infinity') < inbox.first_day, false) AS forgotten
 	FROM jetbox.outbox_%d o CROSS JOIN inbox
 	WHERE o.ctid >= @from AND o.ctid < @to AND o.subject ~ ANY (@queues::text[]) AND CASE
 		WHEN EXISTS (SELECT FROM mark m WHERE pg_visible_in_snapshot(o.xid, m.snap) AND o.subject ~ m.subjects AND (m.but = '' OR o.subject !~ m.but)
 			AND (NOT m.forgotten OR coalesce(nullif(jetbox.inbox_day(o.message_id), '-infinity'), o.created_at::date) < inbox.first_day)) THEN false
 		ELSE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) OFFSET 0) END
 ), straggler AS MATERIALIZED (
-	SELECT o.* FROM open o
+	SELECT o.*, CASE WHEN o.forgotten THEN NOT EXISTS (SELECT FROM jetbox.readers(o.subject)) ELSE false END AS dead FROM open o
 	WHERE o.message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_id FROM open)))
 		AND NOT EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = o.message_id OFFSET 0) AND ` + currentSQL + `
 ), letter AS (

@@ -91,7 +91,8 @@ func TestStragglers_AreTheMessagesThatOnlyTheStreamWouldStillHave(t *testing.T) 
 			SELECT message_id, 'w', jetbox.inbox_day(message_id), subject FROM jetbox.outbox`},
 		"waiting in Postgres": {age: "0", state: consumer + `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject)
 			SELECT id, message_id, '', '', subject FROM jetbox.outbox`},
-		"unfinished and older than the inbox": {age: "30 days", state: consumer, dead: true},
+		"too old, without a consumer":         {age: "30 days", state: `SELECT`, dead: true},
+		"too old, and left to its worker":     {age: "30 days", state: consumer, kept: true},
 		"finished and forgotten by the inbox": {age: "30 days", state: consumer + compared},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
+	"github.com/jetboxhq/jetbox/outbox/internal/partitions"
 )
 
 // A watermark says that the messages of some subjects are finished up to a batch of the ledger. Watermarks save a lookup in
@@ -58,7 +59,7 @@ func (s Stragglers) watermarks(ctx context.Context) (subjects []string, all wate
 	}
 	for _, q := range queues {
 		if q.Unknown {
-			return nil, nil, fmt.Errorf("the relay has not opened stream %s yet, so it does not know which of its messages are unfinished", q.Name)
+			return nil, nil, partitions.ErrTooEarly
 		}
 		marks, err := s.watermarksOf(ctx, q)
 		if err != nil {
