@@ -29,7 +29,7 @@ func request(method, url, body string, headers ...string) (int, http.Header, str
 		name, value, _ := strings.Cut(h, ": ")
 		req.Header.Set(name, value)
 	}
-	res, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 30 * time.Second}).Do(req)
+	res, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 2 * time.Minute}).Do(req)
 	if err != nil {
 		return 0, nil, "", err
 	}
