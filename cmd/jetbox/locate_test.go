@@ -44,6 +44,27 @@ func TestCommands_UseTheLeadersNATSAndNotAStaleEnvFile(t *testing.T) {
 	}
 }
 
+func TestPause_WhileJetboxUpIsStoppedTakesEffectAtItsNextStart(t *testing.T) {
+	t.Parallel()
+	i, up := servedByUp(t)
+	up.stop()
+	if code, _, stderr := invoke(t, i.vars, "pause", "consumer", "nobody"); code != exitUsage {
+		t.Errorf("pausing an unknown consumer exits with %d, want %d: %s", code, exitUsage, stderr)
+	}
+	succeed(t, i.vars, "pause", "consumer")
+	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.echo', '2')`)
+	launch(t, i.with(vars{"JETBOX_DATA_DIR": t.TempDir()}), "up")
+	testenv.Eventually(t, "status to show the pause", func() bool {
+		_, out, _ := invoke(t, i.vars, "status", "--json")
+		return strings.Contains(out, `"paused":true`)
+	})
+	if done := one[int](t, i.db, `SELECT count(*) FROM jetbox.inbox`); done != 1 {
+		t.Errorf("%d messages are done, want only the one from before the pause", done)
+	}
+	succeed(t, i.vars, "resume", "consumer")
+	testenv.Eventually(t, "the second message", func() bool { return one[int](t, i.db, `SELECT count(*) FROM jetbox.inbox`) == 2 })
+}
+
 func TestCommands_AdviseJetboxUpWhenItHasStopped(t *testing.T) {
 	t.Parallel()
 	i, up := servedByUp(t)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/audit"
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
+	"github.com/jetboxhq/jetbox/cmd/internal/locate"
 	"github.com/jetboxhq/jetbox/cmd/internal/operator"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -124,11 +125,13 @@ func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Durati
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		nc, js, err := place.open(ctx, conn)
-		if err != nil {
-			return err
-		}
 		defer nc.Close()
-		if err := operator.PauseConsumer(ctx, conn, js, actor(), place.stream, place.name, d); err != nil {
+		if errors.Is(err, locate.ErrNoLeader) {
+			err = operator.RecordPause(ctx, conn, actor(), place.stream, place.name, d)
+		} else if err == nil {
+			err = operator.PauseConsumer(ctx, conn, js, actor(), place.stream, place.name, d)
+		}
+		if err != nil {
 			return place.missing(err)
 		}
 		done := paused{Action: audit.Resume, What: "consumer", Consumer: place.name, Stream: place.stream}

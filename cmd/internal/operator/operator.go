@@ -143,10 +143,7 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 		})
 		return previous, err
 	}
-	until := streams.Resumed
-	if d > 0 {
-		until = time.Now().Add(d)
-	}
+	until := pauseEnd(d)
 	previous, err := record(ctx, &until)
 	if err != nil {
 		return fmt.Errorf("%s consumer %s: %w", pauseAction(d), consumer, err)
@@ -158,6 +155,26 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 		return errors.Join(refused(err), notReverted)
 	}
 	return audit.Record(ctx, db, audit.Entry{Actor: actor, Action: pauseAction(d), Consumer: &consumer})
+}
+
+const recordPauseSQL = `SELECT jetbox.set_pause(stream, name, $3, NULL) FROM jetbox.consumer WHERE stream = $1 AND name = $2`
+
+// RecordPause is PauseConsumer for an embedded NATS server that is not running. The next server applies the pause when it starts.
+func RecordPause(ctx context.Context, db database.DB, actor, stream, consumer string, d time.Duration) error {
+	return audit.Do(ctx, db, audit.Entry{Actor: actor, Action: pauseAction(d), Consumer: &consumer}, func(tx pgx.Tx) error {
+		tag, err := tx.Exec(ctx, recordPauseSQL, stream, consumer, pauseEnd(d))
+		if err == nil && tag.RowsAffected() == 0 {
+			return jetstream.ErrConsumerNotFound
+		}
+		return err
+	})
+}
+
+func pauseEnd(d time.Duration) time.Time {
+	if d > 0 {
+		return time.Now().Add(d)
+	}
+	return streams.Resumed
 }
 
 func pauseAction(d time.Duration) string {
