@@ -25,7 +25,7 @@ type session struct {
 	store.Session
 	opened bool
 
-	suspectsUntil *time.Time   // a crashed worker may have received the messages enqueued before it; nil if no worker crashed
+	suspectsUntil *time.Time   // messages enqueued before it are suspected of having caused a crash; nil if no worker crashed
 	suspects      atomic.Int64 // how many more deliveries to treat as a possible cause of the crash
 }
 

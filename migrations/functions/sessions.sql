@@ -7,8 +7,8 @@
 -- 1. Before it receives messages, the worker opens a session.
 -- 2. When it loses the server or stops, it starts no more calls, lists its running calls in jetbox.running, and closes the session.
 -- 3. On the new server, workers wait until the sessions of other servers are closed. Then jetbox.running is complete.
--- 4. A session that stays open belongs to a worker that has crashed. The first messages of the new server may have caused that, so
---    workers record an attempt before they run each of them.
+-- 4. A session that stays open belongs to a worker that has crashed. A message may have caused that, so workers record an
+--    attempt before they run a message that is suspected.
 
 -- open_session returns false and does nothing if NATS is external.
 CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text) RETURNS boolean
@@ -30,15 +30,13 @@ $$;
 -- other_sessions reports whether a worker of the stream is still connected to another server. With give_up, such workers are first
 -- marked as crashed.
 --
--- If a worker has crashed, suspects_until is the time up to which the messages that it may have received were enqueued. That is about when
--- the previous leader published its last batch. A crash can prevent that batch from being recorded. The message is then older than the
--- next session, so the start of a session also counts.
+-- If a worker has crashed, suspects_until is the start of its session. Most crashes have nothing to do with a message, and running a
+-- backlog one message at a time is slow. So a message is suspected only if it was unfinished throughout a session that crashed. A message
+-- that crashes its process meets that condition at the second crash at the latest.
 CREATE OR REPLACE FUNCTION jetbox.other_sessions(stream text, server text, give_up boolean, OUT open boolean, OUT suspects_until timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	UPDATE jetbox.worker_session s SET crashed_before = $2 WHERE give_up AND s.stream = $1 AND s.server <> $2 AND s.crashed_before IS NULL;
-	SELECT count(*) FILTER (WHERE s.crashed_before IS NULL) > 0, CASE WHEN bool_or(s.crashed_before = $2) THEN interval '1 second' + greatest(
-		max(s.started_at),
-		(SELECT b.published_at FROM jetbox.relay_batch b WHERE b.stream = $1 AND b.epoch < (SELECT l.epoch FROM jetbox.relay_lease l) ORDER BY b.seq DESC LIMIT 1)) END
+	SELECT count(*) FILTER (WHERE s.crashed_before IS NULL) > 0, max(s.started_at) FILTER (WHERE s.crashed_before = $2)
 	FROM jetbox.worker_session s WHERE s.stream = $1 AND s.server <> $2
 $$;
 

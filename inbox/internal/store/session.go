@@ -35,8 +35,8 @@ func (s Session) Open(ctx context.Context) (opened bool, err error) {
 const otherSessionsSQL = `SELECT open, suspects_until FROM jetbox.other_sessions($1, $2, $3)`
 
 // Others reports whether a session on another server is still open. With giveUp, the workers of such sessions are presumed to
-// have crashed. If a worker has crashed, it may have received the messages that were enqueued before suspectsUntil, which is
-// nil otherwise.
+// have crashed. The messages that were enqueued before suspectsUntil are suspected of having caused a crash. It is nil if no
+// worker has crashed.
 func (s Session) Others(ctx context.Context, giveUp bool) (open bool, suspectsUntil *time.Time, err error) {
 	err = database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, giveUp).Scan(&open, &suspectsUntil)
