@@ -124,14 +124,7 @@ func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Durati
 		return err
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
-		nc, js, err := place.open(ctx, conn)
-		defer nc.Close()
-		if errors.Is(err, locate.ErrNoLeader) {
-			err = operator.RecordPause(ctx, conn, actor(), place.stream, place.name, d)
-		} else if err == nil {
-			err = operator.PauseConsumer(ctx, conn, js, actor(), place.stream, place.name, d)
-		}
-		if err != nil {
+		if err := place.pause(ctx, conn, d); err != nil {
 			return place.missing(err)
 		}
 		done := paused{Action: audit.Resume, What: "consumer", Consumer: place.name, Stream: place.stream}
@@ -142,4 +135,17 @@ func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Durati
 		}
 		return c.say(w, done, line)
 	})
+}
+
+// pause applies the pause in NATS and Postgres, or only in Postgres if the embedded server is not running.
+func (p consumerPlace) pause(ctx context.Context, conn *pgx.Conn, d time.Duration) error {
+	nc, js, err := p.open(ctx, conn)
+	if errors.Is(err, locate.ErrNoLeader) {
+		return operator.RecordPause(ctx, conn, actor(), p.stream, p.name, d)
+	}
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	return operator.PauseConsumer(ctx, conn, js, actor(), p.stream, p.name, d)
 }
