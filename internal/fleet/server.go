@@ -80,7 +80,12 @@ func loadToken(file string) (token string, save func() error, err error) {
 		if text, err := os.ReadFile(file); err == nil && string(text) == token {
 			return nil
 		}
-		return os.WriteFile(file, []byte(token), 0o600)
+		f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+		if err != nil {
+			return err
+		}
+		_, err = f.WriteString(token)
+		return errors.Join(err, f.Close())
 	}, nil
 }
 
