@@ -37,7 +37,7 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 	}
 	s, err := w.openSession(ctx, c)
 	if err != nil {
-		w.closeSession(ctx, s)
+		w.closeSession(ctx, s, c)
 		c.Close()
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 	}
 	halt()
 	c.GiveBack(work, append(batches.Queue.Empty(), calls.Queue.Empty()...), 0)
-	w.closeSession(work, s)
+	w.closeSession(work, s, c)
 	return func() error {
 		defer c.Close()
 		processors.Wait()

@@ -36,12 +36,12 @@ func (w *Worker) openSession(ctx context.Context, c *broker.Connection) (_ *sess
 	if s.opened, err = s.Open(ctx); err != nil || !s.opened {
 		return s, err
 	}
-	for deadline := time.Now().Add(handoverTimeout); ; wait.Sleep(ctx, handoverPoll) {
+	for began := time.Now(); ; wait.Sleep(ctx, handoverPoll) {
 		if c.Check() != nil {
 			return s, broker.ErrClosed // the other workers may already be on a newer server
 		}
 		var open bool
-		if open, s.suspectsUntil, err = s.Others(ctx, time.Now().After(deadline)); err != nil || !open {
+		if open, s.suspectsUntil, err = s.Others(ctx, time.Since(began), handoverTimeout); err != nil || !open {
 			s.suspects.Store(int64(w.capacity))
 			return s, err
 		}
@@ -57,7 +57,7 @@ func (s *session) isSuspect(d *delivery.Delivery) bool {
 // haltWhenSuperseded calls halt as soon as other workers are waiting for this one on a newer server, unless ctx is done first.
 func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {
 	for s.opened && wait.Sleep(ctx, handoverPoll) {
-		if open, _, err := s.Others(ctx, false); err == nil && open { // after an error, the next poll tries again
+		if open, _, err := s.Others(ctx, 0, handoverTimeout); err == nil && open { // after an error, the next poll tries again
 			halt()
 		}
 	}
@@ -65,7 +65,7 @@ func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {
 
 // closeSession unblocks the workers that are waiting to receive messages from the next server. The caller has already stopped
 // starting calls.
-func (w *Worker) closeSession(ctx context.Context, s *session) {
+func (w *Worker) closeSession(ctx context.Context, s *session, c *broker.Connection) {
 	if !s.opened {
 		return
 	}
@@ -73,7 +73,7 @@ func (w *Worker) closeSession(ctx context.Context, s *session) {
 	defer cancel()
 	err := w.list.ListAll(ctx)
 	if err == nil {
-		err = s.Close(ctx)
+		err = s.Close(ctx, c.Check() != nil)
 	}
 	if err != nil {
 		w.log.LogAttrs(ctx, slog.LevelWarn, "could not hand over running calls to other workers, so some calls may be repeated", slog.Any("error", err))

@@ -10,5 +10,6 @@ CREATE TABLE jetbox.worker_session (
 	stream         text        NOT NULL,
 	server         text        NOT NULL, -- the ID of the NATS server, which is new after each start
 	started_at     timestamptz NOT NULL DEFAULT clock_timestamp(),
+	server_lost_at timestamptz, -- when another worker lost its connection to the same server
 	crashed_before text -- set when the worker is presumed to have crashed: the ID of the server that took over
 );

@@ -22,20 +22,26 @@ BEGIN
 	RETURN true;
 END $$;
 
-CREATE OR REPLACE FUNCTION jetbox.close_session(worker uuid) RETURNS void
+-- close_session removes a worker's session. If the worker has lost its server, so have the others, and their time to close their
+-- sessions starts now. After a crash of the leader, that time passes while its lease is expiring, and adds no delay.
+CREATE OR REPLACE FUNCTION jetbox.close_session(worker uuid, server text, lost boolean) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	DELETE FROM jetbox.worker_session s WHERE s.worker = close_session.worker
+	DELETE FROM jetbox.worker_session s WHERE s.worker = $1;
+	UPDATE jetbox.worker_session s SET server_lost_at = now()
+	WHERE s.worker IN (SELECT o.worker FROM jetbox.worker_session o WHERE lost AND o.server = $2 FOR UPDATE SKIP LOCKED)
 $$;
 
--- other_sessions reports whether a worker of the stream is still connected to another server. With give_up, such workers are first
--- marked as crashed.
+-- other_sessions reports whether a worker of the stream is still connected to another server. It first marks such a worker as crashed
+-- if the caller has waited for timeout, or if the worker's server was lost that long ago. A report of a loss counts for only half a minute,
+-- because it may have come from a single worker with a network problem.
 --
 -- If a worker has crashed, suspects_until is the start of its session. Most crashes have nothing to do with a message, and running a
 -- backlog one message at a time is slow. So a message is suspected only if it was unfinished throughout a session that crashed. A message
 -- that crashes its process meets that condition at the second crash at the latest.
-CREATE OR REPLACE FUNCTION jetbox.other_sessions(stream text, server text, give_up boolean, OUT open boolean, OUT suspects_until timestamptz)
+CREATE OR REPLACE FUNCTION jetbox.other_sessions(stream text, server text, waited interval, timeout interval, OUT open boolean, OUT suspects_until timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	UPDATE jetbox.worker_session s SET crashed_before = $2 WHERE give_up AND s.stream = $1 AND s.server <> $2 AND s.crashed_before IS NULL;
+	UPDATE jetbox.worker_session s SET crashed_before = $2 WHERE s.stream = $1 AND s.server <> $2 AND s.crashed_before IS NULL
+		AND (waited >= timeout OR now() - s.server_lost_at BETWEEN timeout AND '30 seconds');
 	SELECT count(*) FILTER (WHERE s.crashed_before IS NULL) > 0, max(s.started_at) FILTER (WHERE s.crashed_before = $2)
 	FROM jetbox.worker_session s WHERE s.stream = $1 AND s.server <> $2
 $$;
@@ -46,7 +52,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 	SELECT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND w.pattern = '')
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid),
-	jetbox.other_sessions(text, text, boolean), jetbox.is_postponed(uuid) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid),
-	jetbox.other_sessions(text, text, boolean), jetbox.is_postponed(uuid) TO jetbox_worker;
+REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid, text, boolean),
+	jetbox.other_sessions(text, text, interval, interval), jetbox.is_postponed(uuid) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid, text, boolean),
+	jetbox.other_sessions(text, text, interval, interval), jetbox.is_postponed(uuid) TO jetbox_worker;

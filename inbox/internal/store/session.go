@@ -32,14 +32,14 @@ func (s Session) Open(ctx context.Context) (opened bool, err error) {
 	return opened, nil
 }
 
-const otherSessionsSQL = `SELECT open, suspects_until FROM jetbox.other_sessions($1, $2, $3)`
+const otherSessionsSQL = `SELECT open, suspects_until FROM jetbox.other_sessions($1, $2, $3, $4)`
 
-// Others reports whether a session on another server is still open. With giveUp, the workers of such sessions are presumed to
-// have crashed. The messages that were enqueued before suspectsUntil are suspected of having caused a crash. It is nil if no
-// worker has crashed.
-func (s Session) Others(ctx context.Context, giveUp bool) (open bool, suspectsUntil *time.Time, err error) {
+// Others reports whether a session on another server is still open. A worker that has not closed its session within timeout
+// is presumed to have crashed. The messages that were enqueued before suspectsUntil are suspected of having caused a crash. It
+// is nil if no worker has crashed.
+func (s Session) Others(ctx context.Context, waited, timeout time.Duration) (open bool, suspectsUntil *time.Time, err error) {
 	err = database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, giveUp).Scan(&open, &suspectsUntil)
+		return tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, waited, timeout).Scan(&open, &suspectsUntil)
 	})
 	if err != nil {
 		return false, nil, fmt.Errorf("check the sessions of other workers: %w", err)
@@ -47,11 +47,11 @@ func (s Session) Others(ctx context.Context, giveUp bool) (open bool, suspectsUn
 	return open, suspectsUntil, nil
 }
 
-const closeSessionSQL = `SELECT jetbox.close_session($1::text::uuid)`
+const closeSessionSQL = `SELECT jetbox.close_session($1::text::uuid, $2, $3)`
 
-// Close removes the session.
-func (s Session) Close(ctx context.Context) error {
+// Close removes the session. If lost is true, the worker has lost its connection to the server.
+func (s Session) Close(ctx context.Context, lost bool) error {
 	return database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "close the worker's session", closeSessionSQL, s.Worker.String())
+		return database.Exec(ctx, tx, "close the worker's session", closeSessionSQL, s.Worker.String(), s.Server, lost)
 	})
 }
