@@ -11,6 +11,8 @@ import (
 
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // programs are the names under which a Chromium is installed.
@@ -98,6 +100,16 @@ func eval[T any](b *browser, script string) T {
 
 // see waits until the page shows text.
 func (b *browser) see(text string) { b.t.Helper(); b.await(text, func() {}) }
+
+// awaitFocusOnStatus waits until the focus is on the notice with text. A browser applies autofocus only when it next renders
+// the page, which can be after the text is there.
+func (b *browser) awaitFocusOnStatus(text string) {
+	b.t.Helper()
+	testenv.Eventually(b.t, "the focus to be on the notice "+text, func() bool {
+		got, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](`document.activeElement?.role === "status" ? document.activeElement.innerText : ""`))
+		return err == nil && strings.Contains(got, text)
+	})
+}
 
 // reload opens the page again until it shows text. It waits before that, because a reload ends what a click has begun. A page
 // without scripts also reloads itself, and one of two reloads at once is aborted.

@@ -147,9 +147,7 @@ func tryAllNow(t *testing.T, i *installation, b *browser) {
 	}
 	run(b, chromedp.KeyEvent(kb.Enter)) // the dialog has put the focus on its button
 	b.see("Their next attempts begin now.")
-	if got := eval[string](b, `document.activeElement.role`); got != "status" {
-		t.Errorf("the focus is on %q, want it on what has happened", got)
-	}
+	b.awaitFocusOnStatus("Their next attempts begin now.")
 	testenv.Eventually(t, "the second attempts", func() bool { return attempts() == 6 })
 }
 

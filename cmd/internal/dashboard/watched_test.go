@@ -81,9 +81,7 @@ func listen(t *testing.T, i *installation, b *browser) {
 	b.click("Cancel")
 	run(b, chromedp.Click(chromedp.CSS(":popover-open .main")))
 	b.see("cancelled")
-	if got := eval[string](b, `document.activeElement.role + ": " + document.activeElement.innerText`); got != "status: Cancelled." {
-		t.Errorf("the focus is on %q, want it on what has happened", got)
-	}
+	b.awaitFocusOnStatus("Cancelled.")
 }
 
 func comeTooLate(t *testing.T, i *installation, b *browser) {
