@@ -208,9 +208,16 @@ func TestRun_DoesNotRepeatACallThatIsRunningDuringAHandover(t *testing.T) {
 }
 
 // A process that is killed leaves its session open.
-func TestRun_RecordsAnAttemptInAdvanceOnlyAfterACrash(t *testing.T) {
+func TestRun_RecordsAnAttemptInAdvanceOnlyAfterASecondCrash(t *testing.T) {
 	t.Parallel()
-	for name, crashed := range map[string]bool{"after a crash": true, "after an orderly stop": false} {
+	const crashSQL = `INSERT INTO jetbox.worker_session (worker, stream, server, suspects_until) VALUES (gen_random_uuid(), 'JOBS', 'gone', `
+	// The handler stores the number of recorded attempts, plus 10 if its message would be a suspect after a crash.
+	for name, tt := range map[string]struct{ crash, want string }{
+		"after an orderly stop":                        {"SELECT", "0"},
+		"after one crash":                              {crashSQL + `NULL)`, "10"},
+		"after a crash that may have been its fault":   {crashSQL + `now() + interval '1 ms')`, "11"},
+		"after a crash while older messages still ran": {crashSQL + `now() - interval '1 hour')`, "10"},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			d := newDeployment(t)
@@ -219,18 +226,15 @@ func TestRun_RecordsAnAttemptInAdvanceOnlyAfterACrash(t *testing.T) {
 			d.awaitHandled("0")
 			stop()
 			d.send("jobs.a", 0)
-			want := "0 0 0"
-			if crashed {
-				d.exec(`INSERT INTO jetbox.worker_session (worker, stream, server) VALUES (gen_random_uuid(), 'JOBS', 'gone')`)
-				want = "0 1 0"
-			}
-			d.start(embedded.Config{}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
-				_, err := tx.Exec(ctx, `INSERT INTO handled (n) SELECT count(*) FROM jetbox.failed_attempt`)
+			d.exec(tt.crash)
+			d.start(embedded.Config{}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, m inbox.Message[int]) (any, error) {
+				_, err := tx.Exec(ctx, `INSERT INTO handled (n) SELECT (SELECT count(*) FROM jetbox.failed_attempt) + 10 * count(*)
+					FROM jetbox.worker_session WHERE crashed_before IS NULL AND suspects_until > $1`, time.Unix(m.ID.Time().UnixTime()))
 				return nil, err
 			}))
-			d.awaitHandled(want[:3])
+			d.awaitHandled("0 " + tt.want)
 			d.send("jobs.a", 0) // too new to have caused the crash
-			d.awaitHandled(want)
+			d.awaitHandled("0 " + tt.want + " 0")
 		})
 	}
 }

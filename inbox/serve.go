@@ -46,8 +46,8 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 
 	ctx, stop := context.WithCancelCause(ctx)
 	open, halt := context.WithCancel(work)
-	batches := w.newProcessor(open, c, w.cfg.Concurrency, w.cfg.BatchSize)
-	calls := w.newProcessor(open, c, w.cfg.Calls, 1)
+	batches := w.newProcessor(open, c, s, w.cfg.Concurrency, w.cfg.BatchSize)
+	calls := w.newProcessor(open, c, s, w.cfg.Calls, 1)
 	var processors, keepers sync.WaitGroup
 	start := func(p *processor.Processor, slots chan struct{}) {
 		for range cap(slots) {
@@ -110,7 +110,7 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 
 // newProcessor returns a processor for n batches at once, each of size messages at most. It begins no batch once open is
 // done.
-func (w *Worker) newProcessor(open context.Context, c *broker.Connection, n, size int) *processor.Processor {
+func (w *Worker) newProcessor(open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
 	inbox := store.Store{Consumer: w.cfg.Consumer}
 	return &processor.Processor{
 		Queue: queue.New(n, size), Broker: c, Postgres: w.postgres, Inbox: inbox, Calls: w.calls, Bounds: w.bounds,
@@ -118,7 +118,7 @@ func (w *Worker) newProcessor(open context.Context, c *broker.Connection, n, siz
 			Inbox: inbox, Admission: w.admission, Stream: w.cfg.Stream, FilterSubjects: w.cfg.FilterSubjects,
 			AckWait: w.cfg.AckWait, BatchSize: w.cfg.BatchSize,
 		},
-		Postpone: min(w.cfg.RetryDelay, verdict.MaxRetryDelay), Metrics: w.metrics, Log: w.log, Open: open,
+		Postpone: min(w.cfg.RetryDelay, verdict.MaxRetryDelay), Metrics: w.metrics, Log: w.log, Open: open, BeforeBatch: s.noteSuspects,
 	}
 }
 
@@ -148,7 +148,7 @@ func (w *Worker) accept(ctx context.Context, c *broker.Connection, s *session, d
 		return
 	}
 	d.MayBeAtWork = d.Redelivered() || c.IsYoung() || d.MayPredate(c.Since)
-	d.AfterCrash = s.isSuspect(d)
+	d.AfterCrash = s.receive(d, c.Since)
 	before := c.Since // only an earlier connection can have brought what is new on this one
 	if d.Redelivered() {
 		before = time.Now()

@@ -3,12 +3,13 @@ package inbox
 import (
 	"context"
 	"log/slog"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -24,9 +25,12 @@ const (
 type session struct {
 	store.Session
 	opened bool
+	others store.OtherSessions
 
-	suspectsUntil *time.Time   // messages enqueued before it are suspected of having caused a crash; nil if no worker crashed
-	suspects      atomic.Int64 // how many more deliveries to treat as a possible cause of the crash
+	mu       sync.Mutex
+	watch    int       // after a crash, how many more of the older messages to watch
+	received time.Time // all watched messages were enqueued before this time
+	noted    time.Time // the value of received that is recorded in Postgres
 }
 
 // openSession records the worker's session, and waits until no other worker can start a call that it received from a
@@ -40,24 +44,62 @@ func (w *Worker) openSession(ctx context.Context, c *broker.Connection) (_ *sess
 		if c.Check() != nil {
 			return s, broker.ErrClosed // the other workers may already be on a newer server
 		}
-		var open bool
-		if open, s.suspectsUntil, err = s.Others(ctx, time.Since(began), handoverTimeout); err != nil || !open {
-			s.suspects.Store(int64(w.capacity))
+		if s.others, err = s.Others(ctx, time.Since(began), handoverTimeout); err != nil || !s.others.Open {
+			s.watch = w.capacity // a crashed worker held only the oldest unfinished messages, and these are published again first
 			return s, err
 		}
 	}
 }
 
-// isSuspect reports whether d may have crashed a worker on the previous server. A worker holds only the oldest unfinished
-// messages, and these are published again first.
-func (s *session) isSuspect(d *delivery.Delivery) bool {
-	return s.suspectsUntil != nil && d.MayPredate(*s.suspectsUntil) && s.suspects.Add(-1) >= 0
+// receive starts to watch d if a worker that crashed on the previous server may have held it. It reports whether d is suspected
+// of having caused that crash. connected is the time at which the worker connected to the current server.
+func (s *session) receive(d *delivery.Delivery, connected time.Time) (suspect bool) {
+	if !s.others.Crashed || !d.MayPredate(connected) {
+		return false
+	}
+	enqueued, known := uuidv7.Time(d.Env.ID)
+	if !known {
+		enqueued = connected
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.watch == 0 {
+		return false
+	}
+	s.watch--
+	if !enqueued.Before(s.received) {
+		s.received = enqueued.Add(time.Millisecond) // the resolution of the time in an ID
+	}
+	return s.others.SuspectsUntil != nil && d.MayPredate(*s.others.SuspectsUntil)
+}
+
+// noteSuspects makes the watched messages suspects in case this worker crashes too. It must be called before they run, and
+// writes to Postgres only if more of them have arrived since the last call.
+func (s *session) noteSuspects(ctx context.Context) error {
+	if !s.others.Crashed {
+		return nil
+	}
+	s.mu.Lock()
+	received, noted := s.received, s.noted
+	s.mu.Unlock()
+	if !received.After(noted) {
+		return nil
+	}
+	if err := s.NoteSuspects(ctx, received); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if received.After(s.noted) {
+		s.noted = received
+	}
+	return nil
 }
 
 // haltWhenSuperseded calls halt as soon as other workers are waiting for this one on a newer server, unless ctx is done first.
 func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {
 	for s.opened && wait.Sleep(ctx, handoverPoll) {
-		if open, _, err := s.Others(ctx, 0, handoverTimeout); err == nil && open { // after an error, the next poll tries again
+		if others, err := s.Others(ctx, 0, handoverTimeout); err == nil && others.Open { // after an error, the next poll tries again
 			halt()
 		}
 	}

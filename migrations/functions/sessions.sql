@@ -7,8 +7,10 @@
 -- 1. Before it receives messages, the worker opens a session.
 -- 2. When it loses the server or stops, it starts no more calls, lists its running calls in jetbox.running, and closes the session.
 -- 3. On the new server, workers wait until the sessions of other servers are closed. Then jetbox.running is complete.
--- 4. A session that stays open belongs to a worker that has crashed. A message may have caused that, so workers record an
---    attempt before they run a message that is suspected.
+-- 4. A session that stays open belongs to a worker that has crashed. Most crashes have nothing to do with a message, so the next
+--    workers run the backlog at full speed, and only record how far into it they have got.
+-- 5. If one of these workers crashes too, the messages that it had started and not finished are suspects. The next workers run each
+--    suspect alone, and record the attempt first.
 
 -- open_session returns false and does nothing if NATS is external.
 CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text) RETURNS boolean
@@ -35,15 +37,22 @@ $$;
 -- if the caller has waited for timeout, or if the worker's server was lost that long ago. A report of a loss counts for only half a minute,
 -- because it may have come from a single worker with a network problem.
 --
--- If a worker has crashed, suspects_until is the start of its session. Most crashes have nothing to do with a message, and running a
--- backlog one message at a time is slow. So a message is suspected only if it was unfinished throughout a session that crashed. A message
--- that crashes its process meets that condition at the second crash at the latest.
-CREATE OR REPLACE FUNCTION jetbox.other_sessions(stream text, server text, waited interval, timeout interval, OUT open boolean, OUT suspects_until timestamptz)
+-- crashed reports whether a worker crashed on the previous server. suspects_until is the latest time that such a worker passed to note_suspects.
+DROP FUNCTION IF EXISTS jetbox.other_sessions(text, text, interval, interval);
+CREATE FUNCTION jetbox.other_sessions(stream text, server text, waited interval, timeout interval,
+	OUT open boolean, OUT crashed boolean, OUT suspects_until timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	UPDATE jetbox.worker_session s SET crashed_before = $2 WHERE s.stream = $1 AND s.server <> $2 AND s.crashed_before IS NULL
 		AND (waited >= timeout OR now() - s.server_lost_at BETWEEN timeout AND '30 seconds');
-	SELECT count(*) FILTER (WHERE s.crashed_before IS NULL) > 0, max(s.started_at) FILTER (WHERE s.crashed_before = $2)
+	SELECT count(*) FILTER (WHERE s.crashed_before IS NULL) > 0, count(*) FILTER (WHERE s.crashed_before = $2) > 0,
+		max(s.suspects_until) FILTER (WHERE s.crashed_before = $2)
 	FROM jetbox.worker_session s WHERE s.stream = $1 AND s.server <> $2
+$$;
+
+-- note_suspects records that a worker is about to run messages that were enqueued before until.
+CREATE OR REPLACE FUNCTION jetbox.note_suspects(worker uuid, server text, until timestamptz) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	UPDATE jetbox.worker_session s SET suspects_until = greatest(s.suspects_until, until) WHERE s.worker = $1 AND s.server = $2
 $$;
 
 -- is_postponed reports whether a message is waiting in Postgres for its next attempt, and will be published again from there.
@@ -53,6 +62,6 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid, text, boolean),
-	jetbox.other_sessions(text, text, interval, interval), jetbox.is_postponed(uuid) FROM PUBLIC;
+	jetbox.other_sessions(text, text, interval, interval), jetbox.note_suspects(uuid, text, timestamptz), jetbox.is_postponed(uuid) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid, text, boolean),
-	jetbox.other_sessions(text, text, interval, interval), jetbox.is_postponed(uuid) TO jetbox_worker;
+	jetbox.other_sessions(text, text, interval, interval), jetbox.note_suspects(uuid, text, timestamptz), jetbox.is_postponed(uuid) TO jetbox_worker;

@@ -37,6 +37,9 @@ type Processor struct {
 	Metrics    *metrics.Metrics
 	Log        *slog.Logger
 	Open       context.Context // once it is done, nothing new begins
+
+	// BeforeBatch is called before each batch. An error is treated as an outage of Postgres.
+	BeforeBatch func(context.Context) error
 }
 
 // Broker learns how each message has ended. It may ignore what it learns twice.
@@ -75,6 +78,9 @@ func (p *Processor) Run(ctx context.Context, after func()) {
 
 // process settles every delivery of batch. An error says why it cannot go on now.
 func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) error {
+	if err := p.Postgres.Insist(p.Open, func() error { return verdict.AsOutage(p.BeforeBatch(ctx)) }); err != nil {
+		return err
+	}
 	for len(batch) > 0 {
 		var careful, first, copies []*delivery.Delivery
 		seen := make(map[uuid.UUID]bool, len(batch))

@@ -32,19 +32,34 @@ func (s Session) Open(ctx context.Context) (opened bool, err error) {
 	return opened, nil
 }
 
-const otherSessionsSQL = `SELECT open, suspects_until FROM jetbox.other_sessions($1, $2, $3, $4)`
+// OtherSessions describes the sessions on other servers.
+type OtherSessions struct {
+	Open          bool       // a worker is still connected to another server
+	Crashed       bool       // a worker crashed on the previous server
+	SuspectsUntil *time.Time // messages enqueued before this time may have caused the crash; nil if none is suspected
+}
 
-// Others reports whether a session on another server is still open. A worker that has not closed its session within timeout
-// is presumed to have crashed. The messages that were enqueued before suspectsUntil are suspected of having caused a crash. It
-// is nil if no worker has crashed.
-func (s Session) Others(ctx context.Context, waited, timeout time.Duration) (open bool, suspectsUntil *time.Time, err error) {
+const otherSessionsSQL = `SELECT open, crashed, suspects_until FROM jetbox.other_sessions($1, $2, $3, $4)`
+
+// Others returns the state of the sessions on other servers. A worker that has not closed its session within timeout is
+// presumed to have crashed.
+func (s Session) Others(ctx context.Context, waited, timeout time.Duration) (o OtherSessions, err error) {
 	err = database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, waited, timeout).Scan(&open, &suspectsUntil)
+		return tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, waited, timeout).Scan(&o.Open, &o.Crashed, &o.SuspectsUntil)
 	})
 	if err != nil {
-		return false, nil, fmt.Errorf("check the sessions of other workers: %w", err)
+		return OtherSessions{}, fmt.Errorf("check the sessions of other workers: %w", err)
 	}
-	return open, suspectsUntil, nil
+	return o, nil
+}
+
+const noteSuspectsSQL = `SELECT jetbox.note_suspects($1::text::uuid, $2, $3)`
+
+// NoteSuspects records that unfinished messages enqueued before until are suspects if this worker crashes.
+func (s Session) NoteSuspects(ctx context.Context, until time.Time) error {
+	return database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
+		return database.Exec(ctx, tx, "record the progress after a crash", noteSuspectsSQL, s.Worker.String(), s.Server, until)
+	})
 }
 
 const closeSessionSQL = `SELECT jetbox.close_session($1::text::uuid, $2, $3)`

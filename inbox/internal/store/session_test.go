@@ -40,9 +40,9 @@ func TestSession_IsPresumedCrashedOnlyAfterTheTimeout(t *testing.T) {
 				t.Fatal(err)
 			}
 			testenv.Exec(t, db, `UPDATE jetbox.worker_session SET server_lost_at = server_lost_at - $1::interval`, tt.lostAgo)
-			stillOpen, suspectsUntil, err := open("new").Others(t.Context(), tt.waited, timeout)
-			if err != nil || stillOpen == tt.crashed || (suspectsUntil != nil) != tt.crashed {
-				t.Errorf("Others = %v, %v, %v; want a crash: %v", stillOpen, suspectsUntil, err, tt.crashed)
+			others, err := open("new").Others(t.Context(), tt.waited, timeout)
+			if err != nil || others != (OtherSessions{Open: !tt.crashed, Crashed: tt.crashed}) {
+				t.Errorf("Others = %+v, %v; want a crash: %v", others, err, tt.crashed)
 			}
 		})
 	}
