@@ -173,12 +173,17 @@ type Group struct {
 	Alike    bool      `json:"-"`      // all letters have that one
 }
 
+// groupSQL first groups by the exact reason, so that the slow regular expressions run once per distinct reason.
 const groupSQL = `
-SELECT consumer, subject, ` + plainReason + ` AS reason,
-	(array_agg(` + realReason + ` ORDER BY died_at DESC))[1] AS newest, min(` + realReason + `) = max(` + realReason + `) AS alike,
-	count(*) AS letters, min(died_at) AS first, max(died_at) AS last, (array_agg(message_id ORDER BY died_at DESC))[1] AS example
-FROM (SELECT * FROM jetbox.dead_letter ORDER BY died_at DESC LIMIT nullif(@among, 0)) d
-WHERE` + filterSQL + `
+WITH exact AS MATERIALIZED (
+	SELECT consumer, subject, ` + plainReason + ` AS plain, ` + realReason + ` AS real,
+		count(*) AS letters, min(died_at) AS first, max(died_at) AS last, (array_agg(message_id ORDER BY died_at DESC))[1] AS example
+	FROM (SELECT * FROM jetbox.dead_letter ORDER BY died_at DESC LIMIT nullif(@among, 0)) d
+	WHERE` + filterSQL + `
+	GROUP BY consumer, subject, reason)
+SELECT consumer, subject, plain AS reason, (array_agg(real ORDER BY last DESC))[1] AS newest, min(real) = max(real) AS alike,
+	sum(letters)::bigint AS letters, min(first) AS first, max(last) AS last, (array_agg(example ORDER BY last DESC))[1] AS example
+FROM exact
 GROUP BY 1, 2, 3
 ORDER BY letters DESC, last DESC
 LIMIT 1000`

@@ -50,6 +50,7 @@ type Dashboard struct {
 	large        shared[payload]
 	keys         keyring
 	mux          *http.ServeMux
+	timeout      time.Duration // for one page
 }
 
 // MaxConns is how many connections a Dashboard and its Watcher need.
@@ -64,7 +65,7 @@ func New(db *pgxpool.Pool, cfg Config) (*Dashboard, error) {
 		cfg.Consumers = []string{"worker"}
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	d := &Dashboard{db: db, cfg: cfg, log: cfg.Logger, mux: http.NewServeMux()}
+	d := &Dashboard{db: db, cfg: cfg, log: cfg.Logger, mux: http.NewServeMux(), timeout: pageTimeout}
 	for _, r := range d.routes() {
 		d.mux.HandleFunc(r.pattern, d.page(r))
 	}
@@ -148,7 +149,7 @@ type answer struct {
 // page answers those who have the route's scope.
 func (d *Dashboard) page(of route) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), pageTimeout)
+		ctx, cancel := context.WithTimeout(r.Context(), d.timeout)
 		defer cancel()
 		v, err := d.admit(w, r.WithContext(ctx), of.scope)
 		if err != nil {

@@ -1,6 +1,7 @@
 package dashboard_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -34,6 +35,8 @@ func TestMain(m *testing.M) { testenv.Main(m) }
 
 // installation is a dashboard over a database and a broker of the test's own.
 type installation struct {
+	pageTimeout time.Duration // for the next call of serve; zero means no practical limit
+
 	t     *testing.T
 	db    *pgxpool.Pool
 	nats  string
@@ -55,7 +58,7 @@ func (i *installation) as(role string) *pgxpool.Pool {
 	i.t.Helper()
 	cfg := i.db.Config().Copy()
 	cfg.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
-		_, err := conn.Exec(ctx, "SET ROLE "+role)
+		_, err := conn.Exec(ctx, "SET statement_timeout = 0; SET ROLE "+role)
 		return err
 	}
 	db, err := pgxpool.NewWithConfig(i.t.Context(), cfg)
@@ -82,6 +85,7 @@ func (i *installation) serve(db *pgxpool.Pool, change ...func(*dashboard.Config)
 	if err != nil {
 		t.Fatal(err)
 	}
+	d.SetTimeout(cmp.Or(i.pageTimeout, time.Minute)) // the machine may be busy
 	mux := http.NewServeMux()
 	a.Mount(mux)
 	mux.Handle("/", d)

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/chromedp/chromedp"
 
@@ -28,6 +29,8 @@ func loseTheServer(t *testing.T, i *installation, b *browser) {
 }
 
 func openInAnOutage(t *testing.T, i *installation, b *browser) {
+	i.pageTimeout = 3 * time.Second
+	i.serve(i.as("jetbox_api"))
 	tx, err := i.db.Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
