@@ -147,7 +147,7 @@ func (w *Worker) accept(ctx context.Context, c *broker.Connection, s *session, d
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, 10*time.Second)
 		return
 	}
-	d.MayBeAtWork = d.Redelivered() || c.IsYoung() || d.MayPredate(c.Since)
+	d.MayBeEarly = d.Redelivered() || c.IsYoung() || d.MayPredate(c.Since)
 	d.AfterCrash = s.receive(d, c.Since)
 	before := c.Since // only an earlier connection can have brought what is new on this one
 	if d.Redelivered() {
@@ -158,7 +158,7 @@ func (w *Worker) accept(ctx context.Context, c *broker.Connection, s *session, d
 		return
 	}
 	w.admission.Admit(d)
-	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsClosed() {
+	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked() {
 		calls.Put(d)
 	} else {
 		batches.Put(d)

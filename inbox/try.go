@@ -62,7 +62,7 @@ func Try(ctx context.Context, tx pgx.Tx, consumer string, h Handler, m *nats.Msg
 
 func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store) (Outcome, error) {
 	var b pgx.Batch
-	inbox.Look(&b, []*delivery.Delivery{d})
+	inbox.Load(&b, []*delivery.Delivery{d})
 	b.Queue(store.SavepointSQL)
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return Outcome{}, fmt.Errorf("look up: %w", err)
@@ -75,17 +75,22 @@ func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store
 	if err := t.Run(ctx, t.Triage([]*delivery.Delivery{d}), nil); err != nil {
 		return Outcome{}, err
 	}
-	switch {
-	case len(t.Settled) > 0:
+	var done, awaited []*delivery.Delivery
+	switch d.Conclude(); d.Outcome.Kind {
+	case delivery.Succeeded, delivery.Declined:
+		done = t.Finished
+	case delivery.Awaiting:
+		awaited = t.Finished
+	case delivery.Duplicate, delivery.AlreadyDead:
 		return Outcome{Verdict: Duplicate}, nil
-	case len(t.Failed) > 0:
+	case delivery.Retry, delivery.Deferred, delivery.Dead:
 		return outcomeOf(d), nil
+	default: // it is waiting in Postgres, so there is nothing to record
 	}
 	var last pgx.Batch
-	done, awaited := delivery.ByAnswer(t.Ran)
 	inbox.Record(&last, done)
 	inbox.Await(&last, awaited)
-	inbox.TakeSteps(&last, done, nil)
+	inbox.TakeSteps(&last, done, nil, nil)
 	if err := tx.SendBatch(ctx, &last).Close(); err != nil {
 		return Outcome{}, fmt.Errorf("record: %w", err)
 	}
@@ -101,7 +106,7 @@ func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store
 
 func outcomeOf(d *delivery.Delivery) Outcome {
 	o := Outcome{Verdict: Retry, Err: d.Failure}
-	if d.IsLast() {
+	if d.Outcome.Kind == delivery.Dead {
 		o.Verdict = Dead
 	} else if e, ok := errors.AsType[*verdict.RetryError](d.Failure); ok {
 		o.After = e.After

@@ -47,7 +47,7 @@ func (w *Worker) lookUp(ctx context.Context) error {
 	db := w.postgres.Pool
 	err := database.Transact(ctx, db, func(tx pgx.Tx) error {
 		var b pgx.Batch
-		store.Store{Consumer: w.cfg.Consumer}.Look(&b, nil) // is this role allowed to, and does the schema have it?
+		store.Store{Consumer: w.cfg.Consumer}.Load(&b, nil) // is this role allowed to, and does the schema have it?
 		return tx.SendBatch(ctx, &b).Close()
 	})
 	if err != nil {

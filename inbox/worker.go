@@ -73,7 +73,7 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 		AckWait: cfg.AckWait, Capacity: w.capacity, OwnStream: cfg.OwnStream, Registry: w.consumers, Metrics: m, Log: log,
 		Crowd: func(crowded bool) {
 			for _, h := range w.admission.Handlers {
-				h.Judge.Crowd(crowded)
+				h.Judge.SetSaturated(crowded)
 			}
 		},
 	})

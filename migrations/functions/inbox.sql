@@ -90,19 +90,24 @@ BEGIN
 	WHERE i.inhparent = 'jetbox.inbox'::pg_catalog.regclass AND c.relname ~ '^inbox_[0-9]{8}$';
 END $$;
 
--- known returns what the inbox knows of ids, whose days are given with them:
--- which consumer_name has done, which are its dead letters, and which it has tried, with
--- the number and the error of the last attempt that failed. trying is how long ago the first one failed, and tried how long after the first
--- one the last one failed. Those that wait for an answer are awaited. cursor has in error where the next attempt goes on. What another consumer of a work queue has
--- done is done for all of them. Messages that it may be about to do are shared.
+-- inbox_state returns what the inbox knows about the messages ids, whose partition keys are in days. A new message has no row. Other
+-- messages have one row for each kind of fact that applies:
+--
+--   done      consumer_name, or another consumer of the same work queue, has finished the message
+--   dead      the message is a dead letter
+--   tried     an attempt has failed or was deferred. attempt and error describe the latest one. failing_for is the time since the first
+--             failure or deferral, and failure_span the time from then to the latest failure.
+--   awaited   the message is waiting for an answer from outside
+--   answered  its answer has arrived before the handler has finished. error is empty if the work succeeded.
+--   cursor    an earlier attempt has saved cursor
+--   shared    another consumer of the work queue may be running the message
 --
 -- Every batch of a worker asks this, and most of its messages are new. So this first asks of which there is anything, and only of those how
 -- they ended. The IDs of a batch begin with nearly the same time, so one look at their range usually shows that none has failed or is dead.
 -- OFFSET 0 and LIMIT 1 make Postgres look into an index once for each ID. Otherwise it might scan a partition that was empty when it was
 -- analyzed. The plan is made once in a session, because making it takes ten times as long as running it.
-DROP FUNCTION IF EXISTS jetbox.known(text, uuid[], date[]);
-CREATE FUNCTION jetbox.known(consumer_name text, ids uuid[], days date[])
-RETURNS TABLE (id uuid, state text, attempt int, error text, trying interval, tried interval)
+CREATE OR REPLACE FUNCTION jetbox.inbox_state(consumer_name text, ids uuid[], days date[])
+RETURNS TABLE (id uuid, kind text, attempt int, error text, cursor text, failing_for interval, failure_span interval)
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
 	names CONSTANT text[] := jetbox.same_queue(consumer_name);
@@ -115,33 +120,42 @@ DECLARE
 				THEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id OFFSET 0) END);
 BEGIN
 	IF have <> '{}' THEN
-		RETURN QUERY SELECT e.id, CASE e.ended_as WHEN 'dead' THEN 'dead' ELSE 'done' END, 0, '', interval '0', interval '0' FROM jetbox.how_ended(have, ARRAY[consumer_name], NULL) e;
-		RETURN QUERY SELECT k.id, 'dead', 0, '', interval '0', interval '0' FROM unnest(have) AS k (id) -- the relay found it too old for the inbox
+		RETURN QUERY SELECT e.id, CASE e.ended_as WHEN 'dead' THEN 'dead' ELSE 'done' END, 0, '', '', interval '0', interval '0' FROM jetbox.how_ended(have, ARRAY[consumer_name], NULL) e;
+		RETURN QUERY SELECT k.id, 'dead', 0, '', '', interval '0', interval '0' FROM unnest(have) AS k (id) -- the relay found it too old for the inbox
 		WHERE CASE WHEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id AND d.consumer = '$relay' OFFSET 0)
 			THEN NOT jetbox.inbox_covers(jetbox.inbox_day(k.id)) END;
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id BETWEEN lowest AND highest) THEN
-		RETURN QUERY SELECT k.id, 'tried', last.attempt, last.error, coalesce(clock_timestamp() - first.failed_at, '0'), coalesce(last.failed_at - first.failed_at, '0')
+		RETURN QUERY SELECT k.id, 'tried', last.attempt, last.error, '', clock_timestamp() - first.at, CASE last.attempt WHEN 0 THEN '0' ELSE last.failed_at - first.at END
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
 			SELECT f.attempt, f.error, f.failed_at FROM jetbox.failed_attempt f
 			WHERE f.message_id = k.id AND f.consumer = consumer_name ORDER BY f.attempt DESC LIMIT 1) AS last
-		LEFT JOIN LATERAL ( -- attempt 0 is none: the handler was busy
-			SELECT f.failed_at FROM jetbox.failed_attempt f
-			WHERE f.message_id = k.id AND f.consumer = consumer_name AND f.attempt > 0 ORDER BY f.attempt LIMIT 1) AS first ON true;
+		CROSS JOIN LATERAL ( -- attempt 0 records a deferral, which may have come before or after the first failure
+			SELECT min(f.at) AS at FROM (SELECT coalesce(f.deferred_since, f.failed_at) AS at FROM jetbox.failed_attempt f
+				WHERE f.message_id = k.id AND f.consumer = consumer_name ORDER BY f.attempt LIMIT 2) f) AS first;
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.awaited) THEN
-		RETURN QUERY SELECT a.*, interval '0', interval '0' FROM jetbox.known_answers(consumer_name, ids) a;
+		RETURN QUERY SELECT a.*, '', interval '0', interval '0' FROM jetbox.known_answers(consumer_name, ids) a;
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.kept_cursor) THEN
-		RETURN QUERY SELECT c.message_id, 'cursor', 0, c.cursor, interval '0', interval '0'
+		RETURN QUERY SELECT c.message_id, 'cursor', 0, '', c.cursor, interval '0', interval '0'
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (SELECT * FROM jetbox.kept_cursor c WHERE c.message_id = k.id AND c.consumer = consumer_name OFFSET 0) c;
 	END IF;
 	IF cardinality(names) > 1 THEN
-		RETURN QUERY SELECT s.id, 'shared', 0, '', interval '0', interval '0' FROM jetbox.shared(consumer_name, ids) AS s (id);
+		RETURN QUERY SELECT s.id, 'shared', 0, '', '', interval '0', interval '0' FROM jetbox.shared(consumer_name, ids) AS s (id);
 	END IF;
+END $$;
+
+-- known is inbox_state for the workers of earlier releases, which expect the cursor in the column error.
+DROP FUNCTION IF EXISTS jetbox.known(text, uuid[], date[]);
+CREATE FUNCTION jetbox.known(consumer_name text, ids uuid[], days date[])
+RETURNS TABLE (id uuid, state text, attempt int, error text, trying interval, tried interval) LANGUAGE plpgsql STABLE AS $$
+BEGIN
+	RETURN QUERY SELECT s.id, s.kind, s.attempt, s.error || s.cursor, CASE s.attempt WHEN 0 THEN '0' ELSE s.failing_for END, s.failure_span
+	FROM jetbox.inbox_state(consumer_name, ids, days) s;
 	-- A worker of the second release is recognized by its statement. The third release has the same one, and sets jetbox.row_security before.
 	IF starts_with(current_query(), 'SELECT id, state, attempt, error FROM jetbox.known(') AND coalesce(current_setting('jetbox.row_security', true), '') = '' THEN
-		RETURN QUERY SELECT s.id, 'done', 0, '', interval '0', interval '0' FROM unnest(jetbox.spare_large(names, ids)) AS s (id);
+		RETURN QUERY SELECT s.id, 'done', 0, '', interval '0', interval '0' FROM unnest(jetbox.spare_large(jetbox.same_queue(consumer_name), ids)) AS s (id);
 	END IF;
 END $$;
 
@@ -329,7 +343,7 @@ REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.kee
 	jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),
 	jetbox.fail(text, text, text, text, bytea, json, int, interval) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.keep_inbox() TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.known(text, uuid[], date[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.inbox_state(text, uuid[], date[]), jetbox.known(text, uuid[], date[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_weeks() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator, jetbox_producer;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_covers(date), jetbox.inbox_day(uuid) TO jetbox_relay, jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),

@@ -1,14 +1,14 @@
 -- Long waits between two attempts.
 
--- postpone keeps messages in Postgres until their next attempt, and returns those that it keeps. In the stream each would take one of the
--- places that their consumer has for messages in hand, and with enough of them the others stand still. Here one costs a row.
+-- postpone stores messages in Postgres until their next attempt, and returns the IDs of those that it has stored. ScheduleRetries in
+-- inbox/internal/store/retry.go describes all the places where a retry can wait, and has the thresholds.
 --
--- At its time, the relay publishes a message of a work queue again, as one that has got its turn. The readers of any other stream would get a
--- copy for each attempt. So its message rests in jetbox.postponed, and the workers of the consumer take it from there. They look seldom, so
--- this is for waits of more than five minutes, and for messages that come from there. The broker delivers the others again.
-DROP FUNCTION IF EXISTS jetbox.postpone(uuid[], text[], text[], text[], text[], bytea[], text[], text[], interval[]);
+-- A message of a work queue goes into jetbox.waiting, from where the relay publishes it again. Any other message goes into
+-- jetbox.postponed if its delay exceeds own_after, or if it came from there. The default of own_after is for workers of the previous release.
+DROP FUNCTION IF EXISTS jetbox.postpone(uuid[], text[], text[], text[], text[], bytea[], text[], text[], interval[]),
+	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[]);
 CREATE OR REPLACE FUNCTION jetbox.postpone(consumer text, ids uuid[], subjects text[], keys text[], headers text[], payloads text[], bytes bytea[], content_types text[],
-	streams text[], seqs bigint[], stored timestamptz[], delays interval[]) RETURNS SETOF uuid
+	streams text[], seqs bigint[], stored timestamptz[], delays interval[], own_after interval DEFAULT '5 minutes') RETURNS SETOF uuid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_column
 BEGIN
@@ -29,7 +29,7 @@ BEGIN
 	), own AS (
 		INSERT INTO jetbox.postponed AS p (message_id, consumer, due_at, stream, stream_seq, stored_at, subject, key, headers, payload, payload_bytes, content_type)
 		SELECT m.id, postpone.consumer, m.due_at, m.stream, m.seq, m.stored_at, m.subject, nullif(m.key, ''), m.header::json, m.payload::json, m.body, nullif(m.content_type, '')
-		FROM m WHERE NOT m.by_relay AND (m.delay > interval '5 minutes'
+		FROM m WHERE NOT m.by_relay AND (m.delay > own_after
 			OR EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = m.id AND p.consumer = postpone.consumer OFFSET 0)) ORDER BY m.id
 		ON CONFLICT (message_id, consumer) DO UPDATE SET due_at = excluded.due_at
 		RETURNING message_id)
@@ -71,9 +71,9 @@ BEGIN
 	RETURN cardinality(found);
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[]),
+REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[]),
+GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int) TO jetbox_worker;
 
 -- next_look returns when give_turns has to look next, or NULL if nothing waits for its time. There are few patterns and many lines, so it

@@ -26,7 +26,7 @@ BEGIN
 		RAISE EXCEPTION 'jetbox.progress was called in the transaction that has claimed the message' USING ERRCODE = 'invalid_transaction_state',
 			HINT = 'Call it on another connection: others see only what is committed. A SQL function of jetbox worker calls jetbox.progress(m, percent, note).';
 	END IF;
-	IF EXISTS (SELECT FROM jetbox.known(progress.consumer, ARRAY[this], ARRAY[jetbox.inbox_day(this)]) k WHERE k.state IN ('done', 'dead', 'awaited')) THEN
+	IF EXISTS (SELECT FROM jetbox.inbox_state(progress.consumer, ARRAY[this], ARRAY[jetbox.inbox_day(this)]) k WHERE k.kind IN ('done', 'dead', 'awaited')) THEN
 		DELETE FROM jetbox.running r WHERE r.message_id = this AND r.consumer = progress.consumer;
 		RETURN false;
 	END IF;

@@ -19,7 +19,7 @@ func TestInflight_AsksOnlyForWhatThereIsRoomFor(t *testing.T) {
 		f := newInflight(10)
 		var ds []*delivery.Delivery
 		for range 10 {
-			d := &delivery.Delivery{Msg: &fakeMsg{}}
+			d := &delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{}}}
 			ds = append(ds, d)
 			f.add(d)
 		}
@@ -47,7 +47,7 @@ func TestInflight_WaitsWhileTooManyBytesAreInHand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newInflight(10)
 		f.maxBytes = 100
-		d := &delivery.Delivery{Msg: &fakeMsg{data: make([]byte, 100)}}
+		d := &delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{data: make([]byte, 100)}}}
 		f.add(d)
 		waited := make(chan struct{})
 		go func() { f.waitForBytes(t.Context()); close(waited) }()
@@ -69,7 +69,7 @@ func TestInflight_CountsNoFailureOfWhatIsSettledMeanwhile(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newInflight(10)
-			f.add(&delivery.Delivery{Msg: &fakeMsg{progress: err}, Arrived: time.Now()})
+			f.add(&delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{progress: err}, Arrived: time.Now()}})
 			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 			defer cancel()
 			failures := 0

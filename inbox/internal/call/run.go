@@ -31,8 +31,8 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]
 	return results, err
 }
 
-// RunOutside calls the handler of d outside of a transaction, and sets the outcome of d. If the context open is done, it
-// does not call the handler, and d stays undecided. The call stays in the list until the caller has tried to commit its
+// RunOutside calls the handler of d outside of a transaction, and finishes d. If the context open is done, it
+// does not call the handler, and d stays unfinished. The call stays in the list until the caller has tried to commit its
 // outcome and calls unlist. Until that COMMIT, only the list keeps another delivery of the message from repeating the call.
 func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unlist func()) {
 	call, results, err := c.run(ctx, open, nil, []*delivery.Delivery{d})
@@ -41,9 +41,9 @@ func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unl
 	case errors.Is(err, errNotStarted):
 	case err != nil:
 		call.failed.Store(true)
-		d.Decide(nil, d.Blame(d.Handler.Judge.Interpret(err, d.MetFailure())))
+		d.Finish(nil, d.Blame(d.Handler.Judge.Interpret(err, d.HasFailedBefore())))
 	default:
-		d.Decide(results[0], nil)
+		d.Finish(results[0], nil)
 	}
 	return call.unlist
 }

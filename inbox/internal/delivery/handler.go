@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"math"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -57,22 +58,16 @@ func (h Handler) Ready(worker Limits, retryDelay verdict.RetryDelay, log *slog.L
 	return &h
 }
 
-// givesUpAfter reports whether a message is a dead letter that still fails so long after its first attempt.
-func (h *Handler) givesUpAfter(d time.Duration) bool {
-	return h.Limits.GiveUpAfter > 0 && d >= h.Limits.GiveUpAfter
-}
+// expired reports whether a message that has been failing for d gets no further attempt.
+func (l Limits) expired(d time.Duration) bool { return l.GiveUpAfter > 0 && d >= l.GiveUpAfter }
 
-// Stops returns why none of ds may run now, or nil. A message whose time is over has its last attempt even if the handler fails for
-// all alike.
-func (h *Handler) Stops(ds ...*Delivery) error {
-	return h.Judge.Stops(func() []string {
-		return Column(ds, func(d *Delivery) string {
-			if h.givesUpAfter(d.trying) {
-				return ""
-			}
-			return d.LastError
-		})
-	})
+// Blocks returns the error of the circuit breaker that blocks a call for ds, or nil. A message that has reached its GiveUpAfter
+// gets its last attempt even while a breaker is open.
+func (h *Handler) Blocks(ds ...*Delivery) error {
+	if slices.ContainsFunc(ds, func(d *Delivery) bool { return h.Limits.expired(d.FailingFor) }) {
+		return nil
+	}
+	return h.Judge.Blocks(func() []string { return Column(ds, func(d *Delivery) string { return d.LastError }) })
 }
 
 // Label returns the subject in metrics; empty for what no handler wants.

@@ -33,16 +33,6 @@ func Dates(ds []*Delivery) []pgtype.Date {
 	return Column(ds, func(d *Delivery) pgtype.Date { return d.Day })
 }
 
-// ByAnswer divides messages that were run into those that are done, and those that wait for an answer from outside. A handler that
-// says no at once needs no other answer.
-func ByAnswer(ran []*Delivery) (done, awaited []*Delivery) {
-	waits := func(d *Delivery) bool { return d.AnswersLater() && !d.Declined }
-	if awaited = Those(ran, waits); len(awaited) == 0 {
-		return ran, nil
-	}
-	return Those(ran, func(d *Delivery) bool { return !waits(d) }), awaited
-}
-
 // Args returns the columns of jetbox.message for ds: id, subject, key, headers, payload, payload_bytes, content_type and
 // attempt. It also returns the payloads alone: nil for a message that has payload_bytes.
 func Args(ds []*Delivery) (args []any, payloads []*string) {

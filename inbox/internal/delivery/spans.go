@@ -13,15 +13,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/tracing"
 )
 
-// The outcomes of a delivery, as metrics and spans name them.
-const (
-	OutcomeCommitted = "committed"
-	OutcomeDuplicate = "duplicate"
-	OutcomeRetry     = "retry"
-	OutcomeDead      = "dead"
-	OutcomeReturned  = "returned"
-)
-
 // Traced returns the context for a call that handles ds. That of a single message carries its trace.
 func Traced(ctx context.Context, ds []*Delivery) context.Context {
 	for _, d := range ds {

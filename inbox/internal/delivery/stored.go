@@ -24,10 +24,7 @@ type Stored struct {
 // Delivery returns the delivery of a message that NATS has not delivered. turn is that of the message that it came with.
 func (s *Stored) Delivery(meta *jetstream.MsgMetadata, turn string) (*Delivery, error) {
 	msg := &kept{subject: s.Subject, data: s.PayloadBytes}
-	d := &Delivery{
-		Msg: msg, Day: DayOf(s.MessageID), Attempt: 1, Arrived: time.Now(), Meta: meta,
-		Env: wire.Envelope{ID: s.MessageID, Turn: turn, Key: s.Key, ContentType: s.ContentType, Headers: nats.Header{}},
-	}
+	d := newDelivery(msg, meta, wire.Envelope{ID: s.MessageID, Turn: turn, Key: s.Key, ContentType: s.ContentType, Headers: nats.Header{}})
 	if s.Payload != nil {
 		msg.data = []byte(*s.Payload)
 	} else if s.ContentType == "" {

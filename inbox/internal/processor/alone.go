@@ -43,7 +43,7 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 // releaseTurn frees the turn that was passed on from the delivery named first. A redelivery of that message would also
 // free it, but the NATS server may be gone.
 func (p *Processor) releaseTurn(ctx context.Context, first *delivery.Delivery) {
-	err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.EndTurns(b, []*delivery.Delivery{first}, nil) })
+	err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.EndTurns(b, []*delivery.Delivery{first}) })
 	if err != nil {
 		p.Log.LogAttrs(ctx, slog.LevelDebug, "could not release a turn, so the next message is delayed", first.Attrs(err)...)
 	}
@@ -70,17 +70,17 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 			return transact.ErrHalt
 		}
 	}
-	if d.Unaccounted() && d.State == delivery.New && !d.Decided {
+	if d.Unaccounted() && d.State == delivery.New && !d.Finished {
 		if err := p.noteAttempt(ctx, d); err != nil {
 			return err
 		}
 	}
 	run := p.attempt
-	if d.IsLarge() && !d.Decided && d.State == delivery.New {
+	if d.IsLarge() && !d.Finished && d.State == delivery.New {
 		run = p.attemptLarge
 	}
 	err := run(ctx, d)
-	if d.Noted && (err != nil || d.State == delivery.NotYet) { // else the transaction has removed the record, or written the failure into it
+	if d.Noted && (err != nil || d.State == delivery.Parked) { // else the transaction has removed the record, or written the failure into it
 		p.removeAttempt(ctx, d)
 	}
 	return err
@@ -88,10 +88,9 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 
 // noteAttempt puts an attempt on record that is about to begin.
 func (p *Processor) noteAttempt(ctx context.Context, d *delivery.Delivery) error {
-	d.Failure = nil // of a run that was undone
 	err := p.Postgres.Insist(p.Open, func() error {
 		err := database.Transact(ctx, p.Postgres.Pool, func(tx pgx.Tx) error {
-			return p.Inbox.NoteAttempts(ctx, tx, []*delivery.Delivery{d})
+			return p.Inbox.RecordStart(ctx, tx, d)
 		})
 		if err == nil && d.HasTurn() && d.Head == nil {
 			err = successors.Part(ctx, p.Postgres.Pool, d)
@@ -129,7 +128,7 @@ func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) error {
 	if d.RunsOutside() {
 		unlist := p.Calls.RunOutside(ctx, p.Open, d)
 		defer unlist()
-		if !d.Decided {
+		if !d.Finished {
 			return transact.ErrHalt
 		}
 		if ctx.Err() != nil && d.Failure != nil {
@@ -146,12 +145,12 @@ func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) error {
 		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrSettled): // the inbox has it now
 		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrForgotten):
 			d.Refuse(verdict.ErrForgotten)
-		case ok && (d.Decided || !o.Blames || !d.BreaksPostgres()):
+		case ok && (d.Finished || !o.Blames || !d.BreaksPostgres()):
 			return err
 		case ok && o.Lost:
-			d.Decide(nil, fmt.Errorf("%s: %w", delivery.Unfinished, err))
+			d.Finish(nil, fmt.Errorf("%s: %w", delivery.Unfinished, err))
 		default:
-			d.Decide(nil, err)
+			d.Finish(nil, err)
 		}
 		// How d ends is known now. This transaction writes it down, and runs no handler.
 		_, err = p.transact(ctx, transact.Alone, []*delivery.Delivery{d})

@@ -88,7 +88,7 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 			switch {
 			case seen[d.Env.ID]: // another delivery of the same message
 				copies = append(copies, d)
-			case d.Redelivered() || d.Decided: // it may fail again, or is a dead letter already
+			case d.Redelivered() || d.Finished: // it may fail again, or is a dead letter already
 				careful = append(careful, d)
 			default:
 				first = append(first, d)
@@ -186,13 +186,14 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 		if len(along) > 0 {
 			t.KeepLocks()
 		}
-		todo, t.Settled, err = append(todo, along...), append(t.Settled, settled...), failure
+		todo, t.Finished, err = append(todo, along...), append(t.Finished, settled...), failure
 	}
 	if err == nil {
 		err = t.Run(ctx, todo, enough)
 	}
+	var s *settlement
 	if err == nil {
-		err = p.commit(ctx, t)
+		s, err = p.commit(ctx, t)
 	}
 	if err != nil {
 		err = t.Undo(ctx, ds, err)
@@ -203,8 +204,8 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 		return t, err
 	}
 	p.Postgres.NoteOutage(nil)
-	p.Metrics.Committed(t.Ran, time.Since(start))
-	p.settle(ctx, t)
+	p.Metrics.Committed(s.succeeded(), time.Since(start))
+	p.settle(ctx, s)
 	return t, nil
 }
 

@@ -11,123 +11,180 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// commit writes down how each message of t has ended, and commits that together with the effects.
-func (p *Processor) commit(ctx context.Context, t *transact.Transaction) error {
-	if err := p.heedAnswers(ctx, t); err != nil {
-		return fmt.Errorf("%w: %w", verdict.ErrRecord, err)
-	}
-	var dead, again []*delivery.Delivery
-	for _, d := range t.Failed {
-		if d.IsLast() {
-			dead = append(dead, d)
-		} else {
-			d.Delay, d.Waits, again = d.DelayAfter(d.Failure), false, append(again, d)
-		}
-	}
-	wasTried := func(d *delivery.Delivery) bool { return !d.IsRefused() }
-	if len(t.Failed) > 0 {
-		err := database.Exec(ctx, t.Tx, "settings", database.OursSQL)
-		if err == nil {
-			err = p.Inbox.NoteAttempts(ctx, t.Tx, delivery.Those(t.Failed, wasTried))
-		}
-		if err == nil {
-			err = p.Inbox.AddDeadLetters(ctx, t.Tx, dead)
-		}
-		if err != nil {
-			return fmt.Errorf("%w: %w", verdict.ErrRecord, err)
-		}
-	}
-	var end pgx.Batch
-	end.Queue(database.OursSQL)
-	p.Inbox.Check(&end, delivery.Those(dead, wasTried)) // the inbox may have no partition for what was refused
-	if len(t.Settled)+len(t.Ran)+len(t.Failed) > 0 {
-		done, awaited := delivery.ByAnswer(t.Ran)
-		p.Inbox.Record(&end, done)
-		p.Inbox.Await(&end, awaited)
-		p.Inbox.Forget(&end, slices.Concat(t.Settled, done, dead)) // AddDeadLetters has copied the attempts into the letters
-		p.Inbox.KeepLogs(&end, t.Ran, t.Failed)
-		p.Inbox.EndPostponed(&end, slices.Concat(t.Settled, t.Ran, dead))
-		p.Inbox.KeepCursors(&end, t.Failed, func(d *delivery.Delivery) *string { return d.StoppedAt })
-		p.Inbox.EndCursors(&end, done)
-		p.Inbox.TakeSteps(&end, done, dead)
-		p.Inbox.EndPayloads(&end, done)
-		p.Successors.ShowTurns(&end, t.Ran)
-		p.Inbox.Postpone(&end, again)
-		if p.Open.Err() != nil || !p.Successors.PassTurn(&end, t.Ran) {
-			p.Inbox.EndTurns(&end, slices.Concat(t.Settled, done), again)
-		}
-	}
-	for _, d := range again {
-		if d.Noted && d.IsBusy() {
-			p.Inbox.RemoveAttempt(&end, d)
-		}
-	}
-	defer p.Queue.Committing()() // another batch may begin while this one commits
-	return t.Commit(ctx, &end)
+// settlement groups the deliveries of a transaction by what is written for them, and by what NATS is told after the COMMIT.
+type settlement struct {
+	done     []*delivery.Delivery // get a row in the inbox
+	awaiting []*delivery.Delivery // get a row in jetbox.awaited
+	retried  []*delivery.Delivery // get a failed attempt and a time for the next one
+	dead     []*delivery.Delivery // get a failed attempt and a dead letter
+	earlier  []*delivery.Delivery // had ended before, and only have leftovers to remove
+
+	ack, nak, term []*delivery.Delivery
+	parked         map[*delivery.Delivery]bool // retries that Postgres has taken over, which are acknowledged instead
 }
 
-// heedAnswers moves the failed messages to those that ran whose answer has come from outside: the work was begun, and the
-// answer says how it ended. A handler in the transaction runs again if it may, because its own effects are undone.
-func (p *Processor) heedAnswers(ctx context.Context, t *transact.Transaction) error {
-	asked := delivery.Those(t.Failed, (*delivery.Delivery).AnswersLater)
-	if len(asked) == 0 {
-		return nil
-	}
-	done, err := p.Inbox.AnsweredEarly(ctx, t.Tx, asked)
-	if err != nil {
-		return err
-	}
-	for _, d := range done {
-		if d.Handler.Outside || d.IsLast() {
-			d.Decide(nil, nil)
-			t.Ran = append(t.Ran, d)
+// newSettlement decides the outcome of each of ds.
+func newSettlement(ds []*delivery.Delivery) *settlement {
+	s := &settlement{}
+	for _, d := range ds {
+		d.Conclude()
+		switch d.Outcome.Kind {
+		case delivery.Succeeded, delivery.Declined:
+			s.done, s.ack = append(s.done, d), append(s.ack, d)
+		case delivery.Awaiting:
+			s.awaiting, s.ack = append(s.awaiting, d), append(s.ack, d)
+		case delivery.Retry, delivery.Deferred:
+			s.retried, s.nak = append(s.retried, d), append(s.nak, d)
+		case delivery.Dead:
+			s.dead, s.term = append(s.dead, d), append(s.term, d)
+		case delivery.Duplicate:
+			s.earlier, s.ack = append(s.earlier, d), append(s.ack, d)
+		case delivery.AlreadyDead:
+			s.earlier, s.term = append(s.earlier, d), append(s.term, d)
+		case delivery.Superseded:
+			s.ack = append(s.ack, d)
+		case delivery.Returned:
+			s.nak = append(s.nak, d)
 		}
 	}
-	t.Failed = delivery.Those(t.Failed, func(d *delivery.Delivery) bool { return d.Failure != nil })
+	return s
+}
+
+// succeeded returns the deliveries whose handler returned without an error.
+func (s *settlement) succeeded() []*delivery.Delivery { return slices.Concat(s.done, s.awaiting) }
+
+func (s *settlement) failed() []*delivery.Delivery { return slices.Concat(s.retried, s.dead) }
+
+func wasAttempted(d *delivery.Delivery) bool { return !d.IsRefused() }
+
+// commit records the outcome of each finished delivery of t, and commits that together with the handlers' effects. If no
+// message has failed, this takes a single round trip.
+func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settlement, error) {
+	if err := p.applyEarlyAnswers(ctx, t); err != nil { // an answer can change an outcome, so this comes first
+		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
+	}
+	s := newSettlement(t.Finished)
+	attempts, err := p.recordFailures(ctx, t, s)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
+	}
+	var b pgx.Batch
+	t.Reclaim(&b)
+	if len(s.done)+len(s.awaiting)+len(s.retried)+len(s.dead)+len(s.earlier) > 0 {
+		// The inbox comes first. If another worker has finished a message, this transaction then fails on the primary key
+		// before it has locked any other rows of that message.
+		p.recordEnds(&b, s)
+		p.updateLeftovers(&b, s)
+		p.Inbox.TakeSteps(&b, s.done, s.dead, attempts)
+		p.Inbox.EndPayloads(&b, s.done)
+		p.releaseTurns(&b, s, len(t.Finished) == 1)
+		s.parked = p.Inbox.ScheduleRetries(&b, s.retried)
+	}
+	defer p.Queue.Committing()() // another batch may begin while this one commits
+	return s, t.Commit(ctx, &b)
+}
+
+// applyEarlyAnswers handles failed deliveries whose answer has already arrived from outside: the work was started after all, so
+// the answer decides how it ended. A handler that runs in the transaction is retried anyway if it has an attempt left, because
+// its own effects were rolled back.
+func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transaction) error {
+	failed := delivery.Those(t.Finished, func(d *delivery.Delivery) bool {
+		return d.State == delivery.New && d.Failure != nil && d.AnswersLater()
+	})
+	if len(failed) == 0 {
+		return nil
+	}
+	var b pgx.Batch
+	t.Reclaim(&b)
+	p.Inbox.EarlyAnswers(&b, failed, func(d *delivery.Delivery, failure error) {
+		if failure != nil {
+			d.Failure = failure
+		} else if d.Handler.Outside || d.IsLastAttempt() {
+			d.Finish(nil, nil)
+		}
+	})
+	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
+		return fmt.Errorf("early answers: %w", err)
+	}
 	return nil
 }
 
-// settle tells the broker how each message of t has ended, once that is committed.
-func (p *Processor) settle(ctx context.Context, t *transact.Transaction) {
-	for _, d := range t.Ran {
-		d.Handler.Judge.Done()
-		if d.Next == nil || d.Head != nil { // else the broker keeps it for those that follow
-			p.Broker.Ack(ctx, d, delivery.OutcomeCommitted)
-		}
+// recordFailures writes the failed attempts and then the dead letters, which contain copies of them. It returns the number of
+// attempts in each dead letter.
+func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction, s *settlement) (map[*delivery.Delivery]int, error) {
+	failed := s.failed()
+	if len(failed) == 0 {
+		return nil, nil
 	}
-	for _, d := range t.Settled {
-		if d.State == delivery.Dead {
-			p.Broker.Terminate(ctx, d, delivery.OutcomeDuplicate, "already a dead letter")
-			continue
-		}
-		p.Broker.Ack(ctx, d, delivery.OutcomeDuplicate)
+	var b pgx.Batch
+	t.Reclaim(&b)
+	p.Inbox.RecordFailures(&b, delivery.Those(failed, wasAttempted))
+	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
+		return nil, fmt.Errorf("note attempts: %w", err)
 	}
-	for _, d := range t.NotYet {
-		p.Broker.Ack(ctx, d, delivery.OutcomeReturned)
-	}
-	p.Broker.GiveBack(ctx, t.AtWork, delivery.AskAgain)
-	for _, d := range t.Failed {
-		p.settleFailed(ctx, d)
-	}
+	return p.Inbox.AddDeadLetters(ctx, t.Tx, s.dead)
 }
 
-func (p *Processor) settleFailed(ctx context.Context, d *delivery.Delivery) {
-	if d.IsLast() {
-		p.Log.LogAttrs(ctx, slog.LevelError, "message is a dead letter", d.Attrs(d.Reason())...)
-		p.Broker.Terminate(ctx, d, delivery.OutcomeDead, d.Reason().Error())
+// recordEnds queues the writes that make each message end exactly once.
+func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
+	p.Inbox.Check(b, delivery.Those(s.dead, wasAttempted)) // the inbox may have no partition for a refused message
+	p.Inbox.Record(b, s.done)
+	p.Inbox.Await(b, s.awaiting)
+}
+
+// updateLeftovers queues the writes for what one attempt leaves to the next: attempts, logs, cursors and postponed copies. These
+// statements are independent of each other.
+func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
+	ended := slices.Concat(s.earlier, s.done, s.dead)
+	p.Inbox.Forget(b, ended)
+	p.Inbox.KeepLogs(b, s.succeeded(), s.failed())
+	p.Inbox.EndPostponed(b, append(ended, s.awaiting...))
+	p.Inbox.KeepCursors(b, s.failed(), func(d *delivery.Delivery) *string { return d.StoppedAt })
+	p.Inbox.EndCursors(b, s.done)
+}
+
+// releaseTurns queues the statements that let the next messages of ordered and limited subjects run. If the transaction has only
+// a single message, it tries to pass the turn directly to the next one. A trigger releases the turns of dead letters.
+func (p *Processor) releaseTurns(b *pgx.Batch, s *settlement, single bool) {
+	p.Successors.ShowTurns(b, s.succeeded()) // reads the rows that the next statements delete
+	if single && len(s.done) == 1 && p.Open.Err() == nil && p.Successors.PassTurn(b, s.done[0]) {
 		return
 	}
-	outcome, level := delivery.OutcomeRetry, slog.LevelWarn
-	if d.IsBusy() {
-		outcome, level = delivery.OutcomeReturned, slog.LevelDebug // its verdict.Judge has said so
+	p.Inbox.EndTurns(b, slices.Concat(s.earlier, s.done))
+}
+
+// settle tells NATS the outcomes. It must be called only after the COMMIT.
+func (p *Processor) settle(ctx context.Context, s *settlement) {
+	for _, d := range s.succeeded() {
+		d.Handler.Judge.Done()
 	}
-	p.Log.LogAttrs(ctx, level, "handler failed, will retry", d.Attrs(d.Failure)...)
-	if d.Waits { // it comes again when it has its next turn
-		p.Broker.Ack(ctx, d, outcome)
-		return
+	for _, d := range s.ack {
+		if d.Next == nil || d.Head != nil { // a message that starts a chain stays unacknowledged until the chain ends
+			p.Broker.Ack(ctx, d, d.Outcome.Kind.Label())
+		}
 	}
-	p.Broker.Redeliver(ctx, d, outcome, d.Delay)
+	for _, d := range s.retried {
+		level := slog.LevelWarn
+		if d.Outcome.Kind == delivery.Deferred {
+			level = slog.LevelDebug // the circuit breaker has logged a warning
+		}
+		p.Log.LogAttrs(ctx, level, "handler failed, will retry", d.Attrs(d.Failure)...)
+	}
+	for _, d := range s.nak {
+		if s.parked[d] {
+			p.Broker.Ack(ctx, d, d.Outcome.Kind.Label())
+		} else {
+			p.Broker.Redeliver(ctx, d, d.Outcome.Kind.Label(), d.Outcome.Delay)
+		}
+	}
+	for _, d := range s.term {
+		reason := "already a dead letter"
+		if d.Outcome.Kind == delivery.Dead {
+			reason = d.Outcome.Reason.Error()
+			p.Log.LogAttrs(ctx, slog.LevelError, "message is a dead letter", d.Attrs(d.Outcome.Reason)...)
+		}
+		p.Broker.Terminate(ctx, d, d.Outcome.Kind.Label(), reason)
+	}
 }

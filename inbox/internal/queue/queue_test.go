@@ -14,7 +14,7 @@ import (
 
 // waiting is a delivery with number n of key that came at a time before now.
 func waiting(key string, n uint64, since time.Duration) *delivery.Delivery {
-	d := &delivery.Delivery{Msg: empty{}, Attempt: int(n), Arrived: time.Now().Add(-since)}
+	d := &delivery.Delivery{Message: delivery.Message{Msg: empty{}, Arrived: time.Now().Add(-since)}, History: delivery.History{Attempt: int(n)}}
 	d.Env.Key = key
 	return d
 }

@@ -123,13 +123,13 @@ func (l *List) look(ctx context.Context) (err error) {
 	return l.write(ctx, long)
 }
 
-func workerName() string {
+var workerName = sync.OnceValue(func() string {
 	host, err := os.Hostname()
 	if err != nil {
 		host = "localhost"
 	}
 	return fmt.Sprintf("%s/%d", host, os.Getpid())
-}
+})
 
 // connectAs opens a connection as the pool does, and not in it.
 func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
@@ -210,7 +210,7 @@ ON CONFLICT (message_id, consumer) DO UPDATE SET subject = excluded.subject, wor
 	percent = coalesce(excluded.percent, r.percent), note = coalesce(excluded.note, r.note)`
 
 // cancelledSQL asks which messages at work have ended meanwhile: somebody has cancelled them, or another worker was faster.
-const cancelledSQL = `SELECT id FROM jetbox.known($1, $2, $3) WHERE state IN ('done', 'dead', 'awaited')`
+const cancelledSQL = `SELECT id FROM jetbox.inbox_state($1, $2, $3) WHERE kind IN ('done', 'dead', 'awaited')`
 
 func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUID]listed) {
 	var ds []*delivery.Delivery

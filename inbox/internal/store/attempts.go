@@ -11,30 +11,38 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
-const failedSQL = `
-INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at)
+// attemptsSQL keeps the time of a message's first deferral, because GiveUpAfter is counted from it.
+const attemptsSQL = `
+INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at)
 SELECT id, $1, attempt, error, clock_timestamp() + delay
 FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[]) AS k (id, attempt, error, delay) ORDER BY id
 ON CONFLICT (message_id, consumer, attempt) DO UPDATE
-SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at`
+SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at,
+	deferred_since = CASE f.attempt WHEN 0 THEN coalesce(f.deferred_since, f.failed_at) END`
 
-// NoteAttempts puts the latest attempt at each of ds on record, with its error. If there is no error yet, the attempt
-// is about to begin. If the worker dies of it, the record stays.
-func (s Store) NoteAttempts(ctx context.Context, db database.DB, ds []*delivery.Delivery) error {
+// RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays.
+func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Delivery) error {
+	ids := delivery.IDs([]*delivery.Delivery{d})
+	return database.Exec(ctx, db, "note attempts", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{delivery.Unfinished}, []*time.Duration{nil})
+}
+
+// RecordFailures records the error of each of ds, and the time of its next attempt.
+func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) == 0 {
-		return nil
+		return
 	}
-	attempts, errs, delays := make([]int, len(ds)), make([]string, len(ds)), make([]*time.Duration, len(ds))
+	attempts, errs, delays := make([]int, len(ds)), make([]string, len(ds)), make([]time.Duration, len(ds))
 	for i, d := range ds {
-		if attempts[i], errs[i] = d.Attempt, delivery.Unfinished; d.Failure != nil {
-			text := d.Failure.Error()
-			errs[i], delays[i] = deadletter.Text(text[:min(len(text), 8192)]), &d.Delay
-		}
-		if d.IsBusy() {
+		text := d.Failure.Error()
+		attempts[i], errs[i], delays[i] = d.Attempt, deadletter.Text(text[:min(len(text), 8192)]), d.Outcome.Delay
+		if d.Outcome.Kind == delivery.Deferred {
 			attempts[i] = delivery.WhileBusy
+			if d.Noted {
+				s.RemoveAttempt(b, d)
+			}
 		}
 	}
-	return database.Exec(ctx, db, "note attempts", failedSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays)
+	b.Queue(attemptsSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays)
 }
 
 const removeAttemptSQL = `

@@ -11,36 +11,37 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
-const historySQL = `
+const failuresSQL = `
 SELECT message_id, attempt, failed_at, error FROM jetbox.failed_attempt
 WHERE consumer = $1 AND message_id = ANY ($2::uuid[]) ORDER BY attempt`
 
-// AddDeadLetters writes ds into jetbox.dead_letter, with the attempts that are on record.
-func (s Store) AddDeadLetters(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) error {
+// AddDeadLetters writes ds into jetbox.dead_letter, with the attempts that are on record. It returns the number of attempts
+// in each letter.
+func (s Store) AddDeadLetters(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (map[*delivery.Delivery]int, error) {
 	if len(ds) == 0 {
-		return nil
+		return nil, nil
 	}
 	var b pgx.Batch
 	var a deadletter.Attempt
 	history := map[*delivery.Delivery][]deadletter.Attempt{}
 	remember := func(d *delivery.Delivery) { history[d] = append(history[d], a) }
-	Ask(&b, ds, remember, []any{&a.Attempt, &a.At, &a.Error}, historySQL, s.Consumer, delivery.IDs(ds))
+	Ask(&b, ds, remember, []any{&a.Attempt, &a.At, &a.Error}, failuresSQL, s.Consumer, delivery.IDs(ds))
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
-		return fmt.Errorf("failed attempts: %w", err)
+		return nil, fmt.Errorf("failed attempts: %w", err)
 	}
-	letters := make([]deadletter.Letter, len(ds))
+	letters, counts := make([]deadletter.Letter, len(ds)), map[*delivery.Delivery]int{}
 	for i, d := range ds {
 		attempts := len(history[d])
 		if attempts > 0 && history[d][0].Attempt == delivery.WhileBusy { // that one did not fail
 			attempts--
 		}
-		d.DeadAfter = attempts
+		counts[d] = attempts
 		letters[i] = deadletter.Letter{
 			MessageID: d.Env.ID, Consumer: s.Consumer, Subject: d.Subject(), Key: d.Env.Key,
 			Headers: d.Env.Headers, Payload: d.Msg.Data(), ContentType: d.Env.ContentType,
-			Reason: verdict.Line(d.Reason().Error(), delivery.MaxReason), Errors: history[d], Attempts: attempts,
+			Reason: verdict.Line(d.Outcome.Reason.Error(), delivery.MaxReason), Errors: history[d], Attempts: attempts,
 			Stream: d.Meta.Stream, StreamSeq: d.Meta.Sequence.Stream,
 		}
 	}
-	return deadletter.Insert(ctx, tx, letters...)
+	return counts, deadletter.Insert(ctx, tx, letters...)
 }

@@ -26,7 +26,7 @@ func (s Store) KeepLogs(b *pgx.Batch, done, failed []*delivery.Delivery) {
 		}
 	}
 	for _, d := range failed {
-		if d.Log != "" && !d.IsBusy() {
+		if d.Log != "" && d.Outcome.Kind != delivery.Deferred {
 			kept = append(kept, d)
 		}
 	}

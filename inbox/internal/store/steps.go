@@ -17,7 +17,8 @@ import (
 const stepsSQL = `SELECT jetbox.take_steps($1, $2, $3, $4, $5, $6, $7)`
 
 // TakeSteps puts the messages into the outbox that follow done and dead ones, where their handler names a next step.
-func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery) {
+// attempts is the result of AddDeadLetters.
+func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts map[*delivery.Delivery]int) {
 	done = delivery.Those(done, func(d *delivery.Delivery) bool { return after(d) != "" })
 	dead = delivery.Those(dead, func(d *delivery.Delivery) bool { return d.Handler != nil && d.Handler.OnDead != "" })
 	ds := slices.Concat(done, dead)
@@ -30,7 +31,7 @@ func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery) {
 	for i, d := range ds {
 		from[i], onDead[i], subjects[i], payloads[i] = d.ID(), i >= len(done), after(d), "null"
 		if onDead[i] {
-			subjects[i], payloads[i] = d.Handler.OnDead, deathNotice(d)
+			subjects[i], payloads[i] = d.Handler.OnDead, deathNotice(d, attempts[d])
 		} else if d.Result != nil {
 			payloads[i] = *d.Result
 		}
@@ -51,14 +52,14 @@ func after(d *delivery.Delivery) string {
 }
 
 // deathNotice returns the payload of the message that Handler.OnDead sends about d.
-func deathNotice(d *delivery.Delivery) string {
+func deathNotice(d *delivery.Delivery, attempts int) string {
 	about := struct {
 		ID       uuid.UUID       `json:"id"`
 		Subject  string          `json:"subject"`
 		Reason   string          `json:"reason"`
 		Attempts int             `json:"attempts"`
 		Payload  json.RawMessage `json:"payload"`
-	}{d.Env.ID, deadletter.Text(d.Subject()), deadletter.Text(verdict.Line(d.Reason().Error(), delivery.MaxReason)), d.DeadAfter, nil}
+	}{d.Env.ID, deadletter.Text(d.Subject()), deadletter.Text(verdict.Line(d.Outcome.Reason.Error(), delivery.MaxReason)), attempts, nil}
 	payload, raw := deadletter.SplitPayload(d.Env.ContentType, d.Msg.Data())
 	if payload != nil {
 		about.Payload = json.RawMessage(*payload)

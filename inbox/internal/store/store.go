@@ -6,7 +6,6 @@ package store
 import (
 	"errors"
 	"strings"
-	"time"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
@@ -20,48 +19,48 @@ import (
 type Store struct{ Consumer string }
 
 const (
-	knownSQL     = `SELECT id, state, attempt, error, trying, tried FROM jetbox.known($1, $2, $3)`
+	historySQL   = `SELECT id, kind, attempt, error, cursor, failing_for, failure_span FROM jetbox.inbox_state($1, $2, $3)`
 	lostTurnsSQL = `SELECT id FROM jetbox.take_turns($1, $2) WHERE NOT may`
 	leadsSQL     = `SELECT * FROM jetbox.leads($1)`
 )
 
-// Look queues the questions what the inbox has of ds, which of them still have their turn, and behind which of them
-// others wait. The answers are in ds once b's results have been read.
-func (s Store) Look(b *pgx.Batch, ds []*delivery.Delivery) {
-	s.Know(b, ds)
-	s.findAtWork(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeAtWork }))
+// Load queues the queries for the History of each of ds: what the inbox knows about it, whether it still has its turn, and
+// whether successors are waiting. The histories are complete once b's results have been read.
+func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
+	s.LoadInbox(b, ds)
+	s.findEarly(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }))
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) == 0 {
 		return
 	}
 	lost := func(d *delivery.Delivery) { // a failover of Postgres has taken the turn back, or this is a late copy
 		if d.State == delivery.New {
-			d.State = delivery.NotYet
+			d.State = delivery.Parked
 		}
 	}
 	turns := delivery.Column(ds, func(d *delivery.Delivery) string { return d.Env.Turn })
 	Ask(b, ds, lost, nil, lostTurnsSQL, delivery.IDs(ds), turns)
-	Ask(b, ds, func(d *delivery.Delivery) { d.Leads = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
+	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
 }
 
-// atWorkSQL finds messages that are running, and messages whose next attempt is not due yet. A message waits in NATS if its
+// earlySQL finds messages that are running, and messages whose next attempt is not due yet. A message waits in NATS if its
 // retry delay is at most $3, and in Postgres if it is longer.
-const atWorkSQL = `
+const earlySQL = `
 SELECT message_id, attempt, false, false FROM jetbox.running
 WHERE consumer = $1 AND worker <> '' AND expires_at > clock_timestamp() AND message_id = ANY ($2)
 UNION ALL
 SELECT message_id, 0, retry_at <= clock_timestamp() + $3::interval, jetbox.is_postponed(message_id) FROM jetbox.failed_attempt
 WHERE consumer = $1 AND retry_at > clock_timestamp() AND message_id = ANY ($2)`
 
-// findAtWork queues a query for the deliveries that have arrived too early, as they do after a failover of NATS: another
+// findEarly queues a query for the deliveries that have arrived too early, as they do after a failover of NATS: another
 // worker is still running the message, or its last attempt has failed and the retry delay has not passed. Each delivery is
 // checked only once, because later the query would find this worker's own run. A run whose failure is recorded has ended,
 // although its row may stay for a moment.
-func (s Store) findAtWork(b *pgx.Batch, ds []*delivery.Delivery) {
+func (s Store) findEarly(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) == 0 {
 		return
 	}
 	for _, d := range ds {
-		d.MayBeAtWork = false
+		d.MayBeEarly = false
 	}
 	var running int // the attempt
 	var delayed, postponed bool
@@ -69,23 +68,21 @@ func (s Store) findAtWork(b *pgx.Batch, ds []*delivery.Delivery) {
 		switch {
 		case d.State != delivery.New:
 		case postponed && !d.HasTurn() && !d.Postponed:
-			d.State = delivery.NotYet
+			d.State = delivery.Parked
 		case running >= d.Attempt, delayed && !d.HasTurn() && !d.Postponed:
-			d.State = delivery.AtWork
+			d.State = delivery.NotNow
 		}
-	}, []any{&running, &delayed, &postponed}, atWorkSQL, s.Consumer, delivery.IDs(ds), LongWait)
+	}, []any{&running, &delayed, &postponed}, earlySQL, s.Consumer, delivery.IDs(ds), longRetry)
 }
 
-// Know queues the question what the inbox has of ds.
-func (s Store) Know(b *pgx.Batch, ds []*delivery.Delivery) {
+// LoadInbox queues a query for what the inbox knows about each of ds.
+func (s Store) LoadInbox(b *pgx.Batch, ds []*delivery.Delivery) {
 	for _, d := range ds {
-		d.Reset()
+		d.ResetHistory()
 	}
-	var state, lastError string
-	var attempt int
-	var trying, tried time.Duration
-	learn := func(d *delivery.Delivery) { d.Learn(state, attempt, lastError, trying, tried) }
-	Ask(b, ds, learn, []any{&state, &attempt, &lastError, &trying, &tried}, knownSQL, s.Consumer, delivery.IDs(ds), delivery.Dates(ds))
+	var f delivery.Fact
+	columns := []any{&f.Kind, &f.Attempt, &f.Error, &f.Cursor, &f.FailingFor, &f.FailureSpan}
+	Ask(b, ds, func(d *delivery.Delivery) { d.Learn(f) }, columns, historySQL, s.Consumer, delivery.IDs(ds), delivery.Dates(ds))
 }
 
 // recordSQL makes messages processed, together with their effects. All transactions write IDs in order, so that two of
@@ -149,19 +146,12 @@ func Explain(err error) error {
 	return err
 }
 
-const (
-	endTurnsSQL    = `SELECT jetbox.end_turns($1)`
-	returnTurnsSQL = `SELECT * FROM jetbox.give_back($1, $2)`
-)
+const endTurnsSQL = `SELECT jetbox.end_turns($1)`
 
-// EndTurns ends the turns of ds. A failed message gives its turn back, and gets another one for its next attempt.
-func (s Store) EndTurns(b *pgx.Batch, done, failed []*delivery.Delivery) {
-	if done = delivery.Those(done, (*delivery.Delivery).HasTurn); len(done) > 0 {
-		b.Queue(endTurnsSQL, delivery.IDs(done))
-	}
-	if failed = delivery.Those(failed, (*delivery.Delivery).HasTurn); len(failed) > 0 {
-		delays := delivery.Column(failed, func(d *delivery.Delivery) time.Duration { return d.Delay })
-		Ask(b, failed, func(d *delivery.Delivery) { d.Waits = true }, nil, returnTurnsSQL, delivery.IDs(failed), delays)
+// EndTurns ends the turns of ds, which are done, so that the next messages can get theirs.
+func (s Store) EndTurns(b *pgx.Batch, ds []*delivery.Delivery) {
+	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) > 0 {
+		b.Queue(endTurnsSQL, delivery.IDs(ds))
 	}
 }
 

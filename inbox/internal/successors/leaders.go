@@ -32,8 +32,8 @@ func (s *Successors) LeaveRoom(ds []*delivery.Delivery) (now, later []*delivery.
 
 // leaveRoom divides a batch of size at most: most leaders begin a transaction.
 func leaveRoom(ds []*delivery.Delivery, size, most int) (now, later []*delivery.Delivery) {
-	leading := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Leads })
-	free := delivery.Those(ds, func(d *delivery.Delivery) bool { return !d.Leads })
+	leading := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.HasSuccessors })
+	free := delivery.Those(ds, func(d *delivery.Delivery) bool { return !d.HasSuccessors })
 	switch {
 	case len(leading) <= most && len(ds) <= max(1, size/2):
 		return ds, nil

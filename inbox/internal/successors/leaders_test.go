@@ -14,7 +14,7 @@ func TestLeaveRoom_KeepsMessagesWithoutATurnTogether(t *testing.T) {
 			d := &delivery.Delivery{}
 			if i%2 == 1 && heads > 0 || free == 0 {
 				heads--
-				d.Leads = true
+				d.HasSuccessors = true
 			} else {
 				free--
 			}

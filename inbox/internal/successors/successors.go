@@ -60,7 +60,7 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 	var singly []bool
 	most, quick := s.BatchSize-len(ds), s.BatchSize
 	for _, d := range ds {
-		if h := d.Handler; d.Leads && !d.AnswersLater() {
+		if h := d.Handler; d.HasSuccessors && !d.AnswersLater() {
 			heads[d.Env.ID], asked, singly = d, append(asked, d), append(singly, h.Single || h.LookUp != nil)
 			most, quick = min(most, h.Speed.Within(SlowBatch)), min(quick, h.Speed.Within(fairTime))
 		}
@@ -86,7 +86,7 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 		}
 	}
 	var b pgx.Batch
-	s.Inbox.Know(&b, behind) // a replay brings back what is done
+	s.Inbox.LoadInbox(&b, behind) // a replay brings back what is done
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, nil, fmt.Errorf("take messages along: %w", err)
 	}
@@ -103,7 +103,7 @@ func runnable(behind []*delivery.Delivery) (along, settled []*delivery.Delivery)
 		case ended[d.Head]:
 		case d.State == delivery.Done:
 			settled = append(settled, d)
-		case d.State == delivery.Dead, d.Decided, d.AnswersLater(), d.MustRunAlone(), d.HadLast():
+		case d.State == delivery.DeadLetter, d.Finished, d.AnswersLater(), d.MustRunAlone(), d.HadLastAttempt():
 			ended[d.Head] = true
 		default:
 			along = append(along, d)
@@ -118,7 +118,7 @@ func (s *Successors) follow(head *delivery.Delivery, w *successor) (*delivery.De
 	if err != nil {
 		return nil, err
 	}
-	d.Head, d.Place = head, w.ID
+	d.Head, d.Position = head, w.ID
 	s.Admission.Admit(d)
 	return d, nil
 }
@@ -139,13 +139,12 @@ func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
 	}
 }
 
-// PassTurn has a message that ran outside of the transaction pass its turn on to the next one, which is in Delivery.Next
-// once b is committed. It returns false if ran has no such message.
-func (s *Successors) PassTurn(b *pgx.Batch, ran []*delivery.Delivery) bool {
-	if len(ran) != 1 || !ran[0].Handler.Outside || ran[0].AnswersLater() || !ran[0].HasTurn() {
+// PassTurn ends the turn of d, which is done, and passes it directly to the next message. That message is in d.Next once b has been
+// committed. PassTurn does nothing and returns false unless d was an external call with a turn.
+func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
+	if !d.Handler.Outside || d.AnswersLater() || !d.HasTurn() {
 		return false
 	}
-	d := ran[0]
 	head := cmp.Or(d.Head, d)
 	age := time.Since(head.Arrived)
 	if age > passFor {

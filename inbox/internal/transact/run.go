@@ -24,7 +24,7 @@ func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough f
 		t.Mode, t.fresh = WithSavepoints, false
 	}
 	calls := plan(ds, t.Mode)
-	for len(calls) > 0 && err == nil && (len(t.Ran)+len(t.Failed) == 0 || t.savepoints < maxSavepoints && !enough()) {
+	for len(calls) > 0 && err == nil && (!t.progressed || t.savepoints < maxSavepoints && !enough()) {
 		var again [][]*delivery.Delivery
 		again, err = t.call(ctx, t.notBehind(calls[0]))
 		if calls = calls[1:]; len(again) > 0 {
@@ -41,8 +41,8 @@ func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough f
 // notBehind returns ds without those that were taken along behind a message that has failed.
 func (t *Transaction) notBehind(ds []*delivery.Delivery) []*delivery.Delivery {
 	return delivery.Those(ds, func(d *delivery.Delivery) bool {
-		return d.Head == nil || d.Env.Key == "" || !slices.ContainsFunc(t.Failed, func(f *delivery.Delivery) bool {
-			return f.Env.Key == d.Env.Key && f.Place < d.Place
+		return d.Head == nil || d.Env.Key == "" || !slices.ContainsFunc(t.failed, func(f *delivery.Delivery) bool {
+			return f.Env.Key == d.Env.Key && f.Position < d.Position
 		})
 	})
 }
@@ -54,11 +54,11 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 		return nil, nil
 	}
 	h := ds[0].Handler
-	if why := h.Stops(ds...); why != nil { // nothing did when Triage asked
+	if why := h.Blocks(ds...); why != nil { // the circuit breaker has opened since Triage
 		for _, d := range ds {
-			d.Decide(nil, why)
+			d.Finish(nil, why)
+			t.finish(d)
 		}
-		t.Failed = append(t.Failed, ds...)
 		return nil, nil
 	}
 	if t.Mode > Together && !t.fresh {
@@ -76,9 +76,9 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	}
 	if err == nil {
 		for i, d := range ds {
-			d.Result = results[i]
+			d.Result, d.Failure = results[i], nil // it may have failed in a transaction that was rolled back
+			t.finish(d)
 		}
-		t.Ran = append(t.Ran, ds...)
 		return nil, nil
 	}
 	i := 0
@@ -86,7 +86,7 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	if known {
 		i = culprit.Index
 	}
-	err = h.Judge.Interpret(err, ds[i].MetFailure())
+	err = h.Judge.Interpret(err, ds[i].HasFailedBefore())
 	if t.Mode == Together || !t.holds(err) {
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 		return slices.Collect(slices.Chunk(ds, 1)), nil
 	}
 	ds[i].Failure = ds[i].Blame(err)
-	t.Failed = append(t.Failed, ds[i])
+	t.finish(ds[i])
 	return slices.DeleteFunc([][]*delivery.Delivery{ds[:i], ds[i+1:]}, func(ds []*delivery.Delivery) bool { return len(ds) == 0 }), nil
 }
 

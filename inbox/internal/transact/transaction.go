@@ -33,21 +33,18 @@ const (
 	Alone                      // one message
 )
 
-// Transaction runs messages, and sorts them by how each one ended.
+// Transaction runs messages, and tracks which of them it has finished.
 type Transaction struct {
 	Tx   pgx.Tx
 	Mode Mode
 
-	Settled []*delivery.Delivery // done, or dead letters, before this transaction
-	NotYet  []*delivery.Delivery // their turn or their answer has not come
-	AtWork  []*delivery.Delivery // another worker runs them
-	Ran     []*delivery.Delivery
-	Failed  []*delivery.Delivery
-
-	SetAside  []*delivery.Delivery // have to run by themselves
-	Unstarted []*delivery.Delivery
+	Finished  []*delivery.Delivery // have run or need no run, so that their outcome can be decided
+	SetAside  []*delivery.Delivery // need a transaction of their own
+	Unstarted []*delivery.Delivery // were left for the next transaction
 	Undone    []*delivery.Delivery // if the transaction has failed: all but the unstarted ones, whatever list above they are in
 
+	failed     []*delivery.Delivery
+	progressed bool // a new message has finished
 	conn       *pgxpool.Conn
 	calls      *call.Calls
 	savepoints int  // that call has made; none for messages that run together
@@ -67,7 +64,7 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 	var b pgx.Batch
 	b.BeginTx(database.BeginShared)
 	b.Queue(database.OursSQL)
-	inbox.Look(&b, ds)
+	inbox.Load(&b, ds)
 	if len(ds) == 1 && !ds[0].HasTurn() { // no other handler will run
 		b.Queue(theirsForOneSQL, ds[0].Env.ID.String())
 	} else {
@@ -106,35 +103,36 @@ func teachUUID(conn *pgx.Conn) {
 // transaction has acquired since then.
 func (t *Transaction) KeepLocks() { t.fresh = false }
 
-// Triage notes how ds end that need no run, and returns the others.
+// Triage returns those of ds whose handler has to run in t. It finishes the others, or sets them aside.
 func (t *Transaction) Triage(ds []*delivery.Delivery) (todo []*delivery.Delivery) {
 	for _, d := range ds {
-		switch {
-		case d.State == delivery.NotYet:
-			t.NotYet = append(t.NotYet, d)
-			continue
-		case d.State == delivery.AtWork:
-			t.AtWork = append(t.AtWork, d)
-			continue
-		case d.State != delivery.New:
-			t.Settled = append(t.Settled, d)
-			continue
-		case !d.Decided:
-			d.DecideBefore()
+		if d.State == delivery.New && !d.Finished {
+			d.SkipIfBlocked()
 		}
 		switch {
+		case d.State != delivery.New, d.Finished:
+			t.finish(d)
 		case t.Mode < Alone && d.MustRunAlone():
 			t.SetAside = append(t.SetAside, d)
-		case !d.Decided:
-			todo = append(todo, d)
-		case d.Failure != nil:
-			t.Failed = append(t.Failed, d)
 		default:
-			t.Ran = append(t.Ran, d)
+			todo = append(todo, d)
 		}
 	}
 	return todo
 }
+
+func (t *Transaction) finish(d *delivery.Delivery) {
+	t.Finished = append(t.Finished, d)
+	if d.State == delivery.New {
+		t.progressed = true
+		if d.Failure != nil {
+			t.failed = append(t.failed, d)
+		}
+	}
+}
+
+// Reclaim queues the statements that restore the worker's own settings after handlers have run.
+func (t *Transaction) Reclaim(b *pgx.Batch) { b.Queue(database.OursSQL) }
 
 // Commit ends the transaction with last and COMMIT, in one round trip.
 //

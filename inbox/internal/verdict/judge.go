@@ -13,8 +13,8 @@ import (
 // Judge decides what the failures of one handler mean. Its methods may be called at the same time.
 type Judge struct {
 	retryDelay RetryDelay
-	gate       gate   // closed while what the handler calls is busy
-	streak     streak // of messages that failed alike
+	breaker    breaker // open while the service that the handler calls is busy
+	streak     streak  // of messages that failed alike
 
 	asleep atomic.Bool // messages may sleep for the handler
 	works  atomic.Bool // a message was done since the handler was busy
@@ -23,7 +23,7 @@ type Judge struct {
 
 // NewJudge returns the Judge of a handler. It logs when messages have to wait for the handler, and when they go on.
 func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
-	j := &Judge{retryDelay: retryDelay, gate: gate{log: log}, streak: streak{gate: gate{log: log}}}
+	j := &Judge{retryDelay: retryDelay, breaker: breaker{log: log}, streak: streak{breaker: breaker{log: log}}}
 	j.asleep.Store(true) // as another worker left them
 	return j
 }
@@ -33,7 +33,7 @@ func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 // failed before.
 func (j *Judge) Interpret(err error, metBefore bool) error {
 	err = j.blameNobody(err, metBefore)
-	j.gate.close(err)
+	j.breaker.trip(err)
 	j.noteBusy(err)
 	return err
 }
@@ -50,7 +50,7 @@ func (j *Judge) blameNobody(err error, metBefore bool) error {
 	if !ok || !noRole && !slices.Contains(missing, e.Code) {
 		return err
 	}
-	if metBefore && j.gate.took.Swap(0) > 0 {
+	if metBefore && j.breaker.successes.Swap(0) > 0 {
 		return err
 	}
 	return &BusyError{error: err, After: 2 * time.Second, closed: true}
@@ -76,7 +76,7 @@ func (j *Judge) CountFirst() { j.streak.countFirst = true }
 
 // Done notes that a message of the handler was processed.
 func (j *Judge) Done() {
-	j.gate.took.Add(1)
+	j.breaker.successes.Add(1)
 	j.streak.done()
 	j.works.Store(true)
 }
@@ -84,14 +84,14 @@ func (j *Judge) Done() {
 // Wake ends the sleep of messages once the handler works again. It calls wake with more of them each time, so that the handler is not
 // flooded, until wake finds fewer than that. Only one goroutine may call Wake.
 func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
-	if !j.works.Load() || j.IsClosed() {
+	if !j.works.Load() || j.IsBlocked() {
 		j.woken = 0
 		return nil
 	}
 	if !j.asleep.Swap(false) {
 		return nil
 	}
-	j.woken = max(2*j.woken, findOut)
+	j.woken = max(2*j.woken, firstProbes)
 	found, err := wake(j.woken)
 	if err != nil || found == j.woken {
 		j.asleep.Store(true)
@@ -99,20 +99,20 @@ func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
 	return err
 }
 
-// Crowd sets whether attempts count even if the handler is to blame. That is so while many messages wait for their next
-// attempt: the broker may soon deliver no others.
-func (j *Judge) Crowd(crowded bool) { j.streak.crowded.Store(crowded) }
+// SetSaturated makes attempts count even if the handler fails for all messages. It is set while so many retries are pending that
+// NATS may soon deliver no other messages.
+func (j *Judge) SetSaturated(saturated bool) { j.streak.saturated.Store(saturated) }
 
-// IsClosed reports whether calls may not begin now, or at least not those that would fail as many others have.
-func (j *Judge) IsClosed() bool { return j.gate.closed() != nil || j.streak.gate.closed() != nil }
+// IsBlocked reports whether calls may not begin now, or at least not those that would fail as many others have.
+func (j *Judge) IsBlocked() bool { return j.breaker.cause() != nil || j.streak.breaker.cause() != nil }
 
-// Stops returns why a call may not begin now, or nil. lastErrors returns what each of its messages failed with the last
+// Blocks returns why a call may not begin now, or nil. lastErrors returns what each of its messages failed with the last
 // time, empty for none: a handler that fails for all messages alike still gets those that have not failed so.
-func (j *Judge) Stops(lastErrors func() []string) error {
-	if why := j.gate.closed(); why != nil {
+func (j *Judge) Blocks(lastErrors func() []string) error {
+	if why := j.breaker.cause(); why != nil {
 		return why
 	}
-	why := j.streak.gate.closed()
+	why := j.streak.breaker.cause()
 	if why == nil || !j.streak.met(lastErrors()) {
 		return nil
 	}

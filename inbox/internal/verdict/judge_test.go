@@ -16,7 +16,7 @@ func newJudge() *Judge {
 	return NewJudge(slog.New(slog.DiscardHandler), func(int, error) time.Duration { return 7 * time.Second })
 }
 
-// failedWith is what Judge.Stops asks for.
+// failedWith is what Judge.Blocks asks for.
 func failedWith(texts ...string) func() []string { return func() []string { return texts } }
 
 func TestJudge_BlamesTheHandlerOnlyWhenItFailsForAllAlike(t *testing.T) {
@@ -33,17 +33,17 @@ func TestJudge_BlamesTheHandlerOnlyWhenItFailsForAllAlike(t *testing.T) {
 		if !Is[*BusyError](err) {
 			t.Fatalf("after %d failures alike the message is still to blame: %v", manyAlike, err)
 		}
-		if j.Stops(failedWith("no route to order 99999")) == nil {
+		if j.Blocks(failedWith("no route to order 99999")) == nil {
 			t.Error("a message that has failed alike runs at once")
 		}
-		if err := j.Stops(failedWith("")); err != nil {
+		if err := j.Blocks(failedWith("")); err != nil {
 			t.Errorf("a new message has to wait: %v", err)
 		}
 		if d := j.RetryDelay(1, err); d < FirstPause || d > 2*FirstPause {
 			t.Errorf("the message waits %v, want about %v", d, FirstPause)
 		}
 		j.Done()
-		if err := j.Stops(failedWith("no route to order 99999")); err != nil {
+		if err := j.Blocks(failedWith("no route to order 99999")); err != nil {
 			t.Errorf("messages wait although the handler works again: %v", err)
 		}
 		if err := fail(0); Is[*BusyError](err) {
@@ -69,7 +69,7 @@ func TestJudge_HasMessagesComeBackTogetherIfItIsNotKnownHowMuchTheHandlerTakes(t
 func TestJudge_CountsAttemptsWhileTooManyMessagesWait(t *testing.T) {
 	t.Parallel()
 	j := newJudge()
-	j.Crowd(true)
+	j.SetSaturated(true)
 	for range 2 * manyAlike {
 		if err := j.Blame(1, errors.New("down")); Is[*BusyError](err) {
 			t.Fatal("a failure counts as none")
@@ -81,7 +81,7 @@ func TestJudge_BlamesNoMessageForAMissingTable(t *testing.T) {
 	t.Parallel()
 	missing := &pgconn.PgError{Code: "42P01"}
 	j := newJudge()
-	if err := j.Interpret(missing, false); !Is[*BusyError](err) || j.Stops(failedWith("")) == nil {
+	if err := j.Interpret(missing, false); !Is[*BusyError](err) || j.Blocks(failedWith("")) == nil {
 		t.Errorf("%v ends an attempt, or other messages go on", err)
 	}
 	j.Done() // a message that needs no such table
@@ -103,7 +103,7 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 					continue
 				}
 				came++
-				err := j.Stops(failedWith(""))
+				err := j.Blocks(failedWith(""))
 				if err == nil {
 					err = j.Interpret(Busy(2*time.Second, errors.New("away")), false)
 				}

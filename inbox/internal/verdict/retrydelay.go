@@ -41,9 +41,9 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	busy, isBusy := errors.AsType[*BusyError](err)
 	switch {
 	case isBusy && busy.alike:
-		return max(j.await(&j.streak.gate), asked)
+		return max(j.await(&j.streak.breaker), asked)
 	case isBusy:
-		return j.await(&j.gate)
+		return j.await(&j.breaker)
 	case ok:
 		return asked
 	}
@@ -52,8 +52,8 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 
 // await returns how long a message waits for g. If the handler is away, any worker may put messages to sleep and then end. So every
 // worker that finds the handler away calls for a wake-up once the handler works again.
-func (j *Judge) await(g *gate) time.Duration {
-	if g.isAway() {
+func (j *Judge) await(g *breaker) time.Duration {
+	if g.isDown() {
 		j.asleep.Store(true)
 	}
 	return g.wait()

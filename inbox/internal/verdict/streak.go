@@ -16,12 +16,12 @@ const manyAlike = 100
 
 // streak counts the messages that have failed alike since one was done.
 type streak struct {
-	gate       gate // closed to those that have failed alike
+	breaker    breaker // blocks the messages that have already failed with this error
 	n          atomic.Int64
 	countFirst bool
-	crowded    atomic.Bool // so many messages wait that the broker may soon deliver no others: attempts count again
+	saturated  atomic.Bool // so many messages wait that the broker may soon deliver no others: attempts count again
 
-	kind  string // of their error; gate.mu guards it, and limit
+	kind  string // of their error; breaker.mu guards it, and limit
 	limit int64
 }
 
@@ -35,7 +35,7 @@ func (s *streak) blame(attempt int, err error) error {
 	if Is[*PermanentError](err) || Is[*BusyError](err) || Is[Refusal](err) { // the handler has said what it means
 		return err
 	}
-	s.gate.mu.Lock()
+	s.breaker.mu.Lock()
 	kind := kindOf(err.Error())
 	if attempt == 1 { // it has not counted yet
 		if kind != s.kind {
@@ -45,12 +45,12 @@ func (s *streak) blame(attempt int, err error) error {
 		s.n.Add(1)
 	}
 	broken := kind == s.kind && s.n.Load() > s.limit
-	s.gate.mu.Unlock()
-	if !broken || s.crowded.Load() || s.countFirst && attempt == 1 {
+	s.breaker.mu.Unlock()
+	if !broken || s.saturated.Load() || s.countFirst && attempt == 1 {
 		return err
 	}
 	err = &BusyError{error: err, closed: true, alike: true}
-	s.gate.close(err)
+	s.breaker.trip(err)
 	return err
 }
 
@@ -59,18 +59,18 @@ func (s *streak) done() {
 	if s.n.Load() == 0 {
 		return
 	}
-	s.gate.mu.Lock()
-	defer s.gate.mu.Unlock()
+	s.breaker.mu.Lock()
+	defer s.breaker.mu.Unlock()
 	if s.n.Swap(0) > s.limit {
 		s.limit *= 10
-		s.gate.opens, s.gate.pause, s.gate.span, s.gate.next, s.gate.away = time.Now(), 0, 0, time.Time{}, 0
-		s.gate.log.Info("handler works again")
+		s.breaker.closesAt, s.breaker.pause, s.breaker.window, s.breaker.next, s.breaker.trips = time.Now(), 0, 0, time.Time{}, 0
+		s.breaker.log.Info("handler works again")
 	}
 }
 
 // met reports whether each of lastErrors is of the streak's kind.
 func (s *streak) met(lastErrors []string) bool {
-	s.gate.mu.Lock()
-	defer s.gate.mu.Unlock()
+	s.breaker.mu.Lock()
+	defer s.breaker.mu.Unlock()
 	return !slices.ContainsFunc(lastErrors, func(text string) bool { return text == "" || kindOf(text) != s.kind })
 }

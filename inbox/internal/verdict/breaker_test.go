@@ -9,15 +9,15 @@ import (
 )
 
 // The handler is busy for two of twenty seconds, and takes all that comes in the others.
-func TestGate_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
+func TestBreaker_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := gate{log: slog.New(slog.DiscardHandler)}
+		g := breaker{log: slog.New(slog.DiscardHandler)}
 		busy := func(at time.Duration) bool { return at%(20*time.Second) >= 18*time.Second }
 		began := time.Now()
-		g.close(Busy(2*time.Second, errors.New("busy")))
+		g.trip(Busy(2*time.Second, errors.New("busy")))
 		time.Sleep(18 * time.Second)
-		g.took.Add(10) // in a quiet time
+		g.successes.Add(10) // in a quiet time
 		due := make([]time.Duration, 2000)
 		for i := range due {
 			due[i] = 18 * time.Second
@@ -27,13 +27,13 @@ func TestGate_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
 			for i, when := range due {
 				switch {
 				case when < 0 || when > at:
-				case g.closed() != nil || busy(at):
+				case g.cause() != nil || busy(at):
 					if busy(at) {
-						g.close(Busy(2*time.Second, errors.New("busy")))
+						g.trip(Busy(2*time.Second, errors.New("busy")))
 					}
 					due[i] = at + g.wait()
 				default:
-					g.took.Add(1)
+					g.successes.Add(1)
 					due[i], left = -1, left-1
 				}
 			}
@@ -46,15 +46,15 @@ func TestGate_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
 }
 
 // The handler has taken the two messages that came in most of a minute, and is busy for five seconds just as many arrive.
-func TestGate_LetsManyPassSoonAfterALongQuietTime(t *testing.T) {
+func TestBreaker_LetsManyPassSoonAfterALongQuietTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := gate{log: slog.New(slog.DiscardHandler)}
+		g := breaker{log: slog.New(slog.DiscardHandler)}
 		busy := Busy(5*time.Second, errors.New("busy"))
-		g.close(busy)
+		g.trip(busy)
 		time.Sleep(55 * time.Second)
-		g.took.Add(2)
-		g.close(busy)
+		g.successes.Add(2)
+		g.trip(busy)
 		var last time.Duration
 		for range 200 {
 			last = g.wait()

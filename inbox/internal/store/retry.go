@@ -13,27 +13,58 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// LongWait is how long the next attempt at a message has to be away for the message to wait in Postgres. For a shorter
-// wait, the broker is cheaper.
-const LongWait = 5 * time.Second
+// A failed message waits for its next attempt in the first of these places that applies:
+//
+//	place             for                                             who brings it back
+//	jetbox.waiting    a message with a turn, whatever its delay       the relay, with its next turn
+//	jetbox.waiting    a delay from longRetry, on a work queue         the relay, which publishes it again
+//	jetbox.postponed  a delay above veryLongRetry, on other streams   this consumer's workers, by polling
+//	NATS              all other messages                              NATS, which redelivers it
+//
+// NATS is the cheapest place, but a consumer may have only a limited number of unacknowledged messages. Only a work queue can take
+// a message again, because on other streams every consumer would receive the copy.
+const (
+	longRetry     = 5 * time.Second
+	veryLongRetry = 5 * time.Minute
+)
 
-const postponeSQL = `SELECT * FROM jetbox.postpone($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)`
+const (
+	returnTurnsSQL = `SELECT * FROM jetbox.give_back($1, $2)`
+	postponeSQL    = `SELECT * FROM jetbox.postpone($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)`
+)
 
-// Postpone has failed messages wait in Postgres whose next attempt is far away. Those that can have Waits set once b's
-// results have been read: the broker need not deliver them again.
-func (s Store) Postpone(b *pgx.Batch, failed []*delivery.Delivery) {
-	long := delivery.Those(failed, func(d *delivery.Delivery) bool { return d.Postponed || d.Delay >= LongWait && !d.HasTurn() })
-	if len(long) == 0 {
-		return
+// ScheduleRetries stores in Postgres those of ds that should wait there for their next attempt. Once b's results have been read,
+// parked contains them. The caller must ask NATS to redeliver the others.
+func (s Store) ScheduleRetries(b *pgx.Batch, ds []*delivery.Delivery) (parked map[*delivery.Delivery]bool) {
+	if len(ds) == 0 {
+		return nil
 	}
-	columns, _ := delivery.Args(delivery.Column(long, (*delivery.Delivery).AsReceived))
-	args := append([]any{s.Consumer}, columns[:7]...) // but for the attempt
-	args = append(args,
-		delivery.Column(long, func(d *delivery.Delivery) string { return d.Meta.Stream }),
-		delivery.Column(long, func(d *delivery.Delivery) int64 { return int64(d.Meta.Sequence.Stream) }),
-		delivery.Column(long, func(d *delivery.Delivery) time.Time { return d.Meta.Timestamp }),
-		delivery.Column(long, func(d *delivery.Delivery) time.Duration { return d.Delay }))
-	Ask(b, long, func(d *delivery.Delivery) { d.Waits = true }, nil, postponeSQL, args...)
+	parked = map[*delivery.Delivery]bool{}
+	park := func(d *delivery.Delivery) { parked[d] = true }
+	delay := func(d *delivery.Delivery) time.Duration { return d.Outcome.Delay }
+	var withTurn, long []*delivery.Delivery
+	for _, d := range ds {
+		switch {
+		case d.HasTurn():
+			withTurn = append(withTurn, d)
+		case delay(d) >= longRetry, d.Postponed: // NATS no longer has a message that was postponed before
+			long = append(long, d)
+		}
+	}
+	if len(withTurn) > 0 {
+		Ask(b, withTurn, park, nil, returnTurnsSQL, delivery.IDs(withTurn), delivery.Column(withTurn, delay))
+	}
+	if len(long) > 0 {
+		message, _ := delivery.Args(delivery.Column(long, (*delivery.Delivery).AsReceived))
+		args := append([]any{s.Consumer}, message[:7]...) // without the attempt
+		args = append(args,
+			delivery.Column(long, func(d *delivery.Delivery) string { return d.Meta.Stream }),
+			delivery.Column(long, func(d *delivery.Delivery) int64 { return int64(d.Meta.Sequence.Stream) }),
+			delivery.Column(long, func(d *delivery.Delivery) time.Time { return d.Meta.Timestamp }),
+			delivery.Column(long, delay), veryLongRetry)
+		Ask(b, long, park, nil, postponeSQL, args...)
+	}
+	return parked
 }
 
 const nonePostponedSQL = `SELECT NOT row_security_active('jetbox.postponed') AND NOT EXISTS (SELECT FROM jetbox.postponed)`

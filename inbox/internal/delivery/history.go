@@ -1,0 +1,93 @@
+package delivery
+
+import (
+	"strings"
+	"time"
+)
+
+// History is what the inbox knows about a message.
+type History struct {
+	State     State
+	Attempt   int    // the number of the next attempt, from 1
+	LastError string // the error of the previous attempt, or empty if there was none
+	Cursor    string // where an earlier attempt stopped
+
+	FailingFor  time.Duration // the time since the message first failed or was deferred
+	FailureSpan time.Duration // the time from then until the latest attempt failed
+	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
+
+	Answered      bool // a successful answer has arrived from outside before any handler has finished
+	Shared        bool // another consumer of the work queue may be running the message
+	HasSuccessors bool // other messages are waiting behind this one, and can run in its transaction
+}
+
+// State says whether a message has to run.
+type State int
+
+// The states of a message.
+const (
+	New        State = iota // it has to run
+	Done                    // it has been processed or cancelled
+	DeadLetter              // it is a dead letter
+	Parked                  // it is waiting in Postgres for its turn, its retry or its answer, and is published again if necessary
+	NotNow                  // another worker is running it or has the handler for it, or its retry in NATS is not due
+)
+
+// Special values in jetbox.failed_attempt.
+const (
+	// Unfinished is the error of an attempt that was recorded in advance and has not ended.
+	Unfinished = "the worker died, or lost Postgres, during this attempt"
+	// WhileBusy is the attempt number of the row that records a deferral. It does not count as an attempt.
+	WhileBusy = 0
+	// finalPrefix starts the error of an answer from outside that rules out further attempts.
+	finalPrefix = "the answer is final: "
+)
+
+// Fact is one row of jetbox.inbox_state, which documents the kinds.
+type Fact struct {
+	Kind                    string
+	Attempt                 int
+	Error, Cursor           string
+	FailingFor, FailureSpan time.Duration
+}
+
+// ResetHistory prepares d for loading its history again. After the current attempt has been recorded in advance, the known
+// attempts are kept, because the inbox would report that record as a failure.
+func (d *Delivery) ResetHistory() {
+	h := History{Attempt: 1}
+	if d.Noted {
+		h = History{Attempt: d.Attempt, LastError: d.LastError, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred}
+	}
+	d.History = h
+}
+
+// Learn adds f to the history of d.
+func (d *Delivery) Learn(f Fact) {
+	switch {
+	case f.Kind == "done":
+		d.State = Done
+	case f.Kind == "dead" && d.State == New:
+		d.State = DeadLetter
+	case f.Kind == "awaited" && d.State == New:
+		d.State = Parked
+	case f.Kind == "answered" && f.Error == "":
+		d.Answered = true
+	case f.Kind == "answered" && strings.HasPrefix(f.Error, finalPrefix):
+		d.LastError = f.Error
+	case f.Kind == "cursor":
+		d.Cursor = f.Cursor
+	case f.Kind == "shared":
+		d.Shared = true
+	case f.Kind == "tried" && !d.Noted:
+		d.Attempt, d.WasDeferred, d.LastError = f.Attempt+1, f.Attempt == WhileBusy, f.Error
+		d.FailingFor, d.FailureSpan = f.FailingFor, f.FailureSpan
+		if strings.HasPrefix(f.Error, Unfinished) {
+			d.broken = max(d.broken, maxBroken-1)
+		}
+	}
+}
+
+// HasFailedBefore reports whether the message failed or was deferred before this delivery.
+func (h *History) HasFailedBefore() bool { return h.WasDeferred || h.Attempt > 1 }
+
+func (h *History) hasFinalAnswer() bool { return strings.HasPrefix(h.LastError, finalPrefix) }

@@ -1,0 +1,69 @@
+package delivery
+
+import (
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5/pgtype"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/wire"
+)
+
+// Message is a message as the worker received it, from the stream or from Postgres.
+type Message struct {
+	Msg     jetstream.Msg
+	Meta    *jetstream.MsgMetadata
+	Env     wire.Envelope
+	Day     pgtype.Date // the partition key in the inbox
+	Arrived time.Time
+
+	Head      *Delivery // the delivery that this one was prefetched with, or nil if it arrived by itself
+	Position  int64     // of a prefetched message: its id in the outbox
+	Postponed bool      // it came from jetbox.postponed, and NATS no longer has it
+}
+
+// From returns the delivery of a message that a stream has sent.
+func From(msg jetstream.Msg, meta *jetstream.MsgMetadata) *Delivery {
+	env := wire.Decode(msg.Headers(), PlaceOf(meta))
+	env.Turn = deadletter.Text(env.Turn) // it is passed to Postgres
+	return newDelivery(msg, meta, env)
+}
+
+func newDelivery(msg jetstream.Msg, meta *jetstream.MsgMetadata, env wire.Envelope) *Delivery {
+	return &Delivery{Message: Message{Msg: msg, Meta: meta, Env: env, Day: DayOf(env.ID), Arrived: time.Now()}, History: History{Attempt: 1}}
+}
+
+// PlaceOf returns an ID for a message that has none of its own. It is derived from the message's position in the stream.
+func PlaceOf(meta *jetstream.MsgMetadata) string {
+	return wire.PlaceID(meta.Stream, meta.Sequence.Stream, meta.Timestamp)
+}
+
+// DayOf returns the partition key of the inbox: the UTC day of a UUIDv7, or -infinity for any other ID.
+func DayOf(id uuid.UUID) pgtype.Date {
+	at, ok := uuidv7.Time(id)
+	if !ok {
+		return pgtype.Date{InfinityModifier: pgtype.NegativeInfinity, Valid: true}
+	}
+	return pgtype.Date{Time: at.Truncate(24 * time.Hour), Valid: true}
+}
+
+// ID returns the message's ID as a query argument.
+func (d *Delivery) ID() pgtype.UUID { return pgtype.UUID{Bytes: d.Env.ID, Valid: true} }
+
+// Subject returns the message's subject.
+func (d *Delivery) Subject() string { return d.Msg.Subject() }
+
+// Redelivered reports whether this is not the message's first delivery.
+func (d *Delivery) Redelivered() bool { return d.Meta.NumDelivered > 1 }
+
+// MayPredate reports whether the message may have been enqueued before t. That is true of every ID that contains no time.
+func (d *Delivery) MayPredate(t time.Time) bool {
+	enqueued, known := uuidv7.Time(d.Env.ID)
+	return !known || enqueued.Before(t)
+}
+
+// HasTurn reports whether the message has waited in Postgres for its turn.
+func (d *Delivery) HasTurn() bool { return d.Env.Turn != "" }

@@ -1,0 +1,134 @@
+package delivery
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/words"
+)
+
+// Outcome is what happens to a message as the result of one delivery.
+type Outcome struct {
+	Kind   Kind
+	Delay  time.Duration // until the message is delivered again; for Awaiting, counted from when the answer is overdue
+	Reason error         // of Dead
+}
+
+// Kind is the kind of an Outcome. docs/design.md has a diagram of the transitions.
+type Kind int
+
+// The kinds of outcome.
+const (
+	Succeeded   Kind = iota + 1
+	Declined         // the handler succeeded, and its answer is no
+	Awaiting         // the handler started the work, and the answer arrives from outside
+	Retry            // the attempt failed, and another one follows after Delay
+	Deferred         // the handler is busy; the message runs again after Delay, and no attempt is counted
+	Dead             // the message becomes a dead letter
+	Duplicate        // the message had already been processed
+	AlreadyDead      // the message was already a dead letter
+	Superseded       // the message is waiting in Postgres, so this copy is not needed
+	Returned         // the message cannot run here and now, so NATS redelivers it after Delay
+)
+
+const (
+	// AskAgain is the redelivery delay for a message that cannot run here and now.
+	AskAgain = time.Second
+	// MaxReason is the maximum length of a dead letter's reason. The errors of its attempts can be longer.
+	MaxReason = 1000
+)
+
+var errNoAnswer = errors.New("no answer came in time")
+
+// Decide returns the outcome of a run of a message with the history h. It has no effects other than calling backoff, at most
+// once.
+func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
+	delayAfter := func(err error) time.Duration {
+		delay := backoff(h.Attempt, err)
+		if left := l.GiveUpAfter - h.FailingFor; left > 0 { // the last attempt starts when GiveUpAfter has passed
+			return min(delay, left)
+		}
+		return delay
+	}
+	switch {
+	case h.State == Done:
+		return Outcome{Kind: Duplicate}
+	case h.State == DeadLetter:
+		return Outcome{Kind: AlreadyDead}
+	case h.State == Parked:
+		return Outcome{Kind: Superseded}
+	case h.State == NotNow:
+		return Outcome{Kind: Returned, Delay: AskAgain}
+	case r.Failure == nil && r.Declined:
+		return Outcome{Kind: Declined}
+	case r.Failure == nil && l.AnswerWithin == 0:
+		return Outcome{Kind: Succeeded}
+	case r.Failure == nil && h.Attempt >= l.MaxAttempts: // without an answer, it becomes a dead letter immediately
+		return Outcome{Kind: Awaiting}
+	case r.Failure == nil:
+		return Outcome{Kind: Awaiting, Delay: delayAfter(errNoAnswer)}
+	}
+	if reason := reasonToGiveUp(h, r.Failure, l); reason != nil {
+		return Outcome{Kind: Dead, Reason: reason}
+	}
+	if verdict.Is[*verdict.BusyError](r.Failure) {
+		return Outcome{Kind: Deferred, Delay: delayAfter(r.Failure)}
+	}
+	return Outcome{Kind: Retry, Delay: delayAfter(r.Failure)}
+}
+
+// reasonToGiveUp returns why failure makes the message a dead letter, or nil if the message runs again.
+func reasonToGiveUp(h *History, failure error, l Limits) error {
+	switch {
+	case verdict.Is[*verdict.PermanentError](failure), verdict.Is[verdict.Refusal](failure):
+		return failure
+	case h.Attempt >= l.MaxAttempts && !verdict.Is[*verdict.BusyError](failure):
+		return fmt.Errorf("attempt %d of %d failed: %w", h.Attempt, l.MaxAttempts, failure)
+	case l.expired(h.FailingFor) && h.WasDeferred:
+		return fmt.Errorf("the handler was still busy after %s: %w", words.Span(h.FailingFor), failure)
+	case l.expired(h.FailingFor):
+		return fmt.Errorf("attempt %d failed, %s after the first one: %w", h.Attempt, words.Span(h.FailingFor), failure)
+	}
+	return nil
+}
+
+// Conclude sets the outcome of d.
+func (d *Delivery) Conclude() {
+	if d.Handler == nil { // it was refused
+		d.Outcome = Decide(&d.History, &d.Run, Limits{}, nil)
+		return
+	}
+	d.Outcome = Decide(&d.History, &d.Run, d.Handler.Limits, d.Handler.Judge.RetryDelay)
+}
+
+// IsLastAttempt reports whether the failure of d makes it a dead letter.
+func (d *Delivery) IsLastAttempt() bool {
+	return reasonToGiveUp(&d.History, d.Failure, d.Handler.Limits) != nil
+}
+
+// The values of the label outcome in metrics and spans.
+const (
+	OutcomeCommitted = "committed"
+	OutcomeDuplicate = "duplicate"
+	OutcomeRetry     = "retry"
+	OutcomeDead      = "dead"
+	OutcomeReturned  = "returned"
+)
+
+// Label returns the name of k in metrics and spans.
+func (k Kind) Label() string {
+	switch k {
+	case Succeeded, Declined, Awaiting:
+		return OutcomeCommitted
+	case Duplicate, AlreadyDead:
+		return OutcomeDuplicate
+	case Retry:
+		return OutcomeRetry
+	case Dead:
+		return OutcomeDead
+	default:
+		return OutcomeReturned
+	}
+}

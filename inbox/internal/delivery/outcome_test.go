@@ -1,0 +1,57 @@
+package delivery
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+)
+
+func TestDecide_MapsHistoryAndRunToOneOutcome(t *testing.T) {
+	t.Parallel()
+	broken := errors.New("broken")
+	failed, busy := Run{Failure: broken}, Run{Failure: verdict.Busy(0, broken)}
+	first, last := History{Attempt: 1}, History{Attempt: 3}
+	three := Limits{MaxAttempts: 3}
+	hour := Limits{MaxAttempts: 100, GiveUpAfter: time.Hour}
+	later := Limits{MaxAttempts: 3, AnswerWithin: time.Hour}
+	for name, tt := range map[string]struct {
+		history History
+		run     Run
+		limits  Limits
+		kind    Kind
+		delay   time.Duration
+		reason  string
+	}{
+		"success":                       {first, Run{}, three, Succeeded, 0, ""},
+		"success at the last attempt":   {last, Run{}, three, Succeeded, 0, ""},
+		"declined":                      {first, Run{Declined: true}, three, Declined, 0, ""},
+		"declined without waiting":      {first, Run{Declined: true}, later, Declined, 0, ""},
+		"started":                       {first, Run{}, later, Awaiting, time.Minute, ""},
+		"started at the last attempt":   {last, Run{}, later, Awaiting, 0, ""},
+		"failure":                       {History{Attempt: 2}, failed, three, Retry, 2 * time.Minute, ""},
+		"failure at the last attempt":   {last, failed, three, Dead, 0, "attempt 3 of 3 failed: broken"},
+		"permanent failure":             {first, Run{Failure: verdict.Permanent(broken)}, three, Dead, 0, "broken"},
+		"refusal":                       {first, Run{Failure: verdict.Refuse(broken)}, Limits{}, Dead, 0, "broken"},
+		"busy":                          {first, busy, three, Deferred, time.Minute, ""},
+		"busy at the last attempt":      {last, busy, three, Deferred, 3 * time.Minute, ""},
+		"failure just before the limit": {History{Attempt: 9, FailingFor: 59 * time.Minute}, failed, hour, Retry, time.Minute, ""},
+		"failure after the limit":       {History{Attempt: 9, FailingFor: 2 * time.Hour}, failed, hour, Dead, 0, "attempt 9 failed, 2 h after the first one: broken"},
+		"busy just before the limit":    {History{Attempt: 1, FailingFor: time.Hour - time.Second}, busy, hour, Deferred, time.Second, ""},
+		"busy after the limit":          {History{Attempt: 1, WasDeferred: true, FailingFor: 2 * time.Hour}, busy, hour, Dead, 0, "the handler was still busy after 2 h: broken"},
+		"done meanwhile":                {History{State: Done}, failed, three, Duplicate, 0, ""},
+		"dead meanwhile":                {History{State: DeadLetter}, Run{}, three, AlreadyDead, 0, ""},
+		"waiting in Postgres":           {History{State: Parked}, Run{}, three, Superseded, 0, ""},
+		"running elsewhere":             {History{State: NotNow}, Run{}, three, Returned, AskAgain, ""},
+	} {
+		got := Decide(&tt.history, &tt.run, tt.limits, func(attempt int, _ error) time.Duration { return time.Duration(attempt) * time.Minute })
+		reason := ""
+		if got.Reason != nil {
+			reason = got.Reason.Error()
+		}
+		if got.Kind != tt.kind || got.Delay != tt.delay || reason != tt.reason {
+			t.Errorf("%s: Decide = %+v, want kind %d, delay %v and reason %q", name, got, tt.kind, tt.delay, tt.reason)
+		}
+	}
+}

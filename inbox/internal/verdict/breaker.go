@@ -1,0 +1,122 @@
+package verdict
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// breaker is a circuit breaker that blocks the calls of a handler while the service behind it is busy. It also spaces out the
+// deferred messages. They first return at the rate that the service accepted before, and the rate then grows, because the service
+// may have accepted few messages only because few were sent. If the rate gets too high, the breaker trips again.
+//
+// If it trips repeatedly without a success in between, the service is considered down. Fewer and fewer messages then return soon
+// as probes. The others are deferred for a long time, because each redelivery has a cost, and Judge.Wake brings them back early.
+type breaker struct {
+	log       *slog.Logger
+	successes atomic.Int64 // since the breaker last tripped
+
+	mu       sync.Mutex
+	why      error
+	closesAt time.Time     // calls are blocked until this time
+	pause    time.Duration // for how long the last trip blocked calls
+	next     time.Time     // when the most recently deferred message returns
+	window   time.Duration // the length of the last cycle of accepting and blocking, but at most two pauses
+	rate     int64         // messages per window: the successes of the last cycle, plus the messages deferred since
+	trips    int           // consecutive trips without a success
+	probes   int           // how many more messages return soon while the service is down
+}
+
+const (
+	// FirstPause is how long the breaker blocks calls at first if a BusyError names no time.
+	FirstPause   = time.Second
+	longestPause = time.Minute
+	longestSleep = time.Hour
+	firstProbes  = 1000 // the number of messages that return soon while the capacity of the service is unknown
+)
+
+// trip opens the breaker if err, the result of a call, is a BusyError.
+func (b *breaker) trip(err error) {
+	e, busy := errors.AsType[*BusyError](err)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	closedFor := time.Since(b.closesAt)
+	if !busy || closedFor < 0 { // a call that started before the breaker opened does not trip it again
+		return
+	}
+	level := slog.LevelDebug
+	successes := b.successes.Swap(0)
+	if successes > 0 {
+		b.trips = 0
+	}
+	b.probes = max(firstProbes>>b.trips, 10)
+	b.trips++
+	if closedFor > longestPause { // a few messages in a long time say nothing about the capacity
+		level, successes, b.pause = slog.LevelWarn, 0, 0
+	}
+	switch {
+	case e.After > 0:
+		b.pause = e.After
+	case successes > 0:
+		b.pause = FirstPause
+	case e.alike: // the handler itself is broken, so a long pause would protect no service
+		b.pause = min(max(2*b.pause, FirstPause), 10*time.Second)
+	default:
+		b.pause = min(max(2*b.pause, FirstPause), longestPause)
+	}
+	// The rate grows with each window, so a long quiet period must not make the window long.
+	b.window = min(closedFor, b.pause) + b.pause
+	b.rate = int64(float64(successes) * b.window.Seconds() / (closedFor + b.pause).Seconds())
+	if successes == 0 || e.closed { // the capacity is unknown
+		b.window, b.rate = b.pause, firstProbes
+	}
+	b.why, b.closesAt = err, time.Now().Add(b.pause)
+	what := "handler is busy, its messages wait"
+	if e.alike {
+		what = "handler fails for all messages alike, so they wait: mend it, and they go on by themselves"
+	}
+	b.log.Log(context.Background(), level, what, slog.Duration("pause", b.pause), slog.Any("error", err))
+}
+
+// cause returns the error that tripped the breaker while it is open, and nil otherwise.
+func (b *breaker) cause() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if time.Now().Before(b.closesAt) {
+		return b.why
+	}
+	return nil
+}
+
+// isDown reports whether the breaker has tripped again without a success in between.
+func (b *breaker) isDown() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.trips > 1
+}
+
+// wait returns the delay for the next deferred message.
+func (b *breaker) wait() time.Duration {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.trips > 1 {
+		if b.probes--; b.probes < 0 {
+			return longestSleep/2 + rand.N(longestSleep/2)
+		}
+	}
+	now := time.Now()
+	if b.next = b.next.Add(b.window / time.Duration(max(b.rate, 1))); b.next.Before(b.closesAt) {
+		b.next = b.closesAt
+	}
+	b.rate++
+	pause := max(b.closesAt.Sub(now), 0)
+	behind := b.next.Sub(now) - pause
+	if behind > MaxRetryDelay {
+		behind = MaxRetryDelay/2 + rand.N(MaxRetryDelay/2)
+	}
+	return pause + behind
+}
