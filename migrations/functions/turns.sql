@@ -14,24 +14,44 @@
 -- jetbox.waiting_line says which lines the relay has to look at, and when. Every change after which another message of a line may be
 -- published inserts a row there. So the relay's work depends on the number of changes, and not on how many lines or messages wait.
 
--- unused is since when a limit a second has not been used. That is kept for one second, or
--- for one message where a limit allows less than one a second. A time in the future is from before the clock
--- was set back, and means nothing.
-CREATE OR REPLACE FUNCTION jetbox.unused(per_second float8, paid_until timestamptz) RETURNS timestamptz
+-- A rate limit is a token bucket that holds the tokens for one second, or one token if the rate is lower than one per second. Its state
+-- is a single timestamp, paid_until: the time at which the bucket was empty, if it has been refilling ever since.
+DROP FUNCTION IF EXISTS jetbox.affordable(float8, timestamptz), jetbox.pay(float8, timestamptz, int), jetbox.unused(float8, timestamptz);
+
+-- bucket_empty_at returns paid_until, moved forward so that the bucket does not overflow. A time far in the future is ignored, because
+-- it was written before the clock was set back.
+CREATE OR REPLACE FUNCTION jetbox.bucket_empty_at(per_second float8, paid_until timestamptz) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$
 	SELECT greatest(CASE WHEN paid_until < now() + greatest(1, 1 / per_second) * interval '1 second' THEN paid_until END,
 		now() - greatest(1, 1 / per_second) * interval '1 second')
 $$;
 
-CREATE OR REPLACE FUNCTION jetbox.affordable(per_second float8, paid_until timestamptz) RETURNS int
+-- bucket_tokens returns the number of available tokens, or NULL if there is no rate limit.
+CREATE OR REPLACE FUNCTION jetbox.bucket_tokens(per_second float8, paid_until timestamptz) RETURNS int
 LANGUAGE sql STABLE AS $$
-	SELECT floor(greatest(0, extract(epoch FROM now() - jetbox.unused(per_second, paid_until))) * per_second + 0.001)::int -- an interval is rounded
+	SELECT floor(greatest(0, extract(epoch FROM now() - jetbox.bucket_empty_at(per_second, paid_until))) * per_second + 0.001)::int -- an interval is rounded
 $$;
 
-CREATE OR REPLACE FUNCTION jetbox.pay(per_second float8, paid_until timestamptz, n int) RETURNS timestamptz
+-- bucket_consume returns the new value of paid_until after n tokens have been consumed.
+CREATE OR REPLACE FUNCTION jetbox.bucket_consume(per_second float8, paid_until timestamptz, n int) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$
-	SELECT coalesce(jetbox.unused(per_second, paid_until) + n / per_second * interval '1 second', paid_until)
+	SELECT coalesce(jetbox.bucket_empty_at(per_second, paid_until) + n / per_second * interval '1 second', paid_until)
 $$;
+
+-- subject_budget returns how many messages of the rule s may start now, by its rate limit and its concurrency limit, and at most most.
+CREATE OR REPLACE FUNCTION jetbox.subject_budget(s jetbox.subject, most int) RETURNS int LANGUAGE plpgsql AS $$
+DECLARE
+	tokens CONSTANT int := jetbox.bucket_tokens(s.per_second, s.paid_until);
+	-- While no worker is running, a rate limit lets the messages of at most ten seconds accumulate in the stream.
+	concurrency CONSTANT int := least(s.at_once, ceil(10 * s.per_second));
+BEGIN
+	IF tokens < ceil(s.per_second / 20) THEN -- wait for the tokens of 50 ms, because ten turns cost little more than one
+		RETURN 0;
+	ELSIF concurrency IS NULL THEN
+		RETURN most;
+	END IF;
+	RETURN least(most, tokens, concurrency - (SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL));
+END $$;
 
 -- The last version's give_turns, if it runs while this file is applied, finds that nobody may go, and is called again.
 CREATE OR REPLACE FUNCTION jetbox.next_turns(wanted text, most int, OUT ids bigint[], OUT looked int)
@@ -41,14 +61,17 @@ REVOKE EXECUTE ON FUNCTION jetbox.next_turns(text, int) FROM PUBLIC;
 -- next_turns chooses up to most messages of a pattern that may be published now. give_turns calls it, and locks jetbox.subject before: two
 -- calls at once would both use the room that a limit has left.
 --
--- Before the call, jetbox.waiting_line has an entry for each line in which something has changed. The statement removes the entries that
--- are due (changed), beginning with the oldest, so that a long line delays no other. It works on these lines only:
+-- jetbox.waiting_line has an entry for each line in which something has changed. After subject_budget has applied the limits of the whole
+-- subject, one statement runs these steps. They are not separate statements, because they would each have to pass over the lines again.
 --
--- 1. lines: how many messages each line may begin now by its limit a second.
--- 2. due: the next messages of each line. An ordered line has one candidate, the message with the lowest id. It may go if it is due and no
---    message of the line has its turn. Any other line has as many candidates as the limits leave room for.
--- 3. again, later: new entries for the lines that have more messages, for now or for the time when the next one is due. Without a new
---    entry, the rest of such a line would wait until another message arrives.
+-- 1. changed: removes the entries that are due, oldest first. That order makes keys take turns fairly. The later steps see only these lines.
+-- 2. lines: the tokens in each line's bucket.
+-- 3. candidates: the next messages of each line. An ordered line has one candidate, the message with the lowest id, if it is due and no
+--    message of the line has its turn. Any other line has as many as its concurrency limit and its tokens allow. may is false for a
+--    debounced message that could still be merged.
+-- 4. chosen, consumed: count the messages that start in each line, and take their tokens.
+-- 5. unfinished, not_due: add new entries for the lines that have more messages. Without an entry, the rest of such a line would wait
+--    until another message arrives.
 --
 -- A message with a unique_key has to wait for all messages that were committed before it was due, because they may have to be merged with
 -- it. The relay has read everything that was committed before read_until, and merged says that merge_waiting has looked at all of it.
@@ -60,19 +83,11 @@ BEGIN
 	ids := '{}';
 	looked := 0;
 	SELECT * INTO s FROM jetbox.subject WHERE pattern = wanted;
-	-- If workers are away, a limit a second lets the messages of at most ten seconds gather in the stream.
-	s.at_once := least(s.at_once, ceil(10 * s.per_second));
-	s.at_once_per_key := least(s.at_once_per_key, ceil(10 * s.per_second_per_key));
+	s.at_once_per_key := least(s.at_once_per_key, ceil(10 * s.per_second_per_key)); -- as in subject_budget
 	IF s.fair THEN -- Messages without a key share one turn.
 		s.at_once_per_key := coalesce(s.at_once_per_key, 1);
 	END IF;
-	IF jetbox.affordable(s.per_second, s.paid_until) < ceil(s.per_second / 20) THEN -- there are more soon, and ten at once cost little more than one
-		RETURN;
-	END IF;
-	most := least(most, jetbox.affordable(s.per_second, s.paid_until));
-	IF s.at_once IS NOT NULL THEN
-		most := least(most, s.at_once - (SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = wanted AND w.turn_at IS NOT NULL));
-	END IF;
+	most := jetbox.subject_budget(s, most);
 	IF most <= 0 THEN
 		RETURN;
 	END IF;
@@ -82,10 +97,10 @@ BEGIN
 		RETURNING line, look_at
 	), lines AS MATERIALIZED (
 		SELECT l.line, min(l.look_at) AS since,
-			CASE WHEN l.line <> '' THEN jetbox.affordable(s.per_second_per_key, coalesce(min(p.paid_until), '-infinity')) END AS pace
+			CASE WHEN l.line <> '' THEN jetbox.bucket_tokens(s.per_second_per_key, coalesce(min(p.paid_until), '-infinity')) END AS tokens
 		FROM changed l LEFT JOIN jetbox.waiting_pace p ON p.pattern = wanted AND p.line = l.line
 		GROUP BY l.line ORDER BY since
-	), due AS MATERIALIZED (
+	), candidates AS MATERIALIZED (
 		SELECT w.message_id, l.line, w.unique_key IS NULL OR w.due_at <= read_until AND (merged OR NOT EXISTS (SELECT FROM jetbox.waiting n
 			WHERE n.subject = w.subject AND n.unique_key = w.unique_key AND n.due_at IS NULL AND n.arrived_at <= read_until OFFSET 0)) AS may
 		FROM lines l CROSS JOIN LATERAL (
@@ -93,31 +108,31 @@ BEGIN
 			(SELECT w.message_id, w.subject, w.unique_key, w.due_at, w.due_at <= now() AND NOT EXISTS (SELECT FROM jetbox.waiting a
 				WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL) AS is_next FROM jetbox.waiting w
 			WHERE s.ordered AND l.line <> '' AND w.pattern = wanted AND w.line = l.line AND NOT (s.skip_dead AND w.due_at IS NOT DISTINCT FROM 'infinity')
-			ORDER BY w.id LIMIT least(1, l.pace))
+			ORDER BY w.id LIMIT least(1, l.tokens))
 			UNION ALL
 			SELECT free.*, true FROM (SELECT w.message_id, w.subject, w.unique_key, w.due_at FROM jetbox.waiting w
 			WHERE NOT coalesce(s.ordered AND l.line <> '', false) AND w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at <= now()
 			ORDER BY w.due_at, w.id
-			LIMIT CASE WHEN l.line = '' AND NOT s.fair THEN most ELSE greatest(0, least(most, l.pace, s.at_once_per_key
+			LIMIT CASE WHEN l.line = '' AND NOT s.fair THEN most ELSE greatest(0, least(most, l.tokens, s.at_once_per_key
 				- (SELECT count(*) FROM jetbox.waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL))) END
 			FOR UPDATE SKIP LOCKED) free) w -- a worker has locked what it takes along
 		WHERE w.is_next
 		LIMIT most
-	), served AS MATERIALIZED (
-		SELECT d.line, count(*) FILTER (WHERE d.may)::int AS n, bool_and(d.may) AS complete FROM due d GROUP BY d.line
-	), paid AS (
+	), chosen AS MATERIALIZED (
+		SELECT d.line, count(*) FILTER (WHERE d.may)::int AS n, bool_and(d.may) AS complete FROM candidates d GROUP BY d.line
+	), consumed AS (
 		INSERT INTO jetbox.waiting_pace AS p (pattern, line, paid_until)
-		SELECT wanted, v.line, jetbox.pay(s.per_second_per_key, '-infinity', v.n) FROM served v
+		SELECT wanted, v.line, jetbox.bucket_consume(s.per_second_per_key, '-infinity', v.n) FROM chosen v
 		WHERE s.per_second_per_key IS NOT NULL AND v.line <> ''
 		ON CONFLICT ON CONSTRAINT waiting_pace_pkey DO UPDATE
-		SET paid_until = excluded.paid_until + greatest(jetbox.unused(s.per_second_per_key, p.paid_until) - jetbox.unused(s.per_second_per_key, '-infinity'), '0')
-	), again AS ( -- where a limit a second, or most, has left out messages, or others may still be merged
+		SET paid_until = excluded.paid_until + greatest(jetbox.bucket_empty_at(s.per_second_per_key, p.paid_until) - jetbox.bucket_empty_at(s.per_second_per_key, '-infinity'), '0')
+	), unfinished AS ( -- the rate limit or the budget has left messages behind, or they could still be merged
 		INSERT INTO jetbox.waiting_line (pattern, line, look_at)
-		SELECT wanted, l.line, CASE WHEN l.pace <= coalesce(v.n, 0) THEN now() + interval '1 second' / s.per_second_per_key
+		SELECT wanted, l.line, CASE WHEN l.tokens <= coalesce(v.n, 0) THEN now() + interval '1 second' / s.per_second_per_key
 			WHEN v.n IS NULL THEN l.since WHEN NOT v.complete THEN now() + interval '10 milliseconds' ELSE now() END
-		FROM lines l LEFT JOIN served v ON v.line = l.line
-		WHERE l.pace <= coalesce(v.n, 0) OR NOT v.complete OR (SELECT count(*) FROM due) = most
-	), later AS ( -- Each message that is not due yet has a look at its time. But the clock may have been set back after that look.
+		FROM lines l LEFT JOIN chosen v ON v.line = l.line
+		WHERE l.tokens <= coalesce(v.n, 0) OR NOT v.complete OR (SELECT count(*) FROM candidates) = most
+	), not_due AS ( -- Each message that is not due yet has a look at its time. But the clock may have been set back after that look.
 		INSERT INTO jetbox.waiting_line (pattern, line, look_at)
 		SELECT wanted, l.line, w.due_at FROM lines l CROSS JOIN LATERAL (
 			SELECT w.due_at FROM jetbox.waiting w WHERE w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at > now()
@@ -125,8 +140,8 @@ BEGIN
 		WHERE w.due_at < 'infinity' AND NOT EXISTS (
 			SELECT FROM jetbox.waiting_line have WHERE have.pattern = wanted AND have.look_at = w.due_at AND have.line = l.line OFFSET 0)
 	)
-	SELECT coalesce(array_agg(d.message_id) FILTER (WHERE d.may), '{}'), (SELECT count(*) FROM changed) INTO ids, looked FROM due d;
-	UPDATE jetbox.subject SET paid_until = jetbox.pay(per_second, paid_until, cardinality(ids))
+	SELECT coalesce(array_agg(d.message_id) FILTER (WHERE d.may), '{}'), (SELECT count(*) FROM changed) INTO ids, looked FROM candidates d;
+	UPDATE jetbox.subject SET paid_until = jetbox.bucket_consume(per_second, paid_until, cardinality(ids))
 	WHERE pattern = wanted AND per_second IS NOT NULL AND ids <> '{}';
 END $$;
 
@@ -272,7 +287,7 @@ EXCEPTION WHEN lock_not_available THEN
 	RETURN NULL;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.unused(float8, timestamptz), jetbox.affordable(float8, timestamptz), jetbox.pay(float8, timestamptz, int),
+REVOKE EXECUTE ON FUNCTION jetbox.bucket_empty_at(float8, timestamptz), jetbox.bucket_tokens(float8, timestamptz), jetbox.bucket_consume(float8, timestamptz, int), jetbox.subject_budget(jetbox.subject, int),
 	jetbox.next_turns(text, int, timestamptz, boolean), jetbox.give_turns(), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[]),
 	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.follow_rule() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.give_turns(), jetbox.give_turns(timestamptz), jetbox.subject_rules() TO jetbox_relay;

@@ -1,22 +1,6 @@
 -- What calls the functions by itself: defaults of columns, triggers, and the first rows. To apply this file
 -- locks the tables for a moment, so functions stand in the other files, except for the two that defaults are made of.
 
--- A message's default ID: a UUIDv7 carries its time, which lets the inbox meet
--- a duplicate in the partition of its original. PostgreSQL 18 has its own function. Before, the ID is 48 bits of time, the
--- version 7, and what follows the version of a random UUID.
-DO $$
-BEGIN
-	IF current_setting('server_version_num')::int >= 180000 THEN
-		CREATE OR REPLACE FUNCTION jetbox.uuidv7() RETURNS uuid LANGUAGE sql VOLATILE PARALLEL SAFE
-		AS 'SELECT pg_catalog.uuidv7()';
-	ELSE
-		CREATE OR REPLACE FUNCTION jetbox.uuidv7() RETURNS uuid LANGUAGE plpgsql VOLATILE PARALLEL SAFE AS $function$
-		BEGIN
-			RETURN concat('0', to_hex((date_part('epoch', clock_timestamp()) * 1000)::bigint), '7', substr(gen_random_uuid()::text, 16))::uuid;
-		END $function$;
-	END IF;
-END $$;
-
 -- ring_doorbell announces a row of a transaction that would commit asynchronously. A row that can vanish in a crash or a failover
 -- must not be published, so such a transaction commits synchronously after all.
 --
@@ -28,37 +12,37 @@ BEGIN
 	RETURN jetbox.announce();
 END $$;
 
--- announce returns a row's xid and wakes a sleeping relay. A relay that sleeps holds
--- the advisory lock 116983976849272 ('jetbox' in ASCII) exclusively: only then does a
--- writer notify, because NOTIFY serialises commits across the whole cluster. A writer
--- that gets the shared lock keeps it until its commit, so the relay, which
--- tries for the exclusive one before it sleeps, sees that a row is coming.
+-- The defaults of message_id and xid, and the functions uuidv7 and announce, which return the same expressions. The defaults do not call
+-- the functions, because the first INSERT of a connection would then have to load PL/pgSQL and compile them, which takes longer than
+-- everything else.
 --
--- PREPARE TRANSACTION refuses a transaction that has notified:
--- SET jetbox.doorbell = off leaves the row to the relay's fallback poll.
-CREATE OR REPLACE FUNCTION jetbox.announce() RETURNS xid8 LANGUAGE plpgsql VOLATILE AS $$
-BEGIN
-	RETURN CASE WHEN current_setting('synchronous_commit') IN ('off', 'local') THEN jetbox.ring_doorbell()
+-- new_id is a UUIDv7. It contains its time, so the inbox finds a duplicate in the partition of its original. PostgreSQL 18 has a function for
+-- that. In earlier versions, the ID consists of 48 bits of time, the version 7, and what follows the version in a random UUID.
+--
+-- announcement returns the row's xid and wakes an idle relay. An idle relay holds the advisory lock 116983976849272 ('jetbox' in ASCII)
+-- exclusively. Only then does a writer notify, because NOTIFY serializes commits across the whole cluster. A writer that gets the shared lock
+-- keeps it until its commit, so the relay, which tries to get the exclusive lock before it sleeps, sees that a row is coming. PREPARE
+-- TRANSACTION refuses a transaction that has notified, so SET jetbox.doorbell = off leaves the row to the relay's fallback poll.
+DO $$
+DECLARE
+	built_in CONSTANT boolean := current_setting('server_version_num')::int >= 180000;
+	new_id CONSTANT text := CASE WHEN built_in THEN 'pg_catalog.uuidv7()' ELSE
+		$sql$concat('0', to_hex((date_part('epoch', clock_timestamp()) * 1000)::bigint), '7', substr(gen_random_uuid()::text, 16))::uuid$sql$ END;
+	announcement CONSTANT text := $sql$CASE WHEN current_setting('synchronous_commit') IN ('off', 'local') THEN jetbox.ring_doorbell()
 		WHEN current_setting('jetbox.doorbell', true) IS NOT DISTINCT FROM 'off'
 			OR pg_try_advisory_xact_lock_shared(116983976849272)
 			OR pg_notify('jetbox_outbox', '') IS NOT NULL
-		THEN pg_current_xact_id() END;
+		THEN pg_current_xact_id() END$sql$;
+BEGIN
+	EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION jetbox.uuidv7() RETURNS uuid LANGUAGE %s VOLATILE PARALLEL SAFE AS %L',
+		CASE WHEN built_in THEN 'sql' ELSE 'plpgsql' END, CASE WHEN built_in THEN 'SELECT ' || new_id ELSE 'BEGIN RETURN ' || new_id || '; END' END);
+	EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION jetbox.announce() RETURNS xid8 LANGUAGE plpgsql VOLATILE AS %L', 'BEGIN RETURN ' || announcement || '; END');
+	EXECUTE pg_catalog.format('ALTER TABLE jetbox.outbox ALTER message_id SET DEFAULT %s, ALTER xid SET DEFAULT %s', new_id, announcement);
 END $$;
 
 GRANT EXECUTE ON FUNCTION jetbox.uuidv7(), jetbox.announce(), jetbox.ring_doorbell()
 	TO jetbox_producer, jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;
 
--- The first INSERT of a connection is to cost little more than one into a plain table. So a plain message needs only functions that
--- Postgres has built in: to load PL/pgSQL, and to compile and plan our functions, would take longer than all else. These
--- defaults are therefore what the two functions return, and no calls of them.
-DO $$
-DECLARE
-	returned CONSTANT text := '(?:RETURN|SELECT) ([^;]*)';
-BEGIN
-	EXECUTE pg_catalog.format('ALTER TABLE jetbox.outbox ALTER message_id SET DEFAULT %s, ALTER xid SET DEFAULT %s',
-		(SELECT substring(prosrc FROM returned) FROM pg_proc WHERE oid = 'jetbox.uuidv7()'::regprocedure),
-		(SELECT substring(prosrc FROM returned) FROM pg_proc WHERE oid = 'jetbox.announce()'::regprocedure));
-END $$;
 ALTER TABLE jetbox.outbox
 	-- Who runs a handler sets it for the transaction.
 	ALTER came_from SET DEFAULT nullif(current_setting('jetbox.message', true), '')::uuid;
