@@ -107,6 +107,7 @@ worker:
   #   - subject: jobs.email # or a pattern
   #     sql: app.send_email # CREATE FUNCTION app.send_email(m jetbox.message) RETURNS json …
   #     role: app_worker # the function has the rights of this role; by default those of the worker
+  #     own_transaction: true # each message runs in a transaction of its own; by default many share one
   #     give_up_after: 3d # a message that fails is tried again for so long; by default max_attempts times
   #   - subject: jobs.invoice
   #     http: https://billing.example.com/hook

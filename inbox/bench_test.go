@@ -29,6 +29,9 @@ func BenchmarkWorker(b *testing.B) {
 		b.Run(name("SQLFunction"), func(b *testing.B) { drainAll(b, inbox.WorkerConfig{}, percent, callFunction) })
 	}
 	b.Run("HandleTx, one in a hundred says how far it is", func(b *testing.B) { drainAll(b, inbox.WorkerConfig{}, 0, insertSaying) })
+	b.Run("SQLFunction with OwnTransaction", func(b *testing.B) {
+		drainAll(b, inbox.WorkerConfig{}, 0, func(e *env) inbox.Handler { return callFunction(e).OwnTransaction() })
+	})
 	b.Run("HandleTx in a transaction each", func(b *testing.B) {
 		drainAll(b, inbox.WorkerConfig{BatchSize: 1, Concurrency: 32}, 0, insertEach)
 	})

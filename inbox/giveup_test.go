@@ -43,3 +43,22 @@ func TestWorker_GivesUpAfterTheTimeAlsoWhereTheLastAttemptDidNotEnd(t *testing.T
 	contains(t, "reason", e.letter(id).Reason, "2 attempts failed, the last one with: the worker died")
 	e.wantEffects(0)
 }
+
+func TestWorker_GivesUpAfterTheTimeOnAHandlerThatStaysBusy(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	const limit = 1500 * time.Millisecond
+	busy := func(name string, pause time.Duration) inbox.Handler {
+		return inbox.Handle(e.subject(name), func(context.Context, inbox.Message[[]byte]) (none, error) {
+			return none{}, inbox.Busy(pause, errTest)
+		}).Limit(inbox.Limits{GiveUpAfter: limit})
+	}
+	began := query[time.Time](e, `SELECT clock_timestamp()`)
+	for range 5 {
+		e.publish("briefly", "")
+		e.publish("long", "")
+	}
+	e.start(e.config(), busy("briefly", 100*time.Millisecond), busy("long", time.Hour))
+	e.eventuallySettled()
+	e.wantCount(10, "dead letters after the time", `SELECT count(*) FROM jetbox.dead_letter WHERE reason LIKE '%still busy%' AND attempts = 1 AND died_at >= $1`, began.Add(limit))
+}

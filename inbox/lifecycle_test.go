@@ -276,7 +276,7 @@ func TestRun_EndsWhenTheDatabaseLacksWhatItNeeds(t *testing.T) {
 	}
 	t.Cleanup(empty.Close)
 	older := testenv.Database(t)
-	if _, err := older.Exec(t.Context(), `DROP FUNCTION jetbox.known`); err != nil {
+	if _, err := older.Exec(t.Context(), `DROP FUNCTION jetbox.inbox_state`); err != nil {
 		t.Fatal(err)
 	}
 	cases := map[string]struct {

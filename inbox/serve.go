@@ -35,6 +35,10 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 	if err != nil {
 		return nil, err
 	}
+	if err := w.announceHandlers(ctx); err != nil {
+		c.Close()
+		return nil, err
+	}
 	s, err := w.openSession(ctx, c)
 	if err != nil {
 		w.closeSession(ctx, s, c)
@@ -118,7 +122,15 @@ func (w *Worker) newProcessor(open context.Context, c *broker.Connection, s *ses
 			Inbox: inbox, Admission: w.admission, Stream: w.cfg.Stream, FilterSubjects: w.cfg.FilterSubjects,
 			AckWait: w.cfg.AckWait, BatchSize: w.cfg.BatchSize,
 		},
-		Postpone: min(w.cfg.RetryDelay, verdict.MaxRetryDelay), Metrics: w.metrics, Log: w.log, Open: open, BeforeBatch: s.noteSuspects,
+		Postpone: min(w.cfg.RetryDelay, verdict.MaxRetryDelay), Metrics: w.metrics, Log: w.log, Open: open,
+		BeforeBatch: func(ctx context.Context) error {
+			if w.detector != nil {
+				if err := w.detector.Refresh(ctx); err != nil {
+					return err
+				}
+			}
+			return s.noteSuspects(ctx)
+		},
 	}
 }
 

@@ -36,7 +36,7 @@ func SQLFunction(subject, function string) Handler {
 // code that you do not trust, make the function SECURITY DEFINER: Postgres then refuses to change the role.
 func SQLFunctionAs(role, subject, function string) Handler {
 	return Handler{delivery.Handler{
-		Subject: subject,
+		Subject: subject, Function: function,
 		LookUp: func(ctx context.Context, db database.DB) (delivery.CallFunc, error) {
 			c, err := newSQLCall(ctx, db, role, function)
 			return c.run, err

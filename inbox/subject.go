@@ -30,6 +30,9 @@ func OnBatch[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, t
 //
 // tx is the worker's transaction: Commit and Rollback fail, and savepoints work. jetbox.SQL(tx) enqueues in it. Each
 // call costs some 10 µs more than one of OnTx, beside what the ORM itself takes.
+//
+// tx does not belong to the application's *sql.DB, so database/sql refuses tx.StmtContext for statements that were prepared
+// there. Pass the text of the query to tx instead: pgx prepares it once per connection. With sqlc, use New(tx), not WithTx(tx).
 func OnSQLTx[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, tx *sql.Tx, msg Message[T]) (R, error)) Handler {
 	return HandleTx(string(subject), func(ctx context.Context, tx pgx.Tx, msg Message[T]) (result R, err error) {
 		err = sqltx.Run(ctx, tx, errTxOwned, func(tx *sql.Tx) (err error) {

@@ -82,13 +82,25 @@ func (w *Worker) refreshDays(ctx context.Context) error {
 	return nil
 }
 
-// keepInbox registers the consumer every minute, as a failover may take that back, and keeps partitions every hour. A worker
+func (w *Worker) announceHandlers(ctx context.Context) error {
+	return store.Store{Consumer: w.cfg.Consumer}.AnnounceHandlers(ctx, w.postgres.Pool, w.id, w.admission.Handlers)
+}
+
+func (w *Worker) withdrawHandlers(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 500*time.Millisecond)
+	defer cancel()
+	if err := (store.Store{Consumer: w.cfg.Consumer}).WithdrawHandlers(ctx, w.postgres.Pool, w.id); err != nil {
+		w.log.LogAttrs(ctx, slog.LevelDebug, "other workers will notice only after 90 seconds that this one has stopped", slog.Any("error", err))
+	}
+}
+
+// keepInbox registers the consumer and the handlers every minute, as a failover may take that back, and keeps partitions every hour. A worker
 // that has no connection yet does not know whether the consumer is its own.
 func (w *Worker) keepInbox(ctx context.Context) {
 	for minute := 1; wait.Sleep(ctx, time.Minute); minute++ {
 		var err error
 		if w.connection.Load() != nil {
-			err = w.consumers.Register(ctx, w.cfg.Consumer)
+			err = errors.Join(w.consumers.Register(ctx, w.cfg.Consumer), w.announceHandlers(ctx))
 		}
 		if err == nil && (minute%60 == 0 || time.Now().After(w.admission.Days.Load().End)) {
 			err = w.refreshDays(ctx)

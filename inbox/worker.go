@@ -18,6 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
 	"github.com/jetboxhq/jetbox/inbox/internal/metrics"
 	"github.com/jetboxhq/jetbox/inbox/internal/processor"
 	"github.com/jetboxhq/jetbox/inbox/internal/running"
@@ -41,6 +42,7 @@ type Worker struct {
 	bounds    *processor.Bounds
 	postgres  *transact.Postgres
 	consumers store.Consumers
+	detector  *isolation.Detector // nil if no handler runs in a transaction
 	list      *running.List
 	slots     slots
 	broker    *broker.Broker
@@ -66,6 +68,7 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 		postgres:  &transact.Postgres{Pool: db, Patience: cfg.AckWait, Log: log},
 		consumers: store.Consumers{DB: db, Stream: cfg.Stream},
 	}
+	w.watchHandlers()
 	w.list = &running.List{Pool: db, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
 	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
 	w.broker = broker.New(broker.Config{
@@ -78,6 +81,20 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 		},
 	})
 	return w, nil
+}
+
+// watchHandlers sets up the detection of handlers that change their session.
+func (w *Worker) watchHandlers() {
+	detector := &isolation.Detector{DB: w.postgres.Pool, Log: w.log}
+	for _, h := range w.admission.Handlers {
+		if h.Outside {
+			continue
+		}
+		w.detector, h.Isolation = detector, &isolation.Watcher{Detector: detector, Log: w.log.With(slog.String("handler", h.Subject))}
+		if h.Function != "" {
+			h.Isolation.Call = h.Function + "()"
+		}
+	}
 }
 
 // Prepare waits until Postgres answers, and looks up what the worker and its handlers need there. It returns the error with
@@ -101,6 +118,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return nil
 	}
+	defer w.withdrawHandlers(ctx)
 	ctx, stop := context.WithCancel(ctx)
 	listing, unlist := context.WithCancel(work)
 	var upkeep, begun sync.WaitGroup

@@ -379,7 +379,7 @@ func TestKnown_ScansNoPartitionThatWasEmptyWhenItWasAnalyzed(t *testing.T) {
 	if _, err := db.Exec(t.Context(), `ANALYZE jetbox.inbox, jetbox.dead_letter, jetbox.failed_attempt`); err != nil {
 		t.Fatal(err)
 	}
-	const askSQL = `SELECT count(*) FROM jetbox.known('w', ARRAY[gen_random_uuid()], ARRAY[current_date])`
+	const askSQL = `SELECT count(*) FROM jetbox.inbox_state('w', ARRAY[gen_random_uuid()], ARRAY[current_date])`
 	const scansSQL = `
 		SELECT coalesce(sum(seq_scan), 0), coalesce(sum(idx_scan), 0) FROM pg_stat_xact_user_tables WHERE relname ~ '^(inbox_|dead_letter|failed_attempt)'`
 	err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {

@@ -12,7 +12,8 @@ import (
 var layers = map[string]string{
 	"inbox/internal/broker":     "delivery metrics verdict",
 	"inbox/internal/call":       "delivery verdict",
-	"inbox/internal/delivery":   "verdict",
+	"inbox/internal/delivery":   "isolation verdict",
+	"inbox/internal/isolation":  "",
 	"inbox/internal/metrics":    "delivery",
 	"inbox/internal/processor":  "call delivery metrics queue store successors transact verdict",
 	"inbox/internal/queue":      "delivery",
@@ -20,7 +21,7 @@ var layers = map[string]string{
 	"inbox/internal/sqltx":      "",
 	"inbox/internal/store":      "broker delivery verdict",
 	"inbox/internal/successors": "delivery store",
-	"inbox/internal/transact":   "call delivery store verdict",
+	"inbox/internal/transact":   "call delivery isolation store verdict",
 	"inbox/internal/verdict":    "",
 
 	"outbox/internal/records":    "",

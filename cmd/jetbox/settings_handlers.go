@@ -89,7 +89,11 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 		command, err := handlers.NewExec(cfg)
 		return inbox.Handle(h.Subject, command.Call), err
 	}
-	return inbox.SQLFunctionAs(h.Role, h.Subject, h.SQL), nil
+	function := inbox.SQLFunctionAs(h.Role, h.Subject, h.SQL)
+	if h.OwnTransaction {
+		function = function.OwnTransaction()
+	}
+	return function, nil
 }
 
 // fromFile reports whether a file has a secret of h, and may get another one while the worker runs.

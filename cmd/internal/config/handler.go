@@ -23,8 +23,9 @@ type Handler struct {
 	OnDead      string   `yaml:"on_dead"`
 	Answers     string   `yaml:"answers" words:"later"`
 
-	SQL  string `yaml:"sql"`
-	Role string `yaml:"role"`
+	SQL            string `yaml:"sql"`
+	Role           string `yaml:"role"`
+	OwnTransaction bool   `yaml:"own_transaction"`
 
 	HTTP           string            `yaml:"http"`
 	Headers        map[string]string `yaml:"headers"`
@@ -80,4 +81,5 @@ func (h Handler) check(m *mistakes) {
 	wrong(h.HTTP == "" && h.SignWith != "", "sign_with does not go with %s", kinds[0])
 	wrong(h.HTTP == "" && h.AllowPrivate, "allow_private does not go with %s", kinds[0])
 	wrong(h.SQL == "" && h.Role != "", "role does not go with %s", kinds[0])
+	wrong(h.SQL == "" && h.OwnTransaction, "own_transaction does not go with %s", kinds[0])
 }

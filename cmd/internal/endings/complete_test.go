@@ -18,7 +18,7 @@ import (
 )
 
 // touches finds who asks whether a message has ended, and who ends one.
-var touches = regexp.MustCompile(`jetbox\.(ends|ended|ended_for_all|how_ended|known)\(|(FROM|JOIN|INTO|UPDATE) jetbox\.(inbox|dead_letter)\b`)
+var touches = regexp.MustCompile(`jetbox\.(ends|ended|ended_for_all|how_ended|inbox_state)\(|(FROM|JOIN|INTO|UPDATE) jetbox\.(inbox|dead_letter)\b`)
 
 // places are the functions, views and files that do so, each with the way or the waiter that tries it.
 var places = map[string]string{
@@ -64,6 +64,7 @@ var places = map[string]string{
 	"ended_for_all":                    "",
 	"ends":                             "",
 	"how_ended":                        "",
+	"inbox_state":                      "",
 	"kin":                              "",
 	"known":                            "",
 	"maintain_inbox":                   "",

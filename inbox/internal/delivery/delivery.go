@@ -82,7 +82,7 @@ func (d *Delivery) HadLastAttempt() bool {
 
 // MustRunAlone reports whether d needs a transaction of its own.
 func (d *Delivery) MustRunAlone() bool {
-	return !d.Finished && (d.Handler.Outside || d.IsLarge() || d.IsSuspect() || d.Unaccounted())
+	return !d.Finished && (d.Handler.Outside || d.IsLarge() || d.IsSuspect() || d.Unaccounted() || d.Handler.needsOwnTransaction())
 }
 
 // RunsOutside reports whether d's handler still has to be called, outside of a transaction.

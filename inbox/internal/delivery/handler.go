@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
 )
@@ -27,6 +28,10 @@ type Handler struct {
 	Then       string                                               // the subject of the next step
 	OnDeclined string                                               // the subject of the step after a no, in place of Then
 	OnDead     string                                               // the subject of the way back
+	Function   string                                               // the name of the SQL function, if the handler is one
+
+	OwnTransaction bool               // each message runs in a transaction of its own
+	Isolation      *isolation.Watcher // set by the worker for handlers that run in its transactions
 
 	// Ready sets these.
 	Judge  *verdict.Judge // what its failures mean
@@ -68,6 +73,12 @@ func (h *Handler) Blocks(ds ...*Delivery) error {
 		return nil
 	}
 	return h.Judge.Blocks(func() []string { return Column(ds, func(d *Delivery) string { return d.LastError }) })
+}
+
+// needsOwnTransaction reports whether each message must run in a transaction of its own. The messages in one call of a batch
+// handler are meant to share their session state.
+func (h *Handler) needsOwnTransaction() bool {
+	return h.OwnTransaction || (h.Single || h.Function != "") && h.Isolation.Scope() > isolation.None
 }
 
 // Label returns the subject in metrics; empty for what no handler wants.

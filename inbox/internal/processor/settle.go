@@ -11,6 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // settlement groups the deliveries of a transaction by what is written for them, and by what NATS is told after the COMMIT.
@@ -60,9 +61,12 @@ func (s *settlement) failed() []*delivery.Delivery { return slices.Concat(s.retr
 func wasAttempted(d *delivery.Delivery) bool { return !d.IsRefused() }
 
 // commit records the outcome of each finished delivery of t, and commits that together with the handlers' effects. If no
-// message has failed, this takes a single round trip.
+// message has failed, all the writes and the COMMIT take a single round trip.
 func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settlement, error) {
-	if err := p.applyEarlyAnswers(ctx, t); err != nil { // an answer can change an outcome, so this comes first
+	if err := t.RestoreRole(ctx); err != nil {
+		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
+	}
+	if err := p.applyEarlyAnswers(ctx, t); err != nil { // an answer can change an outcome
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
 	s := newSettlement(t.Finished)
@@ -71,7 +75,7 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settl
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
 	var b pgx.Batch
-	t.Reclaim(&b)
+	b.Queue(database.OursSQL)
 	if len(s.done)+len(s.awaiting)+len(s.retried)+len(s.dead)+len(s.earlier) > 0 {
 		// The inbox comes first. If another worker has finished a message, this transaction then fails on the primary key
 		// before it has locked any other rows of that message.
@@ -97,7 +101,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 		return nil
 	}
 	var b pgx.Batch
-	t.Reclaim(&b)
+	b.Queue(database.OursSQL)
 	p.Inbox.EarlyAnswers(&b, failed, func(d *delivery.Delivery, failure error) {
 		if failure != nil {
 			d.Failure = failure
@@ -119,7 +123,7 @@ func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction,
 		return nil, nil
 	}
 	var b pgx.Batch
-	t.Reclaim(&b)
+	b.Queue(database.OursSQL)
 	p.Inbox.RecordFailures(&b, delivery.Those(failed, wasAttempted))
 	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, fmt.Errorf("note attempts: %w", err)

@@ -10,6 +10,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -25,7 +26,12 @@ func Run(ctx context.Context, tx pgx.Tx, owned error, do func(*sql.Tx) error) er
 	}
 	// Also when do panics. Both calls only end what is in this process, and do may have ended std already.
 	defer func() { _, _ = std.Rollback(), db.Close() }()
-	return do(std)
+	err = do(std)
+	if err != nil && strings.Contains(err.Error(), "statement from different database used") { // database/sql has no value for this error
+		return fmt.Errorf("%w: a statement that was prepared on a *sql.DB cannot run in a handler's transaction. "+
+			"Pass the text of the query to tx instead; with sqlc, use New(tx), not WithTx(tx)", err)
+	}
+	return err
 }
 
 // conn is the connector, the connection and the transaction of a sql.DB that begins one transaction.

@@ -28,6 +28,7 @@ const (
 // whether successors are waiting. The histories are complete once b's results have been read.
 func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
 	s.LoadInbox(b, ds)
+	s.findHandledElsewhere(b, ds)
 	s.findEarly(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }))
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) == 0 {
 		return

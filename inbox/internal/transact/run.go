@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -24,7 +25,7 @@ func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough f
 		t.Mode, t.fresh = WithSavepoints, false
 	}
 	calls := plan(ds, t.Mode)
-	for len(calls) > 0 && err == nil && (!t.progressed || t.savepoints < maxSavepoints && !enough()) {
+	for len(calls) > 0 && err == nil && (!t.progressed || t.hasRoomFor(calls[0][0].Handler) && !enough()) {
 		var again [][]*delivery.Delivery
 		again, err = t.call(ctx, t.notBehind(calls[0]))
 		if calls = calls[1:]; len(again) > 0 {
@@ -36,6 +37,12 @@ func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough f
 		t.Unstarted = append(t.Unstarted, slices.DeleteFunc(rest, func(d *delivery.Delivery) bool { return d.Head != nil })...)
 	}
 	return err
+}
+
+// hasRoomFor reports whether h can be called after the earlier calls of t. A call that changes the session is always the last
+// one in its transaction, and is also the first one if the change is known in advance.
+func (t *Transaction) hasRoomFor(h *delivery.Handler) bool {
+	return t.savepoints < maxSavepoints && t.changed == isolation.None && (!t.called || h.Isolation.Scope() == isolation.None)
 }
 
 // notBehind returns ds without those that were taken along behind a message that has failed.
@@ -67,14 +74,15 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 			return nil, err
 		}
 	}
-	t.fresh = false
+	t.fresh, t.called = false, true
 	began := time.Now()
-	results, err := t.calls.Run(ctx, t.Tx, ds)
+	results, err := t.calls.Run(ctx, h.Isolation.Watch(t.Tx), ds)
 	if err == nil {
 		h.Speed.Learn(len(ds), time.Since(began))
 		err = intact(t.Tx)
 	}
 	if err == nil {
+		t.changed = h.Isolation.Scope() // a failed call's changes are rolled back
 		for i, d := range ds {
 			d.Result, d.Failure = results[i], nil // it may have failed in a transaction that was rolled back
 			t.finish(d)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -44,7 +45,10 @@ type Transaction struct {
 	Undone    []*delivery.Delivery // if the transaction has failed: all but the unstarted ones, whatever list above they are in
 
 	failed     []*delivery.Delivery
-	progressed bool // a new message has finished
+	progressed bool            // a new message has finished
+	called     bool            // a handler has been called in Tx
+	changed    isolation.Scope // of the changes that handlers have made to the session
+	pool       *pgxpool.Pool
 	conn       *pgxpool.Conn
 	calls      *call.Calls
 	savepoints int  // that call has made; none for messages that run together
@@ -64,6 +68,7 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 	var b pgx.Batch
 	b.BeginTx(database.BeginShared)
 	b.Queue(database.OursSQL)
+	rememberRole(&b, conn.Conn().PgConn())
 	inbox.Load(&b, ds)
 	if len(ds) == 1 && !ds[0].HasTurn() { // no other handler will run
 		b.Queue(theirsForOneSQL, ds[0].Env.ID.String())
@@ -79,7 +84,7 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 		conn.Release() // it closes a connection that is in a transaction
 		return nil, fmt.Errorf("begin: %w", err)
 	}
-	return &Transaction{Tx: tx, Mode: mode, conn: conn, calls: calls, fresh: true}, nil
+	return &Transaction{Tx: tx, Mode: mode, pool: db, conn: conn, calls: calls, fresh: true}, nil
 }
 
 // BeginIn returns a Transaction that runs one message in tx, which has just set a savepoint. Its owner ends tx.
@@ -131,8 +136,31 @@ func (t *Transaction) finish(d *delivery.Delivery) {
 	}
 }
 
-// Reclaim queues the statements that restore the worker's own settings after handlers have run.
-func (t *Transaction) Reclaim(b *pgx.Batch) { b.Queue(database.OursSQL) }
+// roleKey is where a connection keeps the role that it had before any handler used it.
+const roleKey = "jetbox.role"
+
+func rememberRole(b *pgx.Batch, conn *pgconn.PgConn) {
+	if conn.CustomData()[roleKey] != nil {
+		return
+	}
+	b.Queue(`SELECT current_setting('role')`).QueryRow(func(row pgx.Row) error {
+		var role string
+		if err := row.Scan(&role); err != nil {
+			return err
+		}
+		conn.CustomData()[roleKey] = role
+		return nil
+	})
+}
+
+// RestoreRole restores the worker's own role after handlers have run. It needs a round trip of its own, because pgx prepares all
+// the statements of a batch before it runs the first one, and preparing them already needs the worker's privileges.
+func (t *Transaction) RestoreRole(ctx context.Context) error {
+	if !t.called {
+		return nil
+	}
+	return database.Exec(ctx, t.Tx, "restore the worker's role", `SELECT pg_catalog.set_config('role', $1, true)`, t.Tx.Conn().PgConn().CustomData()[roleKey])
+}
 
 // Commit ends the transaction with last and COMMIT, in one round trip.
 //
@@ -155,6 +183,9 @@ func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", verdict.ErrRecord, store.Explain(err))
+	}
+	if t.changed == isolation.Session {
+		isolation.Reset(ctx, t.pool, t.Tx.Conn())
 	}
 	t.conn.Release()
 	return nil

@@ -88,7 +88,7 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 	)
 }
 
-// noteKindSQL keeps what jetbox.known has to know: on a work queue, what one consumer has done is done.
+// noteKindSQL keeps what jetbox.inbox_state has to know: on a work queue, what one consumer has done is done.
 const noteKindSQL = `
 WITH noted AS (UPDATE jetbox.relay_stream SET queue = $2 WHERE name = $1 AND queue IS DISTINCT FROM $2),
 	past AS (UPDATE jetbox.former_stream SET queue = $2 WHERE name = $1 AND queue IS DISTINCT FROM $2)

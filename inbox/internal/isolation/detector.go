@@ -1,0 +1,134 @@
+package isolation
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// Detector finds the changes that statements make to their session, directly or through the functions and triggers of one
+// database. It is safe for concurrent use.
+type Detector struct {
+	DB  database.DB
+	Log *slog.Logger
+
+	catalog atomic.Pointer[catalog]
+
+	mu      sync.Mutex // held during Refresh
+	checked time.Time
+	version string
+}
+
+// catalog is what is known about one version of the database's functions and triggers.
+type catalog struct {
+	changes    map[string]Change // by the names that tokens.references uses
+	statements sync.Map          // the results of Detector.Change
+	cached     atomic.Int32      // the size of statements
+}
+
+const (
+	refreshEvery = time.Second
+	// Some ORMs write arguments into the statement, so the cache needs limits.
+	maxCachedStatements = 2000
+	maxCachedLength     = 8 << 10
+)
+
+// Change returns the longest-lasting change that sql may make to its session.
+func (d *Detector) Change(sql string) Change {
+	c := d.catalog.Load()
+	if known, ok := c.statements.Load(sql); ok {
+		change, _ := known.(Change)
+		return change
+	}
+	t := tokenize(sql, false)
+	change := t.change()
+	t.references(func(name string) { change = change.or(c.changes[name]) })
+	if len(sql) <= maxCachedLength && c.cached.Load() < maxCachedStatements {
+		c.cached.Add(1)
+		c.statements.Store(sql, change)
+	}
+	return change
+}
+
+// Objects below OID 16384 belong to Postgres itself.
+const (
+	versionSQL = `
+SELECT concat(count(*), ' ', sum(xmin::text::bigint)) FROM (
+	SELECT xmin FROM pg_catalog.pg_proc WHERE oid >= 16384
+	UNION ALL SELECT xmin FROM pg_catalog.pg_trigger WHERE NOT tgisinternal) objects`
+	sourcesSQL = `
+SELECT lower(p.proname) || '(' AS name, coalesce(pg_get_function_sqlbody(p.oid), p.prosrc) AS source
+FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE p.oid >= 16384 AND n.nspname <> 'jetbox'
+UNION ALL
+SELECT lower(c.relname), p.proname || '()'
+FROM pg_catalog.pg_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
+JOIN pg_catalog.pg_class c ON c.oid IN (t.tgrelid, pg_partition_root(t.tgrelid)) WHERE NOT t.tgisinternal`
+)
+
+// definition is a function and its source, or a table and a call of one of its trigger functions.
+type definition struct{ Name, Source string }
+
+// Refresh reads the functions and triggers again if they have changed. It queries Postgres at most once per second, and must
+// succeed once before Change is called.
+func (d *Detector) Refresh(ctx context.Context) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.checked) < refreshEvery {
+		return nil
+	}
+	began := time.Now()
+	var version string
+	err := d.DB.QueryRow(ctx, versionSQL).Scan(&version)
+	if database.IsForbidden(err) {
+		if d.catalog.Swap(newCatalog(nil)) == nil {
+			d.Log.LogAttrs(ctx, slog.LevelWarn, "cannot detect functions and triggers that change a handler's session: "+
+				"grant SELECT on pg_proc and pg_trigger to the worker's role, or use OwnTransaction for such handlers", slog.Any("error", err))
+		}
+		d.checked, d.version = began, ""
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("check whether functions or triggers have changed: %w", err)
+	}
+	if version != d.version {
+		definitions, err := database.Collect[definition](ctx, d.DB, "read functions and triggers", sourcesSQL)
+		if err != nil {
+			return err
+		}
+		d.catalog.Store(newCatalog(definitions))
+	}
+	d.checked, d.version = began, version
+	return nil
+}
+
+// newCatalog propagates the change that each function makes to all the functions and tables that can reach it. It ignores
+// schemas and argument types.
+func newCatalog(definitions []definition) *catalog {
+	users, direct := map[string][]string{}, map[string]Change{}
+	for _, def := range definitions {
+		t := tokenize(def.Source, true)
+		t.references(func(name string) { users[name] = append(users[name], def.Name) })
+		if change := t.change(); change.Scope > direct[def.Name].Scope {
+			direct[def.Name] = Change{change.Scope, change.Cause + " in " + def.Name + ")"}
+		}
+	}
+	c := &catalog{changes: map[string]Change{}}
+	var spread func(string, Change)
+	spread = func(name string, change Change) {
+		if change.Scope > c.changes[name].Scope {
+			c.changes[name] = change
+			for _, user := range users[name] {
+				spread(user, change)
+			}
+		}
+	}
+	for name, change := range direct {
+		spread(name, change)
+	}
+	return c
+}

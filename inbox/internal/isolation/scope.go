@@ -1,0 +1,148 @@
+// Package isolation detects handlers that change the state of their Postgres session, so that the worker does not let other
+// messages share their transaction.
+//
+// Postgres cannot list the custom settings that a transaction has changed, such as app.tenant, and RESET ALL would also remove
+// those that the application's pool has made. So this package reads SQL instead: the statements that a Go handler sends, and the
+// source of the functions and triggers that they can reach. A false positive only costs speed.
+package isolation
+
+import (
+	"slices"
+	"strings"
+)
+
+// Scope says for how long a change to the session lasts.
+type Scope int
+
+// The scopes, from the shortest to the longest.
+const (
+	None        Scope = iota
+	Transaction       // until the COMMIT, or harmless after it
+	Session           // until the session is reset
+)
+
+// Change is a change to the session. The zero value means that there is none.
+type Change struct {
+	Scope Scope
+	Cause string // the command, for the log
+}
+
+func (c Change) or(other Change) Change {
+	if other.Scope > c.Scope {
+		return other
+	}
+	return c
+}
+
+// tokens is SQL in lower case, split into words and single characters of punctuation.
+type tokens []string
+
+// tokenize removes comments and double quotes. It keeps the contents of string literals only if dynamic is true, because in
+// a function or a DO block they may be executed.
+func tokenize(sql string, dynamic bool) (list tokens) {
+	sql = strings.ToLower(sql)
+	quoted := false
+	for i := 0; i < len(sql); {
+		n := 1
+		switch rest := sql[i:]; {
+		case rest[0] == '\'':
+			quoted, list = !quoted, append(list, "'")
+		case quoted && !dynamic, rest[0] <= ' ', rest[0] == '"':
+		case !quoted && strings.HasPrefix(rest, "--"):
+			n = lengthThrough(rest, "\n")
+		case !quoted && strings.HasPrefix(rest, "/*"):
+			n = lengthThrough(rest, "*/")
+		default:
+			for isWord(rest[0]) && n < len(rest) && isWord(rest[n]) {
+				n++
+			}
+			list = append(list, rest[:n])
+			dynamic = dynamic || rest[:n] == "do" && list.startsStatement(len(list)-1)
+		}
+		i += n
+	}
+	return list
+}
+
+func lengthThrough(s, end string) int {
+	if i := strings.Index(s, end); i >= 0 {
+		return i + len(end)
+	}
+	return len(s)
+}
+
+func isWord(c byte) bool {
+	return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '_' || c >= 0x80
+}
+
+// is reports whether token i is one of words. Beyond both ends, the tokens are empty.
+func (t tokens) is(i int, words ...string) bool {
+	if i < 0 || i >= len(t) {
+		return slices.Contains(words, "")
+	}
+	return slices.Contains(words, t[i])
+}
+
+// startsStatement reports whether token i is the first word of a statement, in SQL, in PL/pgSQL or in a string that is executed.
+func (t tokens) startsStatement(i int) bool {
+	return t.is(i-1, "", ";", "$", "begin", "then", "else", "loop") ||
+		t.is(i-1, "'") && (t.is(i-2, "execute") || t.is(i-3, "format") || t.is(i-3, ":") && t.is(i-2, "="))
+}
+
+// change returns the longest-lasting change that t makes by itself, without the functions that it calls.
+func (t tokens) change() (c Change) {
+	for i := range t {
+		c = c.or(t.changeAt(i))
+	}
+	return c
+}
+
+func (t tokens) changeAt(i int) Change {
+	switch word := t[i]; {
+	case word == "set_config" && t.is(i+1, "(") && t.is(t.closing(i+1)-1, "true"):
+		return Change{Transaction, "set_config"}
+	case word == "set_config" && t.is(i+1, "("):
+		return Change{Session, "set_config with is_local other than true"}
+	case word == "set" && t.is(i+1, "local", "constraints", "transaction") && !t.is(i+2, "="):
+		return Change{Transaction, "SET " + strings.ToUpper(t[i+1])}
+	case (word == "set" || word == "reset") && t.startsStatement(i) && !t.is(i+1, ":", "=", "else", "end", "when"):
+		return Change{Session, strings.ToUpper(word)}
+	case (word == "temp" || word == "temporary") && (t.is(i+1, "table", "view", "sequence") || t.is(i-2, "create") || t.is(i-1, "create")),
+		word == "pg_temp" && t.is(i+1, "."):
+		return Change{Transaction, "a temporary table"}
+	case word == "cursor" && t.is(i+1, "with") && t.is(i+2, "hold"):
+		return Change{Session, "a cursor WITH HOLD"}
+	case word == "cursor" && t.is(i+1, "for", "without"), word == "open" && t.startsStatement(i) && t.is(i+2, "for", "scroll", "no", ";", "("):
+		return Change{Transaction, "a cursor"}
+	}
+	return Change{}
+}
+
+// closing returns the index of the parenthesis that closes the one at index open, or len(t) if there is none.
+func (t tokens) closing(open int) int {
+	depth := 0
+	for i := open; i < len(t); i++ {
+		switch t[i] {
+		case "(":
+			depth++
+		case ")":
+			if depth--; depth == 0 {
+				return i
+			}
+		}
+	}
+	return len(t)
+}
+
+// references calls found for each name in t that could be a table, and for each that could be a function. The name of a function
+// is followed by "(".
+func (t tokens) references(found func(name string)) {
+	for i, word := range t {
+		if t.is(i+1, "(") {
+			found(word + "(")
+		}
+		if t.is(i-1, "into", "update", "from", "only", "truncate", "table", "copy", ".") {
+			found(word)
+		}
+	}
+}

@@ -1,0 +1,53 @@
+package isolation
+
+import "testing"
+
+func TestDetector_FindsChangesInStatementsFunctionsAndTriggers(t *testing.T) {
+	t.Parallel()
+	var d Detector
+	d.catalog.Store(newCatalog([]definition{
+		{"as_tenant(", `BEGIN PERFORM set_config('app.tenant', lower(t), true); END`},
+		{"outer(", `SELECT app."As_Tenant"($1)`},
+		{"recursive(", `SELECT recursive(n - 1) + outer(n)`},
+		{"dynamic(", `BEGIN EXECUTE format('SET ROLE %I', r); END`},
+		{"built(", `BEGIN q := 'SET search_path = ' || s; EXECUTE q; END`},
+		{"pages(", `BEGIN OPEN c FOR SELECT 1; END`},
+		{"harmless(", "BEGIN -- it's not SET LOCAL x\n UPDATE users\nSET role = 'set up'; RAISE 'reset failed'; END"},
+		{"orders", `outer()`},
+	}))
+	for sql, want := range map[string]Scope{
+		`SET LOCAL app.tenant = 'a'`:                               Transaction,
+		`set local role x`:                                         Transaction,
+		`SET CONSTRAINTS ALL DEFERRED`:                             Transaction,
+		`SELECT pg_catalog.set_config($1, f($2), TRUE)`:            Transaction,
+		`CREATE TEMP TABLE t (n int)`:                              Transaction,
+		`CREATE LOCAL TEMPORARY TABLE t (n int)`:                   Transaction,
+		`CREATE TABLE pg_temp.t (n int)`:                           Transaction,
+		`DECLARE c NO SCROLL CURSOR FOR SELECT 1`:                  Transaction,
+		`DO 'BEGIN SET LOCAL a.b = 1; END'`:                        Transaction,
+		`SELECT recursive(3)`:                                      Transaction,
+		`SELECT pages()`:                                           Transaction,
+		`INSERT INTO shop.orders VALUES (1)`:                       Transaction,
+		`COPY "orders"`:                                            Transaction,
+		`SET search_path = a`:                                      Session,
+		`/* why */ SET ROLE x`:                                     Session,
+		`SELECT 1; RESET ALL`:                                      Session,
+		`SELECT set_config('a.b', 'true', false)`:                  Session,
+		`SELECT set_config($1, $2, $3)`:                            Session,
+		`DO $$ BEGIN SET a.b = 1; END $$`:                          Session,
+		`DECLARE c CURSOR WITH HOLD FOR SELECT 1`:                  Session,
+		`SELECT dynamic('a'), outer(1)`:                            Session,
+		`SELECT built('a')`:                                        Session,
+		``:                                                         None,
+		`SELECT harmless(), as_tenant, orders FROM t`:              None,
+		`UPDATE t SET role = $1, local = true`:                     None,
+		`UPDATE t SET local = true, temp = 20`:                     None,
+		`INSERT INTO t VALUES ('; SET ROLE x', 'outer(1)')`:        None,
+		`INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET n = 2`: None,
+		`SELECT current_setting('app.tenant') -- SET LOCAL x`:      None,
+	} {
+		if got := d.Change(sql); got.Scope != want {
+			t.Errorf("Change(%s) = %+v, want scope %d", sql, got, want)
+		}
+	}
+}

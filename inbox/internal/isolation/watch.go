@@ -1,0 +1,112 @@
+package isolation
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// Watcher tracks the changes that one handler makes to its session. It is safe for concurrent use. A nil Watcher sees none.
+type Watcher struct {
+	Detector *Detector
+	Call     string // a call of the handler's SQL function, such as "app.book()", or empty for a handler in Go
+	Log      *slog.Logger
+
+	seen atomic.Int64 // the longest Scope so far
+}
+
+// Scope returns how long the handler's changes may last. For a SQL function, that follows from its current source. For a
+// handler in Go, it follows from all the statements that the handler has sent since the worker started.
+func (w *Watcher) Scope() Scope {
+	switch {
+	case w == nil:
+		return None
+	case w.Call != "":
+		return w.inspect(w.Call)
+	}
+	return Scope(w.seen.Load())
+}
+
+func (w *Watcher) inspect(sql string) Scope {
+	change := w.Detector.Change(sql)
+	for seen := w.seen.Load(); seen < int64(change.Scope); seen = w.seen.Load() {
+		if !w.seen.CompareAndSwap(seen, int64(change.Scope)) {
+			continue
+		}
+		level, text := slog.LevelInfo, "handler changes the state of its transaction, so it no longer shares one with other messages"
+		if change.Scope == Session {
+			level, text = slog.LevelWarn, "handler changes its session beyond the COMMIT, so the session is reset after each call, which is slow: use SET LOCAL, or set_config with is_local true"
+		}
+		w.Log.Log(context.Background(), level, text, slog.String("cause", change.Cause))
+	}
+	return change.Scope
+}
+
+// Watch returns the transaction to pass to the handler.
+func (w *Watcher) Watch(tx pgx.Tx) pgx.Tx {
+	if w == nil || w.Call != "" {
+		return tx
+	}
+	return watchedTx{tx, w}
+}
+
+// watchedTx shows each statement to a Watcher before it runs.
+type watchedTx struct {
+	pgx.Tx
+	watcher *Watcher
+}
+
+func (t watchedTx) Begin(ctx context.Context) (pgx.Tx, error) {
+	nested, err := t.Tx.Begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return watchedTx{nested, t.watcher}, nil
+}
+
+func (t watchedTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	t.watcher.inspect(sql)
+	return t.Tx.Exec(ctx, sql, args...)
+}
+
+func (t watchedTx) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	t.watcher.inspect(sql)
+	return t.Tx.Query(ctx, sql, args...)
+}
+
+func (t watchedTx) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	t.watcher.inspect(sql)
+	return t.Tx.QueryRow(ctx, sql, args...)
+}
+
+func (t watchedTx) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
+	t.watcher.inspect(sql)
+	return t.Tx.Prepare(ctx, name, sql)
+}
+
+func (t watchedTx) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
+	for _, q := range b.QueuedQueries {
+		t.watcher.inspect(q.SQL)
+	}
+	return t.Tx.SendBatch(ctx, b)
+}
+
+func (t watchedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, rows pgx.CopyFromSource) (int64, error) {
+	t.watcher.inspect("COPY " + table.Sanitize())
+	return t.Tx.CopyFrom(ctx, table, columns, rows)
+}
+
+// Reset undoes the changes with the scope Session on an idle connection of pool. If the pool sets up its sessions with a hook, a
+// reset would undo that too. The connection is then closed instead, as it is after an error, and the pool opens a new one.
+func Reset(ctx context.Context, pool *pgxpool.Pool, conn *pgx.Conn) {
+	if cfg := pool.Config(); cfg.AfterConnect == nil && cfg.ConnConfig.AfterConnect == nil {
+		if _, err := conn.Exec(ctx, `RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; CLOSE ALL`); err == nil {
+			return
+		}
+	}
+	_ = conn.Close(ctx) // the connection is unusable afterwards even if this fails
+}

@@ -1,0 +1,174 @@
+package inbox_test
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"testing"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+// sessionSQL creates observe, which stores what a message can see of its session, and indirect ways to change the session.
+const sessionSQL = `
+CREATE TABLE public.seen (n int, state text);
+CREATE TABLE public.parent (n int PRIMARY KEY);
+CREATE TABLE public.child (n int REFERENCES public.parent DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE public.stamped (n int);
+CREATE FUNCTION public.observe(n int) RETURNS void LANGUAGE sql AS $$
+	INSERT INTO public.seen SELECT n, concat_ws(' ', current_user = session_user, nullif(current_setting('app.tenant', true), ''),
+		nullif(current_setting('app.region', true), ''), current_setting('search_path'), current_setting('timezone'),
+		to_regclass('staging'), (SELECT count(*) FROM pg_cursors WHERE name = 'page'))
+$$;
+CREATE FUNCTION public.inner_helper() RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', 'helper', true) $$;
+CREATE FUNCTION public.helper() RETURNS text LANGUAGE sql BEGIN ATOMIC SELECT public.inner_helper(); END;
+CREATE FUNCTION public.stamp() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN SET LOCAL app.tenant = 'trigger'; RETURN NEW; END $$;
+CREATE TRIGGER stamp BEFORE INSERT ON public.stamped FOR EACH ROW EXECUTE FUNCTION public.stamp();
+GRANT ALL ON public.seen, public.parent, public.child, public.stamped TO PUBLIC`
+
+// sessionChanges are valid both in SQL and in PL/pgSQL.
+var sessionChanges = []string{
+	`SET LOCAL app.tenant = 'local'`,
+	`SET app.tenant = 'session'`,
+	`SET app.region = 'elsewhere'`,
+	`SET LOCAL search_path = pg_catalog`,
+	`SET timezone = 'Asia/Tokyo'`,
+	`SET LOCAL ROLE pg_monitor`,
+	`SET ROLE pg_monitor`,
+	`RESET ALL`,
+	`SET CONSTRAINTS ALL IMMEDIATE`,
+	`CREATE TEMP TABLE staging (n int) ON COMMIT DROP`,
+	`DO $do$ BEGIN EXECUTE 'DECLARE page CURSOR FOR SELECT 1'; END $do$`,
+	`DO $do$ BEGIN PERFORM public.helper(); END $do$`,
+	`INSERT INTO public.stamped VALUES (1)`,
+}
+
+// randomHandlers returns six handlers, in Go and in SQL, most of which change their session. Each one records the session
+// before and after that, and relies on a deferred constraint.
+func (e *env) randomHandlers(r *rand.Rand) (handlers []inbox.Handler) {
+	for i := range 6 {
+		change := `DO $do$ BEGIN END $do$`
+		if i >= 2 {
+			change = sessionChanges[r.IntN(len(sessionChanges))]
+		}
+		e.t.Logf("handler %d: %s", i, change)
+		body := func(n string) string {
+			return fmt.Sprintf(`WITH o AS (SELECT public.observe(%[1]s)) INSERT INTO public.child SELECT %[1]s FROM o; INSERT INTO public.parent VALUES (%[1]s); `, n) + change
+		}
+		subject := e.subject(strconv.Itoa(i))
+		if i%2 == 0 {
+			e.exec(fmt.Sprintf(`CREATE FUNCTION public.handle%d(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $f$
+				DECLARE number int := m.payload::text; BEGIN %s; PERFORM public.observe(-number); END $f$`, i, body("number")))
+			handlers = append(handlers, inbox.SQLFunction(subject, fmt.Sprintf("public.handle%d", i)))
+			continue
+		}
+		handlers = append(handlers, inbox.HandleTx(subject, func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (any, error) {
+			_, err := tx.Exec(ctx, body(string(m.Payload))+`; SELECT public.observe(-`+string(m.Payload)+`)`)
+			return nil, err
+		}))
+	}
+	return handlers
+}
+
+// observeSessions runs the random handlers of a seed, and returns what each message saw. For odd seeds, the pool sets up
+// its sessions with a hook.
+func observeSessions(t *testing.T, seed uint64, batch int) []string {
+	const messages = 48
+	e, r := newEnv(t), rand.New(rand.NewPCG(seed, 0))
+	e.exec(sessionSQL)
+	handlers := e.randomHandlers(r)
+	for n := 1; n <= messages; n++ {
+		e.publishRaw(wireMsg(e.subject(strconv.Itoa(r.IntN(len(handlers)))), uuid.Must(uuid.NewV7()), strconv.Itoa(n)))
+	}
+	pool, region := e.db.Config(), ""
+	pool.AfterConnect = nil
+	if seed%2 == 1 {
+		region = "home "
+		pool.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
+			_, err := conn.Exec(ctx, `SET app.region = 'home'`)
+			return err
+		}
+	}
+	db, err := pgxpool.NewWithConfig(t.Context(), pool)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(db.Close)
+	cfg := e.config()
+	cfg.BatchSize, cfg.Concurrency, cfg.MaxAttempts = batch, 1, 1
+	e.startOn(db, e.dial, cfg, handlers...)
+	e.eventuallySettled()
+	e.wantNoTrace()
+	e.wantCount(messages, "messages that started with an untouched session", `SELECT count(*) FROM seen WHERE n > 0 AND state = $1`,
+		`t `+region+`"$user", public America/St_Johns 0`)
+	return query[[]string](e, `SELECT array_agg(n || ': ' || state ORDER BY n) FROM seen`)
+}
+
+func TestWorker_GivesHandlersTheSameSessionInABatchAsAlone(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(8) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			t.Parallel()
+			if together, alone := observeSessions(t, seed, 500), observeSessions(t, seed, 1); !slices.Equal(together, alone) {
+				t.Errorf("in batches, the messages saw\n%q\nand alone they saw\n%q", together, alone)
+			}
+		})
+	}
+}
+
+func TestWorker_NoticesThatAFunctionHasStartedToChangeItsSession(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	const functionSQL = `CREATE OR REPLACE FUNCTION public.handle(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN %s END $$`
+	e.exec(fmt.Sprintf(functionSQL, ""))
+	cfg, log := e.journaled()
+	e.startReady(e.db, cfg, inbox.SQLFunction(e.subject("n"), "public.handle"))
+	e.exec(fmt.Sprintf(functionSQL, `SET LOCAL app.tenant = 'a';`))
+	testenv.Eventually(t, "the worker to notice", func() bool {
+		e.publish("n", "1")
+		return log.has("no longer shares one", "SET LOCAL in handle()")
+	})
+}
+
+func TestHandler_SharesNoTransactionIfItAsksForItsOwn(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.publishAsync(30, func(int, uuid.UUID) string { return "" })
+	e.start(e.config(), e.effect("n").OwnTransaction())
+	e.eventuallySettled()
+	e.wantCount(30, "transaction IDs", `SELECT count(DISTINCT xmin::text) FROM jetbox.inbox`)
+}
+
+// The worker cannot see this statement, but its own statements must still run with its own role.
+func TestWorker_TakesItsRoleBackFromAHandlerThatBypassesTheTransaction(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.publish("n", "")
+	e.start(e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) (any, error) {
+		_, err := tx.Conn().Exec(ctx, `SET LOCAL ROLE pg_monitor`)
+		return nil, err
+	}))
+	e.eventuallySettled()
+	e.wantCount(1, "rows in the inbox", `SELECT count(*) FROM jetbox.inbox`)
+}
+
+func TestWorker_WarnsAndRunsIfItMayNotReadTheCatalog(t *testing.T) {
+	t.Parallel()
+	c := newCast(t)
+	c.exec(`REVOKE SELECT ON pg_catalog.pg_trigger FROM PUBLIC`)
+	cfg, log := c.journaled()
+	c.publish("n", "")
+	c.startOn(c.worker, c.dial, cfg, c.effect("n"))
+	c.eventuallySettled()
+	c.wantEffects(1)
+	if !log.has("cannot detect functions and triggers") {
+		t.Error("the worker did not log a warning")
+	}
+}
