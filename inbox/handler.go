@@ -107,11 +107,11 @@ func (h Handler) Limit(l Limits) Handler {
 	return h
 }
 
-// OwnTransaction returns h with each message running in a transaction of its own, which is several times slower. Use it if h
-// depends on now() differing between messages, on identical notifications being delivered separately, or on locks being released
-// after each message. It has no effect on a handler made with Handle.
+// OwnTransaction returns a copy of h that runs each message in a transaction of its own, which is several times slower. Use it
+// if h depends on now() differing between messages, on identical notifications being delivered separately, or on locks being
+// released after each message. It has no effect on a handler created with Handle.
 //
-// The worker does this by itself for a handler that changes settings or the role, creates temporary tables or declares cursors,
+// The worker does this automatically for a handler that changes settings or the role, creates temporary tables or declares cursors,
 // unless the handler sends these statements through tx.Conn().
 func (h Handler) OwnTransaction() Handler {
 	h.spec.OwnTransaction = true

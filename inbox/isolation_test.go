@@ -51,7 +51,7 @@ var sessionChanges = []string{
 }
 
 // randomHandlers returns six handlers, in Go and in SQL, most of which change their session. Each one records the session
-// before and after that, and relies on a deferred constraint.
+// state before and after its change, and relies on a deferred constraint.
 func (e *env) randomHandlers(r *rand.Rand) (handlers []inbox.Handler) {
 	for i := range 6 {
 		change := `DO $do$ BEGIN END $do$`

@@ -51,8 +51,9 @@ func (w *Worker) openSession(ctx context.Context, c *broker.Connection) (_ *sess
 	}
 }
 
-// receive starts to watch d if a worker that crashed on the previous server may have held it. It reports whether d is suspected
-// of having caused that crash. connected is the time at which the worker connected to the current server.
+// receive starts watching d if a worker that crashed on the previous server may have held it. A watched message becomes a suspect
+// if this worker crashes too. receive reports whether d is already suspected of having caused the earlier crash.
+// connected is the time at which the worker connected to the current server.
 func (s *session) receive(d *delivery.Delivery, connected time.Time) (suspect bool) {
 	if !s.others.Crashed || !d.MayPredate(connected) {
 		return false

@@ -47,7 +47,7 @@ func (w *Worker) lookUp(ctx context.Context) error {
 	db := w.postgres.Pool
 	err := database.Transact(ctx, db, func(tx pgx.Tx) error {
 		var b pgx.Batch
-		store.Store{Consumer: w.cfg.Consumer}.Load(&b, nil) // is this role allowed to, and does the schema have it?
+		store.Store{Consumer: w.cfg.Consumer}.Load(&b, nil) // checks that the function exists and that this role may call it
 		return tx.SendBatch(ctx, &b).Close()
 	})
 	if err != nil {
@@ -94,8 +94,9 @@ func (w *Worker) withdrawHandlers(ctx context.Context) {
 	}
 }
 
-// keepInbox registers the consumer and the handlers every minute, as a failover may take that back, and keeps partitions every hour. A worker
-// that has no connection yet does not know whether the consumer is its own.
+// keepInbox registers the consumer and the handlers every minute, because a Postgres failover may lose the registration and the
+// handlers' row expires. It also maintains the inbox partitions every hour. A worker that has no connection yet
+// does not know whether the consumer is its own.
 func (w *Worker) keepInbox(ctx context.Context) {
 	for minute := 1; wait.Sleep(ctx, time.Minute); minute++ {
 		var err error

@@ -98,8 +98,8 @@ END $$;
 --   tried     an attempt has failed or was deferred. attempt and error describe the latest one. failing_for is the time since the first
 --             failure or deferral, and failure_span the time from then to the latest failure.
 --   awaited   the message is waiting for an answer from outside
---   answered  its answer has arrived before the handler has finished. error is empty if the work succeeded.
---   cursor    an earlier attempt has saved cursor
+--   answered  its answer arrived before the handler finished. error is empty if the work succeeded.
+--   cursor    an earlier attempt has saved a cursor, which is in the column cursor
 --   shared    another consumer of the work queue may be running the message
 --
 -- Every batch of a worker asks this, and most of its messages are new. So this first asks of which there is anything, and only of those how

@@ -1,7 +1,7 @@
 -- Long waits between two attempts.
 
 -- postpone stores messages in Postgres until their next attempt, and returns the IDs of those that it has stored. ScheduleRetries in
--- inbox/internal/store/retry.go describes all the places where a retry can wait, and has the thresholds.
+-- inbox/internal/store/retry.go describes all the places where a retry can wait, and defines the thresholds.
 --
 -- A message of a work queue goes into jetbox.waiting, from where the relay publishes it again. Any other message goes into
 -- jetbox.postponed if its delay exceeds own_after, or if it came from there. The default of own_after is for workers of the previous release.

@@ -24,8 +24,8 @@ BEGIN
 	RETURN true;
 END $$;
 
--- close_session removes a worker's session. If the worker has lost its server, so have the others, and their time to close their
--- sessions starts now. After a crash of the leader, that time passes while its lease is expiring, and adds no delay.
+-- close_session removes a worker's session. If the worker has lost its server, so have the other workers, and the timeout for
+-- closing their sessions starts now. After a crash of the leader, that timeout runs while the lease is expiring, so it adds no delay.
 CREATE OR REPLACE FUNCTION jetbox.close_session(worker uuid, server text, lost boolean) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	DELETE FROM jetbox.worker_session s WHERE s.worker = $1;
@@ -34,7 +34,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 $$;
 
 -- other_sessions reports whether a worker of the stream is still connected to another server. It first marks such a worker as crashed
--- if the caller has waited for timeout, or if the worker's server was lost that long ago. A report of a loss counts for only half a minute,
+-- if the caller has waited for timeout, or if the worker's server was lost that long ago. A report of a lost server expires after 30 seconds,
 -- because it may have come from a single worker with a network problem.
 --
 -- crashed reports whether a worker crashed on the previous server. suspects_until is the latest time that such a worker passed to note_suspects.

@@ -14,7 +14,7 @@
 -- jetbox.waiting_line says which lines the relay has to look at, and when. Every change after which another message of a line may be
 -- published inserts a row there. So the relay's work depends on the number of changes, and not on how many lines or messages wait.
 
--- A rate limit is a token bucket that holds the tokens for one second, or one token if the rate is lower than one per second. Its state
+-- A rate limit is a token bucket that holds one second's worth of tokens, or one token if the rate is lower than one per second. Its state
 -- is a single timestamp, paid_until: the time at which the bucket was empty, if it has been refilling ever since.
 DROP FUNCTION IF EXISTS jetbox.affordable(float8, timestamptz), jetbox.pay(float8, timestamptz, int), jetbox.unused(float8, timestamptz);
 
@@ -38,14 +38,15 @@ LANGUAGE sql STABLE AS $$
 	SELECT coalesce(jetbox.bucket_empty_at(per_second, paid_until) + n / per_second * interval '1 second', paid_until)
 $$;
 
--- subject_budget returns how many messages of the rule s may start now, by its rate limit and its concurrency limit, and at most most.
+-- subject_budget returns how many messages the rate limit and the concurrency limit of the rule s allow to start now. The result
+-- does not exceed the argument most.
 CREATE OR REPLACE FUNCTION jetbox.subject_budget(s jetbox.subject, most int) RETURNS int LANGUAGE plpgsql AS $$
 DECLARE
 	tokens CONSTANT int := jetbox.bucket_tokens(s.per_second, s.paid_until);
-	-- While no worker is running, a rate limit lets the messages of at most ten seconds accumulate in the stream.
+	-- While no worker is running, at most ten seconds' worth of rate-limited messages accumulate in the stream.
 	concurrency CONSTANT int := least(s.at_once, ceil(10 * s.per_second));
 BEGIN
-	IF tokens < ceil(s.per_second / 20) THEN -- wait for the tokens of 50 ms, because ten turns cost little more than one
+	IF tokens < ceil(s.per_second / 20) THEN -- wait for 50 ms worth of tokens, because giving ten turns costs little more than giving one
 		RETURN 0;
 	ELSIF concurrency IS NULL THEN
 		RETURN most;
@@ -132,7 +133,7 @@ BEGIN
 			WHEN v.n IS NULL THEN l.since WHEN NOT v.complete THEN now() + interval '10 milliseconds' ELSE now() END
 		FROM lines l LEFT JOIN chosen v ON v.line = l.line
 		WHERE l.tokens <= coalesce(v.n, 0) OR NOT v.complete OR (SELECT count(*) FROM candidates) = most
-	), not_due AS ( -- Each message that is not due yet has a look at its time. But the clock may have been set back after that look.
+	), not_due AS ( -- A message that is not due yet normally has an entry for its due time, but the clock may have been set back after that entry was removed.
 		INSERT INTO jetbox.waiting_line (pattern, line, look_at)
 		SELECT wanted, l.line, w.due_at FROM lines l CROSS JOIN LATERAL (
 			SELECT w.due_at FROM jetbox.waiting w WHERE w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at > now()

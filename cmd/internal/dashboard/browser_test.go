@@ -101,8 +101,8 @@ func eval[T any](b *browser, script string) T {
 // see waits until the page shows text.
 func (b *browser) see(text string) { b.t.Helper(); b.await(text, func() {}) }
 
-// awaitFocusOnStatus waits until the focus is on the notice with text. A browser applies autofocus only when it next renders
-// the page, which can be after the text is there.
+// awaitFocusOnStatus waits until the focus is on the notice that contains text. A browser applies autofocus only when it next
+// renders the page, which can be after the text has appeared in the DOM.
 func (b *browser) awaitFocusOnStatus(text string) {
 	b.t.Helper()
 	testenv.Eventually(b.t, "the focus to be on the notice "+text, func() bool {

@@ -50,7 +50,7 @@ type Dashboard struct {
 	large        shared[payload]
 	keys         keyring
 	mux          *http.ServeMux
-	timeout      time.Duration // for one page
+	timeout      time.Duration // the time limit for serving one page
 }
 
 // MaxConns is how many connections a Dashboard and its Watcher need.

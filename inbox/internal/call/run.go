@@ -31,7 +31,7 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]
 	return results, err
 }
 
-// RunOutside calls the handler of d outside of a transaction, and finishes d. If the context open is done, it
+// RunOutside calls the handler of d outside of a transaction, and finishes d. If open is already cancelled, it
 // does not call the handler, and d stays unfinished. The call stays in the list until the caller has tried to commit its
 // outcome and calls unlist. Until that COMMIT, only the list keeps another delivery of the message from repeating the call.
 func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unlist func()) {

@@ -21,7 +21,7 @@ type Admission struct {
 	Days     atomic.Pointer[Days] // that the inbox covers; nil: not known
 }
 
-// Admit sets the handler of d: the first one whose subject matches. If d cannot be handled, it is refused.
+// Admit sets the handler of d: the first one whose subject matches. It refuses d if d cannot be handled.
 // Only other publishers than jetbox send such messages.
 func (a *Admission) Admit(d *Delivery) {
 	for _, h := range a.Handlers {

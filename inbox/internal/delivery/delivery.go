@@ -44,7 +44,7 @@ type Run struct {
 	// the case after an external call, and for a message that is refused without a call.
 	Finished  bool
 	Result    *string // JSON
-	Declined  bool    // the handler succeeded, and its answer is no
+	Declined  bool    // the handler succeeded, but declined the request
 	Failure   error
 	Log       string  // what the handler wrote to its log
 	StoppedAt *string // the cursor that the handler saved, or nil if it saved none
@@ -75,7 +75,7 @@ func (d *Delivery) SkipIfBlocked() {
 	}
 }
 
-// HadLastAttempt reports whether d used up its attempts before this delivery, which happens if a worker dies in the last one.
+// HadLastAttempt reports whether d used up its attempts before this delivery, which happens if a worker dies during the last one.
 func (d *Delivery) HadLastAttempt() bool {
 	return d.Attempt > d.Handler.Limits.MaxAttempts || d.Handler.Limits.expired(d.FailureSpan)
 }
@@ -101,7 +101,7 @@ func (d *Delivery) CountBroken() { d.broken++ }
 // BreaksPostgres reports whether d is to blame for the lost connections.
 func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
 
-// IsSuspect reports whether d is to blame if its next run does not complete.
+// IsSuspect reports whether d will be blamed if its next run does not complete.
 func (d *Delivery) IsSuspect() bool { return d.broken >= maxBroken-1 }
 
 // Unaccounted reports whether an earlier delivery of d has no recorded attempt, so that d may have crashed a worker. A message

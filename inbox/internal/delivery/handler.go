@@ -63,7 +63,7 @@ func (h Handler) Ready(worker Limits, retryDelay verdict.RetryDelay, log *slog.L
 	return &h
 }
 
-// expired reports whether a message that has been failing for d gets no further attempt.
+// expired reports whether a message that has been failing for the duration d has reached GiveUpAfter.
 func (l Limits) expired(d time.Duration) bool { return l.GiveUpAfter > 0 && d >= l.GiveUpAfter }
 
 // Blocks returns the error of the circuit breaker that blocks a call for ds, or nil. A message that has reached its GiveUpAfter

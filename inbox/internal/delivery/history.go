@@ -10,13 +10,13 @@ type History struct {
 	State     State
 	Attempt   int    // the number of the next attempt, from 1
 	LastError string // the error of the previous attempt, or empty if there was none
-	Cursor    string // where an earlier attempt stopped
+	Cursor    string // the cursor that an earlier attempt saved
 
 	FailingFor  time.Duration // the time since the message first failed or was deferred
 	FailureSpan time.Duration // the time from then until the latest attempt failed
 	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
 
-	Answered      bool // a successful answer has arrived from outside before any handler has finished
+	Answered      bool // a successful answer arrived from outside before the handler finished
 	Shared        bool // another consumer of the work queue may be running the message
 	HasSuccessors bool // other messages are waiting behind this one, and can run in its transaction
 }
@@ -39,7 +39,7 @@ const (
 	Unfinished = "the worker died, or lost Postgres, during this attempt"
 	// WhileBusy is the attempt number of the row that records a deferral. It does not count as an attempt.
 	WhileBusy = 0
-	// finalPrefix starts the error of an answer from outside that rules out further attempts.
+	// finalPrefix is the prefix of the error in an answer from outside that rules out further attempts.
 	finalPrefix = "the answer is final: "
 )
 

@@ -21,14 +21,14 @@ type Message struct {
 	Arrived time.Time
 
 	Head      *Delivery // the delivery that this one was prefetched with, or nil if it arrived by itself
-	Position  int64     // of a prefetched message: its id in the outbox
+	Position  int64     // the outbox id of a prefetched message
 	Postponed bool      // it came from jetbox.postponed, and NATS no longer has it
 }
 
 // From returns the delivery of a message that a stream has sent.
 func From(msg jetstream.Msg, meta *jetstream.MsgMetadata) *Delivery {
 	env := wire.Decode(msg.Headers(), PlaceOf(meta))
-	env.Turn = deadletter.Text(env.Turn) // it is passed to Postgres
+	env.Turn = deadletter.Text(env.Turn) // sanitized because it is passed to Postgres as text
 	return newDelivery(msg, meta, env)
 }
 

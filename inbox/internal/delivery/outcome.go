@@ -13,7 +13,7 @@ import (
 type Outcome struct {
 	Kind   Kind
 	Delay  time.Duration // until the message is delivered again; for Awaiting, counted from when the answer is overdue
-	Reason error         // of Dead
+	Reason error         // why the message becomes a dead letter; set only for Dead
 }
 
 // Kind is the kind of an Outcome. docs/design.md has a diagram of the transitions.
@@ -22,7 +22,7 @@ type Kind int
 // The kinds of outcome.
 const (
 	Succeeded   Kind = iota + 1
-	Declined         // the handler succeeded, and its answer is no
+	Declined         // the handler succeeded, but declined the request
 	Awaiting         // the handler started the work, and the answer arrives from outside
 	Retry            // the attempt failed, and another one follows after Delay
 	Deferred         // the handler is busy; the message runs again after Delay, and no attempt is counted
@@ -30,11 +30,11 @@ const (
 	Duplicate        // the message had already been processed
 	AlreadyDead      // the message was already a dead letter
 	Superseded       // the message is waiting in Postgres, so this copy is not needed
-	Returned         // the message cannot run here and now, so NATS redelivers it after Delay
+	Returned         // this worker cannot run the message now, so NATS redelivers it after Delay
 )
 
 const (
-	// AskAgain is the redelivery delay for a message that cannot run here and now.
+	// AskAgain is the redelivery delay for a message that this worker cannot run now.
 	AskAgain = time.Second
 	// MaxReason is the maximum length of a dead letter's reason. The errors of its attempts can be longer.
 	MaxReason = 1000
@@ -42,8 +42,8 @@ const (
 
 var errNoAnswer = errors.New("no answer came in time")
 
-// Decide returns the outcome of a run of a message with the history h. It has no effects other than calling backoff, at most
-// once.
+// Decide returns the outcome of the run r for a message with the history h. It has no side effects other than calling backoff,
+// at most once.
 func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 	delayAfter := func(err error) time.Duration {
 		delay := backoff(h.Attempt, err)
@@ -108,7 +108,7 @@ func (d *Delivery) IsLastAttempt() bool {
 	return reasonToGiveUp(&d.History, d.Failure, d.Handler.Limits) != nil
 }
 
-// The values of the label outcome in metrics and spans.
+// The values of the "outcome" label in metrics and spans.
 const (
 	OutcomeCommitted = "committed"
 	OutcomeDuplicate = "duplicate"

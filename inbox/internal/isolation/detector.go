@@ -26,7 +26,7 @@ type Detector struct {
 
 // catalog is what is known about one version of the database's functions and triggers.
 type catalog struct {
-	changes    map[string]Change // by the names that tokens.references uses
+	changes    map[string]Change // keyed by the names that tokens.references reports
 	statements sync.Map          // the results of Detector.Change
 	cached     atomic.Int32      // the size of statements
 }

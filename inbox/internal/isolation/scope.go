@@ -1,8 +1,8 @@
 // Package isolation detects handlers that change the state of their Postgres session, so that the worker does not let other
 // messages share their transaction.
 //
-// Postgres cannot list the custom settings that a transaction has changed, such as app.tenant, and RESET ALL would also remove
-// those that the application's pool has made. So this package reads SQL instead: the statements that a Go handler sends, and the
+// Postgres cannot list the custom settings that a transaction has changed, such as app.tenant, and RESET ALL would also undo
+// the settings of the application's pool. So this package reads SQL instead: the statements that a Go handler sends, and the
 // source of the functions and triggers that they can reach. A false positive only costs speed.
 package isolation
 
@@ -75,7 +75,7 @@ func isWord(c byte) bool {
 	return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '_' || c >= 0x80
 }
 
-// is reports whether token i is one of words. Beyond both ends, the tokens are empty.
+// is reports whether token i is one of words. An index out of range counts as the empty token.
 func (t tokens) is(i int, words ...string) bool {
 	if i < 0 || i >= len(t) {
 		return slices.Contains(words, "")
@@ -134,8 +134,8 @@ func (t tokens) closing(open int) int {
 	return len(t)
 }
 
-// references calls found for each name in t that could be a table, and for each that could be a function. The name of a function
-// is followed by "(".
+// references calls found for each name in t that could be a table, and for each that could be a function. Function names are
+// passed with "(" appended.
 func (t tokens) references(found func(name string)) {
 	for i, word := range t {
 		if t.is(i+1, "(") {

@@ -10,7 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// Watcher tracks the changes that one handler makes to its session. It is safe for concurrent use. A nil Watcher sees none.
+// Watcher tracks the changes that one handler makes to its session. It is safe for concurrent use. A nil Watcher
+// reports no changes.
 type Watcher struct {
 	Detector *Detector
 	Call     string // a call of the handler's SQL function, such as "app.book()", or empty for a handler in Go
@@ -54,7 +55,7 @@ func (w *Watcher) Watch(tx pgx.Tx) pgx.Tx {
 	return watchedTx{tx, w}
 }
 
-// watchedTx shows each statement to a Watcher before it runs.
+// watchedTx passes each statement to a Watcher before running it.
 type watchedTx struct {
 	pgx.Tx
 	watcher *Watcher
@@ -100,7 +101,7 @@ func (t watchedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns [
 	return t.Tx.CopyFrom(ctx, table, columns, rows)
 }
 
-// Reset undoes the changes with the scope Session on an idle connection of pool. If the pool sets up its sessions with a hook, a
+// Reset undoes Session-scoped changes on an idle connection of pool. If the pool sets up its sessions with a hook, a
 // reset would undo that too. The connection is then closed instead, as it is after an error, and the pool opens a new one.
 func Reset(ctx context.Context, pool *pgxpool.Pool, conn *pgx.Conn) {
 	if cfg := pool.Config(); cfg.AfterConnect == nil && cfg.ConnConfig.AfterConnect == nil {

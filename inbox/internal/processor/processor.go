@@ -88,7 +88,7 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 			switch {
 			case seen[d.Env.ID]: // another delivery of the same message
 				copies = append(copies, d)
-			case d.Redelivered() || d.Finished: // it may fail again, or is a dead letter already
+			case d.Redelivered() || d.Finished: // it may fail again, or its result is already known
 				careful = append(careful, d)
 			default:
 				first = append(first, d)

@@ -20,7 +20,7 @@ type settlement struct {
 	awaiting []*delivery.Delivery // get a row in jetbox.awaited
 	retried  []*delivery.Delivery // get a failed attempt and a time for the next one
 	dead     []*delivery.Delivery // get a failed attempt and a dead letter
-	earlier  []*delivery.Delivery // had ended before, and only have leftovers to remove
+	earlier  []*delivery.Delivery // were already done or dead, and only need their remaining rows removed
 
 	ack, nak, term []*delivery.Delivery
 	parked         map[*delivery.Delivery]bool // retries that Postgres has taken over, which are acknowledged instead
@@ -138,8 +138,8 @@ func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
 	p.Inbox.Await(b, s.awaiting)
 }
 
-// updateLeftovers queues the writes for what one attempt leaves to the next: attempts, logs, cursors and postponed copies. These
-// statements are independent of each other.
+// updateLeftovers queues the writes that save or remove the state kept between attempts: failed attempts, logs, cursors and
+// postponed copies. These statements are independent of each other.
 func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
 	ended := slices.Concat(s.earlier, s.done, s.dead)
 	p.Inbox.Forget(b, ended)

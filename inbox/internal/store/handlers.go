@@ -47,7 +47,7 @@ const handledElsewhereSQL = `
 SELECT id FROM unnest($2::uuid[], $3::text[]) AS m (id, subject)
 WHERE EXISTS (SELECT FROM jetbox.worker_handlers WHERE consumer = $1 AND m.subject ~ subjects AND ` + isCurrent + `)`
 
-// findHandledElsewhere queues a query for those of ds that this worker has no handler for, but another running worker has.
+// findHandledElsewhere queues a query for the deliveries in ds that this worker cannot handle but another running worker can.
 func (s Store) findHandledElsewhere(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Handler == nil }); len(ds) == 0 {
 		return

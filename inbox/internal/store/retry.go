@@ -15,14 +15,14 @@ import (
 
 // A failed message waits for its next attempt in the first of these places that applies:
 //
-//	place             for                                             who brings it back
-//	jetbox.waiting    a message with a turn, whatever its delay       the relay, with its next turn
-//	jetbox.waiting    a delay from longRetry, on a work queue         the relay, which publishes it again
-//	jetbox.postponed  a delay above veryLongRetry, on other streams   this consumer's workers, by polling
-//	NATS              all other messages                              NATS, which redelivers it
+//	place             used for                                         redelivered by
+//	jetbox.waiting    a message with a turn, whatever its delay        the relay, with its next turn
+//	jetbox.waiting    a delay of at least longRetry, on a work queue   the relay, which publishes it again
+//	jetbox.postponed  a delay above veryLongRetry, on other streams    this consumer's workers, by polling
+//	NATS              all other messages                               NATS
 //
-// NATS is the cheapest place, but a consumer may have only a limited number of unacknowledged messages. Only a work queue can take
-// a message again, because on other streams every consumer would receive the copy.
+// NATS is the cheapest place, but a consumer may have only a limited number of unacknowledged messages. A message can be republished
+// only to a work queue, because on other streams every consumer would receive the copy.
 const (
 	longRetry     = 5 * time.Second
 	veryLongRetry = 5 * time.Minute
@@ -33,7 +33,7 @@ const (
 	postponeSQL    = `SELECT * FROM jetbox.postpone($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)`
 )
 
-// ScheduleRetries stores in Postgres those of ds that should wait there for their next attempt. Once b's results have been read,
+// ScheduleRetries parks the deliveries in ds that should wait in Postgres for their next attempt. Once b's results have been read,
 // parked contains them. The caller must ask NATS to redeliver the others.
 func (s Store) ScheduleRetries(b *pgx.Batch, ds []*delivery.Delivery) (parked map[*delivery.Delivery]bool) {
 	if len(ds) == 0 {

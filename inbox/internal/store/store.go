@@ -149,7 +149,7 @@ func Explain(err error) error {
 
 const endTurnsSQL = `SELECT jetbox.end_turns($1)`
 
-// EndTurns ends the turns of ds, which are done, so that the next messages can get theirs.
+// EndTurns ends the turns of ds, which are done, so that the next messages can get their turns.
 func (s Store) EndTurns(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) > 0 {
 		b.Queue(endTurnsSQL, delivery.IDs(ds))

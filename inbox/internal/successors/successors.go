@@ -86,7 +86,7 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 		}
 	}
 	var b pgx.Batch
-	s.Inbox.LoadInbox(&b, behind) // a replay brings back what is done
+	s.Inbox.LoadInbox(&b, behind) // a replay can bring back messages that are already done
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, nil, fmt.Errorf("take messages along: %w", err)
 	}

@@ -47,7 +47,7 @@ type Transaction struct {
 	failed     []*delivery.Delivery
 	progressed bool            // a new message has finished
 	called     bool            // a handler has been called in Tx
-	changed    isolation.Scope // of the changes that handlers have made to the session
+	changed    isolation.Scope // how long the handlers' changes to the session last
 	pool       *pgxpool.Pool
 	conn       *pgxpool.Conn
 	calls      *call.Calls
@@ -108,7 +108,7 @@ func teachUUID(conn *pgx.Conn) {
 // transaction has acquired since then.
 func (t *Transaction) KeepLocks() { t.fresh = false }
 
-// Triage returns those of ds whose handler has to run in t. It finishes the others, or sets them aside.
+// Triage returns the deliveries in ds whose handler has to run in t. It finishes the others, or sets them aside.
 func (t *Transaction) Triage(ds []*delivery.Delivery) (todo []*delivery.Delivery) {
 	for _, d := range ds {
 		if d.State == delivery.New && !d.Finished {
@@ -136,7 +136,7 @@ func (t *Transaction) finish(d *delivery.Delivery) {
 	}
 }
 
-// roleKey is where a connection keeps the role that it had before any handler used it.
+// roleKey is the key in a connection's CustomData for the role that it had before any handler used it.
 const roleKey = "jetbox.role"
 
 func rememberRole(b *pgx.Batch, conn *pgconn.PgConn) {

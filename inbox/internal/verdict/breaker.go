@@ -14,8 +14,9 @@ import (
 // deferred messages. They first return at the rate that the service accepted before, and the rate then grows, because the service
 // may have accepted few messages only because few were sent. If the rate gets too high, the breaker trips again.
 //
-// If it trips repeatedly without a success in between, the service is considered down. Fewer and fewer messages then return soon
-// as probes. The others are deferred for a long time, because each redelivery has a cost, and Judge.Wake brings them back early.
+// If it trips repeatedly without a success in between, the service is considered down. A shrinking number of messages is then
+// retried soon, as probes. The other messages are deferred for a long time, because each redelivery has a cost. Judge.Wake brings them
+// back early once the service has recovered.
 type breaker struct {
 	log       *slog.Logger
 	successes atomic.Int64 // since the breaker last tripped
@@ -32,7 +33,7 @@ type breaker struct {
 }
 
 const (
-	// FirstPause is how long the breaker blocks calls at first if a BusyError names no time.
+	// FirstPause is how long the breaker initially blocks calls if a BusyError specifies no delay.
 	FirstPause   = time.Second
 	longestPause = time.Minute
 	longestSleep = time.Hour

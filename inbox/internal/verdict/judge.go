@@ -14,7 +14,7 @@ import (
 type Judge struct {
 	retryDelay RetryDelay
 	breaker    breaker // open while the service that the handler calls is busy
-	streak     streak  // of messages that failed alike
+	streak     streak  // counts consecutive messages that failed with the same kind of error
 
 	asleep atomic.Bool // messages may sleep for the handler
 	works  atomic.Bool // a message was done since the handler was busy
@@ -103,11 +103,12 @@ func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
 // NATS may soon deliver no other messages.
 func (j *Judge) SetSaturated(saturated bool) { j.streak.saturated.Store(saturated) }
 
-// IsBlocked reports whether calls may not begin now, or at least not those that would fail as many others have.
+// IsBlocked reports whether either circuit breaker is open: the one for a busy service, which blocks all calls, or the one for a
+// broken handler, which blocks only messages that have already failed with the same kind of error.
 func (j *Judge) IsBlocked() bool { return j.breaker.cause() != nil || j.streak.breaker.cause() != nil }
 
-// Blocks returns why a call may not begin now, or nil. lastErrors returns what each of its messages failed with the last
-// time, empty for none: a handler that fails for all messages alike still gets those that have not failed so.
+// Blocks returns the error of the circuit breaker that blocks a call, or nil. lastErrors returns the last error of each message in
+// the call, or an empty string if it has none. A broken handler is still called for messages that have not yet failed with its error.
 func (j *Judge) Blocks(lastErrors func() []string) error {
 	if why := j.breaker.cause(); why != nil {
 		return why

@@ -16,7 +16,7 @@ func newJudge() *Judge {
 	return NewJudge(slog.New(slog.DiscardHandler), func(int, error) time.Duration { return 7 * time.Second })
 }
 
-// failedWith is what Judge.Blocks asks for.
+// failedWith returns the lastErrors argument for Judge.Blocks.
 func failedWith(texts ...string) func() []string { return func() []string { return texts } }
 
 func TestJudge_BlamesTheHandlerOnlyWhenItFailsForAllAlike(t *testing.T) {

@@ -19,9 +19,9 @@ type streak struct {
 	breaker    breaker // blocks the messages that have already failed with this error
 	n          atomic.Int64
 	countFirst bool
-	saturated  atomic.Bool // so many messages wait that the broker may soon deliver no others: attempts count again
+	saturated  atomic.Bool // attempts count again, because so many retries are pending that NATS may soon deliver nothing else
 
-	kind  string // of their error; breaker.mu guards it, and limit
+	kind  string // the kind of error that the messages failed with; breaker.mu guards kind and limit
 	limit int64
 }
 

@@ -88,7 +88,8 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 	)
 }
 
-// noteKindSQL keeps what jetbox.inbox_state has to know: on a work queue, what one consumer has done is done.
+// noteKindSQL records whether a stream is a work queue. jetbox.inbox_state needs to know, because on a work queue a message that one
+// consumer has finished is finished for all consumers.
 const noteKindSQL = `
 WITH noted AS (UPDATE jetbox.relay_stream SET queue = $2 WHERE name = $1 AND queue IS DISTINCT FROM $2),
 	past AS (UPDATE jetbox.former_stream SET queue = $2 WHERE name = $1 AND queue IS DISTINCT FROM $2)
