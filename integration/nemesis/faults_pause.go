@@ -65,7 +65,10 @@ INSERT INTO nemesis.pause SELECT $1, key, n FROM nemesis.counter
 WHERE (SELECT action FROM jetbox.operator_action WHERE action IN ('pause', 'resume') AND consumer IS NOT NULL ORDER BY id DESC LIMIT 1) = 'pause'
 ON CONFLICT DO NOTHING`
 
-const ranWhilePausedSQL = `SELECT count(*) FROM nemesis.pause p JOIN nemesis.effect e ON e.key = p.key AND e.n > p.n WHERE p.id = $1`
+// ranWhilePausedSQL ignores messages whose INSERT a restore has taken back. The restore also takes their key's counter back, so
+// they would appear to be newer than the pause.
+const ranWhilePausedSQL = `
+SELECT count(*) FROM nemesis.pause p JOIN nemesis.effect e ON e.key = p.key AND e.n > p.n JOIN nemesis.truth t ON t.id = e.id WHERE p.id = $1`
 
 // operate runs an operator's command, and retries it while other faults make it fail.
 func (l *lab) operate(ctx context.Context, args ...string) error {

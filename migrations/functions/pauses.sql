@@ -26,6 +26,14 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	ORDER BY 1 DESC, c.seen_at DESC
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.set_pause(text, text, timestamptz, text[]), jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text) FROM PUBLIC;
+-- is_paused reports whether a consumer is paused. NATS cannot enforce a pause for the successors that a worker takes directly from
+-- jetbox.waiting, so the worker checks this first.
+CREATE OR REPLACE FUNCTION jetbox.is_paused(stream text, name text) RETURNS boolean
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	RETURN EXISTS (SELECT FROM jetbox.consumer c WHERE c.stream = $1 AND c.name = $2 AND c.paused_until > clock_timestamp());
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.is_paused(text, text), jetbox.set_pause(text, text, timestamptz, text[]), jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.set_pause(text, text, timestamptz, text[]) TO jetbox_api, jetbox_operator;
-GRANT EXECUTE ON FUNCTION jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text), jetbox.is_paused(text, text) TO jetbox_worker;

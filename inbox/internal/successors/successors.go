@@ -37,7 +37,9 @@ type Successors struct {
 
 const (
 	successorColumns = `id, head, message_id, subject, coalesce(key, '') AS key, headers, payload, payload_bytes, coalesce(content_type, '') AS content_type`
-	takeAlongSQL     = `SELECT ` + successorColumns + ` FROM jetbox.take_along($1, $2, $3, $4, $5, $6)`
+	// subjectsSQL is the regular expression for the subjects that may be prefetched. It matches none while the consumer is paused.
+	subjectsSQL  = `CASE WHEN jetbox.is_paused($3, $7) THEN '^$' ELSE $4 END`
+	takeAlongSQL = `SELECT ` + successorColumns + ` FROM jetbox.take_along($1, $2, $3, ` + subjectsSQL + `, $5, $6)`
 )
 
 // successor is a message in jetbox.waiting, behind Head.
@@ -69,7 +71,7 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 		return nil, nil, nil
 	}
 	// Its error comes from the rows again.
-	rows, _ := tx.Query(ctx, takeAlongSQL, delivery.IDs(asked), singly, s.Stream, streams.Pattern(s.FilterSubjects), most, quick)
+	rows, _ := tx.Query(ctx, takeAlongSQL, delivery.IDs(asked), singly, s.Stream, streams.Pattern(s.FilterSubjects), most, quick, s.Inbox.Consumer)
 	found, err := pgx.CollectRows(rows, pgx.RowToStructByName[successor])
 	if err != nil {
 		return nil, nil, fmt.Errorf("take messages along: %w", err)
@@ -128,7 +130,7 @@ func (s *Successors) follow(head *delivery.Delivery, w *successor) (*delivery.De
 const passFor = 10 * time.Second
 
 const (
-	passTurnSQL  = `SELECT ` + successorColumns + ` FROM jetbox.pass_turn($1, $2, $3, $4, $5, $6)`
+	passTurnSQL  = `SELECT ` + successorColumns + ` FROM jetbox.pass_turn($1, $2, $3, ` + subjectsSQL + `, $5, $6)`
 	showTurnsSQL = `SELECT jetbox.show_turns($1, $2)`
 )
 
@@ -151,7 +153,7 @@ func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
 		return false
 	}
 	lasts := d.Handler.Limits.Timeout + s.AckWait
-	b.Queue(passTurnSQL, d.ID(), head.ID(), s.Stream, streams.Pattern(s.FilterSubjects), lasts, age < fairTime).Query(func(rows pgx.Rows) error {
+	b.Queue(passTurnSQL, d.ID(), head.ID(), s.Stream, streams.Pattern(s.FilterSubjects), lasts, age < fairTime, s.Inbox.Consumer).Query(func(rows pgx.Rows) error {
 		found, err := pgx.CollectRows(rows, pgx.RowToStructByName[successor])
 		if err == nil && len(found) > 0 {
 			d.Next, err = s.follow(head, &found[0])
