@@ -45,6 +45,7 @@ var sessionChanges = []string{
 	`RESET ALL`,
 	`SET CONSTRAINTS ALL IMMEDIATE`,
 	`CREATE TEMP TABLE staging (n int) ON COMMIT DROP`,
+	`CREATE TEMP TABLE IF NOT EXISTS staging (n int)`,
 	`DO $do$ BEGIN EXECUTE 'DECLARE page CURSOR FOR SELECT 1'; END $do$`,
 	`DO $do$ BEGIN PERFORM public.helper(); END $do$`,
 	`INSERT INTO public.stamped VALUES (1)`,
@@ -133,7 +134,7 @@ func TestWorker_NoticesThatAFunctionHasStartedToChangeItsSession(t *testing.T) {
 	e.exec(fmt.Sprintf(functionSQL, `SET LOCAL app.tenant = 'a';`))
 	testenv.Eventually(t, "the worker to notice", func() bool {
 		e.publish("n", "1")
-		return log.has("no longer shares one", "SET LOCAL in handle()")
+		return log.has("runs in its own transaction", "SET LOCAL in handle()")
 	})
 }
 

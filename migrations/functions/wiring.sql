@@ -34,9 +34,12 @@ DECLARE
 			OR pg_notify('jetbox_outbox', '') IS NOT NULL
 		THEN pg_current_xact_id() END$sql$;
 BEGIN
-	EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION jetbox.uuidv7() RETURNS uuid LANGUAGE %s VOLATILE PARALLEL SAFE AS %L',
-		CASE WHEN built_in THEN 'sql' ELSE 'plpgsql' END, CASE WHEN built_in THEN 'SELECT ' || new_id ELSE 'BEGIN RETURN ' || new_id || '; END' END);
-	EXECUTE pg_catalog.format('CREATE OR REPLACE FUNCTION jetbox.announce() RETURNS xid8 LANGUAGE plpgsql VOLATILE AS %L', 'BEGIN RETURN ' || announcement || '; END');
+	EXECUTE pg_catalog.format($sql$
+		CREATE OR REPLACE FUNCTION jetbox.uuidv7() RETURNS uuid LANGUAGE %s VOLATILE PARALLEL SAFE AS %L;
+		CREATE OR REPLACE FUNCTION jetbox.announce() RETURNS xid8 LANGUAGE plpgsql VOLATILE AS %L$sql$,
+		CASE WHEN built_in THEN 'sql' ELSE 'plpgsql' END,
+		CASE WHEN built_in THEN 'SELECT ' || new_id ELSE 'BEGIN RETURN ' || new_id || '; END' END,
+		'BEGIN RETURN ' || announcement || '; END');
 	EXECUTE pg_catalog.format('ALTER TABLE jetbox.outbox ALTER message_id SET DEFAULT %s, ALTER xid SET DEFAULT %s', new_id, announcement);
 END $$;
 

@@ -107,8 +107,9 @@ func (t tokens) changeAt(i int) Change {
 		return Change{Transaction, "SET " + strings.ToUpper(t[i+1])}
 	case (word == "set" || word == "reset") && t.startsStatement(i) && !t.is(i+1, ":", "=", "else", "end", "when"):
 		return Change{Session, strings.ToUpper(word)}
-	case (word == "temp" || word == "temporary") && (t.is(i+1, "table", "view", "sequence") || t.is(i-2, "create") || t.is(i-1, "create")),
-		word == "pg_temp" && t.is(i+1, "."):
+	case word == "create" && t.createsTemporary(i) && !slices.Contains(t.statementFrom(i), "commit"):
+		return Change{Session, "a temporary table without ON COMMIT"}
+	case word == "create" && t.createsTemporary(i), word == "pg_temp" && t.is(i+1, "."):
 		return Change{Transaction, "a temporary table"}
 	case word == "cursor" && t.is(i+1, "with") && t.is(i+2, "hold"):
 		return Change{Session, "a cursor WITH HOLD"}
@@ -116,6 +117,22 @@ func (t tokens) changeAt(i int) Change {
 		return Change{Transaction, "a cursor"}
 	}
 	return Change{}
+}
+
+// createsTemporary reports whether the CREATE at index i creates a temporary object.
+func (t tokens) createsTemporary(i int) bool {
+	for i++; t.is(i, "or", "replace", "global", "local"); {
+		i++
+	}
+	return t.is(i, "temp", "temporary") || t.is(i+1, "pg_temp") || t.is(i+4, "pg_temp") // IF NOT EXISTS may come before the name
+}
+
+// statementFrom returns the tokens from index i to the end of the statement.
+func (t tokens) statementFrom(i int) tokens {
+	if n := slices.Index(t[i:], ";"); n >= 0 {
+		return t[i : i+n]
+	}
+	return t[i:]
 }
 
 // closing returns the index of the parenthesis that closes the one at index open, or len(t) if there is none.

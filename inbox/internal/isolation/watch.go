@@ -38,9 +38,9 @@ func (w *Watcher) inspect(sql string) Scope {
 		if !w.seen.CompareAndSwap(seen, int64(change.Scope)) {
 			continue
 		}
-		level, text := slog.LevelInfo, "handler changes the state of its transaction, so it no longer shares one with other messages"
+		level, text := slog.LevelInfo, "handler changes transaction state, so each call now runs in its own transaction"
 		if change.Scope == Session {
-			level, text = slog.LevelWarn, "handler changes its session beyond the COMMIT, so the session is reset after each call, which is slow: use SET LOCAL, or set_config with is_local true"
+			level, text = slog.LevelWarn, "handler changes its session beyond the COMMIT, so the session is reset after each call, which is slow: use SET LOCAL, set_config with is_local true, or ON COMMIT DROP"
 		}
 		w.Log.Log(context.Background(), level, text, slog.String("cause", change.Cause))
 	}
@@ -105,7 +105,7 @@ func (t watchedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns [
 // reset would undo that too. The connection is then closed instead, as it is after an error, and the pool opens a new one.
 func Reset(ctx context.Context, pool *pgxpool.Pool, conn *pgx.Conn) {
 	if cfg := pool.Config(); cfg.AfterConnect == nil && cfg.ConnConfig.AfterConnect == nil {
-		if _, err := conn.Exec(ctx, `RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; CLOSE ALL`); err == nil {
+		if _, err := conn.Exec(ctx, `RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; CLOSE ALL; DISCARD TEMP`); err == nil {
 			return
 		}
 	}

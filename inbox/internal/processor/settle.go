@@ -110,7 +110,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 		}
 	})
 	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
-		return fmt.Errorf("early answers: %w", err)
+		return fmt.Errorf("check for early answers: %w", err)
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction,
 	b.Queue(database.OursSQL)
 	p.Inbox.RecordFailures(&b, delivery.Those(failed, wasAttempted))
 	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
-		return nil, fmt.Errorf("note attempts: %w", err)
+		return nil, fmt.Errorf("record attempts: %w", err)
 	}
 	return p.Inbox.AddDeadLetters(ctx, t.Tx, s.dead)
 }
@@ -172,7 +172,7 @@ func (p *Processor) settle(ctx context.Context, s *settlement) {
 	for _, d := range s.retried {
 		level := slog.LevelWarn
 		if d.Outcome.Kind == delivery.Deferred {
-			level = slog.LevelDebug // the circuit breaker has logged a warning
+			level = slog.LevelDebug // the circuit breaker logs the cause, once for all messages
 		}
 		p.Log.LogAttrs(ctx, level, "handler failed, will retry", d.Attrs(d.Failure)...)
 	}

@@ -23,7 +23,7 @@ SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.
 // RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays.
 func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Delivery) error {
 	ids := delivery.IDs([]*delivery.Delivery{d})
-	return database.Exec(ctx, db, "note attempts", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{delivery.Unfinished}, []*time.Duration{nil})
+	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{delivery.Unfinished}, []*time.Duration{nil})
 }
 
 // RecordFailures records the error of each of ds, and the time of its next attempt.
