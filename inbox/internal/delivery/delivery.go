@@ -101,8 +101,11 @@ func (d *Delivery) CountBroken() { d.broken++ }
 // BreaksPostgres reports whether d is to blame for the lost connections.
 func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
 
-// IsSuspect reports whether d will be blamed if its next run does not complete.
-func (d *Delivery) IsSuspect() bool { return d.broken >= maxBroken-1 }
+// IsSuspect reports whether d is blamed if its next run does not complete. A worker runs only one such message at a time, so that
+// a message that crashes the worker does not use up the last attempt of another one.
+func (d *Delivery) IsSuspect() bool {
+	return d.broken >= maxBroken-1 || d.AfterCrash && !d.Finished && d.Attempt >= d.Handler.Limits.MaxAttempts
+}
 
 // Unaccounted reports whether an earlier delivery of d has no recorded attempt, so that d may have crashed a worker. A message
 // that waits for its turns is republished for each attempt, so its NATS delivery count restarts at 1. The count also

@@ -27,3 +27,17 @@ func TestDayOf_IsTheDayOfAUUIDv7Alone(t *testing.T) {
 		}
 	}
 }
+
+func TestDelivery_IsASuspectAfterACrashOnlyAtItsLastAttempt(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		afterCrash  bool
+		maxAttempts int
+		want        bool
+	}{{true, 1, true}, {true, 2, false}, {false, 1, false}} {
+		d := Delivery{History: History{Attempt: 1}, AfterCrash: tt.afterCrash, Handler: &Handler{Limits: Limits{MaxAttempts: tt.maxAttempts}}}
+		if got := d.IsSuspect(); got != tt.want {
+			t.Errorf("%+v: IsSuspect = %v", tt, got)
+		}
+	}
+}

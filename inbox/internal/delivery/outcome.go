@@ -87,7 +87,7 @@ func reasonToGiveUp(h *History, failure error, l Limits) error {
 	case h.Attempt >= l.MaxAttempts && !verdict.Is[*verdict.BusyError](failure):
 		return fmt.Errorf("attempt %d of %d failed: %w", h.Attempt, l.MaxAttempts, failure)
 	case l.expired(h.FailingFor) && h.WasDeferred:
-		return fmt.Errorf("the handler was still busy after %s: %w", words.Span(h.FailingFor), failure)
+		return fmt.Errorf("the handler was still busy after %s: %w", words.Span(l.GiveUpAfter), failure)
 	case l.expired(h.FailingFor):
 		return fmt.Errorf("attempt %d failed, %s after the first one: %w", h.Attempt, words.Span(h.FailingFor), failure)
 	}

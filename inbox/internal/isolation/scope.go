@@ -107,7 +107,10 @@ func (t tokens) changeAt(i int) Change {
 		return Change{Transaction, "SET " + strings.ToUpper(t[i+1])}
 	case (word == "set" || word == "reset") && t.startsStatement(i) && !t.is(i+1, ":", "=", "else", "end", "when"):
 		return Change{Session, strings.ToUpper(word)}
-	case word == "create" && t.createsTemporary(i) && !slices.Contains(t.statementFrom(i), "commit"):
+	case word == "update" && (t.is(i+1, "pg_settings") || t.is(i+3, "pg_settings")):
+		return Change{Session, "UPDATE pg_settings"}
+	case word == "create" && t.createsTemporary(i) && !slices.Contains(t.statementFrom(i), "commit"),
+		word == "into" && t.is(i+1, "temp", "temporary") && !t.is(i-1, "insert", "merge") && !t.is(i+2, "from", ";", ","):
 		return Change{Session, "a temporary table without ON COMMIT"}
 	case word == "create" && t.createsTemporary(i), word == "pg_temp" && t.is(i+1, "."):
 		return Change{Transaction, "a temporary table"}
