@@ -2,7 +2,6 @@ package outbox_test
 
 import (
 	"fmt"
-	"net"
 	"testing"
 	"time"
 
@@ -15,12 +14,7 @@ import (
 // A server with a wrong key says that there is no such stream. It deletes the files if somebody makes the stream again on disk.
 func TestRelay_PublishesWithoutTheFilesThatNATSCannotDecrypt(t *testing.T) {
 	t.Parallel()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	free.Close()
-	dir, port := t.TempDir(), free.Addr().(*net.TCPAddr).Port
+	dir, port := t.TempDir(), testenv.FreePort(t)
 	start := func(key string) (stop func()) {
 		s, err := server.NewServer(&server.Options{
 			ServerName: "one", Host: "127.0.0.1", Port: port, JetStream: true, StoreDir: dir, NoSigs: true, NoLog: true,

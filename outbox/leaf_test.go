@@ -1,8 +1,8 @@
 package outbox_test
 
 import (
-	"net"
 	"net/url"
+	"strconv"
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -16,17 +16,13 @@ import (
 // The leaf node acknowledges each message first, and its stream has more of them.
 func TestRelay_BelievesOnlyTheAcksOfItsOwnStream(t *testing.T) {
 	t.Parallel()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	free.Close()
+	port := testenv.FreePort(t)
 	hub := testenv.OwnNATS(t, func(o *server.Options) {
-		o.ServerName, o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "hub", "127.0.0.1", free.Addr().(*net.TCPAddr).Port
+		o.ServerName, o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "hub", "127.0.0.1", port
 	})
 	leaf := testenv.OwnNATS(t, func(o *server.Options) {
 		o.ServerName, o.JetStreamDomain = "leaf", "leaf"
-		o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{{Scheme: "nats", Host: free.Addr().String()}}}}
+		o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{{Scheme: "nats", Host: "127.0.0.1:" + strconv.Itoa(port)}}}}
 	})
 	l := newLabOn(t, leaf.URL())
 	theirs := l.stream // of the same name, too

@@ -1,9 +1,9 @@
 package main
 
 import (
-	"net"
 	"net/url"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -146,17 +146,13 @@ func TestWorker_EndsWhenSomebodyHasPausedWhatIsLeft(t *testing.T) {
 // The worker's server has a JetStream of its own, in which nothing is.
 func TestWorker_EndsWhenNoMessageIsLeftInAnotherDomain(t *testing.T) {
 	t.Parallel()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	free.Close()
+	port := testenv.FreePort(t)
 	testenv.OwnNATS(t, func(o *server.Options) {
-		o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "127.0.0.1", free.Addr().(*net.TCPAddr).Port
+		o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "127.0.0.1", port
 	})
 	leaf := testenv.OwnNATS(t, func(o *server.Options) {
 		o.ServerName, o.JetStreamDomain = "leaf", "leaf"
-		o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{{Scheme: "nats", Host: free.Addr().String()}}}}
+		o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{{Scheme: "nats", Host: "127.0.0.1:" + strconv.Itoa(port)}}}}
 	})
 	i := install(t, chainYAML)
 	execute(t, i.db, chainSQL)

@@ -3,7 +3,7 @@ package fleet
 import (
 	"context"
 	"log/slog"
-	"net"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -121,12 +121,7 @@ func TestServer_RefusesWhoDoesNotKnowTheToken(t *testing.T) {
 // freeAddress is one that nobody listens on now.
 func freeAddress(t *testing.T) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
+	return "127.0.0.1:" + strconv.Itoa(testenv.FreePort(t))
 }
 
 func TestAdvertise_EncryptsAndTrustsWhatTheDatabaseSays(t *testing.T) {

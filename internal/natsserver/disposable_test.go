@@ -267,6 +267,7 @@ func TestMonitor_LogsARepeatedLineOnceAndBlamesTheStoreForNoClient(t *testing.T)
 	t.Parallel()
 	log := &logBuffer{}
 	m := &monitor{log: slog.New(slog.NewTextHandler(log, nil)), failed: func() { t.Error("the store was blamed") }}
+	m.write(slog.LevelError, `Address "0.0.0.0" can not be resolved properly`) // at startup, on a host without a network
 	m.markStarted()
 	for port := range 3 {
 		m.write(slog.LevelError, fmt.Sprintf(`127.0.0.1:%d - cid:%d - Publish Violation - Subject "corrupt"`, port, port))

@@ -42,8 +42,8 @@ func (l serverLog) Tracef(string, ...any) {}
 // classify the log lines of the nats-server version in go.mod.
 var (
 	// routineLine matches warnings that need no action: a busy machine, an index that is rebuilt after the process was
-	// killed, or a read from a stream that is being deleted.
-	routineLine = regexp.MustCompile(`(?i)\btook \d|took too long|processing time|outdated|prior state|store is closed`)
+	// killed, a read from a stream that is being deleted, or a host that has only a loopback interface.
+	routineLine = regexp.MustCompile(`(?i)\btook \d|took too long|processing time|outdated|prior state|store is closed|can not be resolved properly`)
 	// clientLine matches lines about one connection, such as a refused login.
 	clientLine = regexp.MustCompile(` - cid:\d+`)
 	// storeFailureLine matches failures after which the store cannot be trusted, or refuses writes until a restart.

@@ -144,6 +144,12 @@ func Cluster(t testing.TB) []*server.Server {
 	return servers
 }
 
+// FreePort returns a port of 127.0.0.1 that nobody is listening on, for a server that cannot choose its own.
+func FreePort(t testing.TB) int {
+	t.Helper()
+	return freePorts(t, 1)[0]
+}
+
 // freePorts are below those that the system gives to clients, which could be taken before the server listens.
 func freePorts(t testing.TB, n int) []int {
 	t.Helper()
