@@ -107,7 +107,7 @@ func (h Handler) Limit(l Limits) Handler {
 	return h
 }
 
-// OwnTransaction returns a copy of h that runs each message in a transaction of its own, which is several times slower. Use it
+// OwnTransaction returns a copy of h that runs each message in a transaction of its own, which is up to twenty times slower. Use it
 // if h depends on now() differing between messages, on identical notifications being delivered separately, or on locks being
 // released after each message. It has no effect on a handler created with Handle.
 //
