@@ -49,6 +49,11 @@ BEGIN
 			END IF;
 		EXCEPTION WHEN dependent_objects_still_exist OR insufficient_privilege THEN
 			NULL; -- another database still uses it, or it is not ours to drop
+		WHEN internal_error THEN
+			-- Postgres fails in this way if another database that uses the role is dropped while it is listing these databases.
+			IF SQLERRM NOT LIKE 'cache lookup failed for database%' THEN
+				RAISE;
+			END IF;
 		END;
 	END LOOP;
 END $$`

@@ -36,7 +36,8 @@ const (
 	dropRolesSQL = `
 DO $$ DECLARE role name; BEGIN
 	FOR role IN SELECT rolname ` + ourRoles + ` AND rolname <> ALL ('{%s}') LOOP
-		BEGIN EXECUTE 'DROP ROLE ' || role; EXCEPTION WHEN dependent_objects_still_exist THEN NULL; END;
+		-- Postgres reports an internal error if another database that uses the role is being dropped.
+		BEGIN EXECUTE 'DROP ROLE ' || role; EXCEPTION WHEN dependent_objects_still_exist OR internal_error THEN NULL; END;
 	END LOOP;
 END $$`
 	// Two processes that make a database on one server take turns: roles belong to the server.
