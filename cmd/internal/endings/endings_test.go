@@ -34,6 +34,12 @@ func TestEndings_LetAllGoOnThatWaitsForThem(t *testing.T) {
 	testenv.Eventually(t, "the relay to know the consumers", func() bool {
 		return ask[int](l, `SELECT count(*) FROM jetbox.consumer WHERE confirmed IS NOT NULL`) == 4
 	})
+	for name, stream := range map[string]string{"worker": l.jobs.Name, "late": l.late.Name, "first": l.events.Name, "second": l.events.Name} {
+		testenv.Eventually(t, "the consumer "+name, func() bool { // a worker registers in Postgres before it creates its consumer
+			_, err := l.js.Consumer(t.Context(), stream, name)
+			return err == nil
+		})
+	}
 	stopWorkers()
 
 	l.send(cells)
