@@ -92,8 +92,9 @@ await consumers.add(stream, config).catch(() => consumers.update(stream, consume
 const queue = await jetstream(nats).consumers.get(stream, consumer)
 
 let messages, stopping = false
-process.on('SIGTERM', () => {
+process.on('SIGTERM', async () => {
   stopping = true
+  await nats.flush() // receives the messages that are already on their way; NATS would redeliver them only after ackWait
   messages?.stop()
 })
 while (!stopping) {
@@ -103,6 +104,7 @@ while (!stopping) {
     if (stopping) message.nak() // another process takes what this one has not begun
     else if (batch.push(message) && messages.getPending() === 0) await consume(batch.splice(0)) // all that has come so far
   }
+  batch.forEach(message => message.nak())
 }
 await nats.drain()
 await db.end()
