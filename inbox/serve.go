@@ -35,7 +35,7 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 	if err != nil {
 		return nil, err
 	}
-	if err := w.announceHandlers(ctx); err != nil {
+	if err := w.announce(ctx); err != nil {
 		c.Close()
 		return nil, err
 	}

@@ -82,8 +82,14 @@ func (w *Worker) refreshDays(ctx context.Context) error {
 	return nil
 }
 
-func (w *Worker) announceHandlers(ctx context.Context) error {
-	return store.Store{Consumer: w.cfg.Consumer}.AnnounceHandlers(ctx, w.postgres.Pool, w.id, w.admission.Handlers)
+// announce registers the worker's consumer and handlers in one transaction.
+func (w *Worker) announce(ctx context.Context) error {
+	return database.Transact(ctx, w.postgres.Pool, func(tx pgx.Tx) error {
+		if err := (store.Consumers{DB: tx, Stream: w.cfg.Stream}).Register(ctx, w.cfg.Consumer); err != nil {
+			return err
+		}
+		return store.Store{Consumer: w.cfg.Consumer}.AnnounceHandlers(ctx, tx, w.id, w.admission.Handlers)
+	})
 }
 
 func (w *Worker) withdrawHandlers(ctx context.Context) {
@@ -101,7 +107,7 @@ func (w *Worker) keepInbox(ctx context.Context) {
 	for minute := 1; wait.Sleep(ctx, time.Minute); minute++ {
 		var err error
 		if w.connection.Load() != nil {
-			err = errors.Join(w.consumers.Register(ctx, w.cfg.Consumer), w.announceHandlers(ctx))
+			err = w.announce(ctx)
 		}
 		if err == nil && (minute%60 == 0 || time.Now().After(w.admission.Days.Load().End)) {
 			err = w.refreshDays(ctx)

@@ -41,7 +41,6 @@ type Worker struct {
 	calls     *call.Calls
 	bounds    *processor.Bounds
 	postgres  *transact.Postgres
-	consumers store.Consumers
 	detector  *isolation.Detector // nil if no handler runs in a transaction
 	list      *running.List
 	slots     slots
@@ -66,14 +65,14 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 		id: uuid.New(), cfg: cfg, capacity: cfg.capacity(handlers), log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
 		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log)},
 		postgres:  &transact.Postgres{Pool: db, Patience: cfg.AckWait, Log: log},
-		consumers: store.Consumers{DB: db, Stream: cfg.Stream},
 	}
 	w.watchHandlers()
 	w.list = &running.List{Pool: db, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
 	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
 	w.broker = broker.New(broker.Config{
 		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, FilterSubjects: cfg.FilterSubjects,
-		AckWait: cfg.AckWait, Capacity: w.capacity, OwnStream: cfg.OwnStream, Registry: w.consumers, Metrics: m, Log: log,
+		AckWait: cfg.AckWait, Capacity: w.capacity, OwnStream: cfg.OwnStream, Metrics: m, Log: log,
+		Registry: store.Consumers{DB: db, Stream: cfg.Stream},
 		Crowd: func(crowded bool) {
 			for _, h := range w.admission.Handlers {
 				h.Judge.SetSaturated(crowded)

@@ -1,41 +1,40 @@
 package integration_test
 
 import (
+	"net/url"
 	"path/filepath"
 	"testing"
 	"time"
 )
 
-// The slowest periodic duties run once a minute, so the test counts whole minutes. Postgres adds to its statistics up to
-// ten seconds late, and autovacuum counts too, so the first minutes may include some of the start.
+// The slowest periodic tasks run once a minute, so the test counts whole minutes. It counts at a proxy, because the statistics
+// of Postgres include autovacuum. A minute in which a task runs for the first time also includes preparing its statements.
 func TestUp_ThreeIdleProcessesAskPostgresLessThanOnceASecond(t *testing.T) {
 	t.Parallel()
 	l := newBareLab(t)
 	l.exec(handlerSQL)
 	l.write(`worker: {handlers: [{subject: jobs.x, sql: app.handle}]}`)
+	database, err := url.Parse(l.url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	link, addr := l.proxyTo(database.Host)
+	database.Host = addr
+	l.url = database.String()
 	for _, name := range []string{"a", "b", "c"} {
 		l.start("up", name, "", "--data-dir", filepath.Join(l.dir, name))
 	}
 	l.exec(`SELECT jetbox.enqueue('jobs.x', '{"n": 1}')`)
-	await := func(what string) { // polls seldom, because its transactions count too
-		for began := time.Now(); l.count(`SELECT (`+what+`)::int`) == 0; time.Sleep(2 * time.Second) {
-			if time.Since(began) > 2*time.Minute {
-				t.Fatalf("timed out waiting for %s", what)
-			}
-		}
-	}
-	await(`SELECT count(*) = 6 FROM jetbox.daemon WHERE details ->> 'trouble' IS NULL`)
-	await(`SELECT count(*) = 1 FROM app.effect`)
-	await(`SELECT rests_until > now() AND expires_at < now() FROM jetbox.relay_lease`)
-	time.Sleep(12 * time.Second) // until the statistics include the transactions above
+	l.eventually(6, `SELECT count(*) FROM jetbox.daemon WHERE details ->> 'trouble' IS NULL`)
+	l.eventually(1, `SELECT count(*) FROM app.effect`)
+	l.eventually(1, `SELECT count(*) FROM jetbox.relay_lease WHERE rests_until > now() AND expires_at < now()`)
 
-	const transactions = `SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = current_database()`
-	for range 3 {
-		before := l.count(transactions)
+	for range 4 {
+		before := link.Transactions()
 		time.Sleep(time.Minute)
-		n := l.count(transactions) - before
+		n := link.Transactions() - before
 		t.Logf("%d transactions in a minute", n)
-		if n < 60 {
+		if n > 0 && n < 60 {
 			return
 		}
 	}

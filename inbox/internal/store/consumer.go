@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -14,7 +13,7 @@ import (
 
 // Consumers records which durable consumers of one stream have workers.
 type Consumers struct {
-	DB     *pgxpool.Pool
+	DB     database.DB
 	Stream string
 }
 
@@ -79,5 +78,7 @@ const takeOverSQL = `SELECT jetbox.take_over($1, $2, $3)`
 // TakeOver notes that consumer is new, and gets the messages of the stream after floor: other workers may still have some
 // of them in hand.
 func (c Consumers) TakeOver(ctx context.Context, consumer string, floor uint64) error {
-	return database.Exec(ctx, c.DB, "note that the consumer is new", takeOverSQL, c.Stream, consumer, int64(floor))
+	return database.Transact(ctx, c.DB, func(tx pgx.Tx) error {
+		return database.Exec(ctx, tx, "note that the consumer is new", takeOverSQL, c.Stream, consumer, int64(floor))
+	})
 }

@@ -24,14 +24,12 @@ ON CONFLICT (worker) DO UPDATE SET seen_at = excluded.seen_at`
 
 // AnnounceHandlers tells the other workers of the consumer which subjects a worker has handlers for. It must be repeated
 // every minute.
-func (s Store) AnnounceHandlers(ctx context.Context, db database.DB, worker uuid.UUID, handlers []*delivery.Handler) error {
+func (s Store) AnnounceHandlers(ctx context.Context, tx pgx.Tx, worker uuid.UUID, handlers []*delivery.Handler) error {
 	subjects := make([]string, len(handlers))
 	for i, h := range handlers {
 		subjects[i] = h.Subject
 	}
-	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "announce the worker's handlers", announceSQL, worker.String(), s.Consumer, streams.Pattern(subjects))
-	})
+	return database.Exec(ctx, tx, "announce the worker's handlers", announceSQL, worker.String(), s.Consumer, streams.Pattern(subjects))
 }
 
 const withdrawSQL = `DELETE FROM jetbox.worker_handlers WHERE worker = $1::text::uuid`

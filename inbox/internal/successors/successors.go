@@ -168,5 +168,7 @@ const partRunSQL = `SELECT jetbox.part_run($1, 100)`
 // Part has the messages that wait behind d take their turns one by one, so that none of them is taken along. A worker
 // may have died of one that came behind d.
 func Part(ctx context.Context, db database.DB, d *delivery.Delivery) error {
-	return database.Exec(ctx, db, "part the messages behind another one", partRunSQL, delivery.IDs([]*delivery.Delivery{d}))
+	return database.Transact(ctx, db, func(tx pgx.Tx) error {
+		return database.Exec(ctx, tx, "part the messages behind another one", partRunSQL, delivery.IDs([]*delivery.Delivery{d}))
+	})
 }

@@ -24,6 +24,12 @@ func (p *Proxy) KeepCommits() int {
 	return p.lost
 }
 
+// Transactions returns how many Postgres transactions have ended on the proxy's connections, including implicit ones.
+func (p *Proxy) Transactions() int { return int(p.transactions.Load()) }
+
+// transactionEnd is the message with which Postgres reports that a session is idle and outside of a transaction.
+var transactionEnd = encode(&pgproto3.ReadyForQuery{TxStatus: 'I'})
+
 // keeps is false for a COMMIT, or its reply, that is to be lost. The caller holds mu.
 func (p *Proxy) keeps(l *link, d Direction, b []byte) bool {
 	if d == ToClient || !IsCommit(b) {
@@ -52,7 +58,7 @@ var commitEnds = [][]byte{
 		&pgproto3.Describe{ObjectType: 'P'}, &pgproto3.Execute{}, &pgproto3.Sync{}),
 }
 
-func encode(messages ...pgproto3.FrontendMessage) (b []byte) {
+func encode(messages ...pgproto3.Message) (b []byte) {
 	for _, m := range messages {
 		b, _ = m.Encode(b) // none of them is too large
 	}

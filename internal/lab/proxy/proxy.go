@@ -1,9 +1,10 @@
 // Package proxy stands between a process and its server on the loopback and breaks the link on purpose, so that the
 // demo and the tests can kill a process between two steps. It holds back what flows in one direction, cuts, is slow, or
-// loses a COMMIT or the reply to one. It changes nothing of what it carries, and reads none of it but COMMIT.
+// loses a COMMIT or the reply to one. It changes nothing of what it carries, and looks only for the ends of transactions.
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -37,6 +39,8 @@ type Proxy struct {
 	slice  int              // bytes a write, 0 for all
 	losing [2]int           // COMMITs to lose on their way to the server, and replies to them
 	lost   int
+
+	transactions atomic.Int64
 }
 
 // Listen opens a port for target, a host and port or the path of a socket. Nothing is forwarded until Run.
@@ -173,6 +177,9 @@ func (p *Proxy) pump(l *link, d Direction) {
 
 // pass writes b on in direction d when it may go on, and reports false if the link has ended.
 func (p *Proxy) pass(l *link, d Direction, b []byte) bool {
+	if d == ToClient {
+		p.transactions.Add(int64(bytes.Count(b, transactionEnd)))
+	}
 	p.mu.Lock()
 	delay, slice, keeps := p.delay, p.slice, p.keeps(l, d, b)
 	p.mu.Unlock()
