@@ -24,12 +24,12 @@ func TestUpgrade_LosesDoublesAndRefusesNothingUnderLoad(t *testing.T) {
 	for i, release := range releases {
 		t.Run(release, func(t *testing.T) {
 			last, next := labsOfTwoVersions(t, release)
-			upgrade(t, last, next, i > 0, i < firstWithCursors)
+			upgrade(t, last, next, i == len(releases)-1, i < firstWithCursors)
 		})
 	}
 }
 
-// upgrade has daemons of both versions work at the same time if together is true. The first release's cannot.
+// upgrade runs daemons of both versions at the same time if together is true. Only those of the latest release support that.
 // locksOutbox says that the migration is known to need a lock on the outbox.
 func upgrade(t *testing.T, last, next *lab, together, locksOutbox bool) {
 	broker := testenv.NATSURL(t)
@@ -40,6 +40,13 @@ func upgrade(t *testing.T, last, next *lab, together, locksOutbox bool) {
 	end := last.produce(together)
 	last.eventually(1, `SELECT (count(*) > 500)::int FROM app.effect`)
 	if !together {
+		last.eventually(1, `SELECT (min(backend_start) < now() - interval '2 seconds')::int FROM pg_stat_activity
+			WHERE datname = current_database() AND application_name LIKE 'jetbox relay%'`)
+		const versionSQL = `SELECT max(version_id) FROM jetbox.migration`
+		version := last.count(versionSQL)
+		if out, err := next.invoke("migrate", "up"); err == nil || !strings.Contains(out, "daemons of an older release are running") || last.count(versionSQL) != version {
+			t.Fatalf("migrate up did not refuse to run beside the old daemons: %v\n%s", err, out)
+		}
 		last.end(relay)
 		for _, p := range workers {
 			last.end(p)
@@ -142,32 +149,6 @@ func (l *lab) end(p *process.Process) {
 	log, err := os.ReadFile(p.Log)
 	if err != nil || strings.Contains(string(log), "SQLSTATE") {
 		l.t.Errorf("%s had an error of Postgres: %v\n%s", p.Name, err, log)
-	}
-}
-
-// As in each upgrade: the schema is new, and workers of the last version go on.
-func TestUpgrade_KeepsLargePayloadsForWorkersThatKnowThem(t *testing.T) {
-	t.Parallel()
-	for _, release := range testenv.Releases(t, "..")[1:] { // workers of the first one refuse the schema
-		t.Run(release, func(t *testing.T) {
-			t.Parallel()
-			last, next := labsOfTwoVersions(t, release)
-			broker := testenv.NATSURL(t)
-			last.address(last.start("relay", "last-relay", broker))
-			old := last.start("worker", "last-worker", broker)
-			last.address(old)
-			next.verb("migrate", "up")
-			next.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ($1, true)`, next.prefix+".x")
-			time.Sleep(5 * time.Second) // until the relay looks at the rules again
-			const sendSQL = `INSERT INTO jetbox.outbox (subject, key, payload) SELECT $1, $2, json_build_object('n', i, 'x', repeat('x', i % 2 * 1000000)) FROM generate_series($3::int, $3 + 3) i`
-			next.exec(sendSQL, next.prefix+".x", "k", 0)
-			next.exec(sendSQL, next.prefix+".x", nil, 4)
-			next.eventually(2, `SELECT count(*) FROM app.effect WHERE n IN (4, 6)`)
-			next.address(next.start("worker", "next-worker", broker))
-			last.end(old)
-			next.handled(8)
-			next.eventually(0, `SELECT count(*) FROM jetbox.dead_letter`)
-		})
 	}
 }
 

@@ -44,7 +44,7 @@ func TestUnique_IsNotMergedIntoAMessageThatHasItsAnswer(t *testing.T) {
 			for range 2 {
 				wait(t, db, "", "", "unique_key", "'u'")
 			}
-			must(t, db, `SELECT jetbox.give_turns()`)
+			must(t, db, `SELECT jetbox.give_turns('infinity')`)
 			if n := count(t, db, `SELECT FROM jetbox.inbox WHERE result ->> 'merged_into' <> $1`, answered); n != 1 {
 				t.Errorf("%d messages were merged into another one without an answer, want 1", n)
 			}

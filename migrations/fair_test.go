@@ -67,7 +67,7 @@ func TestFair_ANewMessageWaitsForOneTurnOfEachOtherKeyAtMost(t *testing.T) {
 // giveTurns adds to atWork which messages have a turn, and returns the keys of the new ones.
 func giveTurns(t *testing.T, db *pgxpool.Pool, atWork map[string]string) (given []string) {
 	t.Helper()
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	rows, _ := db.Query(t.Context(), `SELECT message_id::text, line FROM jetbox.waiting WHERE turn_at IS NOT NULL`) // its error comes from the rows again
 	var id, line string
 	_, err := pgx.ForEachRow(rows, []any{&id, &line}, func() error {

@@ -59,11 +59,6 @@ func findOrigin(ctx context.Context, db database.DB) (origin, error) {
 var errNoRelease = fmt.Errorf("%w: no release of jetbox has made this schema, so nothing was changed. To keep what it holds, "+
 	"see docs/run.md, \"A schema of no release\"", ErrVersion)
 
-// daemonsSQL finds sessions of daemons. A daemon of today that looks at the schema ends at once.
-const daemonsSQL = `
-SELECT coalesce(string_agg(DISTINCT application_name, ', '), '') FROM pg_stat_activity
-WHERE datname = current_database() AND application_name ~ '^jetbox (relay|worker|api|up)' AND backend_start < now() - interval '2 seconds'`
-
 // Notice is what an operator should know before Up, because it does more than add to the schema.
 // It is empty if there is nothing.
 func Notice(ctx context.Context, cfg *pgx.ConnConfig) (text string, err error) {
@@ -116,12 +111,8 @@ func carryOver(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration) 
 var grants = regexp.MustCompile(`(?m)^GRANT [^;]+;`)
 
 func carryFirst(ctx context.Context, tx pgx.Tx) (int, error) {
-	var daemons string
-	if err := tx.QueryRow(ctx, daemonsSQL).Scan(&daemons); err != nil {
+	if err := refuseOldDaemons(ctx, tx); err != nil {
 		return 0, err
-	}
-	if daemons != "" {
-		return 0, fmt.Errorf("%w: stop the daemons of the first release before its schema is changed; connected are %s", ErrVersion, daemons)
 	}
 	names, err := fs.Glob(files, "*.sql")
 	if err != nil {

@@ -11,7 +11,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -331,45 +330,6 @@ func TestKnown_TellsWhatIsDoneDeadOrTriedByConsumer(t *testing.T) {
 	var got string
 	if err := db.QueryRow(t.Context(), askSQL).Scan(&got); err != nil || got != "1 done, 3 dead, 3 tried, 5 tried" {
 		t.Errorf("known: %q, %v, want 1 done, 3 dead and tried, 5 tried", got, err)
-	}
-}
-
-// Only the workers of the second release cannot read a large payload. Their statement is that of the third one.
-func TestKnown_KeepsALargePayloadOnlyFromAWorkerThatCannotReadIt(t *testing.T) {
-	t.Parallel()
-	const days = `ARRAY[$1::uuid], ARRAY[jetbox.inbox_day($1)]`
-	const releasedSQL = `SELECT id, state, attempt, error FROM jetbox.known('w', ` + days + `)`
-	for name, c := range map[string]struct {
-		before, sql string
-		kept        bool
-	}{
-		"second release":                      {"", releasedSQL, true},
-		"second release without row security": {"SET LOCAL row_security = off", releasedSQL, true},
-		"third release, between two handlers": {database.OursSQL + ";" + database.TheirsSQL, releasedSQL, false},
-		"the look for cancelled messages":     {"", `SELECT id FROM jetbox.known('w', ` + days + `)`, false},
-		"a consumer that reports progress":    {"", `SELECT WHERE NOT jetbox.progress('w', $1::uuid::text, 'jobs.a', 40)`, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			db := testenv.Database(t)
-			id := ask[string](t, db, `SELECT jetbox.enqueue('jobs.a', to_json(repeat('x', 1000000)))`)
-			err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {
-				if _, err := tx.Exec(t.Context(), c.before); err != nil {
-					return err
-				}
-				tag, err := tx.Exec(t.Context(), c.sql, id)
-				if told := tag.RowsAffected() > 0; told != c.kept {
-					t.Errorf("told that the message is done: %t, want %t", told, c.kept)
-				}
-				return err
-			})
-			if err != nil {
-				t.Fatal(err)
-			}
-			if waits := count(t, db, `SELECT FROM jetbox.waiting`) > 0; waits != c.kept {
-				t.Errorf("the message waits for a newer worker: %t, want %t", waits, c.kept)
-			}
-		})
 	}
 }
 

@@ -85,6 +85,10 @@ func upTables(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) (n
 		if err := checkRoles(ctx, db); err != nil {
 			return 0, 0, err
 		}
+	case have < latestRelease:
+		if err := withConn(ctx, db, func(conn *pgx.Conn) error { return refuseOldDaemons(ctx, conn) }); err != nil {
+			return 0, have, err
+		}
 	}
 	results, err := p.Up(ctx)
 	if part, ok := errors.AsType[*goose.PartialError](err); ok {

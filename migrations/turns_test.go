@@ -45,12 +45,12 @@ func TestTurns_ComeWhenARuleNoLongerHoldsThemBack(t *testing.T) {
 			must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			arrive(t, db, "jobs.a", "key", "due_at", "'infinity'")
 			arrive(t, db, "jobs.a", "key", "due_at", "now()")
-			must(t, db, `SELECT jetbox.give_turns()`)
+			must(t, db, `SELECT jetbox.give_turns('infinity')`)
 			if n := count(t, db, hasTurnSQL); n != 0 {
 				t.Fatalf("%d messages went past the dead letter", n)
 			}
 			must(t, db, change)
-			must(t, db, `SELECT jetbox.give_turns()`)
+			must(t, db, `SELECT jetbox.give_turns('infinity')`)
 			if n := count(t, db, hasTurnSQL); n != 1 {
 				t.Errorf("%d messages have their turn, want 1", n)
 			}
@@ -67,7 +67,7 @@ func TestTurns_ComeThoughMessagesHadArrivedInTheFuture(t *testing.T) {
 	arrive(t, db, "jobs.a", "debounced", "arrived_at", ahead, "due_at", ahead+` + interval '1 hour'`)
 	must(t, db, `DELETE FROM jetbox.waiting_line`) // a look at the line is due in nine minutes
 	must(t, db, `SELECT jetbox.correct_times()`)
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if n := count(t, db, hasTurnSQL); n != 1 {
 		t.Errorf("%d messages have their turn, want the one that is due", n)
 	}
@@ -101,12 +101,12 @@ func TestTurns_WaitForALaterMessageOfTheKeyThatIsAtWork(t *testing.T) {
 	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 	arrive(t, db, "jobs.a", "key", "due_at", "now()")
 	later := wait(t, db, "jobs.a", "key", "due_at", "now()", "turn_at", "now()")
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if n := count(t, db, hasTurnSQL); n != 1 {
 		t.Fatalf("%d messages of one key are at work", n)
 	}
 	must(t, db, `SELECT jetbox.end_turns(ARRAY[$1::uuid])`, later)
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if n := count(t, db, hasTurnSQL); n != 1 {
 		t.Errorf("%d messages have their turn, want the first", n)
 	}
@@ -118,7 +118,7 @@ func TestTurns_AreGivenAfterTheClockWasSetBack(t *testing.T) {
 	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered, per_second, per_second_per_key, paid_until) VALUES ('jobs.a', true, 5, 5, now() + interval '1 hour')`)
 	must(t, db, `INSERT INTO jetbox.waiting_pace VALUES ('jobs.a', 'key', now() + interval '1 hour')`)
 	arrive(t, db, "jobs.a", "key", "due_at", "now()")
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if n := count(t, db, hasTurnSQL); n != 1 {
 		t.Errorf("%d messages have their turn, want 1", n)
 	}
@@ -132,10 +132,10 @@ func TestTurns_AreGivenIfTheRelayLookedWhileTheClockWasWrong(t *testing.T) {
 	first := wait(t, db, "jobs.a", "key", "due_at", "now()", "turn_at", "now()")
 	wait(t, db, "jobs.a", "key", "due_at", "now() + interval '10 minutes'")
 	must(t, db, `SELECT jetbox.end_turns(ARRAY[$1::uuid])`, first)
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	must(t, db, `UPDATE jetbox.relay_lease SET renewed_at = now() + interval '10 minutes'`)
 	must(t, db, `UPDATE jetbox.relay_lease SET renewed_at = now()`)
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if n := count(t, db, hasTurnSQL); n != 1 {
 		t.Errorf("%d messages have their turn, want the second", n)
 	}
@@ -160,7 +160,7 @@ func TestTurns_AreGivenToAKeyThatWasMissed(t *testing.T) {
 			t.Fatal("it does not come to the end")
 		}
 	}
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if n := count(t, db, hasTurnSQL); n != 5 {
 		t.Errorf("%d keys go on, want 5", n)
 	}
@@ -212,12 +212,12 @@ func TestTurns_CostNoMoreAfterManyMessagesWhileATransactionIsOpen(t *testing.T) 
 	open(t, db, pgx.ReadCommitted, `SELECT pg_current_xact_id()`)
 	leaveDeadRows(t, db)
 	last := arrive(t, db, "jobs.a", "key", "due_at", "now()", "headers", "json_build_object('A', repeat('x', 100000))")
-	before := readsOf(t, db, `SELECT jetbox.give_turns()`)
+	before := readsOf(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if !ask[bool](t, db, `SELECT jetbox.renew_waiting()`) {
 		t.Fatal("the tables are full of dead rows, and stay so")
 	}
 	must(t, db, `INSERT INTO jetbox.waiting_line VALUES ('jobs.a', 'key', now())`)
-	if after := readsOf(t, db, `SELECT jetbox.give_turns()`); after > 500 || after > before/2 {
+	if after := readsOf(t, db, `SELECT jetbox.give_turns('infinity')`); after > 500 || after > before/2 {
 		t.Errorf("a look reads %d pages, and read %d before", after, before)
 	}
 	if n := ask[int](t, db, `SELECT length(headers ->> 'A') FROM jetbox.waiting WHERE message_id = $1 AND turn_at IS NOT NULL`, last); n != 100000 {
@@ -300,7 +300,7 @@ func TestTurns_DoNotPileUpWhileNoWorkerTakesThem(t *testing.T) {
 				arrive(t, db, "jobs.a", tt.line, "due_at", "now()")
 			}
 			for range 15 { // seconds
-				must(t, db, `SELECT jetbox.give_turns()`)
+				must(t, db, `SELECT jetbox.give_turns('infinity')`)
 				must(t, db, `UPDATE jetbox.subject SET paid_until = paid_until - interval '1 second'`)
 				must(t, db, `UPDATE jetbox.waiting_pace SET paid_until = paid_until - interval '1 second'`)
 				must(t, db, `UPDATE jetbox.waiting_line SET look_at = look_at - interval '1 second'`)
@@ -318,12 +318,12 @@ func TestTurns_LeaveOutAMergedMessageInAReplay(t *testing.T) {
 	must(t, db, `SELECT jetbox.maintain_inbox('14 days', '14 days')`)
 	first := wait(t, db, "", "", "unique_key", "'u'")
 	merged := wait(t, db, "", "", "unique_key", "'u'")
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	must(t, db, `INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT $1::uuid, 'w', jetbox.inbox_day($1::uuid), 'jobs.a'`, first)
 	must(t, db, `SELECT jetbox.end_turns(ARRAY[$1::uuid])`, first)
 	must(t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, unique_key)
 		VALUES (nextval('jetbox.outbox_id_seq'), $1, '', '', 'jobs.a', '1', 'u')`, merged)
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if n := count(t, db, `SELECT FROM jetbox.waiting`); n != 0 {
 		t.Error("the merged message waits again, or has its turn")
 	}
@@ -376,7 +376,7 @@ func TestTurns_AreNotForTheCopyOfADeadLetter(t *testing.T) {
 	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 	id := wait(t, db, "jobs.a", "key", "due_at", "'infinity'")
 	must(t, db, `SELECT jetbox.give_back(ARRAY[$1::uuid], ARRAY[interval '0'])`, id)
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if n := count(t, db, `SELECT FROM jetbox.waiting WHERE due_at = 'infinity'`); n != 1 {
 		t.Error("the dead letter no longer holds its key")
 	}
@@ -389,7 +389,7 @@ func TestTurns_MergeNoMessageIntoADeadLetter(t *testing.T) {
 	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 	wait(t, db, "jobs.a", "key", "due_at", "'infinity'", "unique_key", "'u'")
 	wait(t, db, "jobs.a", "key", "unique_key", "'u'")
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	if n := count(t, db, `SELECT FROM jetbox.waiting`); n != 2 {
 		t.Errorf("%d messages wait, want 2", n)
 	}

@@ -91,7 +91,7 @@ func TestMessageStatus_NamesTheMessageThatAnotherIsMergedInto(t *testing.T) {
 	}
 	must(t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, unique_key, wait, longest_wait)
 		SELECT id, message_id, '', '', subject, payload, unique_key, wait, longest_wait FROM jetbox.outbox`)
-	must(t, db, `SELECT jetbox.give_turns()`)
+	must(t, db, `SELECT jetbox.give_turns('infinity')`)
 	var status, into string
 	if err := db.QueryRow(t.Context(), `SELECT status, result ->> 'merged_into' FROM jetbox.message_status($1)`, ids[1]).Scan(&status, &into); err != nil {
 		t.Fatal(err)

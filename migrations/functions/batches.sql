@@ -106,10 +106,6 @@ BEGIN
 	RETURN changed OR cardinality(due) = 100;
 END $$;
 
--- The last version's relay calls this.
-CREATE OR REPLACE FUNCTION jetbox.count_batches(max_ages jsonb) RETURNS boolean
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$ SELECT jetbox.count_batches() $$;
-
 -- follow_scheduled finds what has become of members that were for later. A row that is gone was enqueued, or run early
 -- under another ID, or deleted: that cancels it.
 CREATE OR REPLACE FUNCTION jetbox.follow_scheduled(batches uuid[], ids uuid[]) RETURNS void
@@ -167,7 +163,7 @@ END $$;
 
 DROP FUNCTION IF EXISTS jetbox.expire_members(uuid[], uuid[], jsonb);
 
-REVOKE EXECUTE ON FUNCTION jetbox.after(uuid[], text, json, text, json, uuid), jetbox.next_batch(), jetbox.count_batches(), jetbox.count_batches(jsonb),
+REVOKE EXECUTE ON FUNCTION jetbox.after(uuid[], text, json, text, json, uuid), jetbox.next_batch(), jetbox.count_batches(),
 	jetbox.follow_scheduled(uuid[], uuid[]), jetbox.end_batch(uuid), jetbox.forget_batches() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.after(uuid[], text, json, text, json, uuid) TO jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
-GRANT EXECUTE ON FUNCTION jetbox.next_batch(), jetbox.count_batches(), jetbox.count_batches(jsonb), jetbox.forget_batches() TO jetbox_relay;
+GRANT EXECUTE ON FUNCTION jetbox.next_batch(), jetbox.count_batches(), jetbox.forget_batches() TO jetbox_relay;

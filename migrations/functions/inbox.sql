@@ -146,17 +146,13 @@ BEGIN
 	END IF;
 END $$;
 
--- known is inbox_state for the workers of earlier releases, which expect the cursor in the column error.
+-- known is inbox_state for the workers of the previous release, which expect the cursor in the column error.
 DROP FUNCTION IF EXISTS jetbox.known(text, uuid[], date[]);
 CREATE FUNCTION jetbox.known(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (id uuid, state text, attempt int, error text, trying interval, tried interval) LANGUAGE plpgsql STABLE AS $$
 BEGIN
 	RETURN QUERY SELECT s.id, s.kind, s.attempt, s.error || s.cursor, CASE s.attempt WHEN 0 THEN '0' ELSE s.failing_for END, s.failure_span
 	FROM jetbox.inbox_state(consumer_name, ids, days) s;
-	-- A worker of the second release is recognized by its statement. The third release has the same one, and sets jetbox.row_security before.
-	IF starts_with(current_query(), 'SELECT id, state, attempt, error FROM jetbox.known(') AND coalesce(current_setting('jetbox.row_security', true), '') = '' THEN
-		RETURN QUERY SELECT s.id, 'done', 0, '', interval '0', interval '0' FROM unnest(jetbox.spare_large(jetbox.same_queue(consumer_name), ids)) AS s (id);
-	END IF;
 END $$;
 
 -- message_uuid is the ID in a Jetbox-Message-Id or Nats-Msg-Id header. The relay adds "#…"

@@ -47,7 +47,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	SELECT coalesce((SELECT split_part(l.lineage, '/', 1) FROM jetbox.relay_lease l WHERE split_part(l.lineage, '/', 1) <> nullif(split_part(jetbox.lineage(), '/', 1), '')), '')
 $$;
 
--- The lease that a relay of the last release has written names the cluster alone.
+-- The lease that a relay of the third release or an earlier one has written names the cluster alone.
 UPDATE jetbox.relay_lease SET lineage = replace(lineage, '/', '-' || d.oid || '/')
 FROM pg_database d WHERE d.datname = current_database() AND split_part(lineage, '/', 1) = split_part(jetbox.lineage(), '-', 1);
 
@@ -179,36 +179,7 @@ BEGIN
 	RETURN FOUND;
 END $$;
 
--- spare_large is for workers of the release before there were large payloads. They would give a handler the reference to the payload, and take the
--- message for done. It returns those of ids that such a worker has to take for done before that. They wait here for some seconds and go out again, until
--- a newer worker gets them. The worker ends their turns at once: end_turns does not, because of jetbox.spared.
-CREATE OR REPLACE FUNCTION jetbox.spare_large(consumers text[], ids uuid[]) RETURNS uuid[]
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
-DECLARE
-	pause CONSTANT interval := '10 seconds';
-	large CONSTANT uuid[] := ARRAY (SELECT k.id FROM unnest(ids) AS k (id)
-		WHERE EXISTS (SELECT FROM jetbox.large_payload p WHERE p.message_id = k.id OFFSET 0)
-			AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.consumer = ANY (consumers) AND i.day = jetbox.inbox_day(k.id) OFFSET 0)
-			AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id AND d.consumer = ANY (consumers) OFFSET 0)
-			AND NOT EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = k.id AND r.expires_at > now() OFFSET 0) -- a newer worker runs it
-		ORDER BY k.id);
-	this uuid;
-BEGIN
-	PERFORM set_config('jetbox.spared', large::text, true), jetbox.give_back(large, array_fill(pause, ARRAY[cardinality(large)])) WHERE large <> '{}';
-	FOREACH this IN ARRAY large LOOP
-		CONTINUE WHEN EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = this);
-		INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, headers, payload_bytes, content_type, due_at)
-		SELECT o.id, o.message_id, '', '', o.subject, o.key, o.headers, o.payload_bytes, o.content_type, now() + pause
-		FROM jetbox.outbox o WHERE o.message_id = this ORDER BY o.id DESC LIMIT 1;
-		IF NOT FOUND THEN
-			RAISE EXCEPTION 'message % has a large payload, and waits for a newer worker', this USING ERRCODE = 'cannot_connect_now';
-		END IF;
-		INSERT INTO jetbox.waiting_line VALUES ('', '', now() + pause);
-	END LOOP;
-	RETURN large;
-END $$;
-
-REVOKE EXECUTE ON FUNCTION jetbox.spare_large(text[], uuid[]), jetbox.lineage(), jetbox.owner(), jetbox.copied_from(),
+REVOKE EXECUTE ON FUNCTION jetbox.lineage(), jetbox.owner(), jetbox.copied_from(),
 	jetbox.outbox_by_origin(), jetbox.adopt_outbox(), jetbox.summarize_outbox(int, bigint), jetbox.set_up_lease(), jetbox.see_consumer(text, text), jetbox.remove_letters(bigint, bigint, uuid[]), jetbox.send_again(uuid) FROM PUBLIC;
 GRANT SELECT ON jetbox.relay_position TO jetbox_relay, jetbox_api, jetbox_operator;
 GRANT SELECT (at) ON jetbox.operator_action TO jetbox_relay;
@@ -218,6 +189,5 @@ GRANT EXECUTE ON FUNCTION jetbox.covers(pg_snapshot, pg_snapshot, bigint, bigint
 GRANT EXECUTE ON FUNCTION jetbox.copied_from() TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.lineage(), jetbox.adopt_outbox(), jetbox.summarize_outbox(int, bigint), jetbox.set_up_lease(),
 	jetbox.remove_letters(bigint, bigint, uuid[]) TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.spare_large(text[], uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.see_consumer(text, text) TO jetbox_worker, jetbox_consumer;
 GRANT EXECUTE ON FUNCTION jetbox.send_again(uuid) TO jetbox_api, jetbox_operator;

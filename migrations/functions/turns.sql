@@ -54,11 +54,6 @@ BEGIN
 	RETURN least(most, tokens, concurrency - (SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL));
 END $$;
 
--- The last version's give_turns, if it runs while this file is applied, finds that nobody may go, and is called again.
-CREATE OR REPLACE FUNCTION jetbox.next_turns(wanted text, most int, OUT ids bigint[], OUT looked int)
-LANGUAGE sql AS $$ SELECT '{}'::bigint[], 0 $$;
-REVOKE EXECUTE ON FUNCTION jetbox.next_turns(text, int) FROM PUBLIC;
-
 -- next_turns chooses up to most messages of a pattern that may be published now. give_turns calls it, and locks jetbox.subject before: two
 -- calls at once would both use the room that a limit has left.
 --
@@ -183,10 +178,6 @@ BEGIN
 	waiting := at_work OR EXISTS (SELECT FROM jetbox.waiting);
 END $$;
 
--- The last version's relay calls this.
-CREATE OR REPLACE FUNCTION jetbox.give_turns(OUT more boolean, OUT at_work boolean, OUT waiting boolean)
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$ SELECT * FROM jetbox.give_turns('infinity') $$;
-
 -- take_turns says which of ids have their turn. The others have to wait: they get another one.
 -- givers names the installation that gave each turn. If this one does not know a message whose
 -- turn it has given, a failover has taken that back, or another consumer has done the message. It
@@ -215,7 +206,6 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 BEGIN
 	WITH ended AS (
 		DELETE FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND w.due_at <> 'infinity'
-			AND w.message_id <> ALL ((SELECT coalesce(nullif(current_setting('jetbox.spared', true), ''), '{}'))::uuid[]) -- see spare_large
 		RETURNING w.pattern, w.line)
 	INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, now() FROM ended;
 	WITH freed AS (
@@ -289,8 +279,8 @@ EXCEPTION WHEN lock_not_available THEN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.bucket_empty_at(float8, timestamptz), jetbox.bucket_tokens(float8, timestamptz), jetbox.bucket_consume(float8, timestamptz, int), jetbox.subject_budget(jetbox.subject, int),
-	jetbox.next_turns(text, int, timestamptz, boolean), jetbox.give_turns(), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[]),
+	jetbox.next_turns(text, int, timestamptz, boolean), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[]),
 	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.follow_rule() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.give_turns(), jetbox.give_turns(timestamptz), jetbox.subject_rules() TO jetbox_relay;
+GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.subject_rules() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.end_turns(uuid[]) TO jetbox_api, jetbox_operator;

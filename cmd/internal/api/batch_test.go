@@ -21,7 +21,7 @@ func TestBatches_MakeJobsAndOneThatSaysHowFarTheyAre(t *testing.T) {
 		t.Errorf("%d jobs, want 2", n)
 	}
 	s.execute(`SELECT jetbox.claim('worker', message_id::text, subject) FROM jetbox.outbox WHERE subject = 'jobs.a'`)
-	s.execute(`SELECT jetbox.count_batches('{}')`)
+	s.execute(`SELECT jetbox.count_batches()`)
 	if got := s.do("GET", "/jobs/"+first.field("id"), ""); !strings.Contains(got.body, `"batch":{"total":2,"done":1,`) {
 		t.Errorf("GET /jobs/ID = %d %s, want one that is done", got.code, got.body)
 	}

@@ -86,7 +86,6 @@ var places = map[string]string{
 	"enqueue_or_bury":                  "", // the outbox refuses a next step
 	"move_due":                         "", // the outbox refuses a message that was for later
 	"remove_letters":                   "",
-	"spare_large":                      "", // for workers of an earlier release
 }
 
 // A new place ends messages in a new way, or waits for their end, until its line here says otherwise.

@@ -78,7 +78,7 @@ func TestConfirm_MissesATurnThatWasGivenWhileTheClockWasAhead(t *testing.T) {
 INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at) VALUES (0, jetbox.uuidv7(), '', '', 'ours.x', '1', now());
 INSERT INTO jetbox.waiting_line VALUES ('', '', now());
 ALTER TABLE jetbox.outbox ALTER created_at SET DEFAULT clock_timestamp() - interval '10 minutes';
-SELECT jetbox.give_turns();
+SELECT jetbox.give_turns('infinity');
 UPDATE jetbox.waiting SET turn_at = turn_at + interval '10 minutes';
 UPDATE jetbox.outbox SET created_at = created_at + interval '10 minutes'`)
 	if err != nil {
