@@ -180,15 +180,15 @@ func (c WorkerConfig) retryDelay(l delivery.Limits) verdict.RetryDelay {
 	}
 }
 
-// capacity returns how many messages the worker holds at most: twice as many as it runs at once.
-func (c WorkerConfig) capacity(handlers []Handler) int {
-	n := 0
+// capacity returns how many messages the worker holds: normally twice as many as it runs concurrently. Quick external calls need
+// more to stay busy while NATS answers the next request, so the worker may then hold up to most.
+func (c WorkerConfig) capacity(handlers []Handler) (normal, most int) {
 	for _, h := range handlers {
 		if h.spec.Outside {
-			n = max(n, 2*c.Calls)
+			normal, most = max(normal, 2*c.Calls), max(most, 8*c.Calls)
 		} else {
-			n = max(n, 2*c.BatchSize*c.Concurrency)
+			normal = max(normal, 2*c.BatchSize*c.Concurrency)
 		}
 	}
-	return min(n, streams.MaxAckPending)
+	return min(normal, streams.MaxAckPending), min(max(normal, most), streams.MaxAckPending)
 }

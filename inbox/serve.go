@@ -28,6 +28,20 @@ var interruptions = []error{broker.ErrSilent, broker.ErrTaken, broker.ErrStrays,
 // slots bound what runs at once, whichever connection it came from.
 type slots struct{ batches, calls chan struct{} }
 
+// runInSlots starts a goroutine for each slot. It calls run as soon as a slot is free, unless ctx is done first.
+func runInSlots(ctx context.Context, all *sync.WaitGroup, slots chan struct{}, run func()) {
+	for range cap(slots) {
+		all.Go(func() {
+			select {
+			case slots <- struct{}{}:
+				defer func() { <-slots }()
+				run()
+			case <-ctx.Done():
+			}
+		})
+	}
+}
+
 // serve processes the messages of one connection until ctx is done or something breaks. What it has begun goes on
 // in work, and finish waits for that: a handler may take hours, and the next connection does not wait for it.
 func (w *Worker) serve(ctx, work context.Context) (finish func() error, err error) {
@@ -51,28 +65,16 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 	ctx, stop := context.WithCancelCause(ctx)
 	open, halt := context.WithCancel(work)
 	batches := w.newProcessor(open, c, s, w.cfg.Concurrency, w.cfg.BatchSize)
-	calls := w.newProcessor(open, c, s, w.cfg.Calls, 1)
+	calls := processor.NewCaller(w.newProcessor(open, c, s, w.cfg.Calls, 1), w.cfg.Calls)
 	var processors, keepers sync.WaitGroup
-	start := func(p *processor.Processor, slots chan struct{}) {
-		for range cap(slots) {
-			processors.Go(func() {
-				select {
-				case slots <- struct{}{}:
-					defer func() { <-slots }()
-				case <-open.Done():
-					return
-				}
-				p.Run(work, func() {
-					if w.calls.Stuck() >= w.cfg.Concurrency+w.cfg.Calls {
-						stop(errAllAbandoned)
-					}
-				})
-			})
+	check := func() {
+		if w.calls.Stuck() >= w.cfg.Concurrency+w.cfg.Calls {
+			stop(errAllAbandoned)
 		}
 	}
 	batches.Outside = calls.Queue
-	start(batches, w.slots.batches)
-	start(calls, w.slots.calls)
+	runInSlots(open, &processors, w.slots.batches, func() { batches.Run(work, check) })
+	runInSlots(open, &processors, w.slots.calls, func() { calls.Run(work, check) })
 	keep, done := context.WithCancel(work)
 	keepers.Go(func() { c.KeepAll(keep) })
 	keepers.Go(func() { stop(c.Watch(ctx)) })

@@ -61,8 +61,9 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 		return nil, fmt.Errorf("inbox: metrics: %w", err)
 	}
 	log := cfg.Logger.With(slog.String("consumer", cfg.Consumer))
+	capacity, maxCapacity := cfg.capacity(handlers)
 	w := &Worker{
-		id: uuid.New(), cfg: cfg, capacity: cfg.capacity(handlers), log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
+		id: uuid.New(), cfg: cfg, capacity: maxCapacity, log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
 		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log)},
 		postgres:  &transact.Postgres{Pool: db, Patience: cfg.AckWait, Log: log},
 	}
@@ -71,7 +72,7 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
 	w.broker = broker.New(broker.Config{
 		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, FilterSubjects: cfg.FilterSubjects,
-		AckWait: cfg.AckWait, Capacity: w.capacity, OwnStream: cfg.OwnStream, Metrics: m, Log: log,
+		AckWait: cfg.AckWait, Capacity: capacity, MaxCapacity: maxCapacity, OwnStream: cfg.OwnStream, Metrics: m, Log: log,
 		Registry: store.Consumers{DB: db, Stream: cfg.Stream},
 		Crowd: func(crowded bool) {
 			for _, h := range w.admission.Handlers {

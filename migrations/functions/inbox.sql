@@ -102,30 +102,32 @@ END $$;
 --   cursor    an earlier attempt has saved a cursor, which is in the column cursor
 --   shared    another consumer of the work queue may be running the message
 --
--- Every batch of a worker asks this, and most of its messages are new. So this first asks of which there is anything, and only of those how
--- they ended. The IDs of a batch begin with nearly the same time, so one look at their range usually shows that none has failed or is dead.
--- OFFSET 0 and LIMIT 1 make Postgres look into an index once for each ID. Otherwise it might scan a partition that was empty when it was
--- analyzed. The plan is made once in a session, because making it takes ten times as long as running it.
+-- Every batch of a worker calls this, and most messages are new. So one statement first finds out which kinds of fact exist, and the
+-- others run only if they can find something. OFFSET 0 and LIMIT 1 force one index lookup per ID. Otherwise Postgres might scan a partition
+-- that was empty when it was analyzed. The plans are made once per session, because planning takes ten times as long as running them.
 CREATE OR REPLACE FUNCTION jetbox.inbox_state(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (id uuid, kind text, attempt int, error text, cursor text, failing_for interval, failure_span interval)
-LANGUAGE plpgsql STABLE SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
-	names CONSTANT text[] := jetbox.same_queue(consumer_name);
-	sorted CONSTANT uuid[] := ARRAY (SELECT unnest(ids) ORDER BY 1);
-	lowest CONSTANT uuid := sorted[1];
-	highest CONSTANT uuid := sorted[cardinality(sorted)];
-	have CONSTANT uuid[] := ARRAY (SELECT k.id FROM unnest(ids, days) AS k (id, day)
-		WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
-			OR CASE WHEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id BETWEEN lowest AND highest)
-				THEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id OFFSET 0) END);
+	have uuid[];
+	exist record;
 BEGIN
-	IF have <> '{}' THEN
+	SELECT ARRAY (SELECT k.id FROM unnest(ids, days) AS k (id, day)
+			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
+			UNION ALL SELECT d.message_id FROM jetbox.dead_letter d WHERE d.message_id = ANY (ids)) AS ended,
+		EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids)) AS attempts,
+		EXISTS (SELECT FROM jetbox.awaited) AS answers,
+		EXISTS (SELECT FROM jetbox.kept_cursor) AS cursors,
+		EXISTS (SELECT FROM jetbox.consumer c WHERE c.name <> consumer_name) AS other_consumers
+	INTO exist;
+	IF exist.ended <> '{}' THEN
+		have := ARRAY (SELECT DISTINCT unnest(exist.ended));
 		RETURN QUERY SELECT e.id, CASE e.ended_as WHEN 'dead' THEN 'dead' ELSE 'done' END, 0, '', '', interval '0', interval '0' FROM jetbox.how_ended(have, ARRAY[consumer_name], NULL) e;
 		RETURN QUERY SELECT k.id, 'dead', 0, '', '', interval '0', interval '0' FROM unnest(have) AS k (id) -- the relay found it too old for the inbox
 		WHERE CASE WHEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id AND d.consumer = '$relay' OFFSET 0)
 			THEN NOT jetbox.inbox_covers(jetbox.inbox_day(k.id)) END;
 	END IF;
-	IF EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id BETWEEN lowest AND highest) THEN
+	IF exist.attempts THEN
 		RETURN QUERY SELECT k.id, 'tried', last.attempt, last.error, '', clock_timestamp() - first.at, CASE last.attempt WHEN 0 THEN '0' ELSE last.failed_at - first.at END
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
 			SELECT f.attempt, f.error, f.failed_at FROM jetbox.failed_attempt f
@@ -134,14 +136,14 @@ BEGIN
 			SELECT min(f.at) AS at FROM (SELECT coalesce(f.deferred_since, f.failed_at) AS at FROM jetbox.failed_attempt f
 				WHERE f.message_id = k.id AND f.consumer = consumer_name ORDER BY f.attempt LIMIT 2) f) AS first;
 	END IF;
-	IF EXISTS (SELECT FROM jetbox.awaited) THEN
+	IF exist.answers THEN
 		RETURN QUERY SELECT a.*, '', interval '0', interval '0' FROM jetbox.known_answers(consumer_name, ids) a;
 	END IF;
-	IF EXISTS (SELECT FROM jetbox.kept_cursor) THEN
+	IF exist.cursors THEN
 		RETURN QUERY SELECT c.message_id, 'cursor', 0, '', c.cursor, interval '0', interval '0'
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (SELECT * FROM jetbox.kept_cursor c WHERE c.message_id = k.id AND c.consumer = consumer_name OFFSET 0) c;
 	END IF;
-	IF cardinality(names) > 1 THEN
+	IF exist.other_consumers AND cardinality(jetbox.same_queue(consumer_name)) > 1 THEN
 		RETURN QUERY SELECT s.id, 'shared', 0, '', '', interval '0', interval '0' FROM jetbox.shared(consumer_name, ids) AS s (id);
 	END IF;
 END $$;
@@ -338,6 +340,7 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.keep_inbox(),
 	jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),
 	jetbox.fail(text, text, text, text, bytea, json, int, interval) FROM PUBLIC;
+GRANT SELECT (name) ON jetbox.consumer TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.keep_inbox() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.inbox_state(text, uuid[], date[]), jetbox.known(text, uuid[], date[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_weeks() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator, jetbox_producer;

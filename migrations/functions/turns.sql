@@ -178,6 +178,19 @@ BEGIN
 	waiting := at_work OR EXISTS (SELECT FROM jetbox.waiting);
 END $$;
 
+-- analyze_waiting updates the statistics of jetbox.waiting if they say that it is nearly empty, and it is not. That is normal at the start
+-- of a burst, and autovacuum would take up to a minute to notice. Until then, all indexes would cost the same to the planner, and it might
+-- choose one that has to be read from end to end.
+CREATE OR REPLACE FUNCTION jetbox.analyze_waiting() RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+	IF (SELECT c.reltuples BETWEEN 0 AND 100 FROM pg_catalog.pg_class c WHERE c.oid = 'jetbox.waiting'::regclass) THEN
+		IF EXISTS (SELECT FROM jetbox.waiting OFFSET 500) THEN
+			ANALYZE (SKIP_LOCKED) jetbox.waiting (message_id, pattern, line, turn_at);
+		END IF;
+	END IF;
+END $$;
+
 -- take_turns says which of ids have their turn. The others have to wait: they get another one.
 -- givers names the installation that gave each turn. If this one does not know a message whose
 -- turn it has given, a failover has taken that back, or another consumer has done the message. It
@@ -280,7 +293,7 @@ END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.bucket_empty_at(float8, timestamptz), jetbox.bucket_tokens(float8, timestamptz), jetbox.bucket_consume(float8, timestamptz, int), jetbox.subject_budget(jetbox.subject, int),
 	jetbox.next_turns(text, int, timestamptz, boolean), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[]),
-	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.follow_rule() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.subject_rules() TO jetbox_relay;
+	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.follow_rule(), jetbox.analyze_waiting() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.subject_rules(), jetbox.analyze_waiting() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.end_turns(uuid[]) TO jetbox_api, jetbox_operator;

@@ -38,7 +38,8 @@ type Config struct {
 	Consumer       string
 	FilterSubjects []string
 	AckWait        time.Duration
-	Capacity       int // how many messages the worker has in hand at most
+	Capacity       int // how many messages the worker normally holds
+	MaxCapacity    int // how many it may hold while it settles them quickly
 	// OwnStream is true unless somebody has asked for a stream of another database.
 	OwnStream bool
 	Registry  Registry
@@ -97,7 +98,7 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 	}
 	b.joined, b.strays = true, false
 	return &Connection{
-		cfg: b.cfg, conn: conn, consumer: consumer, allows: allows, inflight: newInflight(b.cfg.Capacity), Since: time.Now(), patience: b.patience,
+		cfg: b.cfg, conn: conn, consumer: consumer, allows: allows, inflight: newInflight(b.cfg.Capacity, b.cfg.MaxCapacity), Since: time.Now(), patience: b.patience,
 	}, nil
 }
 

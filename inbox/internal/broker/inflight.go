@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -16,13 +17,14 @@ import (
 
 // inflight is the deliveries in hand. Their number bounds what the worker asks of the broker.
 type inflight struct {
-	limit    int
-	maxBytes int
-	freed    chan struct{} // has a value after a delivery was settled
+	limit, maxLimit int
+	maxBytes        int
+	freed           chan struct{} // has a value after a delivery was settled
 
-	mu    sync.Mutex
-	all   map[jetstream.Msg]*delivery.Delivery
-	bytes int
+	mu      sync.Mutex
+	all     map[jetstream.Msg]*delivery.Delivery
+	bytes   int
+	settled recentCount
 }
 
 // pullBytes is what the broker may send at once. It must have room for the largest message that the server takes, with
@@ -31,8 +33,8 @@ func pullBytes(maxPayload int64) int { return max(8<<20, 2*int(maxPayload)) }
 
 // newInflight allows 32 MB of payloads. A worker holds up to four copies of one while its handler runs: the broker's,
 // the handler's, the statement's, and that on its way to Postgres. Go's memory is up to twice of what is in use.
-func newInflight(limit int) *inflight {
-	return &inflight{limit: limit, maxBytes: 32 << 20, freed: make(chan struct{}, 1), all: map[jetstream.Msg]*delivery.Delivery{}}
+func newInflight(limit, maxLimit int) *inflight {
+	return &inflight{limit: limit, maxLimit: maxLimit, maxBytes: 32 << 20, freed: make(chan struct{}, 1), all: map[jetstream.Msg]*delivery.Delivery{}}
 }
 
 func (f *inflight) add(d *delivery.Delivery) {
@@ -50,16 +52,19 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 	if ok {
 		delete(f.all, d.Msg)
 		f.bytes -= len(d.Msg.Data())
+		f.settled.add(time.Now())
 		wait.Signal(f.freed)
 	}
 	return ok
 }
 
-// waitForRoom returns how many deliveries to ask for: half of the limit at least, as each request has its price.
+// waitForRoom returns how many deliveries to ask for. That is at least half of the limit, because requests are expensive. The limit grows
+// with the worker's speed, so that a fast worker stays busy and a slow one leaves the backlog to other workers.
 func (f *inflight) waitForRoom(ctx context.Context) (room int) {
 	f.wait(ctx, func() bool {
-		room = f.limit - len(f.all)
-		return room > 0 && room >= f.limit/2
+		limit := min(f.limit+f.settled.at(time.Now()), f.maxLimit)
+		room = limit - len(f.all)
+		return room > 0 && room >= limit/2
 	})
 	if ctx.Err() != nil {
 		return 0
@@ -105,4 +110,19 @@ func (f *inflight) keep(ctx context.Context, every time.Duration, ackFailed func
 			}
 		}
 	}
+}
+
+// recentCount estimates how many events have happened recently. Each event's weight decays exponentially.
+type recentCount struct {
+	weight float64
+	last   time.Time
+}
+
+func (c *recentCount) add(now time.Time) { c.weight, c.last = c.decayed(now)+1, now }
+
+func (c *recentCount) at(now time.Time) int { return int(c.decayed(now)) }
+
+func (c *recentCount) decayed(now time.Time) float64 {
+	const window = 50 * time.Millisecond
+	return c.weight * math.Exp(-now.Sub(c.last).Seconds()/window.Seconds())
 }

@@ -16,7 +16,7 @@ import (
 func TestInflight_AsksOnlyForWhatThereIsRoomFor(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f := newInflight(10)
+		f := newInflight(10, 10)
 		var ds []*delivery.Delivery
 		for range 10 {
 			d := &delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{}}}
@@ -45,7 +45,7 @@ func TestInflight_AsksOnlyForWhatThereIsRoomFor(t *testing.T) {
 func TestInflight_WaitsWhileTooManyBytesAreInHand(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f := newInflight(10)
+		f := newInflight(10, 10)
 		f.maxBytes = 100
 		d := &delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{data: make([]byte, 100)}}}
 		f.add(d)
@@ -68,7 +68,7 @@ func TestInflight_CountsNoFailureOfWhatIsSettledMeanwhile(t *testing.T) {
 		nil: 0, fmt.Errorf("wrapped: %w", jetstream.ErrMsgAlreadyAckd): 0, nats.ErrConnectionClosed: 1,
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			f := newInflight(10)
+			f := newInflight(10, 10)
 			f.add(&delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{progress: err}, Arrived: time.Now()}})
 			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 			defer cancel()
@@ -90,3 +90,22 @@ type fakeMsg struct {
 func (m *fakeMsg) Data() []byte { return m.data }
 
 func (m *fakeMsg) InProgress() error { return m.progress }
+
+func TestInflight_AsksForMoreOnlyWhileMessagesAreSettledQuickly(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := newInflight(10, 40)
+		for range 100 {
+			d := &delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{}}}
+			f.add(d)
+			f.remove(d)
+		}
+		if room := f.waitForRoom(t.Context()); room != 40 {
+			t.Errorf("room after quick messages = %d, want 40", room)
+		}
+		time.Sleep(time.Second)
+		if room := f.waitForRoom(t.Context()); room != 10 {
+			t.Errorf("room a second later = %d, want 10", room)
+		}
+	})
+}

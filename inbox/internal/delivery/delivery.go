@@ -58,10 +58,15 @@ func (d *Delivery) Finish(result *string, failure error) {
 // Refuse makes d a dead letter without another attempt.
 func (d *Delivery) Refuse(why error) { d.Finish(nil, verdict.Refuse(why)) }
 
-// SkipIfBlocked finishes d without calling its handler if its answer has already arrived, if it has no attempt left, or if
-// the handler's circuit breaker is open.
-func (d *Delivery) SkipIfBlocked() {
+// Screen is called after the history of d has been loaded. It finishes a new message without calling its handler if its answer has
+// already arrived, if it has no attempt left, or if the handler's circuit breaker is open.
+func (d *Delivery) Screen() {
+	if d.State != New {
+		return
+	}
+	d.MayBeEarly = false // a later check would find this worker's own run
 	switch {
+	case d.Finished:
 	case d.Answered && d.AnswersLater() && (d.Handler.Outside && (d.HasFailedBefore() || d.Redelivered()) || d.HadLastAttempt()):
 		d.Finish(nil, nil) // an earlier attempt has started the work
 	case d.hasFinalAnswer():

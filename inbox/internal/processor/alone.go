@@ -53,11 +53,7 @@ func (p *Processor) releaseTurn(ctx context.Context, first *delivery.Delivery) {
 func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
-	return database.Transact(ctx, p.Postgres.Pool, func(tx pgx.Tx) error {
-		var b pgx.Batch
-		queue(&b)
-		return tx.SendBatch(ctx, &b).Close()
-	})
+	return transact.Pipeline(ctx, p.Postgres.Pool, queue)
 }
 
 // runAlone runs d by itself until it is settled. If a worker may have died of it, that is on record meanwhile.
@@ -123,19 +119,34 @@ func (p *Processor) keepCursor(ctx context.Context, d *delivery.Delivery) {
 	}
 }
 
-// attempt runs d, and insists on putting the end of that on record.
+// attempt runs d and records the outcome.
 func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) error {
 	if d.RunsOutside() {
-		unlist := p.Calls.RunOutside(ctx, p.Open, d)
+		unlist, err := p.callOutside(ctx, d)
 		defer unlist()
-		if !d.Finished {
-			return transact.ErrHalt
-		}
-		if ctx.Err() != nil && d.Failure != nil {
-			p.keepCursor(ctx, d)
-			return fmt.Errorf("%w: %w", transact.ErrHalt, d.Failure)
+		if err != nil {
+			return err
 		}
 	}
+	return p.settleAlone(ctx, d)
+}
+
+// callOutside calls the handler of d outside of a transaction. It returns an error if there is no outcome to record, because the
+// worker is stopping. The caller must call unlist after it has tried to commit the outcome.
+func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unlist func(), err error) {
+	unlist = p.Calls.RunOutside(ctx, p.Open, d)
+	if !d.Finished {
+		return unlist, transact.ErrHalt
+	}
+	if ctx.Err() != nil && d.Failure != nil {
+		p.keepCursor(ctx, d)
+		return unlist, fmt.Errorf("%w: %w", transact.ErrHalt, d.Failure)
+	}
+	return unlist, nil
+}
+
+// settleAlone settles d in a transaction of its own, in which its handler runs unless d is finished. It retries during an outage.
+func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error {
 	return p.Postgres.Insist(p.Open, func() error {
 		_, err := p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
 		o, ok := errors.AsType[*verdict.Outage](err)

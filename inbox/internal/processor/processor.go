@@ -63,17 +63,18 @@ func NewBounds() *Bounds {
 
 // Run takes batches and settles them until Open is done. It calls after when a batch has ended.
 func (p *Processor) Run(ctx context.Context, after func()) {
-	for {
-		batch := p.Queue.Take(p.Open.Done())
-		if batch == nil {
-			return
-		}
-		if err := p.process(ctx, batch); err != nil {
-			p.postpone(ctx, batch, err)
-		}
-		p.Queue.Finish(batch)
+	for batch := p.Queue.Take(p.Open.Done()); batch != nil; batch = p.Queue.Take(p.Open.Done()) {
+		p.finish(ctx, batch, p.process(ctx, batch))
 		after()
 	}
+}
+
+// finish lets the messages behind batch run. If err is not nil, it first gives back the deliveries that are not settled.
+func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err error) {
+	if err != nil {
+		p.postpone(ctx, batch, err)
+	}
+	p.Queue.Finish(batch)
 }
 
 // process settles every delivery of batch. An error says why it cannot go on now.
@@ -203,9 +204,7 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 		}
 		return t, err
 	}
-	p.Postgres.NoteOutage(nil)
-	p.Metrics.Committed(s.succeeded(), time.Since(start))
-	p.settle(ctx, s)
+	p.settle(ctx, s, time.Since(start))
 	return t, nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -21,6 +22,8 @@ type settlement struct {
 	retried  []*delivery.Delivery // get a failed attempt and a time for the next one
 	dead     []*delivery.Delivery // get a failed attempt and a dead letter
 	earlier  []*delivery.Delivery // were already done or dead, and only need their remaining rows removed
+
+	succeeded, failed []*delivery.Delivery // done and awaiting; retried and dead
 
 	ack, nak, term []*delivery.Delivery
 	parked         map[*delivery.Delivery]bool // retries that Postgres has taken over, which are acknowledged instead
@@ -50,13 +53,9 @@ func newSettlement(ds []*delivery.Delivery) *settlement {
 			s.nak = append(s.nak, d)
 		}
 	}
+	s.succeeded, s.failed = slices.Concat(s.done, s.awaiting), slices.Concat(s.retried, s.dead)
 	return s
 }
-
-// succeeded returns the deliveries whose handler returned without an error.
-func (s *settlement) succeeded() []*delivery.Delivery { return slices.Concat(s.done, s.awaiting) }
-
-func (s *settlement) failed() []*delivery.Delivery { return slices.Concat(s.retried, s.dead) }
 
 func wasAttempted(d *delivery.Delivery) bool { return !d.IsRefused() }
 
@@ -76,18 +75,24 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settl
 	}
 	var b pgx.Batch
 	b.Queue(database.OursSQL)
-	if len(s.done)+len(s.awaiting)+len(s.retried)+len(s.dead)+len(s.earlier) > 0 {
-		// The inbox comes first. If another worker has finished a message, this transaction then fails on the primary key
-		// before it has locked any other rows of that message.
-		p.recordEnds(&b, s)
-		p.updateLeftovers(&b, s)
-		p.Inbox.TakeSteps(&b, s.done, s.dead, attempts)
-		p.Inbox.EndPayloads(&b, s.done)
-		p.releaseTurns(&b, s, len(t.Finished) == 1)
-		s.parked = p.Inbox.ScheduleRetries(&b, s.retried)
-	}
+	p.queueWrites(&b, s, attempts)
 	defer p.Queue.Committing()() // another batch may begin while this one commits
 	return s, t.Commit(ctx, &b)
+}
+
+// queueWrites queues the statements that precede the COMMIT. attempts is the result of recordFailures.
+func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*delivery.Delivery]int) {
+	if len(s.succeeded)+len(s.failed)+len(s.earlier) == 0 {
+		return
+	}
+	// The inbox comes first. If another worker has finished a message, this transaction then fails on the primary key
+	// before it has locked any other rows of that message.
+	p.recordEnds(b, s)
+	p.updateLeftovers(b, s)
+	p.Inbox.TakeSteps(b, s.done, s.dead, attempts)
+	p.Inbox.EndPayloads(b, s.done)
+	p.releaseTurns(b, s)
+	s.parked = p.Inbox.ScheduleRetries(b, s.retried)
 }
 
 // applyEarlyAnswers handles failed deliveries whose answer has already arrived from outside: the work was started after all, so
@@ -118,13 +123,12 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 // recordFailures writes the failed attempts and then the dead letters, which contain copies of them. It returns the number of
 // attempts in each dead letter.
 func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction, s *settlement) (map[*delivery.Delivery]int, error) {
-	failed := s.failed()
-	if len(failed) == 0 {
+	if len(s.failed) == 0 {
 		return nil, nil
 	}
 	var b pgx.Batch
 	b.Queue(database.OursSQL)
-	p.Inbox.RecordFailures(&b, delivery.Those(failed, wasAttempted))
+	p.Inbox.RecordFailures(&b, delivery.Those(s.failed, wasAttempted))
 	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, fmt.Errorf("record attempts: %w", err)
 	}
@@ -143,25 +147,28 @@ func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
 func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
 	ended := slices.Concat(s.earlier, s.done, s.dead)
 	p.Inbox.Forget(b, ended)
-	p.Inbox.KeepLogs(b, s.succeeded(), s.failed())
+	p.Inbox.KeepLogs(b, s.succeeded, s.failed)
 	p.Inbox.EndPostponed(b, append(ended, s.awaiting...))
-	p.Inbox.KeepCursors(b, s.failed(), func(d *delivery.Delivery) *string { return d.StoppedAt })
+	p.Inbox.KeepCursors(b, s.failed, func(d *delivery.Delivery) *string { return d.StoppedAt })
 	p.Inbox.EndCursors(b, s.done)
 }
 
 // releaseTurns queues the statements that let the next messages of ordered and limited subjects run. If the transaction has only
 // a single message, it tries to pass the turn directly to the next one. A trigger releases the turns of dead letters.
-func (p *Processor) releaseTurns(b *pgx.Batch, s *settlement, single bool) {
-	p.Successors.ShowTurns(b, s.succeeded()) // reads the rows that the next statements delete
+func (p *Processor) releaseTurns(b *pgx.Batch, s *settlement) {
+	p.Successors.ShowTurns(b, s.succeeded) // reads the rows that the next statements delete
+	single := len(s.ack)+len(s.nak)+len(s.term) == 1
 	if single && len(s.done) == 1 && p.Open.Err() == nil && p.Successors.PassTurn(b, s.done[0]) {
 		return
 	}
 	p.Inbox.EndTurns(b, slices.Concat(s.earlier, s.done))
 }
 
-// settle tells NATS the outcomes. It must be called only after the COMMIT.
-func (p *Processor) settle(ctx context.Context, s *settlement) {
-	for _, d := range s.succeeded() {
+// settle tells NATS the outcomes. It must be called only after the COMMIT. took is the duration of the transaction.
+func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duration) {
+	p.Postgres.NoteOutage(nil)
+	p.Metrics.Committed(s.succeeded, took)
+	for _, d := range s.succeeded {
 		d.Handler.Judge.Done()
 	}
 	for _, d := range s.ack {

@@ -127,19 +127,28 @@ func (q *Queue) Finish(batch []*delivery.Delivery) {
 			delete(q.keys, keyOf(d))
 		}
 	}
+	q.begin()
 }
 
 // begin hands out batches while processors wait and a batch is due.
 func (q *Queue) begin() {
 	for q.idle > 0 && q.waiting > 0 {
-		age := time.Since(q.line[0].ds[0].Arrived)
-		if q.busy > 0 && q.waiting < q.limit && age < joinWait {
+		first := q.line[0].ds[0]
+		age := time.Since(first.Arrived)
+		if q.busy > 0 && q.waiting < q.limit && age < joinWait && !isWorthATransaction(first.Handler, q.waiting) {
 			q.late.Reset(joinWait - age)
 			return
 		}
 		q.idle, q.busy = q.idle-1, q.busy+1
 		q.batches <- q.fill()
 	}
+}
+
+// isWorthATransaction reports whether h takes longer for n messages than a transaction's overhead. They then gain little from
+// waiting for more messages, which would run one after another.
+func isWorthATransaction(h *delivery.Handler, n int) bool {
+	const overhead = time.Millisecond
+	return h != nil && h.Single && h.Speed.Of(n) >= overhead
 }
 
 // fill makes a batch. What it leaves of a key waits until the batch has ended.

@@ -53,15 +53,11 @@ SELECT message_id, 0, retry_at <= clock_timestamp() + $3::interval, jetbox.is_po
 WHERE consumer = $1 AND retry_at > clock_timestamp() AND message_id = ANY ($2)`
 
 // findEarly queues a query for the deliveries that have arrived too early, as they do after a failover of NATS: another
-// worker is still running the message, or its last attempt has failed and the retry delay has not passed. Each delivery is
-// checked only once, because later the query would find this worker's own run. A run whose failure is recorded has ended,
-// although its row may stay for a moment.
+// worker is still running the message, or its last attempt has failed and the retry delay has not passed. A run whose failure is
+// recorded has ended, although its row may stay for a moment.
 func (s Store) findEarly(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) == 0 {
 		return
-	}
-	for _, d := range ds {
-		d.MayBeEarly = false
 	}
 	var running int // the attempt
 	var delayed, postponed bool

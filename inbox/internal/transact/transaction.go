@@ -111,9 +111,7 @@ func (t *Transaction) KeepLocks() { t.fresh = false }
 // Triage returns the deliveries in ds whose handler has to run in t. It finishes the others, or sets them aside.
 func (t *Transaction) Triage(ds []*delivery.Delivery) (todo []*delivery.Delivery) {
 	for _, d := range ds {
-		if d.State == delivery.New && !d.Finished {
-			d.SkipIfBlocked()
-		}
+		d.Screen()
 		switch {
 		case d.State != delivery.New, d.Finished:
 			t.finish(d)
@@ -163,25 +161,8 @@ func (t *Transaction) RestoreRole(ctx context.Context) error {
 }
 
 // Commit ends the transaction with last and COMMIT, in one round trip.
-//
-// The server may wait there for a standby. When pgx closes a connection it first asks the server to cancel what runs.
-// That would end the wait, and everyone would see a commit that the standby does not have. So we hide the cancel key
-// during COMMIT, and the server ignores the request.
 func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
-	last.Queue(`COMMIT`).Exec(func(done pgconn.CommandTag) error {
-		if done.String() == "ROLLBACK" {
-			return pgx.ErrTxCommitRollback
-		}
-		return nil
-	})
-	conn := t.Tx.Conn().PgConn()
-	key := slices.Clone(conn.SecretKey())
-	clear(conn.SecretKey())
-	err := t.Tx.SendBatch(ctx, last).Close()
-	if !conn.IsClosed() {
-		copy(conn.SecretKey(), key)
-	}
-	if err != nil {
+	if err := sendWithCommit(ctx, t.Tx.Conn(), last); err != nil {
 		return fmt.Errorf("%w: %w", verdict.ErrRecord, store.Explain(err))
 	}
 	if t.changed == isolation.Session {

@@ -25,6 +25,7 @@ type WorkerResult struct {
 	Ratios     []float64 `json:"ratios"`
 	SingleRate float64   `json:"single_rate,omitempty"` // the yardstick of a kind of handler
 	FreeRate   float64   `json:"free_rate,omitempty"`   // the yardstick of a rule
+	HandleRate float64   `json:"handle_rate,omitempty"` // the baseline of an external call
 
 	name string // for people
 	came []Point
@@ -34,9 +35,11 @@ func (r WorkerResult) String() string {
 	yardstick := "a transaction a message"
 	if r.Keys > 0 {
 		yardstick = "without a rule"
+	} else if r.HandleRate > 0 {
+		yardstick = "Handle"
 	}
 	return fmt.Sprintf("worker, %s: %s effects/s, %.2f × %s (%s/s); rounds %s; %s effects, %d doubled",
-		r.name, count(r.Rate), r.Ratio, yardstick, count(r.SingleRate+r.FreeRate), list(r.Ratios), count(float64(r.Effects)), r.Doubled)
+		r.name, count(r.Rate), r.Ratio, yardstick, count(r.SingleRate+r.FreeRate+r.HandleRate), list(r.Ratios), count(float64(r.Effects)), r.Doubled)
 }
 
 // worker measures how long a full stream takes, for each kind of handler. Then it measures what rules cost.
@@ -56,6 +59,9 @@ func (l *lab) worker(ctx context.Context, r *Report) error {
 		k.SingleRate = kinds[0].Rate
 		r.Results = append(r.Results, k)
 		r.Series = append(r.Series, rates(k.Kind, k.came))
+	}
+	if err := l.calls(ctx, r); err != nil {
+		return err
 	}
 	return l.rules(ctx, r)
 }
@@ -78,16 +84,21 @@ func (l *lab) compare(ctx context.Context, all []*WorkerResult, measure func(con
 	return nil
 }
 
-func (l *lab) handle(ctx context.Context, r *WorkerResult) error {
+// backlog empties the inbox, and returns a new stream with r.Messages messages on the subject work.
+func (l *lab) backlog(ctx context.Context, r *WorkerResult) (s jetstream.Stream, work string, err error) {
 	if err := l.exec(ctx, "clear", `TRUNCATE jetbox.inbox, public.processed`); err != nil { // no relay runs that would miss something
-		return err
+		return nil, "", err
 	}
-	s, err := l.stream(ctx, "_"+r.Kind)
+	if s, err = l.stream(ctx, "_"+r.Kind); err != nil {
+		return nil, "", err
+	}
+	work = subject(s, "work")
+	return s, work, l.publish(ctx, l.messages(work, r.Messages))
+}
+
+func (l *lab) handle(ctx context.Context, r *WorkerResult) error {
+	s, work, err := l.backlog(ctx, r)
 	if err != nil {
-		return err
-	}
-	work := subject(s, "work")
-	if err := l.publish(ctx, l.messages(work, r.Messages)); err != nil {
 		return err
 	}
 	handler := map[string]inbox.Handler{

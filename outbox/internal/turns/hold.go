@@ -2,6 +2,7 @@ package turns
 
 import (
 	"context"
+	"math/rand/v2"
 	"strings"
 
 	"github.com/google/uuid"
@@ -56,6 +57,9 @@ WITH held AS (
 )
 INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, due_at FROM held WHERE due_at IS NOT NULL`
 
+// analyzeEvery is the average number of held rows between two checks of the planner's statistics.
+const analyzeEvery = 500
+
 // Hold has rows wait for their turn, as part of tx. All of them were there at a moment.
 func Hold(ctx context.Context, tx pgx.Tx, rows []records.Row, at int64) error {
 	if len(rows) == 0 {
@@ -84,5 +88,9 @@ func Hold(ctx context.Context, tx pgx.Tx, rows []records.Row, at int64) error {
 		places, patterns, lines = append(places, r.ID), append(patterns, pattern), append(lines, line)
 		single = append(single, alike[[2]string{r.Subject, r.UniqueKey}] == 1)
 	}
-	return database.Exec(ctx, tx, "have messages wait for their turn", holdSQL, append(c.Args(), places, patterns, lines, at, single)...)
+	err := database.Exec(ctx, tx, "have messages wait for their turn", holdSQL, append(c.Args(), places, patterns, lines, at, single)...)
+	if err != nil || rand.N(analyzeEvery) >= len(rows) {
+		return err
+	}
+	return database.Exec(ctx, tx, "analyze the waiting messages", `SELECT jetbox.analyze_waiting()`)
 }

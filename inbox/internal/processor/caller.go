@@ -1,0 +1,118 @@
+package processor
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+)
+
+const (
+	// recordEvery is how long a result waits at most for others to share its transaction. A crash during this time repeats the call.
+	recordEvery = 5 * time.Millisecond
+	// historyValid is how long after the check a success is recorded without loading the message's history again. The inbox's primary
+	// key detects a cancellation or another worker's success at any time, but not a dead letter.
+	historyValid = time.Second
+	// lockTimeoutSQL keeps a message that another transaction has locked, for example to cancel it, from delaying the other results.
+	lockTimeoutSQL = `SET LOCAL lock_timeout = '100ms'`
+)
+
+// Caller runs the handlers that work outside of a transaction. A call needs Postgres twice: to check the inbox immediately before
+// it starts, and to record its result. Concurrent calls share both of these transactions. Anything unusual, such as a failure or a
+// duplicate, is left to the Processor, which gives the message a transaction of its own.
+type Caller struct {
+	*Processor
+
+	checks, records group
+	unrecorded      chan struct{} // has a value for each result that is waiting for its COMMIT
+}
+
+// NewCaller returns a Caller for n concurrent calls. The batches of p's queue must contain a single message.
+func NewCaller(p *Processor, n int) *Caller {
+	return &Caller{Processor: p, records: group{interval: recordEvery}, unrecorded: make(chan struct{}, 2*n)}
+}
+
+// Run runs one call at a time until Open is done, and calls after when a call has ended. It returns when all its results have been
+// recorded.
+func (c *Caller) Run(ctx context.Context, after func()) {
+	var recording sync.WaitGroup
+	defer recording.Wait()
+	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
+		switch d := batch[0]; {
+		case !c.mayStart(ctx, d):
+			c.finish(ctx, batch, c.process(ctx, batch))
+		case d.HasTurn(), d.IsLarge(), d.IsSuspect(), d.Unaccounted():
+			c.finish(ctx, batch, c.runChain(ctx, d))
+		default:
+			c.callAndRecord(ctx, batch, &recording)
+		}
+		after()
+	}
+}
+
+// mayStart loads the history of d, and reports whether its handler has to be called. It returns false after an error, which the
+// Processor then encounters and handles itself.
+func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
+	if !d.RunsOutside() || c.BeforeBatch(ctx) != nil {
+		return false
+	}
+	err := c.checks.do(d, true, func(ds []*delivery.Delivery) error {
+		return transact.Pipeline(ctx, c.Postgres.Pool, func(b *pgx.Batch) { c.Inbox.Load(b, ds) })
+	})
+	if err != nil {
+		return false
+	}
+	d.Screen()
+	return d.RunsOutside()
+}
+
+// callAndRecord calls the handler. If it succeeds, the result is recorded in the background while the next call starts. Later
+// messages with the same key wait for that COMMIT.
+func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, recording *sync.WaitGroup) {
+	d, checked := batch[0], time.Now()
+	unlist, err := c.callOutside(ctx, d)
+	finish := func(err error) {
+		unlist()
+		c.finish(ctx, batch, err)
+	}
+	switch {
+	case err != nil:
+		finish(err)
+	case d.Failure != nil, d.AnswersLater(), time.Since(checked) > historyValid:
+		finish(c.settleAlone(ctx, d))
+	default:
+		if len(c.unrecorded) >= cap(c.unrecorded)/2 {
+			c.records.hurry()
+		}
+		c.unrecorded <- struct{}{}
+		recording.Go(func() {
+			defer func() { <-c.unrecorded }()
+			err := c.records.do(d, d.Env.Key != "", func(ds []*delivery.Delivery) error { return c.record(ctx, ds) })
+			if err != nil {
+				err = c.settleAlone(ctx, d)
+			}
+			finish(err)
+		})
+	}
+}
+
+// record commits the results of successful calls in one round trip, and acknowledges their messages.
+func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
+	s, start := newSettlement(ds), time.Now()
+	err := transact.Pipeline(ctx, c.Postgres.Pool, func(b *pgx.Batch) {
+		b.Queue(lockTimeoutSQL)
+		c.queueWrites(b, s, nil)
+	})
+	if err != nil {
+		c.Metrics.Rollbacks.Inc()
+		c.Log.LogAttrs(ctx, slog.LevelDebug, "could not record results together, so each gets its own transaction", slog.Any("error", err))
+		return err
+	}
+	c.settle(ctx, s, time.Since(start))
+	return nil
+}

@@ -1,0 +1,92 @@
+package processor
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+// overlapAfter is how long a round waits for the previous one, which may be blocked by a lock or a dead connection.
+const overlapAfter = 100 * time.Millisecond
+
+// A group combines the concurrent requests of many goroutines into rounds, as group commit does in a database. Requests that
+// arrive while a round is running form the next round. The first goroutine of a round runs it for all the others.
+type group struct {
+	interval time.Duration // the minimum time between the starts of two rounds, unless hurry is called
+
+	mu   sync.Mutex
+	last *round
+}
+
+type round struct {
+	ds      []*delivery.Delivery
+	ids     map[uuid.UUID]bool
+	began   time.Time     // zero while deliveries can join
+	hurried chan struct{} // has a value if the round must not wait for the interval
+	done    chan struct{}
+	err     error
+}
+
+// do calls run once for d and the other deliveries of its round, and returns the result. A round never contains two deliveries of
+// the same message. If urgent is true, the round does not wait for the interval.
+func (g *group) do(d *delivery.Delivery, urgent bool, run func([]*delivery.Delivery) error) error {
+	r, previous, first := g.join(d)
+	if urgent {
+		wait.Signal(r.hurried)
+	}
+	if !first {
+		<-r.done
+		return r.err
+	}
+	defer close(r.done)
+	if previous != nil {
+		g.mu.Lock()
+		due := previous.began.Add(g.interval)
+		g.mu.Unlock()
+		await(previous.done, overlapAfter)
+		await(r.hurried, time.Until(due))
+	}
+	g.mu.Lock()
+	r.began = time.Now()
+	ds := slices.Clip(r.ds)
+	r.ds, r.ids = nil, nil // the group keeps its last round, which must not keep the payloads
+	g.mu.Unlock()
+	r.err = run(ds)
+	return r.err
+}
+
+// join adds d to the round that has not begun yet, or to a new one.
+func (g *group) join(d *delivery.Delivery) (r, previous *round, first bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if first = g.last == nil || !g.last.began.IsZero() || g.last.ids[d.Env.ID]; first {
+		previous, g.last = g.last, &round{ids: map[uuid.UUID]bool{}, hurried: make(chan struct{}, 1), done: make(chan struct{})}
+	}
+	r = g.last
+	r.ds, r.ids[d.Env.ID] = append(r.ds, d), true
+	return r, previous, first
+}
+
+// hurry lets the next round begin without waiting for the interval.
+func (g *group) hurry() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.last != nil {
+		wait.Signal(g.last.hurried)
+	}
+}
+
+func await(c <-chan struct{}, timeout time.Duration) {
+	if timeout <= 0 {
+		return
+	}
+	select {
+	case <-c:
+	case <-time.After(timeout):
+	}
+}

@@ -1,0 +1,64 @@
+package transact
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// Pipeline runs the statements that queue adds in a transaction of their own, which takes a single round trip.
+func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) error {
+	conn, err := db.Acquire(ctx)
+	if err != nil {
+		return fmt.Errorf("connect: %w", err)
+	}
+	defer conn.Release()
+	var b pgx.Batch
+	b.Queue(`BEGIN ISOLATION LEVEL READ COMMITTED`)
+	b.Queue(database.OursSQL)
+	queue(&b)
+	if err = sendWithCommit(ctx, conn.Conn(), &b); err != nil {
+		rollBack(ctx, conn.Conn())
+	}
+	return err
+}
+
+// sendWithCommit sends b and a COMMIT in one round trip.
+//
+// The server may wait for a standby during the COMMIT. When pgx closes a broken connection, it first sends a cancel request. That
+// would end the wait, and other sessions would see a commit that the standby does not have. pgx has no option to skip the request,
+// so the key that authorizes it is cleared meanwhile. This relies on SecretKey returning the connection's own slice, which
+// TestRun_LeavesToTheServerWhatWaitsForAStandby checks.
+func sendWithCommit(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) error {
+	b.Queue(`COMMIT`).Exec(func(done pgconn.CommandTag) error {
+		if done.String() == "ROLLBACK" {
+			return pgx.ErrTxCommitRollback
+		}
+		return nil
+	})
+	key := conn.PgConn().SecretKey()
+	saved := slices.Clone(key)
+	clear(key)
+	err := conn.SendBatch(ctx, b).Close()
+	if !conn.IsClosed() {
+		copy(key, saved)
+	}
+	return err
+}
+
+// rollBack ends the transaction on conn, if it has one.
+func rollBack(ctx context.Context, conn *pgx.Conn) {
+	if conn.IsClosed() || conn.PgConn().TxStatus() == 'I' {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+	defer cancel()
+	_, _ = conn.Exec(ctx, `ROLLBACK`) // if this fails, the pool closes the connection, which has the same effect
+}

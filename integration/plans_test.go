@@ -1,0 +1,91 @@
+package integration_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+const (
+	// readsSQL counts the pages and the rows that have been read from the tables of jetbox and their indexes. A bad plan reads
+	// many of one or the other.
+	readsSQL = `
+SELECT (SELECT sum(heap_blks_hit + heap_blks_read + coalesce(idx_blks_hit + idx_blks_read, 0)) FROM pg_statio_user_tables WHERE schemaname = 'jetbox')::bigint
+	+ (SELECT sum(seq_tup_read) FROM pg_stat_user_tables WHERE schemaname = 'jetbox')::bigint
+	+ (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = 'jetbox')::bigint`
+
+	freezeStatisticsSQL = `
+DO $$ DECLARE t regclass; BEGIN
+	FOR t IN SELECT oid FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND relkind = 'r' LOOP
+		EXECUTE format('ALTER TABLE %s SET (autovacuum_enabled = off)', t);
+	END LOOP;
+END $$`
+
+	// failOnceSQL is a handler that fails the first attempt at every tenth message.
+	failOnceSQL = `
+CREATE OR REPLACE FUNCTION app.handle(m jetbox.message) RETURNS json LANGUAGE plpgsql AS $$
+BEGIN
+	IF m.subject LIKE '%.retried' AND m.attempt = 1 AND (m.payload->>'n')::int % 10 = 0 THEN
+		RAISE 'message % fails once', m.payload->>'n';
+	END IF;
+	INSERT INTO app.effect VALUES ((m.payload->>'n')::int);
+	RETURN NULL;
+END $$`
+)
+
+// The queue tables are usually empty when autovacuum visits them, and full a moment later. Postgres then plans for an empty
+// table, for which every index costs the same, and may choose one that it has to read from end to end for each message.
+func TestPlans_ReadNoMoreAfterTheEmptyTablesWereVacuumed(t *testing.T) {
+	t.Parallel()
+	const burst = 5000
+	for kind, rule := range map[string]string{
+		"plain": "", "retried": "", "unique": "",
+		"ordered": "ordered: true", "fair": "fair: true", "limited": "at_once: 100, per_second: 100000",
+	} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			l := newLab(t)
+			l.exec(failOnceSQL)
+			l.exec(freezeStatisticsSQL)
+			subject := l.prefix + "." + kind
+			if rule != "" {
+				rule = fmt.Sprintf("{subject: %s, %s}", subject, rule)
+			}
+			l.write(fmt.Sprintf(`
+streams: [{name: %[1]s, subjects: ["%[2]s"]}]
+subjects: [%[3]s]
+worker: {stream: %[1]s, retry_delay: 10ms, handlers: [{subject: %[2]s, sql: app.handle}]}`, l.stream, subject, rule))
+			sent := 0
+			readsPerMessage := func() int {
+				before := l.count(readsSQL)
+				relay := l.start("relay", fmt.Sprint("relay-", sent), testenv.NATSURL(t))
+				l.address(relay)
+				worker := l.start("worker", fmt.Sprint("worker-", sent), testenv.NATSURL(t))
+				l.address(worker)
+				l.exec(`INSERT INTO jetbox.outbox (subject, key, payload, unique_key)
+					SELECT $1, n % 2000, json_build_object('n', n), CASE WHEN $4 THEN n::text END FROM generate_series($2::int + 1, $2 + $3) n`,
+					subject, sent, burst, kind == "unique")
+				sent += burst
+				l.eventually(sent, `SELECT count(*) FROM app.effect`)
+				if err := errors.Join(worker.Stop(), relay.Stop()); err != nil {
+					t.Fatal(err)
+				}
+				// A session reports its statistics before it leaves pg_stat_activity.
+				l.eventually(0, `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'jetbox %'`)
+				return (l.count(readsSQL) - before) / burst
+			}
+			readsPerMessage() // lookups in an empty inbox are cheaper than later ones
+			fresh := readsPerMessage()
+			for _, maintenance := range []string{"VACUUM", "VACUUM FULL ANALYZE"} {
+				l.exec(maintenance + ` jetbox.waiting, jetbox.waiting_line, jetbox.waiting_pace, jetbox.failed_attempt, jetbox.dead_letter, jetbox.running, jetbox.awaited`)
+				reads := readsPerMessage()
+				t.Logf("%d reads per message after %s, %d before", reads, maintenance, fresh)
+				if reads > 2*fresh+10 {
+					t.Errorf("after %s, a message takes %d reads instead of %d", maintenance, reads, fresh)
+				}
+			}
+		})
+	}
+}

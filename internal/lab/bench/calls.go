@@ -1,0 +1,72 @@
+package bench
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"path"
+	"sync"
+	"time"
+
+	"github.com/jetboxhq/jetbox/inbox"
+)
+
+// callTakes is the duration of the external work that each job simulates.
+const callTakes = time.Millisecond
+
+// calls measures handlers that work outside of a transaction: a Go function, and an HTTP endpoint in this process.
+func (l *lab) calls(ctx context.Context, r *Report) error {
+	kinds := []*WorkerResult{
+		{Kind: "handle", name: "Handle, 1 ms per call", Messages: l.Messages / 5},
+		{Kind: "http", name: "http, 1 ms per call", Messages: l.Messages / 5},
+	}
+	err := l.compare(ctx, kinds, l.call)
+	for _, k := range kinds {
+		k.HandleRate = kinds[0].Rate
+		r.Results = append(r.Results, k)
+	}
+	return err
+}
+
+// call measures how long it takes until the results of r.Messages calls are committed.
+func (l *lab) call(ctx context.Context, r *WorkerResult) error {
+	s, work, err := l.backlog(ctx, r)
+	if err != nil {
+		return err
+	}
+	var mu sync.Mutex
+	var called []string // message IDs
+	do := func(id string) {
+		time.Sleep(callTakes)
+		mu.Lock()
+		defer mu.Unlock()
+		called = append(called, id)
+	}
+	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		_, _ = io.Copy(io.Discard, req.Body) // after an error, the worker retries and the duplicate is reported
+		do(path.Base(req.Header.Get("Idempotency-Key")))
+		w.WriteHeader(http.StatusNoContent)
+	}))
+	defer endpoint.Close()
+	handler := inbox.Handle(work, func(_ context.Context, m inbox.Message[json.RawMessage]) (any, error) {
+		do(m.ID.String())
+		return nil, nil
+	})
+	if r.Kind == "http" {
+		if handler, err = l.HTTPHandler(work, endpoint.URL); err != nil {
+			return err
+		}
+	}
+	r.came, err = l.during(ctx, func(ctx context.Context) error { return l.runWorker(ctx, s, handler) }, r.Messages, `SELECT count(*) FROM jetbox.inbox`)
+	if err != nil {
+		return err
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	if err := l.exec(ctx, "record the calls", `INSERT INTO public.effect (message_id, body) SELECT unnest($1::text[])::uuid, ''`, called); err != nil {
+		return err
+	}
+	return l.remove(ctx, s.CachedInfo().Config.Name)
+}
