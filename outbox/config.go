@@ -37,6 +37,8 @@ type RelayConfig struct {
 	// Subjects are the rules of this configuration, instead of those of an earlier one. Others in jetbox.subject stay.
 	// Subject is another name of [Rule].
 	Subjects []Subject
+	// Subscriptions import the events of other services. Only the leader runs them.
+	Subscriptions []Subscription
 	// Retention is how long published messages stay in the outbox, for a replay. Zero means 24 hours.
 	Retention time.Duration
 	// Lease is how long a relay that died keeps others from taking over. Zero means 4 seconds.
@@ -75,6 +77,7 @@ func (c RelayConfig) withDefaults() RelayConfig {
 	if len(c.Streams) == 0 {
 		c.Streams = []jetstream.StreamConfig{streams.Default()}
 	}
+	c.Streams = c.withImports()
 	c.Retention = cmp.Or(c.Retention, 24*time.Hour)
 	c.Lease = cmp.Or(c.Lease, 4*time.Second)
 	c.FallbackPoll = cmp.Or(c.FallbackPoll, 30*time.Second)
@@ -100,7 +103,7 @@ func (c RelayConfig) validate() error {
 	check(c.FallbackPoll >= 0 && c.FallbackPoll <= time.Minute, "FallbackPoll %v is not within a minute", c.FallbackPoll)
 	check(c.ConfirmGrace >= 0, "ConfirmGrace %v is negative", c.ConfirmGrace)
 	check(c.DrainTimeout >= 0, "DrainTimeout %v is negative", c.DrainTimeout)
-	return errors.Join(errs...)
+	return errors.Join(append(errs, c.validateSubscriptions())...)
 }
 
 // Repeat is a message that the relay enqueues at each time of Cron. The database checks every field.

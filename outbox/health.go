@@ -18,12 +18,16 @@ import (
 type health struct {
 	log     *slog.Logger
 	trouble sync.Map // of errors
+
+	subscriptions sync.Map // why a subscription is not reading, by its stream
 }
 
-// err returns all that keeps the relay from its work, or nil.
-func (h *health) err() error {
+// err returns all that keeps the relay from publishing, or nil.
+func (h *health) err() error { return joinErrors(&h.trouble) }
+
+func joinErrors(m *sync.Map) error {
 	var errs []error
-	for _, err := range h.trouble.Range {
+	for _, err := range m.Range {
 		errs = append(errs, err.(error))
 	}
 	return errors.Join(errs...)

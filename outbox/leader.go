@@ -22,6 +22,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/partitions"
 	"github.com/jetboxhq/jetbox/outbox/internal/postgres"
 	"github.com/jetboxhq/jetbox/outbox/internal/repair"
+	"github.com/jetboxhq/jetbox/outbox/internal/subscription"
 	"github.com/jetboxhq/jetbox/outbox/internal/turns"
 )
 
@@ -251,6 +252,9 @@ func (l *leader) takeStock(ctx context.Context) error {
 		}
 		l.connected = true
 	}
+	if err := subscription.Declare(ctx, conn, l.cfg.subscribedStreams()); err != nil {
+		return err
+	}
 	return l.upkeep.settings.writeRules(ctx)
 }
 
@@ -279,6 +283,12 @@ func (l *leader) Run(ctx context.Context) error {
 	g.Go(func() error { return l.bell.Run(reading) })
 	g.Go(func() error { return l.upkeep.Run(reading, due) })
 	g.Go(func() error { return l.giver.Run(reading) })
+	for _, s := range l.cfg.Subscriptions {
+		g.Go(func() error {
+			l.subscribe(reading, s)
+			return nil
+		})
+	}
 	return g.Wait()
 }
 

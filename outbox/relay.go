@@ -61,5 +61,8 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 	}
 }
 
-// Ready returns what keeps the relay from its work: nil while it publishes, or stands by for the relay that does.
-func (r *Relay) Ready(context.Context) error { return r.health.err() }
+// Ready returns what keeps the relay from its work: nil while it publishes, or stands by for the relay that does. It
+// also returns an error, which wraps [ErrSubscription], while a subscription is not reading.
+func (r *Relay) Ready(context.Context) error {
+	return cmp.Or(r.health.err(), joinErrors(&r.health.subscriptions))
+}

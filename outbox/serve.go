@@ -124,6 +124,11 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 	if !l.cfg.VerifyStreams {
 		l.owner.Fetch(ctx, ledgerConn, s, to)
 	}
+	if !l.cfg.VerifyStreams && to.CachedInfo().Config.Retention == jetstream.LimitsPolicy {
+		if err := repair.AnnounceReplay(ctx, ledgerConn, l.js, s.Config.Name, led.Seq, led.Generation); err != nil {
+			return nil, err
+		}
+	}
 	queue := to.CachedInfo().Config.Retention == jetstream.WorkQueuePolicy
 	var back *repair.WayBack
 	if queue {

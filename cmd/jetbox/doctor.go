@@ -39,7 +39,7 @@ func (c doctorCommand) Run(ctx context.Context, w console) error {
 	for _, err := range s.mistakes {
 		found = append(found, mistake("settings", err, "correct the flag, the variable or jetbox.yaml"))
 	}
-	return c.report(w, slices.Concat(found, commandsWithoutFinalCodes(s.wanted), c.servers(ctx, w, s)))
+	return c.report(w, slices.Concat(found, commandsWithoutFinalCodes(s.wanted), s.foreignStream(), s.examineSubscriptions(ctx), c.servers(ctx, w, s)))
 }
 
 // commandsWithoutFinalCodes mentions commands that make a dead letter of a message after an exception that may pass.

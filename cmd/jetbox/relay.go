@@ -96,5 +96,6 @@ func (s *settings) of(database string, file config.File) *settings {
 	prometheus.WrapRegistererWith(prometheus.Labels{"database": database}, s.metrics).MustRegister(one.metrics)
 	one.relay.Logger = one.log
 	one.relay.Streams, one.relay.Repeat, one.relay.Subjects = file.StreamConfigs(), file.Repeat(), file.Rules()
+	one.relay.Subscriptions = one.subscriptions(file)
 	return &one
 }

@@ -33,31 +33,32 @@ const (
 
 // cli is every verb. An example is shown by the verb's --help.
 type cli struct {
-	Up         upCommand         `cmd:"" help:"Run relay, worker and jobs API in one process. It starts its own Postgres and NATS where no URL names yours." example:"jetbox up --http-addr 127.0.0.1:9000"`
-	Demo       demoCommand       `cmd:"" help:"Kill relay, workers and NATS under load, then count what was lost or doubled." example:"jetbox demo --json"`
-	Bench      benchCommand      `cmd:"" help:"Measure this machine: relay, worker, end to end, INSERT, growth and the dashboard."`
-	Relay      relayCommand      `cmd:"" help:"Publish the messages of committed transactions." example:"jetbox relay --database-url postgres://relay@db/app --nats-url nats://nats:4222"`
-	Worker     workerCommand     `cmd:"" help:"Run handlers, and commit the effect of each message exactly once." example:"jetbox worker --config jetbox.yaml"`
-	API        apiCommand        `cmd:"" name:"api" help:"Serve the jobs API, which takes jobs over HTTP and returns their results." example:"jetbox api --http-addr 127.0.0.1:8080 --default-subject jobs.default"`
-	Token      tokenCommand      `cmd:"" help:"Make, list and revoke tokens of the jobs API."`
-	Status     statusCommand     `cmd:"" help:"Show how many messages wait, are processed and are dead, and whether relay and workers run." example:"jetbox status --watch"`
-	Health     healthCommand     `cmd:"" help:"Ask the daemon on this machine whether it is ready: exit code 0 or 1." example:"jetbox health --http-addr 127.0.0.1:8080"`
-	Tail       tailCommand       `cmd:"" help:"Show each message when it is published, processed or dead, until Ctrl-C." example:"jetbox tail 'jobs.>'"`
-	Show       showCommand       `cmd:"" help:"Show all that has happened to one message." example:"jetbox show 01890a5d-ac96-774b-bcce-b302099a8057"`
-	Retry      retryCommand      `cmd:"" help:"Try messages now that have failed and wait for their next attempt." example:"jetbox retry --error billing.example"`
-	Dead       deadCommand       `cmd:"" help:"List dead letters, send them to their handlers again, or discard them."`
-	Send       sendCommand       `cmd:"" help:"Enqueue one message." example:"jetbox send jobs.echo '{\"hello\": \"world\"}' --wait 5s"`
-	Cancel     cancelCommand     `cmd:"" help:"Cancel messages. A handler that works on one ends, and commits nothing." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
-	Schedule   scheduleCommand   `cmd:"" help:"List, run, pause and cancel schedules and messages for later."`
-	Replay     replayCommand     `cmd:"" help:"Publish messages again that the outbox still has." example:"jetbox replay --since 1h --dry-run"`
-	Pause      pauseCommand      `cmd:"" help:"Pause the workers of a consumer, or the relay. Messages wait meanwhile."`
-	Resume     resumeCommand     `cmd:"" help:"End a pause."`
-	Stream     streamCommand     `cmd:"" help:"Recreate streams on disk after NATS has lost its files."`
-	Doctor     doctorCommand     `cmd:"" help:"Look for mistakes in the settings, Postgres and NATS: exit code 0, 1 (warnings) or 2 (errors)." example:"jetbox doctor --json"`
-	Migrate    migrateCommand    `cmd:"" help:"Create or update the schema jetbox in a database, or show its version."`
-	Version    versionCommand    `cmd:"" help:"Show the version of this binary." example:"jetbox version --json"`
-	Completion completionCommand `cmd:"" help:"Print a line for your shell's start-up file, which then completes commands and flags." example:"jetbox completion bash"`
-	Complete   completeCommand   `cmd:"" hidden:"" help:"What a shell asks while a person types."`
+	Up           upCommand           `cmd:"" help:"Run relay, worker and jobs API in one process. It starts its own Postgres and NATS where no URL names yours." example:"jetbox up --http-addr 127.0.0.1:9000"`
+	Demo         demoCommand         `cmd:"" help:"Kill relay, workers and NATS under load, then count what was lost or doubled." example:"jetbox demo --json"`
+	Bench        benchCommand        `cmd:"" help:"Measure this machine: relay, worker, end to end, INSERT, growth and the dashboard."`
+	Relay        relayCommand        `cmd:"" help:"Publish the messages of committed transactions." example:"jetbox relay --database-url postgres://relay@db/app --nats-url nats://nats:4222"`
+	Worker       workerCommand       `cmd:"" help:"Run handlers, and commit the effect of each message exactly once." example:"jetbox worker --config jetbox.yaml"`
+	API          apiCommand          `cmd:"" name:"api" help:"Serve the jobs API, which takes jobs over HTTP and returns their results." example:"jetbox api --http-addr 127.0.0.1:8080 --default-subject jobs.default"`
+	Token        tokenCommand        `cmd:"" help:"Make, list and revoke tokens of the jobs API."`
+	Status       statusCommand       `cmd:"" help:"Show how many messages wait, are processed and are dead, and whether relay and workers run." example:"jetbox status --watch"`
+	Health       healthCommand       `cmd:"" help:"Ask the daemon on this machine whether it is ready: exit code 0 or 1." example:"jetbox health --http-addr 127.0.0.1:8080"`
+	Tail         tailCommand         `cmd:"" help:"Show each message when it is published, processed or dead, until Ctrl-C." example:"jetbox tail 'jobs.>'"`
+	Show         showCommand         `cmd:"" help:"Show all that has happened to one message." example:"jetbox show 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Retry        retryCommand        `cmd:"" help:"Try messages now that have failed and wait for their next attempt." example:"jetbox retry --error billing.example"`
+	Dead         deadCommand         `cmd:"" help:"List dead letters, send them to their handlers again, or discard them."`
+	Send         sendCommand         `cmd:"" help:"Enqueue one message." example:"jetbox send jobs.echo '{\"hello\": \"world\"}' --wait 5s"`
+	Cancel       cancelCommand       `cmd:"" help:"Cancel messages. A handler that works on one ends, and commits nothing." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Schedule     scheduleCommand     `cmd:"" help:"List, run, pause and cancel schedules and messages for later."`
+	Replay       replayCommand       `cmd:"" help:"Publish messages again that the outbox still has." example:"jetbox replay --since 1h --dry-run"`
+	Pause        pauseCommand        `cmd:"" help:"Pause the workers of a consumer, or the relay. Messages wait meanwhile."`
+	Resume       resumeCommand       `cmd:"" help:"End a pause."`
+	Stream       streamCommand       `cmd:"" help:"Recreate streams on disk after NATS has lost its files."`
+	Subscription subscriptionCommand `cmd:"" help:"List the subscriptions to other services' events, or accept a gap in one."`
+	Doctor       doctorCommand       `cmd:"" help:"Look for mistakes in the settings, Postgres and NATS: exit code 0, 1 (warnings) or 2 (errors)." example:"jetbox doctor --json"`
+	Migrate      migrateCommand      `cmd:"" help:"Create or update the schema jetbox in a database, or show its version."`
+	Version      versionCommand      `cmd:"" help:"Show the version of this binary." example:"jetbox version --json"`
+	Completion   completionCommand   `cmd:"" help:"Print a line for your shell's start-up file, which then completes commands and flags." example:"jetbox completion bash"`
+	Complete     completeCommand     `cmd:"" hidden:"" help:"What a shell asks while a person types."`
 }
 
 const description = `jetbox carries a message from a Postgres transaction through NATS JetStream to exactly one committed effect.

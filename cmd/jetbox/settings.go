@@ -21,6 +21,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -123,16 +124,17 @@ func (s *settings) note(err error) {
 
 func (s *settings) relayConfig(f daemonFlags, file config.File) outbox.RelayConfig {
 	c := outbox.RelayConfig{
-		Streams:      file.StreamConfigs(),
-		APIPrefix:    s.nats.APIPrefix(),
-		Repeat:       file.Repeat(),
-		Subjects:     file.Rules(),
-		Retention:    s.duration(f.OutboxRetention, "OUTBOX_RETENTION", file.Relay.Retention, 24*time.Hour),
-		Lease:        time.Duration(file.Relay.Lease),
-		FallbackPoll: time.Duration(file.Relay.FallbackPoll),
-		DrainTimeout: s.duration(f.ShutdownTimeout, "SHUTDOWN_TIMEOUT", file.Relay.DrainTimeout, 0),
-		Owner:        processName(),
-		Logger:       s.log,
+		Streams:       file.StreamConfigs(),
+		APIPrefix:     s.nats.APIPrefix(),
+		Subscriptions: s.subscriptions(file),
+		Repeat:        file.Repeat(),
+		Subjects:      file.Rules(),
+		Retention:     s.duration(f.OutboxRetention, "OUTBOX_RETENTION", file.Relay.Retention, 24*time.Hour),
+		Lease:         time.Duration(file.Relay.Lease),
+		FallbackPoll:  time.Duration(file.Relay.FallbackPoll),
+		DrainTimeout:  s.duration(f.ShutdownTimeout, "SHUTDOWN_TIMEOUT", file.Relay.DrainTimeout, 0),
+		Owner:         processName(),
+		Logger:        s.log,
 
 		ConfirmGrace:        time.Duration(file.Relay.ConfirmGrace),
 		PublishAfterStandby: cmp.Or(s.env.or(f.PublishAfterStandby, "PUBLISH_AFTER_STANDBY"), file.Relay.PublishAfterStandby),
@@ -175,7 +177,7 @@ func workerSubjects(file config.File, stream string) []string {
 	}
 	for _, c := range file.StreamConfigs() {
 		if c.Name == stream && c.Retention == jetstream.WorkQueuePolicy {
-			return c.Subjects
+			return streams.Carried(c)
 		}
 	}
 	return nil

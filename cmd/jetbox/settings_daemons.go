@@ -179,10 +179,20 @@ func host() string {
 	return cmp.Or(name, "localhost")
 }
 
+// publishing returns a function that is like relay.Ready, but ignores subscriptions, which report their problems separately.
+func publishing(relay *outbox.Relay) func(context.Context) error {
+	return func(ctx context.Context) error {
+		if err := relay.Ready(ctx); !errors.Is(err, outbox.ErrSubscription) {
+			return err
+		}
+		return nil
+	}
+}
+
 func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Heartbeat {
 	published := telemetry.RateOf(s.metrics, "outbox_published_messages_total", "")
 	trouble := func() error {
-		if err := relay.Ready(context.Background()); !errors.Is(err, outbox.ErrStarting) { // which is no trouble
+		if err := publishing(relay)(context.Background()); !errors.Is(err, outbox.ErrStarting) { // which is no trouble
 			return err
 		}
 		return nil

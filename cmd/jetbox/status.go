@@ -40,6 +40,8 @@ type statusReport struct {
 	Schedules []operator.Repeating    `json:"schedules"` // the first by name; jetbox schedule list shows all
 	HoldUps   []holdups.Holdup        `json:"hold_ups"`
 	Repairs   []operator.Repair       `json:"published_again"` // in the last day: a stream had lost it, or the database had moved
+
+	Subscriptions []outbox.SubscriptionStatus `json:"subscriptions"`
 }
 
 // most is how many messages at work, and how many schedules, status shows.
@@ -109,6 +111,7 @@ func readStatus(ctx context.Context, conn *pgx.Conn, f holdups.Facts) (statusRep
 	r := statusReport{ // no list is null in JSON
 		Outbox: outboxReport{f.Outbox, f.Outbox.OldestPendingAge.Seconds()}, Inbox: []consumerReport{},
 		HoldUps: append([]holdups.Holdup{}, holdups.Find(f)...), Subjects: append([]holdups.SubjectStatus{}, f.Subjects...),
+		Subscriptions: append([]outbox.SubscriptionStatus{}, f.Subscriptions...),
 	}
 	var errs [5]error
 	r.Repairs, errs[0] = operator.ReadRepairs(ctx, conn)
@@ -147,6 +150,7 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 	writeRows(table, "\nCONSUMER\tPROCESSED\tPER SECOND\tRETRYING\tNEXT ATTEMPT\tDEAD LETTERS", r.Inbox, func(c consumerReport) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%d", c.Consumer, count(c.Processed, r.Capped), words.Rate(c.ProcessedPerSecond), c.Retrying, clock(c.NextAttemptAt), c.DeadLetters)
 	})
+	writeRows(table, "\n"+subscriptionsHeader, r.Subscriptions, subscriptionRow)
 	writeRows(table, "\nAT WORK\tSUBJECT\tFOR\tATTEMPT\tWORKER\tPROGRESS", r.AtWork, func(a message.AtWork) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s", a.ID, a.Subject, words.Span(now.Sub(a.Since)), a.Attempt, harmless(a.Worker), harmless(a.Progress()))
 	})

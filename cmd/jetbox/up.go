@@ -48,6 +48,7 @@ func (c upCommand) Run(ctx context.Context, w console) error {
 		own.db, err = c.databaseFlags.config(s.env, "up")
 		s.note(err)
 	}
+	s.relay.OwnBroker = !c.natsFlags.named(s.env)
 	s.checkRelay()
 	s.checkWorker()
 	s.checkPool(own.db)
@@ -98,7 +99,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	work := daemon.Again{Service: worker, Ended: "worker waits for what its handlers need: create it with psql", Logger: s.log, Passes: mayCome}
 	serve := func(ctx context.Context) error {
 		return s.serve(ctx, parts, relay, work, d, s.relayBeat(own.db.ConnConfig, relay), s.workerBeat(own.db.ConnConfig, worker),
-			greeting{relay.Ready, func() { c.printNextSteps(w, s, own) }})
+			greeting{publishing(relay), func() { c.printNextSteps(w, s, own) }})
 	}
 	if own.fleet == nil {
 		return serve(ctx)

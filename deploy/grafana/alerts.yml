@@ -31,6 +31,24 @@ groups:
           description: Run jetbox status. A dead letter may hold up its key, or the limit of the subject is too low for what comes in.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
 
+      - alert: JetboxSubscriptionGap
+        expr: outbox_subscription_gap > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "The subscription to {{ $labels.stream }} has stopped, because events are missing from the stream."
+          description: Run jetbox status. It shows the missing period, and the commands to replay it from the publisher (jetbox replay) or to skip it (jetbox subscription accept-gap).
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+
+      - alert: JetboxSubscriptionBehind
+        expr: outbox_subscription_lag_seconds > 600
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The subscription to {{ $labels.stream }} is {{ $value | humanizeDuration }} behind."
+          description: Run jetbox status. If the subscription falls further behind than the stream's max_age, it loses events.
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+
       - alert: JetboxNoWorker
         expr: absent(jetstream_consumer_num_pending{consumer!=""})
         for: 5m

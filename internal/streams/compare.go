@@ -37,6 +37,9 @@ func (d difference) line(stream string) string {
 func judge(have, want jetstream.StreamConfig) (target jetstream.StreamConfig, edits []difference, err error) {
 	target = merge(have, want)
 	lines := losses(target)
+	if want.SubjectTransform != nil && transform(target) != transform(want) {
+		lines = append(lines, "it already has a subject transform, so it cannot receive the events of a subscription: declare another work queue for them")
+	}
 	for _, d := range compare(have, target) {
 		if d.kind == fixed {
 			lines = append(lines, d.line(have.Name))
@@ -54,6 +57,7 @@ func merge(have, want jetstream.StreamConfig) jetstream.StreamConfig {
 	if len(want.Subjects) > 0 && (asks(want, Subjects) || GivenByRelay(have)) {
 		m.Subjects = want.Subjects
 	}
+	m.SubjectTransform = cmp.Or(have.SubjectTransform, want.SubjectTransform)
 	if asks(want, Retention) {
 		m.Retention = want.Retention
 	}
@@ -81,6 +85,7 @@ func merge(have, want jetstream.StreamConfig) jetstream.StreamConfig {
 func compare(have, need jetstream.StreamConfig) []difference {
 	all := []difference{
 		{changeable, "subjects", subjects(have), subjects(need), "--subjects=" + strings.Join(need.Subjects, ",")},
+		{changeable, "subject_transform", transform(have), transform(need), transformFlags(need)},
 		{retentionKind(have, need), "retention", retention(have), retention(need), "--retention=" + retention(need)},
 		{fixed, "storage", storage(have), storage(need), ""},
 		{changeable, "replicas", fmt.Sprint(have.Replicas), fmt.Sprint(need.Replicas), fmt.Sprintf("--replicas=%d", need.Replicas)},

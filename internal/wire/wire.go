@@ -93,7 +93,12 @@ func parseID(s string) uuid.UUID {
 	if id, err := uuid.Parse(s); err == nil && id.String() == s {
 		return id
 	}
-	return uuid.NewHash(sha256.New(), foreign, []byte(s), 8) // Postgres has no SHA-1
+	return NameID(s)
+}
+
+// NameID returns the name-based UUID of a text. It contains no time.
+func NameID(name string) uuid.UUID {
+	return uuid.NewHash(sha256.New(), foreign, []byte(name), 8) // Postgres has no SHA-1
 }
 
 // Reserved reports whether a header belongs to jetbox or the broker, which acts on some: Nats-Rollup empties a stream.

@@ -77,8 +77,8 @@ func (f File) checkWorkerSubjects(m *mistakes, file string) {
 	i := slices.IndexFunc(declared, func(s jetstream.StreamConfig) bool { return f.Worker.Stream == "" || s.Name == f.Worker.Stream })
 	held := func(at, what, subject string) {
 		if i >= 0 && len(f.Databases) == 0 {
-			s := declared[i]
-			m.of(at, what)(!streams.Overlap(s.Subjects, []string{subject}), "stream %s takes only %s: correct one of them", s.Name, strings.Join(s.Subjects, ", "))
+			name, carried := declared[i].Name, streams.Carried(declared[i])
+			m.of(at, what)(!streams.Overlap(carried, []string{subject}), "stream %s takes only %s: correct one of them", name, strings.Join(carried, ", "))
 		}
 	}
 	for _, h := range f.Worker.Handlers {

@@ -19,12 +19,13 @@ import (
 
 // File is jetbox.yaml. The zero value is a file that says nothing. docs/reference.md says what each key means.
 type File struct {
-	Streams   []Stream   `yaml:"streams"`
-	Relay     Relay      `yaml:"relay"`
-	Schedules []Schedule `yaml:"schedules"`
-	Subjects  []Subject  `yaml:"subjects"`
-	Worker    Worker     `yaml:"worker"`
-	Databases []Database `yaml:"databases"` // with them, the file has no streams, schedules and subjects of its own
+	Streams       []Stream       `yaml:"streams"`
+	Subscriptions []Subscription `yaml:"subscriptions"`
+	Relay         Relay          `yaml:"relay"`
+	Schedules     []Schedule     `yaml:"schedules"`
+	Subjects      []Subject      `yaml:"subjects"`
+	Worker        Worker         `yaml:"worker"`
+	Databases     []Database     `yaml:"databases"` // with them, the file has no streams, schedules and subjects of its own
 }
 
 // Relay is the section relay.

@@ -12,10 +12,11 @@ import (
 // Database is one entry of the section databases: an outbox with its own streams. Its URL is a secret, and not here.
 type Database struct {
 	place
-	Name      string     `yaml:"name"`
-	Streams   []Stream   `yaml:"streams"`
-	Schedules []Schedule `yaml:"schedules"`
-	Subjects  []Subject  `yaml:"subjects"`
+	Name          string         `yaml:"name"`
+	Streams       []Stream       `yaml:"streams"`
+	Subscriptions []Subscription `yaml:"subscriptions"`
+	Schedules     []Schedule     `yaml:"schedules"`
+	Subjects      []Subject      `yaml:"subjects"`
 }
 
 // databaseName makes a name that is also part of a variable's.
@@ -37,14 +38,14 @@ func (f File) For(name string) (File, error) {
 }
 
 func (f File) with(d Database) File {
-	f.Databases, f.Streams, f.Schedules, f.Subjects = nil, d.Streams, d.Schedules, d.Subjects
+	f.Databases, f.Streams, f.Schedules, f.Subjects, f.Subscriptions = nil, d.Streams, d.Schedules, d.Subjects, d.Subscriptions
 	return f
 }
 
 func (f File) checkDatabases(m *mistakes) {
 	for i, d := range f.Databases {
 		wrong := m.of(d.at, "database "+d.Name)
-		wrong(i == 0 && len(f.Streams)+len(f.Schedules)+len(f.Subjects) > 0,
+		wrong(i == 0 && len(f.Streams)+len(f.Schedules)+len(f.Subjects)+len(f.Subscriptions) > 0,
 			"with databases, each entry has its own streams, schedules and subjects: move them there")
 		wrong(!databaseName.MatchString(d.Name), "the name needs 1 to 40 of small letters, digits and dash, and begins with a letter")
 		for _, other := range f.Databases[:i] {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -25,6 +26,9 @@ func (f File) checkOutbox(m *mistakes) {
 	for _, s := range f.Streams {
 		s.check(of(s.at, "stream "+s.Name, "the name is taken by an earlier one"))
 	}
+	for _, s := range f.Subscriptions {
+		s.check(of(s.at, "subscription to "+s.Stream, "an earlier entry has the same stream: list all subjects in one"))
+	}
 	for _, s := range f.Schedules {
 		wrong := of(s.at, "schedule "+s.Name, "the name is taken by an earlier one")
 		s.check(wrong)
@@ -41,7 +45,7 @@ func (f File) checkOutbox(m *mistakes) {
 // taking is how many streams take messages on subject, which may have wildcards.
 func (f File) taking(subject string) (n int) {
 	for _, s := range f.StreamConfigs() {
-		if streams.Overlap(s.Subjects, []string{subject}) {
+		if streams.Overlap(streams.Carried(s), []string{subject}) {
 			n++
 		}
 	}
@@ -50,12 +54,16 @@ func (f File) taking(subject string) (n int) {
 
 // StreamConfigs returns the streams to have, which is JOBS when the file names none.
 func (f File) StreamConfigs() []jetstream.StreamConfig {
-	if len(f.Streams) == 0 {
-		return []jetstream.StreamConfig{streams.Default()}
+	list := []jetstream.StreamConfig{streams.Default()}
+	if len(f.Streams) > 0 {
+		list = nil
 	}
-	list := make([]jetstream.StreamConfig, len(f.Streams))
-	for i, s := range f.Streams {
-		list[i] = s.config()
+	for _, s := range f.Streams {
+		list = append(list, s.config())
+	}
+	for _, s := range f.Subscriptions {
+		i := max(0, slices.IndexFunc(list, func(c jetstream.StreamConfig) bool { return c.Name == f.Worker.Stream }))
+		list[i] = streams.Importing(list[i], s.Subjects)
 	}
 	return list
 }

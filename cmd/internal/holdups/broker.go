@@ -41,14 +41,14 @@ func readPast(ctx context.Context, js jetstream.JetStream, names []string) (list
 func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.StreamConfig) (Stream, error) {
 	s, err := js.Stream(ctx, want.Name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		return Stream{Name: want.Name, Subjects: want.Subjects, Gone: true}, nil
+		return Stream{Name: want.Name, Subjects: streams.Carried(want), Gone: true}, nil
 	}
 	if err != nil {
 		return Stream{}, err
 	}
 	info := s.CachedInfo()
 	found := Stream{
-		Name: want.Name, Subjects: want.Subjects, Full: full(info), Messages: int64(info.State.Msgs), Replicas: max(1, info.Config.Replicas),
+		Name: want.Name, Subjects: streams.Carried(want), Full: full(info), Messages: int64(info.State.Msgs), Replicas: max(1, info.Config.Replicas),
 	}
 	// Of a work queue each message that is there waits. Other streams keep those that are done.
 	if info.Config.Retention == jetstream.WorkQueuePolicy && info.State.Msgs > 0 {
@@ -59,6 +59,9 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 	found.has = info.Config.Subjects
 	consumers := s.ListConsumers(ctx)
 	for c := range consumers.Info() {
+		if c.Config.Metadata[streams.SubscriberKey] != "" { // it belongs to another service
+			continue
+		}
 		found.Consumers = append(found.Consumers, Consumer{
 			Stream: c.Stream, Name: c.Name, Subjects: streams.Filters(c.Config),
 			Waiting: int64(c.NumPending), InHand: int64(c.NumAckPending),
@@ -71,7 +74,10 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 	if err := consumers.Err(); err != nil {
 		return found, err
 	}
-	if len(found.Consumers) < info.State.Consumers { // one without a leader is not in the list
+	if len(found.Consumers) < info.State.Consumers { // a subscriber, or a consumer without a leader, may take the other subjects
+		return found, nil
+	}
+	if len(found.Consumers) == 0 && info.Config.Retention == jetstream.LimitsPolicy { // its subscribers may come later
 		return found, nil
 	}
 	found.Untaken, err = untaken(ctx, s, info, found.Consumers)

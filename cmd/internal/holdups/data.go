@@ -75,6 +75,9 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	if f.Subjects, err = ReadSubjects(ctx, conn); err != nil {
 		return f, err
 	}
+	if f.Subscriptions, err = outbox.ReadSubscriptions(ctx, conn); err != nil {
+		return f, err
+	}
 	var b pgx.Batch
 	b.Queue(countsSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.At, &f.Enqueued, &f.Done, &f.Dead) })
 	b.Queue(readOnlySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Standby, &f.ReadOnly) })
@@ -85,6 +88,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(transactionsSQL, oldTransaction).Query(into(&f.Transactions))
 	b.Queue(locksSQL).Query(into(&f.Locks))
 	b.Queue(heldKeysSQL).Query(into(&f.Held))
+	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))
 	b.Queue(pausesSQL).Query(into(&f.Pauses))
 	b.Queue(minutesSQL).Query(into(&f.Minutes))
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {

@@ -21,26 +21,28 @@ import (
 
 // Facts are what Postgres and NATS say at one moment.
 type Facts struct {
-	At           time.Time // by the database's clock
-	Outbox       outbox.Status
-	Retrying     int64 // messages that will be tried again
-	MoreRetrying bool  // there are more than were counted
-	Dead         int64 // dead letters; above DeadCap there are more than were counted
-	Failing      []Failing
-	Transactions []Transaction
-	Locks        []Lock
-	Overdue      []Overdue
-	Subjects     []SubjectStatus // those with a rule
-	Held         []HeldKeys
-	Died         []deadletter.Group // letters of the last day
-	Busy         []string           // consumers with messages that are at work, or that have failed a moment ago
-	Pauses       []Pause
-	Daemons      []daemon.Alive
-	Minutes      []Minute // of the last hour, oldest first
-	Standby      bool     // these are the facts of a standby
-	ReadOnly     string   // the statement that ends it; empty if sessions can write
-	Enqueued     int64    // rows that the outbox ever took, those rolled back included
-	Done         int64    // rows that the inbox took since statistics began
+	At            time.Time // by the database's clock
+	Outbox        outbox.Status
+	Retrying      int64 // messages that will be tried again
+	MoreRetrying  bool  // there are more than were counted
+	Dead          int64 // dead letters; above DeadCap there are more than were counted
+	Failing       []Failing
+	Transactions  []Transaction
+	Locks         []Lock
+	Overdue       []Overdue
+	Subjects      []SubjectStatus // those with a rule
+	Held          []HeldKeys
+	Subscriptions []outbox.SubscriptionStatus
+	Unconsumed    []Unconsumed
+	Died          []deadletter.Group // letters of the last day
+	Busy          []string           // consumers with messages that are at work, or that have failed a moment ago
+	Pauses        []Pause
+	Daemons       []daemon.Alive
+	Minutes       []Minute // of the last hour, oldest first
+	Standby       bool     // these are the facts of a standby
+	ReadOnly      string   // the statement that ends it; empty if sessions can write
+	Enqueued      int64    // rows that the outbox ever took, those rolled back included
+	Done          int64    // rows that the inbox took since statistics began
 
 	// A Watcher knows how fast these grow.
 	EnqueuedPerSecond, PublishedPerSecond, DonePerSecond float64

@@ -60,6 +60,10 @@ const (
 	RelayTrouble   = "relay_trouble"
 	Growing        = "growing"
 	Behind         = "behind"
+
+	SubscriptionGap     = "subscription_gap"
+	SubscriptionStopped = "subscription_stopped"
+	RuleWithoutConsumer = "rule_without_consumer"
 )
 
 // The advice that forEmbedded replaces.
@@ -72,7 +76,7 @@ const (
 
 // Find returns what holds messages up, the worst first.
 func Find(f Facts) []Holdup {
-	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.workers(), f.untaken(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.growth(), f.behind(), f.standIns())
+	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.untaken(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.growth(), f.behind(), f.standIns())
 	if f.Embedded {
 		for i, h := range list {
 			list[i] = forEmbedded(h)

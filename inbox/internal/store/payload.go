@@ -13,7 +13,7 @@ import (
 )
 
 // ErrNoPayload is also for a message that has ended: the next look into the inbox finds that out.
-var ErrNoPayload = errors.New("its large payload is not in this database: a worker has to use the database in which the message was sent")
+var ErrNoPayload = errors.New("its large payload is not in this database: payloads above 900,000 bytes stay in the database in which the message was sent, and only its workers can read them")
 
 const payloadSQL = `
 SELECT coalesce(payload_bytes, convert_to(payload::text, 'UTF8')),

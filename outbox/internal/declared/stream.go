@@ -33,10 +33,10 @@ func New(configs []jetstream.StreamConfig) []*Stream {
 	list := make([]*Stream, len(configs))
 	var others []string
 	for i, cfg := range configs {
-		list[i] = &Stream{Config: cfg, Takes: streams.Pattern(cfg.Subjects), Turned: make(chan []records.Row, 1)}
+		list[i] = &Stream{Config: cfg, Takes: streams.Pattern(streams.Carried(cfg)), Turned: make(chan []records.Row, 1)}
 		list[i].Generation.Store(-1)
 		if i > 0 {
-			others = append(others, cfg.Subjects...)
+			others = append(others, streams.Carried(cfg)...)
 		}
 	}
 	list[0].Takes = "" // all

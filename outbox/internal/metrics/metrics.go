@@ -22,6 +22,8 @@ type Relay struct {
 	pending   prometheus.Gauge
 	oldest    prometheus.Gauge
 	Waiting   *prometheus.GaugeVec
+
+	subscriptions subscriptions
 }
 
 // New returns instruments that no registry has yet.
@@ -59,6 +61,7 @@ func New() *Relay {
 			Help: "Messages that are due and wait for their turn, because of order, a limit or a unique key. " +
 				"subject is the pattern of the rule, and empty for unique keys. At most 100,000 of each are counted, and none in a pause.",
 		}, []string{"subject"}),
+		subscriptions: newSubscriptions(),
 	}
 }
 
@@ -69,6 +72,7 @@ func (m *Relay) Register(reg prometheus.Registerer) error {
 	}
 	for _, c := range []prometheus.Collector{
 		m.Active, m.Published, m.Dead, m.Failures, m.Duration, m.Size, m.polls, m.wakeups, m.Rewinds, m.Resent, m.pending, m.oldest, m.Waiting,
+		m.subscriptions.imported, m.subscriptions.lag, m.subscriptions.lagAge, m.subscriptions.hasGap,
 	} {
 		if err := reg.Register(c); err != nil {
 			return fmt.Errorf("outbox: register metrics: %w", err)

@@ -43,7 +43,7 @@ func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to j
 		return err
 	}
 	interest := streams.NewInterest(to)
-	for _, subject := range to.CachedInfo().Config.Subjects {
+	for _, subject := range streams.Carried(to.CachedInfo().Config) {
 		left, err := from.Info(ctx, jetstream.WithSubjectFilter(subject))
 		if err != nil {
 			return err
@@ -63,7 +63,7 @@ func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to j
 		if err := allHaveCome(ctx, from, to, subject); err != nil {
 			return err
 		}
-		if err := o.move(ctx, db, left, to.CachedInfo().Config.Name, subject); err != nil {
+		if err := o.move(ctx, db, left, to.CachedInfo().Config, subject); err != nil {
 			return err
 		}
 	}

@@ -28,14 +28,14 @@ type move struct {
 	js      jetstream.JetStream
 	from    jetstream.Stream
 	old     *jetstream.StreamInfo // of from
-	to      string
+	to      jetstream.StreamConfig
 	subject string
 	kept    *kept
 	refused []error // by the new stream, for good: these messages stay
 }
 
 // move moves the messages of subject from the stream old to another one.
-func (o *Owner) move(ctx context.Context, db database.DB, old *jetstream.StreamInfo, to, subject string) error {
+func (o *Owner) move(ctx context.Context, db database.DB, old *jetstream.StreamInfo, to jetstream.StreamConfig, subject string) error {
 	from, err := o.JS.Stream(ctx, old.Config.Name)
 	if err != nil {
 		return err
@@ -46,11 +46,11 @@ func (o *Owner) move(ctx context.Context, db database.DB, old *jetstream.StreamI
 	if m.kept, err = readKept(ctx, db, old); err != nil {
 		return err
 	}
-	o.Busy(to, fmt.Errorf("the messages of %s are on their way from stream %s", subject, old.Config.Name))
+	o.Busy(to.Name, fmt.Errorf("the messages of %s are on their way from stream %s", subject, old.Config.Name))
 	total, err := m.all(ctx)
 	if total > 0 {
 		o.Log.LogAttrs(ctx, slog.LevelInfo, "messages were moved to the stream that has their subject now",
-			slog.String("subject", subject), slog.String("from", old.Config.Name), slog.String("to", to), slog.Int("messages", total))
+			slog.String("subject", subject), slog.String("from", old.Config.Name), slog.String("to", to.Name), slog.Int("messages", total))
 	}
 	return errors.Join(err, errors.Join(m.refused...))
 }
@@ -110,7 +110,9 @@ func (m *move) publish(ctx context.Context, list []*jetstream.RawStreamMsg) (tak
 func (m *move) tryPublish(ctx context.Context, list []*jetstream.RawStreamMsg) (taken []*jetstream.RawStreamMsg, refused []error, err error) {
 	acks := make([]jetstream.PubAckFuture, len(list))
 	for i, one := range list {
-		if acks[i], err = m.js.PublishMsgAsync(moved(one, m.old), jetstream.WithExpectStream(m.to)); err != nil {
+		again := moved(one, m.old)
+		again.Subject = streams.Address(m.to, one.Subject)
+		if acks[i], err = m.js.PublishMsgAsync(again, jetstream.WithExpectStream(m.to.Name)); err != nil {
 			return nil, nil, err
 		}
 	}

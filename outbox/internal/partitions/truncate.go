@@ -86,6 +86,11 @@ FROM jetbox.relay_position p`
 	lateSQL      = `
 SELECT EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax($1::text::pg_snapshot))
 	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip($1::text::pg_snapshot))))`
+	// truncatedSQL finds the newest batch with rows up to id $1: the last one that ends there, or the one that extends beyond it.
+	truncatedSQL = `
+UPDATE jetbox.relay_stream s SET truncated_until = greatest(s.truncated_until,
+	(SELECT b.published_at FROM jetbox.relay_batch b WHERE b.stream = s.name AND b.last_id <= $1 ORDER BY b.last_id DESC LIMIT 1),
+	(SELECT CASE WHEN b.first_id <= $1 THEN b.published_at END FROM jetbox.relay_batch b WHERE b.stream = s.name AND b.last_id > $1 ORDER BY b.last_id LIMIT 1))`
 	truncateSQL = `TRUNCATE jetbox.outbox_%d`
 	copyOutSQL  = `COPY (SELECT * FROM jetbox.outbox_%d WHERE xid = ANY ('{%s}'::xid8[]) AND id = ANY ('{%s}'::bigint[]) ORDER BY id) TO STDOUT (FORMAT binary)`
 	// TRUNCATE is not MVCC-safe: a transaction with an older snapshot, such as a dump, sees neither the old rows nor rows that
@@ -136,6 +141,9 @@ func (r *Keeper) truncate(ctx context.Context, s *scan) (truncated bool, err err
 		}
 		if late {
 			return nil
+		}
+		if err := database.Exec(ctx, tx, "record how far the outbox is truncated", truncatedSQL, LastID(s.lap)); err != nil {
+			return err
 		}
 		err = replaceRows(ctx, tx, child, rows)
 		truncated = err == nil

@@ -23,8 +23,8 @@ func (p *Publisher) Encode(b *records.Batch) error {
 		headers, err := r.Check()
 		var m *nats.Msg
 		if err == nil {
-			covered := streams.AnyCovers(p.subjects, r.Subject)
-			if !covered && p.putOff(b, r) || p.hold(b, r) {
+			address := streams.Address(p.stream, r.Subject)
+			if address == "" && p.putOff(b, r) || p.hold(b, r) {
 				continue
 			}
 			taken, unknown := p.cfg.Interest.Takes(r.Subject)
@@ -32,10 +32,13 @@ func (p *Publisher) Encode(b *records.Batch) error {
 				return unknown
 			}
 			m = r.Message(p.cfg.Generation, headers)
+			if m.Subject = address; address == "" { // putOff may have reloaded the stream's subjects
+				m.Subject = streams.Address(p.stream, r.Subject)
+			}
 			if err := p.checkLimit(m); err != nil {
 				return err
 			}
-			err = p.check(m, covered || streams.AnyCovers(p.subjects, r.Subject), taken) // putOff may have looked anew
+			err = p.check(m, taken)
 		}
 		if err != nil {
 			reject(b, r, err)
@@ -48,12 +51,12 @@ func (p *Publisher) Encode(b *records.Batch) error {
 
 var errUntaken = errors.New("no declared stream takes this subject: declare one in jetbox.yaml")
 
-// check returns why the stream cannot take m.
-func (p *Publisher) check(m *nats.Msg, covered, taken bool) error {
+// check returns why the stream cannot take m, whose subject is empty if the stream does not carry it.
+func (p *Publisher) check(m *nats.Msg, taken bool) error {
 	switch {
 	case int64(m.Size()) > p.cfg.MaxPayload:
 		return fmt.Errorf("body and headers exceed the server's max_payload of %d bytes", p.cfg.MaxPayload)
-	case !covered:
+	case m.Subject == "":
 		return errUntaken
 	case !taken:
 		return fmt.Errorf("stream %s keeps messages only for consumers, and none takes this subject: start its worker, then redrive", p.cfg.Stream.Config.Name)
@@ -87,7 +90,7 @@ const lookAgainAfter = 30 * time.Second
 // A stream that another program has made may take fewer subjects than the relay has for it. A message on one of the
 // others waits in jetbox.scheduled, and is tried again every minute: somebody may give the stream its subject.
 func (p *Publisher) putOff(b *records.Batch, r *records.Row) bool {
-	if r.Turn != "" || !streams.AnyCovers(p.cfg.Stream.Config.Subjects, r.Subject) {
+	if r.Turn != "" || streams.Address(p.cfg.Stream.Config, r.Subject) == "" {
 		return false
 	}
 	if time.Since(p.looked) > lookAgainAfter {
@@ -95,9 +98,9 @@ func (p *Publisher) putOff(b *records.Batch, r *records.Row) bool {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
 		if info, err := p.cfg.To.Info(ctx); err == nil { // else r waits for the next look
-			p.subjects = info.Config.Subjects
+			p.stream = info.Config
 		}
-		if streams.AnyCovers(p.subjects, r.Subject) {
+		if streams.Address(p.stream, r.Subject) != "" {
 			return false
 		}
 	}

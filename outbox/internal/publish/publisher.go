@@ -47,16 +47,15 @@ type Route interface {
 
 // Publisher stores batches in one stream.
 type Publisher struct {
-	cfg      Config
-	subjects []string  // that the stream takes
-	looked   time.Time // at subjects
-	state    records.State
+	cfg    Config
+	stream jetstream.StreamConfig // as NATS has it
+	looked time.Time              // at stream
+	state  records.State
 
 	limitAsked time.Time // when the server has last told its max_payload
 
-	publishing      sync.Mutex     // of a batch, or of messages that go ahead of it
-	subjectsAtStart []string       // that the stream took when the publisher was made
-	turned          map[int64]bool // rows with a turn that were published since there is a backlog
+	publishing sync.Mutex     // of a batch, or of messages that go ahead of it
+	turned     map[int64]bool // rows with a turn that were published since there is a backlog
 }
 
 // Error reports messages that the broker has refused or not acknowledged.
@@ -72,7 +71,7 @@ func (e *Error) Unwrap() error { return e.Err }
 // New returns a publisher for which all of cfg is known.
 func New(cfg Config) *Publisher {
 	return &Publisher{
-		cfg: cfg, subjects: cfg.Info.Config.Subjects, subjectsAtStart: cfg.Info.Config.Subjects, looked: time.Now(),
+		cfg: cfg, stream: cfg.Info.Config, looked: time.Now(),
 		state: records.State{Created: streams.Incarnation(cfg.Info), LastSeq: cfg.Info.State.LastSeq}, turned: map[int64]bool{},
 	}
 }
@@ -144,7 +143,9 @@ func (p *Publisher) PublishTurns(ctx context.Context, turns []records.Row) error
 		if err != nil { // its own batch says so
 			continue
 		}
-		if m := r.Message(p.cfg.Generation, headers); p.check(m, streams.AnyCovers(p.subjectsAtStart, r.Subject), true) == nil { // a work queue needs no consumer
+		m := r.Message(p.cfg.Generation, headers)
+		m.Subject = streams.Address(p.cfg.Info.Config, r.Subject)
+		if p.check(m, true) == nil { // a work queue needs no consumer
 			b.Msgs, b.From = append(b.Msgs, m), append(b.From, r)
 		}
 	}

@@ -258,7 +258,7 @@ func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n
 	if len(takes) == 0 {
 		takes = []string{">"}
 	}
-	has := streams.Pattern(s.stream.Config.Subjects)
+	has := streams.Pattern(streams.Carried(s.stream.Config))
 	if s.had != nil {
 		has = *s.had
 	}

@@ -1,0 +1,54 @@
+package config
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jetboxhq/jetbox/cmd/internal/typed"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+// Subscription is one entry of the section subscriptions: another service's stream, whose events this database imports.
+type Subscription struct {
+	place
+	Stream   string   `yaml:"stream"`
+	Subjects []string `yaml:"subjects"`
+	Start    string   `yaml:"start"` // beginning, now or a time
+	NATS     string   `yaml:"nats"`  // the prefix of the variables that name another NATS server
+}
+
+func (s Subscription) check(wrong note) {
+	wrong(!streamName.MatchString(s.Stream), "stream %q: need 1 to 100 of letters, digits, dash and underscore", s.Stream)
+	wrong(len(s.Subjects) == 0, "subjects: need at least one, such as orders.>")
+	for _, subject := range s.Subjects {
+		wrong(!streamSubject.MatchString(subject), "subjects: %q is not a subject such as orders.changed or orders.>", subject)
+	}
+	_, err := s.Config()
+	wrong(err != nil, "start: %w", err)
+	wrong(s.NATS != "" && !databaseName.MatchString(s.NATS),
+		"nats: need a name of small letters, digits and dashes, not a URL: with nats: shared, the URL is in the variable SHARED_NATS_URL")
+}
+
+// Config returns the subscription for the relay, without its target stream and its server.
+func (s Subscription) Config() (c outbox.Subscription, err error) {
+	c = outbox.Subscription{Stream: s.Stream, Subjects: s.Subjects}
+	switch strings.ToLower(s.Start) {
+	case "", "beginning":
+	case "now":
+		c.StartNow = true
+	default:
+		if c.StartAt, err = typed.Time(s.Start, time.UTC); err != nil {
+			return c, fmt.Errorf("%q is not beginning, now or a time such as 2026-11-22T10:00:00Z", s.Start)
+		}
+		if c.StartAt.After(time.Now()) {
+			return c, fmt.Errorf("%s is in the future: write now, or an earlier time", s.Start)
+		}
+	}
+	return c, nil
+}
+
+// VariablePrefix returns what precedes NATS_URL and the other NATS variables for this subscription's server.
+func (s Subscription) VariablePrefix() string {
+	return strings.ToUpper(strings.ReplaceAll(s.NATS, "-", "_")) + "_"
+}

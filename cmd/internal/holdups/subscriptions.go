@@ -1,0 +1,51 @@
+package holdups
+
+import (
+	"strings"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+func (f Facts) subscriptions() (list []Holdup) {
+	for _, s := range f.Subscriptions {
+		what := "The subscription to stream " + s.Stream + " has stopped."
+		switch s.State() {
+		case "gap":
+			gap := streams.Gap{Stream: s.Stream, From: *s.GapFrom, Until: *s.GapUntil}
+			list = append(list, Holdup{
+				Level: Stopped, Check: SubscriptionGap, Stream: s.Stream, What: what,
+				Why:  "The events published " + gap.Period() + " are missing from the stream.",
+				Next: "If the publisher's outbox still has them, run `" + gap.ReplayCommand() + "` in its database. To continue without them, run", Command: gap.AcceptCommand(),
+			})
+		case "stopped":
+			list = append(list, Holdup{
+				Level: Stopped, Check: SubscriptionStopped, Stream: s.Stream, What: what,
+				Why: "The relay reports: " + strings.ReplaceAll(s.Problem, "\n", "; ") + ".", Next: "Fix the cause, and the subscription continues by itself",
+			})
+		}
+	}
+	return list
+}
+
+// Unconsumed is a rule whose messages can never finish, because no consumer with an inbox in this database receives them.
+type Unconsumed struct {
+	Pattern, Subject string
+}
+
+// unconsumedSQL examines one published message of each rule. Work queues are left to the checks for missing workers.
+const unconsumedSQL = `
+SELECT s.pattern, w.subject FROM jetbox.subject s CROSS JOIN LATERAL (
+	SELECT w.subject FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at < now() - $1::interval LIMIT 1) w
+WHERE EXISTS (SELECT FROM jetbox.relay_stream r WHERE NOT r.queue AND w.subject ~ r.takes) AND NOT EXISTS (SELECT FROM jetbox.readers(w.subject))
+LIMIT 5`
+
+func (f Facts) unconsumed() (list []Holdup) {
+	for _, u := range f.Unconsumed {
+		list = append(list, Holdup{
+			Level: Stopped, Check: RuleWithoutConsumer, Subject: u.Subject, What: "The rule for " + u.Pattern + " is blocking messages.",
+			Why:  "It publishes further messages only when earlier ones are in this database's inbox, but no worker of this database consumes " + u.Subject + ".",
+			Next: "Start such a worker. If the messages are for other services, move the rule to their jetbox.yaml, and use subscriptions there",
+		})
+	}
+	return list
+}

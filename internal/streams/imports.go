@@ -1,0 +1,65 @@
+package streams
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// A subscriber's work queue carries imported events under their original subjects, such as orders.changed. On a shared NATS it
+// cannot listen on these subjects, because the publisher's stream does. So the relay publishes the events under an alias, and a
+// subject transform of the work queue removes the alias's prefix before the message is stored.
+
+func aliasPrefix(stream string) string { return "jetbox.imported." + stream + "." }
+
+// Importing returns c with aliases for the given subjects, except those that it already carries.
+func Importing(c jetstream.StreamConfig, subjects []string) jetstream.StreamConfig {
+	prefix := aliasPrefix(c.Name)
+	for _, s := range subjects {
+		if AnyCovers(Carried(c), s) {
+			continue
+		}
+		narrower := func(have string) bool { return Covers(prefix+s, have) } // NATS refuses subjects that overlap
+		c.Subjects = append(slices.DeleteFunc(slices.Clone(c.Subjects), narrower), prefix+s)
+		c.SubjectTransform = &jetstream.SubjectTransformConfig{Source: prefix + ">", Destination: ">"}
+	}
+	return c
+}
+
+// Carried returns the subjects under which a stream stores messages: its subjects, with aliases replaced by the originals.
+func Carried(c jetstream.StreamConfig) []string {
+	subjects := make([]string, len(c.Subjects))
+	for i, s := range c.Subjects {
+		subjects[i] = strings.TrimPrefix(s, aliasPrefix(c.Name))
+	}
+	return subjects
+}
+
+// Address returns the subject to publish to so that c stores a message under subject. It returns "" if c does not carry the subject.
+func Address(c jetstream.StreamConfig, subject string) string {
+	if AnyCovers(c.Subjects, subject) {
+		return subject
+	}
+	if alias := aliasPrefix(c.Name) + subject; AnyCovers(c.Subjects, alias) {
+		return alias
+	}
+	return ""
+}
+
+// SubscriberKey is the metadata key that marks the temporary consumer of a subscription.
+const SubscriberKey = "jetbox-subscription"
+
+func transform(c jetstream.StreamConfig) string {
+	if c.SubjectTransform == nil {
+		return "none"
+	}
+	return c.SubjectTransform.Source + " to " + c.SubjectTransform.Destination
+}
+
+func transformFlags(c jetstream.StreamConfig) string {
+	if c.SubjectTransform == nil {
+		return "--no-transform"
+	}
+	return "--transform-source='" + c.SubjectTransform.Source + "' --transform-destination='" + c.SubjectTransform.Destination + "'"
+}

@@ -1,0 +1,71 @@
+package metrics
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// subscriptions are the instruments of all subscriptions, by stream.
+type subscriptions struct {
+	imported            *prometheus.CounterVec
+	lag, lagAge, hasGap *prometheus.GaugeVec
+}
+
+func newSubscriptions() subscriptions {
+	labels := []string{"stream"}
+	gauge := func(name, help string) *prometheus.GaugeVec {
+		return prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: name, Help: help}, labels)
+	}
+	return subscriptions{
+		imported: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "outbox_subscription_events_total", Help: "Events that a subscription has read for its subjects, including duplicates.",
+		}, labels),
+		lag:    gauge("outbox_subscription_lag_messages", "Messages of the stream that the subscription has not read yet. Only the leader reports this."),
+		lagAge: gauge("outbox_subscription_lag_seconds", "How far the subscription is behind its stream. It also grows while the subscription is stopped."),
+		hasGap: gauge("outbox_subscription_gap", "1 while a subscription is stopped because events are missing from its stream."),
+	}
+}
+
+// Subscription has the instruments of one subscription.
+type Subscription struct {
+	relay  *Relay
+	stream string
+}
+
+// Subscription returns the instruments of the subscription to stream.
+func (m *Relay) Subscription(stream string) Subscription { return Subscription{m, stream} }
+
+// Imported counts events, and notes that lag messages follow the one that was stored at the given time.
+func (s Subscription) Imported(events int, lag uint64, stored *time.Time) {
+	m, age := s.relay.subscriptions, 0.0
+	if lag > 0 && stored != nil {
+		age = max(0, time.Since(*stored).Seconds())
+	}
+	m.imported.WithLabelValues(s.stream).Add(float64(events))
+	m.lag.WithLabelValues(s.stream).Set(float64(lag))
+	m.lagAge.WithLabelValues(s.stream).Set(age)
+	m.hasGap.WithLabelValues(s.stream).Set(0)
+}
+
+// Rejected counts an event that has become a dead letter.
+func (s Subscription) Rejected() { s.relay.Dead.Inc() }
+
+// Stopped notes that the subscription has not been up to date since the given time.
+func (s Subscription) Stopped(gap bool, since time.Time) {
+	m := s.relay.subscriptions
+	if since.Unix() > 0 { // otherwise it has never found its stream
+		m.lagAge.WithLabelValues(s.stream).Set(max(0, time.Since(since).Seconds()))
+	}
+	if gap {
+		m.hasGap.WithLabelValues(s.stream).Set(1)
+	}
+}
+
+// Remove removes the gauges when the relay is no longer the leader.
+func (s Subscription) Remove() {
+	m := s.relay.subscriptions
+	for _, gauge := range []*prometheus.GaugeVec{m.lag, m.lagAge, m.hasGap} {
+		gauge.DeleteLabelValues(s.stream)
+	}
+}

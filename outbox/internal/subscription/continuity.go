@@ -1,0 +1,132 @@
+package subscription
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// replayGrace is how long a publisher may take to start its replay after it has recreated its stream.
+const replayGrace = 10 * time.Second
+
+var errReplaced = errors.New("the stream was recreated a moment ago, and its publisher has not started to replay events yet")
+
+// locate moves the position to where reading can continue without losing an event, or returns a *streams.Gap.
+func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
+	if im.at.Incarnation == 0 {
+		if err := im.begin(ctx, stream); err != nil {
+			return err
+		}
+	}
+	b, err := im.findBreak(ctx, stream)
+	if err != nil || b == nil {
+		return err
+	}
+	info, next := stream.CachedInfo(), im.at
+	next.Incarnation, next.StoredAt = streams.Incarnation(info).UnixNano(), nil
+	log := im.Log.With(slog.Time("complete_until", im.at.CompleteUntil))
+	switch replay := im.coveringReplay(info, b); {
+	case replay != nil:
+		next.Sequence = replay.Sequence - 1
+		log.LogAttrs(ctx, slog.LevelInfo, "the stream has lost messages, and the subscription continues with the publisher's replay")
+	case im.at.GapAccepted:
+		next.Sequence = b.resumeAfter
+		if !im.at.gapUntil.IsZero() {
+			log.LogAttrs(ctx, slog.LevelWarn, "the subscription skips the missing events, because an operator has accepted the gap")
+		}
+	case b.replaced && info.TimeStamp.Sub(info.Created) < replayGrace:
+		return errReplaced
+	default:
+		return &streams.Gap{Stream: im.Stream, From: im.at.CompleteUntil, Until: b.until}
+	}
+	return im.move(ctx, next)
+}
+
+// begin sets the first position of a new subscription.
+func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err error) {
+	info, next := stream.CachedInfo(), im.at
+	next.Incarnation, next.CompleteUntil = streams.Incarnation(info).UnixNano(), im.StartAt
+	if im.StartNow { // the stream may not have existed when the subscription was first declared
+		next.CompleteUntil = im.at.createdAt
+	}
+	switch state := info.State; {
+	case next.CompleteUntil.IsZero(): // the beginning is whatever the stream has when reading starts
+		next.CompleteUntil, next.GapAccepted = info.Created, true
+	case state.FirstSeq > 1 && next.CompleteUntil.Before(firstTime(info)) && !im.StartNow: // position 0 makes findBreak report the gap
+	default:
+		if next.Sequence, err = sequenceBefore(ctx, stream, next.CompleteUntil); err != nil {
+			return err
+		}
+	}
+	return im.move(ctx, next)
+}
+
+// firstTime returns the time from which a stream has its messages.
+func firstTime(info *jetstream.StreamInfo) time.Time {
+	if info.State.Msgs == 0 {
+		return info.State.LastTime
+	}
+	return info.State.FirstTime
+}
+
+// A discontinuity is a position that is not followed by its successor in the stream.
+type discontinuity struct {
+	replaced    bool      // the stream has lost the position itself, so its sequence numbers have a new meaning
+	resumeAfter uint64    // the position that skips the missing messages
+	until       time.Time // the end of the period in which events may be missing
+}
+
+// findBreak returns nil if reading can continue at the position.
+func (im *Importer) findBreak(ctx context.Context, stream jetstream.Stream) (*discontinuity, error) {
+	info := stream.CachedInfo()
+	replaced := streams.Incarnation(info).UnixNano() != im.at.Incarnation
+	rewound := !replaced && info.State.LastSeq < im.at.Sequence
+	if !replaced && !rewound && im.at.StoredAt != nil {
+		last, err := stream.GetMsg(ctx, im.at.Sequence)
+		if err != nil && !errors.Is(err, jetstream.ErrMsgNotFound) {
+			return nil, fmt.Errorf("read the last imported message: %w", err)
+		}
+		rewound = err == nil && last.Time.Sub(*im.at.StoredAt).Abs() > time.Microsecond // the precision of Postgres
+	}
+	after := im.at.Sequence
+	if replaced {
+		after = 0
+	} else if rewound { // the messages from before the position have been read
+		var err error
+		if after, err = sequenceBefore(ctx, stream, im.at.CompleteUntil); err != nil {
+			return nil, err
+		}
+	}
+	b := &discontinuity{replaced: replaced || rewound, resumeAfter: info.State.LastSeq, until: info.TimeStamp}
+	next, err := stream.GetMsg(ctx, after+1, jetstream.WithGetMsgSubject(">"))
+	if err == nil {
+		b.resumeAfter, b.until = next.Sequence-1, next.Time
+	} else if !errors.Is(err, jetstream.ErrMsgNotFound) {
+		return nil, fmt.Errorf("read the next message: %w", err)
+	}
+	if !b.replaced && b.resumeAfter == im.at.Sequence {
+		return nil, nil
+	}
+	if rewound || replaced && b.until.Before(info.Created) {
+		b.until = info.TimeStamp
+	}
+	return b, nil
+}
+
+// coveringReplay returns the earliest replay that has all the events that the subscription has not read, or nil.
+func (im *Importer) coveringReplay(info *jetstream.StreamInfo, b *discontinuity) *streams.Replay {
+	for _, r := range streams.Replays(info.Config) {
+		intact := r.Sequence >= info.State.FirstSeq && (b.replaced || r.Sequence > b.resumeAfter)
+		recent := streams.Incarnation(info).UnixNano() != im.at.Incarnation || r.At.After(im.at.CompleteUntil) || !b.replaced
+		if intact && recent && !r.Since.After(im.at.CompleteUntil) {
+			return &r
+		}
+	}
+	return nil
+}

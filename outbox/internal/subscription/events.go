@@ -1,0 +1,169 @@
+package subscription
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/enqueue"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/wire"
+)
+
+// event is a message of the stream that is to be imported.
+type event struct {
+	wire.Envelope
+	subject string
+	body    []byte
+	at      position // after this message
+}
+
+func newEvent(m jetstream.Msg, meta *jetstream.MsgMetadata, at position) event {
+	place := wire.PlaceID(meta.Stream, meta.Sequence.Stream, meta.Timestamp)
+	e := event{Envelope: wire.Decode(m.Headers(), place), subject: m.Subject(), body: m.Data(), at: at}
+	if id := wire.ID(m.Headers(), place); id != place && id != e.ID.String() { // two publishers may both use the ID "42"
+		e.ID = wire.NameID(meta.Stream + "/" + id)
+	}
+	for name, values := range e.Headers {
+		if strings.EqualFold(name, "status") || strings.EqualFold(name, "description") { // the outbox refuses these names
+			e.Headers["Original-"+name] = values
+			delete(e.Headers, name)
+		}
+	}
+	return e
+}
+
+func (e *event) row() enqueue.Row {
+	payload, _ := deadletter.SplitPayload(e.ContentType, e.body)
+	r := enqueue.Row{ID: e.ID, Subject: e.subject, Key: e.Key, Body: e.body, Binary: payload == nil, ContentType: e.ContentType}
+	if r.Body == nil {
+		r.Body = []byte{}
+	}
+	if text := deadletter.HeaderText(e.Headers); text != nil {
+		r.Headers = []byte(*text)
+	}
+	return r
+}
+
+// originalIDHeader has the publisher's ID of an event that was given another one.
+const originalIDHeader = "Original-Message-Id"
+
+const horizonSQL = `SELECT jetbox.inbox_horizon()`
+
+// renameOld gives a new ID to each event whose own ID is too old for the inbox, as when a new subscriber reads months of history.
+// The new ID is derived from the old one and contains no time, so duplicates are still recognized. An event that is older than
+// one that was imported under its own ID may have been processed already. It keeps its ID, and the worker makes it a dead letter.
+func (im *Importer) renameOld(ctx context.Context, events []event) error {
+	newest, horizon := im.at.NewestIDAt, time.Time{}
+	for i := range events {
+		e := &events[i]
+		created, hasTime := uuidv7.Time(e.ID)
+		if hasTime && horizon.IsZero() && time.Since(created) > 12*time.Hour { // the inbox's retention is at least a day
+			if err := im.Conn.QueryRow(ctx, horizonSQL).Scan(&horizon); err != nil {
+				return fmt.Errorf("check the inbox's retention: %w", err)
+			}
+		}
+		switch {
+		case !hasTime, created.After(time.Now().Add(time.Hour)):
+		case created.Before(horizon) && created.After(im.at.NewestIDAt):
+			e.Headers[originalIDHeader] = []string{e.ID.String()}
+			e.ID = wire.NameID(e.ID.String())
+		case created.After(newest):
+			newest = created
+		}
+		e.at.NewestIDAt = newest
+	}
+	return nil
+}
+
+// insertSQL leaves out events that have already ended here. Other duplicates are harmless: the relay ignores a copy of a waiting
+// message, and the worker finds the rest in the inbox.
+const insertSQL = `
+INSERT INTO jetbox.outbox (` + enqueue.Names + `) SELECT * ` + enqueue.From + ` WHERE id NOT IN (SELECT jetbox.ended($1))`
+
+// save imports events and moves the position to next, in one transaction.
+func (im *Importer) save(ctx context.Context, next position, events []event) error {
+	if err := im.renameOld(ctx, events); err != nil {
+		return err
+	}
+	if len(events) > 0 {
+		next.NewestIDAt = events[len(events)-1].at.NewestIDAt
+	}
+	err := im.insert(ctx, next, events)
+	if !isRefusal(err) {
+		return err
+	}
+	for _, e := range events { // Postgres does not say which event it has refused
+		if err = im.insert(ctx, e.at, []event{e}); isRefusal(err) {
+			err = im.reject(ctx, e, err)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return im.insert(ctx, next, nil)
+}
+
+// isRefusal reports whether err is about the content of a message.
+func isRefusal(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (e.Code == "23514" || slices.Contains([]string{"22", "54"}, e.Code[:2])) // a check; a data exception or a limit
+}
+
+func (im *Importer) insert(ctx context.Context, next position, events []event) error {
+	var b pgx.Batch // its statements run in one implicit transaction
+	next.GapAccepted, next.gapUntil = false, time.Time{}
+	im.queueMove(&b, next)
+	if len(events) > 0 {
+		var columns enqueue.Columns
+		for i := range events {
+			columns.AddRow(events[i].row())
+		}
+		b.Queue(insertSQL, columns.Args()...)
+	}
+	if err := im.Conn.SendBatch(ctx, &b).Close(); err != nil {
+		return fmt.Errorf("import events: %w", explain(err))
+	}
+	im.at = next
+	im.Metrics.Imported(len(events), next.Lag, next.StoredAt)
+	im.Reading()
+	return nil
+}
+
+// reject makes a dead letter of an event that breaks a rule of the outbox.
+func (im *Importer) reject(ctx context.Context, e event, refusal error) error {
+	reason := "the outbox refuses this event of stream " + im.Stream
+	if pg, ok := errors.AsType[*pgconn.PgError](refusal); ok && pg.ConstraintName != "" {
+		reason += ", because it breaks the rule " + pg.ConstraintName
+	} else { // the text of the error may quote the event
+		reason += ", because its subject, key or headers are not valid text"
+	}
+	e.at.GapAccepted, e.at.gapUntil = false, time.Time{}
+	err := pgx.BeginFunc(ctx, im.Conn, func(tx pgx.Tx) error {
+		var b pgx.Batch
+		im.queueMove(&b, e.at)
+		if err := tx.SendBatch(ctx, &b).Close(); err != nil {
+			return explain(err)
+		}
+		return deadletter.Insert(ctx, tx, deadletter.Letter{
+			MessageID: e.ID, Consumer: deadletter.Relay, Subject: e.subject, Key: e.Key, Headers: e.Headers, Payload: e.body,
+			ContentType: e.ContentType, Reason: reason, Stream: im.Stream, StreamSeq: e.at.Sequence,
+		})
+	})
+	if err != nil {
+		return fmt.Errorf("reject an event: %w", err)
+	}
+	im.at = e.at
+	im.Metrics.Rejected()
+	im.Log.LogAttrs(ctx, slog.LevelError, "event is a dead letter", slog.String("message_id", e.ID.String()), slog.String("reason", reason))
+	return nil
+}

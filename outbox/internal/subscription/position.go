@@ -1,0 +1,114 @@
+package subscription
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// position is a row of jetbox.subscription, which documents the fields.
+type position struct {
+	Incarnation               int64
+	Sequence                  uint64
+	StoredAt                  *time.Time
+	CompleteUntil, NewestIDAt time.Time
+	Lag                       uint64
+	GapAccepted               bool
+
+	createdAt, gapUntil time.Time
+}
+
+// advance moves p to the message that meta describes. CompleteUntil advances only at the end of the stream, because a replayed
+// event is stored later than it was first published.
+func (p *position) advance(meta *jetstream.MsgMetadata) {
+	p.Sequence, p.StoredAt, p.Lag = meta.Sequence.Stream, &meta.Timestamp, meta.NumPending
+	if p.Lag == 0 {
+		p.CompleteUntil = meta.Timestamp
+	}
+}
+
+const declareSQL = `
+WITH removed AS (UPDATE jetbox.subscription SET declared = false WHERE declared AND stream <> ALL ($1::text[]))
+INSERT INTO jetbox.subscription AS s (stream) SELECT unnest($1::text[]) ON CONFLICT (stream) DO UPDATE SET declared = true WHERE NOT s.declared`
+
+// Declare records which subscriptions the configuration has.
+func Declare(ctx context.Context, db database.DB, streams []string) error {
+	return database.Exec(ctx, db, "declare the subscriptions", declareSQL, append([]string{}, streams...))
+}
+
+const loadSQL = `
+SELECT incarnation, sequence, stored_at, complete_until, newest_id_at, lag, gap_accepted, created_at, gap_until FROM jetbox.subscription WHERE stream = $1`
+
+func (im *Importer) load(ctx context.Context) error {
+	p := &im.at
+	var gapUntil *time.Time
+	err := im.Conn.QueryRow(ctx, loadSQL, im.Stream).
+		Scan(&p.Incarnation, &p.Sequence, &p.StoredAt, &p.CompleteUntil, &p.NewestIDAt, &p.Lag, &p.GapAccepted, &p.createdAt, &gapUntil)
+	if errors.Is(err, pgx.ErrNoRows) { // the tables were emptied
+		return errors.Join(database.Exec(ctx, im.Conn, "declare the subscription", `INSERT INTO jetbox.subscription (stream) VALUES ($1)`, im.Stream), errMoved)
+	}
+	if err != nil {
+		return fmt.Errorf("load the position: %w", err)
+	}
+	if gapUntil != nil {
+		p.gapUntil = *gapUntil
+	}
+	return nil
+}
+
+// moveSQL is a compare-and-swap, so that of two relays only one imports a message. A transaction that loses divides by zero, and
+// so inserts nothing.
+const moveSQL = `
+WITH moved AS (
+	UPDATE jetbox.subscription
+	SET incarnation = $4, sequence = $5, stored_at = $6, complete_until = $7, newest_id_at = $8, lag = $9, gap_accepted = $10,
+		checked_at = clock_timestamp(), problem = NULL, gap_until = NULL
+	WHERE stream = $1 AND incarnation = $2 AND sequence = $3 RETURNING 1)
+SELECT 1 / count(*) FROM moved`
+
+var errMoved = fmt.Errorf("%w: the position in the database has changed", ErrInterrupted)
+
+// queueMove queues the statement that replaces the position with next. If the database has another position than im, it fails
+// with errMoved.
+func (im *Importer) queueMove(b *pgx.Batch, next position) {
+	b.Queue(moveSQL, im.Stream, im.at.Incarnation, im.at.Sequence,
+		next.Incarnation, next.Sequence, next.StoredAt, next.CompleteUntil, next.NewestIDAt, next.Lag, next.GapAccepted)
+}
+
+// explain recognizes the failure of moveSQL.
+func explain(err error) error {
+	if database.Code(err) == "22012" {
+		return errMoved
+	}
+	return err
+}
+
+// move replaces the position without importing anything.
+func (im *Importer) move(ctx context.Context, next position) error {
+	var b pgx.Batch
+	im.queueMove(&b, next)
+	if err := im.Conn.SendBatch(ctx, &b).Close(); err != nil {
+		return fmt.Errorf("save the position: %w", explain(err))
+	}
+	im.at = next
+	return nil
+}
+
+const problemSQL = `UPDATE jetbox.subscription SET checked_at = clock_timestamp(), problem = $2, gap_until = coalesce($3, gap_until) WHERE stream = $1`
+
+func (im *Importer) saveProblem(ctx context.Context, problem error) error {
+	var until *time.Time
+	if gap, ok := errors.AsType[*streams.Gap](problem); ok {
+		until = &gap.Until
+	}
+	im.Metrics.Stopped(until != nil, im.at.CompleteUntil)
+	return database.Exec(ctx, im.Conn, "record the subscription's problem", problemSQL, im.Stream, deadletter.Text(problem.Error()), until)
+}

@@ -1,0 +1,139 @@
+package outbox
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wait"
+	"github.com/jetboxhq/jetbox/outbox/internal/postgres"
+	"github.com/jetboxhq/jetbox/outbox/internal/subscription"
+)
+
+// Subscription imports the events of another service's stream into this database's outbox. An imported event is an ordinary
+// message: it has one effect, and rules, retries and dead letters apply to it. It keeps its ID, subject, key and headers.
+//
+// If the stream no longer has events that the subscription has not read, the subscription stops, and [Relay.Ready] says which period
+// is missing.
+type Subscription struct {
+	// Stream is the stream to read. It must have the retention policy limits.
+	Stream string
+	// Subjects are the subjects to import, such as orders.>. A change applies to the events that have not been read yet.
+	Subjects []string
+	// StartAt is the time of the first event to import. The zero value means the beginning of the stream. StartNow means the time at
+	// which the subscription is first declared. Both are ignored once the subscription has a position.
+	StartAt  time.Time
+	StartNow bool
+	// Into is the declared work queue that delivers the events to this database's workers. Empty means the first declared stream.
+	Into string
+	// Dial and APIPrefix select the NATS server that has Stream. If Dial is nil, it is the relay's own, which is not possible with
+	// an embedded server.
+	Dial      Dialer
+	APIPrefix string
+}
+
+// ErrSubscription is wrapped by the error of [Relay.Ready] if the relay is publishing, but a subscription is not reading.
+var ErrSubscription = errors.New("subscription")
+
+// withImports returns the declared streams, extended by the subjects that they receive from subscriptions.
+func (c RelayConfig) withImports() []jetstream.StreamConfig {
+	declared := slices.Clone(c.Streams)
+	for _, s := range c.Subscriptions {
+		if i := s.target(declared); i >= 0 {
+			declared[i] = streams.Importing(declared[i], s.Subjects)
+		}
+	}
+	return declared
+}
+
+// target returns the index of the stream that receives the events, or -1.
+func (s Subscription) target(declared []jetstream.StreamConfig) int {
+	return slices.IndexFunc(declared, func(c jetstream.StreamConfig) bool { return s.Into == "" || c.Name == s.Into })
+}
+
+func (c RelayConfig) validateSubscriptions() error {
+	var errs []error
+	for n, s := range c.Subscriptions {
+		check := func(ok bool, format string, args ...any) {
+			if !ok {
+				errs = append(errs, fmt.Errorf("subscription to stream %s: %s", s.Stream, fmt.Sprintf(format, args...)))
+			}
+		}
+		check(s.Stream != "" && len(s.Subjects) > 0, "it needs a stream and at least one subject")
+		check(!slices.ContainsFunc(c.Subscriptions[:n], func(o Subscription) bool { return o.Stream == s.Stream }),
+			"there are two of them: list all subjects in one")
+		check(!s.StartNow || s.StartAt.IsZero(), "set either StartAt or StartNow")
+		check(s.Dial != nil || !c.OwnBroker,
+			"the embedded NATS server has only this database's streams: name the publisher's server (Dial; in jetbox.yaml, nats), or set NATS_URL")
+		target := s.target(c.Streams)
+		check(target >= 0 && c.Streams[target].Retention == jetstream.WorkQueuePolicy,
+			"its events need a work queue of this database, and stream %s is not declared as one", cmp.Or(s.Into, c.Streams[0].Name))
+		for i, declared := range c.Streams {
+			check(s.Dial != nil || declared.Name != s.Stream, "this database publishes to that stream itself: remove it from the declared streams")
+			check(i == target || declared.Name == s.Stream || len(s.Subjects) == 0 || !streams.Overlap(streams.Carried(declared), s.Subjects),
+				"the declared stream %s has the same subjects: remove them there", declared.Name)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (c RelayConfig) subscribedStreams() (names []string) {
+	for _, s := range c.Subscriptions {
+		names = append(names, s.Stream)
+	}
+	return names
+}
+
+// subscribe runs s until ctx is done, and restarts it after every error.
+func (l *leader) subscribe(ctx context.Context, s Subscription) {
+	im := subscription.Importer{
+		Config: subscription.Config{
+			Stream: s.Stream, Subjects: s.Subjects, StartAt: s.StartAt, StartNow: s.StartNow, Dial: s.Dial, APIPrefix: s.APIPrefix,
+		},
+		Log: l.cfg.Logger.With(slog.String("subscription", s.Stream)), Metrics: l.m.Subscription(s.Stream),
+	}
+	if s.Dial == nil {
+		im.Dial, im.APIPrefix = l.dial, cmp.Or(s.APIPrefix, l.cfg.APIPrefix)
+	}
+	pause, problem := newPause(), error(nil)
+	im.Reading = func() {
+		if problem != nil {
+			im.Log.LogAttrs(ctx, slog.LevelInfo, "the subscription is reading again")
+			l.health.subscriptions.Delete(s.Stream)
+		}
+		problem = nil
+		pause.Reset()
+	}
+	defer im.Metrics.Remove()
+	defer l.health.subscriptions.Delete(s.Stream)
+	for ; ctx.Err() == nil; wait.Sleep(ctx, pause.NextBackOff()) {
+		err := l.runImporter(ctx, im)
+		if ctx.Err() != nil || errors.Is(err, subscription.ErrInterrupted) {
+			continue
+		}
+		level := slog.LevelWarn
+		if wait.Alike(problem, err) {
+			level = slog.LevelDebug
+		} else if _, ok := errors.AsType[*streams.Gap](err); ok {
+			level = slog.LevelError
+		}
+		im.Log.LogAttrs(ctx, level, "the subscription has stopped, and will be retried", slog.Any("error", err))
+		problem = err
+		l.health.subscriptions.Store(s.Stream, fmt.Errorf("%w to stream %s: %w", ErrSubscription, s.Stream, err))
+	}
+}
+
+func (l *leader) runImporter(ctx context.Context, im subscription.Importer) (err error) {
+	if im.Conn, err = postgres.Connect(ctx, l.db, "subscription", nil); err != nil {
+		return err
+	}
+	defer postgres.Close(im.Conn)
+	return im.Run(ctx)
+}
