@@ -1,6 +1,6 @@
 # Every target is one command that you could type yourself.
 .DEFAULT_GOAL := help
-.PHONY: help demo up test nemesis nemesis-nightly controls surface lint fmt bench picture build record release image images
+.PHONY: help demo up services compare test nemesis nemesis-nightly controls surface lint fmt bench picture build record release image images
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -10,6 +10,9 @@ demo: build ## prove the promise: processes are killed, nothing is lost or doubl
 
 up: build ## run everything in one process, data in ./jetbox-data
 	bin/jetbox up
+
+services: build ## run three services, of which two subscribe to the events of the third
+	examples/services/run
 
 # GOTEST shows each package as it finishes, then what failed and what was skipped, with the reasons. It never reruns a failed
 # test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
@@ -38,9 +41,10 @@ DURATION ?= 30s
 PARALLEL ?= 2
 FAILOVER ?=
 UP ?= false
+SUBSCRIBER ?= false
 
-nemesis: ## break everything on purpose and count what was lost (SEED=n SEEDS=20 DURATION=30s PARALLEL=2 FAILOVER=sync UP=true)
-	go run ./integration/nemesis -seed $(SEED) -seeds $(SEEDS) -duration $(DURATION) -parallel $(PARALLEL) -failover "$(FAILOVER)" -up=$(UP)
+nemesis: ## break everything on purpose and count what was lost (SEED=n SEEDS=20 DURATION=30s PARALLEL=2 FAILOVER=sync UP=true SUBSCRIBER=true)
+	go run ./integration/nemesis -seed $(SEED) -seeds $(SEEDS) -duration $(DURATION) -parallel $(PARALLEL) -failover "$(FAILOVER)" -up=$(UP) -subscriber=$(SUBSCRIBER)
 
 nemesis-nightly: ## 300 runs of a minute
 	go run ./integration/nemesis -seed $(SEED) -seeds 300 -duration 60s -parallel $(PARALLEL)
@@ -60,6 +64,9 @@ fmt: ## format
 
 bench: ## run every benchmark
 	go test -run '^$$' -bench . ./...
+
+compare: ## measure jetbox and River side by side: about five minutes
+	cd compare && go run .
 
 picture: ## draw docs/dashboard.png, from a shop that is made up
 	PICTURE=$(CURDIR)/docs/dashboard.png go test -count=1 -run TestPicture ./cmd/internal/dashboard

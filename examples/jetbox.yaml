@@ -23,6 +23,14 @@ streams:
     # NATS drops older messages, done or not. Those that no worker has processed are `expired`. None by default.
     # max_age: 168h
 
+# Streams of other services, whose events are imported into this outbox. None by default. See docs/events.md.
+#
+# subscriptions:
+#   - stream: ORDERS # it must have retention: limits
+#     subjects: [orders.>]
+#     start: beginning # or now, or a time such as 2026-11-22T10:00:00Z
+#     nats: shared # the stream is on the server in SHARED_NATS_URL; by default, on that in NATS_URL
+
 # Messages that repeat. None by default. docs/producers.md says when they run.
 #
 # schedules:

@@ -16,14 +16,15 @@ import (
 )
 
 type benchCommand struct {
-	Relay  benchLoad   `cmd:"" help:"How fast the relay publishes, compared with a bare publisher." example:"jetbox bench relay"`
-	Worker benchLoad   `cmd:"" help:"How fast each kind of handler commits effects, compared with one transaction for each message, and what order and limits cost." example:"jetbox bench worker"`
-	E2E    benchE2E    `cmd:"" name:"e2e" help:"From INSERT to committed effect: throughput, then latency at a fixed rate." example:"jetbox bench e2e"`
-	Up     benchLoad   `cmd:"" help:"How fast one jetbox up is with the NATS inside it, compared with a NATS apart, and with a stream in memory." example:"jetbox bench up"`
-	Insert benchInsert `cmd:"" help:"How fast an application inserts, compared with a plain table." example:"jetbox bench insert"`
-	Grow   benchGrow   `cmd:"" help:"How fast the relay publishes beside millions of old rows, and beside a long transaction." example:"jetbox bench grow"`
-	Pages  benchPages  `cmd:"" help:"The dashboard over millions of rows while messages pass, and what watching costs." example:"jetbox bench pages"`
-	NATS   benchNATS   `cmd:"" name:"nats" hidden:"" help:"The server that a benchmark starts where none is named."`
+	Relay        benchLoad   `cmd:"" help:"How fast the relay publishes, compared with a bare publisher." example:"jetbox bench relay"`
+	Worker       benchLoad   `cmd:"" help:"How fast each kind of handler commits effects, compared with one transaction for each message, and what order and limits cost." example:"jetbox bench worker"`
+	E2E          benchE2E    `cmd:"" name:"e2e" help:"From INSERT to committed effect: throughput, then latency at a fixed rate." example:"jetbox bench e2e"`
+	Subscription benchE2E    `cmd:"" help:"Throughput and latency of events from another database, compared with local messages." example:"jetbox bench subscription"`
+	Up           benchLoad   `cmd:"" help:"How fast one jetbox up is with the NATS inside it, compared with a NATS apart, and with a stream in memory." example:"jetbox bench up"`
+	Insert       benchInsert `cmd:"" help:"How fast an application inserts, compared with a plain table." example:"jetbox bench insert"`
+	Grow         benchGrow   `cmd:"" help:"How fast the relay publishes beside millions of old rows, and beside a long transaction." example:"jetbox bench grow"`
+	Pages        benchPages  `cmd:"" help:"The dashboard over millions of rows while messages pass, and what watching costs." example:"jetbox bench pages"`
+	NATS         benchNATS   `cmd:"" name:"nats" hidden:"" help:"The server that a benchmark starts where none is named."`
 }
 
 type benchFlags struct {
@@ -51,8 +52,8 @@ type benchE2E struct {
 	Rate     int           `default:"1000" help:"How many messages a second are inserted."`
 }
 
-func (c benchE2E) Run(ctx context.Context, w console) error {
-	return c.run(ctx, w, "e2e", bench.Config{Messages: c.Messages, Size: c.Size, Duration: c.Duration, Rate: c.Rate})
+func (c benchE2E) Run(ctx context.Context, w console, verb *kong.Context) error {
+	return c.run(ctx, w, verb.Selected().Name, bench.Config{Messages: c.Messages, Size: c.Size, Duration: c.Duration, Rate: c.Rate})
 }
 
 type benchInsert struct {

@@ -91,6 +91,7 @@ func TestBench_MeasuresAndCleansUp(t *testing.T) {
 	on := func() vars { return vars{"DATABASE_URL": dsn(db), "NATS_URL": testenv.NATSURL(t)} }
 	t.Run("benchmarks", func(t *testing.T) {
 		t.Run("relay", func(t *testing.T) { t.Parallel(); checkRelay(t, vars{}) }) // own servers: on a shared one, WAL is everybody's
+		t.Run("subscription", func(t *testing.T) { t.Parallel(); checkSubscription(t, on()) })
 		t.Run("worker", func(t *testing.T) { t.Parallel(); checkWorker(t, on()) })
 		t.Run("e2e", func(t *testing.T) { t.Parallel(); checkE2E(t, on()) })
 		t.Run("insert", func(t *testing.T) { t.Parallel(); checkInsert(t, on()) })
@@ -148,6 +149,16 @@ func checkWorker(t *testing.T, v vars) {
 	want := "single tx batch sql handle http free/1000 ordered/1000 ordered/10 ordered/1 fair/1000 at_once/1000 per_second/1000 unique_key/1000"
 	if got := strings.Join(kinds, " "); got != want {
 		t.Errorf("kinds = %s, want %s", got, want)
+	}
+}
+
+func checkSubscription(t *testing.T, v vars) {
+	all := measured(t, v, "subscription", "--json", "--messages", "1000", "--rounds", "1", "--duration", "1s", "--rate", "100")
+	if len(all) != 1 {
+		t.Fatalf("%d lines, want one", len(all))
+	}
+	if f := all[0]; f.Effects != 1100 || f.Doubled == nil || *f.Doubled != 0 || f.Ratio <= 0 || f.P50 <= 0 {
+		t.Errorf("subscription = %+v, want 1100 effects, each once, and every figure", f)
 	}
 }
 

@@ -14,6 +14,9 @@
 // answers from outside come before the handler has ended, and a work queue is judged by the order in which it delivers
 // the messages of a key for the first time.
 //
+// With -subscriber, a run has two services with a Postgres each. The subscriber's database fails over or is restored
+// independently of the publisher's, while processes are killed and NATS loses its disk.
+//
 // The same seed makes the same plan, not the same run: the machine's scheduler
 // is not in it. Disks keep what was written; no power is cut.
 package main
@@ -50,6 +53,7 @@ func nemesis(ctx context.Context) (err error) {
 	recovery := flag.Duration("recovery", time.Minute, "how long a run may take to drain after its faults")
 	way := flag.String("failover", "", "how Postgres moves in every run: "+strings.Join(moves, ", ")+"; by default the seed decides whether and how")
 	up := flag.Bool("up", false, "in every run, three processes jetbox up share the Postgres, and there is no nats-server")
+	subscriber := flag.Bool("subscriber", false, "in every run, a service with a database of its own subscribes to the events of another one")
 	planted := flag.String("controls", "", "plant these bugs, or all, each in runs of its own, and show after how many it is caught")
 	verbose := flag.Bool("v", false, "show every fault")
 	flag.Parse()
@@ -70,7 +74,7 @@ func nemesis(ctx context.Context) (err error) {
 	if *way != "" && !slices.Contains(moves, *way) {
 		return fmt.Errorf("-failover is one of %s", strings.Join(moves, ", "))
 	}
-	series := series{moves: *way, up: *up, first: *seed, runs: *seeds, parallel: *parallel, duration: *duration, out: os.Stdout}
+	series := series{moves: *way, up: *up, subscriber: *subscriber, first: *seed, runs: *seeds, parallel: *parallel, duration: *duration, out: os.Stdout}
 	if *planted != "" {
 		return series.controls(ctx, o, *planted)
 	}

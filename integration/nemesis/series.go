@@ -22,6 +22,7 @@ type series struct {
 	duration    time.Duration
 	moves       string // of every plan; empty for what the seed decides
 	up          bool   // three jetbox up instead of a NATS apart, in every plan
+	subscriber  bool   // two services instead of a plan
 	out         io.Writer
 }
 
@@ -59,6 +60,9 @@ func (s series) one(ctx context.Context, t *totals, seed uint64, o options) (res
 		o.say = say
 	}
 	say("begins %s", o.sabotage)
+	if s.subscriber {
+		return runSubscriber(ctx, seed, s.duration, o)
+	}
 	way, up := s.moves, s.up
 	if o.sabotage != "" {
 		way, up = cmp.Or(controls[o.sabotage].moves, stays), controls[o.sabotage].up

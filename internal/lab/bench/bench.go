@@ -88,7 +88,7 @@ type Report struct {
 
 var benchmarks = map[string]func(*lab, context.Context, *Report) error{
 	"relay": (*lab).relay, "worker": (*lab).worker, "e2e": (*lab).endToEnd,
-	"insert": (*lab).insert, "grow": (*lab).grow, "pages": (*lab).pages, "up": (*lab).up,
+	"insert": (*lab).insert, "grow": (*lab).grow, "pages": (*lab).pages, "up": (*lab).up, "subscription": (*lab).subscription,
 }
 
 // Run runs the benchmark of that name in a lab that it opens and closes.

@@ -80,7 +80,7 @@ func (l *lab) saturate(ctx context.Context, report *Report, r SaturationResult) 
 func (l *lab) produce(ctx context.Context, db *pgxpool.Pool, load SaturationResult) error {
 	msgs := make([]outbox.Message, load.PerTransaction)
 	for i := range msgs {
-		msgs[i] = outbox.Message{Subject: subject(l.jobs, "work.fast"), Payload: json.RawMessage(l.payload())}
+		msgs[i] = outbox.Message{Subject: l.origin.prefix + "work.fast", Payload: json.RawMessage(l.payload())}
 	}
 	var begun atomic.Int64
 	return together(ctx, load.Connections, func(ctx context.Context, _ int) error {
@@ -212,7 +212,7 @@ func (l *lab) openLoop(ctx context.Context) (came []Point, legs [3][]float64, ra
 	came = make([]Point, n)
 	start := time.Now().Add(time.Second) // the worker is at rest then
 	committed, stored := make([]float64, n), make([]atomic.Int64, n)
-	heard, err := l.nc.Subscribe(subject(l.jobs, "tell"), func(m *nats.Msg) {
+	heard, err := l.nc.Subscribe(l.origin.prefix+"tell", func(m *nats.Msg) {
 		if i, err := strconv.Atoi(m.Header.Get(wire.KeyHeader)); err == nil {
 			stored[i].Store(int64(time.Since(start.Add(time.Duration(i) * each))))
 		}
@@ -254,12 +254,12 @@ const producers = 16
 // insertOnTime inserts messages with their number as the key, and notes how many ms after it was due each was committed. One slow commit
 // does not hold up the next message.
 func (l *lab) insertOnTime(ctx context.Context, start time.Time, each time.Duration, committed []float64) error {
-	db, err := l.pool(ctx, producers)
+	db, err := openPool(ctx, l.origin.database, producers)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	to, payload := subject(l.jobs, "tell"), l.payload()
+	to, payload := l.origin.prefix+"tell", l.payload()
 	return together(ctx, producers, func(ctx context.Context, i int) error {
 		for ; i < len(committed); i += producers {
 			due := start.Add(time.Duration(i) * each)

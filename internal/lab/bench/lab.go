@@ -44,6 +44,7 @@ type lab struct {
 	nc       *nats.Conn
 	js       jetstream.JetStream
 	jobs     jetstream.Stream // that the relay publishes to
+	origin   origin
 
 	undo []func(context.Context) error // the newest last
 }
@@ -59,6 +60,7 @@ func openLab(ctx context.Context, cfg Config) (*lab, error) {
 	if err := l.openDatabase(ctx); err != nil {
 		return l, err
 	}
+	l.origin = origin{l.database.Config, l.name + "."}
 	return l, l.openNATS(ctx)
 }
 
@@ -88,7 +90,11 @@ func (l *lab) openDatabase(ctx context.Context) (err error) {
 }
 
 func (l *lab) pool(ctx context.Context, n int) (*pgxpool.Pool, error) {
-	cfg := l.database.Config.Copy()
+	return openPool(ctx, l.database.Config, n)
+}
+
+func openPool(ctx context.Context, database *pgxpool.Config, n int) (*pgxpool.Pool, error) {
+	cfg := database.Copy()
 	cfg.MaxConns, cfg.MinConns = int32(n), int32(n)
 	db, err := pgxpool.NewWithConfig(ctx, cfg)
 	if err != nil {

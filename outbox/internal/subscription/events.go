@@ -25,11 +25,14 @@ type event struct {
 	subject string
 	body    []byte
 	at      position // after this message
+
+	replayed bool // the publisher may have sent it before
 }
 
 func newEvent(m jetstream.Msg, meta *jetstream.MsgMetadata, at position) event {
 	place := wire.PlaceID(meta.Stream, meta.Sequence.Stream, meta.Timestamp)
 	e := event{Envelope: wire.Decode(m.Headers(), place), subject: m.Subject(), body: m.Data(), at: at}
+	e.replayed = strings.Contains(m.Headers().Get(wire.BrokerIDHeader), "#r")
 	if id := wire.ID(m.Headers(), place); id != place && id != e.ID.String() { // two publishers may both use the ID "42"
 		e.ID = wire.NameID(meta.Stream + "/" + id)
 	}
@@ -85,10 +88,12 @@ func (im *Importer) renameOld(ctx context.Context, events []event) error {
 	return nil
 }
 
-// insertSQL leaves out events that have already ended here. Other duplicates are harmless: the relay ignores a copy of a waiting
-// message, and the worker finds the rest in the inbox.
-const insertSQL = `
-INSERT INTO jetbox.outbox (` + enqueue.Names + `) SELECT * ` + enqueue.From + ` WHERE id NOT IN (SELECT jetbox.ended($1))`
+// Duplicates are harmless: the relay ignores a copy of a waiting message, and the worker finds the others in the inbox. But a replay
+// can consist of millions of them, and it is much cheaper to leave them out here.
+const (
+	insertSQL       = `INSERT INTO jetbox.outbox (` + enqueue.Names + `) SELECT * ` + enqueue.From
+	insertUnseenSQL = insertSQL + ` WHERE id NOT IN (SELECT jetbox.ended($1))`
+)
 
 // save imports events and moves the position to next, in one transaction.
 func (im *Importer) save(ctx context.Context, next position, events []event) error {
@@ -125,10 +130,14 @@ func (im *Importer) insert(ctx context.Context, next position, events []event) e
 	im.queueMove(&b, next)
 	if len(events) > 0 {
 		var columns enqueue.Columns
+		sql := insertSQL
 		for i := range events {
 			columns.AddRow(events[i].row())
+			if events[i].replayed {
+				sql = insertUnseenSQL
+			}
 		}
-		b.Queue(insertSQL, columns.Args()...)
+		b.Queue(sql, columns.Args()...)
 	}
 	if err := im.Conn.SendBatch(ctx, &b).Close(); err != nil {
 		return fmt.Errorf("import events: %w", explain(err))

@@ -21,6 +21,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 )
 
@@ -48,6 +49,8 @@ type Importer struct {
 const (
 	batchMessages = 2000
 	batchBytes    = 4 << 20
+	// importEvery is the minimum time between two small batches, because a transaction costs much the same for one event as for ten.
+	importEvery = 4 * time.Millisecond
 	// checkEvery is how often an idle importer asks NATS whether messages were removed before it could read them.
 	checkEvery = 5 * time.Second
 	// saveEvery is how often an idle importer records that it is still up to date.
@@ -133,7 +136,10 @@ func (im *Importer) read(ctx context.Context, js jetstream.JetStream, stream jet
 	for {
 		select {
 		case first := <-messages:
-			err = im.importBatch(ctx, first, messages)
+			began := time.Now()
+			if err = im.importBatch(ctx, first, messages); err == nil && len(messages) < batchMessages/10 {
+				wait.Sleep(ctx, importEvery-time.Since(began))
+			}
 		case <-time.After(checkEvery):
 			err = im.check(ctx, js, false)
 		case <-ctx.Done():

@@ -1,0 +1,126 @@
+// Command compare measures jetbox and River side by side, on a PostgreSQL server that it starts itself:
+//
+//	make compare
+//
+// Every job has a payload of 256 bytes, and its handler sleeps for 1 ms. Producer, workers and, for jetbox, the relay and the
+// NATS server run in this process. The systems alternate within each round, and each measurement gets a new database.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/lab/localenv"
+)
+
+type options struct {
+	rounds   int
+	backlog  int
+	rate     int
+	duration time.Duration
+	systems  []system
+}
+
+func main() {
+	var o options
+	flag.IntVar(&o.rounds, "rounds", 3, "how often to repeat each measurement")
+	flag.IntVar(&o.backlog, "backlog", 50_000, "how many jobs to run for the throughput")
+	flag.IntVar(&o.rate, "rate", 800, "jobs per second while latency and CPU are measured")
+	flag.DurationVar(&o.duration, "duration", 10*time.Second, "how long to measure latency and CPU")
+	flag.Parse()
+	if o.rounds < 1 || o.backlog < 1 || int(o.duration.Seconds()*float64(o.rate)) < 1 {
+		log.Fatal("-rounds, -backlog, -rate and -duration must be positive")
+	}
+	o.systems = []system{riverSystem, handleSystem, handleTxSystem}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	results, err := run(ctx, o)
+	stop()
+	if err == nil {
+		err = report(o, results)
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// run returns the results of all rounds, by the name of the system.
+func run(ctx context.Context, o options) (_ map[string][]result, err error) {
+	dir, err := os.MkdirTemp("", "jetbox-compare-")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	postgres, err := localenv.StartPostgres(ctx, dir, "shared_buffers=512MB", "max_wal_size=4GB", "checkpoint_timeout=30min")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, postgres.Stop()) }()
+	server, err := pgxpool.ParseConfig(postgres.URL())
+	if err != nil {
+		return nil, err
+	}
+	log.Print("using ", postgres.Origin())
+	results := map[string][]result{}
+	for round := range o.rounds {
+		for _, s := range o.systems {
+			r, err := measure(ctx, server, s, o)
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", s.name, err)
+			}
+			log.Printf("round %d of %d: %s: %+v", round+1, o.rounds, s.name, r)
+			results[s.name] = append(results[s.name], r)
+		}
+	}
+	return results, nil
+}
+
+// report prints the median of each figure, and its ratio to the median of the first system.
+func report(o options, results map[string][]result) error {
+	rows := []struct {
+		name, format string
+		of           func(result) float64
+	}{
+		{"jobs per second, 32 workers", "%.0f", func(r result) float64 { return r.Rate32 }},
+		{"jobs per second, 128 workers", "%.0f", func(r result) float64 { return r.Rate128 }},
+		{fmt.Sprintf("at %d per second: INSERT to start, p50", o.rate), "%.2f ms", func(r result) float64 { return 1000 * r.P50.Seconds() }},
+		{"  p99", "%.2f ms", func(r result) float64 { return 1000 * r.P99.Seconds() }},
+		{"  CPU of Postgres", "%.0f %%", func(r result) float64 { return 100 * r.PostgresCPU }},
+		{"  CPU of this process", "%.0f %%", func(r result) float64 { return 100 * r.OwnCPU }},
+		{"  WAL per job", "%.0f B", func(r result) float64 { return r.WAL }},
+	}
+	var table strings.Builder
+	for _, s := range o.systems {
+		table.WriteString("\t" + s.name)
+	}
+	for _, row := range rows {
+		table.WriteString("\n" + row.name)
+		baseline := median(results[o.systems[0].name], row.of)
+		for _, s := range o.systems {
+			m := median(results[s.name], row.of)
+			fmt.Fprintf(&table, "\t"+row.format+" (%.2f)", m, m/baseline)
+		}
+	}
+	w := tabwriter.NewWriter(os.Stdout, 0, 0, 3, ' ', 0)
+	_, err := fmt.Fprintln(w, table.String())
+	return errors.Join(err, w.Flush())
+}
+
+func median(results []result, of func(result) float64) float64 {
+	values := make([]float64, len(results))
+	for i, r := range results {
+		values[i] = of(r)
+	}
+	slices.Sort(values)
+	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
+}

@@ -1,0 +1,6 @@
+-- There is no unique constraint, so a duplicate would show.
+CREATE TABLE shipments (order_id bigint NOT NULL);
+
+CREATE FUNCTION ship(m jetbox.message) RETURNS void LANGUAGE sql AS $$
+	INSERT INTO shipments VALUES ((m.payload ->> 'id')::bigint)
+$$;

@@ -1,0 +1,375 @@
+package outbox_test
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+// services are a publisher and a subscriber, each with a database of its own, on a NATS server that only they use.
+type services struct {
+	t               *testing.T
+	url             string
+	js              jetstream.JetStream
+	orders, billing *pgxpool.Pool
+	subscription    outbox.Subscription
+	relay           *outbox.Relay // of billing
+	sent            int
+}
+
+var ordersStream = jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}, Retention: jetstream.LimitsPolicy}
+
+func newServices(t *testing.T) *services {
+	t.Helper()
+	s := &services{
+		t: t, url: testenv.OwnNATS(t).URL(), billing: testenv.Database(t),
+		subscription: outbox.Subscription{Stream: "ORDERS", Subjects: []string{"orders.changed"}},
+	}
+	var err error
+	if s.js, err = jetstream.New(testenv.Dial(t, s.url)); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func (s *services) run(db *pgxpool.Pool, cfg outbox.RelayConfig) (*outbox.Relay, func()) {
+	s.t.Helper()
+	relay, err := outbox.NewRelay(db.Config().ConnConfig, func() (*nats.Conn, error) { return nats.Connect(s.url) }, cfg)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return relay, testenv.Start(s.t, relay.Run)
+}
+
+func (s *services) startOrders() (stop func()) {
+	s.t.Helper()
+	if s.orders == nil {
+		s.orders = testenv.Database(s.t)
+	}
+	_, stop = s.run(s.orders, outbox.RelayConfig{Streams: []jetstream.StreamConfig{ordersStream}})
+	return stop
+}
+
+func (s *services) startBilling() (stop func()) {
+	s.t.Helper()
+	s.relay, stop = s.run(s.billing, outbox.RelayConfig{Subscriptions: []outbox.Subscription{s.subscription}})
+	return stop
+}
+
+// emit has the publisher send n numbered events, and waits until the stream has the last one.
+func (s *services) emit(n int) {
+	s.t.Helper()
+	testenv.Exec(s.t, s.orders, `INSERT INTO jetbox.outbox (subject, payload) SELECT 'orders.changed', to_json(n) FROM generate_series($1::int + 1, $1 + $2) n`, s.sent, n)
+	s.sent += n
+	testenv.Eventually(s.t, "the events to be published", func() bool {
+		stream, err := s.js.Stream(s.t.Context(), "ORDERS")
+		if err != nil {
+			return false
+		}
+		last, err := stream.GetLastMsgForSubject(s.t.Context(), "orders.changed")
+		return err == nil && string(last.Data) == strconv.Itoa(s.sent)
+	})
+}
+
+// foreignStream creates the stream as a program without jetbox would.
+func (s *services) foreignStream() {
+	s.t.Helper()
+	if _, err := s.js.CreateStream(s.t.Context(), ordersStream); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *services) publish(subject, body string, header nats.Header) {
+	s.t.Helper()
+	if _, err := s.js.PublishMsg(s.t.Context(), &nats.Msg{Subject: subject, Data: []byte(body), Header: header}); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *services) stream(name string) jetstream.Stream {
+	s.t.Helper()
+	stream, err := s.js.Stream(s.t.Context(), name)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return stream
+}
+
+func (s *services) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// imported returns the payloads in the subscriber's outbox, in the order of their first import.
+func (s *services) imported() string {
+	return testenv.Value[string](s.t, s.billing, `SELECT coalesce(string_agg(payload, ' ' ORDER BY id), '')
+		FROM (SELECT min(payload::text) AS payload, min(id) AS id FROM jetbox.outbox GROUP BY message_id) o`)
+}
+
+func (s *services) awaitImported(want string) {
+	s.t.Helper()
+	testenv.Eventually(s.t, "the events "+want, func() bool { return s.imported() == want && s.relay.Ready(s.t.Context()) == nil })
+}
+
+func (s *services) status() (status outbox.SubscriptionStatus) {
+	s.t.Helper()
+	s.must(s.billing.AcquireFunc(s.t.Context(), func(c *pgxpool.Conn) error {
+		list, err := outbox.ReadSubscriptions(s.t.Context(), c.Conn())
+		if len(list) > 0 {
+			status = list[0]
+		}
+		return err
+	}))
+	return status
+}
+
+// awaitGap waits until the subscription reports a gap, and checks that it has imported nothing beyond it.
+func (s *services) awaitGap(imported string) outbox.SubscriptionStatus {
+	s.t.Helper()
+	testenv.Eventually(s.t, "a gap", func() bool {
+		err := s.relay.Ready(s.t.Context())
+		return s.status().State() == "gap" && errors.Is(err, outbox.ErrSubscription) && strings.Contains(err.Error(), "accept-gap ORDERS")
+	})
+	if got := s.imported(); got != imported {
+		s.t.Errorf("imported %q before the gap, want %q", got, imported)
+	}
+	return s.status()
+}
+
+func (s *services) acceptGap() error {
+	return pgx.BeginFunc(s.t.Context(), s.billing, func(tx pgx.Tx) error {
+		_, _, err := outbox.AcceptGap(s.t.Context(), tx, "ORDERS")
+		return err
+	})
+}
+
+func TestSubscription_DeliversAnEventUnchangedToTheOwnWorkQueueOnly(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	s.startOrders()
+	s.startBilling()
+	testenv.Exec(t, s.orders, `SELECT jetbox.enqueue('orders.ignored', '0')`)
+	id := testenv.Value[string](t, s.orders, `SELECT jetbox.enqueue('orders.changed', '{"n":  1}', key => 'k', headers => '{"tenant": "7"}')::text`)
+	s.awaitImported(`{"n":  1}`)
+	var m *jetstream.RawStreamMsg
+	testenv.Eventually(t, "the event in the work queue", func() bool {
+		m, _ = s.stream("JOBS").GetMsg(t.Context(), 1)
+		return m != nil
+	})
+	got := fmt.Sprint(m.Subject, " ", m.Header.Get("Jetbox-Message-Id"), " ", m.Header.Get("Jetbox-Key"), " ", m.Header.Get("tenant"), " ", string(m.Data))
+	if want := "orders.changed " + id + ` k 7 {"n":  1}`; got != want {
+		t.Errorf("message = %s, want %s", got, want)
+	}
+	if n := s.stream("ORDERS").CachedInfo().State.Msgs; n != 2 {
+		t.Errorf("the publisher's stream has %d messages, want its own 2", n)
+	}
+}
+
+func TestSubscription_StartsWhereItIsConfiguredTo(t *testing.T) {
+	t.Parallel()
+	for start, want := range map[string]string{"beginning": "2 3 4", "time": "3 4", "now": "4"} {
+		t.Run(start, func(t *testing.T) {
+			t.Parallel()
+			s := newServices(t)
+			s.foreignStream()
+			s.publish("orders.changed", "1", nil)
+			s.must(s.stream("ORDERS").Purge(t.Context()))
+			s.publish("orders.changed", "2", nil)
+			if s.subscription.StartNow = start == "now"; start == "time" {
+				s.subscription.StartAt = time.Now()
+			}
+			s.publish("orders.changed", "3", nil)
+			s.startBilling()
+			testenv.Eventually(t, "the subscription to start", func() bool { return s.status().State() == "reading" })
+			s.publish("orders.changed", "4", nil)
+			s.awaitImported(want)
+		})
+	}
+}
+
+func TestSubscription_ContinuesWithTheReplayAfterNATSHasLostTheStream(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	s.startOrders()
+	stop := s.startBilling()
+	s.emit(2)
+	s.awaitImported("1 2")
+	stop()
+	s.emit(2)
+	s.must(s.js.DeleteStream(t.Context(), "ORDERS"))
+	s.emit(1)
+	s.startBilling()
+	s.awaitImported("1 2 3 4 5")
+}
+
+func TestSubscription_StopsAtAGapUntilItIsAccepted(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		lose func(s *services) // event 3, which the subscriber has not read
+	}{
+		"a purge":           {lose: func(s *services) { s.must(s.stream("ORDERS").Purge(s.t.Context())) }},
+		"a deleted message": {lose: func(s *services) { s.must(s.stream("ORDERS").DeleteMsg(s.t.Context(), 3)) }},
+		"a lost stream and an outbox that does not reach back": {lose: func(s *services) {
+			testenv.Exec(s.t, s.orders, `TRUNCATE jetbox.outbox; UPDATE jetbox.relay_stream SET truncated_until = now()`)
+			s.must(s.js.DeleteStream(s.t.Context(), "ORDERS"))
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newServices(t)
+			s.startOrders()
+			stop := s.startBilling()
+			s.emit(2)
+			s.awaitImported("1 2")
+			if err := s.acceptGap(); !errors.Is(err, outbox.ErrNoGap) {
+				t.Errorf("AcceptGap without a gap = %v", err)
+			}
+			stop()
+			s.emit(1)
+			third, err := s.stream("ORDERS").GetMsg(t.Context(), 3)
+			s.must(err)
+			c.lose(s)
+			s.emit(1)
+			s.startBilling()
+			if gap := s.awaitGap("1 2"); gap.GapFrom.After(third.Time) || gap.GapUntil.Before(third.Time) {
+				t.Errorf("the gap from %v to %v does not include the missing event of %v", gap.GapFrom, gap.GapUntil, third.Time)
+			}
+			s.must(s.acceptGap())
+			s.awaitImported("1 2 4")
+		})
+	}
+}
+
+func TestSubscription_FillsAGapInOrderFromThePublishersReplay(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	s.startOrders()
+	stop := s.startBilling()
+	s.emit(2)
+	s.awaitImported("1 2")
+	stop()
+	s.emit(2)
+	s.must(s.stream("ORDERS").Purge(t.Context()))
+	s.emit(2)
+	s.startBilling()
+	gap := s.awaitGap("1 2")
+	testenv.Eventually(t, "the replay to start", func() bool {
+		return pgx.BeginFunc(t.Context(), s.orders, func(tx pgx.Tx) error {
+			r, err := outbox.PlanReplay(t.Context(), tx, outbox.ReplayFrom{Since: gap.GapFrom.Add(-time.Minute)})
+			return errors.Join(err, outbox.StartReplay(t.Context(), tx, r))
+		}) == nil
+	})
+	s.awaitImported("1 2 3 4 5 6")
+}
+
+func TestSubscription_ReportsAGapIfAnotherProgramsStreamIsReplacedWhileItReads(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	s.foreignStream()
+	s.startBilling()
+	s.publish("orders.changed", "1", nil)
+	s.awaitImported("1")
+	s.must(s.js.DeleteStream(t.Context(), "ORDERS"))
+	s.foreignStream()
+	s.publish("orders.changed", "3", nil)
+	s.publish("orders.changed", "4", nil) // has the sequence that the subscriber expects next
+	s.awaitGap("1")
+	s.must(s.acceptGap())
+	s.awaitImported("1 3 4")
+}
+
+func TestSubscription_RefusesAStreamThatDeletesAcknowledgedMessages(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	_, err := s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}, Retention: jetstream.InterestPolicy})
+	s.must(err)
+	s.startBilling()
+	testenv.Eventually(t, "the refusal", func() bool { return strings.Contains(s.status().Problem, "retention: limits") })
+}
+
+func TestSubscription_ImportsOrRejectsWhateverAnotherProgramPublishes(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	s.foreignStream()
+	s.publish("orders.changed", "1", nats.Header{"Nats-Msg-Id": {"42"}, "status": {"paid"}})
+	s.publish("orders.changed", "2", nats.Header{"Jetbox-Key": {strings.Repeat("k", 201)}})
+	s.publish("orders.changed", "3", nats.Header{"Jetbox-Key": {"\xff"}})
+	s.publish("orders.changed", "\x00 no JSON", nil)
+	s.publish("orders.changed", "", nil)
+	s.publish("orders.changed", "4", nil)
+	s.startBilling()
+	s.awaitImported("1 4")
+	got := testenv.Value[string](t, s.billing, `SELECT concat_ws(', ',
+		(SELECT headers ->> 'Original-status' FROM jetbox.outbox ORDER BY id LIMIT 1),
+		(SELECT string_agg(encode(payload_bytes, 'escape'), '|' ORDER BY id) FROM jetbox.outbox),
+		(SELECT string_agg(payload::text, ' ' ORDER BY stream_seq) FROM jetbox.dead_letter))`)
+	if want := `paid, \000 no JSON|, 2 3`; got != want {
+		t.Errorf("header, binary payloads and dead letters = %s, want %s", got, want)
+	}
+}
+
+func TestSubscription_RenamesAnEventThatIsTooOldForTheInboxUnlessItMayHaveRun(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	s.foreignStream()
+	idOf := func(age string) string {
+		return testenv.Value[uuid.UUID](t, s.billing, `SELECT jetbox.uuidv7_at(now() - $1::text::interval)`, age).String()
+	}
+	old, young, late := idOf("90 days"), idOf("2 days"), idOf("80 days")
+	s.publish("orders.changed", "1", nats.Header{"Jetbox-Message-Id": {old}})
+	s.publish("orders.changed", "1", nats.Header{"Jetbox-Message-Id": {old}})
+	s.publish("orders.changed", "2", nats.Header{"Jetbox-Message-Id": {young}})
+	s.startBilling()
+	s.awaitImported("1 2")
+	s.publish("orders.changed", "3", nats.Header{"Jetbox-Message-Id": {late}})
+	s.awaitImported("1 2 3")
+	got := testenv.Value[string](t, s.billing, `SELECT string_agg(DISTINCT concat_ws(' ', payload::text,
+		CASE WHEN jetbox.inbox_day(message_id) = '-infinity' THEN 'was ' || (headers ->> 'Original-Message-Id') ELSE message_id::text END), ', ') FROM jetbox.outbox`)
+	if want := "1 was " + old + ", 2 " + young + ", 3 " + late; got != want {
+		t.Errorf("events = %s, want %s", got, want)
+	}
+}
+
+func TestSubscription_RereadsFromAPositionThatWasTakenBack(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	s.startOrders()
+	s.startBilling()
+	s.emit(2)
+	s.awaitImported("1 2")
+	testenv.Exec(t, s.billing, `UPDATE jetbox.subscription SET sequence = 1, stored_at = NULL; DELETE FROM jetbox.outbox WHERE payload::text = '2'`)
+	s.emit(1)
+	s.awaitImported("1 2 3")
+}
+
+func TestNewRelay_RefusesASubscriptionThatCannotWork(t *testing.T) {
+	t.Parallel()
+	orders := []outbox.Subscription{{Stream: "ORDERS", Subjects: []string{"orders.>"}}}
+	other := jetstream.StreamConfig{Name: "OTHER", Subjects: []string{"orders.x"}}
+	for want, cfg := range map[string]outbox.RelayConfig{
+		"embedded NATS":            {Subscriptions: orders, OwnBroker: true},
+		"two of them":              {Subscriptions: append(orders, orders...)},
+		"need a work queue":        {Subscriptions: orders, Streams: []jetstream.StreamConfig{other}},
+		"publishes to that stream": {Subscriptions: orders, Streams: []jetstream.StreamConfig{streams.Default(), ordersStream}},
+		"has the same subjects":    {Subscriptions: orders, Streams: []jetstream.StreamConfig{streams.Default(), other}},
+	} {
+		if _, err := outbox.NewRelay(nil, nil, cfg); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("NewRelay = %v, want an error with %q", err, want)
+		}
+	}
+}
