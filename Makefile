@@ -29,7 +29,7 @@ test: ## run all quick tests, against real servers: about 13 minutes on two core
 test-slow: ## run whole systems under load, and the core with the race detector: about 30 minutes
 	$(GOTEST) --packages=./integration -- -count=1 -timeout 35m
 	$(GOTEST) --packages=./integration/differential -- -count=1 -timeout 20m
-	$(GOTEST) --packages="$$(go list ./inbox/... ./outbox/... ./internal/... | grep -v /internal/lab/ | tr '\n' ' ')" -- -count=1 -timeout 35m -race
+	$(GOTEST) --packages="$$(go list ./inbox/... ./outbox/... ./internal/... | grep -v -e /internal/lab/ -e /internal/admin/ -e /internal/localenv | tr '\n' ' ')" -- -count=1 -timeout 35m -race
 
 .PHONY: test-nemesis
 test-nemesis: ## run each fault alone, some at random, and planted bugs: about 20 minutes
@@ -69,7 +69,7 @@ compare: ## measure jetbox and River side by side: about five minutes
 	cd compare && go run .
 
 picture: ## draw docs/dashboard.png, from a shop that is made up
-	PICTURE=$(CURDIR)/docs/dashboard.png go test -count=1 -run TestPicture ./cmd/internal/dashboard
+	PICTURE=$(CURDIR)/docs/dashboard.png go test -count=1 -run TestPicture ./internal/admin/dashboard
 
 build: ## build bin/jetbox
 	CGO_ENABLED=0 go build -trimpath -ldflags='-s -w' -o bin/jetbox ./cmd/jetbox

@@ -21,7 +21,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/jetboxhq/jetbox/internal/lab/localenv"
+	"github.com/jetboxhq/jetbox/internal/localenv"
 )
 
 type options struct {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"go/ast"
 	goparser "go/parser"
 	"go/token"
@@ -19,17 +18,40 @@ import (
 
 const module = "github.com/jetboxhq/jetbox/"
 
-// arrows is what the packages of each top folder may import of the others. The two
-// halves meet on the wire and in the table of dead letters, never in Go.
+// arrows lists the parts of the module from the bottom up, with the other parts that each one may import. A package belongs to
+// the longest entry that is a prefix of its path. Packages outbox and inbox meet in NATS and in Postgres, never in Go.
 var arrows = map[string][]string{
-	".":           {"internal"}, // package jetbox
-	"migrations":  {"internal"},
-	"internal":    {},
-	"outbox":      {".", "internal"},
-	"inbox":       {".", "internal"},
-	"cmd":         {".", "internal", "migrations", "outbox", "inbox"},
-	"embedded":    {".", "internal", "migrations", "outbox", "inbox"},
-	"integration": {".", "internal", "migrations", "outbox", "inbox"},
+	"internal":   {},
+	".":          {"internal"}, // package jetbox
+	"migrations": {"internal"},
+	"outbox":     {".", "internal"},
+	"inbox":      {".", "internal"},
+
+	"internal/node":  libraries(),
+	"internal/admin": libraries(),
+	"embedded":       libraries("internal/node"),
+	"admin":          libraries("internal/admin"),
+
+	"internal/lab":              {"internal", "migrations"},
+	"outbox/internal/relaytest": {"internal", "internal/lab", "outbox"},
+	"inbox/inboxtest":           libraries(),
+	"jetboxtest":                libraries(),
+	"cmd":                       libraries("internal/node", "internal/admin", "internal/lab"),
+	"integration":               libraries("internal/lab"),
+}
+
+func libraries(more ...string) []string {
+	return append(more, ".", "internal", "migrations", "outbox", "inbox")
+}
+
+// partOf returns the entry of arrows that contains folder. It returns "." if there is none.
+func partOf(folder string) string {
+	for ; folder != "."; folder = filepath.Dir(folder) {
+		if _, ok := arrows[folder]; ok {
+			break
+		}
+	}
+	return folder
 }
 
 // source parses the head of each file of the module that is no test, by its folder.
@@ -59,27 +81,15 @@ func source(t *testing.T) map[string][]*ast.File {
 func TestArchitecture_ArrowsPointOneWay(t *testing.T) {
 	t.Parallel()
 	for folder, files := range source(t) {
-		top, _, _ := strings.Cut(folder, "/")
-		allowed, known := arrows[top]
-		if !known {
-			t.Errorf("folder %s has no line in arrows: say what it may import", top)
-		}
-		switch {
-		case folder == "inbox/inboxtest": // runs a handler on a message that it enqueues
-			allowed = append(allowed, "outbox")
-		case strings.HasPrefix(folder, "internal/lab/"): // what measures the whole system needs all of it
-			allowed = []string{"migrations", "outbox", "inbox"}
+		part := partOf(folder)
+		if part == "." && folder != "." {
+			t.Errorf("folder %s has no line in arrows: say what it may import", folder)
 		}
 		for _, f := range files {
 			for _, i := range f.Imports {
 				dep, ours := strings.CutPrefix(strings.Trim(i.Path.Value, `"`)+"/", module)
-				depTop, _, _ := strings.Cut(cmp.Or(dep, "."), "/")
-				if ours && depTop != top && !slices.Contains(allowed, depTop) {
+				if to := partOf(filepath.Clean(dep)); ours && to != part && !slices.Contains(arrows[part], to) {
 					t.Errorf("%s imports %s", folder, dep)
-				}
-				inLab := strings.HasPrefix(folder, "internal/lab/") || top == "cmd" || top == "integration" || folder == "outbox/internal/relaytest"
-				if strings.HasPrefix(dep, "internal/lab/") && !inLab {
-					t.Errorf("%s imports %s, which is there for tests, benchmarks and the demo", folder, dep)
 				}
 			}
 		}

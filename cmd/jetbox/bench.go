@@ -10,9 +10,9 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/jetboxhq/jetbox/cmd/internal/bench"
 	"github.com/jetboxhq/jetbox/cmd/internal/handlers"
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/lab/bench"
 )
 
 type benchCommand struct {

@@ -8,9 +8,9 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/message"
-	"github.com/jetboxhq/jetbox/cmd/internal/operator"
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
 )
 
 type cancelCommand struct {

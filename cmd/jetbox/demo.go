@@ -10,7 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/jetboxhq/jetbox/internal/lab/demo"
+	"github.com/jetboxhq/jetbox/cmd/internal/demo"
 )
 
 type demoCommand struct {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/doctor"
-	"github.com/jetboxhq/jetbox/cmd/internal/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/doctor"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/doctor"
+	"github.com/jetboxhq/jetbox/internal/admin/doctor"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
 )

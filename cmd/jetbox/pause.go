@@ -9,10 +9,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/audit"
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
-	"github.com/jetboxhq/jetbox/cmd/internal/locate"
-	"github.com/jetboxhq/jetbox/cmd/internal/operator"
+	"github.com/jetboxhq/jetbox/internal/admin/audit"
+	"github.com/jetboxhq/jetbox/internal/admin/locate"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox"
 )

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
-	"github.com/jetboxhq/jetbox/cmd/internal/daemon"
+	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
-	"github.com/jetboxhq/jetbox/cmd/internal/operator"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

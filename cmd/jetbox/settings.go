@@ -14,11 +14,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/api"
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
-	"github.com/jetboxhq/jetbox/cmd/internal/dashboard"
 	"github.com/jetboxhq/jetbox/cmd/internal/telemetry"
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/streams"

@@ -9,8 +9,8 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/holdups"
-	"github.com/jetboxhq/jetbox/cmd/internal/message"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
 )
 
 type showCommand struct {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/operator"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
 )
 
 type streamCommand struct {

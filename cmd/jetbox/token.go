@@ -8,9 +8,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/api"
-	"github.com/jetboxhq/jetbox/cmd/internal/audit"
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
+	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/admin/audit"
 )
 
 type tokenCommand struct {

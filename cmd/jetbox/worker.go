@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/daemon"
+	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 )
 
 type workerCommand struct {

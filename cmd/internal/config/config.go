@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/typed"
+	"github.com/jetboxhq/jetbox/internal/admin/typed"
 )
 
 // File is jetbox.yaml. The zero value is a file that says nothing. docs/reference.md says what each key means.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/typed"
+	"github.com/jetboxhq/jetbox/internal/admin/typed"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 

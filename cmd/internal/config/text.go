@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/typed"
+	"github.com/jetboxhq/jetbox/internal/admin/typed"
 )
 
 var (

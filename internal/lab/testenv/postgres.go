@@ -18,7 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/lab/failover"
-	"github.com/jetboxhq/jetbox/internal/lab/localenv"
+	"github.com/jetboxhq/jetbox/internal/localenv"
 	"github.com/jetboxhq/jetbox/migrations"
 )
 

@@ -1,0 +1,301 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/audit"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
+	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+// Job is the body of POST /jobs.
+type Job struct {
+	BatchJob
+	RunAt *time.Time `json:"run_at,omitempty" doc:"The job runs at this time, or soon after it."`
+}
+
+// BatchJob is a job of a batch.
+type BatchJob struct {
+	Subject *string `json:"subject,omitempty" maxLength:"200" doc:"The NATS subject, such as jobs.email. Optional where the API has a default."`
+	Payload value   `json:"payload" doc:"Any JSON, kept byte for byte."`
+	Key     string  `json:"key,omitempty" maxLength:"200" doc:"Jobs of one key are published in order. An empty one is none."`
+	Headers headers `json:"headers,omitempty" doc:"Headers of the NATS message. Without a traceparent it gets that of the request."`
+
+	UniqueKey   *string `json:"unique_key,omitempty" minLength:"1" maxLength:"200" doc:"While a job with this key and subject waits for its work, others are merged into it. Who cancels that job cancels them, too."`
+	Wait        span    `json:"wait,omitempty" example:"30s" doc:"How long a job with a unique_key waits for others, at most 168h."`
+	LongestWait span    `json:"longest_wait,omitempty" example:"5m" doc:"Each later job then replaces the payload and begins the wait anew, up to this time after the first."`
+}
+
+// Batch is the body of POST /batches.
+type Batch struct {
+	Jobs []BatchJob `json:"jobs" doc:"Made together, or not at all"`
+	Last *LastJob   `json:"last" doc:"This job comes when all others have ended, done or not"`
+}
+
+// LastJob is the last job of a batch.
+type LastJob struct {
+	Subject *string `json:"subject,omitempty" maxLength:"200"`
+	Payload object  `json:"payload" doc:"An object. It gets a member batch with the numbers: total, done, dead, cancelled, expired"`
+	Key     string  `json:"key,omitempty" maxLength:"200"`
+	Headers headers `json:"headers,omitempty"`
+}
+
+// object is kept byte for byte. Postgres refuses what is none.
+type object struct{ json.RawMessage }
+
+func (object) Schema(huma.Registry) *huma.Schema {
+	return &huma.Schema{Type: huma.TypeObject, AdditionalProperties: &huma.Schema{}}
+}
+
+// KeyInput is exported because huma reads no other embedded fields.
+type KeyInput struct {
+	IdempotencyKey string `header:"Idempotency-Key" doc:"1 to 200 printable ASCII characters. The same key and body within a day are the same job, if the token is the same too."`
+}
+
+type createBatchInput struct {
+	KeyInput
+	RawBody []byte `contentType:"application/json"`
+}
+
+type createOutput struct {
+	Location string `header:"Location"`
+	Body     message.Status
+}
+
+// create commits the job and its key in one transaction, or finds the job that an earlier request with the key made.
+func (a *API) create(ctx context.Context, in *KeyInput) (*createOutput, error) {
+	body := bodyOf(ctx)
+	job, err := decode[Job](body)
+	if err != nil {
+		return nil, err
+	}
+	msg, err := a.messageOf(job.BatchJob, "")
+	if err != nil {
+		return nil, err
+	}
+	s := message.Status{ID: outbox.NewID(time.Now()), Status: message.Queued, Subject: &msg.Subject, RunAt: job.RunAt}
+	if job.RunAt != nil {
+		s.ID, s.Status = outbox.ScheduledID(*job.RunAt), message.Scheduled
+	}
+	msg.ID = s.ID
+	first := s.ID
+	err = database.Transact(ctx, a.db, func(tx pgx.Tx) (err error) {
+		if first, err = claim(ctx, tx, in.IdempotencyKey, body, s.ID); err != nil || first != s.ID {
+			return err
+		}
+		if len(job.Payload) > maxBody {
+			if err := keepPayload(ctx, tx, &msg, job.Payload); err != nil {
+				return err
+			}
+		}
+		if job.RunAt != nil {
+			return outbox.Schedule(ctx, tx, *job.RunAt, msg)
+		}
+		return outbox.Enqueue(ctx, tx, msg)
+	})
+	if err == nil && first != s.ID {
+		s, err = message.ReadStatus(ctx, a.db, first)
+	}
+	return &createOutput{"/jobs/" + s.ID.String(), s}, err
+}
+
+func (a *API) createBatch(ctx context.Context, in *createBatchInput) (*createOutput, error) {
+	b, err := decode[Batch](in.RawBody)
+	switch {
+	case err != nil:
+		return nil, err
+	case b.Jobs == nil:
+		return nil, badJSON("/jobs", "is required")
+	case b.Last == nil:
+		return nil, badJSON("/last", "is required")
+	}
+	jobs := make([]outbox.Message, len(b.Jobs))
+	for i, j := range b.Jobs {
+		if jobs[i], err = a.messageOf(j, fmt.Sprint("/jobs/", i)); err != nil {
+			return nil, err
+		}
+	}
+	l := BatchJob{Subject: b.Last.Subject, Payload: value(b.Last.Payload.RawMessage), Key: b.Last.Key, Headers: b.Last.Headers}
+	last, err := a.messageOf(l, "/last")
+	if err != nil {
+		return nil, err
+	}
+	var id uuid.UUID // of the last job: an earlier request with the same key has made it, or this one does
+	errRepeated := errors.New("the batch exists")
+	err = database.Transact(ctx, a.db, func(tx pgx.Tx) error {
+		made, err := outbox.EnqueueBatch(ctx, tx, last, jobs...)
+		if err != nil {
+			return err
+		}
+		if id, err = claim(ctx, tx, in.IdempotencyKey, in.RawBody, made); err == nil && id != made {
+			err = errRepeated // undoes this one
+		}
+		return err
+	})
+	if err != nil && !errors.Is(err, errRepeated) {
+		return nil, err
+	}
+	s, err := a.status(ctx, id)
+	return &createOutput{"/jobs/" + s.ID.String(), s}, err
+}
+
+// messageOf is the job as the outbox takes it. It stands at a place of the body.
+func (a *API) messageOf(j BatchJob, place string) (outbox.Message, error) {
+	m := outbox.Message{
+		Subject: a.cfg.DefaultSubject, Payload: json.RawMessage(j.Payload), Key: j.Key, Headers: j.Headers,
+		Wait: time.Duration(j.Wait), LongestWait: time.Duration(j.LongestWait),
+	}
+	if j.Subject != nil {
+		m.Subject = *j.Subject
+	}
+	if j.UniqueKey != nil {
+		m.UniqueKey = *j.UniqueKey
+	}
+	wrong := func(field, rule string) (outbox.Message, error) {
+		return m, problem(http.StatusUnprocessableEntity, "job_refused", field+" "+rule).at(place+"/"+field, field+" "+rule)
+	}
+	for _, text := range [][2]string{{"subject", m.Subject}, {"key", m.Key}, {"unique_key", m.UniqueKey}} {
+		if strings.Contains(text[1], "\x00") { // no text of Postgres can hold it
+			return wrong(text[0], "contains a zero byte")
+		}
+	}
+	switch {
+	case j.Payload == nil:
+		return wrong("payload", "is required; it may be null")
+	case m.Subject == "":
+		return wrong("subject", "is required: this API has no default")
+	case j.UniqueKey != nil && m.UniqueKey == "":
+		return wrong("unique_key", "is empty: leave it out if the job is not unique")
+	}
+	return m, nil
+}
+
+type jobInput struct {
+	ID uuid.UUID `path:"id" doc:"The job's ID, a UUID"`
+}
+
+type statusOutput struct{ Body message.Status }
+
+// checkID lets a request pass whose path has a UUID, or needs no ID.
+func checkID(c huma.Context, next func(huma.Context)) {
+	if id := c.Param("id"); id != "" && (len(id) != 36 || uuid.Validate(id) != nil) {
+		write(c, problem(http.StatusNotFound, "not_found", "no job has this ID: an ID is a UUID"))
+		return
+	}
+	next(c)
+}
+
+func (a *API) cancel(ctx context.Context, in *jobInput) (*statusOutput, error) {
+	err := operator.Cancel(ctx, a.db, owner(ctx), in.ID, a.cfg.Consumers...)
+	e, wrongState := errors.AsType[*operator.StateError](err)
+	switch {
+	case wrongState && e.Status.Status == message.Unknown:
+		return nil, errUnknown
+	case wrongState:
+		p := problem(http.StatusConflict, "job_has_ended", "the job is "+e.Status.Status+": only one that has not ended can be cancelled")
+		p.State = e.Status.Status
+		return nil, p
+	case errors.Is(err, inbox.ErrForgotten):
+		return nil, problem(http.StatusConflict, "job_too_old", "the job's ID is older than the inbox remembers: no worker will run it")
+	case err != nil:
+		return nil, err
+	}
+	s, err := a.status(ctx, in.ID)
+	return &statusOutput{s}, err
+}
+
+// keepSQL stores a payload that is too large for NATS, as the trigger of jetbox.outbox does it.
+const keepSQL = `SELECT jetbox.keep_payload($1, $2, $3, NULL, NULL)`
+
+// keepPayload stores payload, and has msg refer to it. As an argument of pgx, the payload would be copied three times.
+func keepPayload(ctx context.Context, tx pgx.Tx, msg *outbox.Message, payload []byte) error {
+	if len(payload) > maxPayload {
+		const rule = "payload is at most 67108864 bytes"
+		return problem(http.StatusUnprocessableEntity, "job_refused", rule).at("/payload", rule)
+	}
+	args := [][]byte{[]byte(msg.ID.String()), []byte(msg.Subject), payload}
+	types := []uint32{pgtype.UUIDOID, pgtype.TextOID, pgtype.JSONOID}
+	res := tx.Conn().PgConn().ExecParams(ctx, keepSQL, args, types, nil, []int16{pgx.BinaryFormatCode}).Read()
+	if res.Err != nil {
+		return fmt.Errorf("keep the payload: %w", res.Err)
+	}
+	msg.Payload, msg.Bytes, msg.ContentType = nil, res.Rows[0][0], wire.LargeType
+	return nil
+}
+
+// claimSQL waits for a request with the same key that is under way, and then returns its row. The update changes
+// nothing, but makes the COMMIT wait until a synchronous standby has the job: the earlier request may not have waited.
+const claimSQL = `
+INSERT INTO jetbox.idempotency_key AS k (owner, key, body_hash, message_id) VALUES ($1, $2, $3, $4)
+ON CONFLICT (owner, key) DO UPDATE SET created_at = k.created_at RETURNING message_id, body_hash`
+
+var errKeyReused = problem(http.StatusUnprocessableEntity, "idempotency_key_reused",
+	"this Idempotency-Key came with another body before: a new job needs a new key")
+
+// claim returns the ID of the job that the request's key stands for: id if the key is new, or there is none.
+func claim(ctx context.Context, tx pgx.Tx, key string, body []byte, id uuid.UUID) (first uuid.UUID, err error) {
+	if key == "" {
+		return id, nil
+	}
+	hash := sha256.Sum256(body)
+	var known []byte
+	if err := tx.QueryRow(ctx, claimSQL, owner(ctx), key, hash[:], id).Scan(&first, &known); err != nil {
+		return id, fmt.Errorf("claim idempotency key: %w", err)
+	}
+	if !bytes.Equal(known, hash[:]) {
+		return id, errKeyReused
+	}
+	return first, nil
+}
+
+// pruneSQL removes a bounded part of what has expired. Another API may do the same at this moment.
+const pruneSQL = `
+DELETE FROM jetbox.idempotency_key WHERE (owner, key) IN (
+	SELECT owner, key FROM jetbox.idempotency_key WHERE created_at < now() - interval '24 hours'
+	LIMIT $1 FOR UPDATE SKIP LOCKED)`
+
+const (
+	pruneEvery  = 10 * time.Minute
+	pruneRows   = 10_000
+	keepActions = 400 * 24 * time.Hour // longer than the inbox remembers: the audit tells what is cancelled from what is done
+)
+
+// upkeep removes what has expired. After a failure the next turn tries again.
+func (a *API) upkeep(ctx context.Context) error {
+	for wait.Sleep(ctx, pruneEvery) {
+		if err := a.prune(ctx); err != nil && ctx.Err() == nil {
+			a.log.LogAttrs(ctx, slog.LevelWarn, "upkeep failed, will try again", slog.Any("error", err))
+		}
+	}
+	return nil
+}
+
+func (a *API) prune(ctx context.Context) error {
+	for n := int64(pruneRows); n == pruneRows; {
+		tag, err := a.db.Exec(ctx, pruneSQL, pruneRows)
+		if err != nil {
+			return fmt.Errorf("prune idempotency keys: %w", err)
+		}
+		n = tag.RowsAffected()
+	}
+	return audit.Prune(ctx, a.db, keepActions)
+}

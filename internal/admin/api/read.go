@@ -1,0 +1,311 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/admin/typed"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+const (
+	maxWait      = 55 * time.Second       // for the end of a job: many proxies end a request after a minute of silence
+	factsFor     = 300 * time.Millisecond // an answer waits so long for what it can do without
+	followEvery  = 2 * time.Second        // a stream looks for changes; of the job's end the watcher tells at once
+	followFor    = 10 * time.Minute       // then a stream ends, and the client's next connection goes on
+	minPause     = 20 * time.Millisecond  // of the watcher
+	maxPause     = time.Second
+	maxSchedules = 1000 // in one answer; those that it leaves out are later in the alphabet
+)
+
+type getInput struct {
+	ID     uuid.UUID `path:"id" doc:"The job's ID, a UUID"`
+	Wait   string    `query:"wait" doc:"Answer when the job has ended, or after this time, such as 30s; at most 55s."`
+	Prefer string    `header:"Prefer" doc:"wait=30 is the same in seconds."`
+	// Related jobs take a search, which programs that ask again and again can do without.
+	Related bool `query:"related" doc:"Also say which job this one came from, and to which it led"`
+}
+
+type getOutput struct {
+	Applied string `header:"Preference-Applied"`
+	Body    message.Status
+}
+
+func (a *API) get(ctx context.Context, in *getInput) (*getOutput, error) {
+	out := &getOutput{}
+	wait, err := parseWait(in.Wait)
+	if err != nil {
+		return nil, err
+	}
+	if preferred := preferredWait(in.Prefer); wait == 0 && preferred > 0 {
+		wait, out.Applied = preferred, fmt.Sprintf("wait=%d", int(preferred.Seconds()))
+	}
+	if out.Body, err = a.statusAfter(ctx, in.ID, wait); err != nil || !in.Related {
+		return out, err
+	}
+	work, cancel := withTimeout(ctx)
+	defer cancel()
+	out.Body.Kin, err = message.ReadKin(work, a.db, out.Body.ID)
+	return out, err
+}
+
+// parseWait reads "30s" or "30".
+func parseWait(text string) (time.Duration, error) {
+	if text == "" {
+		return 0, nil
+	}
+	if _, err := strconv.Atoi(text); err == nil {
+		text += "s"
+	}
+	d, err := typed.Duration(text)
+	if err != nil || d < 0 {
+		const rule = "is not a duration such as 30s"
+		return 0, problem(http.StatusBadRequest, "invalid_request", "the wait "+rule).at("wait", rule)
+	}
+	return min(d, maxWait), nil
+}
+
+// preferredWait is the wait of a Prefer header. A preference that cannot be read is ignored, as RFC 7240 asks.
+func preferredWait(prefer string) time.Duration {
+	for p := range strings.SplitSeq(prefer, ",") {
+		if seconds, ok := strings.CutPrefix(strings.TrimSpace(p), "wait="); ok {
+			if d, err := parseWait(seconds); err == nil {
+				return d
+			}
+		}
+	}
+	return 0
+}
+
+// statusAfter returns the job's status once it has ended, or after wait.
+func (a *API) statusAfter(ctx context.Context, id uuid.UUID, wait time.Duration) (message.Status, error) {
+	s, err := a.status(ctx, id)
+	if err != nil || s.Ended() || wait == 0 {
+		return s, err
+	}
+	waiting, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	a.watcher.wait(waiting, s.ID)
+	return a.status(ctx, id)
+}
+
+var errUnknown = problem(http.StatusNotFound, "not_found",
+	"no job has this ID, or the job is so old that all traces of it are deleted")
+
+// status returns the status of a job that exists, and what the job waits for.
+func (a *API) status(ctx context.Context, id uuid.UUID) (message.Status, error) {
+	var s message.Status
+	err := a.reads.do(ctx, func(ctx context.Context) (err error) {
+		s, err = message.ReadStatus(ctx, a.db, id)
+		return err
+	})
+	if err == nil && s.Status == message.Unknown {
+		err = errUnknown
+	}
+	if err != nil || a.cfg.Facts == nil || s.Ended() || s.Running != nil {
+		return s, err
+	}
+	brief, cancel := context.WithTimeout(ctx, factsFor)
+	defer cancel()
+	if f, err := a.cfg.Facts.Facts(brief); err == nil {
+		s.Next = new(s.Await(f))
+	}
+	return s, nil
+}
+
+type followInput struct {
+	ID   uuid.UUID `path:"id" doc:"The job's ID, a UUID"`
+	Last string    `header:"Last-Event-ID" doc:"The id of the last event that the client has, as EventSource sends it"`
+}
+
+// follow streams a job's status: at once, whenever it has changed, and last when it has ended. An EventSource connects
+// again after each end, until it is answered 204: it gets that if it knows how the job has ended.
+func (a *API) follow(ctx context.Context, in *followInput) (*huma.StreamResponse, error) {
+	s, err := a.status(ctx, in.ID)
+	if err != nil {
+		return nil, err
+	}
+	return &huma.StreamResponse{Body: func(c huma.Context) {
+		if s.Ended() && in.Last == s.Status {
+			c.SetStatus(http.StatusNoContent)
+			return
+		}
+		_, w := humago.Unwrap(c)
+		w.Header().Set("Content-Type", "text/event-stream")
+		w.Header().Set("Cache-Control", "no-store, no-transform") // a proxy that compresses would hold events back
+		w.Header().Set("X-Accel-Buffering", "no")                 // as nginx does otherwise
+		if c.Method() == http.MethodHead {
+			return
+		}
+		a.stream(c.Context(), w, in.ID, s)
+	}}, nil
+}
+
+func (a *API) stream(ctx context.Context, w http.ResponseWriter, id uuid.UUID, s message.Status) {
+	ctx, cancel := context.WithTimeout(ctx, followFor)
+	defer cancel()
+	out := http.NewResponseController(w)
+	last := ""
+	for {
+		text, err := json.Marshal(s)
+		if err != nil {
+			return // the result is JSON that Postgres has checked
+		}
+		event := ": still " + s.Status + "\n\n" // a comment tells proxies that someone is there
+		if now := string(text); now != last {
+			event, last = fmt.Sprintf("id: %s\nevent: status\ndata: %s\n\n", s.Status, text), now
+		}
+		if out.SetWriteDeadline(time.Now().Add(10*time.Second)) != nil {
+			return
+		}
+		if _, err := w.Write([]byte(event)); err != nil || out.Flush() != nil || s.Ended() || a.watcher.hasStopped() {
+			return
+		}
+		next := time.Now().Add(followEvery)
+		if s, err = a.statusAfter(ctx, id, followEvery); err != nil {
+			return // the client connects again, and is told why
+		}
+		if !s.Ended() { // a job cancelled once and enqueued again seems to have ended
+			a.watcher.sleep(ctx, time.Until(next))
+		}
+	}
+}
+
+type rulesOutput struct {
+	Body struct {
+		Subjects  []holdups.SubjectStatus `json:"subjects" doc:"Order and limits, and how many messages wait for their turn"`
+		Schedules []operator.Repeating    `json:"schedules" doc:"What repeats, with its last and its next run"`
+	}
+}
+
+func (a *API) getRules(ctx context.Context, _ *struct{}) (*rulesOutput, error) {
+	out := &rulesOutput{}
+	return out, a.db.AcquireFunc(ctx, func(c *pgxpool.Conn) (err error) {
+		if out.Body.Subjects, err = holdups.ReadSubjects(ctx, c.Conn()); err != nil {
+			return err
+		}
+		out.Body.Schedules, err = operator.ListRepeating(ctx, c.Conn(), "", maxSchedules)
+		return err
+	})
+}
+
+// watcher asks on behalf of all who wait for a job: one query a round, however many they are.
+type watcher struct {
+	db  database.DB
+	log *slog.Logger
+
+	mu      sync.Mutex
+	waiters map[chan struct{}]uuid.UUID // each is closed when its job has ended
+	arrived chan struct{}               // holds a token when there is someone new
+	stopped chan struct{}               // closed when the API stops: then nobody waits, and all get an answer
+}
+
+func (w *watcher) hasStopped() bool {
+	select {
+	case <-w.stopped:
+		return true
+	default:
+		return false
+	}
+}
+
+func (w *watcher) sleep(ctx context.Context, d time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	select {
+	case <-w.stopped:
+	case <-ctx.Done():
+	}
+}
+
+// wait returns when the job has ended, ctx is done or the API stops.
+func (w *watcher) wait(ctx context.Context, id uuid.UUID) {
+	ended := make(chan struct{})
+	w.mu.Lock()
+	w.waiters[ended] = id
+	w.mu.Unlock()
+	wait.Signal(w.arrived)
+	select {
+	case <-ended:
+		return
+	case <-w.stopped:
+	case <-ctx.Done():
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.waiters, ended)
+}
+
+// jobs returns the jobs for whose end a client waits.
+func (w *watcher) jobs() map[uuid.UUID]bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	jobs := map[uuid.UUID]bool{}
+	for _, id := range w.waiters {
+		jobs[id] = true
+	}
+	return jobs
+}
+
+// run asks while anyone waits, and rests at least four times as long as an answer took.
+func (w *watcher) run(ctx context.Context) error {
+	defer close(w.stopped)
+	away := false
+	for {
+		ids := slices.Collect(maps.Keys(w.jobs()))
+		if len(ids) == 0 {
+			select {
+			case <-ctx.Done():
+				return nil
+			case <-w.arrived:
+				continue
+			}
+		}
+		start := time.Now()
+		err := w.ask(ctx, ids)
+		if err != nil && !away && ctx.Err() == nil {
+			w.log.LogAttrs(ctx, slog.LevelWarn, "cannot look for jobs that ended, will try again", slog.Any("error", err))
+		}
+		away = err != nil
+		pause := min(max(minPause, 4*time.Since(start)), maxPause)
+		if away {
+			pause = maxPause
+		}
+		if !wait.Sleep(ctx, pause) {
+			return nil
+		}
+	}
+}
+
+func (w *watcher) ask(ctx context.Context, ids []uuid.UUID) error {
+	ctx, cancel := withTimeout(ctx)
+	defer cancel()
+	ended, err := message.Ended(ctx, w.db, ids)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for waiter, id := range w.waiters {
+		if ended[id] {
+			close(waiter)
+			delete(w.waiters, waiter)
+		}
+	}
+	return err
+}

@@ -1,0 +1,167 @@
+package dashboard
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/jetboxhq/jetbox/internal/admin/api"
+)
+
+// docsPage is the data of the page about the jobs API.
+type docsPage struct {
+	Jobs, Dead, Rules []operation
+	Answer            []field // of a job
+	Problem           []field
+}
+
+// operation is one thing that the API does.
+type operation struct {
+	*huma.Operation
+	Scope  string
+	Fields []field
+	Try    string // a command for a shell
+	Answer string // what comes back
+}
+
+// field is a part of a request or an answer.
+type field struct {
+	Name, In, Type, Text string
+	Required             bool
+}
+
+// rank puts first what people look for first.
+func (f field) rank() int {
+	switch {
+	case f.Name == "subject" || f.Name == "id":
+		return 0
+	case f.Required:
+		return 1
+	}
+	return 2
+}
+
+// example is how an operation is called, and what comes back. ID stands for a job's.
+type example struct{ id, args, answer string }
+
+const aJob = `{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "status": `
+
+const anAnswer = `{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "ended": true}`
+
+// jobExamples are in the order in which people need them.
+var jobExamples = []example{
+	{"create-job", `-i URL/jobs -H 'Content-Type: application/json' -d '{"subject": "jobs.echo", "payload": {"hello": "world"}}'`, aJob + `"queued", "subject": "jobs.echo"}`},
+	{
+		"create-batch", `-i URL/batches -H 'Content-Type: application/json' -d '{"jobs": [{"subject": "jobs.echo", "payload": 1}, {"subject": "jobs.echo", "payload": 2}], "last": {"subject": "jobs.echo", "payload": {}}}'`,
+		aJob + `"queued", "subject": "jobs.echo", "batch": {"total": 2, "done": 0, "dead": 0, "cancelled": 0, "expired": 0}}`,
+	},
+	{"get-job", `'URL/jobs/ID?wait=5s'`, aJob + `"done", "subject": "jobs.echo", "consumer": "worker", "result": {"hello": "world"}, "changed_at": "2026-11-22T10:00:00Z"}`},
+	{"follow-job", `-N URL/jobs/ID/events`, "event: status\ndata: " + aJob + `"done", "subject": "jobs.echo"}`},
+	{"cancel-job", `-X DELETE URL/jobs/ID`, aJob + `"cancelled", "subject": "jobs.echo"}`},
+	{"report-progress", `URL/jobs/ID/progress -H "Authorization: Bearer $JETBOX_PROGRESS_TOKEN" -H 'Content-Type: application/json' -d '{"percent": 40, "note": "rendering page 12"}'`, ``},
+	{"answer-job", `URL/jobs/ID/result -H "Authorization: Bearer $JETBOX_RESULT_TOKEN" -H 'Content-Type: application/json' -d '{"paid": true}'`, anAnswer},
+	{"fail-job", `URL/jobs/ID/failure -H "Authorization: Bearer $JETBOX_RESULT_TOKEN" -H 'Content-Type: application/json' -d '{"error": "the card was declined", "final": true}'`, anAnswer},
+}
+
+var deadExamples = []example{
+	{"list-dead", `'URL/dead?subject=jobs.fail&limit=10'`, `{"letters": [{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "consumer": "worker", "subject": "jobs.fail", "reason": "jobs.fail always fails", "attempts": 1, "died_at": "2026-11-22T10:00:00Z"}]}`},
+	{"get-dead", `URL/dead/ID`, `{"letters": [{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "consumer": "worker", "subject": "jobs.fail", "payload": {}, "errors": []}]}`},
+	{"redrive", `-X POST URL/dead/ID/redrive`, aJob + `"queued", "subject": "jobs.fail"}`},
+	{"redrive-many", `URL/dead/redrive -H 'Content-Type: application/json' -d '{"subject": "jobs.fail", "limit": 100}'`, `{"ids": [], "letters": 0, "more": false, "before": "2026-11-22T10:00:00Z"}`},
+}
+
+var ruleExamples = []example{
+	{"get-rules", `URL/rules`, `{"subjects": [{"subject": "jobs.mail", "at_once": 10, "waiting": 3, "at_work": 10}], "schedules": [{"name": "nightly", "cron": "0 3 * * *", "subject": "jobs.report", "next_at": "2026-11-23T03:00:00Z"}]}`},
+}
+
+// docs is for everybody who reaches the server: it shows no data.
+func (d *Dashboard) docs(w http.ResponseWriter, r *http.Request) {
+	doc := d.cfg.API.Document()
+	curl := "curl "
+	who, err := d.cfg.API.Admit(r, "")
+	if err != nil {
+		curl += `-H "Authorization: Bearer $TOKEN" `
+	}
+	server := "http://" + r.Host
+	if secure(r) {
+		server = "https://" + r.Host
+	}
+	p := docsPage{
+		Jobs: operations(doc, jobExamples, curl, server), Dead: operations(doc, deadExamples, curl, server),
+		Rules:  operations(doc, ruleExamples, curl, server),
+		Answer: fields(doc, "Status", "answer"), Problem: fields(doc, "Problem", "answer"),
+	}
+	if c, err := r.Cookie(cookie); err == nil && who.Name == "" {
+		who, _ = d.cfg.API.Admit(r, c.Value) // for the way back to the other pages alone
+	}
+	d.render(&visit{w: w, r: r, who: who}, http.StatusOK, answer{name: "docs", title: "Jobs API", data: p})
+}
+
+func operations(doc *huma.OpenAPI, examples []example, curl, server string) (list []operation) {
+	for _, e := range examples {
+		op := lookUp(doc, e.id)
+		start := curl
+		if api.Scope(op) == "" { // the example has the message's own token
+			start = "curl "
+		}
+		o := operation{Operation: op, Scope: api.Scope(op), Try: start + strings.ReplaceAll(e.args, "URL", server), Answer: e.answer}
+		for _, p := range op.Parameters {
+			o.Fields = append(o.Fields, field{p.Name, "in the " + p.In, typeOf(doc, p.Schema), p.Description, p.Required})
+		}
+		if op.RequestBody != nil {
+			body := op.RequestBody.Content["application/json"].Schema
+			if _, schema, ok := strings.Cut(body.Ref, "schemas/"); ok {
+				o.Fields = append(fields(doc, schema, "in the body"), o.Fields...)
+			}
+		}
+		list = append(list, o)
+	}
+	return list
+}
+
+func lookUp(doc *huma.OpenAPI, id string) *huma.Operation {
+	for _, item := range doc.Paths {
+		for _, op := range []*huma.Operation{item.Get, item.Post, item.Delete} {
+			if op != nil && op.OperationID == id {
+				return op
+			}
+		}
+	}
+	panic("docs: no operation " + id) // every test fails
+}
+
+// fields are the parts of a schema.
+func fields(doc *huma.OpenAPI, schema, in string) (list []field) {
+	s := doc.Components.Schemas.Map()[schema]
+	for _, name := range slices.Sorted(maps.Keys(s.Properties)) {
+		p := s.Properties[name]
+		list = append(list, field{name, in, typeOf(doc, p), p.Description, slices.Contains(s.Required, name)})
+	}
+	slices.SortStableFunc(list, func(a, b field) int { return a.rank() - b.rank() })
+	return list
+}
+
+// typeOf says in a word or two what a value is.
+func typeOf(doc *huma.OpenAPI, s *huma.Schema) string {
+	if s.Ref != "" {
+		s = doc.Components.Schemas.SchemaFromRef(s.Ref)
+	}
+	switch {
+	case len(s.Enum) > 0:
+		var words []string
+		for _, e := range s.Enum {
+			words = append(words, fmt.Sprint(e))
+		}
+		return strings.Join(words, ", ")
+	case s.Format == "date-time":
+		return "time"
+	case s.Type == huma.TypeObject && s.AdditionalProperties != nil && s.AdditionalProperties != false:
+		return "object of strings"
+	}
+	return cmp.Or(map[string]string{huma.TypeInteger: "number", huma.TypeArray: "list", "": "any JSON"}[s.Type], s.Type)
+}

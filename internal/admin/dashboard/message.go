@@ -1,0 +1,133 @@
+package dashboard
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/words"
+)
+
+// messagePage is the data of a message's page.
+type messagePage struct {
+	message.Status
+	Key     string
+	Now     string // where the message stands, in a sentence
+	Due     *time.Time
+	Why     string // what led to that
+	Error   string // of the last attempt, if it has more than the line in Why
+	Log     string // what the handler wrote in the last run
+	Steps   []step
+	Carries carries
+
+	Followed bool // it is dead, and its on_dead message was sent
+}
+
+// step is one thing that happened.
+type step struct {
+	message.Moment
+	message.Badge
+	When string // a time, or how long after the step before
+}
+
+func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
+	id, err := messageID(v.r)
+	if err != nil {
+		return answer{}, err
+	}
+	var p messagePage
+	var story []message.Moment
+	err = d.db.AcquireFunc(v.ctx(), func(c *pgxpool.Conn) (err error) {
+		if p.Status, err = message.ReadStatus(v.ctx(), c.Conn(), id); err == nil {
+			story, err = message.ReadStory(v.ctx(), c.Conn(), id)
+		}
+		return err
+	})
+	switch {
+	case err != nil:
+		return answer{}, err
+	case p.Status.Status == message.Unknown:
+		return answer{}, &mistake{http.StatusNotFound, "No message has this ID, or it is so old that nothing remembers it."}
+	case p.ID != id: // it was run long before its time
+		return answer{to: p.ID.String()}, nil
+	}
+	keys, err := d.keysOf(v.ctx(), id)
+	if err != nil {
+		return answer{}, err
+	}
+	p.Key, p.Next = keys[id], new(p.Await(facts))
+	if p.Status.Status == message.Dead {
+		letters, err := deadletter.List(v.ctx(), d.db, deadletter.Filter{IDs: []uuid.UUID{id}}, nil, pageRows)
+		if err != nil {
+			return answer{}, err
+		}
+		p.Followed = slices.ContainsFunc(letters, func(l deadletter.Summary) bool { return l.Followed })
+	}
+	p.tell(story)
+	if v.who.May(api.ScopeOperate) && !d.cfg.HidePayloads { // it may quote the payload
+		for _, m := range story {
+			p.Log = cmp.Or(m.Log, p.Log)
+		}
+	}
+	p.Carries, err = d.carries(v, p.Status)
+	a := answer{name: "message", title: p.ID.String(), data: p}
+	if p.Subject != nil {
+		a.title = *p.Subject
+	}
+	return a, err
+}
+
+func messageID(r *http.Request) (uuid.UUID, error) {
+	id, err := uuid.Parse(r.PathValue("id"))
+	if err != nil {
+		return id, &mistake{http.StatusNotFound, "No message has this ID: an ID is a UUID."}
+	}
+	return id, nil
+}
+
+// tell makes steps of the story, and says where the message stands.
+func (p *messagePage) tell(story []message.Moment) {
+	for i, m := range story {
+		when := words.Moment(m.At)
+		if i > 0 {
+			when = "+ " + words.Span(m.At.Sub(story[i-1].At))
+		}
+		p.Steps = append(p.Steps, step{m, m.Badge(), when})
+	}
+	last := ""
+	if n := len(p.Errors); n > 0 {
+		var more bool
+		if last, _, more = strings.Cut(p.Errors[n-1].Error, "\n"); more {
+			p.Error = p.Errors[n-1].Error
+		}
+	}
+	switch {
+	case p.Status.Status == message.Dead:
+		p.Now = "This message is dead until somebody redrives it."
+		if p.Reason != nil {
+			p.Why = "The reason: " + *p.Reason
+		}
+	case p.Status.Status == message.Merged:
+		p.Now, p.Why = "Left out.", "Another message with its unique key was waiting, and takes its place."
+	case p.Status.Status == message.Expired:
+		p.Now, p.Why = "Expired.", "Its stream dropped it for its max_age before a worker processed it."
+	case p.Declined:
+		p.Now = "Done, and the answer is a no."
+	case p.Status.Status == message.Done && len(story) > 1:
+		p.Now = "Done " + words.Span(story[len(story)-1].At.Sub(story[0].At)) + " after it was enqueued."
+	case p.Next.For != "":
+		p.Now, p.Due = "Waits for "+p.Next.String()+".", p.Next.At
+		if last != "" {
+			p.Why = "The last attempt failed: " + last
+		}
+	}
+}

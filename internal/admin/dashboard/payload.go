@@ -1,0 +1,215 @@
+package dashboard
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/wire"
+)
+
+// carries is what a message holds, as far as the visitor may see it.
+type carries struct {
+	Hidden  string // why there is no payload to see
+	Type    string
+	Size    int64
+	Payload string
+	Partly  bool // Payload is only the beginning, or nothing that can be read
+	Headers map[string]string
+	Result  string
+	Trace   string
+	TraceAt string // the address of the trace
+}
+
+const maxShown = 64 << 10 // how much of a payload a page holds
+
+const hidden = "This installation shows no payloads."
+
+// carries returns what the message holds. The API shows payloads to those with the same scope.
+func (d *Dashboard) carries(v *visit, s message.Status) (c carries, err error) {
+	if d.cfg.HidePayloads {
+		return carries{Hidden: hidden}, nil
+	}
+	c.Result = pretty(s.Result)
+	if !v.who.May(api.ScopeOperate) {
+		c.Hidden = "Payloads are for tokens with the scope operate."
+		return c, nil
+	}
+	p, err := d.payload(v.ctx(), s.ID, maxShown)
+	if c.Hidden = whyHidden(err); c.Hidden != "" {
+		return c, nil
+	}
+	if err != nil {
+		return c, err
+	}
+	c.Type, c.Headers, c.Size = p.Type, p.Headers, p.Size
+	c.trace(d.cfg.TraceURL)
+	c.Partly = p.Size > int64(len(p.Body))
+	text := p.Body
+	for n := 1; c.Partly && n < utf8.UTFMax && !utf8.Valid(text); n++ {
+		text = text[:len(text)-1] // it may end in the middle of a character
+	}
+	switch {
+	case !utf8.Valid(text):
+		c.Hidden, c.Partly = "The payload is no text.", true
+	case c.Partly:
+		c.Payload = string(text) + "\n…"
+	default:
+		c.Payload = pretty(text)
+	}
+	return c, nil
+}
+
+// whyHidden says why there is no payload, if err is a reason that the visitor understands.
+func whyHidden(err error) string {
+	switch {
+	case database.IsForbidden(err):
+		return "This process logs in to Postgres with a role that may not read payloads."
+	case errors.Is(err, pgx.ErrNoRows):
+		return "The payload is gone: the outbox keeps it for a while only."
+	}
+	return ""
+}
+
+// download sends the whole payload of a message as a file.
+func (d *Dashboard) download(v *visit) (answer, error) {
+	id, err := messageID(v.r)
+	if err != nil {
+		return answer{}, err
+	}
+	if d.cfg.HidePayloads {
+		return answer{}, &mistake{http.StatusForbidden, hidden}
+	}
+	p, err := d.payload(v.ctx(), id, math.MaxInt32)
+	if why := whyHidden(err); why != "" {
+		return answer{}, &mistake{http.StatusNotFound, why}
+	}
+	return answer{file: &file{name: id.String(), payload: p}}, err
+}
+
+// file is a payload that the browser stores.
+type file struct {
+	name string
+	payload
+}
+
+func (f file) send(w http.ResponseWriter) {
+	if strings.HasSuffix(f.Type, "json") {
+		f.name += ".json"
+	}
+	w.Header().Set("Content-Type", "application/octet-stream") // no browser runs anything of it
+	w.Header().Set("Content-Disposition", `attachment; filename="`+f.name+`"`)
+	_, _ = w.Write(f.Body) // the browser has gone: nobody is left to tell
+}
+
+// payload is what an application has put into a message.
+type payload struct {
+	Type    string
+	Headers map[string]string
+	Body    []byte
+	Size    int64 // of the whole; Body may be the beginning
+}
+
+// payload reads a message's payload, at least its first most bytes.
+func (d *Dashboard) payload(ctx context.Context, id uuid.UUID, most int) (p payload, err error) {
+	if err = p.read(ctx, d.db, id); err != nil {
+		return p, fmt.Errorf("read the payload: %w", err)
+	}
+	if p.Type != wire.LargeType {
+		p.Size = int64(len(p.Body))
+		p.Body = p.Body[:min(len(p.Body), most)]
+		return p, nil
+	}
+	read := func(ctx context.Context) (l payload, err error) {
+		err = d.db.QueryRow(ctx, largeSQL, string(p.Body), most).Scan(&l.Type, &l.Body, &l.Size)
+		return l, err
+	}
+	large, err := payload{}, error(nil)
+	if most > maxShown {
+		large, err = read(ctx)
+	} else { // pages are fetched each second, and Postgres reads such a payload whole
+		large, err = d.large.get(ctx, string(p.Body), read)
+	}
+	if err != nil {
+		return p, fmt.Errorf("read the large payload: %w", err)
+	}
+	large.Headers = p.Headers
+	return large, nil
+}
+
+// largeSQL returns the beginning of a payload that stays in Postgres, and the size of the whole.
+const largeSQL = `
+SELECT type, substr(body, 1, $2), octet_length(body)
+FROM (SELECT coalesce(content_type, 'application/json') AS type, coalesce(payload_bytes, convert_to(payload::text, 'UTF8')) AS body
+	FROM jetbox.payload($1)) p`
+
+// contentSQL takes the newest row: a message that was sent again has several. While a message waits, a
+// later one with its unique key may have replaced its payload.
+const contentSQL = `
+SELECT coalesce(content_type, 'application/json'), coalesce(headers, '{}'),
+	coalesce(payload_bytes, convert_to(payload::text, 'UTF8'))
+FROM (
+	(SELECT headers, payload, payload_bytes, content_type FROM jetbox.waiting WHERE message_id = $1 LIMIT 1)
+	UNION ALL
+	(SELECT headers, payload, payload_bytes, content_type FROM jetbox.outbox WHERE message_id = $1 ORDER BY id DESC LIMIT 1)
+	UNION ALL
+	(SELECT headers, payload, payload_bytes, content_type FROM jetbox.scheduled WHERE message_id = $1 LIMIT 1)
+	LIMIT 1) c`
+
+// read looks at the message's dead letter first, which more roles may read.
+func (p *payload) read(ctx context.Context, db database.DB, id uuid.UUID) error {
+	letters, err := deadletter.Show(ctx, db, id)
+	if err != nil {
+		return err
+	}
+	if len(letters) > 0 {
+		l := letters[0]
+		p.Type, p.Body = cmp.Or(l.ContentType, "application/json"), slices.Concat(l.Payload, l.PayloadBytes) // one of them is empty
+		if l.Headers == nil {
+			return nil
+		}
+		return json.Unmarshal(l.Headers, &p.Headers)
+	}
+	return database.ReadByIndex(ctx, db, func(tx pgx.Tx) error {
+		return tx.QueryRow(ctx, contentSQL, id).Scan(&p.Type, &p.Headers, &p.Body)
+	})
+}
+
+// trace finds the trace ID in the header that W3C Trace Context defines.
+func (c *carries) trace(at string) {
+	for name, value := range c.Headers {
+		parts := strings.Split(value, "-")
+		if strings.EqualFold(name, "traceparent") && len(parts) >= 4 && len(parts[1]) == 32 {
+			c.Trace = parts[1]
+			delete(c.Headers, name)
+			if at != "" {
+				c.TraceAt = strings.ReplaceAll(at, "{id}", c.Trace)
+			}
+			return
+		}
+	}
+}
+
+// pretty indents JSON, and leaves alone what is none.
+func pretty(raw []byte) string {
+	var out bytes.Buffer
+	if len(raw) > maxShown || json.Indent(&out, raw, "", "  ") != nil {
+		return string(raw)
+	}
+	return out.String()
+}

@@ -1,0 +1,201 @@
+package dashboard
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"path"
+	"strings"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+)
+
+// visit is one request of a person.
+type visit struct {
+	w   http.ResponseWriter
+	r   *http.Request
+	who api.Visitor
+}
+
+func (v *visit) ctx() context.Context { return v.r.Context() }
+
+// cookie holds the token. It has no path, so that browsers send it only to the prefix that the login page was under.
+const cookie = "jetbox_token"
+
+func (d *Dashboard) admit(w http.ResponseWriter, r *http.Request, scope string) (*visit, error) {
+	v := &visit{w: w, r: r}
+	token := ""
+	if c, err := r.Cookie(cookie); err == nil {
+		token = c.Value
+	}
+	var err error
+	if v.who, err = d.cfg.API.Admit(r, token); err != nil {
+		return v, err
+	}
+	if !v.who.May(scope) {
+		return v, &mistake{http.StatusForbidden, "Your token lacks the scope for this: see jetbox token create --help."}
+	}
+	return v, nil
+}
+
+// refuse shows the login page to those without a token.
+func (d *Dashboard) refuse(v *visit, err error) {
+	p, ok := errors.AsType[*api.Problem](err)
+	if !ok || p.Status != http.StatusUnauthorized {
+		d.fail(v, err)
+		return
+	}
+	l := login{Wrong: "Log in first, and do it again."}
+	if v.r.Method == http.MethodGet {
+		// Browsers send no cookie when a link on another site leads here. So the page opens itself once more.
+		again := v.r.Header.Get("Sec-Fetch-Site") == "cross-site"
+		l = login{To: strings.TrimPrefix(v.r.URL.RequestURI(), "/"), Again: again}
+	}
+	d.render(v, http.StatusUnauthorized, loginPage(l))
+}
+
+// fail shows what went wrong, in a sentence.
+func (d *Dashboard) fail(v *visit, err error) {
+	m := explain(err)
+	if m == nil {
+		m = &mistake{http.StatusServiceUnavailable, noPostgres}
+		if v.ctx().Err() != nil {
+			m.text = "Postgres took too long to answer."
+		}
+		d.log.LogAttrs(v.ctx(), slog.LevelError, "page failed", slog.String("path", v.r.URL.Path), slog.Any("error", err))
+	}
+	p := errorPage{Text: m.text, Passes: m.status == http.StatusServiceUnavailable && v.r.Method == http.MethodGet}
+	if v.r.Method == http.MethodPost && v.r.PathValue("id") != "" {
+		p.Back = "../" + v.r.PathValue("id")
+	}
+	d.render(v, m.status, answer{name: "error", title: http.StatusText(m.status), data: p})
+}
+
+const noPostgres = "Postgres did not answer as it should. The command jetbox status and the log of this process say why."
+
+// errorPage is the data of the page that says what went wrong.
+type errorPage struct {
+	Text   string
+	Back   string // the address of the message that the visitor wanted to change
+	Passes bool   // the same address may show its page in a moment
+}
+
+// mistake is what the visitor can do something about.
+type mistake struct {
+	status int
+	text   string
+}
+
+// mistakes are what our errors mean to the visitor.
+var mistakes = map[error]*mistake{
+	inbox.ErrForgotten:            {http.StatusConflict, "The message is older than the inbox remembers: no worker will run it."},
+	holdups.ErrStarting:           {http.StatusServiceUnavailable, "The first check of Postgres and NATS has not finished yet."},
+	operator.ErrGone:              {http.StatusConflict, "The outbox no longer holds the message: it is tried again at its time."},
+	operator.ErrNoRepeat:          {http.StatusNotFound, "There is no such schedule, or no longer."},
+	operator.ErrFromFile:          {http.StatusConflict, "The schedule stands in jetbox.yaml: remove it there, or pause it."},
+	jetstream.ErrConsumerNotFound: {http.StatusNotFound, "There is no such consumer."},
+	jetstream.ErrStreamNotFound:   {http.StatusNotFound, "There is no such consumer."},
+}
+
+// explain returns the mistake that an error stands for, or nil.
+func explain(err error) *mistake {
+	for known, m := range mistakes {
+		if errors.Is(err, known) {
+			return m
+		}
+	}
+	if m, ok := errors.AsType[*mistake](err); ok {
+		return m
+	}
+	if p, ok := errors.AsType[*api.Problem](err); ok {
+		if p.Code == api.DatabaseUnavailable { // its detail is for programs
+			return &mistake{p.Status, noPostgres}
+		}
+		return &mistake{p.Status, sentence(p.Detail)}
+	}
+	if e, ok := errors.AsType[*operator.StateError](err); ok {
+		return &mistake{http.StatusConflict, "That is no longer possible: the message is " + e.Status.Status + "."}
+	}
+	if e, ok := errors.AsType[*holdups.BlockedError](err); ok {
+		return &mistake{http.StatusServiceUnavailable, e.Error() + "."}
+	}
+	if errors.Is(err, operator.ErrBroker) {
+		return &mistake{http.StatusServiceUnavailable, "NATS did not do it. " + sentence(err.Error())}
+	}
+	return nil
+}
+
+func (m *mistake) Error() string { return m.text }
+
+var errIncomplete = &mistake{http.StatusBadRequest, "The address of this page is not complete."}
+
+func sentence(text string) string { return strings.ToUpper(text[:1]) + text[1:] + "." }
+
+func missing(*visit) (answer, error) {
+	return answer{}, &mistake{http.StatusNotFound, "There is no such page."}
+}
+
+// login is the data of the login page.
+type login struct {
+	To, Wrong string // To is where to go on
+	Again     bool   // open the page once more
+}
+
+func loginPage(l login) answer { return answer{name: "login", title: "Log in", data: l} }
+
+func (d *Dashboard) loginForm(w http.ResponseWriter, r *http.Request) {
+	d.render(&visit{w: w, r: r}, http.StatusOK, loginPage(login{}))
+}
+
+func (d *Dashboard) login(w http.ResponseWriter, r *http.Request) {
+	v := &visit{w: w, r: r}
+	token := strings.TrimSpace(r.PostFormValue("token"))
+	to := local(r.PostFormValue("to"))
+	var err error
+	if v.who, err = d.cfg.API.Admit(r, token); err != nil {
+		p, _ := errors.AsType[*api.Problem](err)
+		text := sentence(p.Detail)
+		if p.Status == http.StatusUnauthorized {
+			text = "This token is wrong, has ended or was revoked."
+		}
+		d.render(v, p.Status, loginPage(login{To: to, Wrong: text}))
+		return
+	}
+	http.SetCookie(w, &http.Cookie{
+		Name: cookie, Value: token, HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: secure(r),
+	})
+	v.see("./" + to)
+}
+
+// secure reports whether the visitor came by HTTPS, here or to a proxy.
+func secure(r *http.Request) bool {
+	return r.TLS != nil || r.Header.Get("X-Forwarded-Proto") == "https"
+}
+
+func (d *Dashboard) logout(w http.ResponseWriter, r *http.Request) {
+	http.SetCookie(w, &http.Cookie{Name: cookie, MaxAge: -1, HttpOnly: true, SameSite: http.SameSiteStrictMode})
+	(&visit{w: w, r: r}).see("./login")
+}
+
+// local returns to if it is a page of ours, and else the first page.
+func local(to string) string {
+	u, err := url.Parse(to)
+	if err != nil || u.IsAbs() || u.Host != "" || strings.ContainsAny(to, "\\\r\n") ||
+		strings.HasPrefix(u.Path, "/") || strings.HasPrefix(path.Clean(u.Path), "..") {
+		return ""
+	}
+	return to
+}
+
+// see sends the browser to another page, which is relative to this one.
+func (v *visit) see(to string) {
+	v.w.Header().Set("Location", to)
+	v.w.WriteHeader(http.StatusSeeOther)
+}

@@ -1,0 +1,287 @@
+// Package endings tries each way to end a message with all that waits for an end, while relay and workers start anew in between. Whoever adds
+// a way to end adds a row to ways, and whoever adds something that waits for one adds a column to waiters.
+package endings_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+// cell is one way to end, and one waiter. It has three messages with one key: the first one ends in this way, the second is sent with
+// it, and the third after the restart.
+type cell struct {
+	way, waiter, subject       string
+	first, second, third, last uuid.UUID // last is that of a batch
+}
+
+func TestEndings_LetAllGoOnThatWaitsForThem(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	cells := l.cells()
+	stopRelay, stopWorkers := l.relay(), l.workers()
+	testenv.Eventually(t, "the relay to know the consumers", func() bool {
+		return ask[int](l, `SELECT count(*) FROM jetbox.consumer WHERE confirmed IS NOT NULL`) == 4
+	})
+	for name, stream := range map[string]string{"worker": l.jobs.Name, "late": l.late.Name, "first": l.events.Name, "second": l.events.Name} {
+		testenv.Eventually(t, "the consumer "+name, func() bool { // a worker registers in Postgres before it creates its consumer
+			_, err := l.js.Consumer(t.Context(), stream, name)
+			return err == nil
+		})
+	}
+	stopWorkers()
+
+	l.send(cells)
+	stopRelay()
+	l.passMaxAge()
+	stopRelay = l.relay()
+	l.drive(cells, func(w way) func(*lab, uuid.UUID) bool { return w.before })
+	stopWorkers = l.workers()
+	l.drive(cells, func(w way) func(*lab, uuid.UUID) bool { return w.during })
+
+	stopWorkers()
+	stopRelay()
+	l.restarted = ask[time.Time](l, `SELECT now()`)
+	l.relay()
+	l.workers()
+	for _, c := range cells {
+		if !waiters[c.waiter].repeats {
+			c.third = l.enqueue(l.db, c, false, true)
+		}
+	}
+	wrong := l.settle(cells)
+	for _, c := range cells {
+		t.Run(c.way+" and "+c.waiter, func(t *testing.T) {
+			if what := wrong[c]; what != "" {
+				t.Error(what)
+			}
+		})
+	}
+}
+
+// cells makes the table, and notes its rules.
+func (l *lab) cells() (cells []*cell) {
+	for way := range ways {
+		for name, w := range waiters {
+			c := &cell{way: way, waiter: name, subject: l.subject(way, name)}
+			if w.repeats && slices.Contains([]string{"merged", "outdated"}, way) ||
+				w.services && slices.Contains([]string{"expired", "untaken", "claimed", "failed"}, way) {
+				continue // a schedule's messages have no unique_key, and new IDs; the others end on another stream, or for another consumer
+			}
+			if rule := w.rule; rule != (outbox.Rule{}) {
+				rule.Pattern = c.subject
+				l.rules = append(l.rules, rule)
+			}
+			cells = append(cells, c)
+		}
+	}
+	return cells
+}
+
+// send enqueues the first two messages of each cell, and returns when the first one is published.
+func (l *lab) send(cells []*cell) {
+	for _, c := range cells {
+		if waiters[c.waiter].repeats {
+			l.exec(`SELECT jetbox.every($1, '@every 1s', $1, '{"end": true}')`, c.subject)
+			continue
+		}
+		l.check(pgx.BeginFunc(l.t.Context(), l.db, func(tx pgx.Tx) error {
+			if c.way == "merged" {
+				l.enqueue(tx, c, false, true)
+			}
+			c.first = l.enqueue(tx, c, true, true)
+			if !overtakes(c) {
+				c.second = l.enqueue(tx, c, false, false)
+			}
+			if !waiters[c.waiter].batch {
+				return nil
+			}
+			return tx.QueryRow(l.t.Context(), `SELECT jetbox.after($1, $2)`, []uuid.UUID{c.first, c.second}, l.prefix+".step.last").Scan(&c.last)
+		}))
+	}
+	for _, c := range cells {
+		if waiters[c.waiter].repeats {
+			testenv.Eventually(l.t, "the first run of "+c.subject, func() bool {
+				return l.db.QueryRow(l.t.Context(), `SELECT message_id FROM jetbox.outbox WHERE subject = $1 ORDER BY id LIMIT 1`, c.subject).Scan(&c.first) == nil
+			})
+		}
+	}
+	l.awaitPublished(cells)
+	for _, c := range cells {
+		if overtakes(c) {
+			c.second = l.enqueue(l.db, c, false, false)
+		}
+	}
+}
+
+// overtakes says whether the second message would take the only turn of a cell, because the first one waits for others with its unique_key.
+func overtakes(c *cell) bool {
+	w := waiters[c.waiter]
+	return w.unique && w.rule != outbox.Rule{}
+}
+
+const unpublishedSQL = `
+SELECT CASE WHEN in_outbox > 0 THEN '{others}'
+	ELSE ARRAY (SELECT subject FROM jetbox.waiting WHERE message_id = ANY ($1) AND turn_at IS NULL AND due_at IS DISTINCT FROM 'infinity') END
+FROM jetbox.left_to_do()`
+
+func (l *lab) awaitPublished(cells []*cell) {
+	for began := time.Now(); ; time.Sleep(50 * time.Millisecond) {
+		left := ask[[]string](l, unpublishedSQL, firsts(cells))
+		if len(left) == 0 {
+			return
+		}
+		if time.Since(began) > time.Minute {
+			l.t.Fatalf("these messages are not published: %s", left)
+		}
+	}
+}
+
+func firsts(cells []*cell) (ids []uuid.UUID) {
+	for _, c := range cells {
+		ids = append(ids, c.first)
+	}
+	return ids
+}
+
+// enqueueSQL gives an ID of the last month to a message that is to be older than the inbox.
+const enqueueSQL = `
+INSERT INTO jetbox.outbox (message_id, subject, key, payload, unique_key, wait)
+VALUES (CASE WHEN $1 THEN jetbox.uuidv7_at(now() - interval '30 days') ELSE jetbox.uuidv7() END,
+	$2, $2, json_build_object('end', $3::bool, 'pad', repeat('x', $4)), $5, $6) RETURNING message_id`
+
+func (l *lab) enqueue(db database.DB, c *cell, end, unique bool) (id uuid.UUID) {
+	l.t.Helper()
+	w, pad := waiters[c.waiter], 0
+	if w.large && end {
+		pad = 1_000_000
+	}
+	var key *string
+	var wait *time.Duration
+	if unique && (w.unique || c.way == "merged") {
+		key = new("u")
+		if w.wait > 0 {
+			wait = &w.wait
+		}
+	}
+	l.check(db.QueryRow(l.t.Context(), enqueueSQL, end && c.way == "outdated", c.subject, end, pad, key, wait).Scan(&id))
+	return id
+}
+
+// passMaxAge has two hours pass for the stream with a max_age: it is empty, and all that Postgres knows of its messages is older.
+func (l *lab) passMaxAge() {
+	s, err := l.js.Stream(l.t.Context(), l.late.Name)
+	l.check(err)
+	l.check(s.Purge(l.t.Context()))
+	l.exec(`UPDATE jetbox.relay_batch SET published_at = published_at - interval '2 hours' WHERE stream = $1`, l.late.Name)
+	like := prefixOf(l.late) + ".%"
+	l.exec(`UPDATE jetbox.outbox SET created_at = created_at - interval '2 hours' WHERE subject LIKE $1`, like)
+	l.exec(`UPDATE jetbox.waiting SET arrived_at = arrived_at - interval '2 hours', due_at = due_at - interval '2 hours', turn_at = turn_at - interval '2 hours'
+		WHERE subject LIKE $1`, like)
+}
+
+// drive does what step says to the first message of each cell, until all is done.
+func (l *lab) drive(cells []*cell, step func(way) func(*lab, uuid.UUID) bool) {
+	l.t.Helper()
+	left := slices.Clone(cells)
+	for deadline := time.Now().Add(time.Minute); len(left) > 0; time.Sleep(50 * time.Millisecond) {
+		left = slices.DeleteFunc(left, func(c *cell) bool { do := step(ways[c.way]); return do == nil || do(l, c.first) })
+		l.answerOthers(cells)
+		if time.Now().After(deadline) {
+			var subjects []string
+			for _, c := range left {
+				subjects = append(subjects, c.subject)
+			}
+			slices.Sort(subjects)
+			l.t.Fatalf("%d messages do not end: %s", len(left), subjects)
+		}
+	}
+}
+
+// answerOthers answers all messages but the first ones.
+func (l *lab) answerOthers(cells []*cell) {
+	for _, id := range ask[[]uuid.UUID](l, `SELECT coalesce(array_agg(message_id), '{}') FROM jetbox.awaited WHERE NOT early AND message_id <> ALL ($1)`, firsts(cells)) {
+		if _, err := l.db.Exec(l.t.Context(), answerSQL, id); err != nil && database.Code(err) != "JB002" { // too late
+			l.t.Fatal(err)
+		}
+	}
+}
+
+// settle waits until nothing is wrong, or nothing has changed for ten seconds, and returns what is wrong.
+func (l *lab) settle(cells []*cell) map[*cell]string {
+	wrong := l.wrong(cells)
+	for better := time.Now(); len(wrong) > 0 && time.Since(better) < 10*time.Second; time.Sleep(100 * time.Millisecond) {
+		before := len(wrong)
+		l.answerOthers(cells)
+		if wrong = l.wrong(slices.Collect(maps.Keys(wrong))); len(wrong) < before {
+			better = time.Now()
+		}
+	}
+	return wrong
+}
+
+const statusSQL = `
+SELECT m.id, coalesce(CASE WHEN s.status = 'merged' THEN (SELECT 'merged, ' || t.status FROM jetbox.message_status((s.result ->> 'merged_into')::uuid) t) END, s.status)
+FROM unnest($1::uuid[]) AS m (id) CROSS JOIN LATERAL jetbox.message_status(m.id) s`
+
+func (l *lab) wrong(cells []*cell) map[*cell]string {
+	var ids []uuid.UUID
+	for _, c := range cells {
+		ids = append(ids, c.first, c.second, c.third)
+	}
+	is := map[uuid.UUID]string{}
+	var id uuid.UUID
+	var status string
+	rows, _ := l.db.Query(l.t.Context(), statusSQL, ids) // its error comes from the rows again
+	_, err := pgx.ForEachRow(rows, []any{&id, &status}, func() error { is[id] = status; return nil })
+	l.check(err)
+	wrong := map[*cell]string{}
+	for _, c := range cells {
+		if err := l.fault(c, is); err != nil {
+			wrong[c] = err.Error()
+		}
+	}
+	return wrong
+}
+
+// fault says what is wrong in a cell, given the status of each message.
+func (l *lab) fault(c *cell, is map[uuid.UUID]string) error {
+	way, waiter := ways[c.way], waiters[c.waiter]
+	if got := is[c.first]; got != way.status && got != way.status+", done" && !(waiter.services && got == message.Done) {
+		return fmt.Errorf("the first message is %s, want %s", got, way.status)
+	}
+	want := []string{message.Done, "merged, done"}
+	switch {
+	case waiter.rule.Ordered && !waiter.rule.SkipDead && way.status == message.Dead:
+		want = []string{message.Queued} // until somebody has seen to the dead letter
+	case c.way == "untaken":
+		want = []string{message.Dead}
+	case c.way == "unanswered":
+		want = append(want, message.Dead)
+	}
+	if !waiter.repeats {
+		if got := is[c.second]; !slices.Contains(want, got) && !(c.way == "expired" && got == message.Expired) {
+			return fmt.Errorf("the second message is %s", got)
+		}
+		if got := is[c.third]; !slices.Contains(want, got) {
+			return fmt.Errorf("the third message is %s", got)
+		}
+	}
+	if waiter.still != nil {
+		if what := waiter.still(l, c); what != "" {
+			return errors.New("the first message " + what)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,159 @@
+package endings_test
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+)
+
+// way is a way to end a message.
+type way struct {
+	status string // that people read afterwards
+	step   string // what follows: then, no, dead or nothing
+	limits inbox.Limits
+	// attempt is what the handler does with the message. Nil processes it.
+	attempt func(ctx context.Context, l *lab, m inbox.Message[payload]) error
+	// before is what happens to a message that is published while no worker runs, and during while workers run. Both are called until they
+	// return true.
+	before, during func(l *lab, id uuid.UUID) bool
+}
+
+var later = inbox.Limits{AnswerWithin: time.Minute}
+
+var errDeclined = errors.New("declined")
+
+// ways are all ways to end a message. Each is tried with each of the waiters.
+var ways = map[string]way{
+	"done":                              {status: message.Done, step: "then"},
+	"retried":                           {status: message.Done, step: "then", attempt: failFirst},
+	"retried late":                      {status: message.Done, step: "then", attempt: failFirstForLong}, // it waits in Postgres
+	"declined":                          {status: message.Done, step: "no", attempt: decline},
+	"declined later":                    {status: message.Done, step: "no", limits: later, during: (*lab).declineOnceAwaited},
+	"dead":                              {status: message.Dead, step: "dead", attempt: giveUp},
+	"exhausted":                         {status: message.Dead, step: "dead", limits: inbox.Limits{MaxAttempts: 2}, attempt: fail},
+	"outdated":                          {status: message.Dead, step: "dead"}, // its ID is older than the inbox
+	"untaken":                           {status: message.Dead},               // no stream has its subject
+	"discarded":                         {status: message.Cancelled, step: "dead", attempt: giveUp, during: (*lab).discard},
+	"redriven":                          {status: message.Done, step: "dead then", attempt: giveUpUntilRedriven, during: (*lab).redrive},
+	"cancelled":                         {status: message.Cancelled, before: (*lab).cancel},
+	"stopped":                           {status: message.Cancelled, attempt: work, during: (*lab).cancelOnceCalled},
+	"merged":                            {status: message.Merged},
+	"expired":                           {status: message.Expired}, // its stream has a max_age
+	"claimed":                           {status: message.Done, before: (*lab).claim},
+	"failed":                            {status: message.Dead, before: (*lab).fail}, // by a program that claims its messages
+	"answered":                          {status: message.Done, step: "then", limits: later, during: (*lab).answerOnceAwaited},
+	"refused":                           {status: message.Dead, step: "dead", limits: later, during: (*lab).refuseOnceAwaited},
+	"withdrawn":                         {status: message.Cancelled, limits: later, during: (*lab).cancelOnceAwaited},
+	"unanswered":                        {status: message.Dead, step: "dead", limits: inbox.Limits{AnswerWithin: 3 * time.Second, MaxAttempts: 1}},
+	"answered before its attempt fails": {status: message.Done, step: "then", limits: later, attempt: answerAndFail},
+
+	// The stream loses these, and the relay finds out.
+	"lost":                      {status: message.Done, step: "then", before: (*lab).purge},
+	"lost between two attempts": {status: message.Done, step: "then", attempt: failFirst, during: (*lab).purgeOnceCalled},
+	"lost and answered early":   {status: message.Done, step: "then", limits: later, attempt: answerAndFail, during: (*lab).purgeOnceCalled},
+	"lost and answered":         {status: message.Done, step: "then", limits: later, during: func(l *lab, id uuid.UUID) bool { return l.awaits(id) && l.purge(id) && l.answerOnceAwaited(id) }},
+}
+
+func fail(context.Context, *lab, inbox.Message[payload]) error { return errDeclined }
+
+func failFirst(_ context.Context, _ *lab, m inbox.Message[payload]) error {
+	if m.Attempt == 1 {
+		return errDeclined
+	}
+	return nil
+}
+
+func failFirstForLong(ctx context.Context, l *lab, m inbox.Message[payload]) error {
+	if err := failFirst(ctx, l, m); err != nil {
+		return inbox.RetryAfter(6*time.Second, err)
+	}
+	return nil
+}
+
+func decline(ctx context.Context, _ *lab, _ inbox.Message[payload]) error {
+	_, err := inbox.Declined(ctx, 0)
+	return err
+}
+
+func giveUp(context.Context, *lab, inbox.Message[payload]) error { return inbox.Permanent(errDeclined) }
+
+func giveUpUntilRedriven(_ context.Context, l *lab, m inbox.Message[payload]) error {
+	if _, redriven := l.redriven.Load(m.ID); redriven {
+		return nil
+	}
+	return inbox.Permanent(errDeclined)
+}
+
+// work ends when somebody stops it.
+func work(ctx context.Context, _ *lab, _ inbox.Message[payload]) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// answerAndFail is for a handler whose answer comes before it has ended.
+func answerAndFail(ctx context.Context, l *lab, m inbox.Message[payload]) error {
+	if l.calls(m.ID) > 1 {
+		return nil
+	}
+	if _, err := l.db.Exec(ctx, answerSQL, m.ID); err != nil {
+		return err
+	}
+	return errDeclined
+}
+
+const (
+	answerSQL  = `SELECT jetbox.answer($1::uuid, json_build_object('of', $1::uuid))`
+	refuseSQL  = `SELECT jetbox.answer_failed($1, 'declined', final => true)`
+	declineSQL = `SELECT jetbox.answer($1, jetbox.declined('"expired"'))`
+	// The turn is the header of the message that says who has given it.
+	claimSQL = `SELECT jetbox.claim('worker', $1::uuid::text, o.subject, turn => o.turn::text) FROM jetbox.outbox o WHERE o.message_id = $1::uuid ORDER BY o.id DESC LIMIT 1`
+	failSQL  = `SELECT (jetbox.fail('worker', $1::uuid::text, o.subject, 'declined', '{}', '{}', max_attempts => 1)).dead IS NOT NULL
+		FROM jetbox.outbox o WHERE o.message_id = $1::uuid ORDER BY o.id DESC LIMIT 1`
+)
+
+func (l *lab) cancel(id uuid.UUID) bool {
+	l.check(operator.Cancel(l.t.Context(), l.db, "ada", id))
+	return true
+}
+
+func (l *lab) claim(id uuid.UUID) bool { return ask[bool](l, claimSQL, id) }
+func (l *lab) fail(id uuid.UUID) bool  { return ask[bool](l, failSQL, id) }
+
+func (l *lab) cancelOnceCalled(id uuid.UUID) bool  { return l.calls(id) > 0 && l.cancel(id) }
+func (l *lab) cancelOnceAwaited(id uuid.UUID) bool { return l.awaits(id) && l.cancel(id) }
+func (l *lab) purgeOnceCalled(id uuid.UUID) bool   { return l.calls(id) > 0 && l.purge(id) }
+
+func (l *lab) answerOnceAwaited(id uuid.UUID) bool {
+	return l.awaits(id) && ask[bool](l, answerSQL, id)
+}
+
+func (l *lab) refuseOnceAwaited(id uuid.UUID) bool {
+	return l.awaits(id) && ask[bool](l, refuseSQL, id)
+}
+
+func (l *lab) declineOnceAwaited(id uuid.UUID) bool {
+	return l.awaits(id) && ask[bool](l, declineSQL, id)
+}
+
+func (l *lab) discard(id uuid.UUID) bool {
+	did, err := operator.Discard(l.t.Context(), l.db, "ada", deadletter.Filter{IDs: []uuid.UUID{id}}, 1)
+	l.check(err)
+	return did.Letters == 1
+}
+
+func (l *lab) redrive(id uuid.UUID) bool {
+	if !ask[bool](l, `SELECT EXISTS (SELECT FROM jetbox.dead_letter WHERE message_id = $1)`, id) {
+		return false
+	}
+	l.redriven.Store(id, true)
+	_, err := operator.Redrive(l.t.Context(), l.db, "ada", deadletter.Filter{IDs: []uuid.UUID{id}}, 1)
+	l.check(err)
+	return true
+}

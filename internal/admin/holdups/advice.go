@@ -1,0 +1,48 @@
+package holdups
+
+import (
+	"errors"
+
+	"github.com/jetboxhq/jetbox/internal/admin/locate"
+)
+
+// A database that is served by jetbox up or package embedded has no separate relay, worker or NATS server to start or
+// configure, so the advice differs.
+
+// unreachableLeader returns the problem to report when the embedded NATS server is unreachable.
+func (f Facts) unreachableLeader() []Holdup {
+	h := Holdup{
+		Level: Stopped, Check: NATSAway, Messages: f.Outbox.Pending,
+		Why: f.pending("New messages will wait in the outbox.") + " The error: " + f.NATS + ".",
+	}
+	switch {
+	case errors.Is(f.away, locate.ErrOverridden):
+		h.What = "The server in NATS_URL is unreachable, and this database does not use it."
+		h.Why = "The database is served by jetbox up, whose NATS server changes at each failover."
+		h.Next = "Unset NATS_URL"
+	case f.Outbox.Leader == "": // there is no server without a leader, and Facts.relay gives the advice for that case
+		return nil
+	default:
+		h.What = "The NATS server inside the leader, " + f.Outbox.Leader + ", is unreachable."
+		h.Next = "If the leader is frozen or gone, another jetbox up takes over: start one if none is running. " +
+			"If the leader runs on another machine, start it with --advertise"
+	}
+	return []Holdup{h}
+}
+
+// forEmbedded replaces the advice to start a separate relay or worker.
+func forEmbedded(h Holdup) Holdup {
+	if h.Command != startRelay && h.Command != startWorker {
+		return h
+	}
+	h.Command = "jetbox up"
+	switch {
+	case h.Check == Growing:
+		h.Next, h.Command = "Raise the worker's concurrency, or start another jetbox up with its own --data-dir", ""
+	case h.Next == nextStartWorker:
+		h.Next, h.Command = "Add a handler for these messages to jetbox.yaml or to your Go program, and restart it", ""
+	case h.Next == nextStartRelay || h.Check == StreamGone:
+		h.Next = "Start the Go program that embeds jetbox, or run"
+	}
+	return h
+}

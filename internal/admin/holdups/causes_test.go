@@ -1,0 +1,336 @@
+package holdups_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/daemon"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+// beat writes the row of a daemon that says how it is.
+func (l *lab) beat(name, kind string, details daemon.Details) daemon.Heartbeat {
+	return daemon.Heartbeat{
+		DB: l.db.Config().ConnConfig, Name: name, Kind: kind, Host: "h", Version: "v", Logger: slog.New(slog.DiscardHandler),
+		Details: func() daemon.Details { return details },
+	}
+}
+
+type service func(context.Context) error
+
+func (s service) Run(ctx context.Context) error { return s(ctx) }
+
+// Each incident is named within ten seconds, in words that tell what to mend.
+func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		provoke func(*lab)
+		check   string
+		says    []string
+	}{
+		"a report holds a lock that handlers need": {func(l *lab) {
+			l.exec(`CREATE TABLE stock (n int)`)
+			l.relay()
+			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{HandlerTimeout: time.Hour}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
+				_, err := tx.Exec(ctx, `INSERT INTO stock VALUES (1)`)
+				return nil, err
+			}))
+			l.must(err)
+			l.start(w.Run)
+			report, err := l.db.Begin(l.t.Context())
+			l.must(err)
+			l.t.Cleanup(func() { _ = report.Rollback(context.Background()) })
+			_, err = report.Exec(l.t.Context(), `SET LOCAL application_name = 'report-of-the-month'; LOCK TABLE stock`)
+			l.must(err)
+			l.enqueue("jobs.a", 2)
+		}, holdups.Locked, []string{"jobs.a waits for a lock on stock.", "report-of-the-month", "pg_terminate_backend("}},
+		"a subject is misspelt": {func(l *lab) {
+			l.relay()
+			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{}, inbox.Handle("jobs.invoice", func(context.Context, inbox.Message[int]) (any, error) { return nil, nil }))
+			l.must(err)
+			l.start(w.Run)
+			l.enqueue("jobs.invioce", 2)
+		}, holdups.NoConsumer, []string{"No consumer takes jobs.invioce.", "Did you mean jobs.invoice?", "jetbox cancel"}},
+		"an endpoint is away": {func(l *lab) {
+			l.relay()
+			l.worker(func() error {
+				return inbox.RetryAfter(time.Minute, errors.New("http billing.example: dial tcp 192.0.2.7:443: connect: connection refused"))
+			})
+			l.enqueue("jobs.a", 1)
+		}, holdups.OneError, []string{"billing.example does not answer.", "1 message of jobs.a waits for it"}},
+		"one customer violates a constraint": {func(l *lab) {
+			l.relay()
+			l.worker(func() error {
+				return inbox.RetryAfter(10*time.Second, errors.New("new row violates check constraint (SQLSTATE 23514)"))
+			})
+			l.enqueue("jobs.a", 1)
+		}, holdups.OneError, []string{"jobs.a fails for one reason.", "1 message got “new row violates check constraint", "jetbox show "}},
+		"a service accepts calls and does not answer": {func(l *lab) {
+			l.relay()
+			var calls atomic.Int32
+			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{BatchSize: 1, HandlerTimeout: time.Hour, DrainTimeout: time.Millisecond}, inbox.Handle("jobs.a", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
+				if calls.Add(1) > 4 {
+					<-ctx.Done()
+				}
+				return nil, ctx.Err()
+			}))
+			l.must(err)
+			l.start(w.Run)
+			l.polling() // otherwise the startup of the relay and the worker would count toward the handler's usual duration
+			l.enqueue("jobs.a", 4)
+			testenv.Eventually(l.t, "the first messages to be done", func() bool { return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.inbox`) == 4 })
+			l.enqueue("jobs.a", 3)
+		}, holdups.HandlerSlow, []string{"jobs.a takes longer than usual.", "3 messages are at work, the first for ", "none has ended since", "jetbox show "}},
+		"a certificate has expired": {func(l *lab) {
+			l.relay()
+			var calls atomic.Int64
+			l.worker(func() error {
+				now := time.Unix(1_800_000_000+calls.Add(1), 0) // each error contains a different timestamp
+				return inbox.RetryAfter(time.Minute, errors.New("http billing.example: tls: failed to verify certificate: x509: certificate has expired or is not yet valid: current time "+
+					now.UTC().Format(time.RFC3339)+" is after 2026-01-02T03:04:05Z"))
+			})
+			l.enqueue("jobs.a", 3)
+		}, holdups.OneError, []string{"3 messages got", "Renew the certificate of billing.example"}},
+		"the worker was never started": {func(l *lab) {
+			l.relay()
+			l.enqueue("jobs.a", 2)
+			l.enqueue("jobs.b", 1)
+		}, holdups.NoWorker, []string{"No worker takes messages of stream JOBS.", "3 messages wait", "Start a worker", "jetbox worker"}},
+		"the database is read-only": {func(l *lab) {
+			l.enqueue("jobs.a", 2)
+			l.exec(`DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_read_only = on', current_database()); END $$`)
+			l.db.Reset()
+		}, holdups.ReadOnly, []string{"The database is read-only.", "2 messages wait", "BEGIN READ WRITE; ALTER DATABASE "}},
+		"a handler's function is gone": {func(l *lab) {
+			l.relay()
+			l.worker(func() error {
+				return inbox.Busy(time.Second, errors.New("function shop.ship(jetbox.message) does not exist (SQLSTATE 42883)"))
+			})
+			l.enqueue("jobs.a", 1)
+		}, holdups.HandlerWaits, []string{"jobs.a waits for its handler.", "Create the function shop.ship(jetbox.message)"}},
+		"an endpoint takes nothing for ten minutes": {func(l *lab) {
+			l.relay()
+			l.worker(func() error {
+				return inbox.Busy(10*time.Minute, errors.New("http billing.example: answered 503 Service Unavailable"))
+			})
+			l.enqueue("jobs.a", 3)
+		}, holdups.HandlerWaits, []string{"billing.example", "3 messages", "will be tried again, all of them as soon as one is done."}},
+		"a token has expired": {func(l *lab) {
+			l.relay()
+			l.worker(func() error { return inbox.Permanent(errors.New("http billing.example: answered 401 Unauthorized")) })
+			l.enqueue("jobs.a", 2)
+		}, holdups.DeadLetters, []string{"2 messages of jobs.a are dead letters.", "Renew the credentials that the worker sends to billing.example", "jetbox dead redrive --subject jobs.a"}},
+		"a worker runs with an old file": {func(l *lab) {
+			l.relay()
+			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}},
+				inbox.Handle("jobs.invoice", func(context.Context, inbox.Message[int]) (any, error) { return nil, nil }))
+			l.must(err)
+			l.start(w.Run)
+			l.enqueue("jobs.gift", 1)
+		}, holdups.DeadLetters, []string{"A message of jobs.gift is a dead letter.", "no handler for subject jobs.gift", "start it again", "jetbox dead redrive "}},
+		"a session has a lock on the inbox": {func(l *lab) {
+			l.relay()
+			l.worker(free)
+			l.enqueue("jobs.a", 1)
+			testenv.Eventually(l.t, "the first message to be done", func() bool { return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.inbox`) == 1 })
+			backup, err := l.db.Begin(l.t.Context())
+			l.must(err)
+			l.t.Cleanup(func() { _ = backup.Rollback(context.Background()) })
+			_, err = backup.Exec(l.t.Context(), `SET LOCAL application_name = 'nightly-backup'; LOCK TABLE jetbox.inbox IN SHARE MODE`)
+			l.must(err)
+			l.enqueue("jobs.a", 2)
+		}, holdups.Locked, []string{"wait for a lock on jetbox.inbox", "nightly-backup", "pg_terminate_backend("}},
+		"the worker may log in no more": {func(l *lab) {
+			login := strings.ReplaceAll("w_"+uuid.NewString(), "-", "")
+			l.exec(`CREATE ROLE ` + login + ` LOGIN PASSWORD 'x' IN ROLE jetbox_worker`)
+			l.t.Cleanup(func() { _, _ = l.db.Exec(context.Background(), `DROP ROLE `+login) }) // the server ends with the tests
+			cfg := l.db.Config().Copy()
+			cfg.ConnConfig.User, cfg.ConnConfig.Password = login, "x"
+			db, err := pgxpool.NewWithConfig(l.t.Context(), cfg)
+			l.must(err)
+			l.t.Cleanup(db.Close)
+			l.relay()
+			w, err := inbox.NewWorker(db, l.dial, inbox.WorkerConfig{}, inbox.HandleTx("jobs.a", func(context.Context, pgx.Tx, inbox.Message[int]) (any, error) { return nil, nil }))
+			l.must(err)
+			l.start(w.Run)
+			l.enqueue("jobs.a", 1)
+			testenv.Eventually(l.t, "the first message to be done", func() bool { return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.inbox`) == 1 })
+			l.exec(`ALTER ROLE ` + login + ` NOLOGIN`)
+			l.exec(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1`, login)
+			l.enqueue("jobs.a", 2)
+		}, holdups.WorkerStuck, []string{"A worker of jobs.a has messages, and runs none.", "2 messages wait", "Postgres refuses its login", "Read the worker's log"}},
+		"an endpoint works again": {func(l *lab) {
+			var works atomic.Bool
+			l.relay()
+			l.worker(func() error {
+				if works.Load() {
+					return nil
+				}
+				return inbox.RetryAfter(4*time.Minute, errors.New("http billing.example: answered 502 Bad Gateway"))
+			})
+			l.enqueue("jobs.a", 2)
+			testenv.Eventually(l.t, "two messages to fail", func() bool {
+				return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.failed_attempt WHERE retry_at IS NOT NULL`) == 2
+			})
+			works.Store(true)
+			l.enqueue("jobs.a", 1)
+		}, holdups.OneError, []string{"billing.example works again.", "The other 2 messages follow within ", "jetbox retry --error billing.example"}},
+		"dead letters hold up keys for one reason": {func(l *lab) {
+			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
+			l.relay()
+			l.worker(func() error { return inbox.Permanent(errors.New("permission denied for table orders")) })
+			l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.a', n % 3, '1' FROM generate_series(1, 9) n`)
+		}, holdups.HeldKey, []string{"hold up 3 keys", "All failed with “permission denied for table orders”", "jetbox dead redrive --all --subject jobs.a"}},
+		"the relay waits for a standby": {func(l *lab) {
+			l.relay()
+			leader := ""
+			testenv.Eventually(l.t, "a relay that leads", func() bool {
+				leader = testenv.Value[string](l.t, l.db, `SELECT coalesce(max(owner), '') FROM jetbox.relay_lease WHERE expires_at > now()`)
+				return leader != ""
+			})
+			h := l.beat(leader, "relay", daemon.Details{})
+			h.Trouble = func() error {
+				return errors.New("standby berlin is not connected: messages wait for it")
+			}
+			l.start(h.Run)
+		}, holdups.RelayTrouble, []string{"The relay cannot publish.", "standby berlin is not connected", "Start standby berlin, or "}},
+		"another program's stream has the subjects": {func(l *lab) {
+			r, err := outbox.NewRelay(l.db.Config().ConnConfig, l.dial, outbox.RelayConfig{Owner: "r", Streams: []jetstream.StreamConfig{l.stream}})
+			l.must(err)
+			h := l.beat("r", "relay", daemon.Details{})
+			h.Trouble = func() error { return r.Ready(l.t.Context()) }
+			l.start(r.Run)
+			l.start(h.Run)
+			js := l.jetStream()
+			testenv.Eventually(l.t, "the stream", func() bool { _, err := js.Stream(l.t.Context(), "JOBS"); return err == nil })
+			testenv.Eventually(l.t, "the other stream", func() bool { // the relay may make its own again
+				_ = js.DeleteStream(l.t.Context(), "JOBS")
+				_, err := js.CreateStream(l.t.Context(), jetstream.StreamConfig{Name: "BILLING", Subjects: []string{"jobs.invoice"}})
+				return err == nil
+			})
+		}, holdups.StreamGone, []string{"Stream JOBS does not exist, and the relay has not made it.", "name stream BILLING in jetbox.yaml", "Correct this error."}},
+		"a relay that runs cannot lead": {func(l *lab) {
+			h := l.beat("r", "relay", daemon.Details{})
+			h.Trouble = func() error { return errors.New("connect to nats: connection refused") }
+			l.start(h.Run)
+			l.enqueue("jobs.a", 2)
+		}, holdups.NoRelay, []string{"No relay leads.", "It reports: connect to nats: connection refused.", "The relay then goes on by itself"}},
+		"the last relay has ended": {func(l *lab) {
+			h := l.beat("r", "relay", daemon.Details{})
+			_ = daemon.Run(l.t.Context(), h, service(func(context.Context) error { return errors.New("stream JOBS has no subjects") }))
+			l.enqueue("jobs.a", 2)
+		}, holdups.NoRelay, []string{"No relay runs.", "The last one ended", "stream JOBS has no subjects", "start it again"}},
+		"a relay has lost its rights": {func(l *lab) {
+			l.start(l.beat("r", "relay", daemon.Details{}).Run)
+			l.enqueue("jobs.a", 2)
+		}, holdups.NoRelay, []string{"No relay leads.", "One on h was there", "Read its log"}},
+		"a rule lets fewer messages through than come": {func(l *lab) {
+			l.exec(`INSERT INTO jetbox.subject (pattern, per_second) VALUES ('jobs.a', 1)`)
+			l.relay()
+			l.worker(free)
+			l.enqueue("jobs.a", 600)
+		}, holdups.Limited, []string{"jobs.a gets more messages than its limits let through: 1 a second.", "messages wait", "jobs.a"}},
+		"somebody has paused the consumer": {func(l *lab) {
+			l.relay()
+			l.worker(free)
+			l.enqueue("jobs.a", 2)
+			testenv.Eventually(l.t, "the consumer", func() bool { _, err := l.jetStream().Consumer(l.t.Context(), "JOBS", "worker"); return err == nil })
+			l.must(operator.PauseConsumer(l.t.Context(), l.db, l.jetStream(), "ada", "JOBS", "worker", time.Hour))
+		}, holdups.ConsumerPaused, []string{"Consumer worker is paused for another", "ada has paused it", "jetbox resume consumer --stream JOBS --consumer worker"}},
+		"the last worker has ended": {func(l *lab) {
+			l.relay()
+			stop := l.worker(free)
+			testenv.Eventually(l.t, "the consumer", func() bool { _, err := l.jetStream().Consumer(l.t.Context(), "JOBS", "worker"); return err == nil })
+			stop()
+			h := l.beat("w", "worker", daemon.Details{Stream: "JOBS", Consumer: "worker"})
+			_ = daemon.Run(l.t.Context(), h, service(func(context.Context) error { return errors.New("SQL function public.gift does not exist") }))
+			l.enqueue("jobs.a", 2)
+		}, holdups.NoWorker, []string{"No worker takes messages of jobs.a.", "The last worker ended", "SQL function public.gift does not exist"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}
+			tt.provoke(l)
+			var last []holdups.Holdup
+			t.Cleanup(func() {
+				if t.Failed() {
+					t.Logf("at the end: %+v", last)
+				}
+			})
+			testenv.Eventually(t, "the cause", func() bool {
+				last = l.holdups()
+				return slices.ContainsFunc(last, func(h holdups.Holdup) bool {
+					text := strings.Join([]string{h.What, h.Why, h.Next, h.Command}, " ")
+					return h.Check == tt.check && !slices.ContainsFunc(tt.says, func(want string) bool { return !strings.Contains(text, want) })
+				})
+			})
+		})
+	}
+}
+
+func TestRead_NamesWhoHasATableToItself(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	repack, err := db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = repack.Rollback(context.Background()) }()
+	if _, err := repack.Exec(t.Context(), `SET LOCAL application_name = 'pg_repack'; LOCK TABLE jetbox.outbox`); err != nil {
+		t.Fatal(err)
+	}
+	err = db.AcquireFunc(t.Context(), func(c *pgxpool.Conn) error {
+		_, err := holdups.Read(t.Context(), c.Conn(), nil, errors.New("no broker"), nil)
+		return err
+	})
+	if blocked, ok := errors.AsType[*holdups.BlockedError](err); !ok || !strings.Contains(err.Error(), "pg_repack") || blocked.Check != holdups.Locked {
+		t.Errorf("Read = %v, want it to name the session", err)
+	}
+}
+
+func TestFind_CountsNoCancelledMessageThatNobodyTakes(t *testing.T) {
+	t.Parallel()
+	l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}
+	l.relay()
+	w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{}, inbox.Handle("jobs.invoice", func(context.Context, inbox.Message[int]) (any, error) { return nil, nil }))
+	l.must(err)
+	l.start(w.Run)
+	l.enqueue("jobs.invioce", 2)
+	says := func(want string) {
+		t.Helper()
+		testenv.Eventually(t, want, func() bool {
+			found := ""
+			for _, h := range l.holdups() {
+				if h.Check == holdups.NoConsumer {
+					found = h.Why
+				}
+			}
+			return found == want
+		})
+	}
+	says("2 messages wait in stream JOBS.")
+	rows, err := l.db.Query(t.Context(), `SELECT message_id FROM jetbox.outbox ORDER BY id`)
+	l.must(err)
+	ids, err := pgx.CollectRows(rows, pgx.RowTo[uuid.UUID])
+	l.must(err)
+	for i, want := range []string{"1 message waits in stream JOBS.", ""} {
+		l.must(operator.Cancel(t.Context(), l.db, "ada", ids[i], "worker"))
+		says(want)
+	}
+}

@@ -1,0 +1,129 @@
+package holdups_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/natsserver"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+func TestMain(m *testing.M) { testenv.Main(m) }
+
+// lab is a database and a broker, with a relay and a worker if the test starts them.
+type lab struct {
+	t      *testing.T
+	db     *pgxpool.Pool
+	broker *natsserver.Server
+	stream jetstream.StreamConfig
+}
+
+func (l *lab) dial() (*nats.Conn, error) {
+	return nats.Connect(l.broker.URL(), nats.Timeout(time.Minute))
+}
+
+func (l *lab) jetStream() jetstream.JetStream {
+	l.t.Helper()
+	js, err := jetstream.New(testenv.Dial(l.t, l.broker.URL()))
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	return js
+}
+
+func (l *lab) must(err error) {
+	l.t.Helper()
+	if err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+func (l *lab) exec(sql string, args ...any) {
+	l.t.Helper()
+	_, err := l.db.Exec(l.t.Context(), sql, args...)
+	l.must(err)
+}
+
+func (l *lab) enqueue(subject string, n int) {
+	l.t.Helper()
+	l.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT $1, '1' FROM generate_series(1, $2::int)`, subject, n)
+}
+
+// start runs a service until the test ends, or the returned function is called.
+func (l *lab) start(run func(context.Context) error) (stop func()) {
+	return testenv.Start(l.t, run)
+}
+
+func (l *lab) relay() (stop func()) {
+	l.t.Helper()
+	r, err := outbox.NewRelay(l.db.Config().ConnConfig, l.dial, outbox.RelayConfig{Streams: []jetstream.StreamConfig{l.stream}, Lease: time.Second})
+	l.must(err)
+	return l.start(r.Run)
+}
+
+// worker starts a worker that handles jobs.a as fast as the gate parameter allows.
+func (l *lab) worker(gate func() error) (stop func()) {
+	l.t.Helper()
+	// A failing or hanging handler stays that way for as long as a slow machine needs to notice it.
+	cfg := inbox.WorkerConfig{BatchSize: 1, Concurrency: 1, RetryDelay: 100 * time.Millisecond, MaxAttempts: 1000, HandlerTimeout: time.Hour}
+	w, err := inbox.NewWorker(l.db, l.dial, cfg,
+		inbox.HandleTx("jobs.a", func(context.Context, pgx.Tx, inbox.Message[int]) (any, error) { return nil, gate() }))
+	l.must(err)
+	return l.start(w.Run)
+}
+
+// hangingWorker starts a worker whose handler hangs until release is called, or the test ends.
+func (l *lab) hangingWorker() (release func()) {
+	released, release := context.WithCancel(l.t.Context())
+	l.worker(func() error { <-released.Done(); return nil })
+	return release
+}
+
+func free() error { return nil }
+
+// polling waits until the worker is asking for messages.
+func (l *lab) polling() {
+	l.t.Helper()
+	js := l.jetStream()
+	testenv.Eventually(l.t, "the worker to poll", func() bool {
+		c, err := js.Consumer(l.t.Context(), "JOBS", "worker")
+		return err == nil && c.CachedInfo().NumWaiting > 0
+	})
+}
+
+// holdups reads again if the running broker was too slow: facts without streams would neither confirm nor refute a claim.
+func (l *lab) holdups() []holdups.Holdup {
+	l.t.Helper()
+	var f holdups.Facts
+	testenv.Eventually(l.t, "an answer from NATS", func() bool {
+		f = l.facts()
+		return !strings.Contains(f.NATS, "no answer in time") && !strings.Contains(f.NATS, "timeout")
+	})
+	return holdups.Find(f)
+}
+
+func (l *lab) facts() holdups.Facts {
+	l.t.Helper()
+	nc, away := l.dial()
+	var js jetstream.JetStream
+	if away == nil {
+		defer nc.Close()
+		js, away = jetstream.New(nc)
+	}
+	var f holdups.Facts
+	l.must(l.db.AcquireFunc(l.t.Context(), func(c *pgxpool.Conn) (err error) {
+		f, err = holdups.Read(l.t.Context(), c.Conn(), js, away, []jetstream.StreamConfig{l.stream})
+		return err
+	}))
+	return f
+}

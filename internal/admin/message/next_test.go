@@ -1,0 +1,69 @@
+package message_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/jetboxhq/jetbox/internal/admin/daemon"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	soon, late, never := now.Add(time.Minute), now.Add(time.Hour), now.AddDate(10, 0, 0)
+	full := []deadletter.Attempt{{Error: "full"}}
+	healthy := func() holdups.Facts {
+		return holdups.Facts{
+			At: now, Outbox: outbox.Status{Leader: "r"},
+			Streams: []holdups.Stream{{Name: "JOBS", Subjects: []string{"jobs.>"}, Consumers: []holdups.Consumer{
+				{Stream: "JOBS", Name: "mailer", Subjects: []string{"jobs.email"}, Asks: true},
+				{Stream: "JOBS", Name: "rest", Subjects: []string{"jobs.a", "jobs.b"}, Asks: true},
+			}}},
+			Daemons: []daemon.Alive{{Details: daemon.Details{Consumer: "rest", Attempts: map[string]int{"jobs.*": 5, "jobs.slow": 9, "jobs.>": 2}}}},
+		}
+	}
+	for want, tt := range map[string]struct {
+		message message.Status
+		change  func(*holdups.Facts)
+	}{
+		"":                                       {message.Status{Status: "done"}, nil},
+		"its time, in 1 min":                     {message.Status{Status: "scheduled", RunAt: &soon}, nil},
+		"a person: redrive or discard it":        {message.Status{Status: "dead"}, nil},
+		"the relay":                              {message.Status{Status: "queued", Subject: new("jobs.a")}, nil},
+		"a relay: none runs":                     {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.Outbox.Leader = "" }},
+		"the end of the relay's pause, in 1 min": {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.Outbox.PausedUntil = &soon }},
+		"the end of the relay's pause":           {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.Outbox.PausedUntil = &never }},
+		"NATS, which does not answer":            {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.NATS = "refused" }},
+		"NATS: JetStream is off":                 {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.NATS, f.Off.Found = "refused", "JetStream is off" }},
+		"room in stream JOBS":                    {message.Status{Status: "queued", Subject: new("jobs.a")}, func(f *holdups.Facts) { f.Streams[0].Full = true }},
+		"stream JOBS, which does not exist":      {message.Status{Status: "queued", Subject: new("jobs.a")}, func(f *holdups.Facts) { f.Streams[0].Gone = true }},
+		"its turn with consumer mailer":          {message.Status{Status: "sent", Subject: new("jobs.email")}, nil},
+		"a consumer: none takes jobs.c":          {message.Status{Status: "sent", Subject: new("jobs.c")}, nil},
+		"the end of the pause of consumer mailer, in 1 min": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
+			f.Streams[0].Consumers[0].Paused, f.Streams[0].Consumers[0].Resumes = true, time.Minute
+		}},
+		"a worker of consumer mailer: none asks for messages": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
+			f.Streams[0].Consumers[0].Asks = false
+		}},
+		"attempt 3 of 5, in 1 min":                    {message.Status{Status: "sent", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(2), RunAt: &soon}, nil},
+		"the message of its key before it":            {message.Status{Status: "queued", WaitsFor: new("the message of its key before it")}, nil},
+		"attempt 3 of 9":                              {message.Status{Status: "sent", Subject: new("jobs.slow"), Consumer: new("rest"), Attempts: new(2)}, nil},
+		"attempt 4 of 5, in 1 min":                    {message.Status{Status: "queued", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(3), RunAt: &soon, WaitsFor: new("its time")}, nil},
+		"attempt 3 of 5":                              {message.Status{Status: "queued", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(2), WaitsFor: new("its turn")}, nil},
+		"its handler, which is busy (full), in 1 min": {message.Status{Status: "sent", Subject: new("jobs.a"), RunAt: &soon, Errors: full}, nil},
+		"its handler, which is busy (full)":           {message.Status{Status: "queued", WaitsFor: new("its time"), RunAt: &late, Errors: full}, nil},
+		"attempt 2":                                   {message.Status{Status: "sent", Subject: new("jobs.email"), Attempts: new(1)}, nil},
+	} {
+		f := healthy()
+		if tt.change != nil {
+			tt.change(&f)
+		}
+		if got := tt.message.Await(f).String(); got != want {
+			t.Errorf("%+v waits for %q, want %q", tt.message, got, want)
+		}
+	}
+}

@@ -1,0 +1,149 @@
+package message_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+func TestMain(m *testing.M) { testenv.Main(m) }
+
+func enqueue(t *testing.T, db *pgxpool.Pool) uuid.UUID {
+	t.Helper()
+	return testenv.Value[uuid.UUID](t, db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.a', '1') RETURNING message_id`)
+}
+
+func state(t *testing.T, db *pgxpool.Pool, id uuid.UUID) string {
+	t.Helper()
+	s, err := message.ReadStatus(t.Context(), db, id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s.Status
+}
+
+const processSQL = `
+INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result)
+VALUES ($1, 'worker', (now() AT TIME ZONE 'UTC')::date, 'jobs.a', '{"b": 2}')`
+
+const burySQL = `
+INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, reason, attempts, errors)
+VALUES ($1, $2, 'jobs.a', '1', 'order 17 is broken', 1, '[{"attempt": 1, "at": "2026-01-01T00:00:00Z", "error": "boom"}]')`
+
+const publishSQL = `
+WITH s AS (INSERT INTO jetbox.relay_stream VALUES ('JOBS', ''))
+INSERT INTO jetbox.relay_batch (stream, seq, epoch, snap, n) VALUES ('JOBS', 1, 1, pg_current_snapshot(), 1)`
+
+func TestReadStatus_FollowsAMessageThroughItsLife(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	later := outbox.NewID(time.Now())
+	testenv.Exec(t, db, `SELECT jetbox.schedule('jobs.a', '1', message_id => $1, run_at => now() + interval '1 hour')`, later)
+	sent := enqueue(t, db)
+	testenv.Exec(t, db, publishSQL)
+	queued, done, dead := enqueue(t, db), enqueue(t, db), enqueue(t, db)
+	testenv.Exec(t, db, processSQL, done)
+	testenv.Exec(t, db, burySQL, dead, "worker")
+	for id, want := range map[uuid.UUID]string{
+		later: message.Scheduled, queued: message.Queued, sent: message.Sent,
+		done: message.Done, dead: message.Dead, outbox.NewID(time.Now()): message.Unknown, uuid.New(): message.Unknown,
+	} {
+		if got := state(t, db, id); got != want {
+			t.Errorf("status = %s, want %s", got, want)
+		}
+	}
+	s, err := message.ReadStatus(t.Context(), db, done)
+	if err != nil || string(s.Result) != `{"b": 2}` || *s.Consumer != "worker" {
+		t.Errorf("status = %+v, %v, want the result", s, err)
+	}
+	s, err = message.ReadStatus(t.Context(), db, dead)
+	if err != nil || *s.Reason != "order 17 is broken" || len(s.Errors) != 1 || s.Errors[0].Error != "boom" {
+		t.Errorf("status = %+v, %v, want the reason and its errors", s, err)
+	}
+	ended, err := message.Ended(t.Context(), db, []uuid.UUID{later, queued, sent, done, dead})
+	if err != nil || len(ended) != 2 || !ended[done] || !ended[dead] {
+		t.Errorf("Ended = %v, %v, want %v", ended, err, []uuid.UUID{done, dead})
+	}
+}
+
+// A planner without statistics would read the whole outbox for one message.
+func TestReadStatus_AsksTheOutboxByItsBRIN(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	testenv.Exec(t, db, `INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.a', '1' FROM generate_series(1, 50000)`)
+	testenv.Exec(t, db, `SELECT brin_summarize_new_values('jetbox.outbox_0_brin')`)
+	id := enqueue(t, db)
+	if got := state(t, db, id); got != message.Queued {
+		t.Fatalf("status = %s, want %s", got, message.Queued)
+	}
+	var plan strings.Builder
+	conn, err := db.Acquire(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Release()
+	if _, err := conn.Exec(t.Context(), `SET enable_seqscan = off`); err != nil {
+		t.Fatal(err)
+	}
+	rows, err := conn.Query(t.Context(), `EXPLAIN SELECT FROM jetbox.outbox o WHERE o.message_id = $1 ORDER BY o.id DESC LIMIT 1`, id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var line string
+	if _, err := pgx.ForEachRow(rows, []any{&line}, func() error { plan.WriteString(line + "\n"); return nil }); err != nil {
+		t.Fatal(err)
+	}
+	if !strings.Contains(plan.String(), "outbox_0_brin") || strings.Contains(plan.String(), "Seq Scan") {
+		t.Errorf("plan = %s, want the BRIN", plan.String())
+	}
+}
+
+func TestStatus_OfWhatWasCancelledBeforeItsTimeAndDoneLaterIsDone(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := testenv.Value[uuid.UUID](t, db, `SELECT jetbox.schedule('jobs.a', '1', run_at => now() + interval '1 hour')`)
+	if err := operator.Cancel(t.Context(), db, "ada", id, "worker"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := db.Exec(t.Context(), `INSERT INTO jetbox.inbox (message_id, consumer, day, subject)
+		VALUES ($1, 'worker', jetbox.inbox_day($1), 'jobs.a')`, id); err != nil {
+		t.Fatal(err)
+	}
+	if got := state(t, db, id); got != message.Done {
+		t.Errorf("status = %s, want %s", got, message.Done)
+	}
+	conn, err := db.Acquire(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Release()
+	story, err := message.ReadStory(t.Context(), conn.Conn(), id)
+	if err != nil || !slices.ContainsFunc(story, func(m message.Moment) bool { return m.What == "done" }) {
+		t.Errorf("story = %v, %v, want that it is done", story, err)
+	}
+}
+
+func TestStatus_IsDoneWhereOneConsumerHasDoneItAndAnotherOnesLetterIsDiscarded(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := enqueue(t, db)
+	testenv.Exec(t, db, processSQL, id)
+	testenv.Exec(t, db, burySQL, id, "mail")
+	if _, err := operator.Discard(t.Context(), db, "ada", deadletter.Filter{IDs: []uuid.UUID{id}}, 1); err != nil {
+		t.Fatal(err)
+	}
+	if s, err := message.ReadStatus(t.Context(), db, id); err != nil || s.Status != message.Done || *s.Consumer != "worker" {
+		t.Errorf("status = %+v, %v, want done by worker", s, err)
+	}
+}

@@ -1,0 +1,174 @@
+package operator
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/audit"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+// Outcome is what a redrive or a discard did.
+type Outcome struct {
+	Messages []uuid.UUID `json:"ids" doc:"The IDs of the messages"`
+	Letters  int         `json:"letters" doc:"How many dead letters they had: one for each consumer that gave up"`
+	Refused  []Refusal   `json:"refused,omitempty"` // no outbox or no inbox takes them; they stay dead
+
+	Last deadletter.Place `json:"-"` // of the latest letter that was met: the next step may start there
+}
+
+// Refusal is why a letter stays.
+type Refusal struct {
+	ID   uuid.UUID `json:"id"`
+	Rule string    `json:"rule" doc:"What the message breaks: a constraint of jetbox.outbox, or the age of its ID"`
+}
+
+// Redrive sends at most limit of the letters that f chooses out again, under their own IDs, in one transaction.
+// Consumers that have processed the message already skip it. Letters whose IDs are older than the inbox remembers stay:
+// no worker would take the messages, and what is known of them would be gone for a letter that says so.
+func Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
+	var out Outcome
+	fit, err := Redrivable(ctx, db, f)
+	if err != nil {
+		return out, err
+	}
+	for batch := limit; len(out.Messages)+len(out.Refused) < limit; {
+		did, err := redrive(ctx, db, actor, fit, batch)
+		switch rule := outbox.BrokenRule(err); {
+		case rule != "" && batch > 1:
+			batch = 1 // that shows which letters break a rule of the outbox
+			continue
+		case rule != "":
+			out.Refused = append(out.Refused, Refusal{did.Messages[0], rule})
+			fit.Except = append(fit.Except, did.Messages[0])
+			fit.Start, out.Last = did.Last, did.Last
+			continue
+		case err != nil:
+			return out, err
+		}
+		out.Messages, out.Letters = append(out.Messages, did.Messages...), out.Letters+did.Letters
+		if did.Letters > 0 {
+			fit.Start, out.Last = did.Last, did.Last
+		}
+		if batch > 1 || did.Letters == 0 {
+			break
+		}
+	}
+	if len(f.IDs) == 0 {
+		return out, nil
+	}
+	fit.Old, fit.Start = true, f.Start
+	old, err := deadletter.Oldest(ctx, db, fit, math.MaxInt32)
+	for _, l := range old {
+		out.Refused = append(out.Refused, Refusal{l.MessageID, tooOld})
+	}
+	return out, err
+}
+
+// Redrivable leaves of f what Redrive would not refuse for the age of its ID.
+func Redrivable(ctx context.Context, db database.DB, f deadletter.Filter) (deadletter.Filter, error) {
+	oldest, err := inbox.Oldest(ctx, db)
+	if err != nil {
+		return f, fmt.Errorf("operator: redrive: %w", err)
+	}
+	f.From = oldest
+	return f, nil
+}
+
+// tooOld is why a letter stays that was asked for by its ID.
+const tooOld = "its ID is older than the inbox remembers: enqueue its payload under a new one"
+
+func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
+	return change(ctx, db, actor, audit.Redrive, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
+		for _, l := range once(letters) {
+			m := outbox.Message{ID: l.MessageID, Subject: l.Subject, Key: l.Key, ContentType: l.ContentType, Bytes: l.PayloadBytes}
+			if l.Payload != nil {
+				m.Payload = l.Payload
+			}
+			if l.Headers != nil {
+				if err := json.Unmarshal(l.Headers, &m.Headers); err != nil {
+					return fmt.Errorf("headers: %w", err)
+				}
+			}
+			if err := outbox.EnqueueAgain(ctx, tx, m); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// change takes letters, does something with their messages and records it, or nothing of that. It names them anyway.
+func change(
+	ctx context.Context, db database.DB, actor, action string, f deadletter.Filter, limit int,
+	do func(pgx.Tx, []deadletter.Full) error,
+) (out Outcome, err error) {
+	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
+		letters, err := deadletter.Take(ctx, tx, f, limit)
+		if err != nil || len(letters) == 0 {
+			return err
+		}
+		out.Letters = len(letters)
+		out.Last = slices.MaxFunc(letters, func(a, b deadletter.Full) int { return a.Place().Compare(b.Place()) }).Place()
+		for _, l := range once(letters) {
+			out.Messages = append(out.Messages, l.MessageID)
+		}
+		if err := do(tx, letters); err != nil {
+			return err
+		}
+		entries := make([]audit.Entry, len(letters))
+		for i, l := range letters {
+			entries[i] = audit.Entry{Actor: actor, Action: action, MessageID: &l.MessageID, Consumer: &l.Consumer, Details: audit.Details(map[string]any{
+				"reason": l.Reason, "errors": l.Errors, "attempts": l.Attempts, "died_at": l.DiedAt, "subject": l.Subject,
+			})}
+		}
+		return audit.Record(ctx, tx, entries...)
+	})
+	if err != nil {
+		err = fmt.Errorf("operator: %s: %w", action, err)
+	}
+	return out, err
+}
+
+// once drops all but one of a message's letters.
+func once(letters []deadletter.Full) (list []deadletter.Full) {
+	seen := map[uuid.UUID]bool{}
+	for _, l := range letters {
+		if !seen[l.MessageID] {
+			seen[l.MessageID] = true
+			list = append(list, l)
+		}
+	}
+	return list
+}
+
+const endTurnsSQL = `SELECT jetbox.end_turns($1)`
+
+// Discard removes at most limit of the letters that f chooses, for good: no replay brings them back to their consumer.
+// A message that no stream took had none, so a replay publishes it. The audit keeps their reasons, not their payloads.
+func Discard(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
+	return change(ctx, db, actor, audit.Discard, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
+		ids := make([]uuid.UUID, len(letters))
+		for i, l := range letters {
+			// The consumer skips the message should it come again. The savepoint lets the rest go on if the inbox refuses it.
+			err := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error {
+				return inbox.Cancel(ctx, tx, l.MessageID, l.Subject, l.Consumer)
+			})
+			if err != nil && !errors.Is(err, inbox.ErrSettled) && !errors.Is(err, inbox.ErrForgotten) {
+				return err
+			}
+			ids[i] = l.MessageID
+		}
+		return database.Exec(ctx, tx, "free their keys", endTurnsSQL, ids)
+	})
+}
