@@ -64,6 +64,8 @@ func innermost(tx SQLTx) SQLTx {
 
 // sqlTx runs on tx what the functions of jetbox ask of a pgx.Tx.
 type sqlTx struct {
+	pgx.Tx // nil; it is embedded so that this package still compiles when pgx adds a method to the interface
+
 	tx  SQLTx
 	err error // why tx cannot be used
 }

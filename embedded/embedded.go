@@ -4,7 +4,7 @@
 // Start it in one process or in ten that share the database. One of them leads, the workers of all work, and any of them
 // may be killed: Postgres has every message and every effect, so the NATS server may be lost with its process. That
 // holds for work queues that are fed by the outbox and read by these workers. A stream that keeps its messages for other
-// readers, or gets some from other writers, needs a NATS that runs by itself: use packages outbox and inbox with it.
+// readers, or gets some from other writers, needs an external NATS: set Config.NATSURL.
 package embedded
 
 import (
@@ -15,7 +15,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"time"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -23,14 +23,15 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/fleet"
+	"github.com/jetboxhq/jetbox/internal/natsconn"
+	"github.com/jetboxhq/jetbox/internal/node"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/migrations"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// Config tunes what runs. The zero value is ready for production.
+// Config configures an App. The zero value is ready for production.
 type Config struct {
 	// Dir is where the NATS server keeps its files. Each process on a machine needs its own directory. If the files are
 	// damaged, deleted or from another database, Run discards them and publishes the unfinished messages again. While Dir
@@ -40,59 +41,18 @@ type Config struct {
 	// 10.0.0.5:4222. The connections are encrypted. Empty means that all processes are on one machine, and the server
 	// listens only on the loopback, at a port that is free.
 	Advertise string
-	// Relay and Worker are as in their packages.
-	Relay  outbox.RelayConfig
+	// NATSURL is the address of an external NATS, or several addresses separated by commas. If it is set, no NATS server is
+	// embedded, and Dir and Advertise are ignored.
+	NATSURL string
+	// NATSOptions are added to each connection to NATSURL, for example for credentials or TLS.
+	NATSOptions []nats.Option
+	// Relay configures streams, schedules and rules. Its Program defaults to Worker.Consumer, and its BeforeConnect is replaced
+	// by the pool's.
+	Relay outbox.RelayConfig
+	// Worker configures concurrency, retries, middleware and hooks.
 	Worker inbox.WorkerConfig
-	// Logger receives what an operator should see, where Relay and Worker have none. Nil means slog.Default().
+	// Logger is used where Relay and Worker have no logger of their own. Nil means slog.Default().
 	Logger *slog.Logger
-}
-
-// Run waits for Postgres, migrates the schema jetbox, and then runs relay, worker and NATS server until ctx is done. It finishes the work
-// in progress and returns nil. It returns an error only if it cannot recover by itself. It makes connections of its own
-// with the configuration of db, so that the application keeps those of its pool.
-func Run(ctx context.Context, db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) (err error) {
-	if db == nil {
-		return errors.New("embedded: no pool: pass one of pgxpool.New")
-	}
-	cfg = cfg.withDefaults()
-	if cfg.Advertise != "" {
-		if err := fleet.CheckAdvertise(cfg.Advertise); err != nil {
-			return fmt.Errorf("embedded: Advertise: %w", err)
-		}
-	}
-	own := db.Config()
-	database.OwnDriver(own.ConnConfig)
-	own.ConnConfig.OnNotice = inbox.OnNotice
-	own.MaxConns = max(own.MaxConns, int32(cfg.Worker.Connections()))
-	pool, err := pgxpool.NewWithConfig(ctx, own)
-	if err != nil {
-		return fmt.Errorf("embedded: %w", err)
-	}
-	defer pool.Close()
-
-	member := fleet.New(fleet.Config{DB: own.ConnConfig, Owner: cfg.Relay.Owner, Dir: cfg.Dir, Advertise: cfg.Advertise, Logger: cfg.Logger})
-	cfg.Relay.Lead, cfg.Relay.OwnBroker = member.Lead, true
-	relay, err := outbox.NewRelay(own.ConnConfig, dialer(member.DialOwn, "relay"), cfg.Relay)
-	if err != nil {
-		return fmt.Errorf("embedded: %w", err)
-	}
-	worker, err := inbox.NewWorker(pool, dialer(member.Dial, "worker"), cfg.Worker, handlers...)
-	if err != nil {
-		return fmt.Errorf("embedded: %w", err)
-	}
-	if err := migrate(ctx, own.ConnConfig, cfg.Logger); ctx.Err() != nil || err != nil {
-		return wait.UnlessDone(ctx, fmt.Errorf("embedded: %w", err))
-	}
-	if err := member.Start(); err != nil {
-		return fmt.Errorf("embedded: %w", err)
-	}
-	defer func() { err = errors.Join(err, member.Close()) }()
-	return member.Run(ctx, func(ctx context.Context) error {
-		g, ctx := errgroup.WithContext(ctx)
-		g.Go(func() error { return relay.Run(ctx) })
-		g.Go(func() error { return worker.Run(ctx) })
-		return g.Wait()
-	})
 }
 
 func (c Config) withDefaults() Config {
@@ -100,6 +60,7 @@ func (c Config) withDefaults() Config {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Relay.Logger = cmp.Or(c.Relay.Logger, c.Logger)
 	c.Worker.Logger = cmp.Or(c.Worker.Logger, c.Logger)
+	c.Relay.Program = cmp.Or(c.Relay.Program, c.Worker.Consumer)
 	if c.Relay.Owner == "" {
 		host, _ := os.Hostname() // only a label: the random part makes it unique
 		c.Relay.Owner = fmt.Sprintf("%s/%d/%s", host, os.Getpid(), rand.Text()[:6])
@@ -107,27 +68,124 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// migrate needs no right to change the schema where that is new enough.
-func migrate(ctx context.Context, db *pgx.ConnConfig, log *slog.Logger) error {
-	conn, err := database.Connect(ctx, db, time.Second)
-	if errors.Is(err, database.ErrUnreachable) && ctx.Err() == nil {
-		log.LogAttrs(ctx, slog.LevelWarn, "waiting for Postgres", slog.Any("error", err))
+// App is the relay, the worker and the NATS server of one process.
+type App struct {
+	db      *pgxpool.Config // the application's
+	role    string          // the role that the application's AfterConnect hook switches to; set before anything connects
+	pool    *pgxpool.Pool
+	nats    node.NATS
+	relay   *outbox.Relay
+	worker  *inbox.Worker
+	log     *slog.Logger
+	started atomic.Bool
+}
+
+// New checks the configuration, including its schedules and rules, and returns an App. It does no I/O.
+//
+// The App opens its own connections with the configuration of db, so it does not use up the application's pool. All of them use
+// the pool's BeforeConnect hook. Its AfterConnect hook runs on the connections that handlers get, and if it sets a role, the
+// other connections use that role too.
+func New(db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) (*App, error) {
+	if err := cfg.Relay.Validate(); err != nil {
+		return nil, fmt.Errorf("embedded: %w", err)
 	}
-	for errors.Is(err, database.ErrUnreachable) && ctx.Err() == nil {
-		conn, err = database.Connect(ctx, db, time.Minute)
-	}
+	return newApp(db, cfg, handlers)
+}
+
+// Run is like [New] followed by [App.Run], except that it only logs an invalid schedule or rule, and continues without it.
+func Run(ctx context.Context, db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) error {
+	app, err := newApp(db, cfg, handlers)
 	if err != nil {
 		return err
 	}
-	err = migrations.Check(ctx, conn)
-	_ = conn.Close(ctx) // it has only read
-	if errors.Is(err, migrations.ErrVersion) {
-		_, err = migrations.Up(ctx, db)
-	}
-	return err
+	return app.Run(ctx)
 }
 
-// dialer returns what connects a part of this process.
-func dialer(dial func(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error), part string) func() (*nats.Conn, error) {
-	return func() (*nats.Conn, error) { return dial("jetbox "+part, "_INBOX_"+part, nats.Timeout(5*time.Second)) }
+func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err error) {
+	if db == nil {
+		return nil, errors.New("embedded: the pool is nil: pass one from pgxpool.New")
+	}
+	cfg = cfg.withDefaults()
+	a := &App{db: db.Config(), log: cfg.Logger}
+	cfg.Relay.BeforeConnect = a.beforeConnect
+	if a.nats, err = chooseNATS(a.db.ConnConfig, cfg); err != nil {
+		return nil, fmt.Errorf("embedded: %w", err)
+	}
+	a.relay, err = outbox.NewRelay(a.db.ConnConfig, a.nats.Dial("relay"), a.nats.RelayConfig(a.db.ConnConfig, cfg.Relay))
+	if err != nil {
+		return nil, fmt.Errorf("embedded: %w", err)
+	}
+	own := node.WorkerPool(a.db, cfg.Worker)
+	own.BeforeConnect, own.MinConns, own.MinIdleConns = a.beforeConnect, 0, 0
+	if a.pool, err = pgxpool.NewWithConfig(context.Background(), own); err != nil {
+		return nil, fmt.Errorf("embedded: %w", err)
+	}
+	if a.worker, err = inbox.NewWorker(a.pool, a.nats.Dial("worker"), cfg.Worker, handlers...); err != nil {
+		a.pool.Close()
+		return nil, fmt.Errorf("embedded: %w", err)
+	}
+	return a, nil
+}
+
+func chooseNATS(db *pgx.ConnConfig, cfg Config) (node.NATS, error) {
+	if cfg.NATSURL != "" {
+		n := node.NATS{External: natsconn.Config{URL: cfg.NATSURL}, Options: cfg.NATSOptions, Log: cfg.Logger}
+		return n, n.External.Validate()
+	}
+	if cfg.Advertise != "" {
+		if err := fleet.CheckAdvertise(cfg.Advertise); err != nil {
+			return node.NATS{}, fmt.Errorf("Advertise: %w", err)
+		}
+	}
+	return node.NATS{Log: cfg.Logger, Fleet: fleet.New(fleet.Config{
+		DB: db, BeforeConnect: cfg.Relay.BeforeConnect, Owner: cfg.Relay.Owner, Dir: cfg.Dir, Advertise: cfg.Advertise, Logger: cfg.Logger,
+	})}, nil
+}
+
+func (a *App) beforeConnect(ctx context.Context, db *pgx.ConnConfig) error {
+	node.UseRole(db, a.role)
+	if a.db.BeforeConnect == nil {
+		return nil
+	}
+	return a.db.BeforeConnect(ctx, db)
+}
+
+// Run waits for Postgres, migrates the schema jetbox if necessary, and processes messages until ctx is done. It then finishes the
+// work in progress and returns nil. It returns an error only if it cannot recover by itself. Run can be called only once.
+func (a *App) Run(ctx context.Context) (err error) {
+	if a.started.Swap(true) {
+		return errors.New("embedded: Run was already called: create another App with New")
+	}
+	defer a.pool.Close()
+	a.role, err = node.Schema{
+		DB:      a.db,
+		Waiting: func(err error) { a.log.LogAttrs(ctx, slog.LevelWarn, "waiting for Postgres", slog.Any("error", err)) },
+		Migrate: func(ctx context.Context, db *pgx.ConnConfig) error {
+			_, err := migrations.Up(ctx, db)
+			return err
+		},
+	}.Prepare(ctx)
+	if err != nil || ctx.Err() != nil {
+		return wait.UnlessDone(ctx, fmt.Errorf("embedded: %w", err))
+	}
+	if member := a.nats.Fleet; member != nil {
+		if err := member.Start(); err != nil {
+			return fmt.Errorf("embedded: %w", err)
+		}
+		defer func() { err = errors.Join(err, member.Close()) }()
+	}
+	return a.nats.Run(ctx, func(ctx context.Context) error {
+		g, ctx := errgroup.WithContext(ctx)
+		g.Go(func() error { return a.relay.Run(ctx) })
+		g.Go(func() error { return a.worker.Run(ctx) })
+		return g.Wait()
+	})
+}
+
+// Ready returns nil while the App is processing messages, and otherwise the reason why it is not. It suits a readiness probe.
+func (a *App) Ready(ctx context.Context) error {
+	if err := a.relay.Ready(ctx); err != nil {
+		return err
+	}
+	return a.worker.Ready(ctx)
 }

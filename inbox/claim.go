@@ -130,6 +130,8 @@ func Payload(ctx context.Context, tx pgx.Tx, msg jetstream.Msg) (body []byte, co
 const oldestSQL = `SELECT min(w) FROM jetbox.inbox_weeks() AS w`
 
 // Oldest returns the lowest UUIDv7 that the inbox remembers. Workers refuse lower ones: they may have been processed.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 func Oldest(ctx context.Context, db database.DB) (uuid.UUID, error) {
 	var week *time.Time
 	if err := db.QueryRow(ctx, oldestSQL).Scan(&week); err != nil {

@@ -2,6 +2,7 @@ package inbox
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -9,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/trace"
 
@@ -39,7 +39,7 @@ type WorkerConfig struct {
 	BatchSize int
 	// Concurrency is how many batches run at once, each on a connection to Postgres: see Connections. Zero means 8.
 	Concurrency int
-	// Calls is how many handlers made with Handle run at once. Zero means 32.
+	// Calls is how many handlers made with On run at once. Zero means 32.
 	Calls int
 	// MaxAttempts is how many attempts a message gets, where its handler's Limits do not say. Zero means 5.
 	MaxAttempts int
@@ -59,6 +59,14 @@ type WorkerConfig struct {
 	Retention time.Duration
 	// DrainTimeout is how long Run may go on after its context is done, to finish what has begun. Zero means 25 s.
 	DrainTimeout time.Duration
+	// Middleware wraps every call of every handler. The first one is the outermost.
+	Middleware []Middleware
+	// OnFailure is called once for each failed attempt, after the failure has been committed. That includes panics, timeouts and
+	// payloads that cannot be decoded. It is not called for deferrals, which are not attempts: see Busy. Hooks run concurrently
+	// with each other and delay other messages, so they should return quickly. A crash just after the commit loses the call.
+	OnFailure func(context.Context, Failure)
+	// OnDeadLetter is called once for each message that this worker makes a dead letter, after OnFailure.
+	OnDeadLetter func(context.Context, Failure)
 	// Logger receives what an operator should see, such as dead letters. Nil means slog.Default().
 	Logger *slog.Logger
 	// Metrics is where the worker registers its metrics. If nil, they are not registered.
@@ -85,6 +93,11 @@ func (c WorkerConfig) Connections() int {
 	return cmp.Or(c.Concurrency, defaultConcurrency) + 2
 }
 
+// Consumes reports whether a worker with this configuration and these handlers receives the messages of subject.
+func (c WorkerConfig) Consumes(subject string, handlers ...Handler) bool {
+	return streams.FiltersTake(c.withDefaults(handlers).FilterSubjects, subject)
+}
+
 func (c WorkerConfig) withDefaults(handlers []Handler) WorkerConfig {
 	c.Stream = cmp.Or(c.Stream, "JOBS")
 	c.Consumer = cmp.Or(c.Consumer, "worker")
@@ -108,7 +121,7 @@ func (c WorkerConfig) withDefaults(handlers []Handler) WorkerConfig {
 }
 
 // validate reports every mistake at once, so that one restart fixes them all.
-func (c WorkerConfig) validate(db *pgxpool.Pool, dial Dialer, handlers []Handler) error {
+func (c WorkerConfig) validate(handlers []Handler) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
@@ -131,8 +144,7 @@ func (c WorkerConfig) validate(db *pgxpool.Pool, dial Dialer, handlers []Handler
 	check(c.DrainTimeout > 0, "DrainTimeout %v is negative", c.DrainTimeout)
 	check(c.Retention >= day, "Retention %v is less than a day", c.Retention)
 	check(len(handlers) > 0, "no handlers")
-	check(db != nil, "no Postgres pool")
-	check(dial != nil, "no dialer for NATS")
+	check(!slices.ContainsFunc(c.Middleware, func(m Middleware) bool { return m == nil }), "Middleware contains nil")
 	const want = "want tokens without spaces between dots, such as jobs.email, jobs.* or jobs.>"
 	seen := map[string]bool{}
 	for _, handler := range handlers {
@@ -159,6 +171,7 @@ func (c WorkerConfig) ready(handlers []Handler, log *slog.Logger) []*delivery.Ha
 	list := make([]*delivery.Handler, len(handlers))
 	for i, h := range handlers {
 		list[i] = h.spec.Ready(limits, c.retryDelay(h.spec.Limits), log, tracer)
+		c.wrap(list[i])
 	}
 	return list
 }

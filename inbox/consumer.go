@@ -13,6 +13,8 @@ var ErrConsumer = broker.ErrConsumer
 
 // CheckConsumer reports why a worker would refuse the consumer that exists, as an error that wraps ErrConsumer. One
 // that does not exist is fine: the worker makes it.
+//
+// Deprecated: this exists for the command "jetbox doctor". It keeps working, but new programs should use the command.
 func CheckConsumer(ctx context.Context, js jetstream.JetStream, stream, consumer string) (*jetstream.ConsumerInfo, error) {
 	return broker.Check(ctx, js, stream, consumer)
 }

@@ -3,12 +3,16 @@ package inbox_test
 import (
 	"bytes"
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
+	"log"
 	"net/http"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox"
 )
@@ -19,8 +23,8 @@ type order struct {
 }
 
 // An effect in the database: it happens exactly once.
-func ExampleHandleTx() {
-	bookOrder := inbox.HandleTx("jobs.order.placed",
+func ExampleOnTx() {
+	bookOrder := inbox.OnTx("jobs.order.placed",
 		func(ctx context.Context, tx pgx.Tx, msg inbox.Message[order]) (none, error) {
 			if msg.Payload.Total < 0 {
 				return none{}, inbox.Permanent(errors.New("total is negative"))
@@ -32,8 +36,8 @@ func ExampleHandleTx() {
 }
 
 // Many messages, one statement.
-func ExampleHandleBatch() {
-	store := inbox.HandleBatch("jobs.readings",
+func ExampleOnBatch() {
+	store := inbox.OnBatch("jobs.readings",
 		func(ctx context.Context, tx pgx.Tx, msgs []inbox.Message[order]) ([]none, error) {
 			rows := make([][]any, len(msgs))
 			for i, m := range msgs {
@@ -46,9 +50,9 @@ func ExampleHandleBatch() {
 }
 
 // A statement for each message, and one round trip for all of them: several times as fast as
-// HandleTx, which waits for each answer.
-func ExampleHandleBatch_statements() {
-	bookOrders := inbox.HandleBatch("jobs.order.placed",
+// OnTx, which waits for each answer.
+func ExampleOnBatch_statements() {
+	bookOrders := inbox.OnBatch("jobs.order.placed",
 		func(ctx context.Context, tx pgx.Tx, msgs []inbox.Message[order]) ([]none, error) {
 			var b pgx.Batch
 			for _, m := range msgs {
@@ -61,8 +65,8 @@ func ExampleHandleBatch_statements() {
 
 // An effect outside the database: it may happen twice, and the key tells the
 // other side.
-func ExampleHandle() {
-	charge := inbox.Handle("jobs.charge",
+func ExampleOn() {
+	charge := inbox.On("jobs.charge",
 		func(ctx context.Context, msg inbox.Message[[]byte]) (string, error) {
 			req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://pay.example/charges", bytes.NewReader(msg.Payload))
 			if err != nil {
@@ -98,7 +102,7 @@ $$`
 // A handler that only begins something. The message is done when the answer comes: the provider calls the application,
 // which answers the message in the transaction that books the payment.
 func ExampleLimits_answerWithin() {
-	pay := inbox.Handle("jobs.pay",
+	pay := inbox.On("jobs.pay",
 		func(ctx context.Context, msg inbox.Message[order]) (none, error) {
 			return none{}, beginPayment(ctx, msg.IdempotencyKey(), msg.Payload.Total)
 		}).Limit(inbox.Limits{AnswerWithin: time.Hour})
@@ -114,3 +118,38 @@ func ExampleLimits_answerWithin() {
 }
 
 func beginPayment(context.Context, string, int64) error { return nil }
+
+// An effect in the database, for code that uses database/sql.
+func ExampleOnSQLTx() {
+	bookOrder := inbox.OnSQLTx("jobs.order.placed", func(ctx context.Context, tx *sql.Tx, msg inbox.Message[order]) (none, error) {
+		_, err := tx.ExecContext(ctx, `UPDATE revenue SET total = total + $1`, msg.Payload.Total)
+		return none{}, err
+	})
+	_ = bookOrder
+}
+
+func ExampleMiddleware() {
+	measure := func(ctx context.Context, c inbox.Call, next func(context.Context) error) error {
+		start := time.Now()
+		err := next(ctx)
+		fmt.Println(c.Messages[0].Subject, "took", time.Since(start))
+		return err
+	}
+	_ = inbox.WorkerConfig{Middleware: []inbox.Middleware{measure}}
+}
+
+func ExampleNewWorker() {
+	ctx := context.Background()
+	db, err := pgxpool.New(ctx, "postgres://localhost/shop?pool_max_conns=10")
+	if err != nil {
+		log.Fatal(err)
+	}
+	dial := func() (*nats.Conn, error) { return nats.Connect("nats://nats:4222", nats.MaxReconnects(-1)) }
+	worker, err := inbox.NewWorker(db, dial, inbox.WorkerConfig{}, inbox.SQLFunction("jobs.order.placed", "shop.book"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := worker.Run(ctx); err != nil {
+		log.Fatal(err)
+	}
+}

@@ -14,19 +14,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// Handler processes the messages of one subject. Make one with HandleTx, HandleBatch, SQLFunction or Handle.
+// Handler processes the messages of one subject. Create one with [On], [OnTx], [OnSQLTx], [OnBatch] or [SQLFunction].
+// Their subject is a [jetbox.Subject] or a string constant, and may contain wildcards.
 type Handler struct{ spec delivery.Handler }
 
-// HandleTx calls fn for each message whose subject matches. What fn writes through tx happens exactly once: tx also
-// records the message as processed, with R as its JSON result. The worker commits tx for many messages.
+// HandleTx is like [OnTx], but its subject is not tied to the type of the payload.
 //
-// If fn fails for a message, the transaction is rolled back, and fn is called again for all of its messages, now with
-// savepoints: only the one that failed gets another attempt. What fn does outside of tx may happen more than once.
-//
-// Each statement of fn waits for its answer from Postgres. Calls do not share these round trips, because a call that
-// waits for others may hold a lock that they need. HandleBatch with a pgx.Batch has one round trip for many messages.
-//
-// T is decoded from JSON; a T of []byte or json.RawMessage gets the bytes.
+// Deprecated: use [OnTx], which also accepts a string constant as its subject.
 func HandleTx[T, R any](subject string, fn func(ctx context.Context, tx pgx.Tx, msg Message[T]) (R, error)) Handler {
 	h := HandleBatch(subject, func(ctx context.Context, tx pgx.Tx, msgs []Message[T]) ([]R, error) {
 		result, err := fn(ctx, tx, msgs[0])
@@ -36,8 +30,9 @@ func HandleTx[T, R any](subject string, fn func(ctx context.Context, tx pgx.Tx, 
 	return h
 }
 
-// HandleBatch is HandleTx for many messages in one call, to be written with one statement. fn returns one result for
-// each message, in their order. After an error it gets fewer messages at a time, in the end one by one.
+// HandleBatch is like [OnBatch], but its subject is not tied to the type of the payload.
+//
+// Deprecated: use [OnBatch], which also accepts a string constant as its subject.
 func HandleBatch[T, R any](subject string, fn func(ctx context.Context, tx pgx.Tx, msgs []Message[T]) ([]R, error)) Handler {
 	return Handler{delivery.Handler{Subject: subject, Call: func(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
 		msgs := make([]Message[T], len(ds))
@@ -72,9 +67,9 @@ type handlerTx struct{ pgx.Tx }
 func (handlerTx) Commit(context.Context) error   { return errTxOwned }
 func (handlerTx) Rollback(context.Context) error { return errTxOwned }
 
-// Handle calls fn for each message whose subject matches, for effects outside the database. fn runs at least once for
-// each message, and many calls run at once. Send the message's IdempotencyKey along, so that the other service
-// recognises a second call. The inbox gets the result after fn has returned.
+// Handle is like [On], but its subject is not tied to the type of the payload.
+//
+// Deprecated: use [On], which also accepts a string constant as its subject.
 func Handle[T, R any](subject string, fn func(ctx context.Context, msg Message[T]) (R, error)) Handler {
 	h := HandleTx(subject, func(ctx context.Context, _ pgx.Tx, msg Message[T]) (R, error) { return fn(ctx, msg) })
 	h.spec.Outside = true
@@ -109,7 +104,7 @@ func (h Handler) Limit(l Limits) Handler {
 
 // OwnTransaction returns a copy of h that runs each message in a transaction of its own, which is up to twenty times slower. Use it
 // if h depends on now() differing between messages, on identical notifications being delivered separately, or on locks being
-// released after each message. It has no effect on a handler created with Handle.
+// released after each message. It has no effect on a handler created with On.
 //
 // The worker does this automatically for a handler that changes settings or the role, creates temporary tables or declares cursors,
 // unless the handler sends these statements through tx.Conn().

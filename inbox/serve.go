@@ -125,6 +125,7 @@ func (w *Worker) newProcessor(open context.Context, c *broker.Connection, s *ses
 			AckWait: w.cfg.AckWait, BatchSize: w.cfg.BatchSize,
 		},
 		Postpone: min(w.cfg.RetryDelay, verdict.MaxRetryDelay), Metrics: w.metrics, Log: w.log, Open: open,
+		AfterFailure: w.cfg.report,
 		BeforeBatch: func(ctx context.Context) error {
 			if w.detector != nil {
 				if err := w.detector.Refresh(ctx); err != nil {

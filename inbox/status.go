@@ -13,12 +13,16 @@ import (
 )
 
 // Status counts the messages of each consumer, as the database has them.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 type Status struct {
 	Consumers []ConsumerStatus
 	Capped    bool // the inbox holds more rows than were counted
 }
 
 // ConsumerStatus is one durable consumer's part of a Status.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 type ConsumerStatus struct {
 	Consumer  string
 	Processed int64   // messages the inbox remembers, of those counted
@@ -55,6 +59,8 @@ FULL JOIN (
 ORDER BY coalesce(i.consumer, f.consumer), consumer`
 
 // ReadStatus counts what each consumer has processed, is retrying and gave up.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 func ReadStatus(ctx context.Context, db *pgx.Conn) (Status, error) {
 	consumers, err := collect[ConsumerStatus](ctx, db, "inbox: status", statusSQL, countCap)
 	var counted int64
@@ -65,6 +71,8 @@ func ReadStatus(ctx context.Context, db *pgx.Conn) (Status, error) {
 }
 
 // History is one event of a message in the inbox: a consumer has processed it, or an attempt has failed.
+//
+// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 type History struct {
 	Consumer  string          `json:"consumer"`
 	At        time.Time       `json:"at"`
@@ -81,6 +89,8 @@ SELECT consumer, failed_at, attempt, error, NULL, false FROM jetbox.failed_attem
 ORDER BY at`
 
 // ReadHistory returns the events of a message in the inbox, oldest first.
+//
+// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]History, error) {
 	return database.Collect[History](ctx, db, "inbox: history", eventsSQL, id)
 }
@@ -114,6 +124,8 @@ func collect[T any](ctx context.Context, db *pgx.Conn, step, sql string, args ..
 }
 
 // Processed is a message that a consumer has done, or that was cancelled for it.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 type Processed struct {
 	MessageID   uuid.UUID       `json:"id"`
 	Consumer    string          `json:"consumer"`
@@ -129,6 +141,8 @@ WHERE processed_at > $1 ORDER BY processed_at DESC LIMIT $2`
 
 // ReadRecent returns the last rows of the inbox that were processed after a time, the latest first: at most limit.
 // After a burst it may miss the earlier ones.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 func ReadRecent(ctx context.Context, db *pgx.Conn, after time.Time, limit int) ([]Processed, error) {
 	return collect[Processed](ctx, db, "inbox: recent", recentSQL, after, limit)
 }

@@ -10,17 +10,29 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/sqltx"
 )
 
-// On is Handle for a subject that is declared with the type of its payload.
+// On calls fn for each message whose subject matches, for effects outside the database. fn runs at least once for
+// each message, and many calls run at once. Send the message's IdempotencyKey along, so that the other service
+// recognises a second call. The inbox gets the result after fn has returned.
 func On[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, msg Message[T]) (R, error)) Handler {
 	return Handle(string(subject), fn)
 }
 
-// OnTx is HandleTx for a subject that is declared with the type of its payload.
+// OnTx calls fn for each message whose subject matches. What fn writes through tx happens exactly once: tx also
+// records the message as processed, with R as its JSON result. The worker commits tx for many messages.
+//
+// If fn fails for a message, the transaction is rolled back, and fn is called again for all of its messages, now with
+// savepoints: only the one that failed gets another attempt. What fn does outside of tx may happen more than once.
+//
+// Each statement of fn waits for its answer from Postgres. Calls do not share these round trips, because a call that
+// waits for others may hold a lock that they need. OnBatch with a pgx.Batch has one round trip for many messages.
+//
+// T is decoded from JSON; a T of []byte or json.RawMessage gets the bytes.
 func OnTx[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, tx pgx.Tx, msg Message[T]) (R, error)) Handler {
 	return HandleTx(string(subject), fn)
 }
 
-// OnBatch is HandleBatch for a subject that is declared with the type of its payload.
+// OnBatch is OnTx for many messages in one call, to be written with one statement. fn returns one result for
+// each message, in their order. After an error it gets fewer messages at a time, in the end one by one.
 func OnBatch[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, tx pgx.Tx, msgs []Message[T]) ([]R, error)) Handler {
 	return HandleBatch(string(subject), fn)
 }

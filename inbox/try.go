@@ -21,7 +21,7 @@ import (
 // Verdict is how an attempt at a message ends.
 type Verdict string
 
-// The verdicts of Try.
+// The verdicts.
 const (
 	Done      Verdict = "done"      // effects, ID and result are in the transaction
 	Duplicate Verdict = "duplicate" // the handler was not called: the inbox has the ID
@@ -30,17 +30,20 @@ const (
 	Awaited   Verdict = "awaited"   // effects are in the transaction, and the message waits there for jetbox.answer
 )
 
-// Outcome is the result of Try.
+// Outcome is the result of running a message in a test.
 type Outcome struct {
 	Verdict  Verdict
+	Attempt  int             // the number of the last attempt, from 1
 	Result   json.RawMessage // of Done; nil for none
 	Declined bool            // of Done: the answer is a no
 	Err      error           // of Retry and Dead
 	After    time.Duration   // of Retry, if the handler asked for a delay
 }
 
-// Try runs m in tx as a worker of consumer would, for tests: package inboxtest makes it handy. It acknowledges nothing
-// and writes no dead letter. It undoes a failed attempt, so that tx can go on. An error says that there is no verdict.
+// Try makes one attempt at m in tx, as a worker of consumer would. It writes no dead letter, and it undoes a failed attempt, so
+// that tx remains usable.
+//
+// Deprecated: use package jetboxtest, or inboxtest.Run for a single attempt.
 func Try(ctx context.Context, tx pgx.Tx, consumer string, h Handler, m *nats.Msg, attempt int) (Outcome, error) {
 	cfg := WorkerConfig{}.withDefaults(nil)
 	spec := cfg.ready([]Handler{h}, cfg.Logger)[0]
@@ -81,11 +84,7 @@ func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store
 		done = t.Finished
 	case delivery.Awaiting:
 		awaited = t.Finished
-	case delivery.Duplicate, delivery.AlreadyDead:
-		return Outcome{Verdict: Duplicate}, nil
-	case delivery.Retry, delivery.Deferred, delivery.Dead:
-		return outcomeOf(d), nil
-	default: // it is waiting in Postgres, so there is nothing to record
+	default: // there is nothing to record
 	}
 	var last pgx.Batch
 	inbox.Record(&last, done)
@@ -94,24 +93,30 @@ func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store
 	if err := tx.SendBatch(ctx, &last).Close(); err != nil {
 		return Outcome{}, fmt.Errorf("record: %w", err)
 	}
-	if len(awaited) > 0 {
-		return Outcome{Verdict: Awaited}, nil
-	}
-	o := Outcome{Verdict: Done, Declined: d.Declined}
-	if d.Result != nil {
-		o.Result = json.RawMessage(*d.Result)
-	}
-	return o, nil
+	return outcomeOf(d), nil
 }
 
 func outcomeOf(d *delivery.Delivery) Outcome {
-	o := Outcome{Verdict: Retry, Err: d.Failure}
-	if d.Outcome.Kind == delivery.Dead {
+	o := Outcome{Attempt: d.Attempt, Err: d.Failure}
+	switch d.Outcome.Kind {
+	case delivery.Duplicate, delivery.AlreadyDead:
+		o = Outcome{Verdict: Duplicate}
+	case delivery.Awaiting:
+		o.Verdict = Awaited
+	case delivery.Dead:
 		o.Verdict = Dead
-	} else if e, ok := errors.AsType[*verdict.RetryError](d.Failure); ok {
-		o.After = e.After
-	} else if e, ok := errors.AsType[*verdict.BusyError](d.Failure); ok {
-		o.After = e.After
+	case delivery.Retry, delivery.Deferred:
+		o.Verdict = Retry
+		if e, ok := errors.AsType[*verdict.RetryError](d.Failure); ok {
+			o.After = e.After
+		} else if e, ok := errors.AsType[*verdict.BusyError](d.Failure); ok {
+			o.After = e.After
+		}
+	default:
+		o.Verdict, o.Declined = Done, d.Declined
+		if d.Result != nil {
+			o.Result = json.RawMessage(*d.Result)
+		}
 	}
 	return o
 }

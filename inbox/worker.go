@@ -53,7 +53,14 @@ type Worker struct {
 // NewWorker returns a worker with handlers. Of several whose subjects match, the first one is used.
 func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Handler) (*Worker, error) {
 	cfg = cfg.withDefaults(handlers)
-	if err := cfg.validate(db, dial, handlers); err != nil {
+	err := cfg.validate(handlers)
+	if db == nil {
+		err = errors.Join(err, errors.New("no Postgres pool"))
+	}
+	if dial == nil {
+		err = errors.Join(err, errors.New("no dialer for NATS"))
+	}
+	if err != nil {
 		return nil, fmt.Errorf("inbox: %w", err)
 	}
 	m, err := metrics.New(cfg.Metrics, cfg.Stream, cfg.Consumer)

@@ -22,6 +22,8 @@ const (
 	patience = time.Minute
 )
 
+const deadlockDetected = "40P01"
+
 // change calls try, again and again while another transaction uses a table. It returns how
 // many files were applied. try waits for each lock no longer than it is told.
 func change(ctx context.Context, try func(timeout time.Duration) (int, error)) (int, error) {
@@ -32,7 +34,7 @@ func change(ctx context.Context, try func(timeout time.Duration) (int, error)) (
 		switch {
 		case err == nil:
 			return changed, nil
-		case !database.IsLockTimeout(err) || ctx.Err() != nil:
+		case !database.IsLockTimeout(err) && database.Code(err) != deadlockDetected || ctx.Err() != nil:
 			return changed, fmt.Errorf("migrations: %w", isTaken(withHint(err)))
 		case time.Since(began) > patience:
 			return changed, fmt.Errorf("migrations: other transactions kept a table in use: end those that jetbox doctor names, or stop the workers, then migrate again: %w", err)

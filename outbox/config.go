@@ -11,6 +11,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/prometheus/client_golang/prometheus"
@@ -32,9 +33,13 @@ type RelayConfig struct {
 	VerifyStreams bool
 	// APIPrefix is where the API of JetStream is, such as $JS.hub.API for the domain hub. Empty means $JS.API.
 	APIPrefix string
-	// Repeat are the schedules of this configuration, instead of those of an earlier one. Those of jetbox.every stay.
+	// Program is the name of the program that owns Repeat and Subjects. Different programs that share a database need different
+	// names, and the same Streams and Subscriptions. Empty means "worker".
+	Program string
+	// Repeat are the program's schedules. They replace those that it declared before. Schedules of other programs and of
+	// jetbox.every are not affected.
 	Repeat []Repeat
-	// Subjects are the rules of this configuration, instead of those of an earlier one. Others in jetbox.subject stay.
+	// Subjects are the program's rules. They replace those that it declared before. Other rules in jetbox.subject are not affected.
 	// Subject is another name of [Rule].
 	Subjects []Subject
 	// Subscriptions import the events of other services. Only the leader runs them.
@@ -65,7 +70,10 @@ type RelayConfig struct {
 	Lead func(ctx context.Context, epoch int64) error
 	// Owner names this relay, and no other, in jetbox.relay_lease. Empty means host, process and a random part.
 	Owner string
-	// Logger receives what an operator should see. Nil discards it.
+	// BeforeConnect is called with a copy of the configuration before each connection to Postgres, as in pgxpool.Config. Use it
+	// for passwords that expire. It may be nil.
+	BeforeConnect func(context.Context, *pgx.ConnConfig) error
+	// Logger receives what an operator should see. Nil means slog.Default().
 	Logger *slog.Logger
 	// Metrics is where the relay registers its metrics. If nil, they are not registered.
 	Metrics prometheus.Registerer
@@ -78,6 +86,7 @@ func (c RelayConfig) withDefaults() RelayConfig {
 		c.Streams = []jetstream.StreamConfig{streams.Default()}
 	}
 	c.Streams = c.withImports()
+	c.Program = cmp.Or(c.Program, "worker")
 	c.Retention = cmp.Or(c.Retention, 24*time.Hour)
 	c.Lease = cmp.Or(c.Lease, 4*time.Second)
 	c.FallbackPoll = cmp.Or(c.FallbackPoll, 30*time.Second)
@@ -87,7 +96,7 @@ func (c RelayConfig) withDefaults() RelayConfig {
 		host, _ := os.Hostname() // only a label: the random part makes it unique
 		c.Owner = fmt.Sprintf("%s/%d/%s", host, os.Getpid(), rand.Text()[:6])
 	}
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return c
 }
 
@@ -116,8 +125,8 @@ type Repeat struct {
 	Subject  string
 	Key      string
 	Headers  map[string]string
-	Payload  json.RawMessage
-	Queue    bool // run it even if the last run is not done; by default that time is skipped
+	Payload  json.RawMessage // empty means {}
+	Queue    bool            // run it even if the last run is not done; by default that time is skipped
 }
 
 // Rule sets order and limits for the messages whose subject matches Pattern. If several patterns match, the longest

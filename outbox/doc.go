@@ -6,7 +6,7 @@
 // of one key reach their stream in the order of their rows. A message may be published
 // more than once: the consumer's inbox is what makes its effects happen once.
 //
-// Enqueue inserts rows, as plain SQL from any language does. A [Relay] follows:
+// jetbox.Enqueue inserts rows, as plain SQL from any language does. A [Relay] follows:
 //
 //	read     a poll finds the rows that became visible since the last snapshot
 //	publish  a route stores them in their streams, in order

@@ -14,6 +14,8 @@ import (
 )
 
 // History is one row of a message in the outbox, and the batch that published it. A message may have several.
+//
+// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 type History struct {
 	OutboxID    int64      `json:"outbox_id" db:"id"`
 	Subject     string     `json:"subject"`
@@ -59,6 +61,8 @@ WHERE o.message_id = $1
 ORDER BY o.id`
 
 // ReadHistory returns what the outbox and its ledger still know of a message, oldest first.
+//
+// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []History, err error) {
 	err = database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
 		list, err = database.Collect[History](ctx, tx, "outbox: history", historySQL, id)
@@ -73,6 +77,8 @@ func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Histor
 }
 
 // Sent is a message as a batch of the ledger published it.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 type Sent struct {
 	Stream      string    `json:"stream"`
 	Batch       int64     `json:"batch"`
@@ -84,11 +90,15 @@ type Sent struct {
 }
 
 // Place is how far a reader of ReadSent has come: a batch of each stream.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 type Place map[string]int64
 
 const lastBatchesSQL = `SELECT coalesce(json_object_agg(stream, coalesce(seq, 0)), '{}') FROM jetbox.relay_position`
 
 // LastBatches returns the newest batch of each stream, from where ReadSent goes on.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 func LastBatches(ctx context.Context, db database.DB) (place Place, err error) {
 	if err := db.QueryRow(ctx, lastBatchesSQL).Scan(&place); err != nil {
 		return nil, fmt.Errorf("outbox: last batches: %w", err)
@@ -123,6 +133,8 @@ ORDER BY l.seq, o.id`
 
 // ReadSent returns the messages of the batches after a place, and the place to go on from. If they are too many at
 // once, it leaves out the older ones and says how many.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last Place, skipped int64, err error) {
 	err = database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
 		if last, err = LastBatches(ctx, tx); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
@@ -30,31 +31,33 @@ import (
 // each declared stream. A stream that is in trouble holds up no other.
 type leader struct {
 	cfg       RelayConfig
+	program   program
 	db        *pgx.ConnConfig
 	dial      Dialer
 	m         *metrics.Relay
 	health    *health
 	connected bool // the relay was at least once, to streams as they are declared
 
-	nc      *nats.Conn
-	js      jetstream.JetStream
-	lease   *lease.Lease
-	bell    *doorbell.Doorbell
-	conns   []*pgx.Conn
-	streams []*declared.Stream
-	owner   *ownership.Owner
-	giver   *turns.Giver
-	upkeep  *upkeep
-	paused  bool // which the log has said
-	tried   bool // the streams have the settings that are declared
+	nc         *nats.Conn
+	js         jetstream.JetStream
+	lease      *lease.Lease
+	bell       *doorbell.Doorbell
+	conns      []*pgx.Conn
+	streams    []*declared.Stream
+	owner      *ownership.Owner
+	giver      *turns.Giver
+	upkeep     *upkeep
+	paused     bool   // which the log has said
+	sharedWith string // the last leader for which writeAsStandby has finished
+	tried      bool   // the streams have the settings that are declared
 
 	uncovered chan struct{} // the BRIN lacks rows
 	waiting   chan struct{} // messages were recorded that wait for their turn
 }
 
-func newLeader(db *pgx.ConnConfig, dial Dialer, cfg RelayConfig, m *metrics.Relay, health *health, connected bool) *leader {
+func newLeader(r *Relay) *leader {
 	return &leader{
-		cfg: cfg, db: db, dial: dial, m: m, health: health, connected: connected,
+		cfg: r.cfg, program: r.program, db: r.db, dial: r.dial, m: r.m, health: r.health, connected: r.connected,
 		uncovered: make(chan struct{}, 1), waiting: make(chan struct{}, 1),
 	}
 }
@@ -67,6 +70,9 @@ func (l *leader) lead(ctx context.Context) error {
 	}()
 	conn, err := l.Open(ctx, "lease", nil)
 	if err != nil {
+		return err
+	}
+	if err := database.Exec(ctx, conn, "mark the program as running", runningSQL, l.cfg.Program); err != nil {
 		return err
 	}
 	l.lease = &lease.Lease{Conn: conn, Owner: l.cfg.Owner, TTL: l.cfg.Lease}
@@ -138,6 +144,14 @@ func (l *leader) acquire(ctx context.Context) error {
 
 // standBy measures the lag only in a pause: else the relay that leads does that.
 func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
+	if o.Leader != l.sharedWith {
+		done, err := (&settings{program: l.program, conn: l.lease.Conn, log: l.cfg.Logger}).writeAsStandby(ctx, o.Leader)
+		if done {
+			l.sharedWith = o.Leader
+		} else if err != nil && ctx.Err() == nil {
+			l.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "could not store the schedules and rules, will retry", slog.Any("error", err))
+		}
+	}
 	if !o.Paused && !l.tried {
 		l.tryStreams(ctx)
 	}
@@ -174,11 +188,20 @@ func (l *leader) tryStreams(ctx context.Context) {
 
 // open makes a connection that lasts as long as the leader.
 func (l *leader) Open(ctx context.Context, role string, params map[string]string) (*pgx.Conn, error) {
-	conn, err := postgres.Connect(ctx, l.db, role, params)
+	conn, err := l.connect(ctx, role, params)
 	if err == nil {
 		l.conns = append(l.conns, conn)
 	}
 	return conn, err
+}
+
+// connect opens a connection that the caller closes.
+func (l *leader) connect(ctx context.Context, role string, params map[string]string) (*pgx.Conn, error) {
+	db, err := database.BeforeConnect(l.cfg.BeforeConnect).Apply(ctx, l.db)
+	if err != nil {
+		return nil, err
+	}
+	return postgres.Connect(ctx, db, role, params)
 }
 
 // whileRenewing calls do, and renews the lease meanwhile: over a slow link, do can take longer than a lease lasts, and two
@@ -221,7 +244,7 @@ func (l *leader) takeStock(ctx context.Context) error {
 	l.giver = &turns.Giver{Conn: turnsConn, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger}
 	l.upkeep = &upkeep{
 		conn: conn, js: l.js, cfg: l.cfg, m: l.m, streams: l.streams, owner: l.owner,
-		settings:   &settings{conn: conn, log: l.cfg.Logger, rules: l.cfg.Subjects, schedules: l.cfg.Repeat},
+		settings:   &settings{program: l.program, leader: l.cfg.Owner, conn: conn, log: l.cfg.Logger},
 		losses:     repair.Losses{JS: l.js, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m},
 		comparison: &repair.Comparison{Conn: conn, JS: l.js, Retention: l.cfg.Retention, Grace: l.cfg.ConfirmGrace, Log: l.cfg.Logger, Metrics: l.m},
 		keeper:     partitions.NewKeeper(conn, l.cfg.Retention, l.cfg.Logger),

@@ -16,8 +16,13 @@ import (
 )
 
 // Message is one message to enqueue.
+//
+// Deprecated: use [jetbox.Message].
 type Message = jetbox.Message
 
+// Errors of the functions that enqueue messages.
+//
+// Deprecated: use the errors of the same names in package jetbox.
 var (
 	// ErrPayload reports a message with neither or both of Payload and Bytes.
 	ErrPayload = jetbox.ErrPayload
@@ -26,40 +31,56 @@ var (
 )
 
 // Enqueue is jetbox.Enqueue without the IDs.
+//
+// Deprecated: use [jetbox.Enqueue].
 func Enqueue(ctx context.Context, tx pgx.Tx, msgs ...Message) error {
 	_, err := jetbox.Enqueue(ctx, tx, msgs...)
 	return err
 }
 
 // EnqueueBatch is jetbox.EnqueueBatch.
+//
+// Deprecated: use [jetbox.EnqueueBatch].
 func EnqueueBatch(ctx context.Context, tx pgx.Tx, last Message, members ...Message) (id uuid.UUID, err error) {
 	return jetbox.EnqueueBatch(ctx, tx, last, members...)
 }
 
 // Schedule is jetbox.Schedule without the IDs.
+//
+// Deprecated: use [jetbox.Schedule].
 func Schedule(ctx context.Context, tx pgx.Tx, runAt time.Time, msgs ...Message) error {
 	_, err := jetbox.Schedule(ctx, tx, runAt, msgs...)
 	return err
 }
 
 // CancelScheduled is jetbox.CancelScheduled.
+//
+// Deprecated: use [jetbox.CancelScheduled].
 func CancelScheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID) error {
 	return jetbox.CancelScheduled(ctx, tx, id)
 }
 
 // ScheduledID is jetbox.ScheduledID.
+//
+// Deprecated: use [jetbox.ScheduledID].
 func ScheduledID(runAt time.Time) uuid.UUID { return jetbox.ScheduledID(runAt) }
 
 // NewID is jetbox.NewID.
+//
+// Deprecated: use [jetbox.NewID].
 func NewID(at time.Time) uuid.UUID { return jetbox.NewID(at) }
 
 // BrokenRule is jetbox.BrokenRule.
+//
+// Deprecated: use [jetbox.BrokenRule].
 func BrokenRule(err error) string { return jetbox.BrokenRule(err) }
 
 const enqueueAgainSQL = `INSERT INTO jetbox.outbox (` + enqueue.Names + `, resend) SELECT *, true ` + enqueue.From
 
 // EnqueueAgain is Enqueue for messages that were published before, such as dead letters: the broker does not take them
 // for repeats. It needs the rights of jetbox_operator.
+//
+// Deprecated: this exists for the command "jetbox dead redrive". It keeps working, but new programs should use the command.
 func EnqueueAgain(ctx context.Context, tx pgx.Tx, msgs ...Message) error {
 	var c enqueue.Columns
 	for i, m := range msgs {
@@ -79,6 +100,8 @@ FROM jetbox.outbox o LEFT JOIN LATERAL (
 WHERE xid = pg_current_xact_id() ORDER BY id`
 
 // Enqueued returns what tx itself has enqueued, oldest first, for tests. Each Payload is a json.RawMessage.
+//
+// Deprecated: use jetboxtest.Enqueued.
 func Enqueued(ctx context.Context, tx pgx.Tx) ([]Message, error) {
 	rows, _ := tx.Query(ctx, enqueuedSQL) // its error comes from the rows again
 	msgs, err := pgx.CollectRows(rows, scanMessage)
@@ -98,6 +121,8 @@ func scanMessage(row pgx.CollectableRow) (m Message, err error) {
 }
 
 // Scheduled is a message that waits for its time.
+//
+// Deprecated: this exists for the command "jetbox schedule list". It keeps working, but new programs should use the command.
 type Scheduled struct {
 	ID      uuid.UUID `json:"id" db:"message_id"`
 	RunAt   time.Time `json:"run_at"`
@@ -110,6 +135,8 @@ SELECT message_id, run_at, subject, key FROM jetbox.scheduled
 WHERE $1 IN ('', subject) ORDER BY run_at, id LIMIT $2`
 
 // ListScheduled returns what is scheduled, the next first. An empty subject means all.
+//
+// Deprecated: this exists for the command "jetbox schedule list". It keeps working, but new programs should use the command.
 func ListScheduled(ctx context.Context, db *pgx.Conn, subject string, limit int) ([]Scheduled, error) {
 	return database.Collect[Scheduled](ctx, db, "outbox: list scheduled", listScheduledSQL, subject, limit)
 }

@@ -12,6 +12,8 @@ import (
 
 // PlanStreams says what a relay with these streams changes in NATS once it leads, a line for each change. It leaves out
 // streams that the relay which leads now is about to make. The error names what such a relay would refuse.
+//
+// Deprecated: this exists for the command "jetbox doctor". It keeps working, but new programs should use the command.
 func PlanStreams(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, declared []jetstream.StreamConfig) ([]string, error) {
 	var expected []string
 	if err := db.QueryRow(ctx, declaredStreamsSQL).Scan(&expected); err != nil {

@@ -16,17 +16,23 @@ import (
 
 // Relay publishes the messages in the outbox of one database.
 type Relay struct {
-	db     *pgx.ConnConfig
-	dial   Dialer
-	cfg    RelayConfig
-	m      *metrics.Relay
-	health *health
+	db      *pgx.ConnConfig
+	dial    Dialer
+	cfg     RelayConfig
+	m       *metrics.Relay
+	health  *health
+	program program
 
 	connected bool // at least once, to streams as they are declared
 }
 
-// ErrStarting is returned by Ready before the first connection.
-var ErrStarting = errors.New("outbox: relay is starting")
+// Errors of [Relay.Ready].
+var (
+	// ErrStarting is returned before the first connection.
+	ErrStarting = errors.New("outbox: relay is starting")
+	// ErrSubscription is wrapped by the error if the relay is publishing, but a subscription is not reading.
+	ErrSubscription = errors.New("subscription")
+)
 
 // NewRelay returns a relay of the database that db describes, which must be the primary and reached without a pooler.
 // Several may run: one leads, the others stand by.
@@ -35,7 +41,7 @@ func NewRelay(db *pgx.ConnConfig, dial Dialer, cfg RelayConfig) (*Relay, error) 
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("outbox: relay config: %w", err)
 	}
-	r := &Relay{db: db, dial: dial, cfg: cfg, m: metrics.New(), health: &health{log: cfg.Logger}}
+	r := &Relay{db: db, dial: dial, cfg: cfg, m: metrics.New(), health: &health{log: cfg.Logger}, program: newProgram(cfg)}
 	r.health.fail("", ErrStarting)
 	return r, r.m.Register(cfg.Metrics)
 }
@@ -46,7 +52,7 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 	defer func() { r.health.fail("", cmp.Or(end, errors.New("outbox: relay has stopped"))) }()
 	for pause := newPause(); ; {
 		began := time.Now()
-		l := newLeader(r.db, r.dial, r.cfg, r.m, r.health, r.connected)
+		l := newLeader(r)
 		err := l.lead(ctx)
 		r.connected = l.connected
 		healthy := r.Ready(ctx) == nil

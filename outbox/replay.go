@@ -14,6 +14,8 @@ import (
 )
 
 // ReplayFrom says from where messages are published again. Exactly one field is set.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 type ReplayFrom struct {
 	Since  time.Time // batches recorded from then on
 	FromID int64     // the batch that holds this outbox id, and later ones
@@ -22,9 +24,13 @@ type ReplayFrom struct {
 }
 
 // ErrReplayFrom reports a ReplayFrom that is not exactly one place.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 var ErrReplayFrom = errors.New("outbox: replay: give exactly one of a time and an id")
 
 // Replay says which messages are published again.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 type Replay struct {
 	After Place `json:"after"` // the batch of each stream that the relay goes back to; 0 is the beginning
 	// Deprecated: use After. AfterBatch is the place of the only stream, and 0 if there are several. It counts where
@@ -56,6 +62,8 @@ WHERE p.stream = @stream AND o.subject ~ p.takes
 	AND pg_visible_in_snapshot(o.xid, p.snap)`
 
 // PlanReplay returns what StartReplay takes.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 func PlanReplay(ctx context.Context, db database.DB, from ReplayFrom) (r Replay, err error) {
 	args := pgx.StrictNamedArgs{"since": database.Nullable(from.Since), "id": database.Nullable(from.FromID), "batch": database.Nullable(from.Batch)}
 	given := 0
@@ -105,11 +113,15 @@ func (r Replay) withAfter(ctx context.Context, db database.DB) (Replay, error) {
 }
 
 // ErrReplayRaced reports that the relay has recorded a batch at the same moment. The transaction is to be repeated.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 var ErrReplayRaced = errors.New("outbox: replay: the relay has just recorded a batch: repeat the transaction")
 
 // StartReplay sends the relay back to where r begins once tx has committed, which it notices at its next batch or
 // within seconds. All that the outbox still holds from there on is published again, under IDs that pass the broker's
 // duplicate window. Inboxes ignore what they know; other consumers see it again.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 func StartReplay(ctx context.Context, tx pgx.Tx, r Replay) error {
 	r, err := r.withAfter(ctx, tx)
 	if err != nil {

@@ -78,12 +78,12 @@ func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuc
 	if err := streams.Ensure(ctx, l.js, []jetstream.StreamConfig{s.Config}, l.cfg.VerifyStreams); err != nil {
 		return fmt.Errorf("ensure stream: %w", err)
 	}
-	readConn, err := postgres.Connect(ctx, l.db, "reader", postgres.ReaderSettings)
+	readConn, err := l.connect(ctx, "reader", postgres.ReaderSettings)
 	if err != nil {
 		return err
 	}
 	defer postgres.Close(readConn)
-	ledgerConn, err := postgres.Connect(ctx, l.db, "ledger", postgres.LedgerSettings)
+	ledgerConn, err := l.connect(ctx, "ledger", postgres.LedgerSettings)
 	if err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func (l *leader) wayBack(ctx context.Context, led *ledger.Ledger, at records.Pos
 	}
 	back := repair.NewWayBack(at, until)
 	if back != nil {
-		back.Conn, err = postgres.Connect(ctx, l.db, "way back", postgres.LedgerSettings)
+		back.Conn, err = l.connect(ctx, "way back", postgres.LedgerSettings)
 	}
 	return back, err
 }

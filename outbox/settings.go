@@ -12,10 +12,10 @@ import (
 
 // settings are the parts of the configuration that the database has.
 type settings struct {
+	program
+	leader     string // the relay's owner if it is the leader, otherwise empty
 	conn       *pgx.Conn
 	log        *slog.Logger
-	rules      []Rule
-	schedules  []Repeat
 	incomplete bool // a part is not in the database yet
 }
 
@@ -28,11 +28,14 @@ func (s *settings) writeRest(ctx context.Context) error {
 	return cmp.Or(s.writeRules(ctx), s.writeSchedules(ctx))
 }
 
+// beginWriteSQL keeps a relay from removing a schedule or rule that another program is adding at the same moment.
+const beginWriteSQL = `SELECT pg_advisory_xact_lock(hashtext('jetbox.program')); SET LOCAL lock_timeout = '50ms'`
+
 // write puts a part of the configuration into the database. It does not wait for a transaction that changes the same
 // row. It returns an error only if the connection is lost.
 func (s *settings) write(ctx context.Context, what, sql string, args ...any) error {
 	err := pgx.BeginFunc(ctx, s.conn, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, `SET LOCAL lock_timeout = '50ms'`); err != nil {
+		if _, err := tx.Exec(ctx, beginWriteSQL); err != nil {
 			return err
 		}
 		return database.Exec(ctx, tx, "write "+what, sql, args...)
@@ -43,13 +46,13 @@ func (s *settings) write(ctx context.Context, what, sql string, args ...any) err
 
 // dropSubjectsSQL gives a rule back that somebody had written before the file had one for its subject.
 const dropSubjectsSQL = `
-WITH back AS (
+WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FROM jetbox.program), back AS (
 	UPDATE jetbox.subject s
 	SET ordered = h.ordered, skip_dead = h.skip_dead, fair = h.fair, at_once = h.at_once, at_once_per_key = h.at_once_per_key,
 		per_second = h.per_second, per_second_per_key = h.per_second_per_key, from_file = false, by_hand = NULL
 	FROM jetbox.subject old, json_populate_record(NULL::jetbox.subject, old.by_hand) h
-	WHERE old.from_file AND old.by_hand IS NOT NULL AND old.pattern <> ALL ($1) AND s.pattern = old.pattern)
-DELETE FROM jetbox.subject WHERE from_file AND by_hand IS NULL AND pattern <> ALL ($1)`
+	WHERE old.from_file AND old.by_hand IS NOT NULL AND old.pattern NOT IN (TABLE kept) AND s.pattern = old.pattern)
+DELETE FROM jetbox.subject WHERE from_file AND by_hand IS NULL AND pattern NOT IN (TABLE kept)`
 
 const writeSubjectSQL = `
 INSERT INTO jetbox.subject AS s (pattern, ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, from_file)
@@ -64,7 +67,7 @@ WHERE (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_secon
 
 // writeRules writes the rules of the configuration. One that the database refuses is left out.
 func (s *settings) writeRules(ctx context.Context) error {
-	patterns, errs := []string{}, []error{}
+	patterns, errs := []string{}, []error{s.claim(ctx)}
 	for _, r := range s.rules {
 		patterns = append(patterns, r.Pattern)
 		errs = append(errs, s.write(ctx, "subject "+r.Pattern, writeSubjectSQL, pgx.StrictNamedArgs{
@@ -76,7 +79,7 @@ func (s *settings) writeRules(ctx context.Context) error {
 }
 
 const (
-	dropRepeatsSQL  = `SELECT jetbox.drop_repeats($1)`
+	dropRepeatsSQL  = `SELECT jetbox.drop_repeats($1::text[] || ARRAY (SELECT jsonb_object_keys(schedules) FROM jetbox.program))`
 	retryRepeatsSQL = `UPDATE jetbox.repeat SET error = NULL WHERE error IS NOT NULL`
 	writeRepeatSQL  = `
 SELECT jetbox.write_repeat(@name, @cron, @subject, @payload::text::json, @time_zone, @key, @headers::json,
@@ -89,7 +92,7 @@ func (s *settings) writeSchedules(ctx context.Context) error {
 	for _, r := range s.schedules {
 		names = append(names, r.Name)
 		errs = append(errs, s.write(ctx, "schedule "+r.Name, writeRepeatSQL, pgx.StrictNamedArgs{
-			"name": r.Name, "cron": r.Cron, "subject": r.Subject, "payload": string(r.Payload), "time_zone": cmp.Or(r.TimeZone, "UTC"),
+			"name": r.Name, "cron": r.Cron, "subject": r.Subject, "payload": cmp.Or(string(r.Payload), "{}"), "time_zone": cmp.Or(r.TimeZone, "UTC"),
 			"key": database.Nullable(r.Key), "headers": r.Headers, "queue": r.Queue,
 		}))
 	}

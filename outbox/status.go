@@ -11,6 +11,8 @@ import (
 )
 
 // Status summarizes the outbox and its relay.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 type Status struct {
 	Pending            int64         `json:"pending"`              // committed messages that are not yet published
 	Estimated          bool          `json:"pending_estimated"`    // Pending is PendingCap, or an upper bound for a backlog
@@ -26,6 +28,8 @@ type Status struct {
 }
 
 // PendingCap bounds what ReadStatus counts, so that it stays cheap at any backlog and any history.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 const PendingCap = metrics.CountedAtMost
 
 // statusSQL judges the lease by when its snapshot was taken: on a busy machine, it may have run out when it is read.
@@ -41,6 +45,8 @@ SELECT lag.*,
 FROM lag`
 
 // ReadStatus reads the outbox's status, quickly at any backlog and history.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 func ReadStatus(ctx context.Context, db *pgx.Conn) (s Status, err error) {
 	err = metrics.Ask(ctx, db, statusSQL, &s.Pending, &s.Estimated, &s.OldestPending, &s.OldestPendingAge, &s.Published, &s.LastBatchAt,
 		&s.Scheduled, &s.Leader, &s.Epoch, &s.PausedUntil, &s.PublishedPerSecond)

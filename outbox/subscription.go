@@ -39,9 +39,6 @@ type Subscription struct {
 	APIPrefix string
 }
 
-// ErrSubscription is wrapped by the error of [Relay.Ready] if the relay is publishing, but a subscription is not reading.
-var ErrSubscription = errors.New("subscription")
-
 // withImports returns the declared streams, extended by the subjects that they receive from subscriptions.
 func (c RelayConfig) withImports() []jetstream.StreamConfig {
 	declared := slices.Clone(c.Streams)
@@ -131,7 +128,7 @@ func (l *leader) subscribe(ctx context.Context, s Subscription) {
 }
 
 func (l *leader) runImporter(ctx context.Context, im subscription.Importer) (err error) {
-	if im.Conn, err = postgres.Connect(ctx, l.db, "subscription", nil); err != nil {
+	if im.Conn, err = l.connect(ctx, "subscription", nil); err != nil {
 		return err
 	}
 	defer postgres.Close(im.Conn)

@@ -11,14 +11,16 @@ import (
 	"testing"
 
 	// These imports make go test run the test again when one of the listed packages has changed.
+	_ "github.com/jetboxhq/jetbox/admin"
 	_ "github.com/jetboxhq/jetbox/embedded"
 	_ "github.com/jetboxhq/jetbox/inbox/inboxtest"
+	_ "github.com/jetboxhq/jetbox/jetboxtest"
 )
 
 // goAPI lists each exported name of the packages that a program can import. Names of
 // parameters are no part of it.
 func goAPI(t *testing.T) (lines []string) {
-	public := []string{"", "outbox", "inbox", "inbox/inboxtest", "embedded", "migrations"}
+	public := []string{"", "outbox", "inbox", "inbox/inboxtest", "embedded", "admin", "jetboxtest", "migrations"}
 	args := []string{"list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}"}
 	for _, name := range public {
 		args = append(args, strings.TrimSuffix(module+name, "/"))

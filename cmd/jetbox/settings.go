@@ -21,6 +21,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
+	"github.com/jetboxhq/jetbox/internal/node"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -127,6 +128,7 @@ func (s *settings) relayConfig(f daemonFlags, file config.File) outbox.RelayConf
 		Streams:       file.StreamConfigs(),
 		APIPrefix:     s.nats.APIPrefix(),
 		Subscriptions: s.subscriptions(file),
+		Program:       file.ConsumerName(),
 		Repeat:        file.Repeat(),
 		Subjects:      file.Rules(),
 		Retention:     s.duration(f.OutboxRetention, "OUTBOX_RETENTION", file.Relay.Retention, 24*time.Hour),
@@ -196,16 +198,12 @@ func (s *settings) duration(flag, name string, file config.Duration, otherwise t
 	return d
 }
 
-// dial returns what opens a connection for a part of this process.
+// broker returns the NATS server that this process uses.
+func (s *settings) broker(options ...nats.Option) node.NATS {
+	return node.NATS{Fleet: s.fleet, External: s.nats, Options: options, Log: s.log}
+}
+
+// dial returns the function that connects a part of this process to NATS.
 func (s *settings) dial(part string, more ...nats.Option) func() (*nats.Conn, error) {
-	return func() (*nats.Conn, error) {
-		dial := s.nats.Dial
-		switch {
-		case s.fleet != nil && part == "relay":
-			dial = s.fleet.DialOwn
-		case s.fleet != nil:
-			dial = s.fleet.Dial
-		}
-		return dial("jetbox "+part, "_INBOX_"+part, append(more, natsconn.LogTo(s.log))...)
-	}
+	return s.broker(more...).Dial(part)
 }

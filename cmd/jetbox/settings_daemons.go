@@ -23,7 +23,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/fleet"
+	"github.com/jetboxhq/jetbox/internal/node"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -95,19 +95,13 @@ func (s *settings) checkPool(db *pgxpool.Config) {
 func (s *settings) newRelay(db *pgx.ConnConfig) (*outbox.Relay, error) {
 	cfg := s.relay
 	cfg.Metrics, cfg.Traces = s.metrics, s.traces
-	if s.fleet != nil {
-		cfg.OwnBroker, cfg.Lead = true, s.fleet.Lead
-	} else if db != nil {
-		cfg.Lead = fleet.StandAside(db)
-	}
-	return outbox.NewRelay(db, s.dialFor(db, "relay"), cfg)
+	return outbox.NewRelay(db, s.dialFor(db, "relay"), s.broker().RelayConfig(db, cfg))
 }
 
 func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Worker, error) {
-	db = db.Copy()
-	db.ConnConfig.OnNotice = inbox.OnNotice
+	db = node.WorkerPool(db, s.worker)
 	db.ConnConfig.AfterConnect = nil // the handlers get the sessions that the database gives them
-	pool, err := s.pool(ctx, db, max(db.MaxConns, int32(s.worker.Connections())))
+	pool, err := s.pool(ctx, db, db.MaxConns)
 	if err != nil {
 		return nil, err
 	}

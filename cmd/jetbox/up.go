@@ -20,13 +20,12 @@ import (
 	"github.com/jetboxhq/jetbox/cmd/internal/postgres"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
-	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/datadir"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/localenv"
+	"github.com/jetboxhq/jetbox/internal/node"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/words"
-	"github.com/jetboxhq/jetbox/migrations"
 )
 
 // upCommand is every part in one process. What no setting names it brings along.
@@ -71,7 +70,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	}
 	s.fleet = own.fleet
 	s.warnOfStreams(ctx)
-	if err := prepare(ctx, w, own.db.ConnConfig); err != nil {
+	if err := prepare(ctx, w, own.db); err != nil {
 		return wait.UnlessDone(ctx, err)
 	}
 	relay, err := s.newRelay(own.db.ConnConfig)
@@ -101,10 +100,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 		return s.serve(ctx, parts, relay, work, d, s.relayBeat(own.db.ConnConfig, relay), s.workerBeat(own.db.ConnConfig, worker),
 			greeting{publishing(relay), func() { c.printNextSteps(w, s, own) }})
 	}
-	if own.fleet == nil {
-		return serve(ctx)
-	}
-	return own.fleet.Run(ctx, serve)
+	return s.broker().Run(ctx, serve)
 }
 
 // warnOfStreams names the streams that the NATS inside this process is not right for.
@@ -130,28 +126,17 @@ func (s *settings) checkAdvertise(address string, natsNamed bool) {
 	}
 }
 
-// prepare waits for the database as migrate does, and migrates it. If the server ends meanwhile, it begins again.
-func prepare(ctx context.Context, w console, db *pgx.ConnConfig) error {
-	const patience = 15 * time.Second
-	for began := time.Now(); ; {
-		conn, err := database.Connect(ctx, db, time.Second)
-		if errors.Is(err, database.ErrUnreachable) && ctx.Err() == nil {
-			_, _ = fmt.Fprintf(w.stderr, "waiting %s for Postgres at %s, port %d\n", words.Span(patience), db.Host, db.Port)
-			conn, err = database.Connect(ctx, db, patience)
-		}
-		if err != nil {
-			return err
-		}
-		err = migrations.Check(ctx, conn)
-		if errors.Is(err, migrations.ErrVersion) {
-			err = migrateUp(ctx, w, db, false)
-		}
-		ended := err != nil && conn.Ping(ctx) != nil
-		_ = conn.Close(ctx) // it has only read
-		if !ended || time.Since(began) > patience || !wait.Sleep(ctx, time.Second) {
-			return err
-		}
-	}
+// prepare waits for the database, and migrates it if necessary.
+func prepare(ctx context.Context, w console, db *pgxpool.Config) error {
+	const timeout = 15 * time.Second
+	_, err := node.Schema{
+		DB: db, Timeout: timeout,
+		Waiting: func(error) {
+			_, _ = fmt.Fprintf(w.stderr, "waiting %s for Postgres at %s, port %d\n", words.Span(timeout), db.ConnConfig.Host, db.ConnConfig.Port)
+		},
+		Migrate: func(ctx context.Context, db *pgx.ConnConfig) error { return migrateUp(ctx, w, db, false) },
+	}.Prepare(ctx)
+	return err
 }
 
 // servers are what jetbox up runs on. It starts those that no URL names.

@@ -27,11 +27,15 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	book := inbox.HandleTx("jobs.order.placed", func(ctx context.Context, tx pgx.Tx, msg inbox.Message[order]) (any, error) {
+	book := inbox.OnTx("jobs.order.placed", func(ctx context.Context, tx pgx.Tx, msg inbox.Message[order]) (any, error) {
 		_, err := tx.Exec(ctx, `UPDATE revenue SET total = total + $1`, msg.Payload.Total)
 		return nil, err
 	})
-	if err := embedded.Run(ctx, db, embedded.Config{}, book); err != nil {
+	app, err := embedded.New(db, embedded.Config{}, book)
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := app.Run(ctx); err != nil {
 		log.Fatal(err)
 	}
 }

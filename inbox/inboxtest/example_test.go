@@ -25,7 +25,7 @@ func ExampleRun() {
 		}
 		defer func() { _ = tx.Rollback(t.Context()) }()
 
-		o := inboxtest.Run(t, tx, inbox.HandleTx("jobs.order.placed", book), inboxtest.Message{
+		o := inboxtest.Run(t, tx, inbox.OnTx("jobs.order.placed", book), inboxtest.Message{
 			Subject: "jobs.order.placed", Payload: order{Number: 7, To: "ada@example.com"},
 		})
 		if o.Verdict != inbox.Done {

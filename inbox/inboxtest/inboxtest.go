@@ -1,4 +1,5 @@
-// Package inboxtest runs a handler in a test, without NATS, and shows what it has enqueued.
+// Package inboxtest makes a single attempt at a message in a test, for example to check a retry delay. To run all pending messages
+// to their end, use package jetboxtest. The transaction may be a pgx.Tx, or jetbox.SQL(tx) with the driver "pgx".
 //
 // The test owns the transaction: it can look at everything that a handler does there, and nothing stays once the test
 // rolls back. A message is decoded, run, judged and recorded by the worker's own code. What takes a commit is not
@@ -14,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/wire"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -44,7 +46,7 @@ func Run(t testing.TB, tx pgx.Tx, handler inbox.Handler, m Message) inbox.Outcom
 	if m.Consumer == "" {
 		m.Consumer = "worker"
 	}
-	o, err := inbox.Try(t.Context(), tx, m.Consumer, handler, m.wire(t), max(m.Attempt, 1))
+	o, err := inbox.Try(t.Context(), native(t, tx), m.Consumer, handler, m.wire(t), max(m.Attempt, 1))
 	if err != nil {
 		t.Fatalf("inboxtest: %v", err)
 	}
@@ -54,11 +56,20 @@ func Run(t testing.TB, tx pgx.Tx, handler inbox.Handler, m Message) inbox.Outcom
 // Enqueued returns what tx has enqueued, in order. Their Payload is a json.RawMessage.
 func Enqueued(t testing.TB, tx pgx.Tx) []outbox.Message {
 	t.Helper()
-	msgs, err := outbox.Enqueued(t.Context(), tx)
+	msgs, err := outbox.Enqueued(t.Context(), native(t, tx))
 	if err != nil {
 		t.Fatalf("inboxtest: %v", err)
 	}
 	return msgs
+}
+
+func native(t testing.TB, tx pgx.Tx) pgx.Tx {
+	t.Helper()
+	tx, err := database.Native(t.Context(), tx)
+	if err != nil {
+		t.Fatalf("inboxtest: %v", err)
+	}
+	return tx
 }
 
 // wire is m as the relay would have published it.

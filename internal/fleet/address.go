@@ -35,8 +35,8 @@ const appName = "jetbox member"
 const queryTimeout = 5 * time.Second
 
 // once runs one statement on a connection of its own. A member needs one too rarely to keep it.
-func once(ctx context.Context, db *pgx.ConnConfig, run func(*pgx.Conn) error) error {
-	conn, err := connect(ctx, db)
+func (c Config) once(ctx context.Context, run func(*pgx.Conn) error) error {
+	conn, err := c.connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -44,8 +44,11 @@ func once(ctx context.Context, db *pgx.ConnConfig, run func(*pgx.Conn) error) er
 	return run(conn)
 }
 
-func connect(ctx context.Context, db *pgx.ConnConfig) (*pgx.Conn, error) {
-	cfg := db.Copy()
+func (c Config) connect(ctx context.Context) (*pgx.Conn, error) {
+	cfg, err := c.BeforeConnect.Apply(ctx, c.DB)
+	if err != nil {
+		return nil, err
+	}
 	cfg.RuntimeParams["application_name"] = "jetbox member's question"
 	database.LastingDriver(cfg)
 	database.LastingSessions(&cfg.Config, nil)
@@ -60,7 +63,7 @@ const othersSQL = `SELECT count(*) FROM pg_stat_activity WHERE datname = current
 
 // others returns how many other members there are, or 0 if Postgres does not say.
 func (m *Member) others(ctx context.Context) (n int) {
-	err := once(ctx, m.cfg.DB, func(conn *pgx.Conn) error { return conn.QueryRow(ctx, othersSQL, appName).Scan(&n) })
+	err := m.cfg.once(ctx, func(conn *pgx.Conn) error { return conn.QueryRow(ctx, othersSQL, appName).Scan(&n) })
 	if err != nil {
 		m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot ask for the other processes", slog.Any("error", err))
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/natsserver"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
@@ -30,6 +31,8 @@ import (
 type Config struct {
 	// DB is the database that the members share.
 	DB *pgx.ConnConfig
+	// BeforeConnect is called before each connection to DB. It may be nil.
+	BeforeConnect database.BeforeConnect
 	// Owner is the name of this process' relay, as its RelayConfig has it. No other process has it.
 	Owner string
 	// Dir keeps the streams, the port and the token of the server.

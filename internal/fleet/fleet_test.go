@@ -178,7 +178,7 @@ func TestStandAside_HasMembersWaitForANATSOfTheirOwn(t *testing.T) {
 	lead(t, db, a)
 	conn := dial(t, a)
 	epoch := testenv.Value[int64](t, db, `UPDATE jetbox.relay_lease SET epoch = epoch + 1, owner = 'elsewhere' RETURNING epoch`)
-	if err := StandAside(db.Config().ConnConfig)(t.Context(), epoch); err != nil {
+	if err := StandAside(Config{DB: db.Config().ConnConfig})(t.Context(), epoch); err != nil {
 		t.Fatal(err)
 	}
 	testenv.Eventually(t, "the end of the connection", conn.IsClosed)

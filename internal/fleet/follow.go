@@ -37,7 +37,7 @@ WITH locked AS MATERIALIZED (SELECT pg_advisory_lock_shared(1784832610, hashtext
 SELECT set_config('application_name', $2, false), pg_notify('jetbox_broker', '') FROM locked`
 
 func (m *Member) listen(ctx context.Context) error {
-	conn, err := connect(ctx, m.cfg.DB)
+	conn, err := m.cfg.connect(ctx)
 	if err != nil {
 		return err
 	}

@@ -47,7 +47,7 @@ func (m *Member) Lead(ctx context.Context, epoch int64) error {
 		return err
 	}
 	var stay bool
-	err := once(ctx, m.cfg.DB, func(conn *pgx.Conn) error {
+	err := m.cfg.once(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, announceSQL, epoch, m.own.URL, m.own.Token, m.own.Certificate).Scan(&stay, nil)
 	})
 	if err == nil {
@@ -86,10 +86,10 @@ WITH announced AS (
 SELECT pg_notify('jetbox_broker', '') FROM announced`
 
 // StandAside replaces Lead for a relay that uses an external NATS. It tells the members, if there are any, to leave the
-// server of the previous leader.
-func StandAside(db *pgx.ConnConfig) func(context.Context, int64) error {
+// server of the previous leader. It uses only the DB and BeforeConnect of cfg.
+func StandAside(cfg Config) func(context.Context, int64) error {
 	return func(ctx context.Context, epoch int64) error {
-		return wait.UnlessDone(ctx, once(ctx, db, func(conn *pgx.Conn) error {
+		return wait.UnlessDone(ctx, cfg.once(ctx, func(conn *pgx.Conn) error {
 			return database.Exec(ctx, conn, "record that NATS is external", standAsideSQL, epoch)
 		}))
 	}

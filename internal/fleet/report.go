@@ -70,7 +70,7 @@ func (m *Member) writeProblem(problem string) bool {
 	defer cancel()
 	name := m.cfg.Owner + "/" + DaemonKind
 	host, _ := os.Hostname() // only a label
-	err := once(ctx, m.cfg.DB, func(conn *pgx.Conn) error {
+	err := m.cfg.once(ctx, func(conn *pgx.Conn) error {
 		if problem == "" {
 			return database.Exec(ctx, conn, "withdraw the problem", withdrawSQL, name)
 		}
@@ -96,7 +96,7 @@ func (m *Member) reportUnreachable(ctx context.Context, at address, cause error)
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	err := once(ctx, m.cfg.DB, func(conn *pgx.Conn) error {
+	err := m.cfg.once(ctx, func(conn *pgx.Conn) error {
 		current, _, err := readAddress(ctx, conn)
 		if err != nil || current != at {
 			return err

@@ -113,7 +113,7 @@ func (m *Member) claimStore() error {
 	defer cancel()
 	var owner streams.Owner
 	var lineage string
-	err := once(ctx, m.cfg.DB, func(conn *pgx.Conn) error {
+	err := m.cfg.once(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, identitySQL).Scan(&owner.Installation, &lineage)
 	})
 	if err != nil {

@@ -40,6 +40,8 @@ type Processor struct {
 
 	// BeforeBatch is called before each batch. An error is treated as an outage of Postgres.
 	BeforeBatch func(context.Context) error
+	// AfterFailure is called for each delivery that has failed or was deferred, after the COMMIT. It may be nil.
+	AfterFailure func(context.Context, *delivery.Delivery)
 }
 
 // Broker learns how each message has ended. It may ignore what it learns twice.

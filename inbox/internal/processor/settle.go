@@ -198,4 +198,9 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 		}
 		p.Broker.Terminate(ctx, d, d.Outcome.Kind.Label(), reason)
 	}
+	for _, d := range s.failed {
+		if p.AfterFailure != nil {
+			p.AfterFailure(ctx, d)
+		}
+	}
 }

@@ -37,6 +37,7 @@ type Config struct {
 	Consumers      []string         // skip a cancelled job; none means worker
 	Open           bool             // no token is needed until one is made: for an address that only this machine reaches
 	AnyHost        bool             // while Open, web pages of any name get answers, not only localhost and IP addresses
+	Mounted        bool             // the API is served under an unknown path prefix, so it refers to its own addresses relatively
 	HidePayloads   bool             // nobody sees the payloads and headers of dead letters
 	Facts          *holdups.Watcher // say what a job waits for; nil leaves that out of the answers
 	Version        string           // for the OpenAPI document; empty means unknown
@@ -116,6 +117,9 @@ func (a *API) routes() {
 	cfg.RejectUnknownQueryParameters = true
 	cfg.Transformers = []huma.Transformer{asProblem}
 	cfg.Components.SecuritySchemes = map[string]*huma.SecurityScheme{"token": {Type: "http", Scheme: "bearer"}}
+	if a.cfg.Mounted {
+		cfg.Servers = []*huma.Server{{URL: "./"}}
+	}
 	a.huma = humago.New(a.mux, cfg)
 	a.huma.UseMiddleware(a.authorize, checkID)
 

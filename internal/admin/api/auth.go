@@ -75,6 +75,15 @@ const anonymous = "anonymous"
 type Visitor struct {
 	Name   string // of the token, or anonymous
 	Scopes []string
+	// External means that an application or a proxy has authenticated the visitor, who therefore cannot log out of the dashboard.
+	External bool
+}
+
+type visitorKey struct{}
+
+// WithVisitor returns a context whose request comes from v, and needs no token.
+func WithVisitor(ctx context.Context, v Visitor) context.Context {
+	return context.WithValue(ctx, visitorKey{}, v)
 }
 
 // May reports whether v has a scope.
@@ -84,20 +93,31 @@ func (v Visitor) May(scope string) bool { return slices.Contains(v.Scopes, scope
 func (v Visitor) Anonymous() bool { return v.Name == anonymous }
 
 // Admit says who sends r, for pages beside the API: with token, which may be empty. Where no token is needed it may
-// also be wrong: a browser sends the cookie of another jetbox on this machine. Its error is a Problem.
+// also be wrong: a browser sends the cookie of another jetbox on this machine. A bearer token in r takes precedence.
+// Its error is a Problem.
 func (a *API) Admit(r *http.Request, token string) (Visitor, error) {
 	if p := a.checkSite(r); p != nil {
 		return Visitor{}, p
 	}
-	v, err := a.identify(r.Context(), r.RemoteAddr, token, false)
+	// A login proxy may send a token of ours, or pass on one of its own, in which case the cookie still applies.
+	sent := bearer(r.Header.Get("Authorization"))
+	proxied := strings.HasPrefix(sent, tokenPrefix)
+	if proxied {
+		token = sent
+	}
+	v, err := a.identify(r.Context(), r.RemoteAddr, token, proxied)
 	if err != nil {
 		return v, a.fail(r.Context(), err)
 	}
+	v.External = v.External || proxied
 	return v, nil
 }
 
 // identify finds the visitor whose token it is. One that is named has to be right, also where none is needed.
 func (a *API) identify(ctx context.Context, addr, token string, named bool) (v Visitor, err error) {
+	if v, ok := ctx.Value(visitorKey{}).(Visitor); ok {
+		return v, nil
+	}
 	if token == "" && (a.needed.Load() || !a.cfg.Open) {
 		return v, errUnauthorized // without a question to the database: that is no wrong token
 	}
@@ -122,7 +142,7 @@ func (a *API) identify(ctx context.Context, addr, token string, named bool) (v V
 		}
 		return v, errUnauthorized
 	}
-	return Visitor{anonymous, []string{ScopeProduce, ScopeRead, ScopeOperate}}, nil
+	return Visitor{Name: anonymous, Scopes: []string{ScopeProduce, ScopeRead, ScopeOperate}}, nil
 }
 
 const (
@@ -199,13 +219,15 @@ var (
 	ErrTokenRefused = errors.New("api: a name is 1 to 64 letters, digits, dots, dashes and underscores; scopes are produce, read and operate")
 )
 
+const tokenPrefix = "jetbox_"
+
 const createTokenSQL = `
 INSERT INTO jetbox.api_token (name, hash, scopes, expires_at)
 VALUES ($1, $2, $3, clock_timestamp() + $4::interval)`
 
 // CreateToken makes a token and returns it, for use once tx has committed. A zero lifetime never ends.
 func CreateToken(ctx context.Context, tx pgx.Tx, name string, scopes []string, lifetime time.Duration) (string, error) {
-	secret := "jetbox_" + strings.ToLower(rand.Text()+rand.Text())
+	secret := tokenPrefix + strings.ToLower(rand.Text()+rand.Text())
 	var expires *time.Duration
 	if lifetime > 0 {
 		expires = &lifetime

@@ -115,7 +115,15 @@ func (a *API) create(ctx context.Context, in *KeyInput) (*createOutput, error) {
 	if err == nil && first != s.ID {
 		s, err = message.ReadStatus(ctx, a.db, first)
 	}
-	return &createOutput{"/jobs/" + s.ID.String(), s}, err
+	return &createOutput{a.location(s.ID), s}, err
+}
+
+// location returns the Location header for a job that POST /jobs or POST /batches has created.
+func (a *API) location(id uuid.UUID) string {
+	if a.cfg.Mounted {
+		return "jobs/" + id.String()
+	}
+	return "/jobs/" + id.String()
 }
 
 func (a *API) createBatch(ctx context.Context, in *createBatchInput) (*createOutput, error) {
@@ -155,7 +163,7 @@ func (a *API) createBatch(ctx context.Context, in *createBatchInput) (*createOut
 		return nil, err
 	}
 	s, err := a.status(ctx, id)
-	return &createOutput{"/jobs/" + s.ID.String(), s}, err
+	return &createOutput{a.location(s.ID), s}, err
 }
 
 // messageOf is the job as the outbox takes it. It stands at a place of the body.

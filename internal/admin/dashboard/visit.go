@@ -39,6 +39,9 @@ func (d *Dashboard) admit(w http.ResponseWriter, r *http.Request, scope string) 
 	if v.who, err = d.cfg.API.Admit(r, token); err != nil {
 		return v, err
 	}
+	if !v.who.May(scope) && v.who.External {
+		return v, &mistake{http.StatusForbidden, "You do not have permission to do this."}
+	}
 	if !v.who.May(scope) {
 		return v, &mistake{http.StatusForbidden, "Your token lacks the scope for this: see jetbox token create --help."}
 	}

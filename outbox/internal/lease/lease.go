@@ -43,6 +43,7 @@ const listenLeaseSQL = `LISTEN jetbox_lease`
 
 // Obstacle is why a relay does not get the lease.
 type Obstacle struct {
+	Leader  string        // the owner of the lease, or its last owner
 	Paused  bool          // an operator wants no publishing
 	Resting bool          // the relay that leads is at rest
 	Left    time.Duration // until the pause or the lease ends by time
@@ -81,7 +82,7 @@ WITH taken AS (
 	WHERE coalesce(paused_until <= clock_timestamp(), true) AND (renewed_at > clock_timestamp() + @ttl
 		OR expires_at <= clock_timestamp() AND (rests_until <= clock_timestamp() OR pg_try_advisory_xact_lock_shared(116983976849272)))
 	RETURNING epoch)
-SELECT coalesce((SELECT epoch FROM taken), 0), paused, resting, patience,
+SELECT coalesce((SELECT epoch FROM taken), 0), coalesce(owner, ''), paused, resting, patience,
 	set_config('jetbox.patience', ceil(1000 * extract(epoch FROM patience))::text, false)
 FROM jetbox.relay_lease,
 	LATERAL (SELECT coalesce(paused_until > clock_timestamp(), false) AS paused,
@@ -98,7 +99,7 @@ func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
 	asked := time.Now()
 	var o Obstacle
 	var epoch int64
-	err := l.Conn.QueryRow(ctx, takeLeaseSQL, pgx.StrictNamedArgs{"owner": l.Owner, "ttl": l.TTL}).Scan(&epoch, &o.Paused, &o.Resting, &o.Left, nil)
+	err := l.Conn.QueryRow(ctx, takeLeaseSQL, pgx.StrictNamedArgs{"owner": l.Owner, "ttl": l.TTL}).Scan(&epoch, &o.Leader, &o.Paused, &o.Resting, &o.Left, nil)
 	if errors.Is(err, pgx.ErrNoRows) { // somebody has emptied the table
 		return &o, database.Exec(ctx, l.Conn, "set up lease", setUpLeaseSQL)
 	}

@@ -1,0 +1,64 @@
+package processor
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/call"
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
+	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// RunIn makes one attempt at d in the transaction of a test, and records its outcome there. It treats d as if it had been failing
+// for the given time. The caller ends tx, and decides when to retry.
+func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delivery, failingFor time.Duration) (err error) {
+	if h := d.Handler; h != nil && h.LookUp != nil {
+		if h.Call, err = h.LookUp(ctx, tx); err != nil {
+			return err
+		}
+	}
+	var first pgx.Batch
+	var role string
+	ds := []*delivery.Delivery{d}
+	inbox.Load(&first, ds)
+	first.Queue(`SELECT current_setting('role')`).QueryRow(func(row pgx.Row) error { return row.Scan(&role) })
+	first.Queue(store.SavepointSQL)
+	if err := tx.SendBatch(ctx, &first).Close(); err != nil {
+		return fmt.Errorf("check the inbox: %w", err)
+	}
+	d.FailingFor = failingFor
+
+	var calls call.Calls
+	t := transact.BeginIn(tx, &calls)
+	if d.Screen(); d.RunsOutside() {
+		calls.RunOutside(ctx, context.Background(), d)
+	}
+	if err := t.Run(ctx, t.Triage(ds), nil); err != nil {
+		return err
+	}
+	if err := database.Exec(ctx, tx, "restore the role", `SELECT set_config('role', $1, true)`, role); err != nil {
+		return err
+	}
+
+	p, s := &Processor{Inbox: inbox}, newSettlement(ds)
+	attempts, err := p.recordFailures(ctx, t, s)
+	if err != nil {
+		return err
+	}
+	var last pgx.Batch
+	p.recordEnds(&last, s)
+	p.updateLeftovers(&last, s)
+	inbox.TakeSteps(&last, s.done, s.dead, attempts)
+	if len(s.failed) > 0 {
+		last.Queue(database.TheirsSQL) // recordFailures has changed the settings
+	}
+	if err := tx.SendBatch(ctx, &last).Close(); err != nil {
+		return fmt.Errorf("record the outcome: %w", store.Explain(err))
+	}
+	return nil
+}

@@ -1,0 +1,79 @@
+package inbox
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/call"
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// Middleware wraps each call of a handler. It runs the handler by calling next, to which it may pass a derived context. next
+// returns the handler's error. A panic and a payload that cannot be decoded are returned as errors too.
+//
+// Middleware may replace the error, for example with [Permanent], but cannot suppress it: if it returns nil, the handler's error
+// stands. If it returns nil without calling next, the messages succeed without a result.
+//
+// If one message fails, the worker calls the handlers of all messages in the same transaction again, so middleware can see one
+// attempt more than once. Use [WorkerConfig.OnFailure] to report errors.
+type Middleware func(ctx context.Context, c Call, next func(context.Context) error) error
+
+// Call describes one call of a handler.
+type Call struct {
+	// Messages contains one message, or several for [OnBatch] and [SQLFunction]. The payloads are not decoded.
+	Messages []Message[[]byte]
+	// Tx is the transaction in which the handler runs. It is nil for [On].
+	Tx pgx.Tx
+}
+
+// wrap adds the middleware to h.
+func (c WorkerConfig) wrap(h *delivery.Handler) {
+	for _, m := range slices.Backward(c.Middleware) {
+		if lookUp := h.LookUp; lookUp != nil {
+			h.LookUp = func(ctx context.Context, db database.DB) (delivery.CallFunc, error) {
+				inner, err := lookUp(ctx, db)
+				return m.wrap(inner, h.Outside), err
+			}
+		} else {
+			h.Call = m.wrap(h.Call, h.Outside)
+		}
+	}
+}
+
+func (m Middleware) wrap(inner delivery.CallFunc, outside bool) delivery.CallFunc {
+	return func(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
+		c := Call{Messages: delivery.Column(ds, rawMessage)}
+		if !outside {
+			c.Tx = handlerTx{tx}
+		}
+		results := make([]*string, len(ds))
+		var failure error
+		err := m(ctx, c, func(ctx context.Context) (err error) {
+			defer func() {
+				if v := recover(); v != nil {
+					err = call.PanicError(v)
+				}
+				failure = err
+			}()
+			results, err = inner(ctx, tx, ds)
+			return err
+		})
+		if err == nil {
+			return results, failure
+		}
+		if culprit, ok := errors.AsType[*verdict.Culprit](failure); ok && !errors.Is(err, failure) {
+			err = verdict.BlameOne(culprit.Index, err)
+		}
+		return nil, err
+	}
+}
+
+func rawMessage(d *delivery.Delivery) Message[[]byte] {
+	m, _ := newMessage[[]byte](d) // bytes need no decoding, so this cannot fail
+	return m
+}

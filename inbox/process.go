@@ -1,0 +1,51 @@
+package inbox
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/processor"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
+)
+
+// maxRuns limits how often Process runs a message whose handler keeps returning Busy.
+const maxRuns = 1000
+
+// Process runs m as a worker with this configuration would, but without NATS, and retries it immediately until it is no longer
+// failing or is a dead letter. Each attempt runs in its own transaction of db. Process is the basis of package jetboxtest, which
+// is more convenient.
+func (c WorkerConfig) Process(ctx context.Context, db interface {
+	Begin(context.Context) (pgx.Tx, error)
+}, m *nats.Msg, handlers ...Handler,
+) (Outcome, error) {
+	c = c.withDefaults(handlers)
+	if err := c.validate(handlers); err != nil {
+		return Outcome{}, fmt.Errorf("inbox: %w", err)
+	}
+	var waited time.Duration // the sum of the delays that a worker would have waited
+	for runs := 1; ; runs++ {
+		d := delivery.From(local{m: m}, &jetstream.MsgMetadata{Consumer: c.Consumer, NumDelivered: 1, Timestamp: time.Now()})
+		(&delivery.Admission{Handlers: c.ready(handlers, c.Logger)}).Admit(d) // with new circuit breakers, which are closed
+		err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+			return processor.RunIn(ctx, tx, store.Store{Consumer: c.Consumer}, d, waited)
+		})
+		if err != nil {
+			return Outcome{}, fmt.Errorf("inbox: process a message of %s: %w", m.Subject, err)
+		}
+		c.report(ctx, d)
+		o := outcomeOf(d)
+		if o.Verdict != Retry {
+			return o, nil
+		}
+		if runs == maxRuns {
+			return o, fmt.Errorf("inbox: a message of %s has not finished after %d runs: %w", m.Subject, runs, o.Err)
+		}
+		waited += d.Outcome.Delay
+	}
+}

@@ -1,0 +1,200 @@
+package jetboxtest_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
+
+	"github.com/jetboxhq/jetbox"
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/inbox/inboxtest"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/jetboxtest"
+)
+
+func TestMain(m *testing.M) { testenv.Main(m) }
+
+const (
+	first  jetbox.Subject[int] = "jobs.first"
+	second jetbox.Subject[int] = "jobs.second"
+)
+
+var errDown = errors.New("down")
+
+func double(_ context.Context, _ pgx.Tx, m inbox.Message[int]) (int, error) {
+	return 2 * m.Payload, nil
+}
+
+func anything(context.Context, inbox.Message[any]) (any, error) { return nil, nil }
+
+func begin(t *testing.T) pgx.Tx {
+	t.Helper()
+	tx, err := testenv.Database(t).Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = tx.Rollback(context.Background()) })
+	return tx
+}
+
+func enqueue(t *testing.T, tx pgx.Tx, msgs ...jetbox.Message) {
+	t.Helper()
+	if _, err := jetbox.Enqueue(t.Context(), tx, msgs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func want(t *testing.T, results []jetboxtest.Result, lines ...string) {
+	t.Helper()
+	var got []string
+	for _, r := range results {
+		got = append(got, strings.TrimSpace(fmt.Sprintf("%s %s %d %s", r.Subject, r.Verdict, r.Attempt, string(r.Result))))
+	}
+	if !slices.Equal(got, lines) {
+		t.Errorf("results = %q, want %q", got, lines)
+	}
+}
+
+func TestRun_FollowsNextStepsWithEachKindOfDatabase(t *testing.T) {
+	t.Parallel()
+	for name, open := range map[string]func(*testing.T) jetboxtest.DB{
+		"pgx.Tx": func(t *testing.T) jetboxtest.DB {
+			tx := begin(t)
+			enqueue(t, tx, first.Message(1))
+			return tx
+		},
+		"pool": func(t *testing.T) jetboxtest.DB {
+			db := testenv.Database(t)
+			testenv.Exec(t, db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.first', '1')`)
+			return db
+		},
+		"database/sql": func(t *testing.T) jetboxtest.DB {
+			db := stdlib.OpenDB(*testenv.Database(t).Config().ConnConfig)
+			tx, err := db.Begin()
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { _ = errors.Join(tx.Rollback(), db.Close()) })
+			if o := inboxtest.Run(t, jetbox.SQL(tx), inbox.OnTx(first, double), inboxtest.Message{Subject: "jobs.first", Payload: 4}); string(o.Result) != "8" {
+				t.Errorf("inboxtest.Run = %+v, want the result 8", o)
+			}
+			enqueue(t, jetbox.SQL(tx), first.Message(1))
+			return jetbox.SQL(tx)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db := open(t)
+			if m := jetboxtest.RequireEnqueued(t, db, first); m.Payload != 1 {
+				t.Errorf("the payload is %d, want 1", m.Payload)
+			}
+			step := inbox.OnTx(first, double).Then(string(second))
+			want(t, jetboxtest.Run(t, db, jetboxtest.Options{}, step), "jobs.first done 1 2")
+			want(t, jetboxtest.Run(t, db, jetboxtest.Options{}, step, inbox.OnTx(second, double)), "jobs.second done 1 4")
+			if left := jetboxtest.Enqueued(t, db, second); len(left) != 0 {
+				t.Errorf("still enqueued: %v", left)
+			}
+		})
+	}
+}
+
+func TestRun_RetriesWithoutWaitingAndReportsEachFailureOnce(t *testing.T) {
+	t.Parallel()
+	tx := begin(t)
+	enqueue(t, tx, first.Message(3), first.Message(99))
+	failures, dead := 0, 0
+	opts := jetboxtest.Options{AllowDead: true, Worker: inbox.WorkerConfig{
+		RetryDelay: time.Hour, OnFailure: func(context.Context, inbox.Failure) { failures++ }, OnDeadLetter: func(context.Context, inbox.Failure) { dead++ },
+	}}
+	flaky := inbox.OnTx(first, func(_ context.Context, _ pgx.Tx, m inbox.Message[int]) (any, error) {
+		if m.Attempt < m.Payload {
+			return nil, errDown
+		}
+		return nil, nil
+	}).OnDead("jobs.undo")
+	want(t, jetboxtest.Run(t, tx, opts, flaky, inbox.On("jobs.undo", anything)), "jobs.first done 3", "jobs.first dead 5", "jobs.undo done 1")
+	if failures != 2+5 || dead != 1 {
+		t.Errorf("the hooks saw %d failures and %d dead letters, want 7 and 1", failures, dead)
+	}
+}
+
+func TestRun_ReachesGiveUpAfter(t *testing.T) {
+	t.Parallel()
+	tx := begin(t)
+	enqueue(t, tx, first.Message(1))
+	h := inbox.On(first, func(context.Context, inbox.Message[int]) (any, error) {
+		return nil, inbox.RetryAfter(time.Hour, errDown)
+	})
+	want(t, jetboxtest.Run(t, tx, jetboxtest.Options{AllowDead: true}, h.Limit(inbox.Limits{GiveUpAfter: 3 * time.Hour})), "jobs.first dead 4")
+}
+
+func TestRun_RunsScheduledAndDebouncedMessagesOnlyOnRequest(t *testing.T) {
+	t.Parallel()
+	tx := begin(t)
+	for n := range 3 {
+		m := first.Message(n)
+		m.UniqueKey, m.Wait, m.LongestWait = "k", time.Minute, time.Hour
+		enqueue(t, tx, m)
+	}
+	again := func(ctx context.Context, tx pgx.Tx, m inbox.Message[int]) (any, error) {
+		_, err := jetbox.Schedule(ctx, tx, time.Now().AddDate(0, 1, 0), second.Message(m.Payload+1))
+		return m.Payload, err
+	}
+	if _, err := again(t.Context(), tx, inbox.Message[int]{}); err != nil {
+		t.Fatal(err)
+	}
+	handlers := []inbox.Handler{inbox.OnTx(first, double), inbox.OnTx(second, again)}
+	want(t, jetboxtest.Run(t, tx, jetboxtest.Options{}, handlers...))
+	want(t, jetboxtest.Run(t, tx, jetboxtest.Options{Scheduled: true}, handlers...), "jobs.first done 1 4", "jobs.second done 1 1")
+	if next := jetboxtest.RequireEnqueued(t, tx, second); next.Payload != 2 || next.RunAt.IsZero() {
+		t.Errorf("the next run is %+v, want a scheduled message with the payload 2", next)
+	}
+}
+
+func TestRun_SendsTheLastMessageOfABatch(t *testing.T) {
+	t.Parallel()
+	tx := begin(t)
+	if _, err := jetbox.EnqueueBatch(t.Context(), tx, jetbox.Message{Subject: "jobs.last"}, first.Message(1), first.Message(2)); err != nil {
+		t.Fatal(err)
+	}
+	results := jetboxtest.Run(t, tx, jetboxtest.Options{}, inbox.OnTx(first, double), inbox.On("jobs.last", anything))
+	want(t, results, "jobs.first done 1 2", "jobs.first done 1 4", "jobs.last done 1")
+}
+
+func TestRun_PassesALargePayloadWhole(t *testing.T) {
+	t.Parallel()
+	tx := begin(t)
+	const large jetbox.Subject[string] = "jobs.large"
+	if _, err := tx.Exec(t.Context(), `SELECT jetbox.enqueue('jobs.large', to_json(repeat('x', 1000000)))`); err != nil {
+		t.Fatal(err)
+	}
+	length := inbox.On(large, func(_ context.Context, m inbox.Message[string]) (int, error) { return len(m.Payload), nil })
+	want(t, jetboxtest.Run(t, tx, jetboxtest.Options{}, length), "jobs.large done 1 1000000")
+}
+
+// recorder is a test that records its errors.
+type recorder struct {
+	testing.TB
+	errors []string
+}
+
+func (r *recorder) Errorf(format string, args ...any) {
+	r.errors = append(r.errors, fmt.Sprintf(format, args...))
+}
+
+func TestRun_FailsTheTestOnADeadLetter(t *testing.T) {
+	t.Parallel()
+	tx, inner := begin(t), &recorder{TB: t}
+	enqueue(t, tx, jetbox.Message{Subject: string(first), Payload: "not a number"})
+	jetboxtest.Run(inner, tx, jetboxtest.Options{}, inbox.OnTx(first, double))
+	if len(inner.errors) != 1 || !strings.Contains(inner.errors[0], "payload does not fit") {
+		t.Errorf("errors = %q, want one about the payload", inner.errors)
+	}
+}

@@ -1,0 +1,149 @@
+package jetboxtest
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wire"
+)
+
+// This file does the relay's part of the work: it decides which messages run next.
+
+// row is a message in the outbox or in jetbox.scheduled.
+type row struct {
+	ID                                   uuid.UUID
+	Subject, Key, ContentType, UniqueKey string
+	Headers                              map[string]string
+	Body                                 []byte
+	RunAt                                *time.Time // nil if the message is in the outbox
+	Later                                bool       // it is scheduled for later, or is being debounced
+	Replaces                             bool       // its payload replaces that of an earlier message with the same unique key
+}
+
+const pendingSQL = `
+WITH message AS (
+	(SELECT DISTINCT ON (message_id) id, message_id, subject, key, headers, payload, payload_bytes, content_type, unique_key, wait, longest_wait,
+		NULL::timestamptz AS run_at
+	FROM jetbox.outbox ORDER BY message_id, id DESC)
+	UNION ALL
+	SELECT id, message_id, subject, key, headers, payload, payload_bytes, content_type, unique_key, wait, longest_wait, run_at FROM jetbox.scheduled
+)
+SELECT message_id AS id, subject, coalesce(key, '') AS key, headers, coalesce(unique_key, '') AS unique_key, run_at,
+	coalesce(convert_to(p.payload::text, 'UTF8'), p.payload_bytes) AS body,
+	CASE WHEN p.payload IS NULL THEN coalesce(p.content_type, 'application/octet-stream') ELSE coalesce(p.content_type, '') END AS content_type,
+	coalesce(run_at > clock_timestamp(), false) OR coalesce(wait > '0', false) AS later, longest_wait IS NOT NULL AS replaces
+FROM message m, LATERAL (
+	SELECT m.payload, m.payload_bytes, m.content_type WHERE m.content_type IS DISTINCT FROM '` + wire.LargeType + `'
+	UNION ALL
+	SELECT l.payload, l.payload_bytes, l.content_type FROM jetbox.payload(convert_from(m.payload_bytes, 'UTF8')) l WHERE m.content_type = '` + wire.LargeType + `') p
+WHERE message_id NOT IN (SELECT e.id FROM jetbox.ends(ARRAY (SELECT message_id FROM message), $1) e)
+	AND message_id NOT IN (SELECT a.message_id FROM jetbox.awaited a)
+ORDER BY run_at NULLS FIRST, m.id`
+
+// readPending returns the messages that have not ended for any of consumers. Nil means all consumers.
+func readPending(ctx context.Context, db DB, consumers []string) (rows []row, err error) {
+	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+		rows, err = database.Collect[row](ctx, tx, "read the pending messages", pendingSQL, consumers)
+		return err
+	})
+	return rows, err
+}
+
+func exec(ctx context.Context, db DB, step, sql string, args ...any) error {
+	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return database.Exec(ctx, tx, step, sql, args...) })
+}
+
+func dueNow(rows []row) []row {
+	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.Later })
+}
+
+// advance returns the rows whose subject is not in advanced, and adds their subjects to it.
+func advance(rows []row, advanced map[string]bool) []row {
+	rows = slices.DeleteFunc(rows, func(r row) bool { return advanced[r.Subject] })
+	for _, r := range rows {
+		advanced[r.Subject] = true
+	}
+	return rows
+}
+
+// A group consists of messages that are merged into its first one.
+type group []row
+
+func byUniqueKey(rows []row) (groups []group) {
+	for _, r := range rows {
+		i := -1
+		if r.UniqueKey != "" && r.RunAt == nil {
+			i = slices.IndexFunc(groups, func(g group) bool { return g[0].Subject == r.Subject && g[0].UniqueKey == r.UniqueKey })
+		}
+		if i < 0 {
+			groups = append(groups, group{r})
+		} else {
+			groups[i] = append(groups[i], r)
+		}
+	}
+	return groups
+}
+
+// target returns the message that runs.
+func (g group) target() row {
+	target := g[0]
+	for _, r := range g[1:] {
+		if r.Replaces {
+			target.Headers, target.Body, target.ContentType = r.Headers, r.Body, r.ContentType
+		}
+	}
+	return target
+}
+
+func (r row) message() *nats.Msg {
+	e := wire.Envelope{ID: r.ID, Key: r.Key, ContentType: r.ContentType, Headers: nats.Header{}}
+	for name, value := range r.Headers {
+		e.Headers.Set(name, value)
+	}
+	return &nats.Msg{Subject: r.Subject, Header: wire.Encode(e), Data: r.Body}
+}
+
+const mergedSQL = `
+INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, ended_as)
+VALUES ($1, '$relay', jetbox.inbox_day($1), $2, json_build_object('merged_into', $3::uuid), 'merged')`
+
+func recordMerged(ctx context.Context, db DB, g group) error {
+	for _, r := range g[1:] {
+		if err := exec(ctx, db, "merge a message", mergedSQL, r.ID, r.Subject, g[0].ID); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// releaseSQL moves a scheduled message to the outbox. Like "jetbox schedule run", it replaces an ID whose day the inbox does not
+// cover yet.
+const releaseSQL = `
+WITH due AS (DELETE FROM jetbox.scheduled WHERE message_id = $1 RETURNING *)
+INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type)
+SELECT CASE WHEN run_at > now() + interval '7 days' THEN jetbox.uuidv7() ELSE message_id END, subject, key, headers, payload, payload_bytes, content_type
+FROM due RETURNING message_id`
+
+func release(ctx context.Context, db DB, g group) error {
+	if g[0].RunAt == nil {
+		return nil
+	}
+	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return tx.QueryRow(ctx, releaseSQL, g[0].ID).Scan(&g[0].ID) })
+}
+
+const endBatchesSQL = `
+DO $$ BEGIN
+	UPDATE jetbox.batch SET look_at = now() WHERE ended_at IS NULL;
+	WHILE jetbox.count_batches() LOOP END LOOP;
+END $$`
+
+// endBatches enqueues the last message of each batch whose members have all ended.
+func endBatches(ctx context.Context, db DB) error {
+	return exec(ctx, db, "count batches", endBatchesSQL)
+}

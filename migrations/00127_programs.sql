@@ -1,0 +1,14 @@
+-- +goose Up
+-- Several programs can share a database. Each one records here what its configuration declares, so that no relay removes the
+-- schedules and rules of another program. See outbox/program.go.
+CREATE TABLE jetbox.program (
+	name       text        PRIMARY KEY,
+	schedules  jsonb       NOT NULL, -- the name of each schedule, with a hash of its definition
+	rules      jsonb       NOT NULL, -- the pattern of each rule, with a hash of its definition
+	streams    text        NOT NULL, -- a summary of its streams and subscriptions, which all programs must agree on
+	started_at timestamptz NOT NULL, -- when the process started whose configuration this is
+	leader     text                  -- the owner in jetbox.relay_lease when this program was last the leader
+);
+
+GRANT SELECT, INSERT, UPDATE ON jetbox.program TO jetbox_relay;
+GRANT SELECT, DELETE ON jetbox.program TO jetbox_operator;

@@ -1,0 +1,124 @@
+package outbox
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// Several programs may share a database, and only one relay is the leader. Each program lists its schedules and rules in
+// jetbox.program, and a relay removes only those that no program lists. A relay stores its program's configuration when it becomes
+// the leader, and also while it stands by for the leader of another program.
+
+// program is the part of a relay's configuration that is stored in the database.
+type program struct {
+	name      string
+	rules     []Rule
+	schedules []Repeat
+	streams   string
+	started   time.Time
+}
+
+func newProgram(c RelayConfig) program {
+	var streams []string
+	for _, s := range c.Streams {
+		streams = append(streams, fmt.Sprint("stream ", s.Name, " ", slices.Sorted(slices.Values(s.Subjects))))
+	}
+	for _, name := range c.subscribedStreams() {
+		streams = append(streams, "subscription "+name)
+	}
+	slices.Sort(streams)
+	return program{name: c.Program, rules: c.Subjects, schedules: c.Repeat, streams: strings.Join(streams, ", "), started: time.Now()}
+}
+
+// hashes maps the name of each item to a hash of its definition.
+func hashes[T any](items []T, name func(T) string) map[string]string {
+	m := map[string]string{}
+	for _, item := range items {
+		m[name(item)] = fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%+v", item)))
+	}
+	return m
+}
+
+// runningSQL takes a lock that shows other relays that the program is running.
+const runningSQL = `SELECT pg_advisory_lock_shared(hashtext('jetbox.program'), hashtext($1))`
+
+// claimSQL lists the program's schedules and rules. It takes them over from programs that are not running, because such a program
+// may have been renamed, and would otherwise keep them forever.
+const claimSQL = `
+WITH taken AS (
+	UPDATE jetbox.program SET
+		schedules = schedules - ARRAY (SELECT jsonb_object_keys(@schedules)), rules = rules - ARRAY (SELECT jsonb_object_keys(@rules))
+	WHERE CASE WHEN name <> @name THEN pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(name)) END
+)
+INSERT INTO jetbox.program AS p (name, schedules, rules, streams, started_at, leader)
+VALUES (@name, @schedules, @rules, @streams, clock_timestamp() - @age::interval, @leader)
+ON CONFLICT (name) DO UPDATE SET schedules = excluded.schedules, rules = excluded.rules, streams = excluded.streams,
+	started_at = excluded.started_at, leader = coalesce(excluded.leader, p.leader)`
+
+// conflictsSQL finds the schedules and rules that another program declares differently.
+const conflictsSQL = `
+SELECT other.name AS program, c.kind, c.key AS name
+FROM jetbox.program own JOIN jetbox.program other ON other.name <> own.name, LATERAL (
+	SELECT 'schedule' AS kind, s.key FROM jsonb_each(own.schedules) s WHERE other.schedules -> s.key <> s.value
+	UNION ALL
+	SELECT 'rule', r.key FROM jsonb_each(own.rules) r WHERE other.rules -> r.key <> r.value) c
+WHERE own.name = $1`
+
+type conflict struct{ Program, Kind, Name string }
+
+// claim records what the program declares.
+func (s *settings) claim(ctx context.Context) error {
+	err := s.write(ctx, "program "+s.name, claimSQL, pgx.StrictNamedArgs{
+		"name": s.name, "streams": s.streams, "age": time.Since(s.started), "leader": database.Nullable(s.leader),
+		"schedules": hashes(s.schedules, func(r Repeat) string { return r.Name }),
+		"rules":     hashes(s.rules, func(r Rule) string { return r.Pattern }),
+	})
+	if err != nil {
+		return err
+	}
+	conflicts, err := database.Collect[conflict](ctx, s.conn, "compare with other programs", conflictsSQL, s.name)
+	for _, c := range conflicts {
+		s.log.LogAttrs(ctx, slog.LevelWarn, "another program declares this differently, and the last program to start wins: declare it in only one of them",
+			slog.String(c.Kind, c.Name), slog.String("program", c.Program))
+	}
+	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
+}
+
+// leaderSQL returns the leader's program, and whether a process of program $1 that started later has stored its configuration.
+const leaderSQL = `
+SELECT name, streams, EXISTS (SELECT FROM jetbox.program WHERE name = $1 AND started_at > clock_timestamp() - $2::interval + '1 second')
+FROM jetbox.program WHERE leader = $3`
+
+// writeAsStandby stores the configuration if leader belongs to another program. If it belongs to the same program, the
+// configuration takes effect when this relay becomes the leader, as a rolling deployment requires. The result is false if
+// writeAsStandby has to be called again for the same leader.
+func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
+	var name, streams string
+	var superseded bool
+	err = s.conn.QueryRow(ctx, leaderSQL, s.name, time.Since(s.started), leader).Scan(&name, &streams, &superseded)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows): // the leader has only just been elected, or belongs to an earlier release
+		return false, nil
+	case err != nil:
+		return false, fmt.Errorf("look up the leader's program: %w", err)
+	case name == s.name || superseded:
+		return true, nil
+	}
+	if streams != s.streams {
+		s.log.LogAttrs(ctx, slog.LevelError, "the leader's program has different streams or subscriptions, and only the leader's are used: declare the same ones in every program",
+			slog.String("program", name), slog.String("leader_has", streams), slog.String("this_has", s.streams))
+	}
+	s.incomplete = true
+	err = s.writeRest(ctx)
+	return err == nil && !s.incomplete, err
+}
