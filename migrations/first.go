@@ -59,12 +59,16 @@ func findOrigin(ctx context.Context, db database.DB) (origin, error) {
 var errNoRelease = fmt.Errorf("%w: no release of jetbox has made this schema, so nothing was changed. To keep what it holds, "+
 	"see docs/run.md, \"A schema of no release\"", ErrVersion)
 
-// Notice is what an operator should know before Up, because it does more than add to the schema.
+// Notice is what an operator should know before Up, because it does more than add to the schema, or installs it without roles.
 // It is empty if there is nothing.
 func Notice(ctx context.Context, cfg *pgx.ConnConfig) (text string, err error) {
 	err = withConn(ctx, cfg, func(conn *pgx.Conn) error {
 		from, err := findOrigin(ctx, conn)
-		if err != nil || from != ofFirst {
+		if err != nil {
+			return err
+		}
+		if from != ofFirst {
+			text, err = ownerOnlyNotice(ctx, conn)
 			return err
 		}
 		var batches int64

@@ -78,7 +78,7 @@ SET LOCAL standard_conforming_strings = on`
 // saveStateSQL takes the state as JSON.
 const saveStateSQL = `
 CREATE OR REPLACE FUNCTION jetbox.schema_state() RETURNS json LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $state$ SELECT '%s'::json $state$;
-GRANT EXECUTE ON FUNCTION jetbox.schema_state() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator`
+GRANT EXECUTE ON FUNCTION jetbox.schema_state() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;`
 
 // define replaces the functions, views, triggers and defaults whose file has changed, all at once. It returns
 // the number of files. Each lock is waited for no longer than timeout.
@@ -104,17 +104,31 @@ func redefine(ctx context.Context, tx pgx.Tx) (int, error) {
 	if have.Version == Latest() && len(list) == 0 {
 		return 0, nil
 	}
-	for _, name := range list {
-		if err := run(ctx, tx, text(name)); err != nil {
-			return 0, fmt.Errorf("%s: %w", name, err)
-		}
-	}
-	_, sums := definitions()
-	now, err := json.Marshal(state{Latest(), sums})
+	r, err := readRoles(ctx, tx)
 	if err != nil {
 		return 0, err
 	}
-	return len(list), run(ctx, tx, fmt.Sprintf(saveStateSQL, now))
+	ownerOnly := r.ownerOnly(Latest())
+	for _, name := range list {
+		if err := run(ctx, tx, source(name, ownerOnly)); err != nil {
+			return 0, fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	save, err := saveState(ownerOnly)
+	if err != nil {
+		return 0, err
+	}
+	return len(list), run(ctx, tx, save)
+}
+
+// saveState returns the SQL that records the version and the checksums of this binary.
+func saveState(ownerOnly bool) (string, error) {
+	_, sums := definitions()
+	now, err := json.Marshal(state{Latest(), sums})
+	if err != nil {
+		return "", err
+	}
+	return adapt(fmt.Sprintf(saveStateSQL, now), ownerOnly), nil
 }
 
 // run runs several statements.

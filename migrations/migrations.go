@@ -49,7 +49,8 @@ func own(db *pgx.ConnConfig) *pgx.ConnConfig {
 	return db
 }
 
-// Up applies what is missing and returns how many files that was.
+// Up applies what is missing and returns how many files that was. If none of the roles of jetbox exists and the user may not
+// create roles, Up installs the schema without them, and only its owner can use it.
 func Up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
 	db = own(db)
 	return change(ctx, func(timeout time.Duration) (int, error) {
@@ -70,7 +71,23 @@ func Up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
 
 // upTables applies the numbered files. It returns how many, and the version that the database had before.
 func upTables(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) (n int, have int64, err error) {
-	p, done, err := open(ctx, db, timeout)
+	var r roles
+	err = withConn(ctx, db, func(conn *pgx.Conn) error {
+		// The version is read first: once it is above zero, a concurrent installation has committed the roles.
+		if have, err = readVersion(ctx, conn); err != nil {
+			return err
+		}
+		r, err = readRoles(ctx, conn)
+		return err
+	})
+	if err != nil {
+		return 0, 0, err
+	}
+	var sources fs.FS = files
+	if r.ownerOnly(have) {
+		sources = ownerOnlyFS{}
+	}
+	p, done, err := open(ctx, db, timeout, sources)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -82,7 +99,7 @@ func upTables(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) (n
 	case !fits(have):
 		return 0, have, newer(have)
 	case have == 0:
-		if err := checkRoles(ctx, db); err != nil {
+		if err := r.checkInstall(); err != nil {
 			return 0, 0, err
 		}
 	case have < latestRelease:
@@ -100,7 +117,7 @@ func upTables(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) (n
 // Status lists the files, in the order in which they are applied.
 func Status(ctx context.Context, db *pgx.ConnConfig) ([]Migration, error) {
 	db = own(db)
-	p, done, err := open(ctx, db, firstTry)
+	p, done, err := open(ctx, db, firstTry, files)
 	if err != nil {
 		return nil, fmt.Errorf("migrations: %w", err)
 	}
@@ -145,16 +162,21 @@ func Latest() int64 {
 
 const versionSQL = `SELECT coalesce(max(version_id), 0) FROM jetbox.migration WHERE is_applied`
 
+// readVersion returns the version that jetbox.migration records, or 0 if that table does not exist.
+func readVersion(ctx context.Context, db database.DB) (version int64, err error) {
+	err = db.QueryRow(ctx, versionSQL).Scan(&version)
+	if code := database.Code(err); err != nil && code != "42P01" && code != "3F000" { // no such table or schema
+		return 0, fmt.Errorf("version: %w", err)
+	}
+	return version, nil
+}
+
 // Check returns an error that wraps ErrVersion unless this binary can work with the
 // database's schema.
 func Check(ctx context.Context, conn *pgx.Conn) error {
-	var have int64
-	err := conn.QueryRow(ctx, versionSQL).Scan(&have)
-	if code := database.Code(err); code == "42P01" || code == "3F000" { // no such table or schema
-		have, err = 0, nil
-	}
+	have, err := readVersion(ctx, conn)
 	if err != nil {
-		return fmt.Errorf("migrations: version: %w", err)
+		return fmt.Errorf("migrations: %w", err)
 	}
 	functions, err := readState(ctx, conn)
 	if err != nil {
@@ -196,12 +218,12 @@ DO $$ BEGIN
 END $$`
 
 // open returns a provider whose statements wait for a lock no longer than timeout.
-func open(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration) (*goose.Provider, func(), error) {
+func open(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration, sources fs.FS) (*goose.Provider, func(), error) {
 	db := stdlib.OpenDB(*cfg, stdlib.OptionAfterConnect(func(ctx context.Context, conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, fmt.Sprintf("SET lock_timeout = %d", timeout.Milliseconds()))
 		return err
 	}))
-	p, err := provider(ctx, db)
+	p, err := provider(ctx, db, sources)
 	if database.IsForbidden(err) && strings.Contains(err.Error(), "for database") {
 		err = fmt.Errorf("%w: let an administrator run GRANT CREATE ON DATABASE %s TO %s", err, pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize())
 	}
@@ -211,7 +233,7 @@ func open(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration) (*goo
 	return p, func() { _ = db.Close() }, nil // committed or not, that is settled by then
 }
 
-func provider(ctx context.Context, db *sql.DB) (*goose.Provider, error) {
+func provider(ctx context.Context, db *sql.DB, sources fs.FS) (*goose.Provider, error) {
 	if _, err := db.ExecContext(ctx, schemaSQL); err != nil {
 		return nil, fmt.Errorf("create schema: %w", err)
 	}
@@ -220,7 +242,7 @@ func provider(ctx context.Context, db *sql.DB) (*goose.Provider, error) {
 	if err != nil {
 		return nil, fmt.Errorf("locker: %w", err)
 	}
-	return goose.NewProvider(goose.DialectPostgres, db, files,
+	return goose.NewProvider(goose.DialectPostgres, db, sources,
 		goose.WithTableName("jetbox.migration"),
 		goose.WithSessionLocker(locker),
 		goose.WithDisableGlobalRegistry(true))

@@ -2,34 +2,104 @@ package migrations
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"io/fs"
+	"regexp"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// missingRolesSQL lists the roles that 00018_roles.sql would have to create, if this login may not.
-const missingRolesSQL = `
-SELECT current_user, coalesce(array_agg(name ORDER BY name), '{}')
-FROM unnest('{jetbox_producer,jetbox_relay,jetbox_worker,jetbox_consumer,jetbox_api,jetbox_operator}'::text[]) AS name
-WHERE to_regrole(name) IS NULL AND NOT EXISTS (SELECT FROM pg_roles WHERE rolname = current_user AND (rolsuper OR rolcreaterole))`
+// On some managed services no user may create roles. jetbox is then installed "owner-only": the same files are applied, but without
+// the statements that create the roles or change their privileges.
 
-// checkRoles names all roles that are missing at once: the migration stops at the first.
-func checkRoles(ctx context.Context, db *pgx.ConnConfig) (err error) {
-	conn, err := pgx.ConnectConfig(ctx, db)
-	if err != nil {
-		return err
+// roleNames are the roles that rolesFile creates.
+var roleNames = []string{"jetbox_api", "jetbox_consumer", "jetbox_operator", "jetbox_producer", "jetbox_relay", "jetbox_worker"}
+
+const rolesFile = "00018_roles.sql"
+
+// roles describes the roles of jetbox in a cluster, as one user sees them.
+type roles struct {
+	user      string
+	mayCreate bool
+	missing   []string
+}
+
+const rolesSQL = `
+SELECT current_user, rolsuper OR rolcreaterole, ARRAY(SELECT name FROM unnest($1::text[]) AS name WHERE to_regrole(name) IS NULL ORDER BY name)
+FROM pg_roles WHERE rolname = current_user`
+
+func readRoles(ctx context.Context, db database.DB) (r roles, err error) {
+	if err := db.QueryRow(ctx, rolesSQL, roleNames).Scan(&r.user, &r.mayCreate, &r.missing); err != nil {
+		return roles{}, fmt.Errorf("check which roles exist: %w", err)
 	}
-	defer func() { err = errors.Join(err, conn.Close(ctx)) }()
-	var user string
-	var missing []string
-	if err := conn.QueryRow(ctx, missingRolesSQL).Scan(&user, &missing); err != nil {
-		return fmt.Errorf("look for roles: %w", err)
-	}
-	if len(missing) == 0 {
+	return r, nil
+}
+
+// ownerOnly reports whether a schema of this version has to be migrated without roles. Only a new installation creates them.
+func (r roles) ownerOnly(version int64) bool {
+	return len(r.missing) == len(roleNames) && (version > 0 || !r.mayCreate)
+}
+
+// checkInstall returns an error if only some of the roles exist and the user may not create the rest. The error names every
+// missing role, whereas the migration would stop at the first.
+func (r roles) checkInstall() error {
+	if r.mayCreate || len(r.missing) == 0 || r.ownerOnly(0) {
 		return nil
 	}
-	return fmt.Errorf("%s may not create the roles that jetbox needs: have an administrator run CREATE ROLE %s NOLOGIN; then migrate again",
-		user, strings.Join(missing, " NOLOGIN; CREATE ROLE "))
+	return fmt.Errorf("%s may not create the roles that jetbox needs: have an administrator run %s; then migrate again", r.user, r.createSQL())
 }
+
+func (r roles) createSQL() string {
+	return "CREATE ROLE " + strings.Join(r.missing, " NOLOGIN; CREATE ROLE ") + " NOLOGIN"
+}
+
+// ownerOnlyNotice explains an owner-only installation before it is made. It is empty in every other case.
+func ownerOnlyNotice(ctx context.Context, db database.DB) (string, error) {
+	r, err := readRoles(ctx, db)
+	if err != nil || !r.ownerOnly(0) {
+		return "", err
+	}
+	if version, err := readVersion(ctx, db); err != nil || version > 0 {
+		return "", err
+	}
+	return fmt.Sprintf("%s may not create roles, so jetbox is installed with %[1]s as its only role. Applications and daemons must all log in as %[1]s. "+
+		"For separate roles, see docs/run.md, \"Without roles\"", r.user), nil
+}
+
+// roleGrant matches a GRANT or REVOKE that starts a line and names a role of jetbox. It does not match a REVOKE from PUBLIC.
+var roleGrant = regexp.MustCompile(`(?m)^(?:GRANT|REVOKE) [^;]*\b(?:` + strings.Join(roleNames, "|") + `)\b[^;]*;`)
+
+// adapt returns sql unchanged, or without its grants to the roles of jetbox if ownerOnly is true.
+func adapt(sql string, ownerOnly bool) string {
+	if !ownerOnly {
+		return sql
+	}
+	return roleGrant.ReplaceAllString(sql, "")
+}
+
+// source returns the SQL of an embedded file for one kind of installation.
+func source(name string, ownerOnly bool) string {
+	if ownerOnly && name == rolesFile {
+		return "-- +goose Up\n"
+	}
+	return adapt(text(name), ownerOnly)
+}
+
+// ownerOnlyFS serves the embedded files to goose for an owner-only installation.
+type ownerOnlyFS struct{}
+
+func (ownerOnlyFS) Open(name string) (fs.File, error) {
+	file, err := files.Open(name)
+	if err != nil || !strings.HasSuffix(name, ".sql") {
+		return file, err
+	}
+	return adaptedFile{file, strings.NewReader(source(name, true))}, nil
+}
+
+type adaptedFile struct {
+	fs.File
+	content *strings.Reader
+}
+
+func (f adaptedFile) Read(p []byte) (int, error) { return f.content.Read(p) }
