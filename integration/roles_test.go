@@ -130,6 +130,7 @@ func (l *lab) wantNothingWrong() {
 	l.t.Helper()
 	out, err := l.invoke("doctor", "--json")
 	n := strings.Count(out, `"check":"fsync"`) + strings.Count(out, `"check":"hidden_transactions"`) +
+		strings.Count(out, `"check":"shared_roles"`) + // the databases of all tests are in one cluster
 		strings.Count(out, `"check":"event_trigger"`) // testenv's databases have somebody else's
 	if n != strings.Count(out, `"check":`) || (n == 0) != (err == nil) {
 		l.t.Errorf("doctor = %s, %v, want nothing wrong", out, err)

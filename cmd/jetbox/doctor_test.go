@@ -27,6 +27,7 @@ func diagnose(t *testing.T, v vars) (code int, found map[string]string) {
 	delete(found, "fsync")         // testenv's servers give it up for speed
 	delete(found, "superuser")     // and have no other role
 	delete(found, "event_trigger") // somebody else has one
+	delete(found, "shared_roles")  // the databases of all tests are in one cluster
 	return code, found
 }
 

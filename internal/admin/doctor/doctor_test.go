@@ -47,11 +47,11 @@ func execute(t *testing.T, conn *pgx.Conn, sql string) {
 }
 
 // checks names what was found, but for what testenv's servers are: without
-// durability, for speed, and without another role than their superuser.
+// durability, for speed, without another role than their superuser, and shared by many databases.
 func checks(found []doctor.Finding) []string {
 	var names []string
 	for _, f := range found {
-		if f.Check != "fsync" && f.Check != "superuser" {
+		if f.Check != "fsync" && f.Check != "superuser" && f.Check != "shared_roles" {
 			names = append(names, f.Check)
 		}
 	}

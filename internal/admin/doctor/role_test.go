@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/admin/doctor"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/migrations"
 )
@@ -130,5 +131,26 @@ func TestPostgres_FindsADatabaseThatIsNotUTF8(t *testing.T) {
 	found, err := doctor.Postgres(t.Context(), connect(t, db), doctor.Config{}, false)
 	if got := checks(found); err != nil || !slices.Equal(got, []string{"encoding"}) || doctor.ExitCode(found) != 2 {
 		t.Errorf("found %v, %v, want the encoding", found, err)
+	}
+}
+
+func TestPostgres_SaysHowToKeepOutTheUsersOfAnotherDatabase(t *testing.T) {
+	t.Parallel()
+	db := plain(t)
+	stranger := member(t, plain(t), "jetbox_producer").Config().Copy()
+	stranger.Database = db.Database
+	owner := connect(t, db)
+	execute(t, owner, `GRANT CONNECT ON DATABASE `+db.Database+` TO jetbox_producer`)
+	f := find(examine(t, db, doctor.Config{}), "shared_roles")
+	_, fix, ok := strings.Cut(f.Fix, "run: ")
+	if f.Level != doctor.Warning || !ok {
+		t.Fatalf("found %+v, want a warning with SQL", f)
+	}
+	execute(t, owner, fix)
+	if f := find(examine(t, db, doctor.Config{}), "shared_roles"); f.Found != "" {
+		t.Errorf("found %+v after the fix, want nothing", f)
+	}
+	if _, err := pgx.ConnectConfig(t.Context(), stranger); !database.IsForbidden(err) {
+		t.Errorf("the other database's user connects with %v, want it to be refused", err)
 	}
 }

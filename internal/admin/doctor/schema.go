@@ -47,6 +47,25 @@ FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_proc f ON f.oid =
 WHERE c.relnamespace = 'jetbox'::regnamespace AND f.pronamespace <> 'jetbox'::regnamespace
 	AND NOT t.tgisinternal AND t.tgparentid = 0 AND t.tgenabled <> 'D' ORDER BY 3`},
 
+	// Roles belong to the cluster, so only the CONNECT privilege separates the databases that use them. pg_shdepend shows in which
+	// databases a role has privileges. A grantee of 0 is PUBLIC.
+	{"the other databases of the cluster", `
+WITH shared AS (
+	SELECT r.oid FROM pg_namespace n, aclexplode(n.nspacl) a JOIN pg_roles r ON r.oid = a.grantee
+	WHERE n.nspname = 'jetbox' AND r.rolname = ANY ('{jetbox_producer,jetbox_relay,jetbox_worker,jetbox_consumer,jetbox_api,jetbox_operator}')
+), others AS (
+	SELECT datname FROM pg_database d WHERE datname <> current_database() AND EXISTS (
+		SELECT FROM pg_shdepend WHERE dbid = d.oid AND refclassid = 'pg_authid'::regclass AND refobjid IN (SELECT oid FROM shared))
+)
+SELECT 'warning', 'shared_roles',
+	format('the roles of jetbox are also used in other databases of this cluster, such as %I, whose users can connect to %I and have the same privileges on its messages',
+		(SELECT min(datname) FROM others), current_database()),
+	format('as the owner of the database, add its other users to the GRANT and run: GRANT CONNECT ON DATABASE %1$I TO %2$I; REVOKE CONNECT ON DATABASE %1$I FROM %3$s',
+		current_database(), session_user, string_agg(DISTINCT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END, ', '))
+FROM pg_database d, aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) a
+WHERE d.datname = current_database() AND a.privilege_type = 'CONNECT' AND (a.grantee = 0 OR a.grantee IN (SELECT oid FROM shared))
+HAVING count(*) > 0 AND EXISTS (SELECT FROM others)`},
+
 	// What this role may not do and relay and worker must, unless it may do all that one of relay, worker, API and operator
 	// must: then that is what it is for.
 	{"privileges", `
