@@ -16,6 +16,7 @@ type migrateCommand struct {
 	Up     migrateUpCommand     `cmd:"" help:"Apply the migrations that the database lacks." example:"jetbox migrate up"`
 	Down   migrateDownCommand   `cmd:"" help:"Remove jetbox from the database, with all that is in its tables." example:"jetbox migrate down --to 0 --yes"`
 	Status migrateStatusCommand `cmd:"" help:"List the migrations and which of them the database has." example:"jetbox migrate status --json"`
+	SQL    migrateSQLCommand    `cmd:"" name:"sql" help:"Print the migrations as SQL for psql, goose or Flyway. Needs no database." example:"jetbox migrate sql --from 96"`
 }
 
 type migrateFlags struct {
@@ -106,6 +107,20 @@ func (c migrateStatusCommand) Run(ctx context.Context, w console) error {
 	return show(c.outputFlags, w, "STATE\tMIGRATION", list, func(m migrations.Migration) string {
 		return map[bool]string{true: "applied\t", false: "missing\t"}[m.Applied] + m.File
 	})
+}
+
+type migrateSQLCommand struct {
+	From      int64 `placeholder:"VERSION" help:"Schema version that the database already has (default 0: jetbox is not installed)."`
+	OwnerOnly bool  `help:"Leave out the roles of jetbox and their privileges, for a user who may not create roles."`
+}
+
+func (c migrateSQLCommand) Run(w console) error {
+	script, err := migrations.Script(migrations.ScriptOptions{From: c.From, OwnerOnly: c.OwnerOnly})
+	if err != nil {
+		return mistakes{err}
+	}
+	_, err = fmt.Fprint(w.stdout, script)
+	return err
 }
 
 // reach returns the database once it answers.
