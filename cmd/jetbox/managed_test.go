@@ -1,0 +1,177 @@
+package main
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/embedded"
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+// .ci/run runs the tests of this file again on the oldest and the newest supported PostgreSQL, which it puts first on the PATH.
+
+// managed is a cluster without the roles of jetbox, whose database app belongs to the user admin, who is not a superuser.
+type managed struct{ superuser *pgx.ConnConfig }
+
+func newManaged(t *testing.T, adminAttributes string) managed {
+	t.Helper()
+	pool, err := pgxpool.New(t.Context(), testenv.OwnPostgres(t, t.TempDir()).URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer pool.Close()
+	t.Log("PostgreSQL", testenv.Value[string](t, pool, `SHOW server_version`))
+	execute(t, pool, `CREATE ROLE admin LOGIN PASSWORD 'change-me' `+adminAttributes)
+	execute(t, pool, `CREATE DATABASE app OWNER admin`)
+	return managed{pool.Config().ConnConfig}
+}
+
+func (m managed) url(user string) string {
+	cfg := m.superuser.Copy()
+	cfg.User, cfg.Password, cfg.Database = user, "change-me", "app"
+	return dsn(cfg)
+}
+
+func (m managed) login(t *testing.T, user string) *pgxpool.Pool {
+	t.Helper()
+	pool, err := pgxpool.New(t.Context(), m.url(user))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(pool.Close)
+	return pool
+}
+
+const placeOrderSQL = `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.order.placed', '{"id": 7, "total": 3}')`
+
+// createHandler creates the SQL handler of docs/handlers.md, and grants its table to a user.
+func createHandler(t *testing.T, admin *pgxpool.Pool, user string) {
+	t.Helper()
+	execute(t, admin, blocks(t, "docs/handlers.md", "sql")[0])
+	execute(t, admin, `GRANT USAGE ON SCHEMA app TO `+user+`; GRANT SELECT, INSERT ON app.revenue TO `+user)
+}
+
+func waitForOrder(t *testing.T, admin *pgxpool.Pool) {
+	t.Helper()
+	testenv.Eventually(t, "the handler's row", func() bool { return testenv.Value[bool](t, admin, `SELECT EXISTS (SELECT FROM app.revenue)`) })
+}
+
+// wantUpToRunAJob starts jetbox up as user, and checks that it processes a message from producer without logging an error.
+func (m managed) wantUpToRunAJob(t *testing.T, user, producer string) {
+	t.Helper()
+	admin := m.login(t, "admin")
+	createHandler(t, admin, user)
+	p := launch(t, vars{
+		"DATABASE_URL": m.url(user), "JETBOX_DATA_DIR": t.TempDir(),
+		"JETBOX_CONFIG": yaml(t, "worker:\n  handlers:\n    - {subject: jobs.order.placed, sql: app.book}\n"),
+	}, "up")
+	url := p.address(t)
+	testenv.Eventually(t, "readiness", func() bool { code, _ := get(t, url+"/readyz"); return code == http.StatusOK })
+	execute(t, m.login(t, producer), placeOrderSQL)
+	waitForOrder(t, admin)
+	if code, body := get(t, url+"/dead"); code != http.StatusOK {
+		t.Errorf("GET /dead = %d %s", code, body)
+	}
+	p.stop()
+	if log := p.stderr.String(); strings.Contains(log, "ERROR") || strings.Contains(log, "42501") {
+		t.Errorf("jetbox up logged an error:\n%s", log)
+	}
+}
+
+func TestManagedPostgres_RunsTheDocumentedSetupWithoutASuperuser(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, "CREATEROLE CREATEDB")
+	admin, setup := m.login(t, "admin"), blocks(t, "docs/run.md", "sql")
+	execute(t, admin, setup[0])
+	succeed(t, vars{"DATABASE_URL": m.url("jetbox_app")}, "migrate", "up")
+	execute(t, admin, setup[1])
+	m.wantUpToRunAJob(t, "jetbox_app", "shop")
+}
+
+func TestManagedPostgres_RunsWithTheOwnerAsItsOnlyRole(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, "")
+	v := vars{"DATABASE_URL": m.url("admin")}
+	if code, _, stderr := invoke(t, v, "migrate", "up"); code != exitOK || !strings.Contains(stderr, "admin as its only role") {
+		t.Fatalf("migrate up = %d %s, want an installation and a notice", code, stderr)
+	}
+	m.wantUpToRunAJob(t, "admin", "admin")
+
+	// An upgrade must leave out the grants too, even if the owner may create roles by then. Dropping the checksums makes it
+	// apply every file of functions/ again.
+	superuser, err := pgxpool.New(t.Context(), dsn(m.superuser))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer superuser.Close()
+	execute(t, superuser, `ALTER ROLE admin CREATEROLE`)
+	admin := m.login(t, "admin")
+	execute(t, admin, `CREATE OR REPLACE FUNCTION jetbox.schema_state() RETURNS json LANGUAGE sql AS $$ SELECT '{}'::json $$`)
+	if code, _, stderr := invoke(t, v, "migrate", "up"); code != exitOK || !strings.Contains(stderr, "applied functions/") {
+		t.Fatalf("migrate up = %d %s, want it to apply the functions", code, stderr)
+	}
+	execute(t, admin, `DROP SCHEMA app CASCADE`)
+	succeed(t, v, "migrate", "down", "--to", "0", "--yes")
+}
+
+func TestManagedPostgres_AcceptsTheOwnerOnlyScript(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, "")
+	admin := m.login(t, "admin")
+	if _, err := admin.Exec(t.Context(), succeed(t, vars{}, "migrate", "sql")); err == nil || !strings.Contains(err.Error(), "its roles do not exist") {
+		t.Fatalf("the script with roles = %v, want it to be refused", err)
+	}
+	execute(t, admin, succeed(t, vars{}, "migrate", "sql", "--owner-only"))
+	if status := succeed(t, vars{"DATABASE_URL": m.url("admin")}, "migrate", "status"); strings.Contains(status, "missing") {
+		t.Errorf("migrate status = %s, want no missing file", status)
+	}
+	const publicFunctionsSQL = `SELECT count(*) FROM pg_proc
+		WHERE pronamespace = 'jetbox'::regnamespace AND proname = 'maintain_inbox' AND has_function_privilege('public', oid, 'EXECUTE')`
+	if testenv.Value[int](t, admin, publicFunctionsSQL) != 0 {
+		t.Error("PUBLIC may call jetbox.maintain_inbox, want the REVOKE statements to be kept")
+	}
+	m.wantUpToRunAJob(t, "admin", "admin")
+}
+
+// withoutDDL returns a cluster whose schema was created by the script, and whose user program has only the given roles.
+func withoutDDL(t *testing.T, roles string) managed {
+	t.Helper()
+	m := newManaged(t, "CREATEROLE")
+	admin := m.login(t, "admin")
+	execute(t, admin, succeed(t, vars{}, "migrate", "sql"))
+	execute(t, admin, `CREATE ROLE program LOGIN PASSWORD 'change-me'; GRANT `+roles+` TO program`)
+	return m
+}
+
+func TestManagedPostgres_RunsUpWithoutDDLPrivileges(t *testing.T) {
+	t.Parallel()
+	withoutDDL(t, "jetbox_relay, jetbox_worker, jetbox_api").wantUpToRunAJob(t, "program", "admin")
+}
+
+func TestManagedPostgres_RunsPackageEmbeddedWithoutDDLPrivileges(t *testing.T) {
+	t.Parallel()
+	m := withoutDDL(t, "jetbox_relay, jetbox_worker, jetbox_producer")
+	admin, program := m.login(t, "admin"), m.login(t, "program")
+	createHandler(t, admin, "program")
+	book := inbox.HandleTx("jobs.order.placed", func(ctx context.Context, tx pgx.Tx, msg inbox.Message[map[string]int]) (any, error) {
+		_, err := tx.Exec(ctx, `INSERT INTO app.revenue VALUES ('7', $1)`, msg.Payload["total"])
+		return nil, err
+	})
+	cfg := embedded.Config{Dir: t.TempDir()}
+	testenv.Start(t, func(ctx context.Context) error { return embedded.Run(ctx, program, cfg, book) })
+	execute(t, program, placeOrderSQL)
+	waitForOrder(t, admin)
+}
+
+func TestMigrateSQL_RejectsAnUnsupportedVersionAsAUsageError(t *testing.T) {
+	t.Parallel()
+	if code, stdout, stderr := invoke(t, vars{}, "migrate", "sql", "--from", "25"); code != exitUsage || stdout != "" || !strings.Contains(stderr, "jetbox migrate up") {
+		t.Errorf("migrate sql --from 25 = %d %q %q, want %d, no SQL and advice", code, stdout, stderr, exitUsage)
+	}
+}
