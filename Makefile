@@ -19,14 +19,14 @@ services: build ## run three services, of which two subscribe to the events of t
 GOTEST := go tool gotestsum --format pkgname-and-test-fails
 
 # Tests mostly wait, so four packages run at once, and those that take longest begin.
-test: ## run all quick tests, against real servers: about 13 minutes on two cores
+test: ## run all quick tests, against real servers: about 9 minutes on two cores
 	$(GOTEST) --packages="$$(go list ./outbox ./cmd/jetbox ./inbox ./... | grep -v -e '/integration$$' -e /nemesis -e /differential | tr '\n' ' ')" \
 		-- -count=1 -timeout 30m -p 4
 	cd deploy/check && go test -count=1 .
 	cd examples && go test -count=1 ./...
 
 .PHONY: test-slow
-test-slow: ## run whole systems under load, and the core with the race detector: about 30 minutes
+test-slow: ## run whole systems under load, and the core with the race detector: about 20 minutes
 	$(GOTEST) --packages=./integration -- -count=1 -timeout 35m
 	$(GOTEST) --packages=./integration/differential -- -count=1 -timeout 20m
 	$(GOTEST) --packages="$$(go list ./inbox/... ./outbox/... ./internal/... | grep -v -e /internal/lab/ -e /internal/admin/ -e /internal/localenv | tr '\n' ' ')" -- -count=1 -timeout 35m -race

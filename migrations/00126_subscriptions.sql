@@ -13,6 +13,10 @@ CREATE TABLE jetbox.subscription (
 	complete_until  timestamptz NOT NULL DEFAULT 'epoch', -- all events that were published before this time have been read
 	newest_id_at    timestamptz NOT NULL DEFAULT 'epoch', -- the latest time in the ID of an imported event
 
+	-- What the subscription has skipped on purpose, and must not import from a replay either. See skipped.go.
+	subjects        text[]      NOT NULL DEFAULT '{}',
+	cutoffs         jsonb       NOT NULL DEFAULT '[]',
+
 	-- What the relay last observed.
 	checked_at      timestamptz,
 	lag             bigint      NOT NULL DEFAULT 0, -- messages

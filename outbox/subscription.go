@@ -116,9 +116,11 @@ func (l *leader) subscribe(ctx context.Context, s Subscription) {
 			continue
 		}
 		level := slog.LevelWarn
-		if wait.Alike(problem, err) {
+		_, wasGap := errors.AsType[*streams.Gap](problem)
+		_, isGap := errors.AsType[*streams.Gap](err)
+		if wasGap && isGap || wait.Alike(problem, err) { // a gap grows while the stream is empty
 			level = slog.LevelDebug
-		} else if _, ok := errors.AsType[*streams.Gap](err); ok {
+		} else if isGap {
 			level = slog.LevelError
 		}
 		im.Log.LogAttrs(ctx, level, "the subscription has stopped, and will be retried", slog.Any("error", err))

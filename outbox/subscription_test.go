@@ -151,6 +151,28 @@ func (s *services) awaitGap(imported string) outbox.SubscriptionStatus {
 	return s.status()
 }
 
+func (s *services) awaitReading() {
+	s.t.Helper()
+	testenv.Eventually(s.t, "the subscription to read", func() bool { return s.status().State() == "reading" })
+}
+
+// nextMillisecond returns a time that is later than that of every existing message ID.
+func (s *services) nextMillisecond() time.Time {
+	time.Sleep(2 * time.Millisecond)
+	return time.Now()
+}
+
+func (s *services) replay(since time.Time) {
+	s.t.Helper()
+	ctx := s.t.Context()
+	testenv.Eventually(s.t, "the replay to start", func() bool {
+		return pgx.BeginFunc(ctx, s.orders, func(tx pgx.Tx) error {
+			r, err := outbox.PlanReplay(ctx, tx, outbox.ReplayFrom{Since: since})
+			return errors.Join(err, outbox.StartReplay(ctx, tx, r))
+		}) == nil
+	})
+}
+
 func (s *services) acceptGap() error {
 	return pgx.BeginFunc(s.t.Context(), s.billing, func(tx pgx.Tx) error {
 		_, _, err := outbox.AcceptGap(s.t.Context(), tx, "ORDERS")
@@ -195,7 +217,7 @@ func TestSubscription_StartsWhereItIsConfiguredTo(t *testing.T) {
 			}
 			s.publish("orders.changed", "3", nil)
 			s.startBilling()
-			testenv.Eventually(t, "the subscription to start", func() bool { return s.status().State() == "reading" })
+			s.awaitReading()
 			s.publish("orders.changed", "4", nil)
 			s.awaitImported(want)
 		})
@@ -268,13 +290,60 @@ func TestSubscription_FillsAGapInOrderFromThePublishersReplay(t *testing.T) {
 	s.emit(2)
 	s.startBilling()
 	gap := s.awaitGap("1 2")
-	testenv.Eventually(t, "the replay to start", func() bool {
-		return pgx.BeginFunc(t.Context(), s.orders, func(tx pgx.Tx) error {
-			r, err := outbox.PlanReplay(t.Context(), tx, outbox.ReplayFrom{Since: gap.GapFrom.Add(-time.Minute)})
-			return errors.Join(err, outbox.StartReplay(t.Context(), tx, r))
-		}) == nil
-	})
+	s.replay(gap.GapFrom.Add(-time.Minute))
 	s.awaitImported("1 2 3 4 5 6")
+}
+
+func TestSubscription_DoesNotImportSkippedEventsFromALaterReplay(t *testing.T) {
+	t.Parallel()
+	for name, skip := range map[string]func(s *services){ // events 1 and 2
+		"a start time": func(s *services) {
+			s.emit(2)
+			s.subscription.StartAt = s.nextMillisecond()
+			s.startBilling()
+		},
+		"an expired beginning": func(s *services) {
+			s.emit(2)
+			s.must(s.stream("ORDERS").Purge(s.t.Context()))
+			s.nextMillisecond()
+			s.startBilling()
+		},
+		"an accepted gap": func(s *services) {
+			stop := s.startBilling()
+			s.awaitReading()
+			stop()
+			s.emit(2)
+			s.must(s.stream("ORDERS").Purge(s.t.Context()))
+			s.startBilling()
+			s.awaitGap("")
+			s.must(s.acceptGap())
+		},
+		"an added subject": func(s *services) {
+			s.subscription.Subjects = []string{"orders.other"}
+			stop := s.startBilling()
+			s.emit(2)
+			s.nextMillisecond()
+			s.publish("orders.unrelated", "0", nil)
+			testenv.Eventually(s.t, "the events to be passed", func() bool { return s.status().Sequence == 3 })
+			stop()
+			s.subscription.Subjects = []string{"orders.other", "orders.changed"}
+			s.startBilling()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newServices(t)
+			s.startOrders()
+			skip(s)
+			s.awaitReading()
+			s.emit(1)
+			s.awaitImported("3")
+			s.replay(time.Now().Add(-time.Hour))
+			testenv.Eventually(t, "the replay", func() bool { return len(streams.Replays(s.stream("ORDERS").CachedInfo().Config)) > 0 })
+			s.emit(1)
+			s.awaitImported("3 4")
+		})
+	}
 }
 
 func TestSubscription_ReportsAGapIfAnotherProgramsStreamIsReplacedWhileItReads(t *testing.T) {

@@ -1,5 +1,5 @@
-// App is a web service that uses GORM, and runs its background jobs and their dashboard in the same process. Create the
-// schema as docs/go.md describes, or let the program do it. Then, in the directory examples:
+// App is a web service that uses GORM, and runs its background jobs and their dashboard in the same process. It creates the
+// schema jetbox unless your migration tool has applied the output of "jetbox migrate sql". In the directory examples:
 //
 //	DATABASE_URL=postgres://… ADMIN_PASSWORD=secret go run ./app
 package main
@@ -88,7 +88,9 @@ func adminUser(r *http.Request) admin.User {
 }
 
 func run(ctx context.Context, pool *pgxpool.Pool, address, dataDir string) error {
-	db, err := gorm.Open(postgres.New(postgres.Config{Conn: stdlib.OpenDBFromPool(pool)}))
+	conn := stdlib.OpenDBFromPool(pool)
+	defer conn.Close()
+	db, err := gorm.Open(postgres.New(postgres.Config{Conn: conn}))
 	if err != nil {
 		return err
 	}

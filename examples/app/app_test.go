@@ -26,7 +26,9 @@ func TestMain(m *testing.M) {
 
 func TestPlaceOrder_LeadsToAnInvoiceOfItsTenant(t *testing.T) {
 	t.Parallel()
-	db, err := gorm.Open(postgres.New(postgres.Config{Conn: stdlib.OpenDBFromPool(testenv.Database(t))}))
+	conn := stdlib.OpenDBFromPool(testenv.Database(t))
+	defer conn.Close()
+	db, err := gorm.Open(postgres.New(postgres.Config{Conn: conn}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,6 +2,7 @@ package holdups
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -65,9 +66,20 @@ func (f Facts) keys() (list []Holdup) {
 				h.Next, h.Command = remedy(k.Reason)+", then redrive them", "jetbox dead redrive --all"+choose(strings.ContainsAny(k.Pattern, "*>"), "", " --subject "+k.Pattern)
 			}
 		}
-		list = append(list, h)
+		list = append(list, unlessHopeless(h, k.Reason, k.Letter))
 	}
 	return list
+}
+
+// hopeless matches the reasons of dead letters that would fail again after a redrive, whatever has been fixed.
+var hopeless = regexp.MustCompile(`^(its ID is too old or too new|its large payload is not in this database|the outbox refuses this event)`)
+
+// unlessHopeless returns h, but replaces its advice to redrive if that cannot succeed.
+func unlessHopeless(h Holdup, reason string, letter uuid.UUID) Holdup {
+	if hopeless.MatchString(reason) {
+		h.Next, h.Command = "A redrive would fail again. If the work is still needed, send a new message. Then discard the dead letter", "jetbox dead discard "+letter.String()
+	}
+	return h
 }
 
 const (
@@ -106,7 +118,7 @@ func (f Facts) died() (list []Holdup) {
 			h.Why = "They failed with “" + g.Newest + "”, the last one " + words.Ago(f.At.Sub(g.Last)) + "."
 			h.Next, h.Command = remedy(g.Newest)+", then send them out again", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
 		}
-		list = append(list, h)
+		list = append(list, unlessHopeless(h, g.Newest, g.Example))
 	}
 	return list
 }

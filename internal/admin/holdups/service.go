@@ -59,7 +59,7 @@ var remedies = []struct {
 	{regexp.MustCompile(`(?i)authorization violation|authentication (?:expired|revoked)`), "Give the daemon a login that NATS accepts: see NATS_USER, NATS_CREDS and NATS_NKEY"},
 	{regexp.MustCompile(`insufficient resources|resource limits exceeded|no space left`), "Give JetStream more room: see max_file_store of the NATS server, the limits of its account, and the disk"},
 	{regexp.MustCompile(`^no handler for subject (\S+)`), "Give the worker a handler for $1 in jetbox.yaml, or leave $1 to the program that has one (worker.subjects), and start it again"},
-	{regexp.MustCompile(`^no declared stream takes this subject`), "Add the subject to a stream in jetbox.yaml, such as streams: [{name: JOBS, subjects: [jobs.>, orders.>]}], and start the relay again"},
+	{regexp.MustCompile(`^no declared stream takes this subject`), "Add the subject to a stream in jetbox.yaml, such as streams: [{name: JOBS, subjects: [jobs.>, orders.>]}], or restore the subscription that imported it, and restart the relay"},
 	{regexp.MustCompile(`permission denied for (.*) \(SQLSTATE 42501\)`), "Grant the worker's login the right to $1"},
 	{regexp.MustCompile(`\b(function|relation|schema|type|column) (.*) does not exist`), "Create the $1 $2, or correct the handler"},
 }

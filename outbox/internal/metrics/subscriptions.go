@@ -52,8 +52,9 @@ func (s Subscription) Imported(events int, lag uint64, stored *time.Time) {
 func (s Subscription) Rejected() { s.relay.Dead.Inc() }
 
 // Stopped notes that the subscription has not been up to date since the given time.
-func (s Subscription) Stopped(gap bool, since time.Time) {
+func (s Subscription) Stopped(gap bool, lag uint64, since time.Time) {
 	m := s.relay.subscriptions
+	m.lag.WithLabelValues(s.stream).Set(float64(lag))
 	if since.Unix() > 0 { // otherwise it has never found its stream
 		m.lagAge.WithLabelValues(s.stream).Set(max(0, time.Since(since).Seconds()))
 	}

@@ -19,6 +19,9 @@ var errReplaced = errors.New("the stream was recreated a moment ago, and its pub
 
 // locate moves the position to where reading can continue without losing an event, or returns a *streams.Gap.
 func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
+	if err := im.noteSubjects(ctx); err != nil {
+		return err
+	}
 	if im.at.Incarnation == 0 {
 		if err := im.begin(ctx, stream); err != nil {
 			return err
@@ -36,13 +39,19 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 		next.Sequence = replay.Sequence - 1
 		log.LogAttrs(ctx, slog.LevelInfo, "the stream has lost messages, and the subscription continues with the publisher's replay")
 	case im.at.GapAccepted:
+		generation, err := currentGeneration(ctx, stream)
+		if err != nil {
+			return err
+		}
 		next.Sequence = b.resumeAfter
+		next.addCutoff(cutoff{Before: b.until, Generation: generation})
 		if !im.at.gapUntil.IsZero() {
 			log.LogAttrs(ctx, slog.LevelWarn, "the subscription skips the missing events, because an operator has accepted the gap")
 		}
 	case b.replaced && info.TimeStamp.Sub(info.Created) < replayGrace:
 		return errReplaced
 	default:
+		im.at.Lag = info.State.LastSeq - b.resumeAfter
 		return &streams.Gap{Stream: im.Stream, From: im.at.CompleteUntil, Until: b.until}
 	}
 	return im.move(ctx, next)
@@ -54,6 +63,9 @@ func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err err
 	next.Incarnation, next.CompleteUntil = streams.Incarnation(info).UnixNano(), im.StartAt
 	if im.StartNow { // the stream may not have existed when the subscription was first declared
 		next.CompleteUntil = im.at.createdAt
+	}
+	if !next.CompleteUntil.IsZero() {
+		next.addCutoff(cutoff{Before: next.CompleteUntil})
 	}
 	switch state := info.State; {
 	case next.CompleteUntil.IsZero(): // the beginning is whatever the stream has when reading starts

@@ -26,13 +26,14 @@ type event struct {
 	body    []byte
 	at      position // after this message
 
-	replayed bool // the publisher may have sent it before
+	replayed   bool  // the publisher may have sent it before
+	generation int64 // see generationOf
 }
 
 func newEvent(m jetstream.Msg, meta *jetstream.MsgMetadata, at position) event {
 	place := wire.PlaceID(meta.Stream, meta.Sequence.Stream, meta.Timestamp)
 	e := event{Envelope: wire.Decode(m.Headers(), place), subject: m.Subject(), body: m.Data(), at: at}
-	e.replayed = strings.Contains(m.Headers().Get(wire.BrokerIDHeader), "#r")
+	e.replayed, e.generation = strings.Contains(m.Headers().Get(wire.BrokerIDHeader), "#r"), generationOf(m.Headers())
 	if id := wire.ID(m.Headers(), place); id != place && id != e.ID.String() { // two publishers may both use the ID "42"
 		e.ID = wire.NameID(meta.Stream + "/" + id)
 	}
@@ -97,6 +98,11 @@ const (
 
 // save imports events and moves the position to next, in one transaction.
 func (im *Importer) save(ctx context.Context, next position, events []event) error {
+	received := len(events)
+	if events = slices.DeleteFunc(events, func(e event) bool { return next.excludes(&e) }); len(events) < received {
+		im.Log.LogAttrs(ctx, slog.LevelInfo, "ignoring replayed events from before the subscription's start, an accepted gap or an added subject",
+			slog.Int("events", received-len(events)), slog.Uint64("sequence", next.Sequence))
+	}
 	if err := im.renameOld(ctx, events); err != nil {
 		return err
 	}

@@ -22,6 +22,8 @@ type position struct {
 	CompleteUntil, NewestIDAt time.Time
 	Lag                       uint64
 	GapAccepted               bool
+	Subjects                  []string
+	Cutoffs                   []cutoff
 
 	createdAt, gapUntil time.Time
 }
@@ -45,13 +47,14 @@ func Declare(ctx context.Context, db database.DB, streams []string) error {
 }
 
 const loadSQL = `
-SELECT incarnation, sequence, stored_at, complete_until, newest_id_at, lag, gap_accepted, created_at, gap_until FROM jetbox.subscription WHERE stream = $1`
+SELECT incarnation, sequence, stored_at, complete_until, newest_id_at, lag, gap_accepted, created_at, gap_until, subjects, cutoffs
+FROM jetbox.subscription WHERE stream = $1`
 
 func (im *Importer) load(ctx context.Context) error {
 	p := &im.at
 	var gapUntil *time.Time
 	err := im.Conn.QueryRow(ctx, loadSQL, im.Stream).
-		Scan(&p.Incarnation, &p.Sequence, &p.StoredAt, &p.CompleteUntil, &p.NewestIDAt, &p.Lag, &p.GapAccepted, &p.createdAt, &gapUntil)
+		Scan(&p.Incarnation, &p.Sequence, &p.StoredAt, &p.CompleteUntil, &p.NewestIDAt, &p.Lag, &p.GapAccepted, &p.createdAt, &gapUntil, &p.Subjects, &p.Cutoffs)
 	if errors.Is(err, pgx.ErrNoRows) { // the tables were emptied
 		return errors.Join(database.Exec(ctx, im.Conn, "declare the subscription", `INSERT INTO jetbox.subscription (stream) VALUES ($1)`, im.Stream), errMoved)
 	}
@@ -91,10 +94,13 @@ func explain(err error) error {
 	return err
 }
 
+const cutoffsSQL = `UPDATE jetbox.subscription SET subjects = $2, cutoffs = $3 WHERE stream = $1`
+
 // move replaces the position without importing anything.
 func (im *Importer) move(ctx context.Context, next position) error {
 	var b pgx.Batch
 	im.queueMove(&b, next)
+	b.Queue(cutoffsSQL, im.Stream, next.Subjects, next.Cutoffs)
 	if err := im.Conn.SendBatch(ctx, &b).Close(); err != nil {
 		return fmt.Errorf("save the position: %w", explain(err))
 	}
@@ -102,13 +108,13 @@ func (im *Importer) move(ctx context.Context, next position) error {
 	return nil
 }
 
-const problemSQL = `UPDATE jetbox.subscription SET checked_at = clock_timestamp(), problem = $2, gap_until = coalesce($3, gap_until) WHERE stream = $1`
+const problemSQL = `UPDATE jetbox.subscription SET checked_at = clock_timestamp(), problem = $2, gap_until = coalesce($3, gap_until), lag = $4 WHERE stream = $1`
 
 func (im *Importer) saveProblem(ctx context.Context, problem error) error {
 	var until *time.Time
 	if gap, ok := errors.AsType[*streams.Gap](problem); ok {
 		until = &gap.Until
 	}
-	im.Metrics.Stopped(until != nil, im.at.CompleteUntil)
-	return database.Exec(ctx, im.Conn, "record the subscription's problem", problemSQL, im.Stream, deadletter.Text(problem.Error()), until)
+	im.Metrics.Stopped(until != nil, im.at.Lag, im.at.CompleteUntil)
+	return database.Exec(ctx, im.Conn, "record the subscription's problem", problemSQL, im.Stream, deadletter.Text(problem.Error()), until, im.at.Lag)
 }
