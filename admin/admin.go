@@ -44,7 +44,7 @@ type Config struct {
 	User func(r *http.Request) User
 	// ReadOnly takes Produce and Operate away from every user.
 	ReadOnly bool
-	// HidePayloads hides payloads, headers and results from every user.
+	// HidePayloads hides payloads and headers from every user. It also hides results in the dashboard, but not in the jobs API.
 	HidePayloads bool
 	// Consumers are the consumers that skip a cancelled message. The default is "worker", as in inbox.WorkerConfig.
 	Consumers []string

@@ -64,6 +64,19 @@ func TestNew_RejectsInvalidSchedulesAndRules(t *testing.T) {
 	}
 }
 
+func TestNew_RejectsHandlersThatNoMessageCanReach(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	for want, cfg := range map[string]embedded.Config{
+		"stream JOBS does not accept subject mail.*": {},
+		"Worker.Stream is MAIL":                      {Worker: inbox.WorkerConfig{Stream: "MAIL"}},
+	} {
+		if _, err := embedded.New(db, cfg, succeed("jobs.a"), succeed("mail.*")); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("New = %v, want an error that contains %q", err, want)
+		}
+	}
+}
+
 func TestApp_UsesAnExternalNATS(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -112,7 +125,7 @@ func TestApp_ChangesOnlyTheSchedulesAndRulesOfItsOwnProgram(t *testing.T) {
 	program := func(consumer string, names ...string) (stop func()) {
 		cfg := embedded.Config{Worker: inbox.WorkerConfig{Consumer: consumer}}
 		for _, name := range names {
-			cfg.Relay.Repeat = append(cfg.Relay.Repeat, outbox.Repeat{Name: name, Cron: "@yearly", Subject: "jobs." + name})
+			cfg.Relay.Repeat = append(cfg.Relay.Repeat, outbox.Repeat{Name: name, Cron: "@yearly", Subject: "jobs." + name, Key: consumer})
 			cfg.Relay.Subjects = append(cfg.Relay.Subjects, outbox.Rule{Pattern: "jobs." + name, Ordered: true})
 		}
 		return start(t, db, cfg, succeed("jobs."+consumer))
@@ -130,6 +143,7 @@ func TestApp_ChangesOnlyTheSchedulesAndRulesOfItsOwnProgram(t *testing.T) {
 	stopBilling()
 	stopBilling = program("billing", "b") // as a standby
 	stored("a b shared")
+	await(t, db, "shop", `SELECT key FROM jetbox.repeat WHERE name = 'shared'`)
 
 	stopShop()
 	stopShop = program("shop", "d")

@@ -15,17 +15,21 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/node"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/migrations"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -68,6 +72,34 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+// checkSubjects reports the handlers that no message can reach.
+func (c Config) checkSubjects(handlers []inbox.Handler) error {
+	declared := c.Relay.Streams
+	if len(declared) == 0 {
+		declared = []jetstream.StreamConfig{streams.Default()}
+	}
+	name := cmp.Or(c.Worker.Stream, streams.Default().Name)
+	i := slices.IndexFunc(declared, func(s jetstream.StreamConfig) bool { return s.Name == name })
+	switch {
+	case i < 0 && c.NATSURL != "": // another program may have created the stream
+		return nil
+	case i < 0:
+		return fmt.Errorf("Worker.Stream is %s, which is not in Relay.Streams: declare it there, or use %s", name, declared[0].Name)
+	}
+	accepted := slices.Clone(declared[i].Subjects)
+	for _, s := range c.Relay.Subscriptions {
+		accepted = append(accepted, s.Subjects...)
+	}
+	var errs []error
+	for _, h := range handlers {
+		if !streams.Overlap(accepted, []string{h.Subject()}) {
+			errs = append(errs, fmt.Errorf("stream %s does not accept subject %s, so its handler would never run: add the subject to Relay.Streams, or use one that matches %v",
+				name, h.Subject(), accepted))
+		}
+	}
+	return errors.Join(errs...)
+}
+
 // App is the relay, the worker and the NATS server of one process.
 type App struct {
 	db      *pgxpool.Config // the application's
@@ -80,19 +112,20 @@ type App struct {
 	started atomic.Bool
 }
 
-// New checks the configuration, including its schedules and rules, and returns an App. It does no I/O.
+// New checks the configuration, including its schedules, its rules and the subjects of the handlers, and returns an App. It does no I/O.
 //
 // The App opens its own connections with the configuration of db, so it does not use up the application's pool. All of them use
 // the pool's BeforeConnect hook. Its AfterConnect hook runs on the connections that handlers get, and if it sets a role, the
 // other connections use that role too.
 func New(db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) (*App, error) {
-	if err := cfg.Relay.Validate(); err != nil {
+	if err := errors.Join(cfg.Relay.Validate(), cfg.checkSubjects(handlers)); err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
 	return newApp(db, cfg, handlers)
 }
 
-// Run is like [New] followed by [App.Run], except that it only logs an invalid schedule or rule, and continues without it.
+// Run is like [New] followed by [App.Run], except that it starts despite an invalid schedule or rule, which it logs, and
+// despite a handler that no message can reach.
 func Run(ctx context.Context, db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) error {
 	app, err := newApp(db, cfg, handlers)
 	if err != nil {
@@ -130,7 +163,10 @@ func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err
 func chooseNATS(db *pgx.ConnConfig, cfg Config) (node.NATS, error) {
 	if cfg.NATSURL != "" {
 		n := node.NATS{External: natsconn.Config{URL: cfg.NATSURL}, Options: cfg.NATSOptions, Log: cfg.Logger}
-		return n, n.External.Validate()
+		if err := n.External.Validate(); err != nil {
+			return n, errors.New(strings.ReplaceAll(err.Error(), "NATS_URL", "NATSURL"))
+		}
+		return n, nil
 	}
 	if cfg.Advertise != "" {
 		if err := fleet.CheckAdvertise(cfg.Advertise); err != nil {

@@ -96,6 +96,9 @@ type Limits struct {
 	KeepLog bool
 }
 
+// Subject returns the subject or pattern that h handles.
+func (h Handler) Subject() string { return h.spec.Subject }
+
 // Limit returns h with limits of its own.
 func (h Handler) Limit(l Limits) Handler {
 	h.spec.Limits = delivery.Limits(l)

@@ -43,5 +43,7 @@ func (c WorkerConfig) callHook(ctx context.Context, name string, hook func(conte
 	}()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), hookTimeout)
 	defer cancel()
-	hook(ctx, Failure{Message: rawMessage(d), Err: d.Failure, Dead: d.Outcome.Kind == delivery.Dead, RetryIn: d.Outcome.Delay})
+	m := rawMessage(d)
+	m.Attempt = d.LatestAttempt()
+	hook(ctx, Failure{Message: m, Err: d.Failure, Dead: d.Outcome.Kind == delivery.Dead, RetryIn: d.Outcome.Delay})
 }

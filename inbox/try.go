@@ -97,7 +97,7 @@ func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store
 }
 
 func outcomeOf(d *delivery.Delivery) Outcome {
-	o := Outcome{Attempt: d.Attempt, Err: d.Failure}
+	o := Outcome{Attempt: d.LatestAttempt(), Err: d.Failure}
 	switch d.Outcome.Kind {
 	case delivery.Duplicate, delivery.AlreadyDead:
 		o = Outcome{Verdict: Duplicate}

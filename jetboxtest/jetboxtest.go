@@ -21,7 +21,8 @@ import (
 )
 
 // DB is a *pgxpool.Pool, a *pgx.Conn or a pgx.Tx. For database/sql, pass jetbox.SQL(tx), where tx is a transaction of the
-// driver "pgx". With a transaction, nothing remains after the test has rolled it back, so tests can share a database.
+// driver "pgx". With a transaction, nothing remains after the test has rolled it back, so tests can share a database. But
+// a setting that one handler changes with SET LOCAL then also applies to the following ones.
 //
 // The database user must be a superuser or the owner of the schema jetbox.
 type DB interface {
@@ -38,7 +39,7 @@ type Message[T any] struct {
 }
 
 // Enqueued returns the messages of subject that are visible in db and have not been processed yet, including scheduled ones. They
-// are in the order in which they would run.
+// are in the order in which they would run. Messages with the same unique key are all returned, because only [Run] merges them.
 func Enqueued[T any](t testing.TB, db DB, subject jetbox.Subject[T]) []Message[T] {
 	t.Helper()
 	var list []Message[T]
@@ -109,7 +110,7 @@ func Run(t testing.TB, db DB, opts Options, handlers ...inbox.Handler) []Result 
 	var results []Result
 	advanced := map[string]bool{} // the subjects whose scheduled messages have run
 	for len(results) < maxMessages {
-		check(t, endBatches(ctx, db))
+		check(t, endWaits(ctx, db))
 		rows, err := readPending(ctx, db, consumers)
 		check(t, err)
 		rows = slices.DeleteFunc(rows, func(r row) bool { return !opts.Worker.Consumes(r.Subject, handlers...) })

@@ -179,6 +179,35 @@ func TestRun_PassesALargePayloadWhole(t *testing.T) {
 	want(t, jetboxtest.Run(t, tx, jetboxtest.Options{}, length), "jobs.large done 1 1000000")
 }
 
+func TestRun_FailsAnAttemptThatViolatesADeferredConstraint(t *testing.T) {
+	t.Parallel()
+	tx := begin(t)
+	if _, err := tx.Exec(t.Context(), `CREATE TABLE seat (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)`); err != nil {
+		t.Fatal(err)
+	}
+	enqueue(t, tx, first.Message(1), first.Message(1), first.Message(2))
+	book := inbox.OnTx(first, func(ctx context.Context, tx pgx.Tx, m inbox.Message[int]) (any, error) {
+		_, err := tx.Exec(ctx, `INSERT INTO seat VALUES ($1)`, m.Payload)
+		return nil, err
+	})
+	want(t, jetboxtest.Run(t, tx, jetboxtest.Options{AllowDead: true}, book), "jobs.first done 1", "jobs.first dead 5", "jobs.first done 1")
+}
+
+func TestRun_ContinuesAfterAnAnswerThatIsAFailure(t *testing.T) {
+	t.Parallel()
+	tx, opts := begin(t), jetboxtest.Options{AllowDead: true}
+	enqueue(t, tx, first.Message(1))
+	id := jetboxtest.RequireEnqueued(t, tx, first).ID
+	pay := inbox.On("jobs.first", anything).Limit(inbox.Limits{AnswerWithin: time.Hour})
+	want(t, jetboxtest.Run(t, tx, opts, pay), "jobs.first awaited 1")
+	for i, next := range []string{"jobs.first awaited 2", "jobs.first dead 2"} {
+		if _, err := tx.Exec(t.Context(), `SELECT jetbox.answer_failed($1, 'declined', final => $2)`, id, i == 1); err != nil {
+			t.Fatal(err)
+		}
+		want(t, jetboxtest.Run(t, tx, opts, pay), next)
+	}
+}
+
 // recorder is a test that records its errors.
 type recorder struct {
 	testing.TB

@@ -137,13 +137,14 @@ func release(ctx context.Context, db DB, g group) error {
 	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return tx.QueryRow(ctx, releaseSQL, g[0].ID).Scan(&g[0].ID) })
 }
 
-const endBatchesSQL = `
+const endWaitsSQL = `
 DO $$ BEGIN
+	PERFORM jetbox.end_waits();
 	UPDATE jetbox.batch SET look_at = now() WHERE ended_at IS NULL;
 	WHILE jetbox.count_batches() LOOP END LOOP;
 END $$`
 
-// endBatches enqueues the last message of each batch whose members have all ended.
-func endBatches(ctx context.Context, db DB) error {
-	return exec(ctx, db, "count batches", endBatchesSQL)
+// endWaits releases the messages whose answer was a failure, and enqueues the last message of each batch whose members have ended.
+func endWaits(ctx context.Context, db DB) error {
+	return exec(ctx, db, "check answers and batches", endWaitsSQL)
 }

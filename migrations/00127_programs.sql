@@ -3,12 +3,12 @@
 -- schedules and rules of another program. See outbox/program.go.
 CREATE TABLE jetbox.program (
 	name       text        PRIMARY KEY,
-	schedules  jsonb       NOT NULL, -- the name of each schedule, with a hash of its definition
-	rules      jsonb       NOT NULL, -- the pattern of each rule, with a hash of its definition
+	schedules  jsonb       NOT NULL, -- the definition of each schedule, by name
+	rules      jsonb       NOT NULL, -- the definition of each rule, by pattern
 	streams    text        NOT NULL, -- a summary of its streams and subscriptions, which all programs must agree on
 	started_at timestamptz NOT NULL, -- when the process started whose configuration this is
 	leader     text                  -- the owner in jetbox.relay_lease when this program was last the leader
 );
 
 GRANT SELECT, INSERT, UPDATE ON jetbox.program TO jetbox_relay;
-GRANT SELECT, DELETE ON jetbox.program TO jetbox_operator;
+GRANT SELECT (name, streams, started_at), DELETE ON jetbox.program TO jetbox_operator;

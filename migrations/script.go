@@ -75,9 +75,10 @@ DECLARE
 	timeout_ms int := {first try};
 	deadline timestamptz;
 	saved_settings json := (SELECT json_object_agg(name, setting) FROM pg_settings
-		WHERE name IN ('lock_timeout', 'check_function_bodies', 'standard_conforming_strings'));
+		WHERE name IN ('lock_timeout', 'check_function_bodies', 'standard_conforming_strings', 'client_min_messages'));
 BEGIN
 SET LOCAL lock_timeout = 0;
+SET LOCAL client_min_messages = warning;
 SET LOCAL check_function_bodies = off;
 SET LOCAL standard_conforming_strings = on;
 
@@ -118,7 +119,7 @@ BEGIN
 PERFORM set_config('lock_timeout', timeout_ms::text, true);
 {steps}
 EXIT;
-EXCEPTION WHEN lock_not_available THEN
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
 	IF clock_timestamp() > deadline THEN
 		RAISE EXCEPTION 'jetbox was not migrated: other transactions kept a table locked for {patience} seconds'
 			USING ERRCODE = 'lock_not_available', HINT = 'End the transactions that jetbox doctor names, or stop the workers, and migrate again.';

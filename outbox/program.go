@@ -2,7 +2,6 @@ package outbox
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -40,13 +39,22 @@ func newProgram(c RelayConfig) program {
 	return program{name: c.Program, rules: c.Subjects, schedules: c.Repeat, streams: strings.Join(streams, ", "), started: time.Now()}
 }
 
-// hashes maps the name of each item to a hash of its definition.
-func hashes[T any](items []T, name func(T) string) map[string]string {
-	m := map[string]string{}
-	for _, item := range items {
-		m[name(item)] = fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%+v", item)))
+// storedRepeat is a schedule in jetbox.program. Its payload is a string, so that it is kept byte for byte.
+type storedRepeat struct {
+	Repeat
+	Payload string
+}
+
+// args returns the named arguments that describe p.
+func (p program) args() pgx.NamedArgs {
+	schedules, rules := map[string]storedRepeat{}, map[string]Rule{}
+	for _, r := range p.schedules {
+		schedules[r.Name] = storedRepeat{r, string(r.Payload)}
 	}
-	return m
+	for _, r := range p.rules {
+		rules[r.Pattern] = r
+	}
+	return pgx.NamedArgs{"name": p.name, "streams": p.streams, "age": time.Since(p.started), "schedules": schedules, "rules": rules}
 }
 
 // runningSQL takes a lock that shows other relays that the program is running.
@@ -76,14 +84,31 @@ WHERE own.name = $1`
 
 type conflict struct{ Program, Kind, Name string }
 
-// claim records what the program declares.
+// releasedSQL returns the other programs' definitions of the schedules and rules that this program no longer declares.
+const releasedSQL = `
+SELECT jsonb_agg(s.value) FILTER (WHERE s.kind = 'schedule'), jsonb_agg(s.value) FILTER (WHERE s.kind = 'rule')
+FROM jetbox.program own JOIN jetbox.program other ON other.name <> own.name, LATERAL (
+	SELECT 'schedule' AS kind, value FROM jsonb_each(other.schedules) WHERE own.schedules ? key AND NOT @schedules::jsonb ? key
+	UNION ALL
+	SELECT 'rule', value FROM jsonb_each(other.rules) WHERE own.rules ? key AND NOT @rules::jsonb ? key) s
+WHERE own.name = @name`
+
+// claim records what the program declares. If it gives up a schedule or rule that another program also declares, that program's
+// definition is written next.
 func (s *settings) claim(ctx context.Context) error {
-	err := s.write(ctx, "program "+s.name, claimSQL, pgx.StrictNamedArgs{
-		"name": s.name, "streams": s.streams, "age": time.Since(s.started), "leader": database.Nullable(s.leader),
-		"schedules": hashes(s.schedules, func(r Repeat) string { return r.Name }),
-		"rules":     hashes(s.rules, func(r Rule) string { return r.Pattern }),
-	})
-	if err != nil {
+	args := s.args()
+	var schedules []storedRepeat
+	var rules []Rule
+	if err := s.conn.QueryRow(ctx, releasedSQL, args).Scan(&schedules, &rules); err != nil {
+		return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
+	}
+	for _, r := range schedules {
+		r.Repeat.Payload = []byte(r.Payload)
+		s.releasedSchedules = append(s.releasedSchedules, r.Repeat)
+	}
+	s.releasedRules = append(s.releasedRules, rules...)
+	args["leader"] = database.Nullable(s.leader)
+	if err := s.write(ctx, "program "+s.name, claimSQL, args); err != nil {
 		return err
 	}
 	conflicts, err := database.Collect[conflict](ctx, s.conn, "compare with other programs", conflictsSQL, s.name)
@@ -94,23 +119,31 @@ func (s *settings) claim(ctx context.Context) error {
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
 }
 
-// leaderSQL returns the leader's program, and whether a process of program $1 that started later has stored its configuration.
+// leaderSQL returns the leader's program, whether its schedules or rules differ from this program's, and whether a process of this
+// program that started later has already stored its configuration.
 const leaderSQL = `
-SELECT name, streams, EXISTS (SELECT FROM jetbox.program WHERE name = $1 AND started_at > clock_timestamp() - $2::interval + '1 second')
-FROM jetbox.program WHERE leader = $3`
+SELECT name, streams, (schedules, rules) <> (@schedules::jsonb, @rules::jsonb),
+	EXISTS (SELECT FROM jetbox.program WHERE name = @name AND started_at > clock_timestamp() - @age::interval + '1 second')
+FROM jetbox.program WHERE leader = @leader`
 
 // writeAsStandby stores the configuration if leader belongs to another program. If it belongs to the same program, the
 // configuration takes effect when this relay becomes the leader, as a rolling deployment requires. The result is false if
 // writeAsStandby has to be called again for the same leader.
 func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
 	var name, streams string
-	var superseded bool
-	err = s.conn.QueryRow(ctx, leaderSQL, s.name, time.Since(s.started), leader).Scan(&name, &streams, &superseded)
+	var differs, superseded bool
+	args := s.args()
+	args["leader"] = leader
+	err = s.conn.QueryRow(ctx, leaderSQL, args).Scan(&name, &streams, &differs, &superseded)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows): // the leader has only just been elected, or belongs to an earlier release
 		return false, nil
 	case err != nil:
 		return false, fmt.Errorf("look up the leader's program: %w", err)
+	case name == s.name && differs:
+		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has other schedules or rules than the leader, and they apply only once it becomes the leader. "+
+			"That is normal during a deployment. If the two are different programs, give each its own consumer name", slog.String("program", name))
+		return true, nil
 	case name == s.name || superseded:
 		return true, nil
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -13,9 +14,14 @@ import (
 // settings are the parts of the configuration that the database has.
 type settings struct {
 	program
-	leader     string // the relay's owner if it is the leader, otherwise empty
-	conn       *pgx.Conn
-	log        *slog.Logger
+	leader string // the relay's owner if it is the leader, otherwise empty
+	conn   *pgx.Conn
+	log    *slog.Logger
+
+	// Other programs' definitions of what this program has stopped declaring.
+	releasedRules     []Rule
+	releasedSchedules []Repeat
+
 	incomplete bool // a part is not in the database yet
 }
 
@@ -68,7 +74,7 @@ WHERE (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_secon
 // writeRules writes the rules of the configuration. One that the database refuses is left out.
 func (s *settings) writeRules(ctx context.Context) error {
 	patterns, errs := []string{}, []error{s.claim(ctx)}
-	for _, r := range s.rules {
+	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
 		errs = append(errs, s.write(ctx, "subject "+r.Pattern, writeSubjectSQL, pgx.StrictNamedArgs{
 			"pattern": r.Pattern, "ordered": r.Ordered, "skip_dead": r.SkipDead, "fair": r.Fair, "at_once": r.AtOnce, "at_once_per_key": r.AtOncePerKey,
@@ -89,7 +95,7 @@ SELECT jetbox.write_repeat(@name, @cron, @subject, @payload::text::json, @time_z
 // writeSchedules writes the schedules of the configuration. One that the database refuses is left out.
 func (s *settings) writeSchedules(ctx context.Context) error {
 	names, errs := []string{}, []error{}
-	for _, r := range s.schedules {
+	for _, r := range slices.Concat(s.releasedSchedules, s.schedules) {
 		names = append(names, r.Name)
 		errs = append(errs, s.write(ctx, "schedule "+r.Name, writeRepeatSQL, pgx.StrictNamedArgs{
 			"name": r.Name, "cron": r.Cron, "subject": r.Subject, "payload": cmp.Or(string(r.Payload), "{}"), "time_zone": cmp.Or(r.TimeZone, "UTC"),

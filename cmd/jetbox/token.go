@@ -22,7 +22,7 @@ type tokenCommand struct {
 type tokenCreateCommand struct {
 	operatorFlags
 	Name    string          `arg:"" help:"The program that will use it, such as shop."`
-	Scope   []string        `enum:"produce,read,operate" default:"produce,read" help:"produce (make and cancel jobs), read, operate (everything else, with payloads); several with commas."`
+	Scope   []string        `enum:"produce,read,operate" default:"produce,read" help:"produce (make and cancel jobs), read, operate (everything, including payloads); several with commas."`
 	Expires config.Duration `placeholder:"EXPIRES" help:"How long the token is valid, such as 720h. If not given, for ever."`
 }
 

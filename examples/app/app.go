@@ -20,6 +20,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/nats-io/nats.go"
 	"gorm.io/driver/postgres"
 	"gorm.io/gorm"
 
@@ -45,7 +46,7 @@ type tenantKey struct{}
 // worker gives every handler the tenant of its message, and reports each failed attempt once.
 var worker = inbox.WorkerConfig{
 	Middleware: []inbox.Middleware{func(ctx context.Context, c inbox.Call, next func(context.Context) error) error {
-		return next(context.WithValue(ctx, tenantKey{}, http.Header(c.Messages[0].Headers).Get("Tenant")))
+		return next(context.WithValue(ctx, tenantKey{}, nats.Header(c.Messages[0].Headers).Get("Tenant")))
 	}},
 	OnFailure: func(_ context.Context, f inbox.Failure) { log.Printf("job %s failed: %v", f.Message.ID, f.Err) },
 }

@@ -85,6 +85,14 @@ func (d *Delivery) HadLastAttempt() bool {
 	return d.Attempt > d.Handler.Limits.MaxAttempts || d.Handler.Limits.expired(d.FailureSpan)
 }
 
+// LatestAttempt returns the number of the last attempt that was made, which is an earlier one if d was refused because of it.
+func (d *Delivery) LatestAttempt() int {
+	if d.IsRefused() && d.Handler != nil && (d.hasFinalAnswer() || d.HadLastAttempt()) {
+		return max(d.Attempt-1, 1)
+	}
+	return d.Attempt
+}
+
 // MustRunAlone reports whether d needs a transaction of its own.
 func (d *Delivery) MustRunAlone() bool {
 	return !d.Finished && (d.Handler.Outside || d.IsLarge() || d.IsSuspect() || d.Unaccounted() || d.Handler.needsOwnTransaction())

@@ -27,6 +27,7 @@ func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delive
 	ds := []*delivery.Delivery{d}
 	inbox.Load(&first, ds)
 	first.Queue(`SELECT current_setting('role')`).QueryRow(func(row pgx.Row) error { return row.Scan(&role) })
+	first.Queue(`SAVEPOINT attempt`)
 	first.Queue(store.SavepointSQL)
 	if err := tx.SendBatch(ctx, &first).Close(); err != nil {
 		return fmt.Errorf("check the inbox: %w", err)
@@ -39,6 +40,9 @@ func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delive
 		calls.RunOutside(ctx, context.Background(), d)
 	}
 	if err := t.Run(ctx, t.Triage(ds), nil); err != nil {
+		return err
+	}
+	if err := checkDeferredConstraints(ctx, tx, d); err != nil {
 		return err
 	}
 	if err := database.Exec(ctx, tx, "restore the role", `SELECT set_config('role', $1, true)`, role); err != nil {
@@ -61,4 +65,17 @@ func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delive
 		return fmt.Errorf("record the outcome: %w", store.Explain(err))
 	}
 	return nil
+}
+
+// checkDeferredConstraints fails and undoes the attempt at d if its effects could not be committed.
+func checkDeferredConstraints(ctx context.Context, tx pgx.Tx, d *delivery.Delivery) error {
+	if d.Finished || d.Failure != nil {
+		return nil
+	}
+	_, violation := tx.Exec(ctx, `SAVEPOINT constraints; SET CONSTRAINTS ALL IMMEDIATE; ROLLBACK TO constraints`)
+	if violation == nil {
+		return nil
+	}
+	d.Finish(nil, violation)
+	return database.Exec(ctx, tx, "undo the attempt", `ROLLBACK TO attempt`)
 }

@@ -38,6 +38,9 @@ func (a *API) authorize(c huma.Context, next func(huma.Context)) {
 	v, err := a.identify(c.Context(), c.RemoteAddr(), bearer(c.Header("Authorization")), c.Header("Authorization") != "")
 	if err == nil && !v.May(scope) {
 		err = errForbidden
+		if v.External {
+			err = errNotPermitted
+		}
 	}
 	if err != nil {
 		write(c, a.fail(c.Context(), err))
@@ -65,6 +68,7 @@ LEFT JOIN jetbox.api_token t ON t.hash = $1 AND t.revoked_at IS NULL
 var (
 	errUnauthorized = problem(http.StatusUnauthorized, "unauthorized", "send Authorization: Bearer and a token (jetbox token create)")
 	errTooMany      = problem(http.StatusTooManyRequests, "too_many_failures", "too many wrong tokens came from this address: wait a second")
+	errNotPermitted = problem(http.StatusForbidden, "forbidden", "the user does not have permission for this operation")
 	errForbidden    = problem(http.StatusForbidden, "forbidden", "the token lacks this operation's scope")
 )
 
@@ -134,6 +138,9 @@ func (a *API) identify(ctx context.Context, addr, token string, named bool) (v V
 		return v, err
 	case v.Name != "":
 		a.throttle.right(hash)
+		if v.May(ScopeOperate) {
+			v.Scopes = allScopes
+		}
 		return v, nil
 	case needed || !a.cfg.Open || named:
 		a.needed.Store(needed)
@@ -142,7 +149,7 @@ func (a *API) identify(ctx context.Context, addr, token string, named bool) (v V
 		}
 		return v, errUnauthorized
 	}
-	return Visitor{Name: anonymous, Scopes: []string{ScopeProduce, ScopeRead, ScopeOperate}}, nil
+	return Visitor{Name: anonymous, Scopes: allScopes}, nil
 }
 
 const (
@@ -200,8 +207,10 @@ func network(addr string) netip.Prefix {
 const (
 	ScopeProduce = "produce" // make jobs, and cancel them
 	ScopeRead    = "read"    // see jobs and dead letters
-	ScopeOperate = "operate" // send dead letters out again
+	ScopeOperate = "operate" // everything, including payloads and changes to dead letters
 )
+
+var allScopes = []string{ScopeProduce, ScopeRead, ScopeOperate}
 
 // Token is what is known of a token: never the token itself.
 type Token struct {

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"go.opentelemetry.io/otel/propagation"
+
+	"github.com/jetboxhq/jetbox/internal/admin/framing"
 )
 
 // Handler is the whole API behind its guard.
@@ -20,8 +22,7 @@ func (a *API) Handler() http.Handler {
 		w.Header().Set("Cache-Control", "no-store")
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("Referrer-Policy", "no-referrer")
-		if len(r.TransferEncoding) > 0 {
-			// A length beside the chunks may have told a proxy of another end: do not read what follows (RFC 9112, 6.1).
+		if framing.MayBeAmbiguous(r) {
 			w.Header().Set("Connection", "close")
 		}
 		w = &listener{ResponseWriter: w, r: r}

@@ -133,3 +133,12 @@ func TestPost_KeepsTokensKeysApart(t *testing.T) {
 		t.Errorf("ids = %v, want two jobs", ids)
 	}
 }
+
+func TestToken_WithTheScopeOperateMayAlsoReadAndProduce(t *testing.T) {
+	t.Parallel()
+	s := open(t)
+	operator := "Authorization: Bearer " + s.token(s.operator(), "operator", api.ScopeOperate, 0)
+	if read, produce := s.do("GET", "/dead", "", operator), s.do("POST", "/jobs", job, operator); read.code != 200 || produce.code != 202 {
+		t.Errorf("GET /dead = %d and POST /jobs = %d, want 200 and 202", read.code, produce.code)
+	}
+}

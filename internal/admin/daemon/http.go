@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/jetboxhq/jetbox/internal/admin/framing"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -69,7 +70,7 @@ func (h HTTP) Run(ctx context.Context) error {
 		}
 		ended <- err
 	})()
-	if err := srv.Serve(h.Listener); ctx.Err() == nil {
+	if err := srv.Serve(framing.Watch(srv, h.Listener)); ctx.Err() == nil {
 		return fmt.Errorf("serve http: %w", err)
 	}
 	return <-ended

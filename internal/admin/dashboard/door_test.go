@@ -60,6 +60,32 @@ func TestDashboard_RefusesWhatAnotherSiteSends(t *testing.T) {
 	}
 }
 
+func TestDashboard_AcceptsTheBearerTokenOfALoginProxy(t *testing.T) {
+	t.Parallel()
+	i := install(t)
+	token := i.token("proxy", api.ScopeRead)
+	for want, headers := range map[int][]string{
+		http.StatusOK:           {"Authorization: Bearer " + token},
+		http.StatusUnauthorized: {"Authorization: Bearer " + token + "x", "Cookie: jetbox_token=" + token},
+	} {
+		if got := i.request("GET", "/schedules", nil, headers...); got.code != want {
+			t.Errorf("GET /schedules = %d, want %d", got.code, want)
+		}
+	}
+	if got := i.request("GET", "/schedules", nil, "Authorization: Bearer of-the-proxy-itself", "Cookie: jetbox_token="+token); got.code != http.StatusOK {
+		t.Errorf("GET /schedules with a cookie and a foreign bearer token = %d, want 200", got.code)
+	}
+}
+
+func TestDashboard_ShowsASubscriptionAndItsGap(t *testing.T) {
+	t.Parallel()
+	i := install(t)
+	testenv.Exec(t, i.db, `INSERT INTO jetbox.subscription (stream, incarnation, complete_until, gap_until) VALUES ('ORDERS', 1, now() - interval '1 hour', now())`)
+	testenv.Eventually(t, "the gap on the first page", func() bool {
+		return strings.Contains(i.request("GET", "/", nil).body, "jetbox subscription accept-gap ORDERS")
+	})
+}
+
 func TestDashboard_NeedsATokenOnceThereIsOne(t *testing.T) {
 	t.Parallel()
 	i := install(t)

@@ -59,33 +59,34 @@ var places = map[string]string{
 	"outbox/internal/turns/hold.go":        "unique key",
 
 	// These show messages, or are parts of others. The rest has tests of its own.
-	"at_work":                            "",
-	"ended":                              "",
-	"ended_for_all":                      "",
-	"ends":                               "",
-	"how_ended":                          "",
-	"inbox_state":                        "",
-	"kin":                                "",
-	"known":                              "",
-	"maintain_inbox":                     "",
-	"message_status":                     "",
-	"outbox_status":                      "",
-	"record_for_others":                  "",
-	"set_result":                         "",
-	"internal/admin/dashboard/atwork.go": "",
-	"internal/admin/holdups/data.go":     "",
-	"internal/admin/holdups/failing.go":  "",
-	"internal/admin/holdups/letters.go":  "",
-	"internal/admin/message/list.go":     "",
-	"internal/admin/message/status.go":   "",
-	"internal/admin/operator/retry.go":   "",
-	"cmd/jetbox/nextsteps.go":            "",
-	"inbox/status.go":                    "",
-	"internal/deadletter/filter.go":      "",
-	"outbox/history.go":                  "",
-	"enqueue_or_bury":                    "", // the outbox refuses a next step
-	"move_due":                           "", // the outbox refuses a message that was for later
-	"remove_letters":                     "",
+	"at_work":                                "",
+	"ended":                                  "",
+	"ended_for_all":                          "",
+	"ends":                                   "",
+	"how_ended":                              "",
+	"inbox_state":                            "",
+	"kin":                                    "",
+	"known":                                  "",
+	"maintain_inbox":                         "",
+	"message_status":                         "",
+	"outbox_status":                          "",
+	"record_for_others":                      "",
+	"set_result":                             "",
+	"internal/admin/dashboard/atwork.go":     "",
+	"internal/admin/holdups/data.go":         "",
+	"internal/admin/holdups/failing.go":      "",
+	"internal/admin/holdups/letters.go":      "",
+	"internal/admin/message/list.go":         "",
+	"internal/admin/message/status.go":       "",
+	"internal/admin/operator/retry.go":       "",
+	"cmd/jetbox/nextsteps.go":                "",
+	"inbox/status.go":                        "",
+	"internal/deadletter/filter.go":          "",
+	"outbox/internal/subscription/events.go": "", // only saves work: the worker would skip these duplicates
+	"outbox/history.go":                      "",
+	"enqueue_or_bury":                        "", // the outbox refuses a next step
+	"move_due":                               "", // the outbox refuses a message that was for later
+	"remove_letters":                         "",
 }
 
 // A new place ends messages in a new way, or waits for their end, until its line here says otherwise.
@@ -108,7 +109,7 @@ func TestEndings_KnowEveryPlaceThatEndsMessagesOrWaitsForTheirEnd(t *testing.T) 
 	root := os.DirFS("../../..")
 	for _, top := range []string{"cmd", "embedded", "inbox", "internal", "outbox"} {
 		err := fs.WalkDir(root, top, func(path string, _ fs.DirEntry, err error) error {
-			if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "internal/lab/") {
+			if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "internal/lab/") || strings.HasPrefix(path, "cmd/internal/bench/") {
 				return err
 			}
 			text, err := fs.ReadFile(root, path)

@@ -246,6 +246,15 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.worker(free)
 			l.enqueue("jobs.a", 600)
 		}, holdups.Limited, []string{"jobs.a gets more messages than its limits let through: 1 a second.", "messages wait", "jobs.a"}},
+		"unanswered messages use up a concurrency limit": {func(l *lab) {
+			l.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 2)`)
+			l.relay()
+			begin := inbox.On("jobs.>", func(context.Context, inbox.Message[any]) (any, error) { return nil, nil })
+			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{}, begin.Limit(inbox.Limits{AnswerWithin: time.Hour}))
+			l.must(err)
+			l.start(w.Run)
+			l.enqueue("jobs.a", 5)
+		}, holdups.Limited, []string{"used up by 2 messages that are waiting for an answer"}},
 		"somebody has paused the consumer": {func(l *lab) {
 			l.relay()
 			l.worker(free)

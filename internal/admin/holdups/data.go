@@ -193,6 +193,7 @@ type SubjectStatus struct {
 	// Waiting messages have no turn yet; those AtWork have one. SubjectCap bounds both.
 	Waiting    int64         `json:"waiting"`
 	AtWork     int64         `json:"at_work"`
+	Unanswered int64         `json:"-"` // how many of those at work are waiting for an answer from outside
 	LimitedFor time.Duration `json:"-"` // for so long a limit has held back a message that could go otherwise
 	MissedFor  time.Duration `json:"-"` // for so long a message of an ordered key is due that nothing holds back
 }
@@ -211,6 +212,8 @@ WITH subject AS (
 SELECT s.*, w.waiting,
 	(SELECT count(*) FILTER (WHERE a.counts) FROM (SELECT s.pattern <> '' OR w.unique_key IS NOT NULL AS counts
 		FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) a) AS at_work,
+	(SELECT count(*) FROM (SELECT w.message_id FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) w
+		WHERE EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id AND NOT a.early OFFSET 0)) AS unanswered,
 	coalesce(now() - w.oldest, '0') AS limited_for, coalesce(now() - w.missed, '0') AS missed_for
 FROM subject s CROSS JOIN LATERAL (SELECT s.at_once + s.at_once_per_key + s.per_second + s.per_second_per_key > 0 AS has) lim
 CROSS JOIN LATERAL (

@@ -15,13 +15,19 @@ func (f Facts) limits() (list []Holdup) {
 		return nil
 	}
 	for _, s := range f.Subjects {
-		if s.LimitedFor >= 5*time.Second {
-			list = append(list, Holdup{
-				Level: Slow, Check: Limited, Subject: s.Pattern, What: s.Pattern + " gets more messages than its limits let through: " + s.Rules() + ".",
-				Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message waits", " messages wait") + ", the oldest for " + words.Span(s.LimitedFor) + ".",
-				Next: "Raise a limit in jetbox.yaml or jetbox.subject, if your systems can take the load", Messages: s.Waiting,
-			})
+		if s.LimitedFor < 5*time.Second {
+			continue
 		}
+		h := Holdup{
+			Level: Slow, Check: Limited, Subject: s.Pattern, What: s.Pattern + " gets more messages than its limits let through: " + s.Rules() + ".",
+			Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message waits", " messages wait") + ", the oldest for " + words.Span(s.LimitedFor) + ".",
+			Next: "Raise a limit in jetbox.yaml or jetbox.subject, if your systems can take the load", Messages: s.Waiting,
+		}
+		if s.AtOnce+s.AtOncePerKey > 0 && 2*s.Unanswered > s.AtWork {
+			h.What = "The concurrency limit of " + s.Pattern + " is used up by " + words.Count(s.Unanswered, "message that is", "messages that are") + " waiting for an answer."
+			h.Next = "Check why the service that should answer has not done so, or cancel the unanswered messages"
+		}
+		list = append(list, h)
 	}
 	return list
 }

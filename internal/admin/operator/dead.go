@@ -128,6 +128,9 @@ func change(
 		}
 		entries := make([]audit.Entry, len(letters))
 		for i, l := range letters {
+			if action == audit.Discard {
+				l = withoutErrorTexts(l)
+			}
 			entries[i] = audit.Entry{Actor: actor, Action: action, MessageID: &l.MessageID, Consumer: &l.Consumer, Details: audit.Details(map[string]any{
 				"reason": l.Reason, "errors": l.Errors, "attempts": l.Attempts, "died_at": l.DiedAt, "subject": l.Subject,
 			})}
@@ -138,6 +141,16 @@ func change(
 		err = fmt.Errorf("operator: %s: %w", action, err)
 	}
 	return out, err
+}
+
+// withoutErrorTexts returns l without the texts that may quote its payload.
+func withoutErrorTexts(l deadletter.Full) deadletter.Full {
+	const removed = "(the error was discarded together with the payload)"
+	l.Reason, l.Errors = removed, slices.Clone(l.Errors)
+	for i := range l.Errors {
+		l.Errors[i].Error = removed
+	}
+	return l
 }
 
 // once drops all but one of a message's letters.
@@ -155,7 +168,7 @@ func once(letters []deadletter.Full) (list []deadletter.Full) {
 const endTurnsSQL = `SELECT jetbox.end_turns($1)`
 
 // Discard removes at most limit of the letters that f chooses, for good: no replay brings them back to their consumer.
-// A message that no stream took had none, so a replay publishes it. The audit keeps their reasons, not their payloads.
+// A message that no stream took had none, so a replay publishes it. The audit log keeps neither their payloads nor their errors.
 func Discard(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	return change(ctx, db, actor, audit.Discard, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
 		ids := make([]uuid.UUID, len(letters))

@@ -367,3 +367,16 @@ func TestRetry_ReadsFewOfManyMessagesThatWait(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+func TestDiscard_KeepsNoErrorTextInTheAuditLog(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	bury(t, db, enqueue(t, db), "jobs.a")
+	if _, err := operator.Discard(t.Context(), db, someone, deadletter.Filter{}, 10); err != nil {
+		t.Fatal(err)
+	}
+	details := testenv.Value[string](t, db, `SELECT details::text FROM jetbox.operator_action WHERE action = 'discard'`)
+	if strings.Contains(details, "order 17") || strings.Contains(details, "boom") || !strings.Contains(details, "jobs.a") {
+		t.Errorf("details = %s, want the subject and no error text", details)
+	}
+}
