@@ -62,7 +62,8 @@ func wasAttempted(d *delivery.Delivery) bool { return !d.IsRefused() }
 // commit records the outcome of each finished delivery of t, and commits that together with the handlers' effects. If no
 // message has failed, all the writes and the COMMIT take a single round trip.
 func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settlement, error) {
-	if err := t.RestoreRole(ctx); err != nil {
+	var b pgx.Batch
+	if err := t.RestoreRole(ctx, &b); err != nil {
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
 	if err := p.applyEarlyAnswers(ctx, t); err != nil { // an answer can change an outcome
@@ -73,7 +74,6 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settl
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
-	var b pgx.Batch
 	b.Queue(database.OursSQL)
 	p.queueWrites(&b, s, attempts)
 	defer p.Queue.Committing()() // another batch may begin while this one commits

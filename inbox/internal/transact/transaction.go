@@ -151,13 +151,22 @@ func rememberRole(b *pgx.Batch, conn *pgconn.PgConn) {
 	})
 }
 
-// RestoreRole restores the worker's own role after handlers have run. It needs a round trip of its own, because pgx prepares all
-// the statements of a batch before it runs the first one, and preparing them already needs the worker's privileges.
-func (t *Transaction) RestoreRole(ctx context.Context) error {
-	if !t.called {
+const restoreRoleSQL = `SELECT pg_catalog.set_config('role', $1, true)`
+
+// RestoreRole restores the worker's own role after handlers have run. last is the batch for Commit, and must still be empty.
+//
+// pgx prepares all new statements of a batch before it runs the first one, which can fail in a handler's role. So the role gets a
+// round trip of its own if a handler is known to change it, and in mode Alone, to which such a failure leads.
+func (t *Transaction) RestoreRole(ctx context.Context, last *pgx.Batch) error {
+	role := t.Tx.Conn().PgConn().CustomData()[roleKey]
+	switch {
+	case !t.called:
+		return nil
+	case t.Mode < Alone && t.changed == isolation.None && len(t.failed) == 0: // failures are recorded before last is sent
+		last.Queue(restoreRoleSQL, role)
 		return nil
 	}
-	return database.Exec(ctx, t.Tx, "restore the worker's role", `SELECT pg_catalog.set_config('role', $1, true)`, t.Tx.Conn().PgConn().CustomData()[roleKey])
+	return database.Exec(ctx, t.Tx, "restore the worker's role", restoreRoleSQL, role)
 }
 
 // Commit ends the transaction with last and COMMIT, in one round trip.
