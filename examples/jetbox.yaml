@@ -29,7 +29,7 @@ streams:
 #   - stream: ORDERS # it must have retention: limits
 #     subjects: [orders.>]
 #     start: beginning # or now, or a time such as 2026-11-22T10:00:00Z
-#     nats: shared # the stream is on the server in SHARED_NATS_URL; by default, on that in NATS_URL
+#     nats: shared # the stream is on the server in SHARED_NATS_URL; the default is the server in NATS_URL
 
 # Messages that repeat. None by default. docs/producers.md says when they run.
 #
