@@ -16,7 +16,7 @@ import (
 
 // Several programs may share a database, and only one relay is the leader. Each program lists its schedules and rules in
 // jetbox.program, and a relay removes only those that no program lists. A relay stores its program's configuration when it becomes
-// the leader, and also while it stands by for the leader of another program.
+// the leader, and also as a standby if the leader belongs to another program.
 
 // program is the part of a relay's configuration that is stored in the database.
 type program struct {
@@ -141,7 +141,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 	case err != nil:
 		return false, fmt.Errorf("look up the leader's program: %w", err)
 	case name == s.name && differs:
-		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has other schedules or rules than the leader, and they apply only once it becomes the leader. "+
+		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has schedules or rules that differ from the leader's, and they apply only once it becomes the leader. "+
 			"That is normal during a deployment. If the two are different programs, give each its own consumer name", slog.String("program", name))
 		return true, nil
 	case name == s.name || superseded:

@@ -30,7 +30,7 @@ type Relay struct {
 var (
 	// ErrStarting is returned before the first connection.
 	ErrStarting = errors.New("outbox: relay is starting")
-	// ErrSubscription is wrapped by the error if the relay is publishing, but a subscription is not reading.
+	// ErrSubscription is wrapped in the returned error if the relay is publishing, but a subscription is not reading.
 	ErrSubscription = errors.New("subscription")
 )
 
@@ -67,7 +67,7 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 	}
 }
 
-// Ready returns what keeps the relay from its work: nil while it publishes, or stands by for the relay that does. It
+// Ready returns nil while the relay is publishing or is a standby for the leader, and otherwise the reason why it cannot work. It
 // also returns an error, which wraps [ErrSubscription], while a subscription is not reading.
 func (r *Relay) Ready(context.Context) error {
 	return cmp.Or(r.health.err(), joinErrors(&r.health.subscriptions))

@@ -18,7 +18,7 @@ import (
 )
 
 // Subscription imports the events of another service's stream into this database's outbox. An imported event is an ordinary
-// message: it has one effect, and rules, retries and dead letters apply to it. It keeps its ID, subject, key and headers.
+// message: it takes effect once, and rules, retries and dead letters apply to it. It keeps its ID, subject, key and headers.
 //
 // If the stream no longer has events that the subscription has not read, the subscription stops, and [Relay.Ready] says which period
 // is missing.
@@ -33,8 +33,8 @@ type Subscription struct {
 	StartNow bool
 	// Into is the declared work queue that delivers the events to this database's workers. Empty means the first declared stream.
 	Into string
-	// Dial and APIPrefix select the NATS server that has Stream. If Dial is nil, it is the relay's own, which is not possible with
-	// an embedded server.
+	// Dial and APIPrefix select the NATS server that has Stream. If Dial is nil, the relay's own server is used, which is not
+	// possible with an embedded server.
 	Dial      Dialer
 	APIPrefix string
 }
@@ -65,17 +65,17 @@ func (c RelayConfig) validateSubscriptions() error {
 		}
 		check(s.Stream != "" && len(s.Subjects) > 0, "it needs a stream and at least one subject")
 		check(!slices.ContainsFunc(c.Subscriptions[:n], func(o Subscription) bool { return o.Stream == s.Stream }),
-			"there are two of them: list all subjects in one")
+			"it is declared twice: list all subjects in one subscription")
 		check(!s.StartNow || s.StartAt.IsZero(), "set either StartAt or StartNow")
 		check(s.Dial != nil || !c.OwnBroker,
-			"the embedded NATS server has only this database's streams: name the publisher's server (Dial; in jetbox.yaml, nats), or set NATS_URL")
+			"the embedded NATS server has only this database's streams: specify the publisher's server (Dial in Go, nats in jetbox.yaml), or set NATS_URL")
 		target := s.target(c.Streams)
 		check(target >= 0 && c.Streams[target].Retention == jetstream.WorkQueuePolicy,
 			"its events need a work queue of this database, and stream %s is not declared as one", cmp.Or(s.Into, c.Streams[0].Name))
 		for i, declared := range c.Streams {
 			check(s.Dial != nil || declared.Name != s.Stream, "this database publishes to that stream itself: remove it from the declared streams")
 			check(i == target || declared.Name == s.Stream || len(s.Subjects) == 0 || !streams.Overlap(streams.Carried(declared), s.Subjects),
-				"the declared stream %s has the same subjects: remove them there", declared.Name)
+				"the declared stream %s has the same subjects: remove them from that stream", declared.Name)
 		}
 	}
 	return errors.Join(errs...)

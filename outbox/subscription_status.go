@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/subscription"
 )
 
-// SubscriptionStatus is what the leading relay last recorded about a [Subscription].
+// SubscriptionStatus is what the leader last recorded about a [Subscription].
 type SubscriptionStatus struct {
 	Stream      string     `json:"stream"`
 	Sequence    int64      `json:"sequence"`     // of the last message that was read

@@ -432,7 +432,7 @@ func TestNewRelay_RefusesASubscriptionThatCannotWork(t *testing.T) {
 	other := jetstream.StreamConfig{Name: "OTHER", Subjects: []string{"orders.x"}}
 	for want, cfg := range map[string]outbox.RelayConfig{
 		"embedded NATS":            {Subscriptions: orders, OwnBroker: true},
-		"two of them":              {Subscriptions: append(orders, orders...)},
+		"declared twice":           {Subscriptions: append(orders, orders...)},
 		"need a work queue":        {Subscriptions: orders, Streams: []jetstream.StreamConfig{other}},
 		"publishes to that stream": {Subscriptions: orders, Streams: []jetstream.StreamConfig{streams.Default(), ordersStream}},
 		"has the same subjects":    {Subscriptions: orders, Streams: []jetstream.StreamConfig{streams.Default(), other}},

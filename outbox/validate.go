@@ -20,7 +20,7 @@ var (
 	rulePattern  = regexp.MustCompile(`^([A-Za-z0-9_-]+|[*])([.]([A-Za-z0-9_-]+|[*]))*([.]>)?$`)
 )
 
-// Validate returns all mistakes in c. Unlike [NewRelay], it also checks the schedules and rules. A running relay only logs a
+// Validate reports all errors in c. Unlike [NewRelay], it also checks the schedules and rules. A running relay only logs a
 // schedule or rule that the database rejects, and continues without it.
 func (c RelayConfig) Validate() error {
 	c = c.withDefaults()

@@ -79,7 +79,7 @@ func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err err
 	return im.move(ctx, next)
 }
 
-// firstTime returns the time from which a stream has its messages.
+// firstTime returns the start of the period that the stream's messages cover.
 func firstTime(info *jetstream.StreamInfo) time.Time {
 	if info.State.Msgs == 0 {
 		return info.State.LastTime

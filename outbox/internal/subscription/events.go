@@ -58,14 +58,14 @@ func (e *event) row() enqueue.Row {
 	return r
 }
 
-// originalIDHeader has the publisher's ID of an event that was given another one.
+// originalIDHeader holds the publisher's ID of an event that was given a new ID.
 const originalIDHeader = "Original-Message-Id"
 
 const horizonSQL = `SELECT jetbox.inbox_horizon()`
 
 // renameOld gives a new ID to each event whose own ID is too old for the inbox, as when a new subscriber reads months of history.
-// The new ID is derived from the old one and contains no time, so duplicates are still recognized. An event that is older than
-// one that was imported under its own ID may have been processed already. It keeps its ID, and the worker makes it a dead letter.
+// The new ID is derived from the old one and contains no time, so duplicates are still recognized. If a newer event has already
+// been imported under its own ID, the old event may have been processed too. It then keeps its ID, and the worker makes it a dead letter.
 func (im *Importer) renameOld(ctx context.Context, events []event) error {
 	newest, horizon := im.at.NewestIDAt, time.Time{}
 	for i := range events {
@@ -154,7 +154,7 @@ func (im *Importer) insert(ctx context.Context, next position, events []event) e
 	return nil
 }
 
-// reject makes a dead letter of an event that breaks a rule of the outbox.
+// reject turns an event that violates a constraint of the outbox into a dead letter.
 func (im *Importer) reject(ctx context.Context, e event, refusal error) error {
 	reason := "the outbox refuses this event of stream " + im.Stream
 	if pg, ok := errors.AsType[*pgconn.PgError](refusal); ok && pg.ConstraintName != "" {

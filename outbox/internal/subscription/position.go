@@ -67,8 +67,8 @@ func (im *Importer) load(ctx context.Context) error {
 	return nil
 }
 
-// moveSQL is a compare-and-swap, so that of two relays only one imports a message. A transaction that loses divides by zero, and
-// so inserts nothing.
+// moveSQL is a compare-and-swap, so that only one of two relays imports a message. The losing transaction fails with a division by
+// zero, and so inserts nothing.
 const moveSQL = `
 WITH moved AS (
 	UPDATE jetbox.subscription
@@ -79,7 +79,7 @@ SELECT 1 / count(*) FROM moved`
 
 var errMoved = fmt.Errorf("%w: the position in the database has changed", ErrInterrupted)
 
-// queueMove queues the statement that replaces the position with next. If the database has another position than im, it fails
+// queueMove queues the statement that replaces the position with next. If the stored position differs from im's, it fails
 // with errMoved.
 func (im *Importer) queueMove(b *pgx.Batch, next position) {
 	b.Queue(moveSQL, im.Stream, im.at.Incarnation, im.at.Sequence,

@@ -95,7 +95,7 @@ func (im *Importer) connectAndRead(ctx context.Context) error {
 	return im.read(ctx, js, stream)
 }
 
-// Open returns the stream if it is fit for a subscription.
+// Open returns the stream if it is suitable for a subscription.
 func Open(ctx context.Context, js jetstream.JetStream, name string, subjects []string) (jetstream.Stream, error) {
 	stream, err := js.Stream(ctx, name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
