@@ -63,9 +63,10 @@ type WorkerConfig struct {
 	Middleware []Middleware
 	// OnFailure is called once for each failed attempt, after the failure has been committed. That includes panics, timeouts and
 	// payloads that cannot be decoded. It is not called for deferrals, which are not attempts: see Busy. Hooks run concurrently
-	// with each other and delay other messages, so they should return quickly. A crash just after the commit loses the call.
+	// with each other and delay other messages, so they should return quickly. If the worker crashes just after the commit,
+	// the hook is not called.
 	OnFailure func(context.Context, Failure)
-	// OnDeadLetter is called once for each message that this worker makes a dead letter, after OnFailure.
+	// OnDeadLetter is called once for each message that this worker turns into a dead letter, after OnFailure.
 	OnDeadLetter func(context.Context, Failure)
 	// Logger receives what an operator should see, such as dead letters. Nil means slog.Default().
 	Logger *slog.Logger
@@ -194,7 +195,7 @@ func (c WorkerConfig) retryDelay(l delivery.Limits) verdict.RetryDelay {
 }
 
 // capacity returns how many messages the worker holds: normally twice as many as it runs concurrently. Quick external calls need
-// more to stay busy while NATS answers the next request, so the worker may then hold up to most.
+// more messages to stay busy while NATS answers the next request. The second result is the limit for that case.
 func (c WorkerConfig) capacity(handlers []Handler) (normal, most int) {
 	for _, h := range handlers {
 		if h.spec.Outside {

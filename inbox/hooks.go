@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-// Failure describes a failed attempt to [WorkerConfig.OnFailure] and [WorkerConfig.OnDeadLetter].
+// Failure describes a failed attempt. It is passed to [WorkerConfig.OnFailure] and [WorkerConfig.OnDeadLetter].
 type Failure struct {
 	Message Message[[]byte] // its payload is not decoded
 	Err     error
@@ -17,7 +17,7 @@ type Failure struct {
 	RetryIn time.Duration // the delay before the next attempt, if the message is not dead
 }
 
-// hookTimeout is the deadline of the context that a hook gets.
+// hookTimeout is the timeout of the context that is passed to a hook.
 const hookTimeout = 10 * time.Second
 
 // report calls the hooks for d, whose outcome has been committed.

@@ -17,7 +17,7 @@ import (
 // returns the handler's error. A panic and a payload that cannot be decoded are returned as errors too.
 //
 // Middleware may replace the error, for example with [Permanent], but cannot suppress it: if it returns nil, the handler's error
-// stands. If it returns nil without calling next, the messages succeed without a result.
+// still applies. If it returns nil without calling next, the messages succeed without a result.
 //
 // If one message fails, the worker calls the handlers of all messages in the same transaction again, so middleware can see one
 // attempt more than once. Use [WorkerConfig.OnFailure] to report errors.

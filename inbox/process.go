@@ -17,8 +17,8 @@ import (
 // maxRuns limits how often Process runs a message whose handler keeps returning Busy.
 const maxRuns = 1000
 
-// Process runs m as a worker with this configuration would, but without NATS, and retries it immediately until it is no longer
-// failing or is a dead letter. Each attempt runs in its own transaction of db. Process is the basis of package jetboxtest, which
+// Process runs m as a worker with this configuration would, but without NATS, and retries it immediately until it stops
+// failing or becomes a dead letter. Each attempt runs in its own transaction of db. Process is the basis of package jetboxtest, which
 // is more convenient.
 func (c WorkerConfig) Process(ctx context.Context, db interface {
 	Begin(context.Context) (pgx.Tx, error)

@@ -1,5 +1,5 @@
 // Package inboxtest makes a single attempt at a message in a test, for example to check a retry delay. To run all pending messages
-// to their end, use package jetboxtest. The transaction may be a pgx.Tx, or jetbox.SQL(tx) with the driver "pgx".
+// to completion, use package jetboxtest. The transaction may be a pgx.Tx, or jetbox.SQL(tx) with the driver "pgx".
 //
 // The test owns the transaction: it can look at everything that a handler does there, and nothing stays once the test
 // rolls back. A message is decoded, run, judged and recorded by the worker's own code. What takes a commit is not

@@ -58,7 +58,7 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 	return ok
 }
 
-// waitForRoom returns how many deliveries to ask for. That is at least half of the limit, because requests are expensive. The limit grows
+// waitForRoom returns how many deliveries to request. That is at least half of the limit, because requests are expensive. The limit grows
 // with the worker's speed, so that a fast worker stays busy and a slow one leaves the backlog to other workers.
 func (f *inflight) waitForRoom(ctx context.Context) (room int) {
 	f.wait(ctx, func() bool {

@@ -85,7 +85,8 @@ func (d *Delivery) HadLastAttempt() bool {
 	return d.Attempt > d.Handler.Limits.MaxAttempts || d.Handler.Limits.expired(d.FailureSpan)
 }
 
-// LatestAttempt returns the number of the last attempt that was made, which is an earlier one if d was refused because of it.
+// LatestAttempt returns the number of the last attempt that was actually made. If d was refused because of the previous attempt,
+// that is the previous attempt's number.
 func (d *Delivery) LatestAttempt() int {
 	if d.IsRefused() && d.Handler != nil && (d.hasFinalAnswer() || d.HadLastAttempt()) {
 		return max(d.Attempt-1, 1)

@@ -105,7 +105,7 @@ func (s *Speed) Learn(n int, took time.Duration) {
 	s.nanos.Store(one) // of two calls that end at once, one may be forgotten
 }
 
-// Of returns how long the handler probably takes for n messages. It is zero before the first call.
+// Of returns the handler's estimated duration for n messages. It is zero before the first call.
 func (s *Speed) Of(n int) time.Duration { return time.Duration(s.nanos.Load() * int64(n)) }
 
 // Within returns how many messages the handler probably does in d. Before its first call that is Few.

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// recordEvery is how long a result waits at most for others to share its transaction. A crash during this time repeats the call.
+	// recordEvery is the longest that a result waits for other results to share its transaction. A crash during this time repeats the call.
 	recordEvery = 5 * time.Millisecond
 	// historyValid is how long after the check a success is recorded without loading the message's history again. The inbox's primary
 	// key detects a cancellation or another worker's success at any time, but not a dead letter.
@@ -37,8 +37,8 @@ func NewCaller(p *Processor, n int) *Caller {
 	return &Caller{Processor: p, records: group{interval: recordEvery}, unrecorded: make(chan struct{}, 2*n)}
 }
 
-// Run runs one call at a time until Open is done, and calls after when a call has ended. It returns when all its results have been
-// recorded.
+// Run runs one call at a time until Open is done, and invokes the callback after at the end of each call. It returns when all its
+// results have been recorded.
 func (c *Caller) Run(ctx context.Context, after func()) {
 	var recording sync.WaitGroup
 	defer recording.Wait()

@@ -15,7 +15,7 @@ import (
 const overlapAfter = 100 * time.Millisecond
 
 // A group combines the concurrent requests of many goroutines into rounds, as group commit does in a database. Requests that
-// arrive while a round is running form the next round. The first goroutine of a round runs it for all the others.
+// arrive while a round is running form the next round. The first goroutine of a round runs it on behalf of the rest.
 type group struct {
 	interval time.Duration // the minimum time between the starts of two rounds, unless hurry is called
 
@@ -54,7 +54,7 @@ func (g *group) do(d *delivery.Delivery, urgent bool, run func([]*delivery.Deliv
 	g.mu.Lock()
 	r.began = time.Now()
 	ds := slices.Clip(r.ds)
-	r.ds, r.ids = nil, nil // the group keeps its last round, which must not keep the payloads
+	r.ds, r.ids = nil, nil // the group keeps its last round, which must not retain the payloads
 	g.mu.Unlock()
 	r.err = run(ds)
 	return r.err

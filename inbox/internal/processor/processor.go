@@ -71,7 +71,7 @@ func (p *Processor) Run(ctx context.Context, after func()) {
 	}
 }
 
-// finish lets the messages behind batch run. If err is not nil, it first gives back the deliveries that are not settled.
+// finish unblocks the messages that are queued behind batch. If err is not nil, it first postpones the unsettled deliveries.
 func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err error) {
 	if err != nil {
 		p.postpone(ctx, batch, err)

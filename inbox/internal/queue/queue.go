@@ -144,7 +144,7 @@ func (q *Queue) begin() {
 	}
 }
 
-// isWorthATransaction reports whether h takes longer for n messages than a transaction's overhead. They then gain little from
+// isWorthATransaction reports whether h takes longer for n messages than a transaction's overhead. If so, little is gained by
 // waiting for more messages, which would run one after another.
 func isWorthATransaction(h *delivery.Handler, n int) bool {
 	const overhead = time.Millisecond

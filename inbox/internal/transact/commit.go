@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Pipeline runs the statements that queue adds in a transaction of their own, which takes a single round trip.
+// Pipeline calls queue to fill a batch, and runs the batch in its own transaction, in a single round trip.
 func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) error {
 	conn, err := db.Acquire(ctx)
 	if err != nil {
@@ -34,7 +34,7 @@ func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) err
 //
 // The server may wait for a standby during the COMMIT. When pgx closes a broken connection, it first sends a cancel request. That
 // would end the wait, and other sessions would see a commit that the standby does not have. pgx has no option to skip the request,
-// so the key that authorizes it is cleared meanwhile. This relies on SecretKey returning the connection's own slice, which
+// so the key that authorizes it is cleared temporarily. This relies on SecretKey returning the connection's own slice, which
 // TestRun_LeavesToTheServerWhatWaitsForAStandby checks.
 func sendWithCommit(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) error {
 	b.Queue(`COMMIT`).Exec(func(done pgconn.CommandTag) error {

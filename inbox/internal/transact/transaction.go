@@ -155,8 +155,8 @@ const restoreRoleSQL = `SELECT pg_catalog.set_config('role', $1, true)`
 
 // RestoreRole restores the worker's own role after handlers have run. last is the batch for Commit, and must still be empty.
 //
-// pgx prepares all new statements of a batch before it runs the first one, which can fail in a handler's role. So the role gets a
-// round trip of its own if a handler is known to change it, and in mode Alone, to which such a failure leads.
+// pgx prepares all new statements of a batch before it runs the first one, which can fail in a handler's role. So the role is restored
+// in a separate round trip if a handler is known to change it, and in mode Alone, which the worker falls back to after such a failure.
 func (t *Transaction) RestoreRole(ctx context.Context, last *pgx.Batch) error {
 	role := t.Tx.Conn().PgConn().CustomData()[roleKey]
 	switch {
