@@ -40,15 +40,15 @@ type User struct {
 
 // Config configures a Handler. Only User is required.
 type Config struct {
-	// User returns who sends r, usually from the application's session. It returns the zero User to refuse the request.
+	// User identifies the sender of r, usually from the application's session. It returns the zero User to refuse the request.
 	User func(r *http.Request) User
 	// ReadOnly takes Produce and Operate away from every user.
 	ReadOnly bool
 	// HidePayloads hides payloads and headers from every user. It also hides results in the dashboard, but not in the jobs API.
 	HidePayloads bool
-	// Consumers are the consumers that skip a cancelled message. The default is "worker", as in inbox.WorkerConfig.
+	// Consumers lists the consumers for which a message is cancelled. The default is "worker", as in inbox.WorkerConfig.
 	Consumers []string
-	// Streams are the streams of outbox.RelayConfig, with the same default.
+	// Streams should match outbox.RelayConfig.Streams, and has the same default.
 	Streams []jetstream.StreamConfig
 	// NATSURL is the address of an external NATS. Leave it empty with the embedded NATS, which is found through the database.
 	NATSURL string
@@ -61,7 +61,7 @@ type Config struct {
 }
 
 // Handler serves the dashboard at / and the jobs API at /jobs, /batches, /dead and /rules. To serve it under a prefix, use
-// http.StripPrefix. It refuses changes that a browser sends from another site.
+// http.StripPrefix. It refuses cross-site browser requests that would change anything.
 type Handler struct {
 	cfg        Config
 	mux        *http.ServeMux
@@ -167,9 +167,9 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	r = r.Clone(api.WithVisitor(r.Context(), h.visitor(user)))
-	if !strings.HasPrefix(r.URL.Path, "/") { // the prefix that was stripped ends with a slash, or was the whole path
+	if !strings.HasPrefix(r.URL.Path, "/") { // the stripped prefix ends with a slash, or was the whole path
 		if full, err := url.ParseRequestURI(r.RequestURI); err == nil && r.URL.Path == "" && !strings.HasSuffix(full.Path, "/") {
-			w.Header().Set("Location", "./"+path.Base(full.EscapedPath())+"/") // the links of the pages are relative
+			w.Header().Set("Location", "./"+path.Base(full.EscapedPath())+"/") // the pages use relative links
 			w.WriteHeader(http.StatusTemporaryRedirect)
 			return
 		}

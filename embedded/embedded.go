@@ -55,7 +55,7 @@ type Config struct {
 	Relay outbox.RelayConfig
 	// Worker configures concurrency, retries, middleware and hooks.
 	Worker inbox.WorkerConfig
-	// Logger is used where Relay and Worker have no logger of their own. Nil means slog.Default().
+	// Logger is used if Relay or Worker has no logger of its own. Nil means slog.Default().
 	Logger *slog.Logger
 }
 
@@ -115,7 +115,7 @@ type App struct {
 // New checks the configuration, including its schedules, its rules and the subjects of the handlers, and returns an App. It does no I/O.
 //
 // The App opens its own connections with the configuration of db, so it does not use up the application's pool. All of them use
-// the pool's BeforeConnect hook. Its AfterConnect hook runs on the connections that handlers get, and if it sets a role, the
+// the pool's BeforeConnect hook. The pool's AfterConnect hook runs on the handlers' connections, and if it sets a role, the
 // other connections use that role too.
 func New(db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) (*App, error) {
 	if err := errors.Join(cfg.Relay.Validate(), cfg.checkSubjects(handlers)); err != nil {
@@ -124,8 +124,8 @@ func New(db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) (*App, error) 
 	return newApp(db, cfg, handlers)
 }
 
-// Run is like [New] followed by [App.Run], except that it starts despite an invalid schedule or rule, which it logs, and
-// despite a handler that no message can reach.
+// Run is like [New] followed by [App.Run], except that it still starts if a schedule or rule is invalid, which it logs, or
+// if no message can reach one of the handlers.
 func Run(ctx context.Context, db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) error {
 	app, err := newApp(db, cfg, handlers)
 	if err != nil {
@@ -218,7 +218,7 @@ func (a *App) Run(ctx context.Context) (err error) {
 	})
 }
 
-// Ready returns nil while the App is processing messages, and otherwise the reason why it is not. It suits a readiness probe.
+// Ready returns nil while the App is processing messages, and otherwise the reason why it is not. Use it as a readiness probe.
 func (a *App) Ready(ctx context.Context) error {
 	if err := a.relay.Ready(ctx); err != nil {
 		return err

@@ -22,7 +22,7 @@ import (
 
 // DB is a *pgxpool.Pool, a *pgx.Conn or a pgx.Tx. For database/sql, pass jetbox.SQL(tx), where tx is a transaction of the
 // driver "pgx". With a transaction, nothing remains after the test has rolled it back, so tests can share a database. But
-// a setting that one handler changes with SET LOCAL then also applies to the following ones.
+// a setting that one handler changes with SET LOCAL then also applies to later handlers.
 //
 // The database user must be a superuser or the owner of the schema jetbox.
 type DB interface {

@@ -46,7 +46,7 @@ WHERE message_id NOT IN (SELECT e.id FROM jetbox.ends(ARRAY (SELECT message_id F
 	AND message_id NOT IN (SELECT a.message_id FROM jetbox.awaited a)
 ORDER BY run_at NULLS FIRST, m.id`
 
-// readPending returns the messages that have not ended for any of consumers. Nil means all consumers.
+// readPending returns the messages that none of the given consumers has finished. Nil means all consumers.
 func readPending(ctx context.Context, db DB, consumers []string) (rows []row, err error) {
 	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		rows, err = database.Collect[row](ctx, tx, "read the pending messages", pendingSQL, consumers)
@@ -122,8 +122,8 @@ func recordMerged(ctx context.Context, db DB, g group) error {
 	return nil
 }
 
-// releaseSQL moves a scheduled message to the outbox. Like "jetbox schedule run", it replaces an ID whose day the inbox does not
-// cover yet.
+// releaseSQL moves a scheduled message to the outbox. Like "jetbox schedule run", it replaces the ID if the inbox does not cover
+// the ID's date yet.
 const releaseSQL = `
 WITH due AS (DELETE FROM jetbox.scheduled WHERE message_id = $1 RETURNING *)
 INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type)

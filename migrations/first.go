@@ -59,7 +59,7 @@ func findOrigin(ctx context.Context, db database.DB) (origin, error) {
 var errNoRelease = fmt.Errorf("%w: no release of jetbox has made this schema, so nothing was changed. To keep what it holds, "+
 	"see docs/run.md, \"A schema of no release\"", ErrVersion)
 
-// Notice is what an operator should know before Up, because it does more than add to the schema, or installs it without roles.
+// Notice returns what an operator should know before Up, if Up will do more than add to the schema, or will install it without roles.
 // It is empty if there is nothing.
 func Notice(ctx context.Context, cfg *pgx.ConnConfig) (text string, err error) {
 	err = withConn(ctx, cfg, func(conn *pgx.Conn) error {

@@ -49,7 +49,7 @@ func own(db *pgx.ConnConfig) *pgx.ConnConfig {
 	return db
 }
 
-// Up applies what is missing and returns how many files that was. If none of the roles of jetbox exists and the user may not
+// Up applies the missing migrations and returns the number of files applied. If none of jetbox's roles exists and the user may not
 // create roles, Up installs the schema without them, and only its owner can use it.
 func Up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
 	db = own(db)
