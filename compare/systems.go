@@ -29,7 +29,7 @@ func (job) Kind() string { return "job" }
 // A system is a job queue under test.
 type system struct {
 	name string
-	// open prepares db, and returns a queue that calls handle from so many workers.
+	// open prepares db, and returns a queue that calls handle from the given number of workers.
 	open func(ctx context.Context, db *pgxpool.Pool, workers int, handle func(job)) (queue, error)
 	// doneSQL counts the jobs whose completion is committed.
 	doneSQL string

@@ -60,8 +60,8 @@ func (s *settings) examineSubscriptions(ctx context.Context) (found []doctor.Fin
 			continue
 		}
 		if err := s.checkSubscription(ctx, sub); err != nil {
-			found = append(found, mistake("subscription", fmt.Errorf("the subscription to stream %s cannot read it: %w", sub.Stream, err),
-				"correct the stream, or subscriptions in jetbox.yaml"))
+			found = append(found, mistake("subscription", fmt.Errorf("the subscription cannot read stream %s: %w", sub.Stream, err),
+				"correct the stream, or the subscriptions section of jetbox.yaml"))
 		}
 	}
 	return found

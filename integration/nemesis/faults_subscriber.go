@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// A mishap is a fault of a run with a subscriber. It takes about as long as it is told.
+// A mishap is a fault that is injected into a run with a subscriber. It lasts for about the given duration.
 type mishap func(ctx context.Context, lasts time.Duration) error
 
 // mishaps returns groups of faults. The groups strike independently of each other.

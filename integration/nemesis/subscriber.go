@@ -18,10 +18,10 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// services is a run with two databases. The relay of orders publishes events, and two processes jetbox up of billing subscribe to
+// services is a run with two databases. The relay of orders publishes events, and billing's two jetbox up processes subscribe to
 // them. Billing must end up with one effect for each event that orders has committed, in the order of its key.
 type services struct {
-	orders, billing *lab // only their Postgres and the way in which it moves
+	orders, billing *lab // only their Postgres and its failovers and restores are used
 	dir             string
 	nats            *server
 	daemons         []*daemon // of jetbox
@@ -60,7 +60,7 @@ SELECT (SELECT sum(steps) FROM unnest($1::int[]) steps), count(*),
 FROM b`
 )
 
-// runSubscriber is run for the option -subscriber.
+// runSubscriber performs one run with the option -subscriber.
 func runSubscriber(ctx context.Context, seed uint64, duration time.Duration, o options) (r result, err error) {
 	r = result{faults: map[string]int64{}, violations: map[string]int64{}}
 	if r.dir, err = os.MkdirTemp("", "jetbox-nemesis-"); err != nil {

@@ -39,7 +39,7 @@ func (n NATS) Dial(part string) func() (*nats.Conn, error) {
 	}
 }
 
-// Run calls do. With the embedded server, it follows the leader meanwhile.
+// Run calls do. With the embedded server, it follows the leader while do is running.
 func (n NATS) Run(ctx context.Context, do func(context.Context) error) error {
 	if n.Fleet == nil {
 		return do(ctx)

@@ -10,8 +10,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// Replay is a publisher's note in the metadata of its stream: from Sequence on, the stream gets all events again that were first
-// published after Since. A subscriber that is missing events continues there, if Since is early enough.
+// Replay is a publisher's note in the metadata of its stream: all events that were first published after Since are republished,
+// starting at Sequence. A subscriber that is missing events resumes from there, if Since is early enough.
 type Replay struct {
 	Generation int64     `json:"generation"` // of the publisher's ledger; it identifies the replay
 	Sequence   uint64    `json:"sequence"`

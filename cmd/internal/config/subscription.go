@@ -19,7 +19,7 @@ type Subscription struct {
 }
 
 func (s Subscription) check(wrong note) {
-	wrong(!streamName.MatchString(s.Stream), "stream %q: need 1 to 100 of letters, digits, dash and underscore", s.Stream)
+	wrong(!streamName.MatchString(s.Stream), "stream %q: need 1 to 100 letters, digits, dashes and underscores", s.Stream)
 	wrong(len(s.Subjects) == 0, "subjects: need at least one, such as orders.>")
 	for _, subject := range s.Subjects {
 		wrong(!streamSubject.MatchString(subject), "subjects: %q is not a subject such as orders.changed or orders.>", subject)
@@ -27,7 +27,7 @@ func (s Subscription) check(wrong note) {
 	_, err := s.Config()
 	wrong(err != nil, "start: %w", err)
 	wrong(s.NATS != "" && !databaseName.MatchString(s.NATS),
-		"nats: need a name of small letters, digits and dashes, not a URL: with nats: shared, the URL is in the variable SHARED_NATS_URL")
+		"nats: need a name made of lowercase letters, digits and dashes, not a URL. For example, nats: shared reads the URL from the variable SHARED_NATS_URL")
 }
 
 // Config returns the subscription for the relay, without its target stream and its server.

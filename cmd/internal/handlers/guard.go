@@ -26,7 +26,7 @@ func (g guard) transport() *http.Transport {
 		HTTP2:                  &http.HTTP2Config{SendPingTimeout: silence, PingTimeout: pingTimeout},
 		DisableCompression:     true, // so that maxResult bounds what is read
 		TLSHandshakeTimeout:    10 * time.Second,
-		MaxIdleConnsPerHost:    1024, // the worker's setting calls is the real limit
+		MaxIdleConnsPerHost:    1024, // the real limit is the setting worker.calls
 		IdleConnTimeout:        90 * time.Second,
 		MaxResponseHeaderBytes: 64 << 10,
 	}

@@ -101,7 +101,7 @@ func (f *findings) habits(info *jetstream.StreamInfo) {
 	f.note(c.Duplicates < 30*time.Second, Warning, "duplicate_window",
 		fmt.Sprintf("%s remembers message IDs for %s only: repeats reach the workers, whose inbox absorbs them", name, c.Duplicates), "write duplicate_window: 2m in jetbox.yaml")
 	f.note(c.Retention == jetstream.LimitsPolicy && c.MaxAge <= 0 && c.MaxBytes <= 0 && c.MaxMsgs <= 0, Warning, "stream_unlimited",
-		name+" keeps its messages forever, so it will fill the disk of NATS", "add max_age to the stream in jetbox.yaml, longer than any subscriber may be stopped, such as max_age: 30d")
+		name+" keeps its messages forever, so it will fill the disk of NATS", "set a max_age for the stream in jetbox.yaml that is longer than any subscriber's downtime, such as max_age: 30d")
 	since := streams.StandsIn(c)
 	f.note(!since.IsZero(), Error, "stream_files", fmt.Sprintf("%s has been in memory since %s, because NATS restarted without it", name, since.Format(time.DateTime+" MST")),
 		"if NATS has the wrong encryption key, restart it with the right one. If the server is new or has lost its disk, run: "+streams.RecreateCommand)

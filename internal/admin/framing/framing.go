@@ -1,8 +1,8 @@
 // Package framing decides whether an HTTP connection can stay open after a chunked request.
 //
 // A request with both Content-Length and Transfer-Encoding may end at a different place for a proxy than for this server, so the
-// connection must be closed after it (RFC 9112, section 6.1). net/http removes Content-Length from a chunked request, which leaves
-// a handler unable to tell. So the listener notes whether a connection has ever carried that header. Clients that only send chunks,
+// connection must be closed after it (RFC 9112, section 6.1). net/http removes Content-Length from a chunked request, so
+// a handler cannot detect this. The listener therefore records whether a connection has ever carried that header. Clients that only send chunks,
 // such as .NET's PostAsJsonAsync, keep their connection.
 package framing
 

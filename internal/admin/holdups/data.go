@@ -193,7 +193,7 @@ type SubjectStatus struct {
 	// Waiting messages have no turn yet; those AtWork have one. SubjectCap bounds both.
 	Waiting    int64         `json:"waiting"`
 	AtWork     int64         `json:"at_work"`
-	Unanswered int64         `json:"-"` // how many of those at work are waiting for an answer from outside
+	Unanswered int64         `json:"-"` // how many of the running messages are waiting for an answer from outside
 	LimitedFor time.Duration `json:"-"` // for so long a limit has held back a message that could go otherwise
 	MissedFor  time.Duration `json:"-"` // for so long a message of an ordered key is due that nothing holds back
 }

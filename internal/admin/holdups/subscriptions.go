@@ -44,7 +44,7 @@ func (f Facts) unconsumed() (list []Holdup) {
 		list = append(list, Holdup{
 			Level: Stopped, Check: RuleWithoutConsumer, Subject: u.Subject, What: "The rule for " + u.Pattern + " is blocking messages.",
 			Why:  "It publishes further messages only when earlier ones are in this database's inbox, but no worker of this database consumes " + u.Subject + ".",
-			Next: "Start such a worker. If the messages are for other services, move the rule to their jetbox.yaml, and use subscriptions there",
+			Next: "Start a worker for that subject. If the messages are for other services, move the rule to their jetbox.yaml, and use subscriptions there",
 		})
 	}
 	return list
