@@ -102,7 +102,7 @@ var (
 	})
 )
 
-// jetboxSystem runs package embedded with its defaults. A worker of HandleTx needs a connection, so at most 32 run concurrently.
+// jetboxSystem runs package embedded with its defaults. A handler in a transaction needs a connection, so at most 32 run concurrently.
 func jetboxSystem(name string, handler func(handle func(job)) inbox.Handler) system {
 	open := func(_ context.Context, db *pgxpool.Pool, workers int, handle func(job)) (queue, error) {
 		return queue{

@@ -149,9 +149,11 @@ func TestApp_ChangesOnlyTheSchedulesAndRulesOfItsOwnProgram(t *testing.T) {
 	stopShop = program("shop", "d")
 	stored("b d")
 
-	stopShop()
 	stopBilling()
-	program("renamed", "d", "e")()
+	stopRenamed := program("renamed", "d", "e") // a rolling deployment, in which shop is still running
+	stored("b d e")
+	stopRenamed()
+	stopShop()
 	program("renamed", "e")
 	stored("b e")
 }

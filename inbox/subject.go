@@ -10,29 +10,29 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/sqltx"
 )
 
-// On calls fn for each message whose subject matches, for effects outside the database. fn runs at least once for
-// each message, and many calls run at once. Send the message's IdempotencyKey along, so that the other service
-// recognises a second call. The inbox gets the result after fn has returned.
+// On returns a handler for effects outside the database, such as HTTP calls. fn is called at least once for each message whose
+// subject matches, and many calls run concurrently. Its result is recorded in the inbox after it has returned, so a crash can cause a
+// second call. Pass the message's IdempotencyKey to the other service, so that it can recognize that.
 func On[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, msg Message[T]) (R, error)) Handler {
 	return Handle(string(subject), fn)
 }
 
-// OnTx calls fn for each message whose subject matches. What fn writes through tx happens exactly once: tx also
-// records the message as processed, with R as its JSON result. The worker commits tx for many messages.
+// OnTx returns a handler for effects in the database. What fn writes through tx happens exactly once for each message whose subject
+// matches, because the same transaction records the message as processed, with R as its JSON result. The worker commits tx.
 //
-// If fn fails for a message, the transaction is rolled back, and fn is called again for all of its messages, now with
-// savepoints: only the one that failed gets another attempt. What fn does outside of tx may happen more than once.
+// Many messages share one transaction. If fn fails for one of them, the transaction is rolled back, and fn is called again for each of
+// them, this time with savepoints. Only the message that failed uses up an attempt. Anything that fn does outside tx can therefore
+// happen more than once.
 //
-// Each statement of fn waits for its answer from Postgres. Calls do not share these round trips, because a call that
-// waits for others may hold a lock that they need. OnBatch with a pgx.Batch has one round trip for many messages.
+// Each statement of fn takes a round trip to Postgres. [OnBatch] with a pgx.Batch needs only one round trip for many messages.
 //
-// T is decoded from JSON; a T of []byte or json.RawMessage gets the bytes.
+// The payload is decoded from JSON, unless T is []byte or json.RawMessage.
 func OnTx[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, tx pgx.Tx, msg Message[T]) (R, error)) Handler {
 	return HandleTx(string(subject), fn)
 }
 
-// OnBatch is OnTx for many messages in one call, to be written with one statement. fn returns one result for
-// each message, in their order. After an error it gets fewer messages at a time, in the end one by one.
+// OnBatch is like [OnTx], but passes many messages to each call, so that fn can write them with one statement. fn must return one
+// result per message, in the same order. After an error, fn is called with smaller batches until the failing message is found.
 func OnBatch[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, tx pgx.Tx, msgs []Message[T]) ([]R, error)) Handler {
 	return HandleBatch(string(subject), fn)
 }

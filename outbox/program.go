@@ -57,15 +57,18 @@ func (p program) args() pgx.NamedArgs {
 	return pgx.NamedArgs{"name": p.name, "streams": p.streams, "age": time.Since(p.started), "schedules": schedules, "rules": rules}
 }
 
-// runningSQL takes a lock that shows other relays that the program is running.
-const runningSQL = `SELECT pg_advisory_lock_shared(hashtext('jetbox.program'), hashtext($1))`
+// runningSQL takes a lock that shows other relays that the program is running. It does not wait, because any database user could
+// hold that lock.
+const runningSQL = `SELECT pg_try_advisory_lock_shared(hashtext('jetbox.program'), hashtext($1))`
 
-// claimSQL lists the program's schedules and rules. It takes them over from programs that are not running, because such a program
-// may have been renamed, and would otherwise keep them forever.
+// claimSQL lists the program's schedules and rules. It takes them, and those that it declared before, away from programs that
+// are not running. Such a program may be this one under an earlier name, and would otherwise keep them forever.
 const claimSQL = `
-WITH taken AS (
-	UPDATE jetbox.program SET
-		schedules = schedules - ARRAY (SELECT jsonb_object_keys(@schedules)), rules = rules - ARRAY (SELECT jsonb_object_keys(@rules))
+WITH own AS (
+	SELECT @schedules::jsonb AS schedules, @rules::jsonb AS rules UNION ALL SELECT schedules, rules FROM jetbox.program WHERE name = @name
+), taken AS (
+	UPDATE jetbox.program SET schedules = schedules - ARRAY (SELECT jsonb_object_keys(own.schedules) FROM own),
+		rules = rules - ARRAY (SELECT jsonb_object_keys(own.rules) FROM own)
 	WHERE CASE WHEN name <> @name THEN pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(name)) END
 )
 INSERT INTO jetbox.program AS p (name, schedules, rules, streams, started_at, leader)
@@ -84,14 +87,14 @@ WHERE own.name = $1`
 
 type conflict struct{ Program, Kind, Name string }
 
-// releasedSQL returns the other programs' definitions of the schedules and rules that this program no longer declares.
+// releasedSQL returns other running programs' definitions of the schedules and rules that this program no longer declares.
 const releasedSQL = `
 SELECT jsonb_agg(s.value) FILTER (WHERE s.kind = 'schedule'), jsonb_agg(s.value) FILTER (WHERE s.kind = 'rule')
 FROM jetbox.program own JOIN jetbox.program other ON other.name <> own.name, LATERAL (
 	SELECT 'schedule' AS kind, value FROM jsonb_each(other.schedules) WHERE own.schedules ? key AND NOT @schedules::jsonb ? key
 	UNION ALL
 	SELECT 'rule', value FROM jsonb_each(other.rules) WHERE own.rules ? key AND NOT @rules::jsonb ? key) s
-WHERE own.name = @name`
+WHERE own.name = @name AND NOT pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(other.name))`
 
 // claim records what the program declares. If it gives up a schedule or rule that another program also declares, that program's
 // definition is written next.

@@ -35,7 +35,7 @@ func (s *settings) writeRest(ctx context.Context) error {
 }
 
 // beginWriteSQL keeps a relay from removing a schedule or rule that another program is adding at the same moment.
-const beginWriteSQL = `SELECT pg_advisory_xact_lock(hashtext('jetbox.program')); SET LOCAL lock_timeout = '50ms'`
+const beginWriteSQL = `SET LOCAL lock_timeout = '2s'; SELECT pg_advisory_xact_lock(hashtext('jetbox.program')); SET LOCAL lock_timeout = '50ms'`
 
 // write puts a part of the configuration into the database. It does not wait for a transaction that changes the same
 // row. It returns an error only if the connection is lost.

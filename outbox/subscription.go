@@ -66,6 +66,7 @@ func (c RelayConfig) validateSubscriptions() error {
 		check(s.Stream != "" && len(s.Subjects) > 0, "it needs a stream and at least one subject")
 		check(!slices.ContainsFunc(c.Subscriptions[:n], func(o Subscription) bool { return o.Stream == s.Stream }),
 			"it is declared twice: list all subjects in one subscription")
+		check(!s.StartAt.After(time.Now()), "StartAt is in the future: use StartNow or an earlier time")
 		check(!s.StartNow || s.StartAt.IsZero(), "set either StartAt or StartNow")
 		check(s.Dial != nil || !c.OwnBroker,
 			"the embedded NATS server has only this database's streams: specify the publisher's server (Dial in Go, nats in jetbox.yaml), or set NATS_URL")

@@ -19,7 +19,7 @@ const callTakes = time.Millisecond
 // calls measures handlers that work outside of a transaction: a Go function, and an HTTP endpoint in this process.
 func (l *lab) calls(ctx context.Context, r *Report) error {
 	kinds := []*WorkerResult{
-		{Kind: "handle", name: "Handle, 1 ms per call", Messages: l.Messages / 5},
+		{Kind: "handle", name: "inbox.On, 1 ms per call", Messages: l.Messages / 5},
 		{Kind: "http", name: "http, 1 ms per call", Messages: l.Messages / 5},
 	}
 	err := l.compare(ctx, kinds, l.call)
