@@ -36,7 +36,7 @@ func (r WorkerResult) String() string {
 	if r.Keys > 0 {
 		yardstick = "without a rule"
 	} else if r.HandleRate > 0 {
-		yardstick = "Handle"
+		yardstick = "inbox.On"
 	}
 	return fmt.Sprintf("worker, %s: %s effects/s, %.2f × %s (%s/s); rounds %s; %s effects, %d doubled",
 		r.name, count(r.Rate), r.Ratio, yardstick, count(r.SingleRate+r.FreeRate+r.HandleRate), list(r.Ratios), count(float64(r.Effects)), r.Doubled)
