@@ -44,6 +44,7 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 			return err
 		}
 		next.Sequence = b.resumeAfter
+		next.GapAccepted = info.State.Msgs > 0 // more messages may expire before the first one is read
 		next.addCutoff(cutoff{Before: b.until, Generation: generation})
 		if !im.at.gapUntil.IsZero() {
 			log.LogAttrs(ctx, slog.LevelWarn, "the subscription skips the missing events, because an operator has accepted the gap")
@@ -69,7 +70,7 @@ func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err err
 	}
 	switch state := info.State; {
 	case next.CompleteUntil.IsZero(): // the beginning is whatever the stream has when reading starts
-		next.CompleteUntil, next.GapAccepted = info.Created, true
+		next.CompleteUntil, next.GapAccepted = info.Created, state.LastSeq > 0
 	case state.FirstSeq > 1 && next.CompleteUntil.Before(firstTime(info)) && !im.StartNow: // position 0 makes findBreak report the gap
 	default:
 		if next.Sequence, err = sequenceBefore(ctx, stream, next.CompleteUntil); err != nil {
