@@ -19,13 +19,13 @@ var errReplaced = errors.New("the stream was recreated a moment ago, and its pub
 
 // locate moves the position to where reading can continue without losing an event, or returns a *streams.Gap.
 func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
-	if err := im.noteSubjects(ctx); err != nil {
-		return err
-	}
 	if im.at.Incarnation == 0 {
 		if err := im.begin(ctx, stream); err != nil {
 			return err
 		}
+	}
+	if err := im.noteSubjects(ctx); err != nil {
+		return err
 	}
 	b, err := im.findBreak(ctx, stream)
 	if err != nil || b == nil {
@@ -61,7 +61,7 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 // begin sets the first position of a new subscription.
 func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err error) {
 	info, next := stream.CachedInfo(), im.at
-	next.Incarnation, next.CompleteUntil = streams.Incarnation(info).UnixNano(), im.StartAt
+	next.Incarnation, next.CompleteUntil, next.Subjects = streams.Incarnation(info).UnixNano(), im.StartAt, im.Subjects
 	if im.StartNow { // the stream may not have existed when the subscription was first declared
 		next.CompleteUntil = im.at.createdAt
 	}

@@ -75,7 +75,7 @@ func (im *Importer) noteSubjects(ctx context.Context) error {
 	if slices.Equal(next.Subjects, im.Subjects) {
 		return nil
 	}
-	if next.Incarnation != 0 && slices.ContainsFunc(im.Subjects, func(s string) bool { return !streams.AnyCovers(next.Subjects, s) }) {
+	if slices.ContainsFunc(im.Subjects, func(s string) bool { return !streams.AnyCovers(next.Subjects, s) }) {
 		next.addCutoff(cutoff{Before: next.CompleteUntil, Except: next.Subjects})
 	}
 	next.Subjects = im.Subjects
