@@ -94,6 +94,23 @@ func TestTurns_OfAnExpiredMessageIsOver(t *testing.T) {
 	}
 }
 
+// After a restore, an expired message can be queued again behind newer messages of its key.
+func TestTurns_AnExpiredMessageIsNotPrefetchedAsASuccessor(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true);
+		INSERT INTO jetbox.relay_stream (name, takes) VALUES ('JOBS', '');
+		INSERT INTO jetbox.relay_dropped (stream, seq) VALUES ('JOBS', 0)`)
+	head := wait(t, db, "jobs.a", "key", "due_at", "now()", "turn_at", "now()")
+	next := wait(t, db, "jobs.a", "key", "due_at", "now()")
+	expired := wait(t, db, "jobs.a", "key", "due_at", "now()")
+	must(t, db, `INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as)
+		VALUES ($1::uuid, '$relay', jetbox.inbox_day($1::uuid), 'jobs.a', 'expired')`, expired)
+	if got := ask[string](t, db, `SELECT string_agg(message_id::text, ' ') FROM jetbox.take_along(ARRAY[$1::uuid], ARRAY[true], 'JOBS', '', 100, 100)`, head); got != next {
+		t.Errorf("the successors are %s, want only %s", got, next)
+	}
+}
+
 // A transaction that was open for long has a lower ID than what was enqueued meanwhile.
 func TestTurns_WaitForALaterMessageOfTheKeyThatIsAtWork(t *testing.T) {
 	t.Parallel()

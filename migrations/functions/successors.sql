@@ -37,6 +37,7 @@ RETURNS TABLE (id bigint, head uuid, message_id uuid, subject text, key text, he
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
 	takes CONSTANT text := (SELECT s.takes FROM jetbox.relay_stream s WHERE s.name = stream);
+	may_expire CONSTANT boolean := EXISTS (SELECT FROM jetbox.relay_dropped); -- a stream has a max_age
 	bytes CONSTANT int := 8000000 / cardinality(ids) + 100000;
 BEGIN
 	RETURN QUERY WITH heads AS MATERIALIZED (
@@ -52,6 +53,8 @@ BEGIN
 	SELECT f.id, h.message_id, f.message_id, f.subject, f.key, f.headers::text, f.payload::text, f.payload_bytes, f.content_type
 	FROM heads h CROSS JOIN LATERAL (
 		SELECT w.*, bool_and(w.due_at <= now() AND w.turn_at IS NULL AND w.unique_key IS NULL AND NOT w.alone
+				AND CASE WHEN may_expire THEN NOT EXISTS (SELECT FROM jetbox.inbox i -- an expired message must not run after newer ones: see take_turns
+					WHERE i.message_id = w.message_id AND i.day = jetbox.inbox_day(w.message_id) AND i.ended_as = 'expired' OFFSET 0) ELSE true END
 				AND CASE w.subject WHEN h.subject THEN h.taken ELSE w.subject ~ takes AND w.subject ~ subjects END) OVER o
 			AND sum(coalesce(octet_length(w.payload::text), 0) + coalesce(octet_length(w.payload_bytes), 0)) OVER o < bytes AS fits
 		FROM (SELECT w.* FROM jetbox.waiting w WHERE h.ordered AND w.pattern = h.pattern AND w.line = h.line ORDER BY w.id LIMIT 1 + h.most) w

@@ -48,6 +48,7 @@ var places = map[string]string{
 	"pass_turn":                            "ordered key",
 	"progress":                             "stopped",
 	"sweep_payloads":                       "large payload",
+	"take_along":                           "ordered key",
 	"take_steps":                           "next step",
 	"take_turns":                           "ordered key",
 	"inbox/internal/running/running.go":    "stopped",
