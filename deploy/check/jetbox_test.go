@@ -13,10 +13,13 @@ import (
 	"testing"
 )
 
-// settings give the stream so little room that the relay must wait for the workers.
+// settings give the stream so little room that the relay must wait for the workers. The subscription has metrics although its
+// NATS server is unreachable.
 const settings = `
 streams:
   - {name: JOBS, subjects: [jobs.>], max_msgs: 3}
+subscriptions:
+  - {stream: ORDERS, subjects: [orders.>], nats: shared}
 `
 
 // startJetbox builds and runs jetbox up, and returns its address.
@@ -31,7 +34,7 @@ func startJetbox(t *testing.T) string {
 		t.Fatal(err)
 	}
 	up := exec.Command(binary, "up", "--config", file, "--data-dir", filepath.Join(dir, "data"), "--http-addr", "127.0.0.1:0")
-	up.Env = append(os.Environ(), "LOG_FORMAT=json")
+	up.Env = append(os.Environ(), "LOG_FORMAT=json", "SHARED_NATS_URL=nats://127.0.0.1:1")
 	log, err := up.StderrPipe()
 	if err != nil {
 		t.Fatal(err)

@@ -55,11 +55,10 @@ func (s Subscription) Rejected() { s.relay.Dead.Inc() }
 func (s Subscription) Stopped(gap bool, lag uint64, since time.Time) {
 	m := s.relay.subscriptions
 	m.lag.WithLabelValues(s.stream).Set(float64(lag))
-	if since.Unix() > 0 { // otherwise it has never found its stream
-		m.lagAge.WithLabelValues(s.stream).Set(max(0, time.Since(since).Seconds()))
-	}
+	m.lagAge.WithLabelValues(s.stream).Set(max(0, time.Since(since).Seconds()))
+	hasGap := m.hasGap.WithLabelValues(s.stream) // creates the gauge, and keeps an earlier gap during another problem
 	if gap {
-		m.hasGap.WithLabelValues(s.stream).Set(1)
+		hasGap.Set(1)
 	}
 }
 

@@ -1,6 +1,7 @@
 package subscription
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -115,6 +116,10 @@ func (im *Importer) saveProblem(ctx context.Context, problem error) error {
 	if gap, ok := errors.AsType[*streams.Gap](problem); ok {
 		until = &gap.Until
 	}
-	im.Metrics.Stopped(until != nil, im.at.Lag, im.at.CompleteUntil)
+	since := im.at.CompleteUntil
+	if im.at.Incarnation == 0 { // it has never found its stream
+		since = cmp.Or(im.at.createdAt, time.Now())
+	}
+	im.Metrics.Stopped(until != nil, im.at.Lag, since)
 	return database.Exec(ctx, im.Conn, "record the subscription's problem", problemSQL, im.Stream, deadletter.Text(problem.Error()), until, im.at.Lag)
 }
