@@ -58,8 +58,14 @@ CROSS JOIN (SELECT DISTINCT name FROM jetbox.consumer WHERE queue IS FALSE AND s
 WHERE NOT EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.name = d.name AND s.takes = d.takes)
 ON CONFLICT DO NOTHING`
 	// takeOverSQL is for messages that a consumer has in hand and another one gets now.
-	takeOverSQL    = `UPDATE jetbox.consumer SET took_over_at = now()`
-	nameStreamsSQL = `INSERT INTO jetbox.relay_stream (name, takes) SELECT * FROM unnest($1::text[], $2::text[])`
+	takeOverSQL = `UPDATE jetbox.consumer SET took_over_at = now()`
+	// nameStreamsSQL marks the work queues immediately. Workers may be running before NoteKind is called, and without the mark they
+	// would repeat messages that another consumer has finished.
+	nameStreamsSQL = `
+INSERT INTO jetbox.relay_stream (name, takes, queue)
+SELECT name, takes, nullif(name <> ALL (coalesce($3::text[], '{}')), false) FROM unnest($1::text[], $2::text[]) AS d (name, takes)`
+	// knownLogsSQL finds the streams that are known not to be work queues, whatever the default configuration assumes.
+	knownLogsSQL = `SELECT ARRAY (SELECT name FROM jetbox.relay_stream WHERE NOT queue)`
 )
 
 // Declare notes which subjects go to which stream. Epoch is that of the relay's lease.
@@ -78,12 +84,16 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 	if same {
 		return nil
 	}
+	var knownLogs []string
+	if err := tx.QueryRow(ctx, knownLogsSQL).Scan(&knownLogs); err != nil {
+		return fmt.Errorf("read the kinds of streams: %w", err)
+	}
 	return cmp.Or(
 		database.Exec(ctx, tx, "keep former streams", keepFormerSQL, names),
 		database.Exec(ctx, tx, "keep the positions of streams", keepPositionsSQL),
 		database.Exec(ctx, tx, "note which consumers are to come", expectSQL, logs, logTakes),
 		database.Exec(ctx, tx, "declare streams", declareSQL, names, epoch, takes),
-		database.Exec(ctx, tx, "name streams", nameStreamsSQL, names, takes),
+		database.Exec(ctx, tx, "name streams", nameStreamsSQL, names, takes, append(knownLogs, logs...)),
 		database.Exec(ctx, tx, "note that consumers get other messages", takeOverSQL),
 	)
 }

@@ -75,3 +75,18 @@ func TestNoteKind_KeepsConsumersOfEventsApartFromANewWorkQueue(t *testing.T) {
 		}
 	}
 }
+
+// A worker can receive messages between Declare and NoteKind, for example after a restore.
+func TestDeclare_KeepsAMessageFinishedForTheConsumerOfARenamedWorkQueue(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := testenv.Value[string](t, db, `INSERT INTO jetbox.inbox (message_id, consumer, day, subject)
+		SELECT id, 'old', jetbox.inbox_day(id), 'jobs.a' FROM gen_random_uuid() id RETURNING message_id::text`)
+	renamed := declared.New([]jetstream.StreamConfig{{Name: "RENAMED", Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}})
+	if err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error { return Declare(t.Context(), tx, renamed, 0) }); err != nil {
+		t.Fatal(err)
+	}
+	if !testenv.Value[bool](t, db, `SELECT EXISTS (SELECT FROM jetbox.ends(ARRAY[$1::uuid], '{new}'))`, id) {
+		t.Error("the new consumer would run a message that the old one has finished")
+	}
+}
