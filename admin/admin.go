@@ -106,11 +106,7 @@ func (h *Handler) start(ctx context.Context, db *pgxpool.Pool) error {
 		return err
 	}
 	options := slices.Concat([]nats.Option{nats.Timeout(time.Second), natsconn.LogTo(cfg.Logger)}, cfg.NATSOptions)
-	dial := func() (*nats.Conn, error) {
-		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-		defer cancel()
-		return locate.Dial(ctx, forPages, server, "jetbox operator", "_INBOX_operator", options...)
-	}
+	dial := locate.OperatorDialer(ctx, forPages, server, options...)
 	facts := &holdups.Watcher{DB: forPages, Dial: dial, Streams: cfg.Streams, Logger: cfg.Logger}
 	jobs, err := api.New(forAPI, api.Config{Consumers: cfg.Consumers, Facts: facts, HidePayloads: cfg.HidePayloads, Mounted: true, Logger: cfg.Logger})
 	if err != nil {

@@ -84,7 +84,7 @@ func (t *trial) handle(j job) {
 	t.mu.Lock()
 	t.latencies = append(t.latencies, latency)
 	t.mu.Unlock()
-	time.Sleep(time.Millisecond)
+	time.Sleep(time.Millisecond) // simulates a call to an external service
 }
 
 var padding = strings.Repeat("x", 256-len(`{"sent":1000000000000000000,"padding":""}`))

@@ -18,6 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
 // DB is a *pgxpool.Pool, a *pgx.Conn or a pgx.Tx. For database/sql, pass jetbox.SQL(tx), where tx is a transaction of the
@@ -106,7 +107,7 @@ func Run(t testing.TB, db DB, opts Options, handlers ...inbox.Handler) []Result 
 		t.Fatal("jetboxtest: Run needs at least one handler")
 	}
 	db = native(t, db)
-	ctx, consumers := t.Context(), []string{cmp.Or(opts.Worker.Consumer, "worker"), "$relay"}
+	ctx, consumers := t.Context(), []string{cmp.Or(opts.Worker.Consumer, "worker"), deadletter.Relay}
 	var results []Result
 	advanced := map[string]bool{} // the subjects whose scheduled messages have run
 	for len(results) < maxMessages {

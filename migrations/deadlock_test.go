@@ -30,6 +30,7 @@ func TestUp_DoesNotDeadlockWithAWorkerOfTheLatestRelease(t *testing.T) {
 		_, err := migrations.Up(ctx, db)
 		migrated <- err
 	}()
+	// Postgres does not announce lock waits, so the test polls for them.
 	for waits := false; !waits && len(migrated) == 0; time.Sleep(time.Millisecond) {
 		const waitsSQL = `SELECT EXISTS (SELECT FROM pg_locks WHERE relation = 'jetbox.waiting'::regclass AND NOT granted
 			AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))`

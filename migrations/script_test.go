@@ -35,7 +35,7 @@ func script(t *testing.T, opts migrations.ScriptOptions) string {
 func client(t *testing.T, db *pgx.ConnConfig, stdin, program string, args ...string) (string, error) {
 	t.Helper()
 	if _, err := exec.LookPath(program); err != nil {
-		t.Skipf("needs %s", program)
+		t.Skipf("the PostgreSQL client program %s is not installed", program)
 	}
 	cmd := exec.CommandContext(t.Context(), program, args...)
 	cmd.Env = append(os.Environ(), "PGHOST="+db.Host, fmt.Sprint("PGPORT=", db.Port), "PGUSER="+db.User, "PGPASSWORD="+db.Password, "PGDATABASE="+db.Database)

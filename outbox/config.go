@@ -36,10 +36,10 @@ type RelayConfig struct {
 	// Program is the name of the program that owns Repeat and Subjects. Different programs that share a database need different
 	// names, and the same Streams and Subscriptions. Empty means "worker".
 	Program string
-	// Repeat lists the program's schedules. They replace those that it declared before. Schedules of other programs and of
+	// Repeat lists the program's schedules, and replaces the program's previous list. Schedules of other programs and of
 	// jetbox.every are not affected.
 	Repeat []Repeat
-	// Subjects lists the program's rules. They replace those that it declared before. Other rules in jetbox.subject are not affected.
+	// Subjects lists the program's rules, and replaces the program's previous list. Other rules in jetbox.subject are not affected.
 	// Subject is another name of [Rule].
 	Subjects []Subject
 	// Subscriptions import the events of other services. Only the leader runs them.

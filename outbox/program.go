@@ -15,7 +15,7 @@ import (
 )
 
 // Several programs may share a database, and only one relay is the leader. Each program lists its schedules and rules in
-// jetbox.program, and a relay removes only those that no program lists. A relay stores its program's configuration when it becomes
+// jetbox.program, and a relay removes a schedule or rule only if no program lists it. A relay stores its program's configuration when it becomes
 // the leader, and also as a standby if the leader belongs to another program.
 
 // program is the part of a relay's configuration that is stored in the database.
@@ -61,7 +61,7 @@ func (p program) args() pgx.NamedArgs {
 // hold that lock.
 const runningSQL = `SELECT pg_try_advisory_lock_shared(hashtext('jetbox.program'), hashtext($1))`
 
-// claimSQL lists the program's schedules and rules. It takes them, and those that it declared before, away from programs that
+// claimSQL lists the program's schedules and rules. It removes the entries of this list and of the previous list from programs that
 // are not running. Such a program may be this one under an earlier name, and would otherwise keep them forever.
 const claimSQL = `
 WITH own AS (

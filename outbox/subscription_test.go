@@ -45,6 +45,17 @@ func newServices(t *testing.T) *services {
 	return s
 }
 
+// afterTwoEvents starts both services, and waits until the subscriber has imported the events 1 and 2.
+func afterTwoEvents(t *testing.T) (s *services, stopBilling func()) {
+	t.Helper()
+	s = newServices(t)
+	s.startOrders()
+	stopBilling = s.startBilling()
+	s.emit(2)
+	s.awaitImported("1 2")
+	return s, stopBilling
+}
+
 func (s *services) run(db *pgxpool.Pool, cfg outbox.RelayConfig) (*outbox.Relay, func()) {
 	s.t.Helper()
 	relay, err := outbox.NewRelay(db.Config().ConnConfig, func() (*nats.Conn, error) { return nats.Connect(s.url) }, cfg)
@@ -158,7 +169,7 @@ func (s *services) awaitReading() {
 
 // nextMillisecond returns a time that is later than that of every existing message ID.
 func (s *services) nextMillisecond() time.Time {
-	time.Sleep(2 * time.Millisecond)
+	time.Sleep(2 * time.Millisecond) // the time in an ID has a resolution of one millisecond
 	return time.Now()
 }
 
@@ -226,11 +237,7 @@ func TestSubscription_StartsWhereItIsConfiguredTo(t *testing.T) {
 
 func TestSubscription_ContinuesWithTheReplayAfterNATSHasLostTheStream(t *testing.T) {
 	t.Parallel()
-	s := newServices(t)
-	s.startOrders()
-	stop := s.startBilling()
-	s.emit(2)
-	s.awaitImported("1 2")
+	s, stop := afterTwoEvents(t)
 	stop()
 	s.emit(2)
 	s.must(s.js.DeleteStream(t.Context(), "ORDERS"))
@@ -253,11 +260,7 @@ func TestSubscription_StopsAtAGapUntilItIsAccepted(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newServices(t)
-			s.startOrders()
-			stop := s.startBilling()
-			s.emit(2)
-			s.awaitImported("1 2")
+			s, stop := afterTwoEvents(t)
 			if err := s.acceptGap(); !errors.Is(err, outbox.ErrNoGap) {
 				t.Errorf("AcceptGap without a gap = %v", err)
 			}
@@ -279,11 +282,7 @@ func TestSubscription_StopsAtAGapUntilItIsAccepted(t *testing.T) {
 
 func TestSubscription_FillsAGapInOrderFromThePublishersReplay(t *testing.T) {
 	t.Parallel()
-	s := newServices(t)
-	s.startOrders()
-	stop := s.startBilling()
-	s.emit(2)
-	s.awaitImported("1 2")
+	s, stop := afterTwoEvents(t)
 	stop()
 	s.emit(2)
 	s.must(s.stream("ORDERS").Purge(t.Context()))

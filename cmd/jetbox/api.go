@@ -106,11 +106,7 @@ func (s *settings) dialOperator(db *pgxpool.Pool) func() (*nats.Conn, error) {
 	if s.fleet != nil {
 		return s.dial("operator", timeout)
 	}
-	return func() (*nats.Conn, error) {
-		ctx, cancel := context.WithTimeout(context.Background(), locateTimeout)
-		defer cancel()
-		return locate.Dial(ctx, db, s.nats, "jetbox operator", "_INBOX_operator", timeout, natsconn.LogTo(s.log))
-	}
+	return locate.OperatorDialer(context.Background(), db, s.nats, timeout, natsconn.LogTo(s.log))
 }
 
 func (d *apiServer) Run(ctx context.Context) error {

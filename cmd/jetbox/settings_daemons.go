@@ -11,7 +11,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -110,9 +109,6 @@ func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Wo
 	return inbox.NewWorker(pool, s.dialFor(db.ConnConfig, "worker"), cfg, s.handlers...)
 }
 
-// locateTimeout is the timeout for asking Postgres which NATS server a daemon should use.
-const locateTimeout = 10 * time.Second
-
 // dialFor returns the dial function for the relay or the worker of db. The function refuses to use the default address
 // while db is served by jetbox up: a worker would wait for messages on the wrong server, and a relay would publish
 // where no worker is listening.
@@ -122,7 +118,7 @@ func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, 
 		return dial
 	}
 	return func() (*nats.Conn, error) {
-		ctx, cancel := context.WithTimeout(context.Background(), locateTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), locate.Timeout)
 		defer cancel()
 		conn, err := database.Open(ctx, db)
 		if err != nil {

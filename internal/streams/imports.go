@@ -13,7 +13,7 @@ import (
 
 func aliasPrefix(stream string) string { return "jetbox.imported." + stream + "." }
 
-// Importing returns c with aliases for the given subjects, except those that it already carries.
+// Importing returns c with an alias added for each of the given subjects that the stream does not already carry.
 func Importing(c jetstream.StreamConfig, subjects []string) jetstream.StreamConfig {
 	prefix := aliasPrefix(c.Name)
 	for _, s := range subjects {

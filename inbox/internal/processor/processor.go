@@ -40,7 +40,7 @@ type Processor struct {
 
 	// BeforeBatch is called before each batch. An error is treated as an outage of Postgres.
 	BeforeBatch func(context.Context) error
-	// AfterFailure is called for each delivery that has failed or was deferred, after the COMMIT. It may be nil.
+	// AfterFailure is called for each delivery that has failed or was deferred, after the COMMIT.
 	AfterFailure func(context.Context, *delivery.Delivery)
 }
 

@@ -199,8 +199,6 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 		p.Broker.Terminate(ctx, d, d.Outcome.Kind.Label(), reason)
 	}
 	for _, d := range s.failed {
-		if p.AfterFailure != nil {
-			p.AfterFailure(ctx, d)
-		}
+		p.AfterFailure(ctx, d)
 	}
 }

@@ -134,14 +134,13 @@ var workerName = sync.OnceValue(func() string {
 // connectAs opens a connection as the pool does, and not in it.
 func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 	cfg := pool.Config()
-	if cfg.BeforeConnect != nil {
-		if err := cfg.BeforeConnect(ctx, cfg.ConnConfig); err != nil {
-			return nil, err
-		}
+	conn, err := database.BeforeConnect(cfg.BeforeConnect).Apply(ctx, cfg.ConnConfig)
+	if err != nil {
+		return nil, err
 	}
-	database.OwnDriver(cfg.ConnConfig)
-	database.OwnSessions(&cfg.ConnConfig.Config)
-	return pgx.ConnectConfig(ctx, cfg.ConnConfig)
+	database.OwnDriver(conn)
+	database.OwnSessions(&conn.Config)
+	return pgx.ConnectConfig(ctx, conn)
 }
 
 // write brings the rows up to date with long, and ends the calls whose message was cancelled.

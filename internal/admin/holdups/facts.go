@@ -23,7 +23,7 @@ import (
 type Facts struct {
 	At            time.Time // by the database's clock
 	Outbox        outbox.Status
-	Retrying      int64 // messages that will be tried again
+	Retrying      int64 // messages that will be retried
 	MoreRetrying  bool  // there are more than were counted
 	Dead          int64 // dead letters; above DeadCap there are more than were counted
 	Failing       []Failing
@@ -35,7 +35,7 @@ type Facts struct {
 	Subscriptions []outbox.SubscriptionStatus
 	Unconsumed    []Unconsumed
 	Died          []deadletter.Group // letters of the last day
-	Busy          []string           // consumers with messages that are at work, or that have failed a moment ago
+	Busy          []string           // consumers with messages that are running or have just failed
 	Pauses        []Pause
 	Daemons       []daemon.Alive
 	Minutes       []Minute // of the last hour, oldest first

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -40,6 +41,18 @@ func IsEmbedded(ctx context.Context, db database.DB) (embedded bool, err error) 
 		return false, fmt.Errorf("ask Postgres which NATS server to use: %w", err)
 	}
 	return embedded, nil
+}
+
+// Timeout is the timeout for asking Postgres which NATS server to use.
+const Timeout = 10 * time.Second
+
+// OperatorDialer returns the dial function of the dashboard and the HTTP API. It calls [Dial] with [Timeout].
+func OperatorDialer(ctx context.Context, db database.DB, cfg natsconn.Config, more ...nats.Option) func() (*nats.Conn, error) {
+	return func() (*nats.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, Timeout)
+		defer cancel()
+		return Dial(ctx, db, cfg, "jetbox operator", "_INBOX_operator", more...)
+	}
 }
 
 // Dial connects to the NATS server that has the streams of db. A connection to an embedded server is closed when it is

@@ -36,7 +36,8 @@ type Subscription struct {
 // Subscription returns the instruments of the subscription to stream.
 func (m *Relay) Subscription(stream string) Subscription { return Subscription{m, stream} }
 
-// Imported counts events, and notes that lag messages follow the one that was stored at the given time.
+// Imported adds events to the counter and updates the gauges. lag is the number of unread messages, and stored is the time at which
+// NATS stored the last message that was read.
 func (s Subscription) Imported(events int, lag uint64, stored *time.Time) {
 	m, age := s.relay.subscriptions, 0.0
 	if lag > 0 && stored != nil {

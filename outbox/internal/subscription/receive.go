@@ -66,7 +66,7 @@ func forward(ctx context.Context, messages jetstream.MessagesContext, out chan<-
 			return fmt.Errorf("receive messages: %w", err)
 		}
 		for bytes >= batchBytes && len(out) > 0 && ctx.Err() == nil {
-			time.Sleep(time.Millisecond)
+			time.Sleep(time.Millisecond) // a channel cannot signal that it has become empty
 		}
 		if len(out) == 0 {
 			bytes = 0

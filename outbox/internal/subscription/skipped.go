@@ -25,7 +25,7 @@ import (
 type cutoff struct {
 	Before time.Time `json:"before"`
 	// Generation is the publisher's generation when a gap was accepted. The events of this generation are not excluded, because
-	// they include those that a partial replay has saved from the gap.
+	// a partial replay may have recovered some of them from the gap.
 	Generation int64 `json:"generation,omitempty"`
 	// Except are the subjects that the subscription had before others were added.
 	Except []string `json:"except,omitempty"`

@@ -1,0 +1,71 @@
+package outbox
+
+import (
+	"context"
+	"log/slog"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wait"
+	"github.com/jetboxhq/jetbox/outbox/internal/lease"
+)
+
+// acquire waits for the lease. A relay with a server of its own leaves the election as soon as that server stops, because
+// it could not publish if it won.
+func (l *leader) acquire(ctx context.Context) error {
+	g, waiting := errgroup.WithContext(ctx)
+	watching, done := context.WithCancel(waiting)
+	g.Go(func() error {
+		defer done()
+		return l.lease.Acquire(waiting, func(o lease.Obstacle) { l.standBy(waiting, o) })
+	})
+	if l.cfg.OwnBroker {
+		g.Go(func() error { return l.watch(watching) })
+	}
+	return g.Wait()
+}
+
+// standBy measures the lag only in a pause: else the relay that leads does that.
+func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
+	if o.Leader != l.sharedWith {
+		done, err := (&settings{program: l.program, conn: l.lease.Conn, log: l.cfg.Logger}).writeAsStandby(ctx, o.Leader)
+		if done {
+			l.sharedWith = o.Leader
+		} else if err != nil && ctx.Err() == nil {
+			l.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "could not store the schedules and rules, will retry", slog.Any("error", err))
+		}
+	}
+	if !o.Paused && !l.tried {
+		l.tryStreams(ctx)
+	}
+	if o.Paused || l.tried {
+		l.health.recoverAll() // a relay that waits is healthy
+	}
+	l.m.MeasureLag(ctx, l.lease.Conn, o.Paused)
+	l.m.Waiting.Reset()
+	l.m.Waiting.WithLabelValues("").Set(0)
+	if o.Paused && !l.paused {
+		l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay is paused", slog.String("owner", l.cfg.Owner))
+	}
+	l.paused = o.Paused
+}
+
+// tryStreams keeps the relay from being ready until NATS has taken the settings of the streams: a deployment would remove the
+// relay that leads now, and this one could not replace it.
+func (l *leader) tryStreams(ctx context.Context) {
+	limited, cancel := context.WithTimeout(ctx, l.cfg.Lease)
+	defer cancel()
+	var err error
+	if !l.cfg.VerifyStreams {
+		err = streams.Try(limited, l.js, l.cfg.Streams)
+	}
+	if l.tried = err == nil; l.tried || ctx.Err() != nil {
+		return
+	}
+	if before := l.health.err(); !wait.Alike(before, err) {
+		l.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "relay cannot replace the one that leads, and is not ready", slog.Any("error", err))
+	}
+	l.health.recoverAll()
+	l.health.fail("", err)
+}
