@@ -280,6 +280,23 @@ func TestSubscription_StopsAtAGapUntilItIsAccepted(t *testing.T) {
 	}
 }
 
+func TestSubscription_ReportsAGapAfterThePublisherHasDeclaredAnotherStream(t *testing.T) {
+	t.Parallel()
+	s := newServices(t)
+	stopOrders, stopBilling := s.startOrders(), s.startBilling()
+	s.emit(2)
+	s.awaitImported("1 2")
+	stopBilling()
+	s.emit(1)
+	stopOrders()
+	testenv.Exec(t, s.orders, `TRUNCATE jetbox.outbox; UPDATE jetbox.relay_stream SET truncated_until = now()`)
+	s.must(s.js.DeleteStream(t.Context(), "ORDERS"))
+	s.run(s.orders, outbox.RelayConfig{Streams: []jetstream.StreamConfig{ordersStream, {Name: "MAIL", Subjects: []string{"mail.>"}}}})
+	s.emit(1)
+	s.startBilling()
+	s.awaitGap("1 2")
+}
+
 func TestSubscription_FillsAGapInOrderFromThePublishersReplay(t *testing.T) {
 	t.Parallel()
 	s, stop := afterTwoEvents(t)

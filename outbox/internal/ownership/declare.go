@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
@@ -62,10 +63,11 @@ ON CONFLICT DO NOTHING`
 	// nameStreamsSQL marks the work queues immediately. Workers may be running before NoteKind is called, and without the mark they
 	// would repeat messages that another consumer has finished.
 	nameStreamsSQL = `
-INSERT INTO jetbox.relay_stream (name, takes, queue)
-SELECT name, takes, nullif(name <> ALL (coalesce($3::text[], '{}')), false) FROM unnest($1::text[], $2::text[]) AS d (name, takes)`
-	// knownLogsSQL finds the streams that are known not to be work queues, whatever the default configuration assumes.
-	knownLogsSQL = `SELECT ARRAY (SELECT name FROM jetbox.relay_stream WHERE NOT queue)`
+INSERT INTO jetbox.relay_stream (name, takes, queue, truncated_until)
+SELECT name, takes, nullif(name <> ALL (coalesce($3::text[], '{}')), false), $4 FROM unnest($1::text[], $2::text[]) AS d (name, takes)`
+	// carryOverSQL reads what must survive a new declaration: the streams that are known not to be work queues, and the time up to
+	// which the outbox has been truncated. Subjects can move between streams, so the latest such time applies to all of them.
+	carryOverSQL = `SELECT array_agg(name) FILTER (WHERE NOT queue), coalesce(max(truncated_until), 'epoch') FROM jetbox.relay_stream`
 )
 
 // Declare notes which subjects go to which stream. Epoch is that of the relay's lease.
@@ -85,15 +87,16 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 		return nil
 	}
 	var knownLogs []string
-	if err := tx.QueryRow(ctx, knownLogsSQL).Scan(&knownLogs); err != nil {
-		return fmt.Errorf("read the kinds of streams: %w", err)
+	var truncatedUntil time.Time
+	if err := tx.QueryRow(ctx, carryOverSQL).Scan(&knownLogs, &truncatedUntil); err != nil {
+		return fmt.Errorf("read the state of the declared streams: %w", err)
 	}
 	return cmp.Or(
 		database.Exec(ctx, tx, "keep former streams", keepFormerSQL, names),
 		database.Exec(ctx, tx, "keep the positions of streams", keepPositionsSQL),
 		database.Exec(ctx, tx, "note which consumers are to come", expectSQL, logs, logTakes),
 		database.Exec(ctx, tx, "declare streams", declareSQL, names, epoch, takes),
-		database.Exec(ctx, tx, "name streams", nameStreamsSQL, names, takes, append(knownLogs, logs...)),
+		database.Exec(ctx, tx, "name streams", nameStreamsSQL, names, takes, append(knownLogs, logs...), truncatedUntil),
 		database.Exec(ctx, tx, "note that consumers get other messages", takeOverSQL),
 	)
 }
