@@ -1,10 +1,10 @@
 // Package embedded runs all of jetbox inside an application: the relay, the worker, and the NATS server between them.
-// The application needs its Postgres and nothing else.
+// The application needs only its Postgres database.
 //
-// Start it in one process or in ten that share the database. One of them leads, the workers of all work, and any of them
-// may be killed: Postgres has every message and every effect, so the NATS server may be lost with its process. That
-// holds for work queues that are fed by the outbox and read by these workers. A stream that keeps its messages for other
-// readers, or gets some from other writers, needs an external NATS: set Config.NATSURL.
+// Any number of processes can share the database. One process is elected leader and runs the relay. Every process runs
+// a worker, and any of them can be killed safely: Postgres stores every message and every effect, so losing the NATS
+// server loses no data. This guarantee covers work queues that are fed by the outbox and read by these workers. A
+// stream that other programs read or write needs an external NATS: set Config.NATSURL.
 package embedded
 
 import (
@@ -42,8 +42,8 @@ type Config struct {
 	// cannot be written, this process cannot be the leader. Empty means the directory jetbox-data.
 	Dir string
 	// Advertise is the host and port at which other machines reach the NATS server of this process, such as
-	// 10.0.0.5:4222. The connections are encrypted. Empty means that all processes are on one machine, and the server
-	// listens only on the loopback, at a port that is free.
+	// 10.0.0.5:4222. The connections are encrypted. If it is empty, all processes must run on one machine, and the
+	// server listens on a free port of the loopback interface.
 	Advertise string
 	// NATSURL is the address of an external NATS, or several addresses separated by commas. If it is set, no NATS server is
 	// embedded, and Dir and Advertise are ignored.
@@ -66,13 +66,13 @@ func (c Config) withDefaults() Config {
 	c.Worker.Logger = cmp.Or(c.Worker.Logger, c.Logger)
 	c.Relay.Program = cmp.Or(c.Relay.Program, c.Worker.Consumer)
 	if c.Relay.Owner == "" {
-		host, _ := os.Hostname() // only a label: the random part makes it unique
+		host, _ := os.Hostname() // the host name is only a label; the random suffix makes the owner unique
 		c.Relay.Owner = fmt.Sprintf("%s/%d/%s", host, os.Getpid(), rand.Text()[:6])
 	}
 	return c
 }
 
-// checkSubjects reports the handlers that no message can reach.
+// checkSubjects returns an error for each handler whose subject the worker's stream does not accept.
 func (c Config) checkSubjects(handlers []inbox.Handler) error {
 	declared := c.Relay.Streams
 	if len(declared) == 0 {
@@ -102,7 +102,7 @@ func (c Config) checkSubjects(handlers []inbox.Handler) error {
 
 // App is the relay, the worker and the NATS server of one process.
 type App struct {
-	db      *pgxpool.Config // the application's
+	db      *pgxpool.Config // the configuration of the application's pool
 	role    string          // the role that the application's AfterConnect hook switches to; set before anything connects
 	pool    *pgxpool.Pool
 	nats    node.NATS

@@ -39,7 +39,7 @@ func Claim(ctx context.Context, tx pgx.Tx, msg jetstream.Msg) (claimed bool, err
 		err = tx.QueryRow(ctx, claimSQL, consumer, id, msg.Subject(), turn).Scan(&claimed)
 	}
 	if err != nil {
-		return false, fmt.Errorf("inbox: claim: %w", err)
+		return false, fmt.Errorf("inbox: claim the message: %w", err)
 	}
 	return claimed, nil
 }
@@ -69,7 +69,7 @@ func Fail(ctx context.Context, db database.DB, msg jetstream.Msg, cause error) e
 	}
 	if e, busy := errors.AsType[*verdict.BusyError](cause); busy {
 		if err := msg.NakWithDelay(cmp.Or(e.After, verdict.FirstPause)); err != nil {
-			return fmt.Errorf("inbox: fail: tell the broker: %w", err)
+			return fmt.Errorf("inbox: fail: send the acknowledgement to NATS: %w", err)
 		}
 		return nil
 	}
@@ -96,7 +96,7 @@ func Fail(ctx context.Context, db database.DB, msg jetstream.Msg, cause error) e
 		err = msg.NakWithDelay(time.Duration(*retry) * time.Millisecond)
 	}
 	if err != nil {
-		return fmt.Errorf("inbox: fail: tell the broker: %w", err)
+		return fmt.Errorf("inbox: fail: send the acknowledgement to NATS: %w", err)
 	}
 	return nil
 }
@@ -135,7 +135,7 @@ const oldestSQL = `SELECT min(w) FROM jetbox.inbox_weeks() AS w`
 func Oldest(ctx context.Context, db database.DB) (uuid.UUID, error) {
 	var week *time.Time
 	if err := db.QueryRow(ctx, oldestSQL).Scan(&week); err != nil {
-		return uuid.Nil, fmt.Errorf("inbox: look for the oldest week: %w", err)
+		return uuid.Nil, fmt.Errorf("inbox: find the oldest partition: %w", err)
 	}
 	if week == nil {
 		return uuid.Nil, nil
@@ -152,7 +152,7 @@ SELECT DISTINCT $1::uuid, consumer, $2::date, $3::text FROM unnest($4::text[]) A
 // Cancel makes consumers skip a message, as part of tx. What a handler has done outside of Postgres stays.
 func Cancel(ctx context.Context, tx pgx.Tx, id uuid.UUID, subject string, consumers ...string) error {
 	if len(consumers) == 0 {
-		return errors.New("inbox: cancel: name at least one consumer")
+		return errors.New("inbox: cancel: at least one consumer is required")
 	}
 	if _, err := tx.Exec(ctx, cancelSQL, pgtype.UUID{Bytes: id, Valid: true}, delivery.DayOf(id), subject, consumers); err != nil {
 		return fmt.Errorf("inbox: cancel: %w", store.Explain(err))

@@ -157,7 +157,7 @@ func TestClaim_RefusesAMessageThatTheInboxCannotKnow(t *testing.T) {
 	db := testenv.Database(t)
 	for id, want := range map[string]string{
 		"":                                     "has no ID",
-		"01890a5d-ac96-774b-bcce-b302099a8057": "of 2023-06-30: the inbox does not go back so far",
+		"01890a5d-ac96-774b-bcce-b302099a8057": "dated 2023-06-30, which is outside the range that the inbox covers",
 	} {
 		_, err := begin(t, db).Exec(t.Context(), claimSQL, id)
 		if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != "22023" || !strings.Contains(e.Message, want) {

@@ -131,7 +131,7 @@ func (c WorkerConfig) validate(handlers []Handler) error {
 	}
 	name := func(field, v string) {
 		check(!strings.ContainsAny(v, " \t\r\n.*>/\\") && !strings.HasPrefix(v, "$"),
-			"%s %q: no spaces, dots, wildcards, slashes or leading $", field, v)
+			"%s %q is invalid: it must not contain spaces, dots, wildcards or slashes, or start with $", field, v)
 	}
 	name("Stream", c.Stream)
 	name("Consumer", c.Consumer)
@@ -141,24 +141,24 @@ func (c WorkerConfig) validate(handlers []Handler) error {
 	check(c.MaxAttempts > 0, "MaxAttempts %d is negative", c.MaxAttempts)
 	check(c.RetryDelay > 0, "RetryDelay %v is negative", c.RetryDelay)
 	check(c.AckWait >= 100*time.Millisecond, "AckWait %v is less than 100ms", c.AckWait)
-	check(c.HandlerTimeout > 0 && c.HandlerTimeout <= day, "HandlerTimeout %v is not between 0 and a day", c.HandlerTimeout)
+	check(c.HandlerTimeout > 0 && c.HandlerTimeout <= day, "HandlerTimeout %v is not between 0 and 24h", c.HandlerTimeout)
 	check(c.DrainTimeout > 0, "DrainTimeout %v is negative", c.DrainTimeout)
-	check(c.Retention >= day, "Retention %v is less than a day", c.Retention)
-	check(len(handlers) > 0, "no handlers")
+	check(c.Retention >= day, "Retention %v is less than 24h", c.Retention)
+	check(len(handlers) > 0, "at least one handler is required")
 	check(!slices.ContainsFunc(c.Middleware, func(m Middleware) bool { return m == nil }), "Middleware contains nil")
-	const want = "want tokens without spaces between dots, such as jobs.email, jobs.* or jobs.>"
+	const want = "a subject must consist of dot-separated tokens without spaces, such as jobs.email, jobs.* or jobs.>"
 	seen := map[string]bool{}
 	for _, handler := range handlers {
 		h := handler.spec
 		check(isSubject(h.Subject), "handler for %q: %s", h.Subject, want)
-		check(!seen[h.Subject], "two handlers for subject %s", h.Subject)
+		check(!seen[h.Subject], "subject %s has more than one handler", h.Subject)
 		seen[h.Subject] = true
 		check(h.Limits.MaxAttempts >= 0, "handler for %s: MaxAttempts %d is negative", h.Subject, h.Limits.MaxAttempts)
 		check(h.Limits.GiveUpAfter >= 0 && h.Limits.GiveUpAfter <= c.Retention,
 			"handler for %s: GiveUpAfter %v is not between 0 and %v, which is how long the inbox remembers a message (Retention)", h.Subject, h.Limits.GiveUpAfter, c.Retention)
-		check(h.Limits.Timeout >= 0 && h.Limits.Timeout <= day, "handler for %s: Timeout %v is not between 0 and a day", h.Subject, h.Limits.Timeout)
+		check(h.Limits.Timeout >= 0 && h.Limits.Timeout <= day, "handler for %s: Timeout %v is not between 0 and 24h", h.Subject, h.Limits.Timeout)
 		check(h.Limits.AnswerWithin >= 0 && h.Limits.AnswerWithin <= c.Retention/2,
-			"handler for %s: AnswerWithin %v is not between 0 and %v, half of Retention", h.Subject, h.Limits.AnswerWithin, c.Retention/2)
+			"handler for %s: AnswerWithin %v is not between 0 and %v, which is half of Retention", h.Subject, h.Limits.AnswerWithin, c.Retention/2)
 	}
 	for _, s := range c.FilterSubjects {
 		check(seen[s] || isSubject(s), "subject %q: %s", s, want)

@@ -151,7 +151,7 @@ func TestSQLFunction_IsolatesAResultThatIsTooLarge(t *testing.T) {
 	})
 	e.start(e.config(), inbox.SQLFunction(e.subject("n"), "public.handle"))
 	e.eventuallySettled()
-	contains(t, "reason", e.letter(big).Reason, "result of 1000002 bytes is larger than")
+	contains(t, "reason", e.letter(big).Reason, "result has 1000002 bytes, which exceeds the limit of")
 	e.wantEffects(199)
 	e.wantCount(199, "rows in the inbox", `SELECT count(*) FROM jetbox.inbox`)
 }

@@ -82,5 +82,5 @@ func TestKeepCursor_FailsTheAttemptThatKeepsTooMuch(t *testing.T) {
 		return none{}, nil
 	}).Limit(inbox.Limits{MaxAttempts: 1}))
 	testenv.Eventually(t, "the dead letter", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.dead_letter`) == 1 })
-	contains(t, "reason", e.letter(id).Reason, "a cursor of 4001 bytes: want 4000 at most")
+	contains(t, "reason", e.letter(id).Reason, "cursor of 4001 bytes: it must be text of at most 4000 bytes")
 }

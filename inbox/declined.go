@@ -9,19 +9,20 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
 )
 
-var errDeclineOne = errors.New("one of several messages is declined: the handler gets them one by one")
+var errDeclineOne = errors.New("a message in the batch was declined, so the handler is called again for each message separately")
 
-// Declined is what a handler returns if its job has ended and the answer is no, such as a card that is declined:
+// Declined reports that the job has finished with a negative result, such as a declined credit card. The handler
+// returns its values:
 //
 //	return inbox.Declined(ctx, receipt)
 //
-// That is no failure. The message is done, and its effects are committed with its result. The message of Handler.OnDeclined
-// follows in place of that of Handler.Then. ctx is the context that the handler got. In HandleBatch, a call with several
-// messages runs again for each of them.
+// A declined job has not failed. The message is done, and its effects are committed with its result. The next step is
+// Handler.OnDeclined instead of Handler.Then. ctx must be the context that was passed to the handler. If a HandleBatch
+// handler calls Declined for a batch of several messages, it is called again for each message separately.
 func Declined[R any](ctx context.Context, result R) (R, error) {
 	c := call.Of(ctx)
 	switch {
-	case c == nil: // a test calls the handler itself
+	case c == nil: // the handler was called directly, for example by a test
 	case len(c.Messages) > 1:
 		return result, errDeclineOne
 	default:
@@ -30,10 +31,10 @@ func Declined[R any](ctx context.Context, result R) (R, error) {
 	return result, nil
 }
 
-// markedNo begins what jetbox.declined returns.
+// markedNo matches the start of a value returned by the SQL function jetbox.declined.
 var markedNo = regexp.MustCompile(`^\s*\{\s*"jetbox\.declined"\s*:`)
 
-// readDeclined returns the result of a SQL function, and whether jetbox.declined has marked it as a no.
+// readDeclined returns the result of a SQL handler, and whether the handler wrapped it with jetbox.declined.
 func readDeclined(text *string) (result *string, declined bool) {
 	if text == nil || !markedNo.MatchString(*text) {
 		return text, false

@@ -6,22 +6,26 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 )
 
-// What these mean for a message, and how long it waits for its next attempt, is in internal/verdict.
+// Package internal/verdict decides how these errors affect a message and its retry delay.
 
-// Permanent marks err as not worth another attempt: the message becomes a dead letter at once. err may be nil.
+// Permanent marks err as a failure that retrying cannot fix, so the message becomes a dead letter immediately. err may
+// be nil.
 func Permanent(err error) error { return verdict.Permanent(err) }
 
-// RetryAfter asks for the next attempt after d, in place of the worker's own delay. It counts as one. err may be nil.
+// RetryAfter returns an error that schedules the next attempt after d instead of the worker's usual retry delay. The
+// failure still counts as an attempt. err may be nil.
 func RetryAfter(d time.Duration, err error) error { return verdict.RetryAfter(d, err) }
 
-// Busy reports that whatever the handler calls takes no more messages now, such as an endpoint that answers 429. That
-// is no failed attempt: the message comes again after d at the earliest, as often as it takes. Meanwhile the handler's
-// other messages wait. If d is zero, the worker chooses the time, from a second to a minute. err may be nil.
+// Busy reports that the service that the handler calls is overloaded, for example an endpoint that responds with 429.
+// This does not count as a failed attempt: the message is retried after at least d, as often as necessary, and the
+// handler's other messages wait in the meantime. If d is zero, the worker chooses a delay between one second and one
+// minute. err may be nil.
 func Busy(d time.Duration, err error) error { return verdict.Busy(d, err) }
 
 var (
-	// ErrSettled reports a message that a consumer has processed already.
+	// ErrSettled means that the consumer has already processed the message.
 	ErrSettled = verdict.ErrSettled
-	// ErrForgotten reports a message of a day that the inbox does not have. Workers refuse it.
+	// ErrForgotten means that the inbox has no partition for the message's date, so it cannot detect a duplicate.
+	// Workers reject such messages.
 	ErrForgotten = verdict.ErrForgotten
 )

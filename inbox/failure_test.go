@@ -87,11 +87,11 @@ var waysToFail = map[string]wayToFail{
 	"swallowed SQL error": {func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) error {
 		_, _ = tx.Exec(ctx, `SELECT 1/0`)
 		return nil
-	}, 3, []string{"success from a transaction that had failed"}},
+	}, 3, []string{"success although a failed statement had aborted its transaction"}},
 	"commit": {
 		func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) error { return tx.Commit(ctx) },
 		3,
-		[]string{"belongs to the worker"},
+		[]string{"cannot commit or roll back the worker's transaction"},
 	},
 	"deferred constraint": {func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) error {
 		_, err := tx.Exec(ctx, `INSERT INTO strict VALUES (1), (1)`)
@@ -152,7 +152,7 @@ func TestWorker_GivesUpOnAHandlerThatEndsTheTransaction(t *testing.T) {
 		return err
 	}))
 	e.eventuallySettled()
-	contains(t, "reason", e.letter(id).Reason, "ended the worker's transaction itself")
+	contains(t, "reason", e.letter(id).Reason, "committed or rolled back the worker's transaction")
 }
 
 func TestHandleTx_AllowsSavepoints(t *testing.T) {
@@ -297,7 +297,7 @@ func TestRun_EndsWhenTooManyHandlersIgnoreTheirContext(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := w.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "ignore their context") {
+	if err := w.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "still running after their context was cancelled") {
 		t.Errorf("Run = %v, want what to do about it", err)
 	}
 }

@@ -59,7 +59,7 @@ func HandleBatch[T, R any](subject string, fn func(ctx context.Context, tx pgx.T
 	}}}
 }
 
-var errTxOwned = errors.New("inbox: the transaction belongs to the worker, which commits it: use Begin for a savepoint")
+var errTxOwned = errors.New("inbox: a handler cannot commit or roll back the worker's transaction: use Begin to create a savepoint")
 
 // handlerTx is the worker's transaction as a handler gets it.
 type handlerTx struct{ pgx.Tx }
@@ -150,7 +150,7 @@ func checkSteps(handlers []Handler) error {
 			from, to = append(from, h.spec.Subject), append(to, next)
 		}
 		if i := streams.Circle(from, to); i >= 0 {
-			errs = append(errs, fmt.Errorf("handler for %s: %s %s leads in a circle, and each message would go round without end", from[i], step, to[i]))
+			errs = append(errs, fmt.Errorf("handler for %s: %s %s forms a cycle, so its messages would be processed forever", from[i], step, to[i]))
 		}
 	}
 	return errors.Join(errs...)

@@ -50,12 +50,12 @@ func TestWorker_MakesADeadLetterOfWhatItCannotHandle(t *testing.T) {
 		},
 		"JSON of another shape": {
 			func(e *env, id uuid.UUID) *nats.Msg { return wireMsg(e.subject("n"), id, `{"n":"secret"}`) },
-			[]string{`field "N" is a JSON string, and the handler wants int`},
+			[]string{`field "N" is a JSON string, but the handler expects int`},
 			"payload",
 		},
 		"JSON of another kind": {
 			func(e *env, id uuid.UUID) *nats.Msg { return wireMsg(e.subject("n"), id, `["secret"]`) },
-			[]string{"it is a JSON array, and the handler wants inbox_test.strict"},
+			[]string{"it is a JSON array, but the handler expects inbox_test.strict"},
 			"payload",
 		},
 		"a number too large": {
@@ -65,7 +65,7 @@ func TestWorker_MakesADeadLetterOfWhatItCannotHandle(t *testing.T) {
 		},
 		"JSON too deep for Postgres": {
 			func(e *env, id uuid.UUID) *nats.Msg { return wireMsg(e.subject("n"), id, deep) },
-			[]string{"does not fit"},
+			[]string{"cannot be decoded"},
 			"payload_bytes",
 		},
 		"NUL and broken UTF-8 everywhere": {func(e *env, id uuid.UUID) *nats.Msg {
@@ -120,11 +120,11 @@ func TestWorker_MakesADeadLetterOfWhatIsNotTextAndBlamesNoNeighbour(t *testing.T
 		handler func(*env) inbox.Handler
 		reason  string
 	}{
-		"key in Latin-1":           {func(m *nats.Msg) { m.Header.Set(wire.KeyHeader, "Z\xfcrich") }, logged, "header Jetbox-Key is not text"},
-		"key with NUL":             {func(m *nats.Msg) { m.Header.Set(wire.KeyHeader, "a\x00b") }, logged, "header Jetbox-Key is not text"},
-		"content type in Latin-1":  {func(m *nats.Msg) { m.Header.Set(wire.ContentTypeHeader, "text/\xfc") }, logged, "header Content-Type is not text"},
-		"subject in Latin-1":       {func(m *nats.Msg) { m.Subject += "\xfc" }, logged, "subject is not text"},
-		"subject for a Go handler": {func(m *nats.Msg) { m.Subject += "\xfc" }, func(e *env) inbox.Handler { return e.effect(">") }, "subject is not text"},
+		"key in Latin-1":           {func(m *nats.Msg) { m.Header.Set(wire.KeyHeader, "Z\xfcrich") }, logged, "header Jetbox-Key is not valid text"},
+		"key with NUL":             {func(m *nats.Msg) { m.Header.Set(wire.KeyHeader, "a\x00b") }, logged, "header Jetbox-Key is not valid text"},
+		"content type in Latin-1":  {func(m *nats.Msg) { m.Header.Set(wire.ContentTypeHeader, "text/\xfc") }, logged, "header Content-Type is not valid text"},
+		"subject in Latin-1":       {func(m *nats.Msg) { m.Subject += "\xfc" }, logged, "subject is not valid text"},
+		"subject for a Go handler": {func(m *nats.Msg) { m.Subject += "\xfc" }, func(e *env) inbox.Handler { return e.effect(">") }, "subject is not valid text"},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -224,7 +224,7 @@ func TestWorker_RefusesAResultThatIsTooLarge(t *testing.T) {
 		return strings.Repeat("x", 1_000_000), nil
 	}))
 	e.eventuallySettled()
-	contains(t, "reason", e.letter(id).Reason, "result of 1000002 bytes is larger than 900000")
+	contains(t, "reason", e.letter(id).Reason, "result has 1000002 bytes, which exceeds the limit of 900000")
 }
 
 func TestWorker_CountsWhatEachAttemptSaid(t *testing.T) {
@@ -272,7 +272,7 @@ func TestWorker_LogsDeadLettersByDefault(t *testing.T) { // not parallel: the de
 	}))
 	e.eventuallySettled()
 	stop()
-	contains(t, "log", log.String(), "message is a dead letter", errTest.Error())
+	contains(t, "log", log.String(), "message became a dead letter", errTest.Error())
 }
 
 func TestWorker_MakesNoDeadLetterOfAMessageThatWasCancelledDuringItsLastAttempt(t *testing.T) {

@@ -240,7 +240,7 @@ func TestWorker_NamesTheFixWhenConsumersOfAWorkQueueOverlap(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	contains(t, "error", e.refused(t), "a work queue gives each message to one consumer", "other ("+e.subject(">")+")",
+	contains(t, "error", e.refused(t), "a work queue allows only one consumer per subject", "other ("+e.subject(">")+")",
 		"FilterSubjects", "worker.subjects")
 }
 
@@ -284,11 +284,11 @@ func TestRun_EndsWhenTheDatabaseLacksWhatItNeeds(t *testing.T) {
 		handler inbox.Handler
 		want    string
 	}{
-		"no schema":            {empty, e.effect("n"), "is the schema migrated"},
-		"an older schema":      {older, e.effect("n"), "is the schema migrated"},
+		"no schema":            {empty, e.effect("n"), "check that the schema is migrated"},
+		"an older schema":      {older, e.effect("n"), "check that the schema is migrated"},
 		"no function":          {e.db, inbox.SQLFunction(e.subject("n"), "app.nothing"), "app.nothing(jetbox.message) does not exist"},
 		"function of many":     {e.db, inbox.SQLFunction(e.subject("n"), "public.rows"), "does not return a single value"},
-		"function of bad name": {e.db, inbox.SQLFunction(e.subject("n"), "x(); DROP TABLE y"), "want name or schema.name"},
+		"function of bad name": {e.db, inbox.SQLFunction(e.subject("n"), "x(); DROP TABLE y"), "must have the form name or schema.name"},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {

@@ -8,9 +8,10 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
 )
 
-// Log returns where a handler writes what may help to understand a failure, such as the stderr of a program. ctx is the
-// context that the handler got. If the attempt fails, its last 16 KB are kept in Postgres, and shown by jetbox show and
-// on the message's page. With Limits.KeepLog this is so after each attempt. A handler for many messages at once has none.
+// Log returns a writer for output that helps to diagnose a failure, such as the stderr of a program. ctx must be the
+// context that was passed to the handler. If the attempt fails, the last 16 KB of the log are stored in Postgres and
+// shown by jetbox show and on the message's dashboard page. With Limits.KeepLog, they are also stored after a
+// successful attempt. The log of a call with several messages is discarded.
 func Log(ctx context.Context) io.Writer {
 	if c := call.Of(ctx); c != nil {
 		return &c.Log
@@ -18,8 +19,8 @@ func Log(ctx context.Context) io.Writer {
 	return io.Discard
 }
 
-// LogHandler returns a slog.Handler that gives each record to next, and writes those of a Worker's handler to Log, too.
-// The handler has to pass its context, as in slog.InfoContext(ctx, ...).
+// LogHandler returns a slog.Handler that passes each record to next, and also writes the records of a running message
+// handler to its [Log]. The message handler must pass its context, as in slog.InfoContext(ctx, ...).
 func LogHandler(next slog.Handler) slog.Handler {
 	return logHandler{next, func(w io.Writer) slog.Handler {
 		return slog.NewTextHandler(w, &slog.HandlerOptions{Level: slog.LevelDebug})
@@ -28,12 +29,12 @@ func LogHandler(next slog.Handler) slog.Handler {
 
 type logHandler struct {
 	slog.Handler
-	text func(io.Writer) slog.Handler // with the attributes and groups so far
+	text func(io.Writer) slog.Handler // returns a text handler with the attributes and groups added so far
 }
 
 func (h logHandler) Handle(ctx context.Context, r slog.Record) error {
 	if c := call.Of(ctx); c != nil {
-		_ = h.text(&c.Log).Handle(ctx, r.Clone()) // to write into memory never fails
+		_ = h.text(&c.Log).Handle(ctx, r.Clone()) // writing to memory cannot fail
 	}
 	return h.Handler.Handle(ctx, r)
 }

@@ -75,14 +75,14 @@ func decodeError(target any, err error) error {
 	}
 	e, ok := errors.AsType[*json.UnmarshalTypeError](err)
 	if !ok {
-		return fmt.Errorf("payload does not fit the handler's type %T", target)
+		return fmt.Errorf("the payload cannot be decoded into the handler's type %T", target)
 	}
 	kind, _, _ := strings.Cut(e.Value, " ") // "number 17" would quote it
 	what := "it"
 	if e.Field != "" {
 		what = fmt.Sprintf("field %q", e.Field)
 	}
-	return fmt.Errorf("payload does not fit: %s is a JSON %s, and the handler wants %v", what, kind, e.Type)
+	return fmt.Errorf("the payload cannot be decoded: %s is a JSON %s, but the handler expects %v", what, kind, e.Type)
 }
 
 // encodeOne returns the text of a result, or nil for one that is null or has no bytes.
@@ -93,11 +93,11 @@ func encodeOne(result any) (*string, error) {
 	text, err := json.Marshal(result)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("result: encode: %w", err)
+		return nil, fmt.Errorf("encode the result: %w", err)
 	case string(text) == "null":
 		return nil, nil
 	case !utf8.Valid(text):
-		return nil, errors.New("result is not UTF-8")
+		return nil, errors.New("the result is not valid UTF-8")
 	}
 	s := string(text)
 	if err := delivery.CheckResult(&s); err != nil {

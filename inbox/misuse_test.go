@@ -98,7 +98,7 @@ func TestNewWorker_RefusesWhatWouldBreakLater(t *testing.T) {
 		`handler for "jobs."`:      {inbox.WorkerConfig{}, handler("jobs.", 0)},
 		`handler for "a\r\nb"`:     {inbox.WorkerConfig{}, handler("a\r\nb", 0)},
 		`handler for ""`:           {inbox.WorkerConfig{}, handler("", 0)},
-		`subject "jobs.> x": want`: {inbox.WorkerConfig{FilterSubjects: []string{"jobs.> x"}}, handler("a", 0)},
+		`subject "jobs.> x": a subject must consist of`: {inbox.WorkerConfig{FilterSubjects: []string{"jobs.> x"}}, handler("a", 0)},
 	} {
 		if _, err := inbox.NewWorker(db, dial, c.cfg, c.handler); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("NewWorker = %v, want %s", err, want)

@@ -13,37 +13,40 @@ import (
 	"github.com/jetboxhq/jetbox/internal/progress"
 )
 
-// Progress reports how far a handler is. ctx is the context that the handler got. percent is from 0 to 100, or negative
-// where that is not known, and note is a few words, such as rendering page 12. People see it while the handler works.
-// Call it often: it is written once a second at most, outside of the handler's transaction.
+// Progress reports a handler's progress, which operators can see while it is running. ctx must be the context that was
+// passed to the handler. percent ranges from 0 to 100, or is negative if unknown. note is a short text, such as
+// "rendering page 12". Progress can be called often: it is written at most once per second, outside of the handler's
+// transaction.
 func Progress(ctx context.Context, percent float64, note string) {
 	if c := call.Of(ctx); c != nil {
 		c.Report(uuid.Nil, percent, note)
 	}
 }
 
-// KeepCursor says where the next attempt goes on if this one does not end, such as the ID of the last row that was sent. The
-// next attempt finds it in Message.Cursor. Call it often: a worker that is killed may lose what it was told in the last second. A
-// cursor can have at most 4,000 bytes, and no control characters; otherwise KeepCursor panics. An empty cursor makes the next
-// attempt start from the beginning.
+// KeepCursor saves the position from which the next attempt resumes if this attempt does not finish, such as the ID of
+// the last row that was sent. The next attempt finds it in Message.Cursor. It can be called often, but a worker that is
+// killed may lose the cursors of the last second. An empty cursor makes the next attempt start from the beginning.
+// KeepCursor panics if the cursor exceeds 4,000 bytes or contains control characters.
 //
-// It is for handlers made with Handle. In others it does nothing, because the transaction undoes the work of an attempt
-// that fails.
+// KeepCursor is for handlers created with Handle. It does nothing in transactional handlers, because the work of a
+// failed attempt is rolled back.
 func KeepCursor(ctx context.Context, cursor string) {
 	if !progress.IsCursor(cursor) {
-		panic(fmt.Sprintf("inbox: a cursor of %d bytes: want %d at most, of text without control characters", len(cursor), progress.MaxCursor))
+		panic(fmt.Sprintf("inbox: invalid cursor of %d bytes: it must be text of at most %d bytes without control characters", len(cursor), progress.MaxCursor))
 	}
 	if c := call.Of(ctx); c != nil {
 		c.KeepCursor(cursor)
 	}
 }
 
-// ProgressToken lets another service say how far the message is that a handler made with Handle works on, and nothing
-// else: send it along, for POST /jobs/ID/progress of the jobs API. It is empty outside of such a handler.
+// ProgressToken returns a token with which another service can report the progress of the current message, through POST
+// /jobs/ID/progress of the jobs API. The token permits nothing else. It is empty outside of a handler created with
+// Handle.
 func ProgressToken(ctx context.Context) string { return call.Of(ctx).Token(progress.Token) }
 
-// ResultToken lets another service answer the message that a handler with Limits.AnswerWithin works on, and nothing
-// else: send it along, for POST /jobs/ID/result and POST /jobs/ID/failure of the jobs API. It is empty elsewhere.
+// ResultToken returns a token with which another service can answer the current message, through POST /jobs/ID/result
+// or POST /jobs/ID/failure of the jobs API. The token permits nothing else. It is empty outside of a handler that has
+// Limits.AnswerWithin.
 func ResultToken(ctx context.Context) string {
 	if c := call.Of(ctx); c != nil && c.Messages[0].AnswersLater() {
 		return c.Token(progress.ResultToken)
@@ -62,8 +65,8 @@ func OnNotice(conn *pgconn.PgConn, n *pgconn.Notice) {
 		ID      uuid.UUID
 		Percent float64
 		Note    string
-	}{Percent: -1} // null changes nothing
-	if json.Unmarshal([]byte(n.Detail), &p) == nil { // else it is not ours
+	}{Percent: -1} // a JSON null leaves this default in place
+	if json.Unmarshal([]byte(n.Detail), &p) == nil { // otherwise the notice is not from jetbox.progress
 		c.Report(p.ID, p.Percent, strings.TrimSpace(p.Note))
 	}
 }

@@ -124,7 +124,7 @@ func TestSQLFunctionAs_IsRefusedAtStartWithTheMissingGrant(t *testing.T) {
 		CREATE FUNCTION hidden.f(m jetbox.message) RETURNS void LANGUAGE sql AS ''`)
 	for name, tt := range map[string]struct{ role, function, want string }{
 		"no such role":  {"nobody_at_all", "public.f", `role "nobody_at_all" does not exist`},
-		"not a member":  {"postgres", "public.f", `permission denied to set role "postgres": GRANT the role TO the worker's login`},
+		"not a member":  {"postgres", "public.f", `permission denied to set role "postgres": GRANT this role TO the user that the worker connects as`},
 		"may not call":  {c.app, "public.f", "GRANT EXECUTE ON FUNCTION public.f(jetbox.message) TO " + c.app},
 		"hidden schema": {c.app, "hidden.f", "permission denied for schema hidden: GRANT USAGE"},
 	} {
@@ -157,5 +157,5 @@ func TestHandler_HasLimitsOfItsOwn(t *testing.T) {
 	if err == nil {
 		t.Fatal("NewWorker took limits below zero")
 	}
-	contains(t, "error", err.Error(), "handler for a: MaxAttempts -1 is negative", "handler for a: Timeout -1ns is not between 0 and a day")
+	contains(t, "error", err.Error(), "handler for a: MaxAttempts -1 is negative", "handler for a: Timeout -1ns is not between 0 and 24h")
 }

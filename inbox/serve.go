@@ -19,13 +19,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// errAllAbandoned ends a worker once as many handlers have been left behind as it may run at once.
-var errAllAbandoned = errors.New("inbox: too many handlers ignore their context and run on: restart the worker")
+// errAllAbandoned stops a worker when the number of abandoned handlers reaches its concurrency limit.
+var errAllAbandoned = errors.New("inbox: too many handlers are still running after their context was cancelled: restart the worker")
 
 // interruptions are the errors that make the worker abandon a connection although it is not stopping.
 var interruptions = []error{broker.ErrSilent, broker.ErrTaken, broker.ErrStrays, broker.ErrClosed, broker.ErrLost, errAllAbandoned}
 
-// slots bound what runs at once, whichever connection it came from.
+// slots are semaphores that limit concurrency across all of the worker's connections.
 type slots struct{ batches, calls chan struct{} }
 
 // runInSlots starts a goroutine for each slot. It calls run as soon as a slot is free, unless ctx is done first.
@@ -42,8 +42,9 @@ func runInSlots(ctx context.Context, all *sync.WaitGroup, slots chan struct{}, r
 	}
 }
 
-// serve processes the messages of one connection until ctx is done or something breaks. What it has begun goes on
-// in work, and finish waits for that: a handler may take hours, and the next connection does not wait for it.
+// serve processes the messages of one connection until ctx is done or an error occurs. Handlers that have started keep
+// running under the context work, and finish waits for them. A handler may take hours, so the next connection does not
+// wait.
 func (w *Worker) serve(ctx, work context.Context) (finish func() error, err error) {
 	c, err := w.broker.Connect(ctx)
 	if err != nil {
@@ -96,7 +97,7 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 		err = cause
 	}
 	stop(nil)
-	if err == nil { // a stop is to cause no redelivery. But this waits not long: other workers could begin the rest at once
+	if err == nil { // drain to avoid redeliveries, but only briefly, because other workers could start the remaining messages
 		settled, cancel := context.WithTimeout(open, w.cfg.DrainTimeout/10)
 		keepers.Go(func() { s.haltWhenSuperseded(settled, halt) })
 		c.WaitForNone(settled)
@@ -114,8 +115,8 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 	}, err
 }
 
-// newProcessor returns a processor for n batches at once, each of size messages at most. It begins no batch once open is
-// done.
+// newProcessor returns a processor that runs n concurrent batches of at most size messages. It starts no batch once
+// open is done.
 func (w *Worker) newProcessor(open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
 	inbox := store.Store{Consumer: w.cfg.Consumer}
 	return &processor.Processor{
@@ -137,8 +138,8 @@ func (w *Worker) newProcessor(open context.Context, c *broker.Connection, s *ses
 	}
 }
 
-// takePostponed returns messages that have waited in Postgres for their next attempt by this consumer, and when to look
-// again. A message is postponed for more than five minutes, so an empty table needs fewer looks.
+// takePostponed returns this consumer's postponed messages that are due, and the time until the next poll. Messages are
+// postponed for more than five minutes, so an empty table can be polled less often.
 func (w *Worker) takePostponed(ctx context.Context, most int) ([]*delivery.Delivery, time.Duration) {
 	pause := min(w.cfg.AckWait, 30*time.Second)
 	if store.NonePostponed(ctx, w.postgres.Pool) {
@@ -146,25 +147,25 @@ func (w *Worker) takePostponed(ctx context.Context, most int) ([]*delivery.Deliv
 	}
 	ds, err := store.Store{Consumer: w.cfg.Consumer}.TakePostponed(ctx, w.postgres.Pool, most)
 	if err != nil && ctx.Err() == nil {
-		w.log.LogAttrs(ctx, slog.LevelWarn, "postponed messages have to wait, will try again", slog.Any("error", err))
+		w.log.LogAttrs(ctx, slog.LevelWarn, "could not fetch postponed messages, will retry", slog.Any("error", err))
 	}
 	return ds, pause
 }
 
-// accept puts a message that has arrived into the queue for its handler, or gives it back.
+// accept adds a received message to its handler's queue, or returns it to NATS.
 func (w *Worker) accept(ctx context.Context, c *broker.Connection, s *session, d *delivery.Delivery, batches, calls *queue.Queue) {
 	if !streams.FiltersTake(w.cfg.FilterSubjects, d.Subject()) { // it is for another worker of this consumer
 		c.ReturnStray(ctx, d, w.cfg.RetryDelay)
 		return
 	}
 	if w.admission.Days.Load().Lack(d.Day) {
-		w.postgres.NoteOutage(fmt.Errorf("%w: jetbox doctor says why", store.ErrNoWeek))
+		w.postgres.NoteOutage(fmt.Errorf("%w: run jetbox doctor to find the cause", store.ErrNoWeek))
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, 10*time.Second)
 		return
 	}
 	d.MayBeEarly = d.Redelivered() || c.IsYoung() || d.MayPredate(c.Since)
 	d.AfterCrash = s.receive(d, c.Since)
-	before := c.Since // only an earlier connection can have brought what is new on this one
+	before := c.Since // a first delivery can only duplicate a call that started on an earlier connection
 	if d.Redelivered() {
 		before = time.Now()
 	}

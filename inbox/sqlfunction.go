@@ -50,7 +50,7 @@ SELECT CASE
 	WHEN p.oid IS NULL THEN '(jetbox.message) does not exist'
 	WHEN p.proretset OR p.prokind <> 'f' THEN ' does not return a single value'
 	WHEN NOT has_function_privilege(p.oid, 'EXECUTE') THEN
-		format(': role %2$s may not call it: GRANT EXECUTE ON FUNCTION %1$s(jetbox.message) TO %2$s', $1::text, current_user)
+		format(': role %2$s is not allowed to call it: GRANT EXECUTE ON FUNCTION %1$s(jetbox.message) TO %2$s', $1::text, current_user)
 	ELSE '' END, coalesce(p.oid::regproc::text, ''), coalesce(p.prorettype = 'void'::regtype, false),
 	coalesce(CASE WHEN p.prokind = 'f' THEN pg_get_functiondef(p.oid) END, '')
 FROM (SELECT coalesce(to_regprocedure($1 || '(jetbox.message)'), to_regprocedure($2 || '(jetbox.message)')) AS oid) f LEFT JOIN pg_proc p ON p.oid = f.oid`
@@ -64,7 +64,7 @@ type sqlCall struct {
 // newSQLCall leaves no trace in db, which may be the transaction of a test.
 func newSQLCall(ctx context.Context, db database.DB, role, function string) (c sqlCall, err error) {
 	if !functionName.MatchString(function) {
-		return c, fmt.Errorf("%w %q: want name or schema.name", ErrFunction, function)
+		return c, fmt.Errorf("%w %q: the name must have the form name or schema.name", ErrFunction, function)
 	}
 	tx, err := db.Begin(ctx)
 	if err != nil {
@@ -74,7 +74,7 @@ func newSQLCall(ctx context.Context, db database.DB, role, function string) (c s
 	if c.role = role; role != "" {
 		err = tx.QueryRow(ctx, setRoleSQL, role, true).Scan(&c.worker, nil)
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && (e.Code == "42501" || e.Code == "22023") { // not a member, no such role
-			return c, fmt.Errorf("%w %s, role %s: %s: GRANT the role TO the worker's login", ErrFunction, function, role, e.Message)
+			return c, fmt.Errorf("%w %s, role %s: %s: GRANT this role TO the user that the worker connects as", ErrFunction, function, role, e.Message)
 		}
 	}
 	if err == nil {

@@ -62,7 +62,7 @@ ORDER BY coalesce(i.consumer, f.consumer), consumer`
 //
 // Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 func ReadStatus(ctx context.Context, db *pgx.Conn) (Status, error) {
-	consumers, err := collect[ConsumerStatus](ctx, db, "inbox: status", statusSQL, countCap)
+	consumers, err := collect[ConsumerStatus](ctx, db, "inbox: read the status", statusSQL, countCap)
 	var counted int64
 	for _, c := range consumers {
 		counted += c.Processed
@@ -92,7 +92,7 @@ ORDER BY at`
 //
 // Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]History, error) {
-	return database.Collect[History](ctx, db, "inbox: history", eventsSQL, id)
+	return database.Collect[History](ctx, db, "inbox: read the message's history", eventsSQL, id)
 }
 
 // endSQL makes a query that reads the last pages of the newest partitions. No index says when a row was processed: each
@@ -118,7 +118,7 @@ FROM (
 func collect[T any](ctx context.Context, db *pgx.Conn, step, sql string, args ...any) ([]T, error) {
 	var pages string // of inbox_foreign and four weeks
 	if err := db.QueryRow(ctx, endSQL, 1024, 5).Scan(&pages); err != nil {
-		return nil, fmt.Errorf("%s: partitions: %w", step, err)
+		return nil, fmt.Errorf("%s: list the partitions: %w", step, err)
 	}
 	return database.Collect[T](ctx, db, step, fmt.Sprintf(sql, pages), args...)
 }
@@ -144,5 +144,5 @@ WHERE processed_at > $1 ORDER BY processed_at DESC LIMIT $2`
 //
 // Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 func ReadRecent(ctx context.Context, db *pgx.Conn, after time.Time, limit int) ([]Processed, error) {
-	return collect[Processed](ctx, db, "inbox: recent", recentSQL, after, limit)
+	return collect[Processed](ctx, db, "inbox: read recent messages", recentSQL, after, limit)
 }

@@ -114,9 +114,9 @@ func TestNewWorker_RefusesStepsThatLeadNowhereOrInACircle(t *testing.T) {
 	}
 	for want, handlers := range map[string][]inbox.Handler{
 		"":                       {handle("a").Then("b").OnDead("c"), handle("b").Then("d"), handle("c").Then("a")},
-		"Then b leads in a":      {handle("a").Then("b"), handle("b").Then("c"), handle("c").Then("a")},
-		"Then jobs.done leads":   {handle("jobs.*").Then("jobs.done")},
-		"OnDead a leads in a":    {handle("a").OnDead("a")},
+		"Then b forms a cycle":      {handle("a").Then("b"), handle("b").Then("c"), handle("c").Then("a")},
+		"Then jobs.done forms a cycle":   {handle("jobs.*").Then("jobs.done")},
+		"OnDead a forms a cycle":    {handle("a").OnDead("a")},
 		`Then "jobs.>": subject`: {handle("a").Then("jobs.>")},
 	} {
 		_, err := inbox.NewWorker(e.db, e.dial, e.config(), handlers...)

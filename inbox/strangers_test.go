@@ -134,7 +134,7 @@ func TestWorker_WaitsWhileTheOriginalOfItsDatabaseIsAtWork(t *testing.T) {
 	w, _ := e.startOn(testenv.AsOthers(t, e.db), e.dial, e.config(), e.effect("n"))
 	testenv.Eventually(t, "the reason", func() bool {
 		err := w.Ready(t.Context())
-		return err != nil && strings.Contains(err.Error(), "this database is a copy of database app, whose relay runs")
+		return err != nil && strings.Contains(err.Error(), "this database is a copy of database app, whose relay is still running")
 	})
 	e.wantEffects(0)
 	nc.Close() // the original has ended, and the copy takes its place

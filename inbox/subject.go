@@ -37,14 +37,15 @@ func OnBatch[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, t
 	return HandleBatch(string(subject), fn)
 }
 
-// OnSQLTx is OnTx with a transaction of database/sql, for what is written with GORM, ent, bun, sqlx or sqlc. Its effects
-// happen exactly once, too. A subject without a declaration can be a constant string.
+// OnSQLTx is like [OnTx], but passes a database/sql transaction, for code that uses GORM, ent, bun, sqlx or sqlc. Its
+// effects also happen exactly once. An undeclared subject can be passed as a string constant.
 //
-// tx is the worker's transaction: Commit and Rollback fail, and savepoints work. jetbox.SQL(tx) enqueues in it. Each
-// call costs some 10 µs more than one of OnTx, beside what the ORM itself takes.
+// tx is the worker's transaction: Commit and Rollback return an error, but savepoints work. Use jetbox.SQL(tx) to
+// enqueue messages in it. Each call costs about 10 µs more than with OnTx, plus the ORM's own overhead.
 //
-// tx does not belong to the application's *sql.DB, so database/sql refuses tx.StmtContext for statements that were prepared
-// there. Pass the text of the query to tx instead: pgx prepares it once per connection. With sqlc, use New(tx), not WithTx(tx).
+// tx does not belong to the application's *sql.DB, so database/sql refuses tx.StmtContext for statements that were
+// prepared there. Pass the text of the query to tx instead: pgx prepares it once per connection. With sqlc, use
+// New(tx), not WithTx(tx).
 func OnSQLTx[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, tx *sql.Tx, msg Message[T]) (R, error)) Handler {
 	return HandleTx(string(subject), func(ctx context.Context, tx pgx.Tx, msg Message[T]) (result R, err error) {
 		err = sqltx.Run(ctx, tx, errTxOwned, func(tx *sql.Tx) (err error) {

@@ -64,7 +64,7 @@ func TestWorker_GoesOnWithTheWeeksThatItHasWhenAnEventTriggerRefusesANewOne(t *t
 			e.start(cfg, e.effect("n"))
 			e.eventuallySettled()
 			e.wantEffects(1)
-			if !log.has("the inbox gets no new week", "somebodys_audit") {
+			if !log.has("could not create a new inbox partition", "somebodys_audit") {
 				t.Errorf("the log does not name the event trigger: %s", log.text.String())
 			}
 		})
@@ -80,7 +80,7 @@ func TestWorker_HoldsMessagesWhileTheInboxHasNoRoomForToday(t *testing.T) {
 	cfg, log := e.journaled()
 	e.publish("n", "")
 	e.start(cfg, e.effect("n"))
-	testenv.Eventually(t, "the worker to name the event trigger", func() bool { return log.has("worker waits for Postgres", "somebodys_audit") })
+	testenv.Eventually(t, "the worker to name the event trigger", func() bool { return log.has("worker is waiting for Postgres", "somebodys_audit") })
 	e.exec(`DROP EVENT TRIGGER somebodys_audit`)
 	e.eventuallySettled()
 	e.wantEffects(1)
@@ -128,7 +128,7 @@ func TestWorker_WaitsWhileRowLevelSecurityHidesTheInbox(t *testing.T) {
 	e.eventuallySettled()
 	e.exec(`ALTER TABLE jetbox.inbox ENABLE ROW LEVEL SECURITY`)
 	e.publish("n", "")
-	testenv.Eventually(t, "the log to name it", func() bool { return log.has("messages wait", "row level security is on", "DISABLE ROW LEVEL SECURITY") })
+	testenv.Eventually(t, "the log to name it", func() bool { return log.has("messages are waiting", "row level security is on", "DISABLE ROW LEVEL SECURITY") })
 	e.exec(`ALTER TABLE jetbox.inbox DISABLE ROW LEVEL SECURITY`)
 	e.eventuallySettled()
 	e.wantEffects(2)
@@ -145,7 +145,7 @@ func TestWorker_WaitsForItsStreamWithoutAWarning(t *testing.T) {
 	cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	e.start(cfg, e.effect("n"))
 	testenv.Eventually(t, "the worker to say what it waits for", func() bool {
-		return log.has("waits until a relay has made its stream")
+		return log.has("waiting for a relay to create its stream")
 	})
 	if log.has("level=WARN") {
 		t.Error("the log has a warning too")

@@ -78,7 +78,7 @@ func TestWorker_GetsItsSubjectsOnceAnotherOneHasLeftThem(t *testing.T) {
 	w, _ := e.startOn(e.db, e.dial, called("slow", e.config()), e.effect("slow"))
 	testenv.Eventually(t, "the new worker to say what it waits for", func() bool {
 		err := w.Ready(t.Context())
-		return err != nil && strings.Contains(err.Error(), "consumer w has subjects of this worker") && strings.Contains(err.Error(), "worker: {subjects: [")
+		return err != nil && strings.Contains(err.Error(), "consumer w has some of this worker's subjects") && strings.Contains(err.Error(), "worker: {subjects: [")
 	})
 	e.publish("slow", "")
 	e.eventuallySettled()

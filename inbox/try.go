@@ -68,7 +68,7 @@ func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store
 	inbox.Load(&b, []*delivery.Delivery{d})
 	b.Queue(store.SavepointSQL)
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
-		return Outcome{}, fmt.Errorf("look up: %w", err)
+		return Outcome{}, fmt.Errorf("check the inbox: %w", err)
 	}
 	var calls call.Calls
 	t := transact.BeginIn(tx, &calls)
@@ -91,7 +91,7 @@ func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store
 	inbox.Await(&last, awaited)
 	inbox.TakeSteps(&last, done, nil, nil)
 	if err := tx.SendBatch(ctx, &last).Close(); err != nil {
-		return Outcome{}, fmt.Errorf("record: %w", err)
+		return Outcome{}, fmt.Errorf("record the outcome: %w", err)
 	}
 	return outcomeOf(d), nil
 }

@@ -59,9 +59,9 @@ func TestEncode_TakesWhatPostgresCanStore(t *testing.T) {
 		"raw bytes":     {json.RawMessage(`{"a": 1}`), `{"a":1}`, ""},
 		"a struct":      {empty{}, `{}`, ""},
 		"bad raw bytes": {json.RawMessage(`{`), "", "encode"},
-		"not UTF-8":     {json.RawMessage("\"\xff\""), "", "not UTF-8"},
+		"not UTF-8":     {json.RawMessage("\"\xff\""), "", "not valid UTF-8"},
 		"a channel":     {make(chan int), "", "unsupported type"},
-		"too large":     {strings.Repeat("x", delivery.MaxResult), "", "larger than"},
+		"too large":     {strings.Repeat("x", delivery.MaxResult), "", "exceeds the limit"},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -87,8 +87,8 @@ func TestNewWorker_ReportsEveryMistakeAtOnce(t *testing.T) {
 		t.Fatal("NewWorker accepted it")
 	}
 	for _, want := range []string{
-		"no Postgres", "no dialer", `Stream "a b"`, `Consumer "x.y"`, "BatchSize -1", "Calls -2",
-		"AckWait -1s", "Retention 1h", "two handlers for subject s",
+		"Postgres pool is nil", "dial function for NATS is nil", `Stream "a b"`, `Consumer "x.y"`, "BatchSize -1", "Calls -2",
+		"AckWait -1s", "Retention 1h", "subject s has more than one handler",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("error %q lacks %q", err, want)

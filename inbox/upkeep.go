@@ -17,27 +17,27 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// waitForPostgres waits until Postgres answers, and looks up what the worker needs. Where a person has to help, it
-// returns an error.
+// waitForPostgres waits until Postgres is reachable, and then loads what the worker needs. It returns an error if an
+// operator has to intervene.
 func (w *Worker) waitForPostgres(ctx context.Context) error {
-	return w.persist(ctx, "worker waits for Postgres", func() (over bool, err error) {
+	return w.persist(ctx, "the worker is waiting for Postgres", func() (over bool, err error) {
 		err = database.Explain(w.lookUp(ctx))
 		switch {
 		case denied(err):
-			return true, fmt.Errorf("prepare: %w (is the schema migrated, and may this role use it?)", err)
+			return true, fmt.Errorf("prepare the worker: %w (check that the schema is migrated and that this role has privileges on it)", err)
 		case errors.Is(err, ErrFunction):
-			return true, fmt.Errorf("prepare: %w", err)
+			return true, fmt.Errorf("prepare the worker: %w", err)
 		}
 		return err == nil, err
 	})
 }
 
-// denied reports that Postgres does not know or not permit what the worker asks for. An inbox without a week for today,
-// and row level security, are somebody else's doing: the worker waits until they have mended it.
+// denied reports whether err is about a missing object or privilege. A missing partition for today and row level
+// security do not count: they have external causes, and the worker waits until these are fixed.
 func denied(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && !errors.Is(err, store.ErrNoWeek) && !database.IsRowSecurity(err) &&
-		slices.Contains([]string{"42", "3F", "3D", "28"}, e.Code[:2]) // undefined or not permitted; no schema, no database, no entry
+		slices.Contains([]string{"42", "3F", "3D", "28"}, e.Code[:2]) // undefined object or insufficient privilege, unknown schema, unknown database, authentication failure
 }
 
 func (w *Worker) lookUp(ctx context.Context) error {
@@ -51,10 +51,10 @@ func (w *Worker) lookUp(ctx context.Context) error {
 		return tx.SendBatch(ctx, &b).Close()
 	})
 	if err != nil {
-		return fmt.Errorf("ask for known messages: %w", err)
+		return fmt.Errorf("check access to the inbox: %w", err)
 	}
 	if err := db.QueryRow(ctx, progress.KeySQL).Scan(&w.calls.Key); err != nil {
-		return fmt.Errorf("ask for the key of progress tokens: %w", err)
+		return fmt.Errorf("read the signing key for progress tokens: %w", err)
 	}
 	var errs []error
 	for _, h := range w.admission.Handlers {
@@ -67,7 +67,7 @@ func (w *Worker) lookUp(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// refreshDays makes and drops partitions of the inbox.
+// refreshDays creates and drops inbox partitions.
 func (w *Worker) refreshDays(ctx context.Context) error {
 	days, refused, err := store.Maintain(ctx, w.postgres.Pool, w.cfg.Retention)
 	if err != nil {
@@ -75,7 +75,7 @@ func (w *Worker) refreshDays(ctx context.Context) error {
 		return err
 	}
 	if refused != nil {
-		w.log.LogAttrs(ctx, slog.LevelWarn, "the inbox gets no new week, will try again",
+		w.log.LogAttrs(ctx, slog.LevelWarn, "could not create a new inbox partition, will retry",
 			slog.String("has_room_until", days.End.Format(time.DateOnly)), slog.Any("error", refused))
 	}
 	w.admission.Days.Store(&days)
@@ -100,9 +100,9 @@ func (w *Worker) withdrawHandlers(ctx context.Context) {
 	}
 }
 
-// keepInbox registers the consumer and the handlers every minute, because a Postgres failover may lose the registration and the
-// handlers' row expires. It also maintains the inbox partitions every hour. A worker that has no connection yet
-// does not know whether the consumer is its own.
+// keepInbox registers the consumer and the handlers every minute, because a Postgres failover may lose the registration
+// and the handlers' row expires. It skips this while the worker is not connected to NATS, because the consumer may
+// belong to another database. It also maintains the inbox partitions every hour.
 func (w *Worker) keepInbox(ctx context.Context) {
 	for minute := 1; wait.Sleep(ctx, time.Minute); minute++ {
 		var err error
@@ -113,12 +113,12 @@ func (w *Worker) keepInbox(ctx context.Context) {
 			err = w.refreshDays(ctx)
 		}
 		if err != nil && ctx.Err() == nil {
-			w.log.LogAttrs(ctx, slog.LevelWarn, "inbox upkeep failed, will try again", slog.Any("error", database.Explain(err)))
+			w.log.LogAttrs(ctx, slog.LevelWarn, "inbox maintenance failed, will retry", slog.Any("error", database.Explain(err)))
 		}
 	}
 }
 
-// wakeMessages has messages come that wait for long because their handler was away, once it works again.
+// wakeMessages resumes the deferred messages of each handler that has recovered, until ctx is done.
 func (w *Worker) wakeMessages(ctx context.Context) {
 	failed := false
 	for wait.Sleep(ctx, time.Second) {
@@ -130,7 +130,7 @@ func (w *Worker) wakeMessages(ctx context.Context) {
 		}
 		err := errors.Join(errs...)
 		if err != nil && !failed && ctx.Err() == nil {
-			w.log.LogAttrs(ctx, slog.LevelWarn, "messages of a handler that works again have to wait, will try again", slog.Any("error", err))
+			w.log.LogAttrs(ctx, slog.LevelWarn, "could not resume the deferred messages of a recovered handler, will retry", slog.Any("error", err))
 		}
 		failed = err != nil
 	}

@@ -55,17 +55,17 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 	cfg = cfg.withDefaults(handlers)
 	err := cfg.validate(handlers)
 	if db == nil {
-		err = errors.Join(err, errors.New("no Postgres pool"))
+		err = errors.Join(err, errors.New("the Postgres pool is nil"))
 	}
 	if dial == nil {
-		err = errors.Join(err, errors.New("no dialer for NATS"))
+		err = errors.Join(err, errors.New("the dial function for NATS is nil"))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("inbox: %w", err)
 	}
 	m, err := metrics.New(cfg.Metrics, cfg.Stream, cfg.Consumer)
 	if err != nil {
-		return nil, fmt.Errorf("inbox: metrics: %w", err)
+		return nil, fmt.Errorf("inbox: register metrics: %w", err)
 	}
 	log := cfg.Logger.With(slog.String("consumer", cfg.Consumer))
 	capacity, maxCapacity := cfg.capacity(handlers)
@@ -136,7 +136,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	upkeep.Go(func() { w.keepInbox(ctx) })
 	upkeep.Go(func() { w.wakeMessages(ctx) })
 	upkeep.Go(func() { w.list.Run(listing) })
-	return w.persist(ctx, "session ended, will connect again", func() (over bool, err error) {
+	return w.persist(ctx, "the worker's NATS session ended, will reconnect", func() (over bool, err error) {
 		finish, err := w.serve(ctx, work)
 		over = errors.Is(err, ErrConsumer) || errors.Is(err, errAllAbandoned)
 		switch {
@@ -175,7 +175,7 @@ func (w *Worker) persist(ctx context.Context, what string, try func() (over bool
 		before = err
 		say, why := what, slog.Any("error", err)
 		if errors.Is(err, jetstream.ErrStreamNotFound) { // as where the worker starts before the first relay
-			level, say, why = min(level, slog.LevelInfo), "worker waits until a relay has made its stream", slog.String("stream", w.cfg.Stream)
+			level, say, why = min(level, slog.LevelInfo), "the worker is waiting for a relay to create its stream", slog.String("stream", w.cfg.Stream)
 		}
 		w.log.LogAttrs(ctx, level, say, why)
 		wait.Sleep(ctx, delays.NextBackOff())
@@ -189,7 +189,7 @@ func (w *Worker) Ready(ctx context.Context) error {
 		return err
 	}
 	if err := w.postgres.Pool.Ping(ctx); err != nil {
-		return fmt.Errorf("inbox: postgres: %w", err)
+		return fmt.Errorf("inbox: ping Postgres: %w", err)
 	}
 	return nil
 }
@@ -202,7 +202,7 @@ func (w *Worker) Trouble() error {
 	case connection == nil && trouble != nil && *trouble != nil:
 		return fmt.Errorf("inbox: %w", *trouble)
 	case connection == nil:
-		return errors.New("inbox: no session with the broker yet")
+		return errors.New("inbox: not connected to NATS yet")
 	}
 	if err := connection.Check(); err != nil {
 		return fmt.Errorf("inbox: %w", err)

@@ -117,7 +117,7 @@ func TestAnswers_AMessageWithoutOneIsTriedAgainAndThenDead(t *testing.T) {
 	l.start("relay", "relay", testenv.NATSURL(t))
 	l.start("worker", "worker", testenv.NATSURL(t))
 	l.enqueueSteps(1, 1)
-	l.eventually(1, `SELECT count(*) FROM jetbox.dead_letter WHERE attempts = 2 AND reason LIKE '%no answer came within 00:00:00.2'`)
+	l.eventually(1, `SELECT count(*) FROM jetbox.dead_letter WHERE attempts = 2 AND reason LIKE '%no answer arrived within 00:00:00.2'`)
 	if got := l.count(`SELECT count(*) FROM app.begun`); got != 2 {
 		t.Errorf("the handler has begun %d times, want 2", got)
 	}

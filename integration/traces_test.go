@@ -219,7 +219,7 @@ func TestTraces_SayWhyAMessageIsADeadLetter(t *testing.T) {
 		return nil, errors.New("called with a number")
 	}))
 	for name, reason := range map[string]string{
-		"publish " + l.prefix: "no declared stream takes this subject", "process " + l.prefix + ".x": "payload does not fit",
+		"publish " + l.prefix: "no declared stream takes this subject", "process " + l.prefix + ".x": "payload cannot be decoded",
 	} {
 		testenv.Eventually(t, name+" with its reason", func() bool {
 			return slices.ContainsFunc(spans.GetSpans(), func(s tracetest.SpanStub) bool {

@@ -223,7 +223,7 @@ func TestRun_FailsTheTestOnADeadLetter(t *testing.T) {
 	tx, inner := begin(t), &recorder{TB: t}
 	enqueue(t, tx, jetbox.Message{Subject: string(first), Payload: "not a number"})
 	jetboxtest.Run(inner, tx, jetboxtest.Options{}, inbox.OnTx(first, double))
-	if len(inner.errors) != 1 || !strings.Contains(inner.errors[0], "payload does not fit") {
+	if len(inner.errors) != 1 || !strings.Contains(inner.errors[0], "payload cannot be decoded") {
 		t.Errorf("errors = %q, want one about the payload", inner.errors)
 	}
 }

@@ -113,7 +113,7 @@ func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {
 			must(t, db, `INSERT INTO jetbox.outbox (message_id, subject, payload, came_from)
 				SELECT (left(message_id::text, -3) || '000')::uuid, 'jobs.1', '1', message_id FROM jetbox.outbox ORDER BY id DESC LIMIT 1`)
 			must(t, db, then, ask[string](t, db, newest), 0)
-			if ends := count(t, db, `SELECT FROM jetbox.dead_letter WHERE reason LIKE '%lead in a circle%'`) == 1; ends != (name == "then") {
+			if ends := count(t, db, `SELECT FROM jetbox.dead_letter WHERE reason LIKE '%form a cycle%'`) == 1; ends != (name == "then") {
 				t.Errorf("it ends: %t", ends)
 			}
 		})

@@ -82,12 +82,12 @@ func TestEvery_SaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	for sql, want := range map[string]string{
-		`SELECT jetbox.every('a', '0 25 * * *', 'jobs.a', '1')`:                                                   `cron "0 25 * * *": the hour is "25": need 0 to 23`,
-		`SELECT jetbox.every('a', '0 3 * * mo', 'jobs.a', '1')`:                                                   `the day of the week is "mo": need 0 to 7 or sun to sat`,
+		`SELECT jetbox.every('a', '0 25 * * *', 'jobs.a', '1')`:                                                   `cron "0 25 * * *": the hour is "25": expected 0 to 23`,
+		`SELECT jetbox.every('a', '0 3 * * mo', 'jobs.a', '1')`:                                                   `the day of the week is "mo": expected 0 to 7 or sun to sat`,
 		`SELECT jetbox.every('a', '0 0 30 2 *', 'jobs.a', '1')`:                                                   `day 30 does not occur in month 2`,
-		`SELECT jetbox.every('a', 'daily', 'jobs.a', '1')`:                                                        `need 5 fields`,
+		`SELECT jetbox.every('a', 'daily', 'jobs.a', '1')`:                                                        `expected 5 fields`,
 		`SELECT jetbox.every('a', '@daily', 'jobs.a', '1', time_zone => 'Europe/Atlantis')`:                       `time zone "Europe/Atlantis" not recognized`,
-		`SELECT jetbox.every('a', '@daily', 'jobs.a', '1', time_zone => 'CET')`:                                   `need UTC or one such as Europe/Berlin`,
+		`SELECT jetbox.every('a', '@daily', 'jobs.a', '1', time_zone => 'CET')`:                                   `expected UTC or a name such as Europe/Berlin`,
 		`SELECT jetbox.every('a', '@daily', 'jobs.>', '1')`:                                                       badSubject,
 		`SELECT jetbox.every('a', '@daily', 'jobs.a', NULL)`:                                                      payloads,
 		`SELECT jetbox.every('a', '@daily', 'jobs.a', '1', headers => '{"Nats-Msg-Id": "1"}')`:                    reservedHeaders,

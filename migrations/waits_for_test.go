@@ -39,18 +39,18 @@ func TestMessageStatus_SaysWhatAMessageWaitsFor(t *testing.T) {
 	}
 	wait(t, db, "k", "x", "due_at", now, turn, now)
 	for name, tt := range map[string]struct{ id, want string }{
-		"behind a dead letter":    {wait(t, db, "o.>", "1", "due_at", now), "a dead letter of its key: redrive or discard " + letter},
+		"behind a dead letter":    {wait(t, db, "o.>", "1", "due_at", now), "a dead letter with the same key: redrive or discard " + letter},
 		"second of its key":       {second, "the message of its key before it"},
 		"third of its key":        {wait(t, db, "o.>", "2", "due_at", now), "the 2 messages of its key before it"},
 		"first of its key":        {wait(t, db, "o.>", "3", "due_at", now), "its turn"},
 		"of no key":               {wait(t, db, "o.>", "", "due_at", now), "its turn"},
 		"for its time":            {wait(t, db, "o.>", "2", "due_at", later), "its time"},
-		"limit at once":           {wait(t, db, "a", "", "due_at", now), "the limit of 2 at once on a"},
-		"limit at once of a key":  {wait(t, db, "k", "x", "due_at", now), "the limit of 1 at once for its key on k"},
+		"limit at once":           {wait(t, db, "a", "", "due_at", now), "the concurrency limit of 2 on a"},
+		"limit at once of a key":  {wait(t, db, "k", "x", "due_at", now), "the per-key concurrency limit of 1 on k"},
 		"another key":             {wait(t, db, "k", "y", "due_at", now), "its turn"},
-		"limit a second":          {wait(t, db, "s", "", "due_at", now), "the limit of 0.5 a second on s"},
-		"limit a second of a key": {wait(t, db, "p", "slow", "due_at", now), "the limit of 2 a second for its key on p"},
-		"a key below its limit":   {wait(t, db, "p", "fast", "due_at", now), "the limit of 100 a second on p"},
+		"limit a second":          {wait(t, db, "s", "", "due_at", now), "the rate limit of 0.5 per second on s"},
+		"limit a second of a key": {wait(t, db, "p", "slow", "due_at", now), "the per-key rate limit of 2 per second on p"},
+		"a key below its limit":   {wait(t, db, "p", "fast", "due_at", now), "the rate limit of 100 per second on p"},
 		"rule that left":          {wait(t, db, "gone", "", "due_at", now), "its turn"},
 		"new unique message":      {wait(t, db, "", "", "unique_key", "'u'"), "its turn"},
 	} {

@@ -326,7 +326,7 @@ func TestSchedule_RunsPausesAndCancelsWhatRepeats(t *testing.T) {
 			t.Errorf("schedule %s = %d %q, want %q", verb, code, stderr, want)
 		}
 	}
-	if _, err := i.db.Exec(t.Context(), `SELECT jetbox.every('from-file', '@daily', 'jobs.mine', '1')`); err == nil || !strings.Contains(err.Error(), "stands in jetbox.yaml") {
+	if _, err := i.db.Exec(t.Context(), `SELECT jetbox.every('from-file', '@daily', 'jobs.mine', '1')`); err == nil || !strings.Contains(err.Error(), "is declared in jetbox.yaml") {
 		t.Errorf("a schedule of jetbox.yaml was changed by SQL: %v", err)
 	}
 	if got := one[string](t, i.db, `SELECT string_agg(action || ' ' || (details->>'schedule'), ', ' ORDER BY id) FROM jetbox.operator_action`); got !=

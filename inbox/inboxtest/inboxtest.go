@@ -88,7 +88,7 @@ func (m Message) wire(t testing.TB) *nats.Msg {
 	default:
 		var err error
 		if msg.Data, err = json.Marshal(p); err != nil {
-			t.Fatalf("inboxtest: payload: %v", err)
+			t.Fatalf("inboxtest: encode the payload: %v", err)
 		}
 	}
 	return msg

@@ -1,7 +1,8 @@
--- Messages that wait for an answer from outside. The table is in 00037_answers.sql.
+-- Messages that are waiting for an answer from another system. Their table is defined in 00037_answers.sql.
 
--- adopt_answers gives a consumer the early answers that were kept for another one of its work queue, as the consumer may have had another name
--- when they came, and those that came before anybody was known to read the subject. Those have no consumer.
+-- adopt_answers reassigns early answers to a consumer. These are answers that were stored for another consumer of its
+-- work queue, which may be its former name, and answers that were stored without a consumer because the subject had no
+-- known reader yet.
 CREATE OR REPLACE FUNCTION jetbox.adopt_answers(consumer_name text, ids uuid[]) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -12,8 +13,8 @@ BEGIN
 		ORDER BY o.message_id, o.since));
 END $$;
 
--- await_answers has messages wait whose handler has begun something: the worker's transaction calls it where it would
--- otherwise write them into the inbox. An answer that was faster ends its message at once.
+-- await_answers records messages whose handler has started asynchronous work. The worker's transaction calls it instead
+-- of inserting them into the inbox. If the answer has already arrived, the message ends immediately.
 DROP FUNCTION IF EXISTS jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[]);
 CREATE OR REPLACE FUNCTION jetbox.await_answers(consumer text, ids uuid[], subjects text[], keys text[], headers text[], payloads text[],
 	bytes bytea[], content_types text[], attempts int[], at_most interval[], retry_after interval[],
@@ -39,9 +40,9 @@ BEGIN
 	GET DIAGNOSTICS n = ROW_COUNT;
 	IF n < cardinality(ids) OR EXISTS (SELECT FROM unnest(ids) k (id) WHERE EXISTS (
 		SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.consumer = await_answers.consumer AND i.day = jetbox.inbox_day(k.id) OFFSET 0)) THEN
-		RAISE EXCEPTION 'another worker has run one of these messages' USING ERRCODE = 'unique_violation', SCHEMA = 'jetbox', TABLE = 'inbox';
+		RAISE EXCEPTION 'another worker has already processed one of these messages' USING ERRCODE = 'unique_violation', SCHEMA = 'jetbox', TABLE = 'inbox';
 	END IF;
-	-- No message in the stream stands for them any more.
+	-- These messages no longer have a carrier, an unacknowledged message in the stream that holds their turn.
 	UPDATE jetbox.waiting w SET carrier = NULL, carried_until = NULL WHERE w.message_id = ANY (ids) AND w.carrier IS NOT NULL;
 	FOR this IN SELECT a.* FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = await_answers.consumer AND a.early ORDER BY a.message_id LOOP
 		IF this.error IS NULL THEN
@@ -50,10 +51,11 @@ BEGIN
 			UPDATE jetbox.awaited a SET early = false WHERE a.message_id = this.message_id AND a.consumer = this.consumer;
 		END IF;
 	END LOOP;
-	PERFORM jetbox.announce() WHERE '1 minute' > ANY (at_most); -- a relay at rest looks as often as that
+	PERFORM jetbox.announce() WHERE '1 minute' > ANY (at_most); -- an idle relay polls only once per minute
 END $$;
 
--- end_wait makes a message done, as a worker would, and returns false if it has ended in another way.
+-- end_wait marks a message as done, as a worker would. It returns false if the message has already ended in another
+-- way.
 CREATE OR REPLACE FUNCTION jetbox.end_wait(id uuid, consumer_name text, result json) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -79,12 +81,12 @@ BEGIN
 	RETURN ended;
 END $$;
 
--- answer ends a message that waits for its answer. The result may be a no (jetbox.declined). The message is done if the caller's
--- transaction commits, together with the caller's own changes.
+-- answer finishes a message that is waiting for its answer. The result may be wrapped in jetbox.declined. The message
+-- is done when the caller's transaction commits, atomically with the caller's own changes.
 --
--- It returns false if the handler has not ended yet: the answer is kept, and the handler's transaction ends the message. It raises an error
--- if the message has ended already, so that the caller rolls back, and does not make its changes twice. consumer says whose answer it is,
--- where several wait for one.
+-- It returns false if the handler has not finished yet: the answer is then stored, and the handler's transaction
+-- finishes the message. It raises an error if the message has already ended, so that the caller rolls back instead of
+-- applying its changes twice. If several consumers are waiting for an answer, the argument consumer selects one.
 CREATE OR REPLACE FUNCTION jetbox.answer(message_id uuid, result json DEFAULT NULL, consumer text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -92,10 +94,10 @@ DECLARE
 	ended boolean := false;
 BEGIN
 	IF octet_length(result::text) > 900000 THEN
-		RAISE EXCEPTION 'the result is larger than 900000 bytes: answer with where it is' USING ERRCODE = 'invalid_parameter_value';
+		RAISE EXCEPTION 'the result is larger than 900000 bytes: store it elsewhere and answer with a reference to it' USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	IF NOT jetbox.inbox_covers(jetbox.inbox_day(message_id)) THEN
-		RAISE EXCEPTION 'message % is older than the inbox remembers: its answer comes too late', message_id USING ERRCODE = 'JB002';
+		RAISE EXCEPTION 'message % is older than the inbox''s retention, so it can no longer be answered', message_id USING ERRCODE = 'JB002';
 	END IF;
 	LOOP
 		FOR this IN SELECT a.* FROM jetbox.awaited a
@@ -111,8 +113,9 @@ BEGIN
 	END LOOP;
 END $$;
 
--- answer_failed says that what the handler has begun came to nothing. The attempt has failed, and the message is tried again
--- or becomes a dead letter, by the rules of its handler. If the answer is final, it becomes a dead letter at once.
+-- answer_failed reports that the work that the handler started has failed. This counts as a failed attempt, so the
+-- message is retried or becomes a dead letter according to its handler's settings. If final is true, it becomes a dead
+-- letter immediately.
 CREATE OR REPLACE FUNCTION jetbox.answer_failed(message_id uuid, error text, final boolean DEFAULT false, consumer text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -131,8 +134,9 @@ BEGIN
 	END LOOP;
 END $$;
 
--- answer_early keeps an answer until the handler has ended. It returns false if the handler has done so by now, and raises an
--- error if the message has ended for all who may ask for an answer, or has its answer.
+-- answer_early stores an answer until the handler has finished. It returns false if the handler has finished in the
+-- meantime. It raises an error if the message already has an answer, or has ended for every consumer that could be
+-- waiting for one.
 CREATE OR REPLACE FUNCTION jetbox.answer_early(id uuid, consumer_name text, result json, error text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -142,9 +146,9 @@ DECLARE
 	n int;
 BEGIN
 	SELECT s.status, s.subject, s.changed_at INTO was FROM jetbox.message_status(id) s;
-	IF consumer_name IS NULL THEN -- else the worker itself has told whose handler it is
+	IF consumer_name IS NULL THEN -- otherwise the caller has named the consumer
 		names := ARRAY (SELECT DISTINCT r.consumer FROM jetbox.readers(was.subject) r ORDER BY 1);
-		IF names = '{}' THEN -- nobody is known to read the subject: the answer is for whoever gets the message
+		IF names = '{}' THEN -- the subject has no known reader, so the answer goes to any consumer that receives the message
 			names := coalesce((SELECT array_agg(a.consumer) FROM jetbox.awaited a WHERE a.message_id = id), ARRAY['']);
 		END IF;
 	END IF;
@@ -153,7 +157,7 @@ BEGIN
 	END IF;
 	open := jetbox.open_for(id, names);
 	IF error NOT LIKE 'the answer is final: %' AND EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = id AND f.consumer = ANY (open) AND f.retry_at > now()) THEN
-		RETURN true; -- that attempt has failed already, and the next one has not begun
+		RETURN true; -- that attempt has already failed, and the next one has not started
 	END IF;
 	PERFORM jetbox.adopt_answers(name, ARRAY[id]) FROM unnest(open) name;
 	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result, error)
@@ -162,25 +166,26 @@ BEGIN
 	GET DIAGNOSTICS n = ROW_COUNT;
 	IF jetbox.open_for(id, open) = '{}' THEN -- the INSERT may have waited for the transaction that ends the message
 		SELECT s.status, s.subject, s.changed_at INTO was FROM jetbox.message_status(id) s;
-		RAISE EXCEPTION 'message % waits for no answer: it is % since %', id,
+		RAISE EXCEPTION 'message % is not waiting for an answer: it has been % since %', id,
 			CASE was.status WHEN 'dead' THEN 'a dead letter' ELSE was.status END, to_char(was.changed_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS "UTC"')
-			USING ERRCODE = 'JB002', HINT = 'Its first answer, its timeout or a person has ended it. This answer has changed nothing.';
+			USING ERRCODE = 'JB002', HINT = 'The message was ended by an earlier answer, a timeout or an operator. This answer had no effect.';
 	END IF;
 	IF n = 0 AND EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = ANY (open) AND (a.early OR a.error IS NOT NULL)) THEN
-		RAISE EXCEPTION 'message % has its answer already', id USING ERRCODE = 'JB002', HINT = 'This answer has changed nothing.';
+		RAISE EXCEPTION 'message % has already been answered', id USING ERRCODE = 'JB002', HINT = 'This answer had no effect.';
 	END IF;
 	RETURN n = cardinality(open);
 END $$;
 
--- open_for returns those of some consumers for which a message has not ended. '' stands for whoever gets it.
+-- open_for returns the given consumers for which a message has not ended. An empty name means any consumer.
 CREATE OR REPLACE FUNCTION jetbox.open_for(id uuid, consumers text[]) RETURNS text[]
 LANGUAGE sql VOLATILE AS $$
 	SELECT ARRAY (SELECT c.name FROM unnest(consumers) AS c (name)
 		WHERE NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[id], CASE WHEN c.name <> '' THEN ARRAY[c.name, '$relay'] END) e WHERE e.ended_as <> 'forgotten'))
 $$;
 
--- known_answers is the part of jetbox.known about messages that ask for an answer from outside. awaited are those that wait for it. A message
--- is answered if the answer came before its handler had ended: error says what the answer did, and is empty if the work was done.
+-- known_answers is the part of jetbox.known that covers messages that expect an answer. The state is awaited if the
+-- message is waiting for its answer, and answered if the answer arrived before the handler finished. In that case,
+-- error is the reported failure, or empty if the work succeeded.
 CREATE OR REPLACE FUNCTION jetbox.known_answers(consumer_name text, ids uuid[]) RETURNS TABLE (id uuid, state text, attempt int, error text)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
@@ -189,10 +194,10 @@ BEGIN
 	WHERE a.consumer = consumer_name OR NOT a.early AND jetbox.is_queue(a.subject);
 END $$;
 
--- answered_early returns which of ids have their answer although the handler has yet to end. error is empty if the work is done, and a final no
--- otherwise: one that is not final says no more than that the attempt has failed.
--- A worker asks before it puts a failed attempt on record: the answer tells better how that has ended. Another answer waits for the end of
--- the worker's transaction. For that the ID is written and removed.
+-- answered_early returns the messages among ids whose answer arrived before their handler finished. error is empty if
+-- the work succeeded, and otherwise a final failure. Other failures are left out, because they only confirm that the
+-- attempt failed. A worker calls this before recording a failed attempt, because the answer takes precedence. Inserting
+-- and deleting each ID makes later answers block until the worker's transaction ends.
 CREATE OR REPLACE FUNCTION jetbox.answered_early(consumer_name text, ids uuid[]) RETURNS TABLE (id uuid, error text)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -207,8 +212,8 @@ BEGIN
 	SELECT a.message_id, '' FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = consumer_name AND a.early AND a.error IS NULL;
 END $$;
 
--- end_waits has attempts fail whose answer did not come in time, or said so. The messages get their next attempt as others that
--- have failed: the worker makes a dead letter of one that had its last. It returns how many there were.
+-- end_waits fails the attempts whose answer timed out or reported a failure, and returns their number. The messages are
+-- retried like other failed messages. If no attempt is left, the worker makes them dead letters.
 CREATE OR REPLACE FUNCTION jetbox.end_waits() RETURNS int
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -217,9 +222,9 @@ DECLARE
 BEGIN
 	FOR this IN SELECT * FROM jetbox.awaited a WHERE a.until <= now() ORDER BY a.until LIMIT 1000 FOR UPDATE SKIP LOCKED LOOP
 		DELETE FROM jetbox.awaited a WHERE a.message_id = this.message_id AND a.consumer = this.consumer;
-		CONTINUE WHEN this.early; -- its handler never asked for an answer
+		CONTINUE WHEN this.early; -- its handler never waited for an answer
 		INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at)
-		VALUES (this.message_id, this.consumer, this.attempt, coalesce(this.error, format('no answer came within %s', this.until - this.since)),
+		VALUES (this.message_id, this.consumer, this.attempt, coalesce(this.error, format('no answer arrived within %s', this.until - this.since)),
 			now() + this.retry_after)
 		ON CONFLICT ON CONSTRAINT failed_attempt_pkey DO UPDATE SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at;
 		INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, headers, payload, payload_bytes, content_type, due_at, turn_at)

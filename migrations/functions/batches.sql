@@ -1,8 +1,10 @@
--- One message after many others: see docs/steps.md. Nobody counts while members end, so they never wait for each other: the
--- relay asks from time to time what has become of them. So it does not matter who ended them, and how.
+-- Batches: a final message that is sent after a set of other messages have ended. See docs/steps.md. Members do not
+-- update a counter when they end, so they never block each other. Instead, the relay periodically checks their state,
+-- which works however they ended.
 
--- after has a message sent when all of these have ended, done or not, and returns its ID. The caller's transaction has to be the one that
--- enqueues or schedules them. The payload is an object, and gets the numbers as its member "batch".
+-- after registers a message that is sent once all of message_ids have ended, successfully or not, and returns its ID.
+-- It must be called in the transaction that enqueues or schedules them. The payload must be a JSON object, to which the
+-- batch's counts are added under the key "batch".
 CREATE OR REPLACE FUNCTION jetbox.after(message_ids uuid[], subject text, payload json DEFAULT '{}', key text DEFAULT NULL, headers json DEFAULT NULL, came_from uuid DEFAULT NULL) RETURNS uuid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -11,10 +13,10 @@ DECLARE
 	n int;
 BEGIN
 	IF json_typeof(payload) <> 'object' THEN
-		RAISE EXCEPTION 'the payload of the last message is no JSON object' USING ERRCODE = 'check_violation',
-			HINT = 'It gets the numbers as its member "batch".', CONSTRAINT = 'payload_is_an_object', SCHEMA = 'jetbox', TABLE = 'batch';
+		RAISE EXCEPTION 'the payload of the batch''s final message is not a JSON object' USING ERRCODE = 'check_violation',
+			HINT = 'It must be an object, because the batch''s counts are added to it under the key "batch".', CONSTRAINT = 'payload_is_an_object', SCHEMA = 'jetbox', TABLE = 'batch';
 	ELSIF octet_length(payload::text) > 899000 THEN
-		RAISE EXCEPTION 'the payload of the last message is larger than 899000 bytes' USING ERRCODE = 'check_violation',
+		RAISE EXCEPTION 'the payload of the batch''s final message is larger than 899000 bytes' USING ERRCODE = 'check_violation',
 			CONSTRAINT = 'payload_is_at_most_899000_bytes', SCHEMA = 'jetbox', TABLE = 'batch';
 	END IF;
 	WITH here AS MATERIALIZED (
@@ -38,26 +40,26 @@ BEGIN
 	RETURN last;
 END $$;
 
--- next_batch returns when the relay has to look at a batch. It returns NULL if there is none, and while someone locks the
--- table: the caller must renew the relay's lease.
+-- next_batch returns when the relay should next check a batch. It returns NULL if there is no open batch, or if the
+-- table is locked, because the caller also renews the relay's lease and must not block.
 CREATE OR REPLACE FUNCTION jetbox.next_batch() RETURNS timestamptz
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '50ms' AS $$
 BEGIN
-	-- No batch waits for more than ten seconds. One that says so was written before Postgres' clock went back, perhaps by a
-	-- transaction that committed after that.
+	-- A batch is checked at least every ten seconds. A later look_at means that the row was written before the Postgres
+	-- clock was set back, possibly by a transaction that committed afterwards.
 	RETURN (SELECT CASE WHEN max(b.look_at) > now() + interval '11 seconds' THEN now() ELSE min(b.look_at) END FROM jetbox.batch b WHERE b.ended_at IS NULL);
 EXCEPTION WHEN lock_not_available THEN
 	RETURN NULL;
 END $$;
 
--- count_batches looks at batches whose time has come, and returns whether it pays to call it again at once. Of each it takes the first open
--- members, which mostly end first, and some of the others in turn.
+-- count_batches checks the batches that are due, and returns whether it should be called again immediately. For each
+-- batch, it checks the oldest open members, which usually end first, and a rotating sample of the rest.
 CREATE OR REPLACE FUNCTION jetbox.count_batches() RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
 	due uuid[];
 	most int;
-	looked jetbox.batch_member[]; -- of several batches, which may share members
+	looked jetbox.batch_member[]; -- the members to check; several batches may contain the same message
 	batches uuid[];
 	ids uuid[];
 	changed boolean;
@@ -89,7 +91,7 @@ BEGIN
 		UPDATE jetbox.batch b SET done = b.done + o.done, dead = b.dead + o.dead, cancelled = b.cancelled + o.cancelled, expired = b.expired + o.expired,
 			changed_at = CASE WHEN o.ended > 0 THEN now() ELSE b.changed_at END,
 			looked_to = CASE WHEN o.n < most OR o.newest = b.looked_to THEN '00000000-0000-0000-0000-000000000000' ELSE o.newest END,
-			-- A batch in which nothing happens is looked at less and less often.
+			-- Back off while a batch is making no progress.
 			look_at = now() + CASE WHEN 5 * o.ended > o.n THEN '0' WHEN o.ended > 0 THEN interval '500 milliseconds'
 				ELSE least(greatest((now() - b.changed_at) / 8, '500 milliseconds'), '10 seconds') END
 		FROM now_open o WHERE b.message_id = o.batch RETURNING 5 * o.ended > o.n AS again
@@ -98,16 +100,16 @@ BEGIN
 	FOR full_batch IN SELECT b FROM unnest(due) b WHERE NOT EXISTS (SELECT FROM jetbox.batch_member m WHERE m.batch = b AND m.state IS NULL) LOOP
 		BEGIN
 			PERFORM jetbox.end_batch(full_batch);
-		EXCEPTION WHEN OTHERS THEN -- it holds up no other batch
-			RAISE WARNING 'batch % cannot end now: %', full_batch, SQLERRM;
+		EXCEPTION WHEN OTHERS THEN -- one failing batch must not block the others
+			RAISE WARNING 'could not finish batch %, will retry: %', full_batch, SQLERRM;
 			UPDATE jetbox.batch b SET look_at = now() + interval '10 seconds' WHERE b.message_id = full_batch;
 		END;
 	END LOOP;
 	RETURN changed OR cardinality(due) = 100;
 END $$;
 
--- follow_scheduled finds what has become of members that were for later. A row that is gone was enqueued, or run early
--- under another ID, or deleted: that cancels it.
+-- follow_scheduled updates members that were scheduled for later. If a member's row in jetbox.scheduled is gone, it was
+-- enqueued, run early under another ID, or deleted. A deleted member counts as cancelled.
 CREATE OR REPLACE FUNCTION jetbox.follow_scheduled(batches uuid[], ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -129,7 +131,7 @@ BEGIN
 		SELECT FROM jetbox.batch_member m WHERE m.batch = b.message_id AND m.message_id = ANY (gone));
 END $$;
 
--- end_batch enqueues the last message, unless a member is open again because somebody has redriven its dead letter.
+-- end_batch enqueues the batch's final message, unless a member is open again because its dead letter was redriven.
 CREATE OR REPLACE FUNCTION jetbox.end_batch(ended uuid) RETURNS void
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -147,12 +149,13 @@ BEGIN
 		RETURN;
 	END IF;
 	numbers := json_build_object('id', b.message_id, 'total', b.total, 'done', b.done, 'dead', b.dead, 'cancelled', b.cancelled, 'expired', b.expired);
-	-- As text: json keeps escapes such as half a surrogate pair, and to read the members of such an object is an error.
+	-- Edit the payload as text, because json can contain escapes, such as an unpaired surrogate, that make the JSON
+	-- functions fail.
 	b.payload := left(rtrim(b.payload::text, E' \t\r\n'), -1) || CASE WHEN b.payload::text ~ '^[[:space:]]*[{][[:space:]]*[}]' THEN '' ELSE ', ' END || '"batch": ' || numbers || '}';
 	PERFORM jetbox.enqueue_or_bury(b.sent_as, b.subject, b.key, b.headers, b.payload, b.came_from);
 END $$;
 
--- forget_batches removes what has ended so long ago that the inbox has forgotten it.
+-- forget_batches deletes the batches that ended longer ago than the inbox's retention.
 CREATE OR REPLACE FUNCTION jetbox.forget_batches() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off AS $$
 BEGIN

@@ -1,8 +1,9 @@
--- A clock that was set back, or that was ahead on the server from which Postgres has failed over: what waits for its time must not wait longer.
+-- Corrections for a clock that was set back, or that was ahead on the previous primary. They keep waiting messages and
+-- schedules from being delayed by the difference.
 
--- follow_clock moves all times on which messages and schedules wait when the clock was set back: else
--- they would wait for as much longer. The relay renews its lease every few seconds, so the lease knows
--- what time it was. Someone who locks one of these tables must not cost the relay its lease.
+-- follow_clock shifts the due times of messages and schedules when the clock has been set back. The relay renews its
+-- lease every few seconds, so the lease shows by how much the clock has jumped. The lock timeout keeps a lock on one of
+-- these tables from making the relay lose its lease.
 CREATE OR REPLACE FUNCTION jetbox.follow_clock() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '500ms' AS $$
 DECLARE
@@ -12,14 +13,15 @@ BEGIN
 	UPDATE jetbox.waiting_line SET look_at = look_at - back WHERE look_at > NEW.renewed_at;
 	UPDATE jetbox.waiting_pace SET paid_until = paid_until - back WHERE paid_until > NEW.renewed_at;
 	UPDATE jetbox.subject SET paid_until = paid_until - back WHERE paid_until > NEW.renewed_at;
-	UPDATE jetbox.repeat SET next_at = NULL, since = NEW.renewed_at WHERE next_at > NEW.renewed_at; -- the relay computes it anew
+	UPDATE jetbox.repeat SET next_at = NULL, since = NEW.renewed_at WHERE next_at > NEW.renewed_at; -- the relay recomputes it
 	RETURN NULL;
 EXCEPTION WHEN lock_not_available THEN
 	RETURN NULL;
 END $$;
 
--- correct_times is for a relay that begins to lead, perhaps on another server. If the clock had been ahead only since the last renewal of the lease,
--- follow_clock does not know. But messages have then arrived in the future.
+-- correct_times runs when a relay becomes the leader, possibly on another Postgres server. follow_clock misses a clock
+-- that was ahead only since the last renewal of the lease. That case shows up as messages with an arrival time in the
+-- future.
 CREATE OR REPLACE FUNCTION jetbox.correct_times() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	WITH corrected AS (

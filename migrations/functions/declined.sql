@@ -1,12 +1,12 @@
--- A job may end with a no, such as a card that is declined. That is no failure: its message is done, and on_declined follows in place of then.
--- The inbox keeps such an end as declined, and jetbox.ends tells of it as done.
+-- A job can end with a negative result, such as a declined credit card. That is not a failure: the message is done, and
+-- its next step is on_declined instead of then. The inbox records it as declined, and jetbox.ends reports it as done.
 
--- declined marks a result as a no. A function that jetbox worker calls returns it, and jetbox.answer takes it.
+-- declined marks a result as declined. Return the value from a SQL handler, or pass it to jetbox.answer.
 CREATE OR REPLACE FUNCTION jetbox.declined(result json DEFAULT NULL) RETURNS json LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 	SELECT json_build_object('jetbox.declined', result)
 $$;
 
--- read_declined returns whether a result is marked as a no, and the result without the mark.
+-- read_declined returns whether a result was wrapped by jetbox.declined, and the unwrapped result.
 CREATE OR REPLACE FUNCTION jetbox.read_declined(INOUT result json, OUT is_no boolean) LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
 	is_no := coalesce(left(result::text, 40) ~ '^\s*\{\s*"jetbox\.declined"\s*:', false);

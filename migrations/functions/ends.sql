@@ -1,26 +1,32 @@
--- When a message is over, for whom, and how. Whatever waits for that asks here: turns, limits, unique keys, schedules, batches, answers,
--- payloads, the comparison with the inboxes, and people.
+-- These functions determine whether a message has ended, for which consumer, and how. Everything that depends on this
+-- uses them: turns, limits, unique keys, schedules, batches, answers, payloads, the comparison with the inboxes, and
+-- the operator's commands.
 --
--- An end is a row, which its party writes once:
+-- Each kind of end is a row that is written once:
 --
---   done       jetbox.inbox, by the consumer that has processed the message. Its answer may be a no: see declined.sql
---   cancelled  jetbox.inbox, by a person, for each consumer. A message that waited for its time has a line in jetbox.operator_action instead
---   merged     jetbox.inbox, by the relay: another message with its unique_key takes its place
---   expired    jetbox.inbox, by the relay: its stream has dropped it for its age. A worker that still gets it runs it, unless its turn has passed
---   dead       jetbox.dead_letter, by a consumer or the relay
+--   - done: in jetbox.inbox, by the consumer that processed the message. This includes declined results
+--     (declined.sql).
+--   - cancelled: in jetbox.inbox, by an operator, for each consumer. A scheduled message has a row in
+--     jetbox.operator_action instead.
+--   - merged: in jetbox.inbox, by the relay. Another message with the same unique_key runs instead.
+--   - expired: in jetbox.inbox, by the relay. The stream dropped the message because of its age. A worker that still
+--     receives it runs it, unless its turn has passed.
+--   - dead: in jetbox.dead_letter, by a consumer or the relay.
 --
--- forgotten is the only one without a row: the message is older than the inbox, and waits nowhere. To wait for a turn or an answer is no end.
+-- Only forgotten has no row: the message is older than the inbox's retention and is not waiting anywhere. A message
+-- that is waiting for a turn or an answer has not ended.
 --
--- A message that several services read may have ended for one of them and not for another. Turns, batches and schedules go on as soon as it
--- has ended for anybody: ends tells. To cancel it, to answer it and to remove its payload has a point until it has ended for all: ended_for_all
--- tells.
+-- A message that several services read may have ended for one of them but not for another. Turns, batches and schedules
+-- continue as soon as it has ended for any consumer (see ends). It can be cancelled or answered, and needs its payload,
+-- until it has ended for all consumers (see ended_for_all).
 
--- ends says how each of ids has ended, for any of consumers or, without them, for anybody. On a work queue what one consumer has done is done
--- for all of them. One that gave up counts most, then one that has processed the message. consumer is NULL if it ended for all in the same way,
--- and instead is the message that runs in place of a merged one.
+-- ends returns how each of ids has ended for any of the given consumers, or for any consumer at all if consumers is
+-- NULL. On a work queue, a message that one consumer has finished is finished for all. A dead letter takes precedence,
+-- followed by a successful run. consumer is NULL if the message ended in the same way for all consumers. instead is the
+-- message that replaces a merged one.
 --
--- Most messages that somebody asks about are new. So it first asks of which there is anything, three indexes for each ID, and of those how
--- they ended. OFFSET 0 has Postgres look into an index once for each ID, and not join the tables.
+-- Most messages passed here are new. So the function first probes three indexes for each ID, and examines only the IDs
+-- that it finds. OFFSET 0 makes Postgres do one index lookup per ID instead of joining the tables.
 CREATE OR REPLACE FUNCTION jetbox.ends(ids uuid[], consumers text[] DEFAULT NULL)
 RETURNS TABLE (id uuid, ended_as text, consumer text, ended_at timestamptz, instead uuid)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
@@ -50,12 +56,12 @@ BEGIN
 		(SELECT i.how, i.consumer, i.processed_at, CASE i.how WHEN 'merged' THEN (i.result ->> 'merged_into')::uuid END FROM (
 			SELECT i.*, coalesce(nullif(i.ended_as, 'declined'), CASE WHEN i.cancelled THEN 'cancelled' WHEN i.consumer = '$relay' THEN 'merged' ELSE 'done' END) AS how
 			FROM jetbox.inbox i WHERE i.message_id = k.id AND (consumers IS NULL OR i.consumer = ANY (consumers) OR i.consumer <> '$relay' AND jetbox.is_queue(i.subject))) i
-		ORDER BY i.how <> 'done', i.subject = '', i.processed_at DESC LIMIT 1) -- without a subject: another consumer has done it
+		ORDER BY i.how <> 'done', i.subject = '', i.processed_at DESC LIMIT 1) -- an empty subject means that another consumer processed it
 		UNION ALL
 		(SELECT 'cancelled', NULL, a.at, NULL FROM jetbox.operator_action a
 		WHERE a.message_id = k.id AND a.action IN ('cancel', 'discard') AND (consumers IS NULL OR a.consumer IS NULL OR a.consumer = ANY (consumers))
-			AND NOT EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = k.id OFFSET 0) -- once more
-			AND NOT EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id = k.id AND o.created_at > a.at AND o.turn IS NULL OFFSET 0) -- it gets its turn all the same
+			AND NOT EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = k.id OFFSET 0) -- it was scheduled again
+			AND NOT EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id = k.id AND o.created_at > a.at AND o.turn IS NULL OFFSET 0) -- a row for a turn does not undo the cancellation
 		ORDER BY a.at DESC LIMIT 1)
 		UNION ALL
 		SELECT 'forgotten', NULL, NULL, NULL WHERE jetbox.inbox_day(k.id) > '-infinity' AND jetbox.inbox_day(k.id) < oldest
@@ -65,14 +71,14 @@ BEGIN
 		LIMIT 1) e;
 END $$;
 
--- ended returns which of ids are known to have ended for anybody.
+-- ended returns the messages among ids that are known to have ended for at least one consumer.
 CREATE OR REPLACE FUNCTION jetbox.ended(ids uuid[]) RETURNS SETOF uuid
 LANGUAGE sql STABLE AS $$
 	SELECT e.id FROM jetbox.ends(ids) e WHERE e.ended_as <> 'forgotten'
 $$;
 
--- readers lists the consumers with an inbox in this database that get messages of a subject. Those of a work queue share them: each message
--- is for one. On other streams each consumer gets every message.
+-- readers lists the consumers that receive a subject and have an inbox in this database. On a work queue, each message
+-- goes to one of them. On other streams, every consumer receives every message.
 CREATE OR REPLACE FUNCTION jetbox.readers(subject text) RETURNS TABLE (consumer text, queue boolean, seen_at timestamptz)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 	SELECT c.name, c.queue IS TRUE, c.seen_at FROM jetbox.consumer c JOIN jetbox.relay_stream s ON s.name = c.stream
@@ -80,11 +86,13 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit =
 		SELECT FROM unnest(c.filters) f WHERE f ~ '^[A-Za-z0-9_.*>-]+$' AND subject ~ ('^' || replace(replace(replace(f, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$')))
 $$;
 
--- ended_for_all returns which of ids have ended for every reader of their subjects. The relay has ended a message for all of them. A consumer for which
--- nobody has worked for two weeks counts no longer, and nobody here knows of programs that keep no inbox in this database.
+-- ended_for_all returns the messages among ids that have ended for every reader of their subject. A message that the
+-- relay ended has ended for all readers. Consumers that have had no worker for two weeks are ignored, as are programs
+-- without an inbox in this database.
 --
--- It is for thousands of messages at once, such as those that the relay is about to publish again: a new one costs a look into two indexes,
--- some 5 µs, and one that has ended another look for each reader of a stream that is no work queue.
+-- It is designed for thousands of messages per call, such as those that the relay is about to republish. A new message
+-- costs two index lookups, about 5 µs. An ended message costs one more lookup per reader, unless the stream is a work
+-- queue.
 CREATE OR REPLACE FUNCTION jetbox.ended_for_all(ids uuid[], subjects text[]) RETURNS SETOF uuid
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN

@@ -1,9 +1,11 @@
--- What a stream drops for its max_age, before a worker has processed it. NATS tells nobody. But the relay knows from its ledger when it has
--- published a message, and from the stream which messages are gone.
+-- Messages that a stream drops because of its max_age before a worker has processed them. NATS does not report this.
+-- The relay infers it from the ledger, which records when each message was published, and from the stream's first
+-- sequence.
 
--- end_dropped notes that messages have expired, and returns whether there may be more. It looks at the next batches of a stream's ledger, as far
--- as they are older than max_age and lie before first_seq, the first message that the stream holds. created are the numbers by which the
--- ledger knows this stream: all that an earlier one had is gone.
+-- end_dropped marks dropped messages as expired, and returns whether there may be more. It examines the next batches in
+-- the stream's ledger that are older than max_age and precede first_seq, the stream's first message. created lists the
+-- creation times under which the ledger knows the current stream; all messages of an earlier stream with that name are
+-- gone.
 CREATE OR REPLACE FUNCTION jetbox.end_dropped(stream text, max_age interval, first_seq bigint, created bigint[]) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_column
@@ -31,7 +33,7 @@ BEGIN
 		SELECT o.message_id, o.subject
 		FROM jetbox.relay_batch b CROSS JOIN LATERAL jetbox.published(b.stream, b.seq) o
 		WHERE b.stream = end_dropped.stream AND b.seq > place AND b.seq <= upto AND b.first_id IS NOT NULL AND o.subject ~ takes
-			AND NOT EXISTS (SELECT FROM jetbox.relay_batch r WHERE r.stream = end_dropped.stream AND r.seq > b.seq AND r.rewound_to IS NOT NULL -- published again
+			AND NOT EXISTS (SELECT FROM jetbox.relay_batch r WHERE r.stream = end_dropped.stream AND r.seq > b.seq AND r.rewound_to IS NOT NULL -- it was republished
 				AND jetbox.covers(r.snap, r.prev_snap, r.pos_id, o.id, o.xid) IS NOT TRUE)
 			AND NOT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = o.message_id AND (o.turn IS NULL OR w.turn_at IS NULL OR w.turn_at > o.created_at) OFFSET 0)
 		UNION ALL
@@ -41,8 +43,9 @@ BEGIN
 	RETURN upto > place OR jetbox.end_missing(takes, max_age);
 END $$;
 
--- end_missing is for messages that the outbox had forgotten when their stream dropped them, because it keeps them for less time than
--- max_age. It looks at those whose end something waits for: their turn, a batch or a schedule. It returns whether there may be more.
+-- end_missing handles messages that had already been removed from the outbox when their stream dropped them, which
+-- happens if the outbox's retention is shorter than max_age. It checks only messages that a turn, a batch or a schedule
+-- is waiting for. It returns whether there may be more.
 CREATE OR REPLACE FUNCTION jetbox.end_missing(takes text, max_age interval) RETURNS boolean
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -68,8 +71,8 @@ BEGIN
 	RETURN ids IS NOT NULL AND jetbox.expire(ids, subjects, max_age) = '{}' AND cardinality(ids) = most;
 END $$;
 
--- published returns the rows of the outbox that were published with a batch of the ledger. Those of a window are found by their ids, all
--- others by their transactions.
+-- published returns the outbox rows that were published in one batch of the ledger. Rows that were read in a window are
+-- found by id, and all other rows by transaction ID.
 CREATE OR REPLACE FUNCTION jetbox.published(stream text, seq bigint)
 RETURNS TABLE (id bigint, xid xid8, message_id uuid, subject text, turn uuid, created_at timestamptz)
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
@@ -95,9 +98,10 @@ BEGIN
 	WHERE pg_visible_in_snapshot(o.xid, batch.snap);
 END $$;
 
--- expire ends those of ids that have not ended in another way. It returns the ones to look at again: a worker may have got a message before
--- its stream dropped it, and be at work on it, or a person may have sent it again. If no reader of a subject has an inbox here, nobody can tell
--- what its programs have done: then a message expires only if something waits for its end.
+-- expire marks the messages among ids as expired, unless they have already ended. It returns the IDs to check again
+-- later: a worker may still be running a message that it received before the stream dropped it, or an operator may have
+-- resent it. If no reader of a subject has an inbox here, it is unknown whether its messages were processed, so they
+-- expire only if something is waiting for them to end.
 CREATE OR REPLACE FUNCTION jetbox.expire(ids uuid[], subjects text[], max_age interval) RETURNS uuid[]
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -120,7 +124,7 @@ BEGIN
 		AND NOT EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = k.id OFFSET 0));
 	INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as)
 	SELECT DISTINCT ON (k.id) k.id, '$relay', jetbox.inbox_day(k.id), k.subject, 'expired' FROM unnest(ids, subjects) AS k (id, subject)
-	WHERE k.id = ANY (open) AND jetbox.inbox_covers(jetbox.inbox_day(k.id)) -- else it is forgotten
+	WHERE k.id = ANY (open) AND jetbox.inbox_covers(jetbox.inbox_day(k.id)) -- an older message already counts as forgotten
 	ORDER BY k.id ON CONFLICT DO NOTHING;
 	PERFORM jetbox.end_turns(open), jetbox.end_payloads(open);
 	RETURN later;

@@ -33,7 +33,7 @@ DECLARE
 	old date;
 BEGIN
 	IF least(retention, ahead) < interval '0' THEN
-		RAISE EXCEPTION 'neither % nor % may be negative', retention, ahead USING ERRCODE = 'invalid_parameter_value';
+		RAISE EXCEPTION 'retention (%) and ahead (%) must not be negative', retention, ahead USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	-- One at a time. Anybody could hold an advisory lock and keep workers from starting.
 	LOCK TABLE ONLY jetbox.inbox IN SHARE UPDATE EXCLUSIVE MODE;
@@ -207,11 +207,11 @@ DECLARE
 BEGIN
 	IF coalesce(message_id, '') = '' THEN
 		RAISE EXCEPTION 'the message has no ID' USING ERRCODE = 'invalid_parameter_value',
-			HINT = 'Pass the header Jetbox-Message-Id, or what takes its place in a message of another publisher: <stream>/<sequence>/<time>.';
+			HINT = 'Pass the header Jetbox-Message-Id or, for a message from another publisher, <stream>/<sequence>/<time>.';
 	END IF;
 	IF NOT jetbox.inbox_covers(born) THEN
-		RAISE EXCEPTION 'message % is of %: the inbox does not go back so far, or not yet so far ahead, and cannot tell whether the message was processed', this, born
-			USING ERRCODE = 'invalid_parameter_value', HINT = 'Call jetbox.fail: it makes a dead letter of the message.';
+		RAISE EXCEPTION 'message % is dated %, which is outside the range that the inbox covers, so it is unknown whether the message was processed', this, born
+			USING ERRCODE = 'invalid_parameter_value', HINT = 'Call jetbox.fail to make the message a dead letter.';
 	END IF;
 	-- Most messages have no turn: to ask for this one's row is cheaper than to take a turn.
 	waits := turn IS NOT NULL OR EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = this);

@@ -1,7 +1,8 @@
--- Payloads that are too large for a message of NATS. The table is in 00038_large_payloads.sql.
+-- Payloads that are too large for a NATS message. Their table is defined in 00038_large_payloads.sql.
 
--- keep_payload keeps a payload, and returns what the message carries in its place: the ID and the number of bytes. No JSON has this form. So
--- a program that does not know about it refuses the message, and does not take this for the payload.
+-- keep_payload stores a payload, and returns the reference that the message carries instead: an ID and the size in
+-- bytes. The reference is deliberately not valid JSON, so that a program that does not know about large payloads
+-- rejects the message instead of mistaking the reference for the payload.
 CREATE OR REPLACE FUNCTION jetbox.keep_payload(message_id uuid, subject text, payload json, payload_bytes bytea, content_type text) RETURNS bytea
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	INSERT INTO jetbox.large_payload AS p (message_id, subject, payload, payload_bytes, content_type)
@@ -9,15 +10,16 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	RETURNING convert_to(format('%s %s', p.id, coalesce(octet_length(keep_payload.payload::text), octet_length(keep_payload.payload_bytes))), 'UTF8')
 $$;
 
--- payload returns the payload that a message refers to: its Content-Type is application/vnd.jetbox.payload, and its body is what
--- to pass here. There is no row if the message has ended, or was sent from another database.
+-- payload returns the large payload that a message refers to. Pass the body of a message whose Content-Type is
+-- application/vnd.jetbox.payload. No row is returned if the message has ended or was enqueued in another database.
 CREATE OR REPLACE FUNCTION jetbox.payload(body text) RETURNS TABLE (payload json, payload_bytes bytea, content_type text)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	SELECT p.payload, p.payload_bytes, p.content_type FROM jetbox.large_payload p
 	WHERE p.id = CASE WHEN body ~ '^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12} [0-9]+$' THEN left(body, 36)::uuid END
 $$;
 
--- end_payloads removes the payloads of messages that have ended for all who get them. A dead letter keeps its payload.
+-- end_payloads deletes the payloads of messages that have ended for all of their consumers. A dead letter keeps its
+-- payload.
 CREATE OR REPLACE FUNCTION jetbox.end_payloads(ids uuid[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -25,11 +27,12 @@ DECLARE
 BEGIN
 	SELECT array_agg(p.message_id) AS ids, array_agg(p.subject) AS subjects INTO large FROM jetbox.large_payload p WHERE p.message_id = ANY (end_payloads.ids);
 	DELETE FROM jetbox.large_payload p WHERE p.message_id IN (SELECT jetbox.ended_for_all(large.ids, large.subjects)
-			UNION ALL SELECT e.id FROM jetbox.ends(large.ids) e WHERE e.ended_as = 'cancelled' AND e.consumer IS NULL) -- before its time
+			UNION ALL SELECT e.id FROM jetbox.ends(large.ids) e WHERE e.ended_as = 'cancelled' AND e.consumer IS NULL) -- cancelled while it was still scheduled
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = p.message_id OFFSET 0);
 END $$;
 
--- sweep_payloads removes what nobody else has removed: of messages that ended without a worker, or were scheduled and deleted.
+-- sweep_payloads deletes leftover payloads, such as those of messages that ended without a worker, or were scheduled
+-- and then deleted.
 CREATE OR REPLACE FUNCTION jetbox.sweep_payloads() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -46,7 +49,7 @@ BEGIN
 		AND NOT EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id = p.message_id OFFSET 0);
 END $$;
 
--- move_payload is for a message that gets another ID, or takes the payload of another one.
+-- move_payload reassigns a large payload when a message gets a new ID or takes over another message's payload.
 CREATE OR REPLACE FUNCTION jetbox.move_payload(was uuid, now_of uuid) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off AS $$
 	UPDATE jetbox.large_payload p SET message_id = now_of WHERE p.message_id = was

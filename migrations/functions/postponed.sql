@@ -1,4 +1,4 @@
--- Long waits between two attempts.
+-- Messages with long retry delays.
 
 -- postpone stores messages in Postgres until their next attempt, and returns the IDs of those that it has stored. ScheduleRetries in
 -- inbox/internal/store/retry.go describes all the places where a retry can wait, and defines the thresholds.
@@ -15,7 +15,7 @@ BEGIN
 	RETURN QUERY WITH m AS MATERIALIZED (
 		SELECT m.*, clock_timestamp() + m.delay AS due_at, EXISTS (
 			SELECT FROM jetbox.relay_stream s WHERE s.queue AND s.name = m.stream AND m.subject ~ s.takes
-				AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.renewed_at > now() - interval '2 minutes')) AS by_relay -- else nobody would publish it
+				AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.renewed_at > now() - interval '2 minutes')) AS by_relay -- without a running relay, the message would never be republished
 		FROM unnest(ids, subjects, keys, headers, payloads, bytes, content_types, streams, seqs, stored, delays)
 			AS m (id, subject, key, header, payload, body, content_type, stream, seq, stored_at, delay)
 	), kept AS (
@@ -34,11 +34,11 @@ BEGIN
 		ON CONFLICT (message_id, consumer) DO UPDATE SET due_at = excluded.due_at
 		RETURNING message_id)
 	SELECT message_id FROM kept UNION ALL SELECT message_id FROM own;
-	PERFORM jetbox.announce() WHERE '1 minute' > ANY (delays); -- a relay at rest looks as often as that
+	PERFORM jetbox.announce() WHERE '1 minute' > ANY (delays); -- an idle relay polls only once per minute
 END $$;
 
--- take_postponed returns messages of a consumer whose next attempt is due, at most so many. Each is due again after ten minutes if it has
--- not ended by then: its worker may have died.
+-- take_postponed returns a limited number of a consumer's messages whose next attempt is due. Each becomes due again
+-- after ten minutes unless it has ended, in case its worker dies.
 CREATE OR REPLACE FUNCTION jetbox.take_postponed(consumer text, most int) RETURNS SETOF jetbox.postponed
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 	UPDATE jetbox.postponed p SET due_at = clock_timestamp() + interval '10 minutes'
@@ -48,8 +48,8 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 	RETURNING p.*
 $$;
 
--- wake makes messages due that were put off for long because their handler was away: at most so many, the oldest first. It returns how many
--- it has found.
+-- wake makes a limited number of messages due, oldest first, if they were deferred for a long time because their
+-- handler was unavailable. It returns how many it found.
 CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int) RETURNS int
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_column
@@ -59,7 +59,7 @@ DECLARE
 		WHERE f.consumer = wake.consumer AND f.attempt = 0 AND f.retry_at > now() AND f.retry_at > f.failed_at + interval '5 minutes'
 			AND (EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = f.message_id AND w.subject ~ subjects OFFSET 0)
 				OR EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = f.message_id AND p.consumer = wake.consumer AND p.subject ~ subjects OFFSET 0))
-		ORDER BY f.message_id LIMIT most FOR UPDATE SKIP LOCKED); -- another worker wakes them
+		ORDER BY f.message_id LIMIT most FOR UPDATE SKIP LOCKED); -- another worker is waking the locked rows
 BEGIN
 	UPDATE jetbox.failed_attempt f SET retry_at = now() WHERE f.message_id = ANY (found) AND f.consumer = wake.consumer AND f.attempt = 0;
 	UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = ANY (found) AND p.consumer = wake.consumer;
@@ -76,8 +76,8 @@ REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, u
 GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int) TO jetbox_worker;
 
--- next_look returns when give_turns has to look next, or NULL if nothing waits for its time. There are few patterns and many lines, so it
--- goes from pattern to pattern.
+-- next_look returns when give_turns should run next, or NULL if no message is waiting for a due time. There are few
+-- patterns and many lines, so it skips through the index from pattern to pattern.
 CREATE OR REPLACE FUNCTION jetbox.next_look() RETURNS timestamptz
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 	WITH RECURSIVE p (pattern) AS (

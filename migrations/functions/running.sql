@@ -23,8 +23,8 @@ DECLARE
 BEGIN
 	IF pg_current_xact_id_if_assigned() IS NOT NULL AND EXISTS (
 		SELECT FROM jetbox.inbox i WHERE i.message_id = this AND i.consumer = progress.consumer AND i.processed_at >= now()) THEN
-		RAISE EXCEPTION 'jetbox.progress was called in the transaction that has claimed the message' USING ERRCODE = 'invalid_transaction_state',
-			HINT = 'Call it on another connection: others see only what is committed. A SQL function of jetbox worker calls jetbox.progress(m, percent, note).';
+		RAISE EXCEPTION 'jetbox.progress cannot be called in the transaction that claimed the message' USING ERRCODE = 'invalid_transaction_state',
+			HINT = 'Call it on another connection, because other sessions see only committed changes. In a SQL handler of jetbox worker, call jetbox.progress(m, percent, note).';
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.inbox_state(progress.consumer, ARRAY[this], ARRAY[jetbox.inbox_day(this)]) k WHERE k.kind IN ('done', 'dead', 'awaited')) THEN
 		DELETE FROM jetbox.running r WHERE r.message_id = this AND r.consumer = progress.consumer;
@@ -55,7 +55,7 @@ BEGIN
 		RETURN false;
 	END IF;
 	IF octet_length(progress.cursor) > 4000 OR progress.cursor ~ '[\x01-\x1f\x7f]' THEN
-		RAISE EXCEPTION 'the cursor has more than 4000 bytes or a control character' USING ERRCODE = 'invalid_parameter_value';
+		RAISE EXCEPTION 'the cursor is longer than 4000 bytes or contains a control character' USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	INSERT INTO jetbox.kept_cursor AS k (message_id, consumer, cursor) SELECT jetbox.message_uuid(progress.message_id), progress.consumer, progress.cursor
 	WHERE progress.cursor IS NOT NULL

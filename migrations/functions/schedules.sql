@@ -98,7 +98,7 @@ BEGIN
 			IF left(code, 2) IN ('08', '25', '40', '53', '57', '58') THEN
 				RAISE; -- the server's state, which all messages would meet
 			END IF;
-			RAISE WARNING 'message % is due, and is tried again in a minute: %', due.message_id, SQLERRM;
+			RAISE WARNING 'could not enqueue scheduled message %, will retry in a minute: %', due.message_id, SQLERRM;
 			INSERT INTO jetbox.scheduled (message_id, subject, key, headers, payload, payload_bytes, content_type, unique_key, wait, longest_wait, run_at)
 			VALUES (due.message_id, due.subject, due.key, due.headers, due.payload, due.payload_bytes, due.content_type,
 				due.unique_key, due.wait, due.longest_wait, now() + interval '1 minute');
@@ -164,17 +164,17 @@ BEGIN
 		NEW.cron := lower(NEW.cron COLLATE "C");
 		IF NEW.cron !~ '^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$'
 			AND (NEW.cron !~ '^@every ([0-9]{1,5}h)?([0-9]{1,5}m)?([0-9]{1,5}s)?$' OR NEW.cron !~ '[1-9]') THEN
-			wrong := 'need @yearly, @monthly, @weekly, @daily, @hourly, or @every with a time such as 10s or 1h30m';
+			wrong := 'expected @yearly, @monthly, @weekly, @daily, @hourly, or @every with a duration such as 10s or 1h30m';
 		END IF;
 	ELSIF array_length(fields, 1) IS DISTINCT FROM 5 THEN
-		wrong := 'need 5 fields: minute, hour, day of the month, month, day of the week';
+		wrong := 'expected 5 fields: minute, hour, day of the month, month, day of the week';
 	ELSE
 		wrong := CASE
-			WHEN jetbox.cron_values(fields[1], 0, 59, '{}') IS NULL THEN format('the minute is "%s": need 0 to 59', fields[1])
-			WHEN jetbox.cron_values(fields[2], 0, 23, '{}') IS NULL THEN format('the hour is "%s": need 0 to 23', fields[2])
-			WHEN jetbox.cron_values(fields[3], 1, 31, '{}') IS NULL THEN format('the day of the month is "%s": need 1 to 31', fields[3])
-			WHEN jetbox.cron_values(fields[4], 1, 12, months) IS NULL THEN format('the month is "%s": need 1 to 12 or jan to dec', fields[4])
-			WHEN jetbox.cron_values(fields[5], 0, 7, days) IS NULL THEN format('the day of the week is "%s": need 0 to 7 or sun to sat', fields[5])
+			WHEN jetbox.cron_values(fields[1], 0, 59, '{}') IS NULL THEN format('the minute is "%s": expected 0 to 59', fields[1])
+			WHEN jetbox.cron_values(fields[2], 0, 23, '{}') IS NULL THEN format('the hour is "%s": expected 0 to 23', fields[2])
+			WHEN jetbox.cron_values(fields[3], 1, 31, '{}') IS NULL THEN format('the day of the month is "%s": expected 1 to 31', fields[3])
+			WHEN jetbox.cron_values(fields[4], 1, 12, months) IS NULL THEN format('the month is "%s": expected 1 to 12 or jan to dec', fields[4])
+			WHEN jetbox.cron_values(fields[5], 0, 7, days) IS NULL THEN format('the day of the week is "%s": expected 0 to 7 or sun to sat', fields[5])
 		END || ', such as *, 5, 1-5, */2 or 1,3';
 		IF wrong IS NULL AND (fields[3] LIKE '*%' OR fields[5] LIKE '*%') AND NOT EXISTS (
 			SELECT FROM unnest(jetbox.cron_values(fields[3], 1, 31, '{}')) day, unnest(jetbox.cron_values(fields[4], 1, 12, months)) month
@@ -186,7 +186,7 @@ BEGIN
 		RAISE EXCEPTION 'cron "%": %', NEW.cron, wrong USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	IF NEW.time_zone !~ '^(UTC|[A-Z][A-Za-z_]+(/[A-Z][A-Za-z_-]+)+)$' THEN
-		RAISE EXCEPTION 'time zone "%": need UTC or one such as Europe/Berlin', NEW.time_zone USING ERRCODE = 'invalid_parameter_value';
+		RAISE EXCEPTION 'time zone "%": expected UTC or a name such as Europe/Berlin', NEW.time_zone USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	PERFORM now() AT TIME ZONE NEW.time_zone; -- refuses one that is not known
 	-- Postgres takes america/new_york, and the relay knows only America/New_York. The list takes 0.1 s to read.
@@ -215,7 +215,7 @@ BEGIN
 		since = CASE WHEN (r.cron, r.time_zone) = (excluded.cron, excluded.time_zone) THEN r.since ELSE excluded.since END
 	WHERE excluded.from_file OR NOT r.from_file;
 	IF NOT FOUND THEN
-		RAISE EXCEPTION 'schedule "%" stands in jetbox.yaml: change it there, or choose another name', write_repeat.name
+		RAISE EXCEPTION 'schedule "%" is declared in jetbox.yaml: change it there, or choose another name', write_repeat.name
 			USING ERRCODE = 'unique_violation';
 	END IF;
 END $$;

@@ -224,7 +224,7 @@ BEGIN
 		SELECT count(*) INTO before FROM (
 			SELECT FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.id < mine.id LIMIT 1001) b;
 		what := CASE
-			WHEN before > 0 AND first.dead THEN 'a dead letter of its key: redrive or discard ' || first.message_id
+			WHEN before > 0 AND first.dead THEN 'a dead letter with the same key: redrive or discard ' || first.message_id
 			WHEN before = 1 THEN 'the message of its key before it'
 			WHEN before > 1000 THEN 'more than 1000 messages of its key before it'
 			WHEN before > 0 THEN format('the %s messages of its key before it', before)
@@ -232,15 +232,15 @@ BEGIN
 	END IF;
 	what := coalesce(what, CASE
 		WHEN rule.at_once <= (SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.turn_at IS NOT NULL)
-			THEN format('the limit of %s at once on %s', rule.at_once, rule.pattern)
-		WHEN rule.fair AND rule.at_once_per_key IS NULL THEN 'the next turn of its key'
+			THEN format('the concurrency limit of %s on %s', rule.at_once, rule.pattern)
+		WHEN rule.fair AND rule.at_once_per_key IS NULL THEN 'its key''s next turn'
 		WHEN mine.line <> '' AND rule.at_once_per_key <= (
 			SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.turn_at IS NOT NULL)
-			THEN format('the limit of %s at once for its key on %s', rule.at_once_per_key, rule.pattern)
+			THEN format('the per-key concurrency limit of %s on %s', rule.at_once_per_key, rule.pattern)
 		WHEN EXISTS (SELECT FROM jetbox.waiting_pace p WHERE p.pattern = mine.pattern AND p.line = mine.line
 			AND p.paid_until > now() - interval '1 second' / rule.per_second_per_key)
-			THEN format('the limit of %s a second for its key on %s', rule.per_second_per_key, rule.pattern)
-		WHEN rule.per_second IS NOT NULL THEN format('the limit of %s a second on %s', rule.per_second, rule.pattern)
+			THEN format('the per-key rate limit of %s per second on %s', rule.per_second_per_key, rule.pattern)
+		WHEN rule.per_second IS NOT NULL THEN format('the rate limit of %s per second on %s', rule.per_second, rule.pattern)
 		ELSE 'its turn'
 	END);
 END $$;

@@ -1,6 +1,6 @@
--- What one message leads to: see docs/steps.md.
+-- Next steps: the messages that are sent after a message has ended. See docs/steps.md.
 
--- half_lives counts how often half of the inbox's retention has passed since the time of an ID.
+-- half_lives returns how many periods of half the inbox's retention have passed since the timestamp in an ID.
 CREATE OR REPLACE FUNCTION jetbox.half_lives(id uuid) RETURNS int LANGUAGE sql STABLE AS $$
 	SELECT greatest(0, floor((1000 * extract(epoch FROM now()) - jetbox.born(id)) / jetbox.half_life()))::int
 $$;
@@ -9,14 +9,15 @@ CREATE OR REPLACE FUNCTION jetbox.half_life() RETURNS bigint LANGUAGE sql STABLE
 	SELECT (500 * extract(epoch FROM coalesce((SELECT r.retention FROM jetbox.inbox_retention r), '14 days')))::bigint
 $$;
 
--- born is the time that a UUIDv7 carries, in milliseconds since 1970, and 0 for any other ID.
+-- born returns the timestamp of a UUIDv7 in Unix milliseconds, or 0 for any other ID.
 CREATE OR REPLACE FUNCTION jetbox.born(id uuid) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
 	SELECT CASE WHEN id::text ~ '^.{14}7.{4}[89ab]' THEN ('x' || left(replace(id::text, '-', ''), 12))::bit(48)::bigint ELSE 0 END
 $$;
 
--- step_id is the ID of the message that then or on_dead sends after another one. It follows from the other one's ID:
--- if Postgres fails over and forgets the step, or a redriven message dies once more, the inbox knows the ID. It also carries
--- the other one's time, moved on by half of the inbox's retention as often as it takes to be one that the inbox covers for long.
+-- step_id returns the ID of the message that then or on_dead sends after the message came_from. The ID is
+-- deterministic, so the inbox detects the duplicate if Postgres loses the step in a failover, or if a redriven message
+-- dies again. Its timestamp is that of came_from, advanced in steps of half the inbox's retention until the inbox will
+-- cover it for a long time.
 CREATE OR REPLACE FUNCTION jetbox.step_id(came_from uuid, consumer text, on_dead boolean, half_lives int) RETURNS uuid LANGUAGE plpgsql STABLE AS $$
 DECLARE
 	at CONSTANT bigint := jetbox.born(came_from) + jetbox.half_life() * half_lives;
@@ -27,8 +28,9 @@ BEGIN
 END $$;
 DROP FUNCTION IF EXISTS jetbox.step_id(uuid, text, boolean);
 
--- had_step reports whether a message that dies now has led to its step before, under the ID of an earlier half-life: somebody has redriven
--- its dead letter. An ID that the inbox has forgotten cannot be of such a step: the message itself would be too old to be redriven.
+-- had_step reports whether the on_dead step of a message was already sent, under an ID from an earlier half-life. That
+-- happens when its dead letter was redriven and it has died again. IDs that the inbox no longer covers are not checked,
+-- because the message itself would then be too old to redrive.
 CREATE OR REPLACE FUNCTION jetbox.had_step(came_from uuid, consumer text, half_lives int) RETURNS boolean
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -44,20 +46,23 @@ BEGIN
 	RETURN false;
 END $$;
 
--- step_owner is the consumer's part in the ID of a step. On a work queue it is empty, because a message has one next step there.
+-- step_owner returns the consumer name that goes into the ID of a step. It is empty on a work queue, where a message
+-- has only one next step.
 CREATE OR REPLACE FUNCTION jetbox.step_owner(consumer text) RETURNS text
 LANGUAGE sql STABLE AS $$
 	SELECT CASE WHEN (SELECT bool_and(c.queue) FROM jetbox.consumer c WHERE c.name = consumer) THEN '' ELSE consumer END
 $$;
 
--- has_followed reports whether the message of on_dead was sent for a dead letter, where its column followed does not say.
+-- has_followed reports whether the on_dead message of a dead letter was sent. It is for dead letters whose column
+-- followed does not record this.
 CREATE OR REPLACE FUNCTION jetbox.has_followed(id uuid, consumer text) RETURNS boolean
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	SELECT jetbox.had_step(id, jetbox.step_owner(consumer), jetbox.half_lives(id) + 1)
 $$;
 
--- rounds counts the messages on a subject among those that led to this one, each to the next by then or on_dead. The ID of such a step has the
--- time of the one before, as step_id says. What a handler enqueues by itself has another: that handler decides when to end.
+-- rounds counts the messages on a subject in the chain of then and on_dead steps that led to a message. Such steps are
+-- recognized by the timestamp in their ID (see step_id). A message that a handler enqueued itself has a different
+-- timestamp and ends the search, because that handler decides when to stop.
 CREATE OR REPLACE FUNCTION jetbox.rounds(id uuid, on_subject text, most int) RETURNS int
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -74,23 +79,25 @@ BEGIN
 	RETURN n;
 END $$;
 
--- circle returns why a next step is not to be sent, and NULL if it is. A worker refuses handlers whose steps lead in a circle, but sees only its
--- own: those of another service may lead back to it, and on_dead to the handler that has failed.
+-- circle returns the reason not to send a next step if it is part of a cycle, and NULL otherwise. A worker rejects
+-- cycles among its own handlers, but cannot see cycles that pass through another service, or through on_dead to the
+-- handler that failed.
 --
--- To follow the way back takes some look-ups in the outbox, ten milliseconds or so. on_dead is rare. Of all other steps this follows one in
--- 1024, which the last bytes of the ID choose, and none of a message that is new: an ID has the time of the first message that led to it.
--- Each round of a circle has new IDs, so it ends after some thousand messages.
+-- Following the chain takes several lookups in the outbox, about ten milliseconds. on_dead steps are rare and always
+-- checked. Other steps are sampled: one in 1024, chosen by the last bytes of the ID, and only if the chain started more
+-- than ten seconds ago. Each round of a cycle has new IDs, so a cycle is detected within a few thousand messages.
 CREATE OR REPLACE FUNCTION jetbox.circle(id uuid, on_dead boolean, next_subject text) RETURNS text
 LANGUAGE sql STABLE AS $$
 	SELECT CASE WHEN (on_dead OR id::text ~ '[048c]00$' AND jetbox.born(id) < 1000 * extract(epoch FROM now() - interval '10 seconds')) AND jetbox.rounds(id, next_subject, 10) >= 10 THEN
-		format('then and on_dead lead in a circle: 10 messages on %s led to this one. Change the next step of one of these handlers, or mend the one that fails', next_subject) END
+		format('then and on_dead form a cycle: 10 messages on %s led to this one. Change the next step of one of these handlers, or fix the one that is failing', next_subject) END
 $$;
 
--- take_steps enqueues what follows messages of a consumer that the caller's transaction has processed, or made dead letters of. On a work
--- queue a message has one next step, whatever name its consumer has by then. A message that dies once more has no second one.
+-- take_steps enqueues the next steps of the messages that the caller's transaction has processed or made dead letters.
+-- On a work queue, a message has one next step, even if its consumer is renamed. A message that dies again does not
+-- send its step a second time.
 --
--- Nobody can correct a step: what led to it is done. So one that the outbox refuses, or that goes round in a circle, is a dead letter, and
--- holds up no other.
+-- A step cannot be corrected, because the message that caused it has ended. So a step that the outbox rejects, or that
+-- is part of a cycle, becomes a dead letter and does not block the other steps.
 CREATE OR REPLACE FUNCTION jetbox.take_steps(consumer text, ids uuid[], on_dead boolean[], subjects text[], keys text[], headers text[], payloads text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 #variable_conflict use_column
@@ -107,7 +114,7 @@ BEGIN
 		EXCEPTION WHEN OTHERS THEN
 			IF jetbox.may_pass(SQLSTATE) THEN
 				RAISE;
-			END IF; -- one of them is refused: now one by one
+			END IF; -- one step was rejected, so insert them one at a time
 		END;
 	END IF;
 	UPDATE jetbox.dead_letter d SET followed = true FROM unnest(ids, on_dead) AS s (id, on_dead)
@@ -121,8 +128,8 @@ BEGIN
 	END LOOP;
 END $$;
 
--- enqueue_or_bury enqueues a message that nobody can correct any more. If the outbox refuses it, whatever the error is, or there is a
--- reason not to send it, it becomes a dead letter.
+-- enqueue_or_bury enqueues a message that has no caller to report an error to. It becomes a dead letter instead if the
+-- outbox rejects it, or if a reason is given.
 CREATE OR REPLACE FUNCTION jetbox.enqueue_or_bury(id uuid, subject text, key text, headers json, payload json, came_from uuid, reason text DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -146,8 +153,9 @@ BEGIN
 	ON CONFLICT DO NOTHING;
 END $$;
 
--- may_pass reports whether an error is about no row: a lost connection, a standby, a deadlock, a full disk, a lock, a session that is ended, or the
--- server itself. The same row may be fine later. After any other error it is set aside, so that it holds up no other.
+-- may_pass reports whether a SQLSTATE is unrelated to any row: a lost connection, a standby, a deadlock, a full disk, a
+-- lock timeout, a terminated session or a system error. The same row may succeed later. After any other error, the row
+-- is set aside so that it does not block other rows.
 CREATE OR REPLACE FUNCTION jetbox.may_pass(code text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
 	SELECT code = '25006' OR left(code, 2) IN ('08', '40', '53', '55', '57', '58')
 $$;
@@ -159,8 +167,9 @@ GRANT EXECUTE ON FUNCTION jetbox.take_steps(text, uuid[], boolean[], text[], tex
 GRANT EXECUTE ON FUNCTION jetbox.may_pass(text) TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.has_followed(uuid, text) TO jetbox_api, jetbox_operator;
 
--- enqueued_by returns the first hundred messages that came from one and were enqueued in transaction row_xid, or a little before. With
--- an index in order, it reads no more than the limit, however many messages have the same transaction.
+-- enqueued_by returns the first hundred messages that the message wanted caused and that were enqueued in transaction
+-- row_xid or shortly before. It scans the index in order, so its cost is bounded however many messages share a
+-- transaction.
 CREATE OR REPLACE FUNCTION jetbox.enqueued_by(wanted uuid, row_xid bigint) RETURNS TABLE (id uuid, subject text, enqueued_at timestamptz)
 LANGUAGE sql STABLE SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 	SELECT o.message_id, o.subject, o.created_at FROM (
@@ -169,9 +178,10 @@ LANGUAGE sql STABLE SET enable_seqscan = off SET enable_bitmapscan = off SET jit
 	WHERE o.came_from = wanted ORDER BY o.id LIMIT 100
 $$;
 
--- kin returns the messages that one led to, the first hundred, and the one that it came from: what was enqueued in its handler, or
--- followed by then, on_dead or as the last message of a batch. No index has came_from. But the transaction that wrote the message's
--- row into the inbox, or its dead letter, has enqueued what it led to. With savepoints, it has numbers a little below that of the row.
+-- kin returns the message that caused a given message, and the first hundred messages that it caused in turn: those
+-- enqueued by its handler, by then or on_dead, or as the final message of a batch. came_from has no index. However,
+-- these messages were enqueued by the transaction that wrote the message's inbox row or dead letter, so they can be
+-- found by transaction ID. With savepoints, their transaction IDs are slightly lower than that row's.
 CREATE OR REPLACE FUNCTION jetbox.kin(wanted uuid) RETURNS TABLE (led_to boolean, id uuid, subject text, enqueued_at timestamptz)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_column

@@ -1,4 +1,4 @@
--- What the relay calls when it imports the events of a subscription.
+-- Functions that the relay calls when it imports the events of a subscription.
 
 -- inbox_horizon returns the time from which message IDs are safe to use: the inbox has a partition for them, and is not about to drop it.
 CREATE OR REPLACE FUNCTION jetbox.inbox_horizon() RETURNS timestamptz

@@ -1,7 +1,7 @@
--- The messages behind one that has its turn: a worker takes them from jetbox.waiting, and they need not pass the stream. turns.sql explains
--- that table.
+-- Successors are the messages that are queued behind a message that has its turn. A worker reads them directly from
+-- jetbox.waiting, bypassing the stream. turns.sql explains that table.
 
--- leads returns those of ids, each of which has its turn, behind which others wait that take_along may return.
+-- leads returns the messages among ids that have their turn and have successors that take_along could return.
 CREATE OR REPLACE FUNCTION jetbox.leads(ids uuid[]) RETURNS SETOF uuid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
@@ -17,27 +17,29 @@ BEGIN
 	WHERE h.leads;
 END $$;
 
--- take_along returns messages that wait behind ids, up to most in all, for a worker that runs them in the transaction in which it runs ids.
--- If each of them went through relay and stream instead, the next one could start only some milliseconds after the COMMIT of the one before
--- it.
+-- take_along prefetches the successors of ids, up to most in total, for a worker that runs them in the same transaction
+-- as ids. If each successor went through the relay and the stream instead, it could start only several milliseconds
+-- after the COMMIT of its predecessor.
 --
--- Before the call, each of ids has its turn. The messages behind it have none, so no stream and no other worker has them. The worker runs
--- them one after another behind their head, and they commit together with it or not at all. So they keep their order, and no more of them
--- are at work at once than the head alone. A limit a second would not hold, so its lines are left out.
+-- Each of ids (a head) has its turn. Its successors do not, so they are not in any stream or worker. The worker runs
+-- them one after another, and they commit together with their head or not at all. They therefore keep their order and
+-- do not increase concurrency. They would exceed a rate limit, so rate-limited lines are excluded.
 --
--- A pattern may match subjects of several streams and consumers, and a subject may have moved to another stream since the head was
--- published. The worker may run only what its consumer would get: subjects that the relay gives to the stream now (takes), and that the
--- consumer filters (subjects, also a regular expression). In an ordered line, the first message that does not fit ends the list, because
--- nothing may overtake it. In other lines it is left out.
+-- A pattern may match subjects of several streams and consumers, and a subject may have moved to another stream since
+-- the head was published. The worker may run only what its consumer would receive: subjects that the relay currently
+-- routes to the stream (takes), and that match the consumer's filters (subjects, also a regular expression). In an
+-- ordered line, the first message that does not match ends the list, because nothing may overtake it. In other lines,
+-- it is skipped.
 --
--- singly says for each of ids whether its handler takes one message at a time. One that takes several would exceed at_once, so nothing
--- comes along with it there, unless the line is ordered. Where keys take turns, a turn has at most as many messages as quick says.
+-- singly says for each of ids whether its handler processes one message at a time. A batch handler would exceed
+-- at_once, so nothing is prefetched for it under a concurrency limit, unless the line is ordered. On a fair subject,
+-- quick limits the number of messages per turn.
 CREATE OR REPLACE FUNCTION jetbox.take_along(ids uuid[], singly boolean[], stream text, subjects text, most int, quick int)
 RETURNS TABLE (id bigint, head uuid, message_id uuid, subject text, key text, headers text, payload text, payload_bytes bytea, content_type text)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
 	takes CONSTANT text := (SELECT s.takes FROM jetbox.relay_stream s WHERE s.name = stream);
-	may_expire CONSTANT boolean := EXISTS (SELECT FROM jetbox.relay_dropped); -- a stream has a max_age
+	may_expire CONSTANT boolean := EXISTS (SELECT FROM jetbox.relay_dropped); -- some stream has a max_age
 	bytes CONSTANT int := 8000000 / cardinality(ids) + 100000;
 BEGIN
 	RETURN QUERY WITH heads AS MATERIALIZED (
@@ -67,17 +69,18 @@ BEGIN
 		SELECT w.*, sum(coalesce(octet_length(w.payload::text), 0) + coalesce(octet_length(w.payload_bytes), 0)) OVER (ORDER BY w.due_at, w.id) < bytes AS fits
 		FROM (SELECT w.* FROM jetbox.waiting w
 			WHERE NOT h.ordered AND w.pattern = h.pattern AND w.line = h.line AND w.turn_at IS NULL AND w.due_at <= now()
-			ORDER BY w.due_at, w.id LIMIT h.most FOR UPDATE SKIP LOCKED) w -- another worker has taken it along
+			ORDER BY w.due_at, w.id LIMIT h.most FOR UPDATE SKIP LOCKED) w -- another worker has prefetched the locked rows
 		WHERE w.unique_key IS NULL AND NOT w.alone
 			AND CASE w.subject WHEN h.subject THEN h.taken ELSE w.subject ~ takes AND w.subject ~ subjects END) f
 	WHERE f.fits;
 END $$;
 
--- pass_turn is take_along for a handler that works outside the transaction, so that its messages commit one by one. It ends the turn of a
--- message that is done, as end_turns does, and gives the turn to the next message of the line, if that may run here. The worker gets this
--- message and runs it at once. It is in no stream: carrier, the message that the worker got from the stream, stays unacknowledged in its
--- place. If the worker dies, carrier is delivered again, and end_turns then frees the turn. Where keys take turns, only a young turn is
--- passed on.
+-- pass_turn is the equivalent of take_along for handlers that run outside the transaction, whose messages commit one by
+-- one. It ends the turn of a finished message, as end_turns does, and gives the turn to the next message of the line if
+-- this worker may run it. That message is returned and runs immediately, without being published. Instead, its carrier,
+-- the message that the worker received from the stream, stays unacknowledged. If the worker dies, the carrier is
+-- redelivered, and end_turns then frees the turn. On a fair subject, a turn is passed on only if it started recently
+-- (young).
 CREATE OR REPLACE FUNCTION jetbox.pass_turn(ends uuid, carrier uuid, stream text, subjects text, at_most interval, young boolean)
 RETURNS TABLE (id bigint, head uuid, message_id uuid, subject text, key text, headers text, payload text, payload_bytes bytea, content_type text)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
@@ -106,8 +109,8 @@ BEGIN
 	RETURNING w.id, pass_turn.carrier, w.message_id, w.subject, w.key, w.headers::text, w.payload::text, w.payload_bytes, w.content_type;
 END $$;
 
--- show_turns puts messages that were taken along into the outbox, from where they get into their stream, unless that is a work queue:
--- for others that read it. The worker's own consumer knows them by then.
+-- show_turns inserts prefetched messages into the outbox, so that the stream's other consumers receive them too. The
+-- worker's own consumer discards them as duplicates. It does nothing for a work queue.
 CREATE OR REPLACE FUNCTION jetbox.show_turns(ids uuid[], stream text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -117,7 +120,7 @@ BEGIN
 	WHERE w.message_id = ANY (ids) AND NOT EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.name = stream AND s.queue) ORDER BY w.id;
 END $$;
 
--- part_run has the messages behind ids take their turns one by one: a worker may have died of one of them.
+-- part_run disables prefetching for the successors of ids, because one of them may have crashed a worker.
 CREATE OR REPLACE FUNCTION jetbox.part_run(ids uuid[], most int) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN

@@ -1,17 +1,18 @@
--- unique_key: which of the waiting messages run, and which are merged into them. turns.sql explains jetbox.waiting.
+-- Merging of waiting messages that have the same unique_key. turns.sql explains jetbox.waiting.
 
--- merge_waiting implements unique_key: of the messages with the same subject and unique_key that wait, one runs, and the others are merged
--- into it. It returns whether there may be more rows to look at.
+-- merge_waiting implements unique_key: of the waiting messages with the same subject and unique_key, one runs, and the
+-- rest are merged into it. It returns whether there may be more rows to process.
 --
--- Before the call, the relay has inserted rows with due_at NULL, which next_turns does not choose. The statement takes the oldest of them
--- (found), and groups them by subject and unique_key. Each group has a target, which is the message that will run: one that has waited
--- before, or else the first of the group. The target gets its due_at. All others get a row in the inbox that names the target, and leave
--- jetbox.waiting. With a longest_wait, which is a debounce, the target also takes over the payload of the newest message, and is due later.
+-- The relay inserts new rows with due_at NULL, which next_turns ignores. The statement takes the oldest of these rows
+-- (found), and groups them by subject and unique_key. Each group has a target, which is the message that will run: one
+-- that was already waiting, or else the first of the group. The target gets a due_at. The other messages get an inbox
+-- row that names the target, and are deleted from jetbox.waiting. With a longest_wait (a debounce), the target also
+-- takes the payload of the newest message, and its due time moves later.
 --
--- This loses no change. An application commits a change together with its message, and relies on a handler that starts after this COMMIT.
--- So a message may be merged only into one whose handler has not started. When a worker starts with a message, take_turns updates its row
--- here, and so locks it. FOR UPDATE SKIP LOCKED passes over such a row, and after the worker's COMMIT the row has no unique_key, or is
--- gone. In both cases the new message becomes a target itself.
+-- Merging loses no change. An application commits a change together with its message, and relies on a handler starting
+-- after that COMMIT. So a message may be merged only into one whose handler has not started. When a worker starts a
+-- message, take_turns updates and thereby locks its row. FOR UPDATE SKIP LOCKED skips such a row, and after the
+-- worker's COMMIT the row has no unique_key or is gone. In both cases the new message becomes a target itself.
 CREATE OR REPLACE FUNCTION jetbox.merge_waiting() RETURNS boolean
 LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off SET enable_mergejoin = off SET jit = off AS $$
 DECLARE
@@ -23,13 +24,13 @@ BEGIN
 		FROM jetbox.waiting WHERE due_at IS NULL ORDER BY arrived_at, id LIMIT most
 	), new AS MATERIALIZED (
 		SELECT w.*, e.ended_as IS NOT DISTINCT FROM 'merged' AS was_merged, e.id IS NULL AND d.covered
-			AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) AS may_merge -- else it is a replay, has its answer, or nobody can tell
+			AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) AS may_merge -- otherwise it is a replay, is already answered, or is outside the inbox's range
 		FROM found w JOIN (SELECT day, jetbox.inbox_covers(day) AS covered FROM (SELECT DISTINCT day FROM found) d) d USING (day)
 		LEFT JOIN jetbox.ends(ARRAY (SELECT message_id FROM found)) e ON e.id = w.message_id
 	), ended AS MATERIALIZED ( -- cancelled, or done and replayed
 		SELECT jetbox.ended(ARRAY (SELECT w.message_id FROM (SELECT DISTINCT subject, unique_key FROM found) f
 			JOIN jetbox.waiting w ON w.subject = f.subject AND w.unique_key = f.unique_key AND w.due_at < 'infinity')) AS id
-	), grouped AS ( -- windows, because a join of these rows with themselves would compare each with each
+	), grouped AS ( -- uses window functions, because a self-join would take quadratic time
 		SELECT n.*, row_number() OVER a = 1 AND may_merge AS is_first, first_value(longest_wait) OVER z AS longest,
 			CASE WHEN first_value(longest_wait) OVER z IS NOT NULL THEN first_value(message_id) OVER z END AS last,
 			CASE WHEN first_value(longest_wait) OVER z IS NOT NULL THEN first_value(arrived_at + coalesce(wait, '0')) OVER z ELSE arrived_at + coalesce(wait, '0') END AS due
@@ -42,8 +43,8 @@ BEGIN
 			SELECT w.message_id, w.arrived_at FROM jetbox.waiting w
 			WHERE g.is_first AND w.subject = g.subject AND w.unique_key = g.unique_key AND w.due_at < 'infinity' AND NOT (g.last IS NOT NULL AND w.turn_at IS NOT NULL)
 				AND w.message_id NOT IN (SELECT id FROM ended)
-				AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) -- its answer is here: it may never run
-				-- The stream may drop it before a worker has it, or has done so a moment ago.
+				AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) -- it is already answered, so it may never run
+				-- Skip a target that the stream may drop, or has just dropped, because of max_age.
 				AND NOT EXISTS (SELECT FROM jetbox.relay_stream s WHERE w.turn_at < now() - s.max_age / 2 AND w.subject ~ s.takes)
 			ORDER BY w.id LIMIT 1 FOR UPDATE SKIP LOCKED) w ON true
 	), changed AS (
@@ -59,7 +60,7 @@ BEGIN
 		LEFT JOIN jetbox.waiting l ON l.message_id = c.last
 		WHERE w.message_id = c.message_id
 		RETURNING w.pattern, w.line, w.due_at
-	), payloads AS ( -- the reference in the last one's payload stays good
+	), payloads AS ( -- keep the reference in the newest message's payload valid
 		UPDATE jetbox.large_payload p SET message_id = t.target FROM placed t WHERE t.is_first AND p.message_id = t.last AND t.last <> t.target
 	), merged AS MATERIALIZED (
 		SELECT message_id, day, subject, target FROM placed WHERE may_merge AND message_id <> target
@@ -70,7 +71,7 @@ BEGIN
 	), gone AS (
 		DELETE FROM jetbox.waiting w USING (SELECT message_id FROM merged UNION ALL SELECT message_id FROM new WHERE was_merged) m
 		WHERE w.message_id = m.message_id RETURNING w.pattern, w.line
-	), looks AS ( -- the next of a key may go if one is left out
+	), looks AS ( -- removing a message may unblock the next message of its key
 		INSERT INTO jetbox.waiting_line SELECT pattern, line, due_at FROM changed UNION SELECT pattern, line, now() FROM gone
 	)
 	SELECT count(*) INTO looked FROM new;

@@ -1,8 +1,8 @@
--- What the relay does at intervals for the messages that wait for their turn. turns.sql explains their tables.
+-- The relay's periodic maintenance of messages that are waiting for their turn. turns.sql explains the tables.
 
--- end_known_turns removes messages that have a turn although they have ended. A
--- worker does that when it gets one. But the stream may have lost it, and nobody sends again what
--- is done. It looks at the oldest turns, and leaves alone what a worker has locked.
+-- end_known_turns removes messages that still have a turn although they have ended. A worker normally does this when it
+-- receives such a message, but the stream may have lost it, and finished messages are not republished. The function
+-- checks the oldest turns, and skips rows that a worker has locked.
 CREATE OR REPLACE FUNCTION jetbox.end_known_turns() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -20,8 +20,8 @@ BEGIN
 	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM lost;
 END $$;
 
--- look_again has give_turns look at the next lines after a place, at most so many, and returns the last of them, or NULL
--- at the end. So a line that was missed, for whatever reason, goes on by itself.
+-- look_again makes give_turns recheck a limited number of lines after the given position. It returns the last of them,
+-- or NULL at the end. This is a safety net: a line that was missed for any reason eventually continues.
 CREATE OR REPLACE FUNCTION jetbox.look_again(most int, INOUT after_pattern text, INOUT after_line text)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -37,11 +37,12 @@ BEGIN
 	END LOOP;
 END $$;
 
--- renew_waiting writes the tables of this file anew if they are large and nearly all of their rows are dead. VACUUM removes
--- such rows, but not while an old transaction is open. Each look would read them again.
+-- renew_waiting rewrites jetbox.waiting and jetbox.waiting_line if they are large and nearly all of their rows are
+-- dead. VACUUM cannot remove such rows while an old transaction is open, and every query would keep scanning them.
 --
--- TRUNCATE is not MVCC-safe: a transaction with an older snapshot finds the table empty. Such a transaction may be a dump, so this leaves
--- the tables alone while one is open. READ COMMITTED keeps a snapshot for the time of a statement, which has its lock by then.
+-- TRUNCATE is not MVCC-safe: a transaction with an older snapshot sees an empty table. Such a transaction may be a
+-- dump, so the function does nothing while one is open. READ COMMITTED transactions are safe, because they keep a
+-- snapshot only during a statement, which already holds its table lock.
 CREATE OR REPLACE FUNCTION jetbox.renew_waiting() RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off SET lock_timeout = '100ms' AS $$
 DECLARE
@@ -53,14 +54,14 @@ BEGIN
 		OR (SELECT count(*) > 50000 OR 20 * sum(pg_column_size(w)) > least(size, 300000000) FROM (SELECT w FROM jetbox.waiting w LIMIT 50001) w) THEN
 		RETURN false;
 	END IF;
-	LOCK TABLE jetbox.subject IN SHARE ROW EXCLUSIVE MODE; -- first, as in give_turns
+	LOCK TABLE jetbox.subject IN SHARE ROW EXCLUSIVE MODE; -- lock in the same order as give_turns
 	LOCK TABLE jetbox.waiting, jetbox.waiting_line IN ACCESS EXCLUSIVE MODE;
 	messages := ARRAY (SELECT w FROM jetbox.waiting w);
 	lines := ARRAY (SELECT l FROM jetbox.waiting_line l);
 	TRUNCATE jetbox.waiting, jetbox.waiting_line;
 	INSERT INTO jetbox.waiting SELECT * FROM unnest(messages);
 	INSERT INTO jetbox.waiting_line SELECT * FROM unnest(lines);
-	IF jetbox.has_old_snapshots() THEN -- since the first look: this takes back the TRUNCATE
+	IF jetbox.has_old_snapshots() THEN -- a snapshot was taken since the first check, so roll back the TRUNCATE
 		RAISE lock_not_available;
 	END IF;
 	RETURN true;
@@ -68,15 +69,15 @@ EXCEPTION WHEN lock_not_available THEN
 	RETURN false; -- the next call tries again
 END $$;
 
--- has_old_snapshots reports whether another session may go on reading with the snapshot that it has now. A role without
--- pg_read_all_stats does not see the state of others: then any snapshot counts.
+-- has_old_snapshots reports whether another session may keep reading with its current snapshot. A role without
+-- pg_read_all_stats cannot see the state of other sessions, so for such a role every snapshot counts.
 CREATE OR REPLACE FUNCTION jetbox.has_old_snapshots() RETURNS boolean
 LANGUAGE sql VOLATILE AS $$
 	SELECT EXISTS (SELECT FROM pg_stat_activity a WHERE a.datname = current_database() AND a.pid <> pg_backend_pid() AND a.backend_xmin IS NOT NULL
 		AND (a.state IS DISTINCT FROM 'active' OR a.application_name ~ '^pg_dump'))
 $$;
 
--- forget_paces removes what no longer matters for the limit a second of a key.
+-- forget_paces deletes the per-key token buckets that are full again, or whose rule no longer exists.
 CREATE OR REPLACE FUNCTION jetbox.forget_paces() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	DELETE FROM jetbox.waiting_pace p WHERE NOT EXISTS (

@@ -1,5 +1,5 @@
-// Package broker creates a durable consumer in JetStream, receives its messages, and tells NATS how each one ended. What
-// happens to a message in between is up to the caller.
+// Package broker creates a durable JetStream consumer, receives its messages, and acknowledges them. Processing the
+// messages is up to the caller.
 package broker
 
 import (
@@ -15,22 +15,22 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// Broker connects to NATS for the messages of one durable consumer. Use one for the life of a worker.
+// Broker opens connections to NATS for one durable consumer. A worker uses the same Broker for its whole lifetime.
 type Broker struct {
 	cfg    Config
-	joined bool // an earlier connection has had the consumer
-	// A stray is a message that only other workers of the consumer have a handler for. This worker returns it patience times
-	// before it concludes that none of them runs.
+	joined bool // an earlier connection has already set up the consumer
+	// A stray is a message whose subject only other workers of the consumer can handle. After a stray has been
+	// delivered more than patience times, this worker concludes that none of those workers is running.
 	patience uint64
-	strays   bool // that was so, and the next connection has to free the consumer from them
+	strays   bool // the limit was exceeded, so the next connection must remove the strays' subjects from the consumer
 	owner    streams.Owner
-	paused   *time.Time // until when somebody has paused a consumer that this one replaces
+	paused   *time.Time // the end of the pause inherited from a consumer that this one replaces
 }
 
-// New returns the Broker of a worker.
+// New returns a Broker for one worker.
 func New(cfg Config) *Broker { return &Broker{cfg: cfg, patience: 15} }
 
-// Config selects the messages that the worker gets. All fields but APIPrefix and OwnStream are required.
+// Config selects the messages that the worker receives. All fields except APIPrefix and OwnStream are required.
 type Config struct {
 	Dial           func() (*nats.Conn, error)
 	APIPrefix      string
@@ -38,35 +38,35 @@ type Config struct {
 	Consumer       string
 	FilterSubjects []string
 	AckWait        time.Duration
-	Capacity       int // how many messages the worker normally holds
-	MaxCapacity    int // how many it may hold while it settles them quickly
-	// OwnStream is true unless somebody has asked for a stream of another database.
+	Capacity       int // the normal limit on messages in flight
+	MaxCapacity    int // the limit on messages in flight while the worker is finishing them quickly
+	// OwnStream is true unless the user has explicitly configured a stream of another database.
 	OwnStream bool
 	Registry  Registry
 	Metrics   *metrics.Metrics
 	Log       *slog.Logger
-	// Crowd is called with true while so many messages wait for their next attempt that the broker may soon deliver no
-	// others.
+	// Crowd is called with true while so many messages are waiting for a retry that NATS may soon stop delivering new
+	// ones.
 	Crowd func(bool)
 }
 
-// DefaultAckWait is the AckWait of a worker whose configuration does not say.
+// DefaultAckWait is the AckWait of a worker that does not configure one.
 const DefaultAckWait = 30 * time.Second
 
 // Registry records in the database which durable consumers have workers.
 type Registry interface {
-	// Owner returns what names the database.
+	// Owner returns the identity of the database.
 	Owner(ctx context.Context) (streams.Owner, error)
-	// CopiedFrom names the cluster of the original if the database was copied, and no relay has led there since.
+	// CopiedFrom returns the original's cluster if the database is a copy in which no relay has been the leader yet.
 	CopiedFrom(ctx context.Context) (cluster string, err error)
-	// Register notes that a worker works for a consumer.
+	// Register records that the consumer has a running worker.
 	Register(ctx context.Context, consumer string) error
-	// Former returns the consumers of each stream that jetbox.yaml no longer names.
+	// Former returns the consumers of each stream that has been removed from jetbox.yaml.
 	Former(ctx context.Context) (map[string][]string, error)
 	// Unseen returns how long ago a worker last registered for a consumer, or nil if none ever has.
 	Unseen(ctx context.Context, consumer string) (*time.Duration, error)
-	// TakeOver notes that a consumer is new, and gets the messages of the stream after floor: other workers may still
-	// have some of them in hand.
+	// TakeOver records that a consumer is new and receives the messages after stream sequence floor. Other workers may
+	// still be processing some of them.
 	TakeOver(ctx context.Context, consumer string, floor uint64) error
 	// IsEmbedded reports whether the database is served by an embedded NATS server.
 	IsEmbedded(ctx context.Context) (bool, error)
@@ -80,12 +80,12 @@ type Registry interface {
 func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 	conn, err := b.cfg.Dial()
 	if err != nil {
-		return nil, fmt.Errorf("connect: %w", err)
+		return nil, fmt.Errorf("connect to NATS: %w", err)
 	}
 	js, err := streams.Open(conn, b.cfg.APIPrefix)
 	if err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("jetstream: %w", err)
+		return nil, fmt.Errorf("open JetStream: %w", err)
 	}
 	consumer, err := b.join(ctx, js)
 	if err != nil {
@@ -94,7 +94,7 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 	}
 	allows := consumer.CachedInfo().Config
 	if narrow := streams.Narrow(allows); len(narrow) > 0 && !b.joined {
-		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "NATS limits this consumer", slog.Any("limits", narrow))
+		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "the consumer has limits in NATS that may slow the worker down", slog.Any("limits", narrow))
 	}
 	b.joined, b.strays = true, false
 	return &Connection{
@@ -102,8 +102,8 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 	}, nil
 }
 
-// DropStrays has the next connection remove the subjects of other workers from the consumer, as a worker does that starts.
-// If another worker still wants them, it adds them again, so the next time this one waits for longer.
+// DropStrays makes the next connection remove other workers' subjects from the consumer, as a starting worker does. A
+// worker that still needs those subjects adds them again, so the redelivery limit doubles each time.
 func (b *Broker) DropStrays() { b.joined, b.strays, b.patience = false, true, 2*b.patience }
 
 func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {

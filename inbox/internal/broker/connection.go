@@ -24,22 +24,22 @@ type Connection struct {
 	cfg      Config
 	conn     *nats.Conn
 	consumer jetstream.Consumer
-	allows   jetstream.ConsumerConfig // what the consumer had at first
+	allows   jetstream.ConsumerConfig // the consumer's configuration when the connection was made
 	inflight *inflight
-	arrived  atomic.Int64 // deliveries since Watch has looked
-	patience uint64       // as the Broker had it
-	strays   atomic.Bool  // one has come more often
+	arrived  atomic.Int64 // the number of deliveries since Watch last checked
+	patience uint64       // the redelivery limit for strays; see Broker
+	strays   atomic.Bool  // a stray has exceeded the redelivery limit
 }
 
 // ServerID returns the ID of the NATS server, which is new each time the server starts.
 func (c *Connection) ServerID() string { return c.conn.ConnectedServerId() }
 
-// IsYoung reports whether the connection has been made in the last minute. What other connections had in hand then may
-// come once more, as a new message if another server has the stream now.
+// IsYoung reports whether the connection is less than a minute old. During that time, messages that were in flight on
+// other connections may be delivered again, and look like first deliveries if the stream has moved to another server.
 func (c *Connection) IsYoung() bool { return time.Since(c.Since) < time.Minute }
 
-// AwaitClose returns an error as soon as the connection is closed for good, or nil when ctx is done. Read notices a closed
-// connection only when the worker has room for more messages.
+// AwaitClose returns an error as soon as the connection is permanently closed, or nil when ctx is done. Read notices a
+// closed connection only when the worker has room for more messages.
 func (c *Connection) AwaitClose(ctx context.Context) error {
 	closed := c.conn.StatusChanged(nats.CLOSED)
 	defer c.conn.RemoveStatusListener(closed)
@@ -56,11 +56,11 @@ func (c *Connection) AwaitClose(ctx context.Context) error {
 	return ErrClosed
 }
 
-// ErrLost reports a connection that has failed and does not reconnect.
+// ErrLost means that the connection has failed and will not reconnect.
 var ErrLost = errors.New("the connection to NATS was lost")
 
-// Read hands deliveries to accept until ctx is done. It asks for as many as there is room for: those that wait in the
-// client's own buffer would be delivered again after AckWait.
+// Read passes deliveries to accept until ctx is done. It requests only as many as the worker has room for, because
+// messages that wait in the client's buffer would be redelivered after AckWait.
 func (c *Connection) Read(ctx context.Context, accept func(*delivery.Delivery)) error {
 	for {
 		n := c.inflight.waitForRoom(ctx)
@@ -69,25 +69,26 @@ func (c *Connection) Read(ctx context.Context, accept func(*delivery.Delivery)) 
 		}
 		err := c.pull(ctx, n, accept)
 		if errors.Is(err, nats.ErrNoResponders) || errors.Is(err, jetstream.ErrConsumerDeleted) || errors.Is(err, jetstream.ErrServerShutdown) {
-			err = c.awaitConsumer(ctx) // the messages in hand go on meanwhile
+			err = c.awaitConsumer(ctx) // messages in flight keep running in the meantime
 		}
 		if err != nil && c.conn.IsClosed() && c.conn.LastError() == nil {
 			return ErrClosed
 		}
 		if err != nil {
-			return fmt.Errorf("consume: %w", err)
+			return fmt.Errorf("receive messages: %w", err)
 		}
 	}
 }
 
-// ErrClosed reports that the application has closed the connection that it had dialled: it wants the worker to dial
-// again, perhaps to another server.
+// ErrClosed means that the application has closed the connection that it dialed. The worker should dial again, possibly
+// reaching another server.
 var ErrClosed = errors.New("the application has closed the connection to NATS")
 
-// awaitConsumer waits until the consumer answers again: its servers choose a leader, or a worker with more subjects
-// makes the consumer anew. It returns an error if the consumer or the connection has gone.
+// awaitConsumer waits until the consumer is available again, for example after a leader election in NATS, or after a
+// worker with more subjects has recreated it. It returns an error if the consumer was deleted or the connection was
+// closed.
 func (c *Connection) awaitConsumer(ctx context.Context) error {
-	patience := 250 * time.Millisecond // a question is lost while the server that has the consumer is away
+	patience := 250 * time.Millisecond // a short timeout, because requests are lost while the consumer's server is down
 	for began := time.Now(); wait.Sleep(ctx, 100*time.Millisecond); patience = min(2*patience, 5*time.Second) {
 		asking, cancel := context.WithTimeout(ctx, patience)
 		_, err := c.consumer.Info(asking)
@@ -100,11 +101,12 @@ func (c *Connection) awaitConsumer(ctx context.Context) error {
 	return nil
 }
 
-// pull receives n deliveries, and what the broker had sent before ctx was done or the consumer broke.
+// pull receives up to n deliveries. If ctx is done or the consumer fails, it still receives the messages that NATS has
+// already sent.
 func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Delivery)) error {
 	pulling, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	expiry := atMost(10*time.Second, c.allows.MaxRequestExpires) // Consume also asks again after a silence of this time
+	expiry := atMost(10*time.Second, c.allows.MaxRequestExpires) // Consume repeats its request after this long without a message
 	consuming, err := c.consumer.Consume(func(m jetstream.Msg) { c.receive(ctx, m, accept) },
 		jetstream.StopAfter(n), jetstream.PullExpiry(expiry),
 		jetstream.PullMaxMessagesWithBytesLimit(atMost(n, c.allows.MaxRequestBatch), atMost(pullBytes(c.conn.MaxPayload()), c.allows.MaxRequestMaxBytes)),
@@ -129,16 +131,16 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 	consuming.Drain()
 	select {
 	case <-closed:
-	case <-time.After(5 * time.Second): // the connection is away: nothing more comes
+	case <-time.After(5 * time.Second): // the connection is down, so no more messages will arrive
 	}
 	return err
 }
 
-// atMost returns n, or a limit below it. Zero is no limit.
+// atMost returns the smaller of n and limit. A limit of zero means unlimited.
 func atMost[N int | time.Duration](n, limit N) N { return min(n, cmp.Or(max(limit, 0), n)) }
 
-// awaitLull waits until the broker has sent nothing for 20 ms, for 0.2 s at most. If the subscription ended earlier,
-// the broker would deliver again what it is sending now.
+// awaitLull waits until NATS has sent nothing for 20 ms, but at most 200 ms. Unsubscribing earlier would cause the
+// messages in transit to be redelivered.
 func (c *Connection) awaitLull() {
 	for range 10 {
 		before := c.arrived.Load()
@@ -149,7 +151,7 @@ func (c *Connection) awaitLull() {
 	}
 }
 
-// breaks reports what Consume cannot mend by asking again.
+// breaks reports whether err is an error that Consume cannot recover from by repeating its request.
 func breaks(err error) bool {
 	return slices.ContainsFunc([]error{
 		jetstream.ErrConsumerDeleted, jetstream.ErrConsumerNotFound, jetstream.ErrServerShutdown,
@@ -159,8 +161,8 @@ func breaks(err error) bool {
 
 func (c *Connection) receive(ctx context.Context, m jetstream.Msg, accept func(*delivery.Delivery)) {
 	meta, err := m.Metadata()
-	if err != nil { // not from a stream: nothing to settle
-		c.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "delivery without metadata ignored", slog.Any("error", err))
+	if err != nil { // the message is not from a stream, so it needs no acknowledgement
+		c.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "ignoring a message without JetStream metadata", slog.Any("error", err))
 		return
 	}
 	c.arrived.Add(1)
@@ -174,10 +176,11 @@ func (c *Connection) take(ctx context.Context, d *delivery.Delivery, accept func
 	accept(d)
 }
 
-// Source returns the deliveries that are due, at most so many, and how long to pause if those were all.
+// Source returns a limited number of deliveries that are due, and how long to wait before the next call if there are no
+// more.
 type Source func(ctx context.Context, most int) (ds []*delivery.Delivery, pause time.Duration)
 
-// ReadFrom hands deliveries of another source to accept until ctx is done, as far as there is room for them.
+// ReadFrom passes deliveries from another source to accept until ctx is done, within the limit on messages in flight.
 func (c *Connection) ReadFrom(ctx context.Context, take Source, accept func(*delivery.Delivery)) {
 	for {
 		most := c.inflight.waitForRoom(ctx)
@@ -194,12 +197,13 @@ func (c *Connection) ReadFrom(ctx context.Context, take Source, accept func(*del
 	}
 }
 
-// KeepAll tells the broker, until ctx is done, that the worker works on what is in hand. If that fails, it comes again.
+// KeepAll extends the acknowledgement deadline of all messages in flight until ctx is done. If that fails, NATS
+// redelivers them.
 func (c *Connection) KeepAll(ctx context.Context) {
 	c.inflight.keep(ctx, c.allows.AckWait/3, c.cfg.Metrics.AckFailures.Inc)
 }
 
-// WaitForNone returns once no message is in hand, or ctx is done.
+// WaitForNone blocks until no message is in flight or ctx is done.
 func (c *Connection) WaitForNone(ctx context.Context) {
 	c.inflight.wait(ctx, func() bool { return len(c.inflight.all) == 0 })
 }
@@ -207,10 +211,10 @@ func (c *Connection) WaitForNone(ctx context.Context) {
 // Check returns an error while the connection is interrupted.
 func (c *Connection) Check() error {
 	if !c.conn.IsConnected() {
-		return fmt.Errorf("connection to the broker is %v", c.conn.Status())
+		return fmt.Errorf("the connection to NATS is in state %v", c.conn.Status())
 	}
 	return nil
 }
 
-// Close closes the connection at once.
+// Close closes the connection immediately.
 func (c *Connection) Close() { c.conn.Close() }

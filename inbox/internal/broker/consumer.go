@@ -16,11 +16,12 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// ErrConsumer reports a durable consumer that exists and is not fit for the worker, or that the broker refuses to make.
+// ErrConsumer means that an existing durable consumer is unsuitable for the worker, or that NATS refuses to create it.
 var ErrConsumer = errors.New("inbox: consumer")
 
-// consumerConfig has no BackOff: it would change the delays of NakWithDelay. MaxDeliver is unlimited because a message
-// that reaches it stays in a work queue, unseen: the worker counts.
+// consumerConfig returns the configuration of a new consumer. It has no BackOff, which would alter the delays of
+// NakWithDelay. MaxDeliver is unlimited because a message that reaches it would stay in a work queue unnoticed; the
+// worker counts attempts itself.
 func (b *Broker) consumerConfig() jetstream.ConsumerConfig {
 	return jetstream.ConsumerConfig{
 		Durable:        b.cfg.Consumer,
@@ -41,9 +42,11 @@ func madeByJetbox(c jetstream.ConsumerConfig) bool {
 	return c.Metadata[streams.MadeBy] != "" || c.MaxAckPending == streams.MaxAckPending
 }
 
-// ensureConsumer makes the durable consumer, or changes what differs in one that jetbox has made. If nothing differs it
-// only reads, so the worker then needs no right to write. A worker that starts decides which subjects the consumer
-// takes. One that connects again only adds its own: another worker may have started since, as in a deployment.
+// ensureConsumer creates the durable consumer, or updates it if jetbox created it and its configuration differs. If
+// nothing differs, it only reads, so the worker needs no write permission.
+//
+// A starting worker replaces the consumer's subjects with its own. A reconnecting worker only adds its own, because a
+// newer worker may have started in the meantime, as happens during a deployment.
 func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -60,9 +63,9 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 		if !errors.Is(err, jetstream.ErrConsumerExists) {
 			return c, err
 		}
-		// Another worker was faster.
+		// Another worker created the consumer first.
 		if info, err = Check(ctx, js, b.cfg.Stream, b.cfg.Consumer); err != nil || info == nil {
-			return nil, cmp.Or(err, errors.New("consumer: it was made and removed at this moment"))
+			return nil, cmp.Or(err, errors.New("consumer: another process created and deleted it concurrently"))
 		}
 	}
 	if err := b.checkOwner(info); err != nil {
@@ -77,7 +80,7 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 		want.MaxAckPending = streams.MaxAckPending
 	}
 	if b.joined && len(took) == 0 {
-		takes = nil // it takes all
+		takes = nil // the consumer already receives all subjects
 	} else if b.joined {
 		takes = Widest(append(took, takes...))
 	}
@@ -85,36 +88,38 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 		return js.Consumer(ctx, b.cfg.Stream, b.cfg.Consumer)
 	}
 	if streams.Gained(takes, took) {
-		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "consumer no longer takes some subjects, so another one has to. Until then an interest stream drops their messages, and other streams keep them",
+		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "some subjects were removed from the consumer and need another consumer. Until "+
+			"then, an interest stream drops their messages, and other streams keep them",
 			slog.String("stream", b.cfg.Stream), slog.Any("has", took), slog.Any("wants", takes))
 	}
-	if b.strays { // perhaps of subjects that it lost before
+	if b.strays { // the strays may have subjects that were removed from the consumer earlier
 		took = nil
 	}
 	anew, err := hasMore(ctx, js, b.cfg.Stream, took, takes)
-	if err == nil && !anew && info.NumAckPending > 0 { // these would come again and again, and count for MaxAckPending
+	if err == nil && !anew && info.NumAckPending > 0 { // unacknowledged messages of removed subjects would be redelivered forever and count toward MaxAckPending
 		anew, err = hasMore(ctx, js, b.cfg.Stream, takes, took)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("consumer: look for messages of the subjects that change: %w", err)
+		return nil, fmt.Errorf("consumer: check for messages on the added or removed subjects: %w", err)
 	}
 	if anew {
 		if err := js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
-			return nil, fmt.Errorf("consumer: make it anew for other subjects: %w", err)
+			return nil, fmt.Errorf("consumer: delete it in order to change its subjects: %w", err)
 		}
 	}
 	want.AckWait, want.FilterSubject, want.FilterSubjects = b.cfg.AckWait, "", takes
 	return b.put(ctx, js, want, js.CreateOrUpdateConsumer)
 }
 
-// serves reports whether a consumer that another program has made can stay as it is: the program may make it again at
-// each start. It has to take what the worker wants of the subjects that the stream has.
+// serves reports whether a consumer that another program created can be used unchanged, which is preferable because
+// that program may recreate it at each start. The consumer must cover all of the worker's subjects that exist in the
+// stream.
 func (b *Broker) serves(ctx context.Context, js jetstream.JetStream, have jetstream.ConsumerConfig) bool {
 	if have.AckWait != b.cfg.AckWait && b.cfg.AckWait != DefaultAckWait {
 		return false
 	}
 	var has []string
-	if s, err := js.Stream(ctx, b.cfg.Stream); err == nil { // else the worker may not look: it then asks for all that it wants
+	if s, err := js.Stream(ctx, b.cfg.Stream); err == nil { // without permission to read the stream's subjects, require all of the worker's subjects
 		has = s.CachedInfo().Config.Subjects
 	}
 	return !slices.ContainsFunc(b.cfg.FilterSubjects, func(want string) bool {
@@ -131,18 +136,19 @@ func (b *Broker) put(ctx context.Context, js jetstream.JetStream, want jetstream
 	change func(context.Context, string, jetstream.ConsumerConfig) (jetstream.Consumer, error),
 ) (jetstream.Consumer, error) {
 	c, err := change(ctx, b.cfg.Stream, want)
-	if e, ok := errors.AsType[*jetstream.APIError](err); ok && e.ErrorCode == 10121 { // above its MaxAckPending
+	if e, ok := errors.AsType[*jetstream.APIError](err); ok && e.ErrorCode == 10121 { // MaxAckPending exceeds the server's limit
 		limit := e.Description[strings.LastIndexByte(e.Description, ' ')+1:]
 		want.MaxAckPending, _ = strconv.Atoi(limit) // zero lets the server choose
-		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "NATS allows fewer messages in hand than a worker asks for: if so many wait for their next attempt, all others wait too",
+		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "NATS allows fewer unacknowledged messages than the worker requested: if that many "+
+			"are waiting for a retry, all other messages are blocked",
 			slog.Int("wants", streams.MaxAckPending), slog.String("limit", e.Description))
 		c, err = change(ctx, b.cfg.Stream, want)
 	}
-	if errors.Is(err, jetstream.ErrConsumerMultipleFilterSubjectsNotSupported) { // the server has left them out
+	if errors.Is(err, jetstream.ErrConsumerMultipleFilterSubjectsNotSupported) { // the server has ignored the filters
 		if len(want.FilterSubjects) > 1 {
-			return nil, errors.Join(fmt.Errorf("%w %s takes %s: NATS %s knows one subject for a consumer. Use NATS 2.10 or newer, or give the worker one subject "+
-				"(FilterSubjects; in jetbox.yaml worker.subjects)", ErrConsumer, b.cfg.Consumer, strings.Join(want.FilterSubjects, ", "), js.Conn().ConnectedServerVersion()),
-				js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer)) // it takes all, and would keep others out
+			return nil, errors.Join(fmt.Errorf("%w %s needs the subjects %s, but NATS %s supports only one subject per consumer. "+
+				"Use NATS 2.10 or newer, or give the worker a single subject (FilterSubjects, or worker.subjects in jetbox.yaml)", ErrConsumer, b.cfg.Consumer, strings.Join(want.FilterSubjects, ", "), js.Conn().ConnectedServerVersion()),
+				js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer)) // without a filter, it would conflict with all other consumers
 		}
 		want.FilterSubject, want.FilterSubjects = want.FilterSubjects[0], nil
 		c, err = js.CreateOrUpdateConsumer(ctx, b.cfg.Stream, want)
@@ -150,9 +156,10 @@ func (b *Broker) put(ctx context.Context, js jetstream.JetStream, want jetstream
 	return c, b.refused(ctx, js, err)
 }
 
-// hasMore reports whether a work queue holds messages of subjects that now covers, and before does not. A consumer that
-// gains such subjects has passed these messages over, and one that loses them keeps those that it has delivered, so only a
-// new one is right. What other workers have in hand then comes twice. In other streams the relay finds what was passed over.
+// hasMore reports whether a work queue contains messages that match the filters in now but not those in before. If so,
+// the consumer must be recreated: a consumer that gains such subjects has already skipped these messages, and one that
+// loses them keeps the messages that it has delivered. Recreating it duplicates the messages that other workers have in
+// flight. On other streams, the relay finds the skipped messages.
 func hasMore(ctx context.Context, js jetstream.JetStream, stream string, before, now []string) (bool, error) {
 	s, err := js.Stream(ctx, stream)
 	if err != nil || s.CachedInfo().Config.Retention != jetstream.WorkQueuePolicy {
@@ -178,19 +185,19 @@ func hasMore(ctx context.Context, js jetstream.JetStream, stream string, before,
 	return false, nil
 }
 
-// refused marks what the broker will refuse again.
+// refused wraps err in ErrConsumer if retrying the request cannot succeed.
 func (b *Broker) refused(ctx context.Context, js jetstream.JetStream, err error) error {
 	if err == nil || errors.Is(err, jetstream.ErrConsumerExists) {
 		return err
 	}
 	if overlaps(err) {
-		return fmt.Errorf("%w %s takes %s, and so does another: a work queue gives each message to one consumer. %s. "+
-			"Give this worker subjects that no other consumer has (FilterSubjects; in jetbox.yaml worker.subjects), "+
-			"or the other consumer's name, to share its messages (Consumer; worker.consumer): %w",
+		return fmt.Errorf("%w %s overlaps with another consumer on the subjects %s, but a work queue allows only one consumer per "+
+			"subject. %s. Give this worker subjects that no other consumer has (FilterSubjects, or worker.subjects in jetbox.yaml), "+
+			"or use the other consumer's name to share its messages (Consumer, or worker.consumer): %w",
 			ErrConsumer, b.cfg.Consumer, strings.Join(b.cfg.FilterSubjects, ", "), others(ctx, js, b.cfg.Stream), err)
 	}
 	e, ok := errors.AsType[*jetstream.APIError](err)
-	removed := errors.Is(err, jetstream.ErrConsumerDoesNotExist) // by another worker, just now: the next session makes it
+	removed := errors.Is(err, jetstream.ErrConsumerDoesNotExist) // another worker has just deleted it; the next session recreates it
 	if ok && !removed && (e.Code == 400 && e.ErrorCode != streams.NoPeers || e.ErrorCode == jetstream.JSErrCodeOverlappingFilterSubjects) {
 		return fmt.Errorf("%w: %w", ErrConsumer, err)
 	}
@@ -200,7 +207,7 @@ func (b *Broker) refused(ctx context.Context, js jetstream.JetStream, err error)
 func others(ctx context.Context, js jetstream.JetStream, stream string) string {
 	_, list, err := consumersOf(ctx, js, stream)
 	if err != nil {
-		return "Its consumers cannot be listed: " + err.Error()
+		return "The stream's consumers cannot be listed: " + err.Error()
 	}
 	names := make([]string, len(list))
 	for i, c := range list {
@@ -222,7 +229,8 @@ func consumersOf(ctx context.Context, js jetstream.JetStream, stream string) ([]
 	return s.CachedInfo().Config.Subjects, list, lister.Err()
 }
 
-// unfit names each field of have that breaks a promise of the worker. A person has set them, so they stay.
+// unfit lists the fields of have that would break the worker's guarantees. An operator has set them, so the worker does
+// not change them.
 func unfit(have jetstream.ConsumerConfig) []string {
 	var wrong []string
 	check := func(ok bool, field string, got, want any) {
@@ -238,12 +246,12 @@ func unfit(have jetstream.ConsumerConfig) []string {
 	check(have.DeliverSubject == "", "DeliverSubject", have.DeliverSubject, "none")
 	check(!have.HeadersOnly, "HeadersOnly", have.HeadersOnly, false)
 	check(len(have.PriorityGroups) == 0, "PriorityGroups", have.PriorityGroups, "none")
-	check(have.MaxRequestExpires == 0 || have.MaxRequestExpires >= time.Second, "MaxRequestExpires", have.MaxRequestExpires, "a second or more")
+	check(have.MaxRequestExpires == 0 || have.MaxRequestExpires >= time.Second, "MaxRequestExpires", have.MaxRequestExpires, "at least 1s")
 	return wrong
 }
 
-// Check reports why a worker would refuse the consumer that exists, as an error that wraps ErrConsumer. One
-// that does not exist is fine: the worker makes it.
+// Check returns an error that wraps ErrConsumer if the consumer exists and a worker would reject it. A missing consumer
+// is not an error, because the worker creates it.
 func Check(ctx context.Context, js jetstream.JetStream, stream, consumer string) (*jetstream.ConsumerInfo, error) {
 	c, err := js.Consumer(ctx, stream, consumer)
 	if errors.Is(err, jetstream.ErrConsumerNotFound) {
@@ -254,12 +262,12 @@ func Check(ctx context.Context, js jetstream.JetStream, stream, consumer string)
 	}
 	info := c.CachedInfo()
 	if wrong := unfit(info.Config); len(wrong) > 0 {
-		return info, fmt.Errorf("%w %s of stream %s exists with %s: delete it, or name another", ErrConsumer, consumer, stream, strings.Join(wrong, ", "))
+		return info, fmt.Errorf("%w %s of stream %s already exists with %s: delete it, or use another consumer name", ErrConsumer, consumer, stream, strings.Join(wrong, ", "))
 	}
 	return info, nil
 }
 
-// Widest returns subjects without those that another one covers: the broker refuses filters that overlap.
+// Widest removes the subjects that another subject in the list covers, because NATS rejects overlapping filters.
 func Widest(subjects []string) []string {
 	subjects = slices.Compact(slices.Sorted(slices.Values(subjects)))
 	return slices.DeleteFunc(slices.Clone(subjects), func(s string) bool {

@@ -15,11 +15,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// inflight is the deliveries in hand. Their number bounds what the worker asks of the broker.
+// inflight tracks the unacknowledged deliveries. Their number limits how many more the worker requests from NATS.
 type inflight struct {
 	limit, maxLimit int
 	maxBytes        int
-	freed           chan struct{} // has a value after a delivery was settled
+	freed           chan struct{} // signaled when a delivery is settled
 
 	mu      sync.Mutex
 	all     map[jetstream.Msg]*delivery.Delivery
@@ -27,12 +27,13 @@ type inflight struct {
 	settled recentCount
 }
 
-// pullBytes is what the broker may send at once. It must have room for the largest message that the server takes, with
-// its headers: a consumer would stand still before a larger one.
+// pullBytes returns the byte limit of one pull request. It must exceed the server's largest message, including headers,
+// because a larger message would block the consumer.
 func pullBytes(maxPayload int64) int { return max(8<<20, 2*int(maxPayload)) }
 
-// newInflight allows 32 MB of payloads. A worker holds up to four copies of one while its handler runs: the broker's,
-// the handler's, the statement's, and that on its way to Postgres. Go's memory is up to twice of what is in use.
+// newInflight returns an inflight that is limited to 32 MB of payloads. While a handler runs, the worker holds up to
+// four copies of a payload: in the NATS client, the handler, the statement and the Postgres write buffer. Garbage
+// collection can double that.
 func newInflight(limit, maxLimit int) *inflight {
 	return &inflight{limit: limit, maxLimit: maxLimit, maxBytes: 32 << 20, freed: make(chan struct{}, 1), all: map[jetstream.Msg]*delivery.Delivery{}}
 }
@@ -44,7 +45,7 @@ func (f *inflight) add(d *delivery.Delivery) {
 	f.bytes += len(d.Msg.Data())
 }
 
-// remove returns false for a delivery that is not in hand.
+// remove stops tracking d. It returns false if d was not in flight.
 func (f *inflight) remove(d *delivery.Delivery) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -76,7 +77,7 @@ func (f *inflight) waitForBytes(ctx context.Context) {
 	f.wait(ctx, func() bool { return f.bytes < f.maxBytes })
 }
 
-// wait returns once cond, which reads f under its lock, is true or ctx is done.
+// wait blocks until cond returns true or ctx is done. It calls cond with f.mu held.
 func (f *inflight) wait(ctx context.Context, cond func() bool) {
 	for ctx.Err() == nil {
 		f.mu.Lock()
@@ -98,14 +99,15 @@ func (f *inflight) list() []*delivery.Delivery {
 	return slices.Collect(maps.Values(f.all))
 }
 
-// keep tells the broker, until ctx is done, that the worker works on what is in hand. If that fails, it comes again.
+// keep periodically extends the acknowledgement deadline of the messages in flight until ctx is done. If that fails,
+// NATS redelivers them.
 func (f *inflight) keep(ctx context.Context, every time.Duration, ackFailed func()) {
 	for wait.Sleep(ctx, every) {
 		for _, d := range f.list() {
 			if time.Since(d.Arrived) < every/2 {
-				continue // it has nearly all of its AckWait before it
+				continue // it arrived recently, so most of its AckWait remains
 			}
-			if err := d.Msg.InProgress(); err != nil && !errors.Is(err, jetstream.ErrMsgAlreadyAckd) { // settled since list
+			if err := d.Msg.InProgress(); err != nil && !errors.Is(err, jetstream.ErrMsgAlreadyAckd) { // it was acknowledged after list returned
 				ackFailed()
 			}
 		}

@@ -11,9 +11,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// claim registers the consumer, so that the relay compares what it published with this worker's inbox. It refuses if a
-// worker of another database has made the consumer, or if the relay of another database has made the stream and nobody has
-// asked for that stream by name: the messages of one database would run in the other one.
+// claim registers the consumer, so that the relay compares the published messages with this worker's inbox. It fails if
+// the consumer belongs to another database, or if the stream does and was not configured explicitly. Otherwise the
+// messages of one database would run in another.
 func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -28,7 +28,8 @@ func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 	if err != nil {
 		return err
 	}
-	// Only relays correct their mark when a database is renamed, so the stream knows whose a consumer with the place of this one is.
+	// After a database is renamed, only the relay updates the owner in the metadata. So unless the consumer is marked
+	// as ours, the stream's metadata decides which database it belongs to.
 	if info == nil || !b.owner.Marked(info.Config.Metadata) {
 		if err := b.checkStream(ctx, js); err != nil {
 			return err
@@ -45,14 +46,15 @@ func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 	return b.cfg.Registry.Register(ctx, b.cfg.Consumer)
 }
 
-// checkOriginal has the worker of a copy wait while the original is at work, as the copy's relay does.
+// checkOriginal returns an error if this database is a copy and the original's relay is still running. The worker then
+// waits, as the copy's relay does.
 func (b *Broker) checkOriginal(ctx context.Context, js jetstream.JetStream) error {
 	cluster, err := b.cfg.Registry.CopiedFrom(ctx)
 	if err != nil {
 		return err
 	}
 	if original := b.owner.Original(js.Conn(), cluster); original != "" {
-		return fmt.Errorf("consumer: this database is a copy of %s, whose relay runs: the worker waits until that one is stopped", original)
+		return fmt.Errorf("consumer: this database is a copy of %s, whose relay is still running: the worker is waiting until that relay stops", original)
 	}
 	return nil
 }
@@ -65,12 +67,14 @@ func (b *Broker) checkOwner(info *jetstream.ConsumerInfo) error {
 	if other == "" {
 		return nil
 	}
-	return fmt.Errorf("%w %s of stream %s belongs to the workers of %s, and this worker would run their messages in its own database: "+
-		"give this worker the stream of its own database (Stream; in jetbox.yaml worker.stream), or another name (Consumer; worker.consumer). "+
-		"If that database is gone for good, remove its consumer: nats consumer rm %s %s", ErrConsumer, b.cfg.Consumer, b.cfg.Stream, other, b.cfg.Stream, b.cfg.Consumer)
+	return fmt.Errorf("%w %s of stream %s belongs to the workers of %s, so this worker would run their messages in the wrong "+
+		"database. Configure the stream of this worker's own database (Stream, or worker.stream in jetbox.yaml), or another "+
+		"consumer name (Consumer, or worker.consumer). If the other database no longer exists, delete its consumer: nats consumer "+
+		"rm %s %s", ErrConsumer, b.cfg.Consumer, b.cfg.Stream, other, b.cfg.Stream, b.cfg.Consumer)
 }
 
-// checkStream leaves alone a consumer that has worked for this database before: older versions made no marks.
+// checkStream returns an error if the stream belongs to another database. It skips consumers that have been registered
+// in this database before, because older versions did not record an owner.
 func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error {
 	if !b.cfg.OwnStream {
 		return nil
@@ -82,7 +86,7 @@ func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error 
 	defer cancel()
 	s, err := js.Stream(asking, b.cfg.Stream)
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return nil // the worker may not ask
+		return nil // the worker lacks permission to read the stream's info
 	}
 	if err != nil {
 		return fmt.Errorf("consumer: look up stream %s: %w", b.cfg.Stream, err)
@@ -91,12 +95,14 @@ func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error 
 	if other == "" {
 		return nil
 	}
-	return fmt.Errorf("%w: stream %s belongs to the outbox of %s, and this worker would run its messages in another database. "+
-		"Give the worker the stream of its own database. If it is to have the messages of that one, name %s in worker.stream, and not under streams",
+	return fmt.Errorf("%w: stream %s belongs to the outbox of %s, so this worker would run its messages in the wrong database. "+
+		"Configure the stream of this worker's own database. If you do want the other database's messages, set worker.stream to %s "+
+		"and do not list it under streams",
 		ErrConsumer, b.cfg.Stream, other, b.cfg.Stream)
 }
 
-// pausedBefore returns until when somebody has paused a consumer of a former stream whose messages this one gets.
+// pausedBefore returns the end of the longest pause among the consumers of removed streams whose subjects this consumer
+// takes over.
 func (b *Broker) pausedBefore(ctx context.Context, js jetstream.JetStream) (until *time.Time, err error) {
 	former, err := b.cfg.Registry.Former(ctx)
 	if err != nil {
@@ -119,7 +125,7 @@ func (b *Broker) pausedBefore(ctx context.Context, js jetstream.JetStream) (unti
 	return until, nil
 }
 
-// later returns the later one of two times, of which each may be missing.
+// later returns the later of two times. Either may be nil.
 func later(a, b *time.Time) *time.Time {
 	if a == nil || b != nil && b.After(*a) {
 		return b

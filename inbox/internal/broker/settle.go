@@ -15,18 +15,18 @@ func (c *Connection) Ack(ctx context.Context, d *delivery.Delivery, outcome stri
 	c.settle(ctx, d, outcome, d.Msg.Ack)
 }
 
-// Terminate ends the deliveries of d, which is a dead letter because of reason.
+// Terminate tells NATS never to redeliver d, which has become a dead letter for the given reason.
 func (c *Connection) Terminate(ctx context.Context, d *delivery.Delivery, outcome, reason string) {
 	c.settle(ctx, d, outcome, func() error { return d.Msg.TermWithReason(verdict.Line(reason, 200)) })
 }
 
-// Redeliver has the broker deliver d again after delay.
+// Redeliver asks NATS to redeliver d after delay.
 func (c *Connection) Redeliver(ctx context.Context, d *delivery.Delivery, outcome string, delay time.Duration) {
 	c.settle(ctx, d, outcome, func() error { return d.Msg.NakWithDelay(delay) })
 }
 
-// ReturnStray gives back a message that only other workers of the consumer have a handler for. If it has come back too often,
-// Watch reports ErrStrays.
+// ReturnStray returns a message that only other workers of the consumer have a handler for. If it has been redelivered
+// too often, Watch returns ErrStrays.
 func (c *Connection) ReturnStray(ctx context.Context, d *delivery.Delivery, delay time.Duration) {
 	if d.Meta.NumDelivered > c.patience {
 		c.strays.Store(true)
@@ -34,17 +34,17 @@ func (c *Connection) ReturnStray(ctx context.Context, d *delivery.Delivery, dela
 	c.Redeliver(ctx, d, delivery.OutcomeReturned, delay)
 }
 
-// GiveBack has the broker deliver ds again after delay. None of them counts as an attempt.
+// GiveBack asks NATS to redeliver ds after delay, without counting an attempt.
 func (c *Connection) GiveBack(ctx context.Context, ds []*delivery.Delivery, delay time.Duration) {
 	for _, d := range ds {
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, delay)
 	}
 }
 
-// settle sends the settlement of d, once. If that fails, NATS delivers d again, and its ID in the inbox ends that
-// delivery.
+// settle sends the acknowledgement for d at most once. If sending fails, NATS redelivers d, and the inbox detects the
+// duplicate.
 func (c *Connection) settle(ctx context.Context, d *delivery.Delivery, outcome string, tell func() error) {
-	if d.Head != nil { // NATS did not deliver it
+	if d.Head != nil { // it was prefetched from Postgres, so NATS expects no acknowledgement
 		c.cfg.Metrics.Arrived(d)
 		tell = func() error { return nil }
 	} else if !c.inflight.remove(d) {
@@ -53,18 +53,18 @@ func (c *Connection) settle(ctx context.Context, d *delivery.Delivery, outcome s
 	d.EndSpan(ctx, outcome)
 	if err := tell(); err != nil {
 		c.cfg.Metrics.AckFailures.Inc()
-		c.cfg.Log.LogAttrs(ctx, slog.LevelDebug, "settlement not sent", d.Attrs(err)...)
+		c.cfg.Log.LogAttrs(ctx, slog.LevelDebug, "could not send an acknowledgement to NATS", d.Attrs(err)...)
 	}
 	c.cfg.Metrics.Settled(d, outcome)
 }
 
-// Flush sends the last settlements.
+// Flush sends the buffered acknowledgements.
 func (c *Connection) Flush() error {
 	if !c.conn.IsConnected() {
 		return nil
 	}
 	if err := c.conn.FlushTimeout(5 * time.Second); err != nil {
-		return fmt.Errorf("flush: %w", err)
+		return fmt.Errorf("flush acknowledgements: %w", err)
 	}
 	return nil
 }

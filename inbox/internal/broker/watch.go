@@ -11,15 +11,16 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// Errors of Watch, after which the worker has to connect again.
+// Errors returned by Watch. The worker must reconnect after any of them.
 var (
-	ErrSilent = errors.New("consumer has messages and delivers none")
-	ErrTaken  = errors.New("another worker removed subjects of this worker from the shared consumer: this worker adds them again")
-	ErrStrays = errors.New("messages of the shared consumer come back again and again because no running worker has a handler for them: this worker removes their subjects from it")
+	ErrSilent = errors.New("the consumer has pending messages but is not delivering any")
+	ErrTaken  = errors.New("another worker removed this worker's subjects from the shared consumer, so this worker is adding them again")
+	ErrStrays = errors.New("some messages keep being redelivered because no running worker has a handler for them, so this worker " +
+		"is removing their subjects from the shared consumer")
 )
 
-// Watch looks at the consumer until ctx is done, for the metrics. It returns ErrTaken, ErrStrays, or ErrSilent after three
-// looks in a row at a consumer that has messages, and delivers none to a worker that has nothing else to do.
+// Watch polls the consumer and updates the metrics until ctx is done. It can return ErrTaken or ErrStrays. It returns
+// ErrSilent if three consecutive polls find pending messages while this worker is idle and receives nothing.
 func (c *Connection) Watch(ctx context.Context) error {
 	for silent := 0; silent < 3; {
 		if !wait.Sleep(ctx, c.allows.AckWait/3) {
@@ -39,14 +40,14 @@ func (c *Connection) Watch(ctx context.Context) error {
 	return ErrSilent
 }
 
-// hasPending reports whether messages are pending that the broker may deliver. It also returns true if the consumer does
-// not answer on an open connection.
+// hasPending reports whether the consumer has messages that NATS could deliver. It also returns true if the request
+// times out although the connection is open.
 func (c *Connection) hasPending(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	info, err := c.consumer.Info(ctx)
 	if err != nil {
-		return c.conn.IsConnected() && !errors.Is(err, jetstream.ErrConsumerNotFound), nil // reading notices that
+		return c.conn.IsConnected() && !errors.Is(err, jetstream.ErrConsumerNotFound), nil // Read detects a deleted consumer
 	}
 	c.cfg.Metrics.Pending.Set(float64(info.NumPending))
 	c.cfg.Metrics.AckPending.Set(float64(info.NumAckPending))
@@ -62,8 +63,9 @@ func (c *Connection) hasPending(ctx context.Context) (bool, error) {
 	return info.NumPending > 0 && !full && !info.Paused, nil
 }
 
-// onQueue reports whether the stream is a work queue, which keeps messages while no consumer takes their subject. An interest
-// stream drops them, and another worker may want them: so there, strays stay until they are about to keep out all others.
+// onQueue reports whether the stream is a work queue, which keeps messages that no consumer subscribes to. An interest
+// stream would drop them although another worker may need them, so there the strays' subjects are removed only when the
+// strays are about to block all other messages.
 func (c *Connection) onQueue(ctx context.Context) bool {
 	js, err := streams.Open(c.conn, c.cfg.APIPrefix)
 	if err != nil {

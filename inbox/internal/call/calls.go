@@ -1,5 +1,5 @@
-// Package call runs handlers: each call has a time limit, and a panic becomes an error. It keeps the list of the calls
-// that go on, with their progress.
+// Package call runs handlers with a timeout and converts panics to errors. It tracks the running calls and their
+// progress.
 package call
 
 import (
@@ -19,16 +19,16 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
-// Calls are those of a worker's handlers that go on. The zero value has none.
+// Calls is the set of a worker's running handler calls. The zero value is an empty set.
 type Calls struct {
-	Key   []byte       // that signs progress tokens
-	stuck atomic.Int32 // handlers that did not return although their time was up, and still run
+	Key   []byte       // the key that signs progress tokens
+	stuck atomic.Int32 // the number of handlers that are still running after their timeout
 
 	mu  sync.Mutex
 	all map[*Call]struct{}
 }
 
-// Stuck returns how many handlers were abandoned and still run.
+// Stuck returns the number of abandoned handlers that are still running.
 func (c *Calls) Stuck() int { return int(c.stuck.Load()) }
 
 // Expose marks the external calls that are running now, so that Longer returns them however short they are.
@@ -47,7 +47,7 @@ func (c *Calls) Longer(d time.Duration) []*Call {
 	return slices.DeleteFunc(slices.Collect(maps.Keys(c.all)), func(c *Call) bool { return !c.exposed && c.duration() < d })
 }
 
-// Has reports whether a call for the message id goes on that has begun before a time.
+// Has reports whether a call for the message id is running and started before the given time.
 func (c *Calls) Has(id uuid.UUID, before time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -74,13 +74,13 @@ type Call struct {
 	ended     atomic.Pointer[time.Time] // when its handler returned, if it stays listed after that
 
 	mu     sync.Mutex
-	said   map[uuid.UUID]Progress // by message; under uuid.Nil what holds for all
+	said   map[uuid.UUID]Progress // by message ID; the entry for uuid.Nil applies to all messages
 	cursor *string                // where the next attempt continues, or nil if the handler has saved no cursor
 }
 
 // Progress is what a handler last reported.
 type Progress struct {
-	Percent float32 // -1: not known
+	Percent float32 // -1 if unknown
 	Note    string
 }
 
@@ -108,7 +108,7 @@ func (c *Call) unlist() {
 // result is committed.
 func (c *Call) HasEnded() bool { return c.ended.Load() != nil }
 
-// duration does not include the wait for the COMMIT.
+// duration returns how long the handler has run, excluding the wait for the COMMIT.
 func (c *Call) duration() time.Duration {
 	if ended := c.ended.Load(); ended != nil {
 		return ended.Sub(c.Began)
@@ -123,13 +123,13 @@ func (c *Call) end(err error) error {
 	return err
 }
 
-// Cancel ends the call because its message was cancelled. It fails with verdict.ErrCancelled.
+// Cancel stops the call because its message was cancelled. The call fails with verdict.ErrCancelled.
 func (c *Call) Cancel() {
 	c.cancelled.Store(true)
 	c.cancel()
 }
 
-// Report notes how far the handler is with a message, or with all of them for uuid.Nil.
+// Report records the handler's progress on a message, or on all of its messages if id is uuid.Nil.
 func (c *Call) Report(id uuid.UUID, percent float64, note string) {
 	p := Progress{-1, deadletter.Text(verdict.Line(note, 200))}
 	if percent >= 0 {
@@ -143,7 +143,7 @@ func (c *Call) Report(id uuid.UUID, percent float64, note string) {
 	c.said[id] = p
 }
 
-// KeepCursor notes where the next attempt at the message goes on.
+// KeepCursor saves the position from which the next attempt resumes.
 func (c *Call) KeepCursor(cursor string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -163,7 +163,7 @@ func (c *Call) Cursor() *string {
 	return c.cursor
 }
 
-// Progress returns what was last reported of a message.
+// Progress returns the most recently reported progress of a message.
 func (c *Call) Progress(id uuid.UUID) Progress {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -9,13 +9,13 @@ import (
 
 type key struct{}
 
-// Of returns the call whose context ctx is, or nil.
+// Of returns the call that ctx belongs to, or nil.
 func Of(ctx context.Context) *Call {
 	c, _ := ctx.Value(key{}).(*Call)
 	return c
 }
 
-// onConn is where a connection keeps the call that uses it.
+// onConn is the key in a connection's CustomData under which its current call is stored.
 const onConn = "jetbox.call"
 
 // On returns the call that uses a connection, or nil.
@@ -24,7 +24,7 @@ func On(conn *pgconn.PgConn) *Call {
 	return c
 }
 
-// Token returns what sign makes for the only message of the call. It is empty if c is nil or has several messages.
+// Token returns the token that sign creates for the call's message. It returns "" if c is nil or has several messages.
 func (c *Call) Token(sign func(key []byte, consumer string, id uuid.UUID) string) string {
 	if c == nil || len(c.Messages) != 1 || c.of.Key == nil {
 		return ""

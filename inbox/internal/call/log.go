@@ -7,26 +7,26 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
-// maxLog is how much of a log is kept: its end.
+// maxLog is the number of bytes that are kept from the end of a log.
 const maxLog = 16 << 10
 
-// log is what a handler writes about its work.
+// log collects a handler's log output.
 type log struct {
-	mu   sync.Mutex // a handler that was left behind may still write
+	mu   sync.Mutex // an abandoned handler may still be writing
 	kept []byte
 }
 
-// Write keeps the end of all that was written.
+// Write appends p to the log, discarding the oldest output if the log is too long.
 func (l *log) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.kept = append(l.kept, p[max(0, len(p)-maxLog):]...); len(l.kept) > 2*maxLog { // not for each line
+	if l.kept = append(l.kept, p[max(0, len(p)-maxLog):]...); len(l.kept) > 2*maxLog { // trim only occasionally, to avoid copying on every write
 		l.kept = append([]byte(nil), l.kept[len(l.kept)-maxLog:]...)
 	}
 	return len(p), nil
 }
 
-// text is the log for Postgres.
+// text returns the log as text that Postgres accepts.
 func (l *log) text() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

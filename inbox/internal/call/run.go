@@ -31,9 +31,9 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]
 	return results, err
 }
 
-// RunOutside calls the handler of d outside of a transaction, and finishes d. If open is already cancelled, it
-// does not call the handler, and d stays unfinished. The call stays in the list until the caller has tried to commit its
-// outcome and calls unlist. Until that COMMIT, only the list keeps another delivery of the message from repeating the call.
+// RunOutside calls the handler of d outside of a transaction, and finishes d. If open is already cancelled, it does not
+// call the handler, and d stays unfinished. The call stays in the list until the caller has tried to commit its outcome
+// and calls unlist. Until that COMMIT, only the list keeps another delivery of the message from repeating the call.
 func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unlist func()) {
 	call, results, err := c.run(ctx, open, nil, []*delivery.Delivery{d})
 	call.ended.Store(new(time.Now()))
@@ -48,14 +48,14 @@ func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unl
 	return call.unlist
 }
 
-// run lists a call, and runs the handler in a goroutine of its own: so a panic and a Goexit become errors, and a handler
-// that ignores its context can be left behind. Go cannot stop it.
+// run registers a call and runs the handler in its own goroutine. That way, a panic or Goexit becomes an error, and a
+// handler that ignores its context can be abandoned, since Go cannot stop it.
 func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Delivery) (call *Call, _ []*string, err error) {
 	h := ds[0].Handler
 	limit := h.Limits.Timeout
 	ctx, cancel := context.WithTimeoutCause(delivery.Traced(ctx, ds), limit, verdict.ErrTimeout)
 	defer cancel()
-	// A handler that is left behind may still read them while the worker runs them again.
+	// Pass copies, because an abandoned handler may still read the deliveries while the worker retries them.
 	copies, own := make([]delivery.Delivery, len(ds)), make([]*delivery.Delivery, len(ds))
 	for i, d := range ds {
 		copies[i], own[i] = *d, &copies[i]
@@ -67,7 +67,7 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 	}
 	defer func() {
 		err = call.end(err)
-		if len(ds) == 1 { // else nobody knows which message it is about
+		if len(ds) == 1 { // with several messages, the log and cursor cannot be attributed to one of them
 			ds[0].Log, ds[0].StoppedAt = call.Log.text(), call.Cursor()
 		}
 	}()
@@ -86,7 +86,7 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 		}
 		results, err := h.Call(ctx, tx, own)
 		if err != nil {
-			_ = err.Error() // if this panics, it does so here
+			_ = err.Error() // if the Error method panics, recover from it in this goroutine
 		}
 		o = outcome{results, err}
 	}()
@@ -117,5 +117,5 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 // PanicError returns the error for a recovered panic, with the top of its stack.
 func PanicError(v any) error {
 	stack := debug.Stack()
-	return fmt.Errorf("handler panicked: %v\n%s", v, stack[:min(len(stack), 4096)]) // its top says where
+	return fmt.Errorf("handler panicked: %v\n%s", v, stack[:min(len(stack), 4096)]) // the top of the stack shows where the panic occurred
 }

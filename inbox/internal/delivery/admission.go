@@ -15,14 +15,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// Admission gives each message its handler, and refuses what no handler can get.
+// Admission assigns a handler to each message, and rejects messages that cannot be handled.
 type Admission struct {
 	Handlers []*Handler
-	Days     atomic.Pointer[Days] // that the inbox covers; nil: not known
+	Days     atomic.Pointer[Days] // the date range that the inbox covers, or nil if unknown
 }
 
-// Admit sets the handler of d: the first one whose subject matches. It refuses d if d cannot be handled.
-// Only other publishers than jetbox send such messages.
+// Admit assigns d to the first handler whose subject matches, and rejects d if it cannot be handled. Such messages come
+// only from publishers other than jetbox.
 func (a *Admission) Admit(d *Delivery) {
 	for _, h := range a.Handlers {
 		if streams.Covers(h.Subject, d.Subject()) {
@@ -42,15 +42,15 @@ func (a *Admission) objection(d *Delivery) error {
 	if !a.Days.Load().Cover(d.Day) {
 		return verdict.ErrForgotten
 	}
-	why := CheckText("subject", d.Subject())   // the inbox keeps it
-	if why == nil && d.Handler.LookUp != nil { // Postgres would refuse a whole set, and not say because of which message
+	why := CheckText("subject", d.Subject())   // the subject is stored in the inbox
+	if why == nil && d.Handler.LookUp != nil { // Postgres would reject the whole batch without identifying the invalid message
 		why = cmp.Or(CheckText("header "+wire.KeyHeader, d.Env.Key), CheckText("header "+wire.ContentTypeHeader, d.Env.ContentType),
 			deadletter.CheckDepth(d.Env.ContentType, d.Msg.Data()))
 	}
 	return why
 }
 
-// unhandled names the subject that was probably meant.
+// unhandled returns the error for a subject without a handler, suggesting a similar subject if there is one.
 func (a *Admission) unhandled(subject string) error {
 	var known []string
 	for _, h := range a.Handlers {
@@ -62,7 +62,7 @@ func (a *Admission) unhandled(subject string) error {
 	return fmt.Errorf("no handler for subject %s", subject)
 }
 
-// Days are those that the inbox has partitions for: from First to the day before End.
+// Days is the date range that the inbox has partitions for, from First (inclusive) to End (exclusive).
 type Days struct{ First, End time.Time }
 
 // Cover reports whether the inbox can tell if a message of that day was processed.
@@ -75,10 +75,10 @@ func (d *Days) Lack(day pgtype.Date) bool {
 	return !d.Cover(day) && !day.Time.Before(d.End) && day.Time.Before(time.Now().Add(24*time.Hour))
 }
 
-// CheckText returns an error if Postgres does not take s for a text.
+// CheckText returns an error if Postgres would reject s as a text value.
 func CheckText(what, s string) error {
 	if deadletter.Text(s) == s {
 		return nil
 	}
-	return fmt.Errorf("its %s is not text: it has to be UTF-8 without NUL", what)
+	return fmt.Errorf("the message's %s is not valid text: it must be UTF-8 without NUL bytes", what)
 }

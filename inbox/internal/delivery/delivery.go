@@ -112,7 +112,7 @@ const maxBroken = 3
 // CountBroken notes that a transaction lost its connection while running d.
 func (d *Delivery) CountBroken() { d.broken++ }
 
-// BreaksPostgres reports whether d is to blame for the lost connections.
+// BreaksPostgres reports whether d is considered the cause of the lost connections.
 func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
 
 // IsSuspect reports whether d is blamed if its next run does not complete. A worker runs only one such message at a time, so that

@@ -22,27 +22,27 @@ type Handler struct {
 	Subject    string
 	Limits     Limits
 	Call       CallFunc
-	LookUp     func(context.Context, database.DB) (CallFunc, error) // of a SQL function: makes Call when a worker starts
-	Single     bool                                                 // a call takes one message
-	Outside    bool                                                 // its effects are not in the transaction
+	LookUp     func(context.Context, database.DB) (CallFunc, error) // for a SQL handler: builds Call when the worker starts
+	Single     bool                                                 // each call receives a single message
+	Outside    bool                                                 // the handler runs outside of the transaction
 	Then       string                                               // the subject of the next step
-	OnDeclined string                                               // the subject of the step after a no, in place of Then
-	OnDead     string                                               // the subject of the way back
+	OnDeclined string                                               // the subject of the step that replaces Then if the handler declines
+	OnDead     string                                               // the subject of the step that follows if the message becomes a dead letter
 	Function   string                                               // the name of the SQL function, if the handler is one
 
 	OwnTransaction bool               // each message runs in a transaction of its own
 	Isolation      *isolation.Watcher // set by the worker for handlers that run in its transactions
 
-	// Ready sets these.
-	Judge  *verdict.Judge // what its failures mean
+	// The following fields are set by Ready.
+	Judge  *verdict.Judge // classifies the handler's failures
 	Speed  *Speed
-	tracer trace.Tracer // nil: no traces
+	tracer trace.Tracer // nil if tracing is disabled
 }
 
-// CallFunc is one call of a handler, for ds. It returns a result for each of them.
+// CallFunc calls a handler for ds and returns one result per delivery.
 type CallFunc func(ctx context.Context, tx pgx.Tx, ds []*Delivery) (results []*string, err error)
 
-// Limits are what one handler has of its own. They have the fields of inbox.Limits.
+// Limits overrides the worker's defaults for one handler. Its fields match those of inbox.Limits.
 type Limits struct {
 	MaxAttempts  int
 	GiveUpAfter  time.Duration
@@ -51,7 +51,8 @@ type Limits struct {
 	KeepLog      bool
 }
 
-// Ready returns a copy of h that a worker can use. Its own Limits come before those of the worker.
+// Ready returns a copy of h that is initialized for a worker. The handler's own Limits take precedence over the
+// worker's.
 func (h Handler) Ready(worker Limits, retryDelay verdict.RetryDelay, log *slog.Logger, tracer trace.Tracer) *Handler {
 	h.Judge, h.Speed, h.tracer = verdict.NewJudge(log.With(slog.String("handler", h.Subject)), retryDelay), &Speed{}, tracer
 	if h.Limits.GiveUpAfter > 0 && h.Limits.MaxAttempts == 0 {
@@ -81,7 +82,7 @@ func (h *Handler) needsOwnTransaction() bool {
 	return h.OwnTransaction || (h.Single || h.Function != "") && h.Isolation.Scope() > isolation.None
 }
 
-// Label returns the subject in metrics; empty for what no handler wants.
+// Label returns the value of the subject label in metrics. It is empty for messages without a handler.
 func (h *Handler) Label() string {
 	if h == nil {
 		return ""
@@ -89,26 +90,26 @@ func (h *Handler) Label() string {
 	return h.Subject
 }
 
-// Few is the size of a call after a failure, or before anything is known of the handler. Each call costs a round trip,
-// and one that fails runs again for each of its messages.
+// Few is the number of messages per call after a failure, or while the handler's speed is unknown. It is a compromise:
+// each call costs a round trip, but a failed call is repeated for each of its messages.
 const Few = 8
 
-// Speed is how long a handler takes for a message, on average over its last calls.
+// Speed is a moving average of a handler's duration per message.
 type Speed struct{ nanos atomic.Int64 }
 
-// Learn notes that a call took so long for n messages.
+// Learn records the duration of a call with n messages.
 func (s *Speed) Learn(n int, took time.Duration) {
 	one, before := max(int64(took)/int64(n), 1), s.nanos.Load()
 	if before > 0 {
 		one = (3*before + one) / 4
 	}
-	s.nanos.Store(one) // of two calls that end at once, one may be forgotten
+	s.nanos.Store(one) // a concurrent update may be lost, which is acceptable for an estimate
 }
 
 // Of returns the handler's estimated duration for n messages. It is zero before the first call.
 func (s *Speed) Of(n int) time.Duration { return time.Duration(s.nanos.Load() * int64(n)) }
 
-// Within returns how many messages the handler probably does in d. Before its first call that is Few.
+// Within estimates how many messages the handler can process in d. Before the first call, it returns Few.
 func (s *Speed) Within(d time.Duration) int {
 	one := s.nanos.Load()
 	if one == 0 {

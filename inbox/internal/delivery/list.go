@@ -6,7 +6,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
-// Those returns the ones of ds for which is returns true.
+// Those returns the deliveries in ds that satisfy the predicate.
 func Those(ds []*Delivery, is func(*Delivery) bool) (list []*Delivery) {
 	for _, d := range ds {
 		if is(d) {
@@ -16,9 +16,9 @@ func Those(ds []*Delivery, is func(*Delivery) bool) (list []*Delivery) {
 	return list
 }
 
-// Column returns what each of ds has, for a statement.
+// Column maps each delivery in ds to a value, for use as an array argument of a query.
 func Column[T any](ds []*Delivery, of func(*Delivery) T) []T {
-	list := make([]T, len(ds)) // nil would be NULL
+	list := make([]T, len(ds)) // a nil slice would be sent as NULL
 	for i, d := range ds {
 		list[i] = of(d)
 	}
@@ -33,8 +33,8 @@ func Dates(ds []*Delivery) []pgtype.Date {
 	return Column(ds, func(d *Delivery) pgtype.Date { return d.Day })
 }
 
-// Args returns the columns of jetbox.message for ds: id, subject, key, headers, payload, payload_bytes, content_type and
-// attempt. It also returns the payloads alone: nil for a message that has payload_bytes.
+// Args returns the columns of jetbox.message for ds: id, subject, key, headers, payload, payload_bytes, content_type
+// and attempt. It also returns the payload column separately, in which messages with payload_bytes are nil.
 func Args(ds []*Delivery) (args []any, payloads []*string) {
 	payloads, raw, types := make([]*string, len(ds)), make([][]byte, len(ds)), make([]string, len(ds))
 	for i, d := range ds {

@@ -25,7 +25,7 @@ type Message struct {
 	Postponed bool      // it came from jetbox.postponed, and NATS no longer has it
 }
 
-// From returns the delivery of a message that a stream has sent.
+// From returns a Delivery for a message that was received from a stream.
 func From(msg jetstream.Msg, meta *jetstream.MsgMetadata) *Delivery {
 	env := wire.Decode(msg.Headers(), PlaceOf(meta))
 	env.Turn = deadletter.Text(env.Turn) // sanitized because it is passed to Postgres as text

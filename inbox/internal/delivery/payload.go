@@ -15,7 +15,7 @@ type Payload struct {
 // IsLarge reports whether the payload is too large for NATS. Then it stays in Postgres, and the message refers to it.
 func (d *Delivery) IsLarge() bool { return d.Env.ContentType == wire.LargeType }
 
-// Payload returns the payload. That of a large message is there while its handler runs.
+// Payload returns the message's payload. A large payload is available only while the handler is running.
 func (d *Delivery) Payload() Payload {
 	if d.Whole != nil {
 		return *d.Whole
@@ -23,13 +23,14 @@ func (d *Delivery) Payload() Payload {
 	return Payload{d.Msg.Data(), d.Env.ContentType}
 }
 
-// MaxResult is the outbox's limit for a payload: a result may become one.
+// MaxResult is the maximum size of a result. It equals the outbox's payload limit, because a result can become the
+// payload of the next step.
 const MaxResult = 900_000
 
 // CheckResult returns an error if result is larger than MaxResult.
 func CheckResult(result *string) error {
 	if result != nil && len(*result) > MaxResult {
-		return fmt.Errorf("result of %d bytes is larger than %d", len(*result), MaxResult)
+		return fmt.Errorf("the result has %d bytes, which exceeds the limit of %d", len(*result), MaxResult)
 	}
 	return nil
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/tracing"
 )
 
-// Traced returns the context for a call that handles ds. That of a single message carries its trace.
+// Traced returns the context for a call that handles ds. For a single-message handler, the context carries the
+// message's trace.
 func Traced(ctx context.Context, ds []*Delivery) context.Context {
 	for _, d := range ds {
 		if own := d.begin(ctx); d.Handler.Single {
@@ -23,7 +24,7 @@ func Traced(ctx context.Context, ds []*Delivery) context.Context {
 	return ctx
 }
 
-// begin returns ctx with the trace of d. If that is sampled, d has one span, which ends when d is settled.
+// begin returns ctx with the trace of d. If the trace is sampled, it starts a span that ends when d is settled.
 func (d *Delivery) begin(ctx context.Context) context.Context {
 	if d.span != nil {
 		return trace.ContextWithSpan(ctx, d.span)
@@ -46,7 +47,7 @@ func (d *Delivery) begin(ctx context.Context) context.Context {
 	return ctx
 }
 
-// EndSpan shows how d was settled. A dead letter has a span even if its handler was not called.
+// EndSpan records the outcome of d and ends its span. A dead letter gets a span even if its handler was not called.
 func (d *Delivery) EndSpan(ctx context.Context, outcome string) {
 	if outcome == OutcomeDead {
 		d.begin(ctx)
@@ -61,7 +62,7 @@ func (d *Delivery) EndSpan(ctx context.Context, outcome string) {
 	d.span.End()
 }
 
-// TraceHeaders returns the headers that make d's trace that of what follows, as JSON.
+// TraceHeaders returns the JSON-encoded headers that propagate d's trace to follow-up messages.
 func (d *Delivery) TraceHeaders() *string {
 	headers := nats.Header{}
 	tracing.Inject(d.begin(context.Background()), headers)

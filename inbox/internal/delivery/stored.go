@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// Stored is a message as Postgres has it. Its fields are columns.
+// Stored is a message as it is stored in Postgres. Its fields correspond to columns.
 type Stored struct {
 	MessageID        uuid.UUID
 	Subject, Key     string
@@ -21,7 +21,8 @@ type Stored struct {
 	ContentType      string
 }
 
-// Delivery returns the delivery of a message that NATS has not delivered. turn is that of the message that it came with.
+// Delivery returns a Delivery for a message that was read from Postgres instead of NATS. turn is the turn of the
+// message that it was prefetched with.
 func (s *Stored) Delivery(meta *jetstream.MsgMetadata, turn string) (*Delivery, error) {
 	msg := &kept{subject: s.Subject, data: s.PayloadBytes}
 	d := newDelivery(msg, meta, wire.Envelope{ID: s.MessageID, Turn: turn, Key: s.Key, ContentType: s.ContentType, Headers: nats.Header{}})
@@ -33,7 +34,7 @@ func (s *Stored) Delivery(meta *jetstream.MsgMetadata, turn string) (*Delivery, 
 	var values map[string]string
 	if s.Headers != nil {
 		if err := json.Unmarshal([]byte(*s.Headers), &values); err != nil {
-			return nil, fmt.Errorf("headers of message %s: %w", s.MessageID, err)
+			return nil, fmt.Errorf("decode the headers of message %s: %w", s.MessageID, err)
 		}
 	}
 	for name, value := range values {
@@ -42,7 +43,8 @@ func (s *Stored) Delivery(meta *jetstream.MsgMetadata, turn string) (*Delivery, 
 	return d, nil
 }
 
-// kept is a message that did not come from the stream itself. The transaction that ends it settles it.
+// kept is a jetstream.Msg that was read from Postgres. Acknowledging it does nothing, because its transaction records
+// the outcome.
 type kept struct {
 	jetstream.Msg
 	subject string

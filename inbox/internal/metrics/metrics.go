@@ -1,4 +1,4 @@
-// Package metrics counts what a worker does, for Prometheus.
+// Package metrics defines the worker's Prometheus metrics.
 package metrics
 
 import (
@@ -11,7 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/uuidv7"
 )
 
-// Metrics has the consumer and the stream as constant labels. The label subject is the handler's: so it has few values.
+// Metrics holds a worker's metrics. The consumer and the stream are constant labels. The subject label is the handler's
+// pattern, which keeps its cardinality low.
 type Metrics struct {
 	Pending, AckPending    prometheus.Gauge
 	Rollbacks, AckFailures prometheus.Counter
@@ -23,7 +24,7 @@ type Metrics struct {
 	redeliveries        prometheus.Counter
 }
 
-// New registers the metrics of a consumer's worker. If to is nil, nobody sees them.
+// New registers the metrics of a consumer's worker. If to is nil, the metrics are not exported.
 func New(to prometheus.Registerer, stream, consumer string) (*Metrics, error) {
 	counter := func(name, help string) prometheus.Counter {
 		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
@@ -37,22 +38,27 @@ func New(to prometheus.Registerer, stream, consumer string) (*Metrics, error) {
 	m := &Metrics{
 		processed: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "inbox_processed_messages_total",
-			Help: "Finished deliveries. outcome is committed, duplicate (already done), retry (failed), dead, or returned (the worker stops, " +
-				"or Postgres is away). subject is the handler's pattern, and empty if none matches.",
+			Help: "Number of finished deliveries. outcome is committed, duplicate (already done), retry (failed), dead, or returned " +
+				"(the worker was stopping, or Postgres was unavailable). subject is the handler's pattern, or empty if no handler " +
+				"matches.",
 		}, []string{"subject", "outcome"}),
 		duration: prometheus.NewHistogram(doubling("inbox_process_duration_seconds",
-			"From the start of a transaction's handlers to its commit.", 0.001, 16)),
+			"Time from the start of a transaction's handlers to its commit.", 0.001, 16)),
 		batchSize: prometheus.NewHistogram(doubling("inbox_batch_messages",
-			"Messages committed in one transaction.", 1, 11)),
+			"Number of messages committed per transaction.", 1, 11)),
 		endToEnd: prometheus.NewHistogramVec(doubling("inbox_end_to_end_seconds",
-			"From the INSERT, by the time in a message's UUIDv7, to the commit of its effects, across two clocks.", 0.001, 20), []string{"subject"}),
+			"Time from a message's INSERT (the timestamp in its UUIDv7) to the commit of its effects. Clock skew between Postgres "+
+				"and the worker affects it.", 0.001, 20), []string{"subject"}),
 		inFlight:     gauge("inbox_in_flight_messages", "Deliveries in progress in this worker."),
-		redeliveries: counter("inbox_redeliveries_total", "Deliveries beyond a message's first."),
-		Rollbacks:    counter("inbox_batch_rollbacks_total", "Failed transactions. Their messages ran again with savepoints, or alone."),
-		AckFailures:  counter("inbox_ack_failures_total", "Acknowledgements that could not be sent. NATS delivers these messages again."),
-		// The names that prometheus-nats-exporter uses.
-		Pending:    gauge("jetstream_consumer_num_pending", "Messages that NATS has not delivered to the consumer yet. All workers of a consumer report the same figure: take the max."),
-		AckPending: gauge("jetstream_consumer_num_ack_pending", "Messages that workers are processing, or that wait for another attempt. All workers of a consumer report the same figure: take the max."),
+		redeliveries: counter("inbox_redeliveries_total", "Number of deliveries that were not the message's first delivery."),
+		Rollbacks: counter("inbox_batch_rollbacks_total", "Number of failed transactions. Their messages were run again with "+
+			"savepoints or in separate transactions."),
+		AckFailures: counter("inbox_ack_failures_total", "Number of acknowledgements that could not be sent. NATS redelivers these messages."),
+		// These names match the ones in prometheus-nats-exporter.
+		Pending: gauge("jetstream_consumer_num_pending", "Number of messages that NATS has not yet delivered to the consumer. "+
+			"All workers of a consumer report the same value, so aggregate with max."),
+		AckPending: gauge("jetstream_consumer_num_ack_pending", "Number of messages that are being processed or are waiting for a "+
+			"retry. All workers of a consumer report the same value, so aggregate with max."),
 	}
 	reg := prometheus.WrapRegistererWith(prometheus.Labels{"stream": stream, "consumer": consumer}, to)
 	var errs []error
@@ -64,7 +70,7 @@ func New(to prometheus.Registerer, stream, consumer string) (*Metrics, error) {
 	return m, errors.Join(errs...)
 }
 
-// Arrived counts a delivery that the worker has in hand.
+// Arrived counts a delivery as in flight.
 func (m *Metrics) Arrived(d *delivery.Delivery) {
 	m.inFlight.Inc()
 	if d.Redelivered() {
@@ -72,13 +78,13 @@ func (m *Metrics) Arrived(d *delivery.Delivery) {
 	}
 }
 
-// Settled counts how a delivery ended.
+// Settled records the outcome of a delivery.
 func (m *Metrics) Settled(d *delivery.Delivery, outcome string) {
 	m.inFlight.Dec()
 	m.processed.WithLabelValues(d.Handler.Label(), outcome).Inc()
 }
 
-// Committed counts the messages of a transaction that took so long.
+// Committed records the size and duration of a committed transaction, and the latency of its messages.
 func (m *Metrics) Committed(ds []*delivery.Delivery, took time.Duration) {
 	if len(ds) == 0 {
 		return

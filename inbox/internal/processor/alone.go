@@ -19,8 +19,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// runChain runs first by itself, and then the messages to which the turn is passed. The broker keeps first until the
-// end.
+// runChain runs first in its own transaction, followed by each message that the turn is passed to. The first message
+// stays unacknowledged until the chain ends.
 func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) error {
 	last := first
 	for d := first; d != nil; d = d.Next {
@@ -32,7 +32,7 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 		}
 		last = d
 	}
-	if last.State != delivery.New { // The answer to a COMMIT was lost, and with it who has the turn now. To deliver first again frees that one.
+	if last.State != delivery.New { // The response to a COMMIT was lost, so it is unknown which message has the turn now. Redelivering the first message releases that turn.
 		p.Broker.Redeliver(ctx, first, delivery.OutcomeReturned, 0)
 		return nil
 	}
@@ -56,9 +56,10 @@ func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
 	return transact.Pipeline(ctx, p.Postgres.Pool, queue)
 }
 
-// runAlone runs d by itself until it is settled. If a worker may have died of it, that is on record meanwhile.
+// runAlone runs d by itself until it is settled. If d may have crashed a worker before, the attempt is recorded before
+// it starts.
 func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
-	if d.IsSuspect() { // it may kill the worker or Postgres: not beside another one that may
+	if d.IsSuspect() { // it may crash the worker or Postgres, so it must not run concurrently with another suspect
 		select {
 		case p.Bounds.suspect <- struct{}{}:
 			defer func() { <-p.Bounds.suspect }()
@@ -82,7 +83,7 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 	return err
 }
 
-// noteAttempt puts an attempt on record that is about to begin.
+// noteAttempt records an attempt before it starts.
 func (p *Processor) noteAttempt(ctx context.Context, d *delivery.Delivery) error {
 	err := p.Postgres.Insist(p.Open, func() error {
 		err := database.Transact(ctx, p.Postgres.Pool, func(tx pgx.Tx) error {
@@ -99,14 +100,16 @@ func (p *Processor) noteAttempt(ctx context.Context, d *delivery.Delivery) error
 	return err
 }
 
-// removeAttempt is for a transaction that failed. Should this fail too, the attempt counts.
+// removeAttempt deletes the attempt that noteAttempt recorded, after its transaction has failed. If the deletion fails
+// too, the attempt counts.
 func (p *Processor) removeAttempt(ctx context.Context, d *delivery.Delivery) {
 	if err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.RemoveAttempt(b, d) }); err != nil {
-		p.Log.LogAttrs(ctx, slog.LevelWarn, "interrupted attempt stays on record", d.Attrs(err)...)
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "could not delete the record of an interrupted attempt, so it counts as a failed attempt", d.Attrs(err)...)
 	}
 }
 
-// keepCursor is for an attempt that ends because the worker stops, and is not put on record.
+// keepCursor saves the cursor of an attempt that was interrupted by shutdown and is therefore not recorded as a
+// failure.
 func (p *Processor) keepCursor(ctx context.Context, d *delivery.Delivery) {
 	if d.StoppedAt == nil {
 		return
@@ -115,7 +118,7 @@ func (p *Processor) keepCursor(ctx context.Context, d *delivery.Delivery) {
 		p.Inbox.KeepCursors(b, []*delivery.Delivery{d}, func(d *delivery.Delivery) *string { return d.StoppedAt })
 	})
 	if err != nil {
-		p.Log.LogAttrs(ctx, slog.LevelWarn, "the next attempt goes on a little earlier: the last cursor is not kept", d.Attrs(err)...)
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "could not save the latest cursor, so the next attempt will resume from an earlier position", d.Attrs(err)...)
 	}
 }
 
@@ -153,7 +156,7 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 		switch {
 		case err == nil, errors.Is(err, transact.ErrHalt):
 			return err
-		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrSettled): // the inbox has it now
+		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrSettled): // another transaction has recorded the message in the inbox
 		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrForgotten):
 			d.Refuse(verdict.ErrForgotten)
 		case ok && (d.Finished || !o.Blames || !d.BreaksPostgres()):
@@ -163,16 +166,18 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 		default:
 			d.Finish(nil, err)
 		}
-		// How d ends is known now. This transaction writes it down, and runs no handler.
+		// The outcome of d is now known. This transaction only records it, and runs no handler.
 		_, err = p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
 		return err
 	})
 }
 
-// largestPayload is the outbox's limit for a payload, and the worker's for all large ones that it has in memory.
+// largestPayload is the outbox's limit for one payload. It also limits the total size of the large payloads that a
+// worker holds in memory.
 const largestPayload = 64 << 20
 
-// attemptLarge is attempt for a payload that is too large for NATS, which it reads once there is room for it in memory.
+// attemptLarge is like attempt for a payload that is too large for NATS. It waits until enough memory is available, and
+// then reads the payload from Postgres.
 func (p *Processor) attemptLarge(ctx context.Context, d *delivery.Delivery) error {
 	_, length, _ := strings.Cut(string(d.Msg.Data()), " ")
 	size, err := strconv.ParseInt(length, 10, 64)

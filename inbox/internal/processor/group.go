@@ -72,7 +72,7 @@ func (g *group) join(d *delivery.Delivery) (r, previous *round, first bool) {
 	return r, previous, first
 }
 
-// hurry lets the next round begin without waiting for the interval.
+// hurry starts the next round without waiting for the interval.
 func (g *group) hurry() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package processor runs batches of messages until each one is settled: committed and acknowledged, delivered again, or
-// a dead letter.
+// Package processor runs batches of messages until each message is settled: committed and acknowledged, scheduled for
+// redelivery, or made a dead letter.
 package processor
 
 import (
@@ -23,20 +23,20 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 )
 
-// Processor runs the batches of one queue. Run may be called several times at once. All fields are required.
+// Processor runs the batches of one queue. Run may be called concurrently. All fields are required.
 type Processor struct {
 	Queue      *queue.Queue
-	Outside    *queue.Queue // gets the messages whose handlers work outside of a transaction; nil: they run here
+	Outside    *queue.Queue // receives the messages whose handlers run outside of a transaction; if nil, this Processor runs them
 	Broker     Broker
 	Postgres   *transact.Postgres
 	Inbox      store.Store
 	Calls      *call.Calls
 	Successors *successors.Successors
-	Bounds     *Bounds       // of the worker
-	Postpone   time.Duration // the least delay of messages that cannot be settled now
+	Bounds     *Bounds       // shared by all of the worker's processors
+	Postpone   time.Duration // the minimum redelivery delay for messages that cannot be settled now
 	Metrics    *metrics.Metrics
 	Log        *slog.Logger
-	Open       context.Context // once it is done, nothing new begins
+	Open       context.Context // when it is done, no new work starts
 
 	// BeforeBatch is called before each batch. An error is treated as an outage of Postgres.
 	BeforeBatch func(context.Context) error
@@ -44,7 +44,7 @@ type Processor struct {
 	AfterFailure func(context.Context, *delivery.Delivery)
 }
 
-// Broker learns how each message has ended. It may ignore what it learns twice.
+// Broker is told the outcome of each message. It may ignore repeated calls for the same delivery.
 type Broker interface {
 	Ack(ctx context.Context, d *delivery.Delivery, outcome string)
 	Terminate(ctx context.Context, d *delivery.Delivery, outcome, reason string)
@@ -52,10 +52,10 @@ type Broker interface {
 	GiveBack(ctx context.Context, ds []*delivery.Delivery, delay time.Duration)
 }
 
-// Bounds keep messages from using up the worker's process.
+// Bounds limits the harm that messages can do to the worker's process.
 type Bounds struct {
-	suspect chan struct{}       // held while a message runs that may kill the worker
-	memory  *semaphore.Weighted // bytes, for payloads that are too large for NATS
+	suspect chan struct{}       // a lock that is held while running a message that may crash the worker
+	memory  *semaphore.Weighted // limits the total bytes of payloads that are too large for NATS
 }
 
 // NewBounds returns the Bounds of one worker.
@@ -63,7 +63,7 @@ func NewBounds() *Bounds {
 	return &Bounds{suspect: make(chan struct{}, 1), memory: semaphore.NewWeighted(largestPayload)}
 }
 
-// Run takes batches and settles them until Open is done. It calls after when a batch has ended.
+// Run processes batches until Open is done. It invokes the callback after at the end of each batch.
 func (p *Processor) Run(ctx context.Context, after func()) {
 	for batch := p.Queue.Take(p.Open.Done()); batch != nil; batch = p.Queue.Take(p.Open.Done()) {
 		p.finish(ctx, batch, p.process(ctx, batch))
@@ -79,7 +79,7 @@ func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err 
 	p.Queue.Finish(batch)
 }
 
-// process settles every delivery of batch. An error says why it cannot go on now.
+// process settles every delivery of batch. It returns an error if it cannot continue now.
 func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) error {
 	if err := p.Postgres.Insist(p.Open, func() error { return verdict.AsOutage(p.BeforeBatch(ctx)) }); err != nil {
 		return err
@@ -98,7 +98,7 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 			}
 			seen[d.Env.ID] = true
 		}
-		if len(first) == 1 && !first[0].HasTurn() { // it has no others to run with
+		if len(first) == 1 && !first[0].HasTurn() { // a single message gains nothing from running without savepoints
 			careful, first = append(careful, first...), nil
 		}
 		if err := p.runFrom(ctx, transact.WithSavepoints, careful); err != nil {
@@ -112,17 +112,17 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 	return nil
 }
 
-// runFrom runs ds in mode, and those of a failed transaction in the next mode. None of ds has had an effect before.
-// That is still so after a transaction that fails, so its messages can run again:
+// runFrom runs ds in the given mode. If a transaction fails, none of its messages has had an effect, so they run again
+// in the next mode:
 //
-//  1. Together: one transaction for all messages, without savepoints. Most messages succeed, and one COMMIT for
-//     hundreds of them is cheap. If one fails, Postgres aborts the whole transaction.
-//  2. WithSavepoints: again one transaction, with a savepoint before each call. A message that fails is rolled back
-//     alone, and the others commit. The transaction can still fail as a whole, because a message breaks the connection,
-//     or because a deferred constraint fails at the COMMIT. Then the error does not say which message was the cause.
-//  3. Alone: a transaction for each message, so that a failure concerns no other.
+// 1. Together: one transaction for all messages, without savepoints. Most messages succeed, and one COMMIT for hundreds
+// of them is cheap. If one fails, Postgres aborts the whole transaction.
+// 2. WithSavepoints: one transaction with a savepoint before each call. A failed message is rolled back alone, and the
+// rest commit. The transaction can still fail as a whole, if a message breaks the connection or a deferred constraint
+// fails at the COMMIT. The error then does not identify the message.
+// 3. Alone: one transaction per message, so that a failure affects no other message.
 //
-// A handler may be called up to three times for a message this way, but only the effects of one call are committed.
+// A handler may therefore be called up to three times for a message, but only the effects of one call are committed.
 func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) error {
 	for len(ds) > 0 {
 		if p.Open.Err() != nil {
@@ -154,8 +154,9 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 	return nil
 }
 
-// passOn returns the ones of ds that run here. The others came to this queue because their handler was busy: many of them
-// are put off in one transaction, and a handler that is no longer busy gets its messages one by one.
+// passOn moves external calls to the Outside queue and returns the remaining deliveries. The external calls were in
+// this queue because their handler was busy, so that many could be deferred in one transaction. Once the handler has
+// recovered, it receives its messages one at a time again.
 func (p *Processor) passOn(ds []*delivery.Delivery) (here []*delivery.Delivery) {
 	for _, d := range ds {
 		if p.Outside != nil && d.RunsOutside() {
@@ -168,14 +169,14 @@ func (p *Processor) passOn(ds []*delivery.Delivery) (here []*delivery.Delivery) 
 	return here
 }
 
-// transact runs ds in one transaction. It settles them by how that ended.
+// transact runs ds in one transaction, and settles them if it commits.
 func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) (t *transact.Transaction, err error) {
 	err = p.Postgres.Insist(p.Open, func() error {
 		t, err = transact.Begin(ctx, p.Postgres.Pool, p.Inbox, p.Calls, mode, ds)
 		return verdict.AsOutage(err)
 	})
 	if err != nil {
-		return nil, err // ErrHalt: runFrom needs no transaction then
+		return nil, err // the error is ErrHalt, for which runFrom does not use the transaction
 	}
 	for _, d := range ds {
 		d.Next = nil
@@ -210,12 +211,14 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 	return t, nil
 }
 
-// postpone gives back all of batch that is not settled: at once when the worker stops, else after a while.
+// postpone returns the unsettled deliveries of batch to NATS: immediately if the worker is stopping, and otherwise with
+// a delay.
 func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, err error) {
 	batch = delivery.Those(batch, func(d *delivery.Delivery) bool { return p.Outside == nil || !d.PassedOn })
 	if p.Open.Err() != nil {
 		if ctx.Err() != nil {
-			p.Log.LogAttrs(ctx, slog.LevelWarn, "handler was ended because the worker stops, its messages come again: a longer drain_timeout lets it finish",
+			p.Log.LogAttrs(ctx, slog.LevelWarn, "a handler was interrupted by shutdown, and its messages will be redelivered: "+
+				"increase drain_timeout to let it finish",
 				slog.String("subject", batch[0].Subject()), slog.Int("messages", len(batch)))
 		}
 		p.Broker.GiveBack(ctx, batch, 0)
@@ -223,8 +226,8 @@ func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, er
 	}
 	level := slog.LevelError
 	if errors.Is(err, transact.ErrHalt) {
-		level = slog.LevelDebug // Insist has said so
+		level = slog.LevelDebug // Insist has already logged the cause
 	}
-	p.Log.LogAttrs(ctx, level, "batch postponed", slog.Int("batch", len(batch)), slog.Any("error", err))
+	p.Log.LogAttrs(ctx, level, "could not process a batch, so its messages will be redelivered", slog.Int("batch", len(batch)), slog.Any("error", err))
 	p.Broker.GiveBack(ctx, batch, p.Postpone+rand.N(4*p.Postpone))
 }

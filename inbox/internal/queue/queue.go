@@ -10,27 +10,28 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-// joinWait is how long a message waits while a batch runs. After that it begins another batch. A transaction costs much
-// the same for one message as for ten, and several at once slow each other down.
+// joinWait is how long a message waits for a running batch to finish before a second batch starts. A transaction costs
+// about the same for one message as for ten, and concurrent transactions slow each other down.
 const joinWait = 5 * time.Millisecond
 
-// Queue orders deliveries into batches. The messages of a key are in one batch at a time, so they stay in order.
+// Queue groups deliveries into batches. Only one batch at a time contains messages of a given key, which keeps them in
+// order.
 type Queue struct {
-	limit   int // of messages in a batch
+	limit   int // the maximum number of messages in a batch
 	batches chan []*delivery.Delivery
 
 	mu         sync.Mutex
-	idle, busy int               // processors that wait for a batch, and batches that run
-	line       []*chain          // may run, in this order
-	waiting    int               // messages in line
-	keys       map[string]*chain // of all messages that wait or run
-	late       *time.Timer       // ends joinWait
+	idle, busy int               // the number of processors waiting for a batch, and the number of running batches
+	line       []*chain          // the chains that are ready to run, in order
+	waiting    int               // the number of messages in line
+	keys       map[string]*chain // the chain of each key that has waiting or running messages
+	late       *time.Timer       // fires when joinWait has passed
 }
 
-// chain is the waiting messages of one key, or one message without a key.
+// chain holds the waiting messages of one key, or a single message without a key.
 type chain struct {
 	ds      []*delivery.Delivery
-	running bool // a batch has messages of this key
+	running bool // a running batch contains messages of this key
 }
 
 // New returns a queue for n processors. A batch has at most limit messages.
@@ -55,7 +56,7 @@ func keyOf(d *delivery.Delivery) string {
 	return d.Env.Key
 }
 
-// Put adds d to the messages that wait for a batch.
+// Put adds d to the queue.
 func (q *Queue) Put(d *delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -77,7 +78,7 @@ func (q *Queue) Put(d *delivery.Delivery) {
 	q.begin()
 }
 
-// Take waits for a batch, which the caller ends with Finish. It returns none once done is closed.
+// Take waits for a batch, which the caller must pass to Finish afterwards. It returns nil once done is closed.
 func (q *Queue) Take(done <-chan struct{}) []*delivery.Delivery {
 	q.mu.Lock()
 	q.idle++
@@ -90,14 +91,15 @@ func (q *Queue) Take(done <-chan struct{}) []*delivery.Delivery {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.idle == 0 { // each processor was given a batch, so there is one for this
+	if q.idle == 0 { // every waiting processor has been assigned a batch, including this one
 		return <-q.batches
 	}
 	q.idle--
 	return nil
 }
 
-// Committing lets the next batch begin while one waits for its COMMIT. The caller has to call committed afterwards.
+// Committing allows the next batch to start while the current one waits for its COMMIT. The caller must call committed
+// afterwards.
 func (q *Queue) Committing() (committed func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -110,7 +112,7 @@ func (q *Queue) Committing() (committed func()) {
 	}
 }
 
-// Finish ends a batch. What has waited for its keys may run.
+// Finish marks a batch as finished, and unblocks the messages that were waiting for its keys.
 func (q *Queue) Finish(batch []*delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -118,7 +120,7 @@ func (q *Queue) Finish(batch []*delivery.Delivery) {
 	for _, d := range batch {
 		c := q.keys[keyOf(d)]
 		if c == nil || !c.running {
-			continue // no key, or seen with an earlier message
+			continue // d has no key, or an earlier message in the batch had the same key
 		}
 		c.running = false
 		if len(c.ds) > 0 {
@@ -130,7 +132,7 @@ func (q *Queue) Finish(batch []*delivery.Delivery) {
 	q.begin()
 }
 
-// begin hands out batches while processors wait and a batch is due.
+// begin dispatches batches as long as a processor is idle and a batch is due.
 func (q *Queue) begin() {
 	for q.idle > 0 && q.waiting > 0 {
 		first := q.line[0].ds[0]
@@ -151,7 +153,7 @@ func isWorthATransaction(h *delivery.Handler, n int) bool {
 	return h != nil && h.Single && h.Speed.Of(n) >= overhead
 }
 
-// fill makes a batch. What it leaves of a key waits until the batch has ended.
+// fill builds a batch. If only some messages of a key fit, the rest wait until the batch has finished.
 func (q *Queue) fill() (batch []*delivery.Delivery) {
 	bytes := 0
 	full := func() bool { return len(batch) >= q.limit || bytes >= 4<<20 }
@@ -168,14 +170,14 @@ func (q *Queue) fill() (batch []*delivery.Delivery) {
 	return batch
 }
 
-// shift takes the first of s, which lets go of it.
+// shift removes and returns the first element of s, and clears its slot so that it can be garbage collected.
 func shift[T any](s []*T) (*T, []*T) {
 	first := s[0]
 	s[0] = nil
 	return first, s[1:]
 }
 
-// Empty returns what no processor has taken.
+// Empty removes and returns all deliveries that no processor has taken.
 func (q *Queue) Empty() (rest []*delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

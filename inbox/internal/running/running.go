@@ -1,5 +1,5 @@
-// Package running keeps the rows of long calls in jetbox.running, so that people see them, and ends the calls whose
-// message was cancelled. Its counterpart in SQL is migrations/functions/running.sql.
+// Package running lists long-running calls in jetbox.running, where operators can see them, and stops calls whose
+// message was cancelled. The SQL side is in migrations/functions/running.sql.
 package running
 
 import (
@@ -24,15 +24,16 @@ import (
 
 const (
 	longCall  = time.Second            // a call that takes longer gets a row in jetbox.running
-	lookEvery = 250 * time.Millisecond // between two looks at what goes on; a row is written once a second at most
-	listEvery = 3 * time.Second        // between two writes of a row that has no news
-	listedFor = 10 * time.Second       // how long a row counts after it was written
+	lookEvery = 250 * time.Millisecond // the polling interval; each row is written at most once per second
+	listEvery = 3 * time.Second        // how often an unchanged row is renewed
+	listedFor = 10 * time.Second       // how long a row stays valid after it was written
 	idleFor   = 30 * time.Second       // how long the connection stays open after the last long call
 )
 
-// List keeps the rows of one worker. It has a connection of its own: the handlers may use all of the pool.
+// List maintains one worker's rows in jetbox.running. It has its own connection, because the handlers may use up the
+// pool.
 type List struct {
-	Pool     *pgxpool.Pool // for its configuration: the List connects outside of it
+	Pool     *pgxpool.Pool // only its configuration is used
 	Calls    *call.Calls
 	Consumer string
 	Log      *slog.Logger
@@ -54,11 +55,12 @@ type listed struct {
 	at       time.Time
 }
 
-// Run keeps the rows until ctx is done, and then removes them. An error only means that people see less.
+// Run maintains the rows until ctx is done, and then deletes them. Errors are only logged, because they affect only
+// what operators can see.
 func (l *List) Run(ctx context.Context) {
 	for wait.Sleep(ctx, lookEvery) {
 		if err := l.look(ctx); err != nil && ctx.Err() == nil {
-			l.Log.LogAttrs(ctx, slog.LevelDebug, "what is at work cannot be listed, will try again", slog.Any("error", err))
+			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not update the list of running messages, will retry", slog.Any("error", err))
 			wait.Sleep(ctx, longCall)
 		}
 	}
@@ -69,7 +71,7 @@ func (l *List) Run(ctx context.Context) {
 	l.stopped = true
 	if l.conn != nil && len(l.rows) > 0 {
 		if err := l.write(ctx, nil); err != nil {
-			l.Log.LogAttrs(ctx, slog.LevelDebug, "what was at work stays listed for some seconds", slog.Any("error", err))
+			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not clear the list of running messages; its entries expire in a few seconds", slog.Any("error", err))
 		}
 	}
 	l.close(ctx)
@@ -84,7 +86,7 @@ func (l *List) ListAll(ctx context.Context) error {
 
 func (l *List) close(ctx context.Context) {
 	if l.conn != nil {
-		_ = l.conn.Close(ctx) // nothing is left to be said on it
+		_ = l.conn.Close(ctx) // there is nothing left to send, so an error does not matter
 		l.conn = nil
 	}
 }
@@ -117,7 +119,7 @@ func (l *List) look(ctx context.Context) (err error) {
 	defer cancel()
 	if l.conn == nil || l.conn.IsClosed() {
 		if l.conn, err = connectAs(ctx, l.Pool); err != nil {
-			return fmt.Errorf("connect: %w", err)
+			return fmt.Errorf("connect to Postgres: %w", err)
 		}
 	}
 	return l.write(ctx, long)
@@ -131,7 +133,7 @@ var workerName = sync.OnceValue(func() string {
 	return fmt.Sprintf("%s/%d", host, os.Getpid())
 })
 
-// connectAs opens a connection as the pool does, and not in it.
+// connectAs opens a connection outside of the pool, using the pool's configuration.
 func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 	cfg := pool.Config()
 	conn, err := database.BeforeConnect(cfg.BeforeConnect).Apply(ctx, cfg.ConnConfig)
@@ -143,7 +145,7 @@ func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 	return pgx.ConnectConfig(ctx, conn)
 }
 
-// write brings the rows up to date with long, and ends the calls whose message was cancelled.
+// write updates the rows to match long, and stops the calls whose message was cancelled.
 func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 	var b pgx.Batch
 	var gone, due []pgtype.UUID
@@ -167,7 +169,7 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 		}
 		due, subjects, attempts = append(due, now.message.ID()), append(subjects, now.message.Subject()), append(attempts, now.message.Attempt)
 		ages, percents, notes = append(ages, time.Since(now.call.Began)), append(percents, now.progress.Percent), append(notes, now.progress.Note)
-		if row.call != now.call { // what is there is of a worker that has died, or of an earlier attempt
+		if row.call != now.call { // any existing row is from a crashed worker or an earlier attempt
 			gone = append(gone, now.message.ID())
 		}
 	}
@@ -197,7 +199,7 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 	return nil
 }
 
-// unlistSQL leaves what an HTTP endpoint has said before its message was listed.
+// unlistSQL deletes rows, except for progress that an HTTP endpoint reported before its message was listed.
 const unlistSQL = `DELETE FROM jetbox.running WHERE consumer = $1 AND worker <> '' AND message_id = ANY ($2::uuid[])`
 
 const listSQL = `
@@ -208,7 +210,8 @@ ON CONFLICT (message_id, consumer) DO UPDATE SET subject = excluded.subject, wor
 	started_at = CASE r.worker WHEN '' THEN excluded.started_at ELSE r.started_at END, expires_at = excluded.expires_at,
 	percent = coalesce(excluded.percent, r.percent), note = coalesce(excluded.note, r.note)`
 
-// cancelledSQL asks which messages at work have ended meanwhile: somebody has cancelled them, or another worker was faster.
+// cancelledSQL finds the running messages that have ended in the meantime, because they were cancelled or another
+// worker finished them first.
 const cancelledSQL = `SELECT id FROM jetbox.inbox_state($1, $2, $3) WHERE kind IN ('done', 'dead', 'awaited')`
 
 func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUID]listed) {
@@ -220,7 +223,7 @@ func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUI
 		if long[d.Env.ID].call.HasEnded() { // no handler is left to stop
 			return
 		}
-		l.Log.LogAttrs(ctx, slog.LevelInfo, "handler is stopped: its message was cancelled, or another worker has done it", slog.String("message_id", d.Env.ID.String()))
+		l.Log.LogAttrs(ctx, slog.LevelInfo, "stopping a handler because its message was cancelled or another worker has finished it", slog.String("message_id", d.Env.ID.String()))
 		long[d.Env.ID].call.Cancel()
 	}, nil, cancelledSQL, l.Consumer, delivery.IDs(ds), delivery.Dates(ds))
 }

@@ -23,7 +23,7 @@ var resultFormats = func() pgx.QueryResultFormatsByOID {
 	return formats
 }()
 
-// rows are the rows of a query, of which the first may have been read already.
+// rows is the result of a query. The first row may already have been read.
 type rows struct {
 	pgx.Rows
 	types       *pgtype.Map
@@ -64,7 +64,8 @@ func (r *rows) Next(dest []driver.Value) error {
 	return nil
 }
 
-// value returns what pgx's own driver returns for a value, so that a program gets the same in a handler as elsewhere.
+// value decodes a column as pgx's own driver does, so that a query returns the same values inside and outside a
+// handler.
 func (r *rows) value(f pgconn.FieldDescription, raw []byte) (driver.Value, error) {
 	if raw == nil {
 		return nil, nil

@@ -15,26 +15,27 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Run calls do with a *sql.Tx that runs its statements on tx. Commit and Rollback return owned and change nothing. After
-// do has returned, the *sql.Tx has ended.
+// Run calls do with a *sql.Tx that runs its statements on tx. Its Commit and Rollback methods do nothing and return the
+// error owned. The *sql.Tx cannot be used after do returns.
 func Run(ctx context.Context, tx pgx.Tx, owned error, do func(*sql.Tx) error) error {
 	c := &conn{tx: tx, owned: owned}
 	db := sql.OpenDB(c)
 	std, err := db.BeginTx(ctx, nil)
 	if err != nil {
-		return errors.Join(fmt.Errorf("begin: %w", err), db.Close())
+		return errors.Join(fmt.Errorf("begin a database/sql transaction: %w", err), db.Close())
 	}
-	// Also when do panics. Both calls only end what is in this process, and do may have ended std already.
+	// Deferred so that it also runs if do panics. Both calls only release local resources, and do may already have
+	// ended std, so their errors are ignored.
 	defer func() { _, _ = std.Rollback(), db.Close() }()
 	err = do(std)
-	if err != nil && strings.Contains(err.Error(), "statement from different database used") { // database/sql has no value for this error
+	if err != nil && strings.Contains(err.Error(), "statement from different database used") { // database/sql has no sentinel for this error
 		return fmt.Errorf("%w: a statement that was prepared on a *sql.DB cannot run in a handler's transaction. "+
 			"Pass the text of the query to tx instead; with sqlc, use New(tx), not WithTx(tx)", err)
 	}
 	return err
 }
 
-// conn is the connector, the connection and the transaction of a sql.DB that begins one transaction.
+// conn implements driver.Connector, driver.Conn and driver.Tx for a sql.DB that runs a single transaction.
 type conn struct {
 	tx    pgx.Tx
 	owned error
@@ -44,7 +45,7 @@ func (c *conn) Connect(context.Context) (driver.Conn, error) { return c, nil }
 func (c *conn) Driver() driver.Driver                        { return nil }
 func (c *conn) Close() error                                 { return nil }
 
-// Begin is for an interface that database/sql still asks for. It calls BeginTx.
+// Begin is required by driver.Conn, but database/sql calls BeginTx instead.
 func (c *conn) Begin() (driver.Tx, error) { return c, nil }
 
 func (c *conn) BeginTx(context.Context, driver.TxOptions) (driver.Tx, error) { return c, nil }
@@ -52,7 +53,7 @@ func (c *conn) BeginTx(context.Context, driver.TxOptions) (driver.Tx, error) { r
 func (c *conn) Commit() error   { return c.owned }
 func (c *conn) Rollback() error { return c.owned }
 
-// CheckNamedValue lets pgx encode what it can, which is more than database/sql lets through.
+// CheckNamedValue accepts every argument, because pgx can encode more types than database/sql allows by default.
 func (c *conn) CheckNamedValue(*driver.NamedValue) error { return nil }
 
 func (c *conn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
@@ -66,7 +67,7 @@ func (c *conn) QueryContext(ctx context.Context, query string, args []driver.Nam
 	if err != nil {
 		return nil, err
 	}
-	first := r.Next() // before it, the columns are not known
+	first := r.Next() // the columns are unknown until the first row has been read
 	if err := r.Err(); err != nil {
 		return nil, err
 	}
@@ -83,7 +84,7 @@ func values(args []driver.NamedValue) []any {
 
 func (c *conn) Prepare(query string) (driver.Stmt, error) { return stmt{c, query}, nil }
 
-// stmt is the text of a statement. pgx prepares statements by itself, and keeps them for its connection.
+// stmt holds only the text of a statement, because pgx prepares and caches statements itself.
 type stmt struct {
 	conn  *conn
 	query string
@@ -100,6 +101,6 @@ func (s stmt) QueryContext(ctx context.Context, args []driver.NamedValue) (drive
 	return s.conn.QueryContext(ctx, s.query, args)
 }
 
-// Exec and Query are never called, because there are ExecContext and QueryContext.
+// Exec and Query are never called, because database/sql prefers ExecContext and QueryContext.
 func (s stmt) Exec([]driver.Value) (driver.Result, error) { return nil, errors.ErrUnsupported }
 func (s stmt) Query([]driver.Value) (driver.Rows, error)  { return nil, errors.ErrUnsupported }

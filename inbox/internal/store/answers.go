@@ -13,9 +13,9 @@ import (
 
 const awaitSQL = `SELECT jetbox.await_answers($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)`
 
-// Await writes messages whose handler has only begun something into jetbox.awaited, in place of the inbox. If there is
-// no answer in time, the relay sends the message again after its handler's delay. One that had its last attempt
-// comes back at once, and becomes a dead letter.
+// Await records messages whose handler has started asynchronous work in jetbox.awaited instead of the inbox. If no
+// answer arrives in time, the relay republishes the message after the handler's retry delay. After the last attempt, it
+// is republished immediately and becomes a dead letter.
 func (s Store) Await(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) == 0 {
 		return

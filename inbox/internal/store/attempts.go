@@ -48,7 +48,7 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 const removeAttemptSQL = `
 DELETE FROM jetbox.failed_attempt WHERE message_id = $1 AND consumer = $2 AND attempt = $3 AND error = $4`
 
-// RemoveAttempt removes the record of an attempt that ended for no fault of the message.
+// RemoveAttempt deletes the record of an attempt that was interrupted through no fault of the message.
 func (s Store) RemoveAttempt(b *pgx.Batch, d *delivery.Delivery) {
 	b.Queue(removeAttemptSQL, d.ID(), s.Consumer, d.Attempt, delivery.Unfinished)
 }

@@ -19,7 +19,8 @@ type Consumers struct {
 
 const seeSQL = `SELECT jetbox.see_consumer($1, $2)`
 
-// Register notes that a worker works for consumer now. The relay compares what it published with the consumer's inbox.
+// Register records that consumer has a running worker. The relay then compares the published messages with the
+// consumer's inbox.
 func (c Consumers) Register(ctx context.Context, consumer string) error {
 	return database.Transact(ctx, c.DB, func(tx pgx.Tx) error {
 		return database.Exec(ctx, tx, "register the consumer", seeSQL, c.Stream, consumer)
@@ -28,37 +29,37 @@ func (c Consumers) Register(ctx context.Context, consumer string) error {
 
 const ownerSQL = `SELECT installation, place FROM jetbox.owner()`
 
-// Owner returns what names the database in the metadata of its consumers.
+// Owner returns the identity of the database, which is stored in the metadata of its consumers.
 func (c Consumers) Owner(ctx context.Context) (o streams.Owner, err error) {
 	if err := c.DB.QueryRow(ctx, ownerSQL).Scan(&o.Installation, &o.Place); err != nil {
-		return o, fmt.Errorf("ask which database this is: %w", err)
+		return o, fmt.Errorf("read the database's identity: %w", err)
 	}
 	return o, nil
 }
 
 const copiedFromSQL = `SELECT jetbox.copied_from()`
 
-// CopiedFrom names the cluster of the original if the database was copied, and no relay has led there since.
+// CopiedFrom returns the original's cluster if the database is a copy in which no relay has been the leader yet.
 func (c Consumers) CopiedFrom(ctx context.Context) (cluster string, err error) {
 	if err := c.DB.QueryRow(ctx, copiedFromSQL).Scan(&cluster); err != nil {
-		return "", fmt.Errorf("ask whether this database is a copy: %w", err)
+		return "", fmt.Errorf("check whether the database is a copy: %w", err)
 	}
 	return cluster, nil
 }
 
 const formerSQL = `SELECT stream, consumer FROM jetbox.former_consumers()`
 
-// Former returns the consumers of each stream that jetbox.yaml no longer names.
+// Former returns the consumers of each stream that has been removed from jetbox.yaml.
 func (c Consumers) Former(ctx context.Context) (map[string][]string, error) {
 	former := map[string][]string{}
 	var stream, consumer string
-	rows, _ := c.DB.Query(ctx, formerSQL) // its error comes from the rows again
+	rows, _ := c.DB.Query(ctx, formerSQL) // ForEachRow returns the query's error
 	_, err := pgx.ForEachRow(rows, []any{&stream, &consumer}, func() error {
 		former[stream] = append(former[stream], consumer)
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("ask for consumers of former streams: %w", err)
+		return nil, fmt.Errorf("list the consumers of removed streams: %w", err)
 	}
 	return former, nil
 }
@@ -68,17 +69,17 @@ const unseenSQL = `SELECT jetbox.unseen($1, $2)`
 // Unseen returns how long ago a worker last registered for consumer, or nil if none ever has.
 func (c Consumers) Unseen(ctx context.Context, consumer string) (unseen *time.Duration, err error) {
 	if err := c.DB.QueryRow(ctx, unseenSQL, c.Stream, consumer).Scan(&unseen); err != nil {
-		return nil, fmt.Errorf("ask who works for %s: %w", consumer, err)
+		return nil, fmt.Errorf("check when consumer %s last had a worker: %w", consumer, err)
 	}
 	return unseen, nil
 }
 
 const takeOverSQL = `SELECT jetbox.take_over($1, $2, $3)`
 
-// TakeOver notes that consumer is new, and gets the messages of the stream after floor: other workers may still have some
-// of them in hand.
+// TakeOver records that consumer is new and receives the messages after stream sequence floor. Other workers may still
+// be processing some of them.
 func (c Consumers) TakeOver(ctx context.Context, consumer string, floor uint64) error {
 	return database.Transact(ctx, c.DB, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "note that the consumer is new", takeOverSQL, c.Stream, consumer, int64(floor))
+		return database.Exec(ctx, tx, "record the new consumer", takeOverSQL, c.Stream, consumer, int64(floor))
 	})
 }

@@ -15,8 +15,8 @@ const failuresSQL = `
 SELECT message_id, attempt, failed_at, error FROM jetbox.failed_attempt
 WHERE consumer = $1 AND message_id = ANY ($2::uuid[]) ORDER BY attempt`
 
-// AddDeadLetters writes ds into jetbox.dead_letter, with the attempts that are on record. It returns the number of attempts
-// in each letter.
+// AddDeadLetters inserts ds into jetbox.dead_letter together with their recorded attempts. It returns the number of
+// attempts in each dead letter.
 func (s Store) AddDeadLetters(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (map[*delivery.Delivery]int, error) {
 	if len(ds) == 0 {
 		return nil, nil
@@ -27,12 +27,12 @@ func (s Store) AddDeadLetters(ctx context.Context, tx pgx.Tx, ds []*delivery.Del
 	remember := func(d *delivery.Delivery) { history[d] = append(history[d], a) }
 	Ask(&b, ds, remember, []any{&a.Attempt, &a.At, &a.Error}, failuresSQL, s.Consumer, delivery.IDs(ds))
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
-		return nil, fmt.Errorf("failed attempts: %w", err)
+		return nil, fmt.Errorf("read the failed attempts: %w", err)
 	}
 	letters, counts := make([]deadletter.Letter, len(ds)), map[*delivery.Delivery]int{}
 	for i, d := range ds {
 		attempts := len(history[d])
-		if attempts > 0 && history[d][0].Attempt == delivery.WhileBusy { // that one did not fail
+		if attempts > 0 && history[d][0].Attempt == delivery.WhileBusy { // a deferral is not a failed attempt
 			attempts--
 		}
 		counts[d] = attempts

@@ -12,8 +12,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// ErrNoPayload is also for a message that has ended: the next look into the inbox finds that out.
-var ErrNoPayload = errors.New("its large payload is not in this database: payloads above 900,000 bytes stay in the database in which the message was sent, and only its workers can read them")
+// ErrNoPayload means that a message's large payload is not in the database. It also occurs if the message has already
+// ended, which the next check of the inbox detects.
+var ErrNoPayload = errors.New("its large payload is not in this database: payloads above 900,000 bytes stay in the " +
+	"database where the message was enqueued, and only that database's workers can read them")
 
 const payloadSQL = `
 SELECT coalesce(payload_bytes, convert_to(payload::text, 'UTF8')),
@@ -35,7 +37,7 @@ func ReadPayload(ctx context.Context, db database.DB, reference []byte) (*delive
 
 const endPayloadsSQL = `SELECT jetbox.end_payloads($1)`
 
-// EndPayloads removes the large payloads of ds, which are done.
+// EndPayloads deletes the large payloads of the finished messages ds.
 func (s Store) EndPayloads(b *pgx.Batch, ds []*delivery.Delivery) {
 	if large := delivery.Those(ds, (*delivery.Delivery).IsLarge); len(large) > 0 {
 		b.Queue(endPayloadsSQL, delivery.IDs(large))

@@ -82,7 +82,7 @@ SELECT message_id, subject, coalesce(key, '') AS key, headers::text, payload::te
 	stream, stream_seq, stored_at
 FROM jetbox.take_postponed($1, $2)`
 
-// TakePostponed returns messages whose next attempt is due, and that have waited for this consumer alone: at most so many.
+// TakePostponed returns a limited number of this consumer's postponed messages whose next attempt is due.
 func (s Store) TakePostponed(ctx context.Context, db database.DB, most int) (ds []*delivery.Delivery, err error) {
 	type postponed struct {
 		delivery.Stored
@@ -92,7 +92,7 @@ func (s Store) TakePostponed(ctx context.Context, db database.DB, most int) (ds 
 	}
 	var found []postponed
 	err = database.Transact(ctx, db, func(tx pgx.Tx) (err error) {
-		found, err = database.Collect[postponed](ctx, tx, "take postponed messages", takePostponedSQL, s.Consumer, most)
+		found, err = database.Collect[postponed](ctx, tx, "fetch postponed messages", takePostponedSQL, s.Consumer, most)
 		return err
 	})
 	for i := range found {
@@ -101,7 +101,7 @@ func (s Store) TakePostponed(ctx context.Context, db database.DB, most int) (ds 
 		meta.Sequence.Stream = p.StreamSeq
 		d, err := p.Delivery(meta, "")
 		if err != nil {
-			return nil, fmt.Errorf("take postponed messages: %w", err)
+			return nil, fmt.Errorf("fetch postponed messages: %w", err)
 		}
 		d.Postponed = true
 		ds = append(ds, d)
@@ -111,7 +111,7 @@ func (s Store) TakePostponed(ctx context.Context, db database.DB, most int) (ds 
 
 const endPostponedSQL = `DELETE FROM jetbox.postponed WHERE consumer = $1 AND message_id = ANY ($2::uuid[])`
 
-// EndPostponed removes those of ds that have waited for their next attempt, and have ended.
+// EndPostponed deletes the rows in jetbox.postponed of the finished messages ds.
 func (s Store) EndPostponed(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Postponed }); len(ds) > 0 {
 		b.Queue(endPostponedSQL, s.Consumer, delivery.IDs(ds))
@@ -120,14 +120,14 @@ func (s Store) EndPostponed(b *pgx.Batch, ds []*delivery.Delivery) {
 
 const wakeSQL = `SELECT jetbox.wake($1, $2, $3)`
 
-// Wake has at most so many messages of a subject come at once that wait for long because their handler was away. It returns
-// how many it has found.
+// Wake makes a limited number of a subject's messages due immediately, if they were deferred for a long time because
+// their handler was unavailable. It returns how many it found.
 func (s Store) Wake(ctx context.Context, db database.DB, subject string, most int) (found int, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, wakeSQL, s.Consumer, streams.Pattern([]string{subject}), most).Scan(&found)
 	})
 	if err != nil {
-		return 0, fmt.Errorf("wake messages of %s: %w", subject, err)
+		return 0, fmt.Errorf("resume the deferred messages of %s: %w", subject, err)
 	}
 	return found, nil
 }

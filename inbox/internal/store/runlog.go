@@ -14,8 +14,8 @@ ON CONFLICT (message_id, consumer) DO UPDATE SET attempt = excluded.attempt, log
 	removeLogsSQL = `DELETE FROM jetbox.run_log WHERE consumer = $1 AND message_id = ANY ($2::uuid[])`
 )
 
-// KeepLogs keeps what the last run of each failed message has written, and of each done one whose handler wants that. Otherwise
-// the log of an earlier attempt at a message that is done goes.
+// KeepLogs stores the latest log of each failed message, and of each successful message whose handler has set KeepLog.
+// For the other successful messages, it deletes the log of an earlier attempt.
 func (s Store) KeepLogs(b *pgx.Batch, done, failed []*delivery.Delivery) {
 	var kept, old []*delivery.Delivery
 	for _, d := range done {

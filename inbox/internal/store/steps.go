@@ -16,8 +16,8 @@ import (
 
 const stepsSQL = `SELECT jetbox.take_steps($1, $2, $3, $4, $5, $6, $7)`
 
-// TakeSteps puts the messages into the outbox that follow done and dead ones, where their handler names a next step.
-// attempts is the result of AddDeadLetters.
+// TakeSteps enqueues the next step of each done or dead message whose handler has one. attempts is the result of
+// AddDeadLetters.
 func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts map[*delivery.Delivery]int) {
 	done = delivery.Those(done, func(d *delivery.Delivery) bool { return after(d) != "" })
 	dead = delivery.Those(dead, func(d *delivery.Delivery) bool { return d.Handler != nil && d.Handler.OnDead != "" })
@@ -35,7 +35,7 @@ func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts
 		} else if d.Result != nil {
 			payloads[i] = *d.Result
 		}
-		if key := d.Env.Key; key != "" && wire.CheckKeys(key, "") == nil && delivery.CheckText("key", key) == nil { // another publisher's may be none for the outbox
+		if key := d.Env.Key; key != "" && wire.CheckKeys(key, "") == nil && delivery.CheckText("key", key) == nil { // a key from another publisher may be invalid in the outbox
 			keys[i] = &key
 		}
 		headers[i] = d.TraceHeaders()
@@ -64,12 +64,12 @@ func deathNotice(d *delivery.Delivery, attempts int) string {
 	if payload != nil {
 		about.Payload = json.RawMessage(*payload)
 	} else {
-		about.Payload, _ = json.Marshal(map[string][]byte{"base64": raw}) // bytes always encode
+		about.Payload, _ = json.Marshal(map[string][]byte{"base64": raw}) // encoding bytes cannot fail
 	}
-	if d.IsLarge() || len(about.Payload) > delivery.MaxResult-8*delivery.MaxReason { // with all the rest it would be too large
+	if d.IsLarge() || len(about.Payload) > delivery.MaxResult-8*delivery.MaxReason { // together with the other fields, it would exceed the payload limit
 		about.Payload = nil
 	}
-	text, _ := json.Marshal(about) // SplitPayload has looked whether the payload is JSON
+	text, _ := json.Marshal(about) // SplitPayload has already checked that the payload is valid JSON
 	if deadletter.CheckDepth("", text) != nil {
 		about.Payload = nil
 		text, _ = json.Marshal(about)

@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 )
 
-// Store is the inbox of one consumer. A method with a pgx.Batch queues its statements there.
+// Store is the inbox of one consumer. Methods that take a pgx.Batch only queue their statements in it.
 type Store struct{ Consumer string }
 
 const (
@@ -33,7 +33,7 @@ func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) == 0 {
 		return
 	}
-	lost := func(d *delivery.Delivery) { // a failover of Postgres has taken the turn back, or this is a late copy
+	lost := func(d *delivery.Delivery) { // a Postgres failover has revoked the turn, or this is a late duplicate
 		if d.State == delivery.New {
 			d.State = delivery.Parked
 		}
@@ -59,7 +59,7 @@ func (s Store) findEarly(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) == 0 {
 		return
 	}
-	var running int // the attempt
+	var running int // the number of the running attempt
 	var delayed, postponed bool
 	Ask(b, ds, func(d *delivery.Delivery) {
 		switch {
@@ -82,11 +82,11 @@ func (s Store) LoadInbox(b *pgx.Batch, ds []*delivery.Delivery) {
 	Ask(b, ds, func(d *delivery.Delivery) { d.Learn(f) }, columns, historySQL, s.Consumer, delivery.IDs(ds), delivery.Dates(ds))
 }
 
-// recordSQL makes messages processed, together with their effects. All transactions write IDs in order, so that two of
-// them never wait for each other. There is no ON CONFLICT DO NOTHING: if another worker commits the same message first,
-// this INSERT must fail, and its effects with it.
+// recordSQL marks messages as processed, in the transaction of their effects. IDs are inserted in order to avoid
+// deadlocks. There is deliberately no ON CONFLICT DO NOTHING: if another worker commits the same message first, this
+// INSERT must fail, so that the effects are rolled back.
 //
-// It runs without a message too: the trigger commit_durably makes the COMMIT of its transaction durable.
+// The statement also runs with no messages, because the trigger commit_durably then makes the COMMIT durable.
 const recordSQL = `
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, ended_as)
 SELECT id, $1, day, subject, result::json, ended_as
@@ -94,11 +94,12 @@ FROM unnest($2::uuid[], $3::date[], $4::text[], $5::text[], $6::text[]) AS k (id
 
 var declined = "declined"
 
-// sharedSQL is for messages that another consumer of the work queue may have in hand: it had their subject until a
-// moment ago. If both workers have run such a message, only one of them can commit.
+// sharedSQL covers messages that another consumer of the work queue may still be running, because it had their subject
+// until recently. If both workers run such a message, only one of them can commit.
 const sharedSQL = `SELECT jetbox.record_for_others($1, $2, $3)`
 
-// Record writes the IDs of processed messages, and their results. It fails if another transaction has done so.
+// Record inserts the IDs and results of processed messages. It fails if another transaction has already recorded one of
+// them.
 func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery) {
 	if shared := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Shared }); len(shared) > 0 {
 		b.Queue(sharedSQL, s.Consumer, delivery.IDs(shared), delivery.Dates(shared))
@@ -113,14 +114,14 @@ func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery) {
 	b.Queue(recordSQL, s.Consumer, delivery.IDs(ds), delivery.Dates(ds), delivery.Column(ds, (*delivery.Delivery).Subject), results, ends)
 }
 
-// The savepoint of the worker's transactions. There is one at a time.
+// Statements for the savepoint in the worker's transactions. Only the latest savepoint is ever used.
 const (
 	SavepointSQL = `SAVEPOINT jetbox`
 	UndoSQL      = `ROLLBACK TO SAVEPOINT jetbox`
 )
 
-// Check tries to write the IDs of ds into the inbox, and takes that back. It fails if another transaction has processed
-// or cancelled one of them since this one looked, and waits for one that is about to.
+// Check inserts the IDs of ds into the inbox and rolls the insert back. It fails if another transaction has processed
+// or cancelled one of the messages since their history was loaded, and waits for a transaction that is about to.
 func (s Store) Check(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) > 0 {
 		b.Queue(SavepointSQL)
@@ -129,7 +130,7 @@ func (s Store) Check(b *pgx.Batch, ds []*delivery.Delivery) {
 	}
 }
 
-// Explain turns a broken constraint of the inbox into verdict.ErrSettled or verdict.ErrForgotten.
+// Explain converts a constraint violation in the inbox to verdict.ErrSettled or verdict.ErrForgotten.
 func Explain(err error) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	switch {
@@ -152,7 +153,8 @@ func (s Store) EndTurns(b *pgx.Batch, ds []*delivery.Delivery) {
 	}
 }
 
-// Ask queues a question about ds. It calls learn for each row, which has the ID of one of them, and then columns.
+// Ask queues a query about ds. The first column of each row is the ID of a delivery, and the other columns are scanned
+// into columns. Ask then calls learn with that delivery.
 func Ask(b *pgx.Batch, ds []*delivery.Delivery, learn func(*delivery.Delivery), columns []any, sql string, args ...any) {
 	byID := make(map[uuid.UUID]*delivery.Delivery, len(ds))
 	for _, d := range ds {

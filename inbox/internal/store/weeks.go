@@ -13,14 +13,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// ErrNoWeek reports an inbox without a partition for today.
+// ErrNoWeek means that the inbox has no partition for today.
 var ErrNoWeek = errors.New("the inbox has no partition for today")
 
-// maintainSQL makes and drops partitions. The inbox covers the days from first_day to the one before end_day.
+// maintainSQL creates and drops partitions. The inbox then covers first_day (inclusive) to end_day (exclusive).
 const maintainSQL = `SELECT first_day, end_day FROM jetbox.maintain_inbox($1, '14 days')`
 
-// Maintain makes and drops partitions of the inbox, and returns the days that it covers. If Postgres makes none and the
-// inbox has one for today, the worker can go on: refused is why there is none, and err is nil.
+// Maintain creates and drops inbox partitions, and returns the date range that the inbox covers. If Postgres refuses to
+// create a partition but today's exists, the worker can continue: refused is then the cause, and err is nil.
 func Maintain(ctx context.Context, db database.DB, retention time.Duration) (days delivery.Days, refused, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, maintainSQL, retention).Scan(&days.First, &days.End)
@@ -29,28 +29,29 @@ func Maintain(ctx context.Context, db database.DB, retention time.Duration) (day
 		days, refused, err = makeDo(ctx, db, err)
 	}
 	if err != nil {
-		return days, nil, fmt.Errorf("partitions: %w", err)
+		return days, nil, fmt.Errorf("maintain the inbox partitions: %w", err)
 	}
 	return days, refused, nil
 }
 
-// weeksSQL also names the event triggers: one of them may refuse the CREATE TABLE of a new week.
+// weeksSQL also lists the event triggers, because one of them may be rejecting the CREATE TABLE for a new partition.
 const weeksSQL = `
 SELECT coalesce(min(w), 'epoch'), coalesce(max(w) + 7, 'epoch'),
 	(SELECT coalesce(string_agg(evtname, ', '), '') FROM pg_event_trigger WHERE evtenabled <> 'D')
 FROM jetbox.inbox_weeks() w`
 
-// makeDo returns the days that the inbox has, though it gets no new ones because of why. It needs one for today.
+// makeDo returns the date range of the existing partitions after creating new ones has failed with the error why. It
+// fails if there is no partition for today.
 func makeDo(ctx context.Context, db database.DB, why error) (days delivery.Days, refused, err error) {
 	var triggers string
 	if err := db.QueryRow(ctx, weeksSQL).Scan(&days.First, &days.End, &triggers); err != nil {
 		return days, nil, errors.Join(why, err)
 	}
 	if triggers != "" {
-		why = fmt.Errorf("%w: see the event triggers of this database (%s), which run when the inbox gets a table", why, triggers)
+		why = fmt.Errorf("%w: check the event triggers of this database (%s), which fire when an inbox partition is created", why, triggers)
 	}
 	if !time.Now().Before(days.End) {
-		return days, nil, fmt.Errorf("%w, and gets none: %w", ErrNoWeek, why)
+		return days, nil, fmt.Errorf("%w, and creating it failed: %w", ErrNoWeek, why)
 	}
 	return days, why, nil
 }

@@ -8,13 +8,13 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-// leaders limits how many messages with others behind them begin a transaction together: few where many wait behind
-// each, and many where a few do.
+// leaders adapts how many messages with waiting successors start in one transaction: few if each has many successors,
+// and many if each has few.
 type leaders struct{ n atomic.Int64 }
 
 func (l *leaders) most(size int) int { return cmp.Or(int(l.n.Load()), max(1, size/10)) }
 
-// learn adjusts to how many messages came along behind n, where there was room for more or not.
+// learn adjusts the limit after n messages have prefetched came successors, out of a possible room.
 func (l *leaders) learn(size, n, came, room int) {
 	switch most := l.most(size); {
 	case came >= room*3/4:
@@ -24,13 +24,12 @@ func (l *leaders) learn(size, n, came, room int) {
 	}
 }
 
-// LeaveRoom divides ds, so that messages behind which others wait have room in their transaction for those that they
-// take along.
+// LeaveRoom splits ds so that messages with waiting successors have room to prefetch them into their transaction.
 func (s *Successors) LeaveRoom(ds []*delivery.Delivery) (now, later []*delivery.Delivery) {
 	return leaveRoom(ds, s.BatchSize, s.leaders.most(s.BatchSize))
 }
 
-// leaveRoom divides a batch of size at most: most leaders begin a transaction.
+// leaveRoom splits ds for a given batch size. The argument most limits the messages with successors per transaction.
 func leaveRoom(ds []*delivery.Delivery, size, most int) (now, later []*delivery.Delivery) {
 	leading := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.HasSuccessors })
 	free := delivery.Those(ds, func(d *delivery.Delivery) bool { return !d.HasSuccessors })

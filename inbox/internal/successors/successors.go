@@ -1,9 +1,10 @@
-// Package successors runs messages right behind the one that has its turn, without a turn of their own. The functions
-// take_along and pass_turn in migrations/functions/successors.sql choose these messages, and say why order and limits hold.
+// Package successors runs waiting messages directly after the message that has its turn, without giving each of them a
+// turn. The functions take_along and pass_turn in migrations/functions/successors.sql choose these messages, and
+// explain why order and limits still hold.
 //
-// Only one message of an ordered key is in the stream at a time. The worker that gets it reads the next messages of the
-// key from jetbox.waiting, and runs them behind it in the same transaction. If one fails, it is rolled back, and those
-// behind it do not run.
+// Only one message of an ordered key is in the stream at a time. The worker that receives it prefetches the key's next
+// messages from jetbox.waiting, and runs them in the same transaction. If one fails, it is rolled back, and the later
+// ones do not run.
 package successors
 
 import (
@@ -23,14 +24,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// Successors finds the messages that may run behind others.
+// Successors finds the waiting messages that may run directly after a message that has its turn.
 type Successors struct {
 	Inbox          store.Store
 	Admission      *delivery.Admission
 	Stream         string
 	FilterSubjects []string
 	AckWait        time.Duration
-	BatchSize      int // of a transaction
+	BatchSize      int // the maximum number of messages in a transaction
 
 	leaders leaders
 }
@@ -42,20 +43,23 @@ const (
 	takeAlongSQL = `SELECT ` + successorColumns + ` FROM jetbox.take_along($1, $2, $3, ` + subjectsSQL + `, $5, $6)`
 )
 
-// successor is a message in jetbox.waiting, behind Head.
+// successor is a message in jetbox.waiting that is queued behind the message Head.
 type successor struct {
 	ID   int64
 	Head uuid.UUID
 	delivery.Stored
 }
 
-// SlowBatch ends a transaction of slow handlers early: messages wait for its COMMIT, and others for its locks.
+// SlowBatch is the time after which a transaction starts no more handlers, because its messages are waiting for the
+// COMMIT, and other transactions for its locks.
 const SlowBatch = 250 * time.Millisecond
 
-// fairTime is how long a turn lasts where keys take turns: one message, or as many as fit.
+// fairTime is the length of a turn on a fair subject. A turn covers as many messages as fit into this time, and at
+// least one.
 const fairTime = 20 * time.Millisecond
 
-// TakeAlong returns the messages that may run in tx behind ds, in their order, and those that are done already.
+// TakeAlong prefetches the successors of ds. It returns those that may run in tx, in order, and those that are already
+// done.
 func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (along, settled []*delivery.Delivery, err error) {
 	heads := map[uuid.UUID]*delivery.Delivery{}
 	var asked []*delivery.Delivery
@@ -70,11 +74,11 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 	if len(asked) == 0 || most <= 0 {
 		return nil, nil, nil
 	}
-	// Its error comes from the rows again.
+	// CollectRows returns the query's error.
 	rows, _ := tx.Query(ctx, takeAlongSQL, delivery.IDs(asked), singly, s.Stream, streams.Pattern(s.FilterSubjects), most, quick, s.Inbox.Consumer)
 	found, err := pgx.CollectRows(rows, pgx.RowToStructByName[successor])
 	if err != nil {
-		return nil, nil, fmt.Errorf("take messages along: %w", err)
+		return nil, nil, fmt.Errorf("prefetch successors: %w", err)
 	}
 	s.leaders.learn(s.BatchSize, len(asked), len(found), most)
 	if len(found) == 0 {
@@ -90,16 +94,16 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 	var b pgx.Batch
 	s.Inbox.LoadInbox(&b, behind) // a replay can bring back messages that are already done
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
-		return nil, nil, fmt.Errorf("take messages along: %w", err)
+		return nil, nil, fmt.Errorf("prefetch successors: %w", err)
 	}
 	along, settled = runnable(behind)
 	return along, settled, nil
 }
 
-// runnable returns those of behind that can run in the transaction of their head, up to the first one of each head that
-// cannot, and those that are done.
+// runnable returns the successors that can run in their head's transaction, and those that are already done. For each
+// head, it stops at the first successor that cannot run there.
 func runnable(behind []*delivery.Delivery) (along, settled []*delivery.Delivery) {
-	ended := map[*delivery.Delivery]bool{} // the next message there needs a turn of its own
+	ended := map[*delivery.Delivery]bool{} // heads whose next successor needs its own turn
 	for _, d := range behind {
 		switch {
 		case ended[d.Head]:
@@ -114,7 +118,7 @@ func runnable(behind []*delivery.Delivery) (along, settled []*delivery.Delivery)
 	return along, settled
 }
 
-// follow makes a delivery that comes with head.
+// follow returns the Delivery for a successor of head.
 func (s *Successors) follow(head *delivery.Delivery, w *successor) (*delivery.Delivery, error) {
 	d, err := w.Delivery(&jetstream.MsgMetadata{Stream: head.Meta.Stream, Consumer: head.Meta.Consumer, Timestamp: head.Meta.Timestamp, NumDelivered: 1}, head.Env.Turn)
 	if err != nil {
@@ -125,8 +129,8 @@ func (s *Successors) follow(head *delivery.Delivery, w *successor) (*delivery.De
 	return d, nil
 }
 
-// passFor is for how long one message of the stream stands for those that follow it. Until then the broker
-// counts it as not done.
+// passFor limits how long a turn is passed from message to message. The first message of the chain stays unacknowledged
+// in NATS for that time.
 const passFor = 10 * time.Second
 
 const (
@@ -134,7 +138,7 @@ const (
 	showTurnsSQL = `SELECT jetbox.show_turns($1, $2)`
 )
 
-// ShowTurns queues the record of which messages of ran have had their turn behind another one.
+// ShowTurns queues a statement that publishes the prefetched messages in ran for the stream's other consumers.
 func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
 	if along := delivery.Those(ran, func(d *delivery.Delivery) bool { return d.Head != nil }); len(along) > 0 {
 		b.Queue(showTurnsSQL, delivery.IDs(along), s.Stream)
@@ -165,10 +169,10 @@ func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
 
 const partRunSQL = `SELECT jetbox.part_run($1, 100)`
 
-// Part has the messages that wait behind d take their turns one by one, so that none of them is taken along. A worker
-// may have died of one that came behind d.
+// Part disables prefetching for the messages that are waiting behind d, so that each gets its own turn. It is used when
+// one of d's successors may have crashed a worker.
 func Part(ctx context.Context, db database.DB, d *delivery.Delivery) error {
 	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "part the messages behind another one", partRunSQL, delivery.IDs([]*delivery.Delivery{d}))
+		return database.Exec(ctx, tx, "disable prefetching for the message's successors", partRunSQL, delivery.IDs([]*delivery.Delivery{d}))
 	})
 }

@@ -17,7 +17,7 @@ import (
 func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) error {
 	conn, err := db.Acquire(ctx)
 	if err != nil {
-		return fmt.Errorf("connect: %w", err)
+		return fmt.Errorf("connect to Postgres: %w", err)
 	}
 	defer conn.Release()
 	var b pgx.Batch

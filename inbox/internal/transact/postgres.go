@@ -16,26 +16,27 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// Postgres is the worker's database. It tells an outage of Postgres from the failures of messages, and logs it once.
+// Postgres is the worker's database. It distinguishes a Postgres outage from the failure of a message, and logs each
+// outage once.
 type Postgres struct {
 	Pool     *pgxpool.Pool
-	Patience time.Duration // how long Insist goes on
+	Patience time.Duration // how long Insist keeps retrying
 	Log      *slog.Logger
 
-	outage  atomic.Pointer[outage] // as last logged; nil is none
+	outage  atomic.Pointer[outage] // the current outage, or nil if there is none
 	renewed atomic.Int64           // when Renew last dropped the pool's connections, in Unix nanoseconds
 }
 
-// outage is what keeps messages waiting, and when it was last met.
+// outage is the error that is blocking messages, and the time at which it last occurred.
 type outage struct {
 	err error
 	at  time.Time
 }
 
-// ErrHalt is why nothing can go on now.
-var ErrHalt = errors.New("the worker stops, or Postgres is away")
+// ErrHalt means that processing cannot continue now.
+var ErrHalt = errors.New("the worker is stopping, or Postgres is unavailable")
 
-// Insist repeats try while Postgres itself fails, for Patience at most, unless open is done. Then it returns ErrHalt.
+// Insist retries try during a Postgres outage. It returns ErrHalt when Patience has elapsed or open is done.
 func (p *Postgres) Insist(open context.Context, try func() error) error {
 	delays := backoff.NewExponentialBackOff()
 	delays.InitialInterval, delays.MaxInterval = 50*time.Millisecond, 5*time.Second
@@ -52,35 +53,36 @@ func (p *Postgres) Insist(open context.Context, try func() error) error {
 	}
 }
 
-// Renew has the pool connect anew when only that helps against err.
+// Renew resets the pool if err can only be fixed by reconnecting.
 func (p *Postgres) Renew(err error) {
 	if !verdict.NeedsNewConnections(err) {
 		return
 	}
 	now, last := time.Now().UnixNano(), p.renewed.Load()
-	if now-last > int64(time.Second) && p.renewed.CompareAndSwap(last, now) { // each batch meets a standby, until there is a primary
+	if now-last > int64(time.Second) && p.renewed.CompareAndSwap(last, now) { // at most once per second, because every batch hits the standby until a primary is available
 		p.Pool.Reset()
 	}
 }
 
-// NoteOutage logs the beginning and the end of an outage, not each message it holds up. Nil means that Postgres works.
+// NoteOutage logs the start and the end of an outage, rather than each delayed message. A nil error means that Postgres
+// is working.
 func (p *Postgres) NoteOutage(err error) {
 	if err == nil {
 		if p.outage.Swap(nil) != nil {
-			p.Log.Info("postgres works again")
+			p.Log.Info("Postgres is available again")
 		}
 		return
 	}
 	err = database.Explain(err)
 	if p.outage.Swap(&outage{err, time.Now()}) == nil {
-		p.Log.Warn("postgres error, messages wait", slog.Any("error", err))
+		p.Log.Warn("Postgres returned an error, so messages are waiting", slog.Any("error", err))
 	}
 }
 
-// Outage returns an error while an outage keeps messages waiting.
+// Outage returns an error while an outage is blocking messages.
 func (p *Postgres) Outage() error {
-	if o := p.outage.Load(); o != nil && time.Since(o.at) < 15*time.Second { // while it lasts, a message meets it every few seconds
-		return fmt.Errorf("messages wait: %w", o.err)
+	if o := p.outage.Load(); o != nil && time.Since(o.at) < 15*time.Second { // an ongoing outage is noted again every few seconds
+		return fmt.Errorf("messages are waiting for Postgres: %w", o.err)
 	}
 	return nil
 }

@@ -16,12 +16,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// maxSavepoints is how many subtransactions of a session Postgres keeps at hand. More make the whole server slower.
+// maxSavepoints is the number of subtransactions that Postgres caches per session. Exceeding it slows down the whole
+// server.
 const maxSavepoints = 64
 
-// Run calls handlers for ds. Once something has ended, and enough returns true, the rest waits. An error has ended t.
+// Run calls the handlers for ds. Once at least one message has finished and enough returns true, it leaves the
+// remaining messages unstarted. After an error, t cannot be committed.
 func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough func() bool) (err error) {
-	if t.Mode == Together && len(ds) == 1 { // it has no others to run with
+	if t.Mode == Together && len(ds) == 1 { // a single message gains nothing from running without savepoints
 		t.Mode, t.fresh = WithSavepoints, false
 	}
 	calls := plan(ds, t.Mode)
@@ -45,7 +47,7 @@ func (t *Transaction) hasRoomFor(h *delivery.Handler) bool {
 	return t.savepoints < maxSavepoints && t.changed == isolation.None && (!t.called || h.Isolation.Scope() == isolation.None)
 }
 
-// notBehind returns ds without those that were taken along behind a message that has failed.
+// notBehind returns ds without the prefetched successors of messages that have failed.
 func (t *Transaction) notBehind(ds []*delivery.Delivery) []*delivery.Delivery {
 	return delivery.Those(ds, func(d *delivery.Delivery) bool {
 		return d.Head == nil || d.Env.Key == "" || !slices.ContainsFunc(t.failed, func(f *delivery.Delivery) bool {
@@ -54,8 +56,8 @@ func (t *Transaction) notBehind(ds []*delivery.Delivery) []*delivery.Delivery {
 	})
 }
 
-// call runs one handler for ds. With savepoints, a call that fails is undone, and its messages run again: without the
-// one that failed, or each by itself if that is not known.
+// call runs one handler for ds. With savepoints, a failed call is rolled back, and call returns the messages to run
+// again: all except the failed one, or each in a separate call if it is unknown which one failed.
 func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again [][]*delivery.Delivery, err error) {
 	if len(ds) == 0 {
 		return nil, nil
@@ -110,19 +112,20 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	return slices.DeleteFunc([][]*delivery.Delivery{ds[:i], ds[i+1:]}, func(ds []*delivery.Delivery) bool { return len(ds) == 0 }), nil
 }
 
-// holds reports whether the transaction can go on from its last savepoint after err.
+// holds reports whether the transaction can continue from its last savepoint after err.
 func (t *Transaction) holds(err error) bool {
 	conn := t.Tx.Conn().PgConn()
 	return !verdict.BreaksTransaction(err) && !conn.IsClosed() && !conn.IsBusy() && conn.TxStatus() != 'I'
 }
 
 var (
-	errTxEnded = errors.New("the handler ended the worker's transaction itself: its effects may be committed without the message's ID")
-	errTxBusy  = errors.New("the handler returned success and left rows open: read or close them")
-	errTxLeft  = errors.New("the handler returned success from a transaction that had failed")
+	errTxEnded = errors.New("the handler committed or rolled back the worker's transaction, so its effects may have been committed " +
+		"without the message being recorded")
+	errTxBusy = errors.New("the handler returned success but left query results open: read or close all rows")
+	errTxLeft = errors.New("the handler returned success although a failed statement had aborted its transaction")
 )
 
-// intact reports what a handler did to tx that it may not do.
+// intact returns an error if a handler has left tx in an unusable state.
 func intact(tx pgx.Tx) error {
 	switch conn := tx.Conn().PgConn(); {
 	case conn.TxStatus() == 'I':
@@ -135,7 +138,7 @@ func intact(tx pgx.Tx) error {
 	return nil
 }
 
-// plan orders ds into calls: as few as possible, while no message runs before an earlier one of its key.
+// plan groups ds into as few calls as possible, while preserving the order of each key.
 func plan(ds []*delivery.Delivery, m Mode) (calls [][]*delivery.Delivery) {
 	open := map[*delivery.Handler]int{} // the call that a handler's messages may join
 	latest := map[string]int{}          // the last call with a message of the key
@@ -154,12 +157,12 @@ func plan(ds []*delivery.Delivery, m Mode) (calls [][]*delivery.Delivery) {
 	return calls
 }
 
-// most returns how many messages one call of h may have.
+// most returns the maximum number of messages in one call of h.
 func most(h *delivery.Handler, m Mode) int {
 	switch {
 	case h.Single:
 		return 1
-	case m > Together && h.LookUp == nil: // something has failed, and h cannot say whose failure it was
+	case m > Together && h.LookUp == nil: // a message has failed, and h cannot report which one
 		return delivery.Few
 	}
 	return math.MaxInt

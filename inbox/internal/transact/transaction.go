@@ -1,5 +1,5 @@
-// Package transact runs messages in one transaction, with or without savepoints, and tries again while Postgres itself
-// fails. Receiving and acknowledging messages is up to the caller.
+// Package transact runs messages in one transaction, with or without savepoints, and retries during Postgres outages.
+// Receiving and acknowledging messages is up to the caller.
 package transact
 
 import (
@@ -23,11 +23,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Mode is how a transaction runs its messages. If it fails, they run again in the next mode: the processor's runFrom
-// says why.
+// Mode determines how a transaction runs its messages. If the transaction fails, they run again in the next mode. See
+// runFrom in package processor for the reasons.
 type Mode int
 
-// The modes, in their order.
+// The modes, in the order in which they are tried.
 const (
 	Together       Mode = iota // many messages, without savepoints
 	WithSavepoints             // many messages, and one that fails is rolled back alone
@@ -51,18 +51,19 @@ type Transaction struct {
 	pool       *pgxpool.Pool
 	conn       *pgxpool.Conn
 	calls      *call.Calls
-	savepoints int  // that call has made; none for messages that run together
+	savepoints int  // the number of savepoints that the call method has set; zero in mode Together
 	fresh      bool // nothing has happened since the last savepoint
 }
 
-// theirsForOneSQL is the turn of a single message's handler. All that it enqueues names that message.
+// theirsForOneSQL restores the application's settings for the handler of a single message. It also records that message
+// as the cause of everything that the handler enqueues.
 var theirsForOneSQL = database.TheirsSQL + ` UNION ALL SELECT set_config('jetbox.message', $1, true)`
 
-// Begin begins a transaction for ds. In the same round trip it asks what the inbox has of them.
+// Begin starts a transaction for ds, and loads their inbox state in the same round trip.
 func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
 	conn, err := db.Acquire(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("connect: %w", err)
+		return nil, fmt.Errorf("connect to Postgres: %w", err)
 	}
 	teachUUID(conn.Conn())
 	var b pgx.Batch
@@ -81,19 +82,20 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 	results := conn.SendBatch(ctx, &b)
 	tx, err := results.Tx(), results.Close()
 	if err != nil {
-		conn.Release() // it closes a connection that is in a transaction
-		return nil, fmt.Errorf("begin: %w", err)
+		conn.Release() // Release closes a connection that is still in a transaction
+		return nil, fmt.Errorf("begin a transaction: %w", err)
 	}
 	return &Transaction{Tx: tx, Mode: mode, pool: db, conn: conn, calls: calls, fresh: true}, nil
 }
 
-// BeginIn returns a Transaction that runs one message in tx, which has just set a savepoint. Its owner ends tx.
+// BeginIn returns a Transaction that runs one message in tx, which must have just set a savepoint. The caller commits
+// or rolls back tx.
 func BeginIn(tx pgx.Tx, calls *call.Calls) *Transaction {
 	return &Transaction{Tx: tx, Mode: Alone, calls: calls, fresh: true}
 }
 
-// teachUUID lets conn send a uuid.UUID, such as Message.ID, as 16 bytes. Otherwise pgx makes a string of it first,
-// which is some 5 % of a worker's CPU if its handler inserts one row.
+// teachUUID configures conn to send a uuid.UUID, such as Message.ID, as 16 bytes. Otherwise pgx converts it to a string
+// first, which costs about 5% of a worker's CPU time if its handler inserts one row.
 func teachUUID(conn *pgx.Conn) {
 	const done = "jetbox.uuid"
 	if conn.PgConn().CustomData()[done] != nil {
@@ -169,7 +171,7 @@ func (t *Transaction) RestoreRole(ctx context.Context, last *pgx.Batch) error {
 	return database.Exec(ctx, t.Tx, "restore the worker's role", restoreRoleSQL, role)
 }
 
-// Commit ends the transaction with last and COMMIT, in one round trip.
+// Commit sends the batch last and the COMMIT in one round trip.
 func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 	if err := sendWithCommit(ctx, t.Tx.Conn(), last); err != nil {
 		return fmt.Errorf("%w: %w", verdict.ErrRecord, store.Explain(err))
@@ -181,10 +183,11 @@ func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 	return nil
 }
 
-// Undo rolls back ds after err, and returns a verdict.Outage if it is one.
+// Undo rolls back the transaction of ds after err. It returns err, wrapped in a verdict.Outage if Postgres itself has
+// failed.
 func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err error) error {
 	t.Undone = delivery.Those(ds, func(d *delivery.Delivery) bool { return !slices.Contains(t.Unstarted, d) })
-	if errors.Is(err, verdict.ErrAbandoned) { // close the connection under the handler that still uses it
+	if errors.Is(err, verdict.ErrAbandoned) { // the abandoned handler is still using the connection, so close its socket
 		return errors.Join(err, t.conn.Hijack().PgConn().Conn().Close())
 	}
 	defer t.conn.Release()
@@ -192,7 +195,7 @@ func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err err
 	if !conn.IsClosed() && conn.TxStatus() != 'I' {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 		defer cancel()
-		_ = t.Tx.Rollback(ctx) // or else Release closes the connection, which is as good
+		_ = t.Tx.Rollback(ctx) // if this fails, Release closes the connection, which has the same effect
 	}
 	o := verdict.OutageOf(err, conn.IsClosed())
 	if o == nil {

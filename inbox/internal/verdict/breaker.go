@@ -76,9 +76,9 @@ func (b *breaker) trip(err error) {
 		b.window, b.rate = b.pause, firstProbes
 	}
 	b.why, b.closesAt = err, time.Now().Add(b.pause)
-	what := "handler is busy, its messages wait"
+	what := "the handler is busy, so its messages are being deferred"
 	if e.alike {
-		what = "handler fails for all messages alike, so they wait: mend it, and they go on by themselves"
+		what = "the handler is failing with the same error for all messages, so they are being deferred: they resume automatically once it is fixed"
 	}
 	b.log.Log(context.Background(), level, what, slog.Duration("pause", b.pause), slog.Any("error", err))
 }

@@ -1,6 +1,6 @@
-// Package verdict decides what a failure means for a message: another attempt after a delay, a wait that counts as no
-// attempt, a dead letter, or an outage of Postgres, for which no message is to blame. It works on errors and numbers of
-// attempts, not on messages.
+// Package verdict classifies handler failures. A failure leads to a retry after a delay, to a deferral that does not
+// count as an attempt, or to a dead letter, unless it is a Postgres outage that no message has caused. The package
+// works with errors and attempt numbers, not with messages.
 package verdict
 
 import (
@@ -11,21 +11,22 @@ import (
 )
 
 var (
-	// ErrNoReason stands for the error that a handler left out.
+	// ErrNoReason replaces a nil error that a handler has passed.
 	ErrNoReason = errors.New("the handler gave no reason")
-	// ErrSettled reports a message that a consumer has processed already.
-	ErrSettled = errors.New("inbox: message is already processed")
-	// ErrForgotten reports a message of a day that the inbox does not have.
+	// ErrSettled means that the consumer has already processed the message.
+	ErrSettled = errors.New("inbox: the message has already been processed")
+	// ErrForgotten means that the inbox has no partition for the message's date.
 	ErrForgotten = errors.New("its ID is too old or too new to know whether it was processed")
-	// ErrTimeout reports a call that took too long. A call's context also ends if the worker stops.
+	// ErrTimeout means that a call exceeded its timeout, as opposed to being cancelled because the worker is stopping.
 	ErrTimeout = errors.New("handler timeout")
-	// ErrAbandoned reports a handler that runs on although its context has ended.
+	// ErrAbandoned means that a handler kept running after its context was cancelled.
 	ErrAbandoned = errors.New("handler ignored its context and was abandoned")
-	// ErrCancelled ends a handler whose message was cancelled, or done by another worker: the inbox has it now.
-	ErrCancelled = errors.New("the message was cancelled while its handler ran")
+	// ErrCancelled stops a handler whose message is already in the inbox, because it was cancelled or another worker
+	// finished it.
+	ErrCancelled = errors.New("the message was cancelled while its handler was running")
 )
 
-// PermanentError is a failure after which another attempt is not worth it.
+// PermanentError is a failure that retrying cannot fix.
 type PermanentError struct{ error }
 
 // Permanent marks err as permanent. err may be nil.
@@ -33,42 +34,42 @@ func Permanent(err error) error { return &PermanentError{cmp.Or(err, ErrNoReason
 
 func (e *PermanentError) Unwrap() error { return e.error }
 
-// RetryError is a failure whose next attempt begins after a delay that the handler chose.
+// RetryError is a failure for which the handler has chosen the retry delay.
 type RetryError struct {
 	error
 	After time.Duration
 }
 
-// RetryAfter asks for the next attempt after d. err may be nil.
+// RetryAfter returns an error that schedules the next attempt after d. err may be nil.
 func RetryAfter(d time.Duration, err error) error { return &RetryError{cmp.Or(err, ErrNoReason), d} }
 
 func (e *RetryError) Unwrap() error { return e.error }
 
-// BusyError reports that a handler takes no messages now. It counts as no attempt.
+// BusyError means that a handler cannot accept messages at the moment. It does not count as an attempt.
 type BusyError struct {
 	error
-	After  time.Duration // until the handler takes messages again; zero if that is not known
-	closed bool          // it takes no message at all: how many it took before tells nothing
-	alike  bool          // the handler fails for all messages alike
+	After  time.Duration // the time until the handler accepts messages again, or zero if unknown
+	closed bool          // the handler accepts no messages at all, so its earlier throughput is irrelevant
+	alike  bool          // the handler is failing with the same error for all messages
 }
 
-// Busy marks err as the failure of something that takes no more messages for d. err may be nil.
+// Busy wraps err to indicate that the handler cannot accept messages for the duration d. err may be nil.
 func Busy(d time.Duration, err error) error {
 	return &BusyError{error: cmp.Or(err, ErrNoReason), After: d}
 }
 
 func (e *BusyError) Unwrap() error { return e.error }
 
-// Refusal is why a message becomes a dead letter without another attempt.
+// Refusal is an error that makes a message a dead letter without another attempt.
 type Refusal struct{ error }
 
-// Refuse marks why as a Refusal.
+// Refuse wraps the error why in a Refusal.
 func Refuse(why error) error { return Refusal{why} }
 
-// Culprit is the failure of one message in a call for several.
+// Culprit is an error that identifies which message of a batch call has failed.
 type Culprit struct {
 	error
-	Index int // of the message in the call
+	Index int // the message's index in the call
 }
 
 // BlameOne marks err as the failure of the message at index.
@@ -82,7 +83,7 @@ func Is[T error](err error) bool {
 	return ok
 }
 
-// Line returns the first line of text, at most n bytes of it.
+// Line returns the first line of text, truncated to n bytes.
 func Line(text string, n int) string {
 	text, _, _ = strings.Cut(text, "\n")
 	return strings.ToValidUTF8(text[:min(len(text), n)], "")

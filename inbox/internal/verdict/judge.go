@@ -10,27 +10,27 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Judge decides what the failures of one handler mean. Its methods may be called at the same time.
+// Judge classifies the failures of one handler. It is safe for concurrent use.
 type Judge struct {
 	retryDelay RetryDelay
 	breaker    breaker // open while the service that the handler calls is busy
 	streak     streak  // counts consecutive messages that failed with the same kind of error
 
-	asleep atomic.Bool // messages may sleep for the handler
-	works  atomic.Bool // a message was done since the handler was busy
-	woken  int         // how many the last Wake asked for
+	asleep atomic.Bool // some messages may have been deferred for a long time
+	works  atomic.Bool // a message has succeeded since the handler was last busy
+	woken  int         // how many messages the last Wake requested
 }
 
-// NewJudge returns the Judge of a handler. It logs when messages have to wait for the handler, and when they go on.
+// NewJudge returns a Judge for one handler. It logs when the handler's messages are deferred and when they resume.
 func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 	j := &Judge{retryDelay: retryDelay, breaker: breaker{log: log}, streak: streak{breaker: breaker{log: log}}}
-	j.asleep.Store(true) // as another worker left them
+	j.asleep.Store(true) // another worker may have deferred messages before this one started
 	return j
 }
 
-// Interpret returns the error with which a call has ended, as a BusyError if Postgres lacks something that the handler
-// needs. If the handler is busy, its other messages wait from now on. metBefore is true for a message that has waited or
-// failed before.
+// Interpret returns the error of a failed call, wrapped in a BusyError if a database object that the handler needs is
+// missing. Any BusyError trips the circuit breaker. metBefore reports whether the message has failed or been deferred
+// before.
 func (j *Judge) Interpret(err error, metBefore bool) error {
 	err = j.blameNobody(err, metBefore)
 	j.breaker.trip(err)
@@ -38,15 +38,15 @@ func (j *Judge) Interpret(err error, metBefore bool) error {
 	return err
 }
 
-// missing are the SQLSTATEs of a function, table, column, type, role or schema that does not exist. A missing right is
-// not among them: the handler may have no business there.
+// missing lists the SQLSTATEs for a function, table, column, type, role or schema that does not exist. A missing
+// privilege is not included, because the access may be forbidden on purpose.
 var missing = []string{"42883", "42P01", "42703", "42704", "3F000"}
 
-// blameNobody returns err as a BusyError if Postgres lacks what the handler needs: somebody is changing the schema. The
-// message is to blame if it has met this before and others of its handler were done since then.
+// blameNobody wraps err in a BusyError if a database object is missing, which usually means that a migration is in
+// progress. The error counts against the message if it has failed before and other messages have succeeded since.
 func (j *Judge) blameNobody(err error, metBefore bool) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	noRole := ok && e.Code == "22023" && e.Routine == "call_string_check_hook" // of the handler
+	noRole := ok && e.Code == "22023" && e.Routine == "call_string_check_hook" // the handler's role does not exist
 	if !ok || !noRole && !slices.Contains(missing, e.Code) {
 		return err
 	}
@@ -56,8 +56,8 @@ func (j *Judge) blameNobody(err error, metBefore bool) error {
 	return &BusyError{error: err, After: 2 * time.Second, closed: true}
 }
 
-// Blame returns the error with which attempt at a message has failed, as a BusyError if the handler is to blame, because
-// it fails for all messages alike.
+// Blame returns the error of a failed attempt, wrapped in a BusyError if the handler is failing with the same error for
+// all messages.
 func (j *Judge) Blame(attempt int, err error) error {
 	err = j.streak.blame(attempt, err)
 	j.noteBusy(err)
@@ -70,19 +70,19 @@ func (j *Judge) noteBusy(err error) {
 	}
 }
 
-// CountFirst has the first attempt count, even if the handler is to blame. That is for messages that are tried for a time, which
-// begins with it.
+// CountFirst makes a message's first attempt count even if the handler is failing for all messages. It is used with
+// GiveUpAfter, which is measured from that attempt.
 func (j *Judge) CountFirst() { j.streak.countFirst = true }
 
-// Done notes that a message of the handler was processed.
+// Done records that the handler has processed a message successfully.
 func (j *Judge) Done() {
 	j.breaker.successes.Add(1)
 	j.streak.done()
 	j.works.Store(true)
 }
 
-// Wake ends the sleep of messages once the handler works again. It calls wake with more of them each time, so that the handler is not
-// flooded, until wake finds fewer than that. Only one goroutine may call Wake.
+// Wake resumes deferred messages once the handler has recovered. To avoid flooding the handler, it starts with a small
+// number and doubles it on each call, until wake finds fewer than requested. Wake must not be called concurrently.
 func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
 	if !j.works.Load() || j.IsBlocked() {
 		j.woken = 0

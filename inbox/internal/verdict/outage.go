@@ -7,16 +7,17 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Outage is an error of Postgres itself: no attempt has failed. After one in COMMIT, that may have happened.
+// Outage is a failure of Postgres itself, which does not count as a failed attempt. If it occurs during the COMMIT, the
+// transaction may have been committed.
 type Outage struct {
 	error
-	Lost   bool // the connection is lost
-	Blames bool // a message is to blame if this happens each time it runs
+	Lost   bool // the connection was lost
+	Blames bool // a message is considered the cause if this happens every time it runs
 }
 
 func (o *Outage) Unwrap() error { return o.error }
 
-// AsOutage marks err as an Outage: it is about the worker's own SQL, not about a message. It returns nil for nil.
+// AsOutage wraps an error from the worker's own SQL in an Outage. It returns nil if err is nil.
 func AsOutage(err error) error {
 	if err == nil {
 		return nil
@@ -24,8 +25,8 @@ func AsOutage(err error) error {
 	return &Outage{error: err}
 }
 
-// OutageOf returns the Outage that has ended a transaction with err, or nil if err is no fault of Postgres. lost
-// reports that the connection is lost.
+// OutageOf returns an Outage for the error that ended a transaction, or nil if Postgres is not at fault. lost reports
+// whether the connection was lost.
 func OutageOf(err error, lost bool) *Outage {
 	if errors.Is(err, ErrTimeout) || errors.Is(err, ErrCancelled) || !lost && !transient(err) && !ours(err) {
 		return nil
@@ -33,51 +34,52 @@ func OutageOf(err error, lost bool) *Outage {
 	return &Outage{err, lost, !passes(err) && !ours(err)}
 }
 
-// BreaksTransaction reports whether nothing can go on in the transaction of a call that has ended with err, not even
-// from a savepoint.
+// BreaksTransaction reports whether a call that failed with err has made its transaction unusable, even after a
+// rollback to a savepoint.
 func BreaksTransaction(err error) bool {
 	return errors.Is(err, ErrAbandoned) || errors.Is(err, ErrCancelled) || transient(err)
 }
 
-// ErrRecord marks errors of the inbox's own statements after the handlers.
-var ErrRecord = errors.New("record and commit")
+// ErrRecord wraps errors from the statements that record the outcome after the handlers have run.
+var ErrRecord = errors.New("record the outcome and commit")
 
-// transient reports an error after which the same transaction may succeed later.
+// transient reports whether a transaction that failed with err may succeed if it is retried later.
 func transient(err error) bool {
 	code := database.Code(err)
 	switch {
 	case code == "":
 		return false
-	case passes(err), database.IsStale(err), code == "57P01": // the server is ending, or an administrator has ended the session
+	case passes(err), database.IsStale(err), code == "57P01": // the server is shutting down, or an administrator has terminated the session
 		return true
-	case code == "53400", code == "58P01": // over a configured limit, no such file: waiting helps neither
+	case code == "53400", code == "58P01": // a configured limit was exceeded, or a file is missing: retrying does not help
 		return false
 	}
-	return slices.Contains([]string{"08", "53", "58"}, code[:2]) // connection, resources, system
+	return slices.Contains([]string{"08", "53", "58"}, code[:2]) // connection exception, insufficient resources, system error
 }
 
-// passes reports a transient error that no message can be to blame for.
+// passes reports whether err is a transient error that no message can have caused.
 func passes(err error) bool {
 	return slices.Contains([]string{
 		"40001", "40P01", // serialization failure, deadlock
 		readOnly,
 		"53100", "53300", // the disk is full, too many connections
-		"57P02", "57P03", "57P05", // another session has crashed the server, the server is starting, an idle session
+		"57P02", "57P03", "57P05", // crash of another session, server starting up, idle session timeout
 	}, database.Code(err))
 }
 
-// ours reports an error of the inbox's own statements that is about no message: a missing right, a table that is
-// missing or cannot be written, a cancelled statement. Messages wait until a person has mended that.
+// ours reports whether err comes from the inbox's own statements and is unrelated to any message: a missing privilege,
+// a missing or unwritable table, or a cancelled statement. Messages wait until an operator has fixed the cause.
 func ours(err error) bool {
 	code := database.Code(err)
 	return errors.Is(err, ErrRecord) && code != "" && slices.Contains([]string{"0A", "3F", "42", "55", "57"}, code[:2])
 }
 
-// readOnly is the SQLSTATE of a write on a standby, as a primary is after a failover.
+// readOnly is the SQLSTATE for a write on a standby, such as a former primary after a failover.
 const readOnly = "25006"
 
-// NeedsNewConnections reports whether only new connections help against err. A connection to a primary that became a
-// standby stays healthy. After an ALTER TABLE each one has statements that Postgres refuses.
+// NeedsNewConnections reports whether err can only be fixed by reconnecting. A connection to a primary that has become
+// a standby still looks healthy, and after an ALTER TABLE, every connection has prepared statements that Postgres
+// rejects.
 func NeedsNewConnections(err error) bool {
 	return database.Code(err) == readOnly || database.IsStale(err)
 }

@@ -6,19 +6,20 @@ import (
 	"time"
 )
 
-// MaxRetryDelay bounds the pause between two attempts at a message that only a number of attempts ends.
+// MaxRetryDelay is the maximum retry delay for handlers that have no GiveUpAfter.
 const MaxRetryDelay = 5 * time.Minute
 
-// LongestDelay bounds the pause between two attempts at a message that its handler gives up after a time: the pauses grow to
-// a 24th of it, such as three hours of three days. So there are about 50 attempts, however long the time is.
+// LongestDelay returns the maximum retry delay for a handler with the given GiveUpAfter. Delays grow to 1/24 of that
+// time, for example three hours for three days, which results in about 50 attempts regardless of its length.
 func LongestDelay(giveUpAfter time.Duration) time.Duration { return max(MaxRetryDelay, giveUpAfter/24) }
 
-// RetryDelay returns the pause between two attempts at a message: attempt, counted from 1, has failed with err.
+// RetryDelay returns the delay before the next attempt, after the given attempt has failed with err. Attempts are
+// numbered from 1.
 type RetryDelay func(attempt int, err error) time.Duration
 
-// DoublingRetryDelay returns the default pauses: first after the first attempt, and twice the last one after each
-// further attempt, up to longest. Up to half of each pause is cut at random, so that messages that failed
-// together do not come back together. The function jetbox.fail has the same pauses for consumers that are no Worker.
+// DoublingRetryDelay returns the default exponential backoff. The delay starts at first and doubles with each attempt,
+// up to longest. Jitter shortens each delay by up to half, so that messages that failed together are not retried
+// together. The SQL function jetbox.fail uses the same delays for consumers that do not use Worker.
 func DoublingRetryDelay(first, longest time.Duration) RetryDelay {
 	return func(attempt int, _ error) time.Duration {
 		d := first
@@ -30,8 +31,8 @@ func DoublingRetryDelay(first, longest time.Duration) RetryDelay {
 	}
 }
 
-// RetryDelay returns how long a message waits after attempt has failed with err: the delay that the handler asked for,
-// or that of the worker. Messages of a busy handler come one after another once it takes messages again.
+// RetryDelay returns the delay after attempt has failed with err: the delay that the handler requested, or else the
+// worker's backoff. The retries of a busy handler's messages are spread out over time.
 func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	var asked time.Duration
 	later, ok := errors.AsType[*RetryError](err)
@@ -50,8 +51,8 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	return max(j.retryDelay(attempt, err), 0)
 }
 
-// await returns how long a message waits for g. If the handler is away, any worker may put messages to sleep and then end. So every
-// worker that finds the handler away calls for a wake-up once the handler works again.
+// await returns the delay that the breaker g assigns to a deferred message. A worker may defer messages for a long time
+// and then exit, so every worker that sees the handler down schedules a Wake for when it recovers.
 func (j *Judge) await(g *breaker) time.Duration {
 	if g.isDown() {
 		j.asleep.Store(true)

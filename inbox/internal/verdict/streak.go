@@ -7,14 +7,16 @@ import (
 	"time"
 )
 
-// When a broken handler is deployed, many messages fail alike, and none is done. They are not to blame: they wait, and
-// no attempt counts. From time to time one of them tries whether the handler works again. A message that has not met
-// this error runs at once. If it is done, the error is of certain messages, and their attempts count again.
+// When a broken handler is deployed, many messages fail with the same error and none succeeds. The messages are not at
+// fault, so they are deferred without using up attempts, and one of them is retried from time to time as a probe. A
+// message that has not yet failed with this error still runs immediately. If it succeeds, the error must be specific to
+// certain messages, and their attempts count again.
 
-// manyAlike is how many messages in a row have to fail alike, at their first attempt, until the handler is to blame.
+// manyAlike is how many consecutive messages must fail their first attempt with the same error before the handler is
+// considered broken.
 const manyAlike = 100
 
-// streak counts the messages that have failed alike since one was done.
+// streak counts the messages that have failed with the same error since the last success.
 type streak struct {
 	breaker    breaker // blocks the messages that have already failed with this error
 	n          atomic.Int64
@@ -25,19 +27,19 @@ type streak struct {
 	limit int64
 }
 
-// changing is what each message has anew in its error.
+// changing matches the parts of an error that differ from message to message, such as IDs.
 var changing = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}|\b[0-9]{4,}\b`)
 
 func kindOf(text string) string { return changing.ReplaceAllString(Line(text, 200), "N") }
 
-// blame returns err, with which attempt has failed, as a BusyError if the handler is to blame.
+// blame returns the error of a failed attempt, wrapped in a BusyError if the handler is considered broken.
 func (s *streak) blame(attempt int, err error) error {
-	if Is[*PermanentError](err) || Is[*BusyError](err) || Is[Refusal](err) { // the handler has said what it means
+	if Is[*PermanentError](err) || Is[*BusyError](err) || Is[Refusal](err) { // the error is already classified
 		return err
 	}
 	s.breaker.mu.Lock()
 	kind := kindOf(err.Error())
-	if attempt == 1 { // it has not counted yet
+	if attempt == 1 { // count each message only once
 		if kind != s.kind {
 			s.kind, s.limit = kind, manyAlike
 			s.n.Store(0)
@@ -54,7 +56,8 @@ func (s *streak) blame(attempt int, err error) error {
 	return err
 }
 
-// done ends the streak. If it was long, the error may be of certain messages: the next one has to be longer.
+// done ends the streak. If the streak had tripped the breaker, the error may have been specific to certain messages, so
+// the threshold for the next streak is raised.
 func (s *streak) done() {
 	if s.n.Load() == 0 {
 		return
@@ -64,7 +67,7 @@ func (s *streak) done() {
 	if s.n.Swap(0) > s.limit {
 		s.limit *= 10
 		s.breaker.closesAt, s.breaker.pause, s.breaker.window, s.breaker.next, s.breaker.trips = time.Now(), 0, 0, time.Time{}, 0
-		s.breaker.log.Info("handler works again")
+		s.breaker.log.Info("the handler has recovered")
 	}
 }
 
