@@ -31,7 +31,7 @@ streams:
 #     start: beginning # or now, or a time such as 2026-11-22T10:00:00Z
 #     nats: shared # the stream is on the server in SHARED_NATS_URL; the default is the server in NATS_URL
 
-# Messages that repeat. None by default. docs/producers.md says when they run.
+# Messages that repeat. None by default. docs/schedules.md says when they run.
 #
 # schedules:
 #   - name: nightly-report

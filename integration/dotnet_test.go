@@ -110,7 +110,7 @@ func TestDotnet_HasSQLThatRuns(t *testing.T) {
 	}
 }
 
-// docs/producers.md says that stream and consumer stay as the program makes them.
+// examples/dotnet/README.md says that stream and consumer stay as the program makes them.
 func TestDotnet_AProgramThatPublishesItselfKeepsItsStreamAndItsConsumer(t *testing.T) {
 	t.Parallel()
 	l, broker := newBareLab(t), testenv.OwnNATS(t)

@@ -17,7 +17,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// The steps are those of docs/run.md.
+// The steps are those of docs/upgrade.md.
 func TestUpgrade_LosesDoublesAndRefusesNothingUnderLoad(t *testing.T) {
 	t.Parallel()
 	releases := testenv.Releases(t, "..")

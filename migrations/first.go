@@ -57,7 +57,7 @@ func findOrigin(ctx context.Context, db database.DB) (origin, error) {
 }
 
 var errNoRelease = fmt.Errorf("%w: no release of jetbox has made this schema, so nothing was changed. To keep what it holds, "+
-	"see docs/run.md, \"A schema of no release\"", ErrVersion)
+	"see docs/upgrade.md, \"Schemas from unreleased builds\"", ErrVersion)
 
 // Notice returns what an operator should know before Up, if Up will do more than add to the schema, or will install it without roles.
 // It is empty if there is nothing.

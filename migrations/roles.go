@@ -64,7 +64,7 @@ func ownerOnlyNotice(ctx context.Context, db database.DB) (string, error) {
 		return "", err
 	}
 	return fmt.Sprintf("%s may not create roles, so jetbox is installed with %[1]s as its only role. Applications and daemons must all log in as %[1]s. "+
-		"For separate roles, see docs/run.md, \"Without roles\"", r.user), nil
+		"For separate roles, see docs/postgres.md, \"Without roles\"", r.user), nil
 }
 
 // roleGrant matches a GRANT or REVOKE that starts a line and names a role of jetbox. It does not match a REVOKE from PUBLIC.

@@ -19,15 +19,21 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// blocks are the parts of a page that are in a language.
-func blocks(t *testing.T, page, language string) []string {
+// readPage returns the text of a document, given its path from the root of the repository.
+func readPage(t *testing.T, page string) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("..", "..", page))
 	if err != nil {
 		t.Fatal(err)
 	}
+	return string(text)
+}
+
+// blocks returns a page's code blocks in the given language.
+func blocks(t *testing.T, page, language string) []string {
+	t.Helper()
 	var list []string
-	for _, m := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
+	for _, m := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(readPage(t, page), -1) {
 		list = append(list, m[1])
 	}
 	if len(list) == 0 {
@@ -42,6 +48,17 @@ func TestHandlersPage_HasFilesThatLoad(t *testing.T) {
 		f, err := config.Load(yaml(t, text))
 		if err != nil || len(f.Worker.Handlers) != 3 {
 			t.Errorf("%d handlers, %v, want one of each kind", len(f.Worker.Handlers), err)
+		}
+	}
+}
+
+func TestDocs_HaveConfigurationFilesThatLoad(t *testing.T) {
+	t.Parallel()
+	for _, page := range []string{"README.md", "docs/configuration.md", "docs/events.md", "docs/retries.md", "docs/steps.md"} {
+		for _, text := range blocks(t, page, "yaml") {
+			if _, err := config.Load(yaml(t, text)); err != nil {
+				t.Errorf("%s: %v in\n%s", page, err, text)
+			}
 		}
 	}
 }
@@ -141,12 +158,8 @@ func registered(t *testing.T) map[string]string {
 
 func TestDocs_NameOnlyMetricsThatExist(t *testing.T) {
 	t.Parallel()
-	const page = "docs/run.md"
-	text, err := os.ReadFile(filepath.Join("..", "..", page))
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, section, _ := strings.Cut(string(text), "\n## Metrics\n")
+	const page = "docs/operations.md"
+	_, section, _ := strings.Cut(readPage(t, page), "\n## Metrics\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	names, rows := registered(t), tabled.FindAllStringSubmatch(section, -1)
 	for _, m := range rows {

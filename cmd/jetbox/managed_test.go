@@ -87,7 +87,7 @@ func (m managed) wantUpToRunAJob(t *testing.T, user, producer string) {
 func TestManagedPostgres_RunsTheDocumentedSetupWithoutASuperuser(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, "CREATEROLE CREATEDB")
-	admin, setup := m.login(t, "admin"), blocks(t, "docs/run.md", "sql")
+	admin, setup := m.login(t, "admin"), blocks(t, "docs/postgres.md", "sql")
 	execute(t, admin, setup[0])
 	succeed(t, vars{"DATABASE_URL": m.url("jetbox_app")}, "migrate", "up")
 	execute(t, admin, setup[1])

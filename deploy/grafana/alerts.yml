@@ -1,4 +1,4 @@
-# Alerts for Prometheus: name this file under rule_files. docs/run.md says what to do for each.
+# Alerts for Prometheus: name this file under rule_files. docs/operations.md says what to do for each.
 # Where one Prometheus watches several installations, add their label to every absent(…) and by (…).
 # {consumer!=""} leaves out the metrics of the same name that prometheus-nats-exporter has: they go on without a worker.
 groups:
@@ -11,7 +11,7 @@ groups:
         annotations:
           summary: No relay publishes. Messages wait in the outbox; none is lost.
           description: Run jetbox status. If the relay is paused, run jetbox resume relay. If none runs, start one. Else its log says what it lacks.
-          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxMessagesWaitInTheOutbox
         expr: max(outbox_oldest_pending_age_seconds) > 60
@@ -20,7 +20,7 @@ groups:
         annotations:
           summary: "The oldest message has waited in the outbox for {{ $value | humanizeDuration }}."
           description: Run jetbox status and jetbox doctor. Often a stream is full because its workers are slow or gone. Or NATS had no room on its disk, and needs a restart.
-          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxMessagesWaitForTheirTurn
         expr: min_over_time(outbox_waiting_messages[30m]) > 0 and delta(outbox_waiting_messages[30m]) >= 0
@@ -29,7 +29,7 @@ groups:
         annotations:
           summary: "{{ $value }} messages{{ with $labels.subject }} on {{ . }}{{ end }} have waited for their turn for half an hour, and they do not get fewer."
           description: Run jetbox status. A dead letter may hold up its key, or the limit of the subject is too low for what comes in.
-          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxSubscriptionGap
         expr: outbox_subscription_gap > 0
@@ -38,7 +38,7 @@ groups:
         annotations:
           summary: "The subscription to {{ $labels.stream }} has stopped, because events are missing from the stream."
           description: Run jetbox status. It shows the missing period, and the commands to replay it from the publisher (jetbox replay) or to skip it (jetbox subscription accept-gap).
-          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxSubscriptionBehind
         expr: outbox_subscription_lag_seconds > 600
@@ -47,7 +47,7 @@ groups:
         annotations:
           summary: "The subscription to {{ $labels.stream }} is {{ $value | humanizeDuration }} behind."
           description: Run jetbox status. If the subscription falls further behind than the stream's max_age, it loses events.
-          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxNoWorker
         expr: absent(jetstream_consumer_num_pending{consumer!=""})
@@ -56,7 +56,7 @@ groups:
         annotations:
           summary: No worker runs, or Prometheus does not reach any. Messages wait in NATS; none is lost.
           description: Start a worker. If workers run, look whether Prometheus reads their /metrics.
-          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxConsumerStandsStill
         expr: |
@@ -68,7 +68,7 @@ groups:
         annotations:
           summary: "{{ $value }} messages wait for the consumer {{ $labels.consumer }} of {{ $labels.stream }}, and its workers finish none."
           description: "Run jetbox status. If the consumer is paused, run jetbox resume consumer. Else look at the workers' log: Postgres may be away, or a handler hangs."
-          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       # The last line is for a first dead letter: its counter begins at 1, which is no increase.
       - alert: JetboxDeadLetters
@@ -80,4 +80,4 @@ groups:
         annotations:
           summary: "Messages{{ with $labels.subject }} on {{ . }}{{ end }} failed for good. They wait for a person."
           description: Run jetbox dead list for the reasons. Repair the cause, then run jetbox dead redrive --all, or jetbox dead discard --all --yes.
-          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/run.md#alerts
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts

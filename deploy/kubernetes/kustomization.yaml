@@ -1,6 +1,6 @@
 # jetbox on Kubernetes: two relays, two workers, the jobs API, and the Job that migrates. Postgres and NATS are not here.
 #
-# 1. Make a login for each part, and put its URL into a secret. docs/run.md says which host a URL has to name.
+# 1. Make a login for each part, and put its URL into a secret. docs/postgres.md says which host a URL has to name.
 #
 #      kubectl create namespace jetbox
 #      kubectl -n jetbox create secret generic jetbox \

@@ -31,7 +31,7 @@ func TestDocs_SayWhatIsOnTheWire(t *testing.T) {
 		t.Errorf("docs/wire.md does not show the headers of its message:%s", want)
 	}
 	var documented []string
-	for _, m := range regexp.MustCompile("(?m)^\\| `([A-Za-z-]+)` \\|").FindAllStringSubmatch(string(page), -1) {
+	for _, m := range regexp.MustCompile("(?m)^\\| `([A-Z][A-Za-z-]+)` \\|").FindAllStringSubmatch(string(page), -1) {
 		documented = append(documented, m[1])
 	}
 	if want := []string{wire.MessageIDHeader, wire.BrokerIDHeader, wire.KeyHeader, wire.TurnHeader, wire.ContentTypeHeader}; !slices.Equal(documented, want) {

@@ -17,7 +17,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
 )
 
-// File is jetbox.yaml. The zero value is a file that says nothing. docs/reference.md says what each key means.
+// File is jetbox.yaml. The zero value is a file that says nothing. examples/jetbox.yaml says what each key means.
 type File struct {
 	Streams       []Stream       `yaml:"streams"`
 	Subscriptions []Subscription `yaml:"subscriptions"`
