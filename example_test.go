@@ -18,7 +18,7 @@ type Order struct {
 	Total int    `json:"total"`
 }
 
-// Placed is a declaration that senders and handlers share.
+// Placed is a subject declaration that senders and handlers share.
 const Placed jetbox.Subject[Order] = "jobs.order.placed"
 
 // The order and its message commit together, or neither does.
@@ -35,7 +35,7 @@ func ExampleEnqueue() {
 	_ = place
 }
 
-// With database/sql, and with an ORM on it.
+// SQL works with database/sql and with ORMs that are built on it.
 func ExampleSQL() {
 	place := func(ctx context.Context, tx *sql.Tx, order Order) error {
 		if _, err := tx.ExecContext(ctx, `INSERT INTO orders VALUES ($1, $2)`, order.ID, order.Total); err != nil {
@@ -47,7 +47,7 @@ func ExampleSQL() {
 	_ = place
 }
 
-// A *sql.DB would send the message even if the application's transaction was rolled back.
+// A *sql.DB is rejected, because it would send the message even if the application's transaction were rolled back.
 func ExampleSQL_noTransaction() {
 	db, err := sql.Open("pgx", "postgres://localhost/shop")
 	if err != nil {
@@ -58,25 +58,25 @@ func ExampleSQL_noTransaction() {
 	fmt.Println(err)
 	fmt.Println(db.Close())
 	// Output:
-	// jetbox: enqueue: jetbox: a *sql.DB is no transaction, and would send the message even if yours is rolled back: pass the *sql.Tx, or tx.Statement.ConnPool with GORM
+	// jetbox: enqueue: jetbox: a *sql.DB is not a transaction, so the message would be sent even if your transaction is rolled back: pass the *sql.Tx, or tx.Statement.ConnPool with GORM
 	// <nil>
 }
 
 func ExampleSubject_Message() {
 	m := Placed.Message(Order{ID: "42", Total: 30})
-	m.Key = "42" // messages of one key are published in order
+	m.Key = "42" // messages with the same key are published in order
 	fmt.Println(m.Subject, m.Key, m.Payload)
 	// Output: jobs.order.placed 42 {42 30}
 }
 
-// The ID of a message that is due later carries that time.
+// The ID of a scheduled message contains its due time.
 func ExampleScheduledID() {
 	id := jetbox.ScheduledID(time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC))
 	fmt.Println(id.String()[:13])
 	// Output: 03bb2cc3-d800
 }
 
-// The report is made once both chapters have ended.
+// The report job runs once both chapters have finished.
 func ExampleEnqueueBatch() {
 	report := func(ctx context.Context, tx pgx.Tx) error {
 		_, err := jetbox.EnqueueBatch(ctx, tx,

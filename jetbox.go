@@ -1,9 +1,10 @@
-// Package jetbox sends messages from a Postgres transaction: a message is sent if and only if the transaction commits.
+// Package jetbox is a transactional outbox: it sends messages from a Postgres transaction, and a message is sent if and
+// only if the transaction commits.
 //
-// A message is a row that the application inserts together with its own data. jetbox relay reads it after the COMMIT
-// and stores it in NATS JetStream. So a program that sends messages needs only its connection to Postgres, and this
-// package links nothing but pgx and google/uuid. Packages outbox and inbox are for the programs that carry messages on
-// and process them.
+// A message is a row that the application inserts together with its own data. The relay reads it after the COMMIT and
+// publishes it to NATS JetStream. A program that only sends messages therefore needs nothing but its Postgres
+// connection, and this package depends only on pgx and google/uuid. Package outbox contains the relay, and package
+// inbox the worker that processes messages.
 package jetbox
 
 import (
@@ -23,34 +24,37 @@ import (
 	"github.com/jetboxhq/jetbox/internal/uuidv7"
 )
 
-// Message is one message to enqueue. Subject and one of Payload and Bytes are required. The database checks every
-// field; its constraint names say what is wrong with a value.
+// Message is a message to enqueue. Subject and exactly one of Payload and Bytes are required. The database validates
+// every field, and the name of the violated constraint describes the problem.
 type Message struct {
-	// ID makes a repeated enqueue harmless: consumers run their handler once for each ID. Zero means a new UUIDv7.
+	// ID identifies the message. Consumers process each ID once, so enqueuing the same ID again is harmless. The zero
+	// value means a new UUIDv7.
 	ID uuid.UUID
-	// Subject is the NATS subject: up to 16 tokens of letters, digits, dash and underscore, 200 bytes in all.
+	// Subject is the NATS subject: up to 16 dot-separated tokens of letters, digits, dashes and underscores, and at
+	// most 200 bytes.
 	Subject string
-	// Key is the ordering key, such as an aggregate's ID. Messages of one key are published in the order of their rows.
-	// Empty means no order.
+	// Key is the ordering key, such as an aggregate's ID. Messages with the same key are published in the order in
+	// which they were inserted. Messages without a key are unordered.
 	Key string
-	// Headers travel with the message. Names that start with Nats- or Jetbox- are refused. A message without a
-	// traceparent gets that of the context, if the program imports package outbox or inbox.
+	// Headers are delivered with the message. Names that start with Nats- or Jetbox- are rejected. If there is no
+	// traceparent header, it is taken from the context, provided that the program imports package outbox or inbox.
 	Headers map[string]string
 	// Payload is encoded as JSON; a json.RawMessage is kept byte for byte.
 	Payload any
 	// Bytes is a body that is not JSON, described by ContentType.
 	Bytes []byte
-	// ContentType of Bytes. Empty means application/octet-stream.
+	// ContentType is the media type of Bytes. Empty means application/octet-stream.
 	ContentType string
-	// UniqueKey leaves out each later message with this key and Subject while the first one waits. The later one's
-	// status is merged, and names the first. The first one waits for Wait. With a LongestWait, each later one replaces
-	// its payload and starts Wait again, up to LongestWait after the first.
+	// UniqueKey deduplicates waiting messages. While a message is waiting, later messages with the same UniqueKey and
+	// Subject are merged into it: their status is "merged" and refers to the first message. The first message is
+	// delayed by Wait. If LongestWait is set, the messages are debounced: each later one replaces the payload and
+	// restarts Wait, until LongestWait has passed since the first.
 	UniqueKey   string
 	Wait        time.Duration
 	LongestWait time.Duration
 }
 
-// ErrPayload reports a message with neither or both of Payload and Bytes.
+// ErrPayload is returned for a message that has neither or both of Payload and Bytes.
 var ErrPayload = enqueue.ErrPayload
 
 const (
@@ -58,14 +62,16 @@ const (
 	enqueueOneSQL = `INSERT INTO jetbox.outbox (` + enqueue.Names + `) VALUES (` + enqueue.Values + `)`
 )
 
-// enqueueFromSQL is for what a handler enqueues: it names the handler's message, too.
+// enqueueFromSQL holds the variants that are used inside a handler. They also record the handler's message in
+// came_from.
 var enqueueFromSQL = map[string]string{
 	enqueueSQL:    `INSERT INTO jetbox.outbox (` + enqueue.Names + `, came_from) SELECT *, $11::uuid ` + enqueue.From,
 	enqueueOneSQL: `INSERT INTO jetbox.outbox (` + enqueue.Names + `, came_from) VALUES (` + enqueue.Values + `, $11)`,
 }
 
-// Enqueue inserts msgs as part of tx: they are published if and only if tx commits. It returns the ID of each message.
-// It is one round trip, waits for no broker and no relay, and fails as a whole when one message breaks a rule.
+// Enqueue inserts msgs as part of tx, so they are published if and only if tx commits. It returns the ID of each
+// message. It takes one round trip and does not wait for NATS or the relay. If any message is invalid, none is
+// enqueued.
 func Enqueue(ctx context.Context, tx pgx.Tx, msgs ...Message) ([]uuid.UUID, error) {
 	c, err := encode(ctx, msgs)
 	if err != nil {
@@ -84,7 +90,7 @@ func Enqueue(ctx context.Context, tx pgx.Tx, msgs ...Message) ([]uuid.UUID, erro
 	return c.IDs(), nil
 }
 
-// encode gives messages without a trace the one that ctx belongs to.
+// encode converts msgs to column values, adding the trace of ctx to messages that have none.
 func encode(ctx context.Context, msgs []Message) (*enqueue.Columns, error) {
 	var c enqueue.Columns
 	for i, m := range msgs {
@@ -99,14 +105,14 @@ func encode(ctx context.Context, msgs []Message) (*enqueue.Columns, error) {
 // BrokenRule returns the name of the constraint that a message violates, or an empty string if err has another cause.
 func BrokenRule(err error) string { return database.BrokenRule(err) }
 
-// NewID returns a UUIDv7 that carries the time at.
+// NewID returns a UUIDv7 with the timestamp at.
 func NewID(at time.Time) uuid.UUID { return uuidv7.At(at, uuid.New()) }
 
 const scheduleSQL = `INSERT INTO jetbox.scheduled (` + enqueue.Names + `, run_at) SELECT *, $11::timestamptz ` + enqueue.From
 
-// Schedule enqueues msgs at runAt, by the database's clock, if tx commits. It returns the ID of each message. The inbox
-// keeps a message's ID by the day that a UUIDv7 carries: when runAt is more than a day away, give an ID from
-// ScheduledID, or none.
+// Schedule enqueues msgs at runAt, according to the database's clock, if tx commits. It returns the ID of each message.
+// The inbox is partitioned by the timestamp in a message's ID, so if runAt is more than a day away, leave the ID unset
+// or use [ScheduledID].
 func Schedule(ctx context.Context, tx pgx.Tx, runAt time.Time, msgs ...Message) ([]uuid.UUID, error) {
 	msgs = slices.Clone(msgs)
 	for i := range msgs {
@@ -124,7 +130,8 @@ func Schedule(ctx context.Context, tx pgx.Tx, runAt time.Time, msgs ...Message) 
 	return c.IDs(), nil
 }
 
-// ScheduledID returns a new ID for a message that is due at runAt. It carries that time, or now if runAt has passed.
+// ScheduledID returns a new ID for a message that is due at runAt. Its timestamp is runAt, or the current time if runAt
+// has passed.
 func ScheduledID(runAt time.Time) uuid.UUID {
 	if now := time.Now(); runAt.Before(now) {
 		return NewID(now)
@@ -132,16 +139,17 @@ func ScheduledID(runAt time.Time) uuid.UUID {
 	return NewID(runAt)
 }
 
-// ErrNotScheduled reports a message that is not, or no longer, scheduled.
-var ErrNotScheduled = errors.New("jetbox: not scheduled")
+// ErrNotScheduled is returned for a message that is not scheduled, or is no longer scheduled.
+var ErrNotScheduled = errors.New("jetbox: the message is not scheduled")
 
 const cancelScheduledSQL = `DELETE FROM jetbox.scheduled WHERE message_id = $1`
 
-// CancelScheduled removes a scheduled message as part of tx. It waits for a relay that moves the message right now.
+// CancelScheduled deletes a scheduled message as part of tx. If the relay is enqueuing the message at that moment, it
+// waits for the relay. It returns [ErrNotScheduled] if there is no such message.
 func CancelScheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID) error {
 	tag, err := tx.Exec(ctx, cancelScheduledSQL, id)
 	if err != nil {
-		return fmt.Errorf("jetbox: cancel scheduled: %w", err)
+		return fmt.Errorf("jetbox: cancel a scheduled message: %w", err)
 	}
 	if tag.RowsAffected() == 0 {
 		return ErrNotScheduled
@@ -151,12 +159,13 @@ func CancelScheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID) error {
 
 const afterSQL = `SELECT jetbox.after($1, $2, $3::text::json, $4, $5::text::json, $6)`
 
-// EnqueueBatch enqueues members as part of tx, and sends last when all of them have ended, done or not. It returns the
-// ID of last, which says how far the batch is. The payload of last is a JSON object, and gets a member "batch" with the
-// numbers: total, done, dead, cancelled and expired. Beside it, last may have a Key and Headers.
+// EnqueueBatch enqueues members as part of tx, and sends the message last once all of them have ended, successfully or
+// not. It returns the ID of last, whose status shows the batch's progress. The payload of last must be a JSON object. A
+// field "batch" is added to it with the counts total, done, dead, cancelled and expired. last may also have a Key and
+// Headers.
 func EnqueueBatch(ctx context.Context, tx pgx.Tx, last Message, members ...Message) (id uuid.UUID, err error) {
 	if last.ID != uuid.Nil || last.Bytes != nil || last.UniqueKey != "" {
-		return id, errors.New("jetbox: enqueue batch: the last message has an ID, Bytes or a UniqueKey: leave them out")
+		return id, errors.New("jetbox: enqueue batch: the last message must not have an ID, Bytes or a UniqueKey")
 	}
 	if last.Payload == nil {
 		last.Payload = struct{}{}

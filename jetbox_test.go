@@ -24,8 +24,8 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// transactions run do with pgx and with database/sql, and commit unless it fails. Exec is the mode for PgBouncer, in which
-// pgx has to know each argument's type by itself.
+// transactions run do with pgx and with database/sql, and commit unless it fails. QueryExecModeExec is the mode for
+// PgBouncer, in which pgx must infer each argument's type without asking the server.
 var transactions = map[string]func(ctx context.Context, db *pgx.ConnConfig, do func(pgx.Tx) error) error{
 	"pgx":                   withPgx(pgx.QueryExecModeCacheStatement),
 	"pgx, exec":             withPgx(pgx.QueryExecModeExec),
@@ -80,7 +80,7 @@ func ask[T any](t *testing.T, db *pgxpool.Pool, sql string, args ...any) (value 
 	return value
 }
 
-// Each field arrives as it was given, alone and beside others.
+// Each field is stored unchanged, whether the message is enqueued alone or with others.
 func TestEnqueue_StoresEveryField(t *testing.T) {
 	eachTransaction(t, func(t *testing.T, db *pgxpool.Pool, transact func(func(pgx.Tx) error) error) {
 		full := jetbox.Message{
@@ -190,7 +190,7 @@ func TestEnqueueBatch_HasTheLastMessageWaitForTheMembers(t *testing.T) {
 	})
 }
 
-// A message must not be sent if the application's transaction is rolled back, so nothing else is taken for one.
+// A message must not be sent if the application's transaction is rolled back, so only real transactions are accepted.
 func TestSQL_RefusesWhatIsNoTransaction(t *testing.T) {
 	t.Parallel()
 	pool := testenv.Database(t)
@@ -212,8 +212,8 @@ func TestSQL_RefusesWhatIsNoTransaction(t *testing.T) {
 		tx   jetbox.SQLTx
 		want string
 	}{
-		{db, "a *sql.DB is no transaction"},
-		{conn, "a *sql.Conn is no transaction"},
+		{db, "a *sql.DB is not a transaction"},
+		{conn, "a *sql.Conn is not a transaction"},
 		{nil, "the transaction is nil"},
 		{(*sql.Tx)(nil), "the transaction is nil"},
 		{ended, sql.ErrTxDone.Error()},
@@ -232,7 +232,7 @@ func TestSQL_RefusesWhatIsNoTransaction(t *testing.T) {
 	}
 }
 
-// After inbox.Fail the broker is told what the database says, so that must not be undone.
+// inbox.Fail tells NATS what it has recorded in the database, so that record must not be rolled back.
 func TestSQL_RefusesATransactionForWhatHasToStay(t *testing.T) {
 	t.Parallel()
 	db := stdlib.OpenDBFromPool(testenv.Database(t))

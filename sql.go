@@ -15,25 +15,25 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// SQLTx is a transaction of database/sql: a *sql.Tx, or what an ORM makes of one.
+// SQLTx is a database/sql transaction: a *sql.Tx, or an ORM's wrapper around one.
 type SQLTx interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 }
 
-// SQL lets a transaction of database/sql take the place of a pgx.Tx in the functions of this package, and in
-// inbox.Claim, SetResult and Cancel. It works with every driver for Postgres.
+// SQL adapts a database/sql transaction for use as the pgx.Tx in the functions of this package, and in inbox.Claim,
+// SetResult and Cancel. It works with every Postgres driver.
 //
 //	ids, err := jetbox.Enqueue(ctx, jetbox.SQL(tx), msg)
 //
-// With sqlx, sqlc and bun, tx is the transaction itself. With GORM it is tx.Statement.ConnPool, and with ent the *ent.Tx
-// of code that was generated with the feature sql/execquery.
+// With sqlx, sqlc and bun, pass the transaction itself. With GORM, pass tx.Statement.ConnPool. With ent, pass the
+// *ent.Tx of code that was generated with the feature sql/execquery.
 //
-// What is no transaction, such as a *sql.DB, makes each of these functions fail: the message would be sent even if the
-// application's transaction was rolled back. Only inbox.Fail, which is called after a rollback, takes a *sql.DB, and no
-// transaction.
+// These functions return an error if tx is not a transaction, such as a *sql.DB, because the message would be sent even
+// if the application's transaction were rolled back. The exception is inbox.Fail, which is called after a rollback and
+// requires a *sql.DB.
 //
-// The result is for these functions only. It refuses whatever they do not need, such as Commit.
+// The result can only be passed to these functions. Methods that they do not need, such as Commit, return an error.
 func SQL(tx SQLTx) pgx.Tx {
 	if v := reflect.ValueOf(tx); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 		return &sqlTx{err: errors.New("jetbox: the transaction is nil")}
@@ -43,14 +43,14 @@ func SQL(tx SQLTx) pgx.Tx {
 		Commit() error
 		Rollback() error
 	}); !ends {
-		t.err = fmt.Errorf("jetbox: a %T is no transaction, and would send the message even if yours is rolled back: "+
-			"pass the *sql.Tx, or tx.Statement.ConnPool with GORM", tx)
+		t.err = fmt.Errorf("jetbox: a %T is not a transaction, so the message would be sent even if your transaction is rolled "+
+			"back: pass the *sql.Tx, or tx.Statement.ConnPool with GORM", tx)
 	}
 	return t
 }
 
-// innermost returns the *sql.Tx that a struct has as its field Tx. bun's transaction has one, and does not pass on the
-// arguments of a statement with $1.
+// innermost returns the *sql.Tx in the field Tx of a wrapper, if there is one. This is needed for bun, whose
+// transaction does not pass on the arguments for placeholders such as $1.
 func innermost(tx SQLTx) SQLTx {
 	if v := reflect.Indirect(reflect.ValueOf(tx)); v.Kind() == reflect.Struct {
 		if field := v.FieldByName("Tx"); field.IsValid() && field.CanInterface() {
@@ -62,7 +62,7 @@ func innermost(tx SQLTx) SQLTx {
 	return tx
 }
 
-// sqlTx runs on tx what the functions of jetbox ask of a pgx.Tx.
+// sqlTx implements the parts of pgx.Tx that jetbox uses, on top of a database/sql transaction.
 type sqlTx struct {
 	pgx.Tx // nil; it is embedded so that this package still compiles when pgx adds a method to the interface
 
@@ -103,8 +103,8 @@ func (t *sqlTx) QueryRow(ctx context.Context, query string, args ...any) pgx.Row
 	return sqlRow{rows, asPgError(err)}
 }
 
-// encode makes texts of args, as Postgres reads them. Drivers agree on nothing else but bytes: lib/pq would encode the
-// text of a bytea once more.
+// encode converts args to the Postgres text format, which every driver passes on unchanged. Byte slices are not
+// converted, because lib/pq would encode the text of a bytea a second time.
 func (t *sqlTx) encode(args []any) ([]any, error) {
 	if t.err != nil {
 		return nil, t.err
@@ -118,7 +118,7 @@ func (t *sqlTx) encode(args []any) ([]any, error) {
 		}
 		text, err := types.Encode(known.OID, pgtype.TextFormatCode, arg, nil)
 		if err != nil {
-			return nil, fmt.Errorf("argument %d: %w", i+1, err)
+			return nil, fmt.Errorf("encode argument %d: %w", i+1, err)
 		}
 		if text != nil {
 			encoded[i] = string(text)
@@ -145,8 +145,8 @@ func (r sqlRow) Scan(dest ...any) error {
 	return cmp.Or(err, r.rows.Close()) // Close is called in any case
 }
 
-// asPgError adds a *pgconn.PgError, by which jetbox recognises errors, to one of lib/pq or bun's pgdriver. Both give the
-// fields of an error by the letters that the protocol of Postgres has for them.
+// asPgError attaches a *pgconn.PgError to an error from lib/pq or bun's pgdriver, so that jetbox can classify it. Both
+// drivers expose the error's fields by their one-letter codes in the Postgres protocol.
 func asPgError(err error) error {
 	var field func(letter byte) string
 	if e, ok := errors.AsType[interface {
@@ -174,10 +174,10 @@ type driverError struct {
 
 func (e *driverError) Unwrap() []error { return []error{e.error, e.pg} }
 
-// The other methods of a pgx.Tx are here so that sqlTx is one.
+// The remaining methods exist only to satisfy pgx.Tx.
 
 func (t *sqlTx) refuse() error {
-	return cmp.Or(t.err, errors.New("jetbox: what SQL returns is only for the functions of jetbox: use the transaction of database/sql itself"))
+	return cmp.Or(t.err, errors.New("jetbox: jetbox.SQL(tx) can only be passed to jetbox functions; run your own queries on tx"))
 }
 
 func (t *sqlTx) Begin(context.Context) (pgx.Tx, error) { return nil, t.refuse() }
@@ -203,7 +203,7 @@ func (t *sqlTx) SendBatch(context.Context, *pgx.Batch) pgx.BatchResults {
 }
 
 type refusedRows struct {
-	pgx.Rows // nil: who meets the error calls nothing else
+	pgx.Rows // nil; callers stop at the error and use no other method
 	err      error
 }
 
@@ -212,7 +212,7 @@ func (refusedRows) Next() bool   { return false }
 func (r refusedRows) Err() error { return r.err }
 
 type refusedBatch struct {
-	pgx.BatchResults // nil, too
+	pgx.BatchResults // nil, as in refusedRows
 	err              error
 }
 

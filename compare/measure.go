@@ -18,9 +18,9 @@ import (
 
 // result is one round of one system.
 type result struct {
-	Rate32, Rate128     float64 // jobs per second
+	Rate32, Rate128     float64 // jobs per second with 32 and 128 workers
 	P50, P99            time.Duration
-	PostgresCPU, OwnCPU float64 // cores
+	PostgresCPU, OwnCPU float64 // CPU usage, in cores
 	WAL                 float64 // bytes per job
 }
 
@@ -38,7 +38,7 @@ func measure(ctx context.Context, server *pgxpool.Config, s system, o options) (
 	return r, err
 }
 
-// trial is a running system with a database of its own.
+// trial is a running system with its own database.
 type trial struct {
 	queue
 	db      *pgxpool.Pool

@@ -36,13 +36,13 @@ type system struct {
 }
 
 type queue struct {
-	run    func(ctx context.Context) error // works until ctx is done
+	run    func(ctx context.Context) error // processes jobs until ctx is done
 	insert func(ctx context.Context, jobs ...job) error
 }
 
 var logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 
-// River has its default configuration, except for a FetchCooldown of 1 ms. The default of 100 ms would limit its throughput.
+// riverSystem uses River's defaults, except for a FetchCooldown of 1 ms. The default of 100 ms would limit its throughput.
 var riverSystem = system{name: "River", open: openRiver, doneSQL: `SELECT count(*) FROM river_job WHERE state = 'completed'`}
 
 func openRiver(ctx context.Context, db *pgxpool.Pool, workers int, handle func(job)) (queue, error) {

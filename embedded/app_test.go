@@ -200,7 +200,7 @@ func TestApp_CallsMiddlewareForEveryHandlerAndEachHookOnce(t *testing.T) {
 		if err := next(context.WithValue(ctx, key{}, "acme")); err != nil && strings.Contains(err.Error(), "boom") {
 			return inbox.Permanent(err)
 		}
-		return nil // which must not suppress the other errors
+		return nil // this must not suppress the other errors
 	}
 	cfg := inbox.WorkerConfig{RetryDelay: time.Millisecond, Middleware: []inbox.Middleware{middleware}, OnFailure: hook("failure"), OnDeadLetter: hook("dead")}
 	stop := start(t, db, embedded.Config{Worker: cfg},

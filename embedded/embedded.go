@@ -170,7 +170,7 @@ func chooseNATS(db *pgx.ConnConfig, cfg Config) (node.NATS, error) {
 	}
 	if cfg.Advertise != "" {
 		if err := fleet.CheckAdvertise(cfg.Advertise); err != nil {
-			return node.NATS{}, fmt.Errorf("Advertise: %w", err)
+			return node.NATS{}, fmt.Errorf("invalid Advertise: %w", err)
 		}
 	}
 	return node.NATS{Log: cfg.Logger, Fleet: fleet.New(fleet.Config{

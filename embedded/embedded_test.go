@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// Two programs share a database, and the first of them ends in the middle of the work.
+// Two programs share a database, and the first one exits while messages are still being processed.
 func TestRun_ProcessesEachMessageOnceInTwoPrograms(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -54,7 +54,7 @@ func TestRun_ProcessesEachMessageOnceInTwoPrograms(t *testing.T) {
 	}
 }
 
-// As where Postgres and the program start at the same moment.
+// This happens when Postgres and the program start at the same time.
 func TestRun_WaitsForAPostgresThatIsNotThereYet(t *testing.T) {
 	t.Parallel()
 	cfg := testenv.Database(t).Config()
@@ -94,7 +94,7 @@ func TestRun_SaysWhatIsWrongBeforeItStarts(t *testing.T) {
 		cfg  embedded.Config
 		want string
 	}{
-		{embedded.Config{Advertise: "10.0.0.5"}, "host and a port"},
+		{embedded.Config{Advertise: "10.0.0.5"}, "specify the host and port"},
 		{embedded.Config{Worker: inbox.WorkerConfig{BatchSize: -1}}, "BatchSize"},
 	} {
 		tt.cfg.Dir = t.TempDir()

@@ -31,7 +31,7 @@ func newApp(t *testing.T) app {
 	return a
 }
 
-// start runs a program whose worker takes the given subjects.
+// start runs a program whose worker consumes the given subjects.
 func (a app) start(name, dir string, subjects ...string) (stop func()) {
 	work := inbox.HandleTx("jobs.>", func(ctx context.Context, tx pgx.Tx, msg inbox.Message[int]) (any, error) {
 		_, err := tx.Exec(ctx, `INSERT INTO effect VALUES ($1, $2)`, msg.Subject, msg.Payload)
@@ -78,7 +78,7 @@ func (a app) leaveBacklog(dir string) {
 	stop()
 }
 
-// breakDisk puts a file in the place of dir, so that not even root can write there.
+// breakDisk replaces dir with a file, so that not even root can write there.
 func breakDisk(t *testing.T, dir string) (repair func()) {
 	t.Helper()
 	if err := errors.Join(os.Rename(dir, dir+".lost"), os.WriteFile(dir, nil, 0o600)); err != nil {
@@ -170,7 +170,7 @@ func TestRun_LeavesTheElectionWhileItsDiskIsBroken(t *testing.T) {
 	testenv.Exec(t, a.db, `CREATE TABLE winner (owner text);
 		CREATE FUNCTION note_winner() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.winner VALUES (NEW.owner); RETURN NULL; END';
 		CREATE TRIGGER note_winner AFTER UPDATE OF epoch ON jetbox.relay_lease FOR EACH ROW EXECUTE FUNCTION note_winner()`)
-	stopLeader() // which offers the lease for several seconds
+	stopLeader() // the lease is then free for several seconds
 	a.start("healthy", t.TempDir())
 	a.send("jobs.after")
 	a.awaitEffects("jobs.after")

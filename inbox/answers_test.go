@@ -20,7 +20,7 @@ const (
 	awaitedSQL = `SELECT count(*) FROM jetbox.awaited WHERE NOT early`
 )
 
-// answersLater is the test's handler, which waits for an answer.
+// answersLater returns the test's handler, configured to wait for an answer.
 func (e *env) answersLater(name string) inbox.Handler {
 	return e.effect(name).Limit(inbox.Limits{AnswerWithin: time.Hour})
 }
@@ -37,7 +37,7 @@ func TestAnswer_EndsTheMessageTogetherWithTheCallersChanges(t *testing.T) {
 	id := e.publish("pay", `{"total": 30}`)
 	e.eventuallyCount(1, awaitedSQL)
 	e.eventuallySettled()
-	e.publish("pay", `{"total": 30}`, replayed(id, 1)) // a copy is not run while the first one waits
+	e.publish("pay", `{"total": 30}`, replayed(id, 1)) // a duplicate does not run while the original is waiting
 	e.eventuallySettled()
 
 	answer := func(result string, commit bool) error {
@@ -106,7 +106,8 @@ func TestAnswer_MayComeBeforeTheHandlerHasEnded(t *testing.T) {
 	}
 }
 
-// An answer may come while the consumer of a work queue has another name, before a rollback of that.
+// An answer can arrive while the work queue's consumer has a different name, for example before a rename is rolled
+// back.
 func TestAnswer_ThatCameEarlyCountsForAConsumerThatWasRenamed(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -123,7 +124,7 @@ func TestAnswer_MayComeBeforeAnyConsumerOfTheMessageIsKnown(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	e.exec(`INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '^jobs[.]', true), ('EVENTS', '^events[.]', false)`)
-	e.exec(`INSERT INTO jetbox.consumer (stream, name, queue) VALUES ('EVENTS', 'billing', false)`) // it reads other subjects
+	e.exec(`INSERT INTO jetbox.consumer (stream, name, queue) VALUES ('EVENTS', 'billing', false)`) // this consumer reads other subjects
 	id := query[uuid.UUID](e, `SELECT jetbox.enqueue('jobs.pay', '1')`)
 	if query[bool](e, `SELECT jetbox.answer($1, '"paid"')`, id) {
 		t.Error("answer = true, want false, because the handler has not ended")
@@ -148,7 +149,7 @@ func TestAnswer_OfAMessageThatNobodyKnowsIsRefused(t *testing.T) {
 	}
 }
 
-// Its handler works outside of the transaction, so what it has begun stays.
+// The handler runs outside of the transaction, so the work that it started is not rolled back.
 func TestAnswer_CountsAlthoughTheHandlerThenFails(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {

@@ -81,7 +81,7 @@ func TestWorker_GivesUpAfterTheTimeAlsoWhereAHandlerFailsForAll(t *testing.T) {
 	testenv.Eventually(t, "all dead letters", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.dead_letter`) == messages })
 }
 
-// Many messages of one kind are bad, and others come in between.
+// Many messages of one kind fail, with successful messages in between.
 func TestWorker_GivesUpBadMessagesHoweverManyFailAlike(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -111,7 +111,7 @@ func TestWorker_GivesUpBadMessagesHoweverManyFailAlike(t *testing.T) {
 	e.wantEffects(done)
 }
 
-// Its next version is broken too, or it is only started again.
+// The worker restarts with a handler that is still broken.
 func TestWorker_LetsMessagesWaitThoughItStartsAgain(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -12,7 +12,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// A worker whose connection ends has begun messages that the broker delivers once more, to this worker or to another.
+// When a worker loses its connection, NATS redelivers the messages that it is still running, to the same worker or to
+// another.
 func TestWorker_LeavesAloneWhatIsStillAtWork(t *testing.T) {
 	t.Parallel()
 	for name, sameWorker := range map[string]bool{"in this process": true, "in another one": false} {
@@ -47,7 +48,7 @@ func TestWorker_LeavesAloneWhatIsStillAtWork(t *testing.T) {
 			e.publish("n", "")
 			testenv.Eventually(t, "the next message beside it", func() bool { return query[int](e, `SELECT count(*) FROM effect`) == 1 })
 			testenv.Eventually(t, "another delivery", func() bool { return e.consumerInfo().NumRedelivered > 0 })
-			time.Sleep(2 * time.Second) // it stays away, and comes again
+			time.Sleep(2 * time.Second) // the message is redelivered in the meantime
 			if n := calls.Load(); n != 1 {
 				t.Errorf("the handler was called %d times, want once", n)
 			}
@@ -71,7 +72,7 @@ func TestWorker_LeavesAloneWhatIsStillAtWork(t *testing.T) {
 	}
 }
 
-// The row of a long call stays for a moment after the call has failed.
+// A long call's row in jetbox.running remains for a moment after the call has failed.
 func TestWorker_TriesAgainAtOnceAfterALongCallHasFailed(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

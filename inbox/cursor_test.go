@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// The first attempt fails, the second one ends because the worker stops, and the third one ends the job.
+// The first attempt fails, the second is interrupted by a shutdown, and the third finishes the job.
 func TestKeepCursor_HasTheNextAttemptGoOnWhereTheLastOneStopped(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -32,7 +32,7 @@ func TestKeepCursor_HasTheNextAttemptGoOnWhereTheLastOneStopped(t *testing.T) {
 		return m.Cursor, nil
 	})
 	cfg := e.config()
-	cfg.DrainTimeout = 1 // nanosecond
+	cfg.DrainTimeout = 1 // one nanosecond
 	stop := e.start(cfg, handler)
 	<-began
 	stop()

@@ -31,7 +31,7 @@ func TestWorker_GivesUpAfterTheTimeThatAHandlerSays(t *testing.T) {
 	}
 }
 
-// The worker that ran the last attempt has died.
+// The worker that was running the last attempt has crashed.
 func TestWorker_GivesUpAfterTheTimeAlsoWhereTheLastAttemptDidNotEnd(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

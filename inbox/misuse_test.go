@@ -89,15 +89,15 @@ func TestNewWorker_RefusesWhatWouldBreakLater(t *testing.T) {
 		cfg     inbox.WorkerConfig
 		handler inbox.Handler
 	}{
-		"AckWait 2ns":              {inbox.WorkerConfig{AckWait: 2}, handler("a", 0)},
-		"HandlerTimeout 2562047h":  {inbox.WorkerConfig{HandlerTimeout: math.MaxInt64}, handler("a", 0)},
-		"Timeout 2562047h":         {inbox.WorkerConfig{}, handler("a", math.MaxInt64)},
-		`handler for "jobs email"`: {inbox.WorkerConfig{}, handler("jobs email", 0)},
-		`handler for "jobs..x"`:    {inbox.WorkerConfig{}, handler("jobs..x", 0)},
-		`handler for "jobs.>.x"`:   {inbox.WorkerConfig{}, handler("jobs.>.x", 0)},
-		`handler for "jobs."`:      {inbox.WorkerConfig{}, handler("jobs.", 0)},
-		`handler for "a\r\nb"`:     {inbox.WorkerConfig{}, handler("a\r\nb", 0)},
-		`handler for ""`:           {inbox.WorkerConfig{}, handler("", 0)},
+		"AckWait 2ns":                                   {inbox.WorkerConfig{AckWait: 2}, handler("a", 0)},
+		"HandlerTimeout 2562047h":                       {inbox.WorkerConfig{HandlerTimeout: math.MaxInt64}, handler("a", 0)},
+		"Timeout 2562047h":                              {inbox.WorkerConfig{}, handler("a", math.MaxInt64)},
+		`handler for "jobs email"`:                      {inbox.WorkerConfig{}, handler("jobs email", 0)},
+		`handler for "jobs..x"`:                         {inbox.WorkerConfig{}, handler("jobs..x", 0)},
+		`handler for "jobs.>.x"`:                        {inbox.WorkerConfig{}, handler("jobs.>.x", 0)},
+		`handler for "jobs."`:                           {inbox.WorkerConfig{}, handler("jobs.", 0)},
+		`handler for "a\r\nb"`:                          {inbox.WorkerConfig{}, handler("a\r\nb", 0)},
+		`handler for ""`:                                {inbox.WorkerConfig{}, handler("", 0)},
 		`subject "jobs.> x": a subject must consist of`: {inbox.WorkerConfig{FilterSubjects: []string{"jobs.> x"}}, handler("a", 0)},
 	} {
 		if _, err := inbox.NewWorker(db, dial, c.cfg, c.handler); err == nil || !strings.Contains(err.Error(), want) {

@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// sendLarge enqueues a text of n bytes for each name, as JSON, and publishes what the outbox then has, as the relay
+// sendLarge enqueues a JSON string of n bytes for each name, and publishes the resulting outbox rows as the relay
 // would.
 func (e *env) sendLarge(n int, names ...string) {
 	e.t.Helper()

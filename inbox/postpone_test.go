@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// With enough messages in hand, a consumer gets no others.
+// A consumer with too many unacknowledged messages receives no new ones.
 func TestWorker_HasALongWaitRestInPostgres(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -33,7 +33,7 @@ func TestWorker_HasALongWaitRestInPostgres(t *testing.T) {
 	e.wantCount(1, "attempts on record", `SELECT count(*) FROM jetbox.failed_attempt WHERE retry_at > now() + interval '50 seconds'`)
 }
 
-// Without a relay nobody would publish the message again.
+// Without a relay, a message that waits in Postgres would never be republished.
 func TestWorker_LeavesALongWaitToTheBrokerWhereNoRelayPublishesToItsStream(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -46,7 +46,7 @@ func TestWorker_LeavesALongWaitToTheBrokerWhereNoRelayPublishesToItsStream(t *te
 	e.wantCount(0, "messages that wait in Postgres", `SELECT count(*) FROM jetbox.waiting`)
 }
 
-// The other service gets no copy for each attempt, and the stream may drop its message.
+// The other service must not receive a copy for each attempt, and the stream is free to drop the message.
 func TestWorker_HasALongWaitRestInPostgresForItsConsumerAloneWhereOthersReadTheStream(t *testing.T) {
 	t.Parallel()
 	e := newEnvOn(t, jetstream.StreamConfig{Retention: jetstream.InterestPolicy})
@@ -82,7 +82,7 @@ func TestWorker_HasALongWaitRestInPostgresForItsConsumerAloneWhereOthersReadTheS
 	e.wantNoTrace()
 }
 
-// The worker of the next deployment knows nothing of the messages that wait, and they are due in ten minutes.
+// The worker of the next deployment does not know about the deferred messages, which are due in ten minutes.
 func TestWorker_HasAllComeThatWaitForABusyHandlerOnceItWorks(t *testing.T) {
 	t.Parallel()
 	e := newEnvOn(t, jetstream.StreamConfig{Retention: jetstream.InterestPolicy})
@@ -106,7 +106,7 @@ func TestWorker_HasAllComeThatWaitForABusyHandlerOnceItWorks(t *testing.T) {
 	e.wantCount(1, "messages of another handler, which has done none", waits)
 }
 
-// The worker first asks whether the table is empty. Its login is a role of its own here, as in production.
+// The worker first checks whether the table is empty. It uses a separate role here, as in production.
 func TestWorker_TakesPostponedMessagesThatRowLevelSecurityHides(t *testing.T) {
 	t.Parallel()
 	e := newCast(t)

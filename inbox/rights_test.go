@@ -6,7 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Most tests run the worker as the owner of the schema.
+// Most other tests run the worker as the owner of the schema, so they would not notice a missing privilege.
 func TestWorker_HasTheRightsForWhatWaitsAndWhereItGoesOn(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

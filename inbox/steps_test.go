@@ -56,7 +56,7 @@ func TestHandler_HandsEachResultOverOnce(t *testing.T) {
 	}
 }
 
-// A restored database forgets a message that was done, and by then its consumer has another name.
+// A restored database has lost the record of a finished message, and the consumer has been renamed in the meantime.
 func TestHandler_HasOneNextStepOnAWorkQueueWhateverItsConsumerIsCalled(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -113,11 +113,11 @@ func TestNewWorker_RefusesStepsThatLeadNowhereOrInACircle(t *testing.T) {
 		return inbox.Handle(subject, func(context.Context, inbox.Message[[]byte]) (none, error) { return none{}, nil })
 	}
 	for want, handlers := range map[string][]inbox.Handler{
-		"":                       {handle("a").Then("b").OnDead("c"), handle("b").Then("d"), handle("c").Then("a")},
-		"Then b forms a cycle":      {handle("a").Then("b"), handle("b").Then("c"), handle("c").Then("a")},
-		"Then jobs.done forms a cycle":   {handle("jobs.*").Then("jobs.done")},
-		"OnDead a forms a cycle":    {handle("a").OnDead("a")},
-		`Then "jobs.>": subject`: {handle("a").Then("jobs.>")},
+		"":                             {handle("a").Then("b").OnDead("c"), handle("b").Then("d"), handle("c").Then("a")},
+		"Then b forms a cycle":         {handle("a").Then("b"), handle("b").Then("c"), handle("c").Then("a")},
+		"Then jobs.done forms a cycle": {handle("jobs.*").Then("jobs.done")},
+		"OnDead a forms a cycle":       {handle("a").OnDead("a")},
+		`Then "jobs.>": subject`:       {handle("a").Then("jobs.>")},
 	} {
 		_, err := inbox.NewWorker(e.db, e.dial, e.config(), handlers...)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {

@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// refuses wants a worker to end because it may not have its consumer.
+// refuses checks that a worker exits because it is not allowed to use its consumer.
 func (e *env) refuses(cfg inbox.WorkerConfig, want string) {
 	e.t.Helper()
 	w, err := inbox.NewWorker(testenv.AsOthers(e.t, e.db), e.dial, cfg, e.effect("n"))
@@ -29,7 +29,7 @@ func (e *env) refuses(cfg inbox.WorkerConfig, want string) {
 	}
 }
 
-// The program claims its messages, and says that it works for its consumer, as workers do.
+// The other program claims its messages and registers its consumer, just as workers do.
 func TestWorker_LeavesTheConsumerOfAnotherProgramAlone(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -47,7 +47,7 @@ func TestWorker_LeavesTheConsumerOfAnotherProgramAlone(t *testing.T) {
 	}
 }
 
-// inAnotherDatabase is what a second team has on the same NATS.
+// inAnotherDatabase returns the environment of a second team that shares the NATS server.
 func (e *env) inAnotherDatabase() *env {
 	e.t.Helper()
 	second := *e
@@ -65,7 +65,7 @@ func TestWorker_RunsNoMessagesOfAnotherDatabase(t *testing.T) {
 	e.eventuallySettled()
 	stop()
 	second := e.inAnotherDatabase()
-	for range 2 { // it is not taken for its own at the second start either
+	for range 2 { // the second start must fail as well
 		second.refuses(second.config(), "belongs to the workers of database ")
 	}
 	e.publish("n", "")
@@ -74,7 +74,7 @@ func TestWorker_RunsNoMessagesOfAnotherDatabase(t *testing.T) {
 	e.wantEffects(2)
 }
 
-// The first team's relay runs, and no worker yet.
+// The first team's relay is running, but its worker has not started yet.
 func TestWorker_LeavesTheStreamOfAnotherDatabaseUnlessSomebodyAsksForIt(t *testing.T) {
 	t.Parallel()
 	first := streams.Owner{Installation: "1", Place: "app@7"}
@@ -90,14 +90,14 @@ func TestWorker_LeavesTheStreamOfAnotherDatabaseUnlessSomebodyAsksForIt(t *testi
 	stop := e.start(cfg, e.effect("n"))
 	e.eventuallySettled()
 	stop()
-	cfg.OwnStream = true // it has worked there before
+	cfg.OwnStream = true // the worker has used this stream before
 	e.start(cfg, e.effect("n"))
 	e.publish("n", "")
 	e.eventuallySettled()
 	e.wantEffects(2)
 }
 
-// Somebody has renamed the first team's database, and the second team's has got its name.
+// The first team's database was renamed, and the second team's database now has its old name.
 func TestWorker_LeavesTheStreamOfADatabaseAloneThatHadItsNameBefore(t *testing.T) {
 	t.Parallel()
 	first := streams.Owner{Installation: "1", Place: "renamed@7"}
@@ -137,7 +137,7 @@ func TestWorker_WaitsWhileTheOriginalOfItsDatabaseIsAtWork(t *testing.T) {
 		return err != nil && strings.Contains(err.Error(), "this database is a copy of database app, whose relay is still running")
 	})
 	e.wantEffects(0)
-	nc.Close() // the original has ended, and the copy takes its place
+	nc.Close() // the original has stopped, and the copy replaces it
 	e.eventuallySettled()
 	e.wantEffects(1)
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// Of the messages of one transaction some fail, and others try to end it. Each that is done has its effect once, and so
-// has what it enqueued.
+// Some messages of a transaction fail, and others try to commit or roll it back. Each successful message must have its
+// effect exactly once, including the messages that it enqueued.
 func TestOnSQLTx_CommitsEffectsWithTheMessage(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -66,7 +66,7 @@ func TestOnSQLTx_CommitsEffectsWithTheMessage(t *testing.T) {
 	e.wantCount(3*n, "messages that were enqueued", `SELECT count(*) FROM jetbox.outbox WHERE subject = 'next'`)
 }
 
-// What a sender passes to Subject.Message is what the handler for this subject gets.
+// A handler receives the same payload that the sender passed to Subject.Message.
 func TestOn_GivesHandlersThePayloadThatWasSent(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

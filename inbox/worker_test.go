@@ -348,5 +348,5 @@ func TestSQLFunction_GetsEveryJSONAsPayload(t *testing.T) {
 	e.eventuallySettled()
 	e.wantEffects(4)
 	e.wantCount(4, "messages whose payload was there", `SELECT count(*) FROM effect WHERE note = 'ada'`)
-	contains(t, "reason", e.letter(deep).Reason, "payload nests deeper than 5000 levels")
+	contains(t, "reason", e.letter(deep).Reason, "payload is nested deeper than 5000 levels")
 }

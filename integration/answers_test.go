@@ -22,7 +22,7 @@ CREATE TABLE app.followed (key text, answer text);
 CREATE FUNCTION app.follow(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	INSERT INTO app.followed VALUES (m.key, m.payload #>> '{}') $$`
 
-// newBeginner is a lab whose messages wait for an answer, in the order of their keys.
+// newBeginner returns a lab whose messages are ordered by key and wait for an answer.
 func newBeginner(t *testing.T, handler string) *lab {
 	t.Helper()
 	l := newLab(t)
@@ -42,7 +42,7 @@ worker:
 	return l
 }
 
-// answer answers one of the messages that have begun, twice. It returns false if none waits.
+// answer answers one of the waiting messages twice. It returns false if no message is waiting.
 func (l *lab) answer() bool {
 	l.t.Helper()
 	var id uuid.UUID

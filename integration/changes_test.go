@@ -15,12 +15,12 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// changing is an installation whose streams keep a message for each of two consumers, mail and stats, while
-// jetbox.yaml changes.
+// changing is an installation with two consumers, mail and stats, that each receive every message while jetbox.yaml
+// changes.
 type changing struct {
 	*lab
 	retention jetstream.RetentionPolicy
-	again     func() // starts the newest relay again
+	again     func() // restarts the newest relay
 }
 
 func (c *changing) declare(name string, subjects ...string) jetstream.StreamConfig {
@@ -28,7 +28,7 @@ func (c *changing) declare(name string, subjects ...string) jetstream.StreamConf
 	for _, s := range subjects {
 		cfg.Subjects = append(cfg.Subjects, c.prefix+"."+s)
 	}
-	c.t.Cleanup(func() { _ = c.js.DeleteStream(context.Background(), cfg.Name) }) // it may be gone
+	c.t.Cleanup(func() { _ = c.js.DeleteStream(context.Background(), cfg.Name) }) // it may already be deleted
 	return cfg
 }
 
@@ -68,7 +68,8 @@ func (c *changing) enqueue() {
 	c.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT $1 || s, '1' FROM generate_series(1, 10), unnest('{.a,.b}'::text[]) s`, c.prefix)
 }
 
-// sees waits until each message is done by a consumer whose name begins so. None may do it twice.
+// sees waits until a consumer with the given name prefix has processed each message, and checks that none was processed
+// twice.
 func (c *changing) sees(consumer string) {
 	c.t.Helper()
 	testenv.Eventually(c.t, consumer+" to do each message", func() bool {
@@ -80,8 +81,8 @@ func (c *changing) sees(consumer string) {
 	}
 }
 
-// seesNewest waits until a consumer has done the latest message. On an interest stream, older ones may wait in the
-// old stream until each of its consumers has come to the new one.
+// seesNewest waits until a consumer has processed the latest message. On an interest stream, older messages may stay in
+// the old stream until all of its consumers exist on the new one.
 func (c *changing) seesNewest(consumer string) {
 	c.t.Helper()
 	c.eventually(1, `SELECT count(*) FROM app.seen WHERE consumer = $1 AND id = (SELECT message_id FROM jetbox.outbox WHERE resend IS NOT TRUE ORDER BY id DESC LIMIT 1)`, consumer)
@@ -144,7 +145,7 @@ func TestChange_LosesNoMessageForAnyConsumerOfItsStream(t *testing.T) {
 				stopRelay()
 				c.enqueue()
 				play(c)
-				if policy == jetstream.InterestPolicy { // else it waits up to a minute for what the relay could not move
+				if policy == jetstream.InterestPolicy { // otherwise the relay waits up to a minute before it retries the move
 					c.again()
 				}
 				c.sees("stats")

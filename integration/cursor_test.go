@@ -10,7 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// The command sends 50 rows, one after another. Its worker is killed after some of them.
+// The command sends 50 rows one after another, and its worker is killed partway through.
 func TestCursor_ACommandGoesOnWhereItWasKilled(t *testing.T) {
 	t.Parallel()
 	l := newBareLab(t)
@@ -32,7 +32,7 @@ worker:
 	if err := first.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(100 * time.Millisecond) // its command ends with it
+	time.Sleep(100 * time.Millisecond) // the command exits together with its worker
 	l.start("worker", "second", testenv.NATSURL(t))
 	l.eventually(1, `SELECT count(*) FROM jetbox.inbox WHERE result::text = '50'`)
 	text, err := os.ReadFile(rows)

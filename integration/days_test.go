@@ -14,13 +14,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// passSQL has time pass for all that waits.
+// passSQL simulates the passing of time for all waiting messages.
 const passSQL = `
 WITH w AS (UPDATE jetbox.waiting SET due_at = due_at - $1::interval, arrived_at = arrived_at - $1 WHERE due_at < 'infinity'),
 	l AS (UPDATE jetbox.waiting_line SET look_at = look_at - $1)
 UPDATE jetbox.failed_attempt SET failed_at = failed_at - $1, retry_at = retry_at - $1`
 
-// The orders wait in Postgres, each for its next attempt.
+// The orders wait in Postgres between their attempts.
 func TestDays_AnEndpointThatIsAwayFor60HoursLosesNoOrder(t *testing.T) {
 	t.Parallel()
 	const orders, away = 20, 60 * time.Hour
@@ -31,14 +31,14 @@ func TestDays_AnEndpointThatIsAwayFor60HoursLosesNoOrder(t *testing.T) {
 			early.Add(1)
 		}
 		if asked.Add(1); !back.Load() {
-			panic(http.ErrAbortHandler) // no answer
+			panic(http.ErrAbortHandler) // drop the connection without a response
 		}
 	}))
 	t.Cleanup(endpoint.Close)
 	l := newLab(t)
 	pass := func(d time.Duration) {
 		err := pgx.BeginFunc(t.Context(), l.db, func(tx pgx.Tx) error {
-			_, err := tx.Exec(t.Context(), `LOCK TABLE jetbox.subject IN SHARE ROW EXCLUSIVE MODE`) // first, as in jetbox.give_turns
+			_, err := tx.Exec(t.Context(), `LOCK TABLE jetbox.subject IN SHARE ROW EXCLUSIVE MODE`) // lock in the same order as jetbox.give_turns
 			if err == nil {
 				_, err = tx.Exec(t.Context(), passSQL, d)
 			}
@@ -80,7 +80,7 @@ worker:
 	}
 	const statements = `SELECT xact_commit FROM pg_stat_database WHERE datname = current_database()`
 	published := l.info().LastSeq
-	testenv.Eventually(t, "Postgres to be at rest", func() bool { // the relay stays awake for some seconds after it had something to do
+	testenv.Eventually(t, "Postgres to be at rest", func() bool { // the relay stays active for a few seconds after its last message
 		before := l.count(statements)
 		time.Sleep(5 * time.Second)
 		n := l.count(statements) - before
@@ -102,7 +102,7 @@ worker:
 	}
 }
 
-// The relay finds such a message neither in the stream nor in the inbox.
+// Such a message is in neither the stream nor the inbox, so it looks lost to the relay.
 func TestDays_TheRelayTakesNoMessageForLostThatWaitsForOneOfSeveralServices(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)

@@ -6,7 +6,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// measureSQL has a handler that keeps how large each payload was, and what it began with.
+// measureSQL creates a handler that records the size and the first element of each payload.
 const measureSQL = `
 CREATE TABLE app.size (kind text, bytes int);
 CREATE FUNCTION app.measure(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$
@@ -32,7 +32,7 @@ worker: {stream: ` + l.stream + `, consumer: w, ack_wait: 2s, max_attempts: 1, h
 	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, json_build_array('fail', repeat('x', 1000000)))`, subject)
 	l.eventually(1, `SELECT count(*) FROM jetbox.dead_letter`)
 
-	// A message that waits for others gets the last one's payload.
+	// A debounced message takes the payload of the last one.
 	for n := range 3 {
 		l.exec(`INSERT INTO jetbox.outbox (subject, payload, unique_key, wait, longest_wait) VALUES ($1, json_build_array('unique', repeat('x', 1000000 + $2::int)), 'u', '1 s', '1 min')`, subject, n)
 	}
@@ -43,7 +43,7 @@ worker: {stream: ` + l.stream + `, consumer: w, ack_wait: 2s, max_attempts: 1, h
 	l.verb("dead", "redrive", "--all")
 	l.eventually(1, `SELECT count(*) FROM app.size WHERE kind = 'fail' AND bytes = 1000000`)
 
-	// The worker dies while it has the message, and the message is published once more.
+	// The worker dies while it is running the message, and the message is published again.
 	if err := worker.Kill(); err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/process"
 )
 
-// examples/shop runs as it is, on ports of the test's own, while its workers die.
+// This runs examples/shop unchanged, on ports chosen by the test, while its workers are being killed.
 func TestShop_EndsEachOrderOnceWhileWorkersDie(t *testing.T) {
 	t.Parallel()
 	const python = "/usr/bin/python3"

@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/jetboxtest"
 )
 
-// A test has these.
+// In a real test, these variables come from the test itself.
 var (
 	t  *testing.T
 	tx pgx.Tx

@@ -65,7 +65,8 @@ func Down(ctx context.Context, db *pgx.ConnConfig, to int64) (int, error) {
 	case to >= secondRelease-1:
 		return 0, nil
 	case to != 0:
-		return 0, fmt.Errorf("migrations: cannot go back to version %d: tables had another shape then; only 0 is possible, which removes all of jetbox", to)
+		return 0, fmt.Errorf("migrations: cannot downgrade to version %d, because its tables are incompatible; the only possible "+
+			"target is 0, which removes jetbox completely", to)
 	}
 	db = own(db)
 	list, err := Status(ctx, db)
@@ -88,7 +89,7 @@ func remove(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) erro
 	return withConn(ctx, db, func(conn *pgx.Conn) error {
 		var have int64
 		if err := conn.QueryRow(ctx, versionSQL).Scan(&have); err != nil {
-			return fmt.Errorf("version: %w", err)
+			return fmt.Errorf("read the schema version: %w", err)
 		}
 		if have > Latest() {
 			return newer(have)

@@ -8,14 +8,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// isOver asks in two statements: the second one sees what the first has changed.
+// isOver runs the query twice, so that the second run sees the changes of the first.
 func isOver(t *testing.T, db *pgxpool.Pool, sql string, args ...any) bool {
 	t.Helper()
 	ask[bool](t, db, sql, args...)
 	return ask[bool](t, db, sql, args...)
 }
 
-// The ID of a step carries a time that moves on with the age of the message.
+// The timestamp in a step's ID advances with the age of the message.
 func TestSteps_ALetterThatIsRedrivenLateHasNoSecondOnDead(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -30,7 +30,7 @@ func TestSteps_ALetterThatIsRedrivenLateHasNoSecondOnDead(t *testing.T) {
 	}
 }
 
-// Its handler may never run.
+// The handler of an answered message may never run.
 func TestUnique_IsNotMergedIntoAMessageThatHasItsAnswer(t *testing.T) {
 	t.Parallel()
 	for when, due := range map[string]string{"it waits already": "now()", "both are new": "NULL"} {
@@ -55,7 +55,8 @@ func TestUnique_IsNotMergedIntoAMessageThatHasItsAnswer(t *testing.T) {
 	}
 }
 
-// The outbox keeps a message for a day, and its stream for a week: nobody can tell from the ledger what the stream drops.
+// The outbox keeps a message for a day and its stream for a week, so the ledger cannot show which messages the stream
+// drops.
 func TestEnds_AMessageThatTheOutboxHasForgottenExpires(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ begin, over string }{
@@ -92,7 +93,8 @@ func TestEnds_AMessageThatTheOutboxHasForgottenExpires(t *testing.T) {
 	}
 }
 
-// Each of two services sends what it has done to the other one. If a handler enqueues the next message by itself, it decides when that ends.
+// Two services each send their results to the other. A cycle of next steps is stopped, but a handler that enqueues the
+// next message itself decides when to stop.
 func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {
 	t.Parallel()
 	const then = `SELECT jetbox.take_steps('worker', ARRAY[$1::uuid], '{false}', ARRAY['jobs.' || $2::int % 2], '{NULL}', '{NULL}', '{1}')`
@@ -109,7 +111,7 @@ func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {
 			for n := range 30 {
 				must(t, db, steps, ask[string](t, db, newest), n+1)
 			}
-			// The way back is followed for an ID that ends in zeros.
+			// The cycle check runs only for IDs that end in zeros.
 			must(t, db, `INSERT INTO jetbox.outbox (message_id, subject, payload, came_from)
 				SELECT (left(message_id::text, -3) || '000')::uuid, 'jobs.1', '1', message_id FROM jetbox.outbox ORDER BY id DESC LIMIT 1`)
 			must(t, db, then, ask[string](t, db, newest), 0)
@@ -120,10 +122,10 @@ func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {
 	}
 }
 
-// A service may start after that. The message had to wait for its turn, and gets it.
+// A service may start after the cancellation. The message was waiting for its turn, and still gets it.
 func TestEnds_WhatIsCancelledIsOverForAServiceThatStartsLater(t *testing.T) {
 	t.Parallel()
-	for turn, cancelled := range map[string]bool{"gen_random_uuid()": true, "NULL": false} { // without one somebody has sent it again
+	for turn, cancelled := range map[string]bool{"gen_random_uuid()": true, "NULL": false} { // a row without a turn means that the message was resent
 		db := testenv.Database(t)
 		id := ask[string](t, db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('events.a', '1') RETURNING message_id::text`)
 		must(t, db, `INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT $1::uuid, 'first', jetbox.inbox_day($1::uuid), 'events.a'`, id)
@@ -135,7 +137,7 @@ func TestEnds_WhatIsCancelledIsOverForAServiceThatStartsLater(t *testing.T) {
 	}
 }
 
-// Programs without an inbox read the events, and have processed them or not.
+// The events are read by programs without an inbox, so it is unknown whether they were processed.
 func TestEnds_EventsForOtherProgramsDoNotExpire(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

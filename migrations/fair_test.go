@@ -11,7 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// Messages come, get their turns and end in any order. Three keys always have more that wait, one of them the empty key.
+// Messages arrive, get their turns and finish in random order. Three keys, including the empty key, always have a
+// backlog.
 func TestFair_ANewMessageWaitsForOneTurnOfEachOtherKeyAtMost(t *testing.T) {
 	t.Parallel()
 	for rule, most := range map[string]int{
@@ -29,8 +30,8 @@ func TestFair_ANewMessageWaitsForOneTurnOfEachOtherKeyAtMost(t *testing.T) {
 				SELECT nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), 'jobs.a', k, 'jobs.a', '1', now() FROM unnest(ARRAY['', 'big', 'huge']) k, generate_series(1, 300)`)
 			must(t, db, `INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, now() FROM jetbox.waiting`)
 			random := rand.New(rand.NewPCG(7, 7))
-			turns := map[string]map[string]int{} // that others had since the new message of a key came
-			atWork := map[string]string{}        // keys of messages
+			turns := map[string]map[string]int{} // the turns that other keys have had since a key's new message arrived
+			atWork := map[string]string{}        // the key of each running message
 			for n := range 200 {
 				switch random.IntN(3) {
 				case 0:
@@ -64,11 +65,11 @@ func TestFair_ANewMessageWaitsForOneTurnOfEachOtherKeyAtMost(t *testing.T) {
 	}
 }
 
-// giveTurns adds to atWork which messages have a turn, and returns the keys of the new ones.
+// giveTurns adds the messages that have a turn to atWork, and returns the keys of those that are new.
 func giveTurns(t *testing.T, db *pgxpool.Pool, atWork map[string]string) (given []string) {
 	t.Helper()
 	must(t, db, `SELECT jetbox.give_turns('infinity')`)
-	rows, _ := db.Query(t.Context(), `SELECT message_id::text, line FROM jetbox.waiting WHERE turn_at IS NOT NULL`) // its error comes from the rows again
+	rows, _ := db.Query(t.Context(), `SELECT message_id::text, line FROM jetbox.waiting WHERE turn_at IS NOT NULL`) // reading the rows returns the query's error
 	var id, line string
 	_, err := pgx.ForEachRow(rows, []any{&id, &line}, func() error {
 		if _, known := atWork[id]; !known {

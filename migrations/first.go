@@ -47,7 +47,7 @@ func findOrigin(ctx context.Context, db database.DB) (origin, error) {
 	}
 	switch {
 	case err != nil:
-		return ofToday, fmt.Errorf("find out which release made the schema: %w", err)
+		return ofToday, fmt.Errorf("determine which release created the schema: %w", err)
 	case version == nil || *version >= 25 && sum == "be2c76b61ae58dda7a9a75e487565cd6": // the second release
 		return ofToday, nil
 	case *version == 20 && sum == "a0db5f04719a1e460a89c5ea16a62c05":
@@ -56,7 +56,7 @@ func findOrigin(ctx context.Context, db database.DB) (origin, error) {
 	return ofNothing, nil
 }
 
-var errNoRelease = fmt.Errorf("%w: no release of jetbox has made this schema, so nothing was changed. To keep what it holds, "+
+var errNoRelease = fmt.Errorf("%w: this schema was not created by any release of jetbox, so nothing was changed. To keep its data, "+
 	"see docs/upgrade.md, \"Schemas from unreleased builds\"", ErrVersion)
 
 // Notice returns what an operator should know before Up, if Up will do more than add to the schema, or will install it without roles.
@@ -75,8 +75,9 @@ func Notice(ctx context.Context, cfg *pgx.ConnConfig) (text string, err error) {
 		if err := conn.QueryRow(ctx, `SELECT count(*) FROM jetbox.relay_batch`).Scan(&batches); err != nil {
 			return err
 		}
-		text = fmt.Sprintf("this database is of the first release: its tables get the shape of today, with all that they hold. "+
-			"That is one transaction of about %s. INSERTs wait for it, and daemons of the first release must not run.", carryTime(batches))
+		text = fmt.Sprintf("this database was created by the first release: its tables will be converted to the current layout, "+
+			"keeping all data. This takes one transaction of about %s, which blocks INSERTs. Daemons of the first release must not "+
+			"be running.", carryTime(batches))
 		return nil
 	})
 	return text, err
@@ -158,8 +159,8 @@ func firstText(name string) string {
 // inTheWay names what of the application's the schema cannot be changed under.
 func inTheWay(err error) error {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "2BP01" { // dependent_objects_still_exist
-		return fmt.Errorf("%w: nothing was changed, because something of the application depends on what has another shape today: %s. "+
-			"Drop it, migrate, and make it again: %w", ErrVersion, strings.NewReplacer("\n", ", ", "jetbox_first.", "jetbox.").Replace(e.Detail), err)
+		return fmt.Errorf("%w: nothing was changed, because objects of the application depend on jetbox objects that have to "+
+			"change: %s. Drop them, migrate, and create them again: %w", ErrVersion, strings.NewReplacer("\n", ", ", "jetbox_first.", "jetbox.").Replace(e.Detail), err)
 	}
 	return err
 }
@@ -167,7 +168,7 @@ func inTheWay(err error) error {
 func withConn(ctx context.Context, cfg *pgx.ConnConfig, fn func(*pgx.Conn) error) error {
 	conn, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {
-		return fmt.Errorf("connect: %w", err)
+		return fmt.Errorf("connect to Postgres: %w", err)
 	}
 	defer func() { _ = conn.Close(ctx) }() // committed or not, that is settled by then
 	return fn(conn)

@@ -14,12 +14,12 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// A login that is called jetbox has the schema jetbox first in its search_path, which is "$user", public by default. So what its
-// application creates without the name of a schema would stand there, among the tables of jetbox.
+// The default search_path is "$user", public, so a role named jetbox has the schema jetbox first in its path. Objects
+// that its application creates without a schema name would end up among jetbox's own tables.
 
 var made = regexp.MustCompile(`(?m)^\s*CREATE (?:OR REPLACE )?(TABLE|VIEW|SEQUENCE|TYPE|DOMAIN|FUNCTION) jetbox\.([a-z0-9_]+)(\([^)]*)?`)
 
-// ours counts how often the files make something of a name: functions of one name may have different arguments.
+// ours returns how many objects of each name the migration files create. Overloaded functions share a name.
 func ours() map[string]int {
 	count, seen := map[string]int{"relation migration": 1, "function schema_state": 1}, map[string]bool{}
 	names, err := fs.Glob(files, "*.sql")
@@ -29,7 +29,7 @@ func ours() map[string]int {
 	functions, _ := definitions()
 	for _, name := range append(names, functions...) {
 		for _, m := range made.FindAllStringSubmatch(text(name), -1) {
-			if m[1] == "FUNCTION" && seen[m[0]] { // for another version of Postgres
+			if m[1] == "FUNCTION" && seen[m[0]] { // a variant for another version of Postgres
 				continue
 			}
 			seen[m[0]] = true
@@ -43,7 +43,8 @@ func ours() map[string]int {
 	return count
 }
 
-// foreignSQL leaves out what belongs to something else: partitions, row types, sequences of columns, members of an extension.
+// foreignSQL ignores objects that belong to another object: partitions, row types, sequences of columns, and members of
+// extensions.
 const foreignSQL = `
 WITH found AS (
 	SELECT 'relation ' || relname AS name, CASE relkind WHEN 'v' THEN 'view ' WHEN 'm' THEN 'materialized view ' WHEN 'S' THEN 'sequence ' WHEN 'c' THEN 'type '
@@ -64,7 +65,7 @@ WHERE (o.name IS NULL OR (SELECT count(*) FROM found s WHERE s.name = f.name) > 
 	AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.classid = f.class AND d.objid = f.oid AND (d.deptype = 'e' OR d.deptype IN ('a', 'i') AND d.refclassid = 'pg_class'::regclass AND f.name LIKE 'relation %'))
 ORDER BY f.shown`
 
-// Foreign names what stands in the schema jetbox and is not of jetbox.
+// Foreign lists the objects in the schema jetbox that jetbox did not create.
 func Foreign(ctx context.Context, conn *pgx.Conn) ([]string, error) { return foreign(ctx, conn) }
 
 func foreign(ctx context.Context, db database.DB) ([]string, error) {
@@ -73,20 +74,20 @@ func foreign(ctx context.Context, db database.DB) ([]string, error) {
 	for name, n := range ours() {
 		names, counts = append(names, name), append(counts, int32(n))
 	}
-	rows, _ := db.Query(ctx, foreignSQL, names, counts) // its error comes from the rows again
+	rows, _ := db.Query(ctx, foreignSQL, names, counts) // CollectRows returns the query's error
 	list, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil {
-		return nil, fmt.Errorf("look for what is not of jetbox: %w", err)
+		return nil, fmt.Errorf("check the schema for objects that jetbox did not create: %w", err)
 	}
 	return list, nil
 }
 
 func leadOut(list []string) string {
-	return fmt.Sprintf("the schema jetbox also has what is not of jetbox: ALTER %s SET SCHEMA public", strings.Join(list, " SET SCHEMA public; ALTER "))
+	return fmt.Sprintf("the schema jetbox contains objects that jetbox did not create; move them with: ALTER %s SET SCHEMA public", strings.Join(list, " SET SCHEMA public; ALTER "))
 }
 
-// pathSQL has the application's tables of a login that is called jetbox stand in public. It finds those in jetbox, too. A path that
-// somebody has chosen stays.
+// pathSQL sets the search_path of a role named jetbox so that the application's tables are created in public, while
+// tables in jetbox are still found. It does not override a search_path that is already configured.
 const pathSQL = `
 DO $$ BEGIN
 	IF to_regrole('jetbox') IS NOT NULL AND to_regnamespace('public') IS NOT NULL AND NOT EXISTS (
@@ -95,10 +96,11 @@ DO $$ BEGIN
 		EXECUTE format('ALTER ROLE jetbox IN DATABASE %I SET search_path = public, jetbox', current_database());
 	END IF;
 EXCEPTION WHEN insufficient_privilege THEN
-	NULL; -- jetbox doctor names what stands in the wrong place
+	NULL; -- jetbox doctor reports objects in the wrong schema
 END $$`
 
-// setPath leaves a database alone whose application has tables in jetbox: a tool that looks for them in public would make empty ones there.
+// setPath runs pathSQL unless the application already has tables in the schema jetbox. In that case, a migration tool
+// would look for them in public and create empty ones there.
 func setPath(ctx context.Context, cfg *pgx.ConnConfig) error {
 	return withConn(ctx, cfg, func(conn *pgx.Conn) error {
 		list, err := foreign(ctx, conn)
@@ -109,11 +111,11 @@ func setPath(ctx context.Context, cfg *pgx.ConnConfig) error {
 	})
 }
 
-// isTaken says what to do where a migration finds its name taken.
+// isTaken adds advice to an error about an object that already exists.
 func isTaken(err error) error {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && (e.Code == "42P07" || e.Code == "42710" || e.Code == "42723") {
-		return fmt.Errorf("%w: the application has something of this name in the schema jetbox: move it, as with ALTER TABLE jetbox.NAME SET SCHEMA public, "+
-			"and migrate again", err)
+		return fmt.Errorf("%w: the application has an object with this name in the schema jetbox: move it, for example with ALTER "+
+			"TABLE jetbox.NAME SET SCHEMA public, and migrate again", err)
 	}
 	return err
 }

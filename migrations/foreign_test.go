@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// loginCalledJetbox is a server whose only login has the name of the schema, as POSTGRES_USER=jetbox makes it.
+// loginCalledJetbox starts a server whose only role has the same name as the schema, as with POSTGRES_USER=jetbox.
 func loginCalledJetbox(t *testing.T) *pgx.ConnConfig {
 	t.Helper()
 	cfg, err := pgx.ParseConfig(testenv.OwnPostgres(t, t.TempDir()).URL())
@@ -31,7 +31,7 @@ func TestUp_KeepsTheTablesOfALoginCalledJetboxOutOfItsSchema(t *testing.T) {
 	db := loginCalledJetbox(t)
 	up(t, db)
 	conn := connect(t, db)
-	must(t, conn, `CREATE TABLE subject (id int)`) // jetbox has one, too
+	must(t, conn, `CREATE TABLE subject (id int)`) // jetbox has a table of this name too
 	must(t, conn, `CREATE TABLE orders (id serial)`)
 	var where string
 	if err := conn.QueryRow(t.Context(), `SELECT 'subject'::regclass::oid::regclass || ' ' || (SELECT relnamespace::regnamespace FROM pg_class WHERE relname = 'orders')`).Scan(&where); err != nil || where != "subject public" {
@@ -46,7 +46,7 @@ func TestUp_KeepsTheTablesOfALoginCalledJetboxOutOfItsSchema(t *testing.T) {
 	must(t, conn, `INSERT INTO orders VALUES (1)`)
 }
 
-// Its application goes on to find the tables that it has made in the schema jetbox.
+// The application must still find the tables that it created in the schema jetbox.
 func TestUp_LeavesAnOlderDatabaseOfALoginCalledJetboxAsItIs(t *testing.T) {
 	t.Parallel()
 	db := loginCalledJetbox(t)

@@ -98,7 +98,7 @@ func define(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration) (n 
 func redefine(ctx context.Context, tx pgx.Tx) (int, error) {
 	have, err := readState(ctx, tx)
 	if err != nil {
-		return 0, fmt.Errorf("state: %w", err)
+		return 0, fmt.Errorf("read the schema's state: %w", err)
 	}
 	list := lacking(have)
 	if have.Version == Latest() && len(list) == 0 {

@@ -95,7 +95,7 @@ func upTables(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) (n
 	have, err = p.GetDBVersion(ctx)
 	switch {
 	case err != nil:
-		return 0, 0, fmt.Errorf("version: %w", err)
+		return 0, 0, fmt.Errorf("read the schema version: %w", err)
 	case !fits(have):
 		return 0, have, newer(have)
 	case have == 0:
@@ -166,7 +166,7 @@ const versionSQL = `SELECT coalesce(max(version_id), 0) FROM jetbox.migration WH
 func readVersion(ctx context.Context, db database.DB) (version int64, err error) {
 	err = db.QueryRow(ctx, versionSQL).Scan(&version)
 	if code := database.Code(err); err != nil && code != "42P01" && code != "3F000" { // no such table or schema
-		return 0, fmt.Errorf("version: %w", err)
+		return 0, fmt.Errorf("read the schema version: %w", err)
 	}
 	return version, nil
 }
@@ -180,7 +180,7 @@ func Check(ctx context.Context, conn *pgx.Conn) error {
 	}
 	functions, err := readState(ctx, conn)
 	if err != nil {
-		return fmt.Errorf("migrations: functions: %w", err)
+		return fmt.Errorf("migrations: check the functions: %w", err)
 	}
 	have = max(have, functions.Version) // jetbox.migration may have been emptied
 	switch {
@@ -189,7 +189,7 @@ func Check(ctx context.Context, conn *pgx.Conn) error {
 	case !fits(have):
 		return newer(have)
 	case have == Latest() && len(lacking(functions)) > 0:
-		return fmt.Errorf("%w: the database's functions are not those of this binary: run jetbox migrate up", ErrVersion)
+		return fmt.Errorf("%w: the database's functions do not match this binary: run jetbox migrate up", ErrVersion)
 	}
 	return nil
 }
@@ -199,7 +199,7 @@ func Check(ctx context.Context, conn *pgx.Conn) error {
 func fits(have int64) bool { return have/1000 <= Latest()/1000 }
 
 func newer(have int64) error {
-	return fmt.Errorf("%w: the database is at %d, this binary knows up to %d: use the newer jetbox that migrated it", ErrVersion, have, Latest())
+	return fmt.Errorf("%w: the database is at %d, but this binary supports only up to %d: use the newer jetbox that migrated it", ErrVersion, have, Latest())
 }
 
 // schemaSQL makes the schema that also holds goose's own table. IF NOT EXISTS
@@ -225,7 +225,7 @@ func open(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration, sourc
 	}))
 	p, err := provider(ctx, db, sources)
 	if database.IsForbidden(err) && strings.Contains(err.Error(), "for database") {
-		err = fmt.Errorf("%w: let an administrator run GRANT CREATE ON DATABASE %s TO %s", err, pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize())
+		err = fmt.Errorf("%w: ask an administrator to run GRANT CREATE ON DATABASE %s TO %s", err, pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize())
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, db.Close())
@@ -240,7 +240,7 @@ func provider(ctx context.Context, db *sql.DB, sources fs.FS) (*goose.Provider, 
 	// Its default is to try every 5 seconds.
 	locker, err := lock.NewPostgresSessionLocker(lock.WithLockTimeout(1, 300))
 	if err != nil {
-		return nil, fmt.Errorf("locker: %w", err)
+		return nil, fmt.Errorf("create the migration lock: %w", err)
 	}
 	return goose.NewProvider(goose.DialectPostgres, db, sources,
 		goose.WithTableName("jetbox.migration"),

@@ -149,7 +149,7 @@ func TestDown_UndoesNothingForAnOlderJetbox(t *testing.T) {
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	up(t, db)
-	if _, err := migrations.Down(t.Context(), db, 18); err == nil || !strings.Contains(err.Error(), "only 0") {
+	if _, err := migrations.Down(t.Context(), db, 18); err == nil || !strings.Contains(err.Error(), "the only possible target is 0") {
 		t.Errorf("Down to 18 = %v, want an error that says so", err)
 	}
 	if n, err := migrations.Down(t.Context(), db, 24); n != 0 || err != nil {

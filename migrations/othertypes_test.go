@@ -6,7 +6,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// An INSERT converts jsonb to json, and a number to text. The functions take the same.
+// An INSERT converts jsonb to json, and a number to text. The functions accept the same types.
 func TestFunctions_TakeTheTypesThatAnInsertTakes(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -41,7 +41,7 @@ func TestFunctions_TakeTheTypesThatAnInsertTakes(t *testing.T) {
 	}
 }
 
-// Drivers ask Postgres for the types of parameters. One that encodes a value as JSON must hear json.
+// Drivers ask Postgres for parameter types. A driver that encodes values as JSON must be told that the type is json.
 func TestFunctions_LeaveTheTypesOfOpenParametersAsTheyWere(t *testing.T) {
 	t.Parallel()
 	conn, err := testenv.Database(t).Acquire(t.Context())

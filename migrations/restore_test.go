@@ -12,7 +12,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// A dump sets the sequence after the rows. What is written before that gets ids that the rows have, or lower ones.
+// A restore sets the sequence after it has loaded the rows. Messages that are inserted before then get duplicate or
+// lower ids.
 func TestAdoptOutbox_GivesMessagesOfTheTimeOfARestoreTheirPlace(t *testing.T) {
 	t.Parallel()
 	for name, ids := range map[string]string{
@@ -25,7 +26,7 @@ func TestAdoptOutbox_GivesMessagesOfTheTimeOfARestoreTheirPlace(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			db := testenv.Database(t)
-			must(t, db, `ALTER TABLE jetbox.outbox DISABLE TRIGGER check_message`) // as a restore makes it last
+			must(t, db, `ALTER TABLE jetbox.outbox DISABLE TRIGGER check_message`) // a restore creates triggers last
 			const insertSQL = `INSERT INTO jetbox.outbox (id, xid, subject, payload, created_at)
 				SELECT id, %s, to_json(n), now() - ago * interval '1 minute' FROM (VALUES %s) AS v (id, n, ago) WHERE %s`
 			must(t, db, fmt.Sprintf(insertSQL, `'3', 'jobs.a'`, ids, `n < 3`)) // from the dump
@@ -71,7 +72,7 @@ func TestAdoptOutbox_PutsWhatIsWrittenMeanwhileBehindAllOlderMessages(t *testing
 		return err
 	})
 	g.Go(func() error {
-		time.Sleep(300 * time.Millisecond) // the adoption waits for it
+		time.Sleep(300 * time.Millisecond) // adopt_outbox waits for this transaction
 		if err := open.Commit(t.Context()); err != nil {
 			return err
 		}
@@ -102,7 +103,7 @@ func TestAdoptOutbox_PutsWhatIsWrittenMeanwhileBehindAllOlderMessages(t *testing
 func TestAdoptOutbox_TellsScheduledMessagesApart(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	must(t, db, `ALTER TABLE jetbox.scheduled DROP CONSTRAINT scheduled_pkey`) // as where a restore could not make it
+	must(t, db, `ALTER TABLE jetbox.scheduled DROP CONSTRAINT scheduled_pkey`) // as if a restore had failed to create it
 	must(t, db, `INSERT INTO jetbox.scheduled (id, subject, payload, run_at) OVERRIDING SYSTEM VALUE VALUES (1, 'jobs.a', '1', now()), (1, 'jobs.a', '2', '2999-01-01'), (7, 'jobs.a', '3', '2999-01-01')`)
 	must(t, db, `SELECT jetbox.adopt_outbox()`)
 	must(t, db, `SELECT jetbox.schedule('jobs.a', '4', '2999-01-01')`)
@@ -113,7 +114,7 @@ func TestAdoptOutbox_TellsScheduledMessagesApart(t *testing.T) {
 	}
 }
 
-// Relays and workers make the inbox's partitions.
+// Only relays and workers create the inbox's partitions, so enqueuing must not depend on them.
 func TestOutbox_TakesMessagesHoweverLongNoDaemonHasRun(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

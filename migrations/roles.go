@@ -47,7 +47,7 @@ func (r roles) checkInstall() error {
 	if r.mayCreate || len(r.missing) == 0 || r.ownerOnly(0) {
 		return nil
 	}
-	return fmt.Errorf("%s may not create the roles that jetbox needs: have an administrator run %s; then migrate again", r.user, r.createSQL())
+	return fmt.Errorf("%s may not create the roles that jetbox needs: ask an administrator to run %s; then migrate again", r.user, r.createSQL())
 }
 
 func (r roles) createSQL() string {

@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// last returns the payloads of the last message of a batch, each as often as it was enqueued.
+// last returns the payload of each enqueued final message of a batch, including duplicates.
 func (l *lab) last() []string {
 	l.t.Helper()
 	return ask[[]string](l, `SELECT coalesce(array_agg(payload::text), '{}') FROM jetbox.outbox WHERE subject = $1`, l.prefix+".last")
@@ -58,7 +58,7 @@ func TestBatch_SendsItsLastMessageOnceWhenAllHaveEndedHoweverTheyDid(t *testing.
 	l.exec(`WITH sent AS (DELETE FROM jetbox.scheduled WHERE message_id = $1 RETURNING subject, payload), noted AS (
 			INSERT INTO jetbox.operator_action (actor, action, message_id, details) VALUES ('ada', 'run now', $1, json_build_object('runs_as', $2::uuid)))
 		INSERT INTO jetbox.outbox (message_id, subject, payload) SELECT $2, subject, payload FROM sent`, later[1], early)
-	l.exec(`DELETE FROM jetbox.scheduled WHERE message_id = $1`, later[2]) // that cancels it
+	l.exec(`DELETE FROM jetbox.scheduled WHERE message_id = $1`, later[2]) // deleting the row cancels the message
 	testenv.Eventually(t, "the scheduled message to be sent and the one with the same unique key to be merged", func() bool {
 		return ask[int](l, `SELECT count(*) FROM jetbox.outbox_status WHERE message_id = $1 AND state = 'sent' OR state = 'merged'`, later[0]) == 2
 	})
@@ -83,7 +83,7 @@ func TestBatch_DoesNotWaitForMembersThatTheirStreamHasDropped(t *testing.T) {
 	l.stream.MaxAge = time.Hour
 	err := pgx.BeginFunc(t.Context(), l.db, func(tx pgx.Tx) error {
 		_, err := outbox.EnqueueBatch(t.Context(), tx, outbox.Message{Subject: l.prefix + ".last"}, outbox.Message{Subject: l.prefix + ".x", Payload: 1})
-		if err == nil { // one without members has ended at once
+		if err == nil { // a batch without members ends immediately
 			_, err = outbox.EnqueueBatch(t.Context(), tx, outbox.Message{Subject: l.prefix + ".last"})
 		}
 		return err
@@ -158,7 +158,7 @@ func TestBatch_CountsAMemberThatIsRedrivenAsItEndsInTheEnd(t *testing.T) {
 	testenv.Eventually(t, "the last message", func() bool { return len(l.last()) > 0 })
 	redrive(members[1].ID)
 	l.end(members[1].ID)
-	time.Sleep(2 * time.Second) // the relay has looked at least once more
+	time.Sleep(2 * time.Second) // long enough for the relay to check again
 	want := `{"month": "2026-11", "batch": {"id" : "` + id.String() + `", "total" : 3, "done" : 2, "dead" : 1, "cancelled" : 0, "expired" : 0}}`
 	if got := l.last(); len(got) != 1 || got[0] != want {
 		t.Errorf("last messages %s, want only %s", got, want)

@@ -20,18 +20,20 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// Dialer opens a NATS connection that the caller closes. The relay asks for a new one whenever it starts over.
+// Dialer opens a NATS connection, which the caller closes. The relay calls it again whenever it restarts after an
+// error.
 type Dialer func() (*nats.Conn, error)
 
 // RelayConfig tunes a Relay. The zero value is ready for production.
 type RelayConfig struct {
-	// Streams are the declared streams. The relay creates or updates them to match. A message whose subject none of
-	// them takes is a dead letter. AllowAtomicPublish and AllowBatchPublish are only for a stream that the relay makes. Nil
-	// means one work queue, JOBS, on jobs.>, which stays as it is if it exists.
+	// Streams are the declared streams. The relay creates or updates them to match. A message whose subject matches
+	// none of them becomes a dead letter. AllowAtomicPublish and AllowBatchPublish apply only to streams that the relay
+	// creates. Nil means a single work queue, JOBS, on jobs.>, which is left unchanged if it exists.
 	Streams []jetstream.StreamConfig
-	// VerifyStreams only checks the streams, for a NATS user without the right to change them.
+	// VerifyStreams makes the relay only check the streams, for a NATS user that is not permitted to change them.
 	VerifyStreams bool
-	// APIPrefix is where the API of JetStream is, such as $JS.hub.API for the domain hub. Empty means $JS.API.
+	// APIPrefix is the subject prefix of the JetStream API, such as $JS.hub.API for the domain hub. Empty means
+	// $JS.API.
 	APIPrefix string
 	// Program is the name of the program that owns Repeat and Subjects. Different programs that share a database need different
 	// names, and the same Streams and Subscriptions. Empty means "worker".
@@ -39,45 +41,49 @@ type RelayConfig struct {
 	// Repeat lists the program's schedules, and replaces the program's previous list. Schedules of other programs and of
 	// jetbox.every are not affected.
 	Repeat []Repeat
-	// Subjects lists the program's rules, and replaces the program's previous list. Other rules in jetbox.subject are not affected.
-	// Subject is another name of [Rule].
+	// Subjects lists the program's rules, and replaces the program's previous list. Other rules in jetbox.subject are
+	// not affected. Subject is an alias of [Rule].
 	Subjects []Subject
 	// Subscriptions import the events of other services. Only the leader runs them.
 	Subscriptions []Subscription
 	// Retention is how long published messages stay in the outbox, for a replay. Zero means 24 hours.
 	Retention time.Duration
-	// Lease is how long a relay that died keeps others from taking over. Zero means 4 seconds.
+	// Lease is how long other relays wait before taking over from a leader that has died. Zero means 4 seconds.
 	Lease time.Duration
-	// FallbackPoll is how often an idle relay asks Postgres when no writer has rung. That finds the messages of
-	// sessions that have switched jetbox.doorbell off. If an idle relay freezes, another one takes over after this time
-	// and Lease. Zero means 30 seconds.
+	// FallbackPoll is how often an idle relay polls Postgres without being notified. This finds the messages of
+	// sessions that have turned jetbox.doorbell off. If an idle relay freezes, another relay takes over after
+	// FallbackPoll plus Lease. Zero means 30 seconds.
 	FallbackPoll time.Duration
-	// DrainTimeout bounds how long Run finishes the batches in flight once its context is done. Zero means 10 seconds.
+	// DrainTimeout limits how long Run spends finishing the batches in flight after its context is done. Zero means 10
+	// seconds.
 	DrainTimeout time.Duration
 	// ConfirmGrace is how old a published message must be before the relay compares it with the inboxes. Zero means 5s.
 	ConfirmGrace time.Duration
-	// Deprecated: the relay compares with the inboxes of all consumers. Both change nothing.
+	// Deprecated: these fields have no effect. The relay checks the inboxes of all consumers.
 	ConfirmConsumer, ConfirmStream string
-	// PublishAfterStandby is the application_name of a standby. The relay then publishes only what that standby has on
-	// disk, so a failover to it takes back no message that was published. Empty means that the relay waits for none.
+	// PublishAfterStandby is the application_name of a Postgres standby. If it is set, the relay publishes only
+	// messages that the standby has flushed to disk, so a failover to it never loses a transaction whose message was
+	// published. Empty means that the relay does not wait for a standby.
 	PublishAfterStandby string
-	// OwnBroker says that the NATS server ends with this process, and that other relays have servers of their own, as in
-	// package embedded. A relay that takes the lead then empties its work queues, and publishes again what has not ended.
-	// A relay that loses its server takes no part in the leader election until it has connected again.
+	// OwnBroker indicates that the NATS server stops with this process, and that other relays have their own servers,
+	// as in package embedded. A relay that becomes the leader then purges its work queues and republishes the
+	// unfinished messages. A relay that loses its server stays out of the leader election until it has reconnected.
 	OwnBroker bool
-	// Lead is called when the relay takes the lead under a new epoch, and runs as long as it leads. If it returns an
-	// error, the relay gives up the lead. Nil does nothing.
+	// Lead is called when the relay becomes the leader under a new epoch, and runs for as long as it is the leader. If
+	// it returns an error, the relay steps down. It may be nil.
 	Lead func(ctx context.Context, epoch int64) error
-	// Owner names this relay, and no other, in jetbox.relay_lease. Empty means host, process and a random part.
+	// Owner is this relay's unique name in jetbox.relay_lease. Empty means the host name, the process ID and a random
+	// suffix.
 	Owner string
 	// BeforeConnect is called with a copy of the configuration before each connection to Postgres, as in pgxpool.Config. Use it
 	// for passwords that expire. It may be nil.
 	BeforeConnect func(context.Context, *pgx.ConnConfig) error
-	// Logger receives what an operator should see. Nil means slog.Default().
+	// Logger receives the relay's log messages. Nil means slog.Default().
 	Logger *slog.Logger
 	// Metrics is where the relay registers its metrics. If nil, they are not registered.
 	Metrics prometheus.Registerer
-	// Traces makes spans for messages whose header traceparent is sampled, such as otel.GetTracerProvider(). Nil makes none.
+	// Traces, such as otel.GetTracerProvider(), creates spans for messages whose traceparent header is sampled. Nil
+	// disables tracing.
 	Traces trace.TracerProvider
 }
 
@@ -93,7 +99,7 @@ func (c RelayConfig) withDefaults() RelayConfig {
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, 10*time.Second)
 	c.ConfirmGrace = cmp.Or(c.ConfirmGrace, 5*time.Second)
 	if c.Owner == "" {
-		host, _ := os.Hostname() // only a label: the random part makes it unique
+		host, _ := os.Hostname() // the host name is only a label; the random suffix makes the owner unique
 		c.Owner = fmt.Sprintf("%s/%d/%s", host, os.Getpid(), rand.Text()[:6])
 	}
 	c.Logger = cmp.Or(c.Logger, slog.Default())
@@ -107,18 +113,19 @@ func (c RelayConfig) validate() error {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	check(c.Lease >= time.Second, "lease %v is under 1s: a slow round trip would lose it", c.Lease)
-	check(c.Retention >= time.Minute, "retention %v is under 1m", c.Retention)
-	check(c.FallbackPoll >= 0 && c.FallbackPoll <= time.Minute, "FallbackPoll %v is not within a minute", c.FallbackPoll)
+	check(c.Lease >= time.Second, "lease %v is less than 1s, so a slow round trip could make it expire", c.Lease)
+	check(c.Retention >= time.Minute, "retention %v is less than 1m", c.Retention)
+	check(c.FallbackPoll >= 0 && c.FallbackPoll <= time.Minute, "FallbackPoll %v is not between 0 and 1m", c.FallbackPoll)
 	check(c.ConfirmGrace >= 0, "ConfirmGrace %v is negative", c.ConfirmGrace)
 	check(c.DrainTimeout >= 0, "DrainTimeout %v is negative", c.DrainTimeout)
 	return errors.Join(append(errs, c.validateSubscriptions())...)
 }
 
-// Repeat is a message that the relay enqueues at each time of Cron. The database checks every field.
+// Repeat is a cron schedule: a message that the relay enqueues at each time that matches Cron. The database validates
+// every field.
 type Repeat struct {
-	Name string // by which people and later definitions call it
-	Cron string // five fields, or a word such as @daily, or @every 10s
+	Name string // identifies the schedule in commands and in later configurations
+	Cron string // five cron fields, a macro such as @daily, or an interval such as @every 10s
 	// TimeZone is the time zone of Cron, such as Europe/Berlin. Empty means UTC. If the machine has no time zone files,
 	// the program must import time/tzdata.
 	TimeZone string
@@ -126,20 +133,21 @@ type Repeat struct {
 	Key      string
 	Headers  map[string]string
 	Payload  json.RawMessage // empty means {}
-	Queue    bool            // run it even if the last run is not done; by default that time is skipped
+	Queue    bool            // run even if the previous run has not finished; by default, the run is skipped
 }
 
-// Rule sets order and limits for the messages whose subject matches Pattern. If several patterns match, the longest
-// counts. Zero means no limit.
+// Rule sets the ordering and limits for messages whose subject matches Pattern. If several patterns match, the longest
+// one applies. A limit of zero means unlimited.
 type Rule struct {
 	Pattern string `json:"subject"` // such as jobs.email or orders.>
-	// If Ordered, one key's effects commit in the order of the outbox. A dead letter holds up its key, unless SkipDead.
+	// If Ordered is set, the effects of messages with the same key commit in outbox order. A dead letter blocks its key
+	// unless SkipDead is set.
 	Ordered  bool `json:"ordered"`
 	SkipDead bool `json:"skip_dead"`
-	// If Fair, keys take turns: however many messages one key has waiting, another key's new message begins after at
-	// most one turn of each other key.
+	// If Fair is set, keys are served round-robin: however many messages one key has waiting, a new message of another
+	// key starts after at most one turn of each other key.
 	Fair bool `json:"fair"`
-	// How many messages may be at work at once, and how many may begin in a second: of all, and of each key.
+	// The concurrency limit and the rate limit, each for all messages together and per key.
 	AtOnce          int     `json:"at_once,omitempty"`
 	AtOncePerKey    int     `json:"at_once_per_key,omitempty"`
 	PerSecond       float64 `json:"per_second,omitempty"`

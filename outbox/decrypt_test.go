@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// A server with a wrong key says that there is no such stream. It deletes the files if somebody makes the stream again on disk.
+// A server with the wrong key reports the stream as missing. It deletes the files if the stream is recreated on disk.
 func TestRelay_PublishesWithoutTheFilesThatNATSCannotDecrypt(t *testing.T) {
 	t.Parallel()
 	dir, port := t.TempDir(), testenv.FreePort(t)
@@ -53,5 +53,5 @@ func TestRelay_PublishesWithoutTheFilesThatNATSCannotDecrypt(t *testing.T) {
 		m, err := s.GetLastMsgForSubject(t.Context(), l.prefix+".theirs")
 		return err == nil && string(m.Data) == "of another program" && s.CachedInfo().Config.Storage == jetstream.FileStorage
 	})
-	l.holdsAgain(16) // with that one
+	l.holdsAgain(16) // including the other program's message
 }

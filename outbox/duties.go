@@ -11,21 +11,21 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// duty is a job that the leader does at intervals beside publishing.
+// duty is a periodic task that the leader runs in addition to publishing.
 type duty struct {
 	name   string
 	every  time.Duration
-	atRest time.Duration // instead of every, while the relay is at rest; zero: every
+	atRest time.Duration // the interval while the relay is idle; zero means the same as every
 	do     func(context.Context) error
-	last   time.Time // when it was done; zero: it is due at once
-	failed error     // of the last time
+	last   time.Time // when it last ran; zero means that it is due immediately
+	failed error     // the error of the last run
 }
 
-// lookEvery is how often the leader looks which duties are due. None has a shorter interval. So a loss is noticed that
-// soon while the connection stays up, unless the relay is at rest.
+// lookEvery is how often the leader checks which tasks are due, and is the shortest interval of any task. Unless the
+// relay is idle, it detects lost messages within this time.
 const lookEvery = 5 * time.Second
 
-// due reports whether it is time for d. It allows for a look that comes somewhat early.
+// due reports whether d should run now. It tolerates a check that comes slightly early.
 func (d *duty) due(now time.Time, atRest bool) bool {
 	every := d.every
 	if atRest {
@@ -34,7 +34,7 @@ func (d *duty) due(now time.Time, atRest bool) bool {
 	return now.Sub(d.last) > every-lookEvery/2
 }
 
-// run does the job, and logs what keeps it from that once.
+// run runs the task. A repeated error is logged only at debug level.
 func (d *duty) run(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error {
 	d.last = time.Now()
 	err := d.do(ctx)
@@ -46,10 +46,11 @@ func (d *duty) run(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error 
 	return outlive(ctx, conn, log, level, d.name, err)
 }
 
-// outlive logs an error that the connection has survived: other work on it goes on. It returns any other error.
+// outlive logs err and returns nil if the connection is still usable, so that other tasks continue. Otherwise it
+// returns err.
 func outlive(ctx context.Context, conn *pgx.Conn, log *slog.Logger, level slog.Level, job string, err error) error {
 	if err != nil && ctx.Err() == nil && !conn.IsClosed() {
-		log.LogAttrs(ctx, level, "one of the relay's jobs failed, the others go on", slog.String("job", job), slog.Any("error", err))
+		log.LogAttrs(ctx, level, "a periodic task failed and will be retried", slog.String("job", job), slog.Any("error", err))
 		return nil
 	}
 	return err

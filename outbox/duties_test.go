@@ -10,7 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// A duty that fails does so every few seconds, until a person helps.
+// A failing task keeps failing every few seconds until an operator fixes the cause.
 func TestDuty_LogsEachErrorOnce(t *testing.T) {
 	t.Parallel()
 	conn, err := testenv.Database(t).Acquire(t.Context())

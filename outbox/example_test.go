@@ -10,7 +10,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// A program that has its own relay, in place of jetbox relay. Of several, one publishes, and the others stand by.
+// A program can run its own relay instead of the command jetbox relay. If several are running, one publishes and the
+// rest stand by.
 func ExampleNewRelay() {
 	run := func(ctx context.Context, databaseURL, natsURL string) error {
 		db, err := pgx.ParseConfig(databaseURL)
@@ -27,7 +28,7 @@ func ExampleNewRelay() {
 	_ = run
 }
 
-// A message is the same in both packages. Programs that only send should import package jetbox.
+// outbox.Message is the same type as jetbox.Message. Programs that only send messages should import package jetbox.
 func ExampleMessage() {
 	m := outbox.Message{Subject: "jobs.order.placed", Key: "42", Payload: map[string]int{"total": 30}}
 	fmt.Printf("%T %v\n", m, m.Payload)

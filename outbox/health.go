@@ -14,15 +14,15 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
 )
 
-// health is what keeps the relay from its work, by stream. The name "" stands for all of it.
+// health tracks the errors that keep the relay from publishing, by stream. The name "" stands for the whole relay.
 type health struct {
 	log     *slog.Logger
-	trouble sync.Map // of errors
+	trouble sync.Map // stream name to error
 
 	subscriptions sync.Map // why a subscription is not reading, by its stream
 }
 
-// err returns all that keeps the relay from publishing, or nil.
+// err returns all errors that keep the relay from publishing, or nil.
 func (h *health) err() error { return joinErrors(&h.trouble) }
 
 func joinErrors(m *sync.Map) error {
@@ -37,7 +37,7 @@ func (h *health) fail(stream string, err error) { h.trouble.Store(stream, err) }
 
 func (h *health) recover(stream string) { h.trouble.Delete(stream) }
 
-// works reports whether nothing keeps the relay from its work on a stream.
+// works reports whether a stream has no current error.
 func (h *health) works(stream string) bool {
 	_, failing := h.trouble.Load(stream)
 	return !failing
@@ -45,14 +45,14 @@ func (h *health) works(stream string) bool {
 
 func (h *health) recoverAll() { h.trouble.Clear() }
 
-// pauseAfter waits for the next try, shortly if the work had gone well. It logs a change for the worse once, and each
-// further try at debug level. It returns whether ctx is still alive.
+// pauseAfter records err and waits before the next retry. If well is true, the last run was healthy, and the backoff is
+// reset. A new error is logged as a warning, and repetitions at debug level. It returns false if ctx is done.
 func (h *health) pauseAfter(ctx context.Context, stream string, err error, next *backoff.ExponentialBackOff, well bool) bool {
 	level, err := slog.LevelWarn, database.Explain(err)
 	if before, known := h.trouble.Swap(stream, err); known && wait.Alike(before.(error), err) {
 		level = slog.LevelDebug
 	}
-	h.log.LogAttrs(ctx, level, "relay interrupted, will start over",
+	h.log.LogAttrs(ctx, level, "relay interrupted by an error, will retry",
 		slog.String("stream", stream), slog.String("class", string(route.Classify(err))), slog.Any("error", err))
 	if well {
 		next.Reset()

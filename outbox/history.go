@@ -65,7 +65,7 @@ ORDER BY o.id`
 // Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []History, err error) {
 	err = database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
-		list, err = database.Collect[History](ctx, tx, "outbox: history", historySQL, id)
+		list, err = database.Collect[History](ctx, tx, "outbox: read the message's history", historySQL, id)
 		return err
 	})
 	for i, t := range list {
@@ -101,7 +101,7 @@ const lastBatchesSQL = `SELECT coalesce(json_object_agg(stream, coalesce(seq, 0)
 // Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 func LastBatches(ctx context.Context, db database.DB) (place Place, err error) {
 	if err := db.QueryRow(ctx, lastBatchesSQL).Scan(&place); err != nil {
-		return nil, fmt.Errorf("outbox: last batches: %w", err)
+		return nil, fmt.Errorf("outbox: read the latest batches: %w", err)
 	}
 	return place, nil
 }
@@ -149,7 +149,7 @@ func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last
 			if err := tx.QueryRow(ctx, newSQL, after[stream], most, stream).Scan(&newest, &from, &left); err != nil {
 				return err
 			}
-			sent, err := database.Collect[Sent](ctx, tx, "outbox: sent", sentSQL, from, newest, stream)
+			sent, err := database.Collect[Sent](ctx, tx, "outbox: read published messages", sentSQL, from, newest, stream)
 			if err != nil {
 				return err
 			}
@@ -158,7 +158,7 @@ func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last
 		return nil
 	})
 	if err != nil {
-		return nil, after, 0, fmt.Errorf("outbox: sent: %w", err)
+		return nil, after, 0, fmt.Errorf("outbox: read published messages: %w", err)
 	}
 	slices.SortStableFunc(list, func(a, b Sent) int { return a.PublishedAt.Compare(b.PublishedAt) })
 	return list, last, skipped, nil

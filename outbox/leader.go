@@ -96,9 +96,9 @@ func (l *leader) lead(ctx context.Context) error {
 		return err
 	}
 	if l.lease.Rules.Load() == nil {
-		return errors.New("jetbox.subject is locked: without its rules the relay could break an order")
+		return errors.New("jetbox.subject is locked, and the relay cannot guarantee ordering without reading its rules")
 	}
-	l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay leads", slog.String("owner", l.cfg.Owner), slog.Int64("epoch", l.lease.Epoch))
+	l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay became the leader", slog.String("owner", l.cfg.Owner), slog.Int64("epoch", l.lease.Epoch))
 	l.health.recover("")
 	return l.Run(ctx)
 }
@@ -106,10 +106,10 @@ func (l *leader) lead(ctx context.Context) error {
 // connectNATS also finds out whether the streams can be made what is declared. It leaves them to the relay that leads.
 func (l *leader) connectNATS(ctx context.Context) (err error) {
 	if l.nc, err = l.dial(); err != nil {
-		return fmt.Errorf("connect to nats: %w", err)
+		return fmt.Errorf("connect to NATS: %w", err)
 	}
 	if l.js, err = streams.Open(l.nc, l.cfg.APIPrefix); err != nil {
-		return fmt.Errorf("open jetstream: %w", err)
+		return fmt.Errorf("open JetStream: %w", err)
 	}
 	if l.cfg.Streams, err = ownership.Mark(ctx, l.lease.Conn, l.cfg.Streams); err != nil {
 		return err
@@ -122,12 +122,12 @@ func (l *leader) connectNATS(ctx context.Context) (err error) {
 	}
 	// What else is wrong with one stream is its own pipeline's trouble.
 	if errors.Is(err, streams.ErrConfig) || (err != nil && !l.nc.IsConnected()) {
-		return fmt.Errorf("ensure streams: %w", err)
+		return fmt.Errorf("set up the streams: %w", err)
 	}
 	return nil
 }
 
-// open makes a connection that lasts as long as the leader.
+// Open opens a connection that lasts as long as the leader.
 func (l *leader) Open(ctx context.Context, role string, params map[string]string) (*pgx.Conn, error) {
 	conn, err := l.connect(ctx, role, params)
 	if err == nil {
@@ -208,7 +208,7 @@ func (l *leader) takeStock(ctx context.Context) error {
 		return err
 	}
 	if err := here.AnswerCopies(l.nc, cluster); err != nil {
-		return fmt.Errorf("subscribe to the questions of copies: %w", err)
+		return fmt.Errorf("subscribe to requests from copies of this database: %w", err)
 	}
 	if !l.cfg.VerifyStreams {
 		if err := l.owner.Arrange(ctx, conn, l.connected); err != nil {
@@ -222,7 +222,7 @@ func (l *leader) takeStock(ctx context.Context) error {
 	return l.upkeep.settings.writeRules(ctx)
 }
 
-// run ends when ctx is done or an operator pauses the relay, or at the first error that concerns all streams.
+// Run ends when ctx is done or an operator pauses the relay, or at the first error that concerns all streams.
 func (l *leader) Run(ctx context.Context) error {
 	work, cancel := wait.Drain(ctx, l.cfg.DrainTimeout)
 	defer cancel()
@@ -267,7 +267,7 @@ func (l *leader) watch(ctx context.Context) error {
 			return nil
 		}
 	}
-	return errors.New("the connection to nats was lost")
+	return errors.New("the connection to NATS was lost")
 }
 
 // beatEvery leaves room for two renewals that fail.

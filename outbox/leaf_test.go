@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// The leaf node acknowledges each message first, and its stream has more of them.
+// The leaf node acknowledges each message first, and its stream holds more messages than ours.
 func TestRelay_BelievesOnlyTheAcksOfItsOwnStream(t *testing.T) {
 	t.Parallel()
 	port := testenv.FreePort(t)
@@ -25,7 +25,7 @@ func TestRelay_BelievesOnlyTheAcksOfItsOwnStream(t *testing.T) {
 		o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{{Scheme: "nats", Host: "127.0.0.1:" + strconv.Itoa(port)}}}}
 	})
 	l := newLabOn(t, leaf.URL())
-	theirs := l.stream // of the same name, too
+	theirs := l.stream // it even has the same name
 	if _, err := l.js.CreateStream(t.Context(), theirs); err != nil {
 		t.Fatal(err)
 	}

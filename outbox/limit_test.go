@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// The server tells its new max_payload only to clients that connect.
+// The server announces its new max_payload only to clients that connect afterwards.
 func TestRelay_NoticesThatTheServerTakesLargerMessages(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -40,7 +40,7 @@ func TestRelay_NoticesThatTheServerTakesLargerMessages(t *testing.T) {
 	}
 	l := newLabOn(t, s.ClientURL())
 	defer l.relay()()
-	large := func() { // for 64 KB
+	large := func() { // too large for a limit of 64 KB
 		l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, to_json(repeat('x', 100000)))`, l.prefix+".x")
 	}
 	large()
@@ -49,7 +49,7 @@ func TestRelay_NoticesThatTheServerTakesLargerMessages(t *testing.T) {
 	if err := s.Reload(); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(100 * time.Millisecond) // for which the relay believes the last answer
+	time.Sleep(100 * time.Millisecond) // the relay caches max_payload for this long
 	large()
 	l.waitCaughtUp()
 	if dead, stored := ask[int](l, `SELECT count(*) FROM jetbox.dead_letter`), len(l.stored()); dead != 1 || stored != 1 {

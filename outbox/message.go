@@ -106,7 +106,7 @@ func Enqueued(ctx context.Context, tx pgx.Tx) ([]Message, error) {
 	rows, _ := tx.Query(ctx, enqueuedSQL) // its error comes from the rows again
 	msgs, err := pgx.CollectRows(rows, scanMessage)
 	if err != nil {
-		return nil, fmt.Errorf("outbox: enqueued: %w", err)
+		return nil, fmt.Errorf("outbox: list enqueued messages: %w", err)
 	}
 	return msgs, nil
 }
@@ -138,5 +138,5 @@ WHERE $1 IN ('', subject) ORDER BY run_at, id LIMIT $2`
 //
 // Deprecated: this exists for the command "jetbox schedule list". It keeps working, but new programs should use the command.
 func ListScheduled(ctx context.Context, db *pgx.Conn, subject string, limit int) ([]Scheduled, error) {
-	return database.Collect[Scheduled](ctx, db, "outbox: list scheduled", listScheduledSQL, subject, limit)
+	return database.Collect[Scheduled](ctx, db, "outbox: list scheduled messages", listScheduledSQL, subject, limit)
 }

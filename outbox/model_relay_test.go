@@ -169,7 +169,7 @@ func (r *modelRelay) Publish(ctx context.Context) {
 	}
 }
 
-// publishTurns publishes messages ahead of what is read.
+// PublishTurns publishes messages ahead of what is read.
 func (r *modelRelay) PublishTurns(ctx context.Context) {
 	since := r.rd.Backlog.Load()
 	if r.cutOff || since == nil {
@@ -194,7 +194,7 @@ func (r *modelRelay) record(ctx context.Context) {
 	}
 }
 
-// renew is renewLeaseSQL.
+// Renew models renewLeaseSQL.
 func (r *modelRelay) Renew() {
 	asked := time.Now()
 	r.w.delay()

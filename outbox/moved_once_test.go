@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// edit changes a stream as a person does.
+// edit changes a stream as an operator would.
 func (c *change) edit(name string, change func(*jetstream.StreamConfig)) {
 	c.t.Helper()
 	s, err := c.js.Stream(c.t.Context(), name)
@@ -33,8 +33,8 @@ func (c *change) has(name string) int {
 	return int(s.CachedInfo().State.Msgs)
 }
 
-// A deploy, a rollback and a deploy within minutes. The stream that was made anew has the old one's sequences, and NATS
-// remembers the IDs of what it had before.
+// A deploy, a rollback and another deploy happen within minutes. The recreated stream reuses the old stream's sequence
+// numbers, and NATS still remembers the earlier message IDs.
 func TestRelay_MovesMessagesThereAndBackAndThere(t *testing.T) {
 	t.Parallel()
 	c := newChange(t, true)
@@ -64,12 +64,12 @@ func TestRelay_MovesEachMessageOnceFromAStreamThatKeepsIt(t *testing.T) {
 			c := newChange(t, true)
 			c.edit(c.stream.Name, keep)
 			renamed := c.queue("-NEW", ">")
-			renamed.Duplicates = 100 * time.Millisecond // the minutes that NATS remembers an ID are over
+			renamed.Duplicates = 100 * time.Millisecond // simulates that the duplicate window has passed
 			for range 2 {
 				stop := c.runs(renamed)
 				c.holds(renamed, "a", "b")
 				c.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, '1')`, c.prefix+".c")
-				c.waitCaughtUp() // so the move is over
+				c.waitCaughtUp() // the move is complete
 				stop()
 				s, err := c.js.Stream(t.Context(), renamed.Name)
 				if err != nil {
@@ -83,7 +83,8 @@ func TestRelay_MovesEachMessageOnceFromAStreamThatKeepsIt(t *testing.T) {
 	}
 }
 
-// As `nats stream add` makes a stream, its mirrors answer for it, too. This one has half of the subjects.
+// With the defaults of `nats stream add`, a stream's mirrors also answer direct requests for it. This mirror has only
+// half of the subjects.
 func TestRelay_MovesAllMessagesThoughAMirrorLacksSome(t *testing.T) {
 	t.Parallel()
 	c := &change{newLab(t)}

@@ -21,16 +21,16 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/repair"
 )
 
-// A pipeline publishes to one stream until something breaks. The next pipeline goes on from the ledger: rows that were
-// published but not recorded go out again under the same IDs.
+// A pipeline publishes to one stream until an error occurs. The next pipeline resumes from the ledger, so rows that
+// were published but not recorded are published again with the same IDs.
 //
-// It overlaps four stages, each of which keeps the order:
+// It runs four stages concurrently, each of which preserves the order:
 //
 //	read → encode → publish → record
 type pipeline struct {
 	stream    *declared.Stream
 	reader    *read.Reader
-	back      *repair.WayBack // nil: the stream has lost nothing
+	back      *repair.WayBack // nil unless lost messages are being republished
 	publisher *publish.Publisher
 	ledger    *ledger.Ledger
 
@@ -38,13 +38,13 @@ type pipeline struct {
 	lease     *lease.Lease
 	health    *health
 	m         *metrics.Relay
-	uncovered chan<- struct{} // the BRIN lacks rows
-	waiting   chan<- struct{} // messages were recorded that wait for their turn
+	uncovered chan<- struct{} // signals that the BRIN index needs to be extended
+	waiting   chan<- struct{} // signals that new messages are waiting for their turn
 
-	recorded atomic.Int64 // messages, of those that the reader has sent
+	recorded atomic.Int64 // how many of the messages that the reader has sent are recorded
 }
 
-// run stops reading when ctx is done, and ends once all that was read is recorded, or at the first error.
+// Run stops reading when ctx is done. It returns once everything that was read is recorded, or at the first error.
 func (p *pipeline) Run(ctx, work context.Context) error {
 	work, end := context.WithCancelCause(work)
 	defer end(nil)
@@ -70,7 +70,7 @@ func (p *pipeline) Run(ctx, work context.Context) error {
 	return err
 }
 
-// pass does step to each batch, in order, and passes it on.
+// pass applies step to each batch in order, and sends it to out.
 func pass(ctx context.Context, in <-chan *records.Batch, out chan<- *records.Batch, step func(context.Context, *records.Batch) error) error {
 	defer close(out)
 	for b := range in {
@@ -92,7 +92,7 @@ func (p *pipeline) read(ctx context.Context) error {
 		rung := p.bell.NextRing()
 		n, err := p.reader.Next(ctx)
 		if err != nil || ctx.Err() != nil {
-			return wait.UnlessDone(ctx, fmt.Errorf("read: %w", err))
+			return wait.UnlessDone(ctx, fmt.Errorf("read the outbox: %w", err))
 		}
 		if n == 0 && p.recorded.Load() == p.reader.Sent {
 			p.stream.CatchUp()
@@ -102,7 +102,7 @@ func (p *pipeline) read(ctx context.Context) error {
 	}
 }
 
-// encode turns rows into messages, and wakes a relay that is at rest.
+// Encode converts rows to messages, and renews the lease if the relay was idle.
 func (p *pipeline) Encode(ctx context.Context, b *records.Batch) error {
 	if err := p.back.LeaveOut(ctx, b); err != nil {
 		return err
@@ -116,10 +116,10 @@ func (p *pipeline) Encode(ctx context.Context, b *records.Batch) error {
 	return p.publisher.Encode(b)
 }
 
-// publishTurns publishes messages whose turn has come, ahead of the backlog.
+// PublishTurns publishes messages whose turn has come, ahead of the backlog.
 func (p *pipeline) PublishTurns(ctx, work context.Context) error {
 	select {
-	case <-p.stream.Turned: // of the pipeline before
+	case <-p.stream.Turned: // discard what was sent to the previous pipeline
 	default:
 	}
 	for {
@@ -134,7 +134,7 @@ func (p *pipeline) PublishTurns(ctx, work context.Context) error {
 	}
 }
 
-// record appends to the ledger what is published, until in is closed.
+// record appends the published batches to the ledger until in is closed.
 func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 	var last time.Time
 	unseen := 0

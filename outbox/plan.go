@@ -10,8 +10,9 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/ownership"
 )
 
-// PlanStreams says what a relay with these streams changes in NATS once it leads, a line for each change. It leaves out
-// streams that the relay which leads now is about to make. The error names what such a relay would refuse.
+// PlanStreams describes the changes that a relay with these streams would make in NATS on becoming the leader, one line
+// per change. It omits streams that the current leader is about to create. The error describes what such a relay would
+// reject.
 //
 // Deprecated: this exists for the command "jetbox doctor". It keeps working, but new programs should use the command.
 func PlanStreams(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, declared []jetstream.StreamConfig) ([]string, error) {

@@ -39,7 +39,7 @@ var (
 func NewRelay(db *pgx.ConnConfig, dial Dialer, cfg RelayConfig) (*Relay, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
-		return nil, fmt.Errorf("outbox: relay config: %w", err)
+		return nil, fmt.Errorf("outbox: invalid relay configuration: %w", err)
 	}
 	r := &Relay{db: db, dial: dial, cfg: cfg, m: metrics.New(), health: &health{log: cfg.Logger}, program: newProgram(cfg)}
 	r.health.fail("", ErrStarting)

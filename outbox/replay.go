@@ -26,7 +26,7 @@ type ReplayFrom struct {
 // ErrReplayFrom reports a ReplayFrom that is not exactly one place.
 //
 // Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
-var ErrReplayFrom = errors.New("outbox: replay: give exactly one of a time and an id")
+var ErrReplayFrom = errors.New("outbox: replay: specify either a time or an id, but not both")
 
 // Replay says which messages are published again.
 //
@@ -83,7 +83,7 @@ func PlanReplay(ctx context.Context, db database.DB, from ReplayFrom) (r Replay,
 		args["stream"] = stream
 		var target, n int64
 		if err := db.QueryRow(ctx, replaySQL, args).Scan(&target, &n); err != nil {
-			return r, fmt.Errorf("outbox: replay: find batch and count messages: %w", err)
+			return r, fmt.Errorf("outbox: replay: find the starting batch and count the messages: %w", err)
 		}
 		r.After[stream], r.Messages = target, r.Messages+n
 		if len(r.After) == 1 {
@@ -103,7 +103,7 @@ func (r Replay) withAfter(ctx context.Context, db database.DB) (Replay, error) {
 		return r, err
 	}
 	if r.AfterBatch != 0 && len(after) > 1 {
-		return r, errors.New("outbox: replay: each stream counts its own batches, and there are several streams: give a time or an id")
+		return r, errors.New("outbox: replay: a batch number is ambiguous when there are several streams: specify a time or an id")
 	}
 	for stream := range after {
 		after[stream] = r.AfterBatch
@@ -115,7 +115,7 @@ func (r Replay) withAfter(ctx context.Context, db database.DB) (Replay, error) {
 // ErrReplayRaced reports that the relay has recorded a batch at the same moment. The transaction is to be repeated.
 //
 // Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
-var ErrReplayRaced = errors.New("outbox: replay: the relay has just recorded a batch: repeat the transaction")
+var ErrReplayRaced = errors.New("outbox: replay: the relay recorded a batch concurrently: retry the transaction")
 
 // StartReplay sends the relay back to where r begins once tx has committed, which it notices at its next batch or
 // within seconds. All that the outbox still holds from there on is published again, under IDs that pass the broker's

@@ -26,15 +26,16 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
 )
 
-// patience is how many pipelines in a row may end because the broker calls an ID in process. They take some seconds.
-// Then the messages get new IDs for the broker.
+// patience is how many consecutive pipelines may fail because NATS reports a message ID as still in process. That takes
+// several seconds. The messages then get new Nats-Msg-Id values.
 const patience = 6
 
-// broken is how many pipelines in a row may end because a server that is this relay's own stores nothing, as when its disk
-// is lost or full. They take about 15 seconds. Then the relay gives up the lead, because another relay has another server.
+// broken is how many consecutive pipelines may fail because the relay's embedded server cannot store messages, for
+// example because its disk is lost or full. That takes about 15 seconds. The relay then steps down, so that another
+// relay can take over with its own server.
 const broken = 3
 
-// publishTo runs one pipeline after another on a stream. It returns only an error that concerns all streams.
+// publishTo runs a stream's pipeline, and restarts it after errors. It returns only errors that affect all streams.
 func (l *leader) publishTo(ctx, work context.Context, s *declared.Stream) error {
 	pause := newPause()
 	for stuck, unstored := 0, 0; ; {
@@ -45,14 +46,15 @@ func (l *leader) publishTo(ctx, work context.Context, s *declared.Stream) error 
 		}
 		if unstored++; !storesNothing(err) {
 			unstored = 0
-		} else if l.health.works(s.Config.Name) { // until this error
+		} else if l.health.works(s.Config.Name) { // the stream was healthy until this error
 			unstored = 1
 		}
 		switch {
 		case ctx.Err() != nil:
 			return nil
 		case l.cfg.OwnBroker && unstored == broken:
-			return fmt.Errorf("the NATS server of this process stores no messages, so another process takes the lead if there is one: %w", err)
+			return fmt.Errorf("the NATS server of this process cannot store messages, so the relay is stepping down to let another "+
+				"process take over: %w", err)
 		case errors.Is(err, lease.ErrFenced), errors.Is(err, publish.ErrLimitRaised):
 			return err
 		case errors.Is(err, ledger.ErrRewound): // the next pipeline starts at the ledger's new position
@@ -62,7 +64,7 @@ func (l *leader) publishTo(ctx, work context.Context, s *declared.Stream) error 
 	}
 }
 
-// storesNothing reports whether err is the broker's fault, and not that of a full stream.
+// storesNothing reports whether err is a failure of the NATS server, as opposed to a full stream.
 func storesNothing(err error) bool {
 	if _, ok := errors.AsType[*publish.Error](err); ok {
 		return route.Classify(err) != route.BackPressure
@@ -70,13 +72,14 @@ func storesNothing(err error) bool {
 	return errors.Is(err, jetstream.ErrJetStreamNotEnabled)
 }
 
-// runPipeline returns what ended the pipeline. If stuck, the broker refuses the IDs of messages that it has lost: the
-// messages get new ones before the next pipeline goes on from the same position.
+// runPipeline runs one pipeline and returns the error that stopped it. stuck means that NATS keeps rejecting the IDs of
+// messages that it has lost. In that case, runPipeline only starts a new generation, so that the next pipeline uses new
+// IDs.
 func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuck bool) error {
 	s.Begin()
 	defer s.Progress.Until.Store(declared.CaughtUp)
 	if err := streams.Ensure(ctx, l.js, []jetstream.StreamConfig{s.Config}, l.cfg.VerifyStreams); err != nil {
-		return fmt.Errorf("ensure stream: %w", err)
+		return fmt.Errorf("set up the stream: %w", err)
 	}
 	readConn, err := l.connect(ctx, "reader", postgres.ReaderSettings)
 	if err != nil {
@@ -89,7 +92,7 @@ func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuc
 	}
 	defer postgres.Close(ledgerConn)
 	if stuck {
-		return cmp.Or(ledger.Rewind(ctx, ledgerConn, s.Config.Name, ledger.Newest, "the stream refused IDs of messages that it had lost"), ledger.ErrRewound)
+		return cmp.Or(ledger.Rewind(ctx, ledgerConn, s.Config.Name, ledger.Newest, "the stream rejected the IDs of messages that it had lost"), ledger.ErrRewound)
 	}
 	p, err := l.newPipeline(ctx, s, readConn, ledgerConn)
 	if err != nil {
@@ -97,14 +100,14 @@ func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuc
 	}
 	defer p.publisher.Close()
 	defer p.back.Close()
-	wait.Signal(l.waiting) // the pipeline before may not have heard of its last COMMIT
+	wait.Signal(l.waiting) // the previous pipeline may have failed before it saw the result of its last COMMIT
 	if s.Generation.Swap(p.ledger.Generation) < 0 {
-		l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay publishes to a stream", slog.String("stream", s.Config.Name), slog.String("route", p.publisher.Route()))
+		l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay is publishing to a stream", slog.String("stream", s.Config.Name), slog.String("route", p.publisher.Route()))
 	}
 	return p.Run(ctx, work)
 }
 
-// newPipeline makes a pipeline that goes on from the ledger's position, unless the stream has lost messages.
+// newPipeline returns a pipeline that resumes from the ledger's position. It fails if the stream has lost messages.
 func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, ledgerConn *pgx.Conn) (*pipeline, error) {
 	led := &ledger.Ledger{Conn: ledgerConn, Stream: s.Config.Name, Epoch: l.lease.Epoch}
 	at, err := led.Load(ctx)
@@ -147,8 +150,8 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 		From: &read.Table{Conn: readConn, Takes: s.Takes, Standby: l.cfg.PublishAfterStandby},
 		At:   at, Progress: &s.Progress, Size: size, Metrics: l.m, Others: len(l.streams) > 1, Uncovered: l.uncovered,
 	}
-	// A work queue has one message of a key at a time, so they come in any order. Other streams also get what a worker has
-	// taken along, and people read there in which order it was done.
+	// A work queue holds only one message of an ordered key at a time, so messages may skip ahead of a backlog. Other
+	// streams also receive prefetched successors, and their readers rely on the order in which these ran.
 	if queue {
 		rd.Backlog = &s.Backlog
 	}
@@ -158,7 +161,7 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 	}, nil
 }
 
-// wayBack returns nil unless the relay has to publish again what the stream had lost.
+// wayBack returns nil unless the relay is republishing messages that the stream has lost.
 func (l *leader) wayBack(ctx context.Context, led *ledger.Ledger, at records.Position) (*repair.WayBack, error) {
 	until, err := led.LostUntil(ctx)
 	if err != nil {
@@ -166,7 +169,7 @@ func (l *leader) wayBack(ctx context.Context, led *ledger.Ledger, at records.Pos
 	}
 	back := repair.NewWayBack(at, until)
 	if back != nil {
-		back.Conn, err = l.connect(ctx, "way back", postgres.LedgerSettings)
+		back.Conn, err = l.connect(ctx, "replay", postgres.LedgerSettings)
 	}
 	return back, err
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// settings are the parts of the configuration that the database has.
+// settings writes the parts of the configuration that are stored in the database.
 type settings struct {
 	program
 	leader string // the relay's owner if it is the leader, otherwise empty
@@ -22,10 +22,10 @@ type settings struct {
 	releasedRules     []Rule
 	releasedSchedules []Repeat
 
-	incomplete bool // a part is not in the database yet
+	incomplete bool // part of the configuration has not been written yet
 }
 
-// writeRest writes what could not be written before.
+// writeRest retries the writes that have failed earlier.
 func (s *settings) writeRest(ctx context.Context) error {
 	if !s.incomplete {
 		return nil
@@ -37,7 +37,7 @@ func (s *settings) writeRest(ctx context.Context) error {
 // beginWriteSQL keeps a relay from removing a schedule or rule that another program is adding at the same moment.
 const beginWriteSQL = `SET LOCAL lock_timeout = '2s'; SELECT pg_advisory_xact_lock(hashtext('jetbox.program')); SET LOCAL lock_timeout = '50ms'`
 
-// write puts a part of the configuration into the database. It does not wait for a transaction that changes the same
+// write stores part of the configuration in the database. It does not wait for a transaction that is changing the same
 // row. It returns an error only if the connection is lost.
 func (s *settings) write(ctx context.Context, what, sql string, args ...any) error {
 	err := pgx.BeginFunc(ctx, s.conn, func(tx pgx.Tx) error {
@@ -50,7 +50,8 @@ func (s *settings) write(ctx context.Context, what, sql string, args ...any) err
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
 }
 
-// dropSubjectsSQL gives a rule back that somebody had written before the file had one for its subject.
+// dropSubjectsSQL deletes the rules that are no longer configured. If the configuration had replaced a manually created
+// rule, that rule is restored.
 const dropSubjectsSQL = `
 WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FROM jetbox.program), back AS (
 	UPDATE jetbox.subject s
@@ -71,7 +72,7 @@ ON CONFLICT (pattern) DO UPDATE SET
 WHERE (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key, s.from_file)
 	IS DISTINCT FROM (excluded.ordered, excluded.skip_dead, excluded.fair, excluded.at_once, excluded.at_once_per_key, excluded.per_second, excluded.per_second_per_key, true)`
 
-// writeRules writes the rules of the configuration. One that the database refuses is left out.
+// writeRules writes the configured rules, skipping any that the database rejects.
 func (s *settings) writeRules(ctx context.Context) error {
 	patterns, errs := []string{}, []error{s.claim(ctx)}
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
@@ -81,7 +82,7 @@ func (s *settings) writeRules(ctx context.Context) error {
 			"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey,
 		}))
 	}
-	return cmp.Or(append(errs, s.write(ctx, "the subjects that left the configuration", dropSubjectsSQL, patterns))...)
+	return cmp.Or(append(errs, s.write(ctx, "the removal of rules that are no longer configured", dropSubjectsSQL, patterns))...)
 }
 
 const (
@@ -92,7 +93,7 @@ SELECT jetbox.write_repeat(@name, @cron, @subject, @payload::text::json, @time_z
 	CASE WHEN @queue::boolean THEN 'queue' ELSE 'skip' END, from_file => true)`
 )
 
-// writeSchedules writes the schedules of the configuration. One that the database refuses is left out.
+// writeSchedules writes the configured schedules, skipping any that the database rejects.
 func (s *settings) writeSchedules(ctx context.Context) error {
 	names, errs := []string{}, []error{}
 	for _, r := range slices.Concat(s.releasedSchedules, s.schedules) {
@@ -103,6 +104,6 @@ func (s *settings) writeSchedules(ctx context.Context) error {
 		}))
 	}
 	return cmp.Or(append(errs,
-		s.write(ctx, "the schedules that left the configuration", dropRepeatsSQL, names),
-		s.write(ctx, "the schedules that had stopped", retryRepeatsSQL))...)
+		s.write(ctx, "the removal of schedules that are no longer configured", dropRepeatsSQL, names),
+		s.write(ctx, "the restart of stopped schedules", retryRepeatsSQL))...)
 }

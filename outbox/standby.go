@@ -26,7 +26,8 @@ func (l *leader) acquire(ctx context.Context) error {
 	return g.Wait()
 }
 
-// standBy measures the lag only in a pause: else the relay that leads does that.
+// standBy runs while the relay is waiting for the lease. It measures the lag only during a pause, because the leader
+// does so otherwise.
 func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 	if o.Leader != l.sharedWith {
 		done, err := (&settings{program: l.program, conn: l.lease.Conn, log: l.cfg.Logger}).writeAsStandby(ctx, o.Leader)
@@ -40,7 +41,7 @@ func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 		l.tryStreams(ctx)
 	}
 	if o.Paused || l.tried {
-		l.health.recoverAll() // a relay that waits is healthy
+		l.health.recoverAll() // a standby relay counts as healthy
 	}
 	l.m.MeasureLag(ctx, l.lease.Conn, o.Paused)
 	l.m.Waiting.Reset()
@@ -51,8 +52,8 @@ func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 	l.paused = o.Paused
 }
 
-// tryStreams keeps the relay from being ready until NATS has taken the settings of the streams: a deployment would remove the
-// relay that leads now, and this one could not replace it.
+// tryStreams keeps a standby from becoming ready until NATS has accepted its stream settings. Otherwise a deployment
+// could remove the current leader although this relay cannot replace it.
 func (l *leader) tryStreams(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, l.cfg.Lease)
 	defer cancel()
@@ -64,7 +65,7 @@ func (l *leader) tryStreams(ctx context.Context) {
 		return
 	}
 	if before := l.health.err(); !wait.Alike(before, err) {
-		l.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "relay cannot replace the one that leads, and is not ready", slog.Any("error", err))
+		l.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "this relay could not take over from the leader, so it is not ready", slog.Any("error", err))
 	}
 	l.health.recoverAll()
 	l.health.fail("", err)

@@ -27,7 +27,7 @@ func TestRelay_IsReadyToStandByOnceNATSHasTakenItsSettings(t *testing.T) {
 		testenv.Start(t, r.Run)
 		return r
 	}
-	bad := standBy(func(c *jetstream.StreamConfig) { c.Replicas = 3 }) // there is one server
+	bad := standBy(func(c *jetstream.StreamConfig) { c.Replicas = 3 }) // there is only one server
 	testenv.Eventually(t, "the reason", func() bool {
 		err := bad.Ready(t.Context())
 		return err != nil && strings.Contains(err.Error(), "replicas > 1 not supported")
@@ -38,7 +38,7 @@ func TestRelay_IsReadyToStandByOnceNATSHasTakenItsSettings(t *testing.T) {
 	if err != nil || s.CachedInfo().Config.MaxMsgs != 1000 {
 		t.Errorf("the stream has %+v, %v, want the new limit", s.CachedInfo().Config, err)
 	}
-	l.insert(1, 1) // the first relay still leads
+	l.insert(1, 1) // the first relay is still the leader
 	l.waitCaughtUp()
 	if err := bad.Ready(t.Context()); err == nil {
 		t.Error("the relay whose settings were refused is ready")

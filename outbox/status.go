@@ -51,7 +51,7 @@ func ReadStatus(ctx context.Context, db *pgx.Conn) (s Status, err error) {
 	err = metrics.Ask(ctx, db, statusSQL, &s.Pending, &s.Estimated, &s.OldestPending, &s.OldestPendingAge, &s.Published, &s.LastBatchAt,
 		&s.Scheduled, &s.Leader, &s.Epoch, &s.PausedUntil, &s.PublishedPerSecond)
 	if err != nil {
-		return Status{}, fmt.Errorf("outbox: status: %w", err)
+		return Status{}, fmt.Errorf("outbox: read the status: %w", err)
 	}
 	return s, nil
 }

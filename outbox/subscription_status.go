@@ -60,8 +60,8 @@ var ErrNoGap = errors.New("outbox: the subscription has no gap")
 const acceptGapSQL = `
 UPDATE jetbox.subscription SET gap_accepted = true WHERE stream = $1 AND declared AND gap_until IS NOT NULL RETURNING complete_until, gap_until`
 
-// AcceptGap lets the subscription to stream continue without the events that are missing, within seconds after tx has committed.
-// It returns the period that is skipped.
+// AcceptGap resumes the subscription to stream without the missing events, within seconds after tx has committed. It
+// returns the period that is skipped.
 func AcceptGap(ctx context.Context, tx pgx.Tx, stream string) (from, until time.Time, err error) {
 	err = tx.QueryRow(ctx, acceptGapSQL, stream).Scan(&from, &until)
 	if errors.Is(err, pgx.ErrNoRows) {

@@ -26,7 +26,7 @@ type services struct {
 	js              jetstream.JetStream
 	orders, billing *pgxpool.Pool
 	subscription    outbox.Subscription
-	relay           *outbox.Relay // of billing
+	relay           *outbox.Relay // billing's relay
 	sent            int
 }
 
@@ -80,7 +80,7 @@ func (s *services) startBilling() (stop func()) {
 	return stop
 }
 
-// emit has the publisher send n numbered events, and waits until the stream has the last one.
+// emit sends n numbered events from the publisher, and waits until the stream has the last one.
 func (s *services) emit(n int) {
 	s.t.Helper()
 	testenv.Exec(s.t, s.orders, `INSERT INTO jetbox.outbox (subject, payload) SELECT 'orders.changed', to_json(n) FROM generate_series($1::int + 1, $1 + $2) n`, s.sent, n)
@@ -249,7 +249,7 @@ func TestSubscription_ContinuesWithTheReplayAfterNATSHasLostTheStream(t *testing
 func TestSubscription_StopsAtAGapUntilItIsAccepted(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		lose func(s *services) // event 3, which the subscriber has not read
+		lose func(s *services) // loses event 3, which the subscriber has not read
 	}{
 		"a purge":           {lose: func(s *services) { s.must(s.stream("ORDERS").Purge(s.t.Context())) }},
 		"a deleted message": {lose: func(s *services) { s.must(s.stream("ORDERS").DeleteMsg(s.t.Context(), 3)) }},
@@ -312,7 +312,7 @@ func TestSubscription_FillsAGapInOrderFromThePublishersReplay(t *testing.T) {
 
 func TestSubscription_DoesNotImportSkippedEventsFromALaterReplay(t *testing.T) {
 	t.Parallel()
-	for name, skip := range map[string]func(s *services){ // events 1 and 2
+	for name, skip := range map[string]func(s *services){ // each function skips events 1 and 2
 		"a start time": func(s *services) {
 			s.emit(2)
 			s.subscription.StartAt = s.nextMillisecond()

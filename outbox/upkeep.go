@@ -47,30 +47,30 @@ func (u *upkeep) duties() []*duty {
 	return []*duty{
 		{name: "write the configuration", every: lookEvery, do: u.settings.writeRest, last: began},
 		{name: "check the streams", every: time.Minute, do: u.checkStreams, last: began},
-		{name: "allow batches", every: time.Minute, do: u.allowBatches, last: began.Add(lookEvery - time.Minute)},
-		{name: "look for losses", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
-		{name: "note what streams have dropped", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
+		{name: "enable batch publishing", every: time.Minute, do: u.allowBatches, last: began.Add(lookEvery - time.Minute)},
+		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
+		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
 		{name: "restore pauses", every: lookEvery, atRest: time.Minute, do: u.restorePauses, last: began},
-		{name: "remove past streams", every: time.Minute, do: u.RemovePast, last: began},
-		{name: "sweep payloads", every: time.Minute, do: u.sweepPayloads, last: began},
-		{name: "tidy the outbox", every: time.Minute, atRest: hourly, do: u.tidy},
-		{name: "keep the inbox", every: hourly, do: u.keepInbox},
+		{name: "delete undeclared streams", every: time.Minute, do: u.RemovePast, last: began},
+		{name: "delete unused payloads", every: time.Minute, do: u.sweepPayloads, last: began},
+		{name: "clean up the outbox", every: time.Minute, atRest: hourly, do: u.tidy},
+		{name: "maintain the inbox", every: hourly, do: u.keepInbox},
 	}
 }
 
-// run does one duty after another until ctx is done. A signal due says that it is time for a message.
+// Run does one duty after another until ctx is done. A signal due says that it is time for a message.
 func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 	if err := u.settings.writeSchedules(ctx); err != nil {
 		return wait.UnlessDone(ctx, err)
 	}
 	whenDue := []*duty{
 		{name: "enqueue scheduled messages", do: u.enqueueDue},
-		{name: "count batches", do: u.countBatches},
-		{name: "end the wait for answers", do: u.endWaits},
-		{name: "give turns", do: u.giveTurns},
+		{name: "check batches", do: u.countBatches},
+		{name: "expire overdue answers", do: u.endWaits},
+		{name: "release waiting messages", do: u.giveTurns},
 	}
-	whenUncovered := []*duty{{name: "cover the outbox", do: u.cover}}
-	whenUntidy := []*duty{{name: "tidy the outbox", do: u.tidy}}
+	whenUncovered := []*duty{{name: "extend the outbox's index", do: u.cover}}
+	whenUntidy := []*duty{{name: "clean up the outbox", do: u.tidy}}
 	u.untidy = make(chan struct{}, 1)
 	regular := u.duties()
 	wait.Signal(u.uncovered)
@@ -207,14 +207,14 @@ func (u *upkeep) RemovePast(ctx context.Context) error {
 const keepInboxSQL = `SELECT jetbox.keep_inbox(), jetbox.forget_paces(), jetbox.forget_batches()`
 
 func (u *upkeep) keepInbox(ctx context.Context) error {
-	return database.Exec(ctx, u.conn, "keep the inbox", keepInboxSQL)
+	return database.Exec(ctx, u.conn, "maintain the inbox", keepInboxSQL)
 }
 
 const sweepPayloadsSQL = `SELECT jetbox.sweep_payloads()`
 
 // sweepPayloads removes large payloads of messages that ended without a worker.
 func (u *upkeep) sweepPayloads(ctx context.Context) error {
-	return database.Exec(ctx, u.conn, "sweep payloads", sweepPayloadsSQL)
+	return database.Exec(ctx, u.conn, "delete unused payloads", sweepPayloadsSQL)
 }
 
 const countBatchesSQL = `SELECT jetbox.count_batches()`
@@ -223,7 +223,7 @@ const countBatchesSQL = `SELECT jetbox.count_batches()`
 func (u *upkeep) countBatches(ctx context.Context) error {
 	for more, rounds := true, 0; more && rounds < 20; rounds++ { // the lease's next beat goes on
 		if err := u.conn.QueryRow(ctx, countBatchesSQL).Scan(&more); err != nil {
-			return fmt.Errorf("count batches: %w", err)
+			return fmt.Errorf("check batches: %w", err)
 		}
 	}
 	return nil
@@ -241,7 +241,7 @@ const endWaitsSQL = `SELECT jetbox.end_waits()`
 func (u *upkeep) endWaits(ctx context.Context) error {
 	var n int
 	if err := u.conn.QueryRow(ctx, endWaitsSQL).Scan(&n); err != nil {
-		return fmt.Errorf("end the wait for answers: %w", err)
+		return fmt.Errorf("expire overdue answers: %w", err)
 	}
 	if n > 0 {
 		wait.Signal(u.waiting)

@@ -65,11 +65,11 @@ func (i installation) breakDown(t *testing.T, nats *natsserver.Server, relay *pr
 	if err := nats.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	wait("lost NATS", 1)
+	wait("lost the connection to NATS", 1)
 	if err := nats.Start(); err != nil {
 		t.Fatal(err)
 	}
-	wait("relay leads", 2)
+	wait("relay became the leader", 2)
 	execute(t, i.db, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'jetbox_canary_' || $1`, i.prefix)
-	wait("relay leads", 3)
+	wait("relay became the leader", 3)
 }

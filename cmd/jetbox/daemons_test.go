@@ -106,7 +106,7 @@ func TestRelay_RefusesAStreamThatItCannotChange(t *testing.T) {
 	v := i.with(vars{"HTTP_ADDR": "127.0.0.1:0", "JETBOX_STREAMS": "verify", "JETBOX_CONFIG": yaml(t,
 		"streams:\n  - {name: "+strings.ToUpper(i.prefix)+", subjects: ["+i.prefix+".>], storage: file}\n")})
 	code, _, stderr := invoke(t, v, "relay")
-	if code != exitUsage || !strings.Contains(stderr, "storage is memory, need file") {
+	if code != exitUsage || !strings.Contains(stderr, "storage is memory, but must be file") {
 		t.Errorf("relay = %d %q, want %d and the field", code, stderr, exitUsage)
 	}
 }

@@ -68,7 +68,7 @@ func TestDoctor_NamesAStreamThatHasTheSubjectsBeforeTheFirstRelayStarts(t *testi
 	}
 	other := testenv.Stream(t, jetstream.StreamConfig{Subjects: []string{i.prefix + ".invoice"}})
 	code, stdout, _ := invoke(t, i.with(nil), "doctor")
-	if code != exitUsage || !strings.Contains(stdout, "stream "+other.Name+" has subjects that jetbox.yaml gives to "+strings.ToUpper(i.prefix)) {
+	if code != exitUsage || !strings.Contains(stdout, "stream "+other.Name+" has subjects that jetbox.yaml assigns to "+strings.ToUpper(i.prefix)) {
 		t.Errorf("doctor = %d %q, want %d and the other stream", code, stdout, exitUsage)
 	}
 }

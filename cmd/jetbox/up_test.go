@@ -141,8 +141,8 @@ func TestUp_WaitsForAFunctionThatIsCreatedAfterItsStart(t *testing.T) {
 func TestUp_EndsWithTheErrorAloneIfItsWorkerOrRelayRefusesToStart(t *testing.T) {
 	t.Parallel()
 	for want, text := range map[string]string{
-		"jetbox: inbox: prepare: SQL function public.shout(jetbox.message) does not exist":  "worker: {handlers: [{subject: jobs.a, sql: public.shout}]}",
-		"jetbox: outbox: ensure streams: stream configuration: stream BILLING has subjects": "",
+		"jetbox: inbox: prepare: SQL function public.shout(jetbox.message) does not exist":      "worker: {handlers: [{subject: jobs.a, sql: public.shout}]}",
+		"jetbox: outbox: set up the streams: stream configuration: stream BILLING has subjects": "",
 	} {
 		t.Run(want, func(t *testing.T) {
 			t.Parallel()

@@ -31,10 +31,10 @@ type Parcel struct {
 // Sale is the payload of Sold.
 type Sale struct{ Product int64 }
 
-// Sold is sent for each piece that was sold.
+// Sold is sent for each item that is sold.
 const Sold jetbox.Subject[Sale] = "jobs.sold"
 
-// Sell takes a piece out of the stock and sends a message. If there is none left, it does neither.
+// Sell removes one item from the stock and sends a message. If the product is sold out, it does neither.
 func Sell(ctx context.Context, db *bun.DB, product int64) error {
 	return db.RunInTx(ctx, nil, func(ctx context.Context, tx bun.Tx) error {
 		if _, err := jetbox.Enqueue(ctx, jetbox.SQL(tx), Sold.Message(Sale{product})); err != nil {

@@ -1,5 +1,5 @@
-// Embedded is an application that has all of jetbox inside it: it needs a Postgres and nothing else. In the directory
-// examples:
+// Embedded is an application that runs all of jetbox in its own process, and needs only Postgres. In the directory
+// examples, run:
 //
 //	DATABASE_URL=postgres://… go run ./embedded
 package main

@@ -20,10 +20,10 @@ import (
 // Sale is the payload of Sold.
 type Sale struct{ Product int64 }
 
-// Sold is sent for each piece that was sold.
+// Sold is sent for each item that is sold.
 const Sold jetbox.Subject[Sale] = "jobs.sold"
 
-// Sell takes a piece out of the stock and sends a message. If there is none left, it does neither.
+// Sell removes one item from the stock and sends a message. If the product is sold out, it does neither.
 func Sell(ctx context.Context, client *ent.Client, product int64) error {
 	tx, err := client.Tx(ctx)
 	if err != nil {
@@ -44,7 +44,8 @@ var Ship = inbox.OnSQLTx(Sold, func(ctx context.Context, tx *sql.Tx, msg inbox.M
 	return nil, client.Product.UpdateOneID(msg.Payload.Product).AddShipped(1).Exec(ctx)
 })
 
-// within is a driver for a transaction that has begun already. ent begins one for some of its statements.
+// within is a driver for a transaction that is already open. It ignores the transactions that ent starts for some
+// statements.
 type within struct{ *entsql.Driver }
 
 func (w within) Tx(context.Context) (dialect.Tx, error) { return dialect.NopTx(w), nil }

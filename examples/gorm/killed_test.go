@@ -17,7 +17,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/process"
 )
 
-// TestMain is a worker if the test below has started this program.
+// TestMain runs a worker instead of the tests if the test below has started this binary as a subprocess.
 func TestMain(m *testing.M) {
 	if database := os.Getenv("SHOP_DATABASE"); database != "" {
 		fmt.Fprintln(os.Stderr, work(context.Background(), database, os.Getenv("SHOP_NATS")))
@@ -42,7 +42,8 @@ func work(ctx context.Context, database, nats string) error {
 	return worker.Run(ctx)
 }
 
-// Each message adds a row to one table and changes a row of another, in one transaction that GORM does not begin.
+// Each message inserts a row into one table and updates a row of another, in the worker's transaction rather than one
+// of GORM's.
 func TestShip_ChangesTwoTablesOnceWhileItsWorkerIsKilled(t *testing.T) {
 	t.Parallel()
 	const sales, kills = 3000, 8

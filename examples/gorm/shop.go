@@ -24,22 +24,22 @@ type Parcel struct {
 	ProductID int64
 }
 
-// TableName says that the table's name is in the singular.
+// TableName overrides GORM's default of a plural table name.
 func (Product) TableName() string { return "product" }
 
-// TableName says that the table's name is in the singular.
+// TableName overrides GORM's default of a plural table name.
 func (Parcel) TableName() string { return "parcel" }
 
 // Sale is the payload of Sold.
 type Sale struct{ Product int64 }
 
-// Sold is sent for each piece that was sold.
+// Sold is sent for each item that is sold.
 const Sold jetbox.Subject[Sale] = "jobs.sold"
 
-// Sell takes a piece out of the stock and sends a message. If there is none left, it does neither.
+// Sell removes one item from the stock and sends a message. If the product is sold out, it does neither.
 func Sell(ctx context.Context, db *gorm.DB, product int64) error {
 	return db.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
-		// tx.Statement.ConnPool is the transaction. tx.DB() would be the pool, and jetbox.SQL refuses that.
+		// tx.Statement.ConnPool is the transaction. tx.DB() would return the pool, which jetbox.SQL rejects.
 		if _, err := jetbox.Enqueue(ctx, jetbox.SQL(tx.Statement.ConnPool), Sold.Message(Sale{product})); err != nil {
 			return err
 		}

@@ -1,5 +1,5 @@
--- The table of Debezium's event router. Debezium reads the log, so the table does not say what it has sent: stop the
--- writers, let Debezium catch up, and run this then.
+-- Migrates from the table of Debezium's outbox event router. Debezium reads the WAL, so the table does not show which
+-- rows were sent. Stop the writers, wait for Debezium to catch up, and then run this script.
 BEGIN;
 CREATE FUNCTION debezium_to_jetbox() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 	INSERT INTO jetbox.outboxevent (id, aggregatetype, aggregateid, type, payload)

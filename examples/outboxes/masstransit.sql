@@ -1,6 +1,7 @@
--- MassTransit's table. urn:message:Shop:OrderPlaced becomes the subject jobs.Shop.OrderPlaced, and a nested Shop:Orders+Placed
--- becomes jobs.Shop.Orders-Placed. A message with an EnqueueTime waits for it. MassTransit deletes the rows that it has
--- sent, so this copies all that are there. Turn its delivery service off first, or it sends them too. Delete old rows yourself.
+-- Migrates from MassTransit's outbox table. urn:message:Shop:OrderPlaced becomes the subject jobs.Shop.OrderPlaced, and
+-- the nested type Shop:Orders+Placed becomes jobs.Shop.Orders-Placed. A message with an EnqueueTime is scheduled for
+-- that time. MassTransit deletes the rows that it has sent, so this script copies all remaining rows. Turn off its
+-- delivery service first, or it sends them too. You have to delete old rows yourself.
 BEGIN;
 CREATE FUNCTION masstransit_subject(types text) RETURNS text LANGUAGE sql AS $$
 	SELECT 'jobs.' || btrim(regexp_replace(translate(substr(split_part(types, ';', 1), length('urn:message:') + 1), ':', '.'), '[^A-Za-z0-9_.-]+', '-', 'g'), '-')

@@ -1,5 +1,6 @@
--- Watermill's table for the topic orders: each topic has its own. Stop the program that reads it, then run this. The messages get new IDs,
--- and the old ones travel as a header. In place of '' in the last statement, write your consumer group.
+-- Migrates from Watermill's table for the topic orders; each topic has its own table. Stop the program that reads it,
+-- and then run this script. The messages get new IDs, and the old IDs are kept in a header. Replace '' in the last
+-- statement with your consumer group.
 BEGIN;
 CREATE FUNCTION watermill_to_jetbox() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 	INSERT INTO jetbox.outbox (subject, headers, payload)

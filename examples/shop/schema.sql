@@ -7,7 +7,7 @@ CREATE TABLE shop.orders (
 );
 INSERT INTO shop.product VALUES ('tea', 5, 1000), ('teapot', 40, 0), ('gold', 1000000, 1);
 
--- The order and its first message are one transaction.
+-- The order and its first message are committed in one transaction.
 CREATE FUNCTION shop.place_order(wanted text) RETURNS bigint LANGUAGE sql AS $$
 	WITH placed AS (
 		INSERT INTO shop.orders (product) VALUES (wanted) RETURNING id
@@ -18,19 +18,20 @@ CREATE FUNCTION shop.place_order(wanted text) RETURNS bigint LANGUAGE sql AS $$
 	SELECT id FROM placed
 $$;
 
--- jobs.ship has the provider's answer. Without stock the CHECK of shop.product fails the message: then jobs.refund follows.
+-- The payload of jobs.ship is the provider's answer. If the product is sold out, the CHECK on shop.product makes the
+-- message fail, and jobs.refund follows.
 CREATE FUNCTION shop.ship(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	UPDATE shop.product SET stock = stock - 1
 	WHERE name = (SELECT product FROM shop.orders WHERE id = (m.payload->>'order')::bigint);
 	UPDATE shop.orders SET state = 'shipped' WHERE id = (m.payload->>'order')::bigint
 $$;
 
--- jobs.refund tells of a dead letter, and has its payload.
+-- jobs.refund reports a dead letter, and contains the dead letter's payload.
 CREATE FUNCTION shop.refund(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	UPDATE shop.orders SET state = 'refunded' WHERE id = (m.payload->'payload'->>'order')::bigint
 $$;
 
--- jobs.decline has the provider's answer, which was a no.
+-- The payload of jobs.decline is the provider's answer for a declined payment.
 CREATE FUNCTION shop.decline(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	UPDATE shop.orders SET state = 'declined' WHERE id = (m.payload->>'order')::bigint
 $$;
@@ -40,7 +41,7 @@ CREATE TABLE shop.invoice (customer int NOT NULL REFERENCES shop.customer, month
 CREATE TABLE shop.report (month text NOT NULL, invoices int NOT NULL);
 INSERT INTO shop.customer SELECT generate_series(1, 1000);
 
--- The invoices and what follows them are one transaction, too.
+-- The invoices and the message that follows them are also enqueued in one transaction.
 CREATE FUNCTION shop.bill(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	WITH invoices AS (
 		INSERT INTO jetbox.outbox (subject, payload)

@@ -12,16 +12,16 @@ import (
 // Sale is the payload of Sold.
 type Sale struct{ Product int64 }
 
-// Sold is sent for each piece that was sold.
+// Sold is sent for each item that is sold.
 const Sold jetbox.Subject[Sale] = "jobs.sold"
 
-// Sell takes a piece out of the stock and sends a message. If there is none left, it does neither.
+// Sell removes one item from the stock and sends a message. If the product is sold out, it does neither.
 func Sell(ctx context.Context, db *sql.DB, product int64) error {
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = tx.Rollback() }() // after a Commit it does nothing
+	defer func() { _ = tx.Rollback() }() // does nothing after Commit
 	if _, err := jetbox.Enqueue(ctx, jetbox.SQL(tx), Sold.Message(Sale{product})); err != nil {
 		return err
 	}

@@ -32,11 +32,11 @@ type installation struct {
 	endpointURL string
 
 	leader, standby *up // nil if there is no such process
-	processes       int // how many were started
+	processes       int // the number of processes started so far
 
 	round   int
 	crashed map[int]bool // by round: whether a process was killed in either installation
-	days    int          // how many have passed
+	days    int          // the number of simulated days that have passed
 }
 
 // newInstallation creates an empty database and a directory below dir. The step install starts jetbox.
@@ -88,7 +88,7 @@ func install(ctx context.Context, in *installation) error {
 	return inOrder(execute(applicationSQL), start, send(messages{subject: "sql", count: 1, want: done}), awaitEnds)(ctx, in)
 }
 
-// The subjects that the worker can be configured to take.
+// The subjects that the worker can be configured to consume.
 const (
 	workloadSubjects = "jobs.run.>"
 	otherSubjects    = "jobs.other"

@@ -35,13 +35,13 @@ const pendingSQL = `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'pen
 func (l *lab) drained(ctx context.Context) (bool, error) {
 	for _, sql := range []string{unsettledSQL, pendingSQL, unfollowedSQL} {
 		if n, err := l.count(ctx, sql); err != nil || n > 0 {
-			return false, errors.Join(err, fmt.Errorf("%d messages are on their way", n))
+			return false, errors.Join(err, fmt.Errorf("%d messages are still in flight", n))
 		}
 	}
 	if l.team != nil {
 		var n int64
 		if err := l.team.QueryRow(ctx, teamInvariants[0].sql).Scan(&n); err != nil || n > 0 {
-			return false, errors.Join(err, fmt.Errorf("%d messages of the second team are on their way", n))
+			return false, errors.Join(err, fmt.Errorf("%d messages of the second team are still in flight", n))
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -56,7 +56,7 @@ func (l *lab) drained(ctx context.Context) (bool, error) {
 		return false, fmt.Errorf("consumer: %w", err)
 	}
 	if info := c.CachedInfo(); info.NumPending > 0 || info.NumAckPending > 0 {
-		return false, fmt.Errorf("the consumer has %d to deliver and %d to be settled", info.NumPending, info.NumAckPending)
+		return false, fmt.Errorf("the consumer has %d undelivered and %d unacknowledged messages", info.NumPending, info.NumAckPending)
 	}
 	return true, nil
 }
@@ -71,11 +71,11 @@ func (l *lab) streams(ctx context.Context) (js jetstream.JetStream, leave func()
 	}
 	var url, token string
 	if err := l.db.QueryRow(ctx, brokerSQL).Scan(&url, &token); err != nil {
-		return nil, nil, fmt.Errorf("ask which process leads: %w", err)
+		return nil, nil, fmt.Errorf("look up the leader: %w", err)
 	}
 	nc, err := nats.Connect(url, nats.Token(token), nats.NoReconnect())
 	if err != nil {
-		return nil, nil, fmt.Errorf("connect to the process that leads: %w", err)
+		return nil, nil, fmt.Errorf("connect to the leader: %w", err)
 	}
 	js, err = jetstream.New(nc)
 	return js, nc.Close, err
@@ -86,13 +86,13 @@ type invariant struct{ name, sql string }
 
 const (
 	lost        = "lost"
-	doubled     = "doubled"
+	doubled     = "duplicated"
 	inverted    = "inverted"
-	overtaken   = "ordered effects before their predecessor's"
-	phantom     = "effects of what was rolled back"
-	early       = "last messages of a batch before a member had ended"
+	overtaken   = "ordered effects that preceded their predecessor's"
+	phantom     = "effects of rolled-back messages"
+	early       = "final messages of a batch that ran before a member had ended"
 	notInOutbox = "transactions without their rows in the outbox"
-	gone        = "acknowledged commits that are gone"
+	gone        = "acknowledged commits that were lost"
 )
 
 // allows names what is no violation of a plan whose database moves. An asynchronous
@@ -117,9 +117,9 @@ var invariants = []invariant{
 	{lost, `SELECT count(*) FROM nemesis.truth t
 		WHERE kind IN ('plain', 'flaky') AND NOT EXISTS (SELECT FROM nemesis.effect e WHERE e.id = t.id)`},
 	{doubled, `SELECT coalesce(sum(n - 1), 0)::bigint FROM (SELECT count(*) AS n FROM nemesis.effect GROUP BY id) e`},
-	{"events that a service has not heard of", `SELECT count(*) FROM nemesis.truth t, unnest(ARRAY['billing', 'mail']) s
+	{"events that a service did not receive", `SELECT count(*) FROM nemesis.truth t, unnest(ARRAY['billing', 'mail']) s
 		WHERE t.kind = 'event' AND NOT EXISTS (SELECT FROM nemesis.heard h WHERE h.id = t.id AND h.service = s)`},
-	{"events that a service has heard of twice", `SELECT count(*) - count(DISTINCT (id, service)) FROM nemesis.heard`},
+	{"events that a service received twice", `SELECT count(*) - count(DISTINCT (id, service)) FROM nemesis.heard`},
 	{"messages that are neither done nor expired", `SELECT count(*) FROM nemesis.truth t
 		WHERE t.kind = 'brief' AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = t.id)`},
 	{phantom, `SELECT count(*) FROM (SELECT id FROM nemesis.effect UNION SELECT message_id FROM jetbox.dead_letter) e
@@ -127,30 +127,30 @@ var invariants = []invariant{
 	{overtaken, `SELECT count(*) FROM nemesis.overtaken`},
 	{"results and dead letters without their next step", `SELECT count(*) FROM nemesis.truth t WHERE t.key ~ '^(chain|asks)' AND NOT EXISTS (
 		SELECT FROM nemesis.step s WHERE s.came_from = t.id AND s.subject = CASE t.kind WHEN 'poison' THEN 'jobs.back' ELSE 'jobs.next' END)`},
-	{"next steps done twice", `SELECT count(*) - count(DISTINCT came_from) FROM nemesis.step`},
-	{"batches without their last message", `SELECT count(*) FROM nemesis.batch b WHERE NOT EXISTS (SELECT FROM nemesis.last l WHERE l.id = b.id)`},
-	{"last messages done twice", `SELECT count(*) - count(DISTINCT id) FROM nemesis.last`},
+	{"next steps that ran twice", `SELECT count(*) - count(DISTINCT came_from) FROM nemesis.step`},
+	{"batches without their final message", `SELECT count(*) FROM nemesis.batch b WHERE NOT EXISTS (SELECT FROM nemesis.last l WHERE l.id = b.id)`},
+	{"final messages that ran twice", `SELECT count(*) - count(DISTINCT id) FROM nemesis.last`},
 	{early, `SELECT count(*) FROM nemesis.last WHERE early > 0`},
-	{"last messages with wrong numbers", `SELECT count(*) FROM nemesis.last l JOIN nemesis.batch b USING (id) CROSS JOIN LATERAL (
+	{"final messages with wrong counts", `SELECT count(*) FROM nemesis.last l JOIN nemesis.batch b USING (id) CROSS JOIN LATERAL (
 			SELECT count(d.message_id) AS dead FROM unnest(b.members) k LEFT JOIN (SELECT DISTINCT message_id FROM jetbox.dead_letter) d ON d.message_id = k) m
 		WHERE (l.numbers->>'total')::int <> cardinality(b.members) OR (l.numbers->>'dead')::int <> m.dead
 			OR (l.numbers->>'done')::int + coalesce((l.numbers->>'expired')::int, 0) <> cardinality(b.members) - m.dead`},
-	{"messages that still wait for their turn", `SELECT count(*) FROM jetbox.waiting`},
-	{"rules made by SQL that a rollback of jetbox.yaml has taken away", `SELECT 1 - count(*) FROM jetbox.subject
+	{"messages that are still waiting for their turn", `SELECT count(*) FROM jetbox.waiting`},
+	{"rules created in SQL that a rollback of jetbox.yaml removed", `SELECT 1 - count(*) FROM jetbox.subject
 		WHERE pattern = 'jobs.ordered' AND ordered AND NOT skip_dead`},
-	{"effects of what cannot have any", `SELECT count(*) FROM nemesis.effect e JOIN nemesis.truth t USING (id)
+	{"effects of messages that should have none", `SELECT count(*) FROM nemesis.effect e JOIN nemesis.truth t USING (id)
 		WHERE t.kind IN ('poison', 'nowhere')`},
-	{"dead letters nobody wants", `SELECT count(*) FROM jetbox.dead_letter d JOIN nemesis.truth t ON t.id = d.message_id
+	{"unexpected dead letters", `SELECT count(*) FROM jetbox.dead_letter d JOIN nemesis.truth t ON t.id = d.message_id
 		WHERE t.kind <> CASE d.consumer WHEN '$relay' THEN 'nowhere' ELSE 'poison' END`},
-	{"dead letters missing", `SELECT count(*) FROM nemesis.truth t
+	{"missing dead letters", `SELECT count(*) FROM nemesis.truth t
 		WHERE kind IN ('poison', 'nowhere') AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = t.id)`},
 	// A message that was rolled back may still be in a stream. Where it has to wait, a row with a turn sends it again.
-	{"rows of the outbox without their transaction", `SELECT count(*) FROM jetbox.outbox o
+	{"outbox rows without their transaction", `SELECT count(*) FROM jetbox.outbox o
 		WHERE o.turn IS NULL AND o.subject NOT IN ('jobs.next', 'jobs.back', 'jobs.last') AND NOT EXISTS (SELECT FROM nemesis.truth t WHERE t.id = o.message_id)`},
-	{"orders that one idempotency key made twice", `SELECT count(*) - count(DISTINCT n) FROM nemesis.truth WHERE key = 'api'`},
+	{"orders that were duplicated despite an idempotency key", `SELECT count(*) - count(DISTINCT n) FROM nemesis.truth WHERE key = 'api'`},
 	{notInOutbox, `SELECT count(*) FROM nemesis.truth t
 		WHERE NOT EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id = t.id)`},
-	{"effects that the inbox does not know", `SELECT count(*) FROM nemesis.effect e
+	{"effects without a row in the inbox", `SELECT count(*) FROM nemesis.effect e
 		WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = e.id)
 			AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = e.id) -- a restore took back what would answer it`},
 	{"sessions idle in a transaction", `SELECT count(*) FROM pg_stat_activity
@@ -159,10 +159,10 @@ var invariants = []invariant{
 
 // ledgerInvariants are of jetbox.relay_batch. No other check looks there.
 var ledgerInvariants = []invariant{
-	{"ledger rows of a relay that was replaced", `SELECT count(*) FROM (
+	{"ledger rows written by a replaced relay", `SELECT count(*) FROM (
 		SELECT epoch, lag(epoch) OVER (PARTITION BY stream ORDER BY seq) AS before FROM jetbox.relay_batch) b WHERE epoch < before`},
-	{"ledger numbers given twice", `SELECT count(*) - count(DISTINCT (stream, seq)) FROM jetbox.relay_batch`},
-	{"ledger positions that go back", `SELECT count(*) FROM (
+	{"duplicate ledger sequence numbers", `SELECT count(*) - count(DISTINCT (stream, seq)) FROM jetbox.relay_batch`},
+	{"ledger positions that move backwards", `SELECT count(*) FROM (
 		SELECT rewound_to, pg_snapshot_xmax(snap) AS at,
 			max(pg_snapshot_xmax(snap)) OVER (PARTITION BY stream, generation ORDER BY seq) AS best
 		FROM jetbox.relay_batch) b WHERE at < best AND rewound_to IS NULL`},
@@ -214,7 +214,7 @@ func (l *lab) leaks(ctx context.Context) (map[string]int64, error) {
 	found := map[string]int64{}
 	_ = until(ctx, 10*time.Second, func(ctx context.Context) (bool, error) { // in vain: they are counted
 		n, err := l.count(ctx, connectedSQL, append(l.plan.daemonNames(), "team"))
-		found["sessions left"] = n
+		found["leftover sessions"] = n
 		return err == nil && n == 0, err
 	})
 	return found, l.readLogs(found)

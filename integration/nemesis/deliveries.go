@@ -10,18 +10,18 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// deliveries judges the order of keys on a work queue, which keeps nothing to be read: it sees each message on its way to
-// a worker.
+// deliveries checks the order of keys on a work queue. A work queue keeps no history, so it observes each message on
+// its way to a worker.
 type deliveries struct {
 	mu       sync.Mutex
-	since    time.Time // of what was created later, no delivery was missed
+	since    time.Time // no delivery of a message created after this time was missed
 	seen     map[string]bool
 	newest   map[string]int64 // by key
 	inverted int64
 	over     bool
 }
 
-// watchDeliveries needs a server that all deliveries pass.
+// watchDeliveries works only with a single server, through which all deliveries pass.
 func (l *lab) watchDeliveries() error {
 	if l.plan.Servers != 1 {
 		return nil
@@ -31,25 +31,25 @@ func (l *lab) watchDeliveries() error {
 	return err
 }
 
-// before ends the judgement if f takes messages from the stream, gives a number twice, or changes the clock.
+// before stops the check if f removes messages from the stream, reuses a number, or changes the clock.
 func (d *deliveries) before(f fault) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.over = d.over || faults[f.Kind].unorders || spoilsTimes(f)
 }
 
-// missed is called when deliveries may have passed unseen: once the connection is back.
+// missed is called after a reconnection, because deliveries may have gone unobserved.
 func (d *deliveries) missed(*nats.Conn) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.since = time.Now().Add(time.Second)
 }
 
-// note counts a message whose first delivery comes after that of a later one with the same key.
+// note counts a message whose first delivery follows that of a later message with the same key.
 func (d *deliveries) note(m *nats.Msg) {
 	key, text := m.Header.Get("Jetbox-Key"), m.Header.Get("Jetbox-Message-Id")
 	id, err := uuid.Parse(text)
-	var body struct { // a next step has no kind, and its own order
+	var body struct { // a next step has no kind, and is ordered separately
 		N    int64
 		Kind string
 	}

@@ -10,11 +10,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// passRetention lets the outbox's retention pass while messages are waiting for a paused consumer. It then destroys the
-// broker, so the messages survive only if Postgres still has them.
+// passRetention simulates the expiry of the outbox's retention while messages are waiting for a paused consumer. It
+// then destroys the broker, so the messages survive only if Postgres still has them.
 //
-// Only one process runs in the meantime. Otherwise every cleanup that the fault triggers would come with a failover, after
-// which the relay republishes the waiting messages and keeps their partition.
+// Only one process runs in the meantime. Otherwise every cleanup that the fault triggers would come with a failover,
+// after which the relay republishes the waiting messages and keeps their partition.
 func passRetention(ctx context.Context, l *lab, f fault) error {
 	names := l.plan.daemonNames()
 	chosen := int(f.For.Milliseconds()) % len(names)

@@ -296,7 +296,7 @@ func (l *lab) count(ctx context.Context, sql string, args ...any) (n int64, err 
 	return n, nil
 }
 
-var errTimeout = errors.New("it did not happen in time")
+var errTimeout = errors.New("timed out")
 
 // until asks done several times a second for at most d. An error of done is a
 // server that is not back yet.

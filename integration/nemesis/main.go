@@ -46,15 +46,15 @@ func main() {
 }
 
 func nemesis(ctx context.Context) (err error) {
-	seed := flag.Uint64("seed", 1, "of the first run")
-	seeds := flag.Uint64("seeds", 1, "how many runs, each with the next seed")
-	duration := flag.Duration("duration", 30*time.Second, "of the faults of a run")
-	parallel := flag.Int("parallel", 1, "how many runs at once")
+	seed := flag.Uint64("seed", 1, "the seed of the first run")
+	seeds := flag.Uint64("seeds", 1, "the number of runs, each with the next seed")
+	duration := flag.Duration("duration", 30*time.Second, "how long each run injects faults")
+	parallel := flag.Int("parallel", 1, "the number of concurrent runs")
 	recovery := flag.Duration("recovery", time.Minute, "how long a run may take to drain after its faults")
-	way := flag.String("failover", "", "how Postgres moves in every run: "+strings.Join(moves, ", ")+"; by default the seed decides whether and how")
-	up := flag.Bool("up", false, "in every run, three processes jetbox up share the Postgres, and there is no nats-server")
-	subscriber := flag.Bool("subscriber", false, "in every run, a service with a database of its own subscribes to the events of another one")
-	planted := flag.String("controls", "", "plant these bugs, or all, each in runs of its own, and show after how many it is caught")
+	way := flag.String("failover", "", "the kind of Postgres failover or restore in every run: "+strings.Join(moves, ", ")+"; by default, the seed decides")
+	up := flag.Bool("up", false, "in every run, three jetbox up processes share Postgres, without an external nats-server")
+	subscriber := flag.Bool("subscriber", false, "in every run, a service with its own database subscribes to another service's events")
+	planted := flag.String("controls", "", "plant these bugs (or all), one at a time, and report how many runs it takes to catch each")
 	verbose := flag.Bool("v", false, "show every fault")
 	flag.Parse()
 
@@ -68,11 +68,11 @@ func nemesis(ctx context.Context) (err error) {
 		return err
 	}
 	if faketime() == "" {
-		fmt.Println("libfaketime is not installed: no clock is shifted")
+		fmt.Println("libfaketime is not installed, so clock faults are disabled")
 	}
 	o := options{bin: bin, recovery: *recovery, verbose: *verbose}
 	if *way != "" && !slices.Contains(moves, *way) {
-		return fmt.Errorf("-failover is one of %s", strings.Join(moves, ", "))
+		return fmt.Errorf("-failover must be one of %s", strings.Join(moves, ", "))
 	}
 	series := series{moves: *way, up: *up, subscriber: *subscriber, first: *seed, runs: *seeds, parallel: *parallel, duration: *duration, out: os.Stdout}
 	if *planted != "" {

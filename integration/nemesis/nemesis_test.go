@@ -118,7 +118,7 @@ func TestNemesis_SeesWhatItLooksFor(t *testing.T) {
 		t.Parallel()
 		p := plan{WorkQueue: true, Faults: []fault{{Kind: "rules", Target: "stream", For: 5 * time.Second}}}
 		r := suffers(t, p, options{sabotage: "forgets-rules-made-by-sql"})
-		if !violates(r, "rules made by SQL") {
+		if !violates(r, "rules created in SQL") {
 			t.Errorf("the missing rule was not seen, but %s", list(r.violations))
 		}
 		if err := os.RemoveAll(r.dir); err != nil {
@@ -140,7 +140,7 @@ func TestNemesis_SeesWhatItLooksFor(t *testing.T) {
 		"remembers-nothing":                doubled,
 		"any-order-per-key":                inverted,
 		"logs-a-payload":                   "payload in",
-		"enqueues-outside-the-transaction": "effects of what was rolled back",
+		"enqueues-outside-the-transaction": "effects of rolled-back messages",
 	} {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()

@@ -63,7 +63,7 @@ func (p *producer) hangUp() {
 	}
 }
 
-var errKilled = errors.New("the client is killed")
+var errKilled = errors.New("the client was killed")
 
 // transact is one transaction of a shape that chance decides.
 func (p *producer) transact(ctx context.Context) error {

@@ -221,7 +221,7 @@ func (l *lab) flow(ctx context.Context, patience time.Duration) error {
 			}
 		}
 		n, err := l.count(ctx, unsettledBySQL, now)
-		return err == nil && n == 0, errors.Join(err, fmt.Errorf("%d messages are on their way", n))
+		return err == nil && n == 0, errors.Join(err, fmt.Errorf("%d messages are still in flight", n))
 	})
 }
 

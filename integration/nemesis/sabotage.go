@@ -46,7 +46,7 @@ CREATE OR REPLACE FUNCTION jetbox.lineage() RETURNS text LANGUAGE sql AS $$ SELE
 
 var controls = map[string]control{
 	"believes-its-ledger": {
-		bug:   "after a failover, what was published and processed before passes for done",
+		bug:   "after a failover, messages that were published and processed earlier are assumed to be done",
 		sql:   compareNothing + sameLineage,
 		moves: asynchronous,
 	},
@@ -56,7 +56,7 @@ var controls = map[string]control{
 		moves: synchronous,
 	},
 	"records-before-publish": {
-		bug: "a batch's record covers what is not published yet",
+		bug: "a batch's ledger row covers messages that are not published yet",
 		sql: trigger("BEFORE INSERT", "jetbox.relay_batch", `
 			IF NEW.rewound_to IS NULL THEN NEW.snap := pg_current_snapshot(); NEW.prev_snap := NULL; NEW.pos_id := NULL; END IF; RETURN NEW;`),
 	},
@@ -66,23 +66,23 @@ var controls = map[string]control{
 		sql: trigger("BEFORE INSERT", "jetbox.outbox", `NEW.xid := (pg_current_xact_id()::text::bigint - 1)::text::xid8; RETURN NEW;`),
 	},
 	"remembers-nothing": {
-		bug: "the inbox takes no note",
+		bug: "the inbox does not record processed messages",
 		sql: trigger("BEFORE INSERT", "jetbox.inbox", `RETURN NULL;`),
 	},
 	"notes-in-another-transaction": {
-		bug: "the inbox is written beside the transaction of the effects",
+		bug: "the inbox is written outside the transaction of the effects",
 		sql: `CREATE EXTENSION dblink;` + trigger("BEFORE INSERT", "jetbox.inbox", aside+`
 			PERFORM dblink_exec('aside', format('INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result)
 				VALUES (%L, %L, %L, %L, %L)', NEW.message_id, NEW.consumer, NEW.day, NEW.subject, NEW.result)); RETURN NULL;`),
 	},
 	"enqueues-outside-the-transaction": {
-		bug: "the outbox is written beside the application's transaction",
+		bug: "the outbox is written outside the application's transaction",
 		sql: `CREATE EXTENSION dblink;` + trigger("BEFORE INSERT", "jetbox.outbox", aside+`
 			PERFORM dblink_exec('aside', format('INSERT INTO jetbox.outbox (message_id, subject, key, payload)
 				VALUES (%L, %L, %L, %L)', NEW.message_id, NEW.subject, NEW.key, NEW.payload)); RETURN NULL;`),
 	},
 	"looks-but-does-not-lock": {
-		bug: "the inbox is asked before, and has no unique key",
+		bug: "the inbox is checked beforehand, but has no unique key",
 		sql: `ALTER TABLE jetbox.inbox DROP CONSTRAINT inbox_pkey; CREATE INDEX ON jetbox.inbox (message_id)`,
 	},
 	"never-looks-back": {
@@ -99,29 +99,29 @@ var controls = map[string]control{
 			trigger("BEFORE UPDATE", "jetbox.relay_lease", `NEW.epoch := OLD.epoch; RETURN NEW;`),
 	},
 	"lease-never-ends": {
-		bug: "leadership is not given up by a relay that died",
+		bug: "the lease of a dead relay never expires",
 		sql: trigger("BEFORE UPDATE", "jetbox.relay_lease", `NEW.expires_at := now() + interval '1 hour'; RETURN NEW;`),
 	},
 	"any-order-per-key": {
-		bug: "a key's messages are published in another order than they were committed",
+		bug: "a key's messages are published in a different order than they were committed",
 		sql: trigger("BEFORE INSERT", "jetbox.outbox", `NEW.id := NEW.id # 1; RETURN NEW;`),
 	},
 	"asynchronous-commits": {
-		bug: "a row that a crash can take back is published",
+		bug: "a row is published although a crash could still undo its commit",
 		sql: `ALTER TABLE jetbox.outbox ALTER xid SET DEFAULT CASE
 			WHEN pg_try_advisory_xact_lock_shared(116983976849272) OR pg_notify('jetbox_outbox', '') IS NOT NULL THEN pg_current_xact_id() END`,
 	},
 	"drops-dead-letters": {
-		bug: "what fails for good leaves no letter",
+		bug: "a permanent failure leaves no dead letter",
 		sql: trigger("BEFORE INSERT", "jetbox.dead_letter", `RETURN NULL;`),
 	},
 	"prunes-at-the-ack": {
-		bug: "the outbox forgets what the broker has acknowledged",
+		bug: "the outbox deletes messages as soon as the broker has acknowledged them",
 		sql: trigger("AFTER INSERT", "jetbox.relay_batch", `
 			DELETE FROM jetbox.outbox WHERE id BETWEEN NEW.first_id AND NEW.last_id; RETURN NULL;`),
 	},
 	"replays-under-the-old-id": {
-		bug:   "what is published again has the ID that the broker's duplicate window knows",
+		bug:   "a republished message keeps its ID, so the broker discards it as a duplicate",
 		sql:   trigger("BEFORE INSERT", "jetbox.outbox", `NEW.resend := NULL; RETURN NEW;`) + sameLineage,
 		moves: asynchronous,
 	},
@@ -133,42 +133,42 @@ var controls = map[string]control{
 			END IF; RETURN NULL;`),
 	},
 	"counts-what-has-not-ended": {
-		bug: "a batch takes a member for done that has not ended",
+		bug: "a batch counts an unfinished member as done",
 		sql: trigger("BEFORE INSERT", "jetbox.batch_member", `NEW.state := CASE WHEN random() < 0.5 THEN 'done' END; RETURN NEW;`),
 	},
 	"sends-the-last-message-again": {
-		bug: "a batch forgets that its last message was sent",
+		bug: "a batch forgets that its final message was sent",
 		sql: trigger("BEFORE UPDATE", "jetbox.batch", `
 			IF NEW.ended_at IS NOT NULL AND random() < 0.5 THEN NEW.ended_at := NULL; NEW.sent_as := jetbox.uuidv7(); END IF; RETURN NEW;`),
 	},
 	"gives-turns-to-all": {
-		bug: "a message has its turn while one before it is at work",
+		bug: "a message gets its turn while its predecessor is still running",
 		sql: trigger("BEFORE INSERT", "jetbox.waiting", `NEW.line := ''; RETURN NEW;`),
 	},
 	"believes-every-turn": {
-		bug: "after a failover, a turn that was taken back is still taken",
+		bug: "after a failover, a revoked turn is still honored",
 		sql: `CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[]) RETURNS TABLE (id uuid, may boolean)
 			LANGUAGE sql AS $$ SELECT k, true FROM unnest(ids) k $$`,
 		moves: asynchronous,
 	},
 	"keeps-its-broker-to-itself": {
-		bug: "a process that takes the lead does not say where its NATS is",
+		bug: "a new leader does not announce the address of its NATS server",
 		sql: trigger("BEFORE UPDATE", "jetbox.broker", `RETURN NULL;`),
 		up:  true,
 	},
 	"forgets-rules-made-by-sql": {
-		bug: "a rollback of jetbox.yaml removes a rule that was there before",
+		bug: "a rollback of jetbox.yaml removes a rule that existed before",
 		sql: trigger("BEFORE UPDATE", "jetbox.subject", `NEW.by_hand := NULL; RETURN NEW;`),
 	},
 	"forgets-early-answers": {
-		bug: "an answer is lost that comes before the handler has ended",
+		bug: "an answer that arrives before the handler has finished is lost",
 		sql: trigger("AFTER INSERT", "jetbox.awaited", `
 			IF NEW.early AND NEW.attempt = 0 THEN
 				DELETE FROM jetbox.awaited WHERE message_id = NEW.message_id AND consumer = NEW.consumer;
 			END IF; RETURN NULL;`),
 	},
 	"logs-a-payload": {
-		bug: "an error carries the payload into a log",
+		bug: "an error leaks the payload into a log",
 		sql: `ALTER FUNCTION nemesis.handle(jetbox.message) RENAME TO honest;
 			CREATE FUNCTION nemesis.handle(m jetbox.message) RETURNS json LANGUAGE plpgsql AS $$ BEGIN
 			RETURN nemesis.honest(m); EXCEPTION WHEN raise_exception THEN RAISE EXCEPTION '%', m.payload; END $$`,

@@ -59,7 +59,7 @@ func (s series) one(ctx context.Context, t *totals, seed uint64, o options) (res
 	if o.verbose {
 		o.say = say
 	}
-	say("begins %s", o.sabotage)
+	say("starting %s", o.sabotage)
 	if s.subscriber {
 		return runSubscriber(ctx, seed, s.duration, o)
 	}
@@ -82,7 +82,7 @@ func (s series) controls(ctx context.Context, o options, names string) error {
 	g.SetLimit(s.parallel)
 	for _, name := range planted {
 		if _, ok := controls[name]; !ok {
-			return fmt.Errorf("no control is called %q", name)
+			return fmt.Errorf("there is no control named %q", name)
 		}
 		g.Go(func() error {
 			o := o

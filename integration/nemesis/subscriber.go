@@ -24,7 +24,7 @@ type services struct {
 	orders, billing *lab // only their Postgres and its failovers and restores are used
 	dir             string
 	nats            *server
-	daemons         []*daemon // of jetbox
+	daemons         []*daemon // the jetbox processes
 }
 
 const (
@@ -39,7 +39,7 @@ subjects: [{subject: orders.>, ordered: true}]
 worker: {retry_delay: 50ms, ack_wait: 5s, max_attempts: 100, handlers: [{subject: orders.changed, sql: public.book}]}`
 
 	ordersSQL = `CREATE TABLE orders (id int PRIMARY KEY, steps int NOT NULL DEFAULT 0); INSERT INTO orders SELECT generate_series(0, 199)`
-	// emitSQL changes some orders. Each change is an event for billing, and one that it has not subscribed to.
+	// emitSQL changes some orders. Each change emits one event that billing subscribes to, and one that it does not.
 	emitSQL = `
 WITH changed AS (UPDATE orders SET steps = steps + 1 WHERE id BETWEEN $1 AND $1 + 4 RETURNING id, steps)
 INSERT INTO jetbox.outbox (subject, key, payload)
@@ -50,7 +50,7 @@ CREATE FUNCTION book(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
 	IF m.attempt = 1 AND random() < 0.01 THEN RAISE 'not yet'; END IF;
 	INSERT INTO booked (id, step) VALUES ((m.payload->>'order')::int, (m.payload->>'step')::int);
 END $$`
-	// judgeSQL takes the number of steps of each order.
+	// The argument of judgeSQL is the number of steps of each order.
 	judgeSQL = `
 WITH b AS (SELECT *, lag(step, 1, 0) OVER (PARTITION BY id ORDER BY n) AS previous FROM booked)
 SELECT (SELECT sum(steps) FROM unnest($1::int[]) steps), count(*),
@@ -178,7 +178,7 @@ func (s *services) emit(ctx context.Context, seed uint64) error {
 	defer db.Close()
 	for random := rand.New(rand.NewPCG(seed, 0)); wait.Sleep(ctx, 20*time.Millisecond); {
 		limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
-		_, _ = db.Exec(limited, emitSQL, random.IntN(196)) // the table says whether it was committed
+		_, _ = db.Exec(limited, emitSQL, random.IntN(196)) // the table shows whether it was committed
 		cancel()
 	}
 	return nil
@@ -203,7 +203,7 @@ func (s *services) judge(ctx context.Context, recovery time.Duration, r *result)
 		}
 	}
 	r.recovery = time.Since(began)
-	wait.Sleep(ctx, 3*time.Second) // for late duplicates
+	wait.Sleep(ctx, 3*time.Second) // wait for late duplicates
 	err := count()
 	r.violations = map[string]int64{lost: missing, doubled: duplicated, inverted: reordered, "dead letters": dead}
 	return err

@@ -15,14 +15,14 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// team is a second team with a database and a jetbox.yaml of its own, on the NATS of the run. For a while it may have the
-// first team's file: then it must neither do nor take what belongs to the other.
+// teamSchemaSQL sets up a second team with its own database and jetbox.yaml, which shares the run's NATS. It sometimes
+// starts with the first team's file by mistake, and must then neither process nor remove the first team's messages.
 
 const teamSchemaSQL = `
 CREATE SCHEMA team;
 CREATE TABLE team.truth (id uuid PRIMARY KEY);
 CREATE TABLE team.effect (id uuid NOT NULL);
-CREATE SCHEMA nemesis; -- of the handlers in the first team's file
+CREATE SCHEMA nemesis; -- the schema of the handlers in the first team's file
 CREATE FUNCTION team.handle(m jetbox.message) RETURNS void LANGUAGE sql AS $$ INSERT INTO team.effect VALUES (m.message_id) $$;
 CREATE FUNCTION nemesis.handle(m jetbox.message) RETURNS void LANGUAGE sql AS $$ INSERT INTO team.effect VALUES (m.message_id) $$`
 
@@ -37,7 +37,8 @@ worker:
   handlers: [{subject: team.>, sql: team.handle}]
 `
 
-// hasTeam: a dump is of the first team's database alone, and several jetbox up have no NATS to share.
+// hasTeam reports whether the run has a second team. It has none if a dump is restored, which covers only the first
+// team's database, or with jetbox up, which has no external NATS to share.
 func (p plan) hasTeam() bool { return p.Servers > 0 && p.Moves != restored }
 
 func (l *lab) addTeam(ctx context.Context) error {
@@ -84,12 +85,12 @@ INSERT INTO jetbox.outbox (message_id, subject, payload) SELECT id, 'team.order'
 // orderForTeam enqueues messages of the second team until ctx is done.
 func (l *lab) orderForTeam(ctx context.Context) error {
 	for l.team != nil && wait.Sleep(ctx, 100*time.Millisecond) {
-		_, _ = l.team.Exec(ctx, teamOrderSQL) // Postgres may be away
+		_, _ = l.team.Exec(ctx, teamOrderSQL) // Postgres may be unavailable
 	}
 	return nil
 }
 
-// trespass has the second team start with the first team's file, and roll that back.
+// trespass starts the second team with the first team's file, and then rolls that back.
 func trespass(ctx context.Context, l *lab, f fault) error {
 	d := l.daemons["team"]
 	err := d.end(ctx, syscall.SIGTERM, 0, func() error {
@@ -99,10 +100,10 @@ func trespass(ctx context.Context, l *lab, f fault) error {
 	return errors.Join(err, d.end(context.WithoutCancel(ctx), syscall.SIGTERM, 0, l.writeTeam))
 }
 
-// teamInvariants hold in the second team's database.
+// teamInvariants must hold in the second team's database.
 var teamInvariants = []invariant{
 	{"lost by the second team", `SELECT count(*) FROM team.truth t WHERE NOT EXISTS (SELECT FROM team.effect e WHERE e.id = t.id)`},
-	{"doubled by the second team", `SELECT count(*) - count(DISTINCT id) FROM team.effect`},
+	{"duplicated by the second team", `SELECT count(*) - count(DISTINCT id) FROM team.effect`},
 	{"dead letters of the second team", `SELECT count(*) FROM jetbox.dead_letter`},
 }
 

@@ -34,7 +34,7 @@ func (t *totals) say(format string, args ...any) {
 func (t *totals) add(seed uint64, r result, err error) {
 	t.say("seed %d: %v", seed, r.line())
 	for _, last := range r.exits {
-		t.say("seed %d: ended by itself: %s", seed, last)
+		t.say("seed %d: a process exited unexpectedly: %s", seed, last)
 	}
 	if err != nil {
 		t.say("seed %d: %v", seed, err)
@@ -77,7 +77,7 @@ func (r result) line() string {
 	for _, n := range r.faults {
 		injected += n
 	}
-	text := fmt.Sprintf("committed %d, effects %d, lost %d, doubled %d, inverted %d; %d faults, worst recovery %.1fs, %d restarts by the supervisor",
+	text := fmt.Sprintf("committed %d, effects %d, lost %d, duplicated %d, inverted %d; %d faults, worst recovery %.1fs, %d restarts by the supervisor",
 		r.committed, r.effects, r.violations[lost], r.violations[doubled], r.violations[inverted], injected, r.recovery.Seconds(), len(r.exits))
 	others := maps.Clone(r.violations)
 	for _, said := range []string{lost, doubled, inverted} {
@@ -88,13 +88,13 @@ func (r result) line() string {
 		text += fmt.Sprintf("; %d left the outbox after its retention", r.truncated)
 	}
 	if len(r.expected) > 0 {
-		text += "; as the database moved: " + list(r.expected)
+		text += "; expected after the failover or restore: " + list(r.expected)
 	}
 	if len(others) > 0 {
 		text += "; VIOLATED: " + list(others)
 	}
 	if r.dir != "" {
-		text += "; kept in " + r.dir
+		text += "; files kept in " + r.dir
 	}
 	return text
 }

@@ -1,4 +1,5 @@
-// Package cause has a context say in which message's handler it is, so that what is enqueued there names that message.
+// Package cause stores in a context which message is being handled, so that the messages that a handler enqueues can
+// refer to it.
 package cause
 
 import (
@@ -9,12 +10,12 @@ import (
 
 type key struct{}
 
-// With returns the context for a call that handles the message id.
+// With returns a context for handling the message id.
 func With(ctx context.Context, id uuid.UUID) context.Context {
 	return context.WithValue(ctx, key{}, id)
 }
 
-// Of returns the message that ctx handles, or uuid.Nil.
+// Of returns the ID of the message that is being handled in ctx, or uuid.Nil.
 func Of(ctx context.Context) uuid.UUID {
 	id, _ := ctx.Value(key{}).(uuid.UUID)
 	return id

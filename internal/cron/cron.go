@@ -58,7 +58,7 @@ func Parse(expr, zone string) (Schedule, error) {
 		return Schedule{}, fmt.Errorf("cron %q: %w", expr, err)
 	}
 	if !area.MatchString(zone) {
-		return Schedule{}, fmt.Errorf("time zone %q: need UTC or one such as Europe/Berlin", zone)
+		return Schedule{}, fmt.Errorf("time zone %q: expected UTC or a name such as Europe/Berlin", zone)
 	}
 	place, err := time.LoadLocation(zone)
 	if err != nil {
@@ -83,11 +83,11 @@ func check(expr string) error {
 		if short.MatchString(expr) || every.MatchString(expr) && strings.ContainsAny(expr, "123456789") {
 			return nil
 		}
-		return fmt.Errorf("cron %q: need @yearly, @monthly, @weekly, @daily, @hourly, or @every with a time such as 10s or 1h30m", expr)
+		return fmt.Errorf("cron %q: expected @yearly, @monthly, @weekly, @daily, @hourly, or @every with a duration such as 10s or 1h30m", expr)
 	}
 	parts := strings.Split(expr, " ")
 	if len(parts) != len(fields) {
-		return fmt.Errorf("cron %q: need 5 fields: minute, hour, day of the month, month, day of the week", expr)
+		return fmt.Errorf("cron %q: expected 5 fields: minute, hour, day of the month, month, day of the week", expr)
 	}
 	for i, part := range parts {
 		alone := []string{"*", "*", "*", "*", "*"}
@@ -95,7 +95,7 @@ func check(expr string) error {
 		_, err := parser.Parse(strings.Join(alone, " "))
 		for e := range strings.SplitSeq(part, ",") {
 			if err != nil || !entry.MatchString(e) {
-				return fmt.Errorf("cron %q: the %s is %q: need %s, such as *, 5, 1-5, */2 or 1,3", expr, fields[i].name, part, fields[i].values)
+				return fmt.Errorf("cron %q: the %s is %q: expected %s, such as *, 5, 1-5, */2 or 1,3", expr, fields[i].name, part, fields[i].values)
 			}
 		}
 	}

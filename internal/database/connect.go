@@ -15,12 +15,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// ErrUnreachable reports a server that did not answer in time.
+// ErrUnreachable means that the server could not be reached in time.
 var ErrUnreachable = errors.New("unreachable")
 
-// ErrParameter stands for what Postgres says about a parameter: its name may be a part of the password.
-var ErrParameter = errors.New("the URL of the database has a parameter that Postgres does not know, or a wrong value of one: " +
-	"correct it, and put a password with a space in quotes")
+// ErrParameter replaces a Postgres error about a connection parameter, because the parameter's name may be part of the
+// password.
+var ErrParameter = errors.New("the database URL has an unknown parameter or an invalid parameter value: correct it, and quote the " +
+	"password if it contains a space")
 
 // Open opens a connection with the options of OwnDriver. It does not change cfg.
 func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
@@ -37,8 +38,8 @@ func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	return conn, err
 }
 
-// realCause leaves out of an error that the server has no TLS, if the attempt without TLS has failed too. With
-// sslmode=prefer, which is the default, only the second failure is one.
+// realCause hides the "server refused TLS" part of an error if the fallback without TLS has failed too. With the
+// default sslmode=prefer, only the second failure is relevant.
 type realCause struct{ error }
 
 const noTLS = "tls error: server refused TLS connection"
@@ -54,7 +55,7 @@ func (c realCause) Error() string {
 	return rest[0] + " " + strings.Join(rest[1:], "; ")
 }
 
-// Connect opens a connection. For as long as patience lasts, it waits for a database that does not answer yet.
+// Connect opens a connection. If the database is unreachable, it retries until the timeout patience has elapsed.
 func Connect(ctx context.Context, cfg *pgx.ConnConfig, patience time.Duration) (*pgx.Conn, error) {
 	deadline := time.Now().Add(patience)
 	for pause := 250 * time.Millisecond; ; pause = min(2*pause, time.Second) {
@@ -70,7 +71,8 @@ func Connect(ctx context.Context, cfg *pgx.ConnConfig, patience time.Duration) (
 	}
 }
 
-// answered reports that waiting does not help: the server refused us, and is neither starting up nor full.
+// answered reports whether retrying is pointless: the server rejected the connection, and is neither starting up nor
+// out of connections.
 func answered(err error) bool {
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return true

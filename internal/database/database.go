@@ -91,7 +91,7 @@ const clockSQL = `SELECT clock_timestamp()`
 // Clock is the database's time, by which rows are written.
 func Clock(ctx context.Context, db DB) (now time.Time, err error) {
 	if err := db.QueryRow(ctx, clockSQL).Scan(&now); err != nil {
-		return now, fmt.Errorf("database: clock: %w", err)
+		return now, fmt.Errorf("database: read the clock: %w", err)
 	}
 	return now, nil
 }
@@ -151,16 +151,17 @@ type advice struct {
 }
 
 var advices = []advice{
-	{"42501", rowSecurity, "row level security is on for a table of jetbox, and would hide rows from this login: " +
-		"ALTER TABLE jetbox.NAME DISABLE ROW LEVEL SECURITY for each table that jetbox doctor names, or ALTER ROLE LOGIN BYPASSRLS"},
-	{"55000", []string{"CheckCmdReplicaIdentity"}, "a publication has a table of jetbox that has no replica identity: " +
-		"ALTER TABLE jetbox.NAME REPLICA IDENTITY FULL, or leave the schema jetbox out of the publication"},
+	{"42501", rowSecurity, "row level security is on for a jetbox table and would hide rows from this role: run ALTER TABLE " +
+		"jetbox.NAME DISABLE ROW LEVEL SECURITY for each table that jetbox doctor lists, or ALTER ROLE NAME BYPASSRLS"},
+	{"55000", []string{"CheckCmdReplicaIdentity"}, "a publication includes a jetbox table that has no replica identity: run ALTER " +
+		"TABLE jetbox.NAME REPLICA IDENTITY FULL, or remove the schema jetbox from the publication"},
 	{"25006", nil, "the server is a standby, or default_transaction_read_only is on"},
 	{"26000", nil, throughPooler},
 	{"42P05", nil, throughPooler},
 }
 
-const throughPooler = "a connection pooler loses prepared statements: let DATABASE_URL name Postgres itself, or add default_query_exec_mode=cache_describe to it"
+const throughPooler = "a connection pooler is losing prepared statements: point DATABASE_URL directly at Postgres, or add " +
+	"default_query_exec_mode=cache_describe to it"
 
 type explained struct {
 	error

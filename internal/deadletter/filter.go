@@ -157,7 +157,7 @@ LIMIT @limit`
 func Oldest(ctx context.Context, db database.Querier, f Filter, limit int) ([]Summary, error) {
 	args := f.args()
 	args["limit"] = limit
-	return database.Collect[Summary](ctx, db, "deadletter: oldest", oldestSQL, args)
+	return database.Collect[Summary](ctx, db, "deadletter: find the oldest", oldestSQL, args)
 }
 
 // Group is the letters that one mistake has probably in common.
@@ -250,5 +250,5 @@ RETURNING ` + fullColumns
 func Take(ctx context.Context, tx pgx.Tx, f Filter, limit int) ([]Full, error) {
 	args := f.args()
 	args["limit"] = limit
-	return database.Collect[Full](ctx, tx, "deadletter: take", takeSQL, args)
+	return database.Collect[Full](ctx, tx, "deadletter: remove the selected dead letters", takeSQL, args)
 }

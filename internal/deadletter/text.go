@@ -36,7 +36,7 @@ const maxDepth = 5000
 // CheckDepth reports a JSON body that nests too deeply for a column of type json.
 func CheckDepth(contentType string, body []byte) error {
 	if isJSON(contentType) && depth(body) > maxDepth {
-		return fmt.Errorf("payload nests deeper than %d levels", maxDepth)
+		return fmt.Errorf("the payload is nested deeper than %d levels", maxDepth)
 	}
 	return nil
 }

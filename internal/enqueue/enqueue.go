@@ -1,5 +1,5 @@
-// Package enqueue turns messages into values for the columns of jetbox.outbox, and of the tables that have the same
-// columns. It holds no connection: its callers run the statements.
+// Package enqueue converts messages to column values for jetbox.outbox and for the tables with the same columns. It has
+// no connection; its callers run the statements.
 package enqueue
 
 import (
@@ -17,8 +17,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Message has the fields of jetbox.Message, which explains them. Each is converted to the other, so that the compiler
-// reports a field that only one of them has.
+// Message has the same fields as jetbox.Message, which documents them. The two types are converted to each other, so
+// the compiler reports any difference.
 type Message struct {
 	ID          uuid.UUID
 	Subject     string
@@ -32,26 +32,26 @@ type Message struct {
 	LongestWait time.Duration
 }
 
-// ErrPayload reports a message with neither or both of Payload and Bytes.
+// ErrPayload means that a message has neither or both of Payload and Bytes.
 var ErrPayload = errors.New("exactly one of Payload and Bytes is required")
 
-// Trace returns the headers of a message that is enqueued with ctx, with the trace that ctx belongs to. It must not
-// change the map that it gets. Only a program that links OpenTelemetry can know the trace of a context, so package
-// tracing sets this variable when the program starts.
+// Trace returns a message's headers with the trace context of ctx added. It must not modify the map that it is given.
+// Package tracing sets this variable at startup, so that only programs that use tracing link OpenTelemetry.
 var Trace = func(_ context.Context, headers map[string]string) map[string]string { return headers }
 
 const (
-	// Names are the columns for which Columns has values.
+	// Names lists the columns that Columns has values for.
 	Names = `message_id, subject, key, headers, payload, payload_bytes, content_type, unique_key, wait, longest_wait`
-	// From reads the arguments that Columns.Args returns.
+	// From is a FROM clause that reads the arguments returned by Columns.Args.
 	From = `FROM (SELECT id, subject, key, headers::json, payload::json, bytes, content_type, unique_key, wait, longest_wait
 FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::bytea[], $7::text[], $8::text[], $9::interval[], $10::interval[])
 	AS m (id, subject, key, headers, payload, bytes, content_type, unique_key, wait, longest_wait)) m`
-	// Values reads the arguments that Columns.First returns. For one message it costs a sixth less than From.
+	// Values is a VALUES list for the arguments returned by Columns.First. For a single message, it is a sixth cheaper
+	// than From.
 	Values = `$1, $2, $3, $4::text::json, $5::text::json, $6, $7, $8, $9, $10`
 )
 
-// Columns holds messages as unnest takes them. A nil is a NULL.
+// Columns holds messages as one array per column, for use with unnest. A nil element is NULL.
 type Columns struct {
 	ids                                        []pgtype.UUID
 	subjects                                   []string
@@ -65,7 +65,7 @@ func (c *Columns) Args() []any {
 	return []any{c.ids, c.subjects, column(c.keys), column(c.headers), column(c.payloads), c.bytes, column(c.types), column(c.uniqueKeys), column(c.waits), column(c.longestWaits)}
 }
 
-// First returns the arguments for Values: the first message.
+// First returns the values of the first message, as arguments for Values.
 func (c *Columns) First() []any {
 	return []any{c.ids[0], c.subjects[0], c.keys[0], c.headers[0], c.payloads[0], c.bytes[0], c.types[0], c.uniqueKeys[0], c.waits[0], c.longestWaits[0]}
 }
@@ -79,7 +79,7 @@ func (c *Columns) IDs() []uuid.UUID {
 	return ids
 }
 
-// column is empty if no message has a value there: unnest fills a short column with NULLs.
+// column returns nil if all values are nil, because unnest pads a short array with NULLs.
 func column[T any](values []*T) []*T {
 	if slices.ContainsFunc(values, func(v *T) bool { return v != nil }) {
 		return values
@@ -100,39 +100,39 @@ func (c *Columns) Add(m Message) error {
 		UniqueKey: m.UniqueKey, Wait: database.Nullable(m.Wait), LongestWait: database.Nullable(m.LongestWait),
 	}
 	for name, value := range m.Headers {
-		if !utf8.ValidString(name) || !utf8.ValidString(value) { // encoding/json would write other characters
-			return fmt.Errorf("headers: %q is not UTF-8", name)
+		if !utf8.ValidString(name) || !utf8.ValidString(value) { // encoding/json would silently replace invalid bytes
+			return fmt.Errorf("header %q is not valid UTF-8", name)
 		}
 	}
 	if len(m.Headers) > 0 {
-		r.Headers, _ = json.Marshal(m.Headers) // of strings: that cannot fail
+		r.Headers, _ = json.Marshal(m.Headers) // encoding a map of strings cannot fail
 	}
 	if raw, ok := m.Payload.(json.RawMessage); ok {
 		r.Body = raw
 	} else if m.Payload != nil {
 		var err error
 		if r.Body, err = json.Marshal(m.Payload); err != nil {
-			return fmt.Errorf("payload: %w", err)
+			return fmt.Errorf("encode the payload: %w", err)
 		}
 	}
 	c.AddRow(r)
 	return nil
 }
 
-// Row is a message as the outbox stores it. A zero value is a NULL.
+// Row is a message as the outbox stores it. Zero values are stored as NULL.
 type Row struct {
 	ID                uuid.UUID
 	Subject           string
 	Key               string
 	Headers           []byte // a JSON object of strings
 	Body              []byte
-	Binary            bool // Body belongs into payload_bytes
+	Binary            bool // Body is stored in payload_bytes
 	ContentType       string
 	UniqueKey         string
 	Wait, LongestWait *time.Duration
 }
 
-// AddRow adds a message that is encoded already.
+// AddRow adds a message that is already encoded.
 func (c *Columns) AddRow(r Row) {
 	c.ids = append(c.ids, pgtype.UUID{Bytes: r.ID, Valid: true})
 	c.subjects = append(c.subjects, r.Subject)

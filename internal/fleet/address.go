@@ -12,8 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// address is how to reach the server of the process that leads. Without a URL, that process uses a NATS that runs by
-// itself.
+// address describes how to reach the leader's NATS server. An empty URL means that the leader uses an external NATS.
 type address struct {
 	Epoch                          int64
 	Owner, URL, Token, Certificate string
@@ -28,19 +27,20 @@ func (a address) login() Login {
 // address.
 func (a address) lockName() string { return a.Owner + a.URL + a.Token + a.Certificate }
 
-// appName is what pg_stat_activity shows of the connection by which a member follows. Each member has one.
+// appName is the application_name of the connection on which a member follows the leader. Each member has one such
+// connection.
 const appName = "jetbox member"
 
 // queryTimeout limits a query that no caller can cancel.
 const queryTimeout = 5 * time.Second
 
-// once runs one statement on a connection of its own. A member needs one too rarely to keep it.
+// once calls run with a temporary connection. Members need one too rarely to keep it open.
 func (c Config) once(ctx context.Context, run func(*pgx.Conn) error) error {
 	conn, err := c.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }() // the statement has ended
+	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }() // the statement has already finished
 	return run(conn)
 }
 
@@ -49,23 +49,23 @@ func (c Config) connect(ctx context.Context) (*pgx.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.RuntimeParams["application_name"] = "jetbox member's question"
+	cfg.RuntimeParams["application_name"] = "jetbox member query"
 	database.LastingDriver(cfg)
 	database.LastingSessions(&cfg.Config, nil)
 	conn, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {
-		return nil, fmt.Errorf("connect to postgres: %w", err)
+		return nil, fmt.Errorf("connect to Postgres: %w", err)
 	}
 	return conn, nil
 }
 
 const othersSQL = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = $1`
 
-// others returns how many other members there are, or 0 if Postgres does not say.
+// others returns the number of other members, or 0 if the query fails.
 func (m *Member) others(ctx context.Context) (n int) {
 	err := m.cfg.once(ctx, func(conn *pgx.Conn) error { return conn.QueryRow(ctx, othersSQL, appName).Scan(&n) })
 	if err != nil {
-		m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot ask for the other processes", slog.Any("error", err))
+		m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "could not count the other processes", slog.Any("error", err))
 	}
 	return max(n-1, 0)
 }

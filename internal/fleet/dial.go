@@ -18,25 +18,25 @@ import (
 )
 
 const (
-	// patience is how long Dial waits for a process to take the lead.
+	// patience is how long Dial waits for a leader to be elected.
 	patience = 10 * time.Second
-	// askAgain is how long Dial waits before it asks a server again that refuses.
+	// askAgain is how long Dial waits before retrying a server that refused the connection.
 	askAgain = 200 * time.Millisecond
-	// outOfReach is after how long a server counts as out of reach that Postgres still names. The lease of a relay that
-	// has died ends earlier.
+	// outOfReach is how long to dial the leader's address before reporting it as unreachable. It is longer than the
+	// lease, so a leader that has died is replaced first.
 	outOfReach = 6 * time.Second
 )
 
 var (
-	errNoLeader = errors.New("no relay leads yet, so no process has the streams")
-	errOutside  = errors.New("the relay that leads uses a NATS that runs by itself, and this process has none: set NATS_URL here too")
-	errMoved    = errors.New("another process has taken the lead")
-	errEnding   = errors.New("this process ends")
+	errNoLeader = errors.New("no leader has been elected yet, so there is no NATS server to connect to")
+	errOutside  = errors.New("the leader uses an external NATS, but this process has none configured: set NATS_URL here too")
+	errMoved    = errors.New("another process has become the leader")
+	errEnding   = errors.New("this process is shutting down")
 )
 
-// Dial connects to the server of the process that leads, and waits for a process to take the lead. It gives up an address
-// as soon as that changes: a machine that is gone does not answer for many seconds. The connection is closed when
-// another process takes the lead.
+// Dial connects to the leader's server, waiting for a leader to be elected if necessary. It abandons an address as soon
+// as the leader changes, because dialing a dead machine takes many seconds to time out. The connection is closed when
+// another process becomes the leader.
 func (m *Member) Dial(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
 	began := time.Now()
 	for {
@@ -82,7 +82,7 @@ func (m *Member) explain(at address, err error) error {
 	return cmp.Or(m.unreachable, err)
 }
 
-// dial connects to one address while the members are there.
+// dial connects to one address, and gives up if the leader changes.
 func (m *Member) dial(here context.Context, at address, name, inboxPrefix string, more []nats.Option) (*nats.Conn, error) {
 	target := at
 	if at.Owner == m.cfg.Owner && at.URL == m.own.URL {
@@ -115,7 +115,7 @@ func (a address) dial(name, inboxPrefix string, more ...nats.Option) (*nats.Conn
 	if a.Certificate != "" {
 		roots := x509.NewCertPool()
 		if !roots.AppendCertsFromPEM([]byte(a.Certificate)) {
-			return nil, errors.New("jetbox.broker has a certificate that cannot be read")
+			return nil, errors.New("the certificate in jetbox.broker is invalid")
 		}
 		more = append(more[:len(more):len(more)], nats.Secure(&tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots}))
 	}
@@ -147,7 +147,7 @@ func Server(ctx context.Context, db database.DB) func(name, inboxPrefix string, 
 	}
 }
 
-// dialer gives up with its context.
+// dialer is a NATS dialer that is cancelled by its context.
 type dialer struct{ ctx context.Context }
 
 // Dial is called by nats.go.

@@ -1,16 +1,17 @@
-// Package fleet has several processes that share a Postgres use one NATS server, without anybody to run that server.
+// Package fleet coordinates processes that share a Postgres database so that they use one embedded NATS server, which
+// needs no separate operation.
 //
-// Each process has a NATS server of its own. The process whose relay takes the lead writes the address of its server into
-// jetbox.broker, and the workers of all processes connect there. If that process ends, another relay takes the lead, and
-// the workers move on to its server. What the old server held is in the outbox, and the new leader publishes again
-// what has not ended.
+// Each process runs its own NATS server. The process whose relay becomes the leader writes its server's address to
+// jetbox.broker, and the workers of all processes connect to it. If that process exits, another relay becomes the
+// leader, and the workers move to its server. The old server's messages are still in the outbox, and the new leader
+// republishes the unfinished ones.
 //
-// The address is valid only while the leader's process is connected to the same database, so a copy of the database never
-// uses the original's server. A process whose server cannot store messages does not become the leader.
+// The address is valid only while the leader's process is connected to the same database, so a copy of the database
+// never uses the original's server. A process whose server cannot store messages does not become the leader.
 //
-// A connection never moves to another server by itself, as those of nats.go can. Acknowledgements of what is in hand
-// would go to the new server, and as both servers count the messages of a stream from 1, it would drop messages that
-// nobody has processed. So a Member closes the connection, and its user dials again.
+// A connection never reconnects to another server automatically, although nats.go supports that. Acknowledgements for
+// messages in flight would go to the new server, and because both servers number their messages from 1, it would delete
+// unprocessed messages. Instead, the Member closes the connection, and its user dials again.
 package fleet
 
 import (
@@ -33,25 +34,25 @@ type Config struct {
 	DB *pgx.ConnConfig
 	// BeforeConnect is called before each connection to DB. It may be nil.
 	BeforeConnect database.BeforeConnect
-	// Owner is the name of this process' relay, as its RelayConfig has it. No other process has it.
+	// Owner is the unique name of this process's relay, as in its RelayConfig.
 	Owner string
-	// Dir keeps the streams, the port and the token of the server.
+	// Dir is the directory for the server's streams, port and token.
 	Dir string
 	// Advertise is the host and port at which the members on other machines reach the server. Empty means that all
 	// members are on this machine, and the server listens only on the loopback.
 	Advertise string
 	Logger    *slog.Logger
-	// Moved is called when another server has the streams. Nil is allowed.
+	// Moved is called when the streams have moved to another server. It may be nil.
 	Moved func(Login)
 }
 
-// Login is how a NATS client connects.
+// Login holds what a NATS client needs to connect.
 type Login struct {
-	URL         string // with the token
-	Certificate string // to trust, in PEM; empty: no TLS
+	URL         string // includes the token
+	Certificate string // the PEM certificate to trust, or empty if TLS is not used
 }
 
-// Member is one of the processes.
+// Member represents this process in the fleet.
 type Member struct {
 	cfg    Config
 	server *natsserver.Disposable
@@ -62,11 +63,11 @@ type Member struct {
 	handOverTimeout time.Duration
 
 	mu     sync.Mutex
-	at     address         // of the server of the process that leads; zero: not known yet
-	here   context.Context // done when at changes
+	at     address         // the leader's address, or zero if it is not known yet
+	here   context.Context // cancelled when the leader's address changes
 	move   context.CancelFunc
-	conns  map[*nats.Conn]bool // to at
-	ending bool                // connections stay as they are
+	conns  map[*nats.Conn]bool // the open connections to the leader's server
+	ending bool                // the process is shutting down, so its connections no longer follow the leader
 	// unreachable is why this process cannot connect to the leader's address. It is nil until the failure has lasted for
 	// outOfReach.
 	unreachable error
@@ -85,16 +86,16 @@ func New(cfg Config) *Member {
 	return m
 }
 
-// Start starts the member's server. If the disk is full, Run starts the server later. The caller calls Close.
+// Start starts the member's server. If the disk is full, Run starts the server later. The caller must call Close.
 func (m *Member) Start() (err error) {
 	m.server, m.own, err = startServer(m.cfg)
 	return err
 }
 
-// Address is that of the member's own server, without the token.
+// Address returns the URL of the member's own server, without the token.
 func (m *Member) Address() string { return m.own.URL }
 
-// Login is for the member's own server. It is empty if m is nil.
+// Login returns the credentials for the member's own server. It returns the zero value if m is nil.
 func (m *Member) Login() Login {
 	if m == nil {
 		return Login{}
@@ -123,8 +124,8 @@ func (m *Member) Run(ctx context.Context, do func(context.Context) error) error 
 	return err
 }
 
-// settle keeps the connections of this process where they are: its worker acknowledges what it has in hand, and takes
-// nothing new.
+// settle stops this process's connections from following the leader, so that its worker can acknowledge the messages in
+// flight and receives no new ones.
 func (m *Member) settle() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -151,7 +152,7 @@ func (m *Member) handOver(ctx context.Context) {
 	}
 }
 
-// leads reports whether the members use the server of this process.
+// leads reports whether this process is the leader.
 func (m *Member) leads() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// join starts a member that follows until the test ends, or until leave is called.
+// join starts a member that follows the leader until the test ends or leave is called.
 func join(t *testing.T, db *pgxpool.Pool, name, advertise string, change ...func(*Member)) (m *Member, leave func()) {
 	t.Helper()
 	m = New(Config{DB: db.Config().ConnConfig, Owner: name, Dir: t.TempDir(), Advertise: advertise, Logger: slog.New(slog.DiscardHandler)})
@@ -43,7 +43,7 @@ func join(t *testing.T, db *pgxpool.Pool, name, advertise string, change ...func
 	return m, leave
 }
 
-// lead has the relay of m take the lease, as outbox does, and returns what Lead has returned.
+// lead acquires the lease for m, as package outbox would, and returns a channel that receives the result of Lead.
 func lead(t *testing.T, db *pgxpool.Pool, m *Member) (epoch int64, gaveUp <-chan error) {
 	t.Helper()
 	epoch = testenv.Value[int64](t, db, `UPDATE jetbox.relay_lease SET epoch = epoch + 1, owner = $1 RETURNING epoch`, m.cfg.Owner)
@@ -118,7 +118,7 @@ func TestServer_RefusesWhoDoesNotKnowTheToken(t *testing.T) {
 	conn.Close()
 }
 
-// freeAddress is one that nobody listens on now.
+// freeAddress returns an address that nothing is listening on.
 func freeAddress(t *testing.T) string {
 	t.Helper()
 	return "127.0.0.1:" + strconv.Itoa(testenv.FreePort(t))

@@ -30,7 +30,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// startServer returns a server and how to reach it.
+// startServer starts a server and returns it with its address.
 func startServer(cfg Config) (*natsserver.Disposable, address, error) {
 	dir, err := datadir.Open(cfg.Dir)
 	if err != nil {
@@ -129,7 +129,7 @@ func (m *Member) loopback() address {
 	return at
 }
 
-// CheckAdvertise returns what is wrong with an address.
+// CheckAdvertise returns an error if address is not a valid host and port.
 func CheckAdvertise(address string) error {
 	_, _, err := hostAndPort(address)
 	return err
@@ -141,21 +141,22 @@ func hostAndPort(advertise string) (host string, port int, err error) {
 		port, err = strconv.Atoi(text)
 	}
 	if err != nil || host == "" || port < 1 || port > 65535 {
-		return "", 0, fmt.Errorf("%q is not a host and a port at which other machines reach this one; example: 10.0.0.5:4222", advertise)
+		return "", 0, fmt.Errorf("%q is not a valid address: specify the host and port at which other machines can reach this one, "+
+			"such as 10.0.0.5:4222", advertise)
 	}
 	return host, port, nil
 }
 
-// newCertificate makes a key that stays in this process, and a certificate that others read from the database. So they
-// trust this very server, and no authority is needed.
+// newCertificate generates a private key, which never leaves this process, and a self-signed certificate. The other
+// members read the certificate from the database, so no certificate authority is needed.
 func newCertificate(host string) (*tls.Config, string, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, "", fmt.Errorf("make a certificate: %w", err)
+		return nil, "", fmt.Errorf("create a certificate: %w", err)
 	}
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "jetbox"}, DNSNames: []string{"localhost"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		NotBefore: time.Now().Add(-24 * time.Hour), NotAfter: time.Now().AddDate(10, 0, 0), // a process ends earlier
+		NotBefore: time.Now().Add(-24 * time.Hour), NotAfter: time.Now().AddDate(10, 0, 0), // longer than any process runs
 		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		IsCA: true, BasicConstraintsValid: true,
 	}
@@ -166,7 +167,7 @@ func newCertificate(host string) (*tls.Config, string, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, "", fmt.Errorf("make a certificate: %w", err)
+		return nil, "", fmt.Errorf("create a certificate: %w", err)
 	}
 	settings := &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
 	return settings, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})), nil

@@ -53,7 +53,7 @@ func (c *child) stop() error {
 		case <-time.After(s.wait):
 		}
 	}
-	return errors.New("the process does not end")
+	return errors.New("the process did not exit")
 }
 
 // serverUser says whom the server runs as, nil for us: Postgres refuses root. Data that exist stay their owner's.
@@ -73,7 +73,7 @@ func serverUser(data string) (*syscall.Credential, error) {
 			return &c, err
 		}
 	}
-	return nil, errors.New("Postgres does not run as root, and there is no user postgres or nobody to run it")
+	return nil, errors.New("Postgres cannot run as root, and there is no user named postgres or nobody to run it as")
 }
 
 // openPath lets to pass down to dir. It opens only dir and what is temporary: the rest is its owner's decision.
@@ -95,7 +95,7 @@ func openPath(to *syscall.Credential, dir string) error {
 				return fmt.Errorf("data directory: %w", err)
 			}
 		default:
-			return fmt.Errorf("Postgres does not run as root, and user %d cannot pass through %s to the data in %s: "+
+			return fmt.Errorf("Postgres cannot run as root, and user %d has no permission to traverse %s to reach the data in %s: "+
 				"choose another data directory, such as /var/lib/jetbox, or do not run as root", to.Uid, d, dir)
 		}
 	}

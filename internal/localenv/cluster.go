@@ -24,7 +24,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-var errEnded = errors.New("the server ended")
+var errEnded = errors.New("the server exited")
 
 // major is the version that made the data; none have been made if empty.
 func (c cluster) major() string {
@@ -111,17 +111,17 @@ func (c cluster) run(ctx context.Context, bin string, user *syscall.Credential) 
 func (c cluster) launch(ctx context.Context, cmd *exec.Cmd, port int) (*Postgres, error) {
 	log, err := os.OpenFile(c.logFile(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("log: %w", err)
+		return nil, fmt.Errorf("open the log file: %w", err)
 	}
 	defer func() { _ = log.Close() }() // the child has its own
 	from, err := log.Seek(0, io.SeekEnd)
 	if err != nil {
-		return nil, fmt.Errorf("log: %w", err)
+		return nil, fmt.Errorf("seek in the log file: %w", err)
 	}
 	cmd.Stdout, cmd.Stderr = log, log
 	child, err := startChild(cmd)
 	if err != nil {
-		return nil, fmt.Errorf("start: %w", err)
+		return nil, fmt.Errorf("start the server: %w", err)
 	}
 	host := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 	version, err := c.prepare(ctx, host, child.ended)

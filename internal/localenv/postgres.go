@@ -23,10 +23,10 @@ import (
 )
 
 // ErrNoPostgres reports a machine without Postgres. Its text tells a person what to do.
-var ErrNoPostgres = errors.New(`found neither the programs of PostgreSQL 14 or newer nor a Docker engine; any one of these helps:
+var ErrNoPostgres = errors.New(`neither PostgreSQL 14 or newer nor a Docker engine was found; use one of these options:
   Debian, Ubuntu   sudo apt-get install postgresql
   macOS            brew install postgresql@17
-  Docker           start it: jetbox runs ` + image + ` by itself
+  Docker           start it: jetbox then runs ` + image + ` automatically
   your own server  export DATABASE_URL=postgres://user:password@host:5432/database`)
 
 // StartPostgres starts the server whose data lie in dir, new or as they were left, and waits until it answers. ctx is
@@ -88,7 +88,7 @@ func (f finder) startCluster(ctx context.Context, c cluster) (*Postgres, error) 
 	case err == nil:
 		return c.startInstalled(ctx, bin)
 	case major != "":
-		return nil, fmt.Errorf("%s needs the programs of PostgreSQL %s: %w", c.data(), major, err)
+		return nil, fmt.Errorf("%s requires the binaries of PostgreSQL %s: %w", c.data(), major, err)
 	}
 	return nil, err
 }

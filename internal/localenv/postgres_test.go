@@ -196,7 +196,7 @@ func TestPostgres_DoesNotLeaveItsDataForAnEmptyServer(t *testing.T) {
 	stop(t, start(t, dir))
 	f := everywhere()
 	f.lookPath, f.patterns, f.build = onlyDocker, nil, build{}
-	if _, err := f.start(t.Context(), dir, nil, nil); err == nil || !strings.Contains(err.Error(), "needs the programs of PostgreSQL") {
+	if _, err := f.start(t.Context(), dir, nil, nil); err == nil || !strings.Contains(err.Error(), "requires the binaries of PostgreSQL") {
 		t.Errorf("start without the programs = %v, want a refusal", err)
 	}
 }

@@ -150,7 +150,7 @@ func (b build) fetch(ctx context.Context, out *os.File) (string, error) {
 		}
 	}
 	if said, err := exec.CommandContext(ctx, filepath.Join(b.bin(), "postgres"), "--version").CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%w\nthe PostgreSQL that jetbox fetched does not run on this machine: %w: %s", ErrNoPostgres, err, said)
+		return "", fmt.Errorf("%w\nthe PostgreSQL that jetbox downloaded does not run on this machine: %w: %s", ErrNoPostgres, err, said)
 	}
 	return b.bin(), nil
 }
@@ -158,22 +158,22 @@ func (b build) fetch(ctx context.Context, out *os.File) (string, error) {
 // install works in a directory aside: a build is there whole, or not at all.
 func (b build) install(ctx context.Context, out *os.File) error {
 	if err := errors.Join(os.MkdirAll(b.cache, 0o755), os.Chmod(b.cache, 0o755)); err != nil { // whatever the umask
-		return fmt.Errorf("cache: %w", err)
+		return fmt.Errorf("create the cache directory: %w", err)
 	}
 	aside, err := os.MkdirTemp(b.cache, "new-")
 	if err != nil {
-		return fmt.Errorf("cache: %w", err)
+		return fmt.Errorf("create a directory in the cache: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(aside) }() // what stays is never used
 	archive, source := b.copied(), b.copied()
 	if !exists(archive) {
-		archive, source = filepath.Join(aside, "archive"), "what was fetched"
+		archive, source = filepath.Join(aside, "archive"), "the download"
 		if err := b.download(ctx, archive, out); err != nil {
 			return fmt.Errorf("%w\n%s\n%w", ErrNoPostgres, b.help(), err)
 		}
 	}
 	if err := b.verify(archive); err != nil {
-		return fmt.Errorf("%s is refused: %w", source, err)
+		return fmt.Errorf("%s failed verification: %w", source, err)
 	}
 	// The files are ours, and have the archive's modes whatever the umask: the server may run as another user.
 	if said, err := exec.CommandContext(ctx, "tar", "-xzpof", archive, "-C", aside).CombinedOutput(); err != nil {
@@ -181,7 +181,7 @@ func (b build) install(ctx context.Context, out *os.File) error {
 	}
 	whole := filepath.Join(b.cache, b.name)
 	if err := os.Rename(filepath.Join(aside, b.name), whole); err != nil && !exists(whole) { // another process was faster
-		return fmt.Errorf("cache: %w", err)
+		return fmt.Errorf("move PostgreSQL into the cache: %w", err)
 	}
 	return nil
 }
@@ -195,27 +195,27 @@ func (b build) help() string {
 func (b build) download(ctx context.Context, path string, out *os.File) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, b.from+b.path(), nil)
 	if err != nil {
-		return errors.New("JETBOX_POSTGRES_MIRROR is not a URL") // which part of it is a password, nobody can tell
+		return errors.New("JETBOX_POSTGRES_MIRROR is not a valid URL") // which part of it is a password, nobody can tell
 	}
 	from := request.URL.Redacted()
-	_, _ = fmt.Fprintf(out, "no PostgreSQL and no Docker here: fetching PostgreSQL %s, once\n  from  %s\n", b.version, from)
+	_, _ = fmt.Fprintf(out, "neither PostgreSQL nor Docker was found: downloading PostgreSQL %s (only once)\n  from %s\n", b.version, from)
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
-		return fmt.Errorf("fetch: %w", err)
+		return fmt.Errorf("download PostgreSQL: %w", err)
 	}
 	defer func() { _ = response.Body.Close() }() // read to its end, or of no use
 	if response.StatusCode != http.StatusOK {
-		return fmt.Errorf("fetch %s: %s", from, response.Status)
+		return fmt.Errorf("download %s: %s", from, response.Status)
 	}
-	_, _ = fmt.Fprintf(out, "  to    %s\n  a dot for each of %d MB  ", b.cache, response.ContentLength/1e6)
+	_, _ = fmt.Fprintf(out, "  to    %s\n  %d MB, one dot per MB  ", b.cache, response.ContentLength/1e6)
 	file, err := os.Create(path)
 	if err != nil {
-		return fmt.Errorf("fetch: %w", err)
+		return fmt.Errorf("download PostgreSQL: %w", err)
 	}
 	_, err = io.Copy(io.MultiWriter(file, &dots{out: out}), response.Body)
 	_, _ = fmt.Fprintln(out)
 	if err = errors.Join(err, file.Close()); err != nil {
-		return fmt.Errorf("fetch %s: %w", from, err)
+		return fmt.Errorf("download %s: %w", from, err)
 	}
 	return nil
 }
@@ -235,10 +235,10 @@ func (d *dots) Write(p []byte) (int, error) {
 func (b build) verify(path string) error {
 	archive, err := os.ReadFile(path)
 	if err != nil {
-		return fmt.Errorf("checksum: %w", err)
+		return fmt.Errorf("compute the checksum: %w", err)
 	}
 	if sum := fmt.Sprintf("%x", sha256.Sum256(archive)); sum != b.sha256 {
-		return fmt.Errorf("its SHA-256 is %s, and that of %s.tar.gz is %s", sum, b.name, b.sha256)
+		return fmt.Errorf("its SHA-256 is %s, but that of %s.tar.gz must be %s", sum, b.name, b.sha256)
 	}
 	return nil
 }

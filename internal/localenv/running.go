@@ -17,19 +17,19 @@ type Postgres struct {
 	stop   func() error
 }
 
-// URL points to the database jetbox, as its superuser.
+// URL returns the connection URL for the database jetbox, as the superuser.
 func (p *Postgres) URL() string { return p.url }
 
-// Origin says in words which server this is.
+// Origin returns a human-readable description of the server.
 func (p *Postgres) Origin() string { return p.origin }
 
-// Psql is what a person types to ask this server: psql with its first arguments, or nothing if there is no psql.
+// Psql returns the psql command line that connects to this server, or "" if psql is not available.
 func (p *Postgres) Psql() string { return p.psql }
 
-// Signal sends sig to the server's first process.
+// Signal sends sig to the server's main process.
 func (p *Postgres) Signal(sig os.Signal) error { return p.signal(sig) }
 
-// Stop ends the server and keeps its data. A second call does nothing.
+// Stop stops the server and keeps its data. A second call does nothing.
 func (p *Postgres) Stop() error {
 	if err := p.stop(); err != nil {
 		return fmt.Errorf("localenv: postgres: stop: %w", err)

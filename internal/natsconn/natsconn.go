@@ -147,11 +147,11 @@ var (
 func (c Config) checkJetStream() error {
 	switch {
 	case c.Domain != "" && c.Prefix != "":
-		return errors.New("NATS_DOMAIN and NATS_API_PREFIX both say where JetStream is: keep one")
+		return errors.New("NATS_DOMAIN and NATS_API_PREFIX cannot be used together: set only one of them")
 	case c.Domain != "" && !domain.MatchString(c.Domain):
-		return fmt.Errorf("NATS_DOMAIN: %q is no name of a domain, such as hub", c.Domain)
+		return fmt.Errorf("NATS_DOMAIN: %q is not a valid domain name; example: hub", c.Domain)
 	case c.Prefix != "" && !apiPrefix.MatchString(c.Prefix):
-		return fmt.Errorf("NATS_API_PREFIX: %q is no subject without wildcards, such as shared.JS.API", c.Prefix)
+		return fmt.Errorf("NATS_API_PREFIX: %q must be a subject without wildcards, such as shared.JS.API", c.Prefix)
 	}
 	return nil
 }
@@ -211,13 +211,13 @@ func (c Config) checkPairs() error {
 		}
 	}
 	if len(ways) > 1 {
-		errs = append(errs, fmt.Errorf("%s are set, and each is a whole log-in: keep one", strings.Join(ways, " and ")))
+		errs = append(errs, fmt.Errorf("%s are set, but they are alternative ways to authenticate: set only one of them", strings.Join(ways, " and ")))
 	}
 	if c.Password != "" && c.User == "" {
 		errs = append(errs, errors.New("NATS_PASSWORD is set without NATS_USER"))
 	}
 	if (c.Cert == "") != (c.Key == "") {
-		errs = append(errs, errors.New("NATS_CERT and NATS_KEY go together: set both or neither"))
+		errs = append(errs, errors.New("NATS_CERT and NATS_KEY must be used together: set both or neither"))
 	}
 	return errors.Join(errs...)
 }
@@ -232,7 +232,7 @@ func checkURL(servers string) error {
 			errs = append(errs, fmt.Errorf("NATS_URL: server %d is not a URL; example: nats://nats:4222 "+
 				"(in a password or token, percent-encode every character that is not a letter or a digit)", i+1))
 		case !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme):
-			errs = append(errs, fmt.Errorf("NATS_URL: server %d has scheme %q, need nats, tls, ws or wss", i+1, u.Scheme))
+			errs = append(errs, fmt.Errorf("NATS_URL: server %d has scheme %q, expected nats, tls, ws or wss", i+1, u.Scheme))
 		case u.Hostname() == "":
 			errs = append(errs, fmt.Errorf("NATS_URL: server %d has no host; example: nats://nats:4222", i+1))
 		case !isAddress(u):
@@ -276,7 +276,7 @@ func checkFile(name, path string, secret bool) error {
 	case err != nil:
 		return fmt.Errorf("%s: %w", name, err)
 	case info.IsDir():
-		return fmt.Errorf("%s: %s is a directory, need a file", name, path)
+		return fmt.Errorf("%s: %s is a directory, expected a file", name, path)
 	case secret && info.Mode().Perm()&0o037 != 0:
 		return fmt.Errorf("%s: %s has mode %04o, so others can read the secret: chmod 600 %s",
 			name, path, info.Mode().Perm(), path)
@@ -293,7 +293,7 @@ func LogTo(log *slog.Logger) nats.Option {
 	return func(o *nats.Options) error {
 		o.DisconnectedErrCB = func(_ *nats.Conn, err error) {
 			if err != nil {
-				say(slog.LevelWarn, "lost NATS, reconnecting", slog.Any("error", err))
+				say(slog.LevelWarn, "lost the connection to NATS, reconnecting", slog.Any("error", err))
 			}
 		}
 		o.ReconnectedCB = func(nc *nats.Conn) {
@@ -301,10 +301,10 @@ func LogTo(log *slog.Logger) nats.Option {
 		}
 		o.AsyncErrorCB = func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			if errors.Is(err, nats.ErrPermissionViolation) {
-				say(slog.LevelError, "NATS refuses what this account may not do", slog.Any("error", err))
+				say(slog.LevelError, "NATS denied an operation that this user has no permission for", slog.Any("error", err))
 				return
 			}
-			say(slog.LevelWarn, "NATS reports an error", slog.Any("error", err))
+			say(slog.LevelWarn, "NATS reported an error", slog.Any("error", err))
 		}
 		return nil
 	}

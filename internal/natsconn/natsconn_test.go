@@ -76,7 +76,7 @@ func TestValidate_NamesTheMistake(t *testing.T) {
 		"open key":          {natsconn.Config{Cert: file(t, 0o644), Key: file(t, 0o604)}, "NATS_KEY: "},
 		"two log-ins":       {natsconn.Config{User: "u", Token: "t"}, "NATS_USER and NATS_TOKEN are set"},
 		"password alone":    {natsconn.Config{Password: "p"}, "NATS_PASSWORD is set without NATS_USER"},
-		"certificate alone": {natsconn.Config{Cert: file(t, 0o600)}, "NATS_CERT and NATS_KEY go together"},
+		"certificate alone": {natsconn.Config{Cert: file(t, 0o600)}, "NATS_CERT and NATS_KEY must be used together"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -263,7 +263,7 @@ func TestLogTo_TellsThatTheServerWentAndCameBack(t *testing.T) {
 	if err := own.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	testenv.Eventually(t, "the loss to be logged", func() bool { return strings.Contains(out.String(), "lost NATS") })
+	testenv.Eventually(t, "the loss to be logged", func() bool { return strings.Contains(out.String(), "lost the connection to NATS") })
 	if err := own.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -165,7 +165,7 @@ func (d *Disposable) diagnose() error {
 	}
 	// The server derives its size limit from the space that was free when it started.
 	if limitHit && datadir.FreeBytes(d.dir) > 2*config.MaxStore {
-		return errors.New("the store has reached a size limit that was set when the disk had less room")
+		return errors.New("the store has reached a size limit that was set when the disk had less free space")
 	}
 	return d.store.probe(4096)
 }

@@ -27,19 +27,19 @@ const (
 	portFile = "nats.port"
 )
 
-// Server is a JetStream server inside this process. It syncs its files every two minutes, as by default. A killed process
-// loses nothing. A power cut can, and the relay then publishes those messages again.
+// Server is a JetStream server inside this process. It syncs its files every two minutes, which is the default. Killing
+// the process loses no messages. A power failure can, and the relay then republishes them.
 type Server struct {
 	dir     string
 	options server.Options
 
 	mu      sync.Mutex
-	running *server.Server // nil: not running
+	running *server.Server // nil while the server is stopped
 	stop    func() error
 }
 
-// Start starts a server on the loopback that stores in dir. Port 0 is the one that it had there before, if that is
-// free. A tune changes the options.
+// Start starts a server on the loopback interface that stores its data in dir. If port is 0, it reuses the previous
+// port if that is free. The tune functions modify the server's options.
 func Start(dir string, port int, tune ...func(*server.Options)) (*Server, error) {
 	dir, err := datadir.Open(dir)
 	if err != nil {
@@ -55,7 +55,7 @@ func Start(dir string, port int, tune ...func(*server.Options)) (*Server, error)
 	return s, nil
 }
 
-// URL is where clients on this machine connect. It stays the same over Stop and Start.
+// URL returns the address for clients on this machine. It does not change when the server is restarted.
 func (s *Server) URL() string {
 	return "nats://" + net.JoinHostPort("127.0.0.1", strconv.Itoa(s.options.Port))
 }
@@ -73,13 +73,14 @@ func (s *Server) Clients() int {
 	return s.running.NumClients()
 }
 
-// Origin says in words which server this is.
+// Origin returns a human-readable description of the server.
 func (s *Server) Origin() string { return "NATS " + server.VERSION + ", embedded" }
 
-// StoreDir holds the streams. If it is removed while the server is stopped, the broker has lost its disk.
+// StoreDir returns the directory that contains the streams. Removing it while the server is stopped simulates a lost
+// disk.
 func (s *Server) StoreDir() string { return s.options.StoreDir }
 
-// Start starts a stopped server, with the port and the streams it had.
+// Start restarts a stopped server with its previous port and streams.
 func (s *Server) Start() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,7 +93,7 @@ func (s *Server) Start() error {
 	return nil
 }
 
-// Stop ends the server and keeps its streams. A second call does nothing.
+// Stop stops the server and keeps its streams. A second call does nothing.
 func (s *Server) Stop() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

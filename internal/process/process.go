@@ -29,7 +29,7 @@ type Process struct {
 func (p *Process) Start() error {
 	log, err := os.OpenFile(p.Log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("%s: log: %w", p.Name, err)
+		return fmt.Errorf("%s: open the log file: %w", p.Name, err)
 	}
 	defer log.Close()
 	cmd := exec.Command(p.Executable, p.Args...)
@@ -95,7 +95,7 @@ func (p *Process) Stop() error {
 		}
 		return p.reap()
 	case <-time.After(30 * time.Second):
-		return errors.Join(fmt.Errorf("%s does not stop", p.Name), p.Kill())
+		return errors.Join(fmt.Errorf("%s did not stop", p.Name), p.Kill())
 	}
 }
 

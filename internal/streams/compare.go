@@ -28,9 +28,9 @@ type difference struct {
 func (d difference) line(stream string) string {
 	remedy := "run nats stream edit " + stream + " " + d.edit
 	if d.kind == fixed {
-		remedy = fmt.Sprintf("this cannot be changed: write %s: %s in jetbox.yaml, or empty the stream and remove it", d.field, d.have)
+		remedy = fmt.Sprintf("this setting cannot be changed: set %s: %s in jetbox.yaml, or drain the stream and delete it", d.field, d.have)
 	}
-	return fmt.Sprintf("%s is %s, need %s: %s", d.field, d.have, d.need, remedy)
+	return fmt.Sprintf("%s is %s, but must be %s: %s", d.field, d.have, d.need, remedy)
 }
 
 // judge returns the stream as it is to be and the edits for that, or an error with all that a person has to correct.

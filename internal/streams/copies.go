@@ -7,26 +7,30 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// A copy of a database, such as a restored dump, has the same installation as the original, and goes on with its streams and consumers. That is
-// right if it replaces the original, and wrong if the original is still at work: each would run messages of the other. Nothing in the copy tells
-// which it is. So its daemons ask NATS whether the relay of the original leads.
+// A copy of a database, such as a restored dump, has the same installation ID as the original, so it would use the same
+// streams and consumers. That is correct if it replaces the original. If the original is still running, each would
+// process the other's messages. The copy cannot tell the two cases apart by itself, so its daemons ask over NATS
+// whether the original still has a leader.
 
-// copiesAsk is where they ask. The permissions of a relay let it subscribe there. cluster names the place of the original as jetbox.lineage does:
-// databases that were made from one template have the same installation, and are no copies of each other.
+// copiesAsk returns the subject on which copies send that request. A relay's permissions allow it to subscribe there.
+// cluster identifies the original's cluster as jetbox.lineage does. It is needed because databases created from one
+// template share an installation ID without being copies of each other.
 func (o Owner) copiesAsk(cluster string) string {
 	return "_INBOX_relay.copies." + o.Installation + "." + cluster
 }
 
-// AnswerCopies tells copies of this database, which is in cluster, that its relay leads, until nc is closed.
+// AnswerCopies replies to copies of this database, which is in cluster, that its relay is running. It does so until nc
+// is closed.
 func (o Owner) AnswerCopies(nc *nats.Conn, cluster string) error {
 	if o.Installation == "" || cluster == "" {
 		return nil
 	}
-	_, err := nc.Subscribe(o.copiesAsk(cluster), func(ask *nats.Msg) { _ = ask.Respond([]byte(o.Place)) }) // an error means that nc is lost
+	_, err := nc.Subscribe(o.copiesAsk(cluster), func(ask *nats.Msg) { _ = ask.Respond([]byte(o.Place)) }) // this fails only if the connection is lost
 	return err
 }
 
-// Original names the database in cluster of which this one is a copy, if its relay leads, and returns "" if nobody answers.
+// Original returns the name of the database in cluster that this one is a copy of, if its relay replies. Otherwise it
+// returns "".
 func (o Owner) Original(nc *nats.Conn, cluster string) string {
 	if o.Installation == "" || cluster == "" {
 		return ""

@@ -9,21 +9,23 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// NATS lets no two streams have one subject. So the relay takes a subject from one stream before it gives it to another.
+// NATS does not allow two streams to share a subject, so the relay removes a subject from one stream before adding it
+// to another.
 
-// given is metadata with the subjects that a relay has given to a stream last. If the stream has others, a person has
-// changed them, and they stay unless somebody asks.
+// given is the metadata key for the subjects that a relay last assigned to a stream. If the stream's subjects differ,
+// an operator has changed them, and they are kept unless the configuration specifies subjects.
 const given = "jetbox-subjects"
 
-// Nowhere is the subject of a stream that has lost all of its own: a stream has at least one.
+// Nowhere returns a placeholder subject for a stream that has lost all of its subjects, because a stream must have at
+// least one.
 func Nowhere(stream string) string { return "jetbox.past." + stream }
 
-// GivenByRelay says whether the subjects of a stream are as a relay has left them.
+// GivenByRelay reports whether a stream still has the subjects that a relay assigned to it.
 func GivenByRelay(have jetstream.StreamConfig) bool {
 	return have.Metadata[given] == subjects(have) || slices.Equal(have.Subjects, []string{Nowhere(have.Name)})
 }
 
-// Empty takes all subjects from a stream that the declared ones are to have instead.
+// Empty removes all subjects from a stream, so that the declared streams can have them.
 func Empty(ctx context.Context, js jetstream.JetStream, cfg jetstream.StreamConfig) error {
 	return giveOnly(ctx, js, cfg, nil)
 }
@@ -37,13 +39,14 @@ func giveOnly(ctx context.Context, js jetstream.JetStream, cfg jetstream.StreamC
 		cfg = noted(cfg, given, subjects(cfg))
 	}
 	if _, err := js.UpdateStream(ctx, cfg); err != nil {
-		return fmt.Errorf("stream %s: take subjects: %w", cfg.Name, err)
+		return fmt.Errorf("stream %s: remove subjects: %w", cfg.Name, err)
 	}
 	return nil
 }
 
-// swap takes from each of the streams want what it is to lose, and then gives each its subjects: two that swap a subject
-// cannot do it in one step. If a stream is wrong in another way, it changes nothing, and returns the refusal.
+// swap first removes from each stream in want the subjects that it is losing, and then assigns the new subjects,
+// because two streams cannot exchange a subject in one step. If a stream has any other problem, swap changes nothing
+// and returns refusal.
 func swap(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig, refusal error) error {
 	if _, wrong := Plan(ctx, js, want); wrong != nil {
 		return refusal
@@ -72,7 +75,7 @@ func swap(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamCo
 	return ensureAll(ctx, js, want, false)
 }
 
-// common returns what both lists of subjects cover, as far as one of them has a subject for it.
+// common returns the subjects in either list that the other list covers.
 func common(have, want []string) (both []string) {
 	for _, s := range have {
 		if AnyCovers(want, s) {

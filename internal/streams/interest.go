@@ -47,7 +47,7 @@ func (i *Interest) Takes(subject string) (bool, error) {
 	if !AnyCovers(filters, subject) {
 		var err error
 		if filters, err = i.ofAll(ctx); err != nil {
-			return false, fmt.Errorf("stream %s keeps messages only for consumers, and it is not known whether one takes %s: %w",
+			return false, fmt.Errorf("stream %s has interest retention, and it is unknown whether any consumer subscribes to %s: %w",
 				i.stream.CachedInfo().Config.Name, subject, err)
 		}
 	}
@@ -81,11 +81,11 @@ func (i *Interest) ofAll(ctx context.Context) (filters []string, err error) {
 	}
 	switch {
 	case errors.Is(list.Err(), context.DeadlineExceeded):
-		return nil, fmt.Errorf("its consumers cannot be listed; the relay needs the right to publish to $JS.API.CONSUMER.LIST.%s: %w", info.Config.Name, list.Err())
+		return nil, fmt.Errorf("its consumers cannot be listed; the relay needs permission to publish to $JS.API.CONSUMER.LIST.%s: %w", info.Config.Name, list.Err())
 	case list.Err() != nil:
 		return nil, fmt.Errorf("its consumers cannot be listed: %w", list.Err())
 	case n < info.State.Consumers:
-		return nil, fmt.Errorf("only %d of its %d consumers answer", n, info.State.Consumers)
+		return nil, fmt.Errorf("only %d of its %d consumers responded", n, info.State.Consumers)
 	}
 	return filters, nil
 }

@@ -28,10 +28,10 @@ func losses(c jetstream.StreamConfig) (found complaints) {
 	found.note(c.MaxMsgsPerSubject > 0 && (c.Discard == jetstream.DiscardOld || !c.DiscardNewPerSubject),
 		"max_msgs_per_subject is %d, so a new message drops an older one of its subject: %s --max-msgs-per-subject=-1", c.MaxMsgsPerSubject, edit)
 	found.note(c.MaxAge > 0 && c.MaxAge < minAge,
-		"max_age is %s, need at least %s or none, because messages older than that are dropped while workers are down: %s --max-age=%s", c.MaxAge, minAge, edit, minAge)
+		"max_age is %s, but must be at least %s or unlimited, because older messages are dropped while workers are down: %s --max-age=%s", c.MaxAge, minAge, edit, minAge)
 	found.note(c.NoAck, "no_ack is true, so a publisher never learns what was stored: %s --ack", edit)
 	found.note(c.PersistMode == jetstream.AsyncPersistMode,
-		"persist_mode is async, so messages are acknowledged before they are written, and this cannot be changed: empty the stream and remove it")
+		"persist_mode is async, so messages are acknowledged before they are written, and this cannot be changed: drain the stream and delete it")
 	return found
 }
 
@@ -41,9 +41,10 @@ const MaxAckPending = 20_000
 // Narrow says what the server, the account, the stream or a person gives a consumer less of than a worker asks for.
 func Narrow(c jetstream.ConsumerConfig) (found complaints) {
 	found.note(c.MaxAckPending > 0 && c.MaxAckPending < 1000, // what the server gives by itself
-		"max_ack_pending is %d, and a worker asks for %d: if so many messages wait for their next attempt, all others wait too", c.MaxAckPending, MaxAckPending)
-	found.note(c.MaxRequestBatch > 0 && c.MaxRequestBatch < 100, "max_request_batch is %d: a worker asks more often, and is slower", c.MaxRequestBatch)
+		"max_ack_pending is %d, but a worker requests %d: if that many messages are waiting for a retry, all other messages are blocked", c.MaxAckPending, MaxAckPending)
+	found.note(c.MaxRequestBatch > 0 && c.MaxRequestBatch < 100, "max_request_batch is %d: workers need more requests and are slower", c.MaxRequestBatch)
 	found.note(c.InactiveThreshold > 0 && c.InactiveThreshold < 24*time.Hour,
-		"inactive_threshold is %s: NATS removes the consumer if no worker runs for so long, and a new one begins with all that the stream holds", c.InactiveThreshold)
+		"inactive_threshold is %s: NATS deletes the consumer if no worker runs for that long, and a new consumer receives all of "+
+			"the stream's messages again", c.InactiveThreshold)
 	return found
 }

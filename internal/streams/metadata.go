@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// The names of fields, as jetbox.yaml has them.
+// Names of stream settings, as they appear in jetbox.yaml.
 const (
 	Subjects        = "subjects"
 	Retention       = "retention"
@@ -21,16 +21,17 @@ const (
 	DuplicateWindow = "duplicate_window"
 )
 
-// unasked is metadata that no server sees: the fields of a wanted stream that nobody has asked for. A
-// jetstream.StreamConfig cannot tell them from a zero value.
+// unasked is a metadata key that is never sent to the server. It lists the fields of a declared stream that the user
+// has not specified, which jetstream.StreamConfig cannot distinguish from zero values.
 const unasked = "jetbox-unasked"
 
-// Unasked notes fields of c that nobody has asked for. They are for a new stream; one that exists keeps its own.
+// Unasked marks fields of c as not specified by the user. Their values apply to a new stream, but an existing stream
+// keeps its own.
 func Unasked(c jetstream.StreamConfig, fields ...string) jetstream.StreamConfig {
 	return noted(c, unasked, strings.Join(fields, " "))
 }
 
-// noted returns c with an entry in its metadata, or without it if the text is empty.
+// noted returns c with a metadata entry set, or removed if text is empty.
 func noted(c jetstream.StreamConfig, key, text string) jetstream.StreamConfig {
 	c.Metadata = maps.Clone(c.Metadata)
 	if text == "" {
@@ -48,7 +49,8 @@ func asks(c jetstream.StreamConfig, field string) bool {
 	return !slices.Contains(strings.Fields(c.Metadata[unasked]), field)
 }
 
-// Holders returns the streams that have subjects of wanted ones and are not wanted. NATS lets no two have one subject.
+// Holders returns the undeclared streams that have subjects of the streams in want. NATS does not allow two streams to
+// share a subject.
 func Holders(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig) (names []string, err error) {
 	for _, w := range want {
 		info, err := lookUp(ctx, js, w.Name)
@@ -57,7 +59,7 @@ func Holders(ctx context.Context, js jetstream.JetStream, want []jetstream.Strea
 			return nil, fmt.Errorf("stream %s: look up: %w", w.Name, err)
 		}
 		if exists {
-			w = merge(info.Config, w) // it may keep the subjects that it has
+			w = merge(info.Config, w) // an existing stream may keep its current subjects
 		}
 		for _, subject := range w.Subjects {
 			if exists && AnyCovers(info.Config.Subjects, subject) {
@@ -68,7 +70,7 @@ func Holders(ctx context.Context, js jetstream.JetStream, want []jetstream.Strea
 				names = append(names, name)
 			}
 			if err := list.Err(); err != nil {
-				return nil, fmt.Errorf("ask which streams have %s: %w", subject, err)
+				return nil, fmt.Errorf("list the streams that have subject %s: %w", subject, err)
 			}
 		}
 	}
@@ -78,10 +80,12 @@ func Holders(ctx context.Context, js jetstream.JetStream, want []jetstream.Strea
 	}), nil
 }
 
-// batchesLater is the metadata of a stream that was made while a server, maybe too old for batches, was away.
+// batchesLater is the metadata key of a stream that was created while one server was unreachable and might have been
+// too old for batch publishing.
 const batchesLater = "jetbox-batches"
 
-// AllowBatches gives a stream the batches of want, if it could not have them at first. They make publishing cheaper.
+// AllowBatches enables the batch publishing modes of want on a stream that was created without them. They make
+// publishing cheaper.
 func AllowBatches(ctx context.Context, js jetstream.JetStream, want jetstream.StreamConfig) (changed bool, err error) {
 	info, err := lookUp(ctx, js, want.Name)
 	if err != nil {
@@ -92,12 +96,13 @@ func AllowBatches(ctx context.Context, js jetstream.JetStream, want jetstream.St
 		return false, nil
 	}
 	if _, err := js.UpdateStream(ctx, noted(c, batchesLater, "")); err != nil {
-		return false, fmt.Errorf("stream %s: allow batches: %w", c.Name, err)
+		return false, fmt.Errorf("stream %s: enable batch publishing: %w", c.Name, err)
 	}
 	return c.AllowAtomicPublish || c.AllowBatchPublish, nil
 }
 
-// allowBatches gives c the batches of want that all servers know. It returns false, and c has none, while a server may be away.
+// allowBatches enables in c the batch publishing modes of want that all servers support. If a server may be
+// unreachable, it enables none and returns false.
 func allowBatches(ctx context.Context, js jetstream.JetStream, c *jetstream.StreamConfig, want jetstream.StreamConfig) bool {
 	c.AllowAtomicPublish, c.AllowBatchPublish = false, false
 	if !want.AllowAtomicPublish && !want.AllowBatchPublish {

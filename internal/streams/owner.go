@@ -11,13 +11,14 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// Owner is a database whose daemons make streams and consumers. Their metadata names it, so that the daemons of another
-// database leave them alone.
+// Owner identifies the database whose daemons created a stream or consumer. It is stored in the metadata, so that the
+// daemons of other databases do not use them.
 type Owner struct {
-	// Installation is the ID of the schema jetbox. A standby that was promoted and a restored dump have the same.
+	// Installation is the ID of the schema jetbox. A promoted standby and a restored dump have the same ID as the
+	// original.
 	Installation string
-	// Place is the database's name and cluster. It stays when the database is made anew, or when somebody empties all of its
-	// tables. It is empty where Postgres does not tell the cluster.
+	// Place is the database's name and cluster. It stays the same if the database is recreated or all of its tables are
+	// emptied. It is empty if Postgres does not reveal the cluster's identifier.
 	Place string
 }
 
@@ -26,7 +27,7 @@ const (
 	madeAt  = "jetbox-place"
 )
 
-// Mark returns metadata that names the owner too.
+// Mark returns a copy of metadata with the owner added.
 func (o Owner) Mark(metadata map[string]string) map[string]string {
 	marked := maps.Clone(metadata)
 	if marked == nil {
@@ -40,18 +41,19 @@ func (o Owner) Mark(metadata map[string]string) map[string]string {
 	return marked
 }
 
-// Has says whether the metadata names this owner.
+// Has reports whether the metadata names this owner.
 func (o Owner) Has(metadata map[string]string) bool {
 	return o.Marked(metadata) || o.Place != "" && metadata[madeAt] == o.Place
 }
 
-// Marked says whether the metadata names this very installation. A database that has got the place of another one since has not made it.
+// Marked reports whether the metadata names this exact installation, as opposed to an earlier database with the same
+// name and cluster.
 func (o Owner) Marked(metadata map[string]string) bool {
 	return o.Installation != "" && metadata[madeFor] == o.Installation
 }
 
-// Other names the database that has made something, if it is not this one. It returns "" if this one has, or if nobody
-// knows: other programs and older versions leave no mark.
+// Other returns the name of the database that the metadata names, if that is another database. It returns "" if it is
+// this one or is unknown, because other programs and older versions record no owner.
 func (o Owner) Other(metadata map[string]string) string {
 	if metadata[madeFor] == "" || o.Installation == "" || o.Has(metadata) {
 		return ""
@@ -62,11 +64,12 @@ func (o Owner) Other(metadata map[string]string) string {
 	return "another database"
 }
 
-// publishedTo is metadata that no server sees: to which stream of this name the database has published before.
+// publishedTo is a metadata key that is never sent to the server. It identifies the stream of this name that the
+// database has published to before.
 const publishedTo = "jetbox-published"
 
-// For returns c with the mark of the database whose relay is to have it. Before is the incarnation of the stream of that name
-// to which this relay has published already, and 0 if there is none.
+// For returns c marked as belonging to o. before is the incarnation of the stream of that name that the relay has
+// already published to, or 0 if there is none.
 func For(o Owner, before int64, c jetstream.StreamConfig) jetstream.StreamConfig {
 	c.Metadata = o.Mark(c.Metadata)
 	if before == 0 {
@@ -75,29 +78,30 @@ func For(o Owner, before int64, c jetstream.StreamConfig) jetstream.StreamConfig
 	return noted(c, publishedTo, strconv.FormatInt(before, 10))
 }
 
-// WasPublishedTo says whether the database of a wanted stream has published to one of that name.
+// WasPublishedTo reports whether the database has already published to a stream with the name of c.
 func WasPublishedTo(c jetstream.StreamConfig) bool { return c.Metadata[publishedTo] != "" }
 
-// SameOwner says whether a stream has the mark of the database that wants it.
+// SameOwner reports whether an existing stream belongs to the database that declares it.
 func SameOwner(have, want jetstream.StreamConfig) bool { return OwnerOf(want).Has(have.Metadata) }
 
-// OwnerOf returns the database for which a stream is.
+// OwnerOf returns the database that a stream belongs to.
 func OwnerOf(c jetstream.StreamConfig) Owner { return Owner{c.Metadata[madeFor], c.Metadata[madeAt]} }
 
-// strange says why the relay that wants a stream leaves the one that exists alone: it has the messages of another database.
-// Whoever has shared it with that database before there was this rule goes on.
+// strange returns an error if the existing stream belongs to another database. A relay that already shared the stream
+// before owners were recorded may continue to use it.
 func strange(info *jetstream.StreamInfo, want jetstream.StreamConfig) error {
 	other := OwnerOf(want).Other(info.Config.Metadata)
 	if before, _ := strconv.ParseInt(want.Metadata[publishedTo], 10, 64); other == "" || before != 0 && IsOf(info, before) {
 		return nil
 	}
-	return misconfigured(info.Config.Name, fmt.Sprintf("belongs to the outbox of %s, whose workers would run the messages of this one: "+
-		"give this outbox a stream with another name and other subjects, in jetbox.yaml, under streams. "+
-		"If that database is gone for good, let this one have its stream: nats stream edit %s --metadata %s=", other, info.Config.Name, madeFor))
+	return misconfigured(info.Config.Name, fmt.Sprintf("belongs to the outbox of %s, whose workers would run this database's "+
+		"messages: declare a stream with a different name and different subjects under streams in jetbox.yaml. If the other "+
+		"database no longer exists, take over its stream: nats stream edit %s --metadata %s=", other, info.Config.Name, madeFor))
 }
 
-// owned returns have with the mark of want's owner, and whether that changes it. Only a stream that jetbox has made gets
-// one: another program may make its stream again at each start, and NATS refuses that if anything has changed.
+// owned returns have marked with the owner of want, and whether that is a change. Only streams that jetbox created are
+// marked: another program may recreate its stream at each start, and NATS rejects that if the configuration has
+// changed.
 func owned(have, want jetstream.StreamConfig) (jetstream.StreamConfig, bool) {
 	o := OwnerOf(want)
 	if have.Metadata[MadeBy] == "" || o.Other(have.Metadata) != "" && have.Metadata[madeAt] != "" {
@@ -108,8 +112,8 @@ func owned(have, want jetstream.StreamConfig) (jetstream.StreamConfig, bool) {
 	return have, !maps.Equal(before, have.Metadata)
 }
 
-// Incarnation tells a stream from an earlier one of the same name. If jetbox has made the stream, it stands for the ID in
-// the metadata, else it is when the stream was made. NATS up to 2.14.5 can change that time by itself.
+// Incarnation distinguishes a stream from an earlier stream with the same name. If jetbox created the stream, it is a
+// hash of the ID in the metadata. Otherwise it is the creation time, which NATS up to 2.14.5 can change by itself.
 func Incarnation(info *jetstream.StreamInfo) time.Time {
 	id := info.Config.Metadata[MadeBy]
 	if id == "" {
@@ -120,7 +124,8 @@ func Incarnation(info *jetstream.StreamInfo) time.Time {
 	return time.Unix(0, int64(hash.Sum64()))
 }
 
-// IsOf says whether a number of the ledger means this stream. An older version of the relay has written when it was made.
+// IsOf reports whether an incarnation recorded in the ledger refers to this stream. Older relays recorded the creation
+// time instead.
 func IsOf(info *jetstream.StreamInfo, created int64) bool {
 	return created == Incarnation(info).UnixNano() || created == info.Created.UnixNano()
 }

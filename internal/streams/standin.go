@@ -9,22 +9,23 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// A server that was started with a wrong encryption key says that a stream does not exist if it cannot decrypt its files. If somebody makes
-// that stream again on disk, the server deletes the files (nats-server 2.15.2). No answer tells this from a lost disk.
+// A server that is started with the wrong encryption key reports a stream that it cannot decrypt as missing. If the
+// stream is then recreated on disk, the server deletes the old files (nats-server 2.15.2). A client cannot distinguish
+// this case from a lost disk.
 //
-// So a stand-in has the stream's name and subjects, and is in memory, which leaves the files alone. Once the server is started with the
-// right key, it has the old stream again.
+// So the relay creates a stand-in: an in-memory stream with the same name and subjects, which does not touch the files.
+// Once the server is restarted with the right key, the old stream is back.
 
-// standIn is metadata: when the stand-in was made.
+// standIn is the metadata key for the time at which a stand-in was created.
 const standIn = "jetbox-stand-in"
 
-// StandInFor is how long a person has to start the server with the right key.
+// StandInFor is how long an operator has to restart the server with the right key.
 const StandInFor = 24 * time.Hour
 
 // RecreateCommand is what an operator runs to confirm that the files of the streams are lost.
 const RecreateCommand = "jetbox stream recreate"
 
-// StandIn makes a stand-in for the stream want.
+// StandIn creates a stand-in for the stream want.
 func StandIn(ctx context.Context, js jetstream.JetStream, want jetstream.StreamConfig) error {
 	c := anew(ctx, js, want)
 	c.Storage = jetstream.MemoryStorage
@@ -36,13 +37,14 @@ func StandIn(ctx context.Context, js jetstream.JetStream, want jetstream.StreamC
 	return nil
 }
 
-// StandsIn returns since when a stream is a stand-in. It returns zero for any other one.
+// StandsIn returns the time at which a stand-in was created, or the zero time if c is not a stand-in.
 func StandsIn(c jetstream.StreamConfig) (since time.Time) {
-	since, _ = time.Parse(time.RFC3339, c.Metadata[standIn]) // which this package has written
+	since, _ = time.Parse(time.RFC3339, c.Metadata[standIn]) // zero if the key is missing
 	return since
 }
 
-// EndStandIn removes a stand-in that is old and empty, and reports whether it has. The relay then makes the stream on disk.
+// EndStandIn deletes a stand-in that is old and empty, and reports whether it did. The relay then creates the stream on
+// disk.
 func EndStandIn(ctx context.Context, js jetstream.JetStream, name string) (bool, error) {
 	info, err := lookUp(ctx, js, name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {

@@ -11,10 +11,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// ErrNoLeader reports a stream or a consumer whose servers have no leader, so that none of them knows its state.
-var ErrNoLeader = errors.New("its servers have no leader now, so none of them knows what it holds")
+// ErrNoLeader means that the replicas of a stream or consumer have no leader, so its state is unknown.
+var ErrNoLeader = errors.New("its NATS servers currently have no leader, so its state is unknown")
 
-// Info asks a stream for its state. Without a leader its servers may answer with an outdated one, so that is an error
+// Info returns the state of a stream. If the stream has no leader, the state may be outdated, so Info returns an error
 // that wraps ErrNoLeader.
 func Info(ctx context.Context, js jetstream.JetStream, name string) (*jetstream.StreamInfo, error) {
 	s, err := js.Stream(ctx, name)
@@ -28,7 +28,7 @@ func Info(ctx context.Context, js jetstream.JetStream, name string) (*jetstream.
 	return info, nil
 }
 
-// Domain returns the domain of the JetStream that has a stream. It is empty if that has no name.
+// Domain returns the JetStream domain of a stream, or "" if it has none.
 func Domain(ctx context.Context, js jetstream.JetStream, name string) (string, error) {
 	prefix := "$JS.API"
 	if own := js.Options().APIPrefix; own != "" {
@@ -44,7 +44,7 @@ func Domain(ctx context.Context, js jetstream.JetStream, name string) (string, e
 		err = json.Unmarshal(reply.Data, &info)
 	}
 	if err != nil {
-		return "", fmt.Errorf("ask for the domain of stream %s: %w", name, err)
+		return "", fmt.Errorf("look up the domain of stream %s: %w", name, err)
 	}
 	return info.Domain, nil
 }

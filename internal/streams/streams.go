@@ -110,7 +110,7 @@ func ensure(ctx context.Context, js jetstream.JetStream, want jetstream.StreamCo
 		return err
 	}
 	if info.Config.Retention == jetstream.InterestPolicy && info.State.Consumers == 0 {
-		return fmt.Errorf("%w: stream %s keeps messages only for consumers and has none: start a worker", ErrNotReady, want.Name)
+		return fmt.Errorf("%w: stream %s has interest retention and no consumers, so it would drop messages: start a worker", ErrNotReady, want.Name)
 	}
 	return nil
 }
@@ -192,9 +192,9 @@ func remedy(ctx context.Context, js jetstream.JetStream, c jetstream.StreamConfi
 	case 10113: // the account wants a limit for each stream
 		return ": " + inFile(c, "max_bytes: 1000000000")
 	case 10002, 10028, 10047, 10122: // more than the account or the server has left
-		return ": " + inFile(c, "max_bytes: N") + ", with an N that fits"
+		return ": " + inFile(c, "max_bytes: N") + ", where N fits into the available storage"
 	case 10065: // subjects overlap with an existing stream
-		return ": name " + inTheWay(ctx, js, c) + " in jetbox.yaml, under streams, or give " + c.Name + " other subjects"
+		return ": declare " + inTheWay(ctx, js, c) + " under streams in jetbox.yaml, or give " + c.Name + " different subjects"
 	}
 	return ""
 }
@@ -217,7 +217,7 @@ func inFile(c jetstream.StreamConfig, settings ...string) string {
 		subjects[i] = strconv.Quote(s)
 	}
 	keys := append([]string{"name: " + c.Name, "subjects: [" + strings.Join(subjects, ", ") + "]"}, settings...)
-	return "write in jetbox.yaml, under streams: - {" + strings.Join(keys, ", ") + "}"
+	return "add this under streams in jetbox.yaml: - {" + strings.Join(keys, ", ") + "}"
 }
 
 func misconfigured(name string, lines ...string) error {
@@ -235,7 +235,7 @@ func Plan(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamCo
 		info, err := lookUp(ctx, js, w.Name)
 		if errors.Is(err, jetstream.ErrStreamNotFound) {
 			if !slices.Contains(expected, w.Name) {
-				changes = append(changes, fmt.Sprintf("makes stream %s on %s", w.Name, strings.Join(w.Subjects, ", ")))
+				changes = append(changes, fmt.Sprintf("creates stream %s on %s", w.Name, strings.Join(w.Subjects, ", ")))
 			}
 			wrong = append(wrong, misconfigured(w.Name, losses(w)...))
 			continue

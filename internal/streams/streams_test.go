@@ -261,7 +261,7 @@ func TestEnsure_NamesEveryWrongFieldOfEveryStream(t *testing.T) {
 		t.Fatalf("Ensure = %v, want ErrConfig", err)
 	}
 	for _, want := range []string{
-		"stream " + first.Name + ": retention is limits, need workqueue: this cannot be changed: write retention: limits in jetbox.yaml",
+		"stream " + first.Name + ": retention is limits, but must be workqueue: this setting cannot be changed: set retention: limits in jetbox.yaml",
 		"stream " + first.Name + ": storage is memory, need file",
 		"stream " + second.Name + ": retention is limits, need workqueue",
 		"stream " + second.Name + ": storage is memory, need file",

@@ -8,9 +8,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// Try gives each stream that exists the replicas and limits that want asks for. Only the server knows whether it can. So
-// a relay that is to replace another one finds that out while the other one still publishes. Subjects and retention decide
-// which messages there are: those it leaves to the relay that leads.
+// Try applies the replicas and limits of want to the streams that exist, because only the server knows whether it can
+// provide them. A standby relay thereby learns whether it could take over while the leader is still publishing.
+// Subjects and retention affect which messages are stored, so only the leader changes them.
 func Try(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig) error {
 	var wrong []error
 	for _, w := range want {

@@ -21,7 +21,7 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 }
 
 // ErrLate reports that what was waited for did not happen in time.
-var ErrLate = errors.New("it did not happen in time")
+var ErrLate = errors.New("timed out")
 
 // Until asks done again and again until it says yes or fails, for at most d.
 func Until(ctx context.Context, d time.Duration, done func() (bool, error)) error {

@@ -120,7 +120,7 @@ func CheckSubject(s string) error {
 		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '-', c == '_':
 			length++
 		default:
-			return errors.New("subject is not dotted tokens of letters, digits, dash and underscore")
+			return errors.New("subject must consist of dot-separated tokens of letters, digits, dashes and underscores")
 		}
 	}
 	if length == 0 || tokens > 16 {
@@ -133,11 +133,11 @@ func CheckSubject(s string) error {
 func CheckHeader(name, value string) error {
 	switch lower := strings.ToLower(name); {
 	case Reserved(name), lower == "status", lower == "description":
-		return fmt.Errorf("header %q is reserved for the broker and jetbox", name)
+		return fmt.Errorf("header %q is reserved for NATS and jetbox", name)
 	case name == "" || strings.ContainsFunc(name, notToken):
 		return fmt.Errorf("header name %q is not an HTTP token", name)
 	case strings.ContainsFunc(value, isControl):
-		return fmt.Errorf("header %q holds a control character", name)
+		return fmt.Errorf("header %q contains a control character", name)
 	}
 	return nil
 }
@@ -146,7 +146,7 @@ func CheckHeader(name, value string) error {
 func CheckKeys(key, unique string) error {
 	switch {
 	case strings.ContainsFunc(key, isControl):
-		return errors.New("key holds a control character")
+		return errors.New("key contains a control character")
 	case max(len(key), len(unique)) > 200:
 		return errors.New("key or unique_key is longer than 200 bytes")
 	}

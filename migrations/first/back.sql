@@ -18,7 +18,7 @@ ALTER TYPE jetbox_first.message SET SCHEMA jetbox;
 
 -- The ledger was one for all streams. Each stream gets the rows of its own, with what the stream had after them.
 INSERT INTO jetbox.relay_batch (stream, seq, epoch, generation, rewound_to, reason, snap, prev_snap, pos_id, n, first_id, last_id, stream_created, stream_seq, published_at)
-SELECT s.name, b.seq, b.epoch, b.generation, b.rewound_to, CASE WHEN b.rewound_to IS NOT NULL THEN 'an earlier release sent the relay back' END,
+SELECT s.name, b.seq, b.epoch, b.generation, b.rewound_to, CASE WHEN b.rewound_to IS NOT NULL THEN 'an earlier release rewound the relay' END,
 	b.snap, b.prev_snap, b.pos_id, b.n, b.first_id, b.last_id,
 	-- Postgres keeps microseconds, the stream has nanoseconds.
 	extract(epoch FROM date_trunc('second', (last.had ->> 'created')::timestamptz))::bigint * 1000000000

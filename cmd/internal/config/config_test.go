@@ -241,7 +241,7 @@ func TestLoad_SaysWhereAMistakeIs(t *testing.T) {
 		"cron of stars":       {schedule("cron: * * * * *"), `:4:12: a value that begins with * must be in quotes`},
 		"neither yes nor no":  {handlers("subject: jobs.a", "http: https://a.example", "allow_private: maybe"), `:5:22: "maybe" is not true or false`},
 		"typographic quotes":  {schedule("cron: “0 3 * * *”"), `:4:11: quotes of a text`},
-		"wrong hour":          {schedule("cron: 0 25 * * *"), `:2:5: schedule a: cron "0 25 * * *": the hour is "25": need 0 to 23`},
+		"wrong hour":          {schedule("cron: 0 25 * * *"), `:2:5: schedule a: cron "0 25 * * *": the hour is "25": expected 0 to 23`},
 		"no time zone":        {schedule("cron: '@daily'", "time_zone: Europe/Atlantis"), `:2:5: schedule a: time zone "Europe/Atlantis": unknown`},
 		"payload not JSON":    {schedule("cron: '@daily'", "payload: days"), `:2:5: schedule a: payload is not JSON: write it in quotes`},
 		"JSON not in quotes":  {schedule("cron: '@daily'", "payload: {days: 1}"), `:5:14: need a single plain value: write JSON in quotes, such as '{"days": 1}'`},

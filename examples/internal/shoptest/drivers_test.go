@@ -18,7 +18,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// The drivers for Postgres differ in the arguments that they take, and in the errors that they return.
+// Postgres drivers differ in the argument types that they accept and in the errors that they return.
 func TestSQL_WorksWithEachDriver(t *testing.T) {
 	t.Parallel()
 	pool := testenv.Database(t)

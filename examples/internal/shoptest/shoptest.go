@@ -1,4 +1,4 @@
-// Package shoptest tries the shop of an example with Postgres, a relay and a worker.
+// Package shoptest tests an example shop against Postgres, a relay and a worker.
 package shoptest
 
 import (
@@ -18,7 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// Shop is what an example offers.
+// Shop holds the functions that each example implements.
 type Shop struct {
 	Sell func(ctx context.Context, product int64) error
 	Ship inbox.Handler
@@ -56,7 +56,7 @@ func Open(t *testing.T, driver, url string) *sql.DB {
 	return db
 }
 
-// Relay runs a relay and returns the URL of its NATS.
+// Relay starts a relay and returns the URL of its NATS server.
 func Relay(t *testing.T, db *pgxpool.Pool) string {
 	t.Helper()
 	url := testenv.OwnNATS(t).URL()
@@ -68,12 +68,13 @@ func Relay(t *testing.T, db *pgxpool.Pool) string {
 	return url
 }
 
-// Dial connects to NATS as long as the program runs.
+// Dial returns a dialer whose connections reconnect to NATS indefinitely.
 func Dial(url string) func() (*nats.Conn, error) {
 	return func() (*nats.Conn, error) { return nats.Connect(url, nats.MaxReconnects(-1)) }
 }
 
-// Run sells more than is in stock. A sale that fails sends no message, and each other one is shipped.
+// Run tries to sell more items than are in stock. It checks that failed sales send no message, and that successful
+// sales are shipped.
 func Run(t *testing.T, open func(url string) Shop) {
 	t.Parallel()
 	db, url := Database(t)
@@ -81,16 +82,16 @@ func Run(t *testing.T, open func(url string) Shop) {
 	testenv.Exec(t, db, `INSERT INTO product (id, stock) VALUES (7, 2)`)
 	for n, works := range []bool{true, true, false, false} {
 		if err := shop.Sell(t.Context(), 7); (err == nil) != works {
-			t.Errorf("sale %d of a product of which there are 2: %v", n+1, err)
+			t.Errorf("sale %d of a product with 2 items in stock: %v", n+1, err)
 		}
 	}
 	if stock, sent := testenv.Value[int](t, db, `SELECT stock FROM product`), testenv.Value[int](t, db, `SELECT count(*) FROM jetbox.outbox`); stock != 0 || sent != 2 {
-		t.Errorf("%d pieces are left, and %d messages were sent, want 0 and 2", stock, sent)
+		t.Errorf("%d items are left, and %d messages were sent, want 0 and 2", stock, sent)
 	}
 	worker, err := inbox.NewWorker(db, Dial(Relay(t, db)), inbox.WorkerConfig{Consumer: "shop"}, shop.Ship)
 	if err != nil {
 		t.Fatal(err)
 	}
 	testenv.Start(t, worker.Run)
-	testenv.Eventually(t, "both pieces to be shipped", func() bool { return testenv.Value[int](t, db, `SELECT shipped FROM product`) == 2 })
+	testenv.Eventually(t, "both items to be shipped", func() bool { return testenv.Value[int](t, db, `SELECT shipped FROM product`) == 2 })
 }

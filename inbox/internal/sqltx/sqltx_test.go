@@ -18,7 +18,7 @@ func TestMain(m *testing.M) { testenv.Main(m) }
 
 var errOwned = errors.New("owned")
 
-// inside runs do as a handler, and rolls back.
+// inside runs do as a handler would, and then rolls back.
 func inside(t testing.TB, db *pgxpool.Pool, do func(pgx.Tx, *sql.Tx)) {
 	t.Helper()
 	tx, err := db.Begin(t.Context())
@@ -31,7 +31,7 @@ func inside(t testing.TB, db *pgxpool.Pool, do func(pgx.Tx, *sql.Tx)) {
 	}
 }
 
-// A program must not meet other values in a handler than in the rest of its code.
+// A query must return the same values inside a handler as in the rest of the program.
 func TestRows_HaveTheValuesOfPgxsOwnDriver(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

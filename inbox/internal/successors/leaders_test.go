@@ -6,7 +6,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-// A batch of messages without a turn would run in many small transactions if one ordered message cut it.
+// If an ordered message split the batch, the unordered messages would run in many small transactions.
 func TestLeaveRoom_KeepsMessagesWithoutATurnTogether(t *testing.T) {
 	t.Parallel()
 	batch := func(free, heads int) (ds []*delivery.Delivery) {
@@ -43,7 +43,7 @@ func TestLeaveRoom_KeepsMessagesWithoutATurnTogether(t *testing.T) {
 func TestLeaders_LeaveRoomForThoseThatWaitBehindThem(t *testing.T) {
 	t.Parallel()
 	const size = 500
-	for _, tt := range []struct{ behind, least, most int }{ // each head
+	for _, tt := range []struct{ behind, least, most int }{ // behind is the number of successors of each head
 		{behind: 0, least: 100, most: size / 4},
 		{behind: 1, least: 100, most: size / 4},
 		{behind: 9, least: 25, most: 60},

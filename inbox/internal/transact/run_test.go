@@ -55,7 +55,7 @@ func TestPlan_JoinsWhatNothingKeepsApart(t *testing.T) {
 	t.Parallel()
 	a, b := &delivery.Handler{Subject: "a"}, &delivery.Handler{Subject: "b"}
 	var ds []*delivery.Delivery
-	for i := range 100 { // created, paid, created, paid, each pair of its own key
+	for i := range 100 { // created, paid, created, paid, with a separate key for each pair
 		d := &delivery.Delivery{Handler: []*delivery.Handler{a, b}[i%2]}
 		d.Env.Key = fmt.Sprint(i / 2)
 		ds = append(ds, d)

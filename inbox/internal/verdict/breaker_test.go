@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// The handler is busy for two of twenty seconds, and takes all that comes in the others.
+// The handler is busy for two out of every twenty seconds, and accepts all messages for the rest of the time.
 func TestBreaker_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -17,7 +17,7 @@ func TestBreaker_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
 		began := time.Now()
 		g.trip(Busy(2*time.Second, errors.New("busy")))
 		time.Sleep(18 * time.Second)
-		g.successes.Add(10) // in a quiet time
+		g.successes.Add(10) // during a quiet period
 		due := make([]time.Duration, 2000)
 		for i := range due {
 			due[i] = 18 * time.Second
@@ -45,7 +45,8 @@ func TestBreaker_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
 	})
 }
 
-// The handler has taken the two messages that came in most of a minute, and is busy for five seconds just as many arrive.
+// The handler processes only two messages in almost a minute, and is then busy for five seconds just as a burst
+// arrives.
 func TestBreaker_LetsManyPassSoonAfterALongQuietTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

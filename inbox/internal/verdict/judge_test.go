@@ -84,7 +84,7 @@ func TestJudge_BlamesNoMessageForAMissingTable(t *testing.T) {
 	if err := j.Interpret(missing, false); !Is[*BusyError](err) || j.Blocks(failedWith("")) == nil {
 		t.Errorf("%v ends an attempt, or other messages go on", err)
 	}
-	j.Done() // a message that needs no such table
+	j.Done() // a message that does not need the missing table
 	if err := j.Interpret(missing, true); Is[*BusyError](err) {
 		t.Errorf("a message is not to blame that fails again while others are done: %v", err)
 	}
@@ -131,7 +131,7 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 	})
 }
 
-// Another worker has put messages to sleep, and has ended since. This worker has to wake them.
+// Another worker has deferred messages for a long time and has since exited, so this worker must resume them.
 func TestJudge_WakesMessagesThatAnotherWorkerHadSleep(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -85,7 +85,7 @@ func handle(ctx context.Context, tx pgx.Tx, m inbox.Message[json.RawMessage]) (r
 // busy has two of twenty seconds in which what it calls takes no message. Its messages then wait in Postgres.
 func busy(ctx context.Context, tx pgx.Tx, m inbox.Message[json.RawMessage]) (json.RawMessage, error) {
 	if time.Now().Unix()%20 < 2 {
-		return nil, inbox.Busy(5*time.Second, errors.New("it is busy"))
+		return nil, inbox.Busy(5*time.Second, errors.New("the service is busy"))
 	}
 	return handle(ctx, tx, m)
 }

@@ -9,14 +9,15 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// LoseCommit breaks the connection that sends the next COMMIT: before the server has it, or before its reply.
+// LoseCommit breaks the connection that sends the next COMMIT, either before the server receives it or before the
+// client receives the reply.
 func (p *Proxy) LoseCommit(d Direction) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.losing[d]++
 }
 
-// KeepCommits takes back what LoseCommit has asked for, and returns how many COMMITs were lost so far.
+// KeepCommits cancels pending LoseCommit requests, and returns how many COMMITs have been lost so far.
 func (p *Proxy) KeepCommits() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -30,7 +31,7 @@ func (p *Proxy) Transactions() int { return int(p.transactions.Load()) }
 // transactionEnd is the message with which Postgres reports that a session is idle and outside of a transaction.
 var transactionEnd = encode(&pgproto3.ReadyForQuery{TxStatus: 'I'})
 
-// keeps is false for a COMMIT, or its reply, that is to be lost. The caller holds mu.
+// keeps returns false for a COMMIT, or the reply to one, that must be dropped. The caller must hold mu.
 func (p *Proxy) keeps(l *link, d Direction, b []byte) bool {
 	if d == ToClient || !IsCommit(b) {
 		return d == ToServer || !l.deaf
@@ -46,12 +47,13 @@ func (p *Proxy) keeps(l *link, d Direction, b []byte) bool {
 	return true
 }
 
-// IsCommit reports whether b, as a client has written it, ends a transaction.
+// IsCommit reports whether the bytes b, written by a client, commit a transaction.
 func IsCommit(b []byte) bool {
 	return slices.ContainsFunc(commitEnds, func(end []byte) bool { return bytes.HasSuffix(b, end) })
 }
 
-// commitEnds are how pgx sends it: as a simple query of its own, or prepared, as the last of a batch.
+// commitEnds are the two ways in which pgx sends a COMMIT: as a simple query, or as the last prepared statement of a
+// batch.
 var commitEnds = [][]byte{
 	encode(&pgproto3.Query{String: "commit"}),
 	encode(&pgproto3.Bind{PreparedStatement: fmt.Sprintf("stmtcache_%.24x", sha256.Sum256([]byte("COMMIT")))},
@@ -60,7 +62,7 @@ var commitEnds = [][]byte{
 
 func encode(messages ...pgproto3.Message) (b []byte) {
 	for _, m := range messages {
-		b, _ = m.Encode(b) // none of them is too large
+		b, _ = m.Encode(b) // fails only for oversized messages
 	}
 	return b
 }

@@ -1,6 +1,6 @@
-// Package proxy stands between a process and its server on the loopback and breaks the link on purpose, so that the
-// demo and the tests can kill a process between two steps. It holds back what flows in one direction, cuts, is slow, or
-// loses a COMMIT or the reply to one. It changes nothing of what it carries, and looks only for the ends of transactions.
+// Package proxy is a TCP proxy on the loopback interface that injects faults, so that the demo and the tests can kill a
+// process between two steps. It can hold back traffic in one direction, cut connections, add latency, or drop a COMMIT
+// or its reply. It never modifies the data, and inspects it only to find the ends of transactions.
 package proxy
 
 import (
@@ -18,10 +18,10 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Direction is one of the two ways through a proxy.
+// Direction is the direction of traffic through a proxy.
 type Direction int
 
-// ToServer go queries, publishes and acks; ToClient replies and deliveries.
+// ToServer carries queries, publishes and acks. ToClient carries replies and deliveries.
 const (
 	ToServer Direction = iota
 	ToClient
@@ -31,13 +31,13 @@ const (
 type Proxy struct {
 	listener net.Listener
 
-	mu     sync.Mutex // of all below
+	mu     sync.Mutex // guards the fields below
 	target string
 	links  map[*link]struct{}
-	gates  [2]chan struct{} // closed while what flows may pass
-	delay  time.Duration    // of each read
-	slice  int              // bytes a write, 0 for all
-	losing [2]int           // COMMITs to lose on their way to the server, and replies to them
+	gates  [2]chan struct{} // the channel is closed while traffic may pass
+	delay  time.Duration    // added to each read
+	slice  int              // the maximum bytes per write, or 0 for no limit
+	losing [2]int           // how many COMMITs, and how many replies to them, to drop
 	lost   int
 
 	transactions atomic.Int64
@@ -54,7 +54,7 @@ func Listen(target string) (*Proxy, error) {
 	return &Proxy{listener: l, target: target, links: map[*link]struct{}{}, gates: [2]chan struct{}{open, open}}, nil
 }
 
-// Addr is where to connect instead of to the server.
+// Addr returns the address that clients use instead of the server's.
 func (p *Proxy) Addr() string { return p.listener.Addr().String() }
 
 // Run forwards until ctx is done, then closes every connection.
@@ -76,7 +76,8 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 }
 
-// Hold keeps back what flows in direction d until Release. If a process is killed, what it sent is dropped.
+// Hold buffers the traffic in direction d until Release is called. If the sending process is killed, its buffered data
+// is dropped.
 func (p *Proxy) Hold(d Direction) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -87,7 +88,7 @@ func (p *Proxy) Hold(d Direction) {
 	}
 }
 
-// Release lets everything held flow on.
+// Release forwards the held traffic and stops holding.
 func (p *Proxy) Release(d Direction) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -98,14 +99,14 @@ func (p *Proxy) Release(d Direction) {
 	}
 }
 
-// Slow delays every read, and writes on at most slice bytes at a time. Zero is no delay, and all at once.
+// Slow delays every read, and forwards at most slice bytes per write. Zero values disable the delay and the limit.
 func (p *Proxy) Slow(delay time.Duration, slice int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.delay, p.slice = delay, slice
 }
 
-// Retarget has new connections go to another server.
+// Retarget sends new connections to another server.
 func (p *Proxy) Retarget(target string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -122,13 +123,13 @@ func (p *Proxy) Cut() {
 }
 
 type link struct {
-	ends  [2]net.Conn // the server's and the client's, each as the end of its Direction
+	ends  [2]net.Conn // the server's and the client's socket, indexed by the Direction that leads to them
 	ended chan struct{}
 	cut   func()
-	deaf  bool // the next reply is lost, and the link with it
+	deaf  bool // drop the next reply and close the link
 }
 
-// carry forwards one connection until either side, a cut or ctx ends it.
+// carry forwards one connection until either side closes it, Cut is called, or ctx is done.
 func (p *Proxy) carry(ctx context.Context, client net.Conn) {
 	p.mu.Lock()
 	target := p.target
@@ -139,7 +140,7 @@ func (p *Proxy) carry(ctx context.Context, client net.Conn) {
 	}
 	server, err := net.Dial(network, target)
 	if err != nil {
-		client.Close() // the client sees a server that is away, which it is
+		client.Close() // the client sees that the server is unavailable
 		return
 	}
 	l := &link{ends: [2]net.Conn{server, client}, ended: make(chan struct{})}
@@ -163,7 +164,7 @@ func (p *Proxy) carry(ctx context.Context, client net.Conn) {
 	both.Wait()
 }
 
-// pump ends when either end closes, as connections do.
+// pump copies data in one direction until either end closes.
 func (p *Proxy) pump(l *link, d Direction) {
 	defer l.cut()
 	buf := make([]byte, 32<<10)
@@ -175,7 +176,7 @@ func (p *Proxy) pump(l *link, d Direction) {
 	}
 }
 
-// pass writes b on in direction d when it may go on, and reports false if the link has ended.
+// pass writes b in direction d once it is no longer held. It returns false if the link has been closed.
 func (p *Proxy) pass(l *link, d Direction, b []byte) bool {
 	if d == ToClient {
 		p.transactions.Add(int64(bytes.Count(b, transactionEnd)))

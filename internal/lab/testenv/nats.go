@@ -43,7 +43,7 @@ func NATSURL(t testing.TB) string {
 	return broker.get(t)
 }
 
-// OwnNATS returns an embedded server that only this test has. A tune changes its options.
+// OwnNATS starts an embedded server for this test alone. The tune functions modify its options.
 func OwnNATS(t testing.TB, tune ...func(*server.Options)) *natsserver.Server {
 	t.Helper()
 	n, err := natsserver.Start(t.TempDir(), 0, tune...)
@@ -52,13 +52,14 @@ func OwnNATS(t testing.TB, tune ...func(*server.Options)) *natsserver.Server {
 	return n
 }
 
-// Subject returns a subject prefix that no other test has.
+// Subject returns a subject prefix that is unique to the test.
 func Subject(t testing.TB) string {
 	t.Helper()
 	return "t" + unique()
 }
 
-// Stream creates a stream until the test ends, under a name and on subjects of the test's own where cfg has none.
+// Stream creates a stream that is deleted when the test ends. If cfg has no name or subjects, unique ones are
+// generated.
 func Stream(t testing.TB, cfg jetstream.StreamConfig) jetstream.StreamConfig {
 	t.Helper()
 	js, err := jetstream.New(NATS(t))
@@ -75,7 +76,7 @@ func Stream(t testing.TB, cfg jetstream.StreamConfig) jetstream.StreamConfig {
 	atEnd(t, func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
-		if err := js.DeleteStream(ctx, cfg.Name); !errors.Is(err, jetstream.ErrStreamNotFound) { // or the test has
+		if err := js.DeleteStream(ctx, cfg.Name); !errors.Is(err, jetstream.ErrStreamNotFound) { // the test may have deleted it already
 			return err
 		}
 		return nil
@@ -91,13 +92,14 @@ func startNATS(ctx context.Context) (url string, stop closer, err error) {
 		return "", stop, err
 	}
 	return url, stop, withJetStream(url, func(js jetstream.JetStream) error {
-		// This stream stays: with the last one, nats-server 2.15.2 removes the directory of a stream to come.
+		// This stream is never deleted. When the last stream is deleted, nats-server 2.15.2 also removes the directory
+		// of a stream that is being created.
 		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "TESTENV"})
 		return err
 	})
 }
 
-// withJetStream has do use the server at url.
+// withJetStream connects to the server at url and calls do.
 func withJetStream(url string, do func(jetstream.JetStream) error) error {
 	nc, err := nats.Connect(url)
 	if err != nil {
@@ -111,7 +113,7 @@ func withJetStream(url string, do func(jetstream.JetStream) error) error {
 	return do(js)
 }
 
-// Cluster starts three embedded servers that only this test has, for streams with replicas.
+// Cluster starts a cluster of three embedded servers for this test alone, for streams with replicas.
 func Cluster(t testing.TB) []*server.Server {
 	t.Helper()
 	ports := freePorts(t, 3)
@@ -120,7 +122,7 @@ func Cluster(t testing.TB) []*server.Server {
 		routes[i] = &url.URL{Scheme: "nats", Host: fmt.Sprintf("127.0.0.1:%d", port)}
 	}
 	servers := make([]*server.Server, len(ports))
-	name := fmt.Sprintf("test%x", rand.Uint64()) // strangers' servers do not join
+	name := fmt.Sprintf("test%x", rand.Uint64()) // unique, so that other tests' servers do not join
 	for i, port := range ports {
 		s, err := server.NewServer(&server.Options{
 			ServerName: fmt.Sprintf("n%d", i), Host: "127.0.0.1", Port: server.RANDOM_PORT,
@@ -150,7 +152,8 @@ func FreePort(t testing.TB) int {
 	return freePorts(t, 1)[0]
 }
 
-// freePorts are below those that the system gives to clients, which could be taken before the server listens.
+// freePorts returns ports below the ephemeral range, so that no client connection takes one before the server listens
+// on it.
 func freePorts(t testing.TB, n int) []int {
 	t.Helper()
 	const first, last = 10_000, 30_000
@@ -162,25 +165,25 @@ func freePorts(t testing.TB, n int) []int {
 		port := first + rand.IntN(last-first)
 		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 		if err != nil {
-			continue // somebody has it
+			continue // the port is in use
 		}
 		defer l.Close()
 		ports = append(ports, port)
 	}
-	t.Fatalf("testenv: no %d free ports from %d to %d", n, first, last)
+	t.Fatalf("testenv: could not find %d free ports between %d and %d", n, first, last)
 	return nil
 }
 
-// NATSServer is a released server in a process of its own. It can go on as another version.
+// NATSServer is a released version of nats-server in its own process. It can be restarted as another version.
 type NATSServer struct {
 	t    testing.TB
 	dir  string
 	port int
-	more []string // arguments
+	more []string // additional arguments
 	run  *process.Process
 }
 
-// OldNATS starts a released server, such as v2.12.8, with JetStream. Only this test has it.
+// OldNATS starts a released server, such as v2.12.8, with JetStream for this test alone.
 func OldNATS(t testing.TB, version string) *NATSServer {
 	t.Helper()
 	s := &NATSServer{t: t, dir: t.TempDir(), port: freePorts(t, 1)[0]}
@@ -210,10 +213,10 @@ func OldCluster(t testing.TB, version string) []*NATSServer {
 	return servers
 }
 
-// URL is where clients connect. It stays the same.
+// URL returns the address for clients. It does not change across restarts.
 func (s *NATSServer) URL() string { return fmt.Sprintf("nats://127.0.0.1:%d", s.port) }
 
-// Stop ends the server until the next Run.
+// Stop stops the server until Run is called again.
 func (s *NATSServer) Stop() {
 	s.t.Helper()
 	if err := s.run.Stop(); err != nil {
@@ -221,12 +224,12 @@ func (s *NATSServer) Stop() {
 	}
 }
 
-// Run stops the server if it runs, and goes on as version with the files that it has.
+// Run stops the server if it is running, and starts the given version with the existing files.
 func (s *NATSServer) Run(version string) {
 	s.t.Helper()
 	program := NATSBinary(s.t, version)
 	if s.run == nil {
-		s.t.Cleanup(func() { _ = s.run.Stop() }) // or it has ended already
+		s.t.Cleanup(func() { _ = s.run.Stop() }) // it may have stopped already
 	} else {
 		s.Stop()
 	}
@@ -237,7 +240,8 @@ func (s *NATSServer) Run(version string) {
 	require(s.t, "start NATS", s.run.Start())
 }
 
-// NATSBinary returns the program of a released server. If it cannot be built, the test is skipped, and fails under CI.
+// NATSBinary returns the path of a released server's binary. If it cannot be built, the test is skipped, or fails in
+// CI.
 func NATSBinary(t testing.TB, version string) string {
 	t.Helper()
 	cache, err := os.UserCacheDir()
@@ -248,9 +252,9 @@ func NATSBinary(t testing.TB, version string) string {
 		return program
 	}
 	require(t, "cache", os.MkdirAll(dir, 0o755))
-	build, err := os.MkdirTemp(dir, "build") // another test may build it too: the last one to finish wins
+	build, err := os.MkdirTemp(dir, "build") // another test may be building it too; the last one to finish wins
 	require(t, "cache", err)
-	defer func() { _ = os.RemoveAll(build) }() // what stays is in a temporary folder
+	defer func() { _ = os.RemoveAll(build) }() // leftovers are harmless, because they are in a temporary directory
 	install := exec.CommandContext(t.Context(), "go", "install", "github.com/nats-io/nats-server/v2@"+version)
 	install.Dir, install.Env = build, append(os.Environ(), "GOBIN="+build)
 	if out, err := install.CombinedOutput(); err != nil {
@@ -264,7 +268,7 @@ func NATSBinary(t testing.TB, version string) string {
 	return program
 }
 
-// Await returns once JetStream answers, which in a cluster takes a leader.
+// Await waits until JetStream responds, which in a cluster requires a leader.
 func (s *NATSServer) Await() {
 	s.t.Helper()
 	Eventually(s.t, "JetStream at "+s.URL(), func() bool {

@@ -67,7 +67,7 @@ func open(t testing.TB, cfg *pgxpool.Config) *pgxpool.Pool {
 		select {
 		case <-closed:
 		case <-time.After(10 * time.Second):
-			t.Error("testenv: the test has left a connection of its pool in use")
+			t.Error("testenv: the test did not release a connection to its pool")
 		}
 	})
 	return pool
@@ -98,7 +98,7 @@ DROP PUBLICATION IF EXISTS everything`
 func Plain(t testing.TB, db *pgxpool.Pool, why string) {
 	t.Helper()
 	_, err := db.Exec(t.Context(), noNeighboursSQL+"; ALTER DATABASE "+db.Config().ConnConfig.Database+" RESET ALL")
-	require(t, "make the database plain, as "+why, err)
+	require(t, "reset the database's settings, because "+why, err)
 	db.Reset() // its sessions have the old settings
 }
 
@@ -115,7 +115,7 @@ const blank = "template0 ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE 'C'"
 func OwnPostgres(t testing.TB, dir string) *localenv.Postgres {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("starts a Postgres of its own")
+		t.Skip("starts its own Postgres server")
 	}
 	p, err := localenv.StartPostgres(t.Context(), dir)
 	require(t, "no Postgres", err)
@@ -232,7 +232,7 @@ func (db *database) close() error {
 func MovingPostgres(t testing.TB, with ...string) (*failover.Postgres, *pgxpool.Pool) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("starts several Postgres of its own")
+		t.Skip("starts several Postgres servers")
 	}
 	p, err := failover.Start(t.Context(), t.TempDir(), nil, append(with, settings...)...)
 	if errors.Is(err, localenv.ErrNoPostgres) {
@@ -283,7 +283,7 @@ func Stored(t testing.TB, root, release string) *pgx.ConnConfig {
 	t.Helper()
 	Database(t) // the roles exist from here on
 	file, err := os.Open(filepath.Join(root, "integration", "released", release+".sql.gz"))
-	require(t, "each release needs a database to open: make it with integration/released/store", err)
+	require(t, "each release needs a stored database: create it with integration/released/store", err)
 	defer file.Close()
 	unpacked, err := gzip.NewReader(file)
 	require(t, "unpack "+release, err)

@@ -20,7 +20,7 @@ import (
 
 const startTimeout = 3 * time.Minute
 
-// lazy is a server of this test binary, started by the first test that needs it.
+// lazy is a server that is shared by this test binary, and started by the first test that needs it.
 type lazy[S any] struct {
 	name  string
 	start func(ctx context.Context) (S, closer, error)
@@ -46,7 +46,7 @@ func (l *lazy[S]) get(t testing.TB) S {
 		defer cancel()
 		l.server, l.stop, l.err = l.start(ctx)
 	})
-	if l.err != nil { // a test that is skipped would be called ok
+	if l.err != nil { // fail instead of skipping, because a skipped test is reported as ok
 		t.Fatalf("no %s: %v", l.name, l.err)
 	}
 	return l.server
@@ -58,7 +58,8 @@ type local interface {
 	Stop() error
 }
 
-// shared is a server for all tests: the one that variable names, or else one in a container, or else a local one.
+// shared is a server for all tests: the one named by the environment variable, or else a container, or else a local
+// one.
 type shared struct {
 	kind, variable string
 	contain        container
@@ -93,7 +94,7 @@ func tempDir() (string, closer, error) {
 	return dir, func() error { return os.RemoveAll(dir) }, err
 }
 
-// inOrder leaves out what is nil.
+// inOrder combines closers into one, skipping any that are nil.
 func inOrder(closers ...closer) closer {
 	return func() error {
 		var errs []error
@@ -106,16 +107,16 @@ func inOrder(closers ...closer) closer {
 	}
 }
 
-// container starts one, and returns its URL.
+// container starts a container and returns its URL.
 type container func(context.Context) (testcontainers.Container, string, error)
 
 func (run container) find(ctx context.Context) (string, closer, error) {
 	asked, answered := context.WithTimeout(ctx, 5*time.Second)
 	defer answered()
-	if engine, err := testcontainers.NewDockerProvider(); err != nil || engine.Health(asked) != nil { // which closes it
-		return "", nil, errors.New("no engine")
+	if engine, err := testcontainers.NewDockerProvider(); err != nil || engine.Health(asked) != nil { // Health also closes the provider
+		return "", nil, errors.New("no container engine")
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Minute) // with the image's download
+	ctx, cancel := context.WithTimeout(ctx, time.Minute) // includes downloading the image
 	defer cancel()
 	c, url, err := run(ctx)
 	stop := func() error { return testcontainers.TerminateContainer(c) }
@@ -142,7 +143,7 @@ func runPostgres(ctx context.Context) (testcontainers.Container, string, error) 
 func runNATS(ctx context.Context) (testcontainers.Container, string, error) {
 	c, err := testcontainers.Run(ctx, "nats:2.15-alpine",
 		testcontainers.WithCmd("-js"), testcontainers.WithExposedPorts("4222/tcp"),
-		testcontainers.WithWaitStrategy(wait.ForLog("Server is ready"))) // the port answers before the server does
+		testcontainers.WithWaitStrategy(wait.ForLog("Server is ready"))) // the port opens before the server is ready
 	if err != nil {
 		return c, "", err
 	}
@@ -178,15 +179,16 @@ func buildJetbox(ctx context.Context) (path string, remove closer, err error) {
 	return path, remove, nil
 }
 
-// lookAt reads the directories that jetbox is built from, or go test would repeat a cached result after a change there.
+// lookAt reads the directories that jetbox is built from, so that a change there invalidates the cached result of go
+// test.
 func lookAt(source string) error {
-	if _, err := os.ReadDir(source); err != nil { // package jetbox
-		return fmt.Errorf("look at the source: %w", err)
+	if _, err := os.ReadDir(source); err != nil { // the root package
+		return fmt.Errorf("read the source directories: %w", err)
 	}
 	for _, dir := range []string{"cmd", "inbox", "internal", "migrations", "outbox"} {
 		err := filepath.WalkDir(filepath.Join(source, dir), func(_ string, _ fs.DirEntry, err error) error { return err })
 		if err != nil {
-			return fmt.Errorf("look at the source: %w", err)
+			return fmt.Errorf("read the source directories: %w", err)
 		}
 	}
 	return nil

@@ -1,9 +1,10 @@
-// Package testenv gives every test a real database and a real stream of its own, so that tests can run in parallel.
+// Package testenv gives every test its own real database and stream, so that tests can run in parallel.
 //
-// A test binary starts its servers on first use: those of TEST_DATABASE_URL and TEST_NATS_URL if set, else containers,
-// else installed programs and an embedded server. fsync is off. Without Postgres, tests fail and say what to install.
+// A test binary starts its servers on first use. It uses TEST_DATABASE_URL and TEST_NATS_URL if they are set, then
+// tries containers, and finally an installed Postgres and an embedded NATS server. fsync is off. If no Postgres is
+// available, tests fail with installation instructions.
 //
-// A package that uses it has one line: func TestMain(m *testing.M) { testenv.Main(m) }.
+// A package that uses it needs one line: func TestMain(m *testing.M) { testenv.Main(m) }.
 package testenv
 
 import (
@@ -22,18 +23,18 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Main runs the tests of a package, stops their servers, and fails if a goroutine is left behind.
+// Main runs a package's tests, stops their servers, and fails if a goroutine has leaked.
 func Main(m *testing.M) {
-	log.SetDefault(log.NewNoopLogger()) // of testcontainers
+	log.SetDefault(log.NewNoopLogger()) // silences testcontainers
 	code := m.Run()
 	if err := inOrder(broker.stop, postgres.stop, jetbox.stop)(); err != nil {
 		fmt.Fprintln(os.Stderr, "testenv:", err)
 		code = max(code, 1)
 	}
 	if code == 0 {
-		// nats.go 1.55 leaves this one behind if a publisher ends in the moment in which it begins.
+		// nats.go 1.55 leaks this goroutine if a publisher is closed just as it starts.
 		if err := goleak.Find(goleak.IgnoreAnyFunction("github.com/nats-io/nats.go/jetstream.(*jetStream).resetPendingAcksOnReconnect")); err != nil {
-			fmt.Fprintln(os.Stderr, "testenv: goroutines left behind:", err)
+			fmt.Fprintln(os.Stderr, "testenv: leaked goroutines:", err)
 			code = 1
 		}
 	}
@@ -51,7 +52,7 @@ func Eventually(t testing.TB, what string, cond func() bool) {
 	t.Fatalf("timed out waiting for %s", what)
 }
 
-// require ends the test on an error of a step.
+// require fails the test immediately if a step returned an error.
 func require(t testing.TB, step string, err error) {
 	t.Helper()
 	if err != nil {
@@ -59,7 +60,7 @@ func require(t testing.TB, step string, err error) {
 	}
 }
 
-// atEnd stops something when the test ends, and fails the test if that fails.
+// atEnd calls stop when the test ends, and fails the test if it returns an error.
 func atEnd(t testing.TB, stop func() error) {
 	t.Cleanup(func() {
 		if err := stop(); err != nil {
@@ -70,7 +71,7 @@ func atEnd(t testing.TB, stop func() error) {
 
 func unique() string { return strings.ToLower(rand.Text()[:12]) }
 
-// Start runs services until stop, or until the test ends. An error of one fails the test.
+// Start runs services until stop is called or the test ends. An error from any service fails the test.
 func Start(t testing.TB, services ...func(context.Context) error) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -95,7 +96,7 @@ func Exec(t testing.TB, db *pgxpool.Pool, sql string, args ...any) {
 	require(t, "exec", err)
 }
 
-// Value is what a query for one value returns.
+// Value runs a query and returns its single value.
 func Value[T any](t testing.TB, db *pgxpool.Pool, sql string, args ...any) (v T) {
 	t.Helper()
 	require(t, "query", db.QueryRow(t.Context(), sql, args...).Scan(&v))

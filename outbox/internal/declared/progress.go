@@ -2,24 +2,24 @@ package declared
 
 import "sync/atomic"
 
-// Progress says up to which moment all messages of a stream have been read and recorded, by the database's clock in
-// microseconds since 1970. Messages that have to be merged wait for that: the relay may read a burst for minutes.
+// Progress is the time up to which all messages of a stream have been read and recorded, in Unix microseconds by the
+// database's clock. Merging messages waits for it, because reading a burst can take minutes.
 type Progress struct{ Until atomic.Int64 }
 
-// These stand in place of a moment.
+// Special values of Progress.
 const (
-	CaughtUp   = 0 // nothing is left to read, or no pipeline reads
+	CaughtUp   = 0 // nothing is left to read, or no pipeline is running
 	NothingYet = 1
 )
 
-// Found notes that a poll has found n messages. The one before was at that moment, and left nothing.
+// Found records that a poll found n messages. before is the time of the previous poll, which left nothing unread.
 func (p *Progress) Found(before int64, n int) {
 	if n > 0 {
 		p.Until.CompareAndSwap(CaughtUp, max(before, NothingYet))
 	}
 }
 
-// ReadUntil returns the moment up to which all messages of all streams are read, or caughtUp.
+// ReadUntil returns the time up to which the messages of all streams have been read, or CaughtUp.
 func ReadUntil(list []*Stream) int64 {
 	least := int64(CaughtUp)
 	for _, s := range list {

@@ -1,4 +1,4 @@
-// Package declared has the streams of the configuration, and how far the relay is with each.
+// Package declared holds the configured streams and the relay's progress on each.
 package declared
 
 import (
@@ -13,22 +13,23 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// Stream is a declared stream, and how far the relay is with it. The stream's pipeline keeps that up to date, and
-// what runs beside the pipelines reads it.
+// Stream is a declared stream and the relay's progress on it. The stream's pipeline updates it, and the relay's other
+// goroutines read it.
 type Stream struct {
 	Config     jetstream.StreamConfig
-	Takes      string                 // the regular expression of jetbox.relay_stream
-	Generation atomic.Int64           // of its position in the ledger; negative before the first pipeline
+	Takes      string                 // the regular expression for its subjects, as in jetbox.relay_stream
+	Generation atomic.Int64           // the generation of its ledger position; negative before the first pipeline starts
 	Incomplete atomic.Bool            // other streams may still hold messages of its subjects
 	Behind     atomic.Bool            // messages may be pending
-	Progress   Progress               // how far it is read
-	Backlog    atomic.Pointer[string] // while there is one: up to which snapshot turns are published
-	Turned     chan []records.Row     // messages that have their turn, and go ahead of the backlog
+	Progress   Progress               // how far its messages have been read
+	Backlog    atomic.Pointer[string] // during a backlog, the snapshot up to which messages with a turn have been published
+	Turned     chan []records.Row     // messages that have their turn and skip ahead of the backlog
 
-	stop atomic.Pointer[context.CancelCauseFunc] // of the pipeline that runs, if one does
+	stop atomic.Pointer[context.CancelCauseFunc] // cancels the running pipeline, if any
 }
 
-// New returns the streams with their shares of all subjects: the first one has also what no stream takes.
+// New returns the streams with the subjects assigned to each. The first stream also gets the subjects that match no
+// stream.
 func New(configs []jetstream.StreamConfig) []*Stream {
 	list := make([]*Stream, len(configs))
 	var others []string
@@ -39,31 +40,31 @@ func New(configs []jetstream.StreamConfig) []*Stream {
 			others = append(others, streams.Carried(cfg)...)
 		}
 	}
-	list[0].Takes = "" // all
+	list[0].Takes = "" // all subjects
 	if len(others) > 0 {
 		list[0].Takes = "^(?!" + strings.TrimPrefix(streams.Pattern(others), "^") + ")"
 	}
 	return list
 }
 
-// Begin notes that a pipeline begins to read: messages may be pending until a poll finds none.
+// Begin records that a pipeline has started. Messages count as pending until a poll finds none.
 func (s *Stream) Begin() {
 	s.Behind.Store(true)
 	s.Backlog.Store(nil)
 	s.Progress.Until.Store(NothingYet)
 }
 
-// CatchUp notes that all messages are read and recorded.
+// CatchUp records that all messages have been read and recorded.
 func (s *Stream) CatchUp() {
 	s.Behind.Store(false)
 	s.Backlog.Store(nil)
 	s.Progress.Until.Store(CaughtUp)
 }
 
-// SetInterrupt sets how to end the pipeline that runs. Nil means that none runs.
+// SetInterrupt sets the function that cancels the running pipeline. Nil means that no pipeline is running.
 func (s *Stream) SetInterrupt(end *context.CancelCauseFunc) { s.stop.Store(end) }
 
-// Interrupt ends the pipeline that runs, if there is an error and a pipeline.
+// Interrupt cancels the running pipeline, if any, unless err is nil.
 func (s *Stream) Interrupt(err error) {
 	if stop := s.stop.Load(); err != nil && stop != nil {
 		(*stop)(err)

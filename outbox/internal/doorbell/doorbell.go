@@ -131,7 +131,7 @@ func (d *Doorbell) tryLock(ctx context.Context) error {
 	d.dropNotifications()
 	var asleep bool
 	if err := d.conn.QueryRow(ctx, lockSQL).Scan(&asleep); err != nil {
-		return fmt.Errorf("lock doorbell: %w", err)
+		return fmt.Errorf("lock the doorbell: %w", err)
 	}
 	d.Ring()
 	if asleep {
@@ -165,7 +165,7 @@ func (d *Doorbell) sleep(ctx context.Context) error {
 			break
 		}
 		if err := d.conn.Ping(ctx); err != nil {
-			return fmt.Errorf("keep the doorbell's session: %w", err)
+			return fmt.Errorf("ping the doorbell's connection: %w", err)
 		}
 	}
 	d.wake.Store(nil)
@@ -173,7 +173,7 @@ func (d *Doorbell) sleep(ctx context.Context) error {
 	if err := d.beforeUnlock(ctx); err != nil {
 		return err
 	}
-	return database.Exec(ctx, d.conn, "unlock doorbell", unlockSQL)
+	return database.Exec(ctx, d.conn, "unlock the doorbell", unlockSQL)
 }
 
 // dropNotifications drops the old ones: the readers poll anyway. They come without end while a relay that is gone has the lock.

@@ -1,4 +1,4 @@
-// Package lease decides which relay may publish. It does not know what that relay does.
+// Package lease implements the leader election that decides which relay may publish.
 package lease
 
 import (
@@ -14,44 +14,46 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// ErrFenced reports that this relay has the lease no more: what it knows may be out of date.
-var ErrFenced = errors.New("another relay may publish now")
+// ErrFenced means that this relay has lost the lease, so its state may be out of date.
+var ErrFenced = errors.New("this relay is no longer the leader")
 
-// ErrLost reports a lease that could not be renewed in time.
-var ErrLost = fmt.Errorf("Postgres did not renew the lease in time: %w", ErrFenced)
+// ErrLost means that the lease could not be renewed in time.
+var ErrLost = fmt.Errorf("the lease could not be renewed in time: %w", ErrFenced)
 
-// Lease is the right to publish. Only the database's clock decides when it ends. The process's own clock, which is
-// monotonic, tells a relay to stop before that.
+// Lease is the permission to publish. The database's clock alone decides when it expires. The process uses its own
+// monotonic clock to stop publishing before then.
 type Lease struct {
-	mu    sync.Mutex // for conn, while it leads
-	rests bool       // it was last renewed for a relay at rest
+	mu    sync.Mutex // guards Conn while the relay is the leader
+	rests bool       // the relay was idle at the last renewal
 	Conn  *pgx.Conn
 	Owner string
 	TTL   time.Duration
 	Epoch int64
 	until atomic.Pointer[time.Time] // no publishing after this moment
-	Rules atomic.Pointer[[]string]  // what jetbox.subject had when the lease was last renewed
+	Rules atomic.Pointer[[]string]  // the contents of jetbox.subject at the last renewal
 }
 
-// Valid reports whether the relay may still publish. A process that was frozen finds its lease over.
+// Valid reports whether the relay may still publish. It is false after the process has been frozen for longer than the
+// lease.
 func (l *Lease) Valid() bool { return time.Now().Before(*l.until.Load()) }
 
-// Extend counts the term from before the database was asked: never too long.
+// Extend starts a new term at asked, the time before the query was sent, so that the local expiry is never later than
+// the database's.
 func (l *Lease) Extend(asked time.Time) { l.until.Store(new(asked.Add(l.TTL))) }
 
 const listenLeaseSQL = `LISTEN jetbox_lease`
 
-// Obstacle is why a relay does not get the lease.
+// Obstacle describes why a relay cannot acquire the lease.
 type Obstacle struct {
 	Leader  string        // the owner of the lease, or its last owner
-	Paused  bool          // an operator wants no publishing
-	Resting bool          // the relay that leads is at rest
-	Left    time.Duration // until the pause or the lease ends by time
+	Paused  bool          // an operator has paused publishing
+	Resting bool          // the leader is idle
+	Left    time.Duration // the time until the pause or the lease expires
 }
 
 // Acquire waits until the lease is free and takes it under a new epoch. It calls standBy each time that it has to wait.
 func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
-	if err := database.Exec(ctx, l.Conn, "listen for lease", listenLeaseSQL); err != nil {
+	if err := database.Exec(ctx, l.Conn, "listen for the release of the lease", listenLeaseSQL); err != nil {
 		return err
 	}
 	for {
@@ -71,10 +73,10 @@ func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
 	}
 }
 
-// takeLeaseSQL leaves its lease to a relay at rest, which holds the doorbell's lock. It takes a lease that was renewed
-// in the future: the clock has been set back since, and the lease would outlive its holder by as much. That is also why
-// a relay waits no longer than a lease lasts, and in a pause no longer than a minute, before it asks again.
-// The last column tells awaitDoorbellSQL how long to wait.
+// takeLeaseSQL does not take the lease from an idle relay, which holds the doorbell's lock. It does take a lease that
+// was renewed in the future: the clock has been set back, and the lease would otherwise outlive its holder by the same
+// amount. For the same reason, a relay retries after at most one lease term, or one minute during a pause. The last
+// column sets the timeout for awaitDoorbellSQL.
 const takeLeaseSQL = `
 WITH taken AS (
 	UPDATE jetbox.relay_lease
@@ -94,17 +96,17 @@ FROM jetbox.relay_lease,
 
 const setUpLeaseSQL = `SELECT jetbox.set_up_lease()`
 
-// take returns nil if the relay has the lease now.
+// take tries to acquire the lease, and returns nil if it succeeds.
 func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
 	asked := time.Now()
 	var o Obstacle
 	var epoch int64
 	err := l.Conn.QueryRow(ctx, takeLeaseSQL, pgx.StrictNamedArgs{"owner": l.Owner, "ttl": l.TTL}).Scan(&epoch, &o.Leader, &o.Paused, &o.Resting, &o.Left, nil)
-	if errors.Is(err, pgx.ErrNoRows) { // somebody has emptied the table
-		return &o, database.Exec(ctx, l.Conn, "set up lease", setUpLeaseSQL)
+	if errors.Is(err, pgx.ErrNoRows) { // the table has been emptied
+		return &o, database.Exec(ctx, l.Conn, "initialize the lease", setUpLeaseSQL)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("take lease: %w", err)
+		return nil, fmt.Errorf("acquire the lease: %w", err)
 	}
 	if epoch == 0 {
 		return &o, nil
@@ -114,9 +116,9 @@ func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
 	return nil, nil
 }
 
-// awaitDoorbellSQL waits for the lock that a relay at rest holds, until Postgres frees it because that relay has died.
-// The wait has an end because it holds back VACUUM, and because a frozen relay keeps its lock. DO takes no parameters, and
-// pg_stat_statements would keep a row for each text: so a setting of the session says how long, in milliseconds.
+// awaitDoorbellSQL waits for the lock of an idle relay, which Postgres releases when that relay dies. The wait has a
+// timeout, because it delays VACUUM and because a frozen relay keeps its lock. The timeout is passed in a session
+// setting, in milliseconds, because DO takes no parameters and pg_stat_statements would store each distinct text.
 const awaitDoorbellSQL = `
 DO $$ BEGIN
 	PERFORM set_config('lock_timeout', current_setting('jetbox.patience'), true);
@@ -124,14 +126,14 @@ DO $$ BEGIN
 EXCEPTION WHEN lock_not_available OR query_canceled THEN
 END $$`
 
-// awaitDoorbell returns when the relay at rest has woken up or died, or after d, which take has just returned.
+// awaitDoorbell returns when the idle leader has woken up or died, or after d, the wait that take has just returned.
 func (l *Lease) awaitDoorbell(ctx context.Context, d time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, d+l.TTL) // Postgres may be gone without a word
+	ctx, cancel := context.WithTimeout(ctx, d+l.TTL) // the connection may be dead without an error
 	defer cancel()
-	return database.Exec(ctx, l.Conn, "wait for the relay at rest", awaitDoorbellSQL)
+	return database.Exec(ctx, l.Conn, "wait for the idle leader", awaitDoorbellSQL)
 }
 
-// renewLeaseSQL also asks what is due, and whether to pause, in the same round trip.
+// renewLeaseSQL also returns the next due time, the pause state and the rules, to save round trips.
 const renewLeaseSQL = `
 UPDATE jetbox.relay_lease
 SET renewed_at = clock_timestamp(), rests_until = clock_timestamp() + @rest,
@@ -142,15 +144,15 @@ RETURNING greatest('0', least(jetbox.next_scheduled() - clock_timestamp(), jetbo
 		jetbox.next_look() - clock_timestamp(), '1 hour')),
 	coalesce(paused_until > clock_timestamp(), false), jetbox.subject_rules()`
 
-// Renew prolongs the lease, unless another relay has taken it. A relay at rest lets it run out, and it is kept for the
-// relay for the time rest. Due is the time until the next scheduled or repeating message, or look at a batch. Paused
-// says that an operator wants no publishing.
+// Renew extends the lease, unless another relay has taken it. An idle relay passes a nonzero rest: the lease then
+// expires, but stays reserved for this relay for that long. due is the time until the next scheduled message, cron run
+// or batch check. paused reports whether an operator has paused publishing.
 func (l *Lease) Renew(ctx context.Context, rest time.Duration) (due time.Duration, paused bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	asked := time.Now()
 	end := *l.until.Load()
-	if l.rests || !l.Valid() { // it is kept for this relay, also when it runs out meanwhile
+	if l.rests || !l.Valid() { // the lease is reserved for this relay even if it expires in the meantime
 		end = asked.Add(l.TTL)
 	}
 	ctx, cancel := context.WithDeadlineCause(ctx, end, ErrLost)
@@ -164,7 +166,7 @@ func (l *Lease) Renew(ctx context.Context, rest time.Duration) (due time.Duratio
 	case errors.Is(context.Cause(ctx), ErrLost):
 		return 0, false, ErrLost
 	case err != nil:
-		return 0, false, fmt.Errorf("renew lease: %w", err)
+		return 0, false, fmt.Errorf("renew the lease: %w", err)
 	}
 	if l.rests = rest > 0; !l.rests {
 		l.Extend(asked)
@@ -175,7 +177,7 @@ func (l *Lease) Renew(ctx context.Context, rest time.Duration) (due time.Duratio
 	return due, paused, nil
 }
 
-// Wake renews the lease if the relay was at rest: only then has so much of it run out.
+// Wake renews the lease if more than half of it has elapsed, which happens only when the relay was idle.
 func (l *Lease) Wake(ctx context.Context) error {
 	if time.Until(*l.until.Load()) > l.TTL/2 {
 		return nil
@@ -191,9 +193,9 @@ WITH released AS (
 	RETURNING epoch)
 SELECT pg_notify('jetbox_lease', '') FROM released`
 
-// Release gives the lease back, so that a standby takes over at once.
+// Release gives up the lease, so that a standby can take over immediately.
 func (l *Lease) Release() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	return database.Exec(ctx, l.Conn, "release lease", releaseLeaseSQL, l.Epoch, l.Owner)
+	return database.Exec(ctx, l.Conn, "release the lease", releaseLeaseSQL, l.Epoch, l.Owner)
 }

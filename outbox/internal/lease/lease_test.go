@@ -52,7 +52,7 @@ func TestLease_EndsThoughTheClockWasSetBack(t *testing.T) {
 	}
 }
 
-// As VACUUM FULL locks it, or a producer.
+// VACUUM FULL or a producer can hold such a lock.
 func TestLease_IsRenewedWhileTheScheduledMessagesAreLocked(t *testing.T) {
 	t.Parallel()
 	a, b := relaytest.ConnectTwo(t)
@@ -149,7 +149,7 @@ func TestLease_OfAFrozenRelayAtRestIsTakenWhenTheRestEnds(t *testing.T) {
 	}
 }
 
-// The message that wakes the relay comes while the lease runs out.
+// The message that wakes the relay arrives just as the lease expires.
 func TestLease_OfARelayAtRestIsRenewedThoughItRunsOutMeanwhile(t *testing.T) {
 	t.Parallel()
 	a, b := relaytest.ConnectTwo(t)

@@ -7,16 +7,17 @@ import (
 )
 
 const (
-	// RecordEvery is how long published batches wait to be recorded together, and recordRows how many messages make a
-	// row of the ledger without a wait. A row for each poll could make seven gigabytes a day.
+	// RecordEvery is how long published batches wait in order to be recorded together. A batch of at least recordRows
+	// messages is recorded immediately. One ledger row per poll could add up to seven gigabytes per day.
 	RecordEvery = 50 * time.Millisecond
 	recordRows  = 256
 
-	// RowsAtMost is how many messages a row of the ledger can stand for.
+	// RowsAtMost is the maximum number of messages that one ledger row covers.
 	RowsAtMost = records.BatchRows + recordRows
 )
 
-// Gather joins to b what comes within a while and fits. Next is a batch that came and does not fit.
+// Gather merges into b the batches that arrive within the given time. If a batch cannot be merged, it is returned as
+// next.
 func Gather(b *records.Batch, in <-chan *records.Batch, within time.Duration) (next *records.Batch) {
 	late := time.NewTimer(within)
 	defer late.Stop()

@@ -18,14 +18,15 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/turns"
 )
 
-// Ledger is the append-only table of batches. A stream's newest row is its position. Only one relay can write the next.
+// Ledger is the append-only log of a stream's published batches. The newest row is the relay's position. Only one relay
+// can write the next row.
 type Ledger struct {
 	Conn       database.DB
 	Stream     string
 	Epoch      int64
 	Seq        int64
-	Generation int64 // part of the broker's IDs, unless 0: a higher one lets messages pass that the broker has seen
-	// What the stream had when the newest row was written.
+	Generation int64 // part of Nats-Msg-Id unless 0; increasing it bypasses the deduplication in NATS
+	// The stream's incarnation and last sequence when the newest row was written.
 	Created, Last int64
 }
 
@@ -43,12 +44,13 @@ func (l *Ledger) Load(ctx context.Context) (at records.Position, err error) {
 	case errors.Is(err, pgx.ErrNoRows):
 		return records.Position{Snap: records.Genesis}, nil
 	case err != nil:
-		return at, fmt.Errorf("load position: %w", err)
+		return at, fmt.Errorf("load the relay's position: %w", err)
 	}
 	return at, nil
 }
 
-// appendSQL writes no row when the lease has a newer epoch. The primary key decides between two relays anyway.
+// appendSQL writes no row if the lease has a newer epoch. Even without that check, the primary key would reject one of
+// two competing relays.
 const appendSQL = `
 INSERT INTO jetbox.relay_batch (stream, seq, epoch, generation, snap, prev_snap, pos_id, n, first_id, last_id, stream_created, stream_seq, published_at)
 SELECT @stream, @seq, @epoch, @generation, @snap::text::pg_snapshot, nullif(@prev::text, '')::pg_snapshot,
@@ -57,10 +59,10 @@ SELECT @stream, @seq, @epoch, @generation, @snap::text::pg_snapshot, nullif(@pre
 FROM jetbox.relay_lease
 WHERE epoch = @epoch`
 
-// Append records that b is published. The same transaction keeps the rows that were not: those that no stream takes are
-// dead letters, and the others wait for their turn or their stream.
+// Append records that b has been published. The same transaction stores the rows that were not published: rejected rows
+// become dead letters, and the rest wait for their turn or their stream.
 func (l *Ledger) Append(ctx context.Context, b *records.Batch) error {
-	if err := l.judgeUntaken(ctx, b); err != nil { // first: the letters of the rows that this leaves out stay
+	if err := l.judgeUntaken(ctx, b); err != nil { // must come first, so that the dead letters of the rows that it skips are kept
 		return err
 	}
 	if l.Generation > 0 && len(b.Rows) > 0 {
@@ -87,7 +89,8 @@ func (l *Ledger) Append(ctx context.Context, b *records.Batch) error {
 
 const removeLettersSQL = `SELECT jetbox.remove_letters($1, $2, $3)`
 
-// removeLetters removes the relay's own dead letters about b's rows. Those that are still dead get new ones.
+// removeLetters deletes the relay's own dead letters for the rows of b. Rows that are rejected again get new dead
+// letters.
 func (l *Ledger) removeLetters(ctx context.Context, b *records.Batch) error {
 	ids := make([]pgtype.UUID, len(b.Rows))
 	for i, r := range b.Rows {
@@ -108,9 +111,9 @@ func (l *Ledger) insert(ctx context.Context, db database.DB, b *records.Batch) e
 	tag, err := db.Exec(ctx, appendSQL, args)
 	switch {
 	case database.Code(err) == "23505":
-		return ErrRewound // a rewind has written this row, or another relay that leads now
+		return ErrRewound // a rewind or a new leader has already written this row
 	case err != nil:
-		return fmt.Errorf("record: %w", err)
+		return fmt.Errorf("record the batch in the ledger: %w", err)
 	case tag.RowsAffected() == 0:
 		return lease.ErrFenced
 	}

@@ -11,10 +11,10 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// untakenPause is how long a message waits for its stream to take its subject.
+// untakenPause is the retry delay for a message whose stream does not accept its subject yet.
 const untakenPause = time.Minute
 
-// putOffSQL leaves alone a message that waits already: the row was read once more.
+// putOffSQL skips messages that are already scheduled, which happens when a row is read again.
 const putOffSQL = `
 INSERT INTO jetbox.scheduled (message_id, subject, key, headers, payload, payload_bytes, content_type, unique_key, wait, longest_wait, run_at)
 SELECT message_id, subject, key, headers::json, payload::json, bytes, content_type, unique_key, wait, longest_wait, now() + $11::interval
@@ -23,7 +23,7 @@ FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::byte
 WHERE NOT EXISTS (SELECT FROM jetbox.scheduled have WHERE have.message_id = w.message_id)
 ORDER BY place`
 
-// insertPutOff has rows come again later, as part of tx.
+// putOffRows schedules rows to be enqueued again later, as part of tx.
 func putOffRows(ctx context.Context, tx pgx.Tx, rows []records.Row) error {
 	if len(rows) == 0 {
 		return nil
@@ -32,5 +32,5 @@ func putOffRows(ctx context.Context, tx pgx.Tx, rows []records.Row) error {
 	for i := range rows {
 		c.AddRow(rows[i].Content())
 	}
-	return database.Exec(ctx, tx, "have messages wait for their stream", putOffSQL, append(c.Args(), untakenPause)...)
+	return database.Exec(ctx, tx, "defer messages until their stream accepts them", putOffSQL, append(c.Args(), untakenPause)...)
 }

@@ -11,23 +11,24 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// ErrRewound ends a pipeline whose position is no longer the ledger's: the relay was sent back.
-var ErrRewound = errors.New("sent back to publish again")
+// ErrRewound stops a pipeline whose position no longer matches the ledger, because the relay was rewound.
+var ErrRewound = errors.New("the relay was rewound to republish messages")
 
-// DeclaredAnew is the reason in a row of the ledger that was written because the subjects of streams have changed.
+// DeclaredAnew is the reason in a ledger row that was written because the streams' subjects changed.
 const DeclaredAnew = "the declared streams have changed"
 
 // Newest is the target of a rewind that keeps the position.
 const Newest = -1
 
-// FurtherBackSQL completes a recursive query back (seq). Say that row 11 sent the relay back to row 5: the messages of
-// rows 6 to 10 are published again after row 11. So a later return to row 8 goes back to row 5, too.
+// FurtherBackSQL completes a recursive query named back (seq), which follows earlier rewinds. Suppose that row 11
+// rewound the relay to row 5, so that the messages of rows 6 to 10 are republished after row 11. A later rewind to row
+// 8 must then also start at row 5.
 const FurtherBackSQL = `
 	UNION
 	SELECT r.rewound_to FROM back JOIN jetbox.relay_batch r ON r.stream = @stream AND r.seq > back.seq AND r.rewound_to < back.seq`
 
-// rewindSQL appends the position of an older row under a higher generation. The generation is at least the time: so it
-// is higher than any that a restore took back.
+// rewindSQL appends the position of an older row under a higher generation. The generation is at least the current Unix
+// time, so it exceeds any generation that was lost in a restore.
 const rewindSQL = `
 WITH RECURSIVE newest AS (
 	SELECT coalesce(max(seq), 0) AS seq FROM jetbox.relay_batch WHERE stream = @stream
@@ -47,13 +48,14 @@ LEFT JOIN jetbox.relay_batch last ON last.stream = @stream AND last.seq = newest
 LEFT JOIN jetbox.relay_batch target ON target.stream = @stream AND target.seq = furthest.seq
 LEFT JOIN LATERAL (SELECT b.lost_until FROM jetbox.relay_batch b WHERE b.stream = @stream AND b.rewound_to IS NOT NULL ORDER BY b.seq DESC LIMIT 1) before ON true`
 
-// Rewind sends the relay back to row target of a stream's ledger, 0 for the beginning. It publishes again all that
-// follows.
+// Rewind resets the relay to row target of a stream's ledger, or to the beginning if target is 0. The relay then
+// republishes all later messages.
 func Rewind(ctx context.Context, db database.DB, stream string, target int64, reason string) error {
 	return rewind(ctx, db, stream, target, reason, false, nil, nil)
 }
 
-// GoBack is Rewind after a stream has lost messages, and has this state now. What has ended since is not published again.
+// GoBack is like Rewind, but for a stream that has lost messages. The argument has is the stream's current state.
+// Messages that have already ended are not republished.
 func GoBack(ctx context.Context, db database.DB, stream string, target int64, reason string, has records.State) error {
 	return rewind(ctx, db, stream, target, reason, true, has.Created.UnixNano(), int64(has.LastSeq))
 }
@@ -68,12 +70,12 @@ const lostUntilSQL = `
 SELECT coalesce(lost_until::text, '') FROM jetbox.relay_batch
 WHERE stream = $1 AND rewound_to IS NOT NULL ORDER BY seq DESC LIMIT 1`
 
-// LostUntil returns the snapshot up to which the relay publishes again what the stream had lost. It is empty if the
-// relay has not been sent back, or was for another reason.
+// LostUntil returns the snapshot up to which the relay is republishing lost messages. It is empty if the relay has not
+// been rewound, or was last rewound for another reason.
 func (l *Ledger) LostUntil(ctx context.Context) (snap string, err error) {
 	err = l.Conn.QueryRow(ctx, lostUntilSQL, l.Stream).Scan(&snap)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
-		return "", fmt.Errorf("load the way back: %w", err)
+		return "", fmt.Errorf("read the latest rewind: %w", err)
 	}
 	return snap, nil
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// settledBeforeSQL finds rows that a stream had taken when jetbox.yaml was changed, and messages that have ended.
+// settledBeforeSQL finds the rows that were published before jetbox.yaml changed, and the messages that have ended.
 const settledBeforeSQL = `
 SELECT o.id FROM jetbox.outbox o JOIN unnest($1::bigint[]) AS u (id) USING (id)
 WHERE EXISTS (SELECT FROM jetbox.past_position) AND o.id BETWEEN $2 AND $3 AND EXISTS (
@@ -20,8 +20,8 @@ UNION
 SELECT u.id FROM unnest($1::bigint[], $4::uuid[]) AS u (id, message_id)
 WHERE u.message_id IN (SELECT jetbox.ended_for_all($4, $5))`
 
-// judgeUntaken makes dead letters of the messages that no stream takes, unless they are older than jetbox.yaml: after a change of that
-// file, or for a replay, the relay reads rows once more whose messages are in a stream, or done.
+// judgeUntaken makes dead letters of the messages that match no stream. It skips messages that were already published
+// or have ended, which the relay reads again after a change to jetbox.yaml or during a replay.
 func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 	if len(b.Untaken) == 0 {
 		return nil
@@ -30,10 +30,10 @@ func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 	for i, d := range b.Untaken {
 		ids[i], messages[i], subjects[i] = d.OutboxID, d.MessageID, d.Subject
 	}
-	rows, _ := l.Conn.Query(ctx, settledBeforeSQL, ids, slices.Min(ids), slices.Max(ids), messages, subjects) // its error comes from the rows again
+	rows, _ := l.Conn.Query(ctx, settledBeforeSQL, ids, slices.Min(ids), slices.Max(ids), messages, subjects) // CollectRows returns the query's error
 	list, err := pgx.CollectRows(rows, pgx.RowTo[int64])
 	if err != nil {
-		return fmt.Errorf("ask which messages an earlier stream has taken: %w", err)
+		return fmt.Errorf("check which messages were published to an earlier stream: %w", err)
 	}
 	settled := make(map[int64]bool, len(list))
 	for _, id := range list {

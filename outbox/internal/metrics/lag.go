@@ -9,11 +9,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// CountedAtMost bounds what a count reads, so that it stays cheap at any backlog and any history.
+// CountedAtMost limits the rows that a count reads, so that it stays cheap however large the backlog or the history is.
 const CountedAtMost = 100_000
 
-// UnsentSQL finds pending rows by the xid index alone: what the newest ledger row of their stream does not cover. While
-// a backlog is walked, ids tell how much is left.
+// UnsentSQL uses the xid index to find pending rows, which are those that the newest ledger row of their stream does
+// not cover. While a backlog is being read, the remainder is estimated from the ids.
 const UnsentSQL = `
 WITH position AS (
 	SELECT takes, coalesce(prev_snap, snap, '1:1:') AS snap, pos_id FROM jetbox.relay_position
@@ -42,14 +42,15 @@ WITH position AS (
 		SELECT n, published_at FROM jetbox.relay_batch WHERE stream = s.name ORDER BY seq DESC LIMIT @cap) b
 )`
 
-// Ask reads the one row of sql, which counts up to countedAtMost.
+// Ask runs sql with the limit CountedAtMost, and scans its single row into dest.
 func Ask(ctx context.Context, db *pgx.Conn, sql string, dest ...any) error {
 	return database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, sql, pgx.StrictNamedArgs{"cap": CountedAtMost}).Scan(dest...)
 	})
 }
 
-// MeasureLag asks the database what is pending, if anything may be. If it cannot answer, the last figures stay.
+// MeasureLag updates the gauges for pending messages. It queries the database only if pending is true, and keeps the
+// previous values if the query fails.
 func (m *Relay) MeasureLag(ctx context.Context, conn *pgx.Conn, pending bool) {
 	var n float64
 	var age time.Duration
@@ -66,16 +67,17 @@ SELECT s.pattern, (SELECT count(*) FROM (
 	SELECT FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND coalesce(w.due_at, '-infinity') <= now() LIMIT $1) w)
 FROM (SELECT pattern FROM jetbox.subject UNION ALL SELECT '') s`
 
-// MeasureWaiting asks the database what waits for its turn. If it cannot answer, the last figures stay.
+// MeasureWaiting updates the gauge for messages that are waiting for their turn. It keeps the previous values if the
+// query fails.
 func (m *Relay) MeasureWaiting(ctx context.Context, conn *pgx.Conn) {
 	found := map[string]float64{}
 	var pattern string
 	var n float64
-	rows, _ := conn.Query(ctx, waitingSQL, CountedAtMost) // its error comes from the rows again
+	rows, _ := conn.Query(ctx, waitingSQL, CountedAtMost) // ForEachRow returns the query's error
 	if _, err := pgx.ForEachRow(rows, []any{&pattern, &n}, func() error { found[pattern] = n; return nil }); err != nil {
 		return
 	}
-	m.Waiting.Reset() // a rule may be gone
+	m.Waiting.Reset() // a rule may have been removed
 	for pattern, n := range found {
 		m.Waiting.WithLabelValues(pattern).Set(n)
 	}

@@ -1,4 +1,4 @@
-// Package metrics has the relay's instruments, and what they ask the database.
+// Package metrics defines the relay's Prometheus metrics and the queries behind them.
 package metrics
 
 import (
@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Relay are the relay's instruments. Labels are few and never an ID or a key.
+// Relay holds the relay's metrics. Labels have low cardinality, and never contain an ID or a key.
 type Relay struct {
 	Active    prometheus.Gauge
 	Published prometheus.Counter
@@ -26,7 +26,7 @@ type Relay struct {
 	subscriptions subscriptions
 }
 
-// New returns instruments that no registry has yet.
+// New returns metrics that are not registered yet.
 func New() *Relay {
 	counter := func(name, help string) prometheus.Counter {
 		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
@@ -41,31 +41,33 @@ func New() *Relay {
 		return prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(first, 2, 14)})
 	}
 	return &Relay{
-		Active:    gauge("outbox_relay_active", "1 while this relay publishes. The gauges of a standby relay are 0."),
-		Published: counter("outbox_published_messages_total", "Messages that NATS acknowledged and the ledger records."),
+		Active:    gauge("outbox_relay_active", "1 while this relay is the leader. The gauges of a standby relay are 0."),
+		Published: counter("outbox_published_messages_total", "Number of messages that NATS has acknowledged and that are recorded in the ledger."),
 		Dead:      counter("outbox_dead_messages_total", "Dead letters of the relay: messages that no stream could accept, or that no worker processed within the retention of the inbox."),
-		Failures: counters("outbox_publish_failures_total", "reason", "Failed publishes. reason is configuration (the relay's log names the setting to correct), "+
-			"back_pressure (a stream is full or the server is busy), in_process (NATS still stores an earlier copy) or unknown (such as no answer)."),
-		Duration: doubling("outbox_publish_duration_seconds", "From sending a batch to NATS to its last acknowledgement.", 0.0005),
-		Size:     doubling("outbox_batch_messages", "Messages in a published batch.", 1),
+		Failures: counters("outbox_publish_failures_total", "reason", "Number of failed publishes. reason is configuration (the "+
+			"relay's log names the setting to correct), back_pressure (a stream is full or the server is busy), in_process (NATS is "+
+			"still storing an earlier copy) or unknown (such as a timeout)."),
+		Duration: doubling("outbox_publish_duration_seconds", "Time from sending a batch to NATS until its last acknowledgement.", 0.0005),
+		Size:     doubling("outbox_batch_messages", "Number of messages per published batch.", 1),
 		polls:    counters("outbox_poll_cycles_total", "result", "Polls of the outbox. result is empty, partial, or full, which means a backlog."),
 		wakeups:  counters("outbox_wakeups_total", "source", "Wake-ups of an idle relay. source is notify (by a writer) or poll (by the timer)."),
 		Rewinds: counter("outbox_rewinds_total",
-			"Times that the relay went back in its ledger, as after a failover of Postgres or when a stream was deleted."),
-		Resent: counter("outbox_resent_messages_total", "Messages published again because a consumer's inbox lacked them."),
+			"Number of times that the relay rewound its ledger, for example after a Postgres failover or the deletion of a stream."),
+		Resent: counter("outbox_resent_messages_total", "Number of messages that were republished because they were missing from a consumer's inbox."),
 		pending: gauge("outbox_pending_messages",
-			"Committed messages that are not yet published. An estimate above 100,000, and while a backlog is read."),
+			"Number of committed messages that have not been published yet. It is an estimate above 100,000 and while a backlog is being read."),
 		oldest: gauge("outbox_oldest_pending_age_seconds", "Age of the oldest pending message, by the clock of Postgres."),
 		Waiting: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "outbox_waiting_messages",
-			Help: "Messages that are due and wait for their turn, because of order, a limit or a unique key. " +
-				"subject is the pattern of the rule, and empty for unique keys. At most 100,000 of each are counted, and none in a pause.",
+			Help: "Number of messages that are due but are waiting for their turn because of ordering, a limit or a unique key. " +
+				"subject is the rule's pattern, or empty for unique keys. At most 100,000 are counted per subject, and none while " +
+				"the relay is paused.",
 		}, []string{"subject"}),
 		subscriptions: newSubscriptions(),
 	}
 }
 
-// Register fails where a registry has a relay's metrics already.
+// Register registers the metrics with reg. It fails if reg already has a relay's metrics.
 func (m *Relay) Register(reg prometheus.Registerer) error {
 	if reg == nil {
 		return nil
@@ -81,7 +83,7 @@ func (m *Relay) Register(reg prometheus.Registerer) error {
 	return nil
 }
 
-// Poll counts a poll that found so many rows, or more than it may return.
+// Poll counts a poll that returned the given number of rows. overflow means that it found more than it could return.
 func (m *Relay) Poll(rows int, overflow bool) {
 	result := "partial"
 	switch {
@@ -93,7 +95,7 @@ func (m *Relay) Poll(rows int, overflow bool) {
 	m.polls.WithLabelValues(result).Inc()
 }
 
-// Wakeup counts the end of a sleep. If rung, a writer has ended it.
+// Wakeup counts a wake-up of the idle relay. rung means that a writer notified it.
 func (m *Relay) Wakeup(rung bool) {
 	source := "poll"
 	if rung {

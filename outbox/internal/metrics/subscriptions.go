@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// subscriptions are the instruments of all subscriptions, by stream.
+// subscriptions holds the metrics of all subscriptions, by stream.
 type subscriptions struct {
 	imported            *prometheus.CounterVec
 	lag, lagAge, hasGap *prometheus.GaugeVec
@@ -27,13 +27,13 @@ func newSubscriptions() subscriptions {
 	}
 }
 
-// Subscription has the instruments of one subscription.
+// Subscription holds the metrics of one subscription.
 type Subscription struct {
 	relay  *Relay
 	stream string
 }
 
-// Subscription returns the instruments of the subscription to stream.
+// Subscription returns the metrics of the subscription to stream.
 func (m *Relay) Subscription(stream string) Subscription { return Subscription{m, stream} }
 
 // Imported adds events to the counter and updates the gauges. lag is the number of unread messages, and stored is the time at which

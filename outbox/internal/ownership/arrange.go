@@ -18,39 +18,39 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 )
 
-// NATS lets a subject belong to one stream only. When jetbox.yaml gives a subject to another stream, the relay moves it
-// in three steps:
+// In NATS, a subject can belong to only one stream. When jetbox.yaml assigns a subject to another stream, the relay
+// moves it in three steps:
 //
-//  1. Arrange takes the subject from the old stream and gives it to the new one. NATS leaves the subject's messages in
-//     the old stream, where no worker looks for them any more.
-//  2. Fetch copies these messages to the new stream, in their order, and removes each from the old one once the new one
-//     has acknowledged it.
-//  3. The pipeline of the new stream then publishes newer messages, so the messages of a key stay in order.
+// 1. Arrange removes the subject from the old stream and adds it to the new one. NATS leaves the subject's messages in
+// the old stream, where no worker receives them any more.
+// 2. Fetch copies these messages to the new stream in order, and deletes each from the old stream once the new one has
+// acknowledged it.
+// 3. The new stream's pipeline then publishes newer messages, so the messages of a key stay in order.
 //
-// If Fetch fails, newer messages do not wait for it: the upkeep ends the pipeline, and the next one calls Fetch again.
+// If Fetch fails, newer messages do not wait for it. A periodic task restarts the pipeline, which calls Fetch again.
 //
 // A relay that dies in step 2 leaves some messages in both streams. The next relay copies them again with the same IDs,
-// by which the broker drops the repeats, or else the inbox does.
+// so NATS or the inbox discards the duplicates.
 //
-// A stream that jetbox has made, and jetbox.yaml no longer names, loses its subjects in the same way. RemovePast
+// A stream that jetbox created and that was removed from jetbox.yaml loses its subjects in the same way. RemovePast
 // deletes it once it is empty.
 
-// Owner gives each declared stream its subjects, and the messages of these subjects that other streams still have.
+// Owner assigns each declared stream its subjects, and moves the messages of these subjects out of other streams.
 type Owner struct {
 	NC      *nats.Conn
 	JS      jetstream.JetStream
 	Streams []*declared.Stream
-	// OwnBroker says that each relay has a server of its own, which need not have the streams.
+	// OwnBroker indicates that each relay has its own server, on which the streams may not exist.
 	OwnBroker bool
 	Log       *slog.Logger
-	// Busy is told why a stream gets no new messages for a while.
+	// Busy is called with the reason why publishing to a stream is temporarily suspended.
 	Busy func(stream string, why error)
 
-	past []string // streams that exist, that the ledger knows, and that jetbox.yaml no longer names
+	past []string // streams that exist and are in the ledger, but were removed from jetbox.yaml
 }
 
-// Arrange gives all streams the subjects that jetbox.yaml wants. What else is wrong with one, its pipeline tells. A
-// mistake in the configuration is an error only until the relay has been connected once.
+// Arrange assigns all streams the subjects that jetbox.yaml declares. Other problems with a stream are reported by its
+// pipeline. A configuration error is returned only until the relay has connected successfully once.
 func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) error {
 	want := make([]jetstream.StreamConfig, len(o.Streams))
 	for i, s := range o.Streams {
@@ -68,7 +68,7 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 		return err
 	}
 	for _, info := range past.list {
-		if past.owner.Other(info.Config.Metadata) != "" { // it has the name of one that was this database's
+		if past.owner.Other(info.Config.Metadata) != "" { // another database has reused the name of one of our former streams
 			continue
 		}
 		o.past = append(o.past, info.Config.Name)
@@ -82,9 +82,10 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 	}
 	for _, cfg := range others {
 		if err := streams.Empty(ctx, o.JS, cfg); err != nil {
-			return fmt.Errorf("jetbox.yaml no longer names a stream: %w", err)
+			return fmt.Errorf("release the subjects of a stream that was removed from jetbox.yaml: %w", err)
 		}
-		o.Log.LogAttrs(ctx, slog.LevelInfo, "jetbox.yaml no longer names this stream: its messages go to the streams that have their subjects now",
+		o.Log.LogAttrs(ctx, slog.LevelInfo, "this stream was removed from jetbox.yaml, so its messages are moving to the streams "+
+			"that now have their subjects",
 			slog.String("stream", cfg.Name))
 	}
 	if err := o.standIn(ctx, conn, want); err != nil {
@@ -94,23 +95,24 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 		return err
 	}
 	err = streams.Ensure(ctx, o.JS, want, false)
-	if err := o.noteKnown(ctx, conn, want); err != nil { // of those, too, that have changed before an error
+	if err := o.noteKnown(ctx, conn, want); err != nil { // even after an error, because some streams may have changed
 		return err
 	}
 	if errors.Is(err, streams.ErrConfig) && (past.silent != nil || len(others) > 0) {
-		// The silent stream may have the subjects, or a relay with an older jetbox.yaml has just given them back.
-		moving := errors.New("subjects have just been taken from another stream")
-		return fmt.Errorf("ensure streams: %s; will look again: %w", err.Error(), cmp.Or(past.silent, moving)) // so it is not final
+		// The unresponsive stream may have the subjects, or a relay with an older jetbox.yaml may have just reassigned
+		// them.
+		moving := errors.New("subjects were just removed from another stream")
+		return fmt.Errorf("set up the streams: %s; will retry: %w", err.Error(), cmp.Or(past.silent, moving)) // err is not wrapped, so that it is not treated as fatal
 	}
 	if errors.Is(err, streams.ErrConfig) && !connected || !o.NC.IsConnected() {
-		return fmt.Errorf("ensure streams: %w", err)
+		return fmt.Errorf("set up the streams: %w", err)
 	}
 	return o.noteServer(ctx, conn)
 }
 
 const forgetStreamSQL = `WITH kept AS (DELETE FROM jetbox.kept_message WHERE stream = $1) DELETE FROM jetbox.former_stream WHERE name = $1`
 
-// RemovePast removes past streams that jetbox has made and emptied.
+// RemovePast deletes the undeclared streams that jetbox created, once they are empty.
 func (o *Owner) RemovePast(ctx context.Context, db database.DB) error {
 	for _, name := range o.past {
 		info, err := streams.Info(ctx, o.JS, name)
@@ -122,14 +124,14 @@ func (o *Owner) RemovePast(ctx context.Context, db database.DB) error {
 		case info.Config.Metadata[streams.MadeBy] == "" || info.State.Msgs > 0 || !slices.Equal(info.Config.Subjects, []string{streams.Nowhere(name)}):
 			continue
 		}
-		// What the stream had is elsewhere: it is not to be looked for in the inboxes.
-		if err := database.Exec(ctx, db, "forget stream "+name, forgetStreamSQL, name); err != nil {
+		// The stream's messages have been moved, so they must not be reported as missing from the inboxes.
+		if err := database.Exec(ctx, db, "delete the records of stream "+name, forgetStreamSQL, name); err != nil {
 			return err
 		}
 		if err := o.JS.DeleteStream(ctx, name); err != nil {
-			return fmt.Errorf("remove stream %s, which is empty and no longer in jetbox.yaml: %w", name, err)
+			return fmt.Errorf("delete stream %s, which is empty and no longer in jetbox.yaml: %w", name, err)
 		}
-		o.Log.LogAttrs(ctx, slog.LevelInfo, "stream removed: it was empty, and jetbox.yaml no longer names it", slog.String("stream", name))
+		o.Log.LogAttrs(ctx, slog.LevelInfo, "deleted a stream that was empty and no longer in jetbox.yaml", slog.String("stream", name))
 	}
 	return nil
 }

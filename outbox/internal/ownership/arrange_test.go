@@ -17,7 +17,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/postgres"
 )
 
-// mute is a broker of which one stream does not answer, as while its servers elect a leader.
+// mute is a JetStream in which one stream does not respond, as during a leader election.
 type mute struct {
 	jetstream.JetStream
 	stream string
@@ -40,7 +40,7 @@ func TestArrange_TriesAgainWhileAnOldStreamDoesNotAnswer(t *testing.T) {
 	stream := func(name string) jetstream.StreamConfig {
 		cfg := streams.Default()
 		cfg.Name, cfg.Subjects = strings.ToUpper(subject)+name, []string{subject + ".>"}
-		t.Cleanup(func() { _ = js.DeleteStream(context.Background(), cfg.Name) }) // it may never have been made
+		t.Cleanup(func() { _ = js.DeleteStream(context.Background(), cfg.Name) }) // it may never have been created
 		return cfg
 	}
 	old, renamed := stream(""), stream("-NEW")

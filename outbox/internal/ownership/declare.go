@@ -18,9 +18,10 @@ const streamsSQL = `SELECT coalesce(array_agg(name || ' ' || takes ORDER BY name
 	SELECT array_agg(name || ' ' || takes ORDER BY name) FROM unnest($1::text[], $2::text[]) AS d (name, takes))
 FROM jetbox.relay_stream`
 
-// declareSQL has each stream whose subjects have changed go on from the oldest position of all: its own may be ahead of
-// the stream that had these subjects. Snapshots of one primary are ordered. A stream that has published nothing yet
-// stands at the beginning. Of a stream that was not declared before, nobody knows what it holds.
+// declareSQL restarts each stream whose subjects have changed from the oldest position of all streams, because its own
+// position may be ahead of the stream that previously had these subjects. Snapshots from one primary are totally
+// ordered. A stream that has published nothing is at the beginning. The contents of a newly declared stream are
+// recorded as unknown.
 const (
 	declareSQL = `
 WITH forgotten AS (DELETE FROM jetbox.relay_stream)
@@ -37,20 +38,22 @@ LEFT JOIN LATERAL (SELECT b.seq FROM jetbox.relay_batch b
 	WHERE b.stream = d.name AND pg_snapshot_xmax(coalesce(b.prev_snap, b.snap)) <= pg_snapshot_xmin(oldest.snap)
 	ORDER BY b.seq DESC LIMIT 1) back ON true
 WHERE s.takes IS DISTINCT FROM d.takes`
-	// keepFormerSQL remembers what the streams took that are not declared any more. If one of them has gone, the relay
-	// compares all that it had with the inboxes.
+	// keepFormerSQL records the subjects of streams that are no longer declared. If such a stream is deleted, the relay
+	// compares all of its messages with the inboxes.
 	keepFormerSQL = `
 WITH again AS (DELETE FROM jetbox.former_stream WHERE name = ANY ($1::text[]))
 INSERT INTO jetbox.former_stream (name, takes, queue, confirmed)
 SELECT s.name, s.takes, s.queue, (SELECT coalesce(min(coalesce(c.confirmed, 0)), 0) FROM jetbox.consumer c WHERE c.stream = s.name)
 FROM jetbox.relay_stream s WHERE s.name <> ALL ($1::text[])
 ON CONFLICT (name) DO UPDATE SET takes = excluded.takes, queue = excluded.queue, confirmed = excluded.confirmed`
-	// keepPositionsSQL is for rows that the relay will read once more, though no stream takes their subjects then.
+	// keepPositionsSQL saves the current positions, so that the relay recognizes rows as published when it reads them
+	// again after their stream was removed.
 	keepPositionsSQL = `
 INSERT INTO jetbox.past_position (stream, takes, snap, prev_snap, pos_id)
 SELECT stream, takes, snap, prev_snap, pos_id FROM jetbox.relay_position WHERE snap IS NOT NULL`
-	// expectSQL is for streams that keep each message for all consumers. As soon as the relay compares, a consumer gets
-	// what was published before it came. It runs before nameStreamsSQL, and before declareSQL writes the position.
+	// expectSQL registers the expected consumers of streams that deliver every message to every consumer. The
+	// comparison with the inboxes then resends the messages that were published before such a consumer was created. It
+	// must run before nameStreamsSQL, and before declareSQL writes the position.
 	expectSQL = `
 INSERT INTO jetbox.consumer (stream, name, confirmed, queue)
 SELECT d.name, c.name, (SELECT coalesce(max(b.seq), 0) FROM jetbox.relay_batch b WHERE b.stream = d.name), false
@@ -58,7 +61,7 @@ FROM unnest($1::text[], $2::text[]) AS d (name, takes)
 CROSS JOIN (SELECT DISTINCT name FROM jetbox.consumer WHERE queue IS FALSE AND seen_at > now() - interval '1 day') c
 WHERE NOT EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.name = d.name AND s.takes = d.takes)
 ON CONFLICT DO NOTHING`
-	// takeOverSQL is for messages that a consumer has in hand and another one gets now.
+	// takeOverSQL records that messages in flight at one consumer may now be delivered to another.
 	takeOverSQL = `UPDATE jetbox.consumer SET took_over_at = now()`
 	// nameStreamsSQL marks the work queues immediately. Workers may be running before NoteKind is called, and without the mark they
 	// would repeat messages that another consumer has finished.
@@ -70,7 +73,7 @@ SELECT name, takes, nullif(name <> ALL (coalesce($3::text[], '{}')), false), $4 
 	carryOverSQL = `SELECT array_agg(name) FILTER (WHERE NOT queue), coalesce(max(truncated_until), 'epoch') FROM jetbox.relay_stream`
 )
 
-// Declare notes which subjects go to which stream. Epoch is that of the relay's lease.
+// Declare records which subjects belong to which stream. epoch is the epoch of the relay's lease.
 func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int64) error {
 	var names, takes, logs, logTakes []string
 	for _, s := range list {
@@ -81,7 +84,7 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 	}
 	var same bool
 	if err := tx.QueryRow(ctx, streamsSQL, names, takes).Scan(&same); err != nil {
-		return fmt.Errorf("read declared streams: %w", err)
+		return fmt.Errorf("read the declared streams: %w", err)
 	}
 	if same {
 		return nil
@@ -92,12 +95,12 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 		return fmt.Errorf("read the state of the declared streams: %w", err)
 	}
 	return cmp.Or(
-		database.Exec(ctx, tx, "keep former streams", keepFormerSQL, names),
-		database.Exec(ctx, tx, "keep the positions of streams", keepPositionsSQL),
-		database.Exec(ctx, tx, "note which consumers are to come", expectSQL, logs, logTakes),
-		database.Exec(ctx, tx, "declare streams", declareSQL, names, epoch, takes),
-		database.Exec(ctx, tx, "name streams", nameStreamsSQL, names, takes, append(knownLogs, logs...), truncatedUntil),
-		database.Exec(ctx, tx, "note that consumers get other messages", takeOverSQL),
+		database.Exec(ctx, tx, "record the removed streams", keepFormerSQL, names),
+		database.Exec(ctx, tx, "save the streams' positions", keepPositionsSQL),
+		database.Exec(ctx, tx, "register the expected consumers", expectSQL, logs, logTakes),
+		database.Exec(ctx, tx, "set the positions of the changed streams", declareSQL, names, epoch, takes),
+		database.Exec(ctx, tx, "record the declared streams", nameStreamsSQL, names, takes, append(knownLogs, logs...), truncatedUntil),
+		database.Exec(ctx, tx, "record that the consumers' subjects have changed", takeOverSQL),
 	)
 }
 
@@ -108,7 +111,7 @@ WITH noted AS (UPDATE jetbox.relay_stream SET queue = $2 WHERE name = $1 AND que
 	past AS (UPDATE jetbox.former_stream SET queue = $2 WHERE name = $1 AND queue IS DISTINCT FROM $2)
 UPDATE jetbox.consumer SET queue = $2 WHERE stream = $1 AND queue IS DISTINCT FROM $2`
 
-// NoteKind notes whether a stream is a work queue.
+// NoteKind records whether a stream is a work queue.
 func NoteKind(ctx context.Context, db database.DB, cfg jetstream.StreamConfig) error {
-	return database.Exec(ctx, db, "note the kind of stream "+cfg.Name, noteKindSQL, cfg.Name, cfg.Retention == jetstream.WorkQueuePolicy)
+	return database.Exec(ctx, db, "record the retention policy of stream "+cfg.Name, noteKindSQL, cfg.Name, cfg.Retention == jetstream.WorkQueuePolicy)
 }

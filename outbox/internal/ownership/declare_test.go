@@ -40,7 +40,8 @@ func TestDeclare_BeginsWithTheOldestPositionOfAllStreams(t *testing.T) {
 	}
 }
 
-// Else a service would take what workers of the queue have done for its own, and two services would keep each other from an event.
+// Otherwise a service would treat messages that the queue's workers have finished as its own, and an event that one
+// service has processed would be skipped by the other.
 func TestNoteKind_KeepsConsumersOfEventsApartFromANewWorkQueue(t *testing.T) {
 	t.Parallel()
 	conn := relaytest.Connect(t, testenv.Database(t))

@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 )
 
-// Fetch gets for a stream what others still hold of its subjects. If it cannot, the upkeep has it try again.
+// Fetch moves the messages of a stream's subjects out of the other streams. If it fails, a periodic task retries it.
 func (o *Owner) Fetch(ctx context.Context, db database.DB, s *declared.Stream, to jetstream.Stream) {
 	s.Incomplete.Store(false)
 	names := slices.Clone(o.past)
@@ -28,7 +28,7 @@ func (o *Owner) Fetch(ctx context.Context, db database.DB, s *declared.Stream, t
 		}
 		if err := o.fetchFrom(ctx, db, name, to); err != nil && ctx.Err() == nil {
 			s.Incomplete.Store(true)
-			o.Log.LogAttrs(ctx, slog.LevelWarn, "messages stay for now in the stream that had their subject before",
+			o.Log.LogAttrs(ctx, slog.LevelWarn, "could not move messages from the stream that previously had their subject, will retry",
 				slog.String("from", name), slog.String("to", s.Config.Name), slog.Any("error", err))
 		}
 	}
@@ -57,7 +57,7 @@ func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to j
 				return err
 			}
 			if !takes {
-				return errors.New("no consumer takes " + one + ", and the new stream keeps messages only for consumers")
+				return errors.New("no consumer subscribes to " + one + ", and the new stream has interest retention, so it would drop the messages")
 			}
 		}
 		if err := allHaveCome(ctx, from, to, subject); err != nil {
@@ -70,7 +70,8 @@ func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to j
 	return nil
 }
 
-// allHaveCome returns an error while an interest stream lacks a consumer that still has to get messages of the old one.
+// allHaveCome returns an error if the new stream has interest retention and lacks a consumer that still has pending
+// messages in the old stream.
 func allHaveCome(ctx context.Context, from, to jetstream.Stream, subject string) error {
 	old, name := from.CachedInfo().Config, to.CachedInfo().Config.Name
 	if to.CachedInfo().Config.Retention != jetstream.InterestPolicy || old.Retention == jetstream.WorkQueuePolicy {
@@ -83,7 +84,8 @@ func allHaveCome(ctx context.Context, from, to jetstream.Stream, subject string)
 			continue
 		}
 		if _, err := to.Consumer(ctx, c.Name); err != nil {
-			missing = fmt.Errorf("consumer %[1]s has not had all of them: start its worker on stream %[2]s, or remove it (nats consumer rm %[3]s %[1]s): %[4]w",
+			missing = fmt.Errorf("consumer %[1]s has not received all of the messages: start its worker on stream %[2]s, or delete "+
+				"it (nats consumer rm %[3]s %[1]s): %[4]w",
 				c.Name, name, old.Name, err)
 		}
 	}

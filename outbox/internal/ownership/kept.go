@@ -11,7 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// kept is what a stream still has though it was moved: the stream is sealed, or denies the relay to remove messages.
+// kept tracks messages that were moved but remain in their old stream, because that stream is sealed or denies
+// deletion.
 type kept struct {
 	db      database.DB
 	stream  string
@@ -19,7 +20,7 @@ type kept struct {
 	moved   []movedSubject
 }
 
-// movedSubject says that the messages of a pattern up to a sequence are elsewhere.
+// movedSubject records that the messages of a subject pattern have been moved, up to a sequence number.
 type movedSubject struct {
 	Subject string
 	Seq     int64
@@ -29,10 +30,10 @@ const keptSQL = `SELECT subject, seq FROM jetbox.kept_message WHERE stream = $1 
 
 func readKept(ctx context.Context, db database.DB, from *jetstream.StreamInfo) (*kept, error) {
 	k := &kept{db: db, stream: from.Config.Name, created: streams.Incarnation(from).UnixNano()}
-	rows, _ := db.Query(ctx, keptSQL, k.stream, k.created) // its error comes from the rows again
+	rows, _ := db.Query(ctx, keptSQL, k.stream, k.created) // CollectRows returns the query's error
 	var err error
 	if k.moved, err = pgx.CollectRows(rows, pgx.RowToStructByPos[movedSubject]); err != nil {
-		return nil, fmt.Errorf("ask what was moved from stream %s: %w", k.stream, err)
+		return nil, fmt.Errorf("read which messages were moved from stream %s: %w", k.stream, err)
 	}
 	return k, nil
 }
@@ -51,5 +52,5 @@ INSERT INTO jetbox.kept_message (stream, created, subject, seq) VALUES ($1, $2, 
 ON CONFLICT (stream, created, subject) DO UPDATE SET seq = excluded.seq`
 
 func (k *kept) note(ctx context.Context, subject string, seq uint64) error {
-	return database.Exec(ctx, k.db, "note what was moved from stream "+k.stream, noteKeptSQL, k.stream, k.created, subject, int64(seq))
+	return database.Exec(ctx, k.db, "record which messages were moved from stream "+k.stream, noteKeptSQL, k.stream, k.created, subject, int64(seq))
 }

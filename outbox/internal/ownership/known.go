@@ -16,12 +16,14 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// Say that jetbox.yaml gives a subject to another stream, and that Postgres then goes back to a copy from before. The other stream has had
-// messages that wait in that copy: the relay had moved them there, and workers have done them. Their effects are lost, and the ledger
-// says that the first stream has them. So the relay publishes again what has not ended.
+// Suppose that jetbox.yaml assigns a subject to another stream, and Postgres is then restored from an earlier backup.
+// Some messages that are unfinished in the backup have since been moved to the new stream and processed there. Their
+// effects are lost, but the ledger says that the old stream still has them. The relay detects this and republishes the
+// unfinished messages.
 
-// knownSQL returns which subjects a stream had, as far as the database knows, and no row if it does not know the stream. A stream that was
-// made again while the relay ran is in the ledger alone. A database that has noted none yet, as after an upgrade, knows all as they are.
+// knownSQL returns a stream's subjects as the database knows them, or no row if the stream is unknown. A stream that
+// was recreated while the relay was running appears only in the ledger. If no stream has been recorded yet, as after an
+// upgrade, every stream counts as known with its current subjects.
 const knownSQL = `
 SELECT subjects FROM jetbox.known_stream WHERE created = $2
 UNION ALL
@@ -29,8 +31,8 @@ SELECT $3::text[] WHERE NOT EXISTS (SELECT FROM jetbox.known_stream)
 	OR $2 = (SELECT b.stream_created FROM jetbox.relay_batch b WHERE b.stream = $1 AND b.stream_created IS NOT NULL ORDER BY b.seq DESC LIMIT 1)
 LIMIT 1`
 
-// recall looks for streams that have got messages in a time that the database has forgotten, and has the relay begin anew with them. It
-// comes before the relay changes the streams.
+// recall finds streams that received messages during a period that the database has lost, and rewinds the relay to the
+// beginning for them. It must run before the relay changes the streams.
 func (o *Owner) recall(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
 	for _, s := range want {
 		info := o.look(ctx, s.Name)
@@ -41,15 +43,16 @@ func (o *Owner) recall(ctx context.Context, db database.DB, want []jetstream.Str
 		var before []string
 		err := db.QueryRow(ctx, knownSQL, s.Name, has.Created.UnixNano(), info.Config.Subjects).Scan(&before)
 		if err != nil && !errors.Is(err, pgx.ErrNoRows) {
-			return fmt.Errorf("ask which subjects stream %s had: %w", s.Name, err)
+			return fmt.Errorf("read the previous subjects of stream %s: %w", s.Name, err)
 		}
-		before = append(before, streams.Nowhere(s.Name)) // which a stream has while jetbox.yaml does not name it
+		before = append(before, streams.Nowhere(s.Name)) // the placeholder subject of an undeclared stream
 		if err == nil && !(streams.GivenByRelay(info.Config) && streams.Gained(before, info.Config.Subjects)) {
 			continue
 		}
-		o.Log.LogAttrs(ctx, slog.LevelError, "Postgres has gone back to a time before this stream had its subjects: publishing again what has not ended",
+		o.Log.LogAttrs(ctx, slog.LevelError, "Postgres was restored to a time before this stream had its subjects, so unfinished "+
+			"messages are being republished",
 			slog.String("stream", s.Name))
-		if err := ledger.GoBack(ctx, db, s.Name, 0, "the database was from a time before this stream had its subjects", has); err != nil {
+		if err := ledger.GoBack(ctx, db, s.Name, 0, "the database was restored to a time before this stream had its subjects", has); err != nil {
 			return err
 		}
 	}
@@ -58,14 +61,14 @@ func (o *Owner) recall(ctx context.Context, db database.DB, want []jetstream.Str
 
 const noteKnownSQL = `INSERT INTO jetbox.known_stream AS k VALUES ($1, $2) ON CONFLICT (created) DO UPDATE SET subjects = excluded.subjects WHERE k.subjects <> excluded.subjects`
 
-// noteKnown notes which subjects the relay has given to each stream.
+// noteKnown records which subjects the relay has assigned to each stream.
 func (o *Owner) noteKnown(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
 	for _, s := range want {
 		info := o.look(ctx, s.Name)
 		if info == nil {
 			continue
 		}
-		err := database.Exec(ctx, db, "note the subjects of stream "+s.Name, noteKnownSQL, streams.Incarnation(info).UnixNano(), info.Config.Subjects)
+		err := database.Exec(ctx, db, "record the subjects of stream "+s.Name, noteKnownSQL, streams.Incarnation(info).UnixNano(), info.Config.Subjects)
 		if err != nil {
 			return err
 		}
@@ -73,7 +76,8 @@ func (o *Owner) noteKnown(ctx context.Context, db database.DB, want []jetstream.
 	return nil
 }
 
-// look returns nil for a stream that does not answer or does not exist. Its own pipeline says what is wrong with it.
+// look returns a stream's info, or nil if the stream is unavailable or does not exist. The stream's pipeline reports
+// the error.
 func (o *Owner) look(ctx context.Context, name string) *jetstream.StreamInfo {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -19,19 +19,19 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
 )
 
-// movedAtOnce is how many messages are moved before the old stream loses them.
+// movedAtOnce is how many messages are copied before they are deleted from the old stream.
 const movedAtOnce = 500
 
-// move publishes again what a stream holds of a subject that is another one's now. If a relay dies on the way, the
-// broker knows what is moved twice by its ID.
+// move republishes the messages of a subject that now belongs to another stream. If a relay dies halfway, NATS
+// recognizes the duplicates by their IDs.
 type move struct {
 	js      jetstream.JetStream
 	from    jetstream.Stream
-	old     *jetstream.StreamInfo // of from
+	old     *jetstream.StreamInfo // the info of from
 	to      jetstream.StreamConfig
 	subject string
 	kept    *kept
-	refused []error // by the new stream, for good: these messages stay
+	refused []error // messages that the new stream has permanently rejected, which stay in the old one
 }
 
 // move moves the messages of subject from the stream old to another one.
@@ -40,16 +40,16 @@ func (o *Owner) move(ctx context.Context, db database.DB, old *jetstream.StreamI
 	if err != nil {
 		return err
 	}
-	// Mirrors answer direct requests, too, and may lack messages. So this asks the stream's leader.
+	// Ask the stream's leader, because mirrors also answer direct requests and may lack messages.
 	from.CachedInfo().Config.AllowDirect = false
 	m := &move{js: o.JS, from: from, old: old, to: to, subject: subject}
 	if m.kept, err = readKept(ctx, db, old); err != nil {
 		return err
 	}
-	o.Busy(to.Name, fmt.Errorf("the messages of %s are on their way from stream %s", subject, old.Config.Name))
+	o.Busy(to.Name, fmt.Errorf("the messages of %s are being moved from stream %s", subject, old.Config.Name))
 	total, err := m.all(ctx)
 	if total > 0 {
-		o.Log.LogAttrs(ctx, slog.LevelInfo, "messages were moved to the stream that has their subject now",
+		o.Log.LogAttrs(ctx, slog.LevelInfo, "moved messages to the stream that now has their subject",
 			slog.String("subject", subject), slog.String("from", old.Config.Name), slog.String("to", to.Name), slog.Int("messages", total))
 	}
 	return errors.Join(err, errors.Join(m.refused...))
@@ -91,8 +91,8 @@ func (m *move) read(ctx context.Context, next uint64) (list []*jetstream.RawStre
 	return list, nil
 }
 
-// publish stores the list in the new stream, and returns those that it has taken. While the stream has no leader, it tries
-// again: an ack may have got lost, and the broker knows the message.
+// publish stores list in the new stream, and returns the messages that it accepted. It retries while the stream has no
+// leader. That is safe even if an acknowledgement was lost, because NATS deduplicates the messages.
 func (m *move) publish(ctx context.Context, list []*jetstream.RawStreamMsg) (taken []*jetstream.RawStreamMsg, err error) {
 	for began := time.Now(); ; {
 		var refused []error
@@ -117,7 +117,7 @@ func (m *move) tryPublish(ctx context.Context, list []*jetstream.RawStreamMsg) (
 		}
 	}
 	for i, ack := range acks {
-		select { // streams.Open has set a time limit for each ack
+		select { // streams.Open has set a timeout for each acknowledgement
 		case <-ack.Ok():
 			taken = append(taken, list[i])
 		case err := <-ack.Err():
@@ -132,7 +132,8 @@ func (m *move) tryPublish(ctx context.Context, list []*jetstream.RawStreamMsg) (
 	return taken, refused, nil
 }
 
-// letGo removes what was moved from the old stream. If that stream keeps it, the database remembers what was moved.
+// letGo deletes the moved messages from the old stream. If that is not possible, it records them as moved in the
+// database.
 func (m *move) letGo(ctx context.Context, moved []*jetstream.RawStreamMsg, next uint64) (err error) {
 	switch c := m.old.Config; {
 	case c.Sealed || c.DenyPurge && c.DenyDelete:
@@ -152,9 +153,9 @@ func (m *move) letGo(ctx context.Context, moved []*jetstream.RawStreamMsg, next 
 	return cmp.Or(ctx.Err(), m.kept.note(ctx, m.subject, next-1))
 }
 
-var errKeeps = errors.New("the old stream lets go of no messages")
+var errKeeps = errors.New("the old stream does not allow deleting messages")
 
-// moved is m as it is published again. The headers for the broker were for the first time.
+// moved returns the copy of m to republish, without the Nats- headers of the original publish.
 func moved(m *jetstream.RawStreamMsg, from *jetstream.StreamInfo) *nats.Msg {
 	again := &nats.Msg{Subject: m.Subject, Data: m.Data, Header: nats.Header{}}
 	for name, values := range m.Header {
@@ -163,11 +164,11 @@ func moved(m *jetstream.RawStreamMsg, from *jetstream.StreamInfo) *nats.Msg {
 		}
 	}
 	id := m.Header.Get(wire.MessageIDHeader)
-	if id == "" { // of another publisher
+	if id == "" { // the message is from another publisher
 		id = cmp.Or(m.Header.Get(wire.BrokerIDHeader), wire.PlaceID(from.Config.Name, m.Sequence, m.Time))
 	}
 	again.Header.Set(wire.MessageIDHeader, id)
-	// A stream that was made anew begins with sequence 1 again, and the broker knows the IDs of the last minutes.
+	// Include the incarnation, because a recreated stream starts at sequence 1 again, and NATS remembers recent IDs.
 	again.Header.Set(wire.BrokerIDHeader, fmt.Sprintf("%s#m%s.%x.%d", id, from.Config.Name, streams.Incarnation(from).UnixNano(), m.Sequence))
 	return again
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/partitions"
 )
 
-// markSQL also names the stream of each name to which the relay published last.
+// markSQL also returns, for each name, the incarnation of the stream that the relay last published to.
 const markSQL = `
 SELECT o.installation, o.place, ARRAY (
 	SELECT coalesce((SELECT b.stream_created FROM jetbox.relay_batch b
@@ -24,12 +24,13 @@ SELECT o.installation, o.place, ARRAY (
 	FROM unnest($1::text[]) WITH ORDINALITY AS d (name, place) ORDER BY d.place)
 FROM jetbox.owner() o`
 
-// Mark notes in the streams want for which database they are. Without that, the relay would take those of another one.
+// Mark marks the streams in want as belonging to this database, so that the relay does not use the streams of another
+// database.
 func Mark(ctx context.Context, db database.DB, want []jetstream.StreamConfig) ([]jetstream.StreamConfig, error) {
 	var owner streams.Owner
 	var before []int64
 	if err := db.QueryRow(ctx, markSQL, names(want)).Scan(&owner.Installation, &owner.Place, &before); err != nil {
-		return nil, fmt.Errorf("ask which database this is: %w", err)
+		return nil, fmt.Errorf("read the database's identity: %w", err)
 	}
 	marked := make([]jetstream.StreamConfig, len(want))
 	for i, s := range want {
@@ -46,13 +47,13 @@ func names(list []jetstream.StreamConfig) []string {
 	return names
 }
 
-// past is what jetbox.yaml no longer names: the streams that the ledger knows, and those that have subjects of declared
-// ones. The ledger may lack some that the relay has made: a failover or a restore can take Postgres back in time.
+// past holds the undeclared streams that are in the ledger or have subjects of declared streams. The ledger may lack
+// some streams that the relay created, because a failover or restore can lose recent transactions.
 type past struct {
 	owner  streams.Owner
 	ledger []string
 	list   []*jetstream.StreamInfo
-	silent error // of streams that do not answer
+	silent error // the errors of streams that did not respond
 }
 
 const pastStreamsSQL = partitions.StreamsSQL + `
@@ -61,13 +62,13 @@ FROM jetbox.owner() o`
 
 func pastStreams(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, want []jetstream.StreamConfig, log *slog.Logger) (p past, err error) {
 	if err := conn.QueryRow(ctx, pastStreamsSQL, names(want)).Scan(&p.owner.Installation, &p.owner.Place, &p.ledger); err != nil {
-		return p, fmt.Errorf("list past streams: %w", err)
+		return p, fmt.Errorf("list the undeclared streams: %w", err)
 	}
 	quickly, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	holders, err := streams.Holders(quickly, js, want)
-	if err != nil { // the relay may not have this right, and need it only where NATS refuses a stream
-		log.LogAttrs(ctx, slog.LevelDebug, "it is not known which streams have subjects that jetbox.yaml gives to others", slog.Any("error", err))
+	if err != nil { // the relay may lack this permission, which it needs only if NATS rejects a stream
+		log.LogAttrs(ctx, slog.LevelDebug, "could not check whether other streams have the subjects that jetbox.yaml declares", slog.Any("error", err))
 	}
 	all := slices.Concat(p.ledger, holders)
 	slices.Sort(all)
@@ -75,9 +76,9 @@ func pastStreams(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, wa
 		info, err := streams.Info(ctx, js, name)
 		switch {
 		case errors.Is(err, jetstream.ErrStreamNotFound):
-		case err != nil: // it is to hold up no other stream
+		case err != nil: // this must not block the other streams
 			p.silent = errors.Join(p.silent, err)
-			log.LogAttrs(ctx, slog.LevelWarn, "a stream that jetbox.yaml does not name does not answer", slog.Any("error", err))
+			log.LogAttrs(ctx, slog.LevelWarn, "a stream that is not in jetbox.yaml is unavailable", slog.Any("error", err))
 		default:
 			p.list = append(p.list, info)
 		}
@@ -85,7 +86,8 @@ func pastStreams(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, wa
 	return p, nil
 }
 
-// inTheWay returns the past streams that have subjects of declared ones. The error names those that are not jetbox's.
+// inTheWay returns the undeclared streams that have subjects of declared streams. It returns an error for each such
+// stream that jetbox may not change.
 func (p past) inTheWay(want []jetstream.StreamConfig) (list []jetstream.StreamConfig, err error) {
 	for _, info := range p.list {
 		name := info.Config.Name
@@ -96,24 +98,26 @@ func (p past) inTheWay(want []jetstream.StreamConfig) (list []jetstream.StreamCo
 		known, other := slices.Contains(p.ledger, name), p.owner.Other(info.Config.Metadata)
 		switch to := want[at].Name; {
 		case other != "":
-			err = errors.Join(err, fmt.Errorf("%w: stream %s has subjects that jetbox.yaml gives to %s, and it belongs to the outbox of %s: give %s other subjects",
+			err = errors.Join(err, fmt.Errorf("%w: stream %s has subjects that jetbox.yaml assigns to %s, and it belongs to the "+
+				"outbox of %s: give %s different subjects",
 				streams.ErrConfig, name, to, other, to))
 		case p.owner.Has(info.Config.Metadata), known && info.Config.Metadata[streams.MadeBy] != "":
 			list = append(list, info.Config)
 		case known:
-			err = errors.Join(err, fmt.Errorf("%[1]w: stream %[2]s has subjects that jetbox.yaml gives to %[3]s, and jetbox does not know who made it. "+
-				"Take them from it: nats stream edit %[2]s --subjects=%[4]s. The relay then moves its messages",
+			err = errors.Join(err, fmt.Errorf("%[1]w: stream %[2]s has subjects that jetbox.yaml assigns to %[3]s, and its owner is "+
+				"unknown. Remove the subjects from it: nats stream edit %[2]s --subjects=%[4]s. The relay then moves its messages",
 				streams.ErrConfig, name, to, streams.Nowhere(name)))
 		default:
-			err = errors.Join(err, fmt.Errorf("%[1]w: stream %[2]s has subjects that jetbox.yaml gives to %[3]s, and this database does not know it: "+
-				"name %[2]s in jetbox.yaml, under streams, or give %[3]s other subjects", streams.ErrConfig, name, to))
+			err = errors.Join(err, fmt.Errorf("%[1]w: stream %[2]s has subjects that jetbox.yaml assigns to %[3]s, and is unknown "+
+				"to this database: declare %[2]s under streams in jetbox.yaml, or give %[3]s different subjects", streams.ErrConfig, name, to))
 		}
 	}
 	return list, err
 }
 
-// Plan says what a relay with the streams want changes in NATS once it leads, a line for each change. It leaves out the
-// streams expected, which the relay that leads now is about to make. The error names what such a relay would refuse.
+// Plan describes the changes that a relay with the streams in want would make in NATS on becoming the leader, one line
+// per change. It omits the expected streams, which the current leader is about to create. The error describes what such
+// a relay would reject.
 func Plan(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, want []jetstream.StreamConfig, log *slog.Logger, expected ...string) ([]string, error) {
 	changes, wrong := streams.Plan(ctx, js, want, expected...)
 	past, err := pastStreams(ctx, db, js, want, log)
@@ -122,7 +126,8 @@ func Plan(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, want []jets
 	}
 	others, err := past.inTheWay(want)
 	for _, cfg := range others {
-		changes = append(changes, fmt.Sprintf("takes its subjects from stream %s, which jetbox.yaml no longer names, moves its messages, and removes it once it is empty", cfg.Name))
+		changes = append(changes, fmt.Sprintf("removes the subjects from stream %s, which is no longer in jetbox.yaml, moves its "+
+			"messages, and deletes it once it is empty", cfg.Name))
 	}
 	return changes, errors.Join(wrong, err)
 }

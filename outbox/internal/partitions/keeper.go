@@ -70,7 +70,7 @@ func (r *Keeper) Tidy(ctx context.Context, find Finder) (more bool, err error) {
 		database.Exec(ctx, r.conn, "advance to the next partition", fmt.Sprintf(moveOnSQL, (live+1)%children), pgx.StrictNamedArgs{
 			"first": live << lapBits, "next": (live + 1) << lapBits, "age": r.retention / 4, "compacted": next.compacted && next.lap == live-children+1,
 		}),
-		database.Exec(ctx, r.conn, "prune ledger", pruneSQL, r.retention),
+		database.Exec(ctx, r.conn, "prune the ledger", pruneSQL, r.retention),
 		database.Exec(ctx, r.conn, "prune past positions", prunePastSQL, r.retention))
 }
 

@@ -1,5 +1,6 @@
-// Package partitions keeps the outbox and its ledger small, and the index on the outbox's ids up to date. The outbox
-// has eight partitions, its children, which are filled in turn. One filling of a child is a lap.
+// Package partitions keeps the outbox and its ledger small, and keeps the index on the outbox's ids up to date. The
+// outbox is a ring of eight partitions, which are filled one after another. One filling of a partition is a cycle.
+// Identifiers in the code call a partition a child, and a cycle a lap.
 package partitions
 
 import (
@@ -12,26 +13,26 @@ import (
 )
 
 const (
-	lapBits  = 24 // of the ids of a lap
+	lapBits  = 24 // each cycle has 2^lapBits ids
 	children = 8
 )
 
-// Lap tells how many laps there were before that of id.
+// Lap returns the number of the cycle that id belongs to.
 func Lap(id int64) int64 { return id >> lapBits }
 
-// Child is the number of the partition that has the row id.
+// Child returns the number of the partition that contains the row id.
 func Child(id int64) int64 { return Lap(id) % children }
 
 // FirstInRing returns the lowest id of the last eight cycles, given the newest id. Rows with a lower id are stragglers,
 // or belong to a partition that could not be truncated in time.
 func FirstInRing(newest int64) int64 { return max(0, Lap(newest)-children+1) << lapBits }
 
-// LastID is the highest id of a lap.
+// LastID returns the highest id of a cycle.
 func LastID(lap int64) int64 { return (lap+1)<<lapBits - 1 }
 
 const newestIDSQL = `SELECT last_value FROM jetbox.outbox_id_seq`
 
-// NewestID returns the newest id that was drawn. No row that one can see has a higher one.
+// NewestID returns the latest value of the id sequence. No visible row has a higher id.
 func NewestID(ctx context.Context, conn *pgx.Conn) (id int64, err error) {
 	if err := conn.QueryRow(ctx, newestIDSQL).Scan(&id); err != nil {
 		return 0, fmt.Errorf("find the newest id: %w", err)
@@ -39,7 +40,7 @@ func NewestID(ctx context.Context, conn *pgx.Conn) (id int64, err error) {
 	return id, nil
 }
 
-// StreamsSQL begins a query with the streams that the ledger knows. It finds them by the primary key.
+// StreamsSQL is a WITH clause that lists the streams in the ledger, using a skip scan of the primary key.
 const StreamsSQL = `
 WITH RECURSIVE streams AS (
 	SELECT min(stream) AS stream FROM jetbox.relay_batch
@@ -47,16 +48,17 @@ WITH RECURSIVE streams AS (
 	SELECT (SELECT min(b.stream) FROM jetbox.relay_batch b WHERE b.stream > s.stream) FROM streams s WHERE s.stream IS NOT NULL
 )`
 
-// Coverage makes the BRIN of the ring cover what was inserted, which no INSERT does. Each chunk of a walk and each
-// look-up of one message reads all that it does not cover.
-type Coverage struct{ lap, block int64 } // to go on with
+// Coverage extends the outbox's BRIN index to newly inserted rows, which INSERT does not do. Every backlog query and
+// every lookup of a message has to scan the pages that are not summarized yet.
+type Coverage struct{ lap, block int64 } // where to continue
 
-// CoverEvery is after how many rows more is to be covered. Until then a look-up reads some five megabytes too many.
+// CoverEvery is the number of new rows after which the index is extended. Until then, a lookup reads up to about five
+// extra megabytes.
 const CoverEvery = 20_000
 
 const summarizeSQL = `SELECT jetbox.summarize_outbox($1, $2)`
 
-// Extend covers more. It returns whether there may be more still.
+// Extend summarizes more of the index, and reports whether there may be more to do.
 func (c *Coverage) Extend(ctx context.Context, conn *pgx.Conn) (more bool, err error) {
 	last, err := NewestID(ctx, conn)
 	if err != nil {
@@ -70,9 +72,9 @@ func (c *Coverage) Extend(ctx context.Context, conn *pgx.Conn) (more bool, err e
 	err = conn.QueryRow(ctx, summarizeSQL, c.lap%children, c.block).Scan(&to)
 	switch {
 	case database.IsLockTimeout(err):
-		return false, nil // by a vacuum: next time
+		return false, nil // a vacuum holds the lock; try again next time
 	case err != nil:
-		return false, fmt.Errorf("summarize child %d: %w", c.lap%children, err)
+		return false, fmt.Errorf("summarize the index of partition %d: %w", c.lap%children, err)
 	}
 	more, c.block = to > c.block, to
 	if !more && c.lap < live {

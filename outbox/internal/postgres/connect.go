@@ -13,44 +13,45 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// ReaderSettings are for connections that read the outbox. With enable_seqscan, a plan that was made while a table was
-// empty would read all of it when it is full.
+// ReaderSettings are the settings for connections that read the outbox. Sequential scans are disabled, because a plan
+// that was cached while a table was empty would scan the whole table once it is full.
 var ReaderSettings = map[string]string{
 	"enable_seqscan": "off", "enable_bitmapscan": "off", "plan_cache_mode": "force_generic_plan",
-	"max_parallel_workers_per_gather": "0", "work_mem": "32MB", // a chunk sorts in memory
-	"tcp_user_timeout": "60s", // a chunk waits, half read, while a batch is published
+	"max_parallel_workers_per_gather": "0", "work_mem": "32MB", // enough to sort a chunk in memory
+	"tcp_user_timeout": "60s", // a half-read chunk waits while a batch is being published
 }
 
-// LedgerSettings are for connections that write the ledger. They need not wait for the disk: what a crash takes back of
-// the ledger is published again.
+// LedgerSettings are the settings for connections that write the ledger. Commits are asynchronous, because losing
+// ledger rows in a crash only causes messages to be republished.
 var LedgerSettings = map[string]string{"synchronous_commit": "off", "enable_seqscan": "off"}
 
-// Connect opens a connection to the primary that db describes. Role names it in pg_stat_activity.
+// Connect opens a connection to the primary that db describes. role is part of its application_name.
 func Connect(ctx context.Context, db *pgx.ConnConfig, role string, settings map[string]string) (*pgx.Conn, error) {
 	cfg := db.Copy()
 	cfg.RuntimeParams["application_name"] = "jetbox relay " + role
 	maps.Copy(cfg.RuntimeParams, sessionParams)
 	cfg.ValidateConnect = onPrimary
-	// A relay whose machine is gone, or which is frozen, may hold locks: the time limit frees them for the next relay.
+	// A relay that is frozen or whose machine has died may still hold locks. The timeout releases them for the next
+	// relay.
 	limits := map[string]string{"idle_in_transaction_session_timeout": "5s"}
 	maps.Copy(limits, settings)
 	database.LastingDriver(cfg)
 	database.LastingSessions(&cfg.Config, limits)
 	conn, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {
-		return nil, fmt.Errorf("connect to postgres: %w", err)
+		return nil, fmt.Errorf("connect to Postgres: %w", err)
 	}
 	return conn, nil
 }
 
-// sessionParams go with the first message of a connection: a pooler, in which the relay's locks would get lost, refuses
-// them. To compile one of the relay's statements would take longer than to run it.
+// sessionParams are sent as startup parameters. A connection pooler rejects them, which is intended, because it would
+// lose the relay's locks. JIT is off because compiling one of the relay's statements takes longer than running it.
 var sessionParams = map[string]string{
 	"jit": "off", "synchronous_commit": "on",
 	"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "2", "tcp_keepalives_count": "3", "tcp_user_timeout": "10s",
 }
 
-// onPrimary refuses a standby, where a snapshot does not show what is in progress.
+// onPrimary rejects a standby, whose snapshots do not list the transactions in progress.
 func onPrimary(ctx context.Context, conn *pgconn.PgConn) error {
 	if err := pgconn.ValidateConnectTargetSessionAttrsPrimary(ctx, conn); err != nil {
 		return fmt.Errorf("point DATABASE_URL at the primary: %w", err)

@@ -13,15 +13,16 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
 )
 
-// consumersOfSQL names the consumers that workers of this database have.
+// consumersOfSQL lists the consumers that have workers in this database.
 const consumersOfSQL = `SELECT ARRAY (SELECT name FROM jetbox.consumer WHERE stream = $1 ORDER BY seen_at DESC LIMIT 20)`
 
-// Connect returns a publisher to cfg.to. It chooses the route, and finds out for which subjects the stream keeps messages.
+// Connect returns a publisher for cfg.To. It chooses the publishing route, and determines which subjects the stream
+// stores.
 func Connect(ctx context.Context, nc *nats.Conn, db database.DB, log *slog.Logger, cfg Config) (*Publisher, error) {
 	name := cfg.Stream.Config.Name
-	info, err := cfg.To.Info(ctx) // once more: other streams' messages may have been moved to it
+	info, err := cfg.To.Info(ctx) // refresh, because messages may have been moved here from other streams
 	if err != nil {
-		return nil, fmt.Errorf("look up stream: %w", err)
+		return nil, fmt.Errorf("look up the stream: %w", err)
 	}
 	var consumers []string
 	if info.Config.Retention == jetstream.InterestPolicy {
@@ -38,7 +39,7 @@ func Connect(ctx context.Context, nc *nats.Conn, db database.DB, log *slog.Logge
 		return nil, err
 	}
 	way.Dropped = func(batches string, err error) {
-		log.LogAttrs(context.Background(), slog.LevelInfo, "NATS refuses these batches: publishing goes on without them",
+		log.LogAttrs(context.Background(), slog.LevelInfo, "NATS rejected batch publishing, so the relay is continuing without it",
 			slog.String("stream", name), slog.String("batches", batches), slog.Any("error", err))
 	}
 	cfg.Info, cfg.Route, cfg.Interest, cfg.MaxPayload = info, way, streams.NewInterest(cfg.To, consumers...), nc.MaxPayload()

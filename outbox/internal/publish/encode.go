@@ -14,8 +14,9 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/turns"
 )
 
-// Encode turns the rows of b into messages, while the batch before is published. Some have to wait for their turn or
-// their stream. An error means that the broker does not say whether it would keep a message.
+// Encode converts the rows of b to NATS messages while the previous batch is being published. It sets aside rows that
+// must wait for their turn or their stream. An error means that it could not determine whether NATS would store a
+// message.
 func (p *Publisher) Encode(b *records.Batch) error {
 	b.Msgs, b.From = make([]*nats.Msg, 0, len(b.Rows)), make([]*records.Row, 0, len(b.Rows))
 	for i := range b.Rows {
@@ -51,7 +52,7 @@ func (p *Publisher) Encode(b *records.Batch) error {
 
 var errUntaken = errors.New("no declared stream takes this subject: declare one in jetbox.yaml")
 
-// check returns why the stream cannot take m, whose subject is empty if the stream does not carry it.
+// check returns an error if the stream cannot store m. The subject of m is empty if the stream does not carry it.
 func (p *Publisher) check(m *nats.Msg, taken bool) error {
 	switch {
 	case int64(m.Size()) > p.cfg.MaxPayload:
@@ -59,12 +60,12 @@ func (p *Publisher) check(m *nats.Msg, taken bool) error {
 	case m.Subject == "":
 		return errUntaken
 	case !taken:
-		return fmt.Errorf("stream %s keeps messages only for consumers, and none takes this subject: start its worker, then redrive", p.cfg.Stream.Config.Name)
+		return fmt.Errorf("stream %s has interest retention, and no consumer subscribes to this subject: start its worker, then redrive the message", p.cfg.Stream.Config.Name)
 	}
 	return nil
 }
 
-// hold says whether r has to wait for its turn. If so, r is among those that the ledger moves to jetbox.waiting.
+// hold reports whether r must wait for its turn. If so, it adds r to the rows that the ledger moves to jetbox.waiting.
 func (p *Publisher) hold(b *records.Batch, r *records.Row) bool {
 	if r.Turn != "" {
 		return false
@@ -76,19 +77,20 @@ func (p *Publisher) hold(b *records.Batch, r *records.Row) bool {
 		return false
 	}
 	if b.Held == nil {
-		b.Held = make([]records.Row, 0, len(b.Rows)) // the others probably wait, too
+		b.Held = make([]records.Row, 0, len(b.Rows)) // the other rows probably have to wait too
 	}
 	b.Held = append(b.Held, *r) // a copy, as batches are joined and sorted
 	return true
 }
 
-// lookAgainAfter is less than the time for which a message is put off.
+// lookAgainAfter is how often the stream's subjects are reloaded. It is shorter than the time for which a message is
+// deferred.
 const lookAgainAfter = 30 * time.Second
 
-// putOff says whether r, whose subject the stream did not take when the relay looked last, has to wait until it does.
+// putOff reports whether r must be deferred because its stream does not accept its subject yet.
 //
-// A stream that another program has made may take fewer subjects than the relay has for it. A message on one of the
-// others waits in jetbox.scheduled, and is tried again every minute: somebody may give the stream its subject.
+// A stream that another program created may have fewer subjects than the configuration declares. A message on a missing
+// subject waits in jetbox.scheduled and is retried every minute, in case the subject is added to the stream.
 func (p *Publisher) putOff(b *records.Batch, r *records.Row) bool {
 	if r.Turn != "" || streams.Address(p.cfg.Stream.Config, r.Subject) == "" {
 		return false
@@ -97,7 +99,7 @@ func (p *Publisher) putOff(b *records.Batch, r *records.Row) bool {
 		p.looked = time.Now()
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
-		if info, err := p.cfg.To.Info(ctx); err == nil { // else r waits for the next look
+		if info, err := p.cfg.To.Info(ctx); err == nil { // after an error, r is deferred until the next check
 			p.stream = info.Config
 		}
 		if streams.Address(p.stream, r.Subject) != "" {
@@ -108,9 +110,9 @@ func (p *Publisher) putOff(b *records.Batch, r *records.Row) bool {
 	return true
 }
 
-// reject makes a dead letter of a row that the stream cannot take.
+// reject makes a dead letter of a row that the stream cannot store.
 func reject(b *records.Batch, r *records.Row, reason error) {
-	headers, _ := r.Header() // what of them can be read; reason says what is wrong
+	headers, _ := r.Header() // keep the headers that can be parsed; reason describes the problem
 	sample(b, r, headers, reason)
 	list := &b.Dead
 	if errors.Is(reason, errUntaken) {

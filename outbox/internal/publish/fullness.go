@@ -7,17 +7,17 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// fullness waits for room in a full stream. While workers make room, a stream with a limit passes on messages nearly as
-// fast as one without: so the pipeline does not end at each refusal.
+// fullness implements the backoff for a full stream. As long as workers are freeing space, a stream with a size limit
+// is nearly as fast as one without, so the pipeline retries instead of restarting at each rejection.
 type fullness struct {
-	began, stored time.Time // the batch, and the last message that the stream has taken
+	began, stored time.Time // when the batch started, and when the stream last accepted a message
 	pause         time.Duration
 }
 
 const (
 	leastPause = time.Millisecond
 	mostPause  = 50 * time.Millisecond
-	// patience is how long no worker may make room before the pipeline ends and says so.
+	// patience is how long the stream may stay full before the pipeline stops and reports an error.
 	patience = time.Second
 	// mostForABatch bounds the time for which the reader's statement stays open.
 	mostForABatch = 20 * time.Second
@@ -27,7 +27,7 @@ func newFullness(now time.Time) *fullness {
 	return &fullness{began: now, stored: now, pause: leastPause}
 }
 
-// wait returns whether to try again, after a refusal that came behind n messages.
+// wait backs off and reports whether to retry. n is the number of messages that were stored before the rejection.
 func (f *fullness) wait(ctx context.Context, n int) bool {
 	now := time.Now()
 	if n > 0 {

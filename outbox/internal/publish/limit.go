@@ -7,20 +7,23 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// ErrLimitRaised means that the server takes larger messages than it has told this connection: the relay has to connect again.
-var ErrLimitRaised = errors.New("max_payload of the NATS server was raised")
+// ErrLimitRaised means that the server's max_payload has increased since this connection was made, so the relay must
+// reconnect.
+var ErrLimitRaised = errors.New("max_payload of the NATS server was increased")
 
-// askLimitAfter is how old the server's answer may be before a message is refused for its size. Somebody may send it again right after the reload.
+// askLimitAfter is how long the server's max_payload is cached. It is short, because an oversized message may be resent
+// right after the limit was raised.
 const askLimitAfter = 100 * time.Millisecond
 
-// checkLimit returns ErrLimitRaised if m is too large for this connection only. A server tells its max_payload when a client
-// connects, and not when its configuration is reloaded. So this asks on a new connection.
+// checkLimit returns ErrLimitRaised if m exceeds this connection's limit and the server's limit has been raised. A
+// server announces its max_payload only when a client connects, not after a reload, so checkLimit opens a new
+// connection.
 func (p *Publisher) checkLimit(m *nats.Msg) error {
 	if int64(m.Size()) <= p.cfg.MaxPayload || time.Since(p.limitAsked) < askLimitAfter {
 		return nil
 	}
 	nc, err := p.cfg.Dial()
-	if err != nil { // the server takes no more connections, or this one is about to break too
+	if err != nil { // the server has reached its connection limit, or the current connection is about to fail too
 		return nil
 	}
 	defer nc.Close()

@@ -1,4 +1,5 @@
-// Package publish turns rows into messages, and stores them in one stream in order. It does not write to Postgres.
+// Package publish converts outbox rows to NATS messages, and publishes them to one stream in order. It does not write
+// to Postgres.
 package publish
 
 import (
@@ -19,26 +20,26 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
 )
 
-// Config is what a publisher needs.
+// Config configures a Publisher.
 type Config struct {
 	Stream     *declared.Stream
 	JS         jetstream.JetStream
-	To         jetstream.Stream // Stream in NATS
-	Generation int64            // part of the messages' IDs for the broker
+	To         jetstream.Stream // the stream in NATS
+	Generation int64            // part of each message's Nats-Msg-Id
 	Dial       func() (*nats.Conn, error)
 	Lease      *lease.Lease
-	Size       *records.BatchSize // learns how long publishing takes
+	Size       *records.BatchSize // is updated with the duration of each publish
 	Metrics    *metrics.Relay
-	Tracer     trace.Tracer // nil: no traces
+	Tracer     trace.Tracer // nil if tracing is disabled
 
-	// Connect finds out the rest.
-	Info       *jetstream.StreamInfo // of To
+	// Connect sets the remaining fields.
+	Info       *jetstream.StreamInfo // the info of To
 	Route      Route
-	Interest   *streams.Interest // nil: the stream keeps all messages
-	MaxPayload int64             // of the NATS server
+	Interest   *streams.Interest // nil if the stream stores all messages
+	MaxPayload int64             // the NATS server's max_payload
 }
 
-// Route is a route.Route, or in a test a model of one.
+// Route is implemented by route.Route, and by fakes in tests.
 type Route interface {
 	Publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq uint64, err error)
 	Close()
@@ -48,17 +49,17 @@ type Route interface {
 // Publisher stores batches in one stream.
 type Publisher struct {
 	cfg    Config
-	stream jetstream.StreamConfig // as NATS has it
-	looked time.Time              // at stream
+	stream jetstream.StreamConfig // the stream's actual configuration in NATS
+	looked time.Time              // when stream was last reloaded
 	state  records.State
 
-	limitAsked time.Time // when the server has last told its max_payload
+	limitAsked time.Time // when max_payload was last read from the server
 
-	publishing sync.Mutex     // of a batch, or of messages that go ahead of it
-	turned     map[int64]bool // rows with a turn that were published since there is a backlog
+	publishing sync.Mutex     // held while publishing a batch, or messages that skip ahead of the backlog
+	turned     map[int64]bool // the rows with a turn that were published during the current backlog
 }
 
-// Error reports messages that the broker has refused or not acknowledged.
+// Error means that NATS rejected messages or did not acknowledge them.
 type Error struct {
 	Stream string
 	Err    error
@@ -68,7 +69,7 @@ func (e *Error) Error() string { return fmt.Sprintf("publish to stream %s: %v", 
 
 func (e *Error) Unwrap() error { return e.Err }
 
-// New returns a publisher for which all of cfg is known.
+// New returns a Publisher. All fields of cfg must be set, including those that Connect would set.
 func New(cfg Config) *Publisher {
 	return &Publisher{
 		cfg: cfg, stream: cfg.Info.Config, looked: time.Now(),
@@ -76,14 +77,14 @@ func New(cfg Config) *Publisher {
 	}
 }
 
-// Close ends the publisher's route.
+// Close closes the publisher's route.
 func (p *Publisher) Close() { p.cfg.Route.Close() }
 
-// Route names the way on which messages reach the stream.
+// Route returns the name of the publishing method in use.
 func (p *Publisher) Route() string { return p.cfg.Route.String() }
 
-// Publish stores every message of b in order, or makes a dead letter of it. It returns an error if the broker cannot say
-// what it has stored, or if the lease has ended.
+// Publish stores each message of b in order, or makes it a dead letter. It returns an error if it is unknown which
+// messages NATS has stored, or if the lease has expired.
 func (p *Publisher) Publish(ctx context.Context, b *records.Batch) error {
 	p.publishing.Lock()
 	defer p.publishing.Unlock()
@@ -117,7 +118,7 @@ func (p *Publisher) Publish(ctx context.Context, b *records.Batch) error {
 		if class != route.BadMessage {
 			return &Error{p.cfg.Stream.Config.Name, err}
 		}
-		if len(b.Rows) > 0 { // else its own batch will reject it
+		if len(b.Rows) > 0 { // a message that skipped ahead is rejected later, with its own batch
 			reject(b, b.From[0], err)
 		}
 		b.Msgs, b.From = b.Msgs[1:], b.From[1:]
@@ -133,14 +134,14 @@ func (p *Publisher) Publish(ctx context.Context, b *records.Batch) error {
 	return nil
 }
 
-// PublishTurns publishes messages that have got their turn ahead of a backlog. Their own batch comes after it, which may
-// take minutes, and the next messages of their keys wait for them.
+// PublishTurns publishes messages that have been given their turn ahead of a backlog. Otherwise they could be delayed
+// by minutes, and would block the later messages of their keys.
 func (p *Publisher) PublishTurns(ctx context.Context, turns []records.Row) error {
 	var b records.Batch
 	for i := range turns {
 		r := &turns[i]
 		headers, err := r.Check()
-		if err != nil { // its own batch says so
+		if err != nil { // it is rejected later, with its own batch
 			continue
 		}
 		m := r.Message(p.cfg.Generation, headers)
@@ -152,8 +153,7 @@ func (p *Publisher) PublishTurns(ctx context.Context, turns []records.Row) error
 	return p.Publish(ctx, &b)
 }
 
-// leaveOut removes what was published already: a message with a turn comes twice, ahead of a backlog and with its own
-// batch.
+// leaveOut removes the messages that PublishTurns has already published ahead of the backlog.
 func (p *Publisher) leaveOut(b *records.Batch) {
 	if p.cfg.Stream.Backlog.Load() == nil {
 		clear(p.turned)

@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// sampleStored looks at the first n messages that were left to publish.
+// sampleStored collects the sampled traces of the first n messages that remain in b.
 func (p *Publisher) sampleStored(b *records.Batch, n int) {
 	if p.cfg.Tracer == nil {
 		return
@@ -30,8 +30,8 @@ func sample(b *records.Batch, r *records.Row, headers nats.Header, reason error)
 	}
 }
 
-// trace shows the sampled messages of b, whose publishing began at start. Each has a span in its
-// own trace. The batch has one too, with links to them.
+// trace creates spans for the sampled messages of b, whose publishing began at start. Each message gets a span in its
+// own trace, and the batch gets a span that links to them.
 func (p *Publisher) trace(b *records.Batch, start time.Time) {
 	if p.cfg.Tracer == nil || len(b.Sampled) == 0 {
 		return

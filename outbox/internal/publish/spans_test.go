@@ -10,7 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// Not in parallel: others would allocate meanwhile.
+// This test is not parallel, because other tests would add to the allocation count.
 func TestTraces_CostAMessageWithoutTraceparentNoAllocation(t *testing.T) {
 	headers := map[string]string{"Tenant": "a"}
 	p := &Publisher{cfg: Config{Tracer: noop.NewTracerProvider().Tracer("")}}

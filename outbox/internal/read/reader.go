@@ -1,18 +1,19 @@
-// Package read finds the rows of the outbox that became visible since a position. It does not know NATS.
+// Package read finds the outbox rows that have become visible since a position. It does not depend on NATS.
 //
 // # Why snapshots
 //
-// A row gets its id when it is inserted, and can be read once its transaction has committed. So row 7 may appear after
-// row 9, and a reader that asks for "id > 9" never sees it. The reader remembers a snapshot instead: the transactions that
-// had ended at its last poll. Rows are new if their transaction has ended by now, and had not ended then. Each row
-// has the number of its transaction in the column xid, so each one is new exactly once, however late it was committed.
+// A row gets its id when it is inserted, but becomes visible only when its transaction commits. So row 7 may appear
+// after row 9, and a reader that queries "id > 9" never sees it. The reader stores a snapshot instead: the set of
+// transactions that had ended at its last poll. A row is new if its transaction has ended since then. The column xid
+// holds each row's transaction ID, so every row is new exactly once, however late it commits.
 //
-//	last poll       new rows         this poll
-//	snapshot A      in B, not in A   snapshot B     the next poll begins with B
+//	last poll        new rows          this poll
+//	snapshot A       in B, not in A    snapshot B       the next poll starts from B
 //
-// Usually one poll returns all new rows. If there are too many, because no relay ran or a transaction is huge, A and B
-// stay as they are and make a window. The reader walks through it by id, in pieces. Within a window that is safe: both
-// snapshots are fixed, so no row can join it. After a restart, the walk continues after the last id in the ledger.
+// Usually one poll returns all new rows. If there are too many, because no relay was running or a transaction is huge,
+// A and B are held fixed and form a window. The reader pages through the window by id. That is safe because both
+// snapshots are fixed, so no row can join the window. After a restart, reading continues after the last id in the
+// ledger.
 package read
 
 import (
@@ -30,24 +31,24 @@ import (
 )
 
 const (
-	// A poll that finds more than this is a backlog, walked in chunks instead.
+	// A poll that exceeds these limits has found a backlog, which is read in chunks instead.
 	pollRows  = 4000
 	pollBytes = 8 << 20
-	// recordIdle is how often a stream's position is recorded although it has no new
-	// messages. Else a look at what is pending would read more and more rows of other streams.
+	// recordIdle is how often a stream's position is recorded when it has no new messages. Otherwise the query for
+	// pending messages would scan more and more rows of other streams.
 	recordIdle = 10 * time.Second
 )
 
-// Source is where a reader reads: a Table, or in a test a model of it.
+// Source is the outbox as a Reader sees it. It is implemented by Table, and by fakes in tests.
 type Source interface {
-	// Poll returns what became visible since a snapshot, in one statement.
+	// Poll returns the rows that have become visible since a snapshot, in one statement.
 	Poll(ctx context.Context, since string) (Found, error)
-	// First returns the lowest id of what became visible since, 0 for none.
+	// First returns the lowest id that has become visible since a snapshot, or 0 if there is none.
 	First(ctx context.Context, since string) (int64, error)
-	// StartWalk returns an id that is not below any of the open window's.
+	// StartWalk returns an upper bound for the ids in the open window.
 	StartWalk(ctx context.Context) (end int64, err error)
-	// Chunk calls each with p's window's rows after p's place up to id to, all of
-	// one child, by id. It may stop after some of them, and returns up to which id it has read.
+	// Chunk passes the rows of p's window to the callback in id order, from p's position up to the id to. All of them
+	// must be in one partition. It may stop early, and returns the id up to which it has read.
 	Chunk(ctx context.Context, p records.Position, to int64, each func(records.Row) error) (read int64, err error)
 	EndWalk(ctx context.Context) error
 }
@@ -59,33 +60,33 @@ type Reader struct {
 	Out       chan<- *records.Batch
 	Size      *records.BatchSize
 	Progress  *declared.Progress
-	Others    bool                    // there are other streams
-	Uncovered chan<- struct{}         // has the BRIN cover all rows before a window is read
-	Backlog   *atomic.Pointer[string] // gets the snapshot of a window; nil: no message may go ahead of it
+	Others    bool                    // the relay has other streams too
+	Uncovered chan<- struct{}         // requests that the BRIN index be extended before a window is read
+	Backlog   *atomic.Pointer[string] // receives the snapshot of a window; nil if no message may skip ahead of a backlog
 	Metrics   *metrics.Relay
 
-	Sent int64 // messages, so far
+	Sent int64 // the number of messages sent so far
 
-	found    records.Batch // what is read and not sent
-	polled   int64         // when the open window began, or zero: an earlier pipeline began it
+	found    records.Batch // rows that have been read but not yet sent
+	polled   int64         // when the open window was created, or zero if an earlier pipeline created it
 	recorded time.Time
 }
 
-// Found is what one poll returned: one statement, so one snapshot.
+// Found is the result of one poll, which is a single statement and so has a single snapshot.
 type Found struct {
 	Snap     string
 	At       int64 // by the database's clock, in microseconds since 1970
 	Rows     []records.Row
-	Overflow bool // more rows or bytes than a poll may hold; rows are incomplete
+	Overflow bool // the poll exceeded its row or byte limit, so Rows is incomplete
 }
 
-// Next sends what one poll finds, or walks the window that is open. It returns
-// how many rows the poll found, pollRows for a window.
+// Next sends the rows of one poll, or reads the open window. It returns the number of rows that the poll found, or
+// pollRows for a window.
 func (r *Reader) Next(ctx context.Context) (n int, err error) {
 	if !r.At.Open() {
 		p, err := r.From.Poll(ctx, r.At.Snap)
 		if err != nil {
-			return 0, fmt.Errorf("poll: %w", err)
+			return 0, fmt.Errorf("poll the outbox: %w", err)
 		}
 		r.Metrics.Poll(len(p.Rows), p.Overflow)
 		r.Progress.Found(r.polled, len(p.Rows))
@@ -96,38 +97,38 @@ func (r *Reader) Next(ctx context.Context) (n int, err error) {
 		wait.Signal(r.Uncovered)
 		first, err := r.From.First(ctx, r.At.Snap)
 		if err != nil {
-			return 0, fmt.Errorf("find start of window: %w", err)
+			return 0, fmt.Errorf("find the start of the backlog: %w", err)
 		}
 		r.At = r.At.Within(p.Snap, first-1)
 	}
 	if err := r.walk(ctx); err != nil {
-		return 0, fmt.Errorf("walk window: %w", err)
+		return 0, fmt.Errorf("read the backlog: %w", err)
 	}
 	return pollRows, nil
 }
 
-// sendPoll passes a whole poll on. An empty one only moves the snapshot in
-// memory: the ledger's older one still describes the same rows.
+// sendPoll sends the rows of a complete poll. An empty poll advances the snapshot only in memory, because the older
+// snapshot in the ledger still covers the same rows.
 func (r *Reader) sendPoll(ctx context.Context, f Found) error {
-	// The poll may become several batches. Until the last one, the position is a place within a
-	// window, so that a restart goes on there.
+	// The poll may be split into several batches. Until the last one, the position lies within a window, so that a
+	// restart resumes there.
 	r.At = r.At.Within(f.Snap, 0)
-	// Sorting by id, never by xid, keeps the order per key: a transaction that
-	// waits for another's row lock draws its id after it.
+	// Sorting by id, never by xid, preserves the order per key: a transaction that waits for another's row lock gets
+	// its id afterwards.
 	slices.SortFunc(f.Rows, records.ByID)
 	for _, one := range f.Rows {
 		if err := r.add(ctx, one); err != nil {
 			return err
 		}
 	}
-	r.At = records.Position{Snap: f.Snap} // the whole poll is read: the last batch says so
+	r.At = records.Position{Snap: f.Snap} // the last batch marks the whole poll as read
 	if len(f.Rows) == 0 && (!r.Others || time.Since(r.recorded) < recordIdle) {
 		return nil
 	}
 	return r.send(ctx)
 }
 
-// add puts a row of the open window into the next batch. If that one is full, it is sent first.
+// add appends a row of the open window to the current batch. If the batch is full, it is sent first.
 func (r *Reader) add(ctx context.Context, one records.Row) error {
 	if r.Size.Full(&r.found) {
 		if err := r.send(ctx); err != nil {
@@ -140,11 +141,11 @@ func (r *Reader) add(ctx context.Context, one records.Row) error {
 	return nil
 }
 
-// send passes on what was found, with the place after it.
+// send sends the current batch, together with the position after it.
 func (r *Reader) send(ctx context.Context) error {
 	b := r.found
 	b.After, b.Polled = r.At, r.polled
-	r.found, r.recorded = records.Batch{Rows: make([]records.Row, 0, len(b.Rows))}, time.Now() // the next one may have as many
+	r.found, r.recorded = records.Batch{Rows: make([]records.Row, 0, len(b.Rows))}, time.Now() // the next batch is likely to have a similar size
 	r.Sent += int64(len(b.Rows))
 	select {
 	case r.Out <- &b:
@@ -154,19 +155,18 @@ func (r *Reader) send(ctx context.Context) error {
 	}
 }
 
-// A backlog is a window between two snapshots, walked by id in chunks: constant
-// memory for a transaction of ten million rows or a day of downtime. The ledger
-// row of each batch holds the place, so a restart resumes there.
+// A backlog is a window between two snapshots that is read in chunks by id. Memory use is therefore constant, even for
+// a transaction of ten million rows or a day of downtime. Each batch's ledger row stores the position, so a restart
+// resumes there.
 const (
 	chunkIDs = 3 * records.BatchRows
-	// The first chunk is a small one: until it has been read, nothing is published.
+	// The first chunk is small, because nothing is published until it has been read.
 	firstIDs = 1000
-	// An empty chunk makes the next one larger, to cross the gaps that a jump of
-	// the sequence or a rollback leaves.
+	// After an empty chunk, the next one is larger, to skip the gaps that a sequence jump or a rollback leaves.
 	maxChunkIDs = 1 << 20
 )
 
-// walk sends the rest of the open window, then a batch without rows that closes it.
+// walk sends the rest of the open window, followed by an empty batch that closes it.
 func (r *Reader) walk(ctx context.Context) error {
 	if snap := r.At.Snap; r.Backlog != nil {
 		r.Backlog.CompareAndSwap(nil, &snap)

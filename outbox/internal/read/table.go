@@ -16,25 +16,25 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// Table is jetbox.outbox as the reader asks it.
+// Table is the Source that reads jetbox.outbox.
 type Table struct {
 	Conn    *pgx.Conn
-	Takes   string // which subjects, as jetbox.relay_stream has it; empty means all
-	Standby string // that has to have what is read; empty means none
+	Takes   string // the regular expression for the subjects to read, as in jetbox.relay_stream; empty means all
+	Standby string // the standby that must have flushed the rows before they are returned; empty means none
 	ring    int64  // the first id of the last eight cycles; set while a backlog is being read
-	rows    int    // that a poll asks for where they are large, zero for pollRows
+	rows    int    // the row limit of a poll, reduced when rows are large; zero means pollRows
 }
 
-// fewRows is how many a poll asks for at least.
+// fewRows is the lowest row limit of a poll.
 const fewRows = 100
 
-// pollSQL returns the snapshot and its time first (id 0), then every row that became visible since snapshot $1. With $4
-// it returns only messages that have their turn.
+// pollSQL returns the current snapshot and its time (id 0), followed by every row that has become visible since
+// snapshot $1. If $4 is true, it returns only messages that have their turn.
 //
-// A transaction that has ended since $1 either began later, or was open at that time. The second SELECT finds the rows
-// of the former: their number is at least the snapshot's xmax. The third finds the rows of the latter, which the
-// snapshot lists as xip, and passes over those that are still open. So the rows of a long transaction are read when it
-// ends, and not by each poll until then.
+// A transaction that has ended since $1 either started later or was open at that time. The second SELECT finds the rows
+// of the former, whose xid is at least the snapshot's xmax. The third finds the rows of the latter, which the snapshot
+// lists as xip, and skips transactions that are still open. So the rows of a long transaction are read once when it
+// ends, not at every poll until then.
 const pollSQL = `
 SELECT 0::bigint AS id, NULL::uuid AS message_id, pg_current_snapshot()::text AS subject, pg_current_wal_insert_lsn()::text AS key,
 	NULL::json AS headers, NULL::json AS payload, NULL::bytea AS payload_bytes,
@@ -49,19 +49,19 @@ UNION ALL (SELECT ` + records.RowColumns + ` FROM jetbox.outbox
 		AND ($3 = '' OR subject ~ $3) AND (NOT $4 OR turn IS NOT NULL)
 	LIMIT $2)`
 
-// Poll returns what became visible since a snapshot, and waits until the standby has it.
+// Poll returns the rows that have become visible since a snapshot, after waiting until the standby has them.
 func (t *Table) Poll(ctx context.Context, since string) (Found, error) {
 	return t.look(ctx, since, false)
 }
 
-// Turns is Poll for only those messages that have their turn.
+// Turns is like Poll, but returns only messages that have their turn.
 func (t *Table) Turns(ctx context.Context, since string) (Found, error) {
 	return t.look(ctx, since, true)
 }
 
 func (t *Table) look(ctx context.Context, since string, turns bool) (f Found, err error) {
 	limit := cmp.Or(t.rows, pollRows)
-	rows, _ := t.Conn.Query(ctx, pollSQL, records.BinaryFormat, since, limit+1, t.Takes, turns) // its error comes from the rows again
+	rows, _ := t.Conn.Query(ctx, pollSQL, records.BinaryFormat, since, limit+1, t.Takes, turns) // rows.Err returns the query's error
 	size, written := 0, ""
 	for rows.Next() {
 		v := rows.RawValues()
@@ -81,9 +81,9 @@ func (t *Table) look(ctx context.Context, since string, turns bool) (f Found, er
 		f.Rows = append(f.Rows, row)
 		size += row.Size()
 	}
-	rows.Close() // reads what is left of them
+	rows.Close() // discards the remaining rows
 	switch {
-	case turns: // says nothing of how large the others are
+	case turns: // these rows say nothing about the size of the others
 	case size > pollBytes:
 		t.rows = max(len(f.Rows), fewRows)
 	default:
@@ -98,7 +98,7 @@ func (t *Table) look(ctx context.Context, since string, turns bool) (f Found, er
 const standbySQL = `SELECT coalesce(flush_lsn::text, ''), coalesce(flush_lsn >= $2::pg_lsn, false)
 FROM pg_stat_replication WHERE application_name = $1 ORDER BY flush_lsn DESC NULLS LAST LIMIT 1`
 
-// awaitStandby returns once the standby has on disk what this server had written, or an error after 5 seconds.
+// awaitStandby waits until the standby has flushed the WAL position written. It returns an error after 5 seconds.
 func (t *Table) awaitStandby(ctx context.Context, written string) error {
 	var flushed string
 	for until := time.Now().Add(5 * time.Second); time.Now().Before(until); {
@@ -106,47 +106,49 @@ func (t *Table) awaitStandby(ctx context.Context, written string) error {
 		err := t.Conn.QueryRow(ctx, standbySQL, t.Standby, written).Scan(&flushed, &has)
 		switch {
 		case errors.Is(err, pgx.ErrNoRows):
-			return fmt.Errorf("standby %s is not connected: messages wait for it", t.Standby)
+			return fmt.Errorf("standby %s is not connected, and messages are waiting for it", t.Standby)
 		case err != nil:
 			return fmt.Errorf("wait for standby %s: %w", t.Standby, err)
 		case flushed == "":
-			return fmt.Errorf("the relay may not see how far standby %s is: GRANT pg_read_all_stats to its role", t.Standby)
+			return fmt.Errorf("the relay is not allowed to see the progress of standby %s: GRANT pg_read_all_stats to the relay's role", t.Standby)
 		case has || !wait.Sleep(ctx, 2*time.Millisecond):
 			return ctx.Err()
 		}
 	}
-	return fmt.Errorf("standby %s is behind: it has %s, and messages wait for %s", t.Standby, flushed, written)
+	return fmt.Errorf("standby %s is lagging: it has flushed %s, and messages are waiting for %s", t.Standby, flushed, written)
 }
 
-// firstSQL reads no more than the window itself holds.
+// firstSQL reads only the rows of the window.
 const firstSQL = `
 SELECT coalesce(min(id), 0) FROM (
 	SELECT id FROM jetbox.outbox WHERE xid >= pg_snapshot_xmax($1) AND ($2 = '' OR subject ~ $2)
 	UNION ALL
 	SELECT id FROM jetbox.outbox WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip($1))) AND ($2 = '' OR subject ~ $2)) w`
 
-// First returns the lowest id of what became visible since a snapshot, and 0 if nothing did.
+// First returns the lowest id that has become visible since a snapshot, or 0 if there is none.
 func (t *Table) First(ctx context.Context, since string) (id int64, err error) {
 	err = t.Conn.QueryRow(ctx, firstSQL, since, t.Takes).Scan(&id)
 	return id, err
 }
 
-// StartWalk returns the newest id. It lets the planner use the BRIN on id, which needs a bitmap scan. A poll wants the order of the xid index.
+// StartWalk returns the newest id. It enables bitmap scans, which the BRIN index on id requires. They are otherwise
+// disabled, because a poll relies on the order of the xid index.
 func (t *Table) StartWalk(ctx context.Context) (end int64, err error) {
 	if end, err = partitions.NewestID(ctx, t.Conn); err != nil {
 		return 0, err
 	}
 	t.ring = partitions.FirstInRing(end)
-	return end, database.Exec(ctx, t.Conn, "allow bitmap scans", `SET enable_bitmapscan = on`)
+	return end, database.Exec(ctx, t.Conn, "enable bitmap scans", `SET enable_bitmapscan = on`)
 }
 
-// EndWalk ends what StartWalk has begun.
+// EndWalk undoes the settings of StartWalk.
 func (t *Table) EndWalk(ctx context.Context) error {
-	return database.Exec(ctx, t.Conn, "forbid bitmap scans", `SET enable_bitmapscan = off`)
+	return database.Exec(ctx, t.Conn, "disable bitmap scans", `SET enable_bitmapscan = off`)
 }
 
-// chunkSQL names the child: an id range cannot prune partitions that are cut by an expression on id. It asks for the
-// window by functions, so that no plan uses the index on xid: that finds the whole window for each chunk.
+// chunkSQL names the partition explicitly, because Postgres cannot prune by an id range when the partition key is an
+// expression on id. It tests the window with functions to keep the planner from using the xid index, which would scan
+// the whole window for each chunk.
 const chunkSQL = `
 SELECT ` + records.RowColumns + ` FROM jetbox.outbox_%d
 WHERE id > $1 AND id <= $2
@@ -154,10 +156,11 @@ WHERE id > $1 AND id <= $2
 	AND ($6 = '' OR subject ~ $6)
 ORDER BY id LIMIT $5`
 
-// Chunk calls each with the rows of p's window after p's place up to id to, which are of one child, by id. It returns up
-// to which id it has read. That id can be less than to if it stops early, or greater if it skips ids that have no rows.
+// Chunk passes the rows of p's window to the callback in id order, from p's position up to the id to. All of them must
+// be in one partition. It returns the id up to which it has read. That id can be less than to if it stops early, or
+// greater if it skips ids that have no rows.
 func (t *Table) Chunk(ctx context.Context, p records.Position, to int64, each func(records.Row) error) (read int64, err error) {
-	rows, _ := t.Conn.Query(ctx, fmt.Sprintf(chunkSQL, partitions.Child(p.Pos+1)), records.BinaryFormat, // its error comes from the rows again
+	rows, _ := t.Conn.Query(ctx, fmt.Sprintf(chunkSQL, partitions.Child(p.Pos+1)), records.BinaryFormat, // rows.Err returns the query's error
 		p.Pos, to, p.Prev, p.Snap, chunkIDs, t.Takes)
 	defer rows.Close()
 	for n := 1; rows.Next(); n++ {

@@ -12,34 +12,35 @@ import (
 )
 
 const (
-	// BatchRows is how many rows a batch has at most: with so many, the wait for the last ack hardly counts.
+	// BatchRows is the maximum number of rows in a batch. At this size, the wait for the last acknowledgement is
+	// negligible.
 	BatchRows = 8000
-	// BatchBytes is the size from which on a batch is full, so that several batches fit into memory.
+	// BatchBytes is the size at which a batch is full, so that several batches fit into memory.
 	BatchBytes = 4 << 20
 )
 
-// Batch is what is published together and recorded as a whole. The reader fills it, the publisher notes what became of
-// each row, and the ledger keeps that.
+// Batch is a group of rows that are published and recorded together. The reader fills it, the publisher adds each row's
+// outcome, and the ledger stores the result.
 type Batch struct {
-	Rows   []Row // by id
+	Rows   []Row // sorted by id
 	Size   int
-	Over   int      // how many were left out because they have ended
-	After  Position // once this batch is published
-	Polled int64    // when its rows were there, by the database's clock
+	Over   int      // the number of rows that were skipped because their messages have ended
+	After  Position // the position once this batch is published
+	Polled int64    // when its rows were polled, by the database's clock
 
-	// What is left to publish: messages, and the row of each.
+	// The messages that remain to be published, and the row of each.
 	Msgs []*nats.Msg
 	From []*Row
 
-	// What publishing adds for the ledger.
+	// The results of publishing, for the ledger.
 	Stored  time.Time
 	State   State
 	Dead    []deadletter.Letter
-	Untaken []deadletter.Letter // about subjects that no stream takes
+	Untaken []deadletter.Letter // dead letters for subjects that match no stream
 	Held    []Row
 	PutOff  []Row
 
-	Sampled []Sampled // what traces show of it
+	Sampled []Sampled // the messages that belong to sampled traces
 }
 
 // FirstID returns the lowest id of its rows.
@@ -48,10 +49,10 @@ func (b *Batch) FirstID() int64 { return b.Rows[0].ID }
 // LastID returns the highest id of its rows.
 func (b *Batch) LastID() int64 { return b.Rows[len(b.Rows)-1].ID }
 
-// ByID compares rows for a sort.
+// ByID compares two rows by id, for sorting.
 func ByID(a, b Row) int { return cmp.Compare(a.ID, b.ID) }
 
-// State is what a stream had acknowledged when a batch was recorded.
+// State is a stream's incarnation and last acknowledged sequence when a batch was recorded.
 type State struct {
 	Created time.Time
 	LastSeq uint64
@@ -61,10 +62,10 @@ type State struct {
 type Sampled struct {
 	*Row
 	Trace  trace.SpanContext
-	Reason error // why it is a dead letter; nil: the stream has it
+	Reason error // why it became a dead letter, or nil if it was published
 }
 
-// Join adds the next batch to b. It returns false if it cannot, because a place within a window is between them.
+// Join appends the next batch to b. It returns false without doing so if either batch ends inside a window.
 func (b *Batch) Join(next *Batch) bool {
 	if b.After.Open() || next.After.Open() {
 		return false
@@ -77,7 +78,7 @@ func (b *Batch) Join(next *Batch) bool {
 	return true
 }
 
-// LeaveOut removes the rows that have ended.
+// LeaveOut removes the rows for which ended returns true.
 func (b *Batch) LeaveOut(ended func(*Row) bool) {
 	before := len(b.Rows)
 	b.Rows = slices.DeleteFunc(b.Rows, func(r Row) bool { return ended(&r) })

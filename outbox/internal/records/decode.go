@@ -28,16 +28,16 @@ var layout = [...]struct {
 // digits in text format would otherwise be misread as a different number.
 func Decode(fields []pgconn.FieldDescription, v [][]byte) (Row, error) {
 	if len(fields) < len(layout) || len(v) < len(layout) {
-		return Row{}, fmt.Errorf("decode an outbox row: got %d columns, need %d", min(len(fields), len(v)), len(layout))
+		return Row{}, fmt.Errorf("decode an outbox row: got %d columns, expected %d", min(len(fields), len(v)), len(layout))
 	}
 	for i, want := range layout {
 		switch name := fields[i].Name; {
 		case fields[i].Format != pgx.BinaryFormatCode:
-			return Row{}, fmt.Errorf("decode an outbox row: column %s is in text format, need binary: connect the relay directly to Postgres", name)
+			return Row{}, fmt.Errorf("decode an outbox row: column %s is in text format, expected binary: connect the relay directly to Postgres", name)
 		case v[i] == nil && want.required:
 			return Row{}, fmt.Errorf("decode an outbox row: column %s is NULL", name)
 		case v[i] != nil && want.size > 0 && len(v[i]) != want.size:
-			return Row{}, fmt.Errorf("decode an outbox row: column %s has %d bytes, need %d", name, len(v[i]), want.size)
+			return Row{}, fmt.Errorf("decode an outbox row: column %s has %d bytes, expected %d", name, len(v[i]), want.size)
 		}
 	}
 	r := Row{

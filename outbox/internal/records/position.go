@@ -3,14 +3,14 @@ package records
 // Genesis is a snapshot that precedes every transaction.
 const Genesis = "1:1:"
 
-// Position is how far a relay has come. It consists of snapshots, as Postgres writes a pg_snapshot:
-// which transactions had finished at one moment. On one primary snapshots are totally ordered.
+// Position is the relay's progress through the outbox. It consists of snapshots in the text format of pg_snapshot, each
+// of which says which transactions had finished at one moment. On one primary, snapshots are totally ordered.
 //
-// Everything visible in Snap has been published, unless a window is open: then everything
-// visible in Prev has, and of what Snap sees besides, the rows up to id Pos.
+// Normally, every row that is visible in Snap has been published. If a window is open, every row that is visible in
+// Prev has been published, and so have the rows up to id Pos that are visible in Snap.
 type Position struct {
 	Snap string
-	Prev string // empty: no window is open
+	Prev string // empty if no window is open
 	Pos  int64
 }
 

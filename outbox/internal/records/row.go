@@ -1,4 +1,4 @@
-// Package records has what the relay carries from the outbox to its ledger: rows, batches of them, and positions.
+// Package records defines the data that flows from the outbox to the ledger: rows, batches and positions.
 package records
 
 import (
@@ -28,21 +28,21 @@ type Row struct {
 	ContentType string
 	Resend      bool // the message was sent before
 
-	// Most messages have none of these.
-	Turn              string // who gave the message its turn; empty if it did not have to wait
+	// The following fields are empty for most messages.
+	Turn              string // identifies the installation that gave the message its turn; empty if it did not have to wait
 	UniqueKey         string
 	Wait, LongestWait *time.Duration
-	Rule              string // for which it has to wait, as jetbox.subject_rules has it
+	Rule              string // the rule that makes the message wait, in the format of jetbox.subject_rules
 }
 
-// Size returns about how many bytes a row has in memory and on the wire.
+// Size returns the approximate size of the row in bytes, in memory and on the wire.
 func (r *Row) Size() int {
 	return len(r.Body) + len(r.Headers) + len(r.Subject) + len(r.Key) + 128
 }
 
-// Check returns the row's headers, or why no stream could ever take it. The table has the same rules, but its trigger
-// runs with the application's search_path, because a pinned one costs each INSERT some 4 µs: who may create operators
-// can get around it.
+// Check returns the row's headers, or an error if the row is invalid for any stream. The table's trigger enforces the
+// same rules, but it runs with the application's search_path, because pinning the path costs about 4 µs per INSERT. A
+// role that may create operators can therefore bypass it.
 func (r *Row) Check() (nats.Header, error) {
 	if err := errors.Join(wire.CheckSubject(r.Subject), wire.CheckKeys(r.Key, r.UniqueKey)); err != nil {
 		return nil, err
@@ -50,7 +50,7 @@ func (r *Row) Check() (nats.Header, error) {
 	return r.Header()
 }
 
-// Content returns what the outbox has of the message, for another table.
+// Content returns the message's columns, for inserting it into another table.
 func (r *Row) Content() enqueue.Row {
 	return enqueue.Row{
 		ID: r.MessageID, Subject: r.Subject, Key: r.Key, Headers: r.Headers, Body: r.Body, Binary: r.Binary, ContentType: r.ContentType,
@@ -58,8 +58,8 @@ func (r *Row) Content() enqueue.Row {
 	}
 }
 
-// Message returns what goes to the broker. A message that was published before passes the broker's duplicate window
-// under a higher generation.
+// Message returns the NATS message for r. A higher generation changes the Nats-Msg-Id, so that NATS does not discard a
+// republished message as a duplicate.
 func (r *Row) Message(generation int64, headers nats.Header) *nats.Msg {
 	resend := ""
 	if generation > 0 {
@@ -103,11 +103,11 @@ func (r *Row) Header() (nats.Header, error) {
 	return h, err
 }
 
-// Since returns when r was enqueued, by the time in its ID, or start if that time says nothing: a message that is sent
-// again has an old ID.
+// Since returns when r was enqueued, according to the timestamp in its ID. It returns start if that timestamp is
+// unusable, for example because the message is being resent with its old ID.
 func (r *Row) Since(start time.Time) time.Time {
 	at, ok := uuidv7.Time(r.MessageID)
-	if !ok || r.Resend || at.After(start) { // another clock's
+	if !ok || r.Resend || at.After(start) { // the ID may come from a clock that is ahead
 		return start
 	}
 	return at

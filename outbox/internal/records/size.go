@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// BatchSize is how many messages make a batch: as many as are published within about a second. After an interruption,
-// what is not recorded is published again, so only small batches get through if a broker is slow and often away.
+// BatchSize adapts the number of messages per batch to what can be published in about a second. After an interruption,
+// an unrecorded batch is published again, so only small batches make progress if NATS is slow and often unavailable.
 type BatchSize struct{ rows atomic.Int64 }
 
-// leastRows is worth a round trip even if one takes a second. A pipeline begins with so many.
+// leastRows is the initial and minimum batch size. It is worth a round trip even if that takes a second.
 const leastRows = 500
 
-// Full reports whether b has enough.
+// Full reports whether b has reached the size limit.
 func (s *BatchSize) Full(b *Batch) bool {
 	return len(b.Rows) >= int(max(s.rows.Load(), leastRows)) || b.Size >= BatchBytes
 }
 
-// Learn adjusts to how long n messages took.
+// Learn adjusts the batch size to the time that it took to publish n messages.
 func (s *BatchSize) Learn(n int, took time.Duration) {
 	rows := max(s.rows.Load(), leastRows)
 	switch {

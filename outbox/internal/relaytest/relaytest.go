@@ -1,4 +1,4 @@
-// Package relaytest gives tests of the relay's parts connections like the relay's own.
+// Package relaytest provides Postgres connections with the relay's settings, for tests of the relay's packages.
 package relaytest
 
 import (
@@ -23,7 +23,7 @@ func Connect(t testing.TB, db *pgxpool.Pool) *pgx.Conn {
 	return conn
 }
 
-// ConnectTwo returns two connections to a database of this test.
+// ConnectTwo creates a database for the test and returns two connections to it.
 func ConnectTwo(t testing.TB) (a, b *pgx.Conn) {
 	t.Helper()
 	db := testenv.Database(t)

@@ -17,24 +17,24 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 )
 
-// The relay compares what it published with the inbox of each consumer that has one in this database, and enqueues
-// again what is gone without a trace. That finds every loss that no sequence shows: a purge, a stream that another
-// publisher has filled up again, and effects that a failover or a restore of Postgres has taken back.
+// The relay compares the published messages with the inbox of each consumer that has one in this database, and enqueues
+// the missing messages again. This detects the losses that sequence numbers do not reveal: a purge, a stream that
+// another publisher has refilled, and effects that were lost in a Postgres failover or restore.
 //
-// It looks only at what the consumer says is settled, so a slow worker is never mistaken for a loss. How far it has
-// compared is in the database, which goes back in time together with the inbox.
+// It checks only messages that the consumer reports as acknowledged, so a slow worker is never mistaken for a loss. The
+// checkpoint is stored in the database, so a restore rewinds it together with the inbox.
 
-// confirmed is a consumer and how far its inbox was compared.
+// confirmed is a consumer and the checkpoint up to which its inbox has been compared.
 type confirmed struct {
 	Stream, Name string
-	UpTo         *int64   `db:"confirmed"` // batch
-	Filters      []string // of the consumer then; nil: not known
-	Done         bool     // all that was published is compared
-	Took         *string  // the pattern of its subjects, of a stream that jetbox.yaml no longer names
+	UpTo         *int64   `db:"confirmed"` // the last batch that was compared
+	Filters      []string // the consumer's filters at that time, or nil if unknown
+	Done         bool     // all published messages have been compared
+	Took         *string  // the subject pattern of a stream that was removed from jetbox.yaml, and otherwise nil
 }
 
-// consumersSQL leaves out a consumer that no worker has worked for since the retention began. A work queue that
-// jetbox.yaml no longer names is compared as a whole: it may not have had a consumer yet.
+// consumersSQL skips consumers that have had no worker during the retention period. A work queue that was removed from
+// jetbox.yaml is compared as a whole, because it may never have had a consumer.
 const consumersSQL = `
 SELECT c.stream, c.name, c.confirmed, c.filters,
 	f.name IS NOT NULL OR c.confirmed IS NOT DISTINCT FROM (SELECT coalesce(max(b.seq), 0) FROM jetbox.relay_batch b WHERE b.stream = c.stream) AS done,
@@ -49,34 +49,34 @@ SELECT name, '', confirmed, NULL, true, takes FROM jetbox.former_stream WHERE qu
 type Comparison struct {
 	Conn      *pgx.Conn
 	JS        jetstream.JetStream
-	Retention time.Duration // of the outbox
-	Grace     time.Duration // how old a published message is at least
+	Retention time.Duration // the outbox's retention
+	Grace     time.Duration // the minimum age of a published message before it is compared
 	Log       *slog.Logger
 	Metrics   *metrics.Relay
-	Complete  bool // no message is left to be looked for in an inbox
+	Complete  bool // all published messages have been compared
 }
 
-// Run compares what is new of every consumer.
+// Run compares the newly published messages with the inbox of every consumer.
 func (c *Comparison) Run(ctx context.Context) error {
-	consumers, err := database.Collect[confirmed](ctx, c.Conn, "confirm: list consumers", consumersSQL, c.Retention)
+	consumers, err := database.Collect[confirmed](ctx, c.Conn, "compare with the inboxes: list consumers", consumersSQL, c.Retention)
 	if err != nil {
 		return err
 	}
 	c.Complete = !slices.ContainsFunc(consumers, func(of confirmed) bool { return !of.Done })
-	for _, of := range consumers { // one that is done, too: its worker may have more subjects now
-		if failed := c.consumer(ctx, of); failed != nil { // it holds up no other
-			err = errors.Join(err, fmt.Errorf("confirm consumer %s of stream %s: %w", of.Name, of.Stream, failed))
+	for _, of := range consumers { // including those that are up to date, because their subjects may have changed
+		if failed := c.consumer(ctx, of); failed != nil { // one failure must not block the other consumers
+			err = errors.Join(err, fmt.Errorf("compare with the inbox of consumer %s of stream %s: %w", of.Name, of.Stream, failed))
 		}
 	}
 	return err
 }
 
-// maxRounds keeps one check short; the next goes on where it ends.
+// maxRounds limits the work of one check. The next check continues from there.
 const maxRounds = 20
 
 func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 	for range maxRounds {
-		entries, err := database.Collect[entry](ctx, c.Conn, "read ledger", entriesSQL, of.Stream, of.UpTo, c.Grace)
+		entries, err := database.Collect[entry](ctx, c.Conn, "read the ledger", entriesSQL, of.Stream, of.UpTo, c.Grace)
 		if err != nil {
 			return err
 		}
@@ -84,14 +84,14 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 		gone := errors.Is(err, jetstream.ErrStreamNotFound)
 		switch {
 		case of.Took != nil && !gone:
-			return nil // the stream exists, and its messages are moved
+			return nil // the stream still exists, and its messages are being moved
 		case of.Took != nil:
 			s = of.former()
 		case gone, errors.Is(err, jetstream.ErrConsumerNotFound):
-			return nil // a worker is about to make the consumer, or the relay the stream
+			return nil // the consumer or the stream is about to be created
 		case err != nil:
 			return err
-		case of.UpTo == nil, streams.Gained(of.Filters, s.filters): // it never goes back for what it has passed over
+		case of.UpTo == nil, streams.Gained(of.Filters, s.filters): // a consumer never receives messages that it has already skipped
 			c.Complete = false
 			return database.Exec(ctx, c.Conn, "begin", beginSQL, of.Stream, of.Name, streams.Incarnation(s.stream).UnixNano(), int64(s.stream.State.FirstSeq),
 				s.filters, s.stream.Config.Retention == jetstream.InterestPolicy)
@@ -110,7 +110,8 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 	return nil
 }
 
-// former is for a stream that jetbox.yaml no longer names, and that somebody has removed: all that it had is settled.
+// former returns the state of a stream that was removed from jetbox.yaml and then deleted. All of its messages count as
+// acknowledged.
 func (c confirmed) former() settled {
 	s := settled{stream: &jetstream.StreamInfo{}, filters: c.Filters, had: c.Took, upTo: math.MaxInt64}
 	if c.Name == "" {
@@ -119,12 +120,12 @@ func (c confirmed) former() settled {
 	return s
 }
 
-// settled is the part of a stream that a consumer has finished: its subjects' messages up to a sequence.
+// settled is the part of a stream that a consumer has finished: the messages of its subjects up to a sequence number.
 type settled struct {
 	stream  *jetstream.StreamInfo
 	filters []string
 	upTo    int64
-	had     *string // the pattern of the stream's subjects, if they are not those of stream
+	had     *string // the stream's subject pattern, if the stream no longer exists
 }
 
 func (c *Comparison) settled(ctx context.Context, of confirmed) (s settled, err error) {
@@ -137,27 +138,29 @@ func (c *Comparison) settled(ctx context.Context, of confirmed) (s settled, err 
 		return s, err
 	}
 	info := consumer.CachedInfo()
-	// A server that is starting answers with zeros, and names no cluster, before it knows the consumer's state.
+	// A server that is starting replies with zeros and no cluster name until it knows the consumer's state.
 	if info.Cluster == nil && stream.Cluster != nil && stream.Cluster.Name != "" || info.Cluster != nil && info.Cluster.Leader == "" {
 		return s, streams.ErrNoLeader
 	}
 	s = settled{stream: stream, filters: streams.Filters(info.Config), upTo: int64(info.AckFloor.Stream)}
 	if info.NumPending == 0 && info.NumAckPending == 0 {
-		s.upTo = math.MaxInt64 // the floor stands at the last message that the consumer takes
+		s.upTo = math.MaxInt64 // the ack floor stops at the last message that matches the consumer's filters
 	}
 	return s, nil
 }
 
-// beginSQL begins with what the stream still holds: what it held before is not for this consumer. An interest stream
-// holds nothing from before the consumer. What is not yet compared stays so.
+// beginSQL sets a consumer's checkpoint to the oldest message that the stream still holds, because earlier messages
+// were not meant for it. An interest stream holds nothing from before the consumer existed. The checkpoint never moves
+// forward here.
 const beginSQL = `
 UPDATE jetbox.consumer SET filters = $5, confirmed = least(confirmed, (
 	SELECT coalesce(max(seq), 0) FROM jetbox.relay_batch WHERE stream = $1 AND (stream_created = $3 AND stream_seq < $4 OR $6)))
 WHERE stream = $1 AND name = $2`
 
-// entriesSQL lists the next rows of the ledger, up to the first that is too young to compare. One that lies in the future is not: the clock was
-// set back. Rows over which the relay went back after a loss are empty here: it publishes again what has not ended, and later rows have
-// that. The relay reads them before it asks the consumer: a later message may still be on its way.
+// entriesSQL lists the next ledger rows, up to the first that is too recent to compare. A row with a future timestamp
+// is not too recent, because the clock was set back. Rows that were rewound after a loss are returned as empty, because
+// later rows cover their republished messages. The relay must read these rows before it queries the consumer, because a
+// later message may still be in transit.
 const entriesSQL = `
 SELECT seq, NOT again AND seq > coalesce(lag(seq) OVER (ORDER BY seq), $2, 0) + 1 AS after_gap,
 	CASE WHEN again THEN 0 ELSE coalesce(first_id, 0) END AS first, coalesce(last_id, 0) AS last, coalesce(stream_created, 0) AS created,
@@ -176,18 +179,18 @@ type entry struct {
 	Age                                  time.Duration
 }
 
-// confirmedSQL notes the place of a consumer, or that of a former work queue, which has no name for one.
+// confirmedSQL records the checkpoint of a consumer, or of a removed work queue if the consumer name is empty.
 const confirmedSQL = `
 WITH former AS (UPDATE jetbox.former_stream SET confirmed = $3 WHERE name = $1 AND $2 = '')
 UPDATE jetbox.consumer
 SET confirmed = $3, filters = $5, resent = resent + $4, resent_at = CASE WHEN $4 > 0 THEN clock_timestamp() ELSE resent_at END
 WHERE stream = $1 AND name = $2`
 
-// compare moves the place of a consumer behind entries, and enqueues again what they have lost.
+// compare enqueues the lost messages of entries again, and advances the consumer's checkpoint past them.
 func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry, s settled) error {
 	resent := 0
 	err := pgx.BeginFunc(ctx, c.Conn, func(tx pgx.Tx) error {
-		// A migration goes first: in a deadlock with it, Postgres would end one of the two after a second.
+		// Yield to a migration: in a deadlock, Postgres would abort one of the two transactions after a second.
 		if _, err := tx.Exec(ctx, database.ByIndexSQL+`; SET LOCAL lock_timeout = '500ms'`); err != nil {
 			return err
 		}
@@ -198,13 +201,14 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 			}
 			resent += n
 		}
-		return database.Exec(ctx, tx, "note the place", confirmedSQL, of.Stream, of.Name, entries[len(entries)-1].Seq, resent, s.filters)
+		return database.Exec(ctx, tx, "save the checkpoint", confirmedSQL, of.Stream, of.Name, entries[len(entries)-1].Seq, resent, s.filters)
 	})
 	if err != nil || resent == 0 {
 		return err
 	}
 	c.Metrics.Resent.Add(float64(resent))
-	c.Log.LogAttrs(ctx, slog.LevelError, "messages were published and are gone, and this consumer has not processed them: publishing them again",
+	c.Log.LogAttrs(ctx, slog.LevelError, "published messages are gone from the stream although this consumer has not processed "+
+		"them, so they are being republished",
 		slog.String("stream", of.Stream), slog.String("consumer", of.Name), slog.Int("messages", resent))
 	return nil
 }
@@ -232,22 +236,23 @@ INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_b
 SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, greatest(clock_timestamp(), created_at)
 FROM open o WHERE subject ~ @has AND subject ~ @takes AND message_id NOT IN (SELECT id FROM ended) AND ` + currentSQL + `
 ORDER BY id`
-	// The index on xid finds the rows of one poll: those of transactions that have ended since the batch before.
+	// ofPollSQL uses the xid index to find the rows of one poll: those whose transactions have ended since the previous
+	// batch.
 	ofPollSQL = `jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid)
 		AND (o.xid >= coalesce((SELECT pg_snapshot_xmax(snap) FROM before), '0') AND o.xid < pg_snapshot_xmax(b.snap)
 			OR o.xid = ANY (ARRAY (SELECT pg_snapshot_xip(snap) FROM before)))`
-	// A window may have millions of rows, and each batch has those of some ids. The functions keep the planner from the
-	// index on xid, which would find the whole window for each batch.
+	// A window may have millions of rows, of which each batch covers an id range. The functions keep the planner from
+	// using the xid index, which would scan the whole window for each batch.
 	ofWindowSQL = `pg_visible_in_snapshot(o.xid, b.snap) AND NOT pg_visible_in_snapshot(o.xid, b.prev_snap)`
 )
 
-// resend enqueues again what is gone of b: it goes the usual way from there.
+// resend enqueues the lost messages of e again. They are then published like any other row.
 func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n int, err error) {
 	maxAge, queue := s.stream.Config.MaxAge, s.stream.Config.Retention == jetstream.WorkQueuePolicy
 	if e.AfterGap && queue { // the entry also stands for the pruned batches, whose stragglers are still in the outbox
 		e.First, e.Last, e.InWindow = 1, math.MaxInt64, false
 	}
-	if e.First == 0 || maxAge > 0 && e.Age > maxAge-time.Second { // what the stream has dropped by its age is no loss
+	if e.First == 0 || maxAge > 0 && e.Age > maxAge-time.Second { // messages that the stream dropped because of max_age are not lost
 		return 0, nil
 	}
 	rows := ofPollSQL
@@ -267,7 +272,7 @@ func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n
 		"any": queue, "has": has, "takes": streams.Pattern(takes),
 	})
 	if err != nil {
-		return 0, fmt.Errorf("compare with inbox: %w", err)
+		return 0, fmt.Errorf("find missing messages: %w", err)
 	}
 	return int(tag.RowsAffected()), nil
 }

@@ -16,12 +16,12 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// oneBatchSQL has the relay have published all that the outbox holds.
+// oneBatchSQL records the whole outbox as published.
 const oneBatchSQL = `
 INSERT INTO jetbox.relay_batch (stream, seq, epoch, snap, n, first_id, last_id)
 SELECT 'S', 1, 1, pg_current_snapshot(), count(*), min(id), max(id) FROM jetbox.outbox`
 
-// The consumer takes only some of the stream's messages, and other streams have some.
+// The consumer receives only some of the stream's subjects, and some messages belong to other streams.
 func TestConfirm_MissesWhatIsGoneAndNothingElse(t *testing.T) {
 	t.Parallel()
 	conn := relaytest.Connect(t, testenv.Database(t))
@@ -70,7 +70,8 @@ func TestConfirm_MissesWhatIsGoneAndNothingElse(t *testing.T) {
 	}
 }
 
-// The clock is set back by ten minutes between the beginning of the transaction that gives a turn and its INSERT. Each row of that turn is lost.
+// The clock is set back by ten minutes between the start of the transaction that gives a turn and its INSERT. Every row
+// of that turn is then lost.
 func TestConfirm_MissesATurnThatWasGivenWhileTheClockWasAhead(t *testing.T) {
 	t.Parallel()
 	conn := relaytest.Connect(t, testenv.Database(t))
@@ -105,7 +106,8 @@ UPDATE jetbox.outbox SET created_at = created_at + interval '10 minutes'`)
 	}
 }
 
-// A batch that was published while the clock was ahead must not have the comparison pass over a younger one before it.
+// A batch that was published while the clock was ahead must not make the comparison skip an earlier batch that is still
+// too recent.
 func TestConfirm_PassesOverNoBatchThatIsTooYoung(t *testing.T) {
 	t.Parallel()
 	conn := relaytest.Connect(t, testenv.Database(t))

@@ -13,8 +13,8 @@ import (
 
 const endDroppedSQL = `SELECT jetbox.end_dropped($1, $2, $3, $4)`
 
-// EndDropped notes which messages a stream has dropped for its max_age before a worker processed them. Nobody waits for
-// their end any longer.
+// EndDropped marks messages as expired if their stream dropped them because of max_age before a worker processed them.
+// This unblocks whatever was waiting for them to end.
 func EndDropped(ctx context.Context, db database.DB, js jetstream.JetStream, stream string) error {
 	info, err := streams.Info(ctx, js, stream)
 	if err != nil {
@@ -27,7 +27,7 @@ func EndDropped(ctx context.Context, db database.DB, js jetstream.JetStream, str
 	created := []int64{streams.Incarnation(info).UnixNano(), info.Created.UnixNano()}
 	for more, rounds := true, 0; more && rounds < maxRounds; rounds++ {
 		if err := db.QueryRow(ctx, endDroppedSQL, stream, maxAge, int64(info.State.FirstSeq), created).Scan(&more); err != nil {
-			return fmt.Errorf("note what stream %s has dropped: %w", stream, err)
+			return fmt.Errorf("record the expired messages of stream %s: %w", stream, err)
 		}
 	}
 	return nil

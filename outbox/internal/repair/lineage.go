@@ -17,8 +17,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/ownership"
 )
 
-// lineageSQL asks which history the ledger was written in and which one this database is part of, and whether the
-// ledger or the outbox know transactions that this cluster has not begun.
+// lineageSQL returns the lineage (cluster and timeline) in which the ledger was written, the current lineage, and
+// whether the ledger or the outbox contains transaction IDs that this cluster has not assigned yet.
 const lineageSQL = `
 SELECT coalesce(lineage, ''), jetbox.lineage(),
 	EXISTS (SELECT FROM jetbox.outbox WHERE xid >= pg_snapshot_xmax(pg_current_snapshot()))
@@ -29,34 +29,35 @@ const correctTimesSQL = `SELECT jetbox.correct_times()`
 
 const setLineageSQL = `UPDATE jetbox.relay_lease SET lineage = $1 WHERE epoch = $2`
 
-// Lineage is the history of databases that the ledger belongs to.
+// Lineage detects that the database has been promoted, restored or copied since the ledger was written.
 type Lineage struct {
 	Streams []*declared.Stream
-	Epoch   int64 // of the relay's lease
+	Epoch   int64 // the epoch of the relay's lease
 	Log     *slog.Logger
 	Metrics *metrics.Relay
-	// Original names the database of which this one is a copy, if its relay leads in that cluster.
+	// Original returns the name of the database that this one is a copy of, if its relay is running in the given
+	// cluster.
 	Original func(cluster string) string
-	// Restart is how long that relay may be silent until another one has taken its place.
+	// Restart is how long the original may be without a leader during a failover between its relays.
 	Restart time.Duration
 }
 
-// Check notices that the database has moved. It must be called under the lease.
+// Check detects that the database has moved, and repairs the ledger. The caller must hold the lease.
 //
-// If a standby was promoted, or a backup restored up to a point in time, the newest transactions may be gone, and the
-// broker may still remember their messages. So what goes out from here on has new IDs for the broker. What was
-// published before, the upkeep compares with the inboxes anyway.
+// If a standby was promoted or a backup was restored to a point in time, the newest transactions may be lost while NATS
+// still remembers their message IDs. So all further messages get new Nats-Msg-Id values. Earlier messages are covered
+// by the periodic comparison with the inboxes.
 //
-// If a dump was restored into another cluster, that cluster counts its transactions anew, and no snapshot of the ledger
-// means anything there. All that the outbox holds is published again. So it is after pg_upgrade, which goes on counting,
-// but gives the cluster another identifier. While the original still has a relay, the copy does not replace it.
+// If a dump was restored into another cluster, transaction IDs have restarted, and the ledger's snapshots are
+// meaningless. The whole outbox is then republished. The same happens after pg_upgrade, which keeps the transaction IDs
+// but changes the cluster's identifier. As long as the original still has a relay, Check waits.
 //
-// Check returns the cluster in which the database is, or "" if Postgres does not tell.
+// Check returns the identifier of the current cluster, or "" if Postgres does not reveal it.
 func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err error) {
 	var before, now string
 	var ahead bool
 	if err := conn.QueryRow(ctx, lineageSQL).Scan(&before, &now, &ahead); err != nil {
-		return "", fmt.Errorf("check lineage: %w", err)
+		return "", fmt.Errorf("check whether the database was restored or promoted: %w", err)
 	}
 	clusterBefore, timelineBefore, known := strings.Cut(before, "/")
 	if !known { // a database that has never moved is on its first timeline
@@ -64,8 +65,8 @@ func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err
 	}
 	cluster, timeline, _ := strings.Cut(now, "/")
 	if cluster == "" {
-		l.Log.LogAttrs(ctx, slog.LevelWarn, "the relay may not ask which cluster this is, so a dump that is restored elsewhere may go unnoticed: "+
-			"GRANT EXECUTE ON FUNCTION pg_control_system() TO the owner of the schema jetbox")
+		l.Log.LogAttrs(ctx, slog.LevelWarn, "the relay is not allowed to read the cluster's identifier, so it may not notice if a "+
+			"dump is restored into another cluster: GRANT EXECUTE ON FUNCTION pg_control_system() TO the owner of the schema jetbox")
 	}
 	moved := ahead || (cluster != "" && clusterBefore != "" && cluster != clusterBefore)
 	if moved {
@@ -80,24 +81,24 @@ func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err
 		case err != nil:
 			return err
 		case moved:
-			news = "this database was restored into another cluster: the relay publishes again all that the outbox holds, " +
-				"and the inboxes ignore what they know"
+			news = "this database was restored into another cluster: the relay is republishing the whole outbox, and the inboxes " +
+				"will discard the duplicates"
 			err = l.adoptRows(ctx, tx)
 		case timeline != timelineBefore:
-			news = "this database was promoted or restored: the relay compares what it had published with the inboxes, " +
-				"and publishes again what they lack"
-			err = l.sendAllBack(ctx, tx, ledger.Newest, "the database went on as timeline "+timeline)
+			news = "this database was promoted or restored: the relay is comparing the published messages with the inboxes, and " +
+				"will republish the missing ones"
+			err = l.sendAllBack(ctx, tx, ledger.Newest, "the database switched to timeline "+timeline)
 		}
 		if err != nil {
 			return err
 		}
-		if err := database.Exec(ctx, tx, "correct the times of another clock", correctTimesSQL); err != nil {
+		if err := database.Exec(ctx, tx, "correct due times for the new server's clock", correctTimesSQL); err != nil {
 			return err
 		}
-		return database.Exec(ctx, tx, "note the lineage", setLineageSQL, now, l.Epoch)
+		return database.Exec(ctx, tx, "record the cluster and timeline", setLineageSQL, now, l.Epoch)
 	})
 	if err != nil {
-		return "", fmt.Errorf("adopt the database: %w", err)
+		return "", fmt.Errorf("adapt the ledger to the current database: %w", err)
 	}
 	if news != "" {
 		l.Log.LogAttrs(ctx, slog.LevelWarn, news, slog.String("was", before), slog.String("is", now))
@@ -105,8 +106,9 @@ func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err
 	return cluster, nil
 }
 
-// awaitOriginal returns once the original has no relay any more. A copy that replaces it, such as a dump after its restore, starts while the
-// relays of the original are stopped one after another. Any other copy waits for as long as the original is at work.
+// awaitOriginal waits until the original database has no relay. A copy that replaces the original, such as a restored
+// dump, may start while the original's relays are being stopped one by one. Any other copy waits for as long as the
+// original is running.
 func (l Lineage) awaitOriginal(ctx context.Context, cluster string) error {
 	var heard time.Time
 	for {
@@ -116,8 +118,8 @@ func (l Lineage) awaitOriginal(ctx context.Context, cluster string) error {
 		}
 		if original != "" {
 			if heard.IsZero() {
-				l.Log.LogAttrs(ctx, slog.LevelWarn, "this database is a copy, and the relay of the original runs, so this relay waits: "+
-					"stop that one if the copy replaces the original, and else give the copy a NATS of its own", slog.String("original", original))
+				l.Log.LogAttrs(ctx, slog.LevelWarn, "this database is a copy and the original's relay is still running, so this "+
+					"relay is waiting: stop the original's relay if the copy replaces it, or give the copy its own NATS", slog.String("original", original))
 			}
 			heard = time.Now()
 		}
@@ -134,12 +136,12 @@ WITH past AS (DELETE FROM jetbox.past_position), newest AS (SELECT stream, max(s
 DELETE FROM jetbox.relay_batch b USING newest n WHERE b.stream = n.stream AND b.seq < n.seq`
 )
 
-// adoptRows lets every stream begin with the oldest row of the outbox.
+// adoptRows rewinds every stream to the oldest row of the outbox.
 func (l Lineage) adoptRows(ctx context.Context, tx pgx.Tx) error {
 	if _, err := tx.Exec(ctx, `SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL statement_timeout = 0`); err != nil {
 		return err
 	}
-	if err := database.Exec(ctx, tx, "adopt the rows of the outbox", adoptSQL); err != nil {
+	if err := database.Exec(ctx, tx, "renumber the rows of the outbox", adoptSQL); err != nil {
 		return err
 	}
 	if err := l.sendAllBack(ctx, tx, 0, "the database was restored into another cluster"); err != nil {
@@ -148,7 +150,8 @@ func (l Lineage) adoptRows(ctx context.Context, tx pgx.Tx) error {
 	return database.Exec(ctx, tx, "clear the ledger", clearLedgerSQL)
 }
 
-// sendAllBack has every stream go on from target under a new generation. With newestRow each keeps its position.
+// sendAllBack rewinds every stream to target under a new generation. With ledger.Newest, each stream keeps its
+// position.
 func (l Lineage) sendAllBack(ctx context.Context, tx pgx.Tx, target int64, reason string) error {
 	for _, s := range l.Streams {
 		if err := ledger.Rewind(ctx, tx, s.Config.Name, target, reason); err != nil {

@@ -1,4 +1,5 @@
-// Package repair finds what streams and databases have lost, and has it published again. It does not publish by itself.
+// Package repair detects messages that a stream or the database has lost, and arranges for them to be republished. It
+// does not publish anything itself.
 package repair
 
 import (
@@ -17,7 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// Losses finds out what streams have lost.
+// Losses detects messages that streams have lost.
 type Losses struct {
 	JS        jetstream.JetStream
 	OwnBroker bool // as in the relay's configuration
@@ -25,12 +26,12 @@ type Losses struct {
 	Metrics   *metrics.Relay
 }
 
-// Check notices what the broker has lost: a power cut, a restored backup or a deleted stream can take back what was
-// acknowledged. A stream that is younger or shorter than the ledger says has lost messages. Then the relay goes back to
-// the last batch of which nothing is missing, and Check returns [ledger.ErrRewound]. It returns that too when an operator
-// has sent the relay back since generation.
+// Check detects that NATS has lost acknowledged messages, as after a power failure, a restored backup or the deletion
+// of a stream. That is the case if the stream is newer or shorter than the ledger says. Check then rewinds the relay to
+// the last intact batch and returns [ledger.ErrRewound]. It also returns that error if an operator has rewound the
+// relay since the given generation.
 func (l Losses) Check(ctx context.Context, db database.DB, name string, generation int64) error {
-	// The order matters: the stream must not be older news than the ledger.
+	// Read the ledger before the stream, so that the stream's state is at least as recent.
 	newest := ledger.Ledger{Conn: db, Stream: name}
 	_, err := newest.Load(ctx)
 	switch {
@@ -58,7 +59,7 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 		reason = movedHere
 		target, err = l.takeOver(ctx, db, name)
 	} else {
-		l.Log.LogAttrs(ctx, slog.LevelError, "stream has lost acknowledged messages, publishing them again",
+		l.Log.LogAttrs(ctx, slog.LevelError, "stream has lost acknowledged messages, so they are being republished",
 			slog.String("stream", name), slog.Int64("recorded_seq", newest.Last), slog.Uint64("has_seq", has.LastSeq), slog.Bool("recreated", recreated))
 		l.Metrics.Rewinds.Inc()
 	}
@@ -72,12 +73,13 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 	return errors.Join(ledger.GoBack(ctx, db, name, target, reason, has), ledger.ErrRewound)
 }
 
-// movedHere is the reason in a row of the ledger that was written because another relay's broker had the stream before. jetbox
-// status lists no such row among the repairs.
+// movedHere is the reason in a ledger row that was written because the stream was previously on another relay's
+// embedded server. jetbox status recognizes this text, and does not list such rows as repairs.
 const movedHere = "another process has taken the lead"
 
-// intactSQL finds the newest batch of which the stream has lost nothing: the stream still holds it, or all of it had left
-// the stream. One that was made anew with the settings of the old one has the old ID too: it holds nothing from before.
+// intactSQL finds the newest batch that has lost no messages: either the stream still holds it, or all of its messages
+// had been acknowledged. A stream that was recreated from the old stream's configuration has the old ID too, so batches
+// from before its creation do not count.
 const intactSQL = `
 SELECT greatest((SELECT max(seq) FROM jetbox.relay_batch WHERE stream = $1 AND stream_created = $2 AND stream_seq <= $3 AND published_at > $4),
 	(SELECT settled FROM jetbox.relay_stream WHERE name = $1), 0)`
@@ -89,27 +91,27 @@ func intact(ctx context.Context, db database.DB, info *jetstream.StreamInfo, has
 	}
 	err = db.QueryRow(ctx, intactSQL, info.Config.Name, has.Created.UnixNano(), int64(has.LastSeq), since).Scan(&seq)
 	if err != nil {
-		return 0, fmt.Errorf("find what stream %s still holds: %w", info.Config.Name, err)
+		return 0, fmt.Errorf("find the last intact batch of stream %s: %w", info.Config.Name, err)
 	}
 	return seq, nil
 }
 
 const settledSQL = `SELECT coalesce((SELECT settled FROM jetbox.relay_stream WHERE name = $1), 0)`
 
-// takeOver is for a work queue that has been in the broker of another process. It returns up to where all messages have
-// left that one. What this broker still has from an earlier time is in the outbox too.
+// takeOver purges a work queue that was last on another process's server, and returns the last batch whose messages had
+// all been acknowledged there. Purging is safe, because any messages left from an earlier term are also in the outbox.
 func (l Losses) takeOver(ctx context.Context, db database.DB, name string) (seq int64, err error) {
 	stream, err := l.JS.Stream(ctx, name)
 	if err == nil {
 		err = stream.Purge(ctx)
 	}
 	if err != nil {
-		return 0, fmt.Errorf("empty stream %s: %w", name, err)
+		return 0, fmt.Errorf("purge stream %s: %w", name, err)
 	}
 	if err := db.QueryRow(ctx, settledSQL, name).Scan(&seq); err != nil {
-		return 0, fmt.Errorf("find what was left in stream %s: %w", name, err)
+		return 0, fmt.Errorf("find the last acknowledged batch of stream %s: %w", name, err)
 	}
-	l.Log.LogAttrs(ctx, slog.LevelInfo, "the stream is in this process now: publishing what has not ended", slog.String("stream", name))
+	l.Log.LogAttrs(ctx, slog.LevelInfo, "the stream has moved to this process, so unfinished messages are being republished", slog.String("stream", name))
 	return seq, nil
 }
 
@@ -119,11 +121,11 @@ FROM (SELECT seq FROM jetbox.relay_batch WHERE stream = $1 AND stream_created = 
 	AND seq > coalesce((SELECT settled FROM jetbox.relay_stream WHERE name = $1), 0) ORDER BY seq DESC LIMIT 1) b
 WHERE s.name = $1`
 
-// noteSettled notes up to which batch all messages have left a work queue. Its messages leave it when they are
-// acknowledged, in any order: the first one that it still has tells.
+// noteSettled records the last batch whose messages have all left a work queue. Messages leave it in any order as they
+// are acknowledged, so the stream's first remaining sequence determines that batch.
 func noteSettled(ctx context.Context, db database.DB, info *jetstream.StreamInfo) error {
 	if info.Config.Retention != jetstream.WorkQueuePolicy {
 		return nil
 	}
-	return database.Exec(ctx, db, "note what has left the stream", noteSettledSQL, info.Config.Name, streams.Incarnation(info).UnixNano(), int64(info.State.FirstSeq))
+	return database.Exec(ctx, db, "record the last acknowledged batch", noteSettledSQL, info.Config.Name, streams.Incarnation(info).UnixNano(), int64(info.State.FirstSeq))
 }

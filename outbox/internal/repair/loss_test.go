@@ -16,7 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/relaytest"
 )
 
-// someStream is a stream in this state.
+// someStream is a fake stream with a fixed state.
 type someStream struct {
 	jetstream.Stream
 	info jetstream.StreamInfo
@@ -24,7 +24,7 @@ type someStream struct {
 
 func (s someStream) CachedInfo() *jetstream.StreamInfo { return &s.info }
 
-// oneStream answers for every stream.
+// oneStream is a fake JetStream that returns the same stream for every name.
 type oneStream struct {
 	jetstream.JetStream
 	info jetstream.StreamInfo
@@ -34,7 +34,7 @@ func (js oneStream) Stream(context.Context, string) (jetstream.Stream, error) {
 	return someStream{info: js.info}, nil
 }
 
-// The ledger knows a stream with ten messages, which jetbox has made.
+// According to the ledger, the stream was created by jetbox and has ten messages.
 func TestCheckLoss_TakesNoOtherAnswerForALoss(t *testing.T) {
 	t.Parallel()
 	made := func(id string) jetstream.StreamConfig {

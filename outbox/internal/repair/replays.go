@@ -21,7 +21,7 @@ FROM jetbox.relay_batch b JOIN jetbox.relay_stream s ON s.name = b.stream
 LEFT JOIN jetbox.relay_batch target ON target.stream = b.stream AND target.seq = b.rewound_to
 WHERE b.stream = $1 AND b.seq = $2 AND b.rewound_to IS NOT NULL`
 
-// AnnounceReplay tells the subscribers of a stream how far back the relay has gone, if row seq of its ledger is a rewind.
+// AnnounceReplay tells the subscribers of a stream how far the relay has rewound, if row seq of its ledger is a rewind.
 func AnnounceReplay(ctx context.Context, db database.DB, js jetstream.JetStream, stream string, seq, generation int64) error {
 	var since time.Time
 	err := db.QueryRow(ctx, replaySinceSQL, stream, seq).Scan(&since)

@@ -21,7 +21,7 @@ type queueLab struct {
 	finder Stragglers
 	stream jetstream.Stream
 	name   string
-	prefix string // of the stream's subjects, with its dot
+	prefix string // the prefix of the stream's subjects, including the dot
 }
 
 func newQueueLab(t *testing.T) *queueLab {

@@ -14,16 +14,17 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// WayBack leaves out what has ended while the relay publishes again what a work queue had lost. The messages of a key
-// keep their order, because the relay reads them all once more, and none comes twice.
+// WayBack filters out finished messages while the relay is republishing the messages that a work queue has lost.
+// Messages with the same key keep their order, because the relay reads all of them again, and none is published twice.
 //
-// Other streams get everything again: they may have readers without an inbox, and nobody can say what those have done.
+// Other streams receive all messages again, because they may have readers without an inbox, whose progress is unknown.
 type WayBack struct {
 	Conn *pgx.Conn
-	end  uint64 // the relay is through once it has read what was visible in a snapshot with this xmax
+	end  uint64 // the replay is complete once the relay has read a snapshot with this xmax
 }
 
-// NewWayBack returns nil if the relay is not on its way back: at is past the snapshot until, or until is empty.
+// NewWayBack returns nil if the relay is not replaying lost messages, that is, if until is empty or the position is
+// past that snapshot.
 func NewWayBack(at records.Position, until string) *WayBack {
 	if until == "" || !at.Open() && xmax(at.Snap) >= xmax(until) {
 		return nil
@@ -31,11 +32,12 @@ func NewWayBack(at records.Position, until string) *WayBack {
 	return &WayBack{end: xmax(until)}
 }
 
-// xmax returns the first transaction that had not begun when Postgres took a snapshot. Its text is xmin:xmax:xip.
+// xmax returns the first transaction ID that was unassigned when a snapshot was taken. The snapshot's format is
+// xmin:xmax:xip.
 func xmax(snapshot string) uint64 {
 	_, rest, _ := strings.Cut(snapshot, ":")
 	text, _, _ := strings.Cut(rest, ":")
-	n, _ := strconv.ParseUint(text, 10, 64) // Postgres wrote it
+	n, _ := strconv.ParseUint(text, 10, 64) // Postgres always produces a valid number
 	return n
 }
 
@@ -86,7 +88,7 @@ func (w *WayBack) LeaveOut(ctx context.Context, b *records.Batch) error {
 	}
 	b.LeaveOut(func(r *records.Row) bool { return unneeded[row{r.ID, r.MessageID}] })
 	if !b.After.Open() && xmax(b.After.Snap) >= w.end {
-		w.end = 0 // all that follows is new
+		w.end = 0 // all later rows are new
 	}
 	return nil
 }

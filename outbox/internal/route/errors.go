@@ -60,7 +60,7 @@ var classes = map[jetstream.ErrorCode]Class{
 
 // errNoBatches is for a server that takes no such batches, though the stream's configuration allows them: in a cluster
 // another server may lead the stream now.
-var errNoBatches = errors.New("the server takes no such batches")
+var errNoBatches = errors.New("the server does not support this kind of batch publishing")
 
 // takesNoBatches says whether only the way is wrong by which messages were sent: such batches are disabled, the server
 // is too old for them, or for their message IDs (nats-server 2.12.0).

@@ -36,7 +36,7 @@ const (
 func newFastRoute(nc *nats.Conn, home Home) (f *fastRoute, err error) {
 	f = &fastRoute{nc: nc, home: home, inbox: nc.NewInbox(), replies: make(chan *nats.Msg, 1024)}
 	if f.acks, err = nc.ChanSubscribe(f.inbox+".>", f.replies); err != nil {
-		return nil, fmt.Errorf("subscribe to acks: %w", err)
+		return nil, fmt.Errorf("subscribe to acknowledgements: %w", err)
 	}
 	return f, nil
 }
@@ -44,7 +44,7 @@ func newFastRoute(nc *nats.Conn, home Home) (f *fastRoute, err error) {
 func (*fastRoute) String() string { return "fast" }
 
 func (f *fastRoute) publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq uint64, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, 2*ackTimeout, errors.New("no ack in time"))
+	ctx, cancel := context.WithTimeoutCause(ctx, 2*ackTimeout, errors.New("timed out waiting for an acknowledgement"))
 	defer cancel()
 	// The server knows a batch by this token alone. With an old one, the open batch of another session would go on.
 	b := &fastBatch{route: f, prefix: f.inbox + "." + rand.Text() + "."}
@@ -91,7 +91,7 @@ func (b *fastBatch) send(ctx context.Context, msgs []*nats.Msg) error {
 		}
 	}
 	if b.count != len(msgs) {
-		return fmt.Errorf("the server stored %d of %d", b.count, len(msgs))
+		return fmt.Errorf("the server stored only %d of %d messages", b.count, len(msgs))
 	}
 	return nil
 }

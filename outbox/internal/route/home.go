@@ -14,23 +14,24 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// Home is the stream that has to store the messages. Its zero value is any stream.
+// Home identifies the stream that must store the messages. The zero value accepts any stream.
 //
-// A leaf node may have a JetStream of its own with a stream on the same subjects. Then both streams store each message and
-// acknowledge it, and a client of JetStream takes the first ack that comes.
+// A leaf node may have its own JetStream with a stream on the same subjects. Both streams then store and acknowledge
+// each message, and a JetStream client normally accepts whichever acknowledgement arrives first.
 type Home struct{ Stream, Domain string }
 
-var errStranger = errors.New("another stream has acknowledged the messages")
+var errStranger = errors.New("the messages were acknowledged by another stream")
 
-// check returns errStranger if an ack is of another stream.
+// check returns errStranger if an acknowledgement is from another stream.
 func (h Home) check(stream, domain string) error {
 	if h.Stream == "" || h.Stream == stream && h.Domain == domain {
 		return nil
 	}
-	return fmt.Errorf("%w: stream %s in domain %q takes the same subjects", errStranger, stream, domain)
+	return fmt.Errorf("%w: stream %s in domain %q has the same subjects", errStranger, stream, domain)
 }
 
-// homeRoute is the plain way for messages that other streams store too: it waits for the ack of the right one.
+// homeRoute publishes without batches when other streams also store the messages. It waits for the acknowledgement from
+// the right stream.
 type homeRoute struct {
 	nc      *nats.Conn
 	home    Home
@@ -42,18 +43,18 @@ type homeRoute struct {
 func newHomeRoute(nc *nats.Conn, home Home) (r *homeRoute, err error) {
 	r = &homeRoute{nc: nc, home: home, inbox: nc.NewInbox(), replies: make(chan *nats.Msg, 8*plainWindow)}
 	if r.acks, err = nc.ChanSubscribe(r.inbox+".>", r.replies); err != nil {
-		return nil, fmt.Errorf("subscribe to acks: %w", err)
+		return nil, fmt.Errorf("subscribe to acknowledgements: %w", err)
 	}
 	return r, nil
 }
 
-func (*homeRoute) String() string { return "plain, beside other streams" }
+func (*homeRoute) String() string { return "plain, with overlapping streams" }
 
 func (r *homeRoute) publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq uint64, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, ackTimeout, errors.New("no ack in time"))
+	ctx, cancel := context.WithTimeoutCause(ctx, ackTimeout, errors.New("timed out waiting for an acknowledgement"))
 	defer cancel()
 	msgs = msgs[:independent(msgs)]
-	prefix := r.inbox + "." + rand.Text() + "." // an earlier call may have left replies
+	prefix := r.inbox + "." + rand.Text() + "." // unique, to ignore late replies to an earlier call
 	for i, m := range msgs {
 		m.Reply = prefix + strconv.Itoa(i)
 		err = r.nc.PublishMsg(m)
@@ -72,7 +73,7 @@ func (r *homeRoute) publish(ctx context.Context, msgs []*nats.Msg) (stored int, 
 	return len(msgs), seq, err
 }
 
-// collect returns what the stream has answered to each of n messages: nil if it has stored that one.
+// collect returns the stream's reply to each of n messages, which is nil if the message was stored.
 func (r *homeRoute) collect(ctx context.Context, prefix string, n int) (seq uint64, answers []error) {
 	answers = make([]error, n)
 	waiting := make(map[string]int, n)
@@ -114,7 +115,7 @@ func (r *homeRoute) read(data []byte) (seq uint64, err error) {
 	if err := json.Unmarshal(data, &ack); err != nil {
 		return 0, fmt.Errorf("unexpected reply: %w", err)
 	}
-	if ack.Error != nil { // names no domain, and not always the stream
+	if ack.Error != nil { // an error reply has no domain, and does not always name the stream
 		return 0, cmp.Or(Home{Stream: r.home.Stream}.check(cmp.Or(ack.Stream, r.home.Stream), ""), error(ack.Error))
 	}
 	return ack.Sequence, r.home.check(ack.Stream, ack.Domain)

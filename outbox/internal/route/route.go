@@ -73,7 +73,7 @@ func New(nc *nats.Conn, cfg jetstream.StreamConfig, domain string) (*Route, erro
 		jetstream.WithPublishAsyncMaxPending(plainWindow),
 		jetstream.WithPublishAsyncTimeout(ackTimeout))
 	if err != nil {
-		return nil, fmt.Errorf("open jetstream: %w", err)
+		return nil, fmt.Errorf("open JetStream: %w", err)
 	}
 	home := Home{Stream: cfg.Name, Domain: domain}
 	r := &Route{plain: &plainRoute{js: js, home: home}, nc: nc, home: home}

@@ -22,7 +22,7 @@ import (
 // EnqueueDue enqueues all messages whose time has come. A schedule that fails holds up no other.
 func EnqueueDue(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error {
 	errs := []error{moveDue(ctx, conn)}
-	due, err := database.Collect[repeat](ctx, conn, "read schedules that are due", dueRepeatsSQL)
+	due, err := database.Collect[repeat](ctx, conn, "read the schedules that are due", dueRepeatsSQL)
 	errs = append(errs, err)
 	able := due[:0]
 	for _, r := range due {
@@ -51,7 +51,7 @@ const moveDueSQL = `SELECT jetbox.move_due(2000)`
 func moveDue(ctx context.Context, conn *pgx.Conn) error {
 	for more := true; more; {
 		if err := conn.QueryRow(ctx, moveDueSQL).Scan(&more); err != nil {
-			return fmt.Errorf("move scheduled messages: %w", err)
+			return fmt.Errorf("enqueue scheduled messages: %w", err)
 		}
 	}
 	return nil
@@ -172,7 +172,7 @@ UPDATE jetbox.repeat SET next_at = NULL, since = now(), error = @error WHERE nam
 
 // stop ends a schedule until a person corrects it, or another relay leads, which may know more time zones.
 func (r repeat) stop(ctx context.Context, conn *pgx.Conn, log *slog.Logger, reason string) error {
-	log.LogAttrs(ctx, slog.LevelWarn, "a schedule has stopped",
+	log.LogAttrs(ctx, slog.LevelWarn, "a schedule was stopped because of an error",
 		slog.String("schedule", r.Name), slog.String("error", reason))
 	return database.Exec(ctx, conn, "stop schedule "+r.Name, stopRepeatSQL, pgx.StrictNamedArgs{"name": r.Name, "since": r.Since, "error": reason})
 }

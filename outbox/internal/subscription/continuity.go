@@ -37,7 +37,7 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 	switch replay := im.coveringReplay(info, b); {
 	case replay != nil:
 		next.Sequence = replay.Sequence - 1
-		log.LogAttrs(ctx, slog.LevelInfo, "the stream has lost messages, and the subscription continues with the publisher's replay")
+		log.LogAttrs(ctx, slog.LevelInfo, "the stream has lost messages, so the subscription is continuing from the publisher's replay")
 	case im.at.GapAccepted:
 		generation, err := currentGeneration(ctx, stream)
 		if err != nil {
@@ -47,7 +47,7 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 		next.GapAccepted = info.State.Msgs > 0 // more messages may expire before the first one is read
 		next.addCutoff(cutoff{Before: b.until, Generation: generation})
 		if !im.at.gapUntil.IsZero() {
-			log.LogAttrs(ctx, slog.LevelWarn, "the subscription skips the missing events, because an operator has accepted the gap")
+			log.LogAttrs(ctx, slog.LevelWarn, "the subscription is skipping the missing events, because an operator has accepted the gap")
 		}
 	case b.replaced && info.TimeStamp.Sub(info.Created) < replayGrace:
 		return errReplaced

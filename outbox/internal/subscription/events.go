@@ -158,7 +158,7 @@ func (im *Importer) insert(ctx context.Context, next position, events []event) e
 func (im *Importer) reject(ctx context.Context, e event, refusal error) error {
 	reason := "the outbox refuses this event of stream " + im.Stream
 	if pg, ok := errors.AsType[*pgconn.PgError](refusal); ok && pg.ConstraintName != "" {
-		reason += ", because it breaks the rule " + pg.ConstraintName
+		reason += ", because it violates the constraint " + pg.ConstraintName
 	} else { // the text of the error may quote the event
 		reason += ", because its subject, key or headers are not valid text"
 	}
@@ -179,6 +179,6 @@ func (im *Importer) reject(ctx context.Context, e event, refusal error) error {
 	}
 	im.at = e.at
 	im.Metrics.Rejected()
-	im.Log.LogAttrs(ctx, slog.LevelError, "event is a dead letter", slog.String("message_id", e.ID.String()), slog.String("reason", reason))
+	im.Log.LogAttrs(ctx, slog.LevelError, "an event became a dead letter", slog.String("message_id", e.ID.String()), slog.String("reason", reason))
 	return nil
 }

@@ -57,7 +57,7 @@ const (
 	saveEvery = time.Minute
 )
 
-// ErrInterrupted reports that the sequence of messages was interrupted. The next call of Run finds out why.
+// ErrInterrupted means that the sequence of messages was interrupted. The next call of Run finds out why.
 var ErrInterrupted = errors.New("the stream's messages are not consecutive")
 
 // Run imports events until ctx is done or an error occurs. It records the error for jetbox status before it returns it.

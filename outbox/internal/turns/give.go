@@ -1,5 +1,5 @@
-// Package turns has messages wait for their turn, and gives it to them. Who may go, the function jetbox.give_turns decides
-// (migrations/functions/turns.sql).
+// Package turns parks messages that must wait for their turn, and releases them when it comes. The SQL function
+// jetbox.give_turns decides which messages are next (migrations/functions/turns.sql).
 package turns
 
 import (
@@ -18,9 +18,9 @@ import (
 
 const (
 	giveTurnsSQL = `SELECT more, at_work, waiting FROM jetbox.give_turns(CASE $1::bigint WHEN 0 THEN 'infinity' ELSE 'epoch'::timestamptz + $1 * interval '1 microsecond' END)`
-	// endKnownSQL is for turns that came to nothing.
+	// endKnownSQL releases the turns of messages that have already ended.
 	endKnownSQL = `SELECT jetbox.end_known_turns()`
-	// lookAgainSQL is for keys that were missed. It returns the place to go on from.
+	// lookAgainSQL rechecks keys that may have been missed. It returns the position to continue from.
 	lookAgainSQL = `SELECT after_pattern, after_line FROM jetbox.look_again(1000, $1, $2)`
 	renewSQL     = `SELECT jetbox.renew_waiting()`
 )
@@ -29,16 +29,16 @@ const (
 type Giver struct {
 	Conn    *pgx.Conn
 	Streams []*declared.Stream
-	Standby string          // that has to have what is published; empty means none
-	Waiting <-chan struct{} // says that messages were recorded that wait for their turn
+	Standby string          // the standby that must have flushed a row before it is published; empty means none
+	Waiting <-chan struct{} // signaled when new messages are waiting for their turn
 	Log     *slog.Logger
 }
 
-// Run has messages published whose turn has come, until ctx is done. While one is at work,
-// the next of its key may have to wait for it: so it looks often. It sleeps while none waits.
+// Run releases the messages whose turn has come, until ctx is done. It polls frequently while messages are running,
+// because their successors may be waiting for them. It sleeps while no message is waiting.
 func (g *Giver) Run(ctx context.Context) error {
 	const soon, often, seldom, mendEvery = 2 * time.Millisecond, 50 * time.Millisecond, time.Second, 5 * time.Second
-	const atRest = 10 * time.Second // while all wait for their time: the leader signals when that has come
+	const atRest = 10 * time.Second // used while all messages are waiting for a due time, which the leader signals
 	pause := soon
 	var mended time.Time
 	var pattern, line *string
@@ -59,11 +59,11 @@ func (g *Giver) Run(ctx context.Context) error {
 		}
 		switch {
 		case g.Conn.IsClosed():
-			return wait.UnlessDone(ctx, fmt.Errorf("give turns: %w", err))
+			return wait.UnlessDone(ctx, fmt.Errorf("release waiting messages: %w", err))
 		case err != nil:
-			text := "no message gets its turn, will try again"
+			text := "could not release the messages that are waiting for their turn, will retry"
 			if database.IsLockTimeout(err) {
-				text += ": a transaction is open, perhaps one that changes jetbox.subject"
+				text += ": an open transaction holds a lock, possibly because it is changing jetbox.subject"
 			}
 			g.Log.LogAttrs(ctx, slog.LevelError, text, slog.Any("error", err))
 			pause = seldom
@@ -73,7 +73,7 @@ func (g *Giver) Run(ctx context.Context) error {
 			pause = time.Hour
 		case atWork:
 			pause = min(2*pause, often)
-		default: // for its time
+		default: // messages are waiting only for their due time
 			pause = min(2*pause, atRest)
 		}
 		select {
@@ -86,7 +86,7 @@ func (g *Giver) Run(ctx context.Context) error {
 	}
 }
 
-// pass hands over what has got its turn to the pipelines that have a backlog.
+// pass sends the messages that have just been given their turn to the pipelines that have a backlog.
 func (g *Giver) pass(ctx context.Context) error {
 	for _, s := range g.Streams {
 		since := s.Backlog.Load()
@@ -96,9 +96,9 @@ func (g *Giver) pass(ctx context.Context) error {
 		from := read.Table{Conn: g.Conn, Takes: s.Takes, Standby: g.Standby}
 		given, err := from.Turns(ctx, *since)
 		if err != nil {
-			return fmt.Errorf("look for turns: %w", err)
+			return fmt.Errorf("read the released messages: %w", err)
 		}
-		if s.Backlog.CompareAndSwap(since, &given.Snap) && len(given.Rows) > 0 { // else the backlog has just ended
+		if s.Backlog.CompareAndSwap(since, &given.Snap) && len(given.Rows) > 0 { // the swap fails if the backlog has just ended
 			s.Turned <- given.Rows
 		}
 	}

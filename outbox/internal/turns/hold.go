@@ -14,13 +14,13 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// Some messages have to wait for their turn: where jetbox.subject has their subject, and
-// where they have a unique key. The relay does not publish such a message. It moves the
-// message to jetbox.waiting in the transaction that records the batch. jetbox.give_turns
-// chooses who may go, and puts each of them into the outbox once more. That row is published.
+// A message must wait for its turn if jetbox.subject has a rule for its subject, or if it has a unique key. Instead of
+// publishing such a message, the relay moves it to jetbox.waiting in the transaction that records the batch.
+// jetbox.give_turns later chooses the next messages and inserts each of them into the outbox again, and that row is
+// published.
 
-// RuleFor returns the first of jetbox.subject_rules that fits a subject: its pattern and whether each key has a line of
-// its own. Empty means that there is none.
+// RuleFor returns the first entry of jetbox.subject_rules that matches a subject, or "" if there is none. An entry
+// consists of the pattern and whether each key has its own line.
 func RuleFor(rules []string, subject string) string {
 	for _, rule := range rules {
 		if pattern, _, _ := strings.Cut(rule, " "); streams.Covers(pattern, subject) {
@@ -30,13 +30,14 @@ func RuleFor(rules []string, subject string) string {
 	return ""
 }
 
-// holdSQL leaves alone a message that waits already: the row was read once more. It has no ON CONFLICT, which would wait for
-// a worker that has the message, and costs a third more.
+// holdSQL skips messages that are already waiting, which happens when a row is read again. It does not use ON CONFLICT,
+// which would block on a worker that is running the message, and costs a third more.
 //
-// A message with a unique_key that no other here has is due at its time. jetbox.merge_waiting sees to the rest, whose due_at
-// is NULL, and to replays: one may have been merged into another message.
+// A message whose unique_key is not shared with another message gets its due time immediately. The rest, including
+// replays that may already have been merged, get a NULL due_at and are handled by jetbox.merge_waiting.
 //
-// If the clock of Postgres jumps ahead for a moment, now() may lie in the future, and arrived_at may not.
+// If the Postgres clock briefly jumps ahead, now() may be in the future while arrived_at is not, so the earlier of the
+// two is used.
 const holdSQL = `
 WITH held AS (
 	INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, headers, payload, payload_bytes, content_type,
@@ -60,7 +61,7 @@ INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, due_at FROM held 
 // analyzeEvery is the average number of held rows between two checks of the planner's statistics.
 const analyzeEvery = 500
 
-// Hold has rows wait for their turn, as part of tx. All of them were there at a moment.
+// Hold moves rows to jetbox.waiting, as part of tx. The argument at is the time at which they were polled.
 func Hold(ctx context.Context, tx pgx.Tx, rows []records.Row, at int64) error {
 	if len(rows) == 0 {
 		return nil
@@ -88,7 +89,7 @@ func Hold(ctx context.Context, tx pgx.Tx, rows []records.Row, at int64) error {
 		places, patterns, lines = append(places, r.ID), append(patterns, pattern), append(lines, line)
 		single = append(single, alike[[2]string{r.Subject, r.UniqueKey}] == 1)
 	}
-	err := database.Exec(ctx, tx, "have messages wait for their turn", holdSQL, append(c.Args(), places, patterns, lines, at, single)...)
+	err := database.Exec(ctx, tx, "store the messages that must wait for their turn", holdSQL, append(c.Args(), places, patterns, lines, at, single)...)
 	if err != nil || rand.N(analyzeEvery) >= len(rows) {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// The clock of Postgres has jumped ahead since the relay read the message, and will be put right.
+// The Postgres clock has jumped ahead since the relay read the message, and will be corrected later.
 func TestHold_HasAMessageDueSinceItWasRead(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

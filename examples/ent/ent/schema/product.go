@@ -1,4 +1,4 @@
-// Package schema has the tables of the shop for ent.
+// Package schema defines the shop's tables for ent.
 package schema
 
 import (
