@@ -27,7 +27,6 @@ linters:
         - all
         # Matters of taste: other ways to write the same.
         - -QF*
-        - -ST*
         # Only our own deprecated names are used, where they are taken.
         - -SA1019
     revive:
