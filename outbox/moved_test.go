@@ -181,7 +181,7 @@ func TestRelay_NamesAnUnknownStreamThatHasItsSubjects(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err = r.Run(t.Context()); !errors.Is(err, streams.ErrConfig) || !strings.Contains(err.Error(), "name "+theirs.Name+" in jetbox.yaml") {
+	if err = r.Run(t.Context()); !errors.Is(err, streams.ErrConfig) || !strings.Contains(err.Error(), "declare "+theirs.Name+" under streams in jetbox.yaml") {
 		t.Errorf("Run = %v, want what to write into jetbox.yaml", err)
 	}
 }

@@ -187,7 +187,7 @@ func (b build) install(ctx context.Context, out *os.File) error {
 }
 
 func (b build) help() string {
-	return fmt.Sprintf(`  a mirror         export JETBOX_POSTGRES_MIRROR=https://…  # which has %s
+	return fmt.Sprintf(`  a mirror         export JETBOX_POSTGRES_MIRROR=https://…  # it must serve %s
   a copy           put %s
                    into %s`, b.path(), publisher+b.path(), b.cache)
 }

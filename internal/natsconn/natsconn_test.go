@@ -64,7 +64,7 @@ func TestValidate_NamesTheMistake(t *testing.T) {
 		cfg  natsconn.Config
 		want string
 	}{
-		"scheme":            {natsconn.Config{URL: "http://a"}, `server 1 has scheme "http", need nats`},
+		"scheme":            {natsconn.Config{URL: "http://a"}, `server 1 has scheme "http", expected nats`},
 		"no host":           {natsconn.Config{URL: "nats://"}, "server 1 has no host"},
 		"second server":     {natsconn.Config{URL: "nats://a,nats://b:x"}, "server 2 is not a URL"},
 		"a semicolon":       {natsconn.Config{URL: "a:4222;b:4222"}, "server 1 is not a host and a port; example of two servers"},

@@ -262,9 +262,9 @@ func TestEnsure_NamesEveryWrongFieldOfEveryStream(t *testing.T) {
 	}
 	for _, want := range []string{
 		"stream " + first.Name + ": retention is limits, but must be workqueue: this setting cannot be changed: set retention: limits in jetbox.yaml",
-		"stream " + first.Name + ": storage is memory, need file",
-		"stream " + second.Name + ": retention is limits, need workqueue",
-		"stream " + second.Name + ": storage is memory, need file",
+		"stream " + first.Name + ": storage is memory, but must be file",
+		"stream " + second.Name + ": retention is limits, but must be workqueue",
+		"stream " + second.Name + ": storage is memory, but must be file",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("Ensure = %v\nwant %q in it", err, want)
@@ -288,7 +288,7 @@ func TestEnsure_OnlyLooksWhenItMayOnlyVerify(t *testing.T) {
 	err := ensure(t, js, true, missing, short)
 	for _, want := range []string{
 		"stream " + missing.Name + ": is missing: run nats stream add " + missing.Name,
-		"subjects is [" + have.Subjects[0] + "], need [more.> " + have.Subjects[0] + "]: run nats stream edit " + short.Name + " --subjects=" + have.Subjects[0] + ",more.>",
+		"subjects is [" + have.Subjects[0] + "], but must be [more.> " + have.Subjects[0] + "]: run nats stream edit " + short.Name + " --subjects=" + have.Subjects[0] + ",more.>",
 	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Ensure = %v\nwant %q in it", err, want)
@@ -319,7 +319,7 @@ func TestEnsure_RefusesStreamsThatAcknowledgeAndDrop(t *testing.T) {
 		},
 		"messages after minutes": {
 			func(c *jetstream.StreamConfig) { c.MaxAge = 10 * time.Minute },
-			"max_age is 10m0s, need at least 1h0m0s",
+			"max_age is 10m0s, but must be at least 1h0m0s",
 		},
 		"messages it never acknowledges": {func(c *jetstream.StreamConfig) {
 			c.NoAck, c.AllowAtomicPublish, c.AllowBatchPublish = true, false, false
@@ -370,7 +370,7 @@ func TestEnsure_SaysWhatTheServerRefuses(t *testing.T) {
 	second.Subjects = first.Subjects
 	err := ensure(t, js, false, first, second)
 	if !errors.Is(err, streams.ErrConfig) || !strings.Contains(err.Error(), "stream "+second.Name+": create: subjects overlap") ||
-		!strings.Contains(err.Error(), "name stream "+first.Name+" in jetbox.yaml") {
+		!strings.Contains(err.Error(), "declare stream "+first.Name+" under streams in jetbox.yaml") {
 		t.Errorf("Ensure = %v, want ErrConfig that says with which stream the subjects overlap", err)
 	}
 }

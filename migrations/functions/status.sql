@@ -225,9 +225,9 @@ BEGIN
 			SELECT FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.id < mine.id LIMIT 1001) b;
 		what := CASE
 			WHEN before > 0 AND first.dead THEN 'a dead letter with the same key: redrive or discard ' || first.message_id
-			WHEN before = 1 THEN 'the message of its key before it'
-			WHEN before > 1000 THEN 'more than 1000 messages of its key before it'
-			WHEN before > 0 THEN format('the %s messages of its key before it', before)
+			WHEN before = 1 THEN 'an earlier message with the same key'
+			WHEN before > 1000 THEN 'more than 1000 earlier messages with the same key'
+			WHEN before > 0 THEN format('%s earlier messages with the same key', before)
 		END;
 	END IF;
 	what := coalesce(what, CASE

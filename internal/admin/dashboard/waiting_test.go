@@ -24,10 +24,10 @@ func TestDashboard_ShowsWhatWaitsForItsTurn(t *testing.T) {
 		}
 	}
 	says("/jobs/"+first.String(), `"status":"queued"`, `"next":{"for":"attempt 2 of 5","at":"20`)
-	says("/jobs/"+second.String(), `"status":"queued"`, `"next":{"for":"the message of its key before it"}`)
-	says("/", "Order and limits", "in order, 10 at once", `<td role="cell" class="waits">the message of its key before it</td>`, "retrying")
+	says("/jobs/"+second.String(), `"status":"queued"`, `"next":{"for":"an earlier message with the same key"}`)
+	says("/", "Order and limits", "in order, 10 at once", `<td role="cell" class="waits">an earlier message with the same key</td>`, "retrying")
 	says("/messages/"+first.String(), "Got its turn", "Attempt 1 failed", "Try now")
-	says("/messages/"+second.String(), "Held back", "Waits for the message of its key before it")
+	says("/messages/"+second.String(), "Held back", "Waits for an earlier message with the same key")
 	if got := i.request("GET", "/messages/"+second.String(), nil).body; strings.Contains(got, "Published to NATS") {
 		t.Error("the message waits, and its page says that it is published")
 	}

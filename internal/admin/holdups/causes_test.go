@@ -224,7 +224,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 				_, err := js.CreateStream(l.t.Context(), jetstream.StreamConfig{Name: "BILLING", Subjects: []string{"jobs.invoice"}})
 				return err == nil
 			})
-		}, holdups.StreamGone, []string{"Stream JOBS does not exist, and the relay has not made it.", "name stream BILLING in jetbox.yaml", "Correct this error."}},
+		}, holdups.StreamGone, []string{"Stream JOBS does not exist, and the relay has not made it.", "declare stream BILLING under streams in jetbox.yaml", "Correct this error."}},
 		"a relay that runs cannot lead": {func(l *lab) {
 			h := l.beat("r", "relay", daemon.Details{})
 			h.Trouble = func() error { return errors.New("connect to nats: connection refused") }
