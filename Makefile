@@ -1,38 +1,38 @@
-# Every target is one command that you could type yourself.
+# Run make without arguments for a list of targets.
 .DEFAULT_GOAL := help
 .PHONY: help demo up services compare test nemesis nemesis-nightly controls surface lint fmt bench picture build record release image images
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-demo: build ## prove the promise: processes are killed, nothing is lost or doubled
+demo: build ## kill processes under load, and show that no message is lost or duplicated
 	bin/jetbox demo
 
-up: build ## run everything in one process, data in ./jetbox-data
+up: build ## run everything in one process, with its data in ./jetbox-data
 	bin/jetbox up
 
-services: build ## run three services, of which two subscribe to the events of the third
+services: build ## run three example services, two of which subscribe to the events of the third
 	examples/services/run
 
 # GOTEST shows each package as it finishes, then what failed and what was skipped, with the reasons. It never reruns a failed
 # test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
 GOTEST := go tool gotestsum --format pkgname-and-test-fails
 
-# Tests mostly wait, so four packages run at once, and those that take longest begin.
-test: ## run all quick tests, against real servers: about 9 minutes on two cores
+# The tests spend most of their time waiting, so four packages run concurrently, starting with the slowest.
+test: ## run the quick tests against real servers (about 9 minutes on two cores)
 	$(GOTEST) --packages="$$(go list ./outbox ./cmd/jetbox ./inbox ./... | grep -v -e '/integration$$' -e /nemesis -e /differential | tr '\n' ' ')" \
 		-- -count=1 -timeout 30m -p 4
 	cd deploy/check && go test -count=1 .
 	cd examples && go test -count=1 ./...
 
 .PHONY: test-slow
-test-slow: ## run whole systems under load, and the core with the race detector: about 20 minutes
+test-slow: ## run the load tests, and the core packages with the race detector (about 20 minutes)
 	$(GOTEST) --packages=./integration -- -count=1 -timeout 35m
 	$(GOTEST) --packages=./integration/differential -- -count=1 -timeout 20m
 	$(GOTEST) --packages="$$(go list ./inbox/... ./outbox/... ./internal/... | grep -v -e /internal/lab/ -e /internal/admin/ -e /internal/localenv | tr '\n' ' ')" -- -count=1 -timeout 35m -race
 
 .PHONY: test-nemesis
-test-nemesis: ## run each fault alone, some at random, and planted bugs: about 20 minutes
+test-nemesis: ## test each fault on its own, random faults, and injected bugs (about 20 minutes)
 	go test -race -v -count=1 -timeout 60m ./integration/nemesis
 
 SEED ?= 1
@@ -43,45 +43,45 @@ FAILOVER ?=
 UP ?= false
 SUBSCRIBER ?= false
 
-nemesis: ## break everything on purpose and count what was lost (SEED=n SEEDS=20 DURATION=30s PARALLEL=2 FAILOVER=sync UP=true SUBSCRIBER=true)
+nemesis: ## inject random faults and check the outcome (SEED=n SEEDS=20 DURATION=30s PARALLEL=2 FAILOVER=sync UP=true SUBSCRIBER=true)
 	go run ./integration/nemesis -seed $(SEED) -seeds $(SEEDS) -duration $(DURATION) -parallel $(PARALLEL) -failover "$(FAILOVER)" -up=$(UP) -subscriber=$(SUBSCRIBER)
 
-nemesis-nightly: ## 300 runs of a minute
+nemesis-nightly: ## run the nemesis 300 times for a minute each
 	go run ./integration/nemesis -seed $(SEED) -seeds 300 -duration 60s -parallel $(PARALLEL)
 
-controls: ## plant known bugs: the nemesis must see each
+controls: ## inject known bugs, and check that the nemesis detects each of them
 	go run ./integration/nemesis -controls all -seed $(SEED) -seeds $(SEEDS) -duration $(DURATION) -parallel $(PARALLEL)
 
-surface: ## write down what programs of others may build on, before a release adds it
+surface: ## record additions to the public interface
 	SURFACE=add go test -count=1 -run TestSurface ./cmd/jetbox
 
-lint: ## vet and lint
+lint: ## run go vet and golangci-lint
 	go vet ./...
 	golangci-lint run ./...
 
-fmt: ## format
+fmt: ## format the Go code
 	gofumpt -w .
 
-bench: ## run every benchmark
+bench: ## run all Go benchmarks
 	go test -run '^$$' -bench . ./...
 
-compare: ## measure jetbox and River side by side: about five minutes
+compare: ## benchmark jetbox against River (about five minutes)
 	cd compare && go run .
 
-picture: ## draw docs/dashboard.png, from a shop that is made up
+picture: ## regenerate docs/dashboard.png from sample data
 	PICTURE=$(CURDIR)/docs/dashboard.png go test -count=1 -run TestPicture ./internal/admin/dashboard
 
 build: ## build bin/jetbox
 	CGO_ENABLED=0 go build -trimpath -ldflags='-s -w' -o bin/jetbox ./cmd/jetbox
 
-record: build ## write down what the next release promises to later ones (VERSION=v0.1.0)
+record: build ## record the interface and schema of a release, for compatibility tests (VERSION=v0.1.0)
 	deploy/record "$(VERSION)"
 
-release: ## build dist: archives for Linux, macOS and Windows, an SBOM, checksums
+release: ## build archives for Linux, macOS and Windows, an SBOM and checksums in dist/
 	deploy/release
 
 image: ## build the container image
 	docker build -t jetbox .
 
-images: release ## build the container image for amd64 and arm64, and push it as IMAGE=name
+images: release ## build and push the container image for amd64 and arm64 (IMAGE=name)
 	docker buildx bake --file deploy/images.hcl --push

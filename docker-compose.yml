@@ -1,16 +1,17 @@
-# Postgres, NATS and jetbox: docker compose up (without the plugin, docker-compose up). Then http://127.0.0.1:8080 shows where each
-# message is. Send one, which the worker does while this folder has no jetbox.yaml:
+# Runs Postgres, NATS and jetbox for you to try out. Start it with "docker compose up" (or "docker-compose up"), and open the
+# dashboard at http://127.0.0.1:8080. If this directory has no jetbox.yaml, you can send a job to the built-in echo handler
+# with either of these commands:
 #   curl -H 'Content-Type: application/json' -d '{"subject": "jobs.echo", "payload": {"n": 1}}' http://127.0.0.1:8080/jobs
 #   psql postgres://jetbox:jetbox@127.0.0.1:5432/jetbox \
 #     -c "INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.echo', '{\"n\":1}')"
-# With a jetbox.yaml, the worker has the handlers that this file names: docker compose restart worker after a change.
-# The password is for trying it out on this machine: ports are bound to the loopback.
+# To use your own handlers, list them in jetbox.yaml, and run "docker compose restart worker" after each change.
+# The password is not secret, so all ports are bound to the loopback interface. Do not use this file in production.
 x-jetbox: &jetbox
   build: .
   image: jetbox
   read_only: true
   cap_drop: [ALL]
-  stop_grace_period: 30s # begun work may take 25 s; Docker would kill after 10
+  stop_grace_period: 30s # a worker may need 25 s to finish its jobs, and the default is 10 s
   working_dir: /project
   volumes: [".:/project:ro"]
   environment:

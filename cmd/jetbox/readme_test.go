@@ -18,7 +18,7 @@ import (
 func TestReadme_HasAnExampleThatRuns(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	testenv.Plain(t, db, "its tables have no primary key, and with a publication for all tables Postgres refuses their UPDATE")
+	testenv.Plain(t, db, "the table revenue has no primary key, so Postgres would reject its UPDATE under a publication for all tables")
 	transaction, handler := blocks(t, "README.md", "sql")[0], blocks(t, "README.md", "sql")[1]
 	execute(t, db, handler)
 	v := vars{
@@ -28,6 +28,30 @@ func TestReadme_HasAnExampleThatRuns(t *testing.T) {
 	launch(t, v, "up")
 	execute(t, db, transaction)
 	testenv.Eventually(t, "the new total", func() bool { return one[int](t, db, `SELECT total FROM revenue`) == 30 })
+}
+
+func TestReadme_HasAGoExampleThatCompiles(t *testing.T) {
+	t.Parallel()
+	const header = `package example
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox"
+	"github.com/jetboxhq/jetbox/embedded"
+	"github.com/jetboxhq/jetbox/inbox"
+)
+`
+	file := filepath.Join(t.TempDir(), "example.go")
+	if err := os.WriteFile(file, []byte(header+blocks(t, "README.md", "go")[0]), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.CommandContext(t.Context(), "go", "build", file).CombinedOutput(); err != nil {
+		t.Errorf("go build: %v\n%s", err, out)
+	}
 }
 
 func TestHTTPPage_WalksFromAPostToItsResultWithCurlAlone(t *testing.T) {
@@ -42,7 +66,7 @@ func TestHTTPPage_WalksFromAPostToItsResultWithCurlAlone(t *testing.T) {
 	out, err := exec.CommandContext(t.Context(), "sh", "-euc", script).CombinedOutput()
 	want := regexp.MustCompile(`^202 /jobs/[0-9a-f-]{36}\n\{.*"status":"done".*"result":\{"hello":"world"\}.*\}\n$`)
 	if err != nil || !want.Match(out) {
-		t.Errorf("the walk = %v\n%s\nwant a place, then the result", err, out)
+		t.Errorf("the walk = %v\n%s\nwant a Location header, then the result", err, out)
 	}
 }
 
