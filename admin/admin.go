@@ -42,7 +42,7 @@ type User struct {
 type Config struct {
 	// User identifies the sender of r, usually from the application's session. It returns the zero User to refuse the request.
 	User func(r *http.Request) User
-	// ReadOnly takes Produce and Operate away from every user.
+	// ReadOnly disables Produce and Operate for every user.
 	ReadOnly bool
 	// HidePayloads hides payloads and headers from every user. It also hides results in the dashboard, but not in the jobs API.
 	HidePayloads bool
@@ -70,8 +70,8 @@ type Handler struct {
 	background sync.WaitGroup
 }
 
-// New returns a Handler for the database of db. The Handler opens up to eight connections of its own with the configuration of
-// db, and collects figures for its charts in the background until Close is called.
+// New returns a Handler for the database of db. The Handler opens up to eight connections of its own with the configuration of db,
+// and collects data for its charts in the background until Close is called.
 func New(db *pgxpool.Pool, cfg Config) (*Handler, error) {
 	switch {
 	case db == nil:

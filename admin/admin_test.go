@@ -21,7 +21,7 @@ func TestMain(m *testing.M) { testenv.Main(m) }
 
 var users = map[string]admin.User{"operator": {Name: "operator", Produce: true, Operate: true}, "viewer": {Name: "viewer"}}
 
-// site is an application whose only handler makes dead letters, and that serves the dashboard under a prefix.
+// site is an application that serves the dashboard under a prefix. Its only handler fails every message.
 type site struct {
 	t   *testing.T
 	db  *pgxpool.Pool

@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/admin"
 )
 
-// The application has these.
+// These stand in for the application's own pool and authentication.
 var (
 	pool        *pgxpool.Pool
 	currentUser func(*http.Request) (email string, isAdmin bool)

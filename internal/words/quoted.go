@@ -7,7 +7,7 @@ import (
 
 var plain = regexp.MustCompile(`^[A-Za-z0-9_./:@%+=,-]+$`)
 
-// Quoted is text as one word for a shell.
+// Quoted quotes text as a single shell word, if it needs quoting.
 func Quoted(text string) string {
 	if plain.MatchString(text) {
 		return text

@@ -11,37 +11,38 @@ import (
 	"github.com/jetboxhq/jetbox/internal/progress"
 )
 
-// What the HTTP endpoint that works on a job says of it. Its token came with the message, and is none of the API.
+// This file has the operations with which an HTTP endpoint reports on the job that it is processing. They are authorized by a token
+// that was delivered with the message, not by an API token.
 
 // Progress is the body of POST /jobs/{id}/progress.
 type Progress struct {
 	Percent *float64 `json:"percent,omitempty" minimum:"0" maximum:"100"`
-	Note    *string  `json:"note,omitempty" example:"rendering page 12" doc:"A few words. 200 characters are kept"`
-	Cursor  *string  `json:"cursor,omitempty" example:"page-12" doc:"Where the next attempt goes on if this one fails: it gets this as the header Jetbox-Cursor"`
+	Note    *string  `json:"note,omitempty" example:"rendering page 12" doc:"A short description of the current step. It is truncated to 200 characters"`
+	Cursor  *string  `json:"cursor,omitempty" example:"page-12" doc:"A checkpoint. If this attempt fails, the next attempt receives it in the Jetbox-Cursor header"`
 }
 
 // Failure is the body of POST /jobs/{id}/failure.
 type Failure struct {
-	Error string `json:"error" example:"the card was declined" doc:"Why: people see it, and the dead letter has it"`
-	Final bool   `json:"final,omitempty" doc:"True: there is no other attempt, and the job becomes a dead letter at once"`
+	Error string `json:"error" example:"the card was declined" doc:"Why the job failed. It is shown to operators and stored in the dead letter"`
+	Final bool   `json:"final,omitempty" doc:"If true, the job is not retried and becomes a dead letter immediately"`
 }
 
-// Answered says what an answer did.
+// Answered is the response to POST /jobs/{id}/result and POST /jobs/{id}/failure.
 type Answered struct {
 	ID    uuid.UUID `json:"id"`
-	Ended bool      `json:"ended" doc:"False: the handler has not ended yet. The answer is kept, and counts when it has."`
+	Ended bool      `json:"ended" doc:"False if the handler has not returned yet. The answer is then stored, and takes effect when the handler returns."`
 }
 
-// EndpointInput is what the endpoint sends that works on a job.
+// EndpointInput is a request from the HTTP endpoint that is processing a job.
 type EndpointInput struct {
 	ID            uuid.UUID `path:"id" doc:"The job's ID, a UUID"`
-	Authorization string    `header:"Authorization" doc:"Bearer and the value of the header that came with the message: Jetbox-Progress-Token, or Jetbox-Result-Token for an answer"`
+	Authorization string    `header:"Authorization" doc:"Bearer, followed by the token that was delivered with the message: Jetbox-Progress-Token for progress, or Jetbox-Result-Token for a result or failure"`
 	RawBody       []byte    `contentType:"application/json"`
 }
 
 type answerInput struct {
 	EndpointInput
-	Declined bool `header:"Jetbox-Declined" doc:"True: the job has ended, and the result is a no, such as a declined card. That is no failure"`
+	Declined bool `header:"Jetbox-Declined" doc:"If true, the job finished with a negative result, such as a declined card. This does not count as a failure"`
 }
 
 type answerOutput struct {
@@ -49,7 +50,8 @@ type answerOutput struct {
 	Body   Answered
 }
 
-// consumer returns for whom the endpoint works. Its token came in header.
+// consumer verifies the request's token and returns the consumer that it was issued for. The header argument names the header that
+// delivered the token, for the error message.
 func (a *API) consumer(ctx context.Context, in *EndpointInput, header string, consumerOf func(key []byte, token string, id uuid.UUID) (string, bool)) (string, error) {
 	var key []byte
 	if err := a.db.QueryRow(ctx, progress.KeySQL).Scan(&key); err != nil {
@@ -57,7 +59,7 @@ func (a *API) consumer(ctx context.Context, in *EndpointInput, header string, co
 	}
 	consumer, right := consumerOf(key, bearer(in.Authorization), in.ID)
 	if !right {
-		return "", problem(http.StatusUnauthorized, "unauthorized", "send Authorization: Bearer and the value of the header "+header+", which came with this message")
+		return "", problem(http.StatusUnauthorized, "unauthorized", "the token is missing or invalid: send \"Authorization: Bearer\" with the value of the "+header+" header that was delivered with this message")
 	}
 	return consumer, nil
 }
@@ -70,7 +72,7 @@ func (a *API) progress(ctx context.Context, in *EndpointInput) (*struct{}, error
 		return nil, err
 	}
 	if p.Percent != nil && (*p.Percent < 0 || *p.Percent > 100) {
-		return nil, badJSON("/percent", "is not 0 to 100")
+		return nil, badJSON("/percent", "must be between 0 and 100")
 	}
 	consumer, err := a.consumer(ctx, in, "Jetbox-Progress-Token", progress.Consumer)
 	if err != nil {
@@ -79,10 +81,10 @@ func (a *API) progress(ctx context.Context, in *EndpointInput) (*struct{}, error
 	var goesOn bool
 	err = a.db.QueryRow(ctx, progressSQL, consumer, in.ID.String(), p.Percent, p.Note, p.Cursor).Scan(&goesOn)
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "22023" {
-		return nil, badJSON("/cursor", "has more than 4000 bytes, or a control character")
+		return nil, badJSON("/cursor", "must be at most 4000 bytes long and contain no control characters")
 	}
 	if err == nil && !goesOn {
-		err = problem(http.StatusConflict, "job_has_ended", "the job is cancelled or done: stop working on it")
+		err = problem(http.StatusConflict, "job_has_ended", "the job was cancelled or has already finished: stop processing it")
 	}
 	return nil, err
 }
@@ -109,7 +111,7 @@ func (a *API) answerFailed(ctx context.Context, in *EndpointInput) (*answerOutpu
 		return nil, err
 	}
 	if f.Error == "" {
-		return nil, badJSON("/error", "is empty: say why the job failed")
+		return nil, badJSON("/error", "must not be empty: describe why the job failed")
 	}
 	return a.settle(ctx, in, answerFailedSQL, f.Error, f.Final)
 }
@@ -122,7 +124,7 @@ func (a *API) settle(ctx context.Context, in *EndpointInput, sql string, args ..
 	out := answerOutput{Status: http.StatusOK, Body: Answered{ID: in.ID}}
 	err = a.db.QueryRow(ctx, sql, append([]any{in.ID, consumer}, args...)...).Scan(&out.Body.Ended)
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "JB002" {
-		err = problem(http.StatusConflict, "job_has_ended", e.Message+". This answer has changed nothing")
+		err = problem(http.StatusConflict, "job_has_ended", e.Message+". This answer was ignored")
 	} else if ok && e.Code == "22023" {
 		err = problem(http.StatusUnprocessableEntity, "result_refused", e.Message)
 	}

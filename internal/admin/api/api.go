@@ -1,9 +1,9 @@
-// Package api is the jobs API: HTTP for those who do not speak SQL.
+// Package api implements the jobs API, an HTTP interface for clients that do not use SQL.
 //
-// A job that was answered with 202 is committed to the outbox, which takes Postgres and nothing else. A request that is
-// repeated with its Idempotency-Key within a day makes no second job.
+// A 202 response means that the job is committed to the outbox, which requires only Postgres. A request that is repeated within a
+// day with the same Idempotency-Key does not create a second job.
 //
-// A request passes the guard (host, origin, content type), its token's scope, and one transaction.
+// Each request is checked for its host, origin and content type, then for its token's scope, and then runs in one transaction.
 package api
 
 import (
@@ -31,43 +31,43 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 )
 
-// Config tunes an API. The zero value is ready for production.
+// Config configures an API. The zero value is suitable for production.
 type Config struct {
-	DefaultSubject string           // for a job that names none; empty makes the subject required
-	Consumers      []string         // skip a cancelled job; none means worker
-	Open           bool             // no token is needed until one is made: for an address that only this machine reaches
-	AnyHost        bool             // while Open, web pages of any name get answers, not only localhost and IP addresses
-	Mounted        bool             // the API is served under an unknown path prefix, so it refers to its own addresses relatively
-	HidePayloads   bool             // nobody sees the payloads and headers of dead letters
-	Facts          *holdups.Watcher // say what a job waits for; nil leaves that out of the answers
-	Version        string           // for the OpenAPI document; empty means unknown
-	Logger         *slog.Logger     // for what an operator should see; nil discards it
+	DefaultSubject string           // used for jobs without a subject; if empty, the subject is required
+	Consumers      []string         // the consumers that must skip a cancelled job; the default is "worker"
+	Open           bool             // requires no token until the first one is created; for loopback addresses only
+	AnyHost        bool             // with Open, accepts any Host header, not only localhost and IP addresses
+	Mounted        bool             // the API is served under an unknown path prefix, so it uses relative URLs
+	HidePayloads   bool             // omits the payloads and headers of dead letters from all responses
+	Facts          *holdups.Watcher // used to report what a job is waiting for; if nil, responses omit that
+	Version        string           // the version in the OpenAPI document; the default is "unknown"
+	Logger         *slog.Logger     // if nil, nothing is logged
 }
 
-// API answers requests. Run must run beside it.
+// API serves the jobs API. Run must be running while it serves requests.
 type API struct {
 	db       *pgxpool.Pool
 	cfg      Config
 	log      *slog.Logger
 	watcher  *watcher
 	throttle *throttle
-	needed   atomic.Bool // a token has been made: from then on each request needs one
+	needed   atomic.Bool // set once a token exists; every request must then be authenticated
 	uploads  *uploads
 	reads    *readQueue    // limits concurrent reads of job status
-	searches chan struct{} // of dead letters, which may take long: they leave connections for jobs
+	searches chan struct{} // limits concurrent dead letter searches, so that connections remain for jobs
 
 	crossOrigin *http.CrossOriginProtection
 	mux         *http.ServeMux
 	huma        huma.API
 }
 
-// MaxConns is how many connections the API needs, however many clients wait.
+// MaxConns is the number of database connections that the API needs, regardless of how many clients are waiting.
 const MaxConns = 4
 
-// New returns an API over db.
+// New returns an API that uses db.
 func New(db *pgxpool.Pool, cfg Config) (*API, error) {
 	if db == nil {
-		return nil, errors.New("api: no Postgres pool")
+		return nil, errors.New("api: the Postgres pool is nil")
 	}
 	if len(cfg.Consumers) == 0 {
 		cfg.Consumers = []string{"worker"}
@@ -85,8 +85,8 @@ func New(db *pgxpool.Pool, cfg Config) (*API, error) {
 	return a, nil
 }
 
-// Run serves those who wait and removes what has expired, until ctx is done. Then all who wait get an answer at once. It
-// runs once.
+// Run notifies clients that are waiting for jobs and deletes expired rows until ctx is done. Waiting clients then get a response
+// immediately. Run must be called only once.
 func (a *API) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return a.watcher.run(ctx) })
@@ -94,7 +94,7 @@ func (a *API) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// Ready reports whether the database answers.
+// Ready returns an error if the database is unreachable.
 func (a *API) Ready(ctx context.Context) error {
 	if err := a.db.Ping(ctx); err != nil {
 		return fmt.Errorf("api: %w", err)
@@ -110,7 +110,7 @@ func (a *API) Mount(mux *http.ServeMux) {
 	}
 }
 
-// routes registers every operation, and then serves the document that describes them.
+// routes registers every operation and the OpenAPI document that describes them.
 func (a *API) routes() {
 	cfg := huma.DefaultConfig("jetbox jobs API", cmp.Or(a.cfg.Version, "unknown"))
 	cfg.OpenAPIPath, cfg.DocsPath, cfg.SchemasPath, cfg.CreateHooks = "", "", "", nil
@@ -124,49 +124,49 @@ func (a *API) routes() {
 	a.huma.UseMiddleware(a.authorize, checkID)
 
 	const ok, accepted = http.StatusOK, http.StatusAccepted
-	register(a, ScopeProduce, "create-job", "POST /jobs", accepted, "Make a job", a.create, a.receive)
+	register(a, ScopeProduce, "create-job", "POST /jobs", accepted, "Create a job", a.create, a.receive)
 	register(a, ScopeProduce, "create-batch", "POST /batches", accepted,
-		"Make many jobs, and one that comes when they have ended", a.createBatch)
-	register(a, ScopeRead, "get-job", "GET /jobs/{id}", ok, "See a job, or wait for its end", a.get)
-	register(a, ScopeRead, "follow-job", "GET /jobs/{id}/events", ok, "Follow a job as server-sent events", a.follow)
-	register(a, ScopeProduce, "cancel-job", "DELETE /jobs/{id}", ok, "Cancel a job that is not done", a.cancel)
+		"Create a batch of jobs, and a final job that runs when they have all finished", a.createBatch)
+	register(a, ScopeRead, "get-job", "GET /jobs/{id}", ok, "Get a job's status, or wait until the job finishes", a.get)
+	register(a, ScopeRead, "follow-job", "GET /jobs/{id}/events", ok, "Stream a job's status as server-sent events", a.follow)
+	register(a, ScopeProduce, "cancel-job", "DELETE /jobs/{id}", ok, "Cancel an unfinished job", a.cancel)
 
 	register(a, "", "report-progress", "POST /jobs/{id}/progress", http.StatusNoContent,
-		"Say how far a job is, as the HTTP endpoint that works on it", a.progress)
+		"Report a job's progress from the HTTP endpoint that is processing it", a.progress)
 	register(a, "", "answer-job", "POST /jobs/{id}/result", ok,
-		"End a job that waits for its answer: the body is its result", a.answer)
+		"Complete a job that is awaiting an answer, with the request body as its result", a.answer)
 	register(a, "", "fail-job", "POST /jobs/{id}/failure", ok,
-		"Say that what a job has begun came to nothing", a.answerFailed)
+		"Report the failure of a job that is awaiting an answer", a.answerFailed)
 
-	register(a, ScopeRead, "list-dead", "GET /dead", ok, "List dead letters, the latest first", a.listDead)
+	register(a, ScopeRead, "list-dead", "GET /dead", ok, "List dead letters, newest first", a.listDead)
 	register(a, ScopeOperate, "get-dead", "GET /dead/{id}", ok,
-		"See a message's dead letters whole, with payload and every error", a.getDead, a.sendLarge)
-	register(a, ScopeOperate, "redrive", "POST /dead/{id}/redrive", accepted, "Send a dead letter out again", a.redrive)
+		"Get a message's dead letters, including the payload and all errors", a.getDead, a.sendLarge)
+	register(a, ScopeOperate, "redrive", "POST /dead/{id}/redrive", accepted, "Redrive a dead letter, which enqueues its message again", a.redrive)
 	register(a, ScopeOperate, "redrive-many", "POST /dead/redrive", ok,
-		"Send dead letters out again, a batch a request", a.redriveMany)
-	register(a, ScopeRead, "get-rules", "GET /rules", ok, "See the rules for subjects, and the schedules", a.getRules)
+		"Redrive dead letters, one batch per request", a.redriveMany)
+	register(a, ScopeRead, "get-rules", "GET /rules", ok, "List the subject rules and the schedules", a.getRules)
 
 	paths := a.huma.OpenAPI().Paths
 	for path, body := range map[string]*huma.Schema{
 		"/jobs": schemaOf[Job](a), "/batches": schemaOf[Batch](a), "/dead/redrive": schemaOf[Redrive](a),
 		"/jobs/{id}/progress": schemaOf[Progress](a), "/jobs/{id}/failure": schemaOf[Failure](a),
-		"/jobs/{id}/result": {Description: "Any JSON"},
+		"/jobs/{id}/result": {Description: "Any JSON value"},
 	} {
 		paths[path].Post.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{"application/json": {Schema: body}}}
 	}
 	events := paths["/jobs/{id}/events"].Get.Responses
 	events["200"] = &huma.Response{
-		Description: "An event named status for each change, its data as GET /jobs/{id} answers; the stream ends with the job",
+		Description: "One event named status for each change, with the same data as GET /jobs/{id}. The stream ends when the job finishes",
 		Content:     map[string]*huma.MediaType{"text/event-stream": {Schema: &huma.Schema{Type: huma.TypeString}}},
 	}
-	events["204"] = &huma.Response{Description: "The client already knows how the job has ended: do not connect again"}
+	events["204"] = &huma.Response{Description: "The client has already received the job's final status and should not reconnect"}
 	a.serveDocument()
 }
 
-const scopeKey = "scope" // in an operation's metadata
+const scopeKey = "scope" // the key of the required scope in an operation's metadata
 
-// register adds an operation, which parses its body itself. Without a scope it takes the token that the worker has sent
-// along with the message. An error of its answer may be any: the client gets what it may know.
+// register adds an operation that parses its own request body. An operation without a scope is authorized by the token that the
+// worker sent with the message. The answer function may return any error: internal details are removed before the client sees it.
 func register[I, O any](
 	a *API, scope, id, route string, status int, summary string, answer func(context.Context, *I) (*O, error),
 	before ...func(huma.Context, func(huma.Context)),
@@ -177,7 +177,7 @@ func register[I, O any](
 		Security: []map[string][]string{{"token": strings.Fields(scope)}},
 		Metadata: map[string]any{scopeKey: scope},
 		Responses: map[string]*huma.Response{"default": {
-			Description: "A problem (RFC 9457)",
+			Description: "An error, in the problem details format (RFC 9457)",
 			Content:     map[string]*huma.MediaType{problemType: {Schema: schemaOf[Problem](a)}},
 		}},
 		SkipValidateBody: true, MaxBodyBytes: maxBody + 1, BodyReadTimeout: bodyTimeout, Middlewares: before,
@@ -198,10 +198,10 @@ func schemaOf[T any](a *API) *huma.Schema {
 	return a.huma.OpenAPI().Components.Schemas.Schema(t, true, t.Name())
 }
 
-// dbTimeout is how long the database may take for one request, the wait for a connection included.
+// dbTimeout limits the database work of one request, including the wait for a connection.
 const dbTimeout = 15 * time.Second
 
-// patience is how long a request may take.
+// patience returns the timeout of a request.
 func patience(ctx context.Context, in any) time.Duration {
 	if len(bodyOf(ctx)) > maxBody {
 		return largeTimeout
@@ -212,20 +212,20 @@ func patience(ctx context.Context, in any) time.Duration {
 	return dbTimeout
 }
 
-var errTooLong = errors.New("the database took too long")
+var errTooLong = errors.New("the database query timed out")
 
 func withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, dbTimeout, errTooLong)
 }
 
-// Document is the whole contract, as /openapi.json has it.
+// Document returns the OpenAPI document that is served at /openapi.json.
 func (a *API) Document() *huma.OpenAPI { return a.huma.OpenAPI() }
 
-// Scope is what a token needs for an operation of the document.
+// Scope returns the token scope that an operation requires.
 func Scope(op *huma.Operation) string { return fmt.Sprint(op.Metadata[scopeKey]) }
 
-// serveDocument adds what generators of clients need, and serves the document. NSwag sends the year 1 for a time that
-// is left out, unless it may be null. Kiota's errors have no text, unless the document names the member.
+// serveDocument adjusts the OpenAPI document for client generators, and serves it. NSwag sends the year 1 for an omitted time unless
+// the field is nullable. Kiota's errors have no message unless the document says which field contains it.
 func (a *API) serveDocument() {
 	schemas := a.huma.OpenAPI().Components.Schemas.Map()
 	for _, s := range schemas {
@@ -238,11 +238,11 @@ func (a *API) serveDocument() {
 	schemas["Problem"].Properties["detail"].Extensions = map[string]any{"x-ms-primary-error-message": true}
 	document, err := json.MarshalIndent(a.huma.OpenAPI(), "", "  ")
 	if err != nil {
-		panic(fmt.Errorf("encode openapi: %w", err)) // every test fails
+		panic(fmt.Errorf("encode openapi: %w", err)) // a programming error, which any test would reveal
 	}
 	a.mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		w.Header().Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")
-		_, _ = w.Write(document) // the client has gone: nobody is left to tell
+		_, _ = w.Write(document) // a write fails only if the client has disconnected
 	})
 }

@@ -22,13 +22,13 @@ import (
 
 type ownerKey struct{}
 
-// owner names the token of a request.
+// owner returns the name of the token that authenticated the request.
 func owner(ctx context.Context) string {
 	name, _ := ctx.Value(ownerKey{}).(string)
 	return name
 }
 
-// authorize lets a request pass whose token has the operation's scope.
+// authorize is a middleware that rejects requests whose token lacks the operation's scope.
 func (a *API) authorize(c huma.Context, next func(huma.Context)) {
 	scope := Scope(c.Operation())
 	if scope == "" {
@@ -49,7 +49,7 @@ func (a *API) authorize(c huma.Context, next func(huma.Context)) {
 	next(huma.WithValue(c, ownerKey{}, v.Name))
 }
 
-// bearer is the token of an Authorization header, or empty.
+// bearer returns the bearer token in an Authorization header, or "" if there is none.
 func bearer(authorization string) string {
 	kind, secret, _ := strings.Cut(authorization, " ")
 	if !strings.EqualFold(kind, "bearer") {
@@ -58,7 +58,7 @@ func bearer(authorization string) string {
 	return secret
 }
 
-// identifySQL finds a token by its hash, so that nothing is compared byte by byte, and says whether any is needed.
+// identifySQL looks a token up by its hash, which avoids timing attacks, and reports whether any token exists.
 const identifySQL = `
 SELECT coalesce(t.name, ''), coalesce(t.scopes, '{}'), EXISTS (SELECT FROM jetbox.api_token)
 FROM (SELECT) one
@@ -66,18 +66,19 @@ LEFT JOIN jetbox.api_token t ON t.hash = $1 AND t.revoked_at IS NULL
 	AND (t.expires_at IS NULL OR t.expires_at > clock_timestamp())`
 
 var (
-	errUnauthorized = problem(http.StatusUnauthorized, "unauthorized", "send Authorization: Bearer and a token (jetbox token create)")
-	errTooMany      = problem(http.StatusTooManyRequests, "too_many_failures", "too many wrong tokens came from this address: wait a second")
+	errUnauthorized = problem(http.StatusUnauthorized, "unauthorized", "the token is missing or invalid: send \"Authorization: Bearer "+
+		"<token>\" (create one with jetbox token create)")
+	errTooMany      = problem(http.StatusTooManyRequests, "too_many_failures", "too many invalid tokens were sent from this address: retry in a second")
 	errNotPermitted = problem(http.StatusForbidden, "forbidden", "the user does not have permission for this operation")
-	errForbidden    = problem(http.StatusForbidden, "forbidden", "the token lacks this operation's scope")
+	errForbidden    = problem(http.StatusForbidden, "forbidden", "the token does not have the scope that this operation requires")
 )
 
-// anonymous is who comes in while no token is needed.
+// anonymous is the visitor's name while authentication is not required.
 const anonymous = "anonymous"
 
-// Visitor is who sends a request.
+// Visitor is the sender of a request.
 type Visitor struct {
-	Name   string // of the token, or anonymous
+	Name   string // the name of the token, or "anonymous"
 	Scopes []string
 	// External means that an application or a proxy has authenticated the visitor, who therefore cannot log out of the dashboard.
 	External bool
@@ -85,25 +86,25 @@ type Visitor struct {
 
 type visitorKey struct{}
 
-// WithVisitor returns a context whose request comes from v, and needs no token.
+// WithVisitor returns a context that authenticates a request as v, without a token.
 func WithVisitor(ctx context.Context, v Visitor) context.Context {
 	return context.WithValue(ctx, visitorKey{}, v)
 }
 
-// May reports whether v has a scope.
+// May reports whether v has the given scope.
 func (v Visitor) May(scope string) bool { return slices.Contains(v.Scopes, scope) }
 
-// Anonymous reports whether v has no token, and needs none.
+// Anonymous reports whether v was admitted without a token.
 func (v Visitor) Anonymous() bool { return v.Name == anonymous }
 
-// Admit says who sends r, for pages beside the API: with token, which may be empty. Where no token is needed it may
-// also be wrong: a browser sends the cookie of another jetbox on this machine. A bearer token in r takes precedence.
-// Its error is a Problem.
+// Admit authenticates r for pages that are served next to the API, such as the dashboard. The token may be empty, and a bearer token
+// in r takes precedence over it. While authentication is not required, an invalid token is ignored, because a browser also sends the
+// cookies of other jetbox instances on the same machine. The error is always a *Problem.
 func (a *API) Admit(r *http.Request, token string) (Visitor, error) {
 	if p := a.checkSite(r); p != nil {
 		return Visitor{}, p
 	}
-	// A login proxy may send a token of ours, or pass on one of its own, in which case the cookie still applies.
+	// An authenticating proxy may send a jetbox token. If it forwards a token of its own instead, the cookie still applies.
 	sent := bearer(r.Header.Get("Authorization"))
 	proxied := strings.HasPrefix(sent, tokenPrefix)
 	if proxied {
@@ -117,13 +118,14 @@ func (a *API) Admit(r *http.Request, token string) (Visitor, error) {
 	return v, nil
 }
 
-// identify finds the visitor whose token it is. One that is named has to be right, also where none is needed.
+// identify returns the visitor that token belongs to. If named is true, the client sent the token explicitly, and it must be valid
+// even if authentication is not required.
 func (a *API) identify(ctx context.Context, addr, token string, named bool) (v Visitor, err error) {
 	if v, ok := ctx.Value(visitorKey{}).(Visitor); ok {
 		return v, nil
 	}
 	if token == "" && (a.needed.Load() || !a.cfg.Open) {
-		return v, errUnauthorized // without a question to the database: that is no wrong token
+		return v, errUnauthorized // needs no query, and does not count as a failed attempt
 	}
 	hash := hashToken(token)
 	if token != "" && a.throttle.refuses(addr, hash) {
@@ -155,18 +157,18 @@ func (a *API) identify(ctx context.Context, addr, token string, named bool) (v V
 const (
 	failuresAtOnce = 20
 	failureEvery   = time.Second
-	strangers      = 10_000 // addresses to remember, at most
+	strangers      = 10_000 // the maximum number of addresses that are tracked
 )
 
-// throttle limits how many wrong tokens of one address reach the database. It lets a token pass that was right before:
-// behind a proxy all visitors have one address.
+// throttle rate-limits failed authentication attempts per address, to protect the database. A token that was valid before is never
+// throttled, because all clients behind a proxy share one address.
 type throttle struct {
 	mu       sync.Mutex
 	failures map[netip.Prefix]*rate.Limiter
-	known    map[[32]byte]bool // hashes of tokens that were right
+	known    map[[32]byte]bool // the hashes of tokens that have been valid
 }
 
-// refuses reports whether addr has failed too often to be asked again so soon.
+// refuses reports whether a request must be rejected because addr has exceeded its rate limit.
 func (t *throttle) refuses(addr string, hash [32]byte) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -174,14 +176,14 @@ func (t *throttle) refuses(addr string, hash [32]byte) bool {
 	return l != nil && l.Tokens() < 1 && !t.known[hash]
 }
 
-// right notes that a token was.
+// right records that the token with this hash is valid.
 func (t *throttle) right(hash [32]byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.known[hash] = true
 }
 
-// wrong notes that addr had a wrong token.
+// wrong records a failed attempt from addr.
 func (t *throttle) wrong(addr string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -195,7 +197,8 @@ func (t *throttle) wrong(addr string) {
 	t.failures[from].Allow()
 }
 
-// network is what one person has: an IPv4 address, or the first half of an IPv6 address. The zero Prefix is all others.
+// network returns the prefix that identifies a client: a whole IPv4 address, or the /64 of an IPv6 address. It returns the zero
+// Prefix if addr cannot be parsed.
 func network(addr string) netip.Prefix {
 	a, _ := netip.ParseAddrPort(addr)
 	ip := a.Addr().Unmap()
@@ -205,14 +208,14 @@ func network(addr string) netip.Prefix {
 
 // The scopes of a token.
 const (
-	ScopeProduce = "produce" // make jobs, and cancel them
-	ScopeRead    = "read"    // see jobs and dead letters
+	ScopeProduce = "produce" // create and cancel jobs
+	ScopeRead    = "read"    // view jobs and dead letters
 	ScopeOperate = "operate" // everything, including payloads and changes to dead letters
 )
 
 var allScopes = []string{ScopeProduce, ScopeRead, ScopeOperate}
 
-// Token is what is known of a token: never the token itself.
+// Token describes an API token. It never contains the secret.
 type Token struct {
 	Name      string     `json:"name"`
 	Scopes    []string   `json:"scopes"`
@@ -221,11 +224,12 @@ type Token struct {
 	RevokedAt *time.Time `json:"revoked_at,omitempty"`
 }
 
-// Why a token is not made or revoked.
+// Errors that CreateToken and RevokeToken return.
 var (
-	ErrTokenExists  = errors.New("api: a token of that name exists: a revoked one keeps its name")
-	ErrNoToken      = errors.New("api: no active token of that name")
-	ErrTokenRefused = errors.New("api: a name is 1 to 64 letters, digits, dots, dashes and underscores; scopes are produce, read and operate")
+	ErrTokenExists  = errors.New("api: a token with this name already exists (the names of revoked tokens cannot be reused)")
+	ErrNoToken      = errors.New("api: there is no active token with this name")
+	ErrTokenRefused = errors.New("api: invalid token name or scope: a name is 1 to 64 letters, digits, dots, dashes and underscores, and " +
+		"the scopes are produce, read and operate")
 )
 
 const tokenPrefix = "jetbox_"
@@ -234,7 +238,8 @@ const createTokenSQL = `
 INSERT INTO jetbox.api_token (name, hash, scopes, expires_at)
 VALUES ($1, $2, $3, clock_timestamp() + $4::interval)`
 
-// CreateToken makes a token and returns it, for use once tx has committed. A zero lifetime never ends.
+// CreateToken creates a token and returns its secret, which is valid once tx has committed. If lifetime is zero, the token never
+// expires.
 func CreateToken(ctx context.Context, tx pgx.Tx, name string, scopes []string, lifetime time.Duration) (string, error) {
 	secret := tokenPrefix + strings.ToLower(rand.Text()+rand.Text())
 	var expires *time.Duration
@@ -256,7 +261,7 @@ func CreateToken(ctx context.Context, tx pgx.Tx, name string, scopes []string, l
 
 const listTokensSQL = `SELECT name, scopes, created_at, expires_at, revoked_at FROM jetbox.api_token ORDER BY name`
 
-// ListTokens returns all tokens, the revoked ones too.
+// ListTokens returns all tokens, including revoked ones.
 func ListTokens(ctx context.Context, db *pgx.Conn) ([]Token, error) {
 	return database.Collect[Token](ctx, db, "api: list tokens", listTokensSQL)
 }
@@ -264,7 +269,7 @@ func ListTokens(ctx context.Context, db *pgx.Conn) ([]Token, error) {
 const revokeTokenSQL = `
 UPDATE jetbox.api_token SET revoked_at = clock_timestamp() WHERE name = $1 AND revoked_at IS NULL`
 
-// RevokeToken ends a token; the next request with it is refused.
+// RevokeToken revokes a token. It takes effect with the next request.
 func RevokeToken(ctx context.Context, tx pgx.Tx, name string) error {
 	tag, err := tx.Exec(ctx, revokeTokenSQL, name)
 	if err != nil {
@@ -278,13 +283,13 @@ func RevokeToken(ctx context.Context, tx pgx.Tx, name string) error {
 
 const anyTokenSQL = `SELECT EXISTS (SELECT FROM jetbox.api_token)`
 
-// HasTokens reports whether a token was ever made: from then on every request needs one, also when all are revoked.
+// HasTokens reports whether a token was ever created. If so, every request requires a token, even if all tokens have been revoked.
 func HasTokens(ctx context.Context, db *pgx.Conn) (has bool, err error) {
 	if err := db.QueryRow(ctx, anyTokenSQL).Scan(&has); err != nil {
-		return false, fmt.Errorf("api: look for tokens: %w", err)
+		return false, fmt.Errorf("api: check for tokens: %w", err)
 	}
 	return has, nil
 }
 
-// hashToken needs no salt and no stretching: a token is 256 random bits.
+// hashToken hashes a token. It needs no salt or key stretching, because a token has 256 random bits.
 func hashToken(secret string) [sha256.Size]byte { return sha256.Sum256([]byte(secret)) }

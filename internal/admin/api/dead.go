@@ -16,21 +16,21 @@ import (
 type listDeadInput struct {
 	Consumer string `query:"consumer"`
 	Subject  string `query:"subject"`
-	Reason   string `query:"reason" doc:"A part of the reason"`
+	Reason   string `query:"reason" doc:"Selects dead letters whose reason contains this text"`
 	Limit    int    `query:"limit" default:"100" minimum:"1" maximum:"1000"`
-	Cursor   string `query:"cursor" doc:"The next from the answer before"`
+	Cursor   string `query:"cursor" doc:"The value of next from the previous response"`
 }
 
 type listDeadOutput struct {
 	Body struct {
 		Letters []deadletter.Summary `json:"letters"`
-		Next    string               `json:"next,omitempty" doc:"The cursor of the next page; absent on the last"`
+		Next    string               `json:"next,omitempty" doc:"The cursor for the next page. It is absent on the last page"`
 	}
 }
 
 type getDeadOutput struct {
 	Body struct {
-		Letters []deadletter.Full `json:"letters" doc:"One for each consumer that gave up"`
+		Letters []deadletter.Full `json:"letters" doc:"One dead letter for each consumer that failed to process the message"`
 	}
 }
 
@@ -38,13 +38,13 @@ type getDeadOutput struct {
 type Redrive struct {
 	Consumer string     `json:"consumer,omitempty"`
 	Subject  string     `json:"subject,omitempty"`
-	Reason   string     `json:"reason,omitempty" doc:"A part of the reason"`
-	Before   *time.Time `json:"before,omitempty" doc:"Only letters that died before this time. Copy it from the first answer into each further request: otherwise letters that die again are sent again and again"`
-	// What on_dead did, such as a refund, stays done.
-	SkipFollowed bool `json:"skip_followed,omitempty" doc:"Leave out letters whose on_dead message was sent"`
-	Limit        int  `json:"limit,omitempty" minimum:"1" maximum:"500" doc:"At most this many letters in one request. 100 if absent"`
-	// Without it, as many as a request takes would hide all that died later.
-	Except []uuid.UUID `json:"except,omitempty" maxItems:"1000" doc:"Leave out these messages, such as those that earlier answers have refused"`
+	Reason   string     `json:"reason,omitempty" doc:"Selects dead letters whose reason contains this text"`
+	Before   *time.Time `json:"before,omitempty" doc:"Selects only dead letters created before this time. Copy it from the first response into all later requests, or messages that fail again will be redriven endlessly"`
+	// A redrive does not undo the effects of an on_dead message, such as a refund.
+	SkipFollowed bool `json:"skip_followed,omitempty" doc:"Skips dead letters whose on_dead message has been sent"`
+	Limit        int  `json:"limit,omitempty" minimum:"1" maximum:"500" doc:"The maximum number of dead letters to redrive in this request. The default is 100"`
+	// Without Except, a full batch of refused letters would block all newer ones.
+	Except []uuid.UUID `json:"except,omitempty" maxItems:"1000" doc:"Message IDs to skip, such as those that earlier responses listed as refused"`
 }
 
 type redriveManyInput struct {
@@ -54,7 +54,7 @@ type redriveManyInput struct {
 type redriveManyOutput struct {
 	Body struct {
 		operator.Outcome
-		More   bool      `json:"more" doc:"There may be more: repeat the request"`
+		More   bool      `json:"more" doc:"If true, more dead letters may remain, and the request should be repeated"`
 		Before time.Time `json:"before"`
 	}
 }
@@ -62,7 +62,7 @@ type redriveManyOutput struct {
 func (a *API) listDead(ctx context.Context, in *listDeadInput) (*listDeadOutput, error) {
 	after, err := deadletter.ParsePlace(in.Cursor)
 	if err != nil {
-		return nil, problem(http.StatusBadRequest, "invalid_request", "the cursor is not the next of an earlier answer").at("cursor", "is not a cursor")
+		return nil, problem(http.StatusBadRequest, "invalid_request", "the cursor is invalid: use the value of \"next\" from an earlier response").at("cursor", "is not a valid cursor")
 	}
 	select {
 	case a.searches <- struct{}{}:
@@ -79,7 +79,7 @@ func (a *API) listDead(ctx context.Context, in *listDeadInput) (*listDeadOutput,
 	return out, err
 }
 
-// getDead shows payloads, which other operations never do.
+// getDead is the only operation that returns payloads.
 func (a *API) getDead(ctx context.Context, in *jobInput) (*getDeadOutput, error) {
 	letters, err := deadletter.Show(ctx, a.db, in.ID)
 	if err == nil && len(letters) == 0 {
@@ -95,14 +95,14 @@ func (a *API) getDead(ctx context.Context, in *jobInput) (*getDeadOutput, error)
 	return out, err
 }
 
-// redrive answers a repeated request with what has become of the message.
+// redrive is idempotent: a repeated request returns the message's current status.
 func (a *API) redrive(ctx context.Context, in *jobInput) (*statusOutput, error) {
 	out, err := operator.Redrive(ctx, a.db, owner(ctx), deadletter.Filter{IDs: []uuid.UUID{in.ID}}, 100)
 	if err != nil {
 		return nil, err
 	}
 	if len(out.Refused) > 0 {
-		return nil, problem(http.StatusUnprocessableEntity, "job_refused", "the message cannot go out again: "+out.Refused[0].Rule)
+		return nil, problem(http.StatusUnprocessableEntity, "job_refused", "the message cannot be redriven: "+out.Refused[0].Rule)
 	}
 	s, err := a.status(ctx, in.ID)
 	return &statusOutput{s}, err
@@ -139,18 +139,18 @@ func parseRedrive(body []byte) (Redrive, error) {
 		return r, err
 	}
 	for name, value := range members {
-		if text := string(value); text == "null" || text == `""` { // a client's variable that was not set: not all letters
-			return r, badJSON("/"+name, "is empty: leave it out if it does not matter")
+		if text := string(value); text == "null" || text == `""` { // probably an unset variable in the client, which must not select all letters
+			return r, badJSON("/"+name, "must not be empty: omit the field if you do not need it")
 		}
 	}
 	if members["limit"] == nil {
 		r.Limit = 100
 	}
 	if r.Limit < 1 || r.Limit > 500 {
-		return r, badJSON("/limit", "is not 1 to 500")
+		return r, badJSON("/limit", "must be between 1 and 500")
 	}
 	if len(r.Except) > 1000 {
-		return r, badJSON("/except", "names more than 1000 messages")
+		return r, badJSON("/except", "must list at most 1000 messages")
 	}
 	return r, nil
 }

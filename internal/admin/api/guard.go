@@ -51,12 +51,13 @@ func (a *API) guard(r *http.Request) *Problem {
 	case p != nil:
 		return p
 	case !slices.Contains([]string{"", "identity"}, strings.ToLower(r.Header.Get("Content-Encoding"))):
-		return problem(http.StatusUnsupportedMediaType, "content_encoding", "send the body as it is, without Content-Encoding")
+		return problem(http.StatusUnsupportedMediaType, "content_encoding", "compressed bodies are not supported: send the body without Content-Encoding")
 	case post && r.ContentLength != 0 && (err != nil || media != "application/json"):
-		return problem(http.StatusUnsupportedMediaType, "content_type", "send Content-Type: application/json")
+		return problem(http.StatusUnsupportedMediaType, "content_type", "the body must be JSON: send Content-Type: application/json")
 	// A client that sends an empty key meant to send one. Of two keys, nobody knows which one counts.
 	case post && len(keys) > 0 && (len(keys) > 1 || !idempotencyKey.MatchString(keys[0])):
-		return problem(http.StatusBadRequest, "invalid_idempotency_key", "an Idempotency-Key is 1 to 200 printable ASCII characters, and comes once: leave the header out if there is none")
+		return problem(http.StatusBadRequest, "invalid_idempotency_key", "the Idempotency-Key header is optional, but must appear only once "+
+			"and have 1 to 200 printable ASCII characters")
 	case r.ContentLength > bodyLimit(r.Method, r.URL.Path):
 		return errTooLarge
 	}
@@ -66,11 +67,12 @@ func (a *API) guard(r *http.Request) *Problem {
 // checkSite refuses what a page of another web site sends.
 func (a *API) checkSite(r *http.Request) *Problem {
 	if err := a.crossOrigin.Check(r); err != nil {
-		return problem(http.StatusForbidden, "cross_site", "the request comes from another web site")
+		return problem(http.StatusForbidden, "cross_site", "cross-site requests are not allowed")
 	}
 	// A web page whose name is made to resolve to this machine sends its own name.
 	if a.cfg.Open && !a.cfg.AnyHost && !isLocal(r.Host) {
-		return problem(http.StatusForbidden, "host_not_allowed", "on this machine's own address the API answers to localhost and IP addresses alone: a proxy before it must send Host: localhost")
+		return problem(http.StatusForbidden, "host_not_allowed", "on a loopback address, the API accepts only localhost or an IP address as "+
+			"the host: configure your proxy to send Host: localhost")
 	}
 	return nil
 }
@@ -92,11 +94,11 @@ func (a *API) route(w http.ResponseWriter, r *http.Request) {
 	h.ServeHTTP(refused, r)
 	allow := refused.header.Get("Allow")
 	if allow == "" {
-		problem(http.StatusNotFound, "not_found", "there is nothing at this path: see /docs").write(w)
+		problem(http.StatusNotFound, "not_found", "this path does not exist: see /docs").write(w)
 		return
 	}
 	w.Header().Set("Allow", allow)
-	problem(http.StatusMethodNotAllowed, "method_not_allowed", "allowed here: "+allow).write(w)
+	problem(http.StatusMethodNotAllowed, "method_not_allowed", "this path supports only these methods: "+allow).write(w)
 }
 
 // headOnly keeps an answer's header and drops the rest.

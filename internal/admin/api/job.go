@@ -33,42 +33,42 @@ type Job struct {
 	RunAt *time.Time `json:"run_at,omitempty" doc:"The job runs at this time, or soon after it."`
 }
 
-// BatchJob is a job of a batch.
+// BatchJob is one job in a batch.
 type BatchJob struct {
-	Subject *string `json:"subject,omitempty" maxLength:"200" doc:"The NATS subject, such as jobs.email. Optional where the API has a default."`
-	Payload value   `json:"payload" doc:"Any JSON, kept byte for byte."`
-	Key     string  `json:"key,omitempty" maxLength:"200" doc:"Jobs of one key are published in order. An empty one is none."`
-	Headers headers `json:"headers,omitempty" doc:"Headers of the NATS message. Without a traceparent it gets that of the request."`
+	Subject *string `json:"subject,omitempty" maxLength:"200" doc:"The NATS subject, such as jobs.email. It is optional if the API has a default subject."`
+	Payload value   `json:"payload" doc:"Any JSON value. It is preserved byte for byte."`
+	Key     string  `json:"key,omitempty" maxLength:"200" doc:"Jobs with the same key are published in order. An empty string means no key."`
+	Headers headers `json:"headers,omitempty" doc:"The headers of the NATS message. If they include no traceparent, the request's traceparent is used."`
 
-	UniqueKey   *string `json:"unique_key,omitempty" minLength:"1" maxLength:"200" doc:"While a job with this key and subject waits for its work, others are merged into it. Who cancels that job cancels them, too."`
-	Wait        span    `json:"wait,omitempty" example:"30s" doc:"How long a job with a unique_key waits for others, at most 168h."`
-	LongestWait span    `json:"longest_wait,omitempty" example:"5m" doc:"Each later job then replaces the payload and begins the wait anew, up to this time after the first."`
+	UniqueKey   *string `json:"unique_key,omitempty" minLength:"1" maxLength:"200" doc:"While a job with this key and subject is waiting to run, later jobs are merged into it. Cancelling that job also cancels the merged jobs."`
+	Wait        span    `json:"wait,omitempty" example:"30s" doc:"How long a job with a unique_key waits for other jobs to be merged into it. The maximum is 168h."`
+	LongestWait span    `json:"longest_wait,omitempty" example:"5m" doc:"Enables debouncing: each later job replaces the payload and restarts the wait, for at most this long after the first job."`
 }
 
 // Batch is the body of POST /batches.
 type Batch struct {
-	Jobs []BatchJob `json:"jobs" doc:"Made together, or not at all"`
-	Last *LastJob   `json:"last" doc:"This job comes when all others have ended, done or not"`
+	Jobs []BatchJob `json:"jobs" doc:"The jobs of the batch. They are created atomically"`
+	Last *LastJob   `json:"last" doc:"The job that runs when all other jobs have finished, whether or not they succeeded"`
 }
 
-// LastJob is the last job of a batch.
+// LastJob is the job that runs when all other jobs of a batch have finished.
 type LastJob struct {
 	Subject *string `json:"subject,omitempty" maxLength:"200"`
-	Payload object  `json:"payload" doc:"An object. It gets a member batch with the numbers: total, done, dead, cancelled, expired"`
+	Payload object  `json:"payload" doc:"A JSON object. jetbox adds a field named batch with the counts total, done, dead, cancelled and expired"`
 	Key     string  `json:"key,omitempty" maxLength:"200"`
 	Headers headers `json:"headers,omitempty"`
 }
 
-// object is kept byte for byte. Postgres refuses what is none.
+// object is a JSON object that is preserved byte for byte. Postgres rejects other JSON values.
 type object struct{ json.RawMessage }
 
 func (object) Schema(huma.Registry) *huma.Schema {
 	return &huma.Schema{Type: huma.TypeObject, AdditionalProperties: &huma.Schema{}}
 }
 
-// KeyInput is exported because huma reads no other embedded fields.
+// KeyInput holds the Idempotency-Key header. It is exported because huma ignores unexported embedded fields.
 type KeyInput struct {
-	IdempotencyKey string `header:"Idempotency-Key" doc:"1 to 200 printable ASCII characters. The same key and body within a day are the same job, if the token is the same too."`
+	IdempotencyKey string `header:"Idempotency-Key" doc:"1 to 200 printable ASCII characters. Requests with the same key, body and token create only one job within 24 hours."`
 }
 
 type createBatchInput struct {
@@ -81,7 +81,8 @@ type createOutput struct {
 	Body     message.Status
 }
 
-// create commits the job and its key in one transaction, or finds the job that an earlier request with the key made.
+// create commits the job and its idempotency key in one transaction. If an earlier request used the same key, it returns that
+// request's job.
 func (a *API) create(ctx context.Context, in *KeyInput) (*createOutput, error) {
 	body := bodyOf(ctx)
 	job, err := decode[Job](body)
@@ -147,15 +148,15 @@ func (a *API) createBatch(ctx context.Context, in *createBatchInput) (*createOut
 	if err != nil {
 		return nil, err
 	}
-	var id uuid.UUID // of the last job: an earlier request with the same key has made it, or this one does
-	errRepeated := errors.New("the batch exists")
+	var id uuid.UUID // the ID of the last job, created by this request or an earlier one with the same key
+	errRepeated := errors.New("the batch already exists")
 	err = database.Transact(ctx, a.db, func(tx pgx.Tx) error {
 		made, err := outbox.EnqueueBatch(ctx, tx, last, jobs...)
 		if err != nil {
 			return err
 		}
 		if id, err = claim(ctx, tx, in.IdempotencyKey, in.RawBody, made); err == nil && id != made {
-			err = errRepeated // undoes this one
+			err = errRepeated // rolls back the duplicate batch
 		}
 		return err
 	})
@@ -166,7 +167,7 @@ func (a *API) createBatch(ctx context.Context, in *createBatchInput) (*createOut
 	return &createOutput{a.location(s.ID), s}, err
 }
 
-// messageOf is the job as the outbox takes it. It stands at a place of the body.
+// messageOf converts a job to an outbox message. The place argument is the job's JSON pointer in the body, for error messages.
 func (a *API) messageOf(j BatchJob, place string) (outbox.Message, error) {
 	m := outbox.Message{
 		Subject: a.cfg.DefaultSubject, Payload: json.RawMessage(j.Payload), Key: j.Key, Headers: j.Headers,
@@ -182,17 +183,17 @@ func (a *API) messageOf(j BatchJob, place string) (outbox.Message, error) {
 		return m, problem(http.StatusUnprocessableEntity, "job_refused", field+" "+rule).at(place+"/"+field, field+" "+rule)
 	}
 	for _, text := range [][2]string{{"subject", m.Subject}, {"key", m.Key}, {"unique_key", m.UniqueKey}} {
-		if strings.Contains(text[1], "\x00") { // no text of Postgres can hold it
-			return wrong(text[0], "contains a zero byte")
+		if strings.Contains(text[1], "\x00") { // Postgres cannot store a zero byte in text
+			return wrong(text[0], "must not contain a zero byte")
 		}
 	}
 	switch {
 	case j.Payload == nil:
-		return wrong("payload", "is required; it may be null")
+		return wrong("payload", "is required, but may be null")
 	case m.Subject == "":
-		return wrong("subject", "is required: this API has no default")
+		return wrong("subject", "is required, because this API has no default subject")
 	case j.UniqueKey != nil && m.UniqueKey == "":
-		return wrong("unique_key", "is empty: leave it out if the job is not unique")
+		return wrong("unique_key", "must not be empty: omit it if the job is not unique")
 	}
 	return m, nil
 }
@@ -203,10 +204,10 @@ type jobInput struct {
 
 type statusOutput struct{ Body message.Status }
 
-// checkID lets a request pass whose path has a UUID, or needs no ID.
+// checkID is a middleware that rejects requests whose path has an ID that is not a UUID.
 func checkID(c huma.Context, next func(huma.Context)) {
 	if id := c.Param("id"); id != "" && (len(id) != 36 || uuid.Validate(id) != nil) {
-		write(c, problem(http.StatusNotFound, "not_found", "no job has this ID: an ID is a UUID"))
+		write(c, problem(http.StatusNotFound, "not_found", "no job has this ID: job IDs are UUIDs"))
 		return
 	}
 	next(c)
@@ -219,11 +220,11 @@ func (a *API) cancel(ctx context.Context, in *jobInput) (*statusOutput, error) {
 	case wrongState && e.Status.Status == message.Unknown:
 		return nil, errUnknown
 	case wrongState:
-		p := problem(http.StatusConflict, "job_has_ended", "the job is "+e.Status.Status+": only one that has not ended can be cancelled")
+		p := problem(http.StatusConflict, "job_has_ended", "the job is "+e.Status.Status+": only an unfinished job can be cancelled")
 		p.State = e.Status.Status
 		return nil, p
 	case errors.Is(err, inbox.ErrForgotten):
-		return nil, problem(http.StatusConflict, "job_too_old", "the job's ID is older than the inbox remembers: no worker will run it")
+		return nil, problem(http.StatusConflict, "job_too_old", "the job's ID is older than the inbox retention, so no worker will run it")
 	case err != nil:
 		return nil, err
 	}
@@ -231,10 +232,11 @@ func (a *API) cancel(ctx context.Context, in *jobInput) (*statusOutput, error) {
 	return &statusOutput{s}, err
 }
 
-// keepSQL stores a payload that is too large for NATS, as the trigger of jetbox.outbox does it.
+// keepSQL stores a payload that is too large for NATS, in the same way as the trigger on jetbox.outbox.
 const keepSQL = `SELECT jetbox.keep_payload($1, $2, $3, NULL, NULL)`
 
-// keepPayload stores payload, and has msg refer to it. As an argument of pgx, the payload would be copied three times.
+// keepPayload stores payload and sets msg to a reference to it. It bypasses pgx's argument encoding, which would copy the payload
+// three times.
 func keepPayload(ctx context.Context, tx pgx.Tx, msg *outbox.Message, payload []byte) error {
 	if len(payload) > maxPayload {
 		const rule = "payload is at most 67108864 bytes"
@@ -244,22 +246,22 @@ func keepPayload(ctx context.Context, tx pgx.Tx, msg *outbox.Message, payload []
 	types := []uint32{pgtype.UUIDOID, pgtype.TextOID, pgtype.JSONOID}
 	res := tx.Conn().PgConn().ExecParams(ctx, keepSQL, args, types, nil, []int16{pgx.BinaryFormatCode}).Read()
 	if res.Err != nil {
-		return fmt.Errorf("keep the payload: %w", res.Err)
+		return fmt.Errorf("store the payload: %w", res.Err)
 	}
 	msg.Payload, msg.Bytes, msg.ContentType = nil, res.Rows[0][0], wire.LargeType
 	return nil
 }
 
-// claimSQL waits for a request with the same key that is under way, and then returns its row. The update changes
-// nothing, but makes the COMMIT wait until a synchronous standby has the job: the earlier request may not have waited.
+// claimSQL inserts an idempotency key. If a concurrent request has the same key, it waits for that request and returns its row. The
+// no-op update makes the COMMIT wait until a synchronous standby has the job, which the earlier request may not have waited for.
 const claimSQL = `
 INSERT INTO jetbox.idempotency_key AS k (owner, key, body_hash, message_id) VALUES ($1, $2, $3, $4)
 ON CONFLICT (owner, key) DO UPDATE SET created_at = k.created_at RETURNING message_id, body_hash`
 
 var errKeyReused = problem(http.StatusUnprocessableEntity, "idempotency_key_reused",
-	"this Idempotency-Key came with another body before: a new job needs a new key")
+	"this Idempotency-Key was already used with a different body: use a new key for a new job")
 
-// claim returns the ID of the job that the request's key stands for: id if the key is new, or there is none.
+// claim returns the ID of the job that belongs to an idempotency key. It returns id if the key is new or empty.
 func claim(ctx context.Context, tx pgx.Tx, key string, body []byte, id uuid.UUID) (first uuid.UUID, err error) {
 	if key == "" {
 		return id, nil
@@ -275,7 +277,8 @@ func claim(ctx context.Context, tx pgx.Tx, key string, body []byte, id uuid.UUID
 	return first, nil
 }
 
-// pruneSQL removes a bounded part of what has expired. Another API may do the same at this moment.
+// pruneSQL deletes a limited number of expired idempotency keys. It skips locked rows, because other API processes may run it
+// concurrently.
 const pruneSQL = `
 DELETE FROM jetbox.idempotency_key WHERE (owner, key) IN (
 	SELECT owner, key FROM jetbox.idempotency_key WHERE created_at < now() - interval '24 hours'
@@ -284,14 +287,14 @@ DELETE FROM jetbox.idempotency_key WHERE (owner, key) IN (
 const (
 	pruneEvery  = 10 * time.Minute
 	pruneRows   = 10_000
-	keepActions = 400 * 24 * time.Hour // longer than the inbox remembers: the audit tells what is cancelled from what is done
+	keepActions = 400 * 24 * time.Hour // exceeds the inbox retention, because only the audit log distinguishes cancelled from done
 )
 
-// upkeep removes what has expired. After a failure the next turn tries again.
+// upkeep periodically deletes expired rows. A failed run is retried in the next period.
 func (a *API) upkeep(ctx context.Context) error {
 	for wait.Sleep(ctx, pruneEvery) {
 		if err := a.prune(ctx); err != nil && ctx.Err() == nil {
-			a.log.LogAttrs(ctx, slog.LevelWarn, "upkeep failed, will try again", slog.Any("error", err))
+			a.log.LogAttrs(ctx, slog.LevelWarn, "deleting expired rows failed and will be retried", slog.Any("error", err))
 		}
 	}
 	return nil

@@ -21,8 +21,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// sendLarge answers in place of getDead if a payload is so large that it is not in the letter. The answer is the same. It
-// is sent piece by piece, because an encoder would need several times its size.
+// sendLarge is a middleware that replaces getDead if a payload is too large to be stored in the dead letter itself. It sends the
+// same response, but streams it, because a JSON encoder would need several times the payload's size in memory.
 func (a *API) sendLarge(c huma.Context, next func(huma.Context)) {
 	id, err := uuid.Parse(c.Param("id"))
 	if a.cfg.HidePayloads || err != nil {
@@ -54,22 +54,22 @@ func (a *API) sendLarge(c huma.Context, next func(huma.Context)) {
 		_, err = io.WriteString(w, "]}")
 	}
 	if err != nil {
-		a.log.LogAttrs(ctx, slog.LevelWarn, "a dead letter was not sent to its end", slog.Any("error", err))
-		panic(http.ErrAbortHandler) // the client sees that the answer is not whole
+		a.log.LogAttrs(ctx, slog.LevelWarn, "sending a dead letter to the client failed partway through", slog.Any("error", err))
+		panic(http.ErrAbortHandler) // aborts the connection, so that the client knows that the response is incomplete
 	}
 }
 
-// pieceSQL reads a part of a payload that is too large for NATS.
+// pieceSQL reads one chunk of a payload that is too large for NATS.
 const pieceSQL = `
 SELECT payload IS NOT NULL, coalesce(content_type, ''), substring(coalesce(payload_bytes, convert_to(payload::text, 'UTF8')) FROM $2 FOR $3)
 FROM jetbox.payload(encode($1, 'escape'))`
 
 const (
-	pieceSize = 12 << 20 // a multiple of three, so that the pieces of base64 fit together
+	pieceSize = 12 << 20 // a multiple of three, so that the base64 chunks can be concatenated
 	pieceTime = 30 * time.Second
 )
 
-// sendLetter writes l with its payload, which is the last member.
+// sendLetter writes l as JSON, with its payload as the last field.
 func (a *API) sendLetter(ctx context.Context, w http.ResponseWriter, l deadletter.Full) error {
 	reference, isJSON := l.PayloadBytes, false
 	read := func(after int) (piece []byte, err error) {
@@ -79,7 +79,7 @@ func (a *API) sendLetter(ctx context.Context, w http.ResponseWriter, l deadlette
 		return piece, err
 	}
 	piece, err := read(0)
-	if errors.Is(err, pgx.ErrNoRows) { // a letter of another database keeps its reference
+	if errors.Is(err, pgx.ErrNoRows) { // the payload is in another database, so send the reference instead
 		return json.NewEncoder(w).Encode(l)
 	}
 	l.PayloadBytes = nil
@@ -97,7 +97,7 @@ func (a *API) sendLetter(ctx context.Context, w http.ResponseWriter, l deadlette
 		if !isJSON {
 			piece = base64.StdEncoding.AppendEncode(nil, piece)
 		}
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(pieceTime)) // some writers have none
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(pieceTime)) // not every ResponseWriter supports deadlines
 		if _, err := w.Write(piece); err != nil {
 			return err
 		}

@@ -18,10 +18,10 @@ const problemType = "application/problem+json"
 
 // Problem is an error as RFC 9457 has it. It never repeats what the client sent.
 type Problem struct {
-	Type   string   `json:"type" doc:"Always about:blank: see code"`
+	Type   string   `json:"type" doc:"Always about:blank. Use code to identify the error"`
 	Title  string   `json:"title"`
 	Status int      `json:"status"`
-	Code   string   `json:"code" doc:"Stable, for programs"`
+	Code   string   `json:"code" doc:"A stable, machine-readable error code"`
 	Detail string   `json:"detail,omitempty" doc:"What is wrong, and what to do"`
 	Errors []Detail `json:"errors,omitempty"`
 	State  string   `json:"state,omitempty"` // of a job whose state is the problem
@@ -32,7 +32,7 @@ const DatabaseUnavailable = "database_unavailable"
 
 // Detail is one place of a request that is wrong.
 type Detail struct {
-	Pointer string `json:"pointer" doc:"JSON pointer into the body, or the name of a parameter"`
+	Pointer string `json:"pointer" doc:"A JSON pointer into the body, or the name of a parameter"`
 	Detail  string `json:"detail"`
 }
 
@@ -117,14 +117,14 @@ func (a *API) fail(ctx context.Context, err error) *Problem {
 		a.log.LogAttrs(ctx, slog.LevelError, "request failed", slog.Any("error", err))
 	}
 	return problem(http.StatusServiceUnavailable, DatabaseUnavailable,
-		"the database did not answer as it should: repeat the request, with its Idempotency-Key if it has one")
+		"the database request failed or timed out: retry the request, with the same Idempotency-Key if it has one")
 }
 
 // refusal names the rule of the tables that a job breaks. Postgres' own message could repeat the value.
 func refusal(e *pgconn.PgError) *Problem {
 	switch e.Code {
 	case "22021", "22P05":
-		return problem(http.StatusUnprocessableEntity, "invalid_request", "a text holds a zero byte or is not UTF-8: Postgres cannot store it")
+		return problem(http.StatusUnprocessableEntity, "invalid_request", "a string contains a zero byte or invalid UTF-8, which Postgres cannot store")
 	case "23514":
 		rule := strings.ReplaceAll(e.ConstraintName, "_", " ")
 		p := problem(http.StatusUnprocessableEntity, "job_refused", rule)

@@ -15,7 +15,7 @@ import (
 type readQueue struct {
 	slots     chan struct{}
 	timeout   time.Duration
-	succeeded atomic.Int64 // how many reads have succeeded
+	succeeded atomic.Int64 // the number of successful reads
 }
 
 func newReadQueue(concurrency int, timeout time.Duration) *readQueue {

@@ -27,21 +27,21 @@ import (
 )
 
 const (
-	maxWait      = 55 * time.Second       // for the end of a job: many proxies end a request after a minute of silence
-	factsFor     = 300 * time.Millisecond // an answer waits so long for what it can do without
-	followEvery  = 2 * time.Second        // a stream looks for changes; of the job's end the watcher tells at once
-	followFor    = 10 * time.Minute       // then a stream ends, and the client's next connection goes on
-	minPause     = 20 * time.Millisecond  // of the watcher
+	maxWait      = 55 * time.Second       // the longest wait for a job; many proxies close a request after an idle minute
+	factsFor     = 300 * time.Millisecond // the timeout for finding out what a job is waiting for, which is optional
+	followEvery  = 2 * time.Second        // the polling interval of an event stream; a finished job is reported immediately
+	followFor    = 10 * time.Minute       // the lifetime of an event stream, after which the client reconnects
+	minPause     = 20 * time.Millisecond  // the watcher's shortest polling interval
 	maxPause     = time.Second
-	maxSchedules = 1000 // in one answer; those that it leaves out are later in the alphabet
+	maxSchedules = 1000 // the maximum number of schedules in a response, in alphabetical order
 )
 
 type getInput struct {
 	ID     uuid.UUID `path:"id" doc:"The job's ID, a UUID"`
-	Wait   string    `query:"wait" doc:"Answer when the job has ended, or after this time, such as 30s; at most 55s."`
-	Prefer string    `header:"Prefer" doc:"wait=30 is the same in seconds."`
-	// Related jobs take a search, which programs that ask again and again can do without.
-	Related bool `query:"related" doc:"Also say which job this one came from, and to which it led"`
+	Wait   string    `query:"wait" doc:"Waits up to this long for the job to finish before responding, for example 30s. The maximum is 55s."`
+	Prefer string    `header:"Prefer" doc:"An alternative to the wait parameter, in seconds, for example wait=30."`
+	// Related is optional because it requires a search, which clients that poll should not pay for.
+	Related bool `query:"related" doc:"Also returns the job that created this job, and the jobs that this job created"`
 }
 
 type getOutput struct {
@@ -77,13 +77,13 @@ func parseWait(text string) (time.Duration, error) {
 	}
 	d, err := typed.Duration(text)
 	if err != nil || d < 0 {
-		const rule = "is not a duration such as 30s"
-		return 0, problem(http.StatusBadRequest, "invalid_request", "the wait "+rule).at("wait", rule)
+		const rule = "must be a duration such as 30s"
+		return 0, problem(http.StatusBadRequest, "invalid_request", "the wait parameter "+rule).at("wait", rule)
 	}
 	return min(d, maxWait), nil
 }
 
-// preferredWait is the wait of a Prefer header. A preference that cannot be read is ignored, as RFC 7240 asks.
+// preferredWait returns the wait preference of a Prefer header. It ignores malformed preferences, as RFC 7240 requires.
 func preferredWait(prefer string) time.Duration {
 	for p := range strings.SplitSeq(prefer, ",") {
 		if seconds, ok := strings.CutPrefix(strings.TrimSpace(p), "wait="); ok {
@@ -108,9 +108,9 @@ func (a *API) statusAfter(ctx context.Context, id uuid.UUID, wait time.Duration)
 }
 
 var errUnknown = problem(http.StatusNotFound, "not_found",
-	"no job has this ID, or the job is so old that all traces of it are deleted")
+	"no job has this ID, or the job is so old that its records have been deleted")
 
-// status returns the status of a job that exists, and what the job waits for.
+// status returns a job's status, including what the job is waiting for. It returns errUnknown if there is no such job.
 func (a *API) status(ctx context.Context, id uuid.UUID) (message.Status, error) {
 	var s message.Status
 	err := a.reads.do(ctx, func(ctx context.Context) (err error) {
@@ -133,11 +133,11 @@ func (a *API) status(ctx context.Context, id uuid.UUID) (message.Status, error) 
 
 type followInput struct {
 	ID   uuid.UUID `path:"id" doc:"The job's ID, a UUID"`
-	Last string    `header:"Last-Event-ID" doc:"The id of the last event that the client has, as EventSource sends it"`
+	Last string    `header:"Last-Event-ID" doc:"The ID of the last event that the client received. EventSource sends it automatically"`
 }
 
-// follow streams a job's status: at once, whenever it has changed, and last when it has ended. An EventSource connects
-// again after each end, until it is answered 204: it gets that if it knows how the job has ended.
+// follow streams a job's status: immediately, after each change, and finally when the job finishes. An EventSource reconnects until
+// it gets a 204, so follow responds with 204 if the client already has the final status.
 func (a *API) follow(ctx context.Context, in *followInput) (*huma.StreamResponse, error) {
 	s, err := a.status(ctx, in.ID)
 	if err != nil {
@@ -150,8 +150,8 @@ func (a *API) follow(ctx context.Context, in *followInput) (*huma.StreamResponse
 		}
 		_, w := humago.Unwrap(c)
 		w.Header().Set("Content-Type", "text/event-stream")
-		w.Header().Set("Cache-Control", "no-store, no-transform") // a proxy that compresses would hold events back
-		w.Header().Set("X-Accel-Buffering", "no")                 // as nginx does otherwise
+		w.Header().Set("Cache-Control", "no-store, no-transform") // a compressing proxy would buffer the events
+		w.Header().Set("X-Accel-Buffering", "no")                 // nginx buffers responses by default
 		if c.Method() == http.MethodHead {
 			return
 		}
@@ -167,9 +167,9 @@ func (a *API) stream(ctx context.Context, w http.ResponseWriter, id uuid.UUID, s
 	for {
 		text, err := json.Marshal(s)
 		if err != nil {
-			return // the result is JSON that Postgres has checked
+			return // cannot happen, because Postgres has validated the result
 		}
-		event := ": still " + s.Status + "\n\n" // a comment tells proxies that someone is there
+		event := ": still " + s.Status + "\n\n" // an SSE comment, which keeps proxies from closing the connection
 		if now := string(text); now != last {
 			event, last = fmt.Sprintf("id: %s\nevent: status\ndata: %s\n\n", s.Status, text), now
 		}
@@ -181,9 +181,9 @@ func (a *API) stream(ctx context.Context, w http.ResponseWriter, id uuid.UUID, s
 		}
 		next := time.Now().Add(followEvery)
 		if s, err = a.statusAfter(ctx, id, followEvery); err != nil {
-			return // the client connects again, and is told why
+			return // the client reconnects and then gets the error
 		}
-		if !s.Ended() { // a job cancelled once and enqueued again seems to have ended
+		if !s.Ended() { // avoid a busy loop: the watcher reports a cancelled and re-enqueued job as finished
 			a.watcher.sleep(ctx, time.Until(next))
 		}
 	}
@@ -191,8 +191,8 @@ func (a *API) stream(ctx context.Context, w http.ResponseWriter, id uuid.UUID, s
 
 type rulesOutput struct {
 	Body struct {
-		Subjects  []holdups.SubjectStatus `json:"subjects" doc:"Order and limits, and how many messages wait for their turn"`
-		Schedules []operator.Repeating    `json:"schedules" doc:"What repeats, with its last and its next run"`
+		Subjects  []holdups.SubjectStatus `json:"subjects" doc:"The ordering and limit rules of each subject, and the number of messages waiting for their turn"`
+		Schedules []operator.Repeating    `json:"schedules" doc:"The cron schedules, with their last and next runs"`
 	}
 }
 
@@ -207,15 +207,15 @@ func (a *API) getRules(ctx context.Context, _ *struct{}) (*rulesOutput, error) {
 	})
 }
 
-// watcher asks on behalf of all who wait for a job: one query a round, however many they are.
+// watcher polls for finished jobs on behalf of all waiting clients, with a single query per round.
 type watcher struct {
 	db  database.DB
 	log *slog.Logger
 
 	mu      sync.Mutex
-	waiters map[chan struct{}]uuid.UUID // each is closed when its job has ended
-	arrived chan struct{}               // holds a token when there is someone new
-	stopped chan struct{}               // closed when the API stops: then nobody waits, and all get an answer
+	waiters map[chan struct{}]uuid.UUID // each channel is closed when its job finishes
+	arrived chan struct{}               // signals that a client has started to wait
+	stopped chan struct{}               // closed when the API stops, which releases all waiting clients
 }
 
 func (w *watcher) hasStopped() bool {
@@ -254,7 +254,7 @@ func (w *watcher) wait(ctx context.Context, id uuid.UUID) {
 	delete(w.waiters, ended)
 }
 
-// jobs returns the jobs for whose end a client waits.
+// jobs returns the IDs of the jobs that clients are waiting for.
 func (w *watcher) jobs() map[uuid.UUID]bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -265,7 +265,7 @@ func (w *watcher) jobs() map[uuid.UUID]bool {
 	return jobs
 }
 
-// run asks while anyone waits, and rests at least four times as long as an answer took.
+// run polls while any client is waiting. Between polls it sleeps four times as long as the query took, up to maxPause.
 func (w *watcher) run(ctx context.Context) error {
 	defer close(w.stopped)
 	away := false
@@ -282,7 +282,7 @@ func (w *watcher) run(ctx context.Context) error {
 		start := time.Now()
 		err := w.ask(ctx, ids)
 		if err != nil && !away && ctx.Err() == nil {
-			w.log.LogAttrs(ctx, slog.LevelWarn, "cannot look for jobs that ended, will try again", slog.Any("error", err))
+			w.log.LogAttrs(ctx, slog.LevelWarn, "checking for finished jobs failed and will be retried", slog.Any("error", err))
 		}
 		away = err != nil
 		pause := min(max(minPause, 4*time.Since(start)), maxPause)

@@ -24,34 +24,34 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
 )
 
-// maxDepth is how deep a payload may nest, as the outbox has it. The body that holds it is one level more.
+// maxDepth is the outbox's limit on the nesting of a payload. The request body around the payload adds one level.
 const maxDepth = 5000
 
-// decode reads the JSON object of a body, strictly: nothing is read twice, guessed or dropped.
+// decode strictly parses a body as a JSON object. It rejects duplicate fields, unknown fields and values of the wrong type.
 func decode[T any](body []byte) (v T, err error) {
 	if err := checkJSON(body); err != nil {
 		return v, err
 	}
 	if !bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) {
-		return v, badJSON("", "the body is not a JSON object")
+		return v, badJSON("", "the body must be a JSON object")
 	}
 	err = json.Unmarshal(body, &v, json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFunc(readTime)),
-		jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true)) // there are none
+		jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true)) // checkJSON has already ruled these out
 	wrong, isWrong := errors.AsType[*json.SemanticError](err)
 	switch {
 	case errors.Is(err, json.ErrUnknownName):
-		return v, badJSON(string(wrong.JSONPointer.Parent()), unknown(wrong.JSONPointer.LastToken())+"; known are "+membersOf(wrong.GoType))
+		return v, badJSON(string(wrong.JSONPointer.Parent()), unknown(wrong.JSONPointer.LastToken())+"; the valid fields are "+membersOf(wrong.GoType))
 	case isWrong:
 		want := wrong.GoType
 		if want != nil && want.Kind() == reflect.Pointer {
 			want = want.Elem()
 		}
-		return v, badJSON(short(wrong.JSONPointer), "is not "+cmp.Or(typeNames[want], "of the right type"))
+		return v, badJSON(short(wrong.JSONPointer), "must be "+cmp.Or(typeNames[want], "of a different type"))
 	}
 	return v, err
 }
 
-// readTime also takes a time as Postgres prints it.
+// readTime parses a JSON timestamp. It also accepts the format that Postgres prints.
 func readTime(text []byte, t *time.Time) (err error) {
 	var typedIn string
 	if err := stdjson.Unmarshal(text, &typedIn); err != nil {
@@ -61,14 +61,14 @@ func readTime(text []byte, t *time.Time) (err error) {
 	return err
 }
 
-// typeNames say what a member has to be.
+// typeNames describes the expected type of a field, for error messages.
 var typeNames = map[reflect.Type]string{
 	reflect.TypeFor[string]():    "a string",
 	reflect.TypeFor[bool]():      "true or false",
-	reflect.TypeFor[int]():       "a whole number",
+	reflect.TypeFor[int]():       "an integer",
 	reflect.TypeFor[float64]():   "a number",
 	reflect.TypeFor[uuid.UUID](): "a UUID",
-	reflect.TypeFor[time.Time](): "a time with its zone, such as 2026-11-22T10:00:00Z",
+	reflect.TypeFor[time.Time](): "a timestamp with a time zone, such as 2026-11-22T10:00:00Z",
 	reflect.TypeFor[span]():      "a duration such as 30s or 5m",
 	reflect.TypeFor[headers]():   "an object of strings",
 }
@@ -89,27 +89,28 @@ type span time.Duration
 func (s *span) UnmarshalText(text []byte) error {
 	d, err := typed.Duration(string(text))
 	if err == nil && d < 0 {
-		err = errors.New("it is negative")
+		err = errors.New("the duration is negative")
 	}
 	*s = span(d)
 	return err
 }
 
-// headers are an object of strings, none of them null.
+// headers is a JSON object whose values are all strings. Null values are rejected.
 type headers map[string]string
 
 func (h *headers) UnmarshalJSON(text []byte) error {
 	var list map[string]*string
 	if err := stdjson.Unmarshal(text, &list); err != nil || slices.Contains(slices.Collect(maps.Values(list)), nil) {
-		return errors.Join(err, errors.New("a header is no string"))
+		return errors.Join(err, errors.New("header values must be strings"))
 	}
 	return stdjson.Unmarshal(text, (*map[string]string)(h))
 }
 
-// value is any JSON, kept byte for byte. It is a part of the body, because a copy could take 64 MiB.
+// value is any JSON value, preserved byte for byte. It points into the request body, because a copy could take 64 MiB.
 type value []byte
 
-// UnmarshalJSONFrom keeps what dec reads: json.Unmarshal gives it the body itself.
+// UnmarshalJSONFrom retains the decoder's buffer without copying it. That is safe because json.Unmarshal decodes directly from the
+// body.
 func (v *value) UnmarshalJSONFrom(dec *jsontext.Decoder) error {
 	text, err := dec.ReadValue()
 	*v = value(text)
@@ -120,15 +121,15 @@ func (v *value) UnmarshalJSONFrom(dec *jsontext.Decoder) error {
 func (value) Schema(huma.Registry) *huma.Schema { return &huma.Schema{} }
 
 func badJSON(pointer, detail string) *Problem {
-	return problem(http.StatusBadRequest, "invalid_json", "the body is not what this operation takes").at(pointer, detail)
+	return problem(http.StatusBadRequest, "invalid_json", "the request body is invalid for this operation").at(pointer, detail)
 }
 
-// checkJSON refuses what parsers disagree about, such as names that come twice, text after the end, and great depth.
+// checkJSON rejects JSON that different parsers treat differently, such as duplicate names, trailing data and very deep nesting.
 func checkJSON(body []byte) error {
 	if !utf8.Valid(body) || bytes.HasPrefix(body, []byte("\xef\xbb\xbf")) {
-		return badJSON("", "is not UTF-8, or begins with a byte order mark")
+		return badJSON("", "must be UTF-8 without a byte order mark")
 	}
-	// A bytes.Buffer is not copied. An escape may be half a character.
+	// The decoder reads a bytes.Buffer without copying it. AllowInvalidUTF8 permits escapes that are unpaired surrogates.
 	dec := jsontext.NewDecoder(bytes.NewBuffer(body), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 	n := names{seed: maphash.MakeSeed()}
 	for {
@@ -136,33 +137,33 @@ func checkJSON(body []byte) error {
 		wrong, _ := errors.AsType[*jsontext.SyntacticError](err)
 		switch {
 		case errors.Is(err, jsontext.ErrDuplicateName):
-			return badJSON(short(dec.StackPointer()), "has a member twice")
+			return badJSON(short(dec.StackPointer()), "contains a duplicate field")
 		case wrong != nil:
 			return badJSON(short(wrong.JSONPointer), malformed(body, wrong.ByteOffset))
 		case err != nil:
 			return badJSON("", malformed(body, int64(len(body))))
 		case dec.StackDepth() > maxDepth+1:
-			return badJSON("", fmt.Sprintf("nests deeper than %d levels", maxDepth))
+			return badJSON("", fmt.Sprintf("is nested more than %d levels deep", maxDepth))
 		case dec.StackDepth() > 0:
 			continue
 		}
 		if _, err := dec.ReadToken(); !errors.Is(err, io.EOF) {
-			return badJSON("", "text follows the JSON value")
+			return badJSON("", "unexpected text after the JSON value")
 		}
 		return nil
 	}
 }
 
-// names finds names that come twice in an object. It keeps a hash of each, which takes 8 bytes. The decoder could do the
-// same, and takes ten times the size of a body with millions of names.
+// names detects duplicate names in JSON objects by keeping an 8-byte hash of each name. The decoder can detect them too, but it
+// needs ten times the size of the body if there are millions of names.
 type names struct {
 	seed   maphash.Seed
-	hashes []uint64 // of the objects that are open, one after another
-	begin  []int    // where the hashes of each begin
-	text   []byte   // a name without its escapes
+	hashes []uint64 // the hashes of the names in all open objects, outermost first
+	begin  []int    // for each open object, the index of its first hash
+	text   []byte   // a buffer for the unescaped name
 }
 
-// read reads a name or another token.
+// read consumes the next token, and records it if it is a name.
 func (n *names) read(dec *jsontext.Decoder) error {
 	kind, length := dec.StackIndex(dec.StackDepth())
 	if kind == '{' && length%2 == 0 && dec.PeekKind() == '"' {
@@ -170,9 +171,9 @@ func (n *names) read(dec *jsontext.Decoder) error {
 		if err != nil {
 			return err
 		}
-		n.text, _ = jsontext.AppendUnquote(n.text[:0], name) // half a surrogate pair becomes U+FFFD
+		n.text, _ = jsontext.AppendUnquote(n.text[:0], name) // an unpaired surrogate becomes U+FFFD
 		if len(n.hashes) == cap(n.hashes) {
-			n.hashes = slices.Grow(n.hashes, cap(n.hashes)+16) // append itself would copy more often, and leave the copies behind
+			n.hashes = slices.Grow(n.hashes, cap(n.hashes)+16) // append would grow in smaller steps and produce more garbage
 		}
 		n.hashes = append(n.hashes, maphash.Bytes(n.seed, n.text))
 		return nil

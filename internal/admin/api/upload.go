@@ -14,20 +14,20 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// A job may be as large as the outbox takes. All jobs beyond maxBody share a limited memory, in which each takes what has
-// arrived of it. So a client that stops sending holds up no other.
+// A job may be as large as the outbox allows. Bodies larger than maxBody share a memory budget, and reserve it only as their data
+// arrives, so a stalled client does not block other clients.
 const (
 	maxBody      = 1 << 20
 	maxPayload   = 64 << 20
 	maxJob       = maxPayload + maxBody
 	sharedMemory = 32 << 20
-	collected    = 16 << 20 // after a body of this size, its memory is made free at once
+	collected    = 16 << 20 // a body larger than this triggers a garbage collection
 
-	bodyTimeout  = 15 * time.Second // for each maxBody to arrive
-	largeTimeout = time.Minute      // for a large body to arrive, and then to be stored
+	bodyTimeout  = 15 * time.Second // the timeout for receiving each maxBody bytes
+	largeTimeout = time.Minute      // the timeout for receiving a large body, and again for storing it
 )
 
-// bodyLimit is how large the body of a request may be.
+// bodyLimit returns the maximum size of a request body.
 func bodyLimit(method, path string) int64 {
 	if method == http.MethodPost && path == "/jobs" {
 		return maxJob
@@ -36,18 +36,18 @@ func bodyLimit(method, path string) int64 {
 }
 
 var (
-	errNoBody   = problem(http.StatusBadRequest, "invalid_request", "a body is required: send a JSON object, see /docs")
-	errTooSlow  = problem(http.StatusRequestTimeout, "body_too_slow", "the body did not arrive in time")
+	errNoBody   = problem(http.StatusBadRequest, "invalid_request", "a request body is required: send a JSON object as described at /docs")
+	errTooSlow  = problem(http.StatusRequestTimeout, "body_too_slow", "timed out while reading the request body")
 	errTooLarge = problem(http.StatusRequestEntityTooLarge, "body_too_large",
-		"the body is larger than 1 MiB, or 64 MiB for a job: keep large data elsewhere and send where it is")
-	errCutOff = problem(http.StatusInternalServerError, "internal", "the request could not be read to its end")
+		"the body exceeds the limit of 1 MiB, or 64 MiB for a job: store large data elsewhere and send a reference to it")
+	errCutOff = problem(http.StatusInternalServerError, "internal", "the request body could not be read completely")
 )
 
-// uploads are the large bodies of all requests.
+// uploads holds the resources that all large request bodies share.
 type uploads struct {
 	memory  *semaphore.Weighted
-	last    chan struct{} // held by the one upload that goes on when the memory is full, so that it does not stay full
-	storing chan struct{} // held by the one that is written to the database: the others leave connections for small jobs
+	last    chan struct{} // held by the one upload that may exceed the memory budget, which prevents a deadlock
+	storing chan struct{} // held by the one upload that is being stored, so that connections remain for small jobs
 }
 
 func newUploads() *uploads {
@@ -80,7 +80,8 @@ func (a *API) receive(c huma.Context, next func(huma.Context)) {
 	next(huma.WithValue(c, uploadKey{}, u))
 }
 
-// upload is one body. The errors of its connection's deadlines are ignored: a writer of a test has none.
+// upload is a request body that is being received. Errors from setting deadlines are ignored, because the ResponseWriters in tests
+// do not support them.
 type upload struct {
 	*uploads
 	from  io.Reader
@@ -88,12 +89,12 @@ type upload struct {
 	begin time.Time
 	body  []byte
 
-	held    int64 // of the memory
+	held    int64 // the bytes reserved from the memory budget
 	isLast  bool
 	storing bool
 }
 
-// read reads the body, whose length is negative if the client has not said it.
+// read reads the whole body. The length is negative if the client sent no Content-Length.
 func (u *upload) read(ctx context.Context, length int64) (err error) {
 	body := make([]byte, 0, min(length, maxBody)+1)
 	if length < 0 {
@@ -113,7 +114,7 @@ func (u *upload) read(ctx context.Context, length int64) (err error) {
 		case errors.Is(err, io.EOF) && len(body) == 0:
 			return errNoBody
 		case errors.Is(err, io.EOF):
-			_ = u.conn.SetReadDeadline(time.Time{}) // it would end the request while the database works
+			_ = u.conn.SetReadDeadline(time.Time{}) // otherwise the deadline would cancel the request during the database work
 			u.body = body
 			return nil
 		case timeout != nil && timeout.Timeout():
@@ -129,7 +130,7 @@ func (u *upload) read(ctx context.Context, length int64) (err error) {
 	}
 }
 
-// grow returns body with more room. The last step makes room for all that is to come, so that little is copied twice.
+// grow returns a copy of body with a larger capacity. Near the end it allocates the full length, to reduce copying.
 func (u *upload) grow(ctx context.Context, body []byte, length int) ([]byte, error) {
 	size := 4 * cap(body)
 	if size > length/2 {
@@ -143,7 +144,7 @@ func (u *upload) grow(ctx context.Context, body []byte, length int) ([]byte, err
 	return append(make([]byte, 0, size), body...), nil
 }
 
-// reserve waits for n bytes of the memory. While it is full, one upload goes on beyond it.
+// reserve waits for n bytes of the memory budget. If the budget is exhausted, one upload at a time may exceed it.
 func (u *upload) reserve(ctx context.Context, n int64) error {
 	for !u.isLast {
 		if u.memory.TryAcquire(n) {
@@ -162,23 +163,23 @@ func (u *upload) reserve(ctx context.Context, n int64) error {
 	return nil
 }
 
-// store waits until no other large body is written to the database.
+// store waits until no other large body is being written to the database.
 func (u *upload) store(ctx context.Context) error {
 	select {
 	case u.uploads.storing <- struct{}{}:
 		u.storing = true
-		_ = u.conn.SetWriteDeadline(time.Now().Add(2 * largeTimeout)) // the server's own counts from the request's first byte
+		_ = u.conn.SetWriteDeadline(time.Now().Add(2 * largeTimeout)) // the server's own deadline started with the request's first byte
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// end lets others have the memory.
+// end releases the upload's memory and slots.
 func (u *upload) end() {
-	u.body = nil // a connection to Postgres keeps the context of its last statement
+	u.body = nil // a Postgres connection retains the context of its last statement, and with it u
 	if u.isLast || u.held > collected {
-		runtime.GC() // else the next body would come on top of this one
+		runtime.GC() // free this body before the next one is allocated
 	}
 	u.memory.Release(u.held)
 	if u.isLast {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// As laptops do that are closed in the middle of it.
+// Clients stall like this when a laptop is closed during an upload.
 func TestPost_TakesLargeJobsWhileOtherClientsStall(t *testing.T) {
 	t.Parallel()
 	s := open(t)
@@ -22,7 +22,7 @@ func TestPost_TakesLargeJobsWhileOtherClientsStall(t *testing.T) {
 		send(t, conn, fmt.Sprintf("POST /jobs HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n", 20<<20))
 		go func() { _, _ = conn.Write([]byte(`{"subject": "jobs.a", "payload": "` + strings.Repeat("x", 3<<20))) }()
 	}
-	time.Sleep(200 * time.Millisecond) // until most of it has arrived
+	time.Sleep(200 * time.Millisecond) // wait until most of the body has arrived
 	begin := time.Now()
 	a := s.do("POST", "/jobs", `{"subject": "jobs.a", "payload": "`+strings.Repeat("x", 2<<20)+`"}`)
 	if took := time.Since(begin); a.code != http.StatusAccepted || took > 25*time.Second {

@@ -1,5 +1,5 @@
-// Package audit notes in jetbox.operator_action who did what. The line is in the transaction of the change: the audit
-// misses no change, and tells of none that did not happen.
+// Package audit records operator actions in jetbox.operator_action. Each entry is written in the same transaction as the change, so
+// the log contains exactly the changes that were committed.
 package audit
 
 import (
@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// The actions.
+// The values of Entry.Action.
 const (
 	Cancel  = "cancel"
 	Redrive = "redrive"
@@ -31,9 +31,9 @@ const (
 	RevokeToken = "revoke token"
 )
 
-// Entry is one line of the audit.
+// Entry is one record in the audit log.
 type Entry struct {
-	At        time.Time       `json:"-"` // Postgres notes it
+	At        time.Time       `json:"-"` // set by Postgres
 	Actor     string          `json:"actor"`
 	Action    string          `json:"action"`
 	MessageID *uuid.UUID      `json:"message_id"`
@@ -46,12 +46,12 @@ INSERT INTO jetbox.operator_action (actor, action, message_id, consumer, details
 SELECT actor, action, message_id, nullif(consumer, ''), coalesce(details, '{}')
 FROM json_to_recordset($1) AS a (actor text, action text, message_id uuid, consumer text, details jsonb)`
 
-// Record writes entries.
+// Record appends entries to the audit log.
 func Record(ctx context.Context, db database.DB, entries ...Entry) error {
 	return database.Exec(ctx, db, "audit: record", recordSQL, Details(entries))
 }
 
-// Do changes something and records it, or neither.
+// Do calls change and records did in one transaction.
 func Do(ctx context.Context, db database.DB, did Entry, change func(pgx.Tx) error) error {
 	return database.Transact(ctx, db, func(tx pgx.Tx) error {
 		if err := change(tx); err != nil {
@@ -61,7 +61,7 @@ func Do(ctx context.Context, db database.DB, did Entry, change func(pgx.Tx) erro
 	})
 }
 
-// Details are more facts about an action.
+// Details encodes fields as JSON for Entry.Details.
 func Details(fields any) json.RawMessage {
 	text, err := json.Marshal(fields)
 	if err != nil {
@@ -74,14 +74,14 @@ const historySQL = `
 SELECT at, actor, action, message_id, consumer, details FROM jetbox.operator_action
 WHERE message_id = $1 ORDER BY id`
 
-// History is what was done to one message, in order.
+// History returns the entries for one message, oldest first.
 func History(ctx context.Context, db database.Querier, id uuid.UUID) ([]Entry, error) {
 	return database.Collect[Entry](ctx, db, "audit: history", historySQL, id)
 }
 
 const pruneSQL = `DELETE FROM jetbox.operator_action WHERE at < now() - $1::interval`
 
-// Prune removes what is older than keep.
+// Prune deletes the entries that are older than keep.
 func Prune(ctx context.Context, db database.DB, keep time.Duration) error {
 	return database.Exec(ctx, db, "audit: prune", pruneSQL, keep)
 }

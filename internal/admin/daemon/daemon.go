@@ -1,4 +1,4 @@
-// Package daemon has services that live and stop together, and the HTTP server that says how they are.
+// Package daemon runs the services of a jetbox process as a group, and serves their health checks and metrics over HTTP.
 package daemon
 
 import (
@@ -19,15 +19,15 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// Service is a part of a daemon. Run blocks until ctx is done, or until the service cannot go on.
+// Service is one part of a daemon. Run blocks until ctx is done or the service fails.
 type Service interface {
 	Run(ctx context.Context) error
 }
 
-// Together is several services as one.
+// Together combines several services into one.
 type Together []Service
 
-// Run runs them as the function Run does.
+// Run runs all services in t, like the function [Run].
 func (t Together) Run(ctx context.Context) error { return Run(ctx, t...) }
 
 // Run runs services until ctx is done or one of them stops, and returns when all have stopped.
@@ -37,7 +37,7 @@ func Run(ctx context.Context, services ...Service) error {
 		g.Go(func() error {
 			err := s.Run(ctx)
 			if err == nil && ctx.Err() == nil {
-				err = fmt.Errorf("%T stopped early", s) // else the rest would run on, half a daemon
+				err = fmt.Errorf("%T stopped early", s) // otherwise the daemon would continue with a service missing
 			}
 			if err != nil {
 				return failure{err}
@@ -48,23 +48,23 @@ func Run(ctx context.Context, services ...Service) error {
 	return g.Wait()
 }
 
-// failure is the cause for which the context of the other services is done. Its other causes are no failure.
+// failure marks a context cancellation that was caused by a failed service, as opposed to a normal shutdown.
 type failure struct{ error }
 
 func (f failure) Unwrap() error { return f.error }
 
-// WhenMigrated runs a service once Postgres answers. A schema that this binary cannot work with ends it.
+// WhenMigrated starts a service as soon as Postgres is reachable. It fails if the schema is incompatible with this binary.
 type WhenMigrated struct {
 	DB      *pgx.ConnConfig
-	Role    string // that the login needs, such as jetbox_relay
+	Role    string // the role that the user must be a member of, such as jetbox_relay
 	Logger  *slog.Logger
 	Service Service
-	IsReady func(context.Context) error // of the service
+	IsReady func(context.Context) error // the readiness check of Service
 
-	lacks atomic.Pointer[error] // what the service waits for
+	lacks atomic.Pointer[error] // why the service has not started yet
 }
 
-// Ready returns what the service waits for, or how it is.
+// Ready returns the reason why the service has not started, or else the result of its readiness check.
 func (w *WhenMigrated) Ready(ctx context.Context) error {
 	if err := w.lacks.Load(); err != nil && *err != nil {
 		return *err
@@ -72,7 +72,7 @@ func (w *WhenMigrated) Ready(ctx context.Context) error {
 	return w.IsReady(ctx)
 }
 
-// Run returns when ctx is done, when the schema is wrong, or with the service.
+// Run waits for Postgres and then runs the service. It returns early if ctx is done or the schema is incompatible.
 func (w *WhenMigrated) Run(ctx context.Context) error {
 	pause := backoff.NewExponentialBackOff()
 	var logged error
@@ -95,7 +95,7 @@ func (w *WhenMigrated) Run(ctx context.Context) error {
 	}
 }
 
-// currentRoleSQL is another role than the login's after ALTER ROLE ... SET role, and then only its rights count.
+// currentRoleSQL returns the role whose privileges apply. It differs from the session user after ALTER ROLE ... SET role.
 const currentRoleSQL = `SELECT current_user`
 
 func (w *WhenMigrated) check(ctx context.Context) error {
@@ -103,7 +103,7 @@ func (w *WhenMigrated) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = conn.Close(ctx) }() // it has only read
+	defer func() { _ = conn.Close(ctx) }() // the connection was only used for reading
 	pooler, err := doctor.Pooler(ctx, conn)
 	if err != nil {
 		return err
@@ -126,15 +126,15 @@ func (w *WhenMigrated) check(ctx context.Context) error {
 	return nil
 }
 
-// Again starts a service anew when it has ended for a reason that may pass.
+// Again restarts a service after a temporary error.
 type Again struct {
 	Service
-	Passes func(error) bool // says whether it helps to wait; nil: always
-	Ended  string           // what the log says
+	Passes func(error) bool // reports whether an error is temporary; if nil, all errors are
+	Ended  string           // the message that is logged before a restart
 	Logger *slog.Logger
 }
 
-// Run returns when ctx is done, or with an error that does not pass.
+// Run runs the service until ctx is done or the service returns a permanent error.
 func (a Again) Run(ctx context.Context) error {
 	for logged := error(nil); ; {
 		err := a.Service.Run(ctx)

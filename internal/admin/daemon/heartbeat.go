@@ -13,37 +13,37 @@ import (
 )
 
 const (
-	beatEvery  = time.Minute             // a daemon says that it lives
-	beatAgain  = 1500 * time.Millisecond // one in trouble says so: it has just started, or will soon be mended
-	checkEvery = 5 * time.Second         // one that was ready looks whether it still is
+	beatEvery  = time.Minute             // the heartbeat interval
+	beatAgain  = 1500 * time.Millisecond // the interval while there is an error, so that a recovery shows quickly
+	checkEvery = 5 * time.Second         // how often a healthy daemon checks itself for errors
 )
 
-// Heartbeat is a Service that keeps a daemon's row in jetbox.daemon. The dashboard and jetbox status read that table.
+// Heartbeat is a Service that maintains a daemon's row in jetbox.daemon, for the dashboard and jetbox status.
 type Heartbeat struct {
 	DB      *pgx.ConnConfig
-	Name    string // no other process has it
+	Name    string // unique among all processes
 	Kind    string // relay or worker
 	Host    string
 	Version string
 	Details func() Details
-	Trouble func() error // what keeps the daemon from its work; called often, so it does no I/O. Nil means nothing.
+	Trouble func() error // returns the error that blocks the daemon; may be nil, and must do no I/O
 	Logger  *slog.Logger
 }
 
-// Details is what a daemon says of itself.
+// Details is the status that a daemon reports in its heartbeat.
 type Details struct {
-	Trouble   string  `json:"trouble,omitempty"` // why it does not work
-	Ended     bool    `json:"ended,omitempty"`   // because of Trouble
-	PerSecond float64 `json:"per_second"`        // messages published or processed since the last time
+	Trouble   string  `json:"trouble,omitempty"` // the error that blocks the daemon, if any
+	Ended     bool    `json:"ended,omitempty"`   // the daemon has exited because of Trouble
+	PerSecond float64 `json:"per_second"`        // the rate of published or processed messages since the last heartbeat
 
-	// Of a worker:
+	// The remaining fields are set only by workers.
 	Stream   string         `json:"stream,omitempty"`
 	Consumer string         `json:"consumer,omitempty"`
 	InHand   int            `json:"in_hand,omitempty"`
-	Attempts map[string]int `json:"attempts,omitempty"` // that a message of a handler's subject gets
+	Attempts map[string]int `json:"attempts,omitempty"` // the maximum number of attempts, by handler subject
 }
 
-// beatSQL also removes what daemons left behind that died.
+// beatSQL writes a heartbeat, and deletes the rows of daemons that have not been seen for a day.
 const beatSQL = `
 WITH forgotten AS (DELETE FROM jetbox.daemon WHERE seen_at < now() - interval '1 day' AND name <> $1)
 INSERT INTO jetbox.daemon (name, kind, host, version, details) VALUES ($1, $2, $3, $4, $5)
@@ -51,15 +51,15 @@ ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp(), details = excluded
 
 const endSQL = `DELETE FROM jetbox.daemon WHERE name = $1`
 
-// failSQL leaves the reason why a daemon has ended, and removes that of the one before it, which it replaced.
+// failSQL records the error with which a daemon exited. It deletes the error of the daemon's predecessor.
 const failSQL = `
 WITH replaced AS (DELETE FROM jetbox.daemon WHERE name <> $1 AND kind = $2 AND details ->> 'ended' = 'true'
 	AND details ->> 'consumer' IS NOT DISTINCT FROM $5::jsonb ->> 'consumer')
 INSERT INTO jetbox.daemon (name, kind, host, version, details) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp(), details = excluded.details`
 
-// Run writes the row until ctx is done, and then removes it, or says there which service has failed and ended the
-// daemon. If the database is away, the daemon's other parts say so.
+// Run writes heartbeats until ctx is done. It then deletes the row, or records the error if a service has failed. It leaves
+// reporting an unreachable database to the daemon's other services.
 func (h Heartbeat) Run(ctx context.Context) error {
 	var conn *pgx.Conn
 	for alive := true; alive; {
@@ -86,7 +86,7 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	if isFailure {
 		details := h.Details()
 		details.Trouble, details.Ended = failed.Error(), true
-		conn, _ = h.exec(ctx, conn, failSQL, h.Name, h.Kind, h.Host, h.Version, details) // the log has its error
+		conn, _ = h.exec(ctx, conn, failSQL, h.Name, h.Kind, h.Host, h.Version, details) // exec logs the error
 	} else {
 		conn, _ = h.exec(ctx, conn, endSQL, h.Name)
 	}
@@ -106,11 +106,11 @@ func (h Heartbeat) trouble() string {
 	return ""
 }
 
-// exec runs sql over conn, or over a new connection where that is nil or broken, and returns the one to go on with.
+// exec runs sql on conn, reconnecting first if conn is nil or broken. It returns the connection to use next time.
 func (h Heartbeat) exec(ctx context.Context, conn *pgx.Conn, sql string, args ...any) (_ *pgx.Conn, err error) {
 	defer func() {
 		if err != nil {
-			h.Logger.LogAttrs(ctx, slog.LevelDebug, "heartbeat not written", slog.Any("error", err))
+			h.Logger.LogAttrs(ctx, slog.LevelDebug, "writing the heartbeat failed", slog.Any("error", err))
 		}
 	}()
 	if conn != nil {
@@ -120,13 +120,13 @@ func (h Heartbeat) exec(ctx context.Context, conn *pgx.Conn, sql string, args ..
 	}
 	anew, err := pgx.ConnectConfig(ctx, h.DB)
 	if err != nil {
-		return conn, err // where it is not nil, there may be a row to remove at the end
+		return conn, err // a non-nil conn tells Run that there may be a row to delete
 	}
 	_, err = anew.Exec(ctx, sql, args...)
 	return anew, err
 }
 
-// Alive is a daemon as its row shows it.
+// Alive is a daemon's row in jetbox.daemon.
 type Alive struct {
 	Name      string        `json:"name"`
 	Kind      string        `json:"kind"`
@@ -134,18 +134,18 @@ type Alive struct {
 	Version   string        `json:"version"`
 	StartedAt time.Time     `json:"started_at"`
 	SeenAt    time.Time     `json:"seen_at"`
-	Silent    time.Duration `json:"-"` // since SeenAt, by the database's clock
+	Silent    time.Duration `json:"-"` // the time since SeenAt, according to the database's clock
 	Details   Details       `json:"details"`
 }
 
-// Dead reports whether the process has not been heard of for too long.
+// Dead reports whether the process's heartbeat is overdue.
 func (a Alive) Dead() bool { return a.Silent > beatEvery+30*time.Second }
 
 const listSQL = `
 SELECT name, kind, host, version, started_at, seen_at, clock_timestamp() - seen_at AS silent, details
 FROM jetbox.daemon ORDER BY kind, host, started_at LIMIT 500`
 
-// List returns the daemons that live, and those that died within a day.
+// List returns the running daemons, and those that died within the last day.
 func List(ctx context.Context, db *pgx.Conn) ([]Alive, error) {
 	return database.Collect[Alive](ctx, db, "list daemons", listSQL)
 }

@@ -43,7 +43,7 @@ func TestHeartbeat_IsARowForAsLongAsTheDaemonLives(t *testing.T) {
 		Details: func() daemon.Details { return daemon.Details{Consumer: "mailer", PerSecond: 2.5} },
 	}
 	go func() { ended <- h.Run(ctx) }()
-	var all []daemon.Alive // by kind
+	var all []daemon.Alive // sorted by kind
 	testenv.Eventually(t, "the row", func() bool { all = list(); return len(all) == 2 && all[1].Name == "mine" })
 	if !all[0].Dead() || all[0].Name != "killed" {
 		t.Errorf("killed = %+v, want it to count as dead", all[0])
@@ -60,7 +60,7 @@ func TestHeartbeat_IsARowForAsLongAsTheDaemonLives(t *testing.T) {
 	}
 }
 
-// service is a function as a Service.
+// service adapts a function to the Service interface.
 type service func(context.Context) error
 
 func (s service) Run(ctx context.Context) error { return s(ctx) }

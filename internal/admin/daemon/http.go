@@ -26,12 +26,12 @@ type HTTP struct {
 	Logger   *slog.Logger
 }
 
-// Listen opens addr, so that a port in use is known before anything starts.
+// Listen listens on addr. Calling it before any service starts detects a port conflict early.
 func Listen(ctx context.Context, addr string) (net.Listener, error) {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		host, _, _ := net.SplitHostPort(addr) // it could be listened on
-		return nil, fmt.Errorf("HTTP_ADDR: %s is in use by another process: choose another port, or add --http-addr %s for any that is free",
+		host, _, _ := net.SplitHostPort(addr) // addr is valid, or Listen would have failed differently
+		return nil, fmt.Errorf("HTTP_ADDR: %s is in use by another process: choose another port, or use --http-addr %s to pick a free one",
 			addr, net.JoinHostPort(host, "0"))
 	}
 	if err != nil {
@@ -58,7 +58,7 @@ func (h HTTP) Run(ctx context.Context) error {
 	ended := make(chan error, 1)
 	defer context.AfterFunc(ctx, func() {
 		ctx := context.WithoutCancel(ctx)
-		_ = h.Listener.Close() // new clients go elsewhere; Serve returns, and has the error
+		_ = h.Listener.Close() // refuse new connections; this also makes Serve return
 		for begin := time.Now(); open.Load() > 0 && time.Since(begin) < lastRequests; {
 			wait.Sleep(ctx, 20*time.Millisecond)
 		}
@@ -76,11 +76,11 @@ func (h HTTP) Run(ctx context.Context) error {
 	return <-ended
 }
 
-// lastRequests is how long clients may send another request on connections that they have, after the daemon was told to
-// stop. If it closed these at once, a request that is on its way would be lost without an answer.
+// lastRequests is how long existing connections stay open after a shutdown begins. Closing them immediately would drop requests that
+// are already on their way.
 const lastRequests = 2 * time.Second
 
-// farewell has clients leave their connection with the next answer, once ctx is done.
+// farewell adds Connection: close to every response once ctx is done.
 func farewell(ctx context.Context, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if ctx.Err() != nil {
@@ -90,20 +90,20 @@ func farewell(ctx context.Context, next http.Handler) http.Handler {
 	})
 }
 
-// Part is something that the daemon needs in order to be of use.
+// Part is a component whose readiness /readyz reports.
 type Part struct {
 	Name  string
 	Ready func(ctx context.Context) error
-	// Spare says that the daemon is of use without this part, as long as any part works.
+	// Spare means that the daemon counts as ready without this part, as long as at least one part is ready.
 	Spare bool
 }
 
-// HandleHealth adds the three routes that operators ask:
+// HandleHealth registers the monitoring endpoints:
 //
-//   - /healthz: the process answers. No dependency is checked, or a database
-//     that is down would have every process restarted as well.
-//   - /readyz: the parts work now; 503 if one that is needed does not. It names each.
-//   - /metrics: for Prometheus.
+//   - /healthz succeeds if the process responds. It checks no dependencies, so that a database outage does not get every process
+//     restarted.
+//   - /readyz lists the state of each part, and returns 503 if a required part is not ready.
+//   - /metrics serves Prometheus metrics.
 func HandleHealth(mux *http.ServeMux, metrics prometheus.Gatherer, parts ...Part) {
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
@@ -146,5 +146,5 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(code)
-	_ = json.NewEncoder(w).Encode(v) // the client has gone: nobody is left to tell
+	_ = json.NewEncoder(w).Encode(v) // a write fails only if the client has disconnected
 }

@@ -6,11 +6,10 @@ import (
 	"syscall"
 )
 
-// Outlive has the process survive, until its end, two signals that would cut off the work of a daemon: SIGPIPE, which comes
-// when the reader of its log has ended, and SIGHUP, which tells other daemons to read their files again. A write to a log
-// without a reader then fails, and is dropped.
+// Outlive keeps two signals from terminating the process: SIGPIPE, which is raised when the reader of the log has exited, and
+// SIGHUP, which is often sent to make daemons reload their configuration. Log output without a reader is discarded.
 //
-// The commands that the process starts do not inherit this, as they would if the signals were ignored.
+// It handles the signals instead of ignoring them, because child processes would inherit ignored signals.
 func Outlive() {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE, syscall.SIGHUP)
 }

@@ -13,9 +13,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// UntilEmpty ends a worker once nothing is left to do for it. Messages that cannot go on by themselves do not count: those behind a dead
-// letter of their key and those that are paused wait for a person, and those whose handler has begun something wait for its answer. Nor do
-// those whose next attempt is more than five minutes away, as with give_up_after.
+// UntilEmpty stops a worker when it has no work left. It does not wait for messages that are paused, blocked by a dead letter or
+// awaiting an external answer, nor for retries that are more than five minutes away.
 type UntilEmpty struct {
 	DB               *pgx.ConnConfig
 	Dial             func() (*nats.Conn, error)
@@ -26,20 +25,20 @@ type UntilEmpty struct {
 
 	conn  *pgx.Conn
 	nats  *nats.Conn
-	takes string // a regular expression with the consumer's subjects; all until NATS has been asked
+	takes string // a regular expression for the consumer's subjects; matches all until NATS is queried
 }
 
 type rest struct {
 	inOutbox, forTurn, inStream, begun int64
-	behindDead, forAnswer, paused      int64  // they do not go on by themselves
-	forAttempt                         int64  // that is more than five minutes away
-	mark                               string // changes with each message that is enqueued or published
+	behindDead, forAnswer, paused      int64  // messages that need outside intervention
+	forAttempt                         int64  // messages whose next attempt is more than five minutes away
+	mark                               string // changes whenever a message is enqueued or published
 }
 
 func (l rest) none() bool { return l.inOutbox+l.forTurn+l.inStream+l.begun == 0 }
 
-// Run looks until it has found nothing twice. A handler that was still at work at the first look may have enqueued
-// a message since: then the mark is another one.
+// Run polls until two consecutive polls find no work and the same mark. The second poll is needed because a handler that was running
+// during the first one may have enqueued another message.
 func (u *UntilEmpty) Run(ctx context.Context) error {
 	defer u.close()
 	var before rest
@@ -48,7 +47,7 @@ func (u *UntilEmpty) Run(ctx context.Context) error {
 		now, err := u.look(ctx)
 		switch {
 		case err != nil && ctx.Err() == nil:
-			u.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot see how many messages are left, will try again", slog.Any("error", err))
+			u.Logger.LogAttrs(ctx, slog.LevelWarn, "counting the remaining messages failed and will be retried", slog.Any("error", err))
 			u.close()
 			now.mark = ""
 			wait.Sleep(ctx, time.Second)
@@ -58,7 +57,7 @@ func (u *UntilEmpty) Run(ctx context.Context) error {
 			<-ctx.Done()
 		case !now.none() && time.Since(said) > 5*time.Second:
 			said = time.Now()
-			u.Logger.LogAttrs(ctx, slog.LevelInfo, "messages are left", slog.Int64("in_outbox", now.inOutbox), slog.Int64("for_their_turn", now.forTurn),
+			u.Logger.LogAttrs(ctx, slog.LevelInfo, "waiting for the remaining messages", slog.Int64("in_outbox", now.inOutbox), slog.Int64("for_their_turn", now.forTurn),
 				slog.Int64("in_stream", now.inStream), slog.Int64("begun", now.begun))
 		}
 		before = now
@@ -67,20 +66,20 @@ func (u *UntilEmpty) Run(ctx context.Context) error {
 	return nil
 }
 
-// say tells what the worker leaves behind.
+// say logs which messages remain when the worker stops.
 func (u *UntilEmpty) say(ctx context.Context, l rest) {
 	if l.behindDead+l.forAnswer+l.forAttempt+l.paused == 0 {
-		u.Logger.LogAttrs(ctx, slog.LevelInfo, "no message is left")
+		u.Logger.LogAttrs(ctx, slog.LevelInfo, "no messages are left")
 		return
 	}
-	text := "no message is left but those that wait for an answer from outside"
+	text := "the only messages left are awaiting an external answer"
 	switch {
 	case l.paused > 0:
-		text = "no message is left but those that somebody has paused: see jetbox resume"
+		text = "the only messages left are paused: see jetbox resume"
 	case l.behindDead > 0:
-		text = "no message is left but those that wait behind a dead letter of their key: redrive or discard it, see jetbox dead list"
+		text = "the only messages left are blocked by a dead letter with the same key: redrive or discard it (see jetbox dead list)"
 	case l.forAttempt > 0:
-		text = "no message is left but those that have failed, and whose next attempt is more than five minutes away"
+		text = "the only messages left have failed, and their next attempt is more than five minutes away"
 	}
 	u.Logger.LogAttrs(ctx, slog.LevelWarn, text, slog.Int64("behind_dead_letters", l.behindDead), slog.Int64("for_an_answer", l.forAnswer),
 		slog.Int64("for_their_next_attempt", l.forAttempt), slog.Int64("paused", l.paused))
@@ -88,19 +87,19 @@ func (u *UntilEmpty) say(ctx context.Context, l rest) {
 
 func (u *UntilEmpty) close() {
 	if u.conn != nil {
-		_ = u.conn.Close(context.Background()) // it has only read
+		_ = u.conn.Close(context.Background()) // the connection was only used for reading
 	}
-	u.nats.Close() // does nothing if there is none
+	u.nats.Close() // does nothing if it is nil
 	u.conn, u.nats = nil, nil
 }
 
-// Forever is the length above which a pause of a consumer counts as one without an end. NATS needs an end for every pause, so jetbox asks
-// for a much longer one where a person has to resume the consumer.
+// Forever is the duration above which a consumer's pause counts as indefinite. NATS requires every pause to have an end, so jetbox
+// implements an indefinite pause as one that is much longer than this.
 const Forever = 365 * 24 * time.Hour
 
 const leftSQL = `SELECT in_outbox, for_turn, mark, behind_dead_letters, for_answer, for_attempt, paused FROM jetbox.left_to_do($1)`
 
-// look asks Postgres first: what is published by then, NATS counts.
+// look counts the remaining messages. It queries Postgres before NATS, so that a message that is published in between is not missed.
 func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -115,7 +114,7 @@ func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 		}
 	}
 	if err := u.conn.QueryRow(ctx, leftSQL, u.takes).Scan(&l.inOutbox, &l.forTurn, &l.mark, &l.behindDead, &l.forAnswer, &l.forAttempt, &l.paused); err != nil {
-		return l, fmt.Errorf("ask Postgres: %w", err)
+		return l, fmt.Errorf("query Postgres: %w", err)
 	}
 	js, err := streams.Open(u.nats, u.APIPrefix)
 	if err != nil {
@@ -123,7 +122,7 @@ func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 	}
 	c, err := js.Consumer(ctx, u.Stream, u.Consumer)
 	if err != nil {
-		return l, fmt.Errorf("ask NATS for consumer %s of stream %s: %w", u.Consumer, u.Stream, err)
+		return l, fmt.Errorf("query NATS for consumer %s of stream %s: %w", u.Consumer, u.Stream, err)
 	}
 	info := c.CachedInfo()
 	l.inStream, l.begun = int64(info.NumPending), int64(info.NumAckPending)

@@ -22,18 +22,18 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// ask is what the visitor may do to a message or a schedule, with the question that comes first.
+// ask is an action on a message or a schedule, together with its confirmation dialog.
 type ask struct {
-	ID, To                             string // a message's ID or a schedule's name, and its address
-	Of                                 string // what it is about, where the ID says nothing to people
-	Subject, Key                       string // of a message
+	ID, To                             string // the message's ID or the schedule's name, and the URL to post to
+	Of                                 string // a description of the target, for IDs that mean nothing to a reader
+	Subject, Key                       string // set for a message
 	Do, Label, Question, Text, Confirm string
-	Main                               bool              // what people mostly come for
-	Ends                               bool              // it cannot be taken back
-	Form                               map[string]string // what else the change needs to know
+	Main                               bool              // the primary action
+	Ends                               bool              // the action cannot be undone
+	Form                               map[string]string // additional form fields
 }
 
-// What tells apart buttons with one label.
+// What describes the action's target, so that screen readers can distinguish buttons with the same label.
 func (a ask) What() string {
 	switch {
 	case a.Of != "":
@@ -46,13 +46,13 @@ func (a ask) What() string {
 	return a.Subject + ", ID " + a.ID
 }
 
-// Asks returns what the visitor may do to one of the things that pages list, or to the message that a page is about.
+// Asks returns the actions that the visitor may perform on a list item, or on the message that the page shows.
 func (f frame) Asks(of any) []ask {
 	switch of := of.(type) {
 	case messagePage:
 		list := f.asks(of.Status, of.Key, "")
 		if i := slices.IndexFunc(list, func(a ask) bool { return a.Do == "redrive" }); i >= 0 && of.Followed {
-			list[i].Text = "Its on_dead message was sent: what that did, such as a refund, stays done. " + list[i].Text
+			list[i].Text = "Its on_dead message was already sent, and a redrive does not undo its effects, such as a refund. " + list[i].Text
 		}
 		return list
 	case working:
@@ -69,7 +69,8 @@ func (f frame) Asks(of any) []ask {
 	return nil
 }
 
-// asks returns what the visitor may do to a message in that state. To leads to its page.
+// asks returns the actions that the visitor may perform on a message with status s. The to argument is the URL prefix of message
+// pages.
 func (f frame) asks(s message.Status, key, to string) (list []ask) {
 	about := ask{ID: s.ID.String(), To: to + s.ID.String(), Key: key}
 	if s.Subject != nil {
@@ -80,27 +81,27 @@ func (f frame) asks(s message.Status, key, to string) (list []ask) {
 			a := about
 			a.Do, a.Label, a.Question, a.Text, a.Confirm = do, label, question, text, label
 			if a.Ends = do == "cancel" || do == "discard"; a.Ends {
-				a.Confirm = strings.TrimSuffix(question, "?") // Cancel alone could mean the dialog
+				a.Confirm = strings.TrimSuffix(question, "?") // a plain "Cancel" could be mistaken for closing the dialog
 			}
 			a.Main = !a.Ends
 			list = append(list, a)
 		}
 	}
 	add(api.ScopeProduce, "cancel", "Cancel", "Cancel this message?",
-		"No worker will run it. What a handler has already done outside of Postgres stays done.",
+		"No worker will run it. Effects that a handler has already had outside of Postgres are not undone.",
 		message.Scheduled, message.Queued, message.Sent)
 	add(api.ScopeOperate, "run", "Run now", "Run this message now?",
-		"It goes out at once instead of at its time.", message.Scheduled)
+		"It is published immediately instead of at its scheduled time.", message.Scheduled)
 	if s.CanTry() {
-		add(api.ScopeOperate, "try", "Try now", "Try this message again now?",
-			"It counts as an attempt. If it fails, the message is tried at its old time as well.", message.Sent)
-		add(api.ScopeOperate, "try", "Try now", "Try this message now?",
-			"It gets its next turn instead of waiting for its time.", message.Queued)
+		add(api.ScopeOperate, "try", "Retry now", "Retry this message now?",
+			"This counts as an attempt. If it fails, the message is also retried at the original time.", message.Sent)
+		add(api.ScopeOperate, "try", "Retry now", "Retry this message now?",
+			"It skips the remaining delay and runs at its next turn.", message.Queued)
 	}
 	add(api.ScopeOperate, "discard", "Discard", "Discard this dead letter?",
-		"It is removed for good. The audit keeps its reason, not its payload.", message.Dead)
-	add(api.ScopeOperate, "redrive", "Redrive", "Send this message out again?",
-		"It gets its attempts anew. Consumers that have processed it skip it.", message.Dead)
+		"It is deleted permanently. The audit log records the discard, but not the payload.", message.Dead)
+	add(api.ScopeOperate, "redrive", "Redrive", "Redrive this message?",
+		"It is enqueued again, and its attempt count is reset. Consumers that have already processed it will skip it.", message.Dead)
 	return list
 }
 
@@ -109,14 +110,15 @@ func (f frame) asksOfSchedule(s operator.Repeating) (list []ask) {
 		return nil
 	}
 	list = []ask{
-		{Do: "run", Label: "Run now", Question: "Run " + s.Name + " now?", Main: true, Text: "Its next time stays as it is."},
-		{Do: "pause", Label: "Pause", Question: "Pause " + s.Name + "?", Text: "Times that pass until somebody resumes it are left out."},
+		{Do: "run", Label: "Run now", Question: "Run " + s.Name + " now?", Main: true, Text: "This does not change the next scheduled run."},
+		{Do: "pause", Label: "Pause", Question: "Pause " + s.Name + "?", Text: "Runs are skipped until the schedule is resumed."},
 	}
 	if s.Paused {
-		list[1] = ask{Do: "resume", Label: "Resume", Question: "Resume " + s.Name + "?", Text: "It runs again from its next time on."}
+		list[1] = ask{Do: "resume", Label: "Resume", Question: "Resume " + s.Name + "?", Text: "It will run again at its next scheduled time."}
 	}
-	if !s.FromFile { // it would come back
-		list = append(list, ask{Do: "cancel", Label: "Cancel", Question: "Cancel " + s.Name + " for good?", Text: "It runs no more. Messages that it has sent stay."})
+	if !s.FromFile { // the relay would recreate a schedule from jetbox.yaml
+		list = append(list, ask{Do: "cancel", Label: "Cancel", Question: "Cancel " + s.Name + " permanently?", Text: "It will not run again. Messages that it has " +
+			"already enqueued are not affected."})
 	}
 	for i, a := range list {
 		list[i].ID, list[i].To = s.Name, "schedules/"+s.Name
@@ -128,7 +130,7 @@ func (f frame) asksOfSchedule(s operator.Repeating) (list []ask) {
 	return list
 }
 
-// change does something to the message of an address, and shows it again.
+// change returns a handler that applies do to the message in the URL, and then redirects to the message's page.
 func (d *Dashboard) change(do func(ctx context.Context, db database.DB, actor string, id uuid.UUID) error) func(*visit) (answer, error) {
 	return func(v *visit) (answer, error) {
 		id, err := messageID(v.r)
@@ -138,7 +140,7 @@ func (d *Dashboard) change(do func(ctx context.Context, db database.DB, actor st
 		if err != nil {
 			return answer{}, err
 		}
-		s, err := message.ReadStatus(v.ctx(), d.db, id) // one that was run long before its time has another ID
+		s, err := message.ReadStatus(v.ctx(), d.db, id) // RunNow may have given the message a new ID
 		return answer{to: "../" + s.ID.String()}, err
 	}
 }
@@ -155,14 +157,14 @@ func runNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) err
 // changeLetters is operator.Redrive or operator.Discard.
 type changeLetters func(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (operator.Outcome, error)
 
-// ofOne changes the letters of one message. A colleague may have been faster.
+// ofOne applies change to the dead letters of one message. If another operator has already done so, the error says who.
 func (change changeLetters) ofOne(ctx context.Context, db database.DB, actor string, id uuid.UUID) error {
 	out, err := change(ctx, db, actor, deadletter.Filter{IDs: []uuid.UUID{id}}, 100)
 	switch {
 	case err != nil:
 		return err
 	case len(out.Refused) > 0:
-		return &mistake{http.StatusConflict, "The message cannot go out again: " + out.Refused[0].Rule + "."}
+		return &mistake{http.StatusConflict, "The message cannot be redriven: " + out.Refused[0].Rule + "."}
 	case out.Letters > 0:
 		return nil
 	}
@@ -170,17 +172,17 @@ func (change changeLetters) ofOne(ctx context.Context, db database.DB, actor str
 	if err != nil {
 		return err
 	}
-	text := "Nothing has changed: the message is no dead letter."
+	text := "Nothing was changed: the message is not a dead letter."
 	if n := len(history); n > 0 {
-		did := map[string]string{audit.Discard: " discarded it ", audit.Redrive: " sent it out again "}[history[n-1].Action]
+		did := map[string]string{audit.Discard: " discarded it ", audit.Redrive: " redrove it "}[history[n-1].Action]
 		if did != "" {
-			text = "Nothing has changed: " + history[n-1].Actor + did + words.Ago(time.Since(history[n-1].At)) + "."
+			text = "Nothing was changed: " + history[n-1].Actor + did + words.Ago(time.Since(history[n-1].At)) + "."
 		}
 	}
 	return &mistake{http.StatusConflict, text}
 }
 
-// changeSchedule does something to the schedule of an address, and shows all of them again.
+// changeSchedule returns a handler that applies do to the schedule in the URL, and then redirects to the list of schedules.
 func (d *Dashboard) changeSchedule(do func(ctx context.Context, db database.DB, actor, name string) error) func(*visit) (answer, error) {
 	return func(v *visit) (answer, error) {
 		return answer{to: "../../schedules"}, do(v.ctx(), d.db, v.who.Name, v.r.PathValue("name"))
@@ -195,14 +197,14 @@ func runSchedule(ctx context.Context, db database.DB, actor, name string) error 
 func (d *Dashboard) pause(v *visit) (answer, error) {
 	length, err := typed.Duration(cmp.Or(v.r.PostFormValue("for"), operator.UntilResumed.String()))
 	if err != nil || length <= 0 {
-		return answer{}, &mistake{http.StatusBadRequest, "The pause has no length."}
+		return answer{}, &mistake{http.StatusBadRequest, "The duration of the pause is invalid."}
 	}
 	return d.hold(v, length)
 }
 
 func (d *Dashboard) resume(v *visit) (answer, error) { return d.hold(v, 0) }
 
-// hold pauses a consumer, or the relay where none is named; zero lets it go on.
+// hold pauses the consumer that the form names, or the relay if it names none. A length of zero resumes it.
 func (d *Dashboard) hold(v *visit, length time.Duration) (answer, error) {
 	defer d.cfg.Facts.Forget()
 	a := answer{to: "./" + local(v.r.PostFormValue("to"))}
@@ -212,7 +214,7 @@ func (d *Dashboard) hold(v *visit, length time.Duration) (answer, error) {
 	}
 	nc, err := d.cfg.Dial()
 	if err != nil {
-		return a, &mistake{http.StatusServiceUnavailable, "NATS does not answer: " + err.Error() + "."}
+		return a, &mistake{http.StatusServiceUnavailable, "NATS is unreachable: " + err.Error() + "."}
 	}
 	defer nc.Close()
 	js, err := streams.Open(nc, d.cfg.Facts.APIPrefix)

@@ -13,11 +13,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// atWork are messages that have been at work for more than a second, the longest first.
+// atWork lists the messages that have been running for more than a second, longest first.
 type atWork struct {
 	Messages []working
-	Others   int64 // that are not shown
-	More     bool  // there are still more of them
+	Others   int64 // the number of running messages that are not shown
+	More     bool  // Others is only a lower bound
 }
 
 type working struct {
@@ -25,7 +25,7 @@ type working struct {
 	Key string
 }
 
-const mostAtWork = 100 // on a page
+const mostAtWork = 100 // the maximum number of running messages on a page
 
 func (d *Dashboard) atWork(ctx context.Context, show int) (a atWork, err error) {
 	list, err := message.ListAtWork(ctx, d.db, mostAtWork+1)
@@ -45,15 +45,15 @@ func (d *Dashboard) atWork(ctx context.Context, show int) (a atWork, err error) 
 	return a, err
 }
 
-// keyring remembers the keys of messages, which never change. Its zero value is ready.
+// keyring caches the keys of messages, which never change. The zero value is ready to use.
 type keyring struct {
 	mu    sync.Mutex
 	known map[uuid.UUID]string
 }
 
-const mostKeys = 10_000 // are remembered
+const mostKeys = 10_000 // the capacity of a keyring
 
-// recall returns the keys that are known, and whether that is all of them.
+// recall returns the cached keys, and reports whether all ids were in the cache.
 func (k *keyring) recall(ids []uuid.UUID) (keys map[uuid.UUID]string, all bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -83,7 +83,7 @@ SELECT m.id, coalesce(
 	(SELECT key FROM jetbox.dead_letter WHERE message_id = m.id LIMIT 1), '') AS key
 FROM unnest($1::uuid[]) AS m (id)`
 
-// keysOf returns the keys of messages; that of a message without a key is empty.
+// keysOf returns the keys of the given messages. A message without a key maps to "".
 func (d *Dashboard) keysOf(ctx context.Context, ids ...uuid.UUID) (map[uuid.UUID]string, error) {
 	keys, all := d.keys.recall(ids)
 	if all {
@@ -92,7 +92,7 @@ func (d *Dashboard) keysOf(ctx context.Context, ids ...uuid.UUID) (map[uuid.UUID
 	err := database.ReadByIndex(ctx, d.db, func(tx pgx.Tx) error {
 		var id uuid.UUID
 		var key string
-		rows, _ := tx.Query(ctx, keysSQL, ids) // its error comes from the rows again
+		rows, _ := tx.Query(ctx, keysSQL, ids) // ForEachRow returns the error
 		_, err := pgx.ForEachRow(rows, []any{&id, &key}, func() error { keys[id] = key; return nil })
 		return err
 	})

@@ -8,8 +8,7 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
-// axeScript asks axe-core for all that breaks a rule of its own, which has those of WCAG 2.2, on the page and in each
-// kind of dialog.
+// axeScript runs axe-core, whose rules include WCAG 2.2, on the page and on each kind of dialog. It returns the violations.
 const axeScript = `(async () => {
 	const broken = [], kinds = new Set();
 	const look = async (where) => {
@@ -45,7 +44,7 @@ func accessible(t *testing.T, i *installation, b *browser) {
 			}
 		}
 	}
-	look("/") // nothing has happened yet
+	look("/") // the empty dashboard
 	for _, path := range append(i.populated(), "/login", "/nothing") {
 		look(path)
 	}

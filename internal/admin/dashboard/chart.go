@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// chart is what a number was in the last hour, as a line that ends now.
+// chart is a line chart of a value over the last hour.
 type chart struct {
 	What    string
 	Since   time.Time
@@ -32,7 +32,7 @@ func (p flowPage) newChart(what string) *chart {
 	return &chart{What: what, Since: p.At.Add(-time.Hour)}
 }
 
-// Pending is what waited in the outbox.
+// Pending returns the chart of the outbox backlog.
 func (p flowPage) Pending() *chart {
 	c := p.newChart("waiting")
 	for _, m := range p.Minutes {
@@ -42,7 +42,7 @@ func (p flowPage) Pending() *chart {
 	return c
 }
 
-// Waiting is what waited in a stream.
+// Waiting returns the chart of a stream's backlog.
 func (p flowPage) Waiting(s holdups.Stream) *chart {
 	c := p.newChart("waiting")
 	for _, m := range p.Minutes {
@@ -52,9 +52,9 @@ func (p flowPage) Waiting(s holdups.Stream) *chart {
 	return c
 }
 
-// Rate is how many messages were done a second.
+// Rate returns the chart of messages processed per second.
 func (p flowPage) Rate() *chart {
-	c := p.newChart("a second")
+	c := p.newChart("per second")
 	for i := 1; i < len(p.Minutes); i++ {
 		before, now := p.Minutes[i-1], p.Minutes[i]
 		c.add(now.Minute, max(0, float64(now.Done-before.Done)/now.Minute.Sub(before.Minute).Seconds()))
@@ -63,26 +63,26 @@ func (p flowPage) Rate() *chart {
 	return c
 }
 
-// Most is the highest number.
+// Most returns the highest value in the chart.
 func (c *chart) Most() string { return words.Rate(c.highest) }
 
-// The size of a chart's picture, which the page stretches.
+// The size of a chart's SVG view box. The page scales it to fit.
 const chartWidth, chartHeight = 300, 40
 
-// Line has the points as SVG wants them. The time before the first one, of which nothing is known, stays empty.
+// Line returns the points for an SVG polyline. The period before the first point is left empty.
 func (c *chart) Line() string {
 	var line []string
 	for _, p := range c.points {
 		x := chartWidth * p.at.Sub(c.Since).Hours()
 		line = append(line, fmt.Sprintf("%.1f,%.1f", x, chartHeight-1.5-(chartHeight-3)*p.value/max(1, c.highest)))
 	}
-	if len(line) == 1 { // a line has two ends
+	if len(line) == 1 { // a polyline needs at least two points
 		line = append(line, line[0])
 	}
 	return strings.Join(line, " ")
 }
 
-// Start is where the line begins.
+// Start returns the x coordinate of the first point.
 func (c *chart) Start() string {
 	return fmt.Sprintf("%.1f", chartWidth*c.points[0].at.Sub(c.Since).Hours())
 }

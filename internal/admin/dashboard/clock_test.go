@@ -21,7 +21,7 @@ func onTheVisitorsClock(t *testing.T, i *installation, b *browser) {
 	i.exec(`SELECT jetbox.every('nightly', '30 22 3 7 *', 'jobs.report', '{}', time_zone => 'Europe/Berlin')`)
 	i.exec(`UPDATE jetbox.repeat SET next_at = $1`, at)
 	b.visit(i.url + "/schedules")
-	b.see("Times are Asia/Tokyo")
+	b.see("Time zone: Asia/Tokyo")
 	b.see("4 Jul 05:30:00")
 	b.see("Europe/Berlin, next on 3 Jul 22:30")
 	if title := eval[string](b, `document.querySelector("time[data-clock]").title`); title != "2027-07-03 20:30:00 UTC" {
@@ -31,7 +31,7 @@ func onTheVisitorsClock(t *testing.T, i *installation, b *browser) {
 	later := i.enqueue("jobs.pay", `{}`)
 	i.exec(`INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, since, until) VALUES ($1, 'worker', 'jobs.pay', 1, now() - interval '3 minutes', now() + interval '1 hour')`, later)
 	b.visit(i.url + "/messages/" + later.String())
-	b.see("Waits for its answer, asked for 3 min")
+	b.see("Waiting for its answer (requested 3 min")
 	if text := eval[string](b, `document.querySelector("#now").innerText`); strings.Contains(text, "UTC") {
 		t.Errorf("the page says %q, want the visitor's clock alone", text)
 	}
@@ -41,7 +41,7 @@ func onTheVisitorsClock(t *testing.T, i *installation, b *browser) {
 	for _, tt := range []struct {
 		before time.Duration
 		want   string
-	}{{-time.Hour, "No such message"}, {time.Hour, "jobs.echo"}} {
+	}{{-time.Hour, "No matching messages"}, {time.Hour, "jobs.echo"}} {
 		run(b, chromedp.SetValue(chromedp.CSS("#before"), time.Now().Add(tt.before).In(tokyo).Format("2006-01-02T15:04")))
 		b.click("Show")
 		b.see(tt.want)

@@ -59,7 +59,7 @@ const MaxConns = 4
 // New returns a Dashboard over db.
 func New(db *pgxpool.Pool, cfg Config) (*Dashboard, error) {
 	if db == nil || cfg.API == nil || cfg.Facts == nil || cfg.Dial == nil {
-		return nil, errors.New("dashboard: needs a Postgres pool, the API, facts and a way to NATS")
+		return nil, errors.New("dashboard: the Postgres pool, Config.API, Config.Facts and Config.Dial are required")
 	}
 	if len(cfg.Consumers) == 0 {
 		cfg.Consumers = []string{"worker"}
@@ -157,7 +157,7 @@ func (d *Dashboard) page(of route) http.HandlerFunc {
 			return
 		}
 		if !legible(v.r) {
-			d.fail(v, &mistake{http.StatusBadRequest, "The address or the form is not valid UTF-8 text."})
+			d.fail(v, &mistake{http.StatusBadRequest, "The URL or the form data is not valid UTF-8."})
 			return
 		}
 		a, err := of.make(v)

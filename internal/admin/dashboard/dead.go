@@ -18,18 +18,18 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// deadPage is the data of the page Dead letters: all in groups, or the letters of one.
+// deadPage is the data for the Dead letters page, which shows either all groups or the letters in one group.
 type deadPage struct {
 	Groups []deadletter.Group
-	Among  int64 // so many of the latest are in groups; zero is all
+	Among  int64 // how many of the newest letters were grouped, or zero if all were
 
-	Listed  bool // in place of groups
+	Listed  bool // the page lists letters instead of groups
 	Filter  deadletter.Filter
 	Letters []deadletter.Summary
-	Older   string // where the next page begins
+	Older   string // the cursor for the next page
 }
 
-// Heading is the reason of a group as its newest letter has it, and otherwise what the letters are.
+// Heading returns the page's heading. For a group, it is the reason of the group's newest letter.
 func (p deadPage) Heading() string {
 	if p.Filter.Whole && len(p.Letters) > 0 {
 		return attempts.ReplaceAllString(p.Letters[0].Reason, "")
@@ -37,13 +37,13 @@ func (p deadPage) Heading() string {
 	return cmp.Or(p.Filter.Reason, "Dead letters")
 }
 
-// attempts begin the reason of a letter whose last attempt has failed.
+// attempts matches the prefix of the reason of a letter that ran out of attempts.
 var attempts = regexp.MustCompile(`^attempt \d+ of \d+ failed: `)
 
 const (
-	groupAmong = 50_000      // letters are read to make groups
-	bulkBatch  = 100         // letters change in one transaction
-	bulkFor    = time.Second // then the page shows how far it is, and asks for the rest
+	groupAmong = 50_000      // the maximum number of letters that are grouped
+	bulkBatch  = 100         // the number of letters changed per transaction
+	bulkFor    = time.Second // the time after which a request reports its progress, and the browser sends the next
 )
 
 func (d *Dashboard) deadLetters(v *visit) (answer, error) {
@@ -75,28 +75,28 @@ func (d *Dashboard) deadLetters(v *visit) (answer, error) {
 	return answer{name: "dead", title: "Dead letters", data: p}, err
 }
 
-// bulk is a change of many dead letters: what is asked first, and how far it is.
+// bulk is a redrive or discard of many dead letters. It is the data for both the confirmation page and the progress page.
 type bulk struct {
 	Action      string            // redrive or discard
-	Filter      deadletter.Filter // those that are refused are its Except
+	Filter      deadletter.Filter // its Except field collects the refused letters
 	Total, Done int64
-	Followed    int64  // letters whose on_dead message was sent
-	Rule        string // why the last one was refused
+	Followed    int64  // the number of letters whose on_dead message was sent
+	Rule        string // why the most recent refusal happened
 }
 
-func (b bulk) Left() bool     { return b.Done+b.Refused() < b.Total } // there is more to do
+func (b bulk) Left() bool     { return b.Done+b.Refused() < b.Total } // Left reports whether letters remain.
 func (b bulk) Refused() int64 { return int64(len(b.Filter.Except)) }
 func (b bulk) Redrives() bool { return b.Action == "redrive" }
 
-// Warning says what a redrive does not take back.
+// Warning returns a warning if the redrive includes letters whose on_dead message was sent.
 func (b bulk) Warning() string {
 	if !b.Redrives() || b.Followed == 0 {
 		return ""
 	}
-	return "For " + words.Number(b.Followed) + " of them, the on_dead message was sent. What it did, such as a refund, stays done."
+	return "For " + words.Number(b.Followed) + " of them, the on_dead message was already sent. A redrive does not undo its effects, such as a refund."
 }
 
-// ask is the page that names the letters and their number before anything happens.
+// ask returns the handler of the confirmation page, which shows the filter and the number of matching letters.
 func (d *Dashboard) ask(action string) func(*visit) (answer, error) {
 	return func(v *visit) (answer, error) {
 		f, err := letterFilter(v.r)
@@ -114,7 +114,7 @@ func (d *Dashboard) ask(action string) func(*visit) (answer, error) {
 	}
 }
 
-// do changes letters until all are done, or bulkFor is over.
+// do returns a handler that changes letters until none are left or bulkFor has elapsed.
 func (d *Dashboard) do(action string, change changeLetters) func(*visit) (answer, error) {
 	return func(v *visit) (answer, error) {
 		b, err := readBulk(v.r, action)
@@ -132,7 +132,7 @@ func (d *Dashboard) do(action string, change changeLetters) func(*visit) (answer
 				b.Filter.Except = append(b.Filter.Except, r.ID)
 			}
 			if out.Letters+len(out.Refused) == 0 {
-				b.Total = b.Done + b.Refused() // others were faster
+				b.Total = b.Done + b.Refused() // another operator has handled the remaining letters
 			}
 		}
 		d.cfg.Facts.Forget()
@@ -152,16 +152,16 @@ func readBulk(r *http.Request, action string) (bulk, error) {
 	b.Total, errs[1] = strconv.ParseInt(r.PostFormValue("total"), 10, 64)
 	b.Done, errs[2] = strconv.ParseInt(cmp.Or(r.PostFormValue("done"), "0"), 10, 64)
 	if errors.Join(errs[:]...) != nil {
-		return b, &mistake{http.StatusBadRequest, "This form is not complete: begin again at the dead letters."}
+		return b, &mistake{http.StatusBadRequest, "The form is incomplete. Start again from the Dead letters page."}
 	}
 	return b, nil
 }
 
-// letterFilter reads the dead letters that a request is about.
+// letterFilter parses the dead letter filter of a request.
 func letterFilter(r *http.Request) (deadletter.Filter, error) {
 	f := deadletter.Filter{Consumer: r.FormValue("consumer"), Subject: r.FormValue("subject"), Reason: r.FormValue("reason"), Whole: r.FormValue("whole") != "", Unfollowed: r.FormValue("unfollowed") != ""}
 	for field, ids := range map[string]*[]uuid.UUID{"id": &f.IDs, "except": &f.Except} {
-		for text := range strings.SplitSeq(strings.Join(r.Form[field], ","), ",") { // a form has 10,000 fields at most
+		for text := range strings.SplitSeq(strings.Join(r.Form[field], ","), ",") { // IDs may be comma-separated, because a form is limited to 10,000 fields
 			id, err := uuid.Parse(text)
 			if err != nil && text != "" {
 				return f, errIncomplete

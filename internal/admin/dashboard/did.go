@@ -5,22 +5,22 @@ import (
 	"path"
 )
 
-// didCookie tells the next page what the visitor has just done.
+// didCookie carries a flash message to the next page, which confirms the visitor's action.
 const didCookie = "jetbox_did"
 
-// deeds are the last parts of the addresses that change something, and what a page says afterwards.
+// deeds maps the last path segment of each action to its confirmation message.
 var deeds = map[string]string{
 	"cancel":  "Cancelled.",
-	"run":     "Sent out now.",
-	"try":     "The next attempt comes at once. This page shows what becomes of it.",
-	"redrive": "Sent out again. This page shows what becomes of it.",
+	"run":     "Enqueued.",
+	"try":     "Retrying now. This page will show the outcome.",
+	"redrive": "Redriven. This page will show the outcome.",
 	"discard": "Discarded.",
-	"retry":   "Their next attempts begin now. This page shows what fails again.",
+	"retry":   "The messages are being retried. This page will show any that fail again.",
 	"pause":   "Paused.",
 	"resume":  "Resumed.",
 }
 
-// note remembers for the next page what the visitor has done.
+// note sets the cookie that makes the next page confirm the visitor's action.
 func (v *visit) note() {
 	deed := path.Base(v.r.URL.Path)
 	if v.r.Method == http.MethodPost && deeds[deed] != "" {
@@ -30,7 +30,7 @@ func (v *visit) note() {
 	}
 }
 
-// did says what the visitor has just done, once: not to a script that keeps a page up to date.
+// did returns the confirmation of the visitor's last action, and clears it. It returns "" for the script's background refreshes.
 func (v *visit) did() string {
 	c, err := v.r.Cookie(didCookie)
 	if mode := v.r.Header.Get("Sec-Fetch-Mode"); err != nil || mode != "" && mode != "navigate" {

@@ -13,29 +13,29 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/api"
 )
 
-// docsPage is the data of the page about the jobs API.
+// docsPage is the data for the page that documents the jobs API.
 type docsPage struct {
 	Jobs, Dead, Rules []operation
-	Answer            []field // of a job
+	Answer            []field // the fields of a job's status
 	Problem           []field
 }
 
-// operation is one thing that the API does.
+// operation is one endpoint of the API.
 type operation struct {
 	*huma.Operation
 	Scope  string
 	Fields []field
-	Try    string // a command for a shell
-	Answer string // what comes back
+	Try    string // an example curl command
+	Answer string // an example response
 }
 
-// field is a part of a request or an answer.
+// field is a field of a request or a response.
 type field struct {
 	Name, In, Type, Text string
 	Required             bool
 }
 
-// rank puts first what people look for first.
+// rank returns the sort key of a field, so that the most important fields come first.
 func (f field) rank() int {
 	switch {
 	case f.Name == "subject" || f.Name == "id":
@@ -46,14 +46,14 @@ func (f field) rank() int {
 	return 2
 }
 
-// example is how an operation is called, and what comes back. ID stands for a job's.
+// example is a sample request and response for an operation. In args, ID is a placeholder for a job's ID.
 type example struct{ id, args, answer string }
 
 const aJob = `{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "status": `
 
 const anAnswer = `{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "ended": true}`
 
-// jobExamples are in the order in which people need them.
+// jobExamples is in the order in which a new user needs the operations.
 var jobExamples = []example{
 	{"create-job", `-i URL/jobs -H 'Content-Type: application/json' -d '{"subject": "jobs.echo", "payload": {"hello": "world"}}'`, aJob + `"queued", "subject": "jobs.echo"}`},
 	{
@@ -79,7 +79,7 @@ var ruleExamples = []example{
 	{"get-rules", `URL/rules`, `{"subjects": [{"subject": "jobs.mail", "at_once": 10, "waiting": 3, "at_work": 10}], "schedules": [{"name": "nightly", "cron": "0 3 * * *", "subject": "jobs.report", "next_at": "2026-11-23T03:00:00Z"}]}`},
 }
 
-// docs is for everybody who reaches the server: it shows no data.
+// docs serves the API documentation. It requires no token, because it shows no data.
 func (d *Dashboard) docs(w http.ResponseWriter, r *http.Request) {
 	doc := d.cfg.API.Document()
 	curl := "curl "
@@ -97,7 +97,7 @@ func (d *Dashboard) docs(w http.ResponseWriter, r *http.Request) {
 		Answer: fields(doc, "Status", "answer"), Problem: fields(doc, "Problem", "answer"),
 	}
 	if c, err := r.Cookie(cookie); err == nil && who.Name == "" {
-		who, _ = d.cfg.API.Admit(r, c.Value) // for the way back to the other pages alone
+		who, _ = d.cfg.API.Admit(r, c.Value) // only to show the navigation to a visitor who is logged in
 	}
 	d.render(&visit{w: w, r: r, who: who}, http.StatusOK, answer{name: "docs", title: "Jobs API", data: p})
 }
@@ -106,7 +106,7 @@ func operations(doc *huma.OpenAPI, examples []example, curl, server string) (lis
 	for _, e := range examples {
 		op := lookUp(doc, e.id)
 		start := curl
-		if api.Scope(op) == "" { // the example has the message's own token
+		if api.Scope(op) == "" { // the example already includes the message's token
 			start = "curl "
 		}
 		o := operation{Operation: op, Scope: api.Scope(op), Try: start + strings.ReplaceAll(e.args, "URL", server), Answer: e.answer}
@@ -132,10 +132,10 @@ func lookUp(doc *huma.OpenAPI, id string) *huma.Operation {
 			}
 		}
 	}
-	panic("docs: no operation " + id) // every test fails
+	panic("docs: no operation " + id) // a programming error, which any test would reveal
 }
 
-// fields are the parts of a schema.
+// fields returns the fields of the named schema.
 func fields(doc *huma.OpenAPI, schema, in string) (list []field) {
 	s := doc.Components.Schemas.Map()[schema]
 	for _, name := range slices.Sorted(maps.Keys(s.Properties)) {
@@ -146,7 +146,7 @@ func fields(doc *huma.OpenAPI, schema, in string) (list []field) {
 	return list
 }
 
-// typeOf says in a word or two what a value is.
+// typeOf returns a short description of a schema's type.
 func typeOf(doc *huma.OpenAPI, s *huma.Schema) string {
 	if s.Ref != "" {
 		s = doc.Components.Schemas.SchemaFromRef(s.Ref)

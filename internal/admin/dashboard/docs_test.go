@@ -79,9 +79,9 @@ func TestJob_SaysWhatItWaitsFor(t *testing.T) {
 			return strings.Contains(i.request("GET", "/jobs/"+id.String(), nil).body, want)
 		})
 	}
-	says(`"next":{"for":"a relay: none runs"}`)
+	says(`"next":{"for":"a relay (none is running)"}`)
 	i.relay()
-	says(`"next":{"for":"a consumer: none takes jobs.invoice"}`)
+	says(`"next":{"for":"a consumer (none matches jobs.invoice)"}`)
 	i.worker()
 	says(`"next":{"for":"attempt 2 of 5","at":"20`)
 }

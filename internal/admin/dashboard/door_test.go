@@ -190,7 +190,7 @@ func TestDashboard_HidesPayloadsWhereItIsTold(t *testing.T) {
 	i.until(done, "done")
 	i.until(dead, "dead")
 	for _, id := range []uuid.UUID{done, dead} {
-		if got := i.request("GET", "/messages/"+id.String(), nil); got.code != http.StatusOK || strings.Contains(got.body, "secret") || !strings.Contains(got.body, "shows no payloads") {
+		if got := i.request("GET", "/messages/"+id.String(), nil); got.code != http.StatusOK || strings.Contains(got.body, "secret") || !strings.Contains(got.body, "Payloads are hidden") {
 			t.Errorf("GET = %d %s, want no payload and no result", got.code, got.body)
 		}
 		if got := i.request("GET", "/messages/"+id.String()+"/payload", nil); got.code != http.StatusForbidden || strings.Contains(got.body, "secret") {
@@ -224,7 +224,7 @@ func TestDashboard_DoesItsWorkWithTheRightsOfItsRole(t *testing.T) {
 		}
 	}
 	queued, dead := i.enqueue("jobs.invoice", `"secret"`), query[uuid.UUID](i, `SELECT message_id FROM jetbox.dead_letter`)
-	if got := i.request("GET", "/messages/"+queued.String(), nil); !strings.Contains(got.body, "may not read payloads") || strings.Contains(got.body, "secret") {
+	if got := i.request("GET", "/messages/"+queued.String(), nil); !strings.Contains(got.body, "does not have the privilege to read payloads") || strings.Contains(got.body, "secret") {
 		t.Errorf("GET = %s, want the reason why there is no payload", got.body)
 	}
 	later := func() string {

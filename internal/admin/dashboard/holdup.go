@@ -17,7 +17,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// holdup is a thing that holds messages up, with what the visitor can do about it on these pages.
+// holdup adds the dashboard's links and actions to a problem.
 type holdup struct{ holdups.Holdup }
 
 func findHoldups(f holdups.Facts) (list []holdup) {
@@ -27,12 +27,12 @@ func findHoldups(f holdups.Facts) (list []holdup) {
 	return list
 }
 
-// Key tells the hold-up from others, and stays the same while its numbers change.
+// Key identifies the problem across refreshes, even when its counts change.
 func (h holdup) Key() string {
 	return strings.Join([]string{h.Check, h.Stream, h.Consumer, h.Subject, h.Error}, " ")
 }
 
-// Word is the level as people read it, and Tone that of its badge.
+// Word returns the problem's level as a label. Tone returns the tone of that label.
 
 func (h holdup) Word() string { return strings.ToUpper(h.Level[:1]) + h.Level[1:] }
 
@@ -43,7 +43,7 @@ func (h holdup) Tone() string {
 	return "warn"
 }
 
-// Shows is the address of the messages that are held up, relative to the first page.
+// Shows returns the URL of the affected messages, relative to the home page.
 func (h holdup) Shows() string {
 	state := "waiting"
 	if h.Check == holdups.OneError || h.Check == holdups.HandlerWaits {
@@ -58,12 +58,12 @@ func (h holdup) Shows() string {
 	return "messages?" + url.Values{"state": {state}, "q": {h.Subject}}.Encode()
 }
 
-// Resumes reports whether it ends when somebody resumes the relay or a consumer.
+// Resumes reports whether resuming the relay or a consumer would solve the problem.
 func (h holdup) Resumes() bool {
 	return h.Check == holdups.RelayPaused || h.Check == holdups.ConsumerPaused
 }
 
-// Redrives is the address of the question whether to send out again the dead letters that hold up their keys.
+// Redrives returns the URL of the page that redrives the problem's dead letters, or "" if it has none.
 func (h holdup) Redrives() string {
 	switch {
 	case h.Check == holdups.DeadLetters:
@@ -78,15 +78,15 @@ func (h holdup) Redrives() string {
 	return "dead-letters/redrive?subject=" + url.QueryEscape(h.Subject)
 }
 
-// letters chooses those of one reason, as the page Dead letters does.
+// letters returns the query string that selects the problem's group on the Dead letters page.
 func (h holdup) letters() string {
 	return url.Values{"consumer": {h.Consumer}, "subject": {h.Subject}, "reason": {h.Error}, "whole": {"1"}}.Encode()
 }
 
-// Recovers reports whether nothing has to be done: the messages follow by themselves.
+// Recovers reports whether the messages will be processed without any intervention.
 func (h holdup) Recovers() bool { return strings.HasPrefix(h.Command, "jetbox retry ") }
 
-// Next is what to do. Where that ends with a look at one of the messages, a link says so.
+// Next returns the advice. If its last sentence refers to an example message, that sentence becomes the link text.
 func (h holdup) Next() (parts struct{ Text, Link string }) {
 	parts.Text = h.Holdup.Next
 	if i := strings.LastIndex(parts.Text, ". "); i > 0 && h.Example != "" && !h.Recovers() {
@@ -95,27 +95,28 @@ func (h holdup) Next() (parts struct{ Text, Link string }) {
 	return parts
 }
 
-// Retry asks whether all messages that fail for this reason are to be tried now. It is nil for other things that hold messages up.
+// Retry returns the action that immediately retries all messages with this error, or nil if the problem is not about failing
+// messages.
 func (h holdup) Retry() *ask {
 	if h.Example == "" {
 		return nil
 	}
 	what := words.Count(h.Messages, "message", "messages")
 	if h.Subject != "" {
-		what += " of " + h.Subject
+		what += " on " + h.Subject
 	}
 	a := ask{
 		ID: strconv.FormatUint(uint64(crc32.ChecksumIEEE([]byte(h.Key()))), 16), Of: what + ": " + h.What,
-		To: ".", Do: "retry", Label: "Try now", Question: "Try " + what + " now?", Confirm: "Try now", Main: true,
-		Text: "It counts as an attempt of each. Those that fail again wait again, or become dead letters if it was their last attempt.", Form: map[string]string{"consumer": h.Consumer, "error": h.Error},
+		To: ".", Do: "retry", Label: "Retry now", Question: "Retry " + what + " now?", Confirm: "Retry now", Main: true,
+		Text: "This counts as an attempt for each message. A message that fails again is retried later, or becomes a dead letter if that was its last attempt.", Form: map[string]string{"consumer": h.Consumer, "error": h.Error},
 	}
 	if h.Check == holdups.HandlerWaits {
-		a.Text = "Those that the handler does not take wait again. No attempt counts."
+		a.Text = "Messages keep waiting if the handler is still busy. This does not count as an attempt."
 	}
 	return &a
 }
 
-// retry gives all messages that fail for one reason their next attempt at once.
+// retry immediately retries all messages that failed with the error in the form.
 func (d *Dashboard) retry(v *visit) (answer, error) {
 	chosen := operator.Retrying{Consumer: v.r.PostFormValue("consumer"), Error: v.r.PostFormValue("error")}
 	if chosen.Error == "" {
@@ -134,14 +135,14 @@ func (d *Dashboard) retry(v *visit) (answer, error) {
 		}
 	}
 	if n == 0 {
-		return answer{}, &mistake{http.StatusConflict, "Nothing has changed: none of these messages waits for its next attempt, or the outbox no longer holds them."}
+		return answer{}, &mistake{http.StatusConflict, "Nothing was changed: these messages are not waiting for a retry, or are no longer in the outbox."}
 	}
 	return answer{to: "./"}, nil
 }
 
 var anID = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 
-// linked is a text in which each ID leads to its message. Root is the way to the first page.
+// linked escapes text and turns each message ID in it into a link. The root argument is the relative URL of the home page.
 func linked(root, text string) template.HTML {
 	return template.HTML(anID.ReplaceAllString(template.HTMLEscapeString(text), `<a href="`+root+`messages/$0">$0</a>`))
 }

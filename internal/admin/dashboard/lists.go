@@ -17,17 +17,17 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// flowPage is the data of the first page.
+// flowPage is the data for the home page.
 type flowPage struct {
 	holdups.Facts
 	AtWork atWork
 	List   list
 }
 
-// The most that a page lists. Of what is at work the longest come first.
+// The maximum numbers of rows in lists.
 const (
-	newestRows = 12 // messages on the first page
-	pageRows   = 50 // messages, or dead letters, on their own
+	newestRows = 12 // messages on the home page
+	pageRows   = 50 // rows on the Messages and Dead letters pages
 	flowAtWork = 5
 )
 
@@ -46,11 +46,11 @@ func (p flowPage) Workers() (n int64) {
 	return n
 }
 
-// schedulesPage is the data of the page Schedules.
+// schedulesPage is the data for the Schedules page.
 type schedulesPage struct {
 	Repeating []operator.Repeating
 	Due       []outbox.Scheduled
-	Limit     int // of each list
+	Limit     int // the maximum length of each list
 }
 
 func (d *Dashboard) schedules(v *visit) (answer, error) {
@@ -65,11 +65,11 @@ func (d *Dashboard) schedules(v *visit) (answer, error) {
 	return answer{name: "schedules", title: "Schedules", data: p}, err
 }
 
-// workersPage is the data of the page Workers.
+// workersPage is the data for the Workers page.
 type workersPage struct {
 	holdups.Facts
 	AtWork atWork
-	Relay  holdups.Consumer // an empty one stands for the relay where something is paused
+	Relay  holdups.Consumer // always empty, which the pause dialog takes to mean the relay
 }
 
 func (d *Dashboard) workers(v *visit, f holdups.Facts) (answer, error) {
@@ -77,15 +77,15 @@ func (d *Dashboard) workers(v *visit, f holdups.Facts) (answer, error) {
 	return answer{name: "workers", title: "Workers", data: workersPage{Facts: f, AtWork: working}}, err
 }
 
-// list is a part of the messages, as a page shows it.
+// list is one page of messages.
 type list struct {
 	message.Found
 	State        string
-	Trouble      string // why there is nothing
-	Before, Zone string // as the form has them
+	Trouble      string // an error message that is shown instead of the list
+	Before, Zone string // the values of the form fields
 }
 
-// listStates are the states by which a list can be filtered, each with its name.
+// listStates has the value and the label of each state filter.
 var listStates = [][2]string{
 	{"", "All"},
 	{message.ListWaiting, "Waiting"},
@@ -98,7 +98,7 @@ func (d *Dashboard) messages(v *visit, f holdups.Facts) (answer, error) {
 	text := strings.TrimSpace(v.r.FormValue("q"))
 	if id, err := uuid.Parse(text); err == nil {
 		status, err := message.ReadStatus(v.ctx(), d.db, id)
-		if err != nil || status.Status != message.Unknown { // else it may be a key
+		if err != nil || status.Status != message.Unknown { // otherwise the UUID may be a key
 			return answer{to: "messages/" + id.String()}, err
 		}
 	}
@@ -114,7 +114,7 @@ func (d *Dashboard) messages(v *visit, f holdups.Facts) (answer, error) {
 	return answer{name: "messages", title: "Messages", data: struct{ List list }{l}}, nil
 }
 
-// parseTime reads a time as a browser's field for one writes it. A visitor without scripts has no zone.
+// parseTime parses the value of a datetime-local input. If JavaScript is disabled, zone is empty and the server's time zone is used.
 func parseTime(text, zone string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
@@ -126,24 +126,24 @@ func parseTime(text, zone string) (time.Time, error) {
 	return time.ParseInLocation("2006-01-02T15:04", text, at)
 }
 
-// list finds messages. One that fails says so, and the rest of the page stays.
+// list searches for messages. If the search fails, the list shows an error, and the rest of the page is still rendered.
 func (d *Dashboard) list(v *visit, f holdups.Facts, s message.Search) list {
 	l := list{State: s.State}
 	found, err := d.found.get(v.ctx(), fmt.Sprintf("%#v", s), func(ctx context.Context) (message.Found, error) {
 		return message.Find(ctx, d.db, s)
 	})
 	if err != nil {
-		d.log.WarnContext(v.ctx(), "messages cannot be listed", "error", err)
-		l.Trouble = "The messages took too long to find. The rest of this page is complete."
+		d.log.WarnContext(v.ctx(), "listing messages failed", "error", err)
+		l.Trouble = "The search for messages timed out. The rest of this page is up to date."
 		return l
 	}
 	l.Older, l.Back = found.Older, found.Back
-	for _, m := range found.Messages { // which others look at, too
+	for _, m := range found.Messages { // m is a copy, because found is shared with other requests
 		m.Next = new(m.Await(f))
 		l.Messages = append(l.Messages, m)
 	}
 	return l
 }
 
-// state has nothing but what is around each page.
+// state serves an empty page, which the script fetches to refresh the status bar.
 func state(*visit, holdups.Facts) (answer, error) { return answer{name: "state", title: "State"}, nil }

@@ -17,26 +17,26 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// messagePage is the data of a message's page.
+// messagePage is the data for the page of one message.
 type messagePage struct {
 	message.Status
 	Key     string
-	Now     string // where the message stands, in a sentence
+	Now     string // a sentence that describes the message's state
 	Due     *time.Time
-	Why     string // what led to that
-	Error   string // of the last attempt, if it has more than the line in Why
-	Log     string // what the handler wrote in the last run
+	Why     string // the reason for that state
+	Error   string // the last attempt's full error, if it has more than one line
+	Log     string // the handler's log output from the last attempt
 	Steps   []step
 	Carries carries
 
-	Followed bool // it is dead, and its on_dead message was sent
+	Followed bool // the message is a dead letter, and its on_dead message was sent
 }
 
-// step is one thing that happened.
+// step is one event in the message's timeline.
 type step struct {
 	message.Moment
 	message.Badge
-	When string // a time, or how long after the step before
+	When string // the time of the first step, or the time since the previous step
 }
 
 func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
@@ -56,8 +56,8 @@ func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
 	case err != nil:
 		return answer{}, err
 	case p.Status.Status == message.Unknown:
-		return answer{}, &mistake{http.StatusNotFound, "No message has this ID, or it is so old that nothing remembers it."}
-	case p.ID != id: // it was run long before its time
+		return answer{}, &mistake{http.StatusNotFound, "No message has this ID, or the message is so old that its records have been deleted."}
+	case p.ID != id: // RunNow has given the message a new ID
 		return answer{to: p.ID.String()}, nil
 	}
 	keys, err := d.keysOf(v.ctx(), id)
@@ -73,7 +73,7 @@ func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
 		p.Followed = slices.ContainsFunc(letters, func(l deadletter.Summary) bool { return l.Followed })
 	}
 	p.tell(story)
-	if v.who.May(api.ScopeOperate) && !d.cfg.HidePayloads { // it may quote the payload
+	if v.who.May(api.ScopeOperate) && !d.cfg.HidePayloads { // the log may quote the payload
 		for _, m := range story {
 			p.Log = cmp.Or(m.Log, p.Log)
 		}
@@ -89,12 +89,12 @@ func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
 func messageID(r *http.Request) (uuid.UUID, error) {
 	id, err := uuid.Parse(r.PathValue("id"))
 	if err != nil {
-		return id, &mistake{http.StatusNotFound, "No message has this ID: an ID is a UUID."}
+		return id, &mistake{http.StatusNotFound, "No message has this ID: message IDs are UUIDs."}
 	}
 	return id, nil
 }
 
-// tell makes steps of the story, and says where the message stands.
+// tell builds the timeline from the message's history, and summarizes the current state.
 func (p *messagePage) tell(story []message.Moment) {
 	for i, m := range story {
 		when := words.Moment(m.At)
@@ -112,20 +112,20 @@ func (p *messagePage) tell(story []message.Moment) {
 	}
 	switch {
 	case p.Status.Status == message.Dead:
-		p.Now = "This message is dead until somebody redrives it."
+		p.Now = "This message is a dead letter. It will not run again unless you redrive it."
 		if p.Reason != nil {
-			p.Why = "The reason: " + *p.Reason
+			p.Why = "Reason: " + *p.Reason
 		}
 	case p.Status.Status == message.Merged:
-		p.Now, p.Why = "Left out.", "Another message with its unique key was waiting, and takes its place."
+		p.Now, p.Why = "Merged.", "It was merged into a waiting message with the same unique key."
 	case p.Status.Status == message.Expired:
-		p.Now, p.Why = "Expired.", "Its stream dropped it for its max_age before a worker processed it."
+		p.Now, p.Why = "Expired.", "It exceeded the stream's max_age before a worker processed it."
 	case p.Declined:
-		p.Now = "Done, and the answer is a no."
+		p.Now = "Done, with a negative result (declined)."
 	case p.Status.Status == message.Done && len(story) > 1:
 		p.Now = "Done " + words.Span(story[len(story)-1].At.Sub(story[0].At)) + " after it was enqueued."
 	case p.Next.For != "":
-		p.Now, p.Due = "Waits for "+p.Next.String()+".", p.Next.At
+		p.Now, p.Due = "Waiting for "+p.Next.String()+".", p.Next.At
 		if last != "" {
 			p.Why = "The last attempt failed: " + last
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/google/uuid"
 )
 
-var older = regexp.MustCompile(`<a href="([^"]+)">Look further back`)
+var older = regexp.MustCompile(`<a href="([^"]+)">Search older messages`)
 
 // lists counts the messages of a page, and returns the address of the older ones.
 func (i *installation) lists(path string) (n int, next string) {

@@ -23,31 +23,31 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// carries is what a message holds, as far as the visitor may see it.
+// carries is the content of a message, limited to what the visitor may see.
 type carries struct {
-	Hidden  string // why there is no payload to see
+	Hidden  string // why the payload is not shown
 	Type    string
 	Size    int64
 	Payload string
-	Partly  bool // Payload is only the beginning, or nothing that can be read
+	Partly  bool // Payload is truncated, or is omitted because it is binary
 	Headers map[string]string
 	Result  string
 	Trace   string
-	TraceAt string // the address of the trace
+	TraceAt string // the URL of the trace
 }
 
-const maxShown = 64 << 10 // how much of a payload a page holds
+const maxShown = 64 << 10 // the maximum number of payload bytes on a page
 
-const hidden = "This installation shows no payloads."
+const hidden = "Payloads are hidden in this installation."
 
-// carries returns what the message holds. The API shows payloads to those with the same scope.
+// carries returns the content of a message. Payloads require the same scope as in the API.
 func (d *Dashboard) carries(v *visit, s message.Status) (c carries, err error) {
 	if d.cfg.HidePayloads {
 		return carries{Hidden: hidden}, nil
 	}
 	c.Result = pretty(s.Result)
 	if !v.who.May(api.ScopeOperate) {
-		c.Hidden = "Payloads are for tokens with the scope operate."
+		c.Hidden = "Viewing payloads requires a token with the operate scope."
 		return c, nil
 	}
 	p, err := d.payload(v.ctx(), s.ID, maxShown)
@@ -62,11 +62,11 @@ func (d *Dashboard) carries(v *visit, s message.Status) (c carries, err error) {
 	c.Partly = p.Size > int64(len(p.Body))
 	text := p.Body
 	for n := 1; c.Partly && n < utf8.UTFMax && !utf8.Valid(text); n++ {
-		text = text[:len(text)-1] // it may end in the middle of a character
+		text = text[:len(text)-1] // the cut may have split a character
 	}
 	switch {
 	case !utf8.Valid(text):
-		c.Hidden, c.Partly = "The payload is no text.", true
+		c.Hidden, c.Partly = "The payload is binary.", true
 	case c.Partly:
 		c.Payload = string(text) + "\n…"
 	default:
@@ -75,13 +75,13 @@ func (d *Dashboard) carries(v *visit, s message.Status) (c carries, err error) {
 	return c, nil
 }
 
-// whyHidden says why there is no payload, if err is a reason that the visitor understands.
+// whyHidden explains a missing payload to the visitor. It returns "" if err is nil or unexpected.
 func whyHidden(err error) string {
 	switch {
 	case database.IsForbidden(err):
-		return "This process logs in to Postgres with a role that may not read payloads."
+		return "The Postgres role of this process does not have the privilege to read payloads."
 	case errors.Is(err, pgx.ErrNoRows):
-		return "The payload is gone: the outbox keeps it for a while only."
+		return "The payload is no longer available, because the outbox retention has passed."
 	}
 	return ""
 }
@@ -102,7 +102,7 @@ func (d *Dashboard) download(v *visit) (answer, error) {
 	return answer{file: &file{name: id.String(), payload: p}}, err
 }
 
-// file is a payload that the browser stores.
+// file is a payload that is sent as a download.
 type file struct {
 	name string
 	payload
@@ -112,20 +112,20 @@ func (f file) send(w http.ResponseWriter) {
 	if strings.HasSuffix(f.Type, "json") {
 		f.name += ".json"
 	}
-	w.Header().Set("Content-Type", "application/octet-stream") // no browser runs anything of it
+	w.Header().Set("Content-Type", "application/octet-stream") // keeps the browser from executing the content
 	w.Header().Set("Content-Disposition", `attachment; filename="`+f.name+`"`)
-	_, _ = w.Write(f.Body) // the browser has gone: nobody is left to tell
+	_, _ = w.Write(f.Body) // a write fails only if the browser has disconnected
 }
 
-// payload is what an application has put into a message.
+// payload is the content that the application put into a message.
 type payload struct {
 	Type    string
 	Headers map[string]string
 	Body    []byte
-	Size    int64 // of the whole; Body may be the beginning
+	Size    int64 // the full size; Body may be truncated
 }
 
-// payload reads a message's payload, at least its first most bytes.
+// payload reads a message's payload, truncated to the given number of bytes.
 func (d *Dashboard) payload(ctx context.Context, id uuid.UUID, most int) (p payload, err error) {
 	if err = p.read(ctx, d.db, id); err != nil {
 		return p, fmt.Errorf("read the payload: %w", err)
@@ -142,7 +142,7 @@ func (d *Dashboard) payload(ctx context.Context, id uuid.UUID, most int) (p payl
 	large, err := payload{}, error(nil)
 	if most > maxShown {
 		large, err = read(ctx)
-	} else { // pages are fetched each second, and Postgres reads such a payload whole
+	} else { // cached, because pages refresh every second and Postgres has to read the whole payload
 		large, err = d.large.get(ctx, string(p.Body), read)
 	}
 	if err != nil {
@@ -152,14 +152,14 @@ func (d *Dashboard) payload(ctx context.Context, id uuid.UUID, most int) (p payl
 	return large, nil
 }
 
-// largeSQL returns the beginning of a payload that stays in Postgres, and the size of the whole.
+// largeSQL returns a prefix and the full size of a payload that is too large for NATS.
 const largeSQL = `
 SELECT type, substr(body, 1, $2), octet_length(body)
 FROM (SELECT coalesce(content_type, 'application/json') AS type, coalesce(payload_bytes, convert_to(payload::text, 'UTF8')) AS body
 	FROM jetbox.payload($1)) p`
 
-// contentSQL takes the newest row: a message that was sent again has several. While a message waits, a
-// later one with its unique key may have replaced its payload.
+// contentSQL reads the newest row, because a message that was published again has several. It prefers jetbox.waiting, where a later
+// message with the same unique key may have replaced the payload.
 const contentSQL = `
 SELECT coalesce(content_type, 'application/json'), coalesce(headers, '{}'),
 	coalesce(payload_bytes, convert_to(payload::text, 'UTF8'))
@@ -171,7 +171,7 @@ FROM (
 	(SELECT headers, payload, payload_bytes, content_type FROM jetbox.scheduled WHERE message_id = $1 LIMIT 1)
 	LIMIT 1) c`
 
-// read looks at the message's dead letter first, which more roles may read.
+// read loads the payload. It tries the message's dead letter first, because more roles have access to that table.
 func (p *payload) read(ctx context.Context, db database.DB, id uuid.UUID) error {
 	letters, err := deadletter.Show(ctx, db, id)
 	if err != nil {
@@ -179,7 +179,7 @@ func (p *payload) read(ctx context.Context, db database.DB, id uuid.UUID) error 
 	}
 	if len(letters) > 0 {
 		l := letters[0]
-		p.Type, p.Body = cmp.Or(l.ContentType, "application/json"), slices.Concat(l.Payload, l.PayloadBytes) // one of them is empty
+		p.Type, p.Body = cmp.Or(l.ContentType, "application/json"), slices.Concat(l.Payload, l.PayloadBytes) // only one of the two is set
 		if l.Headers == nil {
 			return nil
 		}
@@ -190,7 +190,7 @@ func (p *payload) read(ctx context.Context, db database.DB, id uuid.UUID) error 
 	})
 }
 
-// trace finds the trace ID in the header that W3C Trace Context defines.
+// trace extracts the trace ID from the W3C traceparent header.
 func (c *carries) trace(at string) {
 	for name, value := range c.Headers {
 		parts := strings.Split(value, "-")
@@ -205,7 +205,7 @@ func (c *carries) trace(at string) {
 	}
 }
 
-// pretty indents JSON, and leaves alone what is none.
+// pretty indents JSON, and returns other text unchanged.
 func pretty(raw []byte) string {
 	var out bytes.Buffer
 	if len(raw) > maxShown || json.Indent(&out, raw, "", "  ") != nil {

@@ -111,8 +111,8 @@ func (d *Dashboard) render(v *visit, status int, a answer) {
 	}
 	var page bytes.Buffer
 	if err := pages.ExecuteTemplate(&page, a.name+".html", f); err != nil {
-		d.log.LogAttrs(v.ctx(), slog.LevelError, "page cannot be rendered", slog.String("page", a.name), slog.Any("error", err))
-		http.Error(v.w, "this page cannot be shown: the log says why", http.StatusInternalServerError)
+		d.log.LogAttrs(v.ctx(), slog.LevelError, "rendering a page failed", slog.String("page", a.name), slog.Any("error", err))
+		http.Error(v.w, "this page could not be rendered: see the server's log", http.StatusInternalServerError)
 		return
 	}
 	v.w.Header().Set("Content-Type", "text/html; charset=utf-8")

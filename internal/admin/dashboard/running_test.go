@@ -42,7 +42,7 @@ func cancelWhatIsAtWork(t *testing.T, i *installation, b *browser) {
 	i.film()
 	b.visit(i.url)
 	id := i.enqueue("jobs.film", `{}`)
-	b.see("At work now")
+	b.see("Running now")
 	b.see("rendering page")
 	// The bar moves, also while somebody points at the list.
 	run(b, chromedp.Evaluate[*string](`document.querySelector("#at-work a").focus()`))
@@ -50,7 +50,7 @@ func cancelWhatIsAtWork(t *testing.T, i *installation, b *browser) {
 	first := eval[float64](b, bar)
 	testenv.Eventually(t, "the bar to move", func() bool { return eval[float64](b, bar) > first })
 	b.click("jobs.film")
-	b.see("At work for")
+	b.see("Running for")
 	b.visit(i.url + "/workers")
 	b.see("rendering page")
 	b.click("Cancel")

@@ -13,14 +13,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// centre is where a button or link is on the screen.
+// centre returns the screen coordinates of the middle of a button or link.
 func (b *browser) centre(selector string) (x, y float64) {
 	b.t.Helper()
 	at := eval[[]float64](b, `(() => { const r = document.querySelector(`+"`"+selector+"`"+`).getBoundingClientRect(); return [r.x + r.width / 2, r.y + r.height / 2] })()`)
 	return at[0], at[1]
 }
 
-// A warning that appears above a list must not put another row below the pointer.
+// A warning that appears above a list must not move a different row under the pointer.
 func pointAtAButton(t *testing.T, i *installation, b *browser) {
 	i.relay()
 	first, second := i.enqueue("jobs.film", `{}`), i.enqueue("jobs.film", `{}`)
@@ -28,12 +28,12 @@ func pointAtAButton(t *testing.T, i *installation, b *browser) {
 	i.exec(`INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, started_at, expires_at)
 		SELECT id, 'worker', 'jobs.film', 'api-2/17', 1, now() - interval '1 minute' * n, now() + interval '1 hour' FROM unnest($1::uuid[]) WITH ORDINALITY AS m (id, n)`, []string{first.String(), second.String()})
 	b.visit(i.url)
-	b.see("At work now")
-	b.see("No worker takes messages of stream JOBS.")
+	b.see("Running now")
+	b.see("No worker is processing stream JOBS.")
 	button := `[popovertarget="cancel-` + first.String() + `"]`
 	x, y := b.centre(button)
 	run(b, chromedp.MouseEvent(input.DispatchMouseEventTypeMouseMoved, x, y))
-	for _, change := range []struct{ path, shows string }{{"/pause", "The relay is paused"}, {"/resume", "1 thing holds messages up"}} {
+	for _, change := range []struct{ path, shows string }{{"/pause", "The relay is paused"}, {"/resume", "1 problem found"}} {
 		if got := i.request("POST", change.path, url.Values{"for": {"1h"}}); got.code != http.StatusSeeOther {
 			t.Fatalf("POST %s = %d", change.path, got.code)
 		}
@@ -55,7 +55,7 @@ func pointAtAButton(t *testing.T, i *installation, b *browser) {
 func chooseWhileTimesGoOn(t *testing.T, i *installation, b *browser) {
 	i.enqueue("jobs.echo", `{}`)
 	b.visit(i.url)
-	b.see("1 message waits, for ")
+	b.see("1 message is waiting to be published (for ")
 	const why = `document.querySelector("#holdups li p").innerText`
 	goesOn := func(text string) {
 		t.Helper()
@@ -76,12 +76,12 @@ func chooseWhileTimesGoOn(t *testing.T, i *installation, b *browser) {
 	run(b, chromedp.Focus(chromedp.CSS(`[popovertarget^="try-"]`)))
 	goesOn(`document.querySelector("#now").innerText`)
 	run(b, chromedp.KeyEvent(kb.Enter))
-	b.see("Try this message")
+	b.see("Retry this message")
 	run(b, chromedp.KeyEvent(kb.Enter))
 	b.see("Attempt 2 failed")
 }
 
-// The second click may meet the dialog that the first one has opened.
+// The second click may land on the dialog that the first click opened.
 func clickTwice(t *testing.T, i *installation, b *browser) {
 	i.bury(1, "jobs.report", "no template")
 	id := query[string](i, `SELECT message_id::text FROM jetbox.dead_letter`)
@@ -89,12 +89,12 @@ func clickTwice(t *testing.T, i *installation, b *browser) {
 	x, y := b.centre(`[popovertarget^="redrive-"]`)
 	run(b, chromedp.MouseClickXY(x, y))
 	run(b, chromedp.MouseClickXY(x, y, chromedp.ClickCount(2)))
-	b.see("Send this message out again?")
+	b.see("Redrive this message?")
 	x, y = b.centre(`:popover-open .main`)
 	run(b, chromedp.MouseClickXY(x, y, chromedp.ClickCount(2)))
 	if n := query[int](i, `SELECT count(*) FROM jetbox.dead_letter`); n != 1 || !eval[bool](b, `document.querySelector(":popover-open") !== null`) {
 		t.Error("the second click has answered the question")
 	}
 	run(b, chromedp.MouseClickXY(x, y))
-	b.see("Sent out again.")
+	b.see("Redriven.")
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 )
 
-// visit is one request of a person.
+// visit is one request from a browser.
 type visit struct {
 	w   http.ResponseWriter
 	r   *http.Request
@@ -26,7 +26,7 @@ type visit struct {
 
 func (v *visit) ctx() context.Context { return v.r.Context() }
 
-// cookie holds the token. It has no path, so that browsers send it only to the prefix that the login page was under.
+// cookie is the name of the cookie that holds the token. It has no Path, so browsers send it only under the login page's prefix.
 const cookie = "jetbox_token"
 
 func (d *Dashboard) admit(w http.ResponseWriter, r *http.Request, scope string) (*visit, error) {
@@ -43,36 +43,36 @@ func (d *Dashboard) admit(w http.ResponseWriter, r *http.Request, scope string) 
 		return v, &mistake{http.StatusForbidden, "You do not have permission to do this."}
 	}
 	if !v.who.May(scope) {
-		return v, &mistake{http.StatusForbidden, "Your token lacks the scope for this: see jetbox token create --help."}
+		return v, &mistake{http.StatusForbidden, "Your token does not have the required scope. See jetbox token create --help."}
 	}
 	return v, nil
 }
 
-// refuse shows the login page to those without a token.
+// refuse shows the login page if the visitor is not authenticated, and an error page otherwise.
 func (d *Dashboard) refuse(v *visit, err error) {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok || p.Status != http.StatusUnauthorized {
 		d.fail(v, err)
 		return
 	}
-	l := login{Wrong: "Log in first, and do it again."}
+	l := login{Wrong: "Log in, and then try again."}
 	if v.r.Method == http.MethodGet {
-		// Browsers send no cookie when a link on another site leads here. So the page opens itself once more.
+		// Browsers do not send a SameSite=Strict cookie when following a link from another site, so the page reloads itself once.
 		again := v.r.Header.Get("Sec-Fetch-Site") == "cross-site"
 		l = login{To: strings.TrimPrefix(v.r.URL.RequestURI(), "/"), Again: again}
 	}
 	d.render(v, http.StatusUnauthorized, loginPage(l))
 }
 
-// fail shows what went wrong, in a sentence.
+// fail renders an error page for err.
 func (d *Dashboard) fail(v *visit, err error) {
 	m := explain(err)
 	if m == nil {
 		m = &mistake{http.StatusServiceUnavailable, noPostgres}
 		if v.ctx().Err() != nil {
-			m.text = "Postgres took too long to answer."
+			m.text = "The request to Postgres timed out."
 		}
-		d.log.LogAttrs(v.ctx(), slog.LevelError, "page failed", slog.String("path", v.r.URL.Path), slog.Any("error", err))
+		d.log.LogAttrs(v.ctx(), slog.LevelError, "serving a page failed", slog.String("path", v.r.URL.Path), slog.Any("error", err))
 	}
 	p := errorPage{Text: m.text, Passes: m.status == http.StatusServiceUnavailable && v.r.Method == http.MethodGet}
 	if v.r.Method == http.MethodPost && v.r.PathValue("id") != "" {
@@ -81,33 +81,33 @@ func (d *Dashboard) fail(v *visit, err error) {
 	d.render(v, m.status, answer{name: "error", title: http.StatusText(m.status), data: p})
 }
 
-const noPostgres = "Postgres did not answer as it should. The command jetbox status and the log of this process say why."
+const noPostgres = "Postgres did not answer the query successfully. For details, run jetbox status or see the log of this process."
 
-// errorPage is the data of the page that says what went wrong.
+// errorPage is the data for the error page.
 type errorPage struct {
 	Text   string
-	Back   string // the address of the message that the visitor wanted to change
-	Passes bool   // the same address may show its page in a moment
+	Back   string // the URL of the message that the visitor tried to change
+	Passes bool   // the error may be temporary, so the page retries
 }
 
-// mistake is what the visitor can do something about.
+// mistake is an error with an HTTP status and a text for the visitor.
 type mistake struct {
 	status int
 	text   string
 }
 
-// mistakes are what our errors mean to the visitor.
+// mistakes maps known errors to their explanations.
 var mistakes = map[error]*mistake{
-	inbox.ErrForgotten:            {http.StatusConflict, "The message is older than the inbox remembers: no worker will run it."},
+	inbox.ErrForgotten:            {http.StatusConflict, "The message is older than the inbox retention, so no worker will run it."},
 	holdups.ErrStarting:           {http.StatusServiceUnavailable, "The first check of Postgres and NATS has not finished yet."},
-	operator.ErrGone:              {http.StatusConflict, "The outbox no longer holds the message: it is tried again at its time."},
-	operator.ErrNoRepeat:          {http.StatusNotFound, "There is no such schedule, or no longer."},
-	operator.ErrFromFile:          {http.StatusConflict, "The schedule stands in jetbox.yaml: remove it there, or pause it."},
+	operator.ErrGone:              {http.StatusConflict, "The message is no longer in the outbox, so it can only be retried at its original time."},
+	operator.ErrNoRepeat:          {http.StatusNotFound, "This schedule does not exist, or has been removed."},
+	operator.ErrFromFile:          {http.StatusConflict, "The schedule is defined in jetbox.yaml: remove it there, or pause it."},
 	jetstream.ErrConsumerNotFound: {http.StatusNotFound, "There is no such consumer."},
 	jetstream.ErrStreamNotFound:   {http.StatusNotFound, "There is no such consumer."},
 }
 
-// explain returns the mistake that an error stands for, or nil.
+// explain returns the explanation of err for the visitor, or nil if err is unexpected.
 func explain(err error) *mistake {
 	for known, m := range mistakes {
 		if errors.Is(err, known) {
@@ -118,7 +118,7 @@ func explain(err error) *mistake {
 		return m
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok {
-		if p.Code == api.DatabaseUnavailable { // its detail is for programs
+		if p.Code == api.DatabaseUnavailable { // its detail is written for API clients
 			return &mistake{p.Status, noPostgres}
 		}
 		return &mistake{p.Status, sentence(p.Detail)}
@@ -130,14 +130,14 @@ func explain(err error) *mistake {
 		return &mistake{http.StatusServiceUnavailable, e.Error() + "."}
 	}
 	if errors.Is(err, operator.ErrBroker) {
-		return &mistake{http.StatusServiceUnavailable, "NATS did not do it. " + sentence(err.Error())}
+		return &mistake{http.StatusServiceUnavailable, "The request to NATS failed. " + sentence(err.Error())}
 	}
 	return nil
 }
 
 func (m *mistake) Error() string { return m.text }
 
-var errIncomplete = &mistake{http.StatusBadRequest, "The address of this page is not complete."}
+var errIncomplete = &mistake{http.StatusBadRequest, "The URL of this page is incomplete or invalid."}
 
 func sentence(text string) string { return strings.ToUpper(text[:1]) + text[1:] + "." }
 
@@ -145,10 +145,10 @@ func missing(*visit) (answer, error) {
 	return answer{}, &mistake{http.StatusNotFound, "There is no such page."}
 }
 
-// login is the data of the login page.
+// login is the data for the login page.
 type login struct {
-	To, Wrong string // To is where to go on
-	Again     bool   // open the page once more
+	To, Wrong string // To is the page to open after logging in
+	Again     bool   // reload the page once
 }
 
 func loginPage(l login) answer { return answer{name: "login", title: "Log in", data: l} }
@@ -166,7 +166,7 @@ func (d *Dashboard) login(w http.ResponseWriter, r *http.Request) {
 		p, _ := errors.AsType[*api.Problem](err)
 		text := sentence(p.Detail)
 		if p.Status == http.StatusUnauthorized {
-			text = "This token is wrong, has ended or was revoked."
+			text = "This token is invalid, has expired or was revoked."
 		}
 		d.render(v, p.Status, loginPage(login{To: to, Wrong: text}))
 		return
@@ -177,7 +177,7 @@ func (d *Dashboard) login(w http.ResponseWriter, r *http.Request) {
 	v.see("./" + to)
 }
 
-// secure reports whether the visitor came by HTTPS, here or to a proxy.
+// secure reports whether the visitor connected over HTTPS, either directly or to a proxy.
 func secure(r *http.Request) bool {
 	return r.TLS != nil || r.Header.Get("X-Forwarded-Proto") == "https"
 }
@@ -187,7 +187,7 @@ func (d *Dashboard) logout(w http.ResponseWriter, r *http.Request) {
 	(&visit{w: w, r: r}).see("./login")
 }
 
-// local returns to if it is a page of ours, and else the first page.
+// local returns to if it is a relative URL within the dashboard, and otherwise "", the home page. This prevents open redirects.
 func local(to string) string {
 	u, err := url.Parse(to)
 	if err != nil || u.IsAbs() || u.Host != "" || strings.ContainsAny(to, "\\\r\n") ||
@@ -197,7 +197,7 @@ func local(to string) string {
 	return to
 }
 
-// see sends the browser to another page, which is relative to this one.
+// see redirects the browser to a relative URL.
 func (v *visit) see(to string) {
 	v.w.Header().Set("Location", to)
 	v.w.WriteHeader(http.StatusSeeOther)

@@ -25,9 +25,9 @@ func TestDashboard_ShowsWhatWaitsForItsTurn(t *testing.T) {
 	}
 	says("/jobs/"+first.String(), `"status":"queued"`, `"next":{"for":"attempt 2 of 5","at":"20`)
 	says("/jobs/"+second.String(), `"status":"queued"`, `"next":{"for":"an earlier message with the same key"}`)
-	says("/", "Order and limits", "in order, 10 at once", `<td role="cell" class="waits">an earlier message with the same key</td>`, "retrying")
-	says("/messages/"+first.String(), "Got its turn", "Attempt 1 failed", "Try now")
-	says("/messages/"+second.String(), "Held back", "Waits for an earlier message with the same key")
+	says("/", "Ordering and limits", "in order, 10 concurrently", `<td role="cell" class="waits">an earlier message with the same key</td>`, "retrying")
+	says("/messages/"+first.String(), "Received its turn", "Attempt 1 failed", "Retry now")
+	says("/messages/"+second.String(), "Held back", "Waiting for an earlier message with the same key")
 	if got := i.request("GET", "/messages/"+second.String(), nil).body; strings.Contains(got, "Published to NATS") {
 		t.Error("the message waits, and its page says that it is published")
 	}
@@ -73,10 +73,10 @@ func TestDashboard_LeadsFromAMergedMessageToTheOther(t *testing.T) {
 	const enqueueSQL = `SELECT jetbox.enqueue('jobs.echo', $1, unique_key => 'ada', wait => '1 hour', longest_wait => '2 hours')`
 	first, second := query[uuid.UUID](i, enqueueSQL, "1"), query[uuid.UUID](i, enqueueSQL, "2")
 	i.until(second, "merged")
-	if got := i.request("GET", "/messages/"+second.String(), nil).body; !strings.Contains(got, `<a href="`+first.String()+`">Show that one</a>`) || !strings.Contains(got, "Merged") {
+	if got := i.request("GET", "/messages/"+second.String(), nil).body; !strings.Contains(got, `<a href="`+first.String()+`">Show that message</a>`) || !strings.Contains(got, "Merged") {
 		t.Errorf("page = %s, want a link to %s", got, first)
 	}
-	if got := i.request("GET", "/messages/"+first.String(), nil).body; !strings.Contains(got, "Waits for its time, in ") {
+	if got := i.request("GET", "/messages/"+first.String(), nil).body; !strings.Contains(got, "Waiting for its scheduled time, in ") {
 		t.Errorf("page = %s, want its time", got)
 	}
 	if got := i.request("POST", "/messages/"+first.String()+"/try", nil); got.code != http.StatusSeeOther {

@@ -53,11 +53,11 @@ func TestDashboard_InABrowser(t *testing.T) {
 
 func seeAMessageComeLive(t *testing.T, i *installation, b *browser) {
 	b.visit(i.url)
-	b.see("No relay runs.")
-	b.see("No message yet")
+	b.see("No relay is running.")
+	b.see("No messages yet")
 	i.relay()
 	i.worker()
-	b.see("Nothing is held up.")
+	b.see("No problems found.")
 	i.enqueue("jobs.echo", `{"hello": "world"}`)
 	b.see("jobs.echo")
 	b.see("done")
@@ -82,7 +82,7 @@ func findAMessage(_ *testing.T, i *installation, b *browser) {
 	b.see("Published to NATS")
 	b.see(`"hello": "world"`)
 	search("jobs.echo")
-	b.see("Messages of")
+	b.see("Messages matching")
 	b.click("jobs.echo")
 	b.see(id.String())
 	search("ada")
@@ -112,10 +112,10 @@ func redriveAGroup(t *testing.T, i *installation, b *browser) {
 	b.click("Dead letters 4")
 	b.click("no template monthly")
 	b.click("Redrive…")
-	b.see("Send 3 dead letters out again?")
+	b.see("Redrive 3 dead letters?")
 	b.see("no template monthly")
 	b.click("Redrive 3")
-	b.see("3 of 3 dead letters sent out again")
+	b.see("3 of 3 dead letters redriven")
 	if n := query[int](i, `SELECT count(*) FROM jetbox.dead_letter`); n != 1 {
 		t.Errorf("%d letters are left, want the other one", n)
 	}
@@ -138,16 +138,16 @@ func tryAllNow(t *testing.T, i *installation, b *browser) {
 	}
 	attempts := func() int { return query[int](i, `SELECT count(*) FROM jetbox.failed_attempt`) }
 	b.visit(i.url)
-	b.see("jobs.invoice fails for one reason. 3 messages got")
+	b.see("jobs.invoice is failing with the same error. 3 messages failed with")
 	run(b, chromedp.Focus(chromedp.CSS(`#holdups [popovertarget^="retry-"]`)))
 	run(b, chromedp.KeyEvent(kb.Enter))
-	b.see("Try 3 messages of jobs.invoice now?")
+	b.see("Retry 3 messages on jobs.invoice now?")
 	if got := attempts(); got != 3 {
 		t.Errorf("%d attempts before the answer, want one of each message", got)
 	}
 	run(b, chromedp.KeyEvent(kb.Enter)) // the dialog has put the focus on its button
-	b.see("Their next attempts begin now.")
-	b.awaitFocusOnStatus("Their next attempts begin now.")
+	b.see("The messages are being retried.")
+	b.awaitFocusOnStatus("The messages are being retried.")
 	testenv.Eventually(t, "the second attempts", func() bool { return attempts() == 6 })
 }
 
@@ -161,10 +161,10 @@ func readOnly(t *testing.T, i *installation, b *browser) {
 	b.visit(page)
 	b.see("Log in")
 	run(b, chromedp.SendKeys(chromedp.CSS("#token"), "jetbox_wrong"+kb.Enter))
-	b.see("This token is wrong")
+	b.see("This token is invalid")
 	run(b, chromedp.SendKeys(chromedp.CSS("#token"), reader+kb.Enter))
 	b.see("Became a dead letter") // where the visitor wanted to go
-	b.see("reader, may only read")
+	b.see("reader (read-only)")
 	if text := eval[string](b, `document.body.innerText`); strings.Contains(text, "monthly\"") || strings.Contains(text, "Redrive") {
 		t.Errorf("a reader sees a payload, or what they may not do:\n%s", text)
 	}
@@ -187,11 +187,11 @@ func withoutJavaScript(_ *testing.T, i *installation, b *browser) {
 	id := i.enqueue("jobs.echo", `{}`)
 	b.withoutScripts()
 	b.visit(i.url)
-	b.reload("No worker takes messages of stream JOBS.")
+	b.reload("No worker is processing stream JOBS.")
 	b.reload("in the stream")
 	b.click("Waiting")
 	b.click("jobs.echo")
-	b.see("a consumer: none takes jobs.echo")
+	b.see("a consumer (none matches jobs.echo)")
 	b.click("Cancel")
 	b.see("No worker will run it.")
 	run(b, chromedp.Click(chromedp.CSS(":popover-open .main")))
@@ -204,7 +204,7 @@ func withoutJavaScript(_ *testing.T, i *installation, b *browser) {
 	b.click("Flow")
 	b.see("The relay is paused for another")
 	b.click("Resume")
-	b.reload("Nothing is held up.")
+	b.reload("No problems found.")
 }
 
 func onAPhone(t *testing.T, i *installation, b *browser) {
@@ -242,11 +242,11 @@ func byKeyboard(t *testing.T, i *installation, b *browser) {
 		}
 		t.Fatalf("the tab key never reaches %q", text)
 	}
-	tab("Go to the content")
+	tab("Skip to content")
 	run(b, chromedp.KeyEvent(kb.Enter))
 	tab("jobs.echo") // past the menu
 	run(b, chromedp.KeyEvent(kb.Enter))
-	b.see("What happened")
+	b.see("History")
 	tab("Cancel")
 	run(b, chromedp.KeyEvent(kb.Enter))
 	b.see("Cancel this message?")
@@ -264,7 +264,7 @@ func pointAtAList(_ *testing.T, i *installation, b *browser) {
 	b.see("jobs.first")
 	run(b, chromedp.Evaluate[*string](`document.querySelector("#messages a").focus()`))
 	i.enqueue("jobs.second", `{}`)
-	b.see("waits while you point at it")
+	b.see("is paused while you use it")
 	run(b, chromedp.Evaluate[*string](`document.activeElement.blur()`))
 	b.see("jobs.second")
 }

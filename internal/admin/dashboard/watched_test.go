@@ -19,7 +19,7 @@ func loseTheServer(t *testing.T, i *installation, b *browser) {
 		b.visit(i.url + path)
 		b.see("Live")
 		i.away.Store(true)
-		b.see("No answer since ")
+		b.see("Updates are failing. This page was last updated at ")
 		if top := eval[float64](b, `document.querySelector("#live").getBoundingClientRect().top`); top > 100 {
 			t.Errorf("%s says it %.0f pixels from the top, want it to be seen", path, top)
 		}
@@ -40,14 +40,14 @@ func openInAnOutage(t *testing.T, i *installation, b *browser) {
 		t.Fatal(err)
 	}
 	b.visit(i.url + "/schedules")
-	b.see("Postgres took too long to answer.")
+	b.see("The request to Postgres timed out.")
 	if err := tx.Rollback(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	b.see("No message repeats, and none waits for its time.")
+	b.see("There are no schedules and no scheduled messages.")
 }
 
-// listen reads what a screen reader gets to hear: the status, and the names of buttons and tables.
+// listen checks what a screen reader announces: the status, and the names of buttons and tables.
 func listen(t *testing.T, i *installation, b *browser) {
 	i.relay()
 	i.worker()
@@ -64,7 +64,7 @@ func listen(t *testing.T, i *installation, b *browser) {
 	}
 	says("Stopped: The relay is paused")
 	i.request("POST", "/resume", nil)
-	says("Nothing is held up.")
+	says("No problems found.")
 
 	id := i.enqueue("jobs.invoice", `{}`)
 	i.exec(`SELECT jetbox.every(name, '0 3 * * *', 'jobs.report', '{}') FROM unnest('{daily,nightly}'::text[]) name`)
@@ -92,12 +92,12 @@ func comeTooLate(t *testing.T, i *installation, b *browser) {
 	id := query[string](i, `SELECT message_id::text FROM jetbox.dead_letter`)
 	b.visit(i.url + "/messages/" + id)
 	b.click("Redrive")
-	b.see("Send this message out again?")
+	b.see("Redrive this message?")
 	if got := i.request("POST", "/messages/"+id+"/discard", nil); got.code != http.StatusSeeOther {
 		t.Fatalf("discard = %d", got.code)
 	}
 	run(b, chromedp.Click(chromedp.CSS(":popover-open .main")))
-	b.see("Nothing has changed: anonymous discarded it ")
+	b.see("Nothing was changed: anonymous discarded it ")
 	b.click("Back to the message")
 	b.see("Discarded")
 }
@@ -106,7 +106,7 @@ func seeTheResult(t *testing.T, i *installation, b *browser) {
 	i.relay()
 	id := i.enqueue("jobs.echo", `{"hello": "world"}`)
 	b.visit(i.url + "/messages/" + id.String())
-	b.see("Waits for ")
+	b.see("Waiting for ")
 	i.worker()
 	b.see(`"hello": "world"`)
 	if n := eval[int](b, `performance.getEntriesByType("navigation").length`); n != 1 {

@@ -1,6 +1,6 @@
-// Package doctor looks at an installation before anything runs, and says what would go wrong, and what to do about it.
-// It changes nothing. A finding is an error if messages could be lost, held up or run twice, and else a warning. What a
-// client cannot see, such as the broker's sync interval, it does not judge.
+// Package doctor checks an installation for problems and suggests fixes. It makes no changes, and does not need jetbox to be
+// running. A finding is an error if messages could be lost, blocked or processed twice, and a warning otherwise. Settings that a
+// client cannot see, such as the sync interval of NATS, are not checked.
 package doctor
 
 import (
@@ -11,16 +11,16 @@ import (
 
 // The levels of a finding.
 const (
-	Change  = "change" // no mistake: what the relay will do when it starts with this jetbox.yaml
-	Note    = "note"   // no mistake: a setting that most installations want, and this one lacks
+	Change  = "change" // informational: a change that the relay will make when it starts with this jetbox.yaml
+	Note    = "note"   // informational: a recommended setting is missing
 	Warning = "warning"
 	Error   = "error"
 )
 
-// Finding is one thing that is wrong.
+// Finding is the result of a failed check.
 type Finding struct {
-	Level string `json:"level"` // "ok" in the one line that tells that nothing is wrong
-	Check string `json:"check"` // stable, for programs
+	Level string `json:"level"` // "ok" for the single finding that reports no problems
+	Check string `json:"check"` // a stable identifier for programs
 	Found string `json:"found"`
 	Fix   string `json:"fix,omitempty"`
 }
@@ -33,20 +33,20 @@ func (f *findings) note(wrong bool, level, check, found, fix string) {
 	}
 }
 
-// Config says what the installation is meant to be.
+// Config describes the intended configuration of the installation.
 type Config struct {
-	Streams          []jetstream.StreamConfig // the relay's
-	VerifyStreams    bool                     // the relay does not change them
-	Stream, Consumer string                   // the worker's
-	Steps            []string                 // the subjects to which the worker's handlers lead
-	Functions        []string                 // that they call, "" for those that call none
-	Roles            []string                 // with whose rights each of these functions runs, "" for the worker's
-	Private          bool                     // the database is jetbox up's own, whose only role is its superuser
-	OldTransaction   time.Duration            // how long a transaction may be open; zero means a minute
+	Streams          []jetstream.StreamConfig // the relay's streams
+	VerifyStreams    bool                     // the relay only verifies the streams, and does not change them
+	Stream, Consumer string                   // the worker's stream and consumer
+	Steps            []string                 // the subjects of the handlers' follow-up messages
+	Functions        []string                 // the SQL function of each handler, or "" if it has none
+	Roles            []string                 // the role that each function runs as, or "" for the worker's role
+	Private          bool                     // the database is the private one of jetbox up, which has only a superuser
+	OldTransaction   time.Duration            // the age at which an open transaction is reported; the default is a minute
 	Now              func() time.Time         // this machine's clock; nil means time.Now
 }
 
-// ExitCode is 0 without findings, 1 with warnings, 2 with errors.
+// ExitCode returns 2 if there are errors, 1 if there are only warnings, and 0 otherwise.
 func ExitCode(findings []Finding) int {
 	code := 0
 	for _, f := range findings {

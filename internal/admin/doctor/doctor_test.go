@@ -269,7 +269,7 @@ func TestNATS_FindsAWorkersStreamThatNobodyMakes(t *testing.T) {
 	t.Parallel()
 	js, cfg := jets(t, testenv.OwnNATS(t).URL())
 	cfg.Stream = "Jobs"
-	if found, err := doctor.NATS(t.Context(), js, cfg); err != nil || !slices.Equal(checks(found), []string{"worker_stream"}) || !strings.Contains(found[0].Found, "makes JOBS") {
+	if found, err := doctor.NATS(t.Context(), js, cfg); err != nil || !slices.Equal(checks(found), []string{"worker_stream"}) || !strings.Contains(found[0].Found, "creates only JOBS") {
 		t.Errorf("found %v, %v, want worker_stream with what there is", found, err)
 	}
 }
@@ -343,7 +343,7 @@ func TestNATS_NamesLimitsOfTheAccount(t *testing.T) {
 	js, cfg := jets(t, strings.Replace(url, "//", "//u:p@", 1))
 	cfg.Streams[0].MaxBytes = 200_000
 	found, err := doctor.NATS(t.Context(), js, cfg)
-	if err != nil || len(found) != 2 || !strings.Contains(found[0].Found, "500 messages in hand") || !strings.Contains(found[1].Found, "allows 100000 bytes") {
+	if err != nil || len(found) != 2 || !strings.Contains(found[0].Found, "500 unacknowledged messages") || !strings.Contains(found[1].Found, "allows 100000 bytes") {
 		t.Errorf("found %+v, %v, want both limits", found, err)
 	}
 }
@@ -376,7 +376,7 @@ func TestPostgres_NamesStepsThatNoStreamTakes(t *testing.T) {
 	}
 	execute(t, connect(t, db), `INSERT INTO jetbox.relay_stream (name, takes) VALUES ('JOBS', '^(jobs[.].+)$')`)
 	found := slices.DeleteFunc(examine(t, db, cfg), func(f doctor.Finding) bool { return f.Check != "next_step" })
-	if len(found) != 1 || !strings.Contains(found[0].Found, "leads to mail.send") {
+	if len(found) != 1 || !strings.Contains(found[0].Found, "sends follow-up messages to mail.send") {
 		t.Errorf("found %v, want mail.send", found)
 	}
 }

@@ -16,14 +16,14 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// look is one look at a database. Each row that its SQL returns is a finding: level, check, what was found, and the fix.
+// look is a check in SQL. Each row that it returns is a finding, with the columns level, check, found and fix.
 type look struct {
-	what string // for a person who may not take it
+	what string // what is checked, for the warning if the role lacks the privileges
 	sql  string
 }
 
-// Examine looks at the server, at the session that conn is, and at jetbox's tables if their schema is the right one. What
-// comes through a connection pooler cannot be trusted, so nothing else is looked at then.
+// Examine checks the server, the session of conn and, if the schema version is right, jetbox's tables. If conn goes through a
+// connection pooler, it reports only that, because the other results would be unreliable.
 func Examine(ctx context.Context, conn *pgx.Conn, cfg Config) (found []Finding, err error) {
 	pooler, err := Pooler(ctx, conn)
 	if err != nil {
@@ -33,14 +33,14 @@ func Examine(ctx context.Context, conn *pgx.Conn, cfg Config) (found []Finding, 
 		return []Finding{*pooler}, nil
 	}
 	schema := migrations.Check(ctx, conn)
-	if schema != nil && !database.IsRowSecurity(schema) { // a look names the tables that have it
+	if schema != nil && !database.IsRowSecurity(schema) { // a later check lists the tables with row level security
 		found = append(found, Schema(conn, schema))
 	}
 	more, err := Postgres(ctx, conn, cfg, schema == nil)
 	return append(found, more...), err
 }
 
-// Postgres looks at the server and the session that conn is, and with schema also at jetbox's tables.
+// Postgres checks the server and the session of conn. If schema is true, it also checks jetbox's tables.
 func Postgres(ctx context.Context, conn *pgx.Conn, cfg Config, schema bool) ([]Finding, error) {
 	var found findings
 	found.encryption(conn)
@@ -65,7 +65,7 @@ func Postgres(ctx context.Context, conn *pgx.Conn, cfg Config, schema bool) ([]F
 	args := pgx.NamedArgs{"private": cfg.Private, "old": cmp.Or(cfg.OldTransaction, time.Minute), "steps": cfg.Steps, "functions": cfg.Functions, "roles": cfg.Roles}
 	for _, l := range looks {
 		more, err := database.Collect[Finding](ctx, conn, "doctor: "+l.what, `SELECT * FROM (`+l.sql+`) AS f (level, "check", found, fix)`, args)
-		if f, is := Unseen(conn, l.what, err); is { // what this role may not see says nothing about the rest
+		if f, is := Unseen(conn, l.what, err); is { // a missing privilege does not affect the other checks
 			more, err = []Finding{f}, nil
 		}
 		if err != nil {
@@ -76,11 +76,11 @@ func Postgres(ctx context.Context, conn *pgx.Conn, cfg Config, schema bool) ([]F
 	return found, nil
 }
 
-// foreign finds what an application has made among the tables of jetbox, as a login that is called jetbox does.
+// foreign reports application objects in the jetbox schema. They end up there if the application's role is named jetbox.
 func (f *findings) foreign(ctx context.Context, conn *pgx.Conn) error {
 	list, err := migrations.Foreign(ctx, conn)
 	for _, name := range list {
-		f.note(true, Warning, "foreign_object", name+" is not of jetbox, and stands in its schema: a later migration may need the name",
+		f.note(true, Warning, "foreign_object", name+" is in the jetbox schema but does not belong to jetbox: a later migration may need its name",
 			"ALTER "+name+" SET SCHEMA public; then run jetbox migrate up")
 	}
 	return err
@@ -88,31 +88,31 @@ func (f *findings) foreign(ctx context.Context, conn *pgx.Conn) error {
 
 const backendSQL = `SELECT pg_backend_pid()`
 
-// Pooler finds a connection pooler between this process and Postgres, or returns nil.
-// Ask for it first: nothing else that a session is told through one can be trusted.
+// Pooler returns a finding if there is a connection pooler between this process and Postgres, and nil otherwise. Call it first,
+// because a pooler makes all other information about the session unreliable.
 func Pooler(ctx context.Context, conn *pgx.Conn) (*Finding, error) {
-	// pgx would prepare the statement, or want standard_conforming_strings: neither is sure yet.
+	// Bypass pgx, which needs either prepared statements or standard_conforming_strings. Neither is known to work yet.
 	results, err := conn.PgConn().Exec(ctx, backendSQL).ReadAll()
 	if err != nil {
-		return nil, fmt.Errorf("look for a connection pooler: %w", err)
+		return nil, fmt.Errorf("check for a connection pooler: %w", err)
 	}
-	if pid := string(results[0].Rows[0][0]); pid == fmt.Sprint(conn.PgConn().PID()) { // a pooler begins a connection with an ID of its own making
+	if pid := string(results[0].Rows[0][0]); pid == fmt.Sprint(conn.PgConn().PID()) { // a pooler reports a made-up process ID at connection time
 		return nil, nil
 	}
 	return &Finding{
-		Error, "pooler", "a connection pooler, such as PgBouncer, is between jetbox and Postgres: locks, notifications and prepared statements get lost in it",
-		"let DATABASE_URL name Postgres itself",
+		Error, "pooler", "a connection pooler, such as PgBouncer, is between jetbox and Postgres, which breaks locks, notifications and prepared statements",
+		"point DATABASE_URL directly at Postgres",
 	}, nil
 }
 
-// encryption judges the connection itself: sslmode=prefer says yes to either.
+// encryption checks the actual connection instead of its settings, because sslmode=prefer allows both TLS and plain text.
 func (f *findings) encryption(conn *pgx.Conn) {
 	wire := conn.PgConn().Conn()
 	_, encrypted := wire.(*tls.Conn)
 	if remote, network := wire.RemoteAddr().(*net.TCPAddr); network {
 		f.note(!encrypted && !remote.IP.IsLoopback(), Warning, "tls",
-			"the connection to "+remote.IP.String()+" is not encrypted: who listens there reads every message",
-			"write sslmode=verify-full and sslrootcert into DATABASE_URL")
+			"the connection to "+remote.IP.String()+" is not encrypted, so an eavesdropper can read every message",
+			"add sslmode=verify-full and sslrootcert to DATABASE_URL")
 	}
 }
 
@@ -128,25 +128,25 @@ func (f *findings) clock(ctx context.Context, conn *pgx.Conn, now func() time.Ti
 	return err
 }
 
-// Unseen returns the finding about a look that the role may not take, if err says so.
+// Unseen returns a finding if err means that the role lacks the privileges for a check.
 func Unseen(conn *pgx.Conn, what string, err error) (f Finding, is bool) {
 	if !database.IsForbidden(err) {
 		return f, false
 	}
-	return Finding{Warning, "unseen", what + " cannot be looked at as role " + conn.Config().User, letOperate(conn)}, true
+	return Finding{Warning, "unseen", what + " cannot be checked as role " + conn.Config().User, letOperate(conn)}, true
 }
 
 func letOperate(conn *pgx.Conn) string {
 	return "GRANT jetbox_operator TO " + pgx.Identifier{conn.Config().User}.Sanitize()
 }
 
-// Schema is what migrations.Check has found, with what helps against it.
+// Schema converts an error from migrations.Check to a finding with the appropriate fix.
 func Schema(conn *pgx.Conn, err error) Finding {
 	f := Finding{Error, "schema", err.Error(), "jetbox migrate up, as the owner of the database"}
 	switch {
 	case database.IsForbidden(err):
 		f.Fix = letOperate(conn)
-	case strings.Contains(err.Error(), "use the newer jetbox"): // as migrations says: to go up leads nowhere
+	case strings.Contains(err.Error(), "use the newer jetbox"): // the schema is too new, so migrating up would not help
 		f.Fix = "use the jetbox that migrated it, or a newer one, here and in every daemon"
 	}
 	return f

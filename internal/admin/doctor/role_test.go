@@ -47,7 +47,7 @@ func TestPostgres_GoesOnAfterWhatARoleMayNotSee(t *testing.T) {
 		t.Fatal(err)
 	}
 	unseen, hidden, user := find(found, "unseen"), find(found, "hidden_transactions"), conn.Config().User
-	if unseen.Level != doctor.Warning || unseen.Found != "the inbox's partitions cannot be looked at as role "+user || unseen.Fix != `GRANT jetbox_operator TO "`+user+`"` {
+	if unseen.Level != doctor.Warning || unseen.Found != "the inbox's partitions cannot be checked as role "+user || unseen.Fix != `GRANT jetbox_operator TO "`+user+`"` {
 		t.Errorf("unseen = %+v, want the partitions and who would see them", unseen)
 	}
 	if hidden.Level != doctor.Warning || hidden.Fix != "GRANT pg_read_all_stats TO "+user {

@@ -8,62 +8,62 @@ UNION ALL
 SELECT 'error', 'standby', 'this server is a standby', 'point DATABASE_URL at the primary, or add target_session_attrs=read-write'
 WHERE pg_is_in_recovery()
 UNION ALL
-SELECT 'error', 'fsync', format('fsync is %s, full_page_writes is %s: a crash of the machine destroys committed messages', fsync, pages),
+SELECT 'error', 'fsync', format('fsync is %s, full_page_writes is %s: a machine crash can destroy committed messages', fsync, pages),
 	'ALTER SYSTEM RESET fsync; ALTER SYSTEM RESET full_page_writes; SELECT pg_reload_conf();'
 FROM current_setting('fsync') AS fsync, current_setting('full_page_writes') AS pages WHERE 'off' IN (fsync, pages)`},
 
-	{"its encoding", `
-SELECT 'error', 'encoding', 'server_encoding is ' || name || ': Postgres refuses messages with characters that this encoding lacks',
-	'pg_dump this database into one made with CREATE DATABASE ... TEMPLATE template0 ENCODING ''UTF8'''
+	{"the encoding", `
+SELECT 'error', 'encoding', 'server_encoding is ' || name || ': Postgres rejects messages with characters that this encoding lacks',
+	'pg_dump this database into one created with CREATE DATABASE ... TEMPLATE template0 ENCODING ''UTF8'''
 FROM current_setting('server_encoding') AS name WHERE name <> 'UTF8'`},
 
-	{"the login", `
-SELECT 'warning', 'superuser', 'role ' || rolname || ' is a superuser: Postgres refuses it nothing',
-	'give each daemon a login of its own, in role jetbox_relay, jetbox_worker or jetbox_api: see docs/security.md'
+	{"the role", `
+SELECT 'warning', 'superuser', 'role ' || rolname || ' is a superuser, so it bypasses all privilege checks',
+	'give each daemon its own user that is a member of jetbox_relay, jetbox_worker or jetbox_api: see docs/security.md'
 FROM pg_roles WHERE rolname = session_user AND rolsuper AND NOT @private`},
 
-	// reset_val is what the session began with: jetbox has changed some settings for its own statements, and most of
-	// these are about handlers. Times are in milliseconds.
+	// reset_val is the session's initial value. The current value may differ, because jetbox changes some settings for its own
+	// statements, but not for handlers. Durations are in milliseconds.
 	{"the settings", `
 SELECT level, name, format('%s is %s: %s', name, reset_val, why), fix
 FROM pg_settings JOIN (VALUES
-	('error', 'synchronous_commit', 'off', NULL, 'what the API has accepted can vanish in a crash',
+	('error', 'synchronous_commit', 'off', NULL, 'jobs that the API has accepted can be lost in a crash',
 		'ALTER ROLE CURRENT_USER RESET synchronous_commit; or the same with ALTER DATABASE'),
-	('error', 'default_transaction_read_only', 'on', NULL, 'nothing can be recorded',
+	('error', 'default_transaction_read_only', 'on', NULL, 'jetbox cannot write to the database',
 		'ALTER ROLE CURRENT_USER RESET default_transaction_read_only; or the same with ALTER DATABASE'),
-	('warning', 'statement_timeout', NULL, 10000, 'Postgres ends a handler''s statement after that, whatever the handler''s timeout is',
+	('warning', 'statement_timeout', NULL, 10000, 'Postgres cancels a handler''s statement after this many ms, regardless of the handler''s timeout',
 		'ALTER ROLE CURRENT_USER SET statement_timeout = ''60s'''),
-	('warning', 'idle_in_transaction_session_timeout', NULL, 30000, 'a handler that waits for the outside loses its transaction',
+	('warning', 'idle_in_transaction_session_timeout', NULL, 30000, 'a handler that waits this many ms for an external service loses its transaction',
 		'ALTER ROLE CURRENT_USER SET idle_in_transaction_session_timeout = ''60s'''),
-	('warning', 'transaction_timeout', NULL, 60000, 'Postgres ends the connection of a handler after that, whatever the handler''s timeout is',
+	('warning', 'transaction_timeout', NULL, 60000, 'Postgres closes a handler''s connection after this many ms, regardless of the handler''s timeout',
 		'ALTER ROLE CURRENT_USER SET transaction_timeout = ''60s'''),
-	('warning', 'lock_timeout', NULL, 1000, 'a handler gives up where it should wait for its turn',
+	('warning', 'lock_timeout', NULL, 1000, 'a handler fails if it has to wait this many ms for a lock',
 		'ALTER ROLE CURRENT_USER RESET lock_timeout'),
-	('error', 'session_replication_role', 'replica', NULL, 'the outbox''s trigger does not run: rows that break its rules get in',
+	('error', 'session_replication_role', 'replica', NULL, 'the outbox''s trigger does not run, so invalid messages are accepted',
 		'ALTER ROLE CURRENT_USER RESET session_replication_role')
 ) AS rule (level, name, wrong, below, why, fix) USING (name)
 WHERE CASE WHEN below IS NULL THEN reset_val = wrong ELSE reset_val::int BETWEEN 1 AND below - 1 END`},
 
-	// Event triggers that run only for other commands are left out.
+	// Event triggers that fire only for other commands are ignored.
 	{"event triggers", `
-SELECT 'warning', 'event_trigger', 'event triggers run when the inbox gets a table for a new week: '
-	|| string_agg(quote_ident(evtname), ', ' ORDER BY evtname) || '. If one fails, the inbox gets none',
-	'have them leave the schema jetbox alone, or ALTER EVENT TRIGGER ... DISABLE'
+SELECT 'warning', 'event_trigger', 'these event triggers run when the inbox creates its weekly partition: '
+	|| string_agg(quote_ident(evtname), ', ' ORDER BY evtname) || '. If one of them fails, the partition is not created',
+	'make them ignore the jetbox schema, or run ALTER EVENT TRIGGER ... DISABLE'
 FROM pg_event_trigger
 WHERE evtenabled IN ('O', 'A') AND evtevent IN ('ddl_command_start', 'ddl_command_end', 'sql_drop')
 	AND (evttags IS NULL OR evttags && ARRAY['CREATE TABLE', 'ALTER TABLE', 'DROP TABLE', 'CREATE INDEX'])
 HAVING count(*) > 0`},
 
-	// Nothing ends a prepared transaction by itself. Postgres' own processes, such as an autovacuum, are left alone.
+	// Prepared transactions are included, because they never time out. Postgres's own processes, such as autovacuum, are ignored.
 	{"open transactions", `
 SELECT 'warning', 'hidden_transactions',
-	format('role %s does not see other roles'' transactions: an old one that holds messages back is not found', session_user),
+	format('role %s cannot see other roles'' transactions, so doctor cannot detect old transactions that delay messages', session_user),
 	format('GRANT pg_read_all_stats TO %I', session_user)
 WHERE NOT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE')
 UNION ALL
 SELECT 'warning', 'old_transaction',
-	format('%s, is open for %s s: its messages wait with it, and no table is cleaned', who, round(extract(epoch FROM now() - since))),
-	'end it, or run ' || fix
+	format('%s, has been open for %s s: its messages are not published yet, and it blocks vacuum', who, round(extract(epoch FROM now() - since))),
+	'commit it, or run ' || fix
 FROM (
 	SELECT format('transaction of %s, pid %s', coalesce(usename, '?'), pid), xact_start, format('SELECT pg_terminate_backend(%s)', pid)
 	FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datname = current_database() AND backend_type = 'client backend'
@@ -72,9 +72,10 @@ FROM (
 	FROM pg_prepared_xacts WHERE database = current_database()
 ) AS t (who, since, fix) WHERE since < now() - @old::interval`},
 
-	// It can hide the version of the schema, so it is no look at the schema. An error also where this role sees all rows: the daemons may have another one.
+	// Row level security can hide the schema version, so this check runs even if the schema check fails. It is an error even if this
+	// role sees all rows, because the daemons may use another role.
 	{"row level security", `
-SELECT 'error', 'row_security', format('row level security is on for %s: daemons that do not own it stop there, and applications cannot send', oid::regclass),
+SELECT 'error', 'row_security', format('row level security is on for %s: daemons that do not own the table fail, and applications cannot enqueue messages', oid::regclass),
 	format('ALTER TABLE %s DISABLE ROW LEVEL SECURITY', oid::regclass)
 FROM pg_class WHERE relnamespace = to_regnamespace('jetbox') AND relrowsecurity ORDER BY relname`},
 }

@@ -17,12 +17,12 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// touches finds who asks whether a message has ended, and who ends one.
+// touches matches SQL that finishes a message or checks whether a message has finished.
 var touches = regexp.MustCompile(`jetbox\.(ends|ended|ended_for_all|how_ended|inbox_state)\(|(FROM|JOIN|INTO|UPDATE) jetbox\.(inbox|dead_letter)\b`)
 
-// places are the functions, views and files that do so, each with the way or the waiter that tries it.
+// places lists the functions, views and files that match touches, each with the way or the waiter that tests it.
 var places = map[string]string{
-	// These end messages.
+	// These finish messages.
 	"bury":                              "failed",
 	"claim":                             "claimed",
 	"end_wait":                          "answered",
@@ -34,7 +34,7 @@ var places = map[string]string{
 	"inbox/internal/store/store.go":     "done",
 	"internal/deadletter/deadletter.go": "dead",
 
-	// These wait for their end.
+	// These wait for messages to finish.
 	"await_answers":                        "answer",
 	"count_batches":                        "batch",
 	"end_batch":                            "batch",
@@ -55,11 +55,11 @@ var places = map[string]string{
 	"outbox/internal/repair/compare.go":    "comparison",
 	"outbox/internal/repair/wayback.go":    "way back after a loss",
 	"outbox/internal/repair/moved.go":      "", // tested in package embedded
-	"outbox/internal/repair/stragglers.go": "", // tested beside it
+	"outbox/internal/repair/stragglers.go": "", // tested in its own package
 	"outbox/internal/ledger/untaken.go":    "untaken",
 	"outbox/internal/turns/hold.go":        "unique key",
 
-	// These show messages, or are parts of others. The rest has tests of its own.
+	// These only display messages, are helpers of the entries above, or have their own tests.
 	"at_work":                                "",
 	"ended":                                  "",
 	"ended_for_all":                          "",
@@ -83,21 +83,21 @@ var places = map[string]string{
 	"cmd/jetbox/nextsteps.go":                "",
 	"inbox/status.go":                        "",
 	"internal/deadletter/filter.go":          "",
-	"outbox/internal/subscription/events.go": "", // only saves work: the worker would skip these duplicates
+	"outbox/internal/subscription/events.go": "", // only an optimization: the worker would skip these duplicates
 	"outbox/history.go":                      "",
-	"enqueue_or_bury":                        "", // the outbox refuses a next step
-	"move_due":                               "", // the outbox refuses a message that was for later
+	"enqueue_or_bury":                        "", // the outbox rejects a follow-up message
+	"move_due":                               "", // the outbox rejects a scheduled message
 	"remove_letters":                         "",
 }
 
-// A new place ends messages in a new way, or waits for their end, until its line here says otherwise.
+// New code that matches touches must be added to places, which makes its author decide whether it needs a new way or waiter.
 func TestEndings_KnowEveryPlaceThatEndsMessagesOrWaitsForTheirEnd(t *testing.T) {
 	t.Parallel()
 	found := map[string]bool{}
 	db := testenv.Database(t)
 	var name, source string
 	rows, _ := db.Query(t.Context(), `SELECT proname, prosrc FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace
-		UNION ALL SELECT viewname, definition FROM pg_views WHERE schemaname = 'jetbox'`) // its error comes from the rows again
+		UNION ALL SELECT viewname, definition FROM pg_views WHERE schemaname = 'jetbox'`) // the error is returned when the rows are read
 	_, err := pgx.ForEachRow(rows, []any{&name, &source}, func() error {
 		if touches.MatchString(source) {
 			found[name] = true
@@ -139,7 +139,7 @@ func TestEndings_KnowEveryPlaceThatEndsMessagesOrWaitsForTheirEnd(t *testing.T) 
 
 func TestEndings_TryEveryState(t *testing.T) {
 	t.Parallel()
-	tried := map[string]bool{message.Queued: true, message.Scheduled: true, message.Sent: true, message.Unknown: true} // no ends
+	tried := map[string]bool{message.Queued: true, message.Scheduled: true, message.Sent: true, message.Unknown: true} // these are not final states
 	for _, w := range ways {
 		tried[w.status] = true
 	}

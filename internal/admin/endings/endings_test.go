@@ -1,5 +1,5 @@
-// Package endings tries each way to end a message with all that waits for an end, while relay and workers start anew in between. Whoever adds
-// a way to end adds a row to ways, and whoever adds something that waits for one adds a column to waiters.
+// Package endings tests every way in which a message can finish against every feature that waits for a message to finish, with a
+// restart of the relay and the workers in between. Add a new way to finish to ways, and a new feature that waits to waiters.
 package endings_test
 
 import (
@@ -19,11 +19,11 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// cell is one way to end, and one waiter. It has three messages with one key: the first one ends in this way, the second is sent with
-// it, and the third after the restart.
+// cell is one combination of a way and a waiter. It has three messages with the same key. The first finishes in the cell's way, the
+// second is sent together with it, and the third is sent after the restart.
 type cell struct {
 	way, waiter, subject       string
-	first, second, third, last uuid.UUID // last is that of a batch
+	first, second, third, last uuid.UUID // last is the final message of a batch
 }
 
 func TestEndings_LetAllGoOnThatWaitsForThem(t *testing.T) {
@@ -70,14 +70,14 @@ func TestEndings_LetAllGoOnThatWaitsForThem(t *testing.T) {
 	}
 }
 
-// cells makes the table, and notes its rules.
+// cells builds all combinations, and records their subject rules.
 func (l *lab) cells() (cells []*cell) {
 	for way := range ways {
 		for name, w := range waiters {
 			c := &cell{way: way, waiter: name, subject: l.subject(way, name)}
 			if w.repeats && slices.Contains([]string{"merged", "outdated"}, way) ||
 				w.services && slices.Contains([]string{"expired", "untaken", "claimed", "failed"}, way) {
-				continue // a schedule's messages have no unique_key, and new IDs; the others end on another stream, or for another consumer
+				continue // scheduled runs get new IDs and no unique_key; the other cases finish on another stream or consumer
 			}
 			if rule := w.rule; rule != (outbox.Rule{}) {
 				rule.Pattern = c.subject
@@ -125,7 +125,8 @@ func (l *lab) send(cells []*cell) {
 	}
 }
 
-// overtakes says whether the second message would take the only turn of a cell, because the first one waits for others with its unique_key.
+// overtakes reports whether the second message would take the cell's only turn while the first is waiting for others with its
+// unique_key.
 func overtakes(c *cell) bool {
 	w := waiters[c.waiter]
 	return w.unique && w.rule != outbox.Rule{}
@@ -155,7 +156,7 @@ func firsts(cells []*cell) (ids []uuid.UUID) {
 	return ids
 }
 
-// enqueueSQL gives an ID of the last month to a message that is to be older than the inbox.
+// enqueueSQL enqueues a message. If $1 is true, its ID is a month old, which exceeds the inbox retention.
 const enqueueSQL = `
 INSERT INTO jetbox.outbox (message_id, subject, key, payload, unique_key, wait)
 VALUES (CASE WHEN $1 THEN jetbox.uuidv7_at(now() - interval '30 days') ELSE jetbox.uuidv7() END,
@@ -179,7 +180,8 @@ func (l *lab) enqueue(db database.DB, c *cell, end, unique bool) (id uuid.UUID) 
 	return id
 }
 
-// passMaxAge has two hours pass for the stream with a max_age: it is empty, and all that Postgres knows of its messages is older.
+// passMaxAge simulates two hours passing for the stream with a max_age: it empties the stream, and backdates its records in
+// Postgres.
 func (l *lab) passMaxAge() {
 	s, err := l.js.Stream(l.t.Context(), l.late.Name)
 	l.check(err)
@@ -191,7 +193,7 @@ func (l *lab) passMaxAge() {
 		WHERE subject LIKE $1`, like)
 }
 
-// drive does what step says to the first message of each cell, until all is done.
+// drive applies step to the first message of each cell, until it has succeeded for all of them.
 func (l *lab) drive(cells []*cell, step func(way) func(*lab, uuid.UUID) bool) {
 	l.t.Helper()
 	left := slices.Clone(cells)
@@ -209,16 +211,16 @@ func (l *lab) drive(cells []*cell, step func(way) func(*lab, uuid.UUID) bool) {
 	}
 }
 
-// answerOthers answers all messages but the first ones.
+// answerOthers answers all messages except the first of each cell.
 func (l *lab) answerOthers(cells []*cell) {
 	for _, id := range ask[[]uuid.UUID](l, `SELECT coalesce(array_agg(message_id), '{}') FROM jetbox.awaited WHERE NOT early AND message_id <> ALL ($1)`, firsts(cells)) {
-		if _, err := l.db.Exec(l.t.Context(), answerSQL, id); err != nil && database.Code(err) != "JB002" { // too late
+		if _, err := l.db.Exec(l.t.Context(), answerSQL, id); err != nil && database.Code(err) != "JB002" { // JB002: the message has already finished
 			l.t.Fatal(err)
 		}
 	}
 }
 
-// settle waits until nothing is wrong, or nothing has changed for ten seconds, and returns what is wrong.
+// settle waits until all cells are correct or there has been no progress for ten seconds, and returns the remaining failures.
 func (l *lab) settle(cells []*cell) map[*cell]string {
 	wrong := l.wrong(cells)
 	for better := time.Now(); len(wrong) > 0 && time.Since(better) < 10*time.Second; time.Sleep(100 * time.Millisecond) {
@@ -243,7 +245,7 @@ func (l *lab) wrong(cells []*cell) map[*cell]string {
 	is := map[uuid.UUID]string{}
 	var id uuid.UUID
 	var status string
-	rows, _ := l.db.Query(l.t.Context(), statusSQL, ids) // its error comes from the rows again
+	rows, _ := l.db.Query(l.t.Context(), statusSQL, ids) // the error is returned when the rows are read
 	_, err := pgx.ForEachRow(rows, []any{&id, &status}, func() error { is[id] = status; return nil })
 	l.check(err)
 	wrong := map[*cell]string{}
@@ -255,7 +257,7 @@ func (l *lab) wrong(cells []*cell) map[*cell]string {
 	return wrong
 }
 
-// fault says what is wrong in a cell, given the status of each message.
+// fault returns an error if the statuses of a cell's messages are not the expected ones.
 func (l *lab) fault(c *cell, is map[uuid.UUID]string) error {
 	way, waiter := ways[c.way], waiters[c.waiter]
 	if got := is[c.first]; got != way.status && got != way.status+", done" && !(waiter.services && got == message.Done) {
@@ -264,7 +266,7 @@ func (l *lab) fault(c *cell, is map[uuid.UUID]string) error {
 	want := []string{message.Done, "merged, done"}
 	switch {
 	case waiter.rule.Ordered && !waiter.rule.SkipDead && way.status == message.Dead:
-		want = []string{message.Queued} // until somebody has seen to the dead letter
+		want = []string{message.Queued} // blocked until the dead letter is redriven or discarded
 	case c.way == "untaken":
 		want = []string{message.Dead}
 	case c.way == "unanswered":

@@ -21,25 +21,25 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// payload says whether the message is the one that ends in the way of its cell.
+// payload marks the message that should finish in its cell's way.
 type payload struct {
 	End bool   `json:"end"`
 	Pad string `json:"pad"`
 }
 
-// lab is a relay, workers and three streams: late has a max_age, and two services read events.
+// lab has a relay, workers and three streams. The stream late has a max_age, and the stream events has two consuming services.
 type lab struct {
 	t         *testing.T
 	db        *pgxpool.Pool
-	url       string // of NATS
+	url       string // the URL of NATS
 	js        jetstream.JetStream
-	prefix    string // of the subjects of jobs
+	prefix    string // the prefix of the subjects of jobs
 	rules     []outbox.Rule
 	restarted time.Time
 
 	jobs, late, events jetstream.StreamConfig
 
-	called, redriven, firstRun sync.Map // by message, by message, by subject of a schedule
+	called, redriven, firstRun sync.Map // called and redriven are keyed by message ID, and firstRun by a schedule's subject
 }
 
 func newLab(t *testing.T) *lab {
@@ -54,7 +54,7 @@ func newLab(t *testing.T) *lab {
 	return l
 }
 
-// check ends the test on an error.
+// check fails the test if err is not nil.
 func (l *lab) check(err error) {
 	l.t.Helper()
 	if err != nil {
@@ -76,7 +76,7 @@ func prefixOf(stream jetstream.StreamConfig) string {
 	return strings.TrimSuffix(stream.Subjects[0], ".>")
 }
 
-// subject is that of a cell.
+// subject returns the subject of a cell.
 func (l *lab) subject(way, waiter string) string {
 	switch {
 	case way == "expired":
@@ -95,7 +95,7 @@ func subjectIn(prefix, way, waiter string) string {
 
 func (l *lab) dial() (*nats.Conn, error) { return nats.Connect(l.url, nats.MaxReconnects(-1)) }
 
-// abrupt leaves no time to finish what has begun.
+// abrupt is a drain timeout that is too short for any work in progress to finish.
 const abrupt = time.Millisecond
 
 func (l *lab) relay() (stop func()) {
@@ -108,7 +108,7 @@ func (l *lab) relay() (stop func()) {
 	return testenv.Start(l.t, r.Run)
 }
 
-// workers are one for each stream, and a second service that reads the events.
+// workers starts one worker for each stream, and a second service that consumes the events.
 func (l *lab) workers() (stop func()) {
 	l.t.Helper()
 	nothing := func(context.Context, inbox.Message[any]) (any, error) { return nil, nil }
@@ -129,7 +129,7 @@ func (l *lab) worker(stream jetstream.StreamConfig, consumer string, handlers ..
 	return w.Run
 }
 
-// handlers has one for each way.
+// handlers returns one handler for each way.
 func (l *lab) handlers(stream jetstream.StreamConfig) (list []inbox.Handler) {
 	for name, w := range ways {
 		list = append(list, inbox.Handle(subjectIn(prefixOf(stream), name, "*"), func(ctx context.Context, m inbox.Message[payload]) (map[string]uuid.UUID, error) {
@@ -146,7 +146,7 @@ func (l *lab) handlers(stream jetstream.StreamConfig) (list []inbox.Handler) {
 	return list
 }
 
-// calls is how often a handler was called with a message.
+// calls returns how many times a handler was called for a message.
 func (l *lab) calls(id uuid.UUID) int64 {
 	n, found := l.called.Load(id)
 	if !found {
@@ -155,12 +155,12 @@ func (l *lab) calls(id uuid.UUID) int64 {
 	return n.(*atomic.Int64).Load()
 }
 
-// awaits reports whether a message waits for its answer.
+// awaits reports whether a message is awaiting an answer.
 func (l *lab) awaits(id uuid.UUID) bool {
 	return ask[bool](l, `SELECT EXISTS (SELECT FROM jetbox.awaited WHERE message_id = $1 AND NOT early)`, id)
 }
 
-// purge has the streams lose what is on a message's subject.
+// purge deletes everything on a message's subject from the streams.
 func (l *lab) purge(id uuid.UUID) bool {
 	subject := ask[string](l, `SELECT subject FROM jetbox.outbox WHERE message_id = $1 LIMIT 1`, id)
 	for _, name := range []string{l.jobs.Name, l.events.Name} {

@@ -10,18 +10,18 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// waiter is something that waits for the end of a message.
+// waiter is a feature that waits for a message to finish.
 type waiter struct {
-	// What the messages have: a rule for their subject, the same unique_key, a time to wait for others with it, a last message, a
-	// payload that is too large for NATS. A schedule sends them instead, or two services read them.
+	// These fields select the feature: a subject rule, a shared unique_key, a batch, a payload that is too large for NATS, a cron
+	// schedule, two consuming services, or a wait for others with the same unique_key.
 	rule                                    outbox.Rule
 	unique, batch, large, repeats, services bool
 	wait                                    time.Duration
-	// still returns what is wrong once the message has ended.
+	// still describes what is wrong after the message has finished, or returns "" if nothing is.
 	still func(l *lab, c *cell) string
 }
 
-// waiters are all that wait for the end of a message.
+// waiters lists all features that wait for a message to finish.
 var waiters = map[string]waiter{
 	"nothing":                 {},
 	"ordered key":             {rule: outbox.Rule{Ordered: true}},
@@ -69,7 +69,7 @@ func hasOtherSteps(l *lab, c *cell) string {
 	return ""
 }
 
-// isUnheard is wrong where one service has ended the message, and not a person or the relay for both.
+// isUnheard checks that the second service received the message, unless an operator or the relay finished it for both services.
 func isUnheard(l *lab, c *cell) string {
 	heard := ask[bool](l, `SELECT EXISTS (SELECT FROM jetbox.inbox WHERE message_id = $1 AND consumer = 'second' AND subject <> '')`, c.first)
 	if !heard && c.way != "merged" && c.way != "outdated" {
@@ -78,7 +78,7 @@ func isUnheard(l *lab, c *cell) string {
 	return ""
 }
 
-// takesAnAnswer is wrong for a message that has ended: what is done with the answer would be done in vain.
+// takesAnAnswer checks that a finished message rejects an answer, so that the sender knows that the answer has no effect.
 func takesAnAnswer(l *lab, c *cell) string {
 	if _, err := l.db.Exec(l.t.Context(), answerSQL, c.first); err == nil {
 		return "takes an answer"
@@ -86,7 +86,8 @@ func takesAnAnswer(l *lab, c *cell) string {
 	return ""
 }
 
-// canBeClaimed is wrong for what a consumer has ended. It may process what the relay has ended, should it still get that.
+// canBeClaimed checks that a message that a consumer has finished cannot be claimed again. A message that the relay has finished may
+// still be processed if it is delivered.
 func canBeClaimed(l *lab, c *cell) string {
 	if slices.Contains([]string{"merged", "expired", "untaken", "outdated"}, c.way) {
 		return ""
@@ -100,13 +101,13 @@ func canBeClaimed(l *lab, c *cell) string {
 func keepsItsPayload(l *lab, c *cell) string {
 	l.exec(`SELECT jetbox.sweep_payloads()`)
 	kept := ask[bool](l, `SELECT EXISTS (SELECT FROM jetbox.large_payload WHERE message_id = $1)`, c.first)
-	if dead := ways[c.way].status == message.Dead; kept != dead { // somebody may redrive it
+	if dead := ways[c.way].status == message.Dead; kept != dead { // a dead letter may be redriven
 		return fmt.Sprintf("keeps its payload: %t", kept)
 	}
 	return ""
 }
 
-// keepsAWorker is wrong once only a person can help what is left: worker --until-empty goes on while something is to be done.
+// keepsAWorker checks that messages that need an operator do not keep worker --until-empty running.
 func keepsAWorker(l *lab, c *cell) string {
 	if ask[int](l, `SELECT for_turn FROM jetbox.left_to_do($1)`, "^"+regexp.QuoteMeta(c.subject)+"$") > 0 {
 		return "keeps a worker from ending"
@@ -114,7 +115,7 @@ func keepsAWorker(l *lab, c *cell) string {
 	return ""
 }
 
-// isPublishedAgain finds messages that the relay would publish again after a loss of the stream.
+// isPublishedAgain checks that the relay would not republish the message if the stream were lost.
 func isPublishedAgain(l *lab, c *cell) string {
 	if !ask[bool](l, `SELECT EXISTS (SELECT jetbox.ended_for_all(ARRAY[$1::uuid], ARRAY[$2]))`, c.first, c.subject) {
 		return "would be published again"
@@ -122,7 +123,7 @@ func isPublishedAgain(l *lab, c *cell) string {
 	return ""
 }
 
-// isSentAgain finds messages that the relay takes for lost although they have ended.
+// isSentAgain checks that the relay has not mistaken the finished message for a lost one.
 func isSentAgain(l *lab, c *cell) string {
 	if ask[bool](l, `SELECT EXISTS (SELECT FROM jetbox.outbox o JOIN jetbox.ends(ARRAY[$1::uuid]) e ON e.id = o.message_id WHERE o.created_at > e.ended_at)`, c.first) {
 		return "is sent again"

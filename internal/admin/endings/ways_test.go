@@ -13,15 +13,15 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
-// way is a way to end a message.
+// way is one way in which a message can finish.
 type way struct {
-	status string // that people read afterwards
-	step   string // what follows: then, no, dead or nothing
+	status string // the status that is reported afterwards
+	step   string // the expected follow-up message: "then", "no", "dead" or none
 	limits inbox.Limits
-	// attempt is what the handler does with the message. Nil processes it.
+	// attempt is the handler's behavior for the message. If it is nil, the handler succeeds.
 	attempt func(ctx context.Context, l *lab, m inbox.Message[payload]) error
-	// before is what happens to a message that is published while no worker runs, and during while workers run. Both are called until they
-	// return true.
+	// before acts on the published message while no worker is running, and during acts on it while the workers are running. Each is
+	// called repeatedly until it returns true.
 	before, during func(l *lab, id uuid.UUID) bool
 }
 
@@ -29,17 +29,17 @@ var later = inbox.Limits{AnswerWithin: time.Minute}
 
 var errDeclined = errors.New("declined")
 
-// ways are all ways to end a message. Each is tried with each of the waiters.
+// ways lists all ways in which a message can finish. Each is tested with each of the waiters.
 var ways = map[string]way{
 	"done":                              {status: message.Done, step: "then"},
 	"retried":                           {status: message.Done, step: "then", attempt: failFirst},
-	"retried late":                      {status: message.Done, step: "then", attempt: failFirstForLong}, // it waits in Postgres
+	"retried late":                      {status: message.Done, step: "then", attempt: failFirstForLong}, // the retry waits in Postgres
 	"declined":                          {status: message.Done, step: "no", attempt: decline},
 	"declined later":                    {status: message.Done, step: "no", limits: later, during: (*lab).declineOnceAwaited},
 	"dead":                              {status: message.Dead, step: "dead", attempt: giveUp},
 	"exhausted":                         {status: message.Dead, step: "dead", limits: inbox.Limits{MaxAttempts: 2}, attempt: fail},
-	"outdated":                          {status: message.Dead, step: "dead"}, // its ID is older than the inbox
-	"untaken":                           {status: message.Dead},               // no stream has its subject
+	"outdated":                          {status: message.Dead, step: "dead"}, // its ID is older than the inbox retention
+	"untaken":                           {status: message.Dead},               // no stream accepts its subject
 	"discarded":                         {status: message.Cancelled, step: "dead", attempt: giveUp, during: (*lab).discard},
 	"redriven":                          {status: message.Done, step: "dead then", attempt: giveUpUntilRedriven, during: (*lab).redrive},
 	"cancelled":                         {status: message.Cancelled, before: (*lab).cancel},
@@ -47,14 +47,14 @@ var ways = map[string]way{
 	"merged":                            {status: message.Merged},
 	"expired":                           {status: message.Expired}, // its stream has a max_age
 	"claimed":                           {status: message.Done, before: (*lab).claim},
-	"failed":                            {status: message.Dead, before: (*lab).fail}, // by a program that claims its messages
+	"failed":                            {status: message.Dead, before: (*lab).fail}, // failed by a program that uses jetbox.claim
 	"answered":                          {status: message.Done, step: "then", limits: later, during: (*lab).answerOnceAwaited},
 	"refused":                           {status: message.Dead, step: "dead", limits: later, during: (*lab).refuseOnceAwaited},
 	"withdrawn":                         {status: message.Cancelled, limits: later, during: (*lab).cancelOnceAwaited},
 	"unanswered":                        {status: message.Dead, step: "dead", limits: inbox.Limits{AnswerWithin: 3 * time.Second, MaxAttempts: 1}},
 	"answered before its attempt fails": {status: message.Done, step: "then", limits: later, attempt: answerAndFail},
 
-	// The stream loses these, and the relay finds out.
+	// In these cases the stream loses the message, and the relay detects the loss.
 	"lost":                      {status: message.Done, step: "then", before: (*lab).purge},
 	"lost between two attempts": {status: message.Done, step: "then", attempt: failFirst, during: (*lab).purgeOnceCalled},
 	"lost and answered early":   {status: message.Done, step: "then", limits: later, attempt: answerAndFail, during: (*lab).purgeOnceCalled},
@@ -91,13 +91,13 @@ func giveUpUntilRedriven(_ context.Context, l *lab, m inbox.Message[payload]) er
 	return inbox.Permanent(errDeclined)
 }
 
-// work ends when somebody stops it.
+// work blocks until it is cancelled.
 func work(ctx context.Context, _ *lab, _ inbox.Message[payload]) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
-// answerAndFail is for a handler whose answer comes before it has ended.
+// answerAndFail simulates a handler whose answer arrives before the handler has returned.
 func answerAndFail(ctx context.Context, l *lab, m inbox.Message[payload]) error {
 	if l.calls(m.ID) > 1 {
 		return nil
@@ -112,7 +112,7 @@ const (
 	answerSQL  = `SELECT jetbox.answer($1::uuid, json_build_object('of', $1::uuid))`
 	refuseSQL  = `SELECT jetbox.answer_failed($1, 'declined', final => true)`
 	declineSQL = `SELECT jetbox.answer($1, jetbox.declined('"expired"'))`
-	// The turn is the header of the message that says who has given it.
+	// The turn argument is the value of the message's Jetbox-Turn header.
 	claimSQL = `SELECT jetbox.claim('worker', $1::uuid::text, o.subject, turn => o.turn::text) FROM jetbox.outbox o WHERE o.message_id = $1::uuid ORDER BY o.id DESC LIMIT 1`
 	failSQL  = `SELECT (jetbox.fail('worker', $1::uuid::text, o.subject, 'declined', '{}', '{}', max_attempts => 1)).dead IS NOT NULL
 		FROM jetbox.outbox o WHERE o.message_id = $1::uuid ORDER BY o.id DESC LIMIT 1`

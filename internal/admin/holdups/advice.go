@@ -13,7 +13,7 @@ import (
 func (f Facts) unreachableLeader() []Holdup {
 	h := Holdup{
 		Level: Stopped, Check: NATSAway, Messages: f.Outbox.Pending,
-		Why: f.pending("New messages will wait in the outbox.") + " The error: " + f.NATS + ".",
+		Why: f.pending("New messages will stay in the outbox.") + " Error: " + f.NATS + ".",
 	}
 	switch {
 	case errors.Is(f.away, locate.ErrOverridden):
@@ -24,8 +24,7 @@ func (f Facts) unreachableLeader() []Holdup {
 		return nil
 	default:
 		h.What = "The NATS server inside the leader, " + f.Outbox.Leader + ", is unreachable."
-		h.Next = "If the leader is frozen or gone, another jetbox up takes over: start one if none is running. " +
-			"If the leader runs on another machine, start it with --advertise"
+		h.Next = "Make sure that another jetbox up is running to take over. If the leader is on another machine, start it with --advertise"
 	}
 	return []Holdup{h}
 }

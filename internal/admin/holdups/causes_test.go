@@ -24,7 +24,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// beat writes the row of a daemon that says how it is.
+// beat returns a heartbeat for a process that reports the given details.
 func (l *lab) beat(name, kind string, details daemon.Details) daemon.Heartbeat {
 	return daemon.Heartbeat{
 		DB: l.db.Config().ConnConfig, Name: name, Kind: kind, Host: "h", Version: "v", Logger: slog.New(slog.DiscardHandler),
@@ -36,7 +36,7 @@ type service func(context.Context) error
 
 func (s service) Run(ctx context.Context) error { return s(ctx) }
 
-// Each incident is named within ten seconds, in words that tell what to mend.
+// Each incident must be diagnosed within ten seconds, with a text that says what to fix.
 func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -59,28 +59,28 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			_, err = report.Exec(l.t.Context(), `SET LOCAL application_name = 'report-of-the-month'; LOCK TABLE stock`)
 			l.must(err)
 			l.enqueue("jobs.a", 2)
-		}, holdups.Locked, []string{"jobs.a waits for a lock on stock.", "report-of-the-month", "pg_terminate_backend("}},
+		}, holdups.Locked, []string{"jobs.a is waiting for a lock on stock.", "report-of-the-month", "pg_terminate_backend("}},
 		"a subject is misspelt": {func(l *lab) {
 			l.relay()
 			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{}, inbox.Handle("jobs.invoice", func(context.Context, inbox.Message[int]) (any, error) { return nil, nil }))
 			l.must(err)
 			l.start(w.Run)
 			l.enqueue("jobs.invioce", 2)
-		}, holdups.NoConsumer, []string{"No consumer takes jobs.invioce.", "Did you mean jobs.invoice?", "jetbox cancel"}},
+		}, holdups.NoConsumer, []string{"No consumer receives jobs.invioce.", "Did you mean jobs.invoice?", "jetbox cancel"}},
 		"an endpoint is away": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
 				return inbox.RetryAfter(time.Minute, errors.New("http billing.example: dial tcp 192.0.2.7:443: connect: connection refused"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.OneError, []string{"billing.example does not answer.", "1 message of jobs.a waits for it"}},
+		}, holdups.OneError, []string{"billing.example is unreachable.", "1 message on jobs.a is waiting for it"}},
 		"one customer violates a constraint": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
 				return inbox.RetryAfter(10*time.Second, errors.New("new row violates check constraint (SQLSTATE 23514)"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.OneError, []string{"jobs.a fails for one reason.", "1 message got “new row violates check constraint", "jetbox show "}},
+		}, holdups.OneError, []string{"jobs.a is failing with the same error.", "1 message failed with “new row violates check constraint", "jetbox show "}},
 		"a service accepts calls and does not answer": {func(l *lab) {
 			l.relay()
 			var calls atomic.Int32
@@ -96,7 +96,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.enqueue("jobs.a", 4)
 			testenv.Eventually(l.t, "the first messages to be done", func() bool { return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.inbox`) == 4 })
 			l.enqueue("jobs.a", 3)
-		}, holdups.HandlerSlow, []string{"jobs.a takes longer than usual.", "3 messages are at work, the first for ", "none has ended since", "jetbox show "}},
+		}, holdups.HandlerSlow, []string{"jobs.a is taking longer than usual.", "3 messages have been running for up to ", "none has finished in that time", "jetbox show "}},
 		"a certificate has expired": {func(l *lab) {
 			l.relay()
 			var calls atomic.Int64
@@ -106,36 +106,36 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 					now.UTC().Format(time.RFC3339)+" is after 2026-01-02T03:04:05Z"))
 			})
 			l.enqueue("jobs.a", 3)
-		}, holdups.OneError, []string{"3 messages got", "Renew the certificate of billing.example"}},
+		}, holdups.OneError, []string{"3 messages failed with", "Renew the certificate of billing.example"}},
 		"the worker was never started": {func(l *lab) {
 			l.relay()
 			l.enqueue("jobs.a", 2)
 			l.enqueue("jobs.b", 1)
-		}, holdups.NoWorker, []string{"No worker takes messages of stream JOBS.", "3 messages wait", "Start a worker", "jetbox worker"}},
+		}, holdups.NoWorker, []string{"No worker is processing stream JOBS.", "3 messages are waiting", "Start a worker", "jetbox worker"}},
 		"the database is read-only": {func(l *lab) {
 			l.enqueue("jobs.a", 2)
 			l.exec(`DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_read_only = on', current_database()); END $$`)
 			l.db.Reset()
-		}, holdups.ReadOnly, []string{"The database is read-only.", "2 messages wait", "BEGIN READ WRITE; ALTER DATABASE "}},
+		}, holdups.ReadOnly, []string{"The database is read-only.", "2 messages are waiting", "BEGIN READ WRITE; ALTER DATABASE "}},
 		"a handler's function is gone": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
 				return inbox.Busy(time.Second, errors.New("function shop.ship(jetbox.message) does not exist (SQLSTATE 42883)"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.HandlerWaits, []string{"jobs.a waits for its handler.", "Create the function shop.ship(jetbox.message)"}},
+		}, holdups.HandlerWaits, []string{"jobs.a is waiting for a busy handler.", "Create the function shop.ship(jetbox.message)"}},
 		"an endpoint takes nothing for ten minutes": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
 				return inbox.Busy(10*time.Minute, errors.New("http billing.example: answered 503 Service Unavailable"))
 			})
 			l.enqueue("jobs.a", 3)
-		}, holdups.HandlerWaits, []string{"billing.example", "3 messages", "will be tried again, all of them as soon as one is done."}},
+		}, holdups.HandlerWaits, []string{"billing.example", "3 messages", "will be retried as soon as one of them succeeds."}},
 		"a token has expired": {func(l *lab) {
 			l.relay()
 			l.worker(func() error { return inbox.Permanent(errors.New("http billing.example: answered 401 Unauthorized")) })
 			l.enqueue("jobs.a", 2)
-		}, holdups.DeadLetters, []string{"2 messages of jobs.a are dead letters.", "Renew the credentials that the worker sends to billing.example", "jetbox dead redrive --subject jobs.a"}},
+		}, holdups.DeadLetters, []string{"2 messages on jobs.a are dead letters.", "Renew the credentials that the worker sends to billing.example", "jetbox dead redrive --subject jobs.a"}},
 		"a worker runs with an old file": {func(l *lab) {
 			l.relay()
 			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}},
@@ -143,7 +143,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.must(err)
 			l.start(w.Run)
 			l.enqueue("jobs.gift", 1)
-		}, holdups.DeadLetters, []string{"A message of jobs.gift is a dead letter.", "no handler for subject jobs.gift", "start it again", "jetbox dead redrive "}},
+		}, holdups.DeadLetters, []string{"A message on jobs.gift is a dead letter.", "no handler for subject jobs.gift", "restart the worker", "jetbox dead redrive "}},
 		"a session has a lock on the inbox": {func(l *lab) {
 			l.relay()
 			l.worker(free)
@@ -155,11 +155,11 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			_, err = backup.Exec(l.t.Context(), `SET LOCAL application_name = 'nightly-backup'; LOCK TABLE jetbox.inbox IN SHARE MODE`)
 			l.must(err)
 			l.enqueue("jobs.a", 2)
-		}, holdups.Locked, []string{"wait for a lock on jetbox.inbox", "nightly-backup", "pg_terminate_backend("}},
+		}, holdups.Locked, []string{"waiting for a lock on jetbox.inbox", "nightly-backup", "pg_terminate_backend("}},
 		"the worker may log in no more": {func(l *lab) {
 			login := strings.ReplaceAll("w_"+uuid.NewString(), "-", "")
 			l.exec(`CREATE ROLE ` + login + ` LOGIN PASSWORD 'x' IN ROLE jetbox_worker`)
-			l.t.Cleanup(func() { _, _ = l.db.Exec(context.Background(), `DROP ROLE `+login) }) // the server ends with the tests
+			l.t.Cleanup(func() { _, _ = l.db.Exec(context.Background(), `DROP ROLE `+login) }) // an error is harmless, because the server is discarded after the tests
 			cfg := l.db.Config().Copy()
 			cfg.ConnConfig.User, cfg.ConnConfig.Password = login, "x"
 			db, err := pgxpool.NewWithConfig(l.t.Context(), cfg)
@@ -174,7 +174,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.exec(`ALTER ROLE ` + login + ` NOLOGIN`)
 			l.exec(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1`, login)
 			l.enqueue("jobs.a", 2)
-		}, holdups.WorkerStuck, []string{"A worker of jobs.a has messages, and runs none.", "2 messages wait", "Postgres refuses its login", "Read the worker's log"}},
+		}, holdups.WorkerStuck, []string{"A worker for jobs.a has received messages, but is not running any.", "2 messages are waiting", "Postgres is rejecting its connections", "Check the worker's log"}},
 		"an endpoint works again": {func(l *lab) {
 			var works atomic.Bool
 			l.relay()
@@ -190,13 +190,13 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			})
 			works.Store(true)
 			l.enqueue("jobs.a", 1)
-		}, holdups.OneError, []string{"billing.example works again.", "The other 2 messages follow within ", "jetbox retry --error billing.example"}},
+		}, holdups.OneError, []string{"billing.example is working again.", "The remaining 2 messages will be processed within ", "jetbox retry --error billing.example"}},
 		"dead letters hold up keys for one reason": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
 			l.worker(func() error { return inbox.Permanent(errors.New("permission denied for table orders")) })
 			l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.a', n % 3, '1' FROM generate_series(1, 9) n`)
-		}, holdups.HeldKey, []string{"hold up 3 keys", "All failed with “permission denied for table orders”", "jetbox dead redrive --all --subject jobs.a"}},
+		}, holdups.HeldKey, []string{"blocking 3 keys", "All failed with “permission denied for table orders”", "jetbox dead redrive --all --subject jobs.a"}},
 		"the relay waits for a standby": {func(l *lab) {
 			l.relay()
 			leader := ""
@@ -219,33 +219,33 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.start(h.Run)
 			js := l.jetStream()
 			testenv.Eventually(l.t, "the stream", func() bool { _, err := js.Stream(l.t.Context(), "JOBS"); return err == nil })
-			testenv.Eventually(l.t, "the other stream", func() bool { // the relay may make its own again
+			testenv.Eventually(l.t, "the other stream", func() bool { // the relay may recreate its own stream
 				_ = js.DeleteStream(l.t.Context(), "JOBS")
 				_, err := js.CreateStream(l.t.Context(), jetstream.StreamConfig{Name: "BILLING", Subjects: []string{"jobs.invoice"}})
 				return err == nil
 			})
-		}, holdups.StreamGone, []string{"Stream JOBS does not exist, and the relay has not made it.", "declare stream BILLING under streams in jetbox.yaml", "Correct this error."}},
+		}, holdups.StreamGone, []string{"Stream JOBS does not exist, and the relay has not created it.", "declare stream BILLING under streams in jetbox.yaml", "Fix the error."}},
 		"a relay that runs cannot lead": {func(l *lab) {
 			h := l.beat("r", "relay", daemon.Details{})
 			h.Trouble = func() error { return errors.New("connect to nats: connection refused") }
 			l.start(h.Run)
 			l.enqueue("jobs.a", 2)
-		}, holdups.NoRelay, []string{"No relay leads.", "It reports: connect to nats: connection refused.", "The relay then goes on by itself"}},
+		}, holdups.NoRelay, []string{"No relay is the leader.", "It reports: connect to nats: connection refused.", "The relay then recovers automatically"}},
 		"the last relay has ended": {func(l *lab) {
 			h := l.beat("r", "relay", daemon.Details{})
 			_ = daemon.Run(l.t.Context(), h, service(func(context.Context) error { return errors.New("stream JOBS has no subjects") }))
 			l.enqueue("jobs.a", 2)
-		}, holdups.NoRelay, []string{"No relay runs.", "The last one ended", "stream JOBS has no subjects", "start it again"}},
+		}, holdups.NoRelay, []string{"No relay is running.", "The last relay exited", "stream JOBS has no subjects", "restart the relay"}},
 		"a relay has lost its rights": {func(l *lab) {
 			l.start(l.beat("r", "relay", daemon.Details{}).Run)
 			l.enqueue("jobs.a", 2)
-		}, holdups.NoRelay, []string{"No relay leads.", "One on h was there", "Read its log"}},
+		}, holdups.NoRelay, []string{"No relay is the leader.", "A relay on h was last seen", "Check its log"}},
 		"a rule lets fewer messages through than come": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, per_second) VALUES ('jobs.a', 1)`)
 			l.relay()
 			l.worker(free)
 			l.enqueue("jobs.a", 600)
-		}, holdups.Limited, []string{"jobs.a gets more messages than its limits let through: 1 a second.", "messages wait", "jobs.a"}},
+		}, holdups.Limited, []string{"jobs.a receives more messages than its limits allow: 1 per second.", "messages are waiting", "jobs.a"}},
 		"unanswered messages use up a concurrency limit": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 2)`)
 			l.relay()
@@ -261,7 +261,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.enqueue("jobs.a", 2)
 			testenv.Eventually(l.t, "the consumer", func() bool { _, err := l.jetStream().Consumer(l.t.Context(), "JOBS", "worker"); return err == nil })
 			l.must(operator.PauseConsumer(l.t.Context(), l.db, l.jetStream(), "ada", "JOBS", "worker", time.Hour))
-		}, holdups.ConsumerPaused, []string{"Consumer worker is paused for another", "ada has paused it", "jetbox resume consumer --stream JOBS --consumer worker"}},
+		}, holdups.ConsumerPaused, []string{"Consumer worker is paused for another", "ada paused it", "jetbox resume consumer --stream JOBS --consumer worker"}},
 		"the last worker has ended": {func(l *lab) {
 			l.relay()
 			stop := l.worker(free)
@@ -270,7 +270,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			h := l.beat("w", "worker", daemon.Details{Stream: "JOBS", Consumer: "worker"})
 			_ = daemon.Run(l.t.Context(), h, service(func(context.Context) error { return errors.New("SQL function public.gift does not exist") }))
 			l.enqueue("jobs.a", 2)
-		}, holdups.NoWorker, []string{"No worker takes messages of jobs.a.", "The last worker ended", "SQL function public.gift does not exist"}},
+		}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "The last worker exited", "SQL function public.gift does not exist"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -333,12 +333,12 @@ func TestFind_CountsNoCancelledMessageThatNobodyTakes(t *testing.T) {
 			return found == want
 		})
 	}
-	says("2 messages wait in stream JOBS.")
+	says("2 messages are waiting in stream JOBS.")
 	rows, err := l.db.Query(t.Context(), `SELECT message_id FROM jetbox.outbox ORDER BY id`)
 	l.must(err)
 	ids, err := pgx.CollectRows(rows, pgx.RowTo[uuid.UUID])
 	l.must(err)
-	for i, want := range []string{"1 message waits in stream JOBS.", ""} {
+	for i, want := range []string{"1 message is waiting in stream JOBS.", ""} {
 		l.must(operator.Cancel(t.Context(), l.db, "ada", ids[i], "worker"))
 		says(want)
 	}

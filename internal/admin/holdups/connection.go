@@ -7,7 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-var errStillDialing = errors.New("connect to NATS: no answer in time")
+var errStillDialing = errors.New("connect to NATS: timed out")
 
 // connection is the Watcher's connection to NATS. It dials in the background, because a dial to a frozen server takes
 // longer than a dashboard page can wait.

@@ -16,9 +16,9 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// All of these read a bounded number of rows, whatever the tables hold.
+// Each query in this file reads a bounded number of rows, regardless of the size of the tables.
 
-// countsSQL asks the statistics how many rows the inbox took: to count them would read them.
+// countsSQL gets the number of inbox rows from the statistics, because counting them would scan the table.
 const countsSQL = `
 SELECT clock_timestamp(),
 	(SELECT last_value FROM jetbox.outbox_id_seq),
@@ -31,14 +31,15 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
-// transactionsSQL looks at locks only where a transaction is old: that holds up everybody for a moment.
+// transactionsSQL finds old transactions that have written to the outbox. It reads pg_locks only if an old transaction exists,
+// because doing so briefly blocks all sessions.
 const transactionsSQL = `
 SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end
 FROM pg_stat_activity a
 WHERE a.datname = current_database() AND a.xact_start < now() - $1::interval AND EXISTS (
 	SELECT FROM pg_locks l WHERE l.pid = a.pid AND l.relation = 'jetbox.outbox'::regclass AND l.mode = 'RowExclusiveLock' OFFSET 0)
 UNION ALL
-SELECT 'role ' || p.owner || ' that is prepared', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid)
+SELECT 'role ' || p.owner || ' (prepared)', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid)
 FROM pg_prepared_xacts p
 WHERE p.database = current_database() AND p.prepared < now() - $1::interval AND EXISTS (
 	SELECT FROM pg_locks l WHERE l.virtualtransaction = '-1/' || p.transaction AND l.relation = 'jetbox.outbox'::regclass OFFSET 0)
@@ -54,7 +55,7 @@ FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 1000) a
 WHERE a.action = 'pause' AND (a.consumer IS NOT NULL OR a.details ->> 'what' = 'relay')
 ORDER BY a.consumer, a.id DESC`
 
-// readOnlySQL asks for what nobody can write. The settings of a login or a session concern it alone.
+// readOnlySQL detects a database that is read-only for everyone. It ignores the settings of a single role or session.
 const readOnlySQL = `
 SELECT pg_is_in_recovery(), CASE WHEN setting = 'off' THEN '' WHEN source = 'database' THEN 'BEGIN READ WRITE; ALTER DATABASE ' || quote_ident(current_database()) || ' RESET default_transaction_read_only; COMMIT'
 	WHEN source IN ('configuration file', 'command line', 'global') THEN 'ALTER SYSTEM RESET default_transaction_read_only; SELECT pg_reload_conf()' ELSE '' END
@@ -97,7 +98,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	return f, nil
 }
 
-// into keeps the rows of a query in list.
+// into returns a callback that collects the rows of a query in list.
 func into[T any](list *[]T) func(pgx.Rows) error {
 	return func(rows pgx.Rows) (err error) {
 		*list, err = pgx.CollectRows(rows, pgx.RowToStructByName[T])
@@ -105,21 +106,21 @@ func into[T any](list *[]T) func(pgx.Rows) error {
 	}
 }
 
-// refusedSQL counts the messages that the relay tries again every minute. Others that are scheduled for so soon may
-// be among them: the stream will not take those either.
+// refusedSQL counts the messages that a stream does not accept, which the relay retries every minute. The count may include messages
+// that are scheduled within the next minute, but the stream will reject those too.
 const refusedSQL = `
 SELECT subject, count(*) AS messages FROM (
 	SELECT subject FROM jetbox.scheduled WHERE run_at < now() + interval '1 minute' ORDER BY run_at LIMIT 10000) s
 WHERE subject ~ $1 AND subject !~ $2
 GROUP BY subject ORDER BY subject LIMIT 5`
 
-// readRefused asks only where a stream takes less than the relay has for it.
+// readRefused sets Refused for the streams that lack some of their declared subjects.
 func readRefused(ctx context.Context, conn *pgx.Conn, list []Stream) error {
 	for i, s := range list {
 		if len(s.lacks) == 0 {
 			continue
 		}
-		refused, err := database.Collect[Untaken](ctx, conn, "messages that stream "+s.Name+" does not take",
+		refused, err := database.Collect[Untaken](ctx, conn, "count the messages that stream "+s.Name+" does not accept",
 			refusedSQL, streams.Pattern(s.lacks), streams.Pattern(s.has))
 		if err != nil {
 			return err
@@ -129,14 +130,15 @@ func readRefused(ctx context.Context, conn *pgx.Conn, list []Stream) error {
 	return nil
 }
 
-// cancelledSQL counts the messages that people have cancelled lately, by subject.
+// cancelledSQL counts recently cancelled messages by subject.
 const cancelledSQL = `
 SELECT i.subject, count(*) AS messages FROM (
 	SELECT DISTINCT message_id FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 10000) a WHERE action = 'cancel') c
 CROSS JOIN LATERAL (SELECT i.subject FROM jetbox.inbox i WHERE i.message_id = c.message_id LIMIT 1) i
 WHERE i.subject = ANY ($1) GROUP BY i.subject`
 
-// leaveOutCancelled corrects what NATS counts: a cancelled message stays in its stream until a consumer takes it.
+// leaveOutCancelled subtracts cancelled messages from the counts of NATS, because they stay in the stream until a consumer receives
+// them.
 func leaveOutCancelled(ctx context.Context, conn *pgx.Conn, list []Stream) error {
 	var subjects []string
 	for _, s := range list {
@@ -163,8 +165,8 @@ func leaveOutCancelled(ctx context.Context, conn *pgx.Conn, list []Stream) error
 
 const isMinuteKeptSQL = `SELECT EXISTS (SELECT FROM jetbox.flow_minute WHERE minute = date_trunc('minute', now()))`
 
-// isMinuteKept reports whether some process has called keepMinute in this minute. If Postgres does not answer, the result
-// is false, and the look that follows has the error.
+// isMinuteKept reports whether any process has called keepMinute in this minute. It returns false if the query fails, and the
+// following poll then reports the error.
 func isMinuteKept(ctx context.Context, db database.DB) (kept bool) {
 	ctx, cancel := context.WithTimeout(ctx, slowPostgres)
 	defer cancel()
@@ -172,7 +174,7 @@ func isMinuteKept(ctx context.Context, db database.DB) (kept bool) {
 	return err == nil && kept
 }
 
-// keepMinuteSQL adds this minute once, however many dashboards there are, and forgets those of an hour ago.
+// keepMinuteSQL stores this minute's sample unless another dashboard already has, and deletes samples older than an hour.
 const keepMinuteSQL = `
 WITH old AS (DELETE FROM jetbox.flow_minute WHERE minute < now() - interval '1 hour')
 INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done) VALUES (date_trunc('minute', $1::timestamptz), $2, $3, $4, $5)
@@ -183,24 +185,24 @@ func keepMinute(ctx context.Context, conn *pgx.Conn, f Facts) error {
 	for _, s := range f.Streams {
 		waiting[s.Name] = s.Waiting()
 	}
-	return database.Exec(ctx, conn, "keep the minute", keepMinuteSQL, f.At, f.Outbox.Pending, waiting, f.Enqueued, f.Done)
+	return database.Exec(ctx, conn, "store the sample for the charts", keepMinuteSQL, f.At, f.Outbox.Pending, waiting, f.Enqueued, f.Done)
 }
 
-// SubjectStatus is a row of jetbox.subject, and how many messages it concerns.
+// SubjectStatus is a row of jetbox.subject, with the number of messages that the rule currently applies to.
 type SubjectStatus struct {
-	outbox.Subject      // without a Pattern: messages with a unique key on all other subjects
+	outbox.Subject      // an empty Pattern stands for messages with a unique key on subjects without a rule
 	FromFile       bool `json:"from_file"`
-	// Waiting messages have no turn yet; those AtWork have one. SubjectCap bounds both.
+	// Waiting counts the messages that are waiting for their turn, and AtWork those that have it. Both are capped at SubjectCap.
 	Waiting    int64         `json:"waiting"`
 	AtWork     int64         `json:"at_work"`
 	Unanswered int64         `json:"-"` // how many of the running messages are waiting for an answer from outside
-	LimitedFor time.Duration `json:"-"` // for so long a limit has held back a message that could go otherwise
-	MissedFor  time.Duration `json:"-"` // for so long a message of an ordered key is due that nothing holds back
+	LimitedFor time.Duration `json:"-"` // how long a limit has been delaying a message that is otherwise ready
+	MissedFor  time.Duration `json:"-"` // how long a message of an ordered key has been due without being blocked
 }
 
-// subjectsSQL reads a bounded part of what waits. A message that is due, and not behind a dead
-// letter, waits for a limit, if there is one, or for those of its key before it. Without a rule and a unique key, a message waits for its next
-// attempt alone, and does not count.
+// subjectsSQL reads a bounded number of waiting messages per rule. A message that is due and not behind a dead letter is waiting for
+// a limit if the rule has one, and otherwise for earlier messages of its key. Messages without a rule or a unique key are only
+// waiting for a retry, and are not counted.
 const subjectsSQL = `
 WITH subject AS (
 	SELECT pattern, ordered, skip_dead, fair, coalesce(at_once, 0) AS at_once, coalesce(at_once_per_key, 0) AS at_once_per_key,
@@ -226,7 +228,7 @@ CROSS JOIN LATERAL (
 		WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND w.due_at IS DISTINCT FROM 'infinity' LIMIT @cap + 1) w) w
 ORDER BY s.pattern = '', s.pattern LIMIT 100`
 
-// ReadSubjects returns the rules for subjects, and what waits for its turn.
+// ReadSubjects returns the subject rules, with the number of messages that are waiting for their turn.
 func ReadSubjects(ctx context.Context, db *pgx.Conn) (list []SubjectStatus, err error) {
 	err = database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
 		list, err = database.Collect[SubjectStatus](ctx, tx, "read subjects", subjectsSQL, pgx.StrictNamedArgs{"cap": SubjectCap})
@@ -235,7 +237,7 @@ func ReadSubjects(ctx context.Context, db *pgx.Conn) (list []SubjectStatus, err 
 	return slices.DeleteFunc(list, func(s SubjectStatus) bool { return s.Pattern == "" && s.Waiting+s.AtWork == 0 }), err
 }
 
-// Rules says in a few words what holds: in order, 10 at once, 2 a second for each key.
+// Rules returns a summary such as "in order, 10 concurrently, 2 per second per key".
 func (s SubjectStatus) Rules() string {
 	var list []string
 	add := func(is bool, format string, args ...any) {
@@ -245,11 +247,11 @@ func (s SubjectStatus) Rules() string {
 	}
 	add(s.Pattern == "", "unique keys")
 	add(s.Ordered && !s.SkipDead, "in order")
-	add(s.Ordered && s.SkipDead, "in order, past dead letters")
-	add(s.Fair, "keys take turns")
-	add(s.AtOnce > 0, "%d at once", s.AtOnce)
-	add(s.AtOncePerKey > 0, "%d at once for each key", s.AtOncePerKey)
-	add(s.PerSecond > 0, "%g a second", s.PerSecond)
-	add(s.PerSecondPerKey > 0, "%g a second for each key", s.PerSecondPerKey)
+	add(s.Ordered && s.SkipDead, "in order, skipping dead letters")
+	add(s.Fair, "fair across keys")
+	add(s.AtOnce > 0, "%d concurrently", s.AtOnce)
+	add(s.AtOncePerKey > 0, "%d concurrently per key", s.AtOncePerKey)
+	add(s.PerSecond > 0, "%g per second", s.PerSecond)
+	add(s.PerSecondPerKey > 0, "%g per second per key", s.PerSecondPerKey)
 	return strings.Join(list, ", ")
 }

@@ -9,7 +9,7 @@ import (
 // EmbeddedNATS is the check for a problem that a process has with its own embedded NATS server or with the leader's.
 const EmbeddedNATS = "embedded_nats"
 
-// embeddedServers returns what the processes of jetbox up and of package embedded report about their NATS servers.
+// embeddedServers returns the problems that jetbox up and package embedded report about their NATS servers.
 func (f Facts) embeddedServers() (list []Holdup) {
 	for _, d := range f.Daemons {
 		if d.Kind != fleet.DaemonKind || d.Dead() {
@@ -18,7 +18,7 @@ func (f Facts) embeddedServers() (list []Holdup) {
 		h := Holdup{
 			Level: Slow, Check: EmbeddedNATS, What: "A process on " + d.Host + " has a problem with the embedded NATS server.",
 			Why:  "It reports: " + strings.ReplaceAll(d.Details.Trouble, "\n", "; ") + ".",
-			Next: "See the log of that process. If its disk is full or read-only, fix that, and jetbox restarts the server by itself",
+			Next: "See that process's log. If its disk is full or read-only, fix the disk, and the server restarts automatically",
 		}
 		if strings.Contains(d.Details.Trouble, "--advertise") {
 			h.Next = "Restart each process with --advertise, and check that no firewall blocks the advertised ports"

@@ -19,32 +19,32 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// Facts are what Postgres and NATS say at one moment.
+// Facts is a snapshot of the state of Postgres and NATS.
 type Facts struct {
-	At            time.Time // by the database's clock
+	At            time.Time // according to the database's clock
 	Outbox        outbox.Status
 	Retrying      int64 // messages that will be retried
-	MoreRetrying  bool  // there are more than were counted
-	Dead          int64 // dead letters; above DeadCap there are more than were counted
+	MoreRetrying  bool  // Retrying is only a lower bound
+	Dead          int64 // the number of dead letters; only a lower bound if it exceeds DeadCap
 	Failing       []Failing
 	Transactions  []Transaction
 	Locks         []Lock
 	Overdue       []Overdue
-	Subjects      []SubjectStatus // those with a rule
+	Subjects      []SubjectStatus // the subjects that have a rule
 	Held          []HeldKeys
 	Subscriptions []outbox.SubscriptionStatus
 	Unconsumed    []Unconsumed
-	Died          []deadletter.Group // letters of the last day
+	Died          []deadletter.Group // the dead letters of the last 24 hours
 	Busy          []string           // consumers with messages that are running or have just failed
 	Pauses        []Pause
 	Daemons       []daemon.Alive
-	Minutes       []Minute // of the last hour, oldest first
-	Standby       bool     // these are the facts of a standby
-	ReadOnly      string   // the statement that ends it; empty if sessions can write
-	Enqueued      int64    // rows that the outbox ever took, those rolled back included
-	Done          int64    // rows that the inbox took since statistics began
+	Minutes       []Minute // the samples of the last hour, oldest first
+	Standby       bool     // the database is a standby
+	ReadOnly      string   // the statement that makes the database writable, or "" if it already is
+	Enqueued      int64    // the rows ever inserted into the outbox, including those that were rolled back
+	Done          int64    // the rows inserted into the inbox since the statistics were reset
 
-	// A Watcher knows how fast these grow.
+	// These rates are set only by a Watcher.
 	EnqueuedPerSecond, PublishedPerSecond, DonePerSecond float64
 
 	// Embedded is set if the database is served by jetbox up or package embedded.
@@ -52,19 +52,19 @@ type Facts struct {
 
 	away    error          // the error that the field NATS describes
 	waited  time.Duration  // how long Read waited for NATS before the read failed
-	NATS    string         // why nothing is known of the streams; empty is no trouble
-	Off     doctor.Finding // that NATS answers and has no JetStream; empty if not
+	NATS    string         // why the streams could not be read, or "" if they could
+	Off     doctor.Finding // set if NATS is reachable but JetStream is unavailable
 	Streams []Stream
-	past    []string // the names of streams that were declared before
+	past    []string // the names of streams that are no longer declared
 }
 
-// Up to these numbers things are counted, and after these times they are worth a word.
+// Limits for counting, and thresholds for reporting a problem.
 const (
 	DeadCap        = 10_000           // the limit when counting dead letters
 	SubjectCap     = DeadCap          // the limit when counting the messages of a subject with a rule
 	heldCap        = 100              // the limit when counting keys that are blocked by dead letters
 	maxSubjects    = 10_000           // a work queue with more subjects is not searched for leftover messages
-	many           = 3                // how many messages with the same error count as many
+	many           = 3                // the number of messages with the same error that is reported immediately
 	lasting        = 5 * time.Second  // how long a message must be failing or stalled to be reported
 	Forever        = daemon.Forever   // a longer pause counts as indefinite
 	oldTransaction = time.Minute      // the age at which an open transaction that has written to the outbox is reported
@@ -72,24 +72,24 @@ const (
 	slowPostgres   = 30 * time.Second // the timeout for Postgres when it is slow but not blocked
 )
 
-// Pause is the last one of a consumer or, without a name, of the relay.
+// Pause records the most recent pause of a consumer, or of the relay if Consumer is empty.
 type Pause struct {
 	Consumer, Actor string
 	At              time.Time
 }
 
-// Transaction is one that has written to the outbox and not ended for long.
+// Transaction is a long-running transaction that has written to the outbox.
 type Transaction struct {
 	Owner string
 	Age   time.Duration
-	End   string // the statement that ends it
+	End   string // the statement that terminates it
 }
 
-// Minute is what waited then.
+// Minute is a sample of the backlog, for the dashboard's charts.
 type Minute struct {
 	Minute   time.Time
-	Pending  int64            // in the outbox
-	Waiting  map[string]int64 // for a worker, by stream
+	Pending  int64            // the messages in the outbox
+	Waiting  map[string]int64 // the messages waiting for a worker, by stream
 	Enqueued int64            // as in Facts
 	Done     int64            // as in Facts
 }
@@ -101,17 +101,17 @@ type Stream struct {
 	Subjects   []string
 	Gone, Full bool
 	Messages   int64
-	Oldest     time.Duration // for how long the first message waits; zero where that is not known
+	Oldest     time.Duration // the age of the oldest waiting message, or zero if unknown
 	Replicas   int
 	StandIn    bool // it is an in-memory substitute for a stream whose files NATS may still have
 	Consumers  []Consumer
 	Untaken    []Untaken
-	Refused    []Untaken // subjects that wait in Postgres, because another program's stream does not take them
-	Fix        string    // the line of jetbox.yaml that would change that
+	Refused    []Untaken // subjects whose messages stay in Postgres, because another program's stream does not accept them
+	Fix        string    // the change to jetbox.yaml that would fix Refused
 	has, lacks []string
 }
 
-// Untaken is a subject that no consumer takes.
+// Untaken is a subject that no consumer receives, with the number of its messages.
 type Untaken struct {
 	Subject  string
 	Messages int64
@@ -120,23 +120,23 @@ type Untaken struct {
 // Consumer is a durable consumer of a stream.
 type Consumer struct {
 	Stream, Name string
-	Subjects     []string      // none is all
-	Waiting      int64         // messages that it has not delivered yet
-	InHand       int64         // delivered and not settled, those to be tried again included
-	Oldest       time.Duration // for how long the first of them waits; zero where that is not known
-	Asks         bool          // some worker waits for messages
-	Quiet        time.Duration // since it last delivered a message, or had one settled
-	Stands       time.Duration // since the first of those in hand was settled, or there was none
+	Subjects     []string      // if empty, the consumer receives all subjects
+	Waiting      int64         // messages that have not been delivered yet
+	InHand       int64         // unacknowledged messages, including those waiting for a retry
+	Oldest       time.Duration // the age of the oldest message, or zero if unknown
+	Asks         bool          // a worker is waiting for messages
+	Quiet        time.Duration // the time since the last delivery or acknowledgement
+	Stands       time.Duration // the time since the ack floor last advanced, or zero if nothing is unacknowledged
 	Paused       bool
-	Resumes      time.Duration // until the pause ends
+	Resumes      time.Duration // the remaining duration of the pause
 }
 
-// Takes reports whether the consumer gets the messages of subject.
+// Takes reports whether the consumer receives messages on subject.
 func (c Consumer) Takes(subject string) bool {
 	return streams.FiltersTake(c.Subjects, subject)
 }
 
-// Waiting is how many messages no worker has yet.
+// Waiting returns the number of messages that have not been delivered to a worker yet.
 func (s Stream) Waiting() (n int64) {
 	for _, c := range s.Consumers {
 		n += c.Waiting
@@ -144,7 +144,7 @@ func (s Stream) Waiting() (n int64) {
 	return n
 }
 
-// Consumers are those of all streams.
+// Consumers returns the consumers of all streams.
 func (f Facts) Consumers() (list []Consumer) {
 	for _, s := range f.Streams {
 		list = append(list, s.Consumers...)
@@ -152,12 +152,13 @@ func (f Facts) Consumers() (list []Consumer) {
 	return list
 }
 
-// Works reports whether c has a worker: one that waits for messages, has just got some, or is busy with as many as it can take.
+// Works reports whether c has an active worker, that is, one that is waiting for messages, has just received some, or is running
+// some.
 func (f Facts) Works(c Consumer) bool {
 	return !c.Paused && (c.Asks || c.InHand > 0 && (c.Quiet < lasting || slices.Contains(f.Busy, c.Name)))
 }
 
-// Attempts is how many a message of subject gets from consumer; zero is unknown.
+// Attempts returns the consumer's maximum number of attempts for subject, or zero if it is unknown.
 func (f Facts) Attempts(consumer, subject string) int {
 	for _, d := range f.Daemons {
 		if d.Details.Consumer != consumer {
@@ -176,7 +177,7 @@ func (f Facts) Attempts(consumer, subject string) int {
 	return 0
 }
 
-// ago returns what was at least that time before, and at most unseenEvery more, or nil.
+// ago returns the newest sample that is at least d old. It returns nil if there is none within about unseenEvery of that time.
 func (f Facts) ago(d time.Duration) *Minute {
 	for _, m := range slices.Backward(f.Minutes) {
 		if age := f.At.Sub(m.Minute); age >= d && age <= d+unseenEvery+time.Minute {
@@ -197,7 +198,7 @@ func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away erro
 		return errors.Join(f.readDied(ctx, conn), f.readSucceeded(ctx, conn), f.readUsual(ctx, conn))
 	})
 	if err != nil {
-		return f, fmt.Errorf("holdups: %w", err)
+		return f, fmt.Errorf("check for problems: %w", err)
 	}
 	if away == nil {
 		away = f.readNATS(ctx, js, declared)
@@ -212,14 +213,14 @@ func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away erro
 		return errors.Join(readRefused(ctx, conn, f.Streams), leaveOutCancelled(ctx, conn, f.Streams))
 	})
 	if err != nil {
-		return f, fmt.Errorf("holdups: %w", err)
+		return f, fmt.Errorf("check for problems: %w", err)
 	}
 	f.Streams = append(f.Streams, readPast(ctx, js, f.past)...)
 	return f, nil
 }
 
 func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared []jetstream.StreamConfig) (err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, patience, errors.New("no answer in time"))
+	ctx, cancel := context.WithTimeoutCause(ctx, patience, errors.New("timed out"))
 	defer cancel()
 	start := time.Now()
 	if f.Streams, err = readStreams(ctx, js, declared); err != nil {

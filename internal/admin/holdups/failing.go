@@ -12,34 +12,33 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// Failing are messages that wait for another attempt after the same error, or because the same service is away.
+// Failing is a group of messages that are waiting for a retry after the same error, or because the same service is unavailable.
 type Failing struct {
 	Consumer string
 	Subjects []string
-	Error    string    // its first line, without numbers that differ, or the service
-	Newest   string    // that of the last one, as it is
-	Since    time.Time // the first failure that is known
+	Error    string    // the error's first line without variable numbers, or the name of the service
+	Newest   string    // the most recent error, verbatim
+	Since    time.Time // the time of the first recorded failure
 	Last     time.Time
 	Messages int64
-	Until    *time.Time // when the last of them is tried again, if that is known
-	Waits    bool       // for the handler: no attempt counts
+	Until    *time.Time // the latest retry time in the group, if known
+	Waits    bool       // the handler is busy, which does not count as an attempt
 	Example  uuid.UUID
-	Done     succeeded // messages of the same subjects since Last
+	Done     succeeded // the messages on the same subjects that have succeeded since Last
 }
 
-// succeeded counts messages that were done.
+// succeeded counts messages that were processed successfully.
 type succeeded struct {
 	Messages int64
 	First    time.Time
 }
 
-// failingSQL groups the latest error of each message that will be tried again. Of one
-// that never came back the row stays behind, and says nothing after a while. What the inbox knows
-// was cancelled, or has expired. A few examples tell of which subjects the messages are, which only the outbox knows, and since
-// when they fail. An endpoint that is away is one reason, whatever the network and its proxy say.
+// failingSQL groups the messages that are waiting for a retry by their latest error. It ignores stale rows of messages that were
+// never redelivered, and messages that are in the inbox because they were cancelled or expired. The subjects and the first failure
+// come from a few examples per group, because only the outbox has the subject. All errors about an unavailable endpoint form one
+// group, whatever the network or proxy error is.
 //
-// It compares the errors of the newest 2,000 attempts, which takes 0.1 s. With 20,000 it was a second, and whoever asked gave up on a busy
-// machine.
+// It examines the newest 2,000 attempts, which takes 0.1 s. With 20,000 it took a second, and callers timed out on a busy machine.
 const failingSQL = `
 WITH recent AS (
 	SELECT * FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
@@ -62,7 +61,8 @@ SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.co
 	g.last, g.messages, g.until, g.waits, g.examples[1]
 FROM (SELECT * FROM grouped ORDER BY messages DESC LIMIT 3) g`
 
-// PlainError is an expression in SQL: the column error without the numbers, times and IDs that differ from message to message. An SQLSTATE stays.
+// PlainError is an SQL expression that normalizes the error column by replacing the numbers, timestamps and IDs that vary between
+// messages. It preserves SQLSTATE codes.
 const PlainError = `regexp_replace(error, '[0-9a-f]{8}-[0-9a-f-]{27}|[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]+Z?|(?<!SQLSTATE )\m[0-9]{4,}\M', 'N', 'g')`
 
 func (f *Facts) scanFailing(rows pgx.Rows) error {
@@ -74,16 +74,17 @@ func (f *Facts) scanFailing(rows pgx.Rows) error {
 	return err
 }
 
-// LongWait is more than the time after which a busy handler is tried again. Messages that wait for longer follow once it has done another one.
+// LongWait exceeds the interval at which a busy handler is probed. Messages with a longer delay are retried as soon as the handler
+// completes any message.
 const LongWait = 5 * time.Minute
 
 const (
-	calm   = 3 * time.Second // without a failure: else an endpoint that fails now and then would come and go
-	sample = 500             // messages that were done are looked at
+	calm   = 3 * time.Second // the failure-free time before a recovery is reported, which prevents flapping
+	sample = 500             // the number of recent inbox rows to examine
 )
 
-// readSucceeded counts, for each group of failing messages, those of the same subjects that a worker has processed since the last failure. It
-// reads only the end of the inbox, and only while something fails.
+// readSucceeded counts, for each group of failing messages, the messages on the same subjects that have succeeded since the last
+// failure. It reads only the newest rows of the inbox, and only while messages are failing.
 func (f *Facts) readSucceeded(ctx context.Context, conn *pgx.Conn) error {
 	quiet := func(g Failing) bool { return f.At.Sub(g.Last) >= calm }
 	since := f.At
@@ -100,7 +101,7 @@ func (f *Facts) readSucceeded(ctx context.Context, conn *pgx.Conn) error {
 		for _, d := range done {
 			if quiet(g) && d.Consumer == g.Consumer && slices.Contains(g.Subjects, d.Subject) && d.ProcessedAt.After(g.Last) && !d.ProcessedAt.After(f.At) && !d.Cancelled {
 				f.Failing[i].Done.Messages++
-				f.Failing[i].Done.First = d.ProcessedAt // the latest come first
+				f.Failing[i].Done.First = d.ProcessedAt // the rows are sorted newest first
 			}
 		}
 	}
@@ -126,7 +127,8 @@ func (f Facts) failures() (list []Holdup) {
 	return list
 }
 
-// lasts returns for how long a message has failed. Of one that waits for its handler only the last answer is on record, but its ID tells when it came.
+// lasts returns how long a group has been failing. For a busy handler only the last response is recorded, so it uses the timestamp
+// in the message's ID.
 func (f Facts) lasts(g Failing) time.Duration {
 	if g.Waits && g.Example.Version() == 7 {
 		return f.At.Sub(time.Unix(g.Example.Time().UnixTime()))
@@ -134,63 +136,63 @@ func (f Facts) lasts(g Failing) time.Duration {
 	return f.At.Sub(g.Since)
 }
 
-// failure says what the messages of a group wait for.
+// failure describes a group of failing messages.
 func (f Facts) failure(g Failing) Holdup {
-	again := " and will be tried again"
+	again := " and will be retried"
 	switch {
 	case g.Until == nil || !g.Until.After(f.At):
 	case g.Waits && g.Messages > 1 && g.Until.Sub(f.At) > LongWait:
-		again += ", all of them as soon as one is done"
+		again += " as soon as one of them succeeds"
 	default:
 		again += " within " + words.Span(g.Until.Sub(f.At))
 	}
 	subjects := words.Subjects(g.Subjects, "A subject")
 	messages := choose(f.MoreRetrying, "At least ", "") + words.Count(g.Messages, "message", "messages")
 	h := Holdup{
-		Check: OneError, What: subjects + choose(len(g.Subjects) > 1, " fail", " fails") + " for one reason.",
-		Why:  messages + " got “" + g.Newest + "”" + again + ".",
-		Next: remedy(g.Newest) + choose(g.Messages == 1, ". It then goes on by itself. See it", ". They then go on by themselves. See one of them"), Command: "jetbox show " + g.Example.String(),
+		Check: OneError, What: subjects + choose(len(g.Subjects) > 1, " are failing", " is failing") + " with the same error.",
+		Why:  messages + " failed with “" + g.Newest + "”" + again + ".",
+		Next: remedy(g.Newest) + choose(g.Messages == 1, ". The retry is automatic. Inspect the message", ". Retries are automatic. Inspect an example"), Command: "jetbox show " + g.Example.String(),
 	}
 	if what := service(g.Newest); what != "" {
 		h.What = what
-		h.Why = messages + " of " + subjects + choose(g.Messages == 1, " waits", " wait") + " for it, the first for " + words.Span(f.At.Sub(g.Since)) + "," + again + ". The error: " + g.Newest + "."
+		h.Why = messages + " on " + subjects + choose(g.Messages == 1, " is waiting", " are waiting") + " for it (for up to " + words.Span(f.At.Sub(g.Since)) + ")" + again + ". Error: " + g.Newest + "."
 	}
 	if g.Waits {
-		h.Check, h.What = HandlerWaits, subjects+choose(len(g.Subjects) > 1, " wait for their handler.", " waits for its handler.")
-		h.Why += " No attempt counts."
+		h.Check, h.What = HandlerWaits, subjects+choose(len(g.Subjects) > 1, " are waiting for a busy handler.", " is waiting for a busy handler.")
+		h.Why += " This does not count as an attempt."
 	} else if g.Done.Messages > 0 {
-		h.Why += " Others of " + subjects + " have been done since."
+		h.Why += " Other messages on " + subjects + " have succeeded since then."
 	}
 	return h
 }
 
-// recovery says that what was wrong with a group is over, and when its messages will have followed.
+// recovery reports that the cause of a group's failures is gone, and estimates when its messages will be processed.
 func (f Facts) recovery(g Failing) Holdup {
 	subjects := words.Subjects(g.Subjects, "A subject")
 	h := Holdup{
-		Check: OneError, What: subjects + choose(len(g.Subjects) > 1, " work", " works") + " again.", Why: "The other message follows",
-		Next: "Nothing has to be done. To try " + choose(g.Messages == 1, "it", "them") + " at once", Command: "jetbox retry --error " + words.Quoted(g.Error),
+		Check: OneError, What: subjects + choose(len(g.Subjects) > 1, " are working", " is working") + " again.", Why: "The remaining message will be processed",
+		Next: "No action is needed. To retry " + choose(g.Messages == 1, "it", "them") + " now", Command: "jetbox retry --error " + words.Quoted(g.Error),
 	}
 	if host := called(g.Newest); host != "" {
-		h.What = host + " works again."
+		h.What = host + " is working again."
 	}
 	if g.Waits {
 		h.Check = HandlerWaits
 	}
 	if g.Messages > 1 {
-		h.Why = choose(f.MoreRetrying, "At least "+words.Number(g.Messages)+" other", "The other "+words.Number(g.Messages)) + " messages follow"
+		h.Why = choose(f.MoreRetrying, "At least "+words.Number(g.Messages)+" remaining", "The remaining "+words.Number(g.Messages)) + " messages will be processed"
 	}
 	if left := f.follows(g); left > 0 {
 		h.Why += " within " + words.Span(left) + "."
 	} else {
-		h.Why += ", each at its next attempt."
+		h.Why += " at the next retry."
 	}
 	return h
 }
 
-// follows returns after what time all messages of a group will have been done at the latest, or zero if that is not known. In the worst case they
-// are all due at g.Until, and the consumer then processes them one after another. Its rate is at least that at which it has processed
-// such messages since the last failure. If other messages wait for the consumer, no time can be given.
+// follows returns an upper bound for the time until all messages of a group are done, or zero if there is no estimate. In the worst
+// case they are all due at g.Until and are processed one at a time, at the rate that has been observed since the last failure. There
+// is no estimate if the consumer has a backlog of other messages.
 func (f Facts) follows(g Failing) time.Duration {
 	queues := slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Name == g.Consumer && c.Waiting > 0 })
 	if f.NATS != "" || queues || g.Until == nil || !g.Until.After(f.At) {

@@ -1,5 +1,5 @@
-// Package holdups says what keeps messages from going on, in sentences with a next step: Read collects Facts from
-// Postgres and NATS, and Find makes sentences of them. What one message waits for is said by package message.
+// Package holdups diagnoses problems that block or delay messages. Read collects Facts from Postgres and NATS, and Find turns them
+// into descriptions with advice. Package message explains what an individual message is waiting for.
 package holdups
 
 import (
@@ -12,29 +12,29 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// The levels of a hold-up.
+// The severity levels of a problem.
 const (
-	Stopped = "stopped" // messages do not go on until somebody acts
-	Slow    = "slow"    // they go on, later than they should
+	Stopped = "stopped" // messages are blocked until an operator intervenes
+	Slow    = "slow"    // messages are delayed
 )
 
-// Holdup is one thing that holds messages up.
+// Holdup is a problem that blocks or delays messages.
 type Holdup struct {
 	Level    string `json:"level"`
-	Check    string `json:"check"` // stable, for programs
-	What     string `json:"what"`  // names the thing
-	Why      string `json:"why"`   // says what waits, and since when
+	Check    string `json:"check"` // a stable identifier for programs
+	What     string `json:"what"`  // a summary of the problem
+	Why      string `json:"why"`   // which messages are affected, and since when
 	Next     string `json:"next"`  // what to do
 	Command  string `json:"command,omitempty"`
-	Messages int64  `json:"messages"`         // that are held up now; with none, the next ones will be
-	Stream   string `json:"stream,omitempty"` // this and the next two are empty if it concerns several or none
+	Messages int64  `json:"messages"`         // the number of affected messages; if zero, future messages will be affected
+	Stream   string `json:"stream,omitempty"` // Stream, Consumer and Subject are set only if exactly one is affected
 	Consumer string `json:"consumer,omitempty"`
 	Subject  string `json:"subject,omitempty"`
-	Error    string `json:"error,omitempty"`   // that the messages share: jetbox retry and dead redrive find them by it
-	Example  string `json:"example,omitempty"` // the ID of one of them
+	Error    string `json:"error,omitempty"`   // the messages' common error, as a filter for jetbox retry and jetbox dead redrive
+	Example  string `json:"example,omitempty"` // the ID of one affected message
 }
 
-// The checks.
+// The values of Holdup.Check.
 const (
 	NoRelay        = "no_relay"
 	RelayPaused    = "relay_paused"
@@ -70,11 +70,11 @@ const (
 const (
 	startRelay      = "jetbox relay"
 	startWorker     = "jetbox worker"
-	nextStartRelay  = "Start one"
-	nextStartWorker = "Start a worker"
+	nextStartRelay  = "Start one with"
+	nextStartWorker = "Start a worker with"
 )
 
-// Find returns what holds messages up, the worst first.
+// Find returns the problems that f reveals, most severe first.
 func Find(f Facts) []Holdup {
 	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.untaken(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.growth(), f.behind(), f.standIns())
 	if f.Embedded {
@@ -91,59 +91,59 @@ func (f Facts) relay() []Holdup {
 	case o.PausedUntil != nil:
 		return []Holdup{{
 			Level: Stopped, Check: RelayPaused, What: "The relay is paused" + f.until(*o.PausedUntil) + ".",
-			Why: f.whoPaused("") + f.pending("New messages wait in the outbox."), Next: "Let it go on", Command: "jetbox resume relay", Messages: o.Pending,
+			Why: f.whoPaused("") + f.pending("New messages stay in the outbox."), Next: "Resume it with", Command: "jetbox resume relay", Messages: o.Pending,
 		}}
 	case o.Leader != "" && f.NATS == "" && f.trouble(o.Leader) != "" && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
 		return []Holdup{{
 			Level: Stopped, Check: RelayTrouble, What: "The relay cannot publish.",
-			Why: f.pending("New messages will wait in the outbox.") + " It reports: " + f.trouble(o.Leader) + ".", Next: remedy(f.trouble(o.Leader)) + ". The relay then goes on by itself", Messages: o.Pending,
+			Why: f.pending("New messages will stay in the outbox.") + " It reports: " + f.trouble(o.Leader) + ".", Next: remedy(f.trouble(o.Leader)) + ". The relay then recovers automatically", Messages: o.Pending,
 		}}
 	case o.Leader == "" && (f.Standby || f.ReadOnly != ""):
 		return []Holdup{f.readOnly()}
 	case o.Leader == "":
 		return []Holdup{f.orRelay(Holdup{
-			Level: Stopped, Check: NoRelay, What: "No relay runs.",
-			Why: f.pending("New messages will wait in the outbox."), Next: nextStartRelay, Command: startRelay, Messages: o.Pending,
+			Level: Stopped, Check: NoRelay, What: "No relay is running.",
+			Why: f.pending("New messages will stay in the outbox."), Next: nextStartRelay, Command: startRelay, Messages: o.Pending,
 		})}
 	}
 	return nil
 }
 
-// readOnly tells of a database that nobody can write to. What daemons last reported there is older.
+// readOnly describes a read-only database. It ignores the processes' reports, because they cannot be updated there.
 func (f Facts) readOnly() Holdup {
-	h := Holdup{Level: Stopped, Check: ReadOnly, What: "The database is read-only.", Why: f.pending("Nothing can be sent and nothing done."), Messages: f.Outbox.Pending}
+	h := Holdup{Level: Stopped, Check: ReadOnly, What: "The database is read-only.", Why: f.pending("Messages can be neither enqueued nor processed."), Messages: f.Outbox.Pending}
 	if f.Standby {
 		h.Why += " This server is a standby."
-		h.Next = "Name the primary in DATABASE_URL, or promote this server"
+		h.Next = "Point DATABASE_URL at the primary, or promote this server"
 		return h
 	}
 	h.Why += " default_transaction_read_only is on."
-	h.Next, h.Command = "See why: the disk may be full, or somebody moves the database. Then reset it", f.ReadOnly
+	h.Next, h.Command = "Check whether the disk is full or the database is being moved, then reset the setting", f.ReadOnly
 	return h
 }
 
-// orRelay returns h, or what is known of a relay that has ended, or that was there a moment ago and does not lead.
+// orRelay refines h if a relay has exited with an error, or was seen recently but is not the leader.
 func (f Facts) orRelay(h Holdup) Holdup {
 	d := f.lastRelay()
 	if d == nil {
 		return h
 	}
 	if d.Details.Ended {
-		h.Why += " The last one ended " + words.Ago(d.Silent) + ": " + strings.ReplaceAll(d.Details.Trouble, "\n", "; ") + "."
-		h.Next = "Correct this error, and start it again"
+		h.Why += " The last relay exited " + words.Ago(d.Silent) + ": " + strings.ReplaceAll(d.Details.Trouble, "\n", "; ") + "."
+		h.Next = "Fix the error, and restart the relay"
 		return h
 	}
-	h.What = "No relay leads."
-	h.Why += " One on " + d.Host + " was there " + words.Ago(d.Silent) + "."
-	h.Next = "Read its log, or start another one"
-	if says := f.trouble(d.Name); says != "" { // which would keep another one from its work, too
+	h.What = "No relay is the leader."
+	h.Why += " A relay on " + d.Host + " was last seen " + words.Ago(d.Silent) + "."
+	h.Next = "Check its log, or start another relay"
+	if says := f.trouble(d.Name); says != "" { // another relay would have the same problem
 		h.Why += " It reports: " + says + "."
-		h.Next, h.Command = remedy(says)+". The relay then goes on by itself", ""
+		h.Next, h.Command = remedy(says)+". The relay then recovers automatically", ""
 	}
 	return h
 }
 
-// lastRelay returns a relay that was there a moment ago, or has ended with an error, or nil.
+// lastRelay returns a relay that was seen recently or has exited with an error, or nil if there is none.
 func (f Facts) lastRelay() *daemon.Alive {
 	for _, d := range f.Daemons {
 		if d.Kind == "relay" && !d.Dead() {
@@ -153,21 +153,21 @@ func (f Facts) lastRelay() *daemon.Alive {
 	return nil
 }
 
-// orRefusal returns h, or why the relay that leads has not made the stream: another relay would not make it either.
+// orRefusal refines h with the reason why the leader has not created the stream. Starting another relay would not help in that case.
 func (f Facts) orRefusal(h Holdup) Holdup {
 	if f.Outbox.Leader == "" {
 		return h
 	}
-	h.What = strings.TrimSuffix(h.What, ".") + ", and the relay has not made it."
-	h.Next, h.Command = "Read the relay's log", "" // a relay in a Go program reports nothing here
+	h.What = strings.TrimSuffix(h.What, ".") + ", and the relay has not created it."
+	h.Next, h.Command = "Check the relay's log", "" // a relay in a Go program does not report its errors to the database
 	if says := f.trouble(f.Outbox.Leader); says != "" {
 		h.Why += " The relay reports: " + says + "."
-		h.Next = "Correct this error. After a change of jetbox.yaml, start the relay again"
+		h.Next = "Fix the error. If you change jetbox.yaml, restart the relay"
 	}
 	return h
 }
 
-// trouble is what keeps a daemon that runs from its work, on one line.
+// trouble returns the error that a running process reports, on one line.
 func (f Facts) trouble(name string) string {
 	for _, d := range f.Daemons {
 		if d.Name == name && !d.Dead() && !d.Details.Ended {
@@ -177,17 +177,18 @@ func (f Facts) trouble(name string) string {
 	return ""
 }
 
-// whoPaused says who has paused a consumer, or without a name the relay, and when. It is empty if nobody used jetbox for that.
+// whoPaused returns a sentence that says who paused the consumer and when. An empty name means the relay. It returns "" if the pause
+// was not made through jetbox.
 func (f Facts) whoPaused(consumer string) string {
 	for _, p := range f.Pauses {
 		if p.Consumer == consumer {
-			return p.Actor + " has paused it " + words.Ago(f.At.Sub(p.At)) + ". "
+			return p.Actor + " paused it " + words.Ago(f.At.Sub(p.At)) + ". "
 		}
 	}
 	return ""
 }
 
-// until says when a pause ends by itself.
+// until describes the remaining duration of a pause. It returns "" for an indefinite pause.
 func (f Facts) until(end time.Time) string {
 	left := end.Sub(f.At)
 	if left > Forever {
@@ -196,27 +197,27 @@ func (f Facts) until(end time.Time) string {
 	return " for another " + words.Span(left)
 }
 
-// pending says what waits in the outbox, or otherwise where nothing does.
+// pending describes the outbox backlog, or returns otherwise if the outbox is empty.
 func (f Facts) pending(otherwise string) string {
 	if f.Outbox.Pending == 0 {
 		return otherwise
 	}
-	return waits(f.Outbox.Pending, f.Outbox.OldestPendingAge) + " to be published."
+	return waits(f.Outbox.Pending, f.Outbox.OldestPendingAge, "to be published")
 }
 
-// waits is the beginning of a sentence: 3 messages wait, the oldest for 2 min.
-func waits(n int64, oldest time.Duration) string {
-	text := words.Count(n, "message waits", "messages wait")
+// waits returns a sentence such as "3 messages are waiting in stream JOBS (the oldest for 2 min)."
+func waits(n int64, oldest time.Duration, where string) string {
+	text := words.Count(n, "message is waiting", "messages are waiting") + " " + where
 	if oldest >= time.Second {
-		text += ", " + choose(n == 1, "", "the oldest ") + "for " + words.Span(oldest) + ","
+		text += " (" + choose(n == 1, "", "the oldest ") + "for " + words.Span(oldest) + ")"
 	}
-	return text
+	return text + "."
 }
 
 func (f Facts) broker() (list []Holdup) {
 	if f.Off.Found != "" {
 		return []Holdup{{
-			Level: Stopped, Check: f.Off.Check, What: f.Off.Found + ".", Why: f.pending("New messages will wait in the outbox."),
+			Level: Stopped, Check: f.Off.Check, What: f.Off.Found + ".", Why: f.pending("New messages will stay in the outbox."),
 			Next: strings.ToUpper(f.Off.Fix[:1]) + f.Off.Fix[1:], Messages: f.Outbox.Pending,
 		}}
 	}
@@ -226,22 +227,22 @@ func (f Facts) broker() (list []Holdup) {
 	if f.NATS != "" {
 		refused := strings.Contains(strings.ToLower(f.NATS), "authorization")
 		return []Holdup{{
-			Level: Stopped, Check: NATSAway, What: choose(refused, "NATS refuses the login.", "NATS does not answer."), Why: f.pending("New messages will wait in the outbox.") + " The error: " + f.NATS + ".",
-			Next: choose(refused, remedy(f.NATS), "See whether the server runs, and what NATS_URL says"), Messages: f.Outbox.Pending,
+			Level: Stopped, Check: NATSAway, What: choose(refused, "NATS rejected the credentials.", "NATS is unreachable."), Why: f.pending("New messages will stay in the outbox.") + " Error: " + f.NATS + ".",
+			Next: choose(refused, remedy(f.NATS), "Check that the server is running and that NATS_URL is correct"), Messages: f.Outbox.Pending,
 		}}
 	}
 	for _, s := range f.Streams {
 		switch {
-		case s.Gone && f.Outbox.Leader == "" && f.lastRelay() != nil: // what is said of that relay is the cause
+		case s.Gone && f.Outbox.Leader == "" && f.lastRelay() != nil: // the cause is already reported for that relay
 		case s.Gone:
 			list = append(list, f.orRefusal(Holdup{
-				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its messages will wait in the outbox."),
+				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its messages will stay in the outbox."),
 				Next: "Start a relay, which creates the stream unless it runs with --streams verify", Command: startRelay, Messages: f.Outbox.Pending,
 			}))
 		case s.Full:
 			list = append(list, Holdup{
 				Level: Stopped, Check: StreamFull, Stream: s.Name, What: "Stream " + s.Name + " is full.",
-				Why:  f.pending("It holds " + words.Count(s.Messages, "message", "messages") + ". New ones will wait in the outbox."),
+				Why:  f.pending("It holds " + words.Count(s.Messages, "message", "messages") + ". New messages will stay in the outbox."),
 				Next: "Start more workers, or raise max_msgs and max_bytes in jetbox.yaml", Messages: f.Outbox.Pending,
 			})
 		}
@@ -255,8 +256,9 @@ func (f Facts) standIns() (list []Holdup) {
 		if s.StandIn && !s.Past {
 			list = append(list, Holdup{
 				Level: Slow, Check: StreamFiles, Stream: s.Name, What: "Stream " + s.Name + " is kept in memory instead of on disk.",
-				Why: "NATS restarted without it. jetbox cannot tell a lost disk from a wrong encryption key, and creating the stream on disk " +
-					"would delete files that the right key can still read. Messages are still processed, and are republished after each restart of NATS.",
+				Why: "NATS restarted without the stream. jetbox cannot tell whether the disk was lost or the encryption key is wrong, and " +
+					"creating the stream on disk would delete files that the right key can still read. Messages are still processed, and are " +
+					"republished after each restart of NATS.",
 				Next: "If the key is wrong, restart NATS with the right one. If the server is new or has lost its disk, run", Command: streams.RecreateCommand,
 			})
 		}

@@ -33,7 +33,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 		holdups.NoRelay: {func(l *lab) func() {
 			l.enqueue("jobs.a", 3)
 			return func() { l.relay(); l.worker(free) }
-		}, "No relay runs. 3 messages wait"},
+		}, "No relay is running. 3 messages are waiting"},
 		holdups.RelayPaused: {func(l *lab) func() {
 			l.relay()
 			l.worker(free)
@@ -48,7 +48,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			l.relay()
 			l.must(l.broker.Stop())
 			return func() { l.must(l.broker.Start()) }
-		}, "NATS does not answer."},
+		}, "NATS is unreachable."},
 		"jetstream": {func(l *lab) func() {
 			with, account := l.broker, server.NewAccount("APP")
 			l.broker = testenv.OwnNATS(l.t, func(o *server.Options) {
@@ -56,7 +56,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 2)
 			return func() { l.broker = with }
-		}, "JetStream is not enabled for this NATS account. 2 messages wait"},
+		}, "JetStream is not enabled for this NATS account. 2 messages are waiting"},
 		holdups.StreamGone: {func(l *lab) func() {
 			return func() { l.relay() }
 		}, "Stream JOBS does not exist."},
@@ -72,7 +72,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				l.must(err)
 				l.stream.Subjects = []string{"jobs.*"}
 			}
-		}, "Stream JOBS, which another program has made, does not take jobs.mail. 2 messages wait in Postgres"},
+		}, "Stream JOBS, which another program created, does not accept jobs.mail. 2 messages are waiting in Postgres"},
 		holdups.StreamFull: {func(l *lab) func() {
 			l.stream.MaxMsgs = 2
 			l.relay()
@@ -89,7 +89,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			stop()
 			l.enqueue("jobs.a", 2)
 			return func() { l.worker(free) }
-		}, "No worker takes messages of jobs.a. 2 messages wait"},
+		}, "No worker is processing jobs.a. 2 messages are waiting"},
 		holdups.ConsumerPaused: {func(l *lab) func() {
 			l.relay()
 			l.worker(free)
@@ -107,7 +107,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				_, err := l.jetStream().CreateConsumer(l.t.Context(), "JOBS", jetstream.ConsumerConfig{Durable: "other", FilterSubject: "jobs.b"})
 				l.must(err)
 			}
-		}, "No consumer takes jobs.b. 4 messages wait"},
+		}, "No consumer receives jobs.b. 4 messages are waiting"},
 		holdups.OneError: {func(l *lab) func() {
 			l.relay()
 			broken := make(chan struct{})
@@ -121,7 +121,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 12)
 			return func() { close(broken) }
-		}, "jobs.a fails for one reason. 12 messages got “billing is away”"},
+		}, "jobs.a is failing with the same error. 12 messages failed with “billing is away”"},
 		holdups.HandlerWaits: {func(l *lab) func() {
 			l.relay()
 			var free atomic.Bool
@@ -133,7 +133,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 12)
 			return func() { free.Store(true) }
-		}, "jobs.a waits for its handler. 12 messages got “billing is away”"},
+		}, "jobs.a is waiting for a busy handler. 12 messages failed with “billing is away”"},
 		holdups.HeldKey: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
@@ -148,7 +148,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.a', '17', '1' FROM generate_series(1, 3)`)
 			return func() { close(fixed); l.exec(`DELETE FROM jetbox.dead_letter`) }
-		}, "A dead letter holds up key 17 of jobs.a. 2 messages wait behind it."},
+		}, "A dead letter is blocking key 17 of jobs.a. 2 messages are waiting behind it."},
 		holdups.Limited: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 1)`)
 			l.relay()
@@ -160,7 +160,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				return tag.RowsAffected() == 2
 			})
 			return release
-		}, "jobs.a gets more messages than its limits let through: 1 at once. 2 messages wait, the oldest for 2 min"},
+		}, "jobs.a receives more messages than its limits allow: 1 concurrently. 2 messages are waiting, the oldest for 2 min"},
 		holdups.Missed: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
@@ -177,14 +177,14 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				return tag.RowsAffected() == 2
 			})
 			return func() { l.must(change.Rollback(l.t.Context())) }
-		}, "A key of jobs.a stands still, and nothing holds it up. Its first message is due for 2 min"},
+		}, "A key of jobs.a is stalled, although nothing is blocking it. Its first message has been due for 2 min"},
 		holdups.Growing: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done) VALUES (now() - interval '6 minutes', 0, '{"JOBS": 10}', 0, 0)`)
 			l.relay()
 			release := l.hangingWorker()
 			l.enqueue("jobs.a", 30_000) // more than a consumer hands out
 			return func() { release(); l.exec(`DELETE FROM jetbox.flow_minute`) }
-		}, "More messages come in than the workers of stream JOBS do. 10 waited some minutes ago"},
+		}, "Messages are arriving faster than the workers of stream JOBS can process them. 10 messages were waiting a few minutes ago"},
 	} {
 		t.Run(check, func(t *testing.T) {
 			t.Parallel()
@@ -233,17 +233,17 @@ func TestFind_LeavesOutWhatIsCancelled(t *testing.T) {
 	l.enqueue("jobs.a", 12)
 	l.enqueue("jobs.b", 12)
 	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'worker', 1, 'billing is away', now() + interval '1 hour' FROM jetbox.outbox`)
-	says("jobs.a and jobs.b fail for one reason. 24 messages")
+	says("jobs.a and jobs.b are failing with the same error. 24 messages")
 	cancel(`SELECT message_id FROM jetbox.outbox WHERE subject = 'jobs.b'`)
-	says("jobs.a fails for one reason. 12 messages")
+	says("jobs.a is failing with the same error. 12 messages")
 
 	l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.c', true)`)
 	l.enqueue("jobs.c", 3)
 	l.exec(`INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at)
 		SELECT id, message_id, subject, 'k', subject, payload, CASE WHEN id = min(id) OVER () THEN 'infinity' ELSE now() END::timestamptz FROM jetbox.outbox WHERE subject = 'jobs.c'`)
-	says("2 messages wait behind it.")
+	says("2 messages are waiting behind it.")
 	cancel(`SELECT message_id FROM jetbox.outbox ORDER BY id DESC LIMIT 1`)
-	says("1 message waits behind it.")
+	says("1 message is waiting behind it.")
 }
 
 func TestFind_NamesWhatFailsNowBesideManyThatWaitForLong(t *testing.T) {
@@ -254,7 +254,7 @@ func TestFind_NamesWhatFailsNowBesideManyThatWaitForLong(t *testing.T) {
 	l.enqueue("jobs.a", 12)
 	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'worker', 1, 'no paper', now() + interval '1 hour' FROM jetbox.outbox`)
 	got := l.holdups()
-	for _, want := range []string{"At least 1,988 messages got “billing is away”", "jobs.a fails for one reason. At least 12 messages"} {
+	for _, want := range []string{"At least 1,988 messages failed with “billing is away”", "jobs.a is failing with the same error. At least 12 messages"} {
 		if !slices.ContainsFunc(got, func(h holdups.Holdup) bool { return strings.Contains(h.What+" "+h.Why, want) }) {
 			t.Errorf("found %+v, want %s", got, want)
 		}
@@ -323,7 +323,7 @@ func TestFind_SeesMessagesOfASubjectThatTheirStreamHasLost(t *testing.T) {
 	l.stream = streams.Unasked(l.stream)
 	l.stream.Subjects = []string{"jobs.a"}
 	l.must(streams.Ensure(t.Context(), l.jetStream(), []jetstream.StreamConfig{l.stream}, false))
-	if h := find(); h == nil || h.Messages != 4 || !strings.HasPrefix(h.Next, "Name jobs.b under streams in jetbox.yaml") {
+	if h := find(); h == nil || h.Messages != 4 || !strings.HasPrefix(h.Next, "Add jobs.b to a stream in jetbox.yaml") {
 		t.Errorf("found %+v, want the four messages, and what helps", h)
 	}
 }
@@ -331,7 +331,7 @@ func TestFind_SeesMessagesOfASubjectThatTheirStreamHasLost(t *testing.T) {
 func TestFind_NamesARelayThatIsBehindWithoutAnotherCause(t *testing.T) {
 	t.Parallel()
 	f := holdups.Facts{At: time.Now(), Outbox: outbox.Status{Leader: "r", Pending: 7, OldestPendingAge: time.Hour}}
-	if got := holdups.Find(f); len(got) != 1 || got[0].Check != holdups.Behind || got[0].Why != "7 messages wait, the oldest for 1 h, to be published." {
+	if got := holdups.Find(f); len(got) != 1 || got[0].Check != holdups.Behind || got[0].Why != "7 messages are waiting to be published (the oldest for 1 h)." {
 		t.Errorf("found %+v, want the relay", got)
 	}
 	f.Streams = []holdups.Stream{{Name: "JOBS", Full: true}}

@@ -71,10 +71,10 @@ func (l *lab) relay() (stop func()) {
 	return l.start(r.Run)
 }
 
-// worker starts a worker that handles jobs.a as fast as the gate parameter allows.
+// worker starts a worker whose handler for jobs.a returns the result of gate.
 func (l *lab) worker(gate func() error) (stop func()) {
 	l.t.Helper()
-	// A failing or hanging handler stays that way for as long as a slow machine needs to notice it.
+	// The limits are high, so that the handler keeps failing or hanging until even a slow machine has noticed.
 	cfg := inbox.WorkerConfig{BatchSize: 1, Concurrency: 1, RetryDelay: 100 * time.Millisecond, MaxAttempts: 1000, HandlerTimeout: time.Hour}
 	w, err := inbox.NewWorker(l.db, l.dial, cfg,
 		inbox.HandleTx("jobs.a", func(context.Context, pgx.Tx, inbox.Message[int]) (any, error) { return nil, gate() }))
@@ -101,13 +101,13 @@ func (l *lab) polling() {
 	})
 }
 
-// holdups reads again if the running broker was too slow: facts without streams would neither confirm nor refute a claim.
+// holdups returns the current problems. It retries if NATS was too slow, because facts without streams would prove nothing.
 func (l *lab) holdups() []holdups.Holdup {
 	l.t.Helper()
 	var f holdups.Facts
 	testenv.Eventually(l.t, "an answer from NATS", func() bool {
 		f = l.facts()
-		return !strings.Contains(f.NATS, "no answer in time") && !strings.Contains(f.NATS, "timeout")
+		return !strings.Contains(f.NATS, "timed out") && !strings.Contains(f.NATS, "timeout")
 	})
 	return holdups.Find(f)
 }

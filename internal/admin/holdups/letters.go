@@ -15,10 +15,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// What is wrong with dead letters: they do not go on, and later messages of their key may wait for them.
+// This file has the checks for dead letters, which need an operator and may block later messages with the same key.
 
-// heldKeysSQL counts what waits behind dead letters that hold up their key, and is not cancelled.
-// It looks at 20,000 messages at most.
+// heldKeysSQL counts the uncancelled messages that are blocked by a dead letter with the same key. It examines at most 20,000
+// messages.
 const heldKeysSQL = `
 WITH letter AS (
 	SELECT id, message_id, pattern, line FROM jetbox.waiting WHERE due_at = 'infinity' LIMIT 101
@@ -35,22 +35,22 @@ SELECT pattern, count(*) AS keys, sum(n)::bigint AS messages,
 	CASE WHEN min(reason) = max(reason) THEN min(reason) ELSE '' END AS reason
 FROM held GROUP BY pattern ORDER BY messages DESC LIMIT 3`
 
-// HeldKeys are keys of ordered subjects that wait behind a dead letter.
+// HeldKeys summarizes the keys of an ordered subject that are blocked by dead letters.
 type HeldKeys struct {
 	Pattern  string
-	Keys     int64 // above heldCap there are more than were counted
+	Keys     int64 // only a lower bound if it exceeds heldCap
 	Messages int64
-	Key      string    // the one with the most messages
-	Letter   uuid.UUID // its dead letter
-	Reason   string    // of all these letters; empty if they differ
+	Key      string    // the key with the most blocked messages
+	Letter   uuid.UUID // the dead letter that blocks Key
+	Reason   string    // the reason that all these letters share, or "" if their reasons differ
 }
 
-// keys finds dead letters that later messages of their key wait for.
+// keys reports dead letters that block later messages with the same key.
 func (f Facts) keys() (list []Holdup) {
 	for _, k := range f.Held {
 		h := Holdup{
-			Level: Stopped, Check: HeldKey, Subject: k.Pattern, What: "A dead letter holds up key " + k.Key + " of " + k.Pattern + ".",
-			Why: words.Count(k.Messages, "message waits", "messages wait") + " behind it.", Next: "Redrive or discard it",
+			Level: Stopped, Check: HeldKey, Subject: k.Pattern, What: "A dead letter is blocking key " + k.Key + " of " + k.Pattern + ".",
+			Why: words.Count(k.Messages, "message is waiting", "messages are waiting") + " behind it.", Next: "Redrive or discard it",
 			Command: "jetbox dead redrive " + k.Letter.String(), Messages: k.Messages,
 		}
 		if k.Reason != "" {
@@ -58,9 +58,9 @@ func (f Facts) keys() (list []Holdup) {
 			h.Next = remedy(k.Reason) + ", then redrive or discard it"
 		}
 		if k.Keys > 1 {
-			h.What = "Dead letters hold up " + words.Capped(k.Keys, heldCap) + " keys of " + k.Pattern + "."
-			h.Why = words.Count(k.Messages, "message waits", "messages wait") + " behind them."
-			h.Next = "Redrive or discard them, first that of key " + k.Key
+			h.What = "Dead letters are blocking " + words.Capped(k.Keys, heldCap) + " keys of " + k.Pattern + "."
+			h.Why = words.Count(k.Messages, "message is waiting", "messages are waiting") + " behind them."
+			h.Next = "Redrive or discard them, starting with key " + k.Key
 			if k.Reason != "" {
 				h.Why += " All failed with “" + k.Reason + "”."
 				h.Next, h.Command = remedy(k.Reason)+", then redrive them", "jetbox dead redrive --all"+choose(strings.ContainsAny(k.Pattern, "*>"), "", " --subject "+k.Pattern)
@@ -77,18 +77,18 @@ var hopeless = regexp.MustCompile(`^(its ID is too old or too new|its large payl
 // unlessHopeless returns h, but replaces its advice to redrive if that cannot succeed.
 func unlessHopeless(h Holdup, reason string, letter uuid.UUID) Holdup {
 	if hopeless.MatchString(reason) {
-		h.Next, h.Command = "A redrive would fail again. If the work is still needed, send a new message. Then discard the dead letter", "jetbox dead discard "+letter.String()
+		h.Next, h.Command = "A redrive would fail again. Send a new message if the work is still needed, then discard the dead letter", "jetbox dead discard "+letter.String()
 	}
 	return h
 }
 
 const (
-	lately     = 24 * time.Hour // died letters are news for so long
-	amongDied  = 200            // of the newest letters groups are made
-	diedGroups = 3              // are shown
+	lately     = 24 * time.Hour // how long a dead letter is reported as a problem
+	amongDied  = 200            // how many of the newest letters are grouped
+	diedGroups = 3              // the maximum number of groups to report
 )
 
-// readDied groups the letters that have died lately by their reason.
+// readDied groups recent dead letters by reason.
 func (f *Facts) readDied(ctx context.Context, conn *pgx.Conn) (err error) {
 	if f.Dead == 0 {
 		return nil
@@ -97,7 +97,7 @@ func (f *Facts) readDied(ctx context.Context, conn *pgx.Conn) (err error) {
 	return err
 }
 
-// died finds letters that nothing waits for, but perhaps a customer.
+// died reports recent dead letters that do not block other messages.
 func (f Facts) died() (list []Holdup) {
 	var read int64
 	for _, g := range f.Died {
@@ -110,13 +110,13 @@ func (f Facts) died() (list []Holdup) {
 		}
 		h := Holdup{
 			Level: Stopped, Check: DeadLetters, Consumer: g.Consumer, Subject: g.Subject, Messages: g.Letters, Error: g.Reason,
-			What: "A message of " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + ".",
-			Next: remedy(g.Newest) + ", then send it out again", Command: "jetbox dead redrive " + g.Example.String(),
+			What: "A message on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + ".",
+			Next: remedy(g.Newest) + ", then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
 		}
 		if g.Letters > 1 {
-			h.What = choose(read == amongDied, "At least ", "") + words.Number(g.Letters) + " messages of " + g.Subject + " are dead letters."
-			h.Why = "They failed with “" + g.Newest + "”, the last one " + words.Ago(f.At.Sub(g.Last)) + "."
-			h.Next, h.Command = remedy(g.Newest)+", then send them out again", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
+			h.What = choose(read == amongDied, "At least ", "") + words.Number(g.Letters) + " messages on " + g.Subject + " are dead letters."
+			h.Why = "They failed with “" + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "."
+			h.Next, h.Command = remedy(g.Newest)+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
 		}
 		list = append(list, unlessHopeless(h, g.Newest, g.Example))
 	}

@@ -15,20 +15,20 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// Lock is one that handlers wait for.
+// Lock is a Postgres lock that handlers are waiting for.
 type Lock struct {
-	Holder   string // the session that has it
-	Table    string // empty for a lock on a row
+	Holder   string // the session that holds the lock
+	Table    string // empty for a row lock
 	Waits    time.Duration
-	Subjects []string // of the handlers, as far as their start tells
+	Subjects []string // the subjects of the waiting handlers, inferred from their start times
 	Messages int64
-	End      string // the statement that ends the session
-	MayEnd   bool   // the login that asked may run it
+	End      string // the statement that terminates the session
+	MayEnd   bool   // the current role has the privilege to run End
 }
 
-// locksSQL looks at locks only while a message is at work for long, or a session waits for one. A session that works on messages has read
-// the inbox. One that needs a table of jetbox sends messages, or is a part of jetbox.
-// Of sessions that wait for each other it names the one that waits for nobody.
+// locksSQL finds the sessions that block jetbox. It reads pg_locks only if a message has been running for a while or a session is
+// waiting for a lock. A waiting session counts as a worker if it has read the inbox, and as a producer or a part of jetbox if it
+// needs a jetbox table. For a chain of waiting sessions, it reports the one at the root.
 const locksSQL = `
 WITH lock AS MATERIALIZED (
 	SELECT pid, locktype, database, relation, granted, waitstart FROM pg_locks
@@ -53,7 +53,7 @@ CROSS JOIN LATERAL (SELECT coalesce(array_agg(DISTINCT subject), '{}') AS subjec
 	WHERE started_at BETWEEN h.since - interval '2 seconds' AND h.since + interval '2 seconds') t
 ORDER BY h.since LIMIT 3`
 
-// BlockedError says that Postgres does not answer because another session has a table of jetbox to itself.
+// BlockedError is returned if a query is blocked by another session's exclusive lock on a jetbox table.
 type BlockedError struct{ Holdup }
 
 func (e *BlockedError) Error() string {
@@ -97,14 +97,14 @@ func unlessBlocked(ctx context.Context, db *pgx.ConnConfig, read func(context.Co
 	return err
 }
 
-// findBlocker returns nil if there is no such lock, and also if the query fails: the slow read then reports its own
-// error.
+// findBlocker returns the exclusive lock that is blocking a jetbox table. It returns nil if there is none or if the query fails, in
+// which case the slow read reports its own error.
 func findBlocker(ctx context.Context, db *pgx.ConnConfig) *BlockedError {
 	conn, err := database.Open(ctx, db)
 	if err != nil {
 		return nil
 	}
-	defer func() { _ = conn.Close(ctx) }() // it has only read
+	defer func() { _ = conn.Close(ctx) }() // a read-only connection has nothing to lose
 	found, err := database.Collect[Lock](ctx, conn, "find an exclusive lock", exclusiveSQL)
 	if err != nil || len(found) == 0 {
 		return nil
@@ -116,12 +116,12 @@ func (f Facts) locks() (list []Holdup) {
 	for _, l := range f.Locks {
 		ours := len(l.Subjects) == 0 && strings.HasPrefix(l.Table, "jetbox.")
 		h := Holdup{
-			Level: Stopped, Check: Locked, What: words.Subjects(l.Subjects, choose(ours, "Messages", "A handler")) + choose(ours || len(l.Subjects) > 1, " wait", " waits") + " for a lock" + choose(l.Table == "", "", " on "+l.Table) + ".",
-			Why:  fmt.Sprintf("Another session has it for at least %s: %s.", words.Span(l.Waits), l.Holder),
-			Next: "Wait for that session, or end it", Command: l.End, Messages: l.Messages,
+			Level: Stopped, Check: Locked, What: words.Subjects(l.Subjects, choose(ours, "Messages", "A handler")) + choose(ours || len(l.Subjects) > 1, " are waiting", " is waiting") + " for a lock" + choose(l.Table == "", "", " on "+l.Table) + ".",
+			Why:  fmt.Sprintf("Another session has held it for at least %s: %s.", words.Span(l.Waits), l.Holder),
+			Next: "Wait for that session, or terminate it", Command: l.End, Messages: l.Messages,
 		}
 		if !l.MayEnd {
-			h.Next = "Wait for that session, or have a superuser end it"
+			h.Next = "Wait for that session, or ask a superuser to terminate it"
 		}
 		if len(l.Subjects) == 1 {
 			h.Subject = l.Subjects[0]

@@ -7,9 +7,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// What is wrong with messages: errors that they share, keys and limits, and queues that grow.
+// This file has the checks for limits, stalled keys, old transactions and growing backlogs.
 
-// limits finds subjects that get more messages than their limits let through, where nothing else stops them.
+// limits reports subjects that receive more messages than their limits allow, unless another problem explains the backlog.
 func (f Facts) limits() (list []Holdup) {
 	if len(f.relay())+len(f.broker())+len(f.workers())+len(f.untaken()) > 0 {
 		return nil
@@ -19,9 +19,9 @@ func (f Facts) limits() (list []Holdup) {
 			continue
 		}
 		h := Holdup{
-			Level: Slow, Check: Limited, Subject: s.Pattern, What: s.Pattern + " gets more messages than its limits let through: " + s.Rules() + ".",
-			Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message waits", " messages wait") + ", the oldest for " + words.Span(s.LimitedFor) + ".",
-			Next: "Raise a limit in jetbox.yaml or jetbox.subject, if your systems can take the load", Messages: s.Waiting,
+			Level: Slow, Check: Limited, Subject: s.Pattern, What: s.Pattern + " receives more messages than its limits allow: " + s.Rules() + ".",
+			Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message is waiting", " messages are waiting") + ", the oldest for " + words.Span(s.LimitedFor) + ".",
+			Next: "Raise the limit in jetbox.yaml or jetbox.subject, if your systems can handle the load", Messages: s.Waiting,
 		}
 		if s.AtOnce+s.AtOncePerKey > 0 && 2*s.Unanswered > s.AtWork {
 			h.What = "The concurrency limit of " + s.Pattern + " is used up by " + words.Count(s.Unanswered, "message that is", "messages that are") + " waiting for an answer."
@@ -32,7 +32,7 @@ func (f Facts) limits() (list []Holdup) {
 	return list
 }
 
-// missed finds ordered subjects with messages that could go and do not, where nothing else stops them.
+// missed reports ordered subjects with messages that are ready but are not being published, unless another problem explains that.
 func (f Facts) missed() (list []Holdup) {
 	if len(f.relay())+len(f.broker())+len(f.behind()) > 0 {
 		return nil
@@ -40,9 +40,9 @@ func (f Facts) missed() (list []Holdup) {
 	for _, s := range f.Subjects {
 		if s.MissedFor >= time.Minute {
 			list = append(list, Holdup{
-				Level: Stopped, Check: Missed, Subject: s.Pattern, What: "A key of " + s.Pattern + " stands still, and nothing holds it up.",
-				Why:  "Its first message is due for " + words.Span(s.MissedFor) + ". The relay looks at each key again by itself, a thousand every few seconds.",
-				Next: "Read the relay's log: an error keeps it from giving turns, such as a lock on jetbox.subject", Messages: s.Waiting,
+				Level: Stopped, Check: Missed, Subject: s.Pattern, What: "A key of " + s.Pattern + " is stalled, although nothing is blocking it.",
+				Why:  "Its first message has been due for " + words.Span(s.MissedFor) + ". The relay rechecks all keys automatically, at a thousand keys every few seconds.",
+				Next: "Check the relay's log for errors, such as a lock on jetbox.subject", Messages: s.Waiting,
 			})
 		}
 	}
@@ -52,14 +52,14 @@ func (f Facts) missed() (list []Holdup) {
 func (f Facts) transactions() (list []Holdup) {
 	for _, t := range f.Transactions {
 		list = append(list, Holdup{
-			Level: Slow, Check: OldTransaction, What: "A transaction of " + t.Owner + " is open for " + words.Span(t.Age) + ".",
-			Why: "What it wrote to the outbox is published after its COMMIT.", Next: "End it", Command: t.End,
+			Level: Slow, Check: OldTransaction, What: "A transaction of " + t.Owner + " has been open for " + words.Span(t.Age) + ".",
+			Why: "The messages that it wrote to the outbox are not published until it commits.", Next: "Commit it, or abort it with", Command: t.End,
 		})
 	}
 	return list
 }
 
-// behind finds a relay that leads and does not keep up, for a reason that only it knows.
+// behind reports a leader that is falling behind for a reason that is not visible in the facts.
 func (f Facts) behind() []Holdup {
 	o := f.Outbox
 	stuck := func(s Stream) bool { return s.Gone || s.Full }
@@ -67,11 +67,11 @@ func (f Facts) behind() []Holdup {
 		return nil
 	}
 	return []Holdup{{
-		Level: Slow, Check: Behind, What: "The relay is behind.", Why: f.pending(""), Next: "Look at the relay's log", Messages: o.Pending,
+		Level: Slow, Check: Behind, What: "The relay is falling behind.", Why: f.pending(""), Next: "Check the relay's log", Messages: o.Pending,
 	}}
 }
 
-// growth compares the queues with those of some minutes ago.
+// growth reports backlogs that have grown over the last five minutes.
 func (f Facts) growth() (list []Holdup) {
 	before := f.ago(5 * time.Minute)
 	if before == nil {
@@ -79,24 +79,24 @@ func (f Facts) growth() (list []Holdup) {
 	}
 	if o := f.Outbox; o.Leader != "" && o.PausedUntil == nil && f.NATS == "" && grows(before.Pending, o.Pending) {
 		list = append(list, Holdup{
-			Level: Slow, Check: Growing, What: "More messages come in than the relay publishes.",
-			Why: grown(before.Pending, o.Pending), Next: "Look at the relay's log, and at how fast NATS stores", Messages: o.Pending,
+			Level: Slow, Check: Growing, What: "Messages are arriving faster than the relay can publish them.",
+			Why: grown(before.Pending, o.Pending), Next: "Check the relay's log and the write latency of NATS", Messages: o.Pending,
 		})
 	}
 	for _, s := range f.Streams {
 		if now := s.Waiting(); slices.ContainsFunc(s.Consumers, f.Works) && grows(before.Waiting[s.Name], now) {
 			list = append(list, Holdup{
-				Level: Slow, Check: Growing, Stream: s.Name, What: "More messages come in than the workers of stream " + s.Name + " do.",
-				Why: grown(before.Waiting[s.Name], now), Next: "Start more workers, or give them a higher concurrency", Command: startWorker, Messages: now,
+				Level: Slow, Check: Growing, Stream: s.Name, What: "Messages are arriving faster than the workers of stream " + s.Name + " can process them.",
+				Why: grown(before.Waiting[s.Name], now), Next: "Raise the workers' concurrency, or start more workers", Command: startWorker, Messages: now,
 			})
 		}
 	}
 	return list
 }
 
-// grows tells a queue that grows from one that comes and goes.
+// grows distinguishes a growing backlog from one that only fluctuates.
 func grows(before, now int64) bool { return now >= 1000 && now > before+before/5 }
 
 func grown(before, now int64) string {
-	return words.Number(before) + " waited some minutes ago, and " + words.Number(now) + " wait now."
+	return words.Number(before) + " messages were waiting a few minutes ago, and " + words.Number(now) + " are waiting now."
 }

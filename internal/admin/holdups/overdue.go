@@ -12,26 +12,27 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// Overdue are messages of one subject that are at work for longer than such messages usually take, such as calls to a service that accepts
-// connections and does not answer. They fail only at the handler's timeout.
+// Overdue describes messages on one subject that have been running for longer than usual, such as calls to a service that accepts
+// connections but never responds. Such calls fail only when the handler times out.
 type Overdue struct {
 	Consumer, Subject string
 	Messages          int64
-	Age               time.Duration // of the first
+	Age               time.Duration // how long the oldest has been running
 	Example           uuid.UUID
-	Usual             time.Duration // from the INSERT to the end; zero if that is not known, or others have ended since
+	Usual             time.Duration // the usual time from INSERT to completion; zero if unknown, or if others have finished meanwhile
 }
 
-// overdueSQL leaves out what is at work for so long that a history of some minutes cannot tell whether that is usual.
+// overdueSQL ignores messages that have been running for over ten minutes, because a few minutes of history cannot show whether that
+// is unusual.
 const overdueSQL = `
 SELECT consumer, subject, count(*) AS messages, clock_timestamp() - min(started_at) AS age, (array_agg(message_id ORDER BY started_at))[1] AS example, interval '0' AS usual
 FROM jetbox.at_work GROUP BY 1, 2
 HAVING count(*) >= 2 AND min(started_at) BETWEEN clock_timestamp() - interval '10 minutes' AND clock_timestamp() - $1::interval
 ORDER BY messages DESC LIMIT 3`
 
-const usually = 9 // so many messages tell what is usual: earlier ones may have waited for a service that was away
+const usually = 9 // the sample size for the usual duration; older messages may have been delayed by an outage
 
-// readUsual tells how long the last messages of the subjects took that have something at work for long. It reads only the end of the inbox.
+// readUsual determines the usual duration for each subject with long-running messages. It reads only the newest rows of the inbox.
 func (f *Facts) readUsual(ctx context.Context, conn *pgx.Conn) error {
 	if len(f.Overdue) == 0 {
 		return nil
@@ -41,11 +42,11 @@ func (f *Facts) readUsual(ctx context.Context, conn *pgx.Conn) error {
 		var took []time.Duration
 		since := false
 		for _, d := range done {
-			if d.Consumer != o.Consumer || d.Subject != o.Subject || d.Cancelled || d.MessageID.Version() != 7 || d.ProcessedAt.After(f.At) { // the clock was ahead
+			if d.Consumer != o.Consumer || d.Subject != o.Subject || d.Cancelled || d.MessageID.Version() != 7 || d.ProcessedAt.After(f.At) { // a timestamp in the future means that the clock was ahead
 				continue
 			}
 			since = since || d.ProcessedAt.After(f.At.Add(-o.Age))
-			if len(took) < usually { // the latest come first
+			if len(took) < usually { // the rows are sorted newest first
 				took = append(took, d.ProcessedAt.Sub(time.Unix(d.MessageID.Time().UnixTime())))
 			}
 		}
@@ -57,7 +58,7 @@ func (f *Facts) readUsual(ctx context.Context, conn *pgx.Conn) error {
 	return err
 }
 
-// overdue finds subjects of which nothing ends, where no lock and no service that is away tells why.
+// overdue reports subjects on which no message is finishing, unless a lock or an unavailable service explains that.
 func (f Facts) overdue() (list []Holdup) {
 	for _, o := range f.Overdue {
 		named := func(g Failing) bool {
@@ -68,14 +69,14 @@ func (f Facts) overdue() (list []Holdup) {
 		}
 		h := Holdup{
 			Level: Slow, Check: HandlerSlow, Consumer: o.Consumer, Subject: o.Subject, Messages: o.Messages, Example: o.Example.String(),
-			What: o.Subject + " takes longer than usual.",
-			Why: words.Count(o.Messages, "message is", "messages are") + " at work, the first for " + words.Span(o.Age) + ", and none has ended since. The last ones took " +
+			What: o.Subject + " is taking longer than usual.",
+			Why: words.Count(o.Messages, "message has", "messages have") + " been running for up to " + words.Span(o.Age) + ", and none has finished in that time. Recent messages took " +
 				words.Span(o.Usual) + ".",
-			Next: "See whether the service, the command or the query of the handler hangs. A shorter timeout in jetbox.yaml would end it sooner. See one of them", Command: "jetbox show " + o.Example.String(),
+			Next: "Check whether the handler is hanging, and consider a shorter timeout in jetbox.yaml. Inspect an example", Command: "jetbox show " + o.Example.String(),
 		}
 		for _, c := range f.Consumers() {
 			if left := c.Waiting + c.InHand - o.Messages - f.Retrying; c.Name == o.Consumer && left >= 10 {
-				h.Why += " " + words.Number(left) + " other messages wait for the same worker."
+				h.Why += " " + words.Number(left) + " other messages are waiting for the same worker."
 			}
 		}
 		list = append(list, h)

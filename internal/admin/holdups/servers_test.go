@@ -25,7 +25,7 @@ func TestFind_AdvisesNoSeparateDaemonOrServerForTheEmbeddedNATS(t *testing.T) {
 	idle := []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Stream: "JOBS", Name: "worker", Waiting: 3}}}}
 	for want, f := range map[string]holdups.Facts{
 		"or run: jetbox up":                          {NATS: "connection refused"},
-		"inside the leader, host/1, is unreachable.": {NATS: "no answer in time", Outbox: leader},
+		"inside the leader, host/1, is unreachable.": {NATS: "timed out", Outbox: leader},
 		"Add a handler":                              {Outbox: leader, Streams: idle},
 	} {
 		f.Embedded = true
@@ -61,7 +61,7 @@ func TestRead_BlamesAFrozenNATSAndNotPostgres(t *testing.T) {
 	defer link.Release(proxy.ToClient)
 	err = db.AcquireFunc(t.Context(), func(c *pgxpool.Conn) error {
 		f, err := holdups.Read(t.Context(), c.Conn(), js, nil, []jetstream.StreamConfig{streams.Default()})
-		if !strings.Contains(f.NATS, "no answer in time") {
+		if !strings.Contains(f.NATS, "timed out") {
 			t.Errorf("NATS = %q, want a timeout", f.NATS)
 		}
 		return err
@@ -80,7 +80,7 @@ func TestWatcher_HasFactsWhileItsDialHangs(t *testing.T) {
 	testenv.Start(t, w.Run)
 	testenv.Eventually(t, "facts that blame NATS", func() bool {
 		f, err := w.Facts(t.Context())
-		return err == nil && strings.Contains(f.NATS, "no answer in time")
+		return err == nil && strings.Contains(f.NATS, "timed out")
 	})
 }
 

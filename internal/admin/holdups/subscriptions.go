@@ -20,7 +20,7 @@ func (f Facts) subscriptions() (list []Holdup) {
 		case "stopped":
 			list = append(list, Holdup{
 				Level: Stopped, Check: SubscriptionStopped, Stream: s.Stream, What: what,
-				Why: "The relay reports: " + strings.ReplaceAll(s.Problem, "\n", "; ") + ".", Next: "Fix the cause, and the subscription continues by itself",
+				Why: "The relay reports: " + strings.ReplaceAll(s.Problem, "\n", "; ") + ".", Next: "Fix the cause. The subscription then resumes automatically",
 			})
 		}
 	}
@@ -44,7 +44,7 @@ func (f Facts) unconsumed() (list []Holdup) {
 		list = append(list, Holdup{
 			Level: Stopped, Check: RuleWithoutConsumer, Subject: u.Subject, What: "The rule for " + u.Pattern + " is blocking messages.",
 			Why:  "It publishes further messages only when earlier ones are in this database's inbox, but no worker of this database consumes " + u.Subject + ".",
-			Next: "Start a worker for that subject. If the messages are for other services, move the rule to their jetbox.yaml, and use subscriptions there",
+			Next: "Start a worker for that subject, or move the rule to the jetbox.yaml of the services that subscribe to it",
 		})
 	}
 	return list

@@ -16,9 +16,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// Watcher keeps Facts for all who look. However many they are, it asks Postgres and
-// NATS once in two seconds. Without callers, it reads the facts every five minutes for the charts,
-// unless another process has already stored that minute.
+// Watcher caches Facts. It polls Postgres and NATS at most every two seconds, regardless of the number of callers. Without callers,
+// it polls every five minutes for the charts, unless another process has already stored that minute's sample.
 type Watcher struct {
 	DB        *pgxpool.Pool
 	Dial      func() (*nats.Conn, error)
@@ -27,17 +26,17 @@ type Watcher struct {
 	APIPrefix string // as in outbox.RelayConfig
 
 	once   sync.Once
-	wanted chan struct{} // holds a token when somebody looks
-	forgot chan struct{} // holds a token when the facts have been changed
-	kept   time.Time     // the last minute of which the database keeps the facts
+	wanted chan struct{} // signals that a caller wants facts
+	forgot chan struct{} // signals that Forget was called
+	kept   time.Time     // the last minute for which a sample was stored
 
 	mu      sync.Mutex
 	facts   Facts
 	err     error
-	until   time.Time     // so long the facts are good enough
-	changed time.Time     // when somebody has last changed the facts
-	read    chan struct{} // closed after the next look
-	pace    []Minute      // what the last looks have seen
+	until   time.Time     // when the cached facts expire
+	changed time.Time     // when Forget was last called
+	read    chan struct{} // closed when the next poll completes
+	pace    []Minute      // recent samples, for computing rates
 }
 
 func (w *Watcher) init() {
@@ -50,15 +49,15 @@ const (
 	lookEvery    = 2 * time.Second
 	unseenEvery  = 5 * time.Minute  // between two points of the dashboard's charts while Facts has no callers
 	unseenSpread = 5 * time.Second  // the longest random delay, so that one process stores a point before the others check
-	effort       = 20               // the watcher rests so many times as long as it has looked
+	effort       = 20               // the pause after a poll is this multiple of its duration
 	longestPause = 40 * time.Second // the longest interval between polls while callers are waiting
-	paceOver     = 10 * time.Second // the time whose mean a rate is
+	paceOver     = 10 * time.Second // the period over which rates are averaged
 )
 
 // ErrStarting reports that the Watcher has no facts yet. It does not say which server is slow.
-var ErrStarting = errors.New("holdups: the first check of Postgres and NATS has not finished")
+var ErrStarting = errors.New("the first check of Postgres and NATS has not finished")
 
-// Facts returns the last ones. After a pause it waits for new ones.
+// Facts returns the cached facts. If they have expired, it waits briefly for the next poll.
 func (w *Watcher) Facts(ctx context.Context) (Facts, error) {
 	w.init()
 	wait.Signal(w.wanted)
@@ -83,7 +82,7 @@ func (w *Watcher) Facts(ctx context.Context) (Facts, error) {
 	}
 }
 
-// Forget has the next look begin at once: somebody has just changed the facts.
+// Forget invalidates the cache and triggers a poll. Call it after a change, such as a pause.
 func (w *Watcher) Forget() {
 	w.init()
 	w.mu.Lock()
@@ -92,7 +91,7 @@ func (w *Watcher) Forget() {
 	wait.Signal(w.forgot)
 }
 
-// Run looks until ctx is done.
+// Run polls until ctx is done.
 func (w *Watcher) Run(ctx context.Context) error {
 	w.init()
 	conn := connection{dial: w.Dial}
@@ -110,7 +109,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 		nc, away := conn.get()
 		select {
 		case <-time.After(w.look(ctx, nc, away)):
-		case <-w.forgot: // the facts have been changed
+		case <-w.forgot: // the cached facts are out of date
 		case <-ctx.Done():
 		}
 	}
@@ -132,7 +131,7 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 			return err
 		}
 		if err := keepMinute(ctx, c.Conn(), f); err != nil {
-			w.Logger.LogAttrs(ctx, slog.LevelDebug, "the minute is not kept", slog.Any("error", err))
+			w.Logger.LogAttrs(ctx, slog.LevelDebug, "storing the sample for the charts failed", slog.Any("error", err))
 			return nil
 		}
 		w.kept = minute
@@ -155,7 +154,7 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 	return pause
 }
 
-// measure adds to f how fast messages come and go: since ten seconds ago, or since the last minute that was kept.
+// measure sets the rates in f. It averages over the last ten seconds, or since the last stored sample.
 func (w *Watcher) measure(f *Facts) {
 	for len(w.pace) > 1 && f.At.Sub(w.pace[1].Minute) >= paceOver {
 		w.pace = w.pace[1:]
@@ -169,7 +168,7 @@ func (w *Watcher) measure(f *Facts) {
 	} else if n := len(f.Minutes); n > 0 {
 		since = f.Minutes[n-1]
 	}
-	if since.Enqueued>>24 != f.Enqueued>>24 { // the relay may have skipped the other ids of a child of the outbox
+	if since.Enqueued>>24 != f.Enqueued>>24 { // the relay may have skipped the remaining IDs of an outbox partition
 		w.pace, since = nil, Minute{}
 		f.EnqueuedPerSecond, f.PublishedPerSecond, f.DonePerSecond = w.facts.EnqueuedPerSecond, w.facts.PublishedPerSecond, w.facts.DonePerSecond
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// A quiet outbox skips up to 16 million ids when the relay begins another child.
+// An idle outbox skips up to 16 million IDs when the relay switches to the next partition.
 func TestWatcher_CountsNoIDsThatWereSkipped(t *testing.T) {
 	t.Parallel()
 	var w holdups.Watcher
@@ -28,7 +28,7 @@ func TestWatcher_CountsNoIDsThatWereSkipped(t *testing.T) {
 	}
 }
 
-// The look that was under way has read the tables before the change.
+// The poll that was in progress read the tables before the change.
 func TestForget_HasTheNextFactsKnowOfTheChange(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -11,33 +11,33 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Relative is a message that another one came from, or led to.
+// Relative identifies a related message, such as the one whose handler enqueued this message.
 type Relative struct {
 	ID      uuid.UUID `json:"id"`
 	Subject string    `json:"subject,omitempty"`
-	At      time.Time `json:"-"` // when it was enqueued, of one that another one led to
+	At      time.Time `json:"-"` // when it was enqueued; not set for CameFrom
 }
 
-// BatchProgress is how far the messages are that another one follows.
+// BatchProgress counts the members of a batch by outcome.
 type BatchProgress struct {
 	Total     int       `json:"total"`
 	Done      int       `json:"done"`
 	Dead      int       `json:"dead"`
 	Cancelled int       `json:"cancelled"`
-	Expired   int       `json:"expired" doc:"Their stream has dropped them for its max_age"`
+	Expired   int       `json:"expired" doc:"The number of jobs that exceeded their stream's max_age"`
 	CreatedAt time.Time `json:"-"`
 	CountedAt time.Time `json:"-"`
 }
 
-// Ended is how many messages are not open any more.
+// Ended returns the number of finished messages.
 func (b BatchProgress) Ended() int { return b.Done + b.Dead + b.Cancelled + b.Expired }
 
-// Percent is how many of a hundred have ended.
+// Percent returns the percentage of finished messages.
 func (b BatchProgress) Percent() *int { return new(100 * b.Ended() / max(b.Total, 1)) }
 
-// Progress is the same in a few words: 998 of 1000 have ended, 2 dead.
+// Progress returns a summary such as "998 of 1000 finished, 2 dead".
 func (b BatchProgress) Progress() string {
-	text := fmt.Sprintf("%d of %d have ended", b.Ended(), b.Total)
+	text := fmt.Sprintf("%d of %d finished", b.Ended(), b.Total)
 	for i, n := range []int{b.Dead, b.Cancelled, b.Expired} {
 		if n > 0 {
 			text += fmt.Sprintf(", %d %s", n, []string{"dead", "cancelled", "expired"}[i])
@@ -46,12 +46,12 @@ func (b BatchProgress) Progress() string {
 	return text
 }
 
-// Kin says which other messages a message belongs to. ReadStatus fills in what concerns batches, and ReadKin all.
+// Kin lists the messages that are related to a message. ReadStatus sets only the fields about batches, and ReadKin sets all fields.
 type Kin struct {
-	CameFrom *Relative      `json:"came_from,omitempty" db:"-" doc:"With related=true: the job whose handler, result or dead letter made this one"`
-	LedTo    []Relative     `json:"led_to,omitempty" db:"-" doc:"With related=true: the jobs that this one made, the first hundred"`
-	MemberOf []Relative     `json:"member_of,omitempty" db:"-" doc:"The jobs that come when this one and others have ended"`
-	Batch    *BatchProgress `json:"batch,omitempty" db:"-" doc:"How far the jobs are that this one comes after"`
+	CameFrom *Relative      `json:"came_from,omitempty" db:"-" doc:"With related=true: the job whose handler, result or dead letter created this job"`
+	LedTo    []Relative     `json:"led_to,omitempty" db:"-" doc:"With related=true: the first 100 jobs that this job created"`
+	MemberOf []Relative     `json:"member_of,omitempty" db:"-" doc:"The final jobs of the batches that this job belongs to"`
+	Batch    *BatchProgress `json:"batch,omitempty" db:"-" doc:"If this is the final job of a batch, the progress of that batch"`
 }
 
 const (
@@ -61,7 +61,8 @@ SELECT message_id AS id, subject, created_at, total, done, dead, cancelled, expi
 FROM jetbox.batch WHERE message_id = $1 OR message_id IN (SELECT batch FROM jetbox.batch_member WHERE message_id = $1)`
 )
 
-// ReadKin returns all that the tables remember of that. What it came from and led to takes a search.
+// ReadKin returns all related messages that are still recorded. It is more expensive than ReadStatus, because CameFrom and LedTo
+// require a search.
 func ReadKin(ctx context.Context, db database.DB, id uuid.UUID) (Kin, error) {
 	k, err := readBatches(ctx, db, id)
 	if err != nil {
@@ -70,7 +71,7 @@ func ReadKin(ctx context.Context, db database.DB, id uuid.UUID) (Kin, error) {
 	relatives, err := database.Collect[struct {
 		LedTo bool
 		Relative
-	}](ctx, db, "message: came from and led to", kinSQL, id)
+	}](ctx, db, "message: read related messages", kinSQL, id)
 	for _, r := range relatives {
 		if r.LedTo {
 			k.LedTo = append(k.LedTo, r.Relative)
@@ -86,7 +87,7 @@ func readBatches(ctx context.Context, db database.DB, id uuid.UUID) (k Kin, err 
 		ID      uuid.UUID
 		Subject string
 		BatchProgress
-	}](ctx, db, "message: batches", batchSQL, id)
+	}](ctx, db, "message: read batches", batchSQL, id)
 	for _, b := range batches {
 		if b.ID == id {
 			k.Batch = &b.BatchProgress
@@ -97,7 +98,7 @@ func readBatches(ctx context.Context, db database.DB, id uuid.UUID) (k Kin, err 
 	return k, err
 }
 
-// moments tells k as a part of the story that began at a time.
+// moments converts k to entries for a message's history, which starts at began.
 func (k Kin) moments(began time.Time) (list []Moment) {
 	add := func(at time.Time, what, text string, r Relative) {
 		list = append(list, Moment{At: at, What: what, Text: strings.TrimSpace(text + r.Subject), Other: &r.ID})
@@ -109,7 +110,7 @@ func (k Kin) moments(began time.Time) (list []Moment) {
 		add(r.At, "led to", "", r)
 	}
 	for _, r := range k.MemberOf {
-		add(r.At, "member of", "the batch before ", r)
+		add(r.At, "member of", "the batch that precedes ", r)
 	}
 	if b := k.Batch; b != nil {
 		list = append(list, Moment{At: b.CreatedAt, What: "follows", Text: fmt.Sprintf("a batch of %d messages", b.Total)},

@@ -16,14 +16,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/uuidv7"
 )
 
-// Listed is a message in a list.
+// Listed is one entry in a list of messages.
 type Listed struct {
 	Status
 	Key        string
 	EnqueuedAt time.Time
 }
 
-// Took is the time from the message's INSERT to its effect; zero until then.
+// Took returns the time from the message's INSERT until it was processed, or zero if it is not done.
 func (l Listed) Took() time.Duration {
 	if l.Status.Status != Done {
 		return 0
@@ -31,15 +31,15 @@ func (l Listed) Took() time.Duration {
 	return max(l.ChangedAt.Sub(l.EnqueuedAt), time.Microsecond)
 }
 
-// row is a message as the outbox has it. jetbox.message_status would search the outbox for each one.
+// row is a message as read from the outbox. Lists do not use jetbox.message_status, which would search the outbox once per message.
 type row struct {
 	Listed
 	OutboxID int64
-	Step     bool // another message led to it, whose time is in its ID
+	Step     bool // enqueued by another message, whose timestamp its ID inherits
 }
 
-// enqueuedAt is the time of the message's first INSERT, which its ID has in whole
-// milliseconds. Each turn and each replay is a new row in the outbox.
+// enqueuedAt returns the time of the message's first INSERT. Each turn and each replay adds a row to the outbox, so for those rows
+// the time comes from the ID, in whole milliseconds.
 func (r row) enqueuedAt() time.Time {
 	if first, ok := uuidv7.Time(r.ID); ok && !r.Step && first.Before(r.EnqueuedAt.Truncate(time.Millisecond)) {
 		return first
@@ -47,7 +47,7 @@ func (r row) enqueuedAt() time.Time {
 	return r.EnqueuedAt
 }
 
-// rowsSQL tells what has become of each message of a page. Whether one that is queued is published, sentSQL says.
+// rowsSQL returns the status of each message on a page. It reports published messages as queued, and sentSQL corrects that.
 const rowsSQL = `
 SELECT p.id AS outbox_id, p.message_id AS id, p.subject, coalesce(p.key, '') AS key, p.created_at AS enqueued_at, p.came_from IS NOT NULL AS step,
 	coalesce(e.ended_as, CASE WHEN w.what = 'its answer' OR w.what IS NULL AND f.attempts > 0 THEN 'sent' ELSE 'queued' END) AS status,
@@ -60,18 +60,18 @@ LEFT JOIN LATERAL (SELECT max(attempt) AS attempts, max(consumer) AS consumer, m
 	FROM jetbox.failed_attempt f WHERE f.message_id = p.message_id) f ON true
 ORDER BY p.id DESC`
 
-// look returns the rows of a search's statement, which may leave columns out.
+// look runs a search query and returns its rows. The query may omit columns.
 func look(ctx context.Context, tx pgx.Tx, sql string, args pgx.NamedArgs) ([]row, error) {
-	rows, _ := tx.Query(ctx, sql, args) // its error comes from the rows again
+	rows, _ := tx.Query(ctx, sql, args) // CollectRows returns the error
 	return pgx.CollectRows(rows, pgx.RowToStructByNameLax[row])
 }
 
-// matching are the conditions of a search.
+// matching is the part of the WHERE clause that all searches share.
 const matching = `(@pattern = '' OR o.subject ~ @pattern OR o.key = @key) AND (@before::timestamptz IS NULL OR o.created_at < @before)`
 
-// windowSQL looks at the messages with ids from @after to @upto. Each turn and each replay of a message is a new row
-// in the outbox. A message is listed at its first one, so that the list is in order of age. A later row counts
-// if the first one is gone: then the time in the message's ID is before that of the oldest row.
+// windowSQL selects the messages whose outbox IDs are between @after and @upto. Each turn and each replay adds a row to the outbox,
+// so a message is listed only by its first row, which keeps the list in order of age. A later row is used if the first one has been
+// deleted, that is, if the timestamp in the message's ID is older than the oldest row.
 const windowSQL = `
 WITH page AS (
 	SELECT o.id, o.message_id, o.subject, o.key, o.created_at, o.came_from FROM jetbox.outbox o
@@ -79,7 +79,7 @@ WITH page AS (
 		AND (o.resend IS NOT TRUE OR o.message_id < (SELECT jetbox.uuidv7_at(@oldest)) OR get_byte(uuid_send(o.message_id), 6) >> 4 <> 7)
 		AND ` + matching
 
-// ofState are the conditions of a list's states. OFFSET 0 has the indexes asked once a message.
+// ofState has the additional condition for each value of Search.State. OFFSET 0 forces one index lookup per message.
 var ofState = map[string]string{
 	ListWaiting: ` AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id OFFSET 0)
 	AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id OFFSET 0)`,
@@ -89,7 +89,7 @@ var ofState = map[string]string{
 const (
 	// triedSQL lists messages with failed attempts, the newest first.
 	triedSQL = `SELECT DISTINCT message_id FROM jetbox.failed_attempt ORDER BY message_id DESC LIMIT $1 OFFSET $2`
-	// retryingSQL looks at these messages.
+	// retryingSQL selects the outbox rows of the messages that triedSQL found.
 	retryingSQL = `
 WITH page AS (
 	SELECT o.id, o.message_id, o.subject, o.key, o.created_at, o.came_from FROM jetbox.outbox o
@@ -97,7 +97,7 @@ WITH page AS (
 )`
 )
 
-// deadSQL has the dead letters from their own table, which is small.
+// deadSQL lists dead letters directly from their table, which is small.
 const deadSQL = `
 SELECT o.message_id AS id, o.subject, coalesce(o.key, '') AS key, o.created_at AS enqueued_at, 'dead' AS status
 FROM (SELECT message_id, subject, key, died_at AS created_at FROM jetbox.dead_letter) o
@@ -106,14 +106,14 @@ ORDER BY o.created_at DESC, o.message_id LIMIT @limit OFFSET @upto`
 
 const lastIDSQL = `SELECT CASE WHEN is_called THEN last_value ELSE last_value - 1 END FROM jetbox.outbox_id_seq`
 
-// sentSQL tells of which messages the latest row is published. None of these rows is older than $2.
+// sentSQL returns those of the messages in $1 whose latest row has been published. $2 is a lower bound for the IDs of these rows.
 const sentSQL = `
 WITH newest AS MATERIALIZED (
 	SELECT max(id) AS id FROM jetbox.outbox WHERE message_id = ANY ($1) AND id >= $2 GROUP BY message_id)
 SELECT message_id FROM jetbox.outbox_status WHERE state = 'sent' AND id = ANY (ARRAY (SELECT id FROM newest))
 	AND id BETWEEN (SELECT min(id) FROM newest) AND (SELECT max(id) FROM newest)`
 
-// The lists that Search.State chooses. Empty is all.
+// The values of Search.State. The empty string selects all messages.
 const (
 	ListWaiting  = "waiting"
 	ListRetrying = "retrying"
@@ -121,32 +121,32 @@ const (
 	ListDead     = Dead
 )
 
-// Search is what a list of messages is to show.
+// Search selects the messages to list.
 type Search struct {
 	State string
-	Text  string // a subject, its beginning or a pattern of it, or a key
-	// Upto is the newest id to look at, zero is the newest there is. Of dead letters, and of messages that are retried,
-	// it is how many to skip.
+	Text  string // a subject, a subject prefix, a wildcard pattern, or a key
+	// Upto is the highest outbox ID to search, or zero to start at the newest row. For ListDead and ListRetrying it is the number of
+	// messages to skip.
 	Upto   int64
 	Limit  int
-	Before time.Time // only messages that were enqueued before; zero is any time
-	oldest time.Time // of the rows that the outbox has
+	Before time.Time // selects messages enqueued before this time; zero means no limit
+	oldest time.Time // the time of the oldest row in the outbox
 }
 
-// Found is the answer to a search.
+// Found is the result of a search.
 type Found struct {
 	Messages []Listed
-	Older    int64     // the id from which to look further back; zero when nothing is left
-	Back     time.Time // the time of that
+	Older    int64     // the value of Search.Upto for the next page, or zero on the last page
+	Back     time.Time // the enqueue time at which the next page starts
 }
 
 const (
 	firstWindow = 2000
-	searchFor   = 400 * time.Millisecond // or a little longer, for one page
-	near        = 1000                   // so far from an id a row is looked for: some ids have none
+	searchFor   = 400 * time.Millisecond // the approximate time limit for one page
+	near        = 1000                   // the search radius around an ID, because the sequence has gaps
 )
 
-// Find looks for messages, the newest first, until it has enough, or has looked for long enough.
+// Find searches for messages, newest first, until it has found s.Limit of them or runs out of time.
 func Find(ctx context.Context, db database.DB, s Search) (f Found, err error) {
 	err = database.ReadByIndex(ctx, db, func(tx pgx.Tx) error {
 		var rows []row
@@ -174,28 +174,28 @@ func Find(ctx context.Context, db database.DB, s Search) (f Found, err error) {
 			if slices.Contains(published, r.ID) {
 				r.Status.Status = Sent
 			}
-			if r.Ended() { // for all but one of its consumers
+			if r.Ended() { // another consumer may still be running it
 				r.Running = nil
 			}
 			r.EnqueuedAt = r.enqueuedAt()
 			f.Messages = append(f.Messages, r.Listed)
 		}
-		if s.State != ListDead { // a turn is a new row of an old message
+		if s.State != ListDead { // a turn adds a new row for an old message, so restore the order
 			slices.SortStableFunc(f.Messages, func(a, b Listed) int { return b.EnqueuedAt.Compare(a.EnqueuedAt) })
 		}
 		return nil
 	})
 	if err != nil {
-		return f, fmt.Errorf("message: find: %w", err)
+		return f, fmt.Errorf("message: search: %w", err)
 	}
 	return f, nil
 }
 
-// windows looks through the outbox from its newest message back, window by window.
+// windows searches the outbox backwards from the newest message, one range of IDs at a time.
 func (f *Found) windows(ctx context.Context, tx pgx.Tx, s Search) (found []row, err error) {
 	var last int64
 	if err := tx.QueryRow(ctx, lastIDSQL).Scan(&last); err != nil {
-		return nil, fmt.Errorf("last id: %w", err)
+		return nil, fmt.Errorf("read the last outbox ID: %w", err)
 	}
 	if f.Older, err = begin(ctx, tx, s, last); err != nil {
 		return nil, err
@@ -214,7 +214,7 @@ func (f *Found) windows(ctx context.Context, tx pgx.Tx, s Search) (found []row, 
 		found, f.Older = append(found, more...), max(0, f.Older-window)
 		took := max(time.Since(start), time.Millisecond)
 		left -= took
-		window = min(4*window, window*int64(left)/int64(took)) // what the time suffices for
+		window = min(4*window, window*int64(left)/int64(took)) // as many IDs as the remaining time allows
 	}
 	if len(found) >= s.Limit {
 		found = found[:s.Limit]
@@ -224,10 +224,10 @@ func (f *Found) windows(ctx context.Context, tx pgx.Tx, s Search) (found []row, 
 	return found, err
 }
 
-// retrying begins with the failed attempts, which are few.
+// retrying lists the messages that are being retried. It starts from jetbox.failed_attempt, which is much smaller than the outbox.
 func (f *Found) retrying(ctx context.Context, tx pgx.Tx, s Search) (found []row, err error) {
 	for start := time.Now(); len(found) < s.Limit && time.Since(start) < searchFor; {
-		list, _ := tx.Query(ctx, triedSQL, s.Limit, s.Upto) // its error comes from the rows again
+		list, _ := tx.Query(ctx, triedSQL, s.Limit, s.Upto) // CollectRows returns the error
 		tried, err := pgx.CollectRows(list, pgx.RowTo[uuid.UUID])
 		if err != nil {
 			return nil, err
@@ -266,7 +266,7 @@ func (s Search) args(after int64) pgx.NamedArgs {
 	return args
 }
 
-// pattern is the regular expression for a subject with wildcards, and what is below it.
+// pattern returns a regular expression that matches a subject, which may have wildcards, and all subjects below it.
 func pattern(text string) string {
 	if text == "" {
 		return ""
@@ -275,25 +275,25 @@ func pattern(text string) string {
 	return "^" + strings.ReplaceAll(regexp.QuoteMeta(text), `\*`, `[^.]+`) + `([.]|$)`
 }
 
-// sent returns which messages are published. It looks only at messages that wait for the relay alone.
+// sent returns the IDs of the rows that have been published. It checks only messages that are waiting for nothing but the relay.
 func sent(ctx context.Context, tx pgx.Tx, rows []row) ([]uuid.UUID, error) {
 	var open []uuid.UUID
 	var first int64
 	for _, r := range rows {
 		if r.Status.Status == Queued && r.WaitsFor == nil {
-			open, first = append(open, r.ID), r.OutboxID // the rows come from the newest on
+			open, first = append(open, r.ID), r.OutboxID // the rows are sorted newest first
 		}
 	}
 	if len(open) == 0 {
 		return nil, nil
 	}
-	found, _ := tx.Query(ctx, sentSQL, open, first) // its error comes from the rows again
+	found, _ := tx.Query(ctx, sentSQL, open, first) // CollectRows returns the error
 	return pgx.CollectRows(found, pgx.RowTo[uuid.UUID])
 }
 
-// The rows of the outbox stand in the order of their ids, which is nearly that of time. No index has the time.
+// The outbox has no index on created_at. The functions below search by ID instead, because IDs are almost in chronological order.
 
-// begin returns the newest id that s is about, of those up to last.
+// begin returns the outbox ID at which the search starts, which is at most last.
 func begin(ctx context.Context, tx pgx.Tx, s Search, last int64) (int64, error) {
 	if s.Upto > 0 {
 		return s.Upto, nil
@@ -305,7 +305,7 @@ func begin(ctx context.Context, tx pgx.Tx, s Search, last int64) (int64, error) 
 		middle := first + (last-first)/2
 		at, err := enqueuedAt(ctx, tx, middle)
 		if err == nil && at.IsZero() {
-			at, err = enqueuedAt(ctx, tx, middle|(1<<24-1)) // the relay may have skipped the other ids of this child
+			at, err = enqueuedAt(ctx, tx, middle|(1<<24-1)) // the relay may have skipped the remaining IDs of this partition
 		}
 		if err != nil {
 			return 0, err
@@ -321,7 +321,8 @@ func begin(ctx context.Context, tx pgx.Tx, s Search, last int64) (int64, error) 
 
 const enqueuedAtSQL = `SELECT created_at FROM jetbox.outbox WHERE id > $1 AND id <= $1 + $2 ORDER BY id LIMIT 1`
 
-// enqueuedAt returns the time of the first row after id. It is zero where there is none, as for ids of long ago.
+// enqueuedAt returns the time of the first row after id. It returns zero if there is no row nearby, for example because it was
+// deleted.
 func enqueuedAt(ctx context.Context, tx pgx.Tx, id int64) (at time.Time, err error) {
 	if err = tx.QueryRow(ctx, enqueuedAtSQL, id, near).Scan(&at); errors.Is(err, pgx.ErrNoRows) {
 		return at, nil
@@ -329,7 +330,7 @@ func enqueuedAt(ctx context.Context, tx pgx.Tx, id int64) (at time.Time, err err
 	return at, err
 }
 
-// oldest returns the time of the outbox' first row. The outbox has the last eight children, of 1<<24 ids each.
+// oldest returns the time of the first row in the outbox. The outbox has eight partitions of 1<<24 IDs each.
 func oldest(ctx context.Context, tx pgx.Tx, last int64) (at time.Time, err error) {
 	for child := max(0, last>>24-7); child <= last>>24 && at.IsZero() && err == nil; child++ {
 		at, err = enqueuedAt(ctx, tx, child<<24)

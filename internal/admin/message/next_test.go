@@ -30,23 +30,23 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 		message message.Status
 		change  func(*holdups.Facts)
 	}{
-		"":                                       {message.Status{Status: "done"}, nil},
-		"its time, in 1 min":                     {message.Status{Status: "scheduled", RunAt: &soon}, nil},
-		"a person: redrive or discard it":        {message.Status{Status: "dead"}, nil},
-		"the relay":                              {message.Status{Status: "queued", Subject: new("jobs.a")}, nil},
-		"a relay: none runs":                     {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.Outbox.Leader = "" }},
-		"the end of the relay's pause, in 1 min": {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.Outbox.PausedUntil = &soon }},
-		"the end of the relay's pause":           {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.Outbox.PausedUntil = &never }},
-		"NATS, which does not answer":            {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.NATS = "refused" }},
-		"NATS: JetStream is off":                 {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.NATS, f.Off.Found = "refused", "JetStream is off" }},
-		"room in stream JOBS":                    {message.Status{Status: "queued", Subject: new("jobs.a")}, func(f *holdups.Facts) { f.Streams[0].Full = true }},
-		"stream JOBS, which does not exist":      {message.Status{Status: "queued", Subject: new("jobs.a")}, func(f *holdups.Facts) { f.Streams[0].Gone = true }},
-		"its turn with consumer mailer":          {message.Status{Status: "sent", Subject: new("jobs.email")}, nil},
-		"a consumer: none takes jobs.c":          {message.Status{Status: "sent", Subject: new("jobs.c")}, nil},
-		"the end of the pause of consumer mailer, in 1 min": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
+		"":                                     {message.Status{Status: "done"}, nil},
+		"its scheduled time, in 1 min":         {message.Status{Status: "scheduled", RunAt: &soon}, nil},
+		"an operator to redrive or discard it": {message.Status{Status: "dead"}, nil},
+		"the relay":                            {message.Status{Status: "queued", Subject: new("jobs.a")}, nil},
+		"a relay (none is running)":            {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.Outbox.Leader = "" }},
+		"the relay to be resumed, in 1 min":    {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.Outbox.PausedUntil = &soon }},
+		"the relay to be resumed":              {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.Outbox.PausedUntil = &never }},
+		"NATS, which is unreachable":           {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.NATS = "refused" }},
+		"NATS: JetStream is off":               {message.Status{Status: "queued"}, func(f *holdups.Facts) { f.NATS, f.Off.Found = "refused", "JetStream is off" }},
+		"free space in stream JOBS":            {message.Status{Status: "queued", Subject: new("jobs.a")}, func(f *holdups.Facts) { f.Streams[0].Full = true }},
+		"stream JOBS, which does not exist":    {message.Status{Status: "queued", Subject: new("jobs.a")}, func(f *holdups.Facts) { f.Streams[0].Gone = true }},
+		"delivery to consumer mailer":          {message.Status{Status: "sent", Subject: new("jobs.email")}, nil},
+		"a consumer (none matches jobs.c)":     {message.Status{Status: "sent", Subject: new("jobs.c")}, nil},
+		"consumer mailer to be resumed, in 1 min": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
 			f.Streams[0].Consumers[0].Paused, f.Streams[0].Consumers[0].Resumes = true, time.Minute
 		}},
-		"a worker of consumer mailer: none asks for messages": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
+		"a worker (consumer mailer has none)": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
 			f.Streams[0].Consumers[0].Asks = false
 		}},
 		"attempt 3 of 5, in 1 min":                    {message.Status{Status: "sent", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(2), RunAt: &soon}, nil},

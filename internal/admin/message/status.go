@@ -1,14 +1,14 @@
-// Package message says where a message is, to all who show one: the commands, the jobs API and the dashboard. A new
-// state, or a new thing that can happen to a message or hold it up, has a line in each of these files:
+// Package message reports the status of messages for the CLI, the jobs API and the dashboard. A new state, event or reason for
+// waiting needs a change in each of these files:
 //
-//   - status.go: what state it is in, and what people call that
-//   - next.go: what it waits for
-//   - story.go: what happened to it
-//   - kin.go: from which message it came, and to which it led
-//   - list.go: the state of many messages, and the search for them
-//   - tail.go: what happens to all of them, as it happens
+//   - status.go: a message's state, and its label
+//   - next.go: what a message is waiting for
+//   - story.go: a message's history
+//   - kin.go: related messages
+//   - list.go: listing and searching messages
+//   - tail.go: following all messages live
 //
-// It changes nothing. Package operator does.
+// The package only reads. Package operator makes changes.
 package message
 
 import (
@@ -40,37 +40,37 @@ const (
 	Expired   = "expired"
 )
 
-// Status is what has become of a message.
+// Status is the current state of a message.
 type Status struct {
 	ID        uuid.UUID            `json:"id" db:"id"`
-	Status    string               `json:"status" enum:"queued,scheduled,sent,done,dead,cancelled,merged,expired,unknown" doc:"sent means that the message is in NATS and no worker has finished it yet; merged that another one with its unique_key takes its place; expired that its stream dropped it for its max_age; unknown that the job was accepted and nothing remembers it any more"`
+	Status    string               `json:"status" enum:"queued,scheduled,sent,done,dead,cancelled,merged,expired,unknown" doc:"sent: the message is in NATS and no worker has finished it yet. merged: it was merged into another job with the same unique_key. expired: it exceeded its stream's max_age. unknown: the job was accepted, but its records have since been deleted"`
 	Subject   *string              `json:"subject,omitempty"`
 	Consumer  *string              `json:"consumer,omitempty"`
-	Result    json.RawMessage      `json:"result,omitempty" doc:"What the handler returned. Of a merged job: the ID of the other one, as merged_into"`
-	Declined  bool                 `json:"declined,omitempty" doc:"The job is done, and its result is a no, such as a declined card"`
-	Reason    *string              `json:"reason,omitempty" doc:"Why it is dead"`
-	Errors    []deadletter.Attempt `json:"errors,omitempty" doc:"The attempts that failed, oldest first. Attempt 0 is none: the handler was busy"`
-	Attempts  *int                 `json:"attempts,omitempty" doc:"How many attempts failed so far"`
-	RunAt     *time.Time           `json:"run_at,omitempty" doc:"When the job is due, for the first time or again"`
+	Result    json.RawMessage      `json:"result,omitempty" doc:"The value that the handler returned. For a merged job, merged_into has the ID of the job that replaced it"`
+	Declined  bool                 `json:"declined,omitempty" doc:"True if the job is done and has a negative result, such as a declined card"`
+	Reason    *string              `json:"reason,omitempty" doc:"Why the job became a dead letter"`
+	Errors    []deadletter.Attempt `json:"errors,omitempty" doc:"The failed attempts, oldest first. Attempt 0 means that the handler was busy, and does not count as a failure"`
+	Attempts  *int                 `json:"attempts,omitempty" doc:"The number of failed attempts so far"`
+	RunAt     *time.Time           `json:"run_at,omitempty" doc:"When the first or next attempt is due"`
 	ChangedAt *time.Time           `json:"changed_at,omitempty"`
-	WaitsFor  *string              `json:"-"` // Next has it
-	Running   *Running             `json:"running,omitempty" doc:"Who works on it, once that takes more than a second"`
-	InBatch   bool                 `json:"-"` // Kin says more
+	WaitsFor  *string              `json:"-"` // exposed through Next
+	Running   *Running             `json:"running,omitempty" doc:"The worker that is running the job, if the attempt has taken more than a second"`
+	InBatch   bool                 `json:"-"` // the details are in Kin
 	Kin
-	// Next needs a look at Postgres and NATS as a whole. Await makes it.
-	Next *Next `json:"next,omitempty" db:"-" doc:"What the job waits for, and until when where that is known"`
+	// Next is set by callers from Await, because it depends on the overall state of Postgres and NATS.
+	Next *Next `json:"next,omitempty" db:"-" doc:"What the job is waiting for and, if known, when the wait ends"`
 }
 
-// Badge is what people read for a state or a moment. Its tone is good, bad, warn, work, next or plain.
+// Badge is the label that is displayed for a state or an event. Tone is one of good, bad, warn, work, next and plain.
 type Badge struct{ Title, Tone string }
 
-// Badge is that of the message's state.
+// Badge returns the label for the message's state.
 func (s Status) Badge() Badge {
 	switch {
 	case s.Running != nil:
-		return Badge{"at work", "work"}
+		return Badge{"running", "work"}
 	case s.answersLater():
-		return Badge{"waits for its answer", "work"}
+		return Badge{"awaiting an answer", "work"}
 	case (s.Status == Queued || s.Status == Sent) && value(s.Attempts) > 0:
 		return Badge{"retrying", "warn"}
 	case s.Status == Queued:
@@ -89,7 +89,7 @@ func (s Status) Badge() Badge {
 	return Badge{s.Status, "plain"}
 }
 
-// value is what p points to, or nothing.
+// value returns *p, or the zero value if p is nil.
 func value[T any](p *T) (v T) {
 	if p != nil {
 		v = *p
@@ -97,12 +97,12 @@ func value[T any](p *T) (v T) {
 	return v
 }
 
-// Ended reports whether nothing more will happen to the message by itself.
+// Ended reports whether the message is in a final state, which only an operator can change.
 func (s Status) Ended() bool {
 	return slices.Contains([]string{Done, Dead, Cancelled, Merged, Expired}, s.Status)
 }
 
-// MergedInto is the message that takes the place of one that is merged.
+// MergedInto returns the ID of the message that this one was merged into, or "" if it was not merged.
 func (s Status) MergedInto() string {
 	if s.Status != Merged {
 		return ""
@@ -110,12 +110,12 @@ func (s Status) MergedInto() string {
 	return mergedInto(s.Result)
 }
 
-// endByRelay says how the relay has ended a message.
+// endByRelay returns the state and a description of a message that the relay has merged or expired.
 func endByRelay(result json.RawMessage) (what, text string) {
 	if into := mergedInto(result); into != "" {
 		return Merged, "into " + into
 	}
-	return Expired, "its stream has dropped it for its age"
+	return Expired, "it exceeded the stream's max_age"
 }
 
 func mergedInto(result json.RawMessage) string {
@@ -126,12 +126,13 @@ func mergedInto(result json.RawMessage) string {
 	return r.MergedInto
 }
 
-// CanTry reports whether operator.TryNow can end what the message waits for.
+// CanTry reports whether operator.TryNow can run the message early.
 func (s Status) CanTry() bool {
 	return s.Status == Sent && value(s.Attempts) > 0 && !s.answersLater() || s.Status == Queued && s.RunAt != nil
 }
 
-// atWork begins a column with the first worker that is at work on a message. The message's ID and a bracket end it.
+// atWork is the start of a subquery for the first worker that is running a message. The caller appends the message's ID and a
+// closing parenthesis.
 const atWork = `(SELECT (array_agg(json_build_object('consumer', consumer, 'worker', worker, 'attempt', attempt,
 		'since', started_at, 'percent', percent, 'note', note) ORDER BY started_at))[1]
 	FROM jetbox.at_work WHERE message_id = `
@@ -142,15 +143,16 @@ SELECT s.*, s.status = 'done' AND EXISTS (SELECT FROM jetbox.inbox i WHERE i.mes
 	EXISTS (SELECT FROM jetbox.batch b WHERE b.message_id = s.id) OR EXISTS (SELECT FROM jetbox.batch_member m WHERE m.message_id = s.id) AS in_batch
 FROM jetbox.message_status($1) s`
 
-// ReadStatus returns the status of a message. Its ID is another one if operator.RunNow has changed it.
+// ReadStatus returns the status of a message. The ID in the result differs from id if operator.RunNow has given the message a new
+// one.
 func ReadStatus(ctx context.Context, db database.DB, id uuid.UUID) (Status, error) {
-	list, err := database.Collect[Status](ctx, db, "message: status", statusSQL, id)
+	list, err := database.Collect[Status](ctx, db, "message: read status", statusSQL, id)
 	if err != nil {
 		return Status{}, err
 	}
 	s := list[0]
 	if s.Attempts != nil && len(s.Errors) > 0 && s.Errors[0].Attempt == 0 && !s.Ended() {
-		*s.Attempts-- // a busy handler's answer is none
+		*s.Attempts-- // a busy response does not count as an attempt
 	}
 	if s.InBatch {
 		s.Kin, err = readBatches(ctx, db, s.ID)
@@ -160,29 +162,29 @@ func ReadStatus(ctx context.Context, db database.DB, id uuid.UUID) (Status, erro
 
 const endedSQL = `SELECT jetbox.ended($1::uuid[])`
 
-// Ended returns which of ids have ended, in one query that is cheap for many.
+// Ended returns the set of the given messages that have finished. It uses one query, which is efficient for many IDs.
 func Ended(ctx context.Context, db database.DB, ids []uuid.UUID) (map[uuid.UUID]bool, error) {
 	ended := map[uuid.UUID]bool{}
 	var id uuid.UUID
-	rows, _ := db.Query(ctx, endedSQL, ids) // its error comes from the rows again
+	rows, _ := db.Query(ctx, endedSQL, ids) // ForEachRow returns the error
 	_, err := pgx.ForEachRow(rows, []any{&id}, func() error { ended[id] = true; return nil })
 	if err != nil {
-		return nil, fmt.Errorf("message: ended: %w", err)
+		return nil, fmt.Errorf("message: check for finished messages: %w", err)
 	}
 	return ended, nil
 }
 
-// Running says who works on a message, once that takes more than a second.
+// Running describes the attempt that is in progress. It is recorded only for attempts that take more than a second.
 type Running struct {
 	Consumer string    `json:"consumer"`
 	Worker   string    `json:"worker"`
 	Attempt  int       `json:"attempt"`
 	Since    time.Time `json:"since"`
-	Percent  *float32  `json:"percent,omitempty" doc:"As the handler has said"`
-	Note     *string   `json:"note,omitempty" doc:"What the handler does now"`
+	Percent  *float32  `json:"percent,omitempty" doc:"The progress that the handler has reported"`
+	Note     *string   `json:"note,omitempty" doc:"The handler's description of its current step"`
 }
 
-// Progress is what the handler says, in a few words: 40 %, rendering page 12.
+// Progress returns the progress that the handler has reported, such as "40 %, rendering page 12".
 func (r Running) Progress() string {
 	var parts []string
 	if r.Percent != nil {
@@ -194,7 +196,7 @@ func (r Running) Progress() string {
 	return strings.Join(parts, ", ")
 }
 
-// AtWork is a message that is at work.
+// AtWork is a running message.
 type AtWork struct {
 	ID      uuid.UUID `json:"id"`
 	Subject string    `json:"subject"`
@@ -205,25 +207,25 @@ const atWorkSQL = `
 SELECT message_id AS id, subject, consumer, worker, attempt, started_at AS since, percent, note FROM jetbox.at_work
 ORDER BY started_at, message_id LIMIT $1`
 
-// ListAtWork returns the messages that are at work for more than a second, the longest first.
+// ListAtWork returns the messages that have been running for more than a second, longest first.
 func ListAtWork(ctx context.Context, db database.Querier, limit int) ([]AtWork, error) {
-	return database.Collect[AtWork](ctx, db, "message: list what is at work", atWorkSQL, limit)
+	return database.Collect[AtWork](ctx, db, "message: list running messages", atWorkSQL, limit)
 }
 
-// Awaited is a message whose handler has ended, and that waits for its answer from outside.
+// Awaited is a message whose handler has returned and that is awaiting an external answer.
 type Awaited struct {
 	ID       uuid.UUID `json:"id"`
 	Subject  string    `json:"subject"`
 	Consumer string    `json:"consumer"`
 	Attempt  int       `json:"attempt"`
 	Since    time.Time `json:"since"`
-	Until    time.Time `json:"until"` // then the attempt has failed
+	Until    time.Time `json:"until"` // when the attempt times out
 }
 
 const awaitedSQL = `
 SELECT message_id AS id, subject, consumer, attempt, since, until FROM jetbox.awaited WHERE NOT early ORDER BY until, message_id LIMIT $1`
 
-// ListAwaited returns the messages that wait for their answers. Those whose time ends first come first.
+// ListAwaited returns the messages that are awaiting an answer, earliest deadline first.
 func ListAwaited(ctx context.Context, db database.Querier, limit int) ([]Awaited, error) {
-	return database.Collect[Awaited](ctx, db, "message: list what waits for an answer", awaitedSQL, limit)
+	return database.Collect[Awaited](ctx, db, "message: list messages awaiting an answer", awaitedSQL, limit)
 }

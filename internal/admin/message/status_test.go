@@ -77,7 +77,7 @@ func TestReadStatus_FollowsAMessageThroughItsLife(t *testing.T) {
 	}
 }
 
-// A planner without statistics would read the whole outbox for one message.
+// Without statistics, the planner would scan the whole outbox to find one message.
 func TestReadStatus_AsksTheOutboxByItsBRIN(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -18,7 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// The things that happen to a message, beside the states in which it ends and the actions of the audit.
+// The events in a message's history, in addition to its final states and the actions in the audit log.
 const (
 	inserted  = "inserted"
 	held      = "held"
@@ -28,34 +28,34 @@ const (
 	busy      = "busy"
 )
 
-// badges are those of the things that happen. Others are shown by their own names.
+// badges has the labels of events. An event without an entry is displayed by its name.
 var badges = map[string]Badge{
 	inserted:      {"Committed to the outbox", "good"},
 	published:     {"Published to NATS", "good"},
 	Done:          {"Done", "good"},
 	Dead:          {"Became a dead letter", "bad"},
-	Scheduled:     {"Is due", "next"},
+	Scheduled:     {"Scheduled", "next"},
 	held:          {"Held back", "plain"},
-	turn:          {"Got its turn", "good"},
+	turn:          {"Received its turn", "good"},
 	audit.Cancel:  {"Cancelled", "plain"},
-	audit.Redrive: {"Sent out again", "plain"},
+	audit.Redrive: {"Redriven", "plain"},
 	audit.Discard: {"Discarded", "plain"},
 }
 
-// Moment is one thing that happened to a message.
+// Moment is one event in a message's history.
 type Moment struct {
 	At      time.Time       `json:"at"`
-	What    string          `json:"what"` // one of those above
+	What    string          `json:"what"` // the kind of event
 	Text    string          `json:"text"`
-	Attempt int             `json:"attempt,omitempty"`    // which one failed
-	Result  json.RawMessage `json:"result,omitempty"`     // of the last one
-	Other   *uuid.UUID      `json:"other,omitempty"`      // the message that it came from, led to or belongs to
-	Log     string          `json:"log,omitempty" db:"-"` // what the handler wrote
+	Attempt int             `json:"attempt,omitempty"`    // the number of the failed attempt
+	Result  json.RawMessage `json:"result,omitempty"`     // the handler's result, if the message is done
+	Other   *uuid.UUID      `json:"other,omitempty"`      // the related message, if any
+	Log     string          `json:"log,omitempty" db:"-"` // the handler's log output
 
-	consumer string // that has run the message
+	consumer string // the consumer that ran the message
 }
 
-// String is the moment's text for a terminal.
+// String formats the event for a terminal.
 func (m Moment) String() string {
 	text := m.Text
 	if m.Attempt > 0 {
@@ -70,7 +70,7 @@ func (m Moment) String() string {
 	return text
 }
 
-// Badge is that of the moment.
+// Badge returns the label for the event.
 func (m Moment) Badge() Badge {
 	if m.What == failed {
 		return Badge{fmt.Sprintf("Attempt %d failed", m.Attempt), "bad"}
@@ -81,7 +81,7 @@ func (m Moment) Badge() Badge {
 	return Badge{strings.ToUpper(m.What[:1]) + m.What[1:], "plain"}
 }
 
-// ReadStory tells a message's life in order, as far as the tables remember it.
+// ReadStory returns a message's history in chronological order, as far as it is still recorded.
 func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment, err error) {
 	for _, read := range []func(context.Context, *pgx.Conn, uuid.UUID) ([]Moment, error){
 		fromSchedule, fromOutbox, fromInbox, fromLetters, fromAudit,
@@ -108,7 +108,8 @@ func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment,
 
 const logsSQL = `SELECT consumer, attempt, written_at, log FROM jetbox.run_log WHERE message_id = $1`
 
-// addLogs gives each log to the run that has written it: the last one of its consumer before the message was redriven.
+// addLogs attaches each log to the attempt that wrote it, which is the last matching attempt of its consumer before the next
+// redrive.
 func addLogs(ctx context.Context, db *pgx.Conn, id uuid.UUID, story []Moment) error {
 	type run struct {
 		Consumer  string
@@ -116,7 +117,7 @@ func addLogs(ctx context.Context, db *pgx.Conn, id uuid.UUID, story []Moment) er
 		WrittenAt time.Time
 		Log       string
 	}
-	logs, err := database.Collect[run](ctx, db, "message: logs", logsSQL, id)
+	logs, err := database.Collect[run](ctx, db, "message: read logs", logsSQL, id)
 	for _, l := range logs {
 		runs := story
 		if i := slices.IndexFunc(story, func(m Moment) bool { return m.What == audit.Redrive && m.At.After(l.WrittenAt) }); i >= 0 {
@@ -132,7 +133,8 @@ func addLogs(ctx context.Context, db *pgx.Conn, id uuid.UUID, story []Moment) er
 	return err
 }
 
-// causal puts what a worker did behind the publishing that it needs: the relay may hear from the broker later.
+// causal moves each publish event before the attempts that it caused. Timestamps can be out of order, because a worker may finish
+// before the relay receives the broker's acknowledgement.
 func causal(story []Moment) []Moment {
 	out := false
 	for i, m := range story {
@@ -153,13 +155,13 @@ func causal(story []Moment) []Moment {
 	return story
 }
 
-// scheduledSQL is when the message will be enqueued, while that lies ahead.
+// scheduledSQL returns the time at which a scheduled message will be enqueued.
 const scheduledSQL = `
-SELECT run_at AS at, 'scheduled' AS what, 'for this time on ' || subject AS text, 0 AS attempt, NULL::json AS result, NULL::uuid AS other
+SELECT run_at AS at, 'scheduled' AS what, 'to run at this time on ' || subject AS text, 0 AS attempt, NULL::json AS result, NULL::uuid AS other
 FROM jetbox.scheduled WHERE message_id = $1`
 
 func fromSchedule(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]Moment, error) {
-	return database.Collect[Moment](ctx, db, "message: scheduled", scheduledSQL, id)
+	return database.Collect[Moment](ctx, db, "message: read the scheduled time", scheduledSQL, id)
 }
 
 func fromOutbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, err error) {
@@ -176,11 +178,11 @@ func fromOutbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment,
 		switch {
 		case r.Batch == nil:
 		case r.Held:
-			list = append(list, Moment{At: *r.PublishedAt, What: held, Text: "until its turn"})
+			list = append(list, Moment{At: *r.PublishedAt, What: held, Text: "until it is its turn"})
 		default:
 			text := fmt.Sprintf("in batch %d", *r.Batch)
 			if r.Stream != nil && r.StreamSeq != nil {
-				text += fmt.Sprintf(" of stream %s, then at sequence %d", *r.Stream, *r.StreamSeq)
+				text += fmt.Sprintf(" to stream %s, which was then at sequence %d", *r.Stream, *r.StreamSeq)
 			}
 			list = append(list, Moment{At: *r.PublishedAt, What: published, Text: text})
 		}
@@ -194,7 +196,7 @@ func fromInbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, 
 		switch {
 		case r.Error != "":
 			list = append(list, failure(deadletter.Attempt{Attempt: r.Attempt, At: r.At, Error: r.Error}, r.Consumer))
-		case r.Cancelled: // the audit tells it
+		case r.Cancelled: // fromAudit reports cancellations
 		case r.Consumer == deadletter.Relay:
 			what, text := endByRelay(r.Result)
 			list = append(list, Moment{At: r.At, What: what, Text: text})
@@ -205,7 +207,7 @@ func fromInbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, 
 	return list, err
 }
 
-// past is what an action's details keep of a letter.
+// past is the part of a dead letter that is preserved in the details of an audit entry.
 type past struct {
 	Reason string               `json:"reason"`
 	Errors []deadletter.Attempt `json:"errors"`
@@ -242,7 +244,7 @@ func died(p past, consumer string) (list []Moment) {
 func failure(e deadletter.Attempt, consumer string) Moment {
 	first, _, _ := strings.Cut(e.Error, "\n")
 	m := Moment{At: e.At, What: failed, Attempt: e.Attempt, Text: "by " + consumer + ": " + first, consumer: consumer}
-	if e.Attempt == 0 { // it waits for a handler that is busy
+	if e.Attempt == 0 { // attempt 0 means that the handler was busy
 		m.What = busy
 	}
 	return m

@@ -18,24 +18,24 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// Outcome is what a redrive or a discard did.
+// Outcome is the result of a redrive or a discard.
 type Outcome struct {
 	Messages []uuid.UUID `json:"ids" doc:"The IDs of the messages"`
-	Letters  int         `json:"letters" doc:"How many dead letters they had: one for each consumer that gave up"`
-	Refused  []Refusal   `json:"refused,omitempty"` // no outbox or no inbox takes them; they stay dead
+	Letters  int         `json:"letters" doc:"The number of dead letters. A message has one for each consumer that failed to process it"`
+	Refused  []Refusal   `json:"refused,omitempty"` // letters that the outbox or the inbox would reject; they remain dead letters
 
-	Last deadletter.Place `json:"-"` // of the latest letter that was met: the next step may start there
+	Last deadletter.Place `json:"-"` // the position of the last letter processed, where the next call can resume
 }
 
-// Refusal is why a letter stays.
+// Refusal explains why a dead letter could not be redriven.
 type Refusal struct {
 	ID   uuid.UUID `json:"id"`
-	Rule string    `json:"rule" doc:"What the message breaks: a constraint of jetbox.outbox, or the age of its ID"`
+	Rule string    `json:"rule" doc:"Why the message was refused: it violates a constraint of jetbox.outbox, or its ID is too old"`
 }
 
-// Redrive sends at most limit of the letters that f chooses out again, under their own IDs, in one transaction.
-// Consumers that have processed the message already skip it. Letters whose IDs are older than the inbox remembers stay:
-// no worker would take the messages, and what is known of them would be gone for a letter that says so.
+// Redrive enqueues up to limit of the dead letters that match f again, with their original IDs, in one transaction. Consumers that
+// have already processed a message skip it. Letters whose IDs are older than the inbox retention are left alone: a worker would
+// reject them, and the resulting dead letter would replace their original errors.
 func Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	var out Outcome
 	fit, err := Redrivable(ctx, db, f)
@@ -46,7 +46,7 @@ func Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 		did, err := redrive(ctx, db, actor, fit, batch)
 		switch rule := outbox.BrokenRule(err); {
 		case rule != "" && batch > 1:
-			batch = 1 // that shows which letters break a rule of the outbox
+			batch = 1 // retry one at a time to find the letters that violate an outbox constraint
 			continue
 		case rule != "":
 			out.Refused = append(out.Refused, Refusal{did.Messages[0], rule})
@@ -75,7 +75,7 @@ func Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 	return out, err
 }
 
-// Redrivable leaves of f what Redrive would not refuse for the age of its ID.
+// Redrivable narrows f to the dead letters whose IDs are recent enough for Redrive.
 func Redrivable(ctx context.Context, db database.DB, f deadletter.Filter) (deadletter.Filter, error) {
 	oldest, err := inbox.Oldest(ctx, db)
 	if err != nil {
@@ -85,8 +85,8 @@ func Redrivable(ctx context.Context, db database.DB, f deadletter.Filter) (deadl
 	return f, nil
 }
 
-// tooOld is why a letter stays that was asked for by its ID.
-const tooOld = "its ID is older than the inbox remembers: enqueue its payload under a new one"
+// tooOld is the reason for refusing an old dead letter that was requested by its ID.
+const tooOld = "its ID is older than the inbox retention: enqueue the payload as a new message"
 
 func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	return change(ctx, db, actor, audit.Redrive, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
@@ -108,7 +108,8 @@ func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 	})
 }
 
-// change takes letters, does something with their messages and records it, or nothing of that. It names them anyway.
+// change removes the matching dead letters, calls do with them and writes the audit entries, all in one transaction. The outcome
+// lists the messages even if the transaction fails.
 func change(
 	ctx context.Context, db database.DB, actor, action string, f deadletter.Filter, limit int,
 	do func(pgx.Tx, []deadletter.Full) error,
@@ -143,7 +144,7 @@ func change(
 	return out, err
 }
 
-// withoutErrorTexts returns l without the texts that may quote its payload.
+// withoutErrorTexts returns l without its error messages, which may quote the payload.
 func withoutErrorTexts(l deadletter.Full) deadletter.Full {
 	const removed = "(the error was discarded together with the payload)"
 	l.Reason, l.Errors = removed, slices.Clone(l.Errors)
@@ -153,7 +154,7 @@ func withoutErrorTexts(l deadletter.Full) deadletter.Full {
 	return l
 }
 
-// once drops all but one of a message's letters.
+// once returns the first dead letter of each message.
 func once(letters []deadletter.Full) (list []deadletter.Full) {
 	seen := map[uuid.UUID]bool{}
 	for _, l := range letters {
@@ -167,13 +168,15 @@ func once(letters []deadletter.Full) (list []deadletter.Full) {
 
 const endTurnsSQL = `SELECT jetbox.end_turns($1)`
 
-// Discard removes at most limit of the letters that f chooses, for good: no replay brings them back to their consumer.
-// A message that no stream took had none, so a replay publishes it. The audit log keeps neither their payloads nor their errors.
+// Discard permanently deletes up to limit of the dead letters that match f. Their consumers skip the messages even after a replay.
+// The exception is a message that no stream accepted: it had no consumer, so a replay publishes it. The audit log retains neither
+// payloads nor errors.
 func Discard(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	return change(ctx, db, actor, audit.Discard, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
 		ids := make([]uuid.UUID, len(letters))
 		for i, l := range letters {
-			// The consumer skips the message should it come again. The savepoint lets the rest go on if the inbox refuses it.
+			// Make the consumer skip the message if it is redelivered. The savepoint keeps the transaction usable if the inbox
+			// rejects the row.
 			err := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error {
 				return inbox.Cancel(ctx, tx, l.MessageID, l.Subject, l.Consumer)
 			})
@@ -182,6 +185,6 @@ func Discard(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 			}
 			ids[i] = l.MessageID
 		}
-		return database.Exec(ctx, tx, "free their keys", endTurnsSQL, ids)
+		return database.Exec(ctx, tx, "unblock the keys of discarded messages", endTurnsSQL, ids)
 	})
 }

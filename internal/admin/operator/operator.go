@@ -1,8 +1,8 @@
-// Package operator is what people do to messages, whichever door they come through: cancel one, run it now, send a dead
-// letter out again or discard it, pause the relay, a consumer or a schedule.
+// Package operator implements the administrative actions that the CLI, the jobs API and the dashboard share: cancelling a message or
+// running it early, redriving or discarding dead letters, and pausing the relay, a consumer or a schedule.
 //
-// Each change is one transaction with its line in the audit. Doing a thing twice does it once. What a handler has
-// already done outside of Postgres no operator takes back.
+// Each action is idempotent, and commits together with its entry in the audit log. No action can undo the effects that a handler has
+// already had outside of Postgres.
 package operator
 
 import (
@@ -23,29 +23,30 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// Why something is not done.
+// Errors that the actions return.
 var (
-	ErrBroker   = errors.New("the broker refused or did not answer")
-	ErrGone     = errors.New("operator: the outbox no longer holds the message")
-	ErrNoRepeat = errors.New("operator: there is no schedule of this name")
-	ErrFromFile = errors.New("operator: the schedule stands in jetbox.yaml: remove it there, or pause it")
+	ErrBroker   = errors.New("NATS rejected the request or is unreachable")
+	ErrGone     = errors.New("operator: the message is no longer in the outbox")
+	ErrNoRepeat = errors.New("operator: there is no schedule with this name")
+	ErrFromFile = errors.New("operator: the schedule is defined in jetbox.yaml: remove it there, or pause it")
 )
 
-// StateError reports a message that is not in a state for what was asked.
+// StateError is returned if a message's state does not allow the requested action.
 type StateError struct{ Status message.Status }
 
 func (e *StateError) Error() string { return "operator: message is " + e.Status.Status }
 
-// Cancel ends a message for all consumers that have not processed it: a scheduled one is removed, any other is skipped.
-// It returns a StateError for one that is done or dead for all, or unknown; one that is cancelled stays so. It concerns every
-// consumer that has an inbox in this database, and consumers, whose workers may not have started yet.
+// Cancel cancels a message for all consumers that have not processed it. A scheduled message is deleted, and any other message is
+// skipped by the workers. Cancel affects every consumer that has an inbox in this database, and also the given consumers, whose
+// workers may not have started yet. It returns a StateError if the message is unknown, or is done or dead for all consumers.
+// Cancelling a message twice is not an error.
 func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, consumers ...string) error {
 	s, err := message.ReadStatus(ctx, db, id)
 	if err != nil {
 		return err
 	}
-	id = s.ID // another one where RunNow has given the message a new one
-	if err := database.Exec(ctx, db, "operator: stop", stopSQL, id); err != nil {
+	id = s.ID // differs if RunNow has given the message a new ID
+	if err := database.Exec(ctx, db, "operator: ask running handlers to stop", stopSQL, id); err != nil {
 		return err
 	}
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
@@ -58,7 +59,7 @@ func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, con
 		}
 		return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &id})
 	})
-	if errors.Is(err, inbox.ErrSettled) { // at this moment, by a worker or another person
+	if errors.Is(err, inbox.ErrSettled) { // a worker or another operator finished it concurrently
 		if s, err = message.ReadStatus(ctx, db, id); err == nil {
 			err = &StateError{s}
 		}
@@ -69,19 +70,19 @@ func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, con
 	return err
 }
 
-// stopSQL has consumers roll back that ask jetbox.progress whether to go on: until then they keep the message's place
-// in the inbox. It passes by a row that a transaction has locked, because that transaction sees the inbox later.
+// stopSQL tells running handlers that call jetbox.progress to roll back, which releases their lock on the message's inbox row. It
+// skips rows that are locked, because the transaction that holds the lock checks the inbox afterwards.
 const stopSQL = `
 UPDATE jetbox.running SET stop = true WHERE (message_id, consumer) IN (
 	SELECT message_id, consumer FROM jetbox.running WHERE message_id = $1 FOR UPDATE SKIP LOCKED)`
 
-// CancelScheduled ends a message that waits for its time, and no other.
+// CancelScheduled cancels a message only if it is still scheduled.
 func CancelScheduled(ctx context.Context, db database.DB, actor string, id uuid.UUID) error {
 	return database.Transact(ctx, db, func(tx pgx.Tx) error { return cancelScheduled(ctx, tx, actor, id) })
 }
 
-// cancelScheduled says in the audit that nothing stands in the inbox for id: it may
-// be enqueued again, and is then what becomes of it.
+// cancelScheduled deletes a scheduled message. The audit entry notes that the inbox has no row for id, so if the ID is enqueued
+// again, its status is that of the new message.
 func cancelScheduled(ctx context.Context, tx pgx.Tx, actor string, id uuid.UUID) error {
 	if err := outbox.CancelScheduled(ctx, tx, id); err != nil {
 		return err
@@ -89,8 +90,8 @@ func cancelScheduled(ctx context.Context, tx pgx.Tx, actor string, id uuid.UUID)
 	return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &id, Details: audit.Details(map[string]any{"scheduled": true})})
 }
 
-// openSQL returns the consumers for which a message has not ended: of those with an inbox in this database and of a list. If
-// it has ended for one, only other services that get its subject count.
+// openSQL returns the consumers that have not finished a message, among those with an inbox in this database and those in $4. If one
+// consumer has finished it, only other services that receive its subject are considered.
 const openSQL = `
 SELECT jetbox.open_for($1, CASE WHEN $2 THEN ARRAY (SELECT consumer FROM jetbox.readers($3))
 	ELSE ARRAY (SELECT name FROM jetbox.consumer UNION SELECT unnest($4::text[])) END)`
@@ -112,14 +113,14 @@ func cancelSent(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers []string
 	if err := inbox.Cancel(ctx, tx, id, *s.Subject, consumers...); err != nil || s.WaitsFor == nil || s.Status != message.Queued {
 		return err
 	}
-	// It gets its turn, and the worker skips it. Until its time it would hold up its key.
-	return database.Exec(ctx, tx, "operator: end the wait of what is cancelled", sendAgainSQL, id)
+	// Release the message now, so that a worker skips it. Otherwise it would block its key until it is due.
+	return database.Exec(ctx, tx, "operator: release the cancelled message", sendAgainSQL, id)
 }
 
-// UntilResumed is a pause that somebody has to end. NATS wants a time.
+// UntilResumed is the duration of an indefinite pause. NATS requires every pause to have an end.
 const UntilResumed = 10 * 365 * 24 * time.Hour
 
-// PauseRelay keeps every relay from publishing for d; zero lets them go on.
+// PauseRelay stops all relays from publishing for d, or resumes them if d is zero.
 func PauseRelay(ctx context.Context, db database.DB, actor string, d time.Duration) error {
 	did := audit.Entry{Actor: actor, Action: pauseAction(d), Details: audit.Details(map[string]any{"what": "relay"})}
 	return audit.Do(ctx, db, did, func(tx pgx.Tx) error { return outbox.Pause(ctx, tx, d) })
@@ -184,17 +185,17 @@ func pauseAction(d time.Duration) string {
 	return audit.Resume
 }
 
-// runScheduledSQL gives an ID of today to a message of more than a week ahead: the
-// inbox has no place yet for the day that its own carries.
+// runScheduledSQL makes a scheduled message due now. A message that was scheduled more than a week ahead gets a new ID, because the
+// inbox has no partition yet for the timestamp in its current ID.
 const runScheduledSQL = `
 WITH due AS (
 	UPDATE jetbox.scheduled SET run_at = clock_timestamp(),
 		message_id = CASE WHEN run_at > now() + interval '7 days' THEN jetbox.uuidv7() ELSE message_id END
 	WHERE message_id = $1 RETURNING message_id)
-SELECT message_id FROM due, jetbox.move_payload($1, message_id) -- of a payload that is too large for NATS`
+SELECT message_id FROM due, jetbox.move_payload($1, message_id) -- a payload that is too large for NATS is stored under the ID`
 
-// RunNow has a scheduled message go out now. It returns the ID under which the message goes: another one where its own
-// is of a day that the inbox does not have yet. The status of the old one is then that of the new one.
+// RunNow makes a scheduled message due immediately, and returns its ID. The ID changes if the inbox has no partition yet for the
+// timestamp in the old one. The old ID then reports the status of the new one.
 func RunNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) (now uuid.UUID, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, runScheduledSQL, id).Scan(&now); err != nil {
@@ -215,8 +216,8 @@ func RunNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) (no
 
 const sendAgainSQL = `SELECT jetbox.send_again($1)`
 
-// TryNow gives a message that waits for another attempt or turn one at once. The broker also delivers it at the time
-// that was due, and the inbox absorbs that if it is done by then.
+// TryNow immediately retries a message that is waiting for its next attempt or turn. NATS also redelivers the message at the
+// original time, and the inbox discards that duplicate if the message is done by then.
 func TryNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) error {
 	return audit.Do(ctx, db, audit.Entry{Actor: actor, Action: audit.TryNow, MessageID: &id}, func(tx pgx.Tx) error {
 		s, err := message.ReadStatus(ctx, tx, id)
@@ -237,24 +238,24 @@ func TryNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) err
 	})
 }
 
-// Repair is something that the relay has published again, and why.
+// Repair describes an occasion on which the relay published messages again.
 type Repair struct {
 	At       time.Time `json:"at"`
 	Stream   string    `json:"stream"`
-	Consumer string    `json:"consumer,omitempty"` // lacked the messages; empty when the relay went back in its ledger
+	Consumer string    `json:"consumer,omitempty"` // the consumer that was missing messages; empty for a rewind
 	Reason   string    `json:"reason"`
-	Messages int64     `json:"messages,omitempty"` // that were missing; zero when the relay went back
+	Messages int64     `json:"messages,omitempty"` // the number of missing messages; zero for a rewind
 }
 
 const repairsSQL = `
 SELECT published_at AS at, stream, '' AS consumer, coalesce(reason, '') AS reason, 0::bigint AS messages
 FROM jetbox.relay_batch WHERE rewound_to IS NOT NULL AND reason NOT IN ('the declared streams have changed', 'another process has taken the lead') AND published_at > now() - interval '1 day'
 UNION ALL
-SELECT resent_at, stream, name, 'published, gone, and not in the inbox', resent
+SELECT resent_at, stream, name, 'messages were published, but are in neither the stream nor the inbox', resent
 FROM jetbox.consumer WHERE resent_at > now() - interval '1 day'
 ORDER BY at DESC LIMIT 20`
 
-// ReadRepairs returns what went out again in the last day, the latest first.
+// ReadRepairs returns the repairs of the last 24 hours, newest first.
 func ReadRepairs(ctx context.Context, db *pgx.Conn) ([]Repair, error) {
-	return database.Collect[Repair](ctx, db, "operator: repairs", repairsSQL)
+	return database.Collect[Repair](ctx, db, "operator: list repairs", repairsSQL)
 }

@@ -172,7 +172,7 @@ func TestRedrive_LeavesWhatTheInboxNoLongerRemembers(t *testing.T) {
 		t.Errorf("Redrive of all = %+v, %v, want all but %s", out, err, old)
 	}
 	out, err = operator.Redrive(t.Context(), db, someone, deadletter.Filter{IDs: []uuid.UUID{old}}, 10)
-	if err != nil || len(out.Messages) != 0 || len(out.Refused) != 1 || !strings.Contains(out.Refused[0].Rule, "older than the inbox remembers") {
+	if err != nil || len(out.Messages) != 0 || len(out.Refused) != 1 || !strings.Contains(out.Refused[0].Rule, "older than the inbox retention") {
 		t.Errorf("Redrive of the old one = %+v, %v, want it refused", out, err)
 	}
 	if got := state(t, db, old); got != message.Dead {

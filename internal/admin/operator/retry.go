@@ -11,16 +11,16 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Retrying chooses messages that have failed and wait for their next attempt. Its zero value chooses all.
+// Retrying selects failed messages that are waiting for their next attempt. The zero value selects all of them.
 type Retrying struct {
-	IDs      []uuid.UUID // empty is any
-	Consumer string      // empty is any
-	Error    string      // a part of the last error's first line, as it is or as package holdups shows it
-	After    uuid.UUID   // only IDs that are higher
+	IDs      []uuid.UUID // if empty, matches all
+	Consumer string      // if empty, matches all
+	Error    string      // a substring of the last error's first line, either verbatim or as package holdups normalizes it
+	After    uuid.UUID   // selects only higher IDs
 }
 
-// retryingSQL finds messages in the order of their IDs, with the index, and stops at the limit: a call costs as much as it changes, however
-// many messages wait. Some may have ended without a worker.
+// retryingSQL scans the index in ID order and stops at the limit, so its cost does not depend on how many messages are waiting. It
+// also determines which of the messages have finished without a worker, for example by being cancelled.
 const retryingSQL = `
 WITH chosen AS MATERIALIZED (
 	SELECT DISTINCT f.message_id AS id
@@ -43,24 +43,24 @@ func (r Retrying) args(limit any) pgx.StrictNamedArgs {
 	return pgx.StrictNamedArgs{"ids": r.IDs, "consumer": r.Consumer, "error": r.Error, "after": r.After, "limit": limit}
 }
 
-// CountRetrying counts the messages that r chooses.
+// CountRetrying counts the messages that match r.
 func CountRetrying(ctx context.Context, db database.DB, r Retrying) (n int64, err error) {
 	err = db.QueryRow(ctx, countRetryingSQL, r.args(nil)).Scan(&n)
 	return n, err
 }
 
-// Retried is what a Retry did.
+// Retried is the result of Retry.
 type Retried struct {
-	Messages int       // that are tried now
-	Gone     int       // that the outbox no longer holds: they are tried at their time
-	Last     uuid.UUID // where the next one goes on; zero at the end
+	Messages int       // the messages that are being retried now
+	Gone     int       // the messages that are no longer in the outbox, and are retried at their original time
+	Last     uuid.UUID // the value of Retrying.After for the next call, or zero if no messages remain
 }
 
-// Retry gives at most limit of the messages that r chooses their next attempt at once, as TryNow does.
+// Retry is like TryNow for up to limit of the messages that match r.
 func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit int) (did Retried, err error) {
 	type sent struct {
 		ID    uuid.UUID
-		There *bool // nil: it has ended
+		There *bool // nil if the message has finished
 	}
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		list, err := database.Collect[sent](ctx, tx, "operator: retry", retrySQL, r.args(limit))
@@ -68,7 +68,7 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 			return err
 		}
 		did = Retried{}
-		lines := []audit.Entry{} // not null
+		lines := []audit.Entry{} // non-nil, so that it is not encoded as JSON null
 		for _, s := range list {
 			did.Last = s.ID
 			if s.There == nil {

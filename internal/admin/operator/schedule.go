@@ -44,7 +44,7 @@ func (r Repeating) State() string {
 	case r.Error != nil:
 		return "stopped: " + *r.Error
 	case r.Late():
-		return "the run of " + r.LastAt.UTC().Format(time.RFC3339) + " is not done: later ones are left out"
+		return "the run due at " + r.LastAt.UTC().Format(time.RFC3339) + " has not finished, so later runs are being skipped"
 	}
 	return "on"
 }

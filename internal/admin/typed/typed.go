@@ -1,5 +1,5 @@
-// Package typed reads values as people type, save and paste them. What an ordinary form means is clear, so it gives the
-// same result as a clean one. What is ambiguous, such as a number without a unit, is an error.
+// Package typed parses values that users type or paste. It accepts common variations whose meaning is clear, and rejects ambiguous
+// input, such as a duration without a unit.
 package typed
 
 import (
@@ -17,21 +17,21 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// Text returns what a file says as UTF-8. Editors on Windows write a byte order mark, and PowerShell UTF-16.
+// Text converts the contents of a file to UTF-8. Windows editors add a byte order mark, and PowerShell writes UTF-16.
 func Text(file []byte) []byte {
 	text, _, err := transform.Bytes(utf.BOMOverride(transform.Nop), file)
 	if err != nil {
-		return file // whoever reads it says what is wrong
+		return file // the caller's parser will report the problem
 	}
 	return text
 }
 
-// Trim removes space around a value, also of the kinds that nobody sees: a copy from a web page can have them.
+// Trim removes surrounding white space, including the zero-width characters that text from a web page may contain.
 func Trim(s string) string {
 	return strings.TrimFunc(s, func(r rune) bool { return unicode.IsSpace(r) || r >= '\u200b' && r <= '\u200d' || r == '\ufeff' })
 }
 
-// Unquote also removes quotes around a value. docker run --env-file passes them on.
+// Unquote is like Trim, but also removes surrounding quotes, which docker run --env-file preserves.
 func Unquote(s string) string {
 	s = Trim(s)
 	if len(s) >= 2 && (s[0] == '"' || s[0] == '\'') && s[len(s)-1] == s[0] {
@@ -49,7 +49,7 @@ var (
 	}
 )
 
-// Duration reads what time.ParseDuration reads, and also 14d, 30 s and 2 hours.
+// Duration is like time.ParseDuration, but also accepts forms such as "14d", "30 s" and "2 hours".
 func Duration(text string) (time.Duration, error) {
 	text = Trim(text)
 	if d, err := time.ParseDuration(text); err == nil {
@@ -75,8 +75,8 @@ func Duration(text string) (time.Duration, error) {
 	return time.Duration(sum), nil
 }
 
-// Time reads a time of RFC 3339, also as Postgres and jetbox print one. If it names no zone it is one of the clock in zone, or an error
-// if zone is nil.
+// Time parses a timestamp in RFC 3339 format, or as Postgres and jetbox print it. A timestamp without a time zone is interpreted in
+// zone, and is an error if zone is nil.
 func Time(text string, zone *time.Location) (time.Time, error) {
 	upper, place := strings.ToUpper(Trim(text)), cmp.Or(zone, time.UTC)
 	for _, day := range []string{"2006-01-02T", "2006-01-02 "} {
@@ -89,14 +89,14 @@ func Time(text string, zone *time.Location) (time.Time, error) {
 			if t, err := time.ParseInLocation(day+clock, upper, place); err == nil && zone != nil {
 				return t, nil
 			} else if err == nil {
-				return t, fmt.Errorf("%q names no time zone: write it as %s", text, t.Format(time.RFC3339))
+				return t, fmt.Errorf("%q has no time zone: write it as %s", text, t.Format(time.RFC3339))
 			}
 		}
 	}
 	return time.Time{}, fmt.Errorf("%q is not a time such as 2026-11-22T10:00:00Z", text)
 }
 
-// Bool reads true and false in the words of YAML, and as variables often have them.
+// Bool parses true, yes, on and 1, and false, no, off and 0, ignoring case.
 func Bool(text string) (bool, error) {
 	switch strings.ToLower(Trim(text)) {
 	case "true", "yes", "on", "1":
@@ -109,7 +109,7 @@ func Bool(text string) (bool, error) {
 
 var size = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?) *([kmgt]?)(i?)b?$`)
 
-// Int reads a whole number, which may have underscores, or a size: 10GB is ten thousand million, and 10GiB is 10 times 1024 three times.
+// Int parses an integer, which may contain underscores, or a size such as 10GB (10 × 1000³) or 10GiB (10 × 1024³).
 func Int(text string) (int64, error) {
 	text = strings.ReplaceAll(Trim(text), "_", "")
 	if n, err := strconv.ParseInt(text, 10, 64); err == nil {
@@ -117,7 +117,7 @@ func Int(text string) (int64, error) {
 	}
 	m := size.FindStringSubmatch(strings.ToLower(text))
 	if m == nil || m[2] == "" {
-		return 0, fmt.Errorf("%q is not a whole number", text)
+		return 0, fmt.Errorf("%q is not an integer", text)
 	}
 	step := map[string]float64{"": 1000, "i": 1024}[m[3]]
 	n, err := strconv.ParseFloat(m[1], 64)
@@ -126,7 +126,7 @@ func Int(text string) (int64, error) {
 		err = errors.New("too large")
 	}
 	if err != nil {
-		return 0, fmt.Errorf("%q is not a whole number: %w", text, err)
+		return 0, fmt.Errorf("%q is not a valid integer: %w", text, err)
 	}
 	return int64(n), nil
 }

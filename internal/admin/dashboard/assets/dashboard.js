@@ -1,11 +1,11 @@
-// Each page works without this file. It fetches the page again while somebody sees it, and changes what has changed.
+// This script refreshes the page in place while its tab is visible. Every page also works without it.
 
 const every = 1000;
-const patience = 8000; // the server gives a page 5 s
+const patience = 8000; // longer than the server's timeout of 5 s
 const live = document.getElementById("live");
 const main = document.getElementById("main");
 
-// People read times on their own clock. Those who point at one see it in UTC.
+// Times are shown in the browser's time zone, with UTC in the tooltip.
 const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
 const clock = (at) => at.toLocaleTimeString("en-GB");
 const setClocks = (page) => {
@@ -20,7 +20,7 @@ const setClocks = (page) => {
 
 const keyOf = (node) => node.dataset?.key ?? node.id;
 
-// update makes old equal to fresh. Nodes that both have stay, and with them the focus, selected text and open dialogs.
+// update patches old to match fresh. It reuses existing nodes, which preserves the focus, text selections and open dialogs.
 const update = (old, fresh) => {
 	if (old.isEqualNode(fresh)) return;
 	if (old.nodeType !== Node.ELEMENT_NODE) {
@@ -42,14 +42,14 @@ const update = (old, fresh) => {
 	for (const gone of left) gone.remove();
 };
 
-// A list keeps its rows while somebody points at it, has chosen something in it or answers a question. What the rows say
-// still changes.
+// Rows are not added or removed while a list is hovered or focused, or has a selection or an open dialog. Their contents are
+// still updated.
 const inUse = (part) =>
 	part.dataset.live === "list" && part.matches(":hover, :focus-within, :has(:checked)") || part.querySelector(":popover-open") !== null;
 
 const rowsOf = (part) => new Map([...part.querySelectorAll("[data-key]")].map((row) => [row.dataset.key, row]));
 
-// updateRows reports whether all rows of fresh are there, and no others.
+// updateRows updates the existing rows, and reports whether part and fresh have the same rows.
 const updateRows = (part, fresh) => {
 	const old = rowsOf(part), now = rowsOf(fresh);
 	const all = [...old.keys()].join() === [...now.keys()].join();
@@ -57,18 +57,18 @@ const updateRows = (part, fresh) => {
 	return all;
 };
 
-// steady calls change, and keeps what somebody points at, or has reached by keyboard, where it is on the screen.
+// steady calls change, and keeps the hovered or focused element at the same position on the screen.
 const steady = (change) => {
 	const held = [...main.querySelectorAll(":hover")].at(-1) ?? main.querySelector(":focus");
 	const page = document.documentElement;
 	if (!held) page.style.paddingBottom = main.style.marginTop = "";
-	page.style.overflowAnchor = held ? "none" : ""; // else the browser scrolls, too
+	page.style.overflowAnchor = held ? "none" : ""; // otherwise the browser would adjust the position too
 	const before = held?.getBoundingClientRect().top;
 	change();
 	if (!held?.isConnected) return;
 	const off = () => held.getBoundingClientRect().top - before;
 	scrollBy(0, off());
-	if (off() >= 1) { // the page is too short to scroll so far
+	if (off() >= 1) { // the page is too short to scroll that far
 		page.style.paddingBottom = `${(parseFloat(page.style.paddingBottom) || 0) + off()}px`;
 		scrollBy(0, off());
 	} else if (off() <= -1) {
@@ -76,10 +76,10 @@ const steady = (change) => {
 	}
 };
 
-// tell has a screen reader say something when it is quiet.
+// tell announces text to screen readers without interrupting them.
 const tell = (text) => { document.getElementById("news").textContent = text.trim().replace(/\s+/g, " "); };
 
-// tellNews says what has changed among the things that are worth it. They stay the same while only a time goes on.
+// tellNews announces the elements whose data-news attribute has changed. That attribute does not include elapsed times.
 const tellNews = (page) => {
 	const news = [...page.querySelectorAll("[data-news]")].filter((part) => {
 		const old = document.getElementById(part.id);
@@ -96,16 +96,15 @@ const show = (page) => {
 		if (!inUse(part)) update(part, fresh);
 		else if (!updateRows(part, fresh)) still = true;
 	}
-	live.textContent = still ? "The list waits while you point at it" : "Live";
+	live.textContent = still ? "The list is paused while you use it" : "Live";
 	live.className = still ? "still" : "";
 };
 
-let moved = -every; // when the pointer last did
+let moved = -every; // when the pointer last moved
 addEventListener("pointermove", () => { moved = performance.now(); });
 const sleep = (ms) => new Promise((next) => setTimeout(next, ms));
 
-// A page that could not be shown is opened again as soon as it can. One that shows nothing of its own that changes asks
-// only how things are.
+// An error page reloads as soon as the request succeeds. A page without live content fetches only the status bar.
 const again = main.querySelector("[data-again]");
 const source = again || main.querySelector("[data-live]") ? location.href : document.querySelector(".brand").href + "state";
 
@@ -115,7 +114,7 @@ const refresh = async () => {
 	if (answer.status === 401 || again && answer.ok) return location.reload();
 	if (!answer.ok) throw new Error(page.querySelector("h1")?.textContent);
 	setClocks(page);
-	while (performance.now() - moved < 300) await sleep(100); // somebody is about to click
+	while (performance.now() - moved < 300) await sleep(100); // the user may be about to click
 	tellNews(page);
 	steady(() => show(page));
 };
@@ -125,11 +124,11 @@ const watch = async () => {
 		if (document.visibilityState !== "visible") continue;
 		try {
 			await refresh();
-			if (away) tell("There are answers again.");
+			if (away) tell("The connection is restored.");
 			[last, away] = [new Date(), false];
 		} catch (error) {
 			const why = error instanceof TypeError || error.name === "TimeoutError" ? "" : error.message;
-			live.textContent = `No answer since ${clock(last)}: what you see is of then. ${why}`;
+			live.textContent = `Updates are failing. This page was last updated at ${clock(last)}. ${why}`;
 			live.className = "away";
 			if (!away) tell(live.textContent);
 			away = true;
@@ -143,8 +142,8 @@ const before = document.querySelector(".before [name=zone]");
 if (before) before.value = zone;
 if (live) watch();
 
-// The second click of a double click is for the button that opened the dialog.
+// Ignore the second click of a double click, which was meant for the button that opened the dialog.
 addEventListener("click", (click) => { if (click.detail > 1 && click.target.closest(".ask")) click.preventDefault(); });
 
-// A change of many dead letters goes on by itself.
+// Continue a bulk redrive or discard automatically.
 document.querySelector("form[data-go-on]")?.requestSubmit();
