@@ -1,9 +1,9 @@
--- Keeps the messages and tokens of a schema that no release of jetbox has made, which `jetbox migrate up` refuses:
+-- Copies the messages and tokens from the schema of an unreleased jetbox version, which `jetbox migrate up` cannot upgrade:
 --
 -- 1. Stop that jetbox, and run ALTER SCHEMA jetbox RENAME TO jetbox_old.
 -- 2. Run `jetbox migrate up`, and then this file: psql "$DATABASE_URL" -f copy-old-schema.sql
 -- 3. Create your SQL handlers again, because they still take jetbox_old.message.
--- 4. Copy rules and schedules yourself. Drop jetbox_old when you need nothing more from it, such as the audit.
+-- 4. Copy rules and schedules yourself. Drop jetbox_old when you need nothing more from it, such as the audit log.
 --
 -- The relay then publishes the whole outbox again, and workers skip the messages that are in the inbox.
 BEGIN;

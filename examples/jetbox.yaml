@@ -1,26 +1,25 @@
-# jetbox.yaml: all keys, each with its default unless a comment says otherwise. Every key is
-# optional. Flags and variables win; the variable is in parentheses.
+# jetbox.yaml: this file shows every key, with its default value unless a comment says otherwise. All keys are
+# optional. Flags and environment variables (shown in parentheses) take precedence over the file.
 #
-# A time is a number with a unit, such as 30s, 24h or 14d. A size may have one, too: 10GB is 10,000,000,000 bytes, and 10GiB is
-# 10,737,418,240. Top-level keys that begin with x- are for YAML's aliases.
+# A duration is a number with a unit, such as 30s, 24h or 14d. A size may have a unit: 10GB is 10,000,000,000 bytes, and 10GiB is
+# 10,737,418,240. Top-level keys that begin with x- are ignored, so you can use them for YAML anchors.
 
-# The streams that `jetbox relay` creates, or brings to this shape. It leaves
-# alone what a stream has and this file does not mention: write only what you want
-# to change in a stream that another program has made. Without this section there is
-# one stream, JOBS, and if it exists it stays as it is.
+# The streams that `jetbox relay` creates or updates. Settings that you omit are left unchanged
+# in an existing stream, so for a stream that another program created, list only what you want to
+# change. Without this section there is one stream, JOBS, which is not modified if it already exists.
 streams:
   - name: JOBS # letters, digits, - and _
-    subjects: [jobs.>] # of the messages that the stream takes: * stands for one token, > for the rest
-    # workqueue drops a message when its worker has done it, interest when all consumers have,
-    # and limits when one of the limits below says so.
+    subjects: [jobs.>] # the subjects that the stream accepts: * matches one token, and > all remaining tokens
+    # When NATS deletes a message: with workqueue, once a worker has processed it; with interest, once
+    # all consumers have; with limits, when one of the limits below is reached.
     retention: workqueue
     storage: file # or memory
-    replicas: 1 # 3 on a cluster: one server may fail
-    duplicate_window: 2m # how long NATS itself recognises a repeated message; later, the inbox does
-    # While the stream is full, the relay waits, and nothing is dropped. None by default.
+    replicas: 1 # use 3 on a cluster to survive the loss of one server
+    duplicate_window: 2m # how long NATS detects duplicates; the inbox detects later ones
+    # Size limits. While the stream is full, the relay waits, and no message is dropped. Unlimited by default.
     # max_msgs: 1_000_000
     # max_bytes: 10_737_418_240
-    # NATS drops older messages, done or not. Those that no worker has processed are `expired`. None by default.
+    # NATS deletes older messages even if they are unprocessed, and their status is then `expired`. Unlimited by default.
     # max_age: 168h
 
 # Streams of other services, whose events are imported into this outbox. None by default. See docs/events.md.
@@ -31,7 +30,7 @@ streams:
 #     start: beginning # or now, or a time such as 2026-11-22T10:00:00Z
 #     nats: shared # the stream is on the server in SHARED_NATS_URL; the default is the server in NATS_URL
 
-# Messages that repeat. None by default. docs/schedules.md says when they run.
+# Periodic jobs (cron schedules). None by default. docs/schedules.md says when they run.
 #
 # schedules:
 #   - name: nightly-report
@@ -39,102 +38,102 @@ streams:
 #     time_zone: Europe/Berlin # UTC by default
 #     subject: jobs.report
 #     payload: '{"days": 1}' # JSON, in quotes
-#     key: reports # key and headers are as in the outbox
+#     key: reports # key and headers work like the outbox columns of the same names
 #     headers: {team: finance}
-#     overlap: skip # or queue: send the next one although the last is not done
+#     overlap: skip # skip a run while the previous one is unfinished; use queue to enqueue it anyway
 
-# Rules for order and limits, each for the subjects that match its pattern. None by default.
+# Ordering and limits. Each rule applies to the subjects that match its pattern. None by default.
 # docs/order-and-limits.md explains them.
 #
 # subjects:
 #   - subject: jobs.order.>
-#     ordered: true # the effects of one key's messages commit in the order of the outbox
-#     skip_dead: true # a key goes on after a dead letter; by default it waits for a person
+#     ordered: true # messages with the same key are processed in the order in which they were enqueued
+#     skip_dead: true # continue after a dead letter; by default it blocks its key until it is redriven or discarded
 #   - subject: jobs.api
-#     at_once: 10 # messages at work, on all workers together
+#     at_once: 10 # the concurrency limit, across all workers
 #     at_once_per_key: 2
-#     per_second: 100 # messages that begin in a second
-#     per_second_per_key: 0.5 # one in two seconds
+#     per_second: 100 # the rate limit: how many messages may start per second
+#     per_second_per_key: 0.5 # one every two seconds
 #   - subject: jobs.import.>
-#     fair: true # keys take turns: one with many messages does not hold up the others
+#     fair: true # round-robin across keys, so that a key with many messages does not delay the others
 
 # Several databases for one `jetbox relay`. None by default. Each entry has its own streams,
-# schedules and subjects; then the file has none above.
+# schedules and subjects, and those sections must then be absent from the top level.
 #
-# A worker works on one database, such as `jetbox worker --database orders`, and takes the first
-# stream of that entry, or worker.stream. All workers share the handlers below, so the subject
-# *.email matches the e-mails of each database.
+# A worker serves one database, as in `jetbox worker --database orders`, and consumes worker.stream
+# or else the first stream of that entry. All workers share the handlers below, so a handler for
+# *.email applies to every database.
 #
-# If a database is away, the relays of the others go on. /readyz names each problem, and answers
-# 200 while one relay works. Log lines and metrics have the label database. The alert
-# JetboxNoRelayPublishes is silent while any relay publishes, so add one for each database, with
+# If one database is unreachable, the relays of the others continue. /readyz lists each problem, and returns
+# 200 as long as one relay is working. Log lines and metrics have a database label. The alert
+# JetboxNoRelayPublishes does not fire while any relay is publishing, so add an alert per database, with
 # outbox_relay_active{database="orders"}.
 #
 # databases:
-#   - name: orders # the URL is in ORDERS_DATABASE_URL, or in a file that ORDERS_DATABASE_URL_FILE names
+#   - name: orders # the URL is in ORDERS_DATABASE_URL, or in the file that ORDERS_DATABASE_URL_FILE points to
 #     streams: [{name: ORDERS, subjects: [orders.>]}]
 #   - name: billing
 #     streams: [{name: BILLING, subjects: [billing.>]}]
 
 relay:
-  retention: 24h # sent messages stay for replay (OUTBOX_RETENTION)
-  lease: 4s # after this time another relay takes over from one that has died
+  retention: 24h # how long published messages are kept for replay (OUTBOX_RETENTION)
+  lease: 4s # how long after the leader's death another relay takes over
   fallback_poll: 30s # how often an idle relay polls Postgres, and how long a frozen one may go unnoticed
   # The relay compares the messages that it published with the inboxes in this database, and
-  # publishes the missing ones again. It waits this long before it compares.
+  # republishes the missing ones. This is how long it waits before comparing.
   confirm_grace: 5s
-  # Publish only what the standby with this application_name has on disk, so that a
-  # failover to it takes back no published message (PUBLISH_AFTER_STANDBY).
+  # Publish a message only after the standby with this application_name has written it to disk,
+  # so that a failover cannot roll back a published message (PUBLISH_AFTER_STANDBY).
   # publish_after_standby: standby1
   drain_timeout: 10s # how long batches in progress may take when the relay stops (SHUTDOWN_TIMEOUT)
 
 worker:
-  stream: JOBS # the first stream
+  stream: JOBS # the stream to consume; the default is the first one
   consumer: worker # the durable consumer, and its name in jetbox.inbox
-  # The subjects that this worker takes from its stream. By default these are all of a
-  # work queue, where a message without a handler becomes a dead letter, and those of the
-  # handlers on other streams. Two workers on one work queue need subjects that do not
-  # overlap, and a consumer each.
+  # The subjects that this worker consumes. On a work queue the default is all subjects, and a
+  # message without a handler becomes a dead letter. On other streams the default is the
+  # handlers' subjects. To split a work queue between two kinds of worker, give each its own
+  # consumer and subjects that do not overlap.
   # subjects: [jobs.email, jobs.invoice, jobs.thumbnail, jobs.card]
-  batch: 500 # messages that share a transaction at most
-  concurrency: 8 # batches that run at once, each on its own connection to Postgres
-  calls: 32 # HTTP endpoints and commands that run at once
-  handler_timeout: 30s # then a handler's attempt has failed
-  ack_wait: 30s # NATS delivers a message again if its worker is silent for this time (ACK_WAIT)
-  max_attempts: 5 # then the message is a dead letter, where its handler has no give_up_after
-  retry_delay: 1s # before the second attempt; each later one waits twice as long
-  # How long the inbox remembers finished messages. An older message becomes a dead letter, even
+  batch: 500 # the maximum number of messages per transaction
+  concurrency: 8 # how many batches run concurrently, each on its own Postgres connection
+  calls: 32 # how many HTTP requests and commands run concurrently
+  handler_timeout: 30s # an attempt fails if the handler takes longer than this
+  ack_wait: 30s # how long NATS waits for an unresponsive worker before it redelivers a message (ACK_WAIT)
+  max_attempts: 5 # attempts before a message becomes a dead letter, unless its handler sets give_up_after
+  retry_delay: 1s # the delay before the first retry; it doubles with each further retry
+  # How long the inbox keeps finished messages. An older message becomes a dead letter, even
   # if it never ran. This must be longer than the relay's retention (INBOX_RETENTION).
   retention: 336h
   drain_timeout: 25s # how long work in progress may take when the worker stops (SHUTDOWN_TIMEOUT)
 
-  # Each handler has one of sql, http and exec. docs/handlers.md explains them. Without handlers,
-  # the worker has four to try: jobs.echo, jobs.sleep, jobs.flaky and jobs.fail.
+  # Each handler needs one of sql, http and exec. docs/handlers.md explains them. Without handlers,
+  # the worker has four built-in ones for testing: jobs.echo, jobs.sleep, jobs.flaky and jobs.fail.
   #
   # handlers:
   #   - subject: jobs.email # or a pattern
   #     sql: app.send_email # CREATE FUNCTION app.send_email(m jetbox.message) RETURNS json …
-  #     role: app_worker # the function has the rights of this role; by default those of the worker
+  #     role: app_worker # run the function with this role's privileges instead of the worker's
   #     own_transaction: true # each message runs in a transaction of its own; by default many share one
-  #     give_up_after: 3d # a message that fails is tried again for so long; by default max_attempts times
+  #     give_up_after: 3d # retry a failing message for this long, instead of up to max_attempts times
   #   - subject: jobs.invoice
   #     http: https://billing.example.com/hook
   #     headers: {X-Team: billing}
   #     headers_from_env: {Authorization: BILLING_AUTHORIZATION} # or BILLING_AUTHORIZATION_FILE
   #     sign_with: BILLING_SECRET # adds the headers of Standard Webhooks; or BILLING_SECRET_FILE
-  #     allow_private: true # a public name may have a private address; by default it is not called
-  #     timeout: 10s # of one attempt; by default handler_timeout
+  #     allow_private: true # allow a public host name to resolve to a private address, which is refused by default
+  #     timeout: 10s # the timeout of one attempt; the default is handler_timeout
   #   - subject: jobs.thumbnail
-  #     exec: [/usr/local/bin/thumbnail, --size, "200"] # without a shell
-  #     env: [RENDERER] # variables that the command gets beside PATH and the like
-  #     declined_codes: [3] # exit statuses with which the answer is no
-  #     final_codes: [65] # exit statuses after which no other attempt helps; by default almost all
-  #     keep_log: true # keeps the last 16 KB of stderr of each run; by default those of the last failed one
-  #     max_attempts: 3 # of this handler alone
-  #     then: jobs.upload # the subject of the next step, which gets the result: docs/steps.md
-  #     on_declined: jobs.sorry # the subject of the next step after a no, in place of then
+  #     exec: [/usr/local/bin/thumbnail, --size, "200"] # run directly, without a shell
+  #     env: [RENDERER] # environment variables to pass on, in addition to basic ones such as PATH
+  #     declined_codes: [3] # exit statuses that mean a negative result (declined), not a failure
+  #     final_codes: [65] # exit statuses that are not retried; by default, almost all
+  #     keep_log: true # keep the last 16 KB of stderr for every attempt, not only for the last failed one
+  #     max_attempts: 3 # overrides worker.max_attempts for this handler
+  #     then: jobs.upload # the subject of the next step, which receives the result: docs/steps.md
+  #     on_declined: jobs.sorry # the subject of the next step after a negative result, instead of then
   #     on_dead: jobs.refund # the subject of a message that reports a dead letter
   #   - subject: jobs.card
   #     http: https://pay.example.com/charges
-  #     answers: later # the message is done when its answer comes from outside
-  #     timeout: 24h # until then, which is the default
+  #     answers: later # the message is done only when an external service sends its answer
+  #     timeout: 24h # how long to wait for the answer; this is the default

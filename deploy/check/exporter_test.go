@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// prometheus-nats-exporter has metrics of the same names as jetbox' workers, for all consumers, whether a worker runs or not.
+// prometheus-nats-exporter exports metrics with the same names as jetbox's workers, for all consumers, even if no worker is running.
 func TestAlerts_HoldBesideTheExporterOfNATS(t *testing.T) {
 	rules := alerts(t)
 	for _, tt := range []struct {

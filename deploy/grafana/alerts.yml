@@ -1,6 +1,6 @@
-# Alerts for Prometheus: name this file under rule_files. docs/operations.md says what to do for each.
-# Where one Prometheus watches several installations, add their label to every absent(…) and by (…).
-# {consumer!=""} leaves out the metrics of the same name that prometheus-nats-exporter has: they go on without a worker.
+# Prometheus alerts: list this file under rule_files. docs/operations.md says what to do for each.
+# If one Prometheus monitors several installations, add their label to every absent(…) and by (…).
+# {consumer!=""} excludes the metrics of prometheus-nats-exporter, which have the same names and exist even without a worker.
 groups:
   - name: jetbox
     rules:
@@ -9,8 +9,8 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: No relay publishes. Messages wait in the outbox; none is lost.
-          description: Run jetbox status. If the relay is paused, run jetbox resume relay. If none runs, start one. Else its log says what it lacks.
+          summary: No relay is publishing. Messages stay in the outbox, and none are lost.
+          description: Run jetbox status. If the relay is paused, run jetbox resume relay. If no relay is running, start one. Otherwise check the relay's log.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxMessagesWaitInTheOutbox
@@ -18,8 +18,8 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "The oldest message has waited in the outbox for {{ $value | humanizeDuration }}."
-          description: Run jetbox status and jetbox doctor. Often a stream is full because its workers are slow or gone. Or NATS had no room on its disk, and needs a restart.
+          summary: "The oldest message has been waiting in the outbox for {{ $value | humanizeDuration }}."
+          description: Run jetbox status and jetbox doctor. A stream may be full because its workers are slow or stopped, or NATS may have run out of disk space and need a restart.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxMessagesWaitForTheirTurn
@@ -27,8 +27,8 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} messages{{ with $labels.subject }} on {{ . }}{{ end }} have waited for their turn for half an hour, and they do not get fewer."
-          description: Run jetbox status. A dead letter may hold up its key, or the limit of the subject is too low for what comes in.
+          summary: "{{ $value }} messages{{ with $labels.subject }} on {{ . }}{{ end }} are waiting for their turn, and the backlog has not shrunk in half an hour."
+          description: Run jetbox status. A dead letter may be blocking its key, or the subject's limit may be too low for the incoming rate.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxSubscriptionGap
@@ -54,8 +54,8 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: No worker runs, or Prometheus does not reach any. Messages wait in NATS; none is lost.
-          description: Start a worker. If workers run, look whether Prometheus reads their /metrics.
+          summary: No worker is running, or Prometheus cannot reach any. Messages stay in NATS, and none are lost.
+          description: Start a worker. If workers are running, check that Prometheus scrapes their /metrics.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
       - alert: JetboxConsumerStandsStill
@@ -66,11 +66,11 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} messages wait for the consumer {{ $labels.consumer }} of {{ $labels.stream }}, and its workers finish none."
-          description: "Run jetbox status. If the consumer is paused, run jetbox resume consumer. Else look at the workers' log: Postgres may be away, or a handler hangs."
+          summary: "{{ $value }} messages are waiting for the consumer {{ $labels.consumer }} of {{ $labels.stream }}, and its workers are not finishing any."
+          description: "Run jetbox status. If the consumer is paused, run jetbox resume consumer. Otherwise check the workers' logs: Postgres may be unreachable, or a handler may be hanging."
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
-      # The last line is for a first dead letter: its counter begins at 1, which is no increase.
+      # The last line detects the first dead letter. Its counter starts at 1, which increase() does not see as a change.
       - alert: JetboxDeadLetters
         expr: |
           increase(outbox_dead_messages_total[10m]) > 0
@@ -78,6 +78,6 @@ groups:
           or (inbox_processed_messages_total{outcome="dead"} unless inbox_processed_messages_total{outcome="dead"} offset 10m)
         labels: {severity: ticket}
         annotations:
-          summary: "Messages{{ with $labels.subject }} on {{ . }}{{ end }} failed for good. They wait for a person."
-          description: Run jetbox dead list for the reasons. Repair the cause, then run jetbox dead redrive --all, or jetbox dead discard --all --yes.
+          summary: "Messages{{ with $labels.subject }} on {{ . }}{{ end }} have become dead letters and need attention."
+          description: Run jetbox dead list to see the errors. Fix the cause, then run jetbox dead redrive --all, or jetbox dead discard --all --yes.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
