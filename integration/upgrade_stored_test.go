@@ -103,7 +103,7 @@ func TestUpgrade_KeepsDeclinedResultsAndTheStepAfterThem(t *testing.T) {
 			l := upgradedLab(t, release, storedYAML)
 			var id string
 			l.scan(`SELECT message_id::text FROM jetbox.inbox WHERE subject = 'jobs.card' AND result->>'n' = '70'`, &id)
-			if story := l.verb("show", id); !strings.Contains(story, "is done, and the answer is a no") {
+			if story := l.verb("show", id); !strings.Contains(story, "is done, with a negative result (declined)") {
 				t.Errorf("show does not say that the message was declined:\n%s", story)
 			}
 			l.exec(`SELECT jetbox.answer(message_id, jetbox.declined('{"n": 71}')) FROM jetbox.awaited`)

@@ -22,11 +22,11 @@ import (
 )
 
 type apiFlags struct {
-	DefaultSubject string `placeholder:"SUBJECT" help:"The subject of a job that has none (JETBOX_DEFAULT_SUBJECT)."`
-	InsecureListen bool   `help:"Answer everyone who can reach the address, without a token."`
-	LocalPort      bool   `help:"Answer without a token, but only to localhost and IP addresses: for a port that only this machine reaches, as in docker-compose.yml."`
-	HidePayloads   bool   `help:"Show no payloads and headers, and no results in the dashboard (JETBOX_HIDE_PAYLOADS=true)."`
-	TraceURL       string `name:"trace-url" placeholder:"URL" help:"Where a trace can be seen, with {id} in it, such as https://tempo.example.com/trace/{id} (JETBOX_TRACE_URL)."`
+	DefaultSubject string `placeholder:"SUBJECT" help:"Subject for jobs that do not specify one (JETBOX_DEFAULT_SUBJECT)."`
+	InsecureListen bool   `help:"Accept requests without a token from anyone who can reach the address."`
+	LocalPort      bool   `help:"Accept requests without a token if their Host is localhost or an IP address. Use it for a port that only this machine can reach, as in docker-compose.yml."`
+	HidePayloads   bool   `help:"Hide payloads and headers, and also hide results in the dashboard (JETBOX_HIDE_PAYLOADS=true)."`
+	TraceURL       string `name:"trace-url" placeholder:"URL" help:"URL template for links to traces, such as https://tempo.example.com/trace/{id} (JETBOX_TRACE_URL)."`
 }
 
 type apiCommand struct {
@@ -54,7 +54,8 @@ func (c apiCommand) Run(ctx context.Context, w console) error {
 func (s *settings) checkAPI(f apiFlags) {
 	s.subject = s.env.or(f.DefaultSubject, "JETBOX_DEFAULT_SUBJECT")
 	if s.subject != "" && wire.CheckSubject(s.subject) != nil { // it would fail every job that names none
-		s.note(fmt.Errorf("--default-subject (or JETBOX_DEFAULT_SUBJECT): %q is not 1 to 16 tokens of letters, digits, dash and underscore; example: jobs.default", s.subject))
+		s.note(fmt.Errorf("--default-subject (or JETBOX_DEFAULT_SUBJECT): %q is not a valid subject: use 1 to 16 dot-separated tokens of "+
+			"letters, digits, dashes and underscores, such as jobs.default", s.subject))
 	}
 	hide, err := typed.Bool(cmp.Or(s.env["JETBOX_HIDE_PAYLOADS"], "false"))
 	if err != nil {
@@ -129,6 +130,6 @@ func (d *apiServer) checkAddress(ctx context.Context) error {
 	if err != nil || has {
 		return wait.UnlessDone(ctx, err)
 	}
-	return mistakes{fmt.Errorf("HTTP_ADDR: %s is not only for this machine and the jobs API has no tokens: "+
-		"listen on 127.0.0.1 and run jetbox token create NAME, then try again, or add --insecure-listen", d.addr)}
+	return mistakes{fmt.Errorf("HTTP_ADDR: %s is reachable from other machines, but the jobs API has no tokens: listen on 127.0.0.1 until "+
+		"you have run jetbox token create NAME, or add --insecure-listen", d.addr)}
 }

@@ -69,7 +69,7 @@ func TestAPI_RefusesOthersWithoutTokens(t *testing.T) {
 	})
 
 	code, secret, stderr := invoke(t, i.with(nil), "token", "create", "shop", "--scope", "produce")
-	if code != exitOK || !strings.HasPrefix(secret, "jetbox_") || !strings.Contains(stderr, "From now on the jobs API and the dashboard want one") {
+	if code != exitOK || !strings.HasPrefix(secret, "jetbox_") || !strings.Contains(stderr, "From now on the jobs API and the dashboard require a token") {
 		t.Fatalf("token create = %d %q %q, want a token, and what it changes", code, secret, stderr)
 	}
 	for want, headers := range map[int][]string{

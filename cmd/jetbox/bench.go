@@ -16,30 +16,30 @@ import (
 )
 
 type benchCommand struct {
-	Relay        benchLoad   `cmd:"" help:"How fast the relay publishes, compared with a bare publisher." example:"jetbox bench relay"`
-	Worker       benchLoad   `cmd:"" help:"How fast each kind of handler commits effects, compared with one transaction for each message, and what order and limits cost." example:"jetbox bench worker"`
-	E2E          benchE2E    `cmd:"" name:"e2e" help:"From INSERT to committed effect: throughput, then latency at a fixed rate." example:"jetbox bench e2e"`
-	Subscription benchE2E    `cmd:"" help:"Throughput and latency of events from another database, compared with local messages." example:"jetbox bench subscription"`
-	Up           benchLoad   `cmd:"" help:"How fast one jetbox up is with the NATS inside it, compared with a NATS apart, and with a stream in memory." example:"jetbox bench up"`
-	Insert       benchInsert `cmd:"" help:"How fast an application inserts, compared with a plain table." example:"jetbox bench insert"`
-	Grow         benchGrow   `cmd:"" help:"How fast the relay publishes beside millions of old rows, and beside a long transaction." example:"jetbox bench grow"`
-	Pages        benchPages  `cmd:"" help:"The dashboard over millions of rows while messages pass, and what watching costs." example:"jetbox bench pages"`
-	NATS         benchNATS   `cmd:"" name:"nats" hidden:"" help:"The server that a benchmark starts where none is named."`
+	Relay        benchLoad   `cmd:"" help:"Measure the relay's throughput, compared with publishing directly to NATS." example:"jetbox bench relay"`
+	Worker       benchLoad   `cmd:"" help:"Measure the throughput of each kind of handler, compared with one transaction per message, and the cost of ordering and limits." example:"jetbox bench worker"`
+	E2E          benchE2E    `cmd:"" name:"e2e" help:"Measure the path from INSERT to committed effect: throughput, then latency at a fixed rate." example:"jetbox bench e2e"`
+	Subscription benchE2E    `cmd:"" help:"Measure the throughput and latency of events from another database, compared with local messages." example:"jetbox bench subscription"`
+	Up           benchLoad   `cmd:"" help:"Measure jetbox up with its embedded NATS server, compared with an external server and with an in-memory stream." example:"jetbox bench up"`
+	Insert       benchInsert `cmd:"" help:"Measure INSERTs into the outbox, compared with a plain table." example:"jetbox bench insert"`
+	Grow         benchGrow   `cmd:"" help:"Measure the relay's throughput with millions of old rows, and during a long transaction." example:"jetbox bench grow"`
+	Pages        benchPages  `cmd:"" help:"Measure the dashboard's response times and overhead, with millions of rows and under load." example:"jetbox bench pages"`
+	NATS         benchNATS   `cmd:"" name:"nats" hidden:"" help:"Run the NATS server that a benchmark uses if none is configured."`
 }
 
 type benchFlags struct {
 	databaseFlags
 	natsFlags
-	SyncAlways bool   `help:"Have the private NATS sync its files for each message."`
-	Rounds     int    `default:"5" help:"How often each measurement is repeated."`
-	JSON       bool   `name:"json" help:"One JSON object a line, and nothing else on stdout."`
-	Plot       string `placeholder:"FILE.svg" help:"Draw how rates and latencies went over time."`
+	SyncAlways bool   `help:"Make the private NATS server call fsync for every message."`
+	Rounds     int    `default:"5" help:"Number of times to repeat each measurement."`
+	JSON       bool   `name:"json" help:"Print only JSON to stdout, one object per line."`
+	Plot       string `placeholder:"FILE.svg" help:"Write a chart of rates and latencies over time to this file."`
 }
 
 type benchLoad struct {
 	benchFlags
-	Messages int `default:"200000" help:"How many messages a round takes."`
-	Size     int `default:"128" help:"Bytes of a payload."`
+	Messages int `default:"200000" help:"Number of messages per round."`
+	Size     int `default:"128" help:"Payload size in bytes."`
 }
 
 func (c benchLoad) Run(ctx context.Context, w console, verb *kong.Context) error {
@@ -48,8 +48,8 @@ func (c benchLoad) Run(ctx context.Context, w console, verb *kong.Context) error
 
 type benchE2E struct {
 	benchLoad
-	Duration time.Duration `default:"10s" help:"How long one round at the fixed rate takes."`
-	Rate     int           `default:"1000" help:"How many messages a second are inserted."`
+	Duration time.Duration `default:"10s" help:"Duration of each round at the fixed rate."`
+	Rate     int           `default:"1000" help:"Number of messages to insert per second."`
 }
 
 func (c benchE2E) Run(ctx context.Context, w console, verb *kong.Context) error {
@@ -58,8 +58,8 @@ func (c benchE2E) Run(ctx context.Context, w console, verb *kong.Context) error 
 
 type benchInsert struct {
 	benchFlags
-	Size     int           `default:"128" help:"Bytes of a payload."`
-	Duration time.Duration `default:"10s" help:"How long one round at each number of connections takes."`
+	Size     int           `default:"128" help:"Payload size in bytes."`
+	Duration time.Duration `default:"10s" help:"Duration of each round, per number of connections."`
 }
 
 func (c benchInsert) Run(ctx context.Context, w console) error {
@@ -68,7 +68,7 @@ func (c benchInsert) Run(ctx context.Context, w console) error {
 
 type benchGrow struct {
 	benchLoad
-	History []int `default:"0,1000000,10000000" help:"How many published rows the outbox holds meanwhile; ten million need 8 GB of disk."`
+	History []int `default:"0,1000000,10000000" help:"Numbers of already published rows in the outbox. Ten million rows need 8 GB of disk space."`
 }
 
 func (c benchGrow) Run(ctx context.Context, w console) error {
@@ -77,10 +77,10 @@ func (c benchGrow) Run(ctx context.Context, w console) error {
 
 type benchPages struct {
 	benchFlags
-	Size     int           `default:"128" help:"Bytes of a payload."`
-	Duration time.Duration `default:"1m" help:"How long people watch."`
-	Rate     int           `default:"1000" help:"How many messages pass a second."`
-	History  int           `default:"10000000" help:"How many messages outbox and inbox hold; ten million need 8 GB of disk."`
+	Size     int           `default:"128" help:"Payload size in bytes."`
+	Duration time.Duration `default:"1m" help:"How long to simulate viewers of the dashboard."`
+	Rate     int           `default:"1000" help:"Number of messages to process per second."`
+	History  int           `default:"10000000" help:"Number of messages in the outbox and the inbox. Ten million need 8 GB of disk space."`
 }
 
 func (c benchPages) Run(ctx context.Context, w console) error {
@@ -88,7 +88,7 @@ func (c benchPages) Run(ctx context.Context, w console) error {
 }
 
 type benchNATS struct {
-	Dir        string `arg:"" help:"Where it stores."`
+	Dir        string `arg:"" help:"The data directory."`
 	SyncAlways bool   `help:"Sync before each acknowledgement."`
 }
 

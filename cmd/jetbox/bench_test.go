@@ -197,7 +197,7 @@ func checkInsert(t *testing.T, v vars) {
 			t.Errorf("client = %+v, want every figure", c)
 		}
 	}
-	if want := []string{"INSERT not prepared", "INSERT after DISCARD ALL", "claim not prepared", "claim after DISCARD ALL"}; !slices.Equal(others, want) {
+	if want := []string{"unprepared INSERT", "INSERT after DISCARD ALL", "unprepared claim", "claim after DISCARD ALL"}; !slices.Equal(others, want) {
 		t.Errorf("others = %q, want %q", others, want)
 	}
 }

@@ -15,8 +15,8 @@ import (
 
 type cancelCommand struct {
 	operatorFlags
-	Config string      `placeholder:"FILE" help:"File that names the worker's consumer (JETBOX_CONFIG; default jetbox.yaml, if there is one)."`
-	IDs    []uuid.UUID `arg:"" name:"id" help:"The messages' IDs."`
+	Config string      `placeholder:"FILE" help:"Configuration file with the worker's consumer (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
+	IDs    []uuid.UUID `arg:"" name:"id" help:"The IDs of the messages."`
 }
 
 func (c cancelCommand) Run(ctx context.Context, w console) error {
@@ -32,11 +32,11 @@ func (c cancelCommand) Run(ctx context.Context, w console) error {
 			state, wrongState := errors.AsType[*operator.StateError](err)
 			switch {
 			case wrongState && state.Status.Status == message.Unknown:
-				err = fmt.Errorf("no message has the ID %s, or it is so old that all traces of it are deleted", id)
+				err = fmt.Errorf("no message has the ID %s, or the message is so old that its records have been deleted", id)
 			case wrongState:
-				err = fmt.Errorf("message %s is %s: only one that has not ended can be cancelled", id, state.Status.Status)
+				err = fmt.Errorf("message %s is %s: only an unfinished message can be cancelled", id, state.Status.Status)
 			case errors.Is(err, inbox.ErrForgotten):
-				err = fmt.Errorf("message %s is older than the inbox remembers: no worker will run it", id)
+				err = fmt.Errorf("message %s is older than the inbox retention, so no worker will run it", id)
 			case err == nil:
 				err = c.say(w, map[string]string{"cancelled": id.String()}, "cancelled: "+id.String())
 			}

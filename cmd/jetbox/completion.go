@@ -26,7 +26,7 @@ func (c completionCommand) Run(w console) error {
 
 // completeCommand is called by the shell with what is typed so far in COMP_LINE.
 type completeCommand struct {
-	Words []string `arg:"" optional:"" passthrough:"" help:"As bash passes them; not needed."`
+	Words []string `arg:"" optional:"" passthrough:"" help:"The arguments that bash passes. They are ignored."`
 }
 
 func (completeCommand) Run(ctx *kong.Context, w console) error {

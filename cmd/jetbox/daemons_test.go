@@ -159,7 +159,7 @@ func TestUp_RunsEveryBuiltinHandler(t *testing.T) {
 	url := p.address(t)
 	testenv.Eventually(t, "readiness", func() bool { code, _ := get(t, url+"/readyz"); return code == http.StatusOK })
 	watchEndings(t, dsn(db))
-	if got := p.stderr.String(); !strings.Contains(got, "the database has the migrations up to") || strings.Contains(got, "applied") {
+	if got := p.stderr.String(); !strings.Contains(got, "the database is at schema version") || strings.Contains(got, "applied") {
 		t.Errorf("up says %s, want that it has migrated, without all files", got)
 	}
 }

@@ -19,15 +19,15 @@ import (
 
 type deadCommand struct {
 	List    deadListCommand    `cmd:"" help:"List dead letters, grouped by error." example:"jetbox dead list --subject jobs.email"`
-	Show    deadShowCommand    `cmd:"" help:"Show a dead letter with its payload and every error." example:"jetbox dead show 01890a5d-ac96-774b-bcce-b302099a8057"`
-	Redrive deadRedriveCommand `cmd:"" help:"Send dead letters to their handlers again." example:"jetbox dead redrive --reason timeout --dry-run"`
-	Discard deadDiscardCommand `cmd:"" help:"Remove dead letters for good." example:"jetbox dead discard --subject jobs.old --yes"`
+	Show    deadShowCommand    `cmd:"" help:"Show a dead letter with its payload and all errors." example:"jetbox dead show 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Redrive deadRedriveCommand `cmd:"" help:"Enqueue dead letters again, so that their handlers retry them." example:"jetbox dead redrive --reason timeout --dry-run"`
+	Discard deadDiscardCommand `cmd:"" help:"Delete dead letters permanently." example:"jetbox dead discard --subject jobs.old --yes"`
 }
 
 type deadFilter struct {
-	Consumer string `help:"Only letters of this consumer. Messages that the relay could not publish have $$relay."`
-	Subject  string `help:"Only on this subject, or on those of a pattern such as 'jobs.>'."`
-	Reason   string `help:"Only letters with this text in their reason, as dead list shows it."`
+	Consumer string `help:"Select only this consumer's dead letters. Use $$relay for messages that the relay could not publish."`
+	Subject  string `help:"Select only dead letters on this subject, or on a pattern such as 'jobs.>'."`
+	Reason   string `help:"Select only dead letters whose reason, as shown by dead list, contains this text."`
 }
 
 func (f deadFilter) filter() deadletter.Filter {
@@ -37,8 +37,8 @@ func (f deadFilter) filter() deadletter.Filter {
 type deadListCommand struct {
 	operatorFlags
 	deadFilter
-	Each  bool         `help:"One line for each dead letter."`
-	Limit config.Count `default:"100" help:"With --each: at most this many lines, the latest."`
+	Each  bool         `help:"List each dead letter instead of grouping them."`
+	Limit config.Count `default:"100" help:"With --each, the maximum number of dead letters to list, newest first."`
 }
 
 func (c deadListCommand) Run(ctx context.Context, w console) error {
@@ -48,7 +48,7 @@ func (c deadListCommand) Run(ctx context.Context, w console) error {
 			if err != nil {
 				return err
 			}
-			return show(c.outputFlags, w, "ID\tCONSUMER\tSUBJECT\tDIED\tATTEMPTS\tREASON", list, func(l deadletter.Summary) string {
+			return show(c.outputFlags, w, "ID\tCONSUMER\tSUBJECT\tFAILED\tATTEMPTS\tREASON", list, func(l deadletter.Summary) string {
 				return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%s", l.MessageID, l.Consumer, l.Subject, clock(&l.DiedAt), l.Attempts, harmless(l.Reason))
 			})
 		}
@@ -78,14 +78,14 @@ func (c deadShowCommand) Run(ctx context.Context, w console) error {
 			return err
 		}
 		if len(letters) == 0 {
-			return fmt.Errorf("message %s is no dead letter", c.ID)
+			return fmt.Errorf("message %s is not a dead letter", c.ID)
 		}
 		return show(c.outputFlags, w, "CONSUMER\tDETAILS", letters, describe)
 	})
 }
 
 func describe(l deadletter.Full) string {
-	text := fmt.Sprintf("%s\tsubject %s, died %s: %s", l.Consumer, l.Subject, clock(&l.DiedAt), harmless(l.Reason))
+	text := fmt.Sprintf("%s\tsubject %s, failed %s: %s", l.Consumer, l.Subject, clock(&l.DiedAt), harmless(l.Reason))
 	for _, e := range l.Errors {
 		text += fmt.Sprintf("\n\tattempt %d, %s: %s", e.Attempt, clock(&e.At), harmless(e.Error))
 	}
@@ -93,7 +93,7 @@ func describe(l deadletter.Full) string {
 		text += "\n\theaders " + harmless(string(l.Headers))
 	}
 	if l.Payload == nil {
-		return text + fmt.Sprintf("\n\tpayload of %d bytes that are not JSON", len(l.PayloadBytes))
+		return text + fmt.Sprintf("\n\tpayload of %d bytes (not JSON)", len(l.PayloadBytes))
 	}
 	return text + "\n\tpayload " + harmless(string(l.Payload))
 }
@@ -102,9 +102,9 @@ func describe(l deadletter.Full) string {
 type deadChoice struct {
 	operatorFlags
 	deadFilter
-	IDs    []uuid.UUID `arg:"" optional:"" name:"id" help:"Messages' IDs."`
-	All    bool        `help:"All dead letters that match the filters. Without filters, all."`
-	DryRun bool        `help:"Change nothing, and say how many messages it would be."`
+	IDs    []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the messages."`
+	All    bool        `help:"Select all dead letters that match the filters, or all dead letters if there are no filters."`
+	DryRun bool        `help:"Only print how many messages would be affected."`
 }
 
 // deadChange is what becomes of letters: step changes some of those that fits leaves of a choice.
@@ -119,7 +119,7 @@ type deadChange struct {
 // change runs d until it has met every letter that has died so far.
 func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 	if len(c.IDs) == 0 && c.deadFilter == (deadFilter{}) && !c.All {
-		return mistakes{errors.New("name messages, filter with --consumer, --subject or --reason, or add --all")}
+		return mistakes{errors.New("specify message IDs, filter with --consumer, --subject or --reason, or add --all")}
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		now, err := database.Clock(ctx, conn)
@@ -138,9 +138,9 @@ func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 		}
 		var out deadChanged
 		line, why := d.did,
-			"the outbox refused them (see above), or their IDs are older than the inbox remembers: send those payloads again as new messages"
+			"the outbox rejected them (see above), or their IDs are older than the inbox retention: send their payloads as new messages"
 		if c.DryRun {
-			line, why = d.wouldDo, "their IDs are older than the inbox remembers"
+			line, why = d.wouldDo, "their IDs are older than the inbox retention"
 			out, err = d.pretend(ctx, conn, f, fits)
 		} else {
 			out, err = d.repeat(ctx, w, conn, f)
@@ -149,7 +149,7 @@ func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 			err = c.say(w, out, fmt.Sprintf(line, messages(out.Messages)))
 		}
 		if err == nil && out.StayDead > 0 {
-			_, err = fmt.Fprintf(w.stderr, "%d of the dead letters stay: %s\n", out.StayDead, why)
+			_, err = fmt.Fprintf(w.stderr, "%d of the dead letters remain: %s\n", out.StayDead, why)
 		}
 		return errors.Join(append(strangers, err)...)
 	})
@@ -186,7 +186,7 @@ func (c deadChoice) strangers(ctx context.Context, conn *pgx.Conn, f deadletter.
 	}
 	for _, id := range f.IDs {
 		if !slices.ContainsFunc(letters, func(l deadletter.Summary) bool { return l.MessageID == id }) {
-			errs = append(errs, fmt.Errorf("message %s is no dead letter%s", id, narrowed))
+			errs = append(errs, fmt.Errorf("message %s is not a dead letter%s", id, narrowed))
 		}
 	}
 	return errs, nil
@@ -218,7 +218,7 @@ func (d deadChange) repeat(ctx context.Context, w console, conn *pgx.Conn, f dea
 		}
 		done.Messages += int64(len(out.Messages))
 		for _, r := range out.Refused {
-			_, _ = fmt.Fprintf(w.stderr, "%s stays dead: %s\n", r.ID, r.Rule)
+			_, _ = fmt.Fprintf(w.stderr, "%s remains a dead letter: %s\n", r.ID, r.Rule)
 			f.Except = append(f.Except, r.ID)
 		}
 		more = len(out.Messages)+len(out.Refused) > 0 || f.Start != (deadletter.Place{})
@@ -234,13 +234,13 @@ func messages(n int64) string { return words.Count(n, "message", "messages") }
 
 type deadRedriveCommand struct {
 	deadChoice
-	SkipFollowed bool `help:"Leave out dead letters whose on_dead message was sent: what it did, such as a refund, stays done."`
+	SkipFollowed bool `help:"Skip dead letters whose on_dead message was sent. A redrive does not undo that message's effects, such as a refund."`
 }
 
 func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
 	return c.change(ctx, w, deadChange{
-		"redrive", "would send %s again",
-		"%s sent again; to see those that fail again: " + c.command("dead list"),
+		"redrive", "would redrive %s",
+		"%s redriven; to see any that fail again: " + c.command("dead list"),
 		func(ctx context.Context, db database.DB, f deadletter.Filter) (deadletter.Filter, error) {
 			f.Unfollowed = c.SkipFollowed
 			return operator.Redrivable(ctx, db, f)
@@ -253,7 +253,7 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
 			if n.Followed == 0 {
 				return ""
 			}
-			return fmt.Sprintf("%d of %s: the on_dead message was sent, and what it did, such as a refund, stays done. To leave them out, add --skip-followed",
+			return fmt.Sprintf("%d of %s: the on_dead message was already sent, and a redrive does not undo its effects, such as a refund. To skip them, add --skip-followed",
 				n.Followed, words.Count(n.Letters, "dead letter", "dead letters"))
 		},
 	})
@@ -261,12 +261,12 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
 
 type deadDiscardCommand struct {
 	deadChoice
-	Yes bool `help:"Confirm that the payloads are lost."`
+	Yes bool `help:"Confirm that the payloads will be deleted."`
 }
 
 func (c deadDiscardCommand) Run(ctx context.Context, w console) error {
 	if !c.Yes && !c.DryRun {
-		return mistakes{errors.New("dead discard removes payloads for good: add --yes if you mean it, or --dry-run to look")}
+		return mistakes{errors.New("dead discard deletes payloads permanently: add --yes to confirm, or --dry-run to preview")}
 	}
 	every := func(_ context.Context, _ database.DB, f deadletter.Filter) (deadletter.Filter, error) { return f, nil }
 	return c.change(ctx, w, deadChange{"discard", "would discard %s", "%s discarded", every, operator.Discard, nil})

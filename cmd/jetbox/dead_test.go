@@ -15,7 +15,7 @@ func TestDead_DryRunCountsWhatWouldChange(t *testing.T) {
 			VALUES (jetbox.uuidv7_at(now() - make_interval(years => $1)), 'w', 'jobs.a', '1', 5, 'no')`, age)
 	}
 	for verb, want := range map[string]struct{ stdout, stderr string }{
-		"redrive": {"would send 2 messages again\n", "1 of the dead letters stay: their IDs are older than the inbox remembers\n"},
+		"redrive": {"would redrive 2 messages\n", "1 of the dead letters remain: their IDs are older than the inbox retention\n"},
 		"discard": {"would discard 3 messages\n", ""},
 	} {
 		code, stdout, stderr := invoke(t, i.with(nil), "dead", verb, "--all", "--dry-run")
@@ -23,11 +23,11 @@ func TestDead_DryRunCountsWhatWouldChange(t *testing.T) {
 			t.Errorf("dead %s --dry-run = %d %q %q, want %+v", verb, code, stdout, stderr, want)
 		}
 	}
-	if code, _, stderr := invoke(t, i.with(nil), "dead", "redrive", uuid.NewString()); code != exitFailure || !strings.Contains(stderr, "is no dead letter\n") {
+	if code, _, stderr := invoke(t, i.with(nil), "dead", "redrive", uuid.NewString()); code != exitFailure || !strings.Contains(stderr, "is not a dead letter\n") {
 		t.Errorf("dead redrive of no letter = %d %q, want %d", code, stderr, exitFailure)
 	}
-	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 messages sent again; ") ||
-		!strings.HasPrefix(stderr, "1 of the dead letters stay") {
+	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 messages redriven; ") ||
+		!strings.HasPrefix(stderr, "1 of the dead letters remain") {
 		t.Errorf("dead redrive = %d %q %q, want two, and that one stays", code, stdout, stderr)
 	}
 	if got := succeed(t, i.with(nil), "dead", "discard", "--all", "--yes"); got != "1 message discarded\n" {
@@ -44,15 +44,16 @@ func TestDead_RedriveTellsWhoseOnDeadMessageWasSent(t *testing.T) {
 	execute(t, i.db, `SELECT jetbox.take_steps('w', ARRAY[message_id], '{true}', '{jobs.refund}', '{NULL}', '{NULL}', '{1}')
 		FROM (SELECT message_id FROM jetbox.dead_letter ORDER BY message_id LIMIT 2) d`)
 	execute(t, i.db, `UPDATE jetbox.dead_letter SET followed = NULL WHERE message_id = (SELECT min(message_id::text)::uuid FROM jetbox.dead_letter)`) // of an earlier version
-	const warning = "2 of 3 dead letters: the on_dead message was sent, and what it did, such as a refund, stays done. To leave them out, add --skip-followed\n"
+	const warning = "2 of 3 dead letters: the on_dead message was already sent, and a redrive does not undo its effects, such as a " +
+		"refund. To skip them, add --skip-followed\n"
 	code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all", "--dry-run")
-	if code != exitOK || stdout != "would send 3 messages again\n" || stderr != warning {
+	if code != exitOK || stdout != "would redrive 3 messages\n" || stderr != warning {
 		t.Errorf("dead redrive --dry-run = %d %q %q, want a warning", code, stdout, stderr)
 	}
-	if code, stdout, _ := invoke(t, i.with(nil), "dead", "redrive", "--all", "--skip-followed"); code != exitOK || !strings.HasPrefix(stdout, "1 message sent again; ") {
+	if code, stdout, _ := invoke(t, i.with(nil), "dead", "redrive", "--all", "--skip-followed"); code != exitOK || !strings.HasPrefix(stdout, "1 message redriven; ") {
 		t.Errorf("dead redrive --skip-followed = %d %q, want one message", code, stdout)
 	}
-	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 messages sent again; ") || !strings.HasPrefix(stderr, "2 of 2") {
+	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 messages redriven; ") || !strings.HasPrefix(stderr, "2 of 2") {
 		t.Errorf("dead redrive = %d %q %q, want the other two, and a warning", code, stdout, stderr)
 	}
 }
@@ -89,12 +90,12 @@ func TestDead_NamesEachMessageThatIsNoLetter(t *testing.T) {
 			VALUES ($1, 'w', 'jobs.a', '1', 5, 'no') ON CONFLICT DO NOTHING`, letter)
 		code, stdout, stderr := invoke(t, i.with(nil), append([]string{"dead", args[0], one, letter, two}, args[1:]...)...)
 		if code != exitFailure || !strings.Contains(stdout, "1 message") || strings.Contains(stderr, letter) ||
-			!strings.Contains(stderr, one+" is no dead letter\n") || !strings.Contains(stderr, two+" is no dead letter\n") {
+			!strings.Contains(stderr, one+" is not a dead letter\n") || !strings.Contains(stderr, two+" is not a dead letter\n") {
 			t.Errorf("dead %s = %d %q %q, want one letter changed and both strangers named", args, code, stdout, stderr)
 		}
 	}
 	if code, _, stderr := invoke(t, i.with(nil), "dead", "redrive", letter, "--subject", "jobs.b"); code != exitFailure ||
-		!strings.Contains(stderr, letter+" is no dead letter that matches --consumer") {
+		!strings.Contains(stderr, letter+" is not a dead letter that matches --consumer") {
 		t.Errorf("dead redrive = %d %q, want that the filter leaves it out", code, stderr)
 	}
 }
@@ -119,7 +120,7 @@ func TestDead_TakesAPatternForASubject(t *testing.T) {
 		execute(t, i.db, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, attempts, reason) VALUES (jetbox.uuidv7(), 'w', $1, '1', 5, 'no')`, subject)
 	}
 	for subject, want := range map[string]string{"jobs.>": "2 messages", "jobs.*": "1 message", "jobs.a": "1 message", "*": "2 messages", ">": "4 messages", "jobs": "0 messages"} {
-		if got := succeed(t, i.with(nil), "dead", "redrive", "--subject", subject, "--dry-run"); got != "would send "+want+" again\n" {
+		if got := succeed(t, i.with(nil), "dead", "redrive", "--subject", subject, "--dry-run"); got != "would redrive "+want+"\n" {
 			t.Errorf("dead redrive --subject %s: %s, want %s", subject, got, want)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// Each kind of handler declines what has a price of 1000 or more.
+// Each kind of handler declines orders with a price of 1000 or more.
 func TestWorker_ADeclinedJobIsDoneAndLeadsToAStepOfItsOwn(t *testing.T) {
 	t.Parallel()
 	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -61,7 +61,7 @@ worker:
 		t.Errorf("%d failures", n)
 	}
 	id := one[string](t, i.db, `SELECT message_id::text FROM jetbox.inbox WHERE subject = $1 AND ended_as = 'declined'`, i.prefix+".http")
-	if _, stdout, _ := invoke(t, i.with(nil), "show", id); !strings.Contains(stdout, "is done, and the answer is a no") || !strings.Contains(stdout, `result {"asked":1000}`) {
+	if _, stdout, _ := invoke(t, i.with(nil), "show", id); !strings.Contains(stdout, "is done, with a negative result (declined)") || !strings.Contains(stdout, `result {"asked":1000}`) {
 		t.Errorf("show says %s, want done, the no and the result", stdout)
 	}
 }

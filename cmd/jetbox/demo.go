@@ -15,9 +15,9 @@ import (
 
 type demoCommand struct {
 	databaseFlags
-	Orders int    `default:"3000" help:"How many orders commit at least."`
-	JSON   bool   `name:"json" help:"One JSON object with the numbers."`
-	Break  string `hidden:"" help:"Break a rule, to see the demo fail: ack-before-commit."`
+	Orders int    `default:"3000" help:"Minimum number of orders to commit."`
+	JSON   bool   `name:"json" help:"Print the results as one JSON object."`
+	Break  string `hidden:"" help:"Break a guarantee on purpose, to see the demo fail. The only value is ack-before-commit."`
 }
 
 func (c demoCommand) Run(ctx context.Context, w console) error {
@@ -25,7 +25,7 @@ func (c demoCommand) Run(ctx context.Context, w console) error {
 	cfg := demo.Config{Environ: withoutSettings(w.environ), Orders: max(0, c.Orders), Break: c.Break, Say: ticker.say}
 	var errs [4]error
 	if c.Orders < 1 {
-		errs[0] = fmt.Errorf("--orders %d is not above zero", c.Orders)
+		errs[0] = fmt.Errorf("--orders is %d, but must be positive", c.Orders)
 	}
 	if env := newEnvironment(w.environ); c.databaseFlags.named(env) {
 		cfg.Database, errs[1] = c.databaseFlags.config(env, "demo")
@@ -61,13 +61,9 @@ func (c demoCommand) show(w console, r demo.Result) error {
 	}
 	verdict := map[bool]string{true: "PASS", false: "FAIL"}[r.Pass()]
 	t := tabwriter.NewWriter(w.stdout, 0, 0, 2, ' ', 0)
-	_, _ = fmt.Fprintf(t, "committed\t%d\torders, each with its outbox row; %d more were rolled back\n"+
-		"published\t%d\tmessages that JetStream stored, repeats included\n"+
-		"effects\t%d\trows that the handler wrote\n"+
-		"lost\t%d\torders without an effect\n"+
-		"doubled\t%d\teffects beyond an order's first\n"+
-		"phantom\t%d\teffects of orders that were rolled back\n"+
-		"%s\t\tin %.1f s\n",
+	_, _ = fmt.Fprintf(t, "committed\t%d\torders, each with its outbox row; %d more were rolled back\npublished\t%d\tmessages that "+
+		"JetStream stored, including duplicates\neffects\t%d\trows that the handler wrote\nlost\t%d\torders without an effect\n"+
+		"duplicated\t%d\tadditional effects of the same order\nphantom\t%d\teffects of orders that were rolled back\n%s\t\tin %.1f s\n",
 		r.Committed, r.RolledBack, r.Published, r.Effects, r.Lost, r.Doubled, r.Phantom, verdict, float64(r.ElapsedMSec)/1000)
 	return t.Flush() // which returns the error of the writing, too
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// Each deployment stops a daemon while clients wait for the end of their jobs.
+// Every deployment stops a process while clients are waiting for their jobs to finish.
 func TestAPI_AnswersAllWhoWaitWhenItStops(t *testing.T) {
 	t.Parallel()
 	i := install(t, "")
@@ -37,7 +37,7 @@ func TestAPI_AnswersAllWhoWaitWhenItStops(t *testing.T) {
 			answers <- answer{path, body, code, err}
 		}()
 	}
-	time.Sleep(time.Second) // until both wait
+	time.Sleep(time.Second) // until both clients are waiting
 	begin := time.Now()
 	api.stop()
 	for range 2 {
@@ -50,7 +50,7 @@ func TestAPI_AnswersAllWhoWaitWhenItStops(t *testing.T) {
 	}
 }
 
-// deploy/kubernetes limits the memory of a pod, and Kubernetes kills what takes more.
+// The manifest in deploy/kubernetes limits the pod's memory, and Kubernetes kills a pod that exceeds the limit.
 func TestAPI_TakesLargeJobsWithinTheMemoryOfItsPod(t *testing.T) {
 	t.Parallel()
 	manifest, err := os.ReadFile("../../deploy/kubernetes/api.yaml")

@@ -46,7 +46,7 @@ func TestPauseAndResume_TakeTheirOldWords(t *testing.T) {
 	} {
 		stderr := &output{}
 		got := strings.Join(today(strings.Fields(line), console{stderr: stderr}), " ")
-		if got != want || (got != line) != strings.Contains(stderr.String(), "deprecated: write jetbox") {
+		if got != want || (got != line) != strings.Contains(stderr.String(), "this syntax is deprecated: use jetbox") {
 			t.Errorf("jetbox %s means jetbox %s and says %q, want %s", line, got, stderr, want)
 		}
 	}

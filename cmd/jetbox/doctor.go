@@ -23,7 +23,7 @@ import (
 // doctorCommand takes the daemons' settings: it examines what they would do.
 type doctorCommand struct {
 	daemonFlags
-	DataDir string `placeholder:"jetbox-data" help:"If no URL is set: use the servers of the jetbox up with this data directory (JETBOX_DATA_DIR)."`
+	DataDir string `placeholder:"jetbox-data" help:"If no URL is set, use the servers of the jetbox up that has this data directory (JETBOX_DATA_DIR)."`
 	outputFlags
 }
 
@@ -37,7 +37,7 @@ func (c doctorCommand) Run(ctx context.Context, w console) error {
 	s.checkAPI(apiFlags{})
 	var found []doctor.Finding
 	for _, err := range s.mistakes {
-		found = append(found, mistake("settings", err, "correct the flag, the variable or jetbox.yaml"))
+		found = append(found, mistake("settings", err, "fix the flag, the variable or jetbox.yaml"))
 	}
 	return c.report(w, slices.Concat(found, commandsWithoutFinalCodes(s.wanted), s.foreignStream(), s.examineSubscriptions(ctx), c.servers(ctx, w, s)))
 }
@@ -47,8 +47,9 @@ func commandsWithoutFinalCodes(handlers []config.Handler) (found []doctor.Findin
 	for _, h := range handlers {
 		if len(h.Exec) > 0 && h.FinalCodes == nil {
 			found = append(found, doctor.Finding{
-				Level: doctor.Note, Check: "final_codes", Found: "the handler for " + h.Subject + " gives a message up at once if its command ends with status 1, as after an exception",
-				Fix: "add final_codes: [65] to the handler: then only status 65 is final, and after any other one the message is tried again",
+				Level: doctor.Note, Check: "final_codes", Found: "the handler for " + h.Subject + " does not retry a message if its command " +
+					"exits with status 1, as most programs do after an exception",
+				Fix: "add final_codes: [65] to the handler, so that every status other than 65 is retried",
 			})
 		}
 	}
@@ -75,7 +76,7 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 		found, err = doctor.Examine(ctx, conn, cfg)
 	}
 	if err != nil {
-		found = append(found, mistake("postgres", err, "see DATABASE_URL, and whether the server runs and lets this role in"))
+		found = append(found, mistake("postgres", err, "check DATABASE_URL, and that the server is running and accepts this role"))
 	}
 	readable := err == nil && !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Check == "schema" })
 	broker, err := c.natsFlags.config(s.env)
@@ -97,7 +98,7 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 	}
 	more, err := c.heldUp(ctx, conn, js, away, s.relay)
 	if err != nil {
-		more = append(more, mistake("hold_ups", err, "correct the other findings, then run jetbox doctor again"))
+		more = append(more, mistake("hold_ups", err, "fix the other findings, then run jetbox doctor again"))
 	}
 	return append(found, slices.DeleteFunc(more, func(f doctor.Finding) bool {
 		return slices.ContainsFunc(found, func(k doctor.Finding) bool { return k.Check == f.Check })
@@ -123,7 +124,7 @@ func unreachableNATS(err error) doctor.Finding {
 // heldUp finds what keeps messages from going on. If none waits, it is no mistake that no relay runs yet.
 func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away error, relay outbox.RelayConfig) (found []doctor.Finding, err error) {
 	facts, err := holdups.Read(ctx, conn, js, away, relay.Streams)
-	if f, is := doctor.Unseen(conn, "what holds messages up", err); is {
+	if f, is := doctor.Unseen(conn, "blocked or delayed messages", err); is {
 		return []doctor.Finding{f}, nil
 	}
 	if err != nil {
@@ -145,8 +146,8 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 	repairs, err := operator.ReadRepairs(ctx, conn)
 	for _, p := range repairs {
 		found = append(found, doctor.Finding{
-			Level: doctor.Warning, Check: "published_again", Found: "in the last day the relay published again: " + repaired(p),
-			Fix: "Nothing has to be done: inboxes ignore what they know. Find out why it was lost, unless you have changed NATS_URL",
+			Level: doctor.Warning, Check: "published_again", Found: "the relay republished messages in the last 24 hours: " + repaired(p),
+			Fix: "no action is needed, because inboxes ignore duplicates; unless you changed NATS_URL, find out why the messages were lost",
 		})
 	}
 	return found, err
@@ -156,11 +157,11 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 func changes(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, declared []jetstream.StreamConfig) (found []doctor.Finding) {
 	lines, err := outbox.PlanStreams(ctx, conn, js, declared)
 	if errors.Is(err, streams.ErrConfig) { // such a relay changes nothing, because it does not start
-		return []doctor.Finding{mistake("streams", err, "do what is said")}
+		return []doctor.Finding{mistake("streams", err, "follow the advice in the finding")}
 	}
 	for _, line := range lines {
 		found = append(found, doctor.Finding{
-			Level: doctor.Change, Check: "streams", Found: "a relay that starts with these settings " + line, Fix: "nothing is to be done: no message is lost",
+			Level: doctor.Change, Check: "streams", Found: "a relay that starts with these settings " + line, Fix: "no action is needed, and no message will be lost",
 		})
 	}
 	return found
@@ -168,7 +169,7 @@ func changes(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, declar
 
 func (c doctorCommand) report(w console, found []doctor.Finding) error {
 	if len(found) == 0 {
-		fine := doctor.Finding{Level: "ok", Check: "all", Found: "no mistakes found"}
+		fine := doctor.Finding{Level: "ok", Check: "all", Found: "no problems found"}
 		return c.say(w, fine, fine.Found)
 	}
 	err := show(c.outputFlags, w, "LEVEL\tCHECK\tFINDING AND FIX", found, func(f doctor.Finding) string {
@@ -182,7 +183,7 @@ func (c doctorCommand) report(w console, found []doctor.Finding) error {
 	case 0:
 		return nil
 	case exitUsage:
-		return mistakes{fmt.Errorf("doctor: %s, errors among them", words.Count(int64(len(wrong)), "finding", "findings"))}
+		return mistakes{fmt.Errorf("doctor: %s, including errors", words.Count(int64(len(wrong)), "finding", "findings"))}
 	}
 	return fmt.Errorf("doctor: %s", words.Count(int64(len(wrong)), "warning", "warnings"))
 }

@@ -100,7 +100,7 @@ func TestDoctor_ExaminesTheDaemonsSettings(t *testing.T) {
 	i := install(t, mistunedYAML)
 	v := i.with(vars{"JETBOX_DEFAULT_SUBJECT": "a b", "DATABASE_URL": i.vars["DATABASE_URL"] + "&pool_max_conns=2"})
 	code, stdout, stderr := invoke(t, v, "doctor", "--json")
-	for _, want := range []string{"lease 5ms", `\"-4\" is not a whole number`, `exec: \"nope-cmd\"`, "pool_max_conns is 2", "JETBOX_DEFAULT_SUBJECT"} {
+	for _, want := range []string{"lease 5ms", `\"-4\" is not a positive integer`, `exec: \"nope-cmd\"`, "pool_max_conns is 2", "JETBOX_DEFAULT_SUBJECT"} {
 		if code != exitUsage || !strings.Contains(stdout, want) {
 			t.Errorf("doctor = %d %s %s, want %d and %s", code, stdout, stderr, exitUsage, want)
 		}

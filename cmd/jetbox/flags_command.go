@@ -10,13 +10,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// command is a command line to paste: this binary, with the same database.
+// command returns a command line that the user can paste. It runs this binary with the same database.
 func (f upDatabaseFlags) command(args string) string {
-	dir, _ := os.Getwd() // without it the binary's whole path is named
+	dir, _ := os.Getwd() // on error, the binary's absolute path is used
 	return program(dir) + " " + args + flags("--database-url", f.DatabaseURL, "--database", f.Database, "--data-dir", f.DataDir)
 }
 
-// asFlags is what another command needs to find the same consumer.
+// asFlags returns the flags that another command needs to find the same consumer.
 func (f consumerFlags) asFlags() string {
 	return flags("--config", f.Config, "--stream", f.Stream, "--consumer", f.Consumer,
 		"--nats-url", f.NATSURL, "--nats-creds", f.NATSCreds, "--nats-nkey", f.NATSNKey, "--nats-user", f.NATSUser,
@@ -24,7 +24,7 @@ func (f consumerFlags) asFlags() string {
 		"--nats-domain", f.NATSDomain, "--nats-api-prefix", f.NATSAPIPrefix)
 }
 
-// flags is those of some pairs of a flag and its value that have a value.
+// flags formats pairs of a flag and its value for a shell. It omits flags with an empty value.
 func flags(pairs ...string) (text string) {
 	for i := 0; i < len(pairs); i += 2 {
 		if pairs[i+1] != "" {
@@ -34,7 +34,7 @@ func flags(pairs ...string) (text string) {
 	return text
 }
 
-// program is what a person in dir types to run this binary.
+// program returns the name by which this binary can be run from dir.
 func program(dir string) string {
 	exe, err := os.Executable()
 	if err != nil {
@@ -42,7 +42,7 @@ func program(dir string) string {
 	}
 	onPath, _ := exec.LookPath("jetbox")
 	theirs, _ := os.Stat(onPath)
-	if ours, _ := os.Stat(exe); os.SameFile(ours, theirs) { // no two that do not exist are the same
+	if ours, _ := os.Stat(exe); os.SameFile(ours, theirs) { // false if either file does not exist
 		return "jetbox"
 	}
 	if rel, err := filepath.Rel(dir, exe); err == nil && !strings.HasPrefix(rel, "..") {
@@ -54,7 +54,7 @@ func program(dir string) string {
 	return words.Quoted(exe)
 }
 
-// step is what to do about h, and the command for it.
+// step returns the advice for h, followed by its command.
 func step(h holdups.Holdup, f upDatabaseFlags, c consumerFlags) string {
 	if h.Command == "" {
 		return h.Next
@@ -64,7 +64,7 @@ func step(h holdups.Holdup, f upDatabaseFlags, c consumerFlags) string {
 		return h.Next + ": " + h.Command
 	}
 	daemon := args == "relay" || args == "worker"
-	if daemon { // they know no data directory
+	if daemon { // these commands have no --data-dir flag
 		f.DataDir = ""
 	}
 	command := h.Next + ": " + f.command(args)

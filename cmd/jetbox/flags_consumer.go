@@ -22,9 +22,9 @@ import (
 
 type consumerFlags struct {
 	natsFlags
-	Config   string `placeholder:"FILE" help:"File that names the worker's stream and consumer (JETBOX_CONFIG; default jetbox.yaml, if there is one)."`
-	Stream   string `help:"The worker's stream, if it is not the one in jetbox.yaml."`
-	Consumer string `help:"The worker's consumer, if it is not the one in jetbox.yaml."`
+	Config   string `placeholder:"FILE" help:"Configuration file with the worker's stream and consumer (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
+	Stream   string `help:"The worker's stream. It overrides jetbox.yaml."`
+	Consumer string `help:"The worker's consumer. It overrides jetbox.yaml."`
 }
 
 // consumerPlace is where a consumer is, for a person who looks or pauses.
@@ -82,7 +82,7 @@ func (p consumerPlace) dial(ctx context.Context, db *pgx.Conn) (*nats.Conn, erro
 // missing explains an error about a consumer that is not there.
 func (p consumerPlace) missing(err error) error {
 	if errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {
-		return mistakes{fmt.Errorf("there is no consumer %s on stream %s: a worker makes it when it first starts", p.name, p.stream)}
+		return mistakes{fmt.Errorf("there is no consumer %s on stream %s: a worker creates it when it first starts", p.name, p.stream)}
 	}
 	if f, is := doctor.JetStreamOff(err); is {
 		return mistakes{fmt.Errorf("%s: %s", f.Found, f.Fix)}
@@ -125,7 +125,7 @@ func (p consumerPlace) report(ctx context.Context, js jetstream.JetStream, away 
 
 // workers says whether anyone processes, as far as NATS can tell.
 func (r brokerReport) workers() string {
-	state := "none: nobody asks NATS for messages"
+	state := "none connected"
 	switch {
 	case r.Error != "":
 		return "unknown: " + oneLine(r.Error)
@@ -134,7 +134,7 @@ func (r brokerReport) workers() string {
 	case r.Requests > 0:
 		state = "listening"
 	case r.InFlight > 0:
-		state = "busy, or gone since the last delivery"
+		state = "busy, or stopped since the last delivery"
 	}
 	return fmt.Sprintf("%s (%d in flight, %d waiting)", state, r.InFlight, r.Waiting)
 }

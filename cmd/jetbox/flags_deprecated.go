@@ -13,7 +13,7 @@ import (
 
 // deprecatedFlags named a consumer to compare the relay's messages with. The relay compares them with all inboxes.
 type deprecatedFlags struct {
-	ConfirmConsumer string `hidden:"" help:"Deprecated: it changes nothing."`
+	ConfirmConsumer string `hidden:"" help:"Deprecated: this flag has no effect."`
 }
 
 // warn names the settings that change nothing.
@@ -23,7 +23,7 @@ func (f deprecatedFlags) warn(log *slog.Logger, env environment, file config.Fil
 		"relay.confirm_consumer": file.Relay.ConfirmConsumer, "relay.confirm_stream": file.Relay.ConfirmStream,
 	} {
 		if value != "" {
-			log.Warn("deprecated setting changes nothing: remove it", slog.String("setting", name))
+			log.Warn("deprecated setting has no effect: remove it", slog.String("setting", name))
 		}
 	}
 }
@@ -39,6 +39,6 @@ func today(args []string, w console) []string {
 		flags[last-1] != "--consumer" && flags[last-1] != "--stream" {
 		what, flags = flags[last], flags[:last]
 	}
-	_, _ = fmt.Fprintf(w.stderr, "deprecated: write jetbox %s %s\n", args[0], what)
+	_, _ = fmt.Fprintf(w.stderr, "this syntax is deprecated: use jetbox %s %s\n", args[0], what)
 	return slices.Concat([]string{args[0], what}, flags)
 }

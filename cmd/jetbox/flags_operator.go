@@ -15,7 +15,7 @@ import (
 )
 
 type outputFlags struct {
-	JSON bool `name:"json" help:"JSON, one object a line."`
+	JSON bool `name:"json" help:"Print JSON, one object per line."`
 }
 
 type operatorFlags struct {
@@ -23,11 +23,11 @@ type operatorFlags struct {
 	outputFlags
 }
 
-// with runs fn on a connection to a database that has this binary's schema.
+// with connects to the database, checks that its schema is compatible with this binary, and calls fn.
 func (f operatorFlags) with(ctx context.Context, w console, fn func(*pgx.Conn) error) error {
 	return f.connected(ctx, w, func(conn *pgx.Conn) error {
 		if err := migrations.Check(ctx, conn); database.IsForbidden(err) {
-			return mistakes{fmt.Errorf("role %s may not look at messages: use a login in role jetbox_operator (%w)", conn.Config().User, err)}
+			return mistakes{fmt.Errorf("role %s does not have the privilege to read messages: use a member of jetbox_operator (%w)", conn.Config().User, err)}
 		} else if err != nil {
 			return err
 		}
@@ -35,7 +35,7 @@ func (f operatorFlags) with(ctx context.Context, w console, fn func(*pgx.Conn) e
 	})
 }
 
-// connected runs fn on a connection, whatever the schema is.
+// connected is like with, but does not check the schema.
 func (f operatorFlags) connected(ctx context.Context, w console, fn func(*pgx.Conn) error) error {
 	conn, err := f.connect(ctx, newEnvironment(w.environ), "operator", 0)
 	if err != nil {
@@ -44,7 +44,7 @@ func (f operatorFlags) connected(ctx context.Context, w console, fn func(*pgx.Co
 	return errors.Join(fn(conn), conn.Close(context.WithoutCancel(ctx)))
 }
 
-// show writes rows as one JSON object a line, or as a table.
+// show prints rows as a table, or as one JSON object per line.
 func show[T any](f outputFlags, w console, header string, rows []T, line func(T) string) error {
 	if f.JSON {
 		out := json.NewEncoder(w.stdout)
@@ -69,11 +69,11 @@ func writeRows[T any](table *tabwriter.Writer, header string, rows []T, line fun
 		_, _ = fmt.Fprintln(table, header) // Flush returns the error
 	}
 	for _, r := range rows {
-		_, _ = fmt.Fprintln(table, withoutControls(line(r), "\t\n")) // those who may publish choose subjects, too
+		_, _ = fmt.Fprintln(table, withoutControls(line(r), "\t\n")) // subjects come from producers, so they are untrusted too
 	}
 }
 
-// say writes what a verb has done: as one JSON object, or as a line.
+// say prints the outcome of a command, either as a JSON object or as a line of text.
 func (f outputFlags) say(w console, done any, line string) error {
 	if f.JSON {
 		return json.NewEncoder(w.stdout).Encode(done)
@@ -82,7 +82,7 @@ func (f outputFlags) say(w console, done any, line string) error {
 	return err
 }
 
-// actor is who the audit names: the person at the shell.
+// actor returns the current user's name for the audit log.
 func actor() string {
 	if u, err := user.Current(); err == nil {
 		return "cli:" + u.Username

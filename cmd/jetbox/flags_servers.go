@@ -21,17 +21,17 @@ import (
 )
 
 type databaseFlags struct {
-	DatabaseURL string `name:"database-url" xor:"database" placeholder:"URL" help:"URL of Postgres, such as postgres://relay@db/app. If it has a password, use DATABASE_URL, DATABASE_URL_FILE or the PG* variables."`
-	Database    string `xor:"database" placeholder:"NAME" help:"One of the databases in jetbox.yaml. The URL of orders is in ORDERS_DATABASE_URL or ORDERS_DATABASE_URL_FILE."`
+	DatabaseURL string `name:"database-url" xor:"database" placeholder:"URL" help:"Postgres URL, such as postgres://relay@db/app. If it needs a password, use DATABASE_URL, DATABASE_URL_FILE or the PG* variables instead."`
+	Database    string `xor:"database" placeholder:"NAME" help:"One of the databases in jetbox.yaml. For a database named orders, the URL is read from ORDERS_DATABASE_URL or ORDERS_DATABASE_URL_FILE."`
 }
 
-// named reports whether a database is named at all, here or by libpq's variables.
+// named reports whether a database is configured by a flag or an environment variable, including those of libpq.
 func (f databaseFlags) named(env environment) bool {
 	return f.DatabaseURL != "" || f.Database != "" || env["DATABASE_URL"] != "" || env["DATABASE_URL_FILE"] != "" ||
 		env["PGHOST"] != "" || env["PGSERVICE"] != "" || env["PGDATABASE"] != ""
 }
 
-// variable is where the URL is.
+// variable returns the name of the environment variable with the database's URL.
 func (f databaseFlags) variable() string {
 	if f.Database == "" {
 		return "DATABASE_URL"
@@ -39,13 +39,13 @@ func (f databaseFlags) variable() string {
 	return strings.ToUpper(strings.ReplaceAll(f.Database, "-", "_")) + "_DATABASE_URL"
 }
 
-// config returns how to reach the database. Name is what pg_stat_activity shows.
+// config returns the connection settings. The name argument appears in pg_stat_activity.
 func (f databaseFlags) config(env environment, name string) (*pgxpool.Config, error) {
 	if !f.named(env) {
 		return nil, fmt.Errorf("missing --database-url (or DATABASE_URL); example: %s", postgres.Example)
 	}
 	if postgres.HasPassword(f.DatabaseURL) {
-		return nil, errors.New("--database-url holds a password, which everyone on this machine can see in ps: put it in DATABASE_URL")
+		return nil, errors.New("--database-url contains a password, which every user of this machine can see with ps: put the URL in DATABASE_URL instead")
 	}
 	if f.DatabaseURL != "" {
 		return postgres.Parse("--database-url", f.DatabaseURL, name)
@@ -61,8 +61,8 @@ func (f databaseFlags) config(env environment, name string) (*pgxpool.Config, er
 	if err != nil {
 		return nil, err
 	}
-	// DATABASE_URL_FILE, PGPASSFILE and PGSERVICEFILE may get another password: so each new connection reads them again,
-	// before it logs in. A file that is just being written says nothing new.
+	// Passwords in DATABASE_URL_FILE, PGPASSFILE and PGSERVICEFILE may be rotated, so each new connection rereads them before it
+	// authenticates. If a file is being rewritten and cannot be parsed, the previous password is used.
 	cfg.ConnConfig.AfterNetConnect = func(_ context.Context, login *pgconn.Config, conn net.Conn) (net.Conn, error) {
 		if dsn, err := env.secret(f.variable()); err == nil {
 			if now, err := postgres.Parse(f.variable(), dsn, ""); err == nil {
@@ -74,17 +74,17 @@ func (f databaseFlags) config(env environment, name string) (*pgxpool.Config, er
 	return cfg, nil
 }
 
-// upDatabaseFlags find the Postgres of a running jetbox up where no other is named.
+// upDatabaseFlags is like databaseFlags, but falls back to the Postgres of a running jetbox up.
 type upDatabaseFlags struct {
 	databaseFlags
-	DataDir string `placeholder:"jetbox-data" help:"If no URL is set: use the servers of the jetbox up with this data directory (JETBOX_DATA_DIR)."`
+	DataDir string `placeholder:"jetbox-data" help:"If no URL is set, use the servers of the jetbox up that has this data directory (JETBOX_DATA_DIR)."`
 }
 
-// connect opens a connection to the database that is named, or else to that of a running jetbox up. The caller closes it.
+// connect opens a connection to the configured database, or else to that of a running jetbox up. The caller must close it.
 func (f upDatabaseFlags) connect(ctx context.Context, env environment, name string, patience time.Duration) (*pgx.Conn, error) {
 	ours := !f.named(env)
 	if ours {
-		if file, err := env.file(""); err == nil { // this command needs nothing else of the file
+		if file, err := env.file(""); err == nil { // this command needs the file only to detect multiple databases
 			if _, err := file.For(""); err != nil {
 				return nil, mistakes{err}
 			}
@@ -100,8 +100,8 @@ func (f upDatabaseFlags) connect(ctx context.Context, env environment, name stri
 		return nil, mistakes{err}
 	}
 	conn, err := database.Connect(ctx, cfg.ConnConfig, patience)
-	if ours && errors.Is(err, syscall.ECONNREFUSED) { // it was killed, or it would have removed its file
-		return nil, fmt.Errorf("%w: the jetbox up with its data in %s has ended: start it again", database.ErrUnreachable, dataDir(f.DataDir, env))
+	if ours && errors.Is(err, syscall.ECONNREFUSED) { // jetbox up was killed, or it would have removed jetbox.env
+		return nil, fmt.Errorf("%w: the jetbox up with its data in %s is no longer running: start it again", database.ErrUnreachable, dataDir(f.DataDir, env))
 	}
 	return conn, err
 }
@@ -111,11 +111,11 @@ type natsFlags struct {
 	NATSCreds string `name:"nats-creds" placeholder:"FILE" help:"Credentials file (NATS_CREDS)."`
 	NATSNKey  string `name:"nats-nkey" placeholder:"FILE" help:"File with an nkey seed (NATS_NKEY)."`
 	NATSUser  string `name:"nats-user" help:"User; the password comes from NATS_PASSWORD or NATS_PASSWORD_FILE (NATS_USER)."`
-	NATSCA    string `name:"nats-ca" placeholder:"FILE" help:"Certificates to trust (NATS_CA)."`
+	NATSCA    string `name:"nats-ca" placeholder:"FILE" help:"CA certificates to trust (NATS_CA)."`
 	NATSCert  string `name:"nats-cert" placeholder:"FILE" help:"Client certificate (NATS_CERT)."`
-	NATSKey   string `name:"nats-key" placeholder:"FILE" help:"Its private key (NATS_KEY)."`
+	NATSKey   string `name:"nats-key" placeholder:"FILE" help:"Private key of the client certificate (NATS_KEY)."`
 
-	NATSDomain    string `name:"nats-domain" placeholder:"NAME" help:"Domain of the JetStream, where NATS_URL is a leaf node without it (NATS_DOMAIN)."`
+	NATSDomain    string `name:"nats-domain" placeholder:"NAME" help:"JetStream domain, if NATS_URL is a leaf node without JetStream (NATS_DOMAIN)."`
 	NATSAPIPrefix string `name:"nats-api-prefix" placeholder:"SUBJECT" help:"Prefix under which another account exports its JetStream API (NATS_API_PREFIX)."`
 }
 
@@ -141,7 +141,8 @@ func (f natsFlags) config(env environment) (natsconn.Config, error) {
 	now, err := c.Again()
 	c.URL, c.Password, c.Token = cmp.Or(c.URL, now.URL), now.Password, now.Token
 	if holdsLogin(f.NATSURL) {
-		err = errors.Join(err, errors.New("--nats-url holds a password or token, which everyone on this machine can see in ps: put it in NATS_URL, or use --nats-creds FILE"))
+		err = errors.Join(err, errors.New("--nats-url contains a password or token, which every user of this machine can see with ps: put "+
+			"the URL in NATS_URL instead, or use --nats-creds FILE"))
 	}
 	return c, errors.Join(err, c.Validate())
 }
@@ -156,7 +157,7 @@ func (f natsFlags) secrets(env environment) (s natsconn.Secrets, err error) {
 	return s, errors.Join(errs[:]...)
 }
 
-// holdsLogin is careful with what it cannot read: an @ ends a log-in.
+// holdsLogin reports whether any of the URLs contains credentials. If a URL cannot be parsed, any @ counts as credentials.
 func holdsLogin(servers string) bool {
 	for server := range strings.SplitSeq(servers, ",") {
 		u, err := url.Parse(server)

@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// A limit on the size of files makes each write fail, as a full disk does.
+// A file size limit makes every write fail, which simulates a full disk.
 func TestUp_ExplainsAFullDiskAndContinuesWhenItHasRoom(t *testing.T) {
 	t.Parallel()
 	f := newUps(t)

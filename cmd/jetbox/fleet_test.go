@@ -37,7 +37,7 @@ CREATE FUNCTION work(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	SELECT pg_sleep(CASE WHEN m.subject = 'jobs.limited' THEN 0.02 ELSE 0.001 END);
 $$`
 
-// ups are some processes jetbox up with one database and one jetbox.yaml.
+// ups is a group of jetbox up processes that share a database and a jetbox.yaml.
 type ups struct {
 	t         *testing.T
 	db        *pgxpool.Pool
@@ -45,7 +45,7 @@ type ups struct {
 	running   map[string]*exec.Cmd
 }
 
-// newUps has a database with the handler's function, and no process yet.
+// newUps creates the database and the handler's function, but starts no process.
 func newUps(t *testing.T) *ups {
 	t.Helper()
 	if testing.Short() {
@@ -60,7 +60,7 @@ func newUps(t *testing.T) *ups {
 	return f
 }
 
-// start starts the process of that name, with more variables.
+// start starts the named process with additional environment variables.
 func (f *ups) start(name string, environ ...string) *exec.Cmd {
 	f.t.Helper()
 	up := exec.Command(os.Args[0], "up", "--data-dir", filepath.Join(f.dir, name), "--config", f.file)
@@ -89,7 +89,7 @@ func (f *ups) stop(name string) {
 	_ = up.Wait()
 }
 
-// leader waits until a process that runs has the lead, and returns its name.
+// leader waits until a running process is the leader, and returns its name.
 func (f *ups) leader() (leader string) {
 	f.t.Helper()
 	testenv.Eventually(f.t, "a leader", func() bool {
@@ -104,7 +104,7 @@ func (f *ups) leader() (leader string) {
 	return leader
 }
 
-// A process that gets or loses NATS_URL is restarted, one after the other, while messages come.
+// The processes are restarted one at a time, with or without NATS_URL, while messages keep arriving.
 func TestUp_MovesToANATSApartAndBackUnderLoad(t *testing.T) {
 	t.Parallel()
 	f := newUps(t)
@@ -144,7 +144,7 @@ func TestUp_MovesToANATSApartAndBackUnderLoad(t *testing.T) {
 
 const overtakenSQL = `SELECT count(*) FROM (SELECT n < lag(n) OVER (PARTITION BY key ORDER BY place) AS late FROM done WHERE subject = 'jobs.ordered') d WHERE late`
 
-// Each process has a NATS of its own, and the one that leads is killed with all that is in it.
+// Each process has its own NATS server, so killing the leader also destroys its streams.
 func TestUp_GoesOnWithOrderLimitsBatchesAnswersAndSchedulesAfterATakeover(t *testing.T) {
 	t.Parallel()
 	f := newUps(t)
@@ -154,7 +154,7 @@ func TestUp_GoesOnWithOrderLimitsBatchesAnswersAndSchedulesAfterATakeover(t *tes
 	first := f.leader()
 
 	var asks, report string
-	for i := range 10 { // some before the takeover, some after it
+	for i := range 10 { // some before the failover, and some after it
 		execute(t, db, `INSERT INTO jetbox.outbox (subject, key, payload)
 			SELECT s, 'k' || n % 3, json_build_object('n', $1 * 20 + n) FROM unnest('{jobs.ordered,jobs.limited,jobs.plain}'::text[]) s, generate_series(0, 19) n ORDER BY n`, i)
 		if i == 4 {
@@ -196,7 +196,7 @@ func TestUp_GoesOnWithOrderLimitsBatchesAnswersAndSchedulesAfterATakeover(t *tes
 	testenv.Eventually(t, "the schedule", func() bool { return one[int](t, db, `SELECT count(*) FROM done WHERE subject = 'jobs.beat'`) > beats+1 })
 }
 
-// The stream is in memory, so the only process takes all messages with it that no worker has done yet.
+// The stream is in memory, so all unfinished messages disappear from NATS when the only process stops.
 func TestUp_SendsAgainWhatItsStreamInMemoryHasForgotten(t *testing.T) {
 	t.Parallel()
 	f := newUps(t)
@@ -239,7 +239,7 @@ func TestUp_SendsAgainWhatItsStreamInMemoryHasForgotten(t *testing.T) {
 	}
 }
 
-// As beside a Go program that has all of jetbox inside it, and no HTTP port.
+// This is how jetbox api runs next to a Go program that embeds jetbox and has no HTTP port.
 func TestAPI_ReachesTheNATSInsideAnotherProcess(t *testing.T) {
 	t.Parallel()
 	f := newUps(t)
@@ -248,7 +248,7 @@ func TestAPI_ReachesTheNATSInsideAnotherProcess(t *testing.T) {
 	url := launch(t, vars{"DATABASE_URL": dsn(f.db.Config().ConnConfig)}, "api").address(t)
 	testenv.Eventually(t, "a dashboard that knows the workers", func() bool {
 		code, page := get(t, url+"/")
-		return code == http.StatusOK && strings.Contains(page, "JOBS") && !strings.Contains(page, "NATS does not answer")
+		return code == http.StatusOK && strings.Contains(page, "JOBS") && !strings.Contains(page, "NATS is unreachable")
 	})
 }
 
@@ -266,7 +266,7 @@ func TestUp_LeavesALeaderWhoseDiskIsLost(t *testing.T) {
 	if err := errors.Join(os.Rename(dir, dir+".lost"), os.WriteFile(dir, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	// NATS has its newest file open, and needs another one after 8 MB.
+	// NATS can still write to its open file, but needs a new file after 8 MB.
 	execute(t, f.db, `INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.large', json_build_object('n', n, 'x', repeat('x', 800000)) FROM generate_series(1, 20) n`)
 	testenv.Eventually(t, "all effects", func() bool {
 		return one[int](t, f.db, `SELECT count(DISTINCT n) FROM done WHERE subject = 'jobs.large'`) == 20
@@ -274,7 +274,7 @@ func TestUp_LeavesALeaderWhoseDiskIsLost(t *testing.T) {
 	testenv.Eventually(t, "another leader", func() bool { return f.leader() != first })
 }
 
-// The systemd unit of docs/run.md has its data where a person's commands do not look.
+// The systemd unit in the manual uses a data directory that the user's commands do not know about.
 func TestCommands_FindTheNATSOfAJetboxUpInItsDatabase(t *testing.T) {
 	t.Parallel()
 	f := newUps(t)
@@ -282,7 +282,7 @@ func TestCommands_FindTheNATSOfAJetboxUpInItsDatabase(t *testing.T) {
 	v := vars{"DATABASE_URL": dsn(f.db.Config().ConnConfig)}
 	testenv.Eventually(t, "a worker that status sees", func() bool {
 		code, stdout, _ := invoke(t, v, "status")
-		return code == exitOK && strings.Contains(stdout, "workers         listening") && !strings.Contains(stdout, "NATS does not answer")
+		return code == exitOK && strings.Contains(stdout, "workers         listening") && !strings.Contains(stdout, "NATS is unreachable")
 	})
 }
 

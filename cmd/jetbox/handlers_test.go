@@ -142,11 +142,11 @@ func TestWorker_ReportsEveryMistakeInItsHandlersAtOnce(t *testing.T) {
 	v := i.with(vars{"BILLING_TOKEN_FILE": secret})
 	code, _, stderr := invoke(t, v, "worker")
 	for _, want := range []string{
-		v["JETBOX_CONFIG"] + ":6:8: handler for " + i.prefix + ".a: need a URL such as", "headers_from_env: BILLING_KEY is not set",
+		v["JETBOX_CONFIG"] + ":6:8: handler for " + i.prefix + ".a: expected a URL such as", "headers_from_env: BILLING_KEY is not set",
 		`:7:8: handler for ` + i.prefix + `.b: exec: "no-such-program": executable file not found`, "env: SMTP_HOST is not set",
 		":8:8: handler for " + i.prefix + ".c: header Host is set by jetbox",
-		":9:8: handler for " + i.prefix + ".d: timeout is more than a day",
-		":10:8: handler for " + i.prefix + ".d: there is one at " + v["JETBOX_CONFIG"] + ":9:8 already",
+		":9:8: handler for " + i.prefix + ".d: timeout applies to a single call and must be at most one day",
+		":10:8: handler for " + i.prefix + ".d: this subject already has a handler at " + v["JETBOX_CONFIG"] + ":9:8: remove one",
 	} {
 		if code != exitUsage || !strings.Contains(stderr, want) {
 			t.Errorf("worker = %d, want %d and %q", code, exitUsage, want)

@@ -14,16 +14,16 @@ import (
 )
 
 type healthCommand struct {
-	HTTPAddr string        `name:"http-addr" placeholder:"127.0.0.1:8080" help:"Where the daemon listens (HTTP_ADDR)."`
-	Timeout  time.Duration `default:"2500ms" help:"How long the daemon may take to answer."`
+	HTTPAddr string        `name:"http-addr" placeholder:"127.0.0.1:8080" help:"Address of the jetbox process (HTTP_ADDR)."`
+	Timeout  time.Duration `default:"2500ms" help:"How long to wait for a response."`
 }
 
 func (c healthCommand) Run(ctx context.Context, w console) error {
 	addr := httpAddr(newEnvironment(w.environ).or(c.HTTPAddr, "HTTP_ADDR"))
 	if _, port, err := net.SplitHostPort(addr); err != nil || port == "" || port == "0" {
-		return mistakes{fmt.Errorf("HTTP_ADDR: %q names no host:port that can be asked", addr)}
+		return mistakes{fmt.Errorf("HTTP_ADDR: %q is not a host:port to connect to", addr)}
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout, fmt.Errorf("no answer within %s", c.Timeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout, fmt.Errorf("timed out after %s", c.Timeout))
 	defer cancel()
 	answer, err := askReady(ctx, "http://"+reachable(addr)+"/readyz")
 	if err != nil {

@@ -36,7 +36,7 @@ func TestDaemons_TakeAPortAloneAsOneOfThisMachine(t *testing.T) {
 		t.Errorf("health of %s = %q, want the relay's answer", port, stderr)
 	}
 	code, _, stderr := invoke(t, nowhere, "relay", "--http-addr", port)
-	if code != exitFailure || !strings.Contains(stderr, "add --http-addr 127.0.0.1:0") {
+	if code != exitFailure || !strings.Contains(stderr, "use --http-addr 127.0.0.1:0") {
 		t.Errorf("a second relay = %d %q, want %d and a flag that works", code, stderr, exitFailure)
 	}
 }

@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// layers is which packages below outbox and inbox each of them may import of its own half. The packages outbox and inbox
-// themselves may import all of theirs, and none of these may import them: that would be a cycle. docs/design.md says
-// what each is for.
+// layers lists, for each package below outbox and inbox, the sibling packages that it may import. Packages outbox and inbox may
+// import all of their internal packages. docs/design.md describes what each package does.
 var layers = map[string]string{
 	"inbox/internal/broker":     "delivery metrics verdict",
 	"inbox/internal/call":       "delivery verdict",
@@ -43,7 +42,7 @@ var layers = map[string]string{
 	"outbox/internal/turns":        "declared read records",
 }
 
-// The sources are opened anew, so that the test cache notices an import that was added.
+// The test opens the source files itself, so that a new import invalidates the test cache.
 func TestArchitecture_InternalPackagesPointOneWay(t *testing.T) {
 	t.Parallel()
 	packages := source(t)

@@ -72,7 +72,7 @@ func TestCommands_AdviseJetboxUpWhenItHasStopped(t *testing.T) {
 	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.echo', '2')`)
 	testenv.Eventually(t, "the lease to end", func() bool {
 		_, out, _ := invoke(t, i.vars, "status")
-		return strings.Contains(out, "No relay runs.")
+		return strings.Contains(out, "No relay is running.")
 	})
 	for _, command := range []string{"status", "doctor"} {
 		_, out, stderr := invoke(t, i.vars, command)

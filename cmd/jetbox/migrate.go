@@ -13,16 +13,16 @@ import (
 )
 
 type migrateCommand struct {
-	Up     migrateUpCommand     `cmd:"" help:"Apply the migrations that the database lacks." example:"jetbox migrate up"`
-	Down   migrateDownCommand   `cmd:"" help:"Remove jetbox from the database, with all that is in its tables." example:"jetbox migrate down --to 0 --yes"`
-	Status migrateStatusCommand `cmd:"" help:"List the migrations and which of them the database has." example:"jetbox migrate status --json"`
-	SQL    migrateSQLCommand    `cmd:"" name:"sql" help:"Print the migrations as SQL for psql, goose or Flyway. Needs no database." example:"jetbox migrate sql --from 96"`
+	Up     migrateUpCommand     `cmd:"" help:"Apply all pending migrations." example:"jetbox migrate up"`
+	Down   migrateDownCommand   `cmd:"" help:"Remove jetbox from the database, including all data in its tables." example:"jetbox migrate down --to 0 --yes"`
+	Status migrateStatusCommand `cmd:"" help:"List the migrations, and show which have been applied." example:"jetbox migrate status --json"`
+	SQL    migrateSQLCommand    `cmd:"" name:"sql" help:"Print the migrations as SQL for psql, goose or Flyway. This does not need a database." example:"jetbox migrate sql --from 96"`
 }
 
 type migrateFlags struct {
 	upDatabaseFlags
-	Config string        `placeholder:"FILE" help:"File that names the databases, if there are several (JETBOX_CONFIG; default jetbox.yaml, if there is one)."`
-	Wait   time.Duration `default:"15s" help:"How long to wait for a database that is just starting."`
+	Config string        `placeholder:"FILE" help:"Configuration file with the databases, if there are several (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
+	Wait   time.Duration `default:"15s" help:"How long to wait for a database that is still starting."`
 }
 
 type migrateUpCommand struct{ migrateFlags }
@@ -57,22 +57,22 @@ func migrateUp(ctx context.Context, w console, db *pgx.ConnConfig, list bool) er
 			_, _ = fmt.Fprintln(w.stderr, "applied", m.File)
 		}
 	}
-	_, err = fmt.Fprintf(w.stderr, "the database has the migrations up to %d\n", migrations.Latest())
+	_, err = fmt.Fprintf(w.stderr, "the database is at schema version %d\n", migrations.Latest())
 	return err
 }
 
 type migrateDownCommand struct {
 	migrateFlags
-	To  int64 `required:"" placeholder:"VERSION" help:"0, which removes all of jetbox. For an older jetbox nothing has to be undone: it works with a newer schema."`
-	Yes bool  `help:"Confirm that tables are dropped, with all that is in them."`
+	To  int64 `required:"" placeholder:"VERSION" help:"The version to return to. Use 0 to remove jetbox. A downgrade needs no migration, because an older jetbox works with a newer schema."`
+	Yes bool  `help:"Confirm that the tables and their data will be dropped."`
 }
 
 func (c migrateDownCommand) Run(ctx context.Context, w console) error {
 	if !c.Yes {
-		return mistakes{errors.New("migrate down drops tables with what is in them: add --yes if you mean it")}
+		return mistakes{errors.New("migrate down drops tables and their data: add --yes to confirm")}
 	}
 	if c.To < 0 || c.To > migrations.Latest() {
-		return mistakes{fmt.Errorf("--to is %d: need 0, which removes all of jetbox; the newest version is %d", c.To, migrations.Latest())}
+		return mistakes{fmt.Errorf("--to is %d, which is out of range: use 0 to remove jetbox; the newest version is %d", c.To, migrations.Latest())}
 	}
 	db, err := c.reach(ctx, w)
 	if err != nil {
@@ -83,10 +83,10 @@ func (c migrateDownCommand) Run(ctx context.Context, w console) error {
 		return err
 	}
 	if c.To > 0 {
-		_, err = fmt.Fprintf(w.stderr, "nothing had to be undone: the jetbox of version %d works with the schema as it is\n", c.To)
+		_, err = fmt.Fprintf(w.stderr, "nothing to undo: a jetbox that needs schema version %d works with the current schema\n", c.To)
 		return err
 	}
-	_, err = fmt.Fprintf(w.stderr, "undid migrations: %d; the database is at version %d\n", n, c.To)
+	_, err = fmt.Fprintf(w.stderr, "migrations reverted: %d; the database is at version %d\n", n, c.To)
 	return err
 }
 

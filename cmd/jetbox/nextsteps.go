@@ -36,7 +36,7 @@ func (g greeting) Run(ctx context.Context) error {
 
 // printNextSteps says what runs, and commands to paste. TestUp_PrintsCommandsThatWork pastes them.
 func (c upCommand) printNextSteps(w console, s *settings, own *servers) {
-	postgres, nats := "yours, "+own.db.ConnConfig.Host, "yours, "+own.nats
+	postgres, nats := "external, "+own.db.ConnConfig.Host, "external, "+own.nats
 	if own.postgres != nil {
 		postgres = own.postgres.Origin()
 	}
@@ -60,7 +60,7 @@ func (c upCommand) printNextSteps(w console, s *settings, own *servers) {
 	_ = table.Flush() // a strings.Builder takes all
 	where := "In another terminal"
 	if own.postgres == nil && c.DatabaseURL == "" || own.fleet == nil && c.NATSURL == "" {
-		where += ", with the variables that are set here"
+		where += ", with the same environment variables"
 	}
 	fmt.Fprintf(&text, "\n%s:\n\n  %s\n\n", where, strings.Join(c.nextSteps(s, own), "\n  "))
 	_, _ = io.WriteString(w.stderr, text.String()) // a banner that cannot be shown is no reason to stop

@@ -67,10 +67,10 @@ func TestShow_TellsTheWholeLifeOfAMessage(t *testing.T) {
 		t.Errorf("dead show = %s, want payload and both attempts", got)
 	}
 	execute(t, i.db, repairedSQL)
-	if got := succeed(t, v, "dead", "redrive", "--reason", "no route", "--dry-run"); got != "would send 1 message again\n" {
+	if got := succeed(t, v, "dead", "redrive", "--reason", "no route", "--dry-run"); got != "would redrive 1 message\n" {
 		t.Errorf("dry run = %q, want one", got)
 	}
-	if got := succeed(t, v, "dead", "redrive", "--reason", "no route"); !strings.HasPrefix(got, "1 message sent again; ") {
+	if got := succeed(t, v, "dead", "redrive", "--reason", "no route"); !strings.HasPrefix(got, "1 message redriven; ") {
 		t.Errorf("redrive = %q, want one", got)
 	}
 	testenv.Eventually(t, "the end", func() bool {
@@ -120,7 +120,7 @@ func TestDead_RedrivesWhatComesAfterManyRefusals(t *testing.T) {
 	execute(t, i.db, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, reason, died_at)
 		SELECT jetbox.uuidv7(), 'worker', CASE n WHEN 0 THEN 'jobs.a' ELSE 'jobs. a' END, '1', 'broken', now() - (n + 1) * interval '1 hour'
 		FROM generate_series(0, 120) n`)
-	if got := succeed(t, i.with(nil), "dead", "redrive", "--all"); !strings.HasPrefix(got, "1 message sent again; ") {
+	if got := succeed(t, i.with(nil), "dead", "redrive", "--all"); !strings.HasPrefix(got, "1 message redriven; ") {
 		t.Errorf("redrive = %q, want the good one", got)
 	}
 }
@@ -197,7 +197,7 @@ func TestPause_HoldsMessagesBackUntilResume(t *testing.T) {
 	succeed(t, i.with(nil), "pause", "consumer")
 	var sent struct{ ID, Status string }
 	code, text, stderr := invoke(t, i.with(nil), "send", "--json", "--wait", "500ms", i.prefix+".shout", `"x"`)
-	if err := json.Unmarshal([]byte(text), &sent); err != nil || sent.Status == "done" || code != exitFailure || !strings.Contains(stderr, "after 500ms") {
+	if err := json.Unmarshal([]byte(text), &sent); err != nil || sent.Status == "done" || code != exitFailure || !strings.Contains(stderr, "within 500ms") {
 		t.Fatalf("send = %d %s %q, %v, want it held back and said so", code, text, stderr, err)
 	}
 	succeed(t, i.with(nil), "resume", "consumer")
@@ -229,7 +229,7 @@ func TestPause_HoldsTheRelayBackUntilResume(t *testing.T) {
 func TestPause_ReturnsOnceTheRelayHasPaused(t *testing.T) {
 	t.Parallel()
 	i := install(t, "")
-	if got := succeed(t, i.with(nil), "pause", "relay"); !strings.Contains(got, "no relay runs") {
+	if got := succeed(t, i.with(nil), "pause", "relay"); !strings.Contains(got, "no relay is running") {
 		t.Errorf("pause = %s, want it to say that no relay runs", got)
 	}
 	succeed(t, i.with(nil), "resume", "relay")
@@ -256,7 +256,7 @@ func TestStatus_TellsWhetherAnyoneWorks(t *testing.T) {
 	t.Parallel()
 	i := install(t, shoutYAML)
 	execute(t, i.db, shoutSQL)
-	if got := succeed(t, i.with(nil), "status"); !strings.Contains(got, "none runs") || !strings.Contains(got, "there is no consumer worker") {
+	if got := succeed(t, i.with(nil), "status"); !strings.Contains(got, "none running") || !strings.Contains(got, "there is no consumer worker") {
 		t.Errorf("status = %s, want neither relay nor worker", got)
 	}
 	if got := succeed(t, i.with(vars{"NATS_URL": "nats://127.0.0.1:1"}), "status"); !strings.Contains(got, "unknown: unreachable") {
@@ -269,7 +269,7 @@ func TestStatus_TellsWhetherAnyoneWorks(t *testing.T) {
 	succeed(t, i.with(nil), "send", "--wait", "20s", i.prefix+".shout", `"x"`)
 	testenv.Eventually(t, "both at work, and the rates", func() bool {
 		got := succeed(t, i.with(nil), "status")
-		return strings.Contains(got, " leads (epoch ") && strings.Contains(got, "listening (0 in flight") &&
+		return strings.Contains(got, " is the leader (epoch ") && strings.Contains(got, "listening (0 in flight") &&
 			strings.Contains(got, "1, under 0.1/s in the last minute") && strings.Contains(got, "1          under 0.1 ")
 	})
 }
@@ -280,10 +280,10 @@ func TestShow_OfAnUnknownMessageSaysSo(t *testing.T) {
 	if code, _, stderr := invoke(t, i.with(nil), "show", uuid.NewString()); code != exitFailure || !strings.Contains(stderr, "no message has the ID") {
 		t.Errorf("show = %d %q, want %d", code, stderr, exitFailure)
 	}
-	if code, _, stderr := invoke(t, vars{"DATABASE_URL": somewhere}, "show", "17"); code != exitUsage || !strings.Contains(stderr, "is not a message's ID") {
+	if code, _, stderr := invoke(t, vars{"DATABASE_URL": somewhere}, "show", "17"); code != exitUsage || !strings.Contains(stderr, "is not a message ID") {
 		t.Errorf("show = %d %q, want %d", code, stderr, exitUsage)
 	}
-	if code, _, stderr := invoke(t, vars{"JETBOX_DATA_DIR": filepath.Join(t.TempDir(), "x")}, "dead", "list"); code != exitUsage || !strings.Contains(stderr, "no jetbox up runs") {
+	if code, _, stderr := invoke(t, vars{"JETBOX_DATA_DIR": filepath.Join(t.TempDir(), "x")}, "dead", "list"); code != exitUsage || !strings.Contains(stderr, "no jetbox up is running") {
 		t.Errorf("dead list = %d %q, want %d", code, stderr, exitUsage)
 	}
 }
@@ -321,7 +321,7 @@ func TestSchedule_RunsPausesAndCancelsWhatRepeats(t *testing.T) {
 	}
 	wants("resumed: nightly", "resume", "nightly")
 	wants("cancelled: nightly", "cancel", "nightly")
-	for verb, want := range map[string]string{"cancel nightly": "there is no schedule nightly", "cancel from-file": "stands in jetbox.yaml: remove it there, or pause it"} {
+	for verb, want := range map[string]string{"cancel nightly": "there is no schedule nightly", "cancel from-file": "is defined in jetbox.yaml: remove it there, or pause it"} {
 		if code, _, stderr := invoke(t, i.with(nil), append([]string{"schedule"}, strings.Fields(verb)...)...); code != exitFailure || !strings.Contains(stderr, want) {
 			t.Errorf("schedule %s = %d %q, want %q", verb, code, stderr, want)
 		}

@@ -18,17 +18,17 @@ import (
 )
 
 type pauseCommand struct {
-	Consumer pauseConsumerCommand `cmd:"" help:"Stop giving messages to the workers of a consumer." example:"jetbox pause consumer worker --for 10m"`
+	Consumer pauseConsumerCommand `cmd:"" help:"Pause the delivery of messages to a consumer's workers." example:"jetbox pause consumer worker --for 10m"`
 	Relay    pauseRelayCommand    `cmd:"" help:"Stop the relay from publishing." example:"jetbox pause relay --for 10m"`
 }
 
 type resumeCommand struct {
-	Consumer resumeConsumerCommand `cmd:"" help:"Give messages to the workers of a consumer again." example:"jetbox resume consumer worker"`
-	Relay    resumeRelayCommand    `cmd:"" help:"Let the relay publish again." example:"jetbox resume relay"`
+	Consumer resumeConsumerCommand `cmd:"" help:"Resume the delivery of messages to a consumer's workers." example:"jetbox resume consumer worker"`
+	Relay    resumeRelayCommand    `cmd:"" help:"Resume publishing by the relay." example:"jetbox resume relay"`
 }
 
 type pauseTime struct {
-	For config.Duration `placeholder:"DURATION" help:"How long, such as 10m. If not given, until jetbox resume."`
+	For config.Duration `placeholder:"DURATION" help:"Duration of the pause, such as 10m. By default it lasts until jetbox resume."`
 }
 
 func (p pauseTime) duration() time.Duration {
@@ -51,7 +51,7 @@ func (c resumeRelayCommand) Run(ctx context.Context, w console) error {
 		if err := operator.PauseRelay(ctx, conn, actor(), 0); err != nil {
 			return err
 		}
-		return c.say(w, paused{Action: audit.Resume, What: "relay"}, "the relay publishes again")
+		return c.say(w, paused{Action: audit.Resume, What: "relay"}, "the relay is resumed")
 	})
 }
 
@@ -74,7 +74,7 @@ func (c pauseRelayCommand) Run(ctx context.Context, w console) error {
 		switch {
 		case before.PausedUntil != nil: // none publishes
 		case before.Leader == "":
-			line = "no relay runs, and one that starts will wait"
+			line = "no relay is running, and any relay that starts will be paused"
 		default:
 			if err := c.waitUntilPaused(ctx, conn, before.Epoch); err != nil {
 				return err
@@ -83,7 +83,7 @@ func (c pauseRelayCommand) Run(ctx context.Context, w console) error {
 		if c.For > 0 {
 			line += " for " + c.duration().String()
 		}
-		line += "; to go on: " + c.command("resume relay")
+		line += "; to resume: " + c.command("resume relay")
 		return c.say(w, paused{Action: audit.Pause, What: "relay"}, line)
 	})
 }
@@ -96,7 +96,7 @@ func (c pauseRelayCommand) waitUntilPaused(ctx context.Context, conn *pgx.Conn, 
 		return s.Epoch > epoch || s.Leader == "", err
 	})
 	if errors.Is(err, wait.ErrLate) || ctx.Err() != nil {
-		return fmt.Errorf("relay %s still publishes: it may wait for NATS; to look: %s", s.Leader, c.command("doctor"))
+		return fmt.Errorf("relay %s is still publishing, perhaps because it is waiting for NATS; to investigate: %s", s.Leader, c.command("doctor"))
 	}
 	return err
 }
@@ -111,7 +111,7 @@ type paused struct {
 type resumeConsumerCommand struct {
 	operatorFlags
 	consumerFlags
-	Name string `arg:"" optional:"" help:"The consumer, if it is not the one in jetbox.yaml. --consumer names it too."`
+	Name string `arg:"" optional:"" help:"The consumer. It overrides jetbox.yaml, and is the same as --consumer."`
 }
 
 func (c resumeConsumerCommand) Run(ctx context.Context, w console) error { return c.set(ctx, w, 0) }
@@ -128,10 +128,10 @@ func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Durati
 			return place.missing(err)
 		}
 		done := paused{Action: audit.Resume, What: "consumer", Consumer: place.name, Stream: place.stream}
-		line := fmt.Sprintf("consumer %s of stream %s gets messages again", place.name, place.stream)
+		line := fmt.Sprintf("consumer %s of stream %s is resumed", place.name, place.stream)
 		if d > 0 {
 			done.Action = audit.Pause
-			line = fmt.Sprintf("consumer %s of stream %s is paused; to go on: %s", place.name, place.stream, c.command("resume consumer")+c.asFlags())
+			line = fmt.Sprintf("consumer %s of stream %s is paused; to resume: %s", place.name, place.stream, c.command("resume consumer")+c.asFlags())
 		}
 		return c.say(w, done, line)
 	})

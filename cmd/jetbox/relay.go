@@ -61,7 +61,7 @@ func (c relayCommand) serveAll(ctx context.Context, s *settings, file config.Fil
 		service := of.relayService(dbs[i], relay)
 		parts = append(parts, daemon.Part{Name: "relay of " + d.Name, Ready: service.Ready, Spare: true})
 		// What would end the process of a single database, such as a missing schema, must not end the other relays.
-		services = append(services, daemon.Again{Service: service, Ended: "relay has ended, will start again", Logger: of.log})
+		services = append(services, daemon.Again{Service: service, Ended: "relay stopped and will be restarted", Logger: of.log})
 	}
 	return s.serve(ctx, parts, services...)
 }
@@ -69,7 +69,7 @@ func (c relayCommand) serveAll(ctx context.Context, s *settings, file config.Fil
 // databases is where the databases of the file are, in its order.
 func (c relayCommand) databases(s *settings, file config.File) (list []*pgx.ConnConfig) {
 	if c.DatabaseURL != "" || s.env["DATABASE_URL"] != "" || s.env["DATABASE_URL_FILE"] != "" {
-		s.note(errors.New("DATABASE_URL (or --database-url) names a database, and jetbox.yaml has several: keep one of both"))
+		s.note(errors.New("DATABASE_URL (or --database-url) is set, but jetbox.yaml lists several databases: remove one or the other"))
 	}
 	taken := map[string]string{}
 	for _, d := range file.Databases {
@@ -80,7 +80,7 @@ func (c relayCommand) databases(s *settings, file config.File) (list []*pgx.Conn
 		}
 		place := fmt.Sprintf("%s:%d/%s", db.ConnConfig.Host, db.ConnConfig.Port, db.ConnConfig.Database)
 		if other := taken[place]; other != "" {
-			s.note(fmt.Errorf("databases %s and %s of jetbox.yaml are the same one: %s", other, d.Name, place))
+			s.note(fmt.Errorf("databases %s and %s in jetbox.yaml refer to the same database: %s", other, d.Name, place))
 		}
 		taken[place] = d.Name
 		list = append(list, db.ConnConfig)

@@ -100,7 +100,7 @@ func TestSeveralDatabases_HaveToBeToldApart(t *testing.T) {
 	t.Parallel()
 	file := databasesYAML(t, "x", "shop", "crm-eu")
 	urls := vars{"JETBOX_CONFIG": file, "SHOP_DATABASE_URL": somewhere, "CRM_EU_DATABASE_URL": somewhere + "2"}
-	const choose = "choose one with --database NAME; known there: shop, crm-eu"
+	const choose = "choose one with --database NAME; the names are: shop, crm-eu"
 	for name, tt := range map[string]struct {
 		args []string
 		vars vars
@@ -111,9 +111,9 @@ func TestSeveralDatabases_HaveToBeToldApart(t *testing.T) {
 		"worker":            {[]string{"worker"}, urls, choose},
 		"unknown":           {[]string{"worker", "--database", "crm"}, urls, choose},
 		"no URL":            {[]string{"relay"}, vars{"JETBOX_CONFIG": file, "SHOP_DATABASE_URL": somewhere}, "missing CRM_EU_DATABASE_URL for the database crm-eu"},
-		"secret in a URL":   {[]string{"migrate", "up", "--database", "shop"}, vars{"SHOP_DATABASE_URL": "postgres://u:hunter2%zz@db/app"}, "SHOP_DATABASE_URL is not a URL"},
-		"one URL for both":  {[]string{"relay"}, vars{"JETBOX_CONFIG": file, "SHOP_DATABASE_URL": somewhere, "CRM_EU_DATABASE_URL": somewhere}, "databases shop and crm-eu of jetbox.yaml are the same one"},
-		"a URL beside them": {[]string{"relay"}, vars{"JETBOX_CONFIG": file, "DATABASE_URL": somewhere}, "jetbox.yaml has several: keep one of both"},
+		"secret in a URL":   {[]string{"migrate", "up", "--database", "shop"}, vars{"SHOP_DATABASE_URL": "postgres://u:hunter2%zz@db/app"}, "SHOP_DATABASE_URL is not a valid URL"},
+		"one URL for both":  {[]string{"relay"}, vars{"JETBOX_CONFIG": file, "SHOP_DATABASE_URL": somewhere, "CRM_EU_DATABASE_URL": somewhere}, "databases shop and crm-eu in jetbox.yaml refer to the same database"},
+		"a URL beside them": {[]string{"relay"}, vars{"JETBOX_CONFIG": file, "DATABASE_URL": somewhere}, "jetbox.yaml lists several databases: remove one or the other"},
 		"name and URL":      {[]string{"relay", "--database", "shop", "--database-url", somewhere}, urls, "can't be used together"},
 	} {
 		t.Run(name, func(t *testing.T) {

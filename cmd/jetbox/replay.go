@@ -16,11 +16,11 @@ import (
 
 type replayCommand struct {
 	operatorFlags
-	Since  string `placeholder:"TIME" help:"Publish again what was published since this time, such as 2026-11-22T10:00:00Z, or in the last 90m. A stream that was added since then gets all that the outbox has for it."`
-	FromID int64  `name:"from-id" placeholder:"ID" help:"Publish again from the batch with this id of jetbox.outbox."`
-	Batch  int64  `hidden:"" help:"Deprecated: use --since. Publish again from this batch of the only stream."`
-	DryRun bool   `help:"Publish nothing, and say how many messages it would be."`
-	Yes    bool   `help:"Confirm it. Workers skip what they have processed. Other consumers of the stream get the messages again."`
+	Since  string `placeholder:"TIME" help:"Replay the messages published since this time, such as 2026-11-22T10:00:00Z, or within a duration, such as 90m. A stream that was added since then receives all of its messages that are still in the outbox."`
+	FromID int64  `name:"from-id" placeholder:"ID" help:"Replay from the batch that contains this id in jetbox.outbox."`
+	Batch  int64  `hidden:"" help:"Deprecated: use --since. Replay from this batch, if there is only one stream."`
+	DryRun bool   `help:"Only print how many messages would be affected."`
+	Yes    bool   `help:"Confirm the replay. Workers skip messages that they have processed, but other consumers of the stream receive them again."`
 }
 
 func (c replayCommand) Run(ctx context.Context, w console) error {
@@ -29,17 +29,17 @@ func (c replayCommand) Run(ctx context.Context, w console) error {
 		return mistakes{err}
 	}
 	if !c.Yes && !c.DryRun {
-		return mistakes{errors.New("replay publishes messages again: add --yes if you mean it, or --dry-run to look")}
+		return mistakes{errors.New("replay publishes messages again: add --yes to confirm, or --dry-run to preview")}
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		r, err := c.replay(ctx, conn, from)
 		if errors.Is(err, outbox.ErrReplayFrom) {
-			return mistakes{errors.New("give exactly one of --since and --from-id")}
+			return mistakes{errors.New("specify exactly one of --since and --from-id")}
 		}
 		if err != nil {
 			return err
 		}
-		line := "the relay publishes " + messages(r.Messages) + " again; to see them pass: " + c.command("tail")
+		line := "the relay will publish " + messages(r.Messages) + " again; to follow them: " + c.command("tail")
 		if c.DryRun {
 			line = fmt.Sprintf("would publish %s again", messages(r.Messages))
 		}
@@ -58,7 +58,7 @@ func (c replayCommand) from(now time.Time) (outbox.ReplayFrom, error) {
 	}
 	var err error
 	if from.Since, err = typed.Time(c.Since, time.Local); err != nil { // as the commands print times
-		return from, fmt.Errorf("--since: %w, nor a duration such as 90m", err)
+		return from, fmt.Errorf("--since must be a time, or a duration such as 90m: %w", err)
 	}
 	return from, nil
 }

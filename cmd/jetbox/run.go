@@ -33,43 +33,43 @@ const (
 
 // cli is every verb. An example is shown by the verb's --help.
 type cli struct {
-	Up           upCommand           `cmd:"" help:"Run relay, worker and jobs API in one process. It starts its own Postgres and NATS where no URL names yours." example:"jetbox up --http-addr 127.0.0.1:9000"`
-	Demo         demoCommand         `cmd:"" help:"Kill relay, workers and NATS under load, then count what was lost or doubled." example:"jetbox demo --json"`
-	Bench        benchCommand        `cmd:"" help:"Measure this machine: relay, worker, end to end, INSERT, growth and the dashboard."`
+	Up           upCommand           `cmd:"" help:"Run the relay, a worker and the jobs API in one process. It starts its own Postgres and NATS unless you provide URLs." example:"jetbox up --http-addr 127.0.0.1:9000"`
+	Demo         demoCommand         `cmd:"" help:"Kill the relay, workers and NATS under load, then count lost and duplicated effects." example:"jetbox demo --json"`
+	Bench        benchCommand        `cmd:"" help:"Run benchmarks on this machine: relay, worker, end to end, INSERT, growth and the dashboard."`
 	Relay        relayCommand        `cmd:"" help:"Publish the messages of committed transactions." example:"jetbox relay --database-url postgres://relay@db/app --nats-url nats://nats:4222"`
 	Worker       workerCommand       `cmd:"" help:"Run handlers, and commit the effect of each message exactly once." example:"jetbox worker --config jetbox.yaml"`
-	API          apiCommand          `cmd:"" name:"api" help:"Serve the jobs API, which takes jobs over HTTP and returns their results." example:"jetbox api --http-addr 127.0.0.1:8080 --default-subject jobs.default"`
-	Token        tokenCommand        `cmd:"" help:"Make, list and revoke tokens of the jobs API."`
-	Status       statusCommand       `cmd:"" help:"Show how many messages wait, are processed and are dead, and whether relay and workers run." example:"jetbox status --watch"`
-	Health       healthCommand       `cmd:"" help:"Ask the daemon on this machine whether it is ready: exit code 0 or 1." example:"jetbox health --http-addr 127.0.0.1:8080"`
-	Tail         tailCommand         `cmd:"" help:"Show each message when it is published, processed or dead, until Ctrl-C." example:"jetbox tail 'jobs.>'"`
-	Show         showCommand         `cmd:"" help:"Show all that has happened to one message." example:"jetbox show 01890a5d-ac96-774b-bcce-b302099a8057"`
-	Retry        retryCommand        `cmd:"" help:"Try messages now that have failed and wait for their next attempt." example:"jetbox retry --error billing.example"`
-	Dead         deadCommand         `cmd:"" help:"List dead letters, send them to their handlers again, or discard them."`
+	API          apiCommand          `cmd:"" name:"api" help:"Serve the jobs API, which accepts jobs over HTTP and returns their results." example:"jetbox api --http-addr 127.0.0.1:8080 --default-subject jobs.default"`
+	Token        tokenCommand        `cmd:"" help:"Create, list and revoke tokens for the jobs API."`
+	Status       statusCommand       `cmd:"" help:"Show the numbers of waiting, processed and dead messages, the state of the relay and workers, and any problems." example:"jetbox status --watch"`
+	Health       healthCommand       `cmd:"" help:"Check whether the jetbox process on this machine is ready. The exit code is 0 if it is, and 1 otherwise." example:"jetbox health --http-addr 127.0.0.1:8080"`
+	Tail         tailCommand         `cmd:"" help:"Show messages live as they are published, processed or become dead letters, until Ctrl-C." example:"jetbox tail 'jobs.>'"`
+	Show         showCommand         `cmd:"" help:"Show the status and history of one message." example:"jetbox show 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Retry        retryCommand        `cmd:"" help:"Retry failed messages now instead of waiting for their next attempt." example:"jetbox retry --error billing.example"`
+	Dead         deadCommand         `cmd:"" help:"List, redrive or discard dead letters."`
 	Send         sendCommand         `cmd:"" help:"Enqueue one message." example:"jetbox send jobs.echo '{\"hello\": \"world\"}' --wait 5s"`
-	Cancel       cancelCommand       `cmd:"" help:"Cancel messages. A handler that works on one ends, and commits nothing." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
-	Schedule     scheduleCommand     `cmd:"" help:"List, run, pause and cancel schedules and messages for later."`
-	Replay       replayCommand       `cmd:"" help:"Publish messages again that the outbox still has." example:"jetbox replay --since 1h --dry-run"`
-	Pause        pauseCommand        `cmd:"" help:"Pause the workers of a consumer, or the relay. Messages wait meanwhile."`
-	Resume       resumeCommand       `cmd:"" help:"End a pause."`
+	Cancel       cancelCommand       `cmd:"" help:"Cancel messages. A handler that is running one of them is stopped and rolled back." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Schedule     scheduleCommand     `cmd:"" help:"List, run, pause and cancel cron schedules and scheduled messages."`
+	Replay       replayCommand       `cmd:"" help:"Republish messages that are still in the outbox." example:"jetbox replay --since 1h --dry-run"`
+	Pause        pauseCommand        `cmd:"" help:"Pause a consumer or the relay. Messages are kept until it is resumed."`
+	Resume       resumeCommand       `cmd:"" help:"Resume a paused consumer or relay."`
 	Stream       streamCommand       `cmd:"" help:"Recreate streams on disk after NATS has lost its files."`
 	Subscription subscriptionCommand `cmd:"" help:"List the subscriptions to other services' events, or accept a gap in one."`
-	Doctor       doctorCommand       `cmd:"" help:"Look for mistakes in the settings, Postgres and NATS: exit code 0, 1 (warnings) or 2 (errors)." example:"jetbox doctor --json"`
-	Migrate      migrateCommand      `cmd:"" help:"Create or update the schema jetbox in a database, or show its version."`
+	Doctor       doctorCommand       `cmd:"" help:"Check the settings, Postgres and NATS for problems. The exit code is 0 if there are none, 1 for warnings and 2 for errors." example:"jetbox doctor --json"`
+	Migrate      migrateCommand      `cmd:"" help:"Create or update the jetbox schema in a database, or show its version."`
 	Version      versionCommand      `cmd:"" help:"Show the version of this binary." example:"jetbox version --json"`
-	Completion   completionCommand   `cmd:"" help:"Print a line for your shell's start-up file, which then completes commands and flags." example:"jetbox completion bash"`
-	Complete     completeCommand     `cmd:"" hidden:"" help:"What a shell asks while a person types."`
+	Completion   completionCommand   `cmd:"" help:"Print a line for your shell's startup file that enables completion of commands and flags." example:"jetbox completion bash"`
+	Complete     completeCommand     `cmd:"" hidden:"" help:"Print completions. The shell calls this command."`
 }
 
-const description = `jetbox carries a message from a Postgres transaction through NATS JetStream to exactly one committed effect.
+const description = `jetbox is a transactional outbox and job queue for Postgres and NATS JetStream.
 
-Try it with nothing but this binary: jetbox up`
+To try it without installing anything else, run: jetbox up`
 
 // run is main without the globals, so a test can start the whole daemon.
 func run(ctx context.Context, args []string, w console) int {
 	for i, arg := range args {
 		if !utf8.ValidString(arg) { // what reads them would make other characters of it
-			return report(w, mistakes{fmt.Errorf("argument %d is not UTF-8", i+1)})
+			return report(w, mistakes{fmt.Errorf("argument %d is not valid UTF-8", i+1)})
 		}
 	}
 	helped := false
@@ -88,7 +88,7 @@ func run(ctx context.Context, args []string, w console) int {
 	case helped:
 		return exitOK
 	case err != nil:
-		return report(w, mistakes{fmt.Errorf("%w (jetbox --help lists what there is)", err)})
+		return report(w, mistakes{fmt.Errorf("%w (see jetbox --help)", err)})
 	}
 	return report(w, command.Run())
 }
@@ -114,7 +114,7 @@ func readID(ctx *kong.DecodeContext, target reflect.Value) error {
 	}
 	id, err := uuid.Parse(text)
 	if err != nil {
-		return fmt.Errorf("%q is not a message's ID, such as 01890a5d-ac96-774b-bcce-b302099a8057", text)
+		return fmt.Errorf("%q is not a message ID, such as 01890a5d-ac96-774b-bcce-b302099a8057", text)
 	}
 	target.Set(reflect.ValueOf(id))
 	return nil

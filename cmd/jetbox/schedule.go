@@ -15,17 +15,17 @@ import (
 )
 
 type scheduleCommand struct {
-	List   scheduleListCommand `cmd:"" help:"List schedules, and messages for later, the next first." example:"jetbox schedule list --subject jobs.email"`
-	Run    scheduleChange      `cmd:"" help:"Send the message of a schedule, or a message for later, now." example:"jetbox schedule run nightly-report"`
-	Pause  scheduleChange      `cmd:"" help:"Keep schedules from running. Times that pass meanwhile are left out." example:"jetbox schedule pause nightly-report"`
-	Resume scheduleChange      `cmd:"" help:"Have paused schedules run again, from their next time on." example:"jetbox schedule resume nightly-report"`
-	Cancel scheduleChange      `cmd:"" help:"Remove schedules, or cancel messages for later." example:"jetbox schedule cancel nightly-report"`
+	List   scheduleListCommand `cmd:"" help:"List cron schedules, and scheduled messages in the order in which they are due." example:"jetbox schedule list --subject jobs.email"`
+	Run    scheduleChange      `cmd:"" help:"Run a schedule or a scheduled message now." example:"jetbox schedule run nightly-report"`
+	Pause  scheduleChange      `cmd:"" help:"Pause schedules. Runs that fall in the pause are skipped." example:"jetbox schedule pause nightly-report"`
+	Resume scheduleChange      `cmd:"" help:"Resume paused schedules, starting with their next scheduled run." example:"jetbox schedule resume nightly-report"`
+	Cancel scheduleChange      `cmd:"" help:"Remove schedules, or cancel scheduled messages." example:"jetbox schedule cancel nightly-report"`
 }
 
 type scheduleListCommand struct {
 	operatorFlags
-	Subject string       `help:"Only on this subject."`
-	Limit   config.Count `default:"100" help:"At most this many schedules, and as many messages."`
+	Subject string       `help:"List only entries on this subject."`
+	Limit   config.Count `default:"100" help:"Maximum number of schedules, and of messages, to list."`
 }
 
 func (c scheduleListCommand) Run(ctx context.Context, w console) error {
@@ -45,7 +45,7 @@ func (c scheduleListCommand) Run(ctx context.Context, w console) error {
 		for _, s := range later {
 			list = append(list, s)
 		}
-		return show(c.outputFlags, w, "NEXT RUN\tNAME OR ID\tSUBJECT\tREPEATS\tLAST RUN\tSTATE", list, scheduleLine)
+		return show(c.outputFlags, w, "NEXT RUN\tNAME OR ID\tSUBJECT\tSCHEDULE\tLAST RUN\tSTATE", list, scheduleLine)
 	})
 }
 
@@ -59,7 +59,7 @@ func scheduleLine(of any) string {
 
 type scheduleChange struct {
 	operatorFlags
-	Names []string `arg:"" name:"name" help:"Names of schedules. Run and cancel also take IDs of messages for later."`
+	Names []string `arg:"" name:"name" help:"Names of schedules. The run and cancel commands also accept IDs of scheduled messages."`
 }
 
 func (c scheduleChange) Run(ctx context.Context, w console, verb *kong.Context) error {
@@ -69,11 +69,11 @@ func (c scheduleChange) Run(ctx context.Context, w console, verb *kong.Context) 
 			done, sent, err := changeSchedule(ctx, conn, verb.Selected().Name, name)
 			switch _, wrongState := errors.AsType[*operator.StateError](err); {
 			case errors.Is(err, outbox.ErrNotScheduled), wrongState:
-				err = fmt.Errorf("message %s is not scheduled, or no longer", name)
+				err = fmt.Errorf("message %s is not scheduled, or has already been enqueued", name)
 			case errors.Is(err, operator.ErrNoRepeat):
-				err = fmt.Errorf("there is no schedule %s; to see all: %s", name, c.command("schedule list"))
+				err = fmt.Errorf("there is no schedule %s; to list the schedules: %s", name, c.command("schedule list"))
 			case errors.Is(err, operator.ErrFromFile):
-				err = fmt.Errorf("schedule %s stands in jetbox.yaml: remove it there, or pause it", name)
+				err = fmt.Errorf("schedule %s is defined in jetbox.yaml: remove it there, or pause it", name)
 			case err == nil && sent != uuid.Nil:
 				err = c.say(w, map[string]string{done: name, "id": sent.String()}, done+": "+name+", as message "+sent.String())
 			case err == nil:

@@ -25,19 +25,19 @@ import (
 type sendCommand struct {
 	operatorFlags
 	Subject string            `arg:"" help:"The subject, such as jobs.email."`
-	Payload string            `arg:"" help:"The payload: JSON, @FILE for what is in a file, or - for stdin."`
+	Payload string            `arg:"" help:"The payload: JSON, @FILE to read a file, or - to read stdin."`
 	Key     string            `help:"Messages with the same key keep their order."`
-	Header  map[string]string `mapsep:"none" help:"NAME=VALUE; may be given several times."`
-	In      time.Duration     `help:"Send it after this time, such as 90s."`
+	Header  map[string]string `mapsep:"none" help:"A header as NAME=VALUE. The flag may be repeated."`
+	In      time.Duration     `help:"Delay the message by this duration, such as 90s."`
 	Unique  uniqueFlags       `embed:"" prefix:"unique-"`
-	Wait    time.Duration     `help:"Wait at most this long until the message is processed, and show its result. Exit code 1 if it is not."`
+	Wait    time.Duration     `help:"Wait up to this long for the message to be processed, and show its result. The exit code is 1 if it does not succeed in time."`
 }
 
 // uniqueFlags leave out a message while another one like it waits.
 type uniqueFlags struct {
-	Key         string        `help:"Leave the message out while another one with this unique key and subject waits for its work."`
-	Wait        time.Duration `help:"Let it wait this long for others with its unique key."`
-	LongestWait time.Duration `help:"Each later message with the same key replaces the payload and restarts the wait, up to this time after the first."`
+	Key         string        `help:"Merge the message into a waiting message with the same unique key and subject, if there is one."`
+	Wait        time.Duration `help:"How long the message waits for others with the same unique key."`
+	LongestWait time.Duration `help:"Enable debouncing: each later message with the same unique key replaces the payload and restarts the wait, for at most this long after the first."`
 }
 
 func (c sendCommand) Run(ctx context.Context, w console) error {
@@ -56,7 +56,7 @@ func (c sendCommand) Run(ctx context.Context, w console) error {
 		blind := database.IsForbidden(err) // an application's login, which may enqueue and not look
 		switch {
 		case blind && c.Wait > 0:
-			return mistakes{fmt.Errorf("--wait: role %s may enqueue messages and not look at them: leave it out, or use a login in role jetbox_operator", conn.Config().User)}
+			return mistakes{fmt.Errorf("--wait: role %s may enqueue messages but not read them: omit --wait, or use a member of jetbox_operator", conn.Config().User)}
 		case !blind && err != nil:
 			return err
 		}
@@ -88,7 +88,7 @@ func (c sendCommand) enqueue(ctx context.Context, conn *pgx.Conn, payload json.R
 		return outbox.Enqueue(ctx, tx, m)
 	})
 	if rule := outbox.BrokenRule(err); rule != "" {
-		return m.ID, mistakes{fmt.Errorf("the outbox refuses the message: %s", rule)}
+		return m.ID, mistakes{fmt.Errorf("the outbox rejected the message: %s", rule)}
 	}
 	return m.ID, err
 }
@@ -116,7 +116,7 @@ func (c sendCommand) payload(stdin io.Reader) (json.RawMessage, error) {
 	case err != nil:
 		return nil, err
 	case len(text) > maxPayload:
-		return nil, fmt.Errorf("the payload is larger than %d bytes: keep large data elsewhere and send where it is", maxPayload)
+		return nil, fmt.Errorf("the payload is larger than %d bytes: store large data elsewhere and send a reference to it", maxPayload)
 	}
 	text = typed.Text(text)
 	return text, notJSON(text, !named && c.Payload != "-")
@@ -131,7 +131,7 @@ func notJSON(text []byte, wasTyped bool) error {
 	case err == nil:
 		return nil
 	case len(bytes.TrimSpace(text)) == 0:
-		return errors.New("the payload is empty: for a message without one, send null")
+		return errors.New("the payload is empty: to send a message without a payload, use null")
 	case wasTyped:
 		return fmt.Errorf("the payload is not JSON: %w: in a shell, quote it like '{\"to\": \"ada\"}'", err)
 	case !found:
@@ -172,5 +172,5 @@ func (c sendCommand) judge(s message.Status) error {
 	case s.Ended():
 		return fmt.Errorf("message %s is %s; to see why: %s", s.ID, s.Status, c.command("show "+s.ID.String()))
 	}
-	return fmt.Errorf("message %s is not processed after %s (it is %s); to look again: %s", s.ID, c.Wait, s.Status, c.command("show "+s.ID.String()))
+	return fmt.Errorf("message %s was not processed within %s (it is %s); to check again: %s", s.ID, c.Wait, s.Status, c.command("show "+s.ID.String()))
 }

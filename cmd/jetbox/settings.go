@@ -31,16 +31,16 @@ type daemonFlags struct {
 	databaseFlags
 	natsFlags
 	deprecatedFlags
-	Config              string `placeholder:"FILE" help:"File with streams and handlers (JETBOX_CONFIG; default jetbox.yaml, if there is one)."`
-	Streams             string `placeholder:"ensure" help:"ensure creates and changes streams as jetbox.yaml says. verify only compares them (JETBOX_STREAMS)."`
-	HTTPAddr            string `name:"http-addr" placeholder:"127.0.0.1:8080" help:"Where /healthz, /readyz and /metrics are (HTTP_ADDR)."`
+	Config              string `placeholder:"FILE" help:"Configuration file with streams and handlers (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
+	Streams             string `placeholder:"ensure" help:"With ensure, streams are created and updated to match jetbox.yaml. With verify, they are only checked (JETBOX_STREAMS)."`
+	HTTPAddr            string `name:"http-addr" placeholder:"127.0.0.1:8080" help:"Address on which to serve /healthz, /readyz and /metrics (HTTP_ADDR)."`
 	LogLevel            string `placeholder:"info" help:"debug, info, warn or error (LOG_LEVEL)."`
 	LogFormat           string `placeholder:"auto" help:"auto, json or text (LOG_FORMAT)."`
-	OutboxRetention     string `placeholder:"24h" help:"How long sent messages stay in the outbox (OUTBOX_RETENTION)."`
-	InboxRetention      string `placeholder:"336h" help:"How long the inbox remembers a message (INBOX_RETENTION)."`
-	AckWait             string `placeholder:"30s" help:"NATS delivers a message again if its worker is silent for this time (ACK_WAIT)."`
-	ShutdownTimeout     string `placeholder:"DURATION" help:"How long begun work may take to finish: 10s for a relay and 25s for a worker if not given (SHUTDOWN_TIMEOUT)."`
-	PublishAfterStandby string `placeholder:"NAME" help:"Publish only what the standby with this application_name has written to disk, so that a failover to it takes back no published message (PUBLISH_AFTER_STANDBY)."`
+	OutboxRetention     string `placeholder:"24h" help:"How long published messages stay in the outbox (OUTBOX_RETENTION)."`
+	InboxRetention      string `placeholder:"336h" help:"How long the inbox keeps the IDs of processed messages (INBOX_RETENTION)."`
+	AckWait             string `placeholder:"30s" help:"How long NATS waits for an unresponsive worker before it redelivers a message (ACK_WAIT)."`
+	ShutdownTimeout     string `placeholder:"DURATION" help:"How long to wait for work in progress during a shutdown. The default is 10s for a relay and 25s for a worker (SHUTDOWN_TIMEOUT)."`
+	PublishAfterStandby string `placeholder:"NAME" help:"Publish a message only after the standby with this application_name has written it to disk, so that a failover cannot roll back a published message (PUBLISH_AFTER_STANDBY)."`
 }
 
 // settings are flags, variables and jetbox.yaml as one.
@@ -106,12 +106,12 @@ func (s *settings) use(f daemonFlags, file config.File) {
 	s.wanted = file.Worker.Handlers
 	remembers := s.worker.Retention // has to be longer than a message can still come
 	if s.relay.Retention >= remembers {
-		s.note(fmt.Errorf("INBOX_RETENTION is %s and OUTBOX_RETENTION %s: the inbox must remember longer than the outbox can replay",
+		s.note(fmt.Errorf("INBOX_RETENTION is %s and OUTBOX_RETENTION is %s: the inbox retention must be longer, so that replayed messages are recognized as duplicates",
 			remembers, s.relay.Retention))
 	}
 	for _, c := range s.relay.Streams {
 		if c.Name == s.worker.Stream && c.MaxAge > remembers {
-			s.note(fmt.Errorf("INBOX_RETENTION is %s and stream %s keeps messages for max_age %s: make the inbox remember as long, or max_age shorter",
+			s.note(fmt.Errorf("INBOX_RETENTION is %s, but stream %s has max_age %s: raise the inbox retention, or lower max_age",
 				remembers, c.Name, c.MaxAge))
 		}
 	}

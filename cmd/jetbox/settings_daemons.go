@@ -27,8 +27,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// start refuses wrong settings, says what was misspelt, and opens the port before anything else starts. The caller calls
-// close, also after an error.
+// start fails if any setting is invalid, warns about misspelled variables, and opens the HTTP port before anything else starts. The
+// caller must call close, even after an error.
 func (s *settings) start(ctx context.Context) (err error) {
 	daemon.Outlive()
 	if err := found(s.mistakes...); err != nil {
@@ -43,14 +43,14 @@ func (s *settings) start(ctx context.Context) (err error) {
 	return err
 }
 
-// close ends what the daemon has opened, the latest first.
+// close releases the process's resources in reverse order.
 func (s *settings) close() {
 	for _, release := range slices.Backward(s.release) {
 		release()
 	}
 }
 
-// pool opens connections, which close ends.
+// pool creates a connection pool that is closed by close.
 func (s *settings) pool(ctx context.Context, db *pgxpool.Config, conns int32) (*pgxpool.Pool, error) {
 	db = db.Copy()
 	db.MaxConns = conns
@@ -68,26 +68,26 @@ func (s *settings) checkRelay() {
 
 func (s *settings) checkHandlers() {
 	s.makeHandlers()
-	_, err := inbox.NewWorker(new(pgxpool.Pool), s.dial("worker"), s.worker, s.handlers...) // New does no I/O
+	_, err := inbox.NewWorker(new(pgxpool.Pool), s.dial("worker"), s.worker, s.handlers...) // NewWorker does no I/O
 	s.note(err)
 }
 
-// checkWorker notes what NewWorker would refuse, and built-in handlers without a message to take.
+// checkWorker records the errors that NewWorker would return, and an error if the built-in handlers could never receive a message.
 func (s *settings) checkWorker() {
 	s.checkHandlers()
 	for _, c := range s.relay.Streams {
 		takes := slices.ContainsFunc(c.Subjects, func(p string) bool { return streams.Covers(p, "jobs.echo") })
 		if s.builtin() && c.Name == s.worker.Stream && !takes {
-			s.note(fmt.Errorf("worker.handlers is empty, and the built-in handlers are for jobs.*, which stream %s does not take: name your own", c.Name))
+			s.note(fmt.Errorf("worker.handlers is empty, and stream %s does not accept jobs.*, which the built-in handlers need: add your own handlers", c.Name))
 		}
 	}
 }
 
-// checkPool notes a pool that was made too small on purpose.
+// checkPool records an error if pool_max_conns is explicitly set too low.
 func (s *settings) checkPool(db *pgxpool.Config) {
 	need := int32(s.worker.Connections())
 	if db != nil && strings.Contains(db.ConnString(), "pool_max_conns") && db.MaxConns < need {
-		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, need %d for worker.concurrency %d", db.MaxConns, need, need-2))
+		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but must be at least %d for worker.concurrency %d", db.MaxConns, need, need-2))
 	}
 }
 
@@ -99,7 +99,7 @@ func (s *settings) newRelay(db *pgx.ConnConfig) (*outbox.Relay, error) {
 
 func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Worker, error) {
 	db = node.WorkerPool(db, s.worker)
-	db.ConnConfig.AfterConnect = nil // the handlers get the sessions that the database gives them
+	db.ConnConfig.AfterConnect = nil // handlers get the database's default session settings
 	pool, err := s.pool(ctx, db, db.MaxConns)
 	if err != nil {
 		return nil, err
@@ -109,9 +109,9 @@ func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Wo
 	return inbox.NewWorker(pool, s.dialFor(db.ConnConfig, "worker"), cfg, s.handlers...)
 }
 
-// dialFor returns the dial function for the relay or the worker of db. The function refuses to use the default address
-// while db is served by jetbox up: a worker would wait for messages on the wrong server, and a relay would publish
-// where no worker is listening.
+// dialFor returns the dial function for the relay or the worker of db. That function refuses to use the default NATS address while
+// db is served by jetbox up, because a worker would wait for messages on the wrong server, and a relay would publish where no worker
+// is listening.
 func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, error) {
 	dial := s.dial(part)
 	if s.fleet != nil || s.nats.IsNamed() {
@@ -137,7 +137,7 @@ func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, 
 	}
 }
 
-// serve runs services beside the HTTP server that tells how parts are.
+// serve runs services together with the HTTP server that reports the health of parts.
 func (s *settings) serve(ctx context.Context, parts []daemon.Part, services ...daemon.Service) error {
 	mux := http.NewServeMux()
 	daemon.HandleHealth(mux, s.metrics, parts...)
@@ -182,7 +182,7 @@ func publishing(relay *outbox.Relay) func(context.Context) error {
 func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Heartbeat {
 	published := telemetry.RateOf(s.metrics, "outbox_published_messages_total", "")
 	trouble := func() error {
-		if err := publishing(relay)(context.Background()); !errors.Is(err, outbox.ErrStarting) { // which is no trouble
+		if err := publishing(relay)(context.Background()); !errors.Is(err, outbox.ErrStarting) { // a relay that is starting has no problem to report
 			return err
 		}
 		return nil
@@ -195,7 +195,7 @@ func (s *settings) workerBeat(db *pgx.ConnConfig, worker *inbox.Worker) daemon.H
 	attempts := map[string]int{}
 	for i, h := range s.wanted {
 		if slices.ContainsFunc(s.wanted[:i], func(earlier config.Handler) bool { return streams.Covers(earlier.Subject, h.Subject) }) {
-			continue // the earlier one gets its messages
+			continue // an earlier handler receives all of its messages
 		}
 		if attempts[h.Subject] = int(h.MaxAttempts); h.GiveUpAfter == 0 {
 			attempts[h.Subject] = cmp.Or(int(h.MaxAttempts), s.worker.MaxAttempts, 5)

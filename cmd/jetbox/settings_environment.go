@@ -24,7 +24,7 @@ func newEnvironment(environ []string) environment {
 		e[name] = value
 		if slices.Contains(settable, strings.TrimSuffix(name, "_FILE")) || strings.HasSuffix(name, "_URL") || strings.HasSuffix(name, "_FILE") {
 			e[name] = typed.Unquote(value)
-		} else if slices.Contains(secrets, name) { // it may begin and end with a quote
+		} else if slices.Contains(secrets, name) { // quotes may be part of a secret, so keep them
 			e[name] = strings.TrimRight(value, "\r\n")
 		}
 	}
@@ -33,7 +33,7 @@ func newEnvironment(environ []string) environment {
 
 func (e environment) or(flag, name string) string { return cmp.Or(flag, e[name]) }
 
-// file reads jetbox.yaml; only one that was asked for has to exist.
+// file loads jetbox.yaml. A missing file is an error only if its path was given explicitly.
 func (e environment) file(flag string) (config.File, error) {
 	path := e.or(flag, "JETBOX_CONFIG")
 	file, err := config.Load(cmp.Or(path, config.DefaultPath()))
@@ -43,24 +43,24 @@ func (e environment) file(flag string) (config.File, error) {
 	return file, err
 }
 
-// hasFile reports whether the variable NAME_FILE names a file with the secret.
+// hasFile reports whether the variable NAME_FILE is set.
 func (e environment) hasFile(name string) bool { return name != "" && e[name+"_FILE"] != "" }
 
-// secret returns the variable, or what the file says that NAME_FILE names.
+// secret returns the value of the variable NAME, or the contents of the file that NAME_FILE points to.
 func (e environment) secret(name string) (string, error) {
 	path := e[name+"_FILE"]
 	switch {
 	case path == "":
-		return strings.TrimRight(e[name], "\r\n"), nil // as a file with the line ends of Windows passes it on
+		return strings.TrimRight(e[name], "\r\n"), nil // an env file with Windows line endings leaves a trailing CR
 	case e[name] != "":
-		return "", fmt.Errorf("%s and %s_FILE are both set: keep one", name, name)
+		return "", fmt.Errorf("%s and %s_FILE are both set: unset one of them", name, name)
 	}
 	file, err := os.ReadFile(path)
 	if err != nil {
 		return "", fmt.Errorf("%s_FILE: %w", name, err)
 	}
 	text := strings.TrimRight(string(typed.Text(file)), "\r\n")
-	if text == "" { // a secret that is not mounted yet must not mean none at all
+	if text == "" { // a secret that is not mounted yet must not be mistaken for no secret
 		return "", fmt.Errorf("%s_FILE: %s is empty", name, path)
 	}
 	return text, nil
@@ -77,7 +77,8 @@ var (
 	}
 )
 
-// warnOfTypos guesses what was meant by each variable that looks like ours and is not. Other programs have some, too.
+// warnOfTypos logs a warning for each unknown variable that resembles one of jetbox's. It is not an error, because other programs
+// use the same prefixes.
 func (e environment) warnOfTypos(log *slog.Logger) {
 	known := slices.Concat(settable, secrets)
 	for _, name := range secrets {
@@ -87,7 +88,7 @@ func (e environment) warnOfTypos(log *slog.Logger) {
 		prefix, _, _ := strings.Cut(name, "_")
 		near := words.Nearest(name, known)
 		if near != "" && near != name && slices.Contains([]string{"OUTBOX", "INBOX", "NATS", "JETBOX"}, prefix) {
-			log.Warn("unknown variable is ignored", slog.String("name", name), slog.String("did_you_mean", near))
+			log.Warn("ignoring unknown environment variable", slog.String("name", name), slog.String("did_you_mean", near))
 		}
 	}
 }

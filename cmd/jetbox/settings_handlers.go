@@ -16,10 +16,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// builtin reports that jetbox.yaml names no handlers.
+// builtin reports whether the built-in handlers are used, because jetbox.yaml has none.
 func (s *settings) builtin() bool { return len(s.wanted) == 0 }
 
-// makeHandlers is only for a process with a worker: others may lack the commands and secrets that jetbox.yaml names.
+// makeHandlers creates the handlers. Only a process with a worker calls it, because other processes may lack the commands and
+// secrets that the handlers need.
 func (s *settings) makeHandlers() {
 	if s.builtin() {
 		s.handlers = handlers.Builtin()
@@ -28,17 +29,17 @@ func (s *settings) makeHandlers() {
 	first := map[string]string{}
 	for _, h := range s.wanted {
 		if at, twice := first[h.Subject]; twice {
-			s.note(fmt.Errorf("%s: handler for %s: there is one at %s already: keep one of them", h.At(), h.Subject, at))
+			s.note(fmt.Errorf("%s: handler for %s: this subject already has a handler at %s: remove one of them", h.At(), h.Subject, at))
 			continue
 		}
 		first[h.Subject] = h.At()
 		made, err := s.makeHandler(h)
 		if h.Answers == "" && h.Timeout > config.Duration(24*time.Hour) {
-			err = errors.Join(err, fmt.Errorf("timeout is more than a day, which is the most for one call: give_up_after is how long a message is tried again"))
+			err = errors.Join(err, fmt.Errorf("timeout applies to a single call and must be at most one day: use give_up_after to set how long a message is retried"))
 			h.Timeout = 0
 		}
 		if remembers := s.worker.Retention; time.Duration(h.GiveUpAfter) > remembers {
-			err = errors.Join(err, fmt.Errorf("give_up_after is longer than the inbox remembers a message, %s: set INBOX_RETENTION or worker.retention to more", words.Span(remembers)))
+			err = errors.Join(err, fmt.Errorf("give_up_after is longer than the inbox retention of %s: raise INBOX_RETENTION or worker.retention", words.Span(remembers)))
 			h.GiveUpAfter = 0
 		}
 		if err != nil {
@@ -48,7 +49,8 @@ func (s *settings) makeHandlers() {
 	}
 }
 
-// limits are those of one handler. If it answers later, its timeout is for the answer, and also for the call if shorter.
+// limits returns the limits of one handler. With answers: later, the timeout applies to the answer, and also to the call if it is
+// shorter than the worker's handler timeout.
 func (s *settings) limits(h config.Handler) inbox.Limits {
 	l := inbox.Limits{MaxAttempts: int(h.MaxAttempts), GiveUpAfter: time.Duration(h.GiveUpAfter), Timeout: time.Duration(h.Timeout), KeepLog: h.KeepLog}
 	if h.Answers != "" {
@@ -58,7 +60,8 @@ func (s *settings) limits(h config.Handler) inbox.Limits {
 	return l
 }
 
-// makeHandler also returns a handler beside an error, so that one mistake does not look like two.
+// makeHandler creates the handler for h. It returns a handler even with an error, so that later checks do not report the same
+// mistake again.
 func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 	switch {
 	case h.HTTP != "":
@@ -96,12 +99,12 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 	return function, nil
 }
 
-// fromFile reports whether a file has a secret of h, and may get another one while the worker runs.
+// fromFile reports whether any of h's secrets is read from a file, and may therefore be rotated while the worker is running.
 func (s *settings) fromFile(h config.Handler) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(h.HeadersFromEnv)), s.env.hasFile) || s.env.hasFile(h.SignWith)
 }
 
-// proof is what jetbox.yaml sends with each request, secrets filled in, and the secrets that sign it.
+// proof returns the headers for h's requests, including their secrets, and the secrets for signing the requests.
 func (s *settings) proof(h config.Handler) (header http.Header, signWith []string, err error) {
 	header = http.Header{}
 	var errs []error
@@ -116,7 +119,7 @@ func (s *settings) proof(h config.Handler) (header http.Header, signWith []strin
 		case value == "":
 			errs = append(errs, fmt.Errorf("headers_from_env: %s is not set", variable))
 		case header.Get(name) != "":
-			errs = append(errs, fmt.Errorf("header %s is in headers and in headers_from_env: keep one", name))
+			errs = append(errs, fmt.Errorf("header %s is in both headers and headers_from_env: remove one of them", name))
 		}
 		header.Set(name, value)
 	}

@@ -21,7 +21,7 @@ import (
 // subscriptions returns the subscriptions of file. Their events go to the worker's stream.
 func (s *settings) subscriptions(file config.File) (list []outbox.Subscription) {
 	for _, entry := range file.Subscriptions {
-		c, _ := entry.Config() // loading the file has reported the error
+		c, _ := entry.Config() // loading the file has already reported the error
 		if slices.ContainsFunc(file.StreamConfigs(), func(c jetstream.StreamConfig) bool { return c.Name == file.Worker.Stream }) {
 			c.Into = file.Worker.Stream
 		}
@@ -61,7 +61,7 @@ func (s *settings) examineSubscriptions(ctx context.Context) (found []doctor.Fin
 		}
 		if err := s.checkSubscription(ctx, sub); err != nil {
 			found = append(found, mistake("subscription", fmt.Errorf("the subscription cannot read stream %s: %w", sub.Stream, err),
-				"correct the stream, or the subscriptions section of jetbox.yaml"))
+				"fix the stream, or the subscriptions section of jetbox.yaml"))
 		}
 	}
 	return found
@@ -94,7 +94,7 @@ func (s *settings) foreignStream() []doctor.Finding {
 	found := "the worker consumes stream " + s.worker.Stream + ", which is not declared in this jetbox.yaml. If another database or program publishes to it, " +
 		"each message has at most one effect, but messages are lost without a report if this database is restored or NATS loses its disk"
 	if len(s.relay.Subjects) > 0 {
-		level, found = doctor.Warning, found+", and the order and limits under subjects do not apply to them"
+		level, found = doctor.Warning, found+", and the ordering and limits in the subjects section do not apply to them"
 	}
 	return []doctor.Finding{{
 		Level: level, Check: "foreign_stream", Found: found,

@@ -33,40 +33,40 @@ func TestRun_NamesEachMistake(t *testing.T) {
 		want string
 	}{
 		"no database":             {[]string{"relay"}, nil, "missing --database-url (or DATABASE_URL); example: postgres://relay@db/app"},
-		"bad escape":              {[]string{"relay"}, vars{"DATABASE_URL": "postgres://u:p%zz@db/app"}, "DATABASE_URL is not a URL"},
-		"bad escape in a flag":    {[]string{"relay", "--database-url", "postgres://u@%zz/app"}, nil, "--database-url is not a URL"},
+		"bad escape":              {[]string{"relay"}, vars{"DATABASE_URL": "postgres://u:p%zz@db/app"}, "DATABASE_URL is not a valid URL"},
+		"bad escape in a flag":    {[]string{"relay", "--database-url", "postgres://u@%zz/app"}, nil, "--database-url is not a valid URL"},
 		"bad port":                {[]string{"relay"}, vars{"DATABASE_URL": "postgres://u:p@db:99999999/app"}, "invalid port"},
 		"bad NATS URL":            {[]string{"relay"}, vars{"DATABASE_URL": somewhere, "NATS_URL": "nats://u:p%zz@h"}, "NATS_URL: server 1 is not a URL"},
-		"database password flag":  {[]string{"relay", "--database-url", "postgres://u:secret@db/app"}, nil, "put it in DATABASE_URL"},
-		"database keyword flag":   {[]string{"relay", "--database-url", "host=db password=secret"}, nil, "put it in DATABASE_URL"},
-		"database spaced flag":    {[]string{"relay", "--database-url", "host=db password = secret"}, nil, "put it in DATABASE_URL"},
-		"database query flag":     {[]string{"relay", "--database-url", "postgres://u@db/app?password=secret"}, nil, "put it in DATABASE_URL"},
-		"no keywords":             {[]string{"relay"}, vars{"DATABASE_URL": "db"}, "DATABASE_URL is neither a URL nor keywords such as host=db"},
-		"NATS password flag":      {[]string{"relay", "--nats-url", "nats://u:secret@h"}, vars{"DATABASE_URL": somewhere}, "put it in NATS_URL, or use --nats-creds FILE"},
-		"NATS token flag":         {[]string{"relay", "--nats-url", "nats://a,token@h"}, vars{"DATABASE_URL": somewhere}, "put it in NATS_URL, or use --nats-creds FILE"},
+		"database password flag":  {[]string{"relay", "--database-url", "postgres://u:secret@db/app"}, nil, "put the URL in DATABASE_URL"},
+		"database keyword flag":   {[]string{"relay", "--database-url", "host=db password=secret"}, nil, "put the URL in DATABASE_URL"},
+		"database spaced flag":    {[]string{"relay", "--database-url", "host=db password = secret"}, nil, "put the URL in DATABASE_URL"},
+		"database query flag":     {[]string{"relay", "--database-url", "postgres://u@db/app?password=secret"}, nil, "put the URL in DATABASE_URL"},
+		"no keywords":             {[]string{"relay"}, vars{"DATABASE_URL": "db"}, "DATABASE_URL is neither a URL nor a list of keywords such as host=db"},
+		"NATS password flag":      {[]string{"relay", "--nats-url", "nats://u:secret@h"}, vars{"DATABASE_URL": somewhere}, "put the URL in NATS_URL instead, or use --nats-creds FILE"},
+		"NATS token flag":         {[]string{"relay", "--nats-url", "nats://a,token@h"}, vars{"DATABASE_URL": somewhere}, "put the URL in NATS_URL instead, or use --nats-creds FILE"},
 		"unknown flag":            {[]string{"relay", "--databse-url", "x"}, nil, `did you mean "--database-url"?`},
 		"unknown verb":            {[]string{"relya"}, nil, `did you mean "relay"?`},
 		"unknown key":             {[]string{"relay", "--config", yaml(t, "relay: {leese: 5s}")}, vars{"DATABASE_URL": somewhere}, `did you mean "lease"?`},
 		"config is nowhere":       {[]string{"relay", "--config", "/nowhere.yaml"}, vars{"DATABASE_URL": somewhere}, "config /nowhere.yaml: no such file"},
-		"duration without unit":   {[]string{"relay", "--outbox-retention", "5"}, vars{"DATABASE_URL": somewhere}, `OUTBOX_RETENTION: "5" is not a duration above zero; examples: 500ms`},
-		"negative duration":       {[]string{"worker"}, vars{"DATABASE_URL": somewhere, "ACK_WAIT": "-1s"}, `ACK_WAIT: "-1s" is not a duration`},
-		"zero duration":           {[]string{"worker"}, vars{"DATABASE_URL": somewhere, "SHUTDOWN_TIMEOUT": "0"}, `SHUTDOWN_TIMEOUT: "0" is not a duration`},
-		"inbox forgets too early": {[]string{"worker"}, vars{"DATABASE_URL": somewhere, "OUTBOX_RETENTION": "48h", "INBOX_RETENTION": "48h"}, "INBOX_RETENTION is 48h0m0s and OUTBOX_RETENTION 48h0m0s"},
+		"duration without unit":   {[]string{"relay", "--outbox-retention", "5"}, vars{"DATABASE_URL": somewhere}, `OUTBOX_RETENTION: "5" is not a positive duration; examples: 500ms`},
+		"negative duration":       {[]string{"worker"}, vars{"DATABASE_URL": somewhere, "ACK_WAIT": "-1s"}, `ACK_WAIT: "-1s" is not a positive duration`},
+		"zero duration":           {[]string{"worker"}, vars{"DATABASE_URL": somewhere, "SHUTDOWN_TIMEOUT": "0"}, `SHUTDOWN_TIMEOUT: "0" is not a positive duration`},
+		"inbox forgets too early": {[]string{"worker"}, vars{"DATABASE_URL": somewhere, "OUTBOX_RETENTION": "48h", "INBOX_RETENTION": "48h"}, "INBOX_RETENTION is 48h0m0s and OUTBOX_RETENTION is 48h0m0s"},
 		"inbox forgets what a stream keeps": {
 			[]string{"worker", "--config", yaml(t, "streams: [{name: JOBS, subjects: [jobs.>], max_age: 720h}]")},
 			vars{"DATABASE_URL": somewhere},
-			"INBOX_RETENTION is 336h0m0s and stream JOBS keeps messages for max_age 720h0m0s",
+			"INBOX_RETENTION is 336h0m0s, but stream JOBS has max_age 720h0m0s",
 		},
 		"a handler tries for longer than the inbox remembers": {
 			[]string{"worker", "--config", yaml(t, "worker: {handlers: [{subject: jobs.a, exec: [cat], give_up_after: 15d}]}")},
 			vars{"DATABASE_URL": somewhere},
-			"yaml:1:22: handler for jobs.a: give_up_after is longer than the inbox remembers a message, 14 days: set INBOX_RETENTION",
+			"yaml:1:22: handler for jobs.a: give_up_after is longer than the inbox retention of 14 days: raise INBOX_RETENTION",
 		},
 		"log level":    {[]string{"worker"}, vars{"DATABASE_URL": somewhere, "LOG_LEVEL": "loud"}, `LOG_LEVEL: "loud" is not`},
 		"streams mode": {[]string{"relay", "--streams", "maybe"}, vars{"DATABASE_URL": somewhere}, `"maybe" is not ensure or verify`},
 		"lease":        {[]string{"relay", "--config", yaml(t, "relay: {lease: 5ms}")}, vars{"DATABASE_URL": somewhere}, "lease 5ms"},
 		"batch":        {[]string{"worker", "--config", yaml(t, "worker: {batch: 1000000000}")}, vars{"DATABASE_URL": somewhere}, "BatchSize 1000000000"},
-		"small pool":   {[]string{"worker"}, vars{"DATABASE_URL": somewhere + "?pool_max_conns=2"}, "pool_max_conns is 2, need 10"},
+		"small pool":   {[]string{"worker"}, vars{"DATABASE_URL": somewhere + "?pool_max_conns=2"}, "pool_max_conns is 2, but must be at least 10"},
 		"no handlers for a stream of one's own": {
 			[]string{"worker", "--config", yaml(t, "streams: [{name: A, subjects: [a.>]}]")},
 			vars{"DATABASE_URL": somewhere},
@@ -78,12 +78,12 @@ func TestRun_NamesEachMistake(t *testing.T) {
 		"address without a port":          {[]string{"worker", "--http-addr", "foo"}, vars{"DATABASE_URL": somewhere}, "examples: 8080, 127.0.0.1:8080"},
 		"address beyond ports":            {[]string{"api"}, vars{"DATABASE_URL": somewhere, "HTTP_ADDR": "127.0.0.1:99999"}, "a port of 0 to 65535"},
 		"hide payloads":                   {[]string{"api"}, vars{"DATABASE_URL": somewhere, "JETBOX_HIDE_PAYLOADS": "maybe"}, `JETBOX_HIDE_PAYLOADS: "maybe" is not true or false`},
-		"default subject":                 {[]string{"api"}, vars{"DATABASE_URL": somewhere, "JETBOX_DEFAULT_SUBJECT": "a b"}, "example: jobs.default"},
+		"default subject":                 {[]string{"api"}, vars{"DATABASE_URL": somewhere, "JETBOX_DEFAULT_SUBJECT": "a b"}, "such as jobs.default"},
 		"default subject with a wildcard": {[]string{"up", "--default-subject", "jobs.>"}, vars{"DATABASE_URL": somewhere}, `JETBOX_DEFAULT_SUBJECT): "jobs.>" is not`},
 		"negative wait":                   {[]string{"send", "jobs.a", "1", "--wait=-1s"}, vars{"DATABASE_URL": somewhere}, "--wait -1s is negative"},
-		"one of several databases":        {[]string{"migrate", "up", "--config", yaml(t, "databases: [{name: orders}]")}, nil, "choose one with --database NAME; known there: orders"},
+		"one of several databases":        {[]string{"migrate", "up", "--config", yaml(t, "databases: [{name: orders}]")}, nil, "choose one with --database NAME; the names are: orders"},
 		"down without yes":                {[]string{"migrate", "down", "--to", "0"}, vars{"DATABASE_URL": somewhere}, "add --yes"},
-		"down to a wrong place":           {[]string{"migrate", "down", "--to", "999", "--yes"}, vars{"DATABASE_URL": somewhere}, "need 0, which removes all of jetbox"},
+		"down to a wrong place":           {[]string{"migrate", "down", "--to", "999", "--yes"}, vars{"DATABASE_URL": somewhere}, "use 0 to remove jetbox"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -102,8 +102,8 @@ func TestRun_NamesEveryMistakeAtOnce(t *testing.T) {
 		"OUTBOX_RETENTION": "x", "ACK_WAIT": "y", "JETBOX_STREAMS": "z",
 	}, "up", "--database-url", "postgres://u:p@h/d", "--config", yaml(t, "relay: {leese: 1s}\nworker: {batch: z}"))
 	for _, want := range []string{
-		"--database-url holds", "NATS_URL", "NATS_PASSWORD", "LOG_LEVEL", "LOG_FORMAT",
-		"OUTBOX_RETENTION", "ACK_WAIT", "JETBOX_STREAMS", "leese", `"z" is not a whole number`,
+		"--database-url contains", "NATS_URL", "NATS_PASSWORD", "LOG_LEVEL", "LOG_FORMAT",
+		"OUTBOX_RETENTION", "ACK_WAIT", "JETBOX_STREAMS", "leese", `"z" is not a positive integer`,
 	} {
 		if code != exitUsage || !strings.Contains(stderr, want) {
 			t.Errorf("up = %d %q, want %d and %q", code, stderr, exitUsage, want)
@@ -212,7 +212,7 @@ func TestReplay_TakesTimesAsTheyArePrinted(t *testing.T) {
 			t.Errorf("--since %s is %v, %v, want %v", since, from.Since, err, want)
 		}
 	}
-	if _, err := (replayCommand{Since: "22.12.2026"}).from(now); err == nil || !strings.Contains(err.Error(), "nor a duration") {
+	if _, err := (replayCommand{Since: "22.12.2026"}).from(now); err == nil || !strings.Contains(err.Error(), "or a duration") {
 		t.Errorf("--since 22.12.2026: %v", err)
 	}
 }
@@ -267,7 +267,7 @@ func TestMigrate_GoesUpAndDownAndSaysWhere(t *testing.T) {
 		want string
 	}{
 		{[]string{"migrate", "up"}, "applied 00018_roles.sql"},
-		{[]string{"migrate", "up"}, "the database has the migrations up to"},
+		{[]string{"migrate", "up"}, "the database is at schema version"},
 		{[]string{"migrate", "status"}, "applied  00018_roles.sql"},
 		{[]string{"migrate", "down", "--to", "0", "--yes"}, "the database is at version 0"},
 		{[]string{"migrate", "status", "--json"}, `{"version":19,"file":"00019_outbox.sql","applied":false}`},

@@ -16,7 +16,7 @@ import (
 type showCommand struct {
 	operatorFlags
 	natsFlags
-	Config string    `placeholder:"FILE" help:"File that names the streams (JETBOX_CONFIG; default jetbox.yaml, if there is one)."`
+	Config string    `placeholder:"FILE" help:"Configuration file with the streams (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
 	ID     uuid.UUID `arg:"" help:"The message's ID, a UUID."`
 }
 
@@ -35,19 +35,19 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 			return err
 		}
 		if status.Status == message.Unknown {
-			return fmt.Errorf("no message has the ID %s, or it is so old that all traces of it are deleted", c.ID)
+			return fmt.Errorf("no message has the ID %s, or the message is so old that its records have been deleted", c.ID)
 		}
 		if !c.JSON {
 			state := status.Status
 			if status.Declined {
-				state += ", and the answer is a no"
+				state += ", with a negative result (declined)"
 			}
 			if into := status.MergedInto(); into != "" {
 				state += " into " + into
 			}
 			_, _ = fmt.Fprintf(w.stdout, "%s is %s\n", c.ID, state)
 			if r := status.Running; r != nil {
-				_, _ = fmt.Fprintf(w.stdout, "Worker %s has been at work on it since %s, attempt %d. %s\n", harmless(r.Worker), clock(&r.Since), r.Attempt, harmless(r.Progress()))
+				_, _ = fmt.Fprintf(w.stdout, "Worker %s has been running it since %s, attempt %d. %s\n", harmless(r.Worker), clock(&r.Since), r.Attempt, harmless(r.Progress()))
 			} else if !status.Ended() || status.Status == message.Dead {
 				nc, js, away := place.open(ctx, conn)
 				defer func() { nc.Close() }() // does nothing if there is none
@@ -56,7 +56,7 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 					return err
 				}
 				next := status.Await(facts)
-				_, _ = fmt.Fprintf(w.stdout, "It waits for %s", harmless(next.String()))
+				_, _ = fmt.Fprintf(w.stdout, "It is waiting for %s", harmless(next.String()))
 				if next.At != nil && time.Until(*next.At) > time.Minute {
 					_, _ = fmt.Fprintf(w.stdout, ", at %s", clock(next.At))
 				}
@@ -79,7 +79,7 @@ func showLogs(w console, story []message.Moment) error {
 		if m.Log == "" {
 			continue
 		}
-		text := "\nThe log of the run that ended at " + m.At.Local().Format("15:04:05.000") + ":\n"
+		text := "\nLog of the attempt that ended at " + m.At.Local().Format("15:04:05.000") + ":\n"
 		for line := range strings.Lines(m.Log) {
 			text += "    " + harmless(strings.TrimRight(line, "\r\n")) + "\n"
 		}

@@ -29,7 +29,7 @@ func TestShow_TellsWhenAScheduledMessageIsDue(t *testing.T) {
 	if in := time.Until(moment.At); moment.What != "scheduled" || !strings.Contains(moment.Text, "jobs.a") || in < 55*time.Minute || in > time.Hour {
 		t.Errorf("show = %+v, want the time and the subject", moment)
 	}
-	if got := succeed(t, i.with(nil), "show", sent.ID); !strings.Contains(got, " is scheduled\nIt waits for its time, in ") || !strings.Contains(got, "for this time on jobs.a") {
+	if got := succeed(t, i.with(nil), "show", sent.ID); !strings.Contains(got, " is scheduled\nIt is waiting for its scheduled time, in ") || !strings.Contains(got, "to run at this time on jobs.a") {
 		t.Errorf("show = %s, want the time and the subject", got)
 	}
 }
@@ -38,8 +38,8 @@ func TestStatusAndDoctor_SayWhatHoldsThingsUp(t *testing.T) {
 	t.Parallel()
 	i := install(t, "")
 	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.a', '1')`)
-	const want = "No relay runs. 1 message waits"
-	if got := succeed(t, i.with(nil), "status"); !strings.Contains(got, want) || !regexp.MustCompile(`Start one: \S+ relay\n`).MatchString(got) {
+	const want = "No relay is running. 1 message is waiting"
+	if got := succeed(t, i.with(nil), "status"); !strings.Contains(got, want) || !regexp.MustCompile(`Start one with: \S+ relay\n`).MatchString(got) {
 		t.Errorf("status = %s, want %q and what to do", got, want)
 	}
 	if code, stdout, _ := invoke(t, i.with(nil), "doctor", "--json"); code == exitOK || !strings.Contains(stdout, `"check":"no_relay","found":"`+want) {
@@ -67,10 +67,10 @@ func TestStatusAndShow_TellOfOrderLimitsAndSchedules(t *testing.T) {
 	testenv.Eventually(t, "the merge", func() bool {
 		return strings.Contains(succeed(t, i.with(nil), "show", ids[1]), ids[1]+" is merged into "+ids[0]+"\n")
 	})
-	if got := succeed(t, i.with(nil), "show", ids[0]); !strings.Contains(got, " is queued\nIt waits for its time, in ") || !strings.Contains(got, "until its turn") {
+	if got := succeed(t, i.with(nil), "show", ids[0]); !strings.Contains(got, " is queued\nIt is waiting for its scheduled time, in ") || !strings.Contains(got, "until it is its turn") {
 		t.Errorf("show = %s, want what it waits for", got)
 	}
-	for _, want := range []string{`nightly +20\d\d-.* - +on\n`, i.prefix + `\.a +in order, 2 at once +0 +0\n`, `others +unique keys +1 +0\n`} {
+	for _, want := range []string{`nightly +20\d\d-.* - +on\n`, i.prefix + `\.a +in order, 2 concurrently +0 +0\n`, `others +unique keys +1 +0\n`} {
 		if got := succeed(t, i.with(nil), "status"); !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("status = %s, want %s", got, want)
 		}

@@ -25,7 +25,7 @@ import (
 type statusCommand struct {
 	operatorFlags
 	consumerFlags
-	Watch bool `help:"Show it again every second, until Ctrl-C."`
+	Watch bool `help:"Refresh every second, until Ctrl-C."`
 }
 
 // statusReport is the contract of status --json.
@@ -151,22 +151,22 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 		return fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%d", c.Consumer, count(c.Processed, r.Capped), words.Rate(c.ProcessedPerSecond), c.Retrying, clock(c.NextAttemptAt), c.DeadLetters)
 	})
 	writeRows(table, "\n"+subscriptionsHeader, r.Subscriptions, subscriptionRow)
-	writeRows(table, "\nAT WORK\tSUBJECT\tFOR\tATTEMPT\tWORKER\tPROGRESS", r.AtWork, func(a message.AtWork) string {
+	writeRows(table, "\nRUNNING\tSUBJECT\tDURATION\tATTEMPT\tWORKER\tPROGRESS", r.AtWork, func(a message.AtWork) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s", a.ID, a.Subject, words.Span(now.Sub(a.Since)), a.Attempt, harmless(a.Worker), harmless(a.Progress()))
 	})
-	writeRows(table, "\nWAITS FOR ITS ANSWER\tSUBJECT\tSINCE\tUNTIL", r.Awaited, func(a message.Awaited) string {
+	writeRows(table, "\nAWAITING AN ANSWER\tSUBJECT\tSINCE\tUNTIL", r.Awaited, func(a message.Awaited) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%s", a.ID, a.Subject, clock(&a.Since), clock(&a.Until))
 	})
-	writeRows(table, "\nSUBJECT\tRULES\tWAITING\tAT WORK", r.Subjects, func(s holdups.SubjectStatus) string {
+	writeRows(table, "\nSUBJECT\tRULES\tWAITING\tRUNNING", r.Subjects, func(s holdups.SubjectStatus) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%s", cmp.Or(s.Pattern, "others"), s.Rules(), words.Capped(s.Waiting, holdups.SubjectCap), words.Capped(s.AtWork, holdups.SubjectCap))
 	})
 	writeRows(table, "\nSCHEDULE\tNEXT RUN\tLAST RUN\tSTATE", r.Schedules, func(s operator.Repeating) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%s", s.Name, clock(s.NextAt), clock(s.LastAt), s.State())
 	})
-	writeRows(table, "\nPublished again in the last day:", r.Repairs, func(p operator.Repair) string {
+	writeRows(table, "\nRepublished in the last 24 hours:", r.Repairs, func(p operator.Repair) string {
 		return "  " + clock(&p.At) + "  " + harmless(repaired(p))
 	})
-	writeRows(table, "\nWhat holds things up:", r.HoldUps, func(h holdups.Holdup) string {
+	writeRows(table, "\nWhat holds messages back:", r.HoldUps, func(h holdups.Holdup) string {
 		return fmt.Sprintf("  %s %s\n    %s", harmless(h.What), harmless(h.Why), step(h, f, c))
 	})
 	return table.Flush()
@@ -174,7 +174,7 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 
 func repaired(p operator.Repair) string {
 	if p.Consumer != "" {
-		return fmt.Sprintf("%s of stream %s that had been published, and that consumer %s had not processed", messages(p.Messages), p.Stream, p.Consumer)
+		return fmt.Sprintf("%s in stream %s that consumer %s had not processed", messages(p.Messages), p.Stream, p.Consumer)
 	}
 	return fmt.Sprintf("stream %s: %s", p.Stream, p.Reason)
 }
@@ -193,9 +193,9 @@ func relayState(s outbox.Status, resume string) string {
 		if time.Until(*s.PausedUntil) < holdups.Forever {
 			until = " until " + clock(s.PausedUntil)
 		}
-		return "paused" + until + "; to go on: " + resume
+		return "paused" + until + "; to resume: " + resume
 	case s.Leader == "":
-		return "none runs"
+		return "none running"
 	}
-	return fmt.Sprintf("%s leads (epoch %d)", s.Leader, s.Epoch)
+	return fmt.Sprintf("%s is the leader (epoch %d)", s.Leader, s.Epoch)
 }

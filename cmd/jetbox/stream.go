@@ -16,7 +16,7 @@ type streamCommand struct {
 type recreateStreamsCommand struct {
 	operatorFlags
 	natsFlags
-	Config string `placeholder:"FILE" help:"File that names the streams (JETBOX_CONFIG; default jetbox.yaml, if there is one)."`
+	Config string `placeholder:"FILE" help:"Configuration file with the streams (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
 }
 
 // recreated is the stable output format of stream recreate --json.

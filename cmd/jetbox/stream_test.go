@@ -18,7 +18,7 @@ import (
 type replacedNATS struct {
 	installation
 	t    *testing.T
-	port int // of the server that is gone
+	port int // the port of the server that is gone
 }
 
 func serverName(name string) func(*server.Options) {
@@ -113,7 +113,7 @@ func TestStreamRecreate_MovesAStandInToDiskAsStatusAdvises(t *testing.T) {
 	r.waitForStream(jetstream.MemoryStorage)
 	testenv.Eventually(t, "status to explain the choice", func() bool {
 		_, out, _ := invoke(t, r.vars, "status")
-		return strings.Contains(out, "wrong encryption key") && strings.Contains(out, " stream recreate")
+		return strings.Contains(out, "the encryption key is wrong") && strings.Contains(out, " stream recreate")
 	})
 	if code, out, stderr := invoke(t, r.vars, "stream", "recreate"); code != exitOK || !strings.Contains(out, "JOBS") {
 		t.Fatalf("stream recreate exits with %d: %s%s", code, out, stderr)

@@ -16,7 +16,7 @@ import (
 
 type tailCommand struct {
 	operatorFlags
-	Subject string `arg:"" optional:"" help:"Only on this subject; * and > are wildcards."`
+	Subject string `arg:"" optional:"" help:"Show only messages on this subject. It may contain the wildcards * and >."`
 }
 
 // pattern has tokens with dots between them, the last of which may be >.
@@ -24,7 +24,7 @@ var pattern = regexp.MustCompile(`^([^\s.*>]+|\*)(\.([^\s.*>]+|\*))*(\.>)?$|^>?$
 
 func (c tailCommand) Run(ctx context.Context, w console) error {
 	if !pattern.MatchString(c.Subject) {
-		return mistakes{fmt.Errorf("%q is not a subject such as jobs.email or jobs.>: no message could match", c.Subject)}
+		return mistakes{fmt.Errorf("%q is not a valid subject, such as jobs.email or jobs.>", c.Subject)}
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		tail, err := message.NewTail(ctx, conn, c.Subject)

@@ -14,16 +14,16 @@ import (
 )
 
 type tokenCommand struct {
-	Create tokenCreateCommand `cmd:"" help:"Make a token and show it, once." example:"jetbox token create shop --scope produce,read --expires 720h"`
+	Create tokenCreateCommand `cmd:"" help:"Create a token and print it. It cannot be shown again." example:"jetbox token create shop --scope produce,read --expires 720h"`
 	List   tokenListCommand   `cmd:"" help:"List the names and scopes of tokens." example:"jetbox token list --json"`
-	Revoke tokenRevokeCommand `cmd:"" help:"End a token at once." example:"jetbox token revoke shop"`
+	Revoke tokenRevokeCommand `cmd:"" help:"Revoke a token immediately." example:"jetbox token revoke shop"`
 }
 
 type tokenCreateCommand struct {
 	operatorFlags
-	Name    string          `arg:"" help:"The program that will use it, such as shop."`
-	Scope   []string        `enum:"produce,read,operate" default:"produce,read" help:"produce (make and cancel jobs), read, operate (everything, including payloads); several with commas."`
-	Expires config.Duration `placeholder:"EXPIRES" help:"How long the token is valid, such as 720h. If not given, for ever."`
+	Name    string          `arg:"" help:"A name for the token, such as the program that will use it."`
+	Scope   []string        `enum:"produce,read,operate" default:"produce,read" help:"Comma-separated scopes: produce (create and cancel jobs), read, or operate (everything, including payloads)."`
+	Expires config.Duration `placeholder:"EXPIRES" help:"How long the token is valid, such as 720h. By default it never expires."`
 }
 
 func (c tokenCreateCommand) Run(ctx context.Context, w console) error {
@@ -41,8 +41,8 @@ func (c tokenCreateCommand) Run(ctx context.Context, w console) error {
 			return err
 		}
 		if !had {
-			_, _ = fmt.Fprintln(w.stderr, "This is the first token. From now on the jobs API and the dashboard want one, also on this machine, "+
-				"and also once all are revoked.") // who cannot read this can read the documentation
+			_, _ = fmt.Fprintln(w.stderr, "This is the first token. From now on the jobs API and the dashboard require a token, even on this "+
+				"machine and even if all tokens are revoked.") // who cannot read this can read the documentation
 		}
 		return c.say(w, map[string]string{"name": c.Name, "token": secret}, secret)
 	})

@@ -46,7 +46,7 @@ func TestWorker_EndsWhenNoMessageIsLeft(t *testing.T) {
 	v := i.with(nil)
 	v["HTTP_ADDR"] = "127.0.0.1:0"
 	code, _, stderr := invoke(t, v, "worker", "--until-empty")
-	if code != exitOK || !strings.Contains(stderr, "no message is left") {
+	if code != exitOK || !strings.Contains(stderr, "no messages are left") {
 		t.Errorf("worker --until-empty = %d %s, want 0", code, stderr)
 	}
 	if n := one[int](t, i.db, `SELECT count(*) FROM jetbox.inbox`); n != 15 {
@@ -109,7 +109,7 @@ worker:
 	}
 	id := one[string](t, i.db, `SELECT message_id::text FROM jetbox.waiting WHERE subject = $1`, i.prefix+".free")
 	_, stdout, _ := invoke(t, i.with(nil), "show", id)
-	if !regexp.MustCompile(`It waits for attempt 2, in 1\d min( \d+ s)?, at 20`).MatchString(stdout) {
+	if !regexp.MustCompile(`It is waiting for attempt 2, in 1\d min( \d+ s)?, at 20`).MatchString(stdout) {
 		t.Errorf("show says %s, want when the next attempt is", stdout)
 	}
 	_, stdout, _ = invoke(t, i.with(nil), "status")
@@ -161,7 +161,7 @@ func TestWorker_EndsWhenNoMessageIsLeftInAnotherDomain(t *testing.T) {
 	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, '5')`, i.prefix+".quick")
 	testenv.Eventually(t, "the relay to make the stream", func() bool { return one[int](t, i.db, `SELECT count(*) FROM jetbox.relay_batch`) > 0 })
 	code, _, stderr := invoke(t, v, "worker", "--until-empty")
-	if n := one[int](t, i.db, `SELECT count(*) FROM jetbox.inbox`); code != exitOK || n != 1 || !strings.Contains(stderr, "no message is left") {
+	if n := one[int](t, i.db, `SELECT count(*) FROM jetbox.inbox`); code != exitOK || n != 1 || !strings.Contains(stderr, "no messages are left") {
 		t.Errorf("worker --until-empty = %d after %d messages: %s, want 0 after one", code, n, stderr)
 	}
 }

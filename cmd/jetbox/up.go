@@ -32,8 +32,8 @@ import (
 type upCommand struct {
 	daemonFlags
 	apiFlags
-	DataDir   string `placeholder:"jetbox-data" help:"Where the private Postgres and NATS keep their data (JETBOX_DATA_DIR)."`
-	Advertise string `placeholder:"HOST:PORT" help:"Where the jetbox up of other machines reach the NATS in this one, if they share its DATABASE_URL (JETBOX_ADVERTISE). Without it, they have to be on this machine."`
+	DataDir   string `placeholder:"jetbox-data" help:"Directory in which the private Postgres and NATS servers store their data (JETBOX_DATA_DIR)."`
+	Advertise string `placeholder:"HOST:PORT" help:"Address at which processes on other machines with the same DATABASE_URL can reach the embedded NATS server (JETBOX_ADVERTISE). Without it, all processes must run on this machine."`
 }
 
 func (c upCommand) Run(ctx context.Context, w console) error {
@@ -62,9 +62,9 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 		return err
 	}
 	if err := own.open(ctx, w, c.natsFlags.named(s.env)); errors.Is(err, datadir.ErrInUse) {
-		return fmt.Errorf("a jetbox up already runs with its data in %s: stop that one, or add --data-dir with another folder", own.dir)
+		return fmt.Errorf("another jetbox up is already running with its data in %s: stop it, or choose another directory with --data-dir", own.dir)
 	} else if errors.Is(err, fs.ErrPermission) {
-		return fmt.Errorf("%w: add --data-dir with a folder in which this user may write", err)
+		return fmt.Errorf("%w: choose a writable directory with --data-dir", err)
 	} else if err != nil {
 		return wait.UnlessDone(ctx, err)
 	}
@@ -95,7 +95,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 		return wait.UnlessDone(ctx, err)
 	}
 	parts := []daemon.Part{{Name: "relay", Ready: relay.Ready}, {Name: "worker", Ready: worker.Ready}, {Name: "api", Ready: d.api.Ready}}
-	work := daemon.Again{Service: worker, Ended: "worker waits for what its handlers need: create it with psql", Logger: s.log, Passes: mayCome}
+	work := daemon.Again{Service: worker, Ended: "worker is waiting for a SQL function that a handler needs: create it with psql", Logger: s.log, Passes: mayCome}
 	serve := func(ctx context.Context) error {
 		return s.serve(ctx, parts, relay, work, d, s.relayBeat(own.db.ConnConfig, relay), s.workerBeat(own.db.ConnConfig, worker),
 			greeting{publishing(relay), func() { c.printNextSteps(w, s, own) }})
@@ -107,7 +107,8 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 func (s *settings) warnOfStreams(ctx context.Context) {
 	for _, c := range s.relay.Streams {
 		if s.fleet != nil && c.Retention != jetstream.WorkQueuePolicy {
-			s.log.LogAttrs(ctx, slog.LevelWarn, "this stream keeps messages for other readers, and ends with this process if another one takes the lead: set NATS_URL to a NATS that lasts",
+			s.log.LogAttrs(ctx, slog.LevelWarn, "this stream retains messages for other readers, but the embedded NATS server loses them at a "+
+				"failover: set NATS_URL to an external server",
 				slog.String("stream", c.Name))
 		}
 	}
@@ -119,7 +120,7 @@ func (s *settings) checkAdvertise(address string, natsNamed bool) {
 		return
 	}
 	if natsNamed {
-		s.note(errors.New("--advertise (or JETBOX_ADVERTISE) is for the NATS inside jetbox up, and NATS_URL names another one: keep one of both"))
+		s.note(errors.New("--advertise (or JETBOX_ADVERTISE) applies only to the embedded NATS server, but NATS_URL is set: remove one of them"))
 	}
 	if err := fleet.CheckAdvertise(address); err != nil {
 		s.note(fmt.Errorf("--advertise (or JETBOX_ADVERTISE): %w", err))
@@ -132,7 +133,7 @@ func prepare(ctx context.Context, w console, db *pgxpool.Config) error {
 	_, err := node.Schema{
 		DB: db, Timeout: timeout,
 		Waiting: func(error) {
-			_, _ = fmt.Fprintf(w.stderr, "waiting %s for Postgres at %s, port %d\n", words.Span(timeout), db.ConnConfig.Host, db.ConnConfig.Port)
+			_, _ = fmt.Fprintf(w.stderr, "waiting up to %s for Postgres at %s, port %d\n", words.Span(timeout), db.ConnConfig.Host, db.ConnConfig.Port)
 		},
 		Migrate: func(ctx context.Context, db *pgx.ConnConfig) error { return migrateUp(ctx, w, db, false) },
 	}.Prepare(ctx)
@@ -240,12 +241,12 @@ func (p *servers) removeEnvFile() error {
 func fromEnvFile(name, dir string) (string, error) {
 	text, err := os.ReadFile(envFile(dir))
 	if err != nil {
-		return "", fmt.Errorf("missing --database-url (or DATABASE_URL), and no jetbox up runs in %s; example: %s", dir, postgres.Example)
+		return "", fmt.Errorf("missing --database-url (or DATABASE_URL), and no jetbox up is running in %s; example: %s", dir, postgres.Example)
 	}
 	for line := range strings.Lines(string(text)) {
 		if url, ok := strings.CutPrefix(strings.TrimSpace(line), name+"="); ok {
 			return url, nil
 		}
 	}
-	return "", fmt.Errorf("the jetbox up that runs in %s uses a server of yours: set %s here too", dir, name)
+	return "", fmt.Errorf("the jetbox up that is running in %s uses an external server: set %s here too", dir, name)
 }

@@ -46,7 +46,7 @@ func TestUp_NeedsNothingButADirectory(t *testing.T) {
 	if got := succeed(t, vars{}, "migrate", "status", "--data-dir", dir); !strings.Contains(got, "applied  00018") {
 		t.Errorf("migrate status = %q, want that of the running up", got)
 	}
-	if got := succeed(t, vars{}, "doctor", "--json", "--data-dir", dir); got != `{"level":"ok","check":"all","found":"no mistakes found"}`+"\n" {
+	if got := succeed(t, vars{}, "doctor", "--json", "--data-dir", dir); got != `{"level":"ok","check":"all","found":"no problems found"}`+"\n" {
 		t.Errorf("doctor = %s, want it to say that all is well", got)
 	}
 
@@ -54,7 +54,7 @@ func TestUp_NeedsNothingButADirectory(t *testing.T) {
 	if code, _, stderr := invoke(t, wrong, "status"); code != exitFailure || strings.Contains(stderr, "tls") || !strings.Contains(stderr, "password authentication failed") {
 		t.Errorf("status with a wrong password = %d %q, want %d and that cause alone", code, stderr, exitFailure)
 	}
-	if code, _, stderr := invoke(t, vars{"JETBOX_DATA_DIR": dir, "HTTP_ADDR": "0"}, "up"); code != exitFailure || !strings.Contains(stderr, "already runs with its data in "+dir) {
+	if code, _, stderr := invoke(t, vars{"JETBOX_DATA_DIR": dir, "HTTP_ADDR": "0"}, "up"); code != exitFailure || !strings.Contains(stderr, "already running with its data in "+dir) {
 		t.Errorf("a second up = %d %q, want %d and the directory", code, stderr, exitFailure)
 	}
 	killed, err := os.ReadFile(envFile(dir))
@@ -69,13 +69,13 @@ func TestUp_NeedsNothingButADirectory(t *testing.T) {
 		t.Errorf("jetbox.env = %v, want it gone with the servers", err)
 	}
 	code, _, stderr := invoke(t, vars{}, "status", "--data-dir", dir)
-	if code != exitUsage || !strings.Contains(stderr, "no jetbox up runs in "+dir) {
+	if code != exitUsage || !strings.Contains(stderr, "no jetbox up is running in "+dir) {
 		t.Errorf("status = %d %q, want %d and the directory", code, stderr, exitUsage)
 	}
 	if err := os.WriteFile(envFile(dir), killed, 0o600); err != nil { // a killed process removes nothing
 		t.Fatal(err)
 	}
-	if code, _, stderr := invoke(t, vars{}, "status", "--data-dir", dir); code != exitUnreachable || !strings.Contains(stderr, "has ended: start it again") {
+	if code, _, stderr := invoke(t, vars{}, "status", "--data-dir", dir); code != exitUnreachable || !strings.Contains(stderr, "is no longer running: start it again") {
 		t.Errorf("status after a kill = %d %q, want %d and what to do", code, stderr, exitUnreachable)
 	}
 }
@@ -87,7 +87,7 @@ func TestUp_EndsWellWhenItsStartIsStopped(t *testing.T) {
 		t.Skip("starts a Postgres of its own")
 	}
 	dir := t.TempDir()
-	for _, at := range []string{"starting a private Postgres", "the database has the migrations up to"} {
+	for _, at := range []string{"starting a private Postgres", "the database is at schema version"} {
 		p := launch(t, vars{"JETBOX_DATA_DIR": dir}, "up")
 		testenv.Eventually(t, at, func() bool { return strings.Contains(p.stderr.String(), at) })
 		if code := p.stop(); code != exitOK || strings.Contains(p.stderr.String(), "jetbox:") {
@@ -112,7 +112,7 @@ func TestUp_WaitsForAFunctionThatIsCreatedAfterItsStart(t *testing.T) {
 	}
 	p := launch(t, vars{"JETBOX_DATA_DIR": filepath.Join(dir, "data")}, "up", "--config", file)
 	testenv.Eventually(t, "the warning", func() bool {
-		return strings.Contains(p.stderr.String(), "worker waits for") && strings.Contains(p.stderr.String(), "public.shout(jetbox.message) does not exist")
+		return strings.Contains(p.stderr.String(), "worker is waiting for") && strings.Contains(p.stderr.String(), "public.shout(jetbox.message) does not exist")
 	})
 	const missing = "SQL function public.shout(jetbox.message) does not exist"
 	if _, body := get(t, p.address(t)+"/readyz"); !strings.Contains(body, missing) {
@@ -141,8 +141,8 @@ func TestUp_WaitsForAFunctionThatIsCreatedAfterItsStart(t *testing.T) {
 func TestUp_EndsWithTheErrorAloneIfItsWorkerOrRelayRefusesToStart(t *testing.T) {
 	t.Parallel()
 	for want, text := range map[string]string{
-		"jetbox: inbox: prepare: SQL function public.shout(jetbox.message) does not exist":      "worker: {handlers: [{subject: jobs.a, sql: public.shout}]}",
-		"jetbox: outbox: set up the streams: stream configuration: stream BILLING has subjects": "",
+		"jetbox: inbox: prepare the worker: SQL function public.shout(jetbox.message) does not exist": "worker: {handlers: [{subject: jobs.a, sql: public.shout}]}",
+		"jetbox: outbox: set up the streams: stream configuration: stream BILLING has subjects":       "",
 	} {
 		t.Run(want, func(t *testing.T) {
 			t.Parallel()

@@ -8,7 +8,7 @@ import (
 
 type workerCommand struct {
 	daemonFlags
-	UntilEmpty bool `help:"End with exit code 0 once no message is left: for tests, CI and Kubernetes Jobs. Attempts that are more than five minutes away do not count."`
+	UntilEmpty bool `help:"Exit with code 0 when no messages are left, for tests, CI and Kubernetes Jobs. It does not wait for retries that are more than five minutes away."`
 }
 
 func (c workerCommand) Run(ctx context.Context, w console) error {

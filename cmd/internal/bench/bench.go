@@ -64,17 +64,17 @@ func (c Config) Validate() error {
 		value, min int
 	}{{"messages", c.Messages, 10}, {"size", c.Size, 16}, {"rounds", c.Rounds, 1}, {"rate", c.Rate, 1}} {
 		if f.value < f.min {
-			errs = append(errs, fmt.Errorf("%s is %d, need at least %d", f.name, f.value, f.min))
+			errs = append(errs, fmt.Errorf("%s is %d, but must be at least %d", f.name, f.value, f.min))
 		}
 	}
 	if c.Size > 900_000 {
 		errs = append(errs, fmt.Errorf("size is %d, above the outbox's limit of 900000", c.Size))
 	}
 	if c.Duration < 100*time.Millisecond {
-		errs = append(errs, fmt.Errorf("duration is %v, need at least 100ms", c.Duration))
+		errs = append(errs, fmt.Errorf("duration is %v, but must be at least 100ms", c.Duration))
 	}
 	if !slices.IsSorted(append([]int{0}, c.History...)) {
-		errs = append(errs, errors.New("history must grow from one number to the next"))
+		errs = append(errs, errors.New("the values of history must be in ascending order"))
 	}
 	return errors.Join(errs...)
 }

@@ -32,7 +32,7 @@ type SaturationResult struct {
 }
 
 func (r SaturationResult) String() string {
-	return fmt.Sprintf("e2e, INSERTs of %d a transaction on %d connections: %s effects/s; %s effects, %d doubled",
+	return fmt.Sprintf("e2e, %d INSERTs per transaction on %d connections: %s effects/s; %s effects, %d duplicated",
 		r.PerTransaction, r.Connections, count(r.Rate), count(float64(r.Effects)), r.Doubled)
 }
 
@@ -43,7 +43,7 @@ func (l *lab) endToEnd(ctx context.Context, r *Report) error {
 			{PerTransaction: 1, Connections: 32, Messages: l.Messages / 5}, // that much slower
 		} {
 			if err := l.saturate(ctx, r, load); err != nil {
-				return fmt.Errorf("%d a transaction: %w", load.PerTransaction, err)
+				return fmt.Errorf("%d per transaction: %w", load.PerTransaction, err)
 			}
 		}
 		if err := l.latency(ctx, r); err != nil {
@@ -55,7 +55,7 @@ func (l *lab) endToEnd(ctx context.Context, r *Report) error {
 
 func (l *lab) saturate(ctx context.Context, report *Report, r SaturationResult) error {
 	r.Bench, r.Phase = "e2e", "saturation"
-	name := fmt.Sprintf("%d a transaction", r.PerTransaction)
+	name := fmt.Sprintf("%d per transaction", r.PerTransaction)
 	db, err := l.pool(ctx, r.Connections)
 	if err != nil {
 		return err
@@ -123,8 +123,8 @@ type LatencyResult struct {
 }
 
 func (r LatencyResult) String() string {
-	return fmt.Sprintf("e2e at %s/s, open loop: p50 %.2f ms, p90 %.2f, p99 %.2f, p99.9 %.2f, max %.2f, first of a connection %.2f; "+
-		"commit %.2f + publish %.2f + effect %.2f ms at p50; %.2f × the floor of %.2f ms (two commits and a publish); %d doubled",
+	return fmt.Sprintf("e2e at %s/s, open loop: p50 %.2f ms, p90 %.2f, p99 %.2f, p99.9 %.2f, max %.2f, first message per connection %.2f; "+
+		"commit %.2f + publish %.2f + effect %.2f ms at p50; %.2f × the minimum of %.2f ms (two commits and a publish); %d duplicated",
 		count(r.Rate), r.P50, r.P90, r.P99, r.P999, r.Max, r.Cold, r.CommitP50, r.PublishP50, r.EffectP50, r.Ratio, r.Floor, r.Doubled)
 }
 
@@ -138,7 +138,7 @@ func (l *lab) latency(ctx context.Context, report *Report) error {
 	for i := range l.Rounds {
 		commit, publish, err := l.floor(ctx)
 		if err != nil {
-			return fmt.Errorf("floor: %w", err)
+			return fmt.Errorf("measure the minimum latency: %w", err)
 		}
 		floor := 2*commit + publish
 		var rate float64
@@ -163,7 +163,7 @@ func (l *lab) latency(ctx context.Context, report *Report) error {
 			middle[i], late[i] = append(middle[i], quantile(leg, 0.5)), append(late[i], quantile(leg, 0.99))
 		}
 		floors, commits, publishes, achieved = append(floors, floor), append(commits, commit), append(publishes, publish), append(achieved, rate)
-		l.Say("latency %d/%d: p50 %.2f ms, p99 %.2f ms, floor %.2f ms", i+1, l.Rounds, median(ms), quantile(ms, 0.99), floor)
+		l.Say("latency %d/%d: p50 %.2f ms, p99 %.2f ms, minimum %.2f ms", i+1, l.Rounds, median(ms), quantile(ms, 0.99), floor)
 	}
 	r.P50, r.P90, r.P99, r.P999, r.Max = median(at[0]), median(at[1]), median(at[2]), median(at[3]), median(at[4])
 	r.Cold = median(colds)

@@ -45,7 +45,7 @@ type InsertClient struct {
 
 func (r InsertResult) String() string {
 	var text strings.Builder
-	fmt.Fprintf(&text, "insert: %.2f × a plain outbox table at worst", r.Ratio)
+	fmt.Fprintf(&text, "insert: at least %.2f × the throughput of a plain outbox table", r.Ratio)
 	for _, c := range slices.Concat(r.Clients, r.Others) {
 		fmt.Fprintf(&text, "\n  %s, %d connections: %s transactions/s, plain %s, %.2f × (rounds %s)",
 			c.What, c.Connections, count(c.TPS), count(c.ClassicTPS), c.Ratio, list(c.Ratios))
@@ -79,7 +79,7 @@ type statement struct {
 
 // insert measures the price of the statement alone, in single-row transactions. Nobody reads the tables meanwhile.
 func (l *lab) insert(ctx context.Context, r *Report) error {
-	if err := l.exec(ctx, "make tables", classicSQL); err != nil {
+	if err := l.exec(ctx, "create tables", classicSQL); err != nil {
 		return err
 	}
 	payload := l.payload()
@@ -103,9 +103,9 @@ func (l *lab) insert(ctx context.Context, r *Report) error {
 		{"INSERT", 1, prepared, inserts},
 		{"INSERT", 8, prepared, inserts},
 		{"INSERT", 32, prepared, inserts},
-		{"INSERT not prepared", 8, unprepared, inserts},
+		{"unprepared INSERT", 8, unprepared, inserts},
 		{"INSERT after DISCARD ALL", 8, afterReset, inserts},
-		{"claim not prepared", 8, unprepared, claims},
+		{"unprepared claim", 8, unprepared, claims},
 		{"claim after DISCARD ALL", 8, afterReset, claims},
 	} {
 		client, err := l.takeTurns(ctx, InsertClient{What: c.what, Connections: c.conns}, c.send, c.sides)
@@ -116,11 +116,11 @@ func (l *lab) insert(ctx context.Context, r *Report) error {
 	}
 	keyed := inserts
 	keyed[0].sql = `INSERT INTO jetbox.outbox (subject, key, payload) VALUES ($1, 'customer-1', $2)`
-	first, err := l.firstInsert(ctx, "first INSERT of a connection", inserts)
+	first, err := l.firstInsert(ctx, "first INSERT on a connection", inserts)
 	if err != nil {
 		return err
 	}
-	firstKeyed, err := l.firstInsert(ctx, "first INSERT of a connection, with a key", keyed)
+	firstKeyed, err := l.firstInsert(ctx, "first INSERT on a connection, with a key", keyed)
 	if err != nil {
 		return err
 	}

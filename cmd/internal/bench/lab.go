@@ -77,7 +77,7 @@ func (l *lab) close() error {
 func (l *lab) later(undo func(context.Context) error) { l.undo = append(l.undo, undo) }
 
 func (l *lab) openDatabase(ctx context.Context) (err error) {
-	l.Say("making a database")
+	l.Say("creating a database")
 	if l.database, err = tempdb.Create(ctx, l.Database, l.dir, l.name, postgresSettings...); err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (l *lab) openDatabase(ctx context.Context) (err error) {
 		return err
 	}
 	l.later(func(context.Context) error { l.db.Close(); return nil })
-	return l.exec(ctx, "make tables", effectSQL+";"+tellSQL)
+	return l.exec(ctx, "create tables", effectSQL+";"+tellSQL)
 }
 
 func (l *lab) pool(ctx context.Context, n int) (*pgxpool.Pool, error) {
@@ -173,7 +173,7 @@ func (l *lab) machine(ctx context.Context) ([]string, error) {
 	if err := l.db.QueryRow(ctx, settingsSQL).Scan(&settings); err != nil {
 		return nil, fmt.Errorf("read settings: %w", err)
 	}
-	sync := "not ours"
+	sync := "external"
 	if l.NATS == nil {
 		sync = "private, sync_interval 2m, the server's default"
 		if l.SyncAlways {
@@ -181,9 +181,9 @@ func (l *lab) machine(ctx context.Context) ([]string, error) {
 		}
 	}
 	return []string{
-		fmt.Sprintf("machine: %s, %d cores, %s/%s, shared by all that is private", processor(), runtime.NumCPU(), runtime.GOOS, runtime.GOARCH),
+		fmt.Sprintf("machine: %s, %d cores, %s/%s, shared with the private servers", processor(), runtime.NumCPU(), runtime.GOOS, runtime.GOARCH),
 		fmt.Sprintf("postgres: %s, %s", l.database.Server, settings),
-		fmt.Sprintf("nats: %s (%s), stream on file, one replica", l.nc.ConnectedServerVersion(), sync),
+		fmt.Sprintf("nats: %s (%s), file storage, one replica", l.nc.ConnectedServerVersion(), sync),
 		fmt.Sprintf("medians of %d rounds", l.Rounds),
 	}, nil
 }

@@ -34,7 +34,7 @@ type PageTime struct {
 }
 
 func (r PagesResult) String() string {
-	text := fmt.Sprintf("pages: %s rows in outbox and inbox each, %d messages/s; %d watchers take %.1f %% of a core",
+	text := fmt.Sprintf("pages: %s rows each in the outbox and the inbox, %d messages/s; %d viewers use %.1f %% of a core",
 		count(float64(r.History)), r.Rate, r.Watchers, 100*r.CPU)
 	for _, p := range r.Pages {
 		text += fmt.Sprintf("\n  %-40s median %.0f ms, worst %.0f ms", p.Path, p.P50, p.Worst)

@@ -38,8 +38,8 @@ type RelayResult struct {
 }
 
 func (r RelayResult) String() string {
-	return fmt.Sprintf("relay: %s messages/s, %.2f × a bare publisher's %s (rounds %s); "+
-		"%.2f B of WAL and %.1f µs of relay CPU a message; %d dead tuples; route %s; %s × %d B",
+	return fmt.Sprintf("relay: %s messages/s, %.2f × a bare publisher's %s (rounds %s); %.2f B of WAL and %.1f µs of relay CPU per "+
+		"message; %d dead tuples; route %s; %s × %d B",
 		count(r.Rate), r.Ratio, count(r.LimitRate), list(r.Ratios),
 		r.WALBytes, r.CPU, r.DeadTuples, r.Route, count(float64(r.Messages)), r.Size)
 }
@@ -236,7 +236,7 @@ func (r GrowResult) String() string {
 	if r.Held {
 		held = ", snapshot held"
 	}
-	return fmt.Sprintf("grow: %s rows of history%s: %s messages/s, %.2f of the rate without history (%.2f beside the bare publisher's %s); %d dead tuples",
+	return fmt.Sprintf("grow: %s rows of history%s: %s messages/s, %.2f of the rate without history (%.2f relative to the bare publisher's %s); %d dead tuples",
 		count(float64(r.History)), held, count(r.Rate), r.Flat, r.FlatRatio, count(r.LimitRate), r.DeadTuples)
 }
 
@@ -292,16 +292,16 @@ SELECT jetbox.summarize_outbox(child, block) FROM generate_series(0, 7) AS child
 // fill makes rows of history, by as many connections as help, and an index that covers them.
 func (l *lab) fill(ctx context.Context, rows int, sql string) error {
 	const chunk = 100_000
-	l.Say("making %s rows of history", count(float64(rows)))
+	l.Say("creating %s rows of history", count(float64(rows)))
 	g, step := errgroup.WithContext(ctx)
 	g.SetLimit(2)
 	for made := 0; made < rows; made += chunk {
 		g.Go(func() error {
-			return l.exec(step, "make history", sql, subject(l.jobs, "work"), l.payload(), min(chunk, rows-made))
+			return l.exec(step, "create history", sql, subject(l.jobs, "work"), l.payload(), min(chunk, rows-made))
 		})
 	}
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	return l.exec(ctx, "cover history", coverSQL)
+	return l.exec(ctx, "index history", coverSQL)
 }

@@ -17,7 +17,7 @@ import (
 // origin is where the producers of a benchmark insert their messages.
 type origin struct {
 	database *pgxpool.Config
-	prefix   string // of the subjects
+	prefix   string // the prefix of the subjects
 }
 
 // SubscriptionResult compares the events of another database with local messages, from INSERT to committed effect.
@@ -90,7 +90,7 @@ func (l *lab) compareOrigins(ctx context.Context, report *Report, origins [2]ori
 	if err := alternate(1, func(int) error { return l.saturateOnce(ctx, load, "warm-up", &tally{}) }); err != nil {
 		return err
 	}
-	err := alternate(l.Rounds, func(i int) error { // first, because Postgres is still busy for a while after saturation
+	err := alternate(l.Rounds, func(i int) error { // measured first, because Postgres stays busy for a while after saturation
 		came, _, _, err := l.openLoop(ctx)
 		if err != nil {
 			return err

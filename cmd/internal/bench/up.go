@@ -6,16 +6,16 @@ import (
 	"fmt"
 )
 
-// UpResult compares a process jetbox up that has its NATS inside with the same process and a NATS apart, and with one whose stream is in
-// memory, in medians of the rounds.
+// UpResult compares jetbox up with its embedded NATS server, with an external server, and with an in-memory stream. All values are
+// medians of the rounds.
 type UpResult struct {
 	Bench     string    `json:"bench"`
 	Messages  int       `json:"messages"`
-	Rate      float64   `json:"rate"`       // from INSERT to committed effect
-	ApartRate float64   `json:"apart_rate"` // the same with a NATS apart
+	Rate      float64   `json:"rate"`       // effects per second with the embedded server
+	ApartRate float64   `json:"apart_rate"` // effects per second with an external server
 	Ratio     float64   `json:"ratio"`
-	Ratios    []float64 `json:"ratios"` // of each round
-	// The same with the NATS inside and storage: memory. The ratios are to Rate.
+	Ratios    []float64 `json:"ratios"` // one value per round
+	// These are for the embedded server with storage: memory. The ratios are relative to Rate.
 	MemoryRate   float64   `json:"memory_rate"`
 	MemoryRatio  float64   `json:"memory_ratio"`
 	MemoryRatios []float64 `json:"memory_ratios"`
@@ -23,8 +23,8 @@ type UpResult struct {
 }
 
 func (r UpResult) String() string {
-	return fmt.Sprintf("up: %s effects/s with the NATS inside, %.2f × the %s with a NATS apart (rounds %s); "+
-		"%s with the stream in memory, %.2f × that on file (rounds %s); %d doubled",
+	return fmt.Sprintf("up: %s effects/s with embedded NATS, %.2f × the %s with external NATS (rounds %s); %s with the stream in memory, "+
+		"%.2f × file storage (rounds %s); %d duplicated",
 		count(r.Rate), r.Ratio, count(r.ApartRate), list(r.Ratios), count(r.MemoryRate), r.MemoryRatio, list(r.MemoryRatios), r.Doubled)
 }
 
@@ -35,12 +35,12 @@ type setup struct {
 	rates         []float64
 }
 
-// up moves one database from each setup to the next, round after round.
+// up measures each setup in turn on the same database, once per round.
 func (l *lab) up(ctx context.Context, report *Report) error {
 	r := UpResult{Bench: "up", Messages: max(l.Messages-l.Messages%100, 100)}
-	inside := &setup{name: "NATS inside", storage: "file"}
-	apart := &setup{name: "NATS apart", storage: "file", environ: l.natsVariables()}
-	memory := &setup{name: "NATS inside, in memory", storage: "memory"}
+	inside := &setup{name: "embedded NATS", storage: "file"}
+	apart := &setup{name: "external NATS", storage: "file", environ: l.natsVariables()}
+	memory := &setup{name: "embedded NATS, in memory", storage: "memory"}
 	for range l.Rounds {
 		for _, s := range []*setup{apart, inside, memory} {
 			rate, err := l.runUp(ctx, &r, s)
@@ -58,7 +58,7 @@ func (l *lab) up(ctx context.Context, report *Report) error {
 	return nil
 }
 
-// runUp measures one process, once it has processed its first message.
+// runUp starts jetbox up, waits until it has processed one message, and then measures its throughput.
 func (l *lab) runUp(ctx context.Context, r *UpResult, s *setup) (rate float64, err error) {
 	handlers := fmt.Sprintf("worker: {handlers: [{subject: %q, sql: public.handle}]}\n", subject(l.jobs, "work.>"))
 	up, err := l.startWith([]string{"up", "--data-dir", l.path("up-" + s.storage)}, s.storage, handlers, s.environ...)
@@ -70,7 +70,7 @@ func (l *lab) runUp(ctx context.Context, r *UpResult, s *setup) (rate float64, e
 		return 0, err
 	}
 	if _, err := l.until(ctx, 1, effectsSQL, 1); err != nil {
-		return 0, fmt.Errorf("the first message is not processed: %w\n%s", err, up.Tail())
+		return 0, fmt.Errorf("the first message was not processed: %w\n%s", err, up.Tail())
 	}
 	if err := l.exec(ctx, "clear", clearSQL); err != nil {
 		return 0, err

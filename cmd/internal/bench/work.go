@@ -18,7 +18,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// while runs f, and aside until f has ended. An error of aside after that only says that it was broken off.
+// while runs aside in the background until f returns. It ignores errors that aside returns after that, which are caused by the
+// cancellation.
 func while(ctx context.Context, aside, f func(context.Context) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	working, stop := context.WithCancel(ctx)
@@ -43,11 +44,11 @@ func together(ctx context.Context, n int, f func(ctx context.Context, i int) err
 	return g.Wait()
 }
 
-// until returns once sql counts n messages, and says when they came.
+// until polls sql until it counts n messages, and returns how many arrived at each poll.
 func (l *lab) until(ctx context.Context, n int, sql string, args ...any) (came []Point, err error) {
 	start, before := time.Now(), 0
 	err = wait.Until(ctx, 10*time.Minute, func() (bool, error) {
-		at := time.Since(start).Seconds() // the count takes its own time
+		at := time.Since(start).Seconds() // taken before the query, which has its own latency
 		now, err := l.number(ctx, sql, args...)
 		came = append(came, Point{at, float64(now - before)})
 		before = now
@@ -56,7 +57,7 @@ func (l *lab) until(ctx context.Context, n int, sql string, args ...any) (came [
 	return came, err
 }
 
-// during is until while work goes on.
+// during is like until, but runs work in the background.
 func (l *lab) during(ctx context.Context, work func(context.Context) error, n int, sql string, args ...any) (came []Point, err error) {
 	err = while(ctx, work, func(ctx context.Context) (err error) {
 		came, err = l.until(ctx, n, sql, args...)
@@ -67,13 +68,13 @@ func (l *lab) during(ctx context.Context, work func(context.Context) error, n in
 
 func end(came []Point) float64 { return came[len(came)-1].At }
 
-// atOnce enqueues n messages in one transaction, and is until from its commit on.
+// atOnce enqueues n messages in one transaction, and then measures like until, starting at the commit.
 func (l *lab) atOnce(ctx context.Context, n int, enqueue func(pgx.Tx) error, sql string, args ...any) (came []Point, err error) {
 	tx, err := l.db.Begin(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("enqueue: %w", err)
 	}
-	defer func() { _ = tx.Rollback(ctx) }() // committed, or of no use
+	defer func() { _ = tx.Rollback(ctx) }() // does nothing after a commit
 	if err := enqueue(tx); err != nil {
 		return nil, fmt.Errorf("enqueue: %w", err)
 	}
@@ -81,7 +82,8 @@ func (l *lab) atOnce(ctx context.Context, n int, enqueue func(pgx.Tx) error, sql
 }
 
 const (
-	// effectSQL is what every handler writes to. Its key is not the message's ID, so that a doubled effect shows.
+	// effectSQL creates the table that every handler writes to. The message ID is not unique in it, so that duplicate effects are
+	// visible.
 	effectSQL = `
 CREATE TABLE public.effect (
 	id         bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -92,7 +94,8 @@ CREATE FUNCTION public.handle(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	INSERT INTO public.effect (message_id, body) VALUES (m.message_id, m.payload->>'text')
 $$`
 	clearSQL = `TRUNCATE public.effect RESTART IDENTITY`
-	// effectsSQL counts messages with an effect. It asks for the newest ID until there may be enough.
+	// effectsSQL counts the messages that have an effect. Until the count can have reached $1, it returns the highest ID, which is
+	// cheaper.
 	effectsSQL = `
 SELECT CASE WHEN newest < $1 THEN newest ELSE (SELECT count(DISTINCT message_id) FROM public.effect) END
 FROM (SELECT coalesce(max(id), 0) AS newest FROM public.effect) e`
@@ -101,10 +104,10 @@ FROM (SELECT coalesce(max(id), 0) AS newest FROM public.effect) e`
 type tally struct {
 	Effects int       `json:"effects"`
 	Doubled int       `json:"doubled"`
-	Rates   []float64 `json:"rates,omitempty"` // of each round
+	Rates   []float64 `json:"rates,omitempty"` // one value per round
 }
 
-// add counts the effects of n messages, and removes them. The inbox stays, or a relay would publish them again.
+// add counts the effects of n messages, and deletes them. It keeps the inbox, or a relay would publish the messages again.
 func (t *tally) add(ctx context.Context, l *lab, n int) error {
 	effects, err := l.number(ctx, `SELECT count(*) FROM public.effect`)
 	if err != nil {
@@ -114,7 +117,7 @@ func (t *tally) add(ctx context.Context, l *lab, n int) error {
 	return l.exec(ctx, "clear", clearSQL)
 }
 
-// addRound is add, and notes how many messages a second came.
+// addRound is like add, and also records the round's rate.
 func (t *tally) addRound(ctx context.Context, l *lab, what string, n int, came []Point) error {
 	t.Rates = append(t.Rates, round(float64(n)/end(came), 0))
 	l.Say("%s %d/%d: %s effects/s", what, len(t.Rates), l.Rounds, count(t.Rates[len(t.Rates)-1]))
@@ -173,17 +176,17 @@ func (l *lab) startRelay(ctx context.Context) (*process.Process, error) {
 		return nil, err
 	}
 	if _, err := l.until(ctx, 1, recordedSQL, before); err != nil {
-		return nil, errors.Join(fmt.Errorf("relay does not publish: %w\n%s", err, relay.Tail()), relay.Stop())
+		return nil, errors.Join(fmt.Errorf("the relay is not publishing: %w\n%s", err, relay.Tail()), relay.Stop())
 	}
 	return relay, nil
 }
 
-// start runs a command of jetbox in a process of its own, so that its costs can be told from ours.
+// start runs a jetbox command in a separate process, so that its CPU time can be measured separately.
 func (l *lab) start(command string) (*process.Process, error) {
 	return l.startWith([]string{command}, "file", "", l.natsVariables()...)
 }
 
-// startWith is start with a storage for the stream, more lines in jetbox.yaml, and these variables.
+// startWith is like start, but also takes the stream's storage type, additional lines for jetbox.yaml, and environment variables.
 func (l *lab) startWith(args []string, storage, yaml string, environ ...string) (*process.Process, error) {
 	jobs := l.jobs.CachedInfo().Config
 	yaml = fmt.Sprintf("streams: [{name: %s, subjects: [%q], storage: %s}]\n", jobs.Name, jobs.Subjects[0], storage) + yaml
@@ -219,7 +222,7 @@ func (l *lab) logged(command, key string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	found := regexp.MustCompile(`(?s).*"` + key + `":"([^"]+)"`).FindSubmatch(text) // the last one
+	found := regexp.MustCompile(`(?s).*"` + key + `":"([^"]+)"`).FindSubmatch(text) // finds the last occurrence
 	if found == nil {
 		return "", nil
 	}

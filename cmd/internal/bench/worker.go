@@ -32,19 +32,19 @@ type WorkerResult struct {
 }
 
 func (r WorkerResult) String() string {
-	yardstick := "a transaction a message"
+	yardstick := "one transaction per message"
 	if r.Keys > 0 {
-		yardstick = "without a rule"
+		yardstick = "the rate without a rule"
 	} else if r.HandleRate > 0 {
 		yardstick = "inbox.On"
 	}
-	return fmt.Sprintf("worker, %s: %s effects/s, %.2f × %s (%s/s); rounds %s; %s effects, %d doubled",
+	return fmt.Sprintf("worker, %s: %s effects/s, %.2f × %s (%s/s); rounds %s; %s effects, %d duplicated",
 		r.name, count(r.Rate), r.Ratio, yardstick, count(r.SingleRate+r.FreeRate+r.HandleRate), list(r.Ratios), count(float64(r.Effects)), r.Doubled)
 }
 
 // worker measures how long a full stream takes, for each kind of handler. Then it measures what rules cost.
 func (l *lab) worker(ctx context.Context, r *Report) error {
-	if err := l.exec(ctx, "make tables", `CREATE TABLE public.processed (message_id uuid PRIMARY KEY)`); err != nil {
+	if err := l.exec(ctx, "create tables", `CREATE TABLE public.processed (message_id uuid PRIMARY KEY)`); err != nil {
 		return err
 	}
 	var kinds []*WorkerResult
@@ -210,9 +210,9 @@ func (l *lab) rules(ctx context.Context, r *Report) error {
 		{Kind: "ordered", name: "in order", Keys: 1000},
 		{Kind: "ordered", name: "in order", Keys: 10},
 		{Kind: "ordered", name: "in order", Keys: 1},
-		{Kind: "fair", name: "keys take turns", Keys: 1000},
-		{Kind: "at_once", name: "100 at once", Keys: 1000},
-		{Kind: "per_second", name: "100,000 a second", Keys: 1000},
+		{Kind: "fair", name: "fair across keys", Keys: 1000},
+		{Kind: "at_once", name: "100 concurrently", Keys: 1000},
+		{Kind: "per_second", name: "100,000 per second", Keys: 1000},
 		{Kind: "unique_key", name: "unique keys", Keys: 1000},
 	}
 	for _, rule := range rules {

@@ -11,20 +11,20 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// place is where the file has an entry.
+// place is the position of an entry in the file.
 type place struct{ at string }
 
-// At is the place as file:line:column.
+// At returns the position as file:line:column.
 func (p place) At() string { return p.at }
 
 func (p *place) foundAt(at string) { p.at = at }
 
-// mistakes are found by comparing keys. Each key by itself has a good value.
+// mistakes collects the errors that involve several keys, each of which is valid on its own.
 type mistakes []error
 
 type note func(wrong bool, format string, args ...any)
 
-// of returns what notes the mistakes of an entry.
+// of returns a function that records errors about one entry.
 func (m *mistakes) of(at, entry string) note {
 	return func(wrong bool, format string, args ...any) {
 		if wrong {
@@ -49,50 +49,50 @@ func (f File) check(file string) mistakes {
 
 var variable = regexp.MustCompile(`\$\{[A-Za-z_][A-Za-z0-9_]*\}|\{\{.*\}\}|^(?:Bearer|Basic) \$[A-Za-z_]+|^\$[A-Z_][A-Z0-9_]*$`)
 
-// checkVariables finds what other programs replace by a variable. jetbox sends it as it stands.
+// checkVariables reports placeholders such as ${TOKEN}. Other programs expand them, but jetbox would send them literally.
 func (h Handler) checkVariables(wrong note) {
 	for name, value := range h.Headers {
 		found := variable.FindString(value)
-		wrong(found != "", "headers: %s has %s, which nothing replaces: write headers_from_env: {%[1]s: VARIABLE}, and the whole value into that variable", name, found)
+		wrong(found != "", "headers: %s contains %s, but variables are not expanded: use headers_from_env: {%[1]s: VARIABLE}, and put the whole value in that variable", name, found)
 	}
 	found := variable.FindString(h.HTTP)
-	wrong(found != "", "http: %s stands in it, and nothing replaces that: write the whole address", found)
+	wrong(found != "", "http: the URL contains %s, but variables are not expanded: write the full URL", found)
 }
 
-// checkWorkerStream finds a name that differs from a declared one by its case alone. Streams that the file does not declare
-// may be there, too.
+// checkWorkerStream reports a worker.stream that differs from a declared stream only in case. Other names are allowed, because the
+// file need not declare the stream.
 func (f File) checkWorkerStream(wrong note) {
 	if slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Name == f.Worker.Stream }) {
 		return
 	}
 	for _, s := range f.Streams {
-		wrong(strings.EqualFold(s.Name, f.Worker.Stream), "there is no stream %s: write %s", f.Worker.Stream, s.Name)
+		wrong(strings.EqualFold(s.Name, f.Worker.Stream), "there is no stream %s: did you mean %s?", f.Worker.Stream, s.Name)
 	}
 }
 
-// checkWorkerSubjects finds subjects that the worker's stream never holds, if the file declares it: the messages meant
-// would all be dead letters. It also finds handlers whose subject worker.subjects leaves out.
+// checkWorkerSubjects reports subjects that the worker's stream can never contain, provided that the file declares the stream.
+// Messages on them would all become dead letters. It also reports handlers whose subject is not in worker.subjects.
 func (f File) checkWorkerSubjects(m *mistakes, file string) {
 	declared := f.StreamConfigs()
 	i := slices.IndexFunc(declared, func(s jetstream.StreamConfig) bool { return f.Worker.Stream == "" || s.Name == f.Worker.Stream })
 	held := func(at, what, subject string) {
 		if i >= 0 && len(f.Databases) == 0 {
 			name, carried := declared[i].Name, streams.Carried(declared[i])
-			m.of(at, what)(!streams.Overlap(carried, []string{subject}), "stream %s takes only %s: correct one of them", name, strings.Join(carried, ", "))
+			m.of(at, what)(!streams.Overlap(carried, []string{subject}), "stream %s accepts only %s: change this subject or the stream's subjects", name, strings.Join(carried, ", "))
 		}
 	}
 	for _, h := range f.Worker.Handlers {
 		held(h.at, "handler for "+h.Subject, h.Subject)
 		m.of(h.at, "handler for "+h.Subject)(!streams.Overlap(f.Worker.Subjects, []string{h.Subject}),
-			"worker.subjects does not include it: add it there, or remove the handler")
+			"worker.subjects does not include this subject: add it there, or remove the handler")
 	}
 	for _, subject := range f.Worker.Subjects {
 		held(file, "worker.subjects: "+subject, subject)
 	}
 }
 
-// checkSteps finds handlers whose next message no stream of the file takes, or that leads in a circle. If the file declares
-// no streams, only jetbox doctor can check the first: it asks the database.
+// checkSteps reports handlers whose follow-up message matches no stream in the file, and follow-up messages that form a cycle. If
+// the file declares no streams, the first check is left to jetbox doctor, which queries the database.
 func (f File) checkSteps(m *mistakes) {
 	for _, key := range []string{"then", "on_declined", "on_dead"} {
 		var from, to []string
@@ -100,10 +100,10 @@ func (f File) checkSteps(m *mistakes) {
 			next := map[string]string{"then": h.Then, "on_declined": h.OnDeclined, "on_dead": h.OnDead}[key]
 			from, to = append(from, h.Subject), append(to, next)
 			m.of(h.at, "handler for "+h.Subject)(next != "" && len(f.Streams) > 0 && f.taking(next) == 0,
-				"%s: no stream takes %s: add it to the subjects of one", key, next)
+				"%s: no stream accepts %s: add it to the subjects of a stream", key, next)
 		}
 		if i := streams.Circle(from, to); i >= 0 {
-			m.of(f.Worker.Handlers[i].at, "handler for "+from[i])(true, "%s: %s leads in a circle: each message would go round without end", key, to[i])
+			m.of(f.Worker.Handlers[i].at, "handler for "+from[i])(true, "%s: %s forms a cycle, so its messages would never finish", key, to[i])
 		}
 	}
 }

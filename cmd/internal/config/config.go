@@ -67,7 +67,7 @@ type Count int
 func (c *Count) UnmarshalText(text []byte) error {
 	n, err := strconv.ParseInt(strings.ReplaceAll(string(text), "_", ""), 10, 32)
 	if err != nil || n <= 0 {
-		return fmt.Errorf("%q is not a whole number above zero: leave it out for the default", text)
+		return fmt.Errorf("%q is not a positive integer: omit the key to use the default", text)
 	}
 	*c = Count(n)
 	return nil
@@ -80,7 +80,7 @@ type Rate float64
 func (r *Rate) UnmarshalText(text []byte) error {
 	n, err := strconv.ParseFloat(strings.ReplaceAll(string(text), "_", ""), 64)
 	if err != nil || !(n >= 0.0001 && n <= 100_000) {
-		return fmt.Errorf("%q is not a number from 0.0001 to 100000: leave out what has no limit", text)
+		return fmt.Errorf("%q is not a number from 0.0001 to 100000: omit the key for no limit", text)
 	}
 	*r = Rate(n)
 	return nil
@@ -116,7 +116,7 @@ func read(path string) ([]byte, error) {
 	}
 	defer f.Close()
 	if info, err := f.Stat(); err == nil && info.IsDir() {
-		return nil, errors.New("is a directory, need a file")
+		return nil, errors.New("is a directory, not a file")
 	}
 	text, err := io.ReadAll(io.LimitReader(f, maxSize+1))
 	if err != nil {
@@ -127,7 +127,7 @@ func read(path string) ([]byte, error) {
 	}
 	text = clean(text)
 	if i := bytes.IndexByte(text, 0); i >= 0 {
-		return nil, fmt.Errorf("line %d holds a NUL byte, so this is not text, or it is UTF-16 without a byte order mark: save it as UTF-8",
+		return nil, fmt.Errorf("line %d contains a NUL byte, so the file is binary, or UTF-16 without a byte order mark: save it as UTF-8",
 			1+bytes.Count(text[:i], []byte("\n")))
 	}
 	return text, nil
@@ -150,7 +150,7 @@ func (d *Duration) UnmarshalText(text []byte) error {
 func ParseDuration(s string) (time.Duration, error) {
 	d, err := typed.Duration(s)
 	if err != nil || d <= 0 {
-		return 0, fmt.Errorf("%q is not a duration above zero; examples: 500ms, 90s, 1h30m, 14d", s)
+		return 0, fmt.Errorf("%q is not a positive duration; examples: 500ms, 90s, 1h30m, 14d", s)
 	}
 	return d, nil
 }

@@ -34,7 +34,7 @@ func (f File) For(name string) (File, error) {
 		}
 		names = append(names, d.Name)
 	}
-	return f, fmt.Errorf("jetbox.yaml has several databases: choose one with --database NAME; known there: %s", strings.Join(names, ", "))
+	return f, fmt.Errorf("jetbox.yaml has several databases: choose one with --database NAME; the names are: %s", strings.Join(names, ", "))
 }
 
 func (f File) with(d Database) File {
@@ -46,8 +46,8 @@ func (f File) checkDatabases(m *mistakes) {
 	for i, d := range f.Databases {
 		wrong := m.of(d.at, "database "+d.Name)
 		wrong(i == 0 && len(f.Streams)+len(f.Schedules)+len(f.Subjects)+len(f.Subscriptions) > 0,
-			"with databases, each entry has its own streams, schedules and subjects: move them there")
-		wrong(!databaseName.MatchString(d.Name), "the name needs 1 to 40 of small letters, digits and dash, and begins with a letter")
+			"if the file has a databases section, streams, schedules, subjects and subscriptions must be inside its entries")
+		wrong(!databaseName.MatchString(d.Name), "the name must be 1 to 40 lowercase letters, digits and dashes, and start with a letter")
 		for _, other := range f.Databases[:i] {
 			wrong(other.Name == d.Name, "an earlier entry has the same name")
 			f.checkClash(wrong, other, d)
@@ -56,7 +56,7 @@ func (f File) checkDatabases(m *mistakes) {
 	}
 	for _, h := range f.Worker.Handlers {
 		taken := slices.ContainsFunc(f.Databases, func(d Database) bool { return f.with(d).taking(h.Subject) > 0 })
-		m.of(h.at, "handler for "+h.Subject)(len(f.Databases) > 0 && !taken, "no database has a stream that takes it")
+		m.of(h.at, "handler for "+h.Subject)(len(f.Databases) > 0 && !taken, "no database has a stream that accepts this subject")
 	}
 }
 
@@ -65,10 +65,10 @@ func (f File) checkDatabases(m *mistakes) {
 func (f File) checkClash(wrong note, a, b Database) {
 	for _, x := range f.with(a).StreamConfigs() {
 		for _, y := range f.with(b).StreamConfigs() {
-			wrong(x.Name == y.Name, "stream %s belongs to database %s: each database needs streams of its own", y.Name, a.Name)
+			wrong(x.Name == y.Name, "stream %s already belongs to database %s: each database needs its own streams", y.Name, a.Name)
 			for _, subject := range y.Subjects {
 				wrong(x.Name != y.Name && streams.Overlap(x.Subjects, []string{subject}),
-					"stream %s of database %s takes %s too: give each database subjects of its own, such as %s.>", x.Name, a.Name, subject, b.Name)
+					"stream %s of database %s also accepts %s: give each database its own subjects, such as %s.>", x.Name, a.Name, subject, b.Name)
 			}
 		}
 	}

@@ -31,7 +31,7 @@ func TestFor_ReturnsTheFileOfOneDatabase(t *testing.T) {
 		t.Errorf("acme-eu = %+v, %v", acme, err)
 	}
 	for _, unknown := range []string{"", "order"} {
-		if _, err := f.For(unknown); err == nil || !strings.Contains(err.Error(), "choose one with --database NAME; known there: orders, acme-eu") {
+		if _, err := f.For(unknown); err == nil || !strings.Contains(err.Error(), "choose one with --database NAME; the names are: orders, acme-eu") {
 			t.Errorf("For(%q) = %v, want the names to choose from", unknown, err)
 		}
 	}
@@ -44,14 +44,14 @@ func TestLoad_RefusesDatabasesThatCouldMixTheirMessages(t *testing.T) {
 	t.Parallel()
 	const a = "databases:\n  - {name: a, streams: [{name: A, subjects: [a.>]}]}\n"
 	for text, want := range map[string]string{
-		a + "  - {name: b, streams: [{name: A, subjects: [b.>]}]}\n":   `:3:6: database b: stream A belongs to database a: each database needs streams of its own`,
-		a + "  - {name: b, streams: [{name: B, subjects: ['*.x']}]}\n": `:3:6: database b: stream A of database a takes *.x too: give each database subjects of its own, such as b.>`,
-		"databases:\n  - name: a\n  - name: b\n":                       `:3:5: database b: stream JOBS belongs to database a`,
+		a + "  - {name: b, streams: [{name: A, subjects: [b.>]}]}\n":   `:3:6: database b: stream A already belongs to database a: each database needs its own streams`,
+		a + "  - {name: b, streams: [{name: B, subjects: ['*.x']}]}\n": `:3:6: database b: stream A of database a also accepts *.x: give each database its own subjects, such as b.>`,
+		"databases:\n  - name: a\n  - name: b\n":                       `:3:5: database b: stream JOBS already belongs to database a`,
 		a + "  - {name: a, streams: [{name: B, subjects: [b.>]}]}\n":   `:3:6: database a: an earlier entry has the same name`,
-		"databases:\n  - name: A_b\n":                                  `:2:5: database A_b: the name needs 1 to 40 of small letters`,
-		a + "streams: [{name: B, subjects: [b.>]}]\n":                  `:2:6: database a: with databases, each entry has its own streams, schedules and subjects: move them there`,
-		a + "worker: {handlers: [{subject: b.x, sql: f}]}\n":           `handler for b.x: no database has a stream that takes it`,
-		"databases:\n  - {name: a, streams: [{name: A}]}\n":            `:2:26: stream A: subjects: need at least one`,
+		"databases:\n  - name: A_b\n":                                  `:2:5: database A_b: the name must be 1 to 40 lowercase letters`,
+		a + "streams: [{name: B, subjects: [b.>]}]\n":                  `:2:6: database a: if the file has a databases section, streams, schedules, subjects and subscriptions must be inside its entries`,
+		a + "worker: {handlers: [{subject: b.x, sql: f}]}\n":           `handler for b.x: no database has a stream that accepts this subject`,
+		"databases:\n  - {name: a, streams: [{name: A}]}\n":            `:2:26: stream A: subjects: at least one subject is required`,
 	} {
 		if _, err := Load(write(t, text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", text, err, want)

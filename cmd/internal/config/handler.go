@@ -53,7 +53,7 @@ func (s *Status) UnmarshalText(text []byte) error {
 }
 
 func (h Handler) check(m *mistakes) {
-	m.of(h.at, "handler")(!streamSubject.MatchString(h.Subject), "subject %q is not a subject such as jobs.email", h.Subject)
+	m.of(h.at, "handler")(!streamSubject.MatchString(h.Subject), "subject %q is not a valid subject, such as jobs.email", h.Subject)
 	wrong := m.of(h.at, "handler for "+h.Subject)
 	for key, subject := range map[string]string{"then": h.Then, "on_declined": h.OnDeclined, "on_dead": h.OnDead} {
 		err := wire.CheckSubject(subject)
@@ -67,19 +67,19 @@ func (h Handler) check(m *mistakes) {
 	}
 	if len(kinds) != 1 {
 		slices.Sort(kinds)
-		wrong(true, "need one of sql, http and exec, got %s", cmp.Or(strings.Join(kinds, " and "), "none"))
+		wrong(true, "exactly one of sql, http and exec is required, but found %s", cmp.Or(strings.Join(kinds, " and "), "none"))
 		return
 	}
-	wrong(len(h.Exec) == 0 && len(h.Env) > 0, "env does not go with %s", kinds[0])
-	wrong(len(h.Exec) == 0 && h.FinalCodes != nil, "final_codes does not go with %s", kinds[0])
-	wrong(len(h.Exec) == 0 && h.DeclinedCodes != nil, "declined_codes does not go with %s", kinds[0])
+	wrong(len(h.Exec) == 0 && len(h.Env) > 0, "env cannot be used with %s", kinds[0])
+	wrong(len(h.Exec) == 0 && h.FinalCodes != nil, "final_codes cannot be used with %s", kinds[0])
+	wrong(len(h.Exec) == 0 && h.DeclinedCodes != nil, "declined_codes cannot be used with %s", kinds[0])
 	for _, code := range h.DeclinedCodes {
-		wrong(slices.Contains(h.FinalCodes, code), "%d is in final_codes and in declined_codes: keep one", code)
+		wrong(slices.Contains(h.FinalCodes, code), "%d is in both final_codes and declined_codes: remove it from one of them", code)
 	}
-	wrong(h.HTTP == "" && len(h.Headers) > 0, "headers does not go with %s", kinds[0])
-	wrong(h.HTTP == "" && len(h.HeadersFromEnv) > 0, "headers_from_env does not go with %s", kinds[0])
-	wrong(h.HTTP == "" && h.SignWith != "", "sign_with does not go with %s", kinds[0])
-	wrong(h.HTTP == "" && h.AllowPrivate, "allow_private does not go with %s", kinds[0])
-	wrong(h.SQL == "" && h.Role != "", "role does not go with %s", kinds[0])
-	wrong(h.SQL == "" && h.OwnTransaction, "own_transaction does not go with %s", kinds[0])
+	wrong(h.HTTP == "" && len(h.Headers) > 0, "headers cannot be used with %s", kinds[0])
+	wrong(h.HTTP == "" && len(h.HeadersFromEnv) > 0, "headers_from_env cannot be used with %s", kinds[0])
+	wrong(h.HTTP == "" && h.SignWith != "", "sign_with cannot be used with %s", kinds[0])
+	wrong(h.HTTP == "" && h.AllowPrivate, "allow_private cannot be used with %s", kinds[0])
+	wrong(h.SQL == "" && h.Role != "", "role cannot be used with %s", kinds[0])
+	wrong(h.SQL == "" && h.OwnTransaction, "own_transaction cannot be used with %s", kinds[0])
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// misaligned says what is wrong with the indentation of the last of lines, or returns nothing. The line was probably
-// meant to begin where the nearest one above it does.
+// misaligned describes the indentation error in the last of lines, or returns "" if it finds none. It assumes that the line should
+// be aligned with the earlier line whose indentation is closest.
 func misaligned(lines []string) string {
 	wrong := lines[len(lines)-1]
 	text := strings.TrimLeft(wrong, " ")
@@ -19,7 +19,7 @@ func misaligned(lines []string) string {
 		if above == "" || above[0] == '#' || item && !strings.HasPrefix(above, "- ") {
 			continue
 		}
-		if !item { // keys stand below keys, not below the dash before one
+		if !item { // a key is aligned with the key above it, not with the dash before that key
 			above = strings.TrimLeft(strings.TrimPrefix(above, "- "), " ")
 		}
 		begin := len(lines[i]) - len(above)
@@ -33,5 +33,5 @@ func misaligned(lines []string) string {
 	if near == 0 || distance == 0 {
 		return ""
 	}
-	return fmt.Sprintf("line %d is indented by %s, line %d by %d: begin both in the same column", len(lines), words.Count(int64(at), "space", "spaces"), near, indent)
+	return fmt.Sprintf("line %d is indented by %s, but line %d by %d: start both in the same column", len(lines), words.Count(int64(at), "space", "spaces"), near, indent)
 }

@@ -24,25 +24,25 @@ func (f File) checkOutbox(m *mistakes) {
 		return wrong
 	}
 	for _, s := range f.Streams {
-		s.check(of(s.at, "stream "+s.Name, "the name is taken by an earlier one"))
+		s.check(of(s.at, "stream "+s.Name, "an earlier entry has the same name"))
 	}
 	for _, s := range f.Subscriptions {
-		s.check(of(s.at, "subscription to "+s.Stream, "an earlier entry has the same stream: list all subjects in one"))
+		s.check(of(s.at, "subscription to "+s.Stream, "an earlier entry has the same stream: list all subjects in one entry"))
 	}
 	for _, s := range f.Schedules {
-		wrong := of(s.at, "schedule "+s.Name, "the name is taken by an earlier one")
+		wrong := of(s.at, "schedule "+s.Name, "an earlier entry has the same name")
 		s.check(wrong)
-		wrong(f.taking(s.Subject) == 0, "no stream takes %s", s.Subject)
+		wrong(f.taking(s.Subject) == 0, "no stream accepts %s", s.Subject)
 	}
 	for _, s := range f.Subjects {
-		wrong := of(s.at, "subject "+s.Subject, "an earlier entry has the same subject: write one for both")
+		wrong := of(s.at, "subject "+s.Subject, "an earlier entry has the same subject: merge the two entries")
 		s.check(wrong)
-		wrong(f.taking(s.Subject) == 0, "no stream takes it")
-		wrong(f.taking(s.Subject) > 1 && s.Ordered, "several streams take it, and order holds only within one: write an entry for each")
+		wrong(f.taking(s.Subject) == 0, "no stream accepts this subject")
+		wrong(f.taking(s.Subject) > 1 && s.Ordered, "it matches several streams, but order is guaranteed only within a stream: write one entry per stream")
 	}
 }
 
-// taking is how many streams take messages on subject, which may have wildcards.
+// taking returns the number of streams that accept messages on subject, which may have wildcards.
 func (f File) taking(subject string) (n int) {
 	for _, s := range f.StreamConfigs() {
 		if streams.Overlap(streams.Carried(s), []string{subject}) {
@@ -52,7 +52,7 @@ func (f File) taking(subject string) (n int) {
 	return n
 }
 
-// StreamConfigs returns the streams to have, which is JOBS when the file names none.
+// StreamConfigs returns the declared streams, or the default stream JOBS if the file declares none.
 func (f File) StreamConfigs() []jetstream.StreamConfig {
 	list := []jetstream.StreamConfig{streams.Default()}
 	if len(f.Streams) > 0 {
@@ -68,8 +68,8 @@ func (f File) StreamConfigs() []jetstream.StreamConfig {
 	return list
 }
 
-// Stream is one entry of the section streams. A new stream gets what the entry leaves out as the stream JOBS has it. A
-// stream that exists keeps what the entry leaves out.
+// Stream is an entry of the streams section. For omitted settings, a new stream gets the defaults of the stream JOBS, and an
+// existing stream keeps its current values.
 type Stream struct {
 	place
 	Name            string   `yaml:"name"`
@@ -120,23 +120,23 @@ func (s Stream) config() jetstream.StreamConfig {
 }
 
 func (s Stream) check(wrong note) {
-	wrong(!streamName.MatchString(s.Name), "name %q: need 1 to 100 of letters, digits, dash and underscore", s.Name)
-	wrong(len(s.Subjects) == 0, "subjects: need at least one, such as jobs.>")
+	wrong(!streamName.MatchString(s.Name), "name %q must be 1 to 100 letters, digits, dashes and underscores", s.Name)
+	wrong(len(s.Subjects) == 0, "subjects: at least one subject is required, such as jobs.>")
 	for _, subject := range s.Subjects {
-		wrong(!streamSubject.MatchString(subject), "subjects: %q is not a subject such as jobs.email or jobs.>", subject)
+		wrong(!streamSubject.MatchString(subject), "subjects: %q is not a valid subject, such as jobs.email or jobs.>", subject)
 	}
-	wrong(s.Replicas < 0 || s.Replicas > 5, "replicas is %d, need 1 to 5", s.Replicas)
-	wrong(s.MaxMsgs < 0 || s.MaxBytes < 0, "max_msgs is %d and max_bytes %d: leave out what has no limit", s.MaxMsgs, s.MaxBytes)
+	wrong(s.Replicas < 0 || s.Replicas > 5, "replicas is %d, but must be 1 to 5", s.Replicas)
+	wrong(s.MaxMsgs < 0 || s.MaxBytes < 0, "max_msgs is %d and max_bytes is %d, but they must not be negative: omit a key for no limit", s.MaxMsgs, s.MaxBytes)
 }
 
-// Schedule is one entry of the section schedules: a message that repeats.
+// Schedule is an entry of the schedules section, which defines a periodic job.
 type Schedule struct {
 	place
 	Name     string            `yaml:"name"`
 	Cron     string            `yaml:"cron"`
 	TimeZone string            `yaml:"time_zone"`
 	Subject  string            `yaml:"subject"`
-	Payload  string            `yaml:"payload"` // JSON, in quotes
+	Payload  string            `yaml:"payload"` // JSON in a YAML string
 	Key      string            `yaml:"key"`
 	Headers  map[string]string `yaml:"headers"`
 	Overlap  string            `yaml:"overlap" words:"skip queue"`
@@ -145,10 +145,10 @@ type Schedule struct {
 var scheduleName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,99}$`)
 
 func (s Schedule) check(wrong note) {
-	wrong(!scheduleName.MatchString(s.Name), "name %q: need 1 to 100 of letters, digits, dot, dash and underscore", s.Name)
+	wrong(!scheduleName.MatchString(s.Name), "name %q must be 1 to 100 letters, digits, dots, dashes and underscores", s.Name)
 	_, err := cron.Parse(s.Cron, s.zone())
 	wrong(err != nil, "%w", err)
-	wrong(wire.CheckSubject(s.Subject) != nil, "subject %q is not a subject such as jobs.report", s.Subject)
+	wrong(wire.CheckSubject(s.Subject) != nil, "subject %q is not a valid subject, such as jobs.report", s.Subject)
 	wrong(!json.Valid([]byte(s.Payload)), `payload is not JSON: write it in quotes, such as '{"days": 1}'`)
 }
 
@@ -165,7 +165,7 @@ func (f File) Repeat() (list []outbox.Repeat) {
 	return list
 }
 
-// Subject is one entry of the section subjects: what holds for the messages of a subject.
+// Subject is an entry of the subjects section, which sets the ordering and limits for a subject.
 type Subject struct {
 	place
 	Subject         string `yaml:"subject"`
@@ -179,13 +179,13 @@ type Subject struct {
 }
 
 func (s Subject) check(wrong note) {
-	wrong(!streamSubject.MatchString(s.Subject), "%q is not a subject such as jobs.email or orders.>", s.Subject)
-	wrong(s.SkipDead && !s.Ordered, "skip_dead goes with ordered: true")
+	wrong(!streamSubject.MatchString(s.Subject), "%q is not a valid subject, such as jobs.email or orders.>", s.Subject)
+	wrong(s.SkipDead && !s.Ordered, "skip_dead requires ordered: true")
 	wrong(!s.Ordered && !s.Fair && s.AtOnce+s.AtOncePerKey == 0 && s.PerSecond+s.PerSecondPerKey == 0,
-		"need ordered: true, fair: true or a limit, such as at_once: 10")
+		"the entry has no effect: set ordered: true, fair: true or a limit, such as at_once: 10")
 }
 
-// Rules returns the subjects for the relay.
+// Rules returns the subject rules for the relay.
 func (f File) Rules() (list []outbox.Subject) {
 	for _, s := range f.Subjects {
 		list = append(list, outbox.Subject{

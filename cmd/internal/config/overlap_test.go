@@ -9,7 +9,7 @@ func TestLoad_RefusesAHandlerThatWorkerSubjectsLeavesOut(t *testing.T) {
 	t.Parallel()
 	const subjects = "worker:\n  subjects: [jobs.order.>, jobs.report]\n  handlers:\n"
 	for handler, want := range map[string]string{
-		"jobs.email":        "jetbox.yaml:4:8: handler for jobs.email: worker.subjects does not include it: add it there",
+		"jobs.email":        "jetbox.yaml:4:8: handler for jobs.email: worker.subjects does not include this subject: add it there",
 		"jobs.order.placed": "",
 		"jobs.>":            "",
 	} {
@@ -24,10 +24,10 @@ func TestLoad_RefusesSubjectsThatTheStreamNeverHolds(t *testing.T) {
 	t.Parallel()
 	const streams = "streams:\n  - {name: SHOP, subjects: [shop.>, mail.*]}\n  - {name: B, subjects: [b.>]}\n"
 	for text, want := range map[string]string{
-		"worker: {handlers: [{subject: b.x, sql: f}]}":            "handler for b.x: stream SHOP takes only shop.>, mail.*",
+		"worker: {handlers: [{subject: b.x, sql: f}]}":            "handler for b.x: stream SHOP accepts only shop.>, mail.*",
 		"worker: {handlers: [{subject: shop, sql: f}]}":           "handler for shop: stream SHOP",
 		"worker: {subjects: [mail.a.b]}":                          "worker.subjects: mail.a.b: stream SHOP",
-		"worker: {stream: B, subjects: [shop.x]}":                 "shop.x: stream B takes only b.>",
+		"worker: {stream: B, subjects: [shop.x]}":                 "shop.x: stream B accepts only b.>",
 		"worker: {stream: B, handlers: [{subject: b.x, sql: f}]}": "",
 		"worker: {stream: ELSEWHERE, subjects: [x]}":              "",
 		"worker: {subjects: ['*.x', '>', mail.a]}":                "",
@@ -42,7 +42,7 @@ func TestLoad_RefusesSubjectsThatTheStreamNeverHolds(t *testing.T) {
 func TestLoad_ComparesHandlersWithTheStreamThatIsThereWithoutStreams(t *testing.T) {
 	t.Parallel()
 	_, err := parse("jetbox.yaml", []byte("worker: {handlers: [{subject: orders.placed, sql: f}]}"))
-	if err == nil || !strings.Contains(err.Error(), "handler for orders.placed: stream JOBS takes only jobs.>") {
+	if err == nil || !strings.Contains(err.Error(), "handler for orders.placed: stream JOBS accepts only jobs.>") {
 		t.Errorf("%v, want that JOBS never holds it", err)
 	}
 }

@@ -53,7 +53,7 @@ func (d *decoder) document() *yaml.Node {
 	if err := loader.Load(&second); err != nil {
 		d.syntax(err)
 	} else if second.Content[0].ShortTag() != "!!null" { // else a line of dashes ends the file
-		d.fail(&second, "a second document: keep one")
+		d.fail(&second, "found a second YAML document: the file must contain only one")
 	}
 	return first.Content[0]
 }
@@ -92,13 +92,13 @@ func (d *decoder) cause(e *yaml.LoadError) string {
 	until := line[:min(e.Mark.Column, len(line))]
 	switch m := special.FindStringSubmatch(until); {
 	case strings.HasPrefix(begin, "\t"):
-		return "a tab: indent with spaces"
+		return "found a tab: indent with spaces"
 	case m != nil:
 		return fmt.Sprintf(`a value that begins with %s must be in quotes, such as "*/5 * * * *", "@daily" or "*.email"`, m[1])
 	case !strings.Contains(strings.TrimLeft(until[:max(0, len(until)-1)], " "), " "): // it is about where the line begins
 		return cmp.Or(misaligned(lines[:e.Mark.Line]), e.Message)
 	case strings.Contains(e.Message, "mapping values"):
-		return "a value with a colon and a space in it must be in quotes"
+		return "a value that contains a colon followed by a space must be in quotes"
 	}
 	return e.Message
 }
@@ -119,7 +119,7 @@ func (d *decoder) decode(n *yaml.Node, dst reflect.Value) {
 	case n.Kind == yaml.AliasNode:
 		if d.aliases++; d.aliases > maxAliases {
 			if d.aliases == maxAliases+1 {
-				d.fail(n, "more than %d aliases, or one that leads to itself: write the value out", maxAliases)
+				d.fail(n, "more than %d aliases, or an alias that refers to itself: replace the alias with its value", maxAliases)
 			}
 			return
 		}
@@ -139,7 +139,7 @@ func (d *decoder) decode(n *yaml.Node, dst reflect.Value) {
 
 func (d *decoder) mapping(n *yaml.Node, dst reflect.Value) {
 	if n.Kind != yaml.MappingNode {
-		d.fail(n, "need keys and values: %s", strings.Join(keys(dst.Type()), ", "))
+		d.fail(n, "expected a mapping with these keys: %s", strings.Join(keys(dst.Type()), ", "))
 		return
 	}
 	d.checkTwice(n)
@@ -150,7 +150,7 @@ func (d *decoder) mapping(n *yaml.Node, dst reflect.Value) {
 		}
 		field, ok := fieldOf(dst.Type(), key.Value)
 		if !ok && strings.ContainsRune(key.Value, '\u00a0') {
-			d.fail(key, "a space of a web page in %q: write a plain one", key.Value)
+			d.fail(key, "%q contains a non-breaking space: replace it with a regular space", key.Value)
 			continue
 		}
 		if !ok {
@@ -205,7 +205,7 @@ func (d *decoder) merged(n *yaml.Node) (pairs []*yaml.Node) {
 				}
 			}
 		default:
-			d.fail(from, "<< needs an alias of keys and values, such as *defaults")
+			d.fail(from, "<< requires an alias of a mapping, such as *defaults")
 		}
 	}
 	return pairs
@@ -214,7 +214,7 @@ func (d *decoder) merged(n *yaml.Node) (pairs []*yaml.Node) {
 // table fills a map whose keys the file is free to choose.
 func (d *decoder) table(n *yaml.Node, dst reflect.Value) {
 	if n.Kind != yaml.MappingNode {
-		d.fail(n, "need keys and values")
+		d.fail(n, "expected a mapping of keys to values")
 		return
 	}
 	dst.Set(reflect.MakeMap(dst.Type()))
@@ -230,7 +230,7 @@ func (d *decoder) checkTwice(mapping *yaml.Node) {
 	seen := map[string]bool{}
 	for pair := range slices.Chunk(mapping.Content, 2) {
 		if key := pair[0]; seen[key.Value] {
-			d.fail(key, "the key %q is here twice: keep one", key.Value)
+			d.fail(key, "duplicate key %q: remove one", key.Value)
 		}
 		seen[pair[0].Value] = true
 	}
@@ -238,7 +238,7 @@ func (d *decoder) checkTwice(mapping *yaml.Node) {
 
 func (d *decoder) sequence(n *yaml.Node, dst reflect.Value) {
 	if n.Kind != yaml.SequenceNode {
-		d.fail(n, "need a list: start each entry with a dash")
+		d.fail(n, "expected a list: start each entry with a dash")
 		return
 	}
 	dst.Set(reflect.MakeSlice(dst.Type(), 0, len(n.Content))) // an empty list is not a key left out
@@ -254,7 +254,7 @@ func (d *decoder) sequence(n *yaml.Node, dst reflect.Value) {
 
 func (d *decoder) scalar(n *yaml.Node, dst reflect.Value) {
 	if n.Kind != yaml.ScalarNode {
-		d.fail(n, "need a single plain value: write JSON in quotes, such as '{\"days\": 1}'")
+		d.fail(n, "expected a single value: write JSON in quotes, such as '{\"days\": 1}'")
 		return
 	}
 	text := n.Value
@@ -327,7 +327,7 @@ func hint(word string, t reflect.Type) string {
 		}
 	}
 	if len(below) > 0 {
-		return fmt.Sprintf(": it belongs to the section %s, so indent it there", strings.Join(below, " or "))
+		return fmt.Sprintf(": it belongs in the section %s, so indent it there", strings.Join(below, " or "))
 	}
 	return "; known here: " + strings.Join(keys(t), ", ")
 }

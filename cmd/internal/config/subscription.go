@@ -9,25 +9,25 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// Subscription is one entry of the section subscriptions: another service's stream, whose events this database imports.
+// Subscription is an entry of the subscriptions section. It names another service's stream, whose events this database imports.
 type Subscription struct {
 	place
 	Stream   string   `yaml:"stream"`
 	Subjects []string `yaml:"subjects"`
-	Start    string   `yaml:"start"` // beginning, now or a time
+	Start    string   `yaml:"start"` // "beginning", "now" or a timestamp
 	NATS     string   `yaml:"nats"`  // the prefix of the variables that name another NATS server
 }
 
 func (s Subscription) check(wrong note) {
-	wrong(!streamName.MatchString(s.Stream), "stream %q: need 1 to 100 letters, digits, dashes and underscores", s.Stream)
-	wrong(len(s.Subjects) == 0, "subjects: need at least one, such as orders.>")
+	wrong(!streamName.MatchString(s.Stream), "stream %q must be 1 to 100 letters, digits, dashes and underscores", s.Stream)
+	wrong(len(s.Subjects) == 0, "subjects: at least one subject is required, such as orders.>")
 	for _, subject := range s.Subjects {
-		wrong(!streamSubject.MatchString(subject), "subjects: %q is not a subject such as orders.changed or orders.>", subject)
+		wrong(!streamSubject.MatchString(subject), "subjects: %q is not a valid subject, such as orders.changed or orders.>", subject)
 	}
 	_, err := s.Config()
 	wrong(err != nil, "start: %w", err)
 	wrong(s.NATS != "" && !databaseName.MatchString(s.NATS),
-		"nats: need a name made of lowercase letters, digits and dashes, not a URL. For example, nats: shared reads the URL from the variable SHARED_NATS_URL")
+		"nats: expected a name made of lowercase letters, digits and dashes, not a URL. For example, nats: shared reads the URL from the variable SHARED_NATS_URL")
 }
 
 // Config returns the subscription for the relay, without its target stream and its server.
@@ -42,7 +42,7 @@ func (s Subscription) Config() (c outbox.Subscription, err error) {
 			return c, fmt.Errorf("%q is not beginning, now or a time such as 2026-11-22T10:00:00Z", s.Start)
 		}
 		if c.StartAt.After(time.Now()) {
-			return c, fmt.Errorf("%s is in the future: write now, or an earlier time", s.Start)
+			return c, fmt.Errorf("%s is in the future: use now or an earlier time", s.Start)
 		}
 	}
 	return c, nil

@@ -20,7 +20,7 @@ func (s *stage) acts(ctx context.Context) error {
 	if err := s.rehearse(ctx); err != nil {
 		return fmt.Errorf("start relay and workers: %w", err)
 	}
-	s.Say("started   relay, worker-1 and worker-2, each a process of its own")
+	s.Say("started   relay, worker-1 and worker-2 as separate processes")
 	if err := s.breakRule(); err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (s *stage) breakRule() error {
 	if s.Break == "" {
 		return nil
 	}
-	s.Say("sabotage  every message is acked before the worker has it")
+	s.Say("sabotage  every message is acked before the worker receives it")
 	_, err := s.nc.Subscribe("_INBOX_worker.>", func(m *nats.Msg) {
 		if strings.HasPrefix(m.Reply, "$JS.ACK.") {
 			_ = m.Respond([]byte("+ACK"))
@@ -88,7 +88,7 @@ func (s *stage) flow(ctx context.Context) error {
 		return n < 50, err
 	})
 	if err != nil {
-		return fmt.Errorf("orders do not come through: %w", err)
+		return fmt.Errorf("orders are not being processed: %w", err)
 	}
 	return nil
 }
@@ -127,7 +127,7 @@ func (s *stage) catch(ctx context.Context, j *job, between string, attempt func(
 const sentSQL = `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'sent'`
 
 func (s *stage) killRelay(ctx context.Context) (err error) {
-	s.result.Unrecorded, err = s.catch(ctx, s.jobs[0], "published and not recorded", func() (int64, error) {
+	s.result.Unrecorded, err = s.catch(ctx, s.jobs[0], "published but not recorded", func() (int64, error) {
 		info, err := s.stream.Info(ctx)
 		if err != nil {
 			return 0, fmt.Errorf("stream info: %w", err)
@@ -153,7 +153,7 @@ func (s *stage) restartBroker(ctx context.Context) error {
 		return err
 	}
 	s.result.Restarts++
-	s.Say("restart   nats, away for 1 s")
+	s.Say("restart   nats, down for 1 s")
 	return nil
 }
 
@@ -168,13 +168,13 @@ WHERE o.id > $1 AND o.id < (SELECT max(order_id) - 100 FROM shop.effect)
 )
 
 func (s *stage) killBeforeAck(ctx context.Context) (err error) {
-	s.result.Unacked, err = s.catchWorker(ctx, s.jobs[1], "committed and not acked",
+	s.result.Unacked, err = s.catchWorker(ctx, s.jobs[1], "committed but not acked",
 		doneByWorker1SQL, `SELECT (`+doneByWorker1SQL+`) - $1`)
 	return err
 }
 
 func (s *stage) killBeforeCommit(ctx context.Context) (err error) {
-	s.result.Uncommitted, err = s.catchWorker(ctx, s.jobs[2], "delivered and not committed", newestEffectSQL, overtakenSQL)
+	s.result.Uncommitted, err = s.catchWorker(ctx, s.jobs[2], "delivered but not committed", newestEffectSQL, overtakenSQL)
 	return err
 }
 

@@ -56,11 +56,11 @@ func (c Config) withDefaults() Config {
 func (c Config) Validate() error {
 	switch on := c.Database; {
 	case on != nil && on.ConnConfig.TLSConfig != nil && !on.ConnConfig.TLSConfig.InsecureSkipVerify:
-		return errors.New("sslmode=verify-full does not work here, as relay and worker reach Postgres through a proxy on this machine: use verify-ca")
+		return errors.New("sslmode=verify-full does not work in the demo, because the relay and a worker reach Postgres through a local proxy: use verify-ca")
 	case c.Orders < 0:
-		return fmt.Errorf("%d orders cannot be placed", c.Orders)
+		return fmt.Errorf("the number of orders is %d, but must not be negative", c.Orders)
 	case c.Break != "" && c.Break != AckBeforeCommit:
-		return fmt.Errorf("no rule is called %q", c.Break)
+		return fmt.Errorf("unknown value %q for --break", c.Break)
 	}
 	return nil
 }

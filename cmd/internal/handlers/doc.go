@@ -32,7 +32,7 @@ func result(answer []byte) (json.RawMessage, error) {
 	text := bytes.TrimSpace(answer)
 	switch {
 	case len(answer) > maxResult:
-		return nil, inbox.Permanent(fmt.Errorf("the result is larger than %d bytes: answer with where it is", maxResult))
+		return nil, inbox.Permanent(fmt.Errorf("the result is larger than %d bytes: store it elsewhere and return a reference to it", maxResult))
 	case len(text) == 0:
 		return nil, nil
 	case !utf8.Valid(text):

@@ -41,7 +41,7 @@ type Exec struct {
 // NewExec returns a handler, or every mistake in cfg.
 func NewExec(cfg ExecConfig) (*Exec, error) {
 	if len(cfg.Command) == 0 {
-		return nil, errors.New("no command")
+		return nil, errors.New("the command is empty")
 	}
 	path, err := exec.LookPath(cfg.Command[0])
 	env, missing := choose(cfg.Environ, cfg.Pass)

@@ -50,9 +50,9 @@ func (g guard) check(a netip.Addr) error {
 	switch {
 	case a.IsLinkLocalUnicast(), a.IsMulticast(), a.IsUnspecified(),
 		slices.ContainsFunc(metadata, func(p netip.Prefix) bool { return p.Contains(a) }):
-		return fmt.Errorf("address %s is refused: it is link-local, multicast or a cloud's metadata service", a)
+		return fmt.Errorf("refusing to connect to %s: it is a link-local, multicast or cloud metadata address", a)
 	case !g.private && (a.IsLoopback() || a.IsPrivate() || carrierNAT.Contains(a)):
-		return fmt.Errorf("address %s is refused: it is private, and the URL's name is not; set allow_private: true if that is meant", a)
+		return fmt.Errorf("refusing to connect to %s: the URL has a public host name that resolves to a private address; if that is intended, set allow_private: true", a)
 	}
 	return nil
 }

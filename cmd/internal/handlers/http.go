@@ -103,11 +103,12 @@ func (h *HTTP) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 		return nil, fmt.Errorf("http %s: %w%s", h.host, verdict, answered(body, p.header, msg))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("http %s: read the answer: %w", h.host, err)
+		return nil, fmt.Errorf("http %s: read the response: %w", h.host, err)
 	}
 	if page.Match(bytes.TrimSpace(body)) { // some endpoints answer so, and others hide behind a login
 		h.paged.Do(func() {
-			h.log.LogAttrs(ctx, slog.LevelWarn, "endpoint answers with a web page, and its messages are done: see in a result whether a login page or a proxy answers in its place",
+			h.log.LogAttrs(ctx, slog.LevelWarn, "endpoint returned an HTML page, which counts as success: check a message's result to make "+
+				"sure that it is not from a login page or a proxy",
 				slog.String("host", h.host), slog.String("subject", msg.Subject), slog.String("message_id", msg.ID.String()))
 		})
 	}
@@ -212,11 +213,11 @@ func parseURL(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	switch {
 	case err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "":
-		return nil, errors.New("need a URL such as https://billing.example.com/hook")
+		return nil, errors.New("expected a URL such as https://billing.example.com/hook")
 	case u.User != nil:
-		return nil, errors.New("no user and password in a URL: use headers_from_env")
+		return nil, errors.New("the URL must not contain a user or password: use headers_from_env")
 	case u.Fragment != "":
-		return nil, errors.New("a URL's part after # is never sent: leave it out")
+		return nil, errors.New("the URL has a fragment after #, which is never sent: remove it")
 	}
 	if a, err := netip.ParseAddr(u.Hostname()); err == nil { // of a name, the dialer sees what it means
 		return u, guard{private: true}.check(a)
@@ -242,7 +243,7 @@ func (h *HTTP) judge(res *http.Response, msg inbox.Message[[]byte]) error {
 	case code == http.StatusTooManyRequests, code == http.StatusServiceUnavailable && after > 0:
 		return inbox.Busy(after, err)
 	case code >= 300 && code < 400:
-		return inbox.Permanent(fmt.Errorf("%w: only redirects to the same host are followed, name the final URL%s", err, elsewhere(res)))
+		return inbox.Permanent(fmt.Errorf("%w: only redirects to the same host are followed, so configure the final URL%s", err, elsewhere(res)))
 	case after > 0 && (code >= 500 || slices.Contains(passing, code)):
 		return inbox.RetryAfter(after, err)
 	case slices.Contains(passing, code), code == http.StatusUnauthorized && h.again != nil: // the new secret may not be in its file yet

@@ -98,7 +98,7 @@ func TestHTTP_WarnsOnceOfAWebPageThatEndsMessages(t *testing.T) {
 			t.Errorf("%s: %v, want it done", body, err)
 		}
 	}
-	if strings.Count(log.String(), "answers with a web page") != 1 {
+	if strings.Count(log.String(), "returned an HTML page") != 1 {
 		t.Errorf("log = %s, want one warning", &log)
 	}
 }
@@ -182,7 +182,8 @@ func TestHTTP_FollowsNoOtherRedirect(t *testing.T) {
 		http.Redirect(w, r, "http://169.254.169.254/secret?of=mine", http.StatusFound)
 	})
 	_, err := h.Call(t.Context(), message())
-	if calls != 1 || err == nil || !strings.HasSuffix(err.Error(), "answered 302 Found: only redirects to the same host are followed, name the final URL, which is on http://169.254.169.254") {
+	if calls != 1 || err == nil || !strings.HasSuffix(err.Error(), "answered 302 Found: only redirects to the same host are followed, so "+
+		"configure the final URL, which is on http://169.254.169.254") {
 		t.Errorf("%d calls, %v", calls, err)
 	}
 }
@@ -226,21 +227,21 @@ func TestHTTP_RunsAgainWhenTheAnswerIsLost(t *testing.T) {
 func TestNewHTTP_ReportsEveryMistakeAndQuotesNoSecret(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
-		"":                                    "need a URL such as",
-		"billing/hook":                        "need a URL such as",
-		"file:///etc/passwd":                  "need a URL such as",
-		"http://[::1":                         "need a URL such as",
-		"https://ada:hunter2@billing.example": "no user and password",
+		"":                                    "expected a URL such as",
+		"billing/hook":                        "expected a URL such as",
+		"file:///etc/passwd":                  "expected a URL such as",
+		"http://[::1":                         "expected a URL such as",
+		"https://ada:hunter2@billing.example": "must not contain a user or password",
 		"https://billing.example/#hunter2":    "is never sent",
-		"http://169.254.169.254/latest":       "address 169.254.169.254 is refused",
-		"http://[fe80::1%25eth0]/":            "address fe80::1 is refused",
-		"http://0.0.0.0:8080/":                "address 0.0.0.0 is refused",
+		"http://169.254.169.254/latest":       "refusing to connect to 169.254.169.254",
+		"http://[fe80::1%25eth0]/":            "refusing to connect to fe80::1",
+		"http://0.0.0.0:8080/":                "refusing to connect to 0.0.0.0",
 	} {
 		_, err := NewHTTP(HTTPConfig{URL: text, Header: http.Header{"Idempotency-Key": {"x"}, "A b": {"x"}, "X-Secret": {"hunter2\n"}}})
 		if err == nil {
 			t.Fatalf("%s: no error", text)
 		}
-		for _, want := range []string{want, "header Idempotency-Key is set by jetbox", `"A b" is not the name`, "header X-Secret has a value"} {
+		for _, want := range []string{want, "header Idempotency-Key is set by jetbox", `"A b" is not a valid header name`, "the value of header X-Secret contains"} {
 			if !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v, want %q", text, err, want)
 			}

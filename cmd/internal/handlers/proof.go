@@ -16,19 +16,20 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// proof shows an endpoint who calls: headers such as Authorization, and signatures. It never changes.
+// proof holds the credentials for an endpoint: headers such as Authorization, and signing keys. It is immutable.
 type proof struct {
 	header http.Header
-	keys   [][]byte // a request is signed with each
+	keys   [][]byte // each key adds one signature to a request
 }
 
-// newProof returns every mistake in header and secrets, and quotes none of them.
+// newProof validates header and secrets. The error lists every problem, and never includes a secret.
 func newProof(header http.Header, secrets []string) (*proof, error) {
 	p, errs := &proof{header: header}, []error{checkHeader(header)}
 	for _, s := range secrets {
 		key, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(s, "whsec_"))
 		if err != nil || len(key) == 0 {
-			errs = append(errs, errors.New("sign_with: a secret is whsec_ and base64, such as openssl rand -base64 32 prints it; several have a space between them"))
+			errs = append(errs, errors.New("sign_with: a secret must be whsec_ followed by base64, such as the output of openssl rand -base64 "+
+				"32; separate several secrets with spaces"))
 		}
 		p.keys = append(p.keys, key)
 	}
@@ -57,11 +58,11 @@ func checkHeader(header http.Header) error {
 	for name, values := range header {
 		switch {
 		case !httpguts.ValidHeaderFieldName(name):
-			errs = append(errs, fmt.Errorf("%q is not the name of a header", name))
+			errs = append(errs, fmt.Errorf("%q is not a valid header name", name))
 		case ours(name):
-			errs = append(errs, fmt.Errorf("header %s is set by jetbox: leave it out", name))
+			errs = append(errs, fmt.Errorf("header %s is set by jetbox: remove it", name))
 		case !httpguts.ValidHeaderFieldValue(strings.Join(values, "")):
-			errs = append(errs, fmt.Errorf("header %s has a value that a header cannot have, such as a line break", name))
+			errs = append(errs, fmt.Errorf("the value of header %s contains an invalid character, such as a line break", name))
 		}
 	}
 	return errors.Join(errs...)
@@ -69,7 +70,7 @@ func checkHeader(header http.Header) error {
 
 func (p *proof) equal(q *proof) bool { return p == q || reflect.DeepEqual(p, q) }
 
-// currentProof reads the files again. One that is just being written says nothing new.
+// currentProof rereads the secret files. If they are invalid, for example during a rewrite, it returns the previous credentials.
 func (h *HTTP) currentProof() *proof {
 	if h.again != nil {
 		header, secrets, err := h.again()
@@ -80,8 +81,8 @@ func (h *HTTP) currentProof() *proof {
 	return h.proof.Load()
 }
 
-// sign adds the headers of Standard Webhooks (https://www.standardwebhooks.com). The receiver accepts a request if one of
-// its signatures is right, so that it can change its secret at any time while the request has one for each.
+// sign adds the headers of Standard Webhooks (https://www.standardwebhooks.com), with one signature per key. A receiver accepts a
+// request if any signature is valid, which allows secrets to be rotated.
 func (p *proof) sign(header http.Header, id string, at time.Time, body []byte) {
 	if len(p.keys) == 0 {
 		return

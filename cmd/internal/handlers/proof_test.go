@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// verify is what a receiver does by the Standard Webhooks specification, written down from its text.
+// verify checks a signature as a receiver would. It is written from the Standard Webhooks specification, independently of sign.
 func verify(r *http.Request, body []byte, secret string) error {
 	id, sent := r.Header.Get("webhook-id"), r.Header.Get("webhook-timestamp")
 	seconds, err := strconv.ParseInt(sent, 10, 64)
@@ -64,7 +64,7 @@ func TestNewHTTP_RefusesASecretThatCannotSign(t *testing.T) {
 	t.Parallel()
 	for _, secret := range []string{"hunter2!", "whsec_", "whsec_hunter2"} {
 		_, err := NewHTTP(HTTPConfig{URL: "http://localhost/", SignWith: []string{secret}})
-		if err == nil || !strings.Contains(err.Error(), "sign_with: a secret is whsec_ and base64") {
+		if err == nil || !strings.Contains(err.Error(), "sign_with: a secret must be whsec_ followed by base64") {
 			t.Errorf("%s: %v", secret, err)
 		}
 		secretive(t, err)
@@ -78,7 +78,7 @@ func TestHTTP_ReadsAReplacedSecretBeforeItGivesUp(t *testing.T) {
 	inFile.Store("Bearer first")
 	h := endpoint(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Authorization") != valid.Load() {
-			inFile.CompareAndSwap("Bearer first", "Bearer second") // as Kubernetes does it, while the request is under way
+			inFile.CompareAndSwap("Bearer first", "Bearer second") // rotate the secret during the request, as Kubernetes might
 			w.WriteHeader(http.StatusUnauthorized)
 		}
 	}, func(c *HTTPConfig) {

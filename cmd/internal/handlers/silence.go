@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// If the other end of a connection is gone without a word, TCP goes on for 15 minutes. With HTTP/2 all requests share one
-// connection, so that each message would use up its attempts there. Two things prevent that.
+// If a peer disappears without closing the connection, TCP keeps retransmitting for 15 minutes. With HTTP/2 all requests share one
+// connection, so every message would use up its attempts on it. Pings and HTTP.leave prevent that.
 
-// A connection that has brought nothing for the time silence gets a ping. Without an answer it is closed, and the requests
-// on it fail. The answer may take long: some servers send none while a handler keeps their only thread busy.
+// A connection that has received nothing for the duration of silence is pinged. If the ping times out, the connection is closed and
+// its requests fail. The timeout is long, because some servers do not respond to pings while a handler occupies their only thread.
 const (
 	silence     = 5 * time.Second
 	pingTimeout = 10 * time.Second
@@ -21,7 +21,8 @@ func (h *HTTP) currentClient() *http.Client {
 	return h.client
 }
 
-// leave has the next requests use new connections, because old had no answer in time. Those that old still works on go on.
+// leave switches to a new client after a request on old has timed out, so that later requests use new connections. Requests in
+// flight continue.
 func (h *HTTP) leave(old *http.Client) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -14,12 +14,12 @@ import (
 	"time"
 )
 
-// road leads to another address. It can fall silent: then the connections that it has stay open and carry nothing more.
+// road is a TCP proxy that can go silent: its existing connections then stay open, but no longer carry data.
 type road struct {
 	net.Listener
 	to     string
 	dialed atomic.Int32
-	silent atomic.Int32 // as many of the first connections are
+	silent atomic.Int32 // the number of connections, counted from the first, that are silent
 	ends   sync.WaitGroup
 }
 
@@ -65,7 +65,7 @@ func (r *road) serve() {
 	}
 }
 
-// The endpoint's host goes away without a word. A new connection reaches its replacement.
+// The endpoint's host disappears without closing its connections. A new connection reaches its replacement.
 func TestHTTP_LeavesASilentConnection(t *testing.T) {
 	t.Parallel()
 	for _, http2 := range []bool{false, true} {

@@ -1,5 +1,4 @@
-// Package postgres reads how a person names a database. Errors show
-// nothing of a connection string: any part of it may be the password.
+// Package postgres parses connection strings. Its errors never quote the string, because any part of it might be the password.
 package postgres
 
 import (
@@ -17,10 +16,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Example is a URL as errors show it.
+// Example is the sample URL in error messages.
 const Example = "postgres://relay@db/app"
 
-// Parse reads what variable holds, and never shows it.
+// Parse parses the connection string dsn. Errors refer to it by the name of its variable, and never include its value.
 func Parse(variable, dsn, name string) (*pgxpool.Config, error) {
 	text, err := connectionString(dsn)
 	if err != nil {
@@ -28,7 +27,7 @@ func Parse(variable, dsn, name string) (*pgxpool.Config, error) {
 	}
 	cfg, err := pgxpool.ParseConfig(text)
 	if err != nil {
-		return nil, fmt.Errorf("%s cannot be read%s; example: %s", variable, reason(err), Example)
+		return nil, fmt.Errorf("%s cannot be parsed%s; example: %s", variable, reason(err), Example)
 	}
 	if err := checkHosts(cfg); err != nil {
 		return nil, fmt.Errorf("%s %w; example: %s", variable, err, Example)
@@ -43,7 +42,7 @@ func Parse(variable, dsn, name string) (*pgxpool.Config, error) {
 	return cfg, nil
 }
 
-// reasons are the texts of pgx that quote nothing of the connection string, which may hold the password anywhere.
+// reasons lists the error texts of pgx that are safe to show, because they contain no part of the connection string.
 var reasons = []string{
 	`missing "=" after`, "unterminated quoted string", "invalid keyword/value", "forbidden NUL byte",
 	"unable to find service", "failed to read service file", "invalid port", "invalid connect_timeout", "port numbers to",
@@ -55,14 +54,14 @@ var reasons = []string{
 	"pool_max_conn_idle_time", "pool_health_check_period", "pool_ping_timeout",
 }
 
-// reason is what can be said of err without a word of the connection string.
+// reason returns the part of err that is safe to show, or "" if there is none.
 func reason(err error) string {
 	e, ok := errors.AsType[*pgconn.ParseConfigError](err)
 	if !ok {
 		return ""
 	}
 	bare := *e
-	bare.ConnString = "" // or a reason would be found in what the user wrote
+	bare.ConnString = "" // otherwise a reason might match the user's own text
 	for _, r := range reasons {
 		if strings.Contains(bare.Error(), r) {
 			return ": " + r
@@ -71,12 +70,12 @@ func reason(err error) string {
 	return ""
 }
 
-// unset stands for a password that a connection string does not set.
+// unset is a placeholder that reveals whether a connection string sets a password.
 const unset = "(no password)"
 
 var userAndPassword = regexp.MustCompile(`:[^/].*@`)
 
-// HasPassword reads dsn as pgx does: the last of two equal keywords counts.
+// HasPassword reports whether dsn contains a password. It relies on pgx using the last of two equal keywords.
 func HasPassword(dsn string) bool {
 	text, err := connectionString(dsn)
 	if err == nil {
@@ -89,11 +88,11 @@ func HasPassword(dsn string) bool {
 	return cfg.Password != unset || strings.Contains(dsn, "sslpassword")
 }
 
-// gone is after how long a server counts as gone that does not even confirm what it got. Linux by itself waits a quarter
-// of an hour, in which a worker would keep its messages from those that can reach another server.
+// gone is how long a server may leave data unacknowledged before its connection is closed. Linux's default is about 15 minutes,
+// during which a worker would withhold its messages from workers that can reach another server.
 const gone = 15 * time.Second
 
-// dialer is for machines and firewalls that end without a word.
+// dialer uses TCP keepalives to detect machines and firewalls that drop connections silently.
 var dialer = net.Dialer{
 	KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: gone / 3, Interval: gone / 5, Count: 3},
 	Control:         boundSilence,

@@ -17,8 +17,8 @@ import (
 // reads a URL as psql does. An error quotes nothing of it: any part of a broken URL may be the password.
 
 var (
-	errEncode = errors.New("is not a URL: in the password, percent-encode what is not a letter or a digit")
-	errNoURL  = errors.New("is neither a URL nor keywords such as host=db: it has to begin with postgres://")
+	errEncode = errors.New("is not a valid URL: percent-encode all characters in the password other than letters and digits")
+	errNoURL  = errors.New("is neither a URL nor a list of keywords such as host=db: a URL must begin with postgres://")
 )
 
 // connectionString returns what pgx understands of text, which is a URL or has keywords already.
@@ -36,7 +36,7 @@ func connectionString(text string) (string, error) {
 	}
 	if s := strings.ToLower(scheme); s != "postgres" && s != "postgresql" {
 		if otherScheme.MatchString(s) {
-			return "", fmt.Errorf("begins with %s://, which another library understands: write postgres:// instead", s)
+			return "", fmt.Errorf("begins with %s://, which is specific to another library: use postgres:// instead", s)
 		}
 		return "", errNoURL
 	}
@@ -157,11 +157,11 @@ func translate(name, value string) (string, string, error) {
 			mode, ok = value, true
 		}
 		if !ok {
-			return "", "", fmt.Errorf("has a parameter %s that is not understood: write sslmode=require, or verify-full", name)
+			return "", "", fmt.Errorf("has an unsupported value for the parameter %s: use sslmode=require or sslmode=verify-full", name)
 		}
 		return "sslmode", mode, nil
 	case "sslaccept", "sslidentity", "sslfactory":
-		return "", "", fmt.Errorf("has a parameter %s of another library: write sslmode, sslrootcert, sslcert and sslkey as for psql", name)
+		return "", "", fmt.Errorf("has the parameter %s, which is specific to another library: use sslmode, sslrootcert, sslcert and sslkey, as with psql", name)
 	case "connection_limit", "pool_timeout", "socket_timeout", "statement_cache_size", "prepared_statement_cache_size", // Prisma, asyncpg
 		"pool", "prepared_statements", "checkout_timeout", "reaping_frequency", "encoding", // Rails
 		"conn_max_age", "conn_health_checks", "pool_size", "max_overflow", "uselibpqcompat": // Django, SQLAlchemy, node-postgres
@@ -179,7 +179,7 @@ func checkHosts(cfg *pgxpool.Config) error {
 	for _, host := range hosts {
 		address, _, _ := strings.Cut(host, "%") // the zone of an IPv6 address
 		if !strings.HasPrefix(host, "/") && net.ParseIP(address) == nil && strings.ContainsAny(host, " :@;=?#\"'<>{}|\\^`&") {
-			return errors.New("has a host that is no name: begin with postgres://, and percent-encode what is not a letter or a digit in the password")
+			return errors.New("has an invalid host name: begin with postgres://, and percent-encode all characters in the password other than letters and digits")
 		}
 	}
 	return nil

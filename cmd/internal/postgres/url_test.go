@@ -9,15 +9,15 @@ import (
 func TestParse_NamesTheFixOfWhatItDoesNotTake(t *testing.T) {
 	t.Parallel()
 	for url, want := range map[string]string{
-		"postgresql+asyncpg://u:p@db/app?ssl=require": "write postgres:// instead",
-		"jdbc:postgresql://db/app?user=u&password=p":  "write postgres:// instead",
-		"u:p@db/app":                                    "it has to begin with postgres://",
-		"Host=db;Username=u;Password=p":                 "it has to begin with postgres://",
+		"postgresql+asyncpg://u:p@db/app?ssl=require": "use postgres:// instead",
+		"jdbc:postgresql://db/app?user=u&password=p":  "use postgres:// instead",
+		"u:p@db/app":                                    "a URL must begin with postgres://",
+		"Host=db;Username=u;Password=p":                 "a URL must begin with postgres://",
 		"host=db;username=u;password=p":                 "begin with postgres://",
 		"postgres://u:p/w@db/app":                       "percent-encode",
 		"postgres://u:100%@db/app":                      "percent-encode",
-		"postgres://u:p@db/app?sslaccept=strict":        "write sslmode",
-		"postgres://u:p@db/app?ssl=maybe":               "write sslmode=require",
+		"postgres://u:p@db/app?sslaccept=strict":        "use sslmode",
+		"postgres://u:p@db/app?ssl=maybe":               "use sslmode=require",
 		"postgres://u:p@db/app?target_session_attrs=rw": "unknown target_session_attrs",
 	} {
 		if _, err := Parse("DATABASE_URL", url, "test"); err == nil || !strings.Contains(err.Error(), want) {

@@ -61,7 +61,7 @@ func NewRegistry(version string) *prometheus.Registry {
 	reg := prometheus.NewRegistry()
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name:        "jetbox_build_info",
-		Help:        "Always 1; the labels say what is running.",
+		Help:        "Always 1. The labels identify the running build.",
 		ConstLabels: prometheus.Labels{"version": version, "revision": Revision(), "goversion": runtime.Version()},
 	})
 	build.Set(1)
@@ -126,7 +126,7 @@ func WantsTraces(env map[string]string) (bool, error) {
 	}
 	protocol := cmp.Or(env["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"], env["OTEL_EXPORTER_OTLP_PROTOCOL"])
 	if protocol != "" && protocol != "http/protobuf" {
-		errs = append(errs, fmt.Errorf("OTEL_EXPORTER_OTLP_PROTOCOL is %s, and jetbox only speaks http/protobuf: collectors take that on port 4318", protocol))
+		errs = append(errs, fmt.Errorf("OTEL_EXPORTER_OTLP_PROTOCOL is %s, but jetbox supports only http/protobuf, which collectors accept on port 4318", protocol))
 	}
 	return true, errors.Join(errs...)
 }
@@ -152,7 +152,7 @@ func NewTraces(ctx context.Context, env map[string]string, version string, log *
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
 		if err := provider.Shutdown(ctx); err != nil {
-			log.LogAttrs(ctx, slog.LevelWarn, "the last traces were not sent", slog.Any("error", err))
+			log.LogAttrs(ctx, slog.LevelWarn, "flushing the remaining traces failed", slog.Any("error", err))
 		}
 	}, nil
 }
@@ -167,7 +167,7 @@ type exporter struct {
 func (e *exporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	if err != nil && !e.failing {
-		e.log.LogAttrs(ctx, slog.LevelWarn, "traces cannot be sent, and are dropped until they can", slog.Any("error", err))
+		e.log.LogAttrs(ctx, slog.LevelWarn, "exporting traces failed; they are dropped until it succeeds again", slog.Any("error", err))
 	}
 	e.failing = err != nil
 	return nil
