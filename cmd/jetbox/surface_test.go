@@ -276,7 +276,7 @@ FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace AND proname = 'check_me
 func documentedSQL(t *testing.T) []string {
 	var documented []string
 	for path, text := range read(t, ".md") {
-		if !regexp.MustCompile(`README|reference|producers|handlers|order-and-limits|wire|run|security|steps|schedules`).MatchString(path) {
+		if !regexp.MustCompile(`README|reference|producers|handlers|order-and-limits|wire|run|security|steps|schedules|http|postgres`).MatchString(path) {
 			continue
 		}
 		for _, m := range regexp.MustCompile(`\bjetbox\.([a-z_]+)`).FindAllStringSubmatch(text, -1) {
