@@ -118,7 +118,7 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 // newProcessor returns a processor that runs n concurrent batches of at most size messages. It starts no batch once
 // open is done.
 func (w *Worker) newProcessor(open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
-	inbox := store.Store{Consumer: w.cfg.Consumer}
+	inbox := store.Store{Consumer: w.cfg.Consumer, Pauses: &w.pauses}
 	return &processor.Processor{
 		Queue: queue.New(n, size), Broker: c, Postgres: w.postgres, Inbox: inbox, Calls: w.calls, Bounds: w.bounds,
 		Successors: &successors.Successors{
@@ -174,7 +174,8 @@ func (w *Worker) accept(ctx context.Context, c *broker.Connection, s *session, d
 		return
 	}
 	w.admission.Admit(d)
-	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked() {
+	// A message that will probably not be called goes into a batch, where one transaction defers many of them.
+	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked() && !w.pauses.Match(d) {
 		calls.Put(d)
 	} else {
 		batches.Put(d)

@@ -45,6 +45,7 @@ type Worker struct {
 	list      *running.List
 	slots     slots
 	broker    *broker.Broker
+	pauses    store.RecentPauses
 
 	connection atomic.Pointer[broker.Connection] // nil: none
 	trouble    atomic.Pointer[error]             // why there is no connection

@@ -160,15 +160,18 @@ BEGIN
 	WITH dead AS MATERIALIZED (
 		SELECT w.pattern, w.line, min(w.id) AS id FROM jetbox.waiting w WHERE w.due_at = 'infinity' GROUP BY w.pattern, w.line
 	), waits AS MATERIALIZED (
-		SELECT w.id, w.pattern, w.line, coalesce(w.due_at > now() + interval '5 minutes', false)
-			AND EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id OFFSET 0) AS long
-		FROM jetbox.waiting w WHERE w.turn_at IS NULL AND w.due_at IS DISTINCT FROM 'infinity' AND w.subject ~ subjects LIMIT 100000
+		SELECT w.id, w.pattern, w.line, p.parked, coalesce(w.due_at > now() + interval '5 minutes', false)
+			AND (p.parked OR EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id OFFSET 0)) AS long
+		FROM jetbox.waiting w CROSS JOIN LATERAL (SELECT (w.due_at IN (SELECT s.until FROM jetbox.subject_pause s)) IS TRUE AS parked) p
+		WHERE w.turn_at IS NULL AND w.due_at IS DISTINCT FROM 'infinity' AND w.subject ~ subjects LIMIT 100000
 	), failed AS MATERIALIZED (
-		SELECT w.pattern, w.line, min(w.id) AS id FROM waits w JOIN jetbox.subject s ON s.pattern = w.pattern AND s.ordered
+		SELECT w.pattern, w.line, min(w.id) AS id, bool_or(w.parked) AS parked FROM waits w JOIN jetbox.subject s ON s.pattern = w.pattern AND s.ordered
 		WHERE w.long AND w.line <> '' GROUP BY w.pattern, w.line
 	)
-	SELECT count(*) FILTER (WHERE d.id IS NULL AND f.id IS NULL AND NOT w.long), count(d.id), count(*) FILTER (WHERE d.id IS NULL AND (f.id IS NOT NULL OR w.long))
-	INTO for_turn, behind_dead_letters, for_attempt
+	SELECT count(*) FILTER (WHERE d.id IS NULL AND f.id IS NULL AND NOT w.long), count(d.id),
+		count(*) FILTER (WHERE d.id IS NULL AND (f.id IS NOT NULL OR w.long) AND NOT coalesce(f.parked, w.parked)),
+		count(*) FILTER (WHERE d.id IS NULL AND (f.id IS NOT NULL OR w.long) AND coalesce(f.parked, w.parked))
+	INTO for_turn, behind_dead_letters, for_attempt, paused
 	FROM waits w LEFT JOIN dead d ON d.pattern = w.pattern AND d.line = w.line AND d.id < w.id
 	LEFT JOIN failed f ON f.pattern = w.pattern AND f.line = w.line AND f.id < w.id;
 	SELECT for_turn + count(*) FILTER (WHERE a.until <= now()), count(*) FILTER (WHERE a.until > now()) INTO for_turn, for_answer
@@ -180,9 +183,8 @@ BEGIN
 				SELECT m.runs_as FROM jetbox.batch_member m WHERE m.batch = b.message_id AND m.state IS NULL ORDER BY m.message_id LIMIT 1000) m) m
 			WHERE cardinality(m.ids) > (SELECT count(*) FROM jetbox.ends(m.ids))));
 	END IF;
-	paused := 0;
 	IF EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.paused_until > now() + interval '1 year') THEN
-		paused := in_outbox + for_turn;
+		paused := paused + in_outbox + for_turn;
 		in_outbox := 0;
 		for_turn := 0;
 	END IF;
@@ -209,6 +211,11 @@ BEGIN
 	SELECT w.id, w.pattern, w.line, w.due_at INTO mine FROM jetbox.waiting w
 	WHERE w.message_id = wanted AND w.turn_at IS NULL AND w.due_at IS DISTINCT FROM 'infinity';
 	IF NOT FOUND THEN
+		RETURN;
+	END IF;
+	SELECT 'the end of the pause of ' || p.pattern, CASE WHEN p.until < now() + interval '1 year' THEN p.until END INTO what, until
+	FROM jetbox.subject_pause p WHERE p.until = mine.due_at AND p.until > now();
+	IF FOUND THEN
 		RETURN;
 	END IF;
 	IF mine.due_at > now() THEN

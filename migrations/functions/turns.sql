@@ -166,6 +166,7 @@ BEGIN
 		here := here || chr(1);
 	END LOOP;
 	IF chosen <> '{}' THEN
+		chosen := jetbox.without_paused(chosen);
 		WITH mine AS (
 			UPDATE jetbox.waiting w SET turn_at = now()
 			WHERE w.message_id = ANY (chosen) AND coalesce(w.turn_at IS NULL AND w.due_at <= now(), false) -- it may be dead by now

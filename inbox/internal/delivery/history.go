@@ -31,6 +31,7 @@ const (
 	DeadLetter              // it is a dead letter
 	Parked                  // it is waiting in Postgres for its turn, its retry or its answer, and is published again if necessary
 	NotNow                  // another worker is running it or has the handler for it, or its retry in NATS is not due
+	OnHold                  // its subject is paused
 )
 
 // Special values in jetbox.failed_attempt.

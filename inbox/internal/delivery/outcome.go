@@ -31,11 +31,14 @@ const (
 	AlreadyDead      // the message was already a dead letter
 	Superseded       // the message is waiting in Postgres, so this copy is not needed
 	Returned         // this worker cannot run the message now, so NATS redelivers it after Delay
+	Paused           // the message waits in Postgres until its subject is resumed, and no attempt is counted
 )
 
 const (
 	// AskAgain is the redelivery delay for a message that this worker cannot run now.
 	AskAgain = time.Second
+	// LongDelay is the shortest delay for which a message can wait in Postgres instead of NATS.
+	LongDelay = 5 * time.Second
 	// MaxReason is the maximum length of a dead letter's reason. The errors of its attempts can be longer.
 	MaxReason = 1000
 )
@@ -61,6 +64,8 @@ func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 		return Outcome{Kind: Superseded}
 	case h.State == NotNow:
 		return Outcome{Kind: Returned, Delay: AskAgain}
+	case h.State == OnHold:
+		return Outcome{Kind: Paused, Delay: LongDelay}
 	case r.Failure == nil && r.Declined:
 		return Outcome{Kind: Declined}
 	case r.Failure == nil && l.AnswerWithin == 0:

@@ -77,7 +77,7 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 		run = p.attemptLarge
 	}
 	err := run(ctx, d)
-	if d.Noted && (err != nil || d.State == delivery.Parked) { // otherwise the transaction has removed the record, or written the failure into it
+	if d.Noted && (err != nil || d.State == delivery.Parked || d.State == delivery.OnHold) { // otherwise the transaction has removed the record, or written the failure into it
 		p.removeAttempt(ctx, d)
 	}
 	return err

@@ -22,16 +22,17 @@ type settlement struct {
 	retried  []*delivery.Delivery // get a failed attempt and a time for the next one
 	dead     []*delivery.Delivery // get a failed attempt and a dead letter
 	earlier  []*delivery.Delivery // were already done or dead, and only need their remaining rows removed
+	paused   []*delivery.Delivery // wait in Postgres until their subject is resumed
 
 	succeeded, failed []*delivery.Delivery // done and awaiting; retried and dead
 
 	ack, nak, term []*delivery.Delivery
-	parked         map[*delivery.Delivery]bool // retries that Postgres has taken over, which are acknowledged instead
+	parked         map[*delivery.Delivery]bool // messages that Postgres has taken over, which are acknowledged instead
 }
 
 // newSettlement decides the outcome of each of ds.
 func newSettlement(ds []*delivery.Delivery) *settlement {
-	s := &settlement{}
+	s := &settlement{parked: map[*delivery.Delivery]bool{}}
 	for _, d := range ds {
 		d.Conclude()
 		switch d.Outcome.Kind {
@@ -51,6 +52,8 @@ func newSettlement(ds []*delivery.Delivery) *settlement {
 			s.ack = append(s.ack, d)
 		case delivery.Returned:
 			s.nak = append(s.nak, d)
+		case delivery.Paused:
+			s.paused, s.nak = append(s.paused, d), append(s.nak, d)
 		}
 	}
 	s.succeeded, s.failed = slices.Concat(s.done, s.awaiting), slices.Concat(s.retried, s.dead)
@@ -82,7 +85,7 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settl
 
 // queueWrites queues the statements that precede the COMMIT. attempts is the result of recordFailures.
 func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*delivery.Delivery]int) {
-	if len(s.succeeded)+len(s.failed)+len(s.earlier) == 0 {
+	if len(s.succeeded)+len(s.failed)+len(s.earlier)+len(s.paused) == 0 {
 		return
 	}
 	// The inbox comes first. If another worker has finished a message, this transaction then fails on the primary key
@@ -92,7 +95,8 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	p.Inbox.TakeSteps(b, s.done, s.dead, attempts)
 	p.Inbox.EndPayloads(b, s.done)
 	p.releaseTurns(b, s)
-	s.parked = p.Inbox.ScheduleRetries(b, s.retried)
+	p.Inbox.ScheduleRetries(b, s.retried, s.parked)
+	p.Inbox.Park(b, s.paused, s.parked)
 }
 
 // applyEarlyAnswers handles failed deliveries whose answer has already arrived from outside: the work was started after all, so

@@ -24,7 +24,7 @@ import (
 // NATS is the cheapest place, but a consumer may have only a limited number of unacknowledged messages. A message can be republished
 // only to a work queue, because on other streams every consumer would receive the copy.
 const (
-	longRetry     = 5 * time.Second
+	longRetry     = delivery.LongDelay
 	veryLongRetry = 5 * time.Minute
 )
 
@@ -35,11 +35,12 @@ const (
 
 // ScheduleRetries parks the deliveries in ds that should wait in Postgres for their next attempt. Once b's results have been read,
 // parked contains them. The caller must ask NATS to redeliver the others.
-func (s Store) ScheduleRetries(b *pgx.Batch, ds []*delivery.Delivery) (parked map[*delivery.Delivery]bool) {
-	if len(ds) == 0 {
-		return nil
-	}
-	parked = map[*delivery.Delivery]bool{}
+func (s Store) ScheduleRetries(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.Delivery]bool) {
+	s.schedule(b, ds, veryLongRetry, parked)
+}
+
+// schedule is ScheduleRetries with postponeAbove in place of veryLongRetry.
+func (s Store) schedule(b *pgx.Batch, ds []*delivery.Delivery, postponeAbove time.Duration, parked map[*delivery.Delivery]bool) {
 	park := func(d *delivery.Delivery) { parked[d] = true }
 	delay := func(d *delivery.Delivery) time.Duration { return d.Outcome.Delay }
 	var withTurn, long []*delivery.Delivery
@@ -61,10 +62,9 @@ func (s Store) ScheduleRetries(b *pgx.Batch, ds []*delivery.Delivery) (parked ma
 			delivery.Column(long, func(d *delivery.Delivery) string { return d.Meta.Stream }),
 			delivery.Column(long, func(d *delivery.Delivery) int64 { return int64(d.Meta.Sequence.Stream) }),
 			delivery.Column(long, func(d *delivery.Delivery) time.Time { return d.Meta.Timestamp }),
-			delivery.Column(long, delay), veryLongRetry)
+			delivery.Column(long, delay), postponeAbove)
 		Ask(b, long, park, nil, postponeSQL, args...)
 	}
-	return parked
 }
 
 const nonePostponedSQL = `SELECT NOT row_security_active('jetbox.postponed') AND NOT EXISTS (SELECT FROM jetbox.postponed)`

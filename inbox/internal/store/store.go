@@ -16,7 +16,10 @@ import (
 )
 
 // Store is the inbox of one consumer. Methods that take a pgx.Batch only queue their statements in it.
-type Store struct{ Consumer string }
+type Store struct {
+	Consumer string
+	Pauses   *RecentPauses // updated whenever histories are loaded; if nil, pauses are ignored
+}
 
 const (
 	historySQL   = `SELECT id, kind, attempt, error, cursor, failing_for, failure_span FROM jetbox.inbox_state($1, $2, $3)`
@@ -27,7 +30,8 @@ const (
 // Load queues the queries for the History of each of ds: what the inbox knows about it, whether it still has its turn, and
 // whether successors are waiting. The histories are complete once b's results have been read.
 func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
-	s.LoadInbox(b, ds)
+	defer s.findPaused(b, ds) // last, because every other state takes precedence
+	s.loadInbox(b, ds)
 	s.findHandledElsewhere(b, ds)
 	s.findEarly(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }))
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) == 0 {
@@ -72,8 +76,14 @@ func (s Store) findEarly(b *pgx.Batch, ds []*delivery.Delivery) {
 	}, []any{&running, &delayed, &postponed}, earlySQL, s.Consumer, delivery.IDs(ds), longRetry)
 }
 
-// LoadInbox queues a query for what the inbox knows about each of ds.
-func (s Store) LoadInbox(b *pgx.Batch, ds []*delivery.Delivery) {
+// LoadSuccessors is like Load for messages that are prefetched from Postgres, and so have no turn of their own.
+func (s Store) LoadSuccessors(b *pgx.Batch, ds []*delivery.Delivery) {
+	s.loadInbox(b, ds)
+	s.findPaused(b, ds)
+}
+
+// loadInbox queues a query for what the inbox knows about each of ds.
+func (s Store) loadInbox(b *pgx.Batch, ds []*delivery.Delivery) {
 	for _, d := range ds {
 		d.ResetHistory()
 	}

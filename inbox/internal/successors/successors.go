@@ -92,7 +92,7 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 		}
 	}
 	var b pgx.Batch
-	s.Inbox.LoadInbox(&b, behind) // a replay can bring back messages that are already done
+	s.Inbox.LoadSuccessors(&b, behind) // a replay can bring back messages that are already done
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, nil, fmt.Errorf("prefetch successors: %w", err)
 	}
@@ -109,7 +109,7 @@ func runnable(behind []*delivery.Delivery) (along, settled []*delivery.Delivery)
 		case ended[d.Head]:
 		case d.State == delivery.Done:
 			settled = append(settled, d)
-		case d.State == delivery.DeadLetter, d.Finished, d.AnswersLater(), d.MustRunAlone(), d.HadLastAttempt():
+		case d.State != delivery.New, d.Finished, d.AnswersLater(), d.MustRunAlone(), d.HadLastAttempt():
 			ended[d.Head] = true
 		default:
 			along = append(along, d)

@@ -1,0 +1,65 @@
+package store
+
+import (
+	"slices"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// subjectPause is a row of jetbox.subject_pause. migrations/functions/subject_pauses.sql explains how it is enforced.
+type subjectPause struct{ Pattern, Key string }
+
+func isPaused(pauses []subjectPause, d *delivery.Delivery) bool {
+	return slices.ContainsFunc(pauses, func(p subjectPause) bool {
+		return (p.Key == "" || p.Key == d.Env.Key) && streams.Covers(p.Pattern, d.Subject())
+	})
+}
+
+// RecentPauses holds the subject pauses that a Store has read most recently.
+type RecentPauses struct {
+	pauses atomic.Pointer[[]subjectPause]
+}
+
+// Match reports whether d is probably paused. Only the History of d says so for certain.
+func (r *RecentPauses) Match(d *delivery.Delivery) bool {
+	pauses := r.pauses.Load()
+	return pauses != nil && isPaused(*pauses, d)
+}
+
+const subjectPausesSQL = `SELECT pattern, key FROM jetbox.subject_pause WHERE until > clock_timestamp()`
+
+// findPaused queues a query for the subject pauses, and marks the deliveries that must not start. A call that has already finished is
+// recorded as usual.
+func (s Store) findPaused(b *pgx.Batch, ds []*delivery.Delivery) {
+	if s.Pauses == nil {
+		return
+	}
+	b.Queue(subjectPausesSQL).Query(func(rows pgx.Rows) error {
+		pauses, err := pgx.CollectRows(rows, pgx.RowToStructByPos[subjectPause])
+		if err != nil {
+			return err
+		}
+		s.Pauses.pauses.Store(&pauses)
+		for _, d := range ds {
+			if d.State == delivery.New && !d.Finished && isPaused(pauses, d) {
+				d.State = delivery.OnHold
+			}
+		}
+		return nil
+	})
+}
+
+const parkSQL = `SELECT jetbox.park($1, $2)`
+
+// Park moves paused deliveries to Postgres until their pause ends. Once b's results have been read, parked contains them. The
+// caller must ask NATS to redeliver any others.
+func (s Store) Park(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.Delivery]bool) {
+	if len(ds) > 0 {
+		s.schedule(b, ds, 0, parked)
+		b.Queue(parkSQL, delivery.IDs(ds), s.Consumer)
+	}
+}

@@ -1,0 +1,90 @@
+-- Pauses of subjects. NATS can only pause a whole consumer, so the messages of a paused subject are parked in Postgres:
+--
+--   - A worker reads jetbox.subject_pause before it starts any message. It moves a paused message to jetbox.waiting or jetbox.postponed,
+--     as it would for a long retry delay, but without recording an attempt.
+--   - give_turns parks a paused message instead of giving it a turn.
+--
+-- The due_at of a parked message is exactly the end of its pause. A pause with a time limit therefore ends without any action, and
+-- set_subject_pause can tell parked messages from those that are waiting for a retry.
+
+-- paused_until returns the end of the longest pause that applies to a message, or NULL if the message is not paused.
+CREATE OR REPLACE FUNCTION jetbox.paused_until(subject text, key text) RETURNS timestamptz
+LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
+BEGIN
+	RETURN (SELECT max(p.until) FROM jetbox.subject_pause p
+		WHERE p.until > clock_timestamp() AND p.key IN ('', paused_until.key) AND paused_until.subject ~ p.expression);
+END $$;
+
+-- park makes the messages ids wait for the end of their pause, or makes them due if the pause has ended. consumer is the consumer
+-- that has postponed them, or NULL if the relay is calling.
+--
+-- The lock makes a concurrent set_subject_pause wait for this transaction, so that it finds these messages.
+CREATE OR REPLACE FUNCTION jetbox.park(ids uuid[], consumer text) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+	LOCK TABLE jetbox.subject_pause IN ROW SHARE MODE;
+	WITH parked AS (
+		UPDATE jetbox.waiting w SET due_at = coalesce(jetbox.paused_until(w.subject, w.key), now())
+		WHERE w.message_id = ANY (ids) AND coalesce(w.turn_at IS NULL AND w.due_at < 'infinity', false)
+		RETURNING w.pattern, w.line, w.due_at)
+	INSERT INTO jetbox.waiting_line SELECT pattern, line, due_at FROM parked UNION SELECT pattern, line, now() FROM parked;
+	UPDATE jetbox.postponed p SET due_at = coalesce(jetbox.paused_until(p.subject, p.key), now())
+	WHERE p.message_id = ANY (ids) AND p.consumer = park.consumer;
+END $$;
+
+-- without_paused parks the paused messages among ids, which are about to get their turns, and returns the others. A message that has
+-- been cancelled gets its turn anyway, because that removes it from jetbox.waiting.
+CREATE OR REPLACE FUNCTION jetbox.without_paused(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql AS $$
+DECLARE
+	paused uuid[];
+BEGIN
+	IF NOT EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > now()) THEN
+		RETURN ids;
+	END IF;
+	paused := ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND jetbox.paused_until(w.subject, w.key) IS NOT NULL);
+	IF paused = '{}' THEN
+		RETURN ids;
+	END IF;
+	paused := ARRAY (SELECT unnest(paused) EXCEPT SELECT jetbox.ended(paused));
+	PERFORM jetbox.park(paused, NULL);
+	RETURN ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(paused));
+END $$;
+
+-- reschedule_parked updates the messages that were parked until old_end, after that pause has been changed or removed.
+CREATE OR REPLACE FUNCTION jetbox.reschedule_parked(old_end timestamptz) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+	DELETE FROM jetbox.waiting_line l WHERE l.look_at = old_end;
+	WITH moved AS (
+		UPDATE jetbox.waiting w SET due_at = coalesce(jetbox.paused_until(w.subject, w.key), now()) WHERE w.due_at = old_end AND w.turn_at IS NULL
+		RETURNING w.pattern, w.line, w.due_at)
+	INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, due_at FROM moved;
+	UPDATE jetbox.postponed p SET due_at = coalesce(jetbox.paused_until(p.subject, p.key), now()) WHERE p.due_at = old_end;
+END $$;
+
+-- set_subject_pause pauses a subject for the given length of time, replacing any pause with the same pattern, key and holder. A length of
+-- zero resumes the subject. The result reports whether there was such a pause.
+CREATE OR REPLACE FUNCTION jetbox.set_subject_pause(pattern text, key text, holder text, expression text, length interval, actor text) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+DECLARE
+	old_end timestamptz;
+BEGIN
+	LOCK TABLE jetbox.subject_pause IN SHARE ROW EXCLUSIVE MODE;
+	DELETE FROM jetbox.subject_pause p WHERE p.until < now();
+	DELETE FROM jetbox.subject_pause p WHERE (p.pattern, p.key, p.holder) = ($1, $2, $3) RETURNING p.until INTO old_end;
+	INSERT INTO jetbox.subject_pause (pattern, key, holder, expression, until, actor)
+	SELECT $1, $2, $3, $4, clock_timestamp() + length, $6 WHERE length > '0';
+	IF old_end IS NULL THEN
+		RETURN false;
+	END IF;
+	-- The first call does most of the work without blocking anybody. The second finds the messages that were parked in the meantime.
+	PERFORM jetbox.reschedule_parked(old_end);
+	LOCK TABLE jetbox.subject_pause IN EXCLUSIVE MODE;
+	PERFORM jetbox.reschedule_parked(old_end);
+	PERFORM jetbox.announce();
+	RETURN true;
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.park(uuid[], text), jetbox.without_paused(uuid[]), jetbox.reschedule_parked(timestamptz),
+	jetbox.set_subject_pause(text, text, text, text, interval, text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.park(uuid[], text) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.set_subject_pause(text, text, text, text, interval, text) TO jetbox_api, jetbox_operator;
