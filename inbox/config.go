@@ -41,6 +41,11 @@ type WorkerConfig struct {
 	Concurrency int
 	// Calls is how many handlers made with On run at once. Zero means 32.
 	Calls int
+	// Queues declares named queues, to which [Handler.InQueue] assigns handlers. Each queue uses a consumer of its own, named after
+	// Consumer and the queue, as in worker-bulk. The stream must be a work queue.
+	Queues map[string]Queue
+	// OnlyQueues lists the queues that this worker runs, which may include [DefaultQueue]. Empty means all of them.
+	OnlyQueues []string
 	// MaxAttempts is how many attempts a message gets, where its handler's Limits do not say. Zero means 5.
 	MaxAttempts int
 	// RetryDelay is the longest wait for the second attempt. Later waits double, up to 5 minutes, or up to hours where a
@@ -80,6 +85,7 @@ const (
 	day                = 24 * time.Hour
 	defaultConcurrency = 8 // more gain nothing on two cores, and with fewer HandleTx waits for Postgres
 	defaultAttempts    = 5
+	maxBatchSize       = 10_000
 )
 
 // isSubject reports whether a consumer can ask for s.
@@ -89,14 +95,22 @@ func isSubject(s string) bool {
 		!slices.Contains(tokens[:len(tokens)-1], ">")
 }
 
-// Connections is how many the worker's pool should have: one for each batch, one for upkeep and one for Ready.
+// Connections returns the number of connections that the worker's pool should have. Each queue needs one for every concurrent
+// batch, and two for maintenance and health checks.
 func (c WorkerConfig) Connections() int {
-	return cmp.Or(c.Concurrency, defaultConcurrency) + 2
+	n := 0
+	for _, name := range c.selectedQueues() {
+		n += cmp.Or(c.Queues[name].Concurrency, c.Concurrency, defaultConcurrency) + 2
+	}
+	return n
 }
 
 // Consumes reports whether a worker with this configuration and these handlers receives the messages of subject.
 func (c WorkerConfig) Consumes(subject string, handlers ...Handler) bool {
-	return streams.FiltersTake(c.withDefaults(handlers).FilterSubjects, subject)
+	if len(c.OnlyQueues) == 0 && !slices.ContainsFunc(handlers, func(h Handler) bool { return h.queue != "" }) {
+		return streams.FiltersTake(c.withDefaults(handlers).FilterSubjects, subject)
+	}
+	return slices.ContainsFunc(c.withDefaults(handlers).planQueues(handlers), func(p queuePlan) bool { return streams.AnyCovers(p.cfg.FilterSubjects, subject) })
 }
 
 func (c WorkerConfig) withDefaults(handlers []Handler) WorkerConfig {
@@ -135,7 +149,7 @@ func (c WorkerConfig) validate(handlers []Handler) error {
 	}
 	name("Stream", c.Stream)
 	name("Consumer", c.Consumer)
-	check(c.BatchSize > 0 && c.BatchSize <= 10_000, "BatchSize %d is not between 1 and 10000", c.BatchSize)
+	check(c.BatchSize > 0 && c.BatchSize <= maxBatchSize, "BatchSize %d is not between 1 and 10000", c.BatchSize)
 	check(c.Concurrency > 0, "Concurrency %d is negative", c.Concurrency)
 	check(c.Calls > 0, "Calls %d is negative", c.Calls)
 	check(c.MaxAttempts > 0, "MaxAttempts %d is negative", c.MaxAttempts)
@@ -163,7 +177,7 @@ func (c WorkerConfig) validate(handlers []Handler) error {
 	for _, s := range c.FilterSubjects {
 		check(seen[s] || isSubject(s), "subject %q: %s", s, want)
 	}
-	return errors.Join(append(errs, checkSteps(handlers))...)
+	return errors.Join(append(errs, checkSteps(handlers), c.checkQueues(handlers))...)
 }
 
 // ready returns handlers with the limits that each has in the end.

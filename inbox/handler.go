@@ -16,7 +16,10 @@ import (
 
 // Handler processes the messages of one subject. Create one with [On], [OnTx], [OnSQLTx], [OnBatch] or [SQLFunction].
 // Their subject is a [jetbox.Subject] or a string constant, and may contain wildcards.
-type Handler struct{ spec delivery.Handler }
+type Handler struct {
+	spec  delivery.Handler
+	queue string // empty means DefaultQueue
+}
 
 // HandleTx is like [OnTx], but its subject is not tied to the type of the payload.
 //
@@ -34,7 +37,7 @@ func HandleTx[T, R any](subject string, fn func(ctx context.Context, tx pgx.Tx, 
 //
 // Deprecated: use [OnBatch], which also accepts a string constant as its subject.
 func HandleBatch[T, R any](subject string, fn func(ctx context.Context, tx pgx.Tx, msgs []Message[T]) ([]R, error)) Handler {
-	return Handler{delivery.Handler{Subject: subject, Call: func(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
+	return Handler{spec: delivery.Handler{Subject: subject, Call: func(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
 		msgs := make([]Message[T], len(ds))
 		for i, d := range ds {
 			var err error

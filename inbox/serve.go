@@ -45,7 +45,7 @@ func runInSlots(ctx context.Context, all *sync.WaitGroup, slots chan struct{}, r
 // serve processes the messages of one connection until ctx is done or an error occurs. Handlers that have started keep
 // running under the context work, and finish waits for them. A handler may take hours, so the next connection does not
 // wait.
-func (w *Worker) serve(ctx, work context.Context) (finish func() error, err error) {
+func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err error) {
 	c, err := w.broker.Connect(ctx)
 	if err != nil {
 		return nil, err
@@ -117,7 +117,7 @@ func (w *Worker) serve(ctx, work context.Context) (finish func() error, err erro
 
 // newProcessor returns a processor that runs n concurrent batches of at most size messages. It starts no batch once
 // open is done.
-func (w *Worker) newProcessor(open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
+func (w *queueWorker) newProcessor(open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
 	inbox := store.Store{Consumer: w.cfg.Consumer, Pauses: &w.pauses}
 	return &processor.Processor{
 		Queue: queue.New(n, size), Broker: c, Postgres: w.postgres, Inbox: inbox, Calls: w.calls, Bounds: w.bounds,
@@ -140,7 +140,7 @@ func (w *Worker) newProcessor(open context.Context, c *broker.Connection, s *ses
 
 // takePostponed returns this consumer's postponed messages that are due, and the time until the next poll. Messages are
 // postponed for more than five minutes, so an empty table can be polled less often.
-func (w *Worker) takePostponed(ctx context.Context, most int) ([]*delivery.Delivery, time.Duration) {
+func (w *queueWorker) takePostponed(ctx context.Context, most int) ([]*delivery.Delivery, time.Duration) {
 	pause := min(w.cfg.AckWait, 30*time.Second)
 	if store.NonePostponed(ctx, w.postgres.Pool) {
 		return nil, 2 * pause
@@ -153,7 +153,7 @@ func (w *Worker) takePostponed(ctx context.Context, most int) ([]*delivery.Deliv
 }
 
 // accept adds a received message to its handler's queue, or returns it to NATS.
-func (w *Worker) accept(ctx context.Context, c *broker.Connection, s *session, d *delivery.Delivery, batches, calls *queue.Queue) {
+func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *session, d *delivery.Delivery, batches, calls *queue.Queue) {
 	if !streams.FiltersTake(w.cfg.FilterSubjects, d.Subject()) { // it is for another worker of this consumer
 		c.ReturnStray(ctx, d, w.cfg.RetryDelay)
 		return

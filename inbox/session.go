@@ -35,7 +35,7 @@ type session struct {
 
 // openSession records the worker's session, and waits until no other worker can start a call that it received from a
 // previous server.
-func (w *Worker) openSession(ctx context.Context, c *broker.Connection) (_ *session, err error) {
+func (w *queueWorker) openSession(ctx context.Context, c *broker.Connection) (_ *session, err error) {
 	s := &session{Session: store.Session{DB: w.postgres.Pool, Worker: w.id, Stream: w.cfg.Stream, Server: c.ServerID()}}
 	if s.opened, err = s.Open(ctx); err != nil || !s.opened {
 		return s, err
@@ -108,7 +108,7 @@ func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {
 
 // closeSession unblocks the workers that are waiting to receive messages from the next server. The caller has already stopped
 // starting calls.
-func (w *Worker) closeSession(ctx context.Context, s *session, c *broker.Connection) {
+func (w *queueWorker) closeSession(ctx context.Context, s *session, c *broker.Connection) {
 	if !s.opened {
 		return
 	}

@@ -35,7 +35,7 @@ func SQLFunction(subject, function string) Handler {
 // ends in another role, the message fails. If it returns to its role before it ends, the worker does not notice. For
 // code that you do not trust, make the function SECURITY DEFINER: Postgres then refuses to change the role.
 func SQLFunctionAs(role, subject, function string) Handler {
-	return Handler{delivery.Handler{
+	return Handler{spec: delivery.Handler{
 		Subject: subject, Function: function,
 		LookUp: func(ctx context.Context, db database.DB) (delivery.CallFunc, error) {
 			c, err := newSQLCall(ctx, db, role, function)

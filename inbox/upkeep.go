@@ -19,7 +19,7 @@ import (
 
 // waitForPostgres waits until Postgres is reachable, and then loads what the worker needs. It returns an error if an
 // operator has to intervene.
-func (w *Worker) waitForPostgres(ctx context.Context) error {
+func (w *queueWorker) waitForPostgres(ctx context.Context) error {
 	return w.persist(ctx, "the worker is waiting for Postgres", func() (over bool, err error) {
 		err = database.Explain(w.lookUp(ctx))
 		switch {
@@ -40,7 +40,7 @@ func denied(err error) bool {
 		slices.Contains([]string{"42", "3F", "3D", "28"}, e.Code[:2]) // undefined object or insufficient privilege, unknown schema, unknown database, authentication failure
 }
 
-func (w *Worker) lookUp(ctx context.Context) error {
+func (w *queueWorker) lookUp(ctx context.Context) error {
 	if err := w.refreshDays(ctx); err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (w *Worker) lookUp(ctx context.Context) error {
 }
 
 // refreshDays creates and drops inbox partitions.
-func (w *Worker) refreshDays(ctx context.Context) error {
+func (w *queueWorker) refreshDays(ctx context.Context) error {
 	days, refused, err := store.Maintain(ctx, w.postgres.Pool, w.cfg.Retention)
 	if err != nil {
 		w.postgres.Renew(err)
@@ -83,7 +83,7 @@ func (w *Worker) refreshDays(ctx context.Context) error {
 }
 
 // announce registers the worker's consumer and handlers in one transaction.
-func (w *Worker) announce(ctx context.Context) error {
+func (w *queueWorker) announce(ctx context.Context) error {
 	return database.Transact(ctx, w.postgres.Pool, func(tx pgx.Tx) error {
 		if err := (store.Consumers{DB: tx, Stream: w.cfg.Stream}).Register(ctx, w.cfg.Consumer); err != nil {
 			return err
@@ -92,7 +92,7 @@ func (w *Worker) announce(ctx context.Context) error {
 	})
 }
 
-func (w *Worker) withdrawHandlers(ctx context.Context) {
+func (w *queueWorker) withdrawHandlers(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 500*time.Millisecond)
 	defer cancel()
 	if err := (store.Store{Consumer: w.cfg.Consumer}).WithdrawHandlers(ctx, w.postgres.Pool, w.id); err != nil {
@@ -103,7 +103,7 @@ func (w *Worker) withdrawHandlers(ctx context.Context) {
 // keepInbox registers the consumer and the handlers every minute, because a Postgres failover may lose the registration
 // and the handlers' row expires. It skips this while the worker is not connected to NATS, because the consumer may
 // belong to another database. It also maintains the inbox partitions every hour.
-func (w *Worker) keepInbox(ctx context.Context) {
+func (w *queueWorker) keepInbox(ctx context.Context) {
 	for minute := 1; wait.Sleep(ctx, time.Minute); minute++ {
 		var err error
 		if w.connection.Load() != nil {
@@ -119,7 +119,7 @@ func (w *Worker) keepInbox(ctx context.Context) {
 }
 
 // wakeMessages resumes the deferred messages of each handler that has recovered, until ctx is done.
-func (w *Worker) wakeMessages(ctx context.Context) {
+func (w *queueWorker) wakeMessages(ctx context.Context) {
 	failed := false
 	for wait.Sleep(ctx, time.Second) {
 		var errs []error

@@ -83,7 +83,7 @@ func (s *settings) newAPIServer(ctx context.Context, f apiFlags, db *pgxpool.Con
 	if d.pool, err = s.pool(ctx, db, api.MaxConns); err != nil {
 		return nil, err
 	}
-	consumers := []string{s.worker.Consumer}
+	consumers := s.consumers()
 	dial := s.dialOperator(pages)
 	d.facts = &holdups.Watcher{DB: pages, Dial: dial, Streams: s.relay.Streams, Logger: s.log, APIPrefix: s.nats.APIPrefix()}
 	d.api, err = api.New(d.pool, api.Config{

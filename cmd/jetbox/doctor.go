@@ -63,7 +63,7 @@ func mistake(check string, err error, fix string) doctor.Finding {
 // servers looks at Postgres and NATS, and then at what waits in them.
 func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (found []doctor.Finding) {
 	cfg := doctor.Config{
-		Streams: s.relay.Streams, VerifyStreams: s.relay.VerifyStreams, Stream: s.worker.Stream, Consumer: s.worker.Consumer,
+		Streams: s.relay.Streams, VerifyStreams: s.relay.VerifyStreams, Stream: s.worker.Stream, Consumer: streams.QueueConsumer(s.worker.Consumer, s.queues[0]),
 		Private: !c.databaseFlags.named(s.env),
 	}
 	for _, h := range s.wanted {

@@ -40,7 +40,7 @@ func (f consumerFlags) place(w console, db upDatabaseFlags) (consumerPlace, erro
 	file, unread := env.file(f.Config)
 	file, unknown := file.For(db.Database)
 	broker, err := f.natsFlags.config(env)
-	p := consumerPlace{broker: broker, declared: file.StreamConfigs(), name: cmp.Or(f.Consumer, file.ConsumerName())}
+	p := consumerPlace{broker: broker, declared: file.StreamConfigs(), name: cmp.Or(f.Consumer, streams.QueueConsumer(file.ConsumerName(), file.QueueNames()[0]))}
 	p.nearUp = hasEnvFile(db.DataDir, env)
 	p.stream = cmp.Or(f.Stream, file.Worker.Stream, p.declared[0].Name)
 	return p, found(unread, unknown, err)

@@ -57,8 +57,9 @@ type settings struct {
 	worker   inbox.WorkerConfig
 	wanted   []config.Handler // as jetbox.yaml has them
 	handlers []inbox.Handler
-	subject  string // of a job that names none
-	hide     bool   // payloads, from those who look
+	queues   []string // the queues that have handlers
+	subject  string   // of a job that names none
+	hide     bool     // payloads, from those who look
 
 	// What a daemon opens:
 	listener   net.Listener
@@ -103,7 +104,7 @@ func (s *settings) use(f daemonFlags, file config.File) {
 	s.note(err)
 	s.worker = s.workerConfig(f, file)
 	s.relay = s.relayConfig(f, file)
-	s.wanted = file.Worker.Handlers
+	s.wanted, s.queues = file.Worker.Handlers, file.QueueNames()
 	remembers := s.worker.Retention // has to be longer than a message can still come
 	if s.relay.Retention >= remembers {
 		s.note(fmt.Errorf("INBOX_RETENTION is %s and OUTBOX_RETENTION is %s: the inbox retention must be longer, so that replayed messages are recognized as duplicates",
@@ -161,6 +162,7 @@ func (s *settings) workerConfig(f daemonFlags, file config.File) inbox.WorkerCon
 		BatchSize:      int(w.Batch),
 		Concurrency:    int(w.Concurrency),
 		Calls:          int(w.Calls),
+		Queues:         queuesOf(w),
 		MaxAttempts:    int(w.MaxAttempts),
 		RetryDelay:     time.Duration(w.RetryDelay),
 		AckWait:        s.duration(f.AckWait, "ACK_WAIT", w.AckWait, 0),

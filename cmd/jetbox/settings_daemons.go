@@ -16,7 +16,6 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 
-	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/cmd/internal/telemetry"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
@@ -87,7 +86,7 @@ func (s *settings) checkWorker() {
 func (s *settings) checkPool(db *pgxpool.Config) {
 	need := int32(s.worker.Connections())
 	if db != nil && strings.Contains(db.ConnString(), "pool_max_conns") && db.MaxConns < need {
-		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but must be at least %d for worker.concurrency %d", db.MaxConns, need, need-2))
+		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but the worker needs %d: each queue uses as many connections as its concurrency, and two more", db.MaxConns, need))
 	}
 }
 
@@ -180,7 +179,7 @@ func publishing(relay *outbox.Relay) func(context.Context) error {
 }
 
 func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Heartbeat {
-	published := telemetry.RateOf(s.metrics, "outbox_published_messages_total", "")
+	published := telemetry.RateOf(s.metrics, "outbox_published_messages_total", nil)
 	trouble := func() error {
 		if err := publishing(relay)(context.Background()); !errors.Is(err, outbox.ErrStarting) { // a relay that is starting has no problem to report
 			return err
@@ -188,28 +187,6 @@ func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Hea
 		return nil
 	}
 	return s.beat(db, s.relay.Owner, "relay", trouble, func() daemon.Details { return daemon.Details{PerSecond: published()} })
-}
-
-func (s *settings) workerBeat(db *pgx.ConnConfig, worker *inbox.Worker) daemon.Heartbeat {
-	processed := telemetry.RateOf(s.metrics, "inbox_processed_messages_total", "committed")
-	attempts := map[string]int{}
-	for i, h := range s.wanted {
-		if slices.ContainsFunc(s.wanted[:i], func(earlier config.Handler) bool { return streams.Covers(earlier.Subject, h.Subject) }) {
-			continue // an earlier handler receives all of its messages
-		}
-		if attempts[h.Subject] = int(h.MaxAttempts); h.GiveUpAfter == 0 {
-			attempts[h.Subject] = cmp.Or(int(h.MaxAttempts), s.worker.MaxAttempts, 5)
-		}
-	}
-	if s.builtin() {
-		attempts["jobs.*"] = cmp.Or(s.worker.MaxAttempts, 5)
-	}
-	return s.beat(db, processName(), "worker", worker.Trouble, func() daemon.Details {
-		return daemon.Details{
-			PerSecond: processed(), Attempts: attempts, Stream: s.worker.Stream, Consumer: s.worker.Consumer,
-			InHand: int(telemetry.Sum(s.metrics, "inbox_in_flight_messages", "")),
-		}
-	})
 }
 
 func (s *settings) beat(db *pgx.ConnConfig, name, kind string, trouble func() error, details func() daemon.Details) daemon.Heartbeat {

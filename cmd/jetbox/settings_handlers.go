@@ -45,7 +45,7 @@ func (s *settings) makeHandlers() {
 		if err != nil {
 			s.note(fmt.Errorf("%s: handler for %s: %w", h.At(), h.Subject, err))
 		}
-		s.handlers = append(s.handlers, made.Limit(s.limits(h)).Then(h.Then).OnDeclined(h.OnDeclined).OnDead(h.OnDead))
+		s.handlers = append(s.handlers, made.Limit(s.limits(h)).Then(h.Then).OnDeclined(h.OnDeclined).OnDead(h.OnDead).InQueue(h.Queue))
 	}
 }
 

@@ -32,6 +32,7 @@ import (
 type upCommand struct {
 	daemonFlags
 	apiFlags
+	queueFlags
 	DataDir   string `placeholder:"jetbox-data" help:"Directory in which the private Postgres and NATS servers store their data (JETBOX_DATA_DIR)."`
 	Advertise string `placeholder:"HOST:PORT" help:"Address at which processes on other machines with the same DATABASE_URL can reach the embedded NATS server (JETBOX_ADVERTISE). Without it, all processes must run on this machine."`
 }
@@ -49,6 +50,7 @@ func (c upCommand) Run(ctx context.Context, w console) error {
 	}
 	s.relay.OwnBroker = !c.natsFlags.named(s.env)
 	s.checkRelay()
+	s.selectQueues(c.queueFlags)
 	s.checkWorker()
 	s.checkPool(own.db)
 	s.checkAPI(c.apiFlags)
@@ -97,7 +99,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	parts := []daemon.Part{{Name: "relay", Ready: relay.Ready}, {Name: "worker", Ready: worker.Ready}, {Name: "api", Ready: d.api.Ready}}
 	work := daemon.Again{Service: worker, Ended: "worker is waiting for a SQL function that a handler needs: create it with psql", Logger: s.log, Passes: mayCome}
 	serve := func(ctx context.Context) error {
-		return s.serve(ctx, parts, relay, work, d, s.relayBeat(own.db.ConnConfig, relay), s.workerBeat(own.db.ConnConfig, worker),
+		return s.serve(ctx, parts, relay, work, d, s.relayBeat(own.db.ConnConfig, relay), s.workerBeats(own.db.ConnConfig, worker),
 			greeting{publishing(relay), func() { c.printNextSteps(w, s, own) }})
 	}
 	return s.broker().Run(ctx, serve)

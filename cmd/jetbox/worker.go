@@ -8,6 +8,7 @@ import (
 
 type workerCommand struct {
 	daemonFlags
+	queueFlags
 	UntilEmpty bool `help:"Exit with code 0 when no messages are left, for tests, CI and Kubernetes Jobs. It does not wait for retries that are more than five minutes away."`
 }
 
@@ -16,6 +17,7 @@ func (c workerCommand) Run(ctx context.Context, w console) error {
 	defer s.close()
 	db, err := c.databaseFlags.config(s.env, "worker")
 	s.note(err)
+	s.selectQueues(c.queueFlags)
 	s.checkWorker()
 	s.checkPool(db)
 	if err := s.start(ctx); err != nil {
@@ -25,14 +27,14 @@ func (c workerCommand) Run(ctx context.Context, w console) error {
 	if err != nil {
 		return err
 	}
-	lives := daemon.Together{worker, s.workerBeat(db.ConnConfig, worker)}
+	lives := daemon.Together{worker, s.workerBeats(db.ConnConfig, worker)}
 	if c.UntilEmpty {
 		var stop context.CancelFunc
 		ctx, stop = context.WithCancel(ctx)
 		defer stop()
 		lives = append(lives, &daemon.UntilEmpty{
 			DB: db.ConnConfig, Dial: s.dialFor(db.ConnConfig, "worker"), APIPrefix: s.worker.APIPrefix,
-			Stream: s.worker.Stream, Consumer: s.worker.Consumer, Logger: s.log, Stop: stop,
+			Stream: s.worker.Stream, Consumers: s.consumers(), Logger: s.log, Stop: stop,
 		})
 	}
 	service := &daemon.WhenMigrated{DB: db.ConnConfig, Role: "jetbox_worker", Logger: s.log, Service: lives, IsReady: worker.Ready}

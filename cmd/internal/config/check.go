@@ -43,6 +43,7 @@ func (f File) check(file string) mistakes {
 	f.checkWorkerStream(m.of(file, "worker.stream"))
 	f.checkWorkerSubjects(&m, file)
 	f.checkSteps(&m)
+	f.checkQueues(&m)
 	f.checkDatabases(&m)
 	return m
 }

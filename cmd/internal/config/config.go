@@ -58,6 +58,8 @@ type Worker struct {
 	Retention      Duration  `yaml:"retention"`
 	DrainTimeout   Duration  `yaml:"drain_timeout"`
 	Handlers       []Handler `yaml:"handlers"`
+
+	Queues map[string]Queue `yaml:"queues"`
 }
 
 // Count is a whole number above zero. The zero value is one that the file leaves out.

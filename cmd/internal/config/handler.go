@@ -14,6 +14,7 @@ import (
 type Handler struct {
 	place
 	Subject     string   `yaml:"subject"`
+	Queue       string   `yaml:"queue"`
 	MaxAttempts Count    `yaml:"max_attempts"`
 	GiveUpAfter Duration `yaml:"give_up_after"`
 	Timeout     Duration `yaml:"timeout"` // of the answer, if that comes later

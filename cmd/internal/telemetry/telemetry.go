@@ -70,19 +70,22 @@ func NewRegistry(version string) *prometheus.Registry {
 }
 
 // RateOf returns a function that tells how fast a counter grew since its last call.
-func RateOf(from prometheus.Gatherer, name, outcome string) func() float64 {
+func RateOf(from prometheus.Gatherer, name string, labels prometheus.Labels) func() float64 {
 	last, at := 0.0, time.Now()
 	return func() float64 {
-		now, then := Sum(from, name, outcome), time.Now()
+		now, then := Sum(from, name, labels), time.Now()
 		rate := (now - last) / then.Sub(at).Seconds()
 		last, at = now, then
 		return rate
 	}
 }
 
-// Sum adds up a metric over its labels, or over those with that outcome.
-func Sum(from prometheus.Gatherer, name, outcome string) (total float64) {
-	wanted := func(l *dto.LabelPair) bool { return l.GetName() == "outcome" && l.GetValue() == outcome }
+// Sum adds up the series of a metric that have the given labels.
+func Sum(from prometheus.Gatherer, name string, labels prometheus.Labels) (total float64) {
+	differs := func(l *dto.LabelPair) bool {
+		wanted, given := labels[l.GetName()]
+		return given && l.GetValue() != wanted
+	}
 	families, err := from.Gather()
 	if err != nil {
 		return 0 // /metrics says why
@@ -92,7 +95,7 @@ func Sum(from prometheus.Gatherer, name, outcome string) (total float64) {
 			continue
 		}
 		for _, m := range f.GetMetric() {
-			if outcome == "" || slices.ContainsFunc(m.GetLabel(), wanted) {
+			if !slices.ContainsFunc(m.GetLabel(), differs) {
 				total += m.GetCounter().GetValue() + m.GetGauge().GetValue()
 			}
 		}

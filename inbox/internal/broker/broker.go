@@ -42,9 +42,12 @@ type Config struct {
 	MaxCapacity    int // the limit on messages in flight while the worker is finishing them quickly
 	// OwnStream is true unless the user has explicitly configured a stream of another database.
 	OwnStream bool
-	Registry  Registry
-	Metrics   *metrics.Metrics
-	Log       *slog.Logger
+	// DefaultConsumer is the consumer of the worker's default queue. It differs from Consumer in a named queue.
+	DefaultConsumer string
+
+	Registry Registry
+	Metrics  *metrics.Metrics
+	Log      *slog.Logger
 	// Crowd is called with true while so many messages are waiting for a retry that NATS may soon stop delivering new
 	// ones.
 	Crowd func(bool)
@@ -108,6 +111,9 @@ func (b *Broker) DropStrays() { b.joined, b.strays, b.patience = false, true, 2*
 
 func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
 	if !b.joined {
+		if err := b.checkWorkQueue(ctx, js); err != nil {
+			return nil, err
+		}
 		if err := b.claim(ctx, js); err != nil {
 			return nil, err
 		}

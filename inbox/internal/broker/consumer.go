@@ -32,7 +32,7 @@ func (b *Broker) consumerConfig() jetstream.ConsumerConfig {
 		MaxAckPending:  streams.MaxAckPending,
 		FilterSubjects: b.cfg.FilterSubjects,
 		PauseUntil:     b.paused,
-		Metadata:       b.owner.Mark(map[string]string{streams.MadeBy: "worker"}),
+		Metadata:       b.metadata(),
 	}
 }
 

@@ -39,8 +39,9 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, refusal e
 			continue
 		}
 		// Wait for the other consumer's workers if they may be newer than this one, or if they have subjects that this
-		// one does not cover.
-		patient := b.joined || streams.Gained(b.cfg.FilterSubjects, takes)
+		// one does not cover. The exception is another queue of this worker, which recreates its consumer with the
+		// subjects that remain.
+		patient := b.joined || streams.Gained(b.cfg.FilterSubjects, takes) && !b.isSibling(other)
 		if err := b.replaces(ctx, other, patient, refusal); err != nil {
 			return fmt.Errorf("consumer: replace an overlapping consumer: %w", err)
 		}

@@ -16,12 +16,13 @@ import (
 // UntilEmpty stops a worker when it has no work left. It does not wait for messages that are paused, blocked by a dead letter or
 // awaiting an external answer, nor for retries that are more than five minutes away.
 type UntilEmpty struct {
-	DB               *pgx.ConnConfig
-	Dial             func() (*nats.Conn, error)
-	APIPrefix        string // as in inbox.WorkerConfig
-	Stream, Consumer string
-	Logger           *slog.Logger
-	Stop             func()
+	DB        *pgx.ConnConfig
+	Dial      func() (*nats.Conn, error)
+	APIPrefix string // as in inbox.WorkerConfig
+	Stream    string
+	Consumers []string // one for each queue
+	Logger    *slog.Logger
+	Stop      func()
 
 	conn  *pgx.Conn
 	nats  *nats.Conn
@@ -120,17 +121,23 @@ func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 	if err != nil {
 		return l, err
 	}
-	c, err := js.Consumer(ctx, u.Stream, u.Consumer)
-	if err != nil {
-		return l, fmt.Errorf("query NATS for consumer %s of stream %s: %w", u.Consumer, u.Stream, err)
+	var subjects []string
+	for _, name := range u.Consumers {
+		c, err := js.Consumer(ctx, u.Stream, name)
+		if err != nil {
+			return l, fmt.Errorf("query NATS for consumer %s of stream %s: %w", name, u.Stream, err)
+		}
+		info := c.CachedInfo()
+		l.begun += int64(info.NumAckPending)
+		if info.PauseRemaining > Forever {
+			l.paused += int64(info.NumPending)
+		} else {
+			l.inStream += int64(info.NumPending)
+		}
+		subjects = append(subjects, streams.Filters(info.Config)...)
 	}
-	info := c.CachedInfo()
-	l.inStream, l.begun = int64(info.NumPending), int64(info.NumAckPending)
-	if info.PauseRemaining > Forever {
-		l.paused, l.inStream = l.paused+l.inStream, 0
-	}
-	if filters := streams.Filters(info.Config); len(filters) > 0 {
-		u.takes = streams.Pattern(filters)
+	if len(subjects) > 0 {
+		u.takes = streams.Pattern(subjects)
 	}
 	return l, nil
 }

@@ -1,0 +1,44 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// isNamedQueue reports whether the consumer belongs to a queue other than the default one.
+func (b *Broker) isNamedQueue() bool { return b.cfg.DefaultConsumer != b.cfg.Consumer }
+
+// isSibling reports whether other is the consumer of another queue of the same worker.
+func (b *Broker) isSibling(other *jetstream.ConsumerInfo) bool {
+	return other.Name == b.cfg.DefaultConsumer || other.Config.Metadata[streams.QueueOfKey] == b.cfg.DefaultConsumer
+}
+
+// metadata returns the metadata of a new consumer.
+func (b *Broker) metadata() map[string]string {
+	metadata := map[string]string{streams.MadeBy: "worker"}
+	if b.isNamedQueue() {
+		metadata[streams.QueueOfKey] = b.cfg.DefaultConsumer
+	}
+	return b.owner.Mark(metadata)
+}
+
+// checkWorkQueue refuses a named queue on a stream that keeps its messages. The queue's consumer would start at the beginning of
+// such a stream, and run the messages again that the default queue has already processed.
+func (b *Broker) checkWorkQueue(ctx context.Context, js jetstream.JetStream) error {
+	if !b.isNamedQueue() {
+		return nil
+	}
+	s, err := js.Stream(ctx, b.cfg.Stream)
+	if err != nil {
+		return fmt.Errorf("consumer: look up stream %s: %w", b.cfg.Stream, err)
+	}
+	if s.CachedInfo().Config.Retention != jetstream.WorkQueuePolicy {
+		return fmt.Errorf("%w %s: named queues need a stream with retention workqueue, but stream %s has another retention: remove the queues, or read the stream through a subscription",
+			ErrConsumer, b.cfg.Consumer, b.cfg.Stream)
+	}
+	return nil
+}

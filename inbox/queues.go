@@ -1,0 +1,139 @@
+package inbox
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/broker"
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/words"
+)
+
+// DefaultQueue is the name of the queue for the handlers that are not assigned to another one.
+const DefaultQueue = streams.DefaultQueue
+
+// Queue is the capacity of a named queue. A field that is zero has the value of the same field in [WorkerConfig].
+type Queue struct {
+	Calls       int
+	Concurrency int
+	BatchSize   int
+}
+
+// InQueue returns a copy of h that runs in one of the queues in WorkerConfig.Queues. Each queue has its own backlog and its own
+// capacity, so its messages never wait for those of another queue.
+func (h Handler) InQueue(name string) Handler {
+	h.queue = name
+	return h
+}
+
+func (h Handler) queueName() string { return cmp.Or(h.queue, DefaultQueue) }
+
+// queuePlan is the part of a worker's configuration and handlers that belongs to one queue.
+type queuePlan struct {
+	name     string
+	cfg      WorkerConfig // with the queue's consumer, subjects and capacity
+	handlers []Handler
+}
+
+// queueNames returns the names of all queues, beginning with the default queue.
+func (c WorkerConfig) queueNames() []string {
+	named := slices.DeleteFunc(slices.Sorted(maps.Keys(c.Queues)), func(name string) bool { return name == DefaultQueue })
+	return append([]string{DefaultQueue}, named...)
+}
+
+// selectedQueues returns the names of the queues that the worker runs if they have handlers.
+func (c WorkerConfig) selectedQueues() []string {
+	return slices.DeleteFunc(c.queueNames(), func(name string) bool { return len(c.OnlyQueues) > 0 && !slices.Contains(c.OnlyQueues, name) })
+}
+
+// planQueues returns the queues that the worker runs. c must have its defaults.
+func (c WorkerConfig) planQueues(handlers []Handler) (plans []queuePlan) {
+	for _, name := range c.selectedQueues() {
+		p, capacity := queuePlan{name: name, cfg: c}, c.Queues[name]
+		var own, others []string
+		for _, h := range handlers {
+			if h.queueName() == name {
+				p.handlers, own = append(p.handlers, h), append(own, h.Subject())
+			} else {
+				others = append(others, h.Subject())
+			}
+		}
+		if len(p.handlers) == 0 {
+			continue
+		}
+		p.cfg.Consumer = streams.QueueConsumer(c.Consumer, name)
+		p.cfg.FilterSubjects = queueFilters(c.FilterSubjects, own, others, name == DefaultQueue)
+		p.cfg.Calls, p.cfg.Concurrency = cmp.Or(capacity.Calls, c.Calls), cmp.Or(capacity.Concurrency, c.Concurrency)
+		p.cfg.BatchSize = cmp.Or(capacity.BatchSize, c.BatchSize)
+		if len(p.cfg.FilterSubjects) > 0 { // a consumer without filters would receive everything
+			plans = append(plans, p)
+		}
+	}
+	return plans
+}
+
+// queueFilters returns a queue's share of the worker's filters. own are the subjects of its handlers, and others those of the other
+// queues. NATS cannot exclude subjects from a filter, so the default queue keeps only the filters that no other queue has a part in.
+func queueFilters(filters, own, others []string, isDefault bool) (share []string) {
+	for _, filter := range filters {
+		if isDefault && (len(others) == 0 || !streams.Overlap(others, []string{filter})) {
+			share = append(share, filter)
+			continue
+		}
+		for _, subject := range own {
+			if streams.Covers(subject, filter) {
+				share = append(share, filter)
+			} else if streams.Overlap([]string{subject}, []string{filter}) {
+				share = append(share, subject)
+			}
+		}
+	}
+	return broker.Widest(share)
+}
+
+var queueNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,39}$`)
+
+// checkQueues reports all mistakes in the queues and in the assignment of handlers to them.
+func (c WorkerConfig) checkQueues(handlers []Handler) error {
+	var errs []error
+	names := c.queueNames()
+	checkKnown := func(what, name string) {
+		if slices.Contains(names, name) {
+			return
+		}
+		advice := "the queues are " + strings.Join(names, ", ")
+		if near := words.Nearest(name, names); near != "" {
+			advice = "did you mean " + near + "?"
+		}
+		errs = append(errs, fmt.Errorf("%s: queue %q is not declared (Queues; worker.queues in jetbox.yaml); %s", what, name, advice))
+	}
+	for _, name := range names {
+		if !queueNamePattern.MatchString(name) {
+			errs = append(errs, fmt.Errorf("queue %q: a name consists of 1 to 40 letters, digits, dashes and underscores", name))
+		}
+		if q := c.Queues[name]; min(q.Calls, q.Concurrency, q.BatchSize) < 0 || q.BatchSize > maxBatchSize {
+			errs = append(errs, fmt.Errorf("queue %s: its capacity must not be negative, and its batch size must not exceed %d", name, maxBatchSize))
+		}
+	}
+	for i, h := range handlers {
+		checkKnown("handler for "+h.Subject(), h.queueName())
+		for _, other := range handlers[:i] {
+			if other.queueName() != h.queueName() && streams.Overlap([]string{other.Subject()}, []string{h.Subject()}) {
+				errs = append(errs, fmt.Errorf("the handlers for %s (queue %s) and %s (queue %s) overlap, but a subject can belong to only one queue: replace the wildcard with specific subjects",
+					other.Subject(), other.queueName(), h.Subject(), h.queueName()))
+			}
+		}
+	}
+	for _, name := range c.OnlyQueues {
+		checkKnown("selected queues", name)
+	}
+	if len(errs) == 0 && len(handlers) > 0 && len(c.planQueues(handlers)) == 0 {
+		return fmt.Errorf("no handler is assigned to the selected queues (%s): select another queue", strings.Join(c.selectedQueues(), ", "))
+	}
+	return errors.Join(errs...)
+}

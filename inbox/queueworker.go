@@ -1,0 +1,195 @@
+package inbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cenkalti/backoff/v5"
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/broker"
+	"github.com/jetboxhq/jetbox/inbox/internal/call"
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
+	"github.com/jetboxhq/jetbox/inbox/internal/metrics"
+	"github.com/jetboxhq/jetbox/inbox/internal/processor"
+	"github.com/jetboxhq/jetbox/inbox/internal/running"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
+	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+// queueWorker processes the messages of one queue, which has a durable consumer of its own.
+type queueWorker struct {
+	name      string
+	id        uuid.UUID
+	cfg       WorkerConfig
+	capacity  int // how many messages the worker holds at most
+	log       *slog.Logger
+	metrics   *metrics.Metrics
+	admission *delivery.Admission
+	calls     *call.Calls
+	bounds    *processor.Bounds
+	postgres  *transact.Postgres
+	detector  *isolation.Detector // nil if no handler runs in a transaction
+	list      *running.List
+	slots     slots
+	broker    *broker.Broker
+	pauses    store.RecentPauses
+
+	connection atomic.Pointer[broker.Connection] // nil while the worker is not connected
+	trouble    atomic.Pointer[error]             // why there is no connection
+}
+
+// newQueueWorker returns the worker for one queue. defaultConsumer is the consumer of the default queue.
+func newQueueWorker(db *pgxpool.Pool, dial Dialer, plan queuePlan, defaultConsumer string) (*queueWorker, error) {
+	cfg, handlers := plan.cfg, plan.handlers
+	m, err := metrics.New(cfg.Metrics, cfg.Stream, cfg.Consumer)
+	if err != nil {
+		return nil, fmt.Errorf("inbox: register metrics: %w", err)
+	}
+	log := cfg.Logger.With(slog.String("consumer", cfg.Consumer))
+	capacity, maxCapacity := cfg.capacity(handlers)
+	w := &queueWorker{
+		name: plan.name, id: uuid.New(), cfg: cfg, capacity: maxCapacity, log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
+		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log)},
+		postgres:  &transact.Postgres{Pool: db, Patience: cfg.AckWait, Log: log},
+	}
+	w.watchHandlers()
+	w.list = &running.List{Pool: db, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
+	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
+	w.broker = broker.New(broker.Config{
+		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, DefaultConsumer: defaultConsumer, FilterSubjects: cfg.FilterSubjects,
+		AckWait: cfg.AckWait, Capacity: capacity, MaxCapacity: maxCapacity, OwnStream: cfg.OwnStream, Metrics: m, Log: log,
+		Registry: store.Consumers{DB: db, Stream: cfg.Stream},
+		Crowd: func(crowded bool) {
+			for _, h := range w.admission.Handlers {
+				h.Judge.SetSaturated(crowded)
+			}
+		},
+	})
+	return w, nil
+}
+
+// watchHandlers sets up the detection of handlers that change their session.
+func (w *queueWorker) watchHandlers() {
+	detector := &isolation.Detector{DB: w.postgres.Pool, Log: w.log}
+	for _, h := range w.admission.Handlers {
+		if h.Outside {
+			continue
+		}
+		w.detector, h.Isolation = detector, &isolation.Watcher{Detector: detector, Log: w.log.With(slog.String("handler", h.Subject))}
+		if h.Function != "" {
+			h.Isolation.Call = h.Function + "()"
+		}
+	}
+}
+
+// prepare implements [Worker.Prepare] for this queue.
+func (w *queueWorker) prepare(ctx context.Context) error {
+	if err := w.waitForPostgres(ctx); err != nil {
+		return fmt.Errorf("inbox: %w", err)
+	}
+	return nil
+}
+
+// run implements [Worker.Run] for this queue.
+func (w *queueWorker) run(ctx context.Context) error {
+	work, cancel := wait.Drain(ctx, w.cfg.DrainTimeout)
+	defer cancel()
+	if err := w.prepare(ctx); err != nil {
+		return err
+	}
+	if ctx.Err() != nil {
+		return nil
+	}
+	defer w.withdrawHandlers(ctx)
+	ctx, stop := context.WithCancel(ctx)
+	listing, unlist := context.WithCancel(work)
+	var upkeep, begun sync.WaitGroup
+	defer upkeep.Wait()
+	defer unlist()
+	defer stop()
+	defer begun.Wait()
+	upkeep.Go(func() { w.keepInbox(ctx) })
+	upkeep.Go(func() { w.wakeMessages(ctx) })
+	upkeep.Go(func() { w.list.Run(listing) })
+	return w.persist(ctx, "the worker's NATS session ended, will reconnect", func() (over bool, err error) {
+		finish, err := w.serve(ctx, work)
+		over = errors.Is(err, ErrConsumer) || errors.Is(err, errAllAbandoned)
+		switch {
+		case finish == nil:
+		case over || ctx.Err() != nil:
+			err = errors.Join(err, finish())
+		default:
+			begun.Go(func() { _ = finish() }) // the connection is broken, so a failed flush is expected
+		}
+		return over, err
+	})
+}
+
+// persist calls try with exponential backoff until it returns over or ctx is done. It logs each new kind of error.
+func (w *queueWorker) persist(ctx context.Context, what string, try func() (over bool, err error)) error {
+	delays := backoff.NewExponentialBackOff()
+	delays.InitialInterval, delays.MaxInterval = 100*time.Millisecond, 10*time.Second
+	var before error
+	for ctx.Err() == nil {
+		start := time.Now()
+		over, err := try()
+		w.trouble.Store(&err)
+		if over {
+			return err
+		}
+		if ctx.Err() != nil {
+			break
+		}
+		if time.Since(start) > delays.MaxInterval { // the session was healthy for a while
+			delays.Reset()
+		}
+		level := slog.LevelWarn
+		if wait.Alike(before, err) || errors.Is(err, broker.ErrClosed) {
+			level = slog.LevelDebug
+		}
+		before = err
+		say, why := what, slog.Any("error", err)
+		if errors.Is(err, jetstream.ErrStreamNotFound) { // expected if the worker starts before the first relay
+			level, say, why = min(level, slog.LevelInfo), "the worker is waiting for a relay to create its stream", slog.String("stream", w.cfg.Stream)
+		}
+		w.log.LogAttrs(ctx, level, say, why)
+		wait.Sleep(ctx, delays.NextBackOff())
+	}
+	return nil
+}
+
+// problem implements [Worker.Trouble] for this queue.
+func (w *queueWorker) problem() error {
+	connection, trouble := w.connection.Load(), w.trouble.Load()
+	switch {
+	case connection == nil && trouble != nil && *trouble != nil:
+		return fmt.Errorf("inbox: %w", *trouble)
+	case connection == nil:
+		return errors.New("inbox: not connected to NATS yet")
+	}
+	if err := connection.Check(); err != nil {
+		return fmt.Errorf("inbox: %w", err)
+	}
+	if err := w.postgres.Outage(); err != nil {
+		return fmt.Errorf("inbox: %w", err)
+	}
+	return nil
+}
+
+// explain adds the name of a named queue to err.
+func (w *queueWorker) explain(err error) error {
+	if err == nil || w.name == DefaultQueue {
+		return err
+	}
+	return fmt.Errorf("queue %s: %w", w.name, err)
+}
