@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
+	"maps"
 	"strings"
 	"time"
 	"unicode"
@@ -14,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -30,6 +32,9 @@ type Filter struct {
 	Old        bool        // only those that From leaves out
 	Unfollowed bool        // on_dead has sent no message for them
 	Start      Place       // neither older nor before it: see Summary.Place; zero is any
+
+	// Content adds the conditions on the message itself: its subject, key, payload, and the time at which it was enqueued.
+	Content jobfilter.Filter
 }
 
 const (
@@ -46,11 +51,21 @@ const (
 
 const followed = `coalesce(followed, jetbox.has_followed(message_id, consumer))`
 
+// ReasonSQL is true if the column reason contains a text, either literally or as Groups shows it. ReasonArgs returns its arguments.
+const ReasonSQL = `(strpos(reason, @word) > 0 AND (strpos(` + lineOfReason + `, ` + lineOfFilter + `) > 0 OR strpos(` + plainReason + `, ` + lineOfFilter + `) > 0))`
+
+// ReasonArgs returns the arguments with which ReasonSQL searches for text.
+func ReasonArgs(text string) map[string]any {
+	return map[string]any{"reason": text, "word": longestWord(text)}
+}
+
 const filterSQL = ` (coalesce(@ids::uuid[], '{}') = '{}' OR message_id = ANY (@ids))
 	AND (died_at, message_id) >= (@start_time::timestamptz, @start_id::uuid)
-	AND @consumer IN ('', consumer) AND subject ~ @subject AND strpos(reason, @word) > 0
-	AND CASE WHEN @whole THEN ` + plainReason + ` = @reason WHEN @reason = '' THEN true
-		ELSE strpos(` + lineOfReason + `, ` + lineOfFilter + `) > 0 OR strpos(` + plainReason + `, ` + lineOfFilter + `) > 0 END
+	AND @consumer IN ('', consumer) AND subject ~ @subject
+	AND CASE WHEN @whole THEN strpos(reason, @word) > 0 AND ` + plainReason + ` = @reason WHEN @reason = '' THEN true ELSE ` + ReasonSQL + ` END
+	AND ` + jobfilter.RowSQL + ` AND ` + jobfilter.PayloadSQL + `
+	AND (@f_since::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) >= @f_since)
+	AND (@f_until::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) < @f_until)
 	AND message_id <> ALL (@except::uuid[])
 	AND NOT (@unfollowed AND ` + followed + `)
 	AND (@before::timestamptz IS NULL OR died_at < @before OR died_at > clock_timestamp())
@@ -62,10 +77,12 @@ func (f Filter) args() pgx.StrictNamedArgs {
 		subject = streams.Pattern([]string{f.Subject})
 	}
 	args := pgx.StrictNamedArgs{
-		"ids": f.IDs, "consumer": f.Consumer, "subject": subject, "reason": f.Reason, "whole": f.Whole, "before": nil,
+		"ids": f.IDs, "consumer": f.Consumer, "subject": subject, "whole": f.Whole, "before": nil,
 		"unfollowed": f.Unfollowed, "except": append([]uuid.UUID{}, f.Except...), "from": f.From, "old": f.Old, // not NULL, which nothing differs from
-		"word": longestWord(f.Reason), "start_time": f.Start.DiedAt, "start_id": f.Start.MessageID,
+		"start_time": f.Start.DiedAt, "start_id": f.Start.MessageID,
 	}
+	maps.Copy(args, ReasonArgs(f.Reason))
+	maps.Copy(args, f.Content.Args())
 	if !f.Before.IsZero() {
 		args["before"] = f.Before
 	}

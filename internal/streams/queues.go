@@ -1,5 +1,11 @@
 package streams
 
+import (
+	"strings"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
 const (
 	// DefaultQueue is the name of the queue for handlers that are not assigned to another one.
 	DefaultQueue = "default"
@@ -13,4 +19,12 @@ func QueueConsumer(consumer, queue string) string {
 		return consumer
 	}
 	return consumer + "-" + queue
+}
+
+// QueueOf returns the name of the queue that a consumer implements.
+func QueueOf(c *jetstream.ConsumerInfo) string {
+	if defaultConsumer := c.Config.Metadata[QueueOfKey]; defaultConsumer != "" {
+		return strings.TrimPrefix(c.Name, defaultConsumer+"-")
+	}
+	return DefaultQueue
 }

@@ -117,3 +117,15 @@ func Circle(from, to []string) int {
 	}
 	return -1
 }
+
+// IsPattern reports whether s is a valid subject in which * and > occur only as wildcards.
+func IsPattern(s string) bool {
+	tokens := strings.Split(s, ".")
+	for i, token := range tokens {
+		wildcard := token == "*" || token == ">" && i == len(tokens)-1
+		if !wildcard && (token == "" || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r == 0x7f || r == '*' || r == '>' })) {
+			return false
+		}
+	}
+	return true
+}

@@ -213,7 +213,7 @@ BEGIN
 	IF NOT FOUND THEN
 		RETURN;
 	END IF;
-	SELECT 'the end of the pause of ' || p.pattern, CASE WHEN p.until < now() + interval '1 year' THEN p.until END INTO what, until
+	SELECT 'subject ' || p.pattern || ' to be resumed', CASE WHEN p.until < now() + interval '1 year' THEN p.until END INTO what, until
 	FROM jetbox.subject_pause p WHERE p.until = mine.due_at AND p.until > now();
 	IF FOUND THEN
 		RETURN;

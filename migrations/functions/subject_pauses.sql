@@ -84,7 +84,19 @@ BEGIN
 	RETURN true;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.park(uuid[], text), jetbox.without_paused(uuid[]), jetbox.reschedule_parked(timestamptz),
+-- count_parked counts the messages that are parked until the given time, up to most. jetbox.waiting has no index that starts with
+-- due_at, so it is searched through the lines that are due at that time.
+CREATE OR REPLACE FUNCTION jetbox.count_parked(until timestamptz, most int) RETURNS bigint
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+	RETURN (SELECT count(*) FROM (
+		SELECT FROM (SELECT DISTINCT l.pattern, l.line FROM (SELECT * FROM jetbox.waiting_line l WHERE l.look_at = until LIMIT 10 * most) l) l CROSS JOIN LATERAL (
+			SELECT FROM jetbox.waiting w WHERE w.pattern = l.pattern AND w.line = l.line AND w.turn_at IS NULL AND w.due_at = until OFFSET 0) w
+		UNION ALL SELECT FROM jetbox.postponed p WHERE p.due_at = until
+		LIMIT most) parked);
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.park(uuid[], text), jetbox.without_paused(uuid[]), jetbox.reschedule_parked(timestamptz),
 	jetbox.set_subject_pause(text, text, text, text, interval, text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.park(uuid[], text) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.set_subject_pause(text, text, text, text, interval, text) TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.set_subject_pause(text, text, text, text, interval, text) TO jetbox_api, jetbox_operator;

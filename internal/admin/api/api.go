@@ -127,6 +127,9 @@ func (a *API) routes() {
 	register(a, ScopeProduce, "create-job", "POST /jobs", accepted, "Create a job", a.create, a.receive)
 	register(a, ScopeProduce, "create-batch", "POST /batches", accepted,
 		"Create a batch of jobs, and a final job that runs when they have all finished", a.createBatch)
+	register(a, ScopeRead, "list-jobs", "GET /jobs", ok, "List the jobs that match a filter, newest first", a.listJobs)
+	register(a, ScopeOperate, "cancel-jobs", "POST /jobs/cancel", ok, "Cancel all unfinished jobs that match a filter", a.cancelJobs)
+	register(a, ScopeOperate, "retry-jobs", "POST /jobs/retry", ok, "Retry all failed jobs that match a filter now", a.retryJobs)
 	register(a, ScopeRead, "get-job", "GET /jobs/{id}", ok, "Get a job's status, or wait until the job finishes", a.get)
 	register(a, ScopeRead, "follow-job", "GET /jobs/{id}/events", ok, "Stream a job's status as server-sent events", a.follow)
 	register(a, ScopeProduce, "cancel-job", "DELETE /jobs/{id}", ok, "Cancel an unfinished job", a.cancel)
@@ -149,6 +152,7 @@ func (a *API) routes() {
 	paths := a.huma.OpenAPI().Paths
 	for path, body := range map[string]*huma.Schema{
 		"/jobs": schemaOf[Job](a), "/batches": schemaOf[Batch](a), "/dead/redrive": schemaOf[Redrive](a),
+		"/jobs/cancel": schemaOf[Selection](a), "/jobs/retry": schemaOf[Selection](a),
 		"/jobs/{id}/progress": schemaOf[Progress](a), "/jobs/{id}/failure": schemaOf[Failure](a),
 		"/jobs/{id}/result": {Description: "Any JSON value"},
 	} {
@@ -206,8 +210,11 @@ func patience(ctx context.Context, in any) time.Duration {
 	if len(bodyOf(ctx)) > maxBody {
 		return largeTimeout
 	}
-	if _, waits := in.(*getInput); waits {
+	switch in.(type) {
+	case *getInput:
 		return dbTimeout + maxWait
+	case *changeJobsInput:
+		return BulkTimeout
 	}
 	return dbTimeout
 }

@@ -24,8 +24,13 @@ type ownerKey struct{}
 
 // owner returns the name of the token that authenticated the request.
 func owner(ctx context.Context) string {
-	name, _ := ctx.Value(ownerKey{}).(string)
-	return name
+	return visitor(ctx).Name
+}
+
+// visitor returns the sender of a request that authorize has admitted.
+func visitor(ctx context.Context) Visitor {
+	v, _ := ctx.Value(ownerKey{}).(Visitor)
+	return v
 }
 
 // authorize is a middleware that rejects requests whose token lacks the operation's scope.
@@ -46,7 +51,7 @@ func (a *API) authorize(c huma.Context, next func(huma.Context)) {
 		write(c, a.fail(c.Context(), err))
 		return
 	}
-	next(huma.WithValue(c, ownerKey{}, v.Name))
+	next(huma.WithValue(c, ownerKey{}, v))
 }
 
 // bearer returns the bearer token in an Authorization header, or "" if there is none.

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"encoding/json"
 	"net/http"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
 type listDeadInput struct {
@@ -45,6 +45,11 @@ type Redrive struct {
 	Limit        int  `json:"limit,omitempty" minimum:"1" maximum:"500" doc:"The maximum number of dead letters to redrive in this request. The default is 100"`
 	// Without Except, a full batch of refused letters would block all newer ones.
 	Except []uuid.UUID `json:"except,omitempty" maxItems:"1000" doc:"Message IDs to skip, such as those that earlier responses listed as refused"`
+
+	Key     string            `json:"key,omitempty"`
+	Since   time.Time         `json:"since,omitzero" required:"false" doc:"Selects only messages that were enqueued at or after this time"`
+	Until   time.Time         `json:"until,omitzero" required:"false" doc:"Selects only messages that were enqueued before this time"`
+	Payload map[string]string `json:"payload,omitempty" doc:"Values that fields of the JSON payload must have, by their paths, such as order.id"`
 }
 
 type redriveManyInput struct {
@@ -114,6 +119,10 @@ func (a *API) redriveMany(ctx context.Context, in *redriveManyInput) (*redriveMa
 		return nil, err
 	}
 	f := deadletter.Filter{Consumer: r.Consumer, Subject: r.Subject, Reason: r.Reason, Except: r.Except, Unfollowed: r.SkipFollowed}
+	f.Content = jobfilter.Filter{Key: r.Key, Since: r.Since, Until: r.Until, Payload: r.Payload}
+	if err := a.checkFilter(ctx, f.Content); err != nil {
+		return nil, err
+	}
 	if r.Before != nil {
 		f.Before = *r.Before
 	} else if f.Before, err = database.Clock(ctx, a.db); err != nil {
@@ -134,14 +143,9 @@ func parseRedrive(body []byte) (Redrive, error) {
 	if err != nil {
 		return r, err
 	}
-	var members map[string]json.RawMessage
-	if err := json.Unmarshal(body, &members); err != nil {
+	members, err := nonEmptyMembers(body)
+	if err != nil {
 		return r, err
-	}
-	for name, value := range members {
-		if text := string(value); text == "null" || text == `""` { // probably an unset variable in the client, which must not select all letters
-			return r, badJSON("/"+name, "must not be empty: omit the field if you do not need it")
-		}
 	}
 	if members["limit"] == nil {
 		r.Limit = 100

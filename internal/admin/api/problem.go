@@ -107,6 +107,9 @@ func (a *API) fail(ctx context.Context, err error) *Problem {
 	if p, ok := errors.AsType[*Problem](err); ok {
 		return p
 	}
+	if p := filterProblem(err); p != nil {
+		return p
+	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		if p := refusal(e); p != nil {
 			return p

@@ -204,10 +204,13 @@ func (d *Dashboard) pause(v *visit) (answer, error) {
 
 func (d *Dashboard) resume(v *visit) (answer, error) { return d.hold(v, 0) }
 
-// hold pauses the consumer that the form names, or the relay if it names none. A length of zero resumes it.
+// hold pauses the subject or the consumer in the form, or the relay if the form has neither. A length of zero resumes it.
 func (d *Dashboard) hold(v *visit, length time.Duration) (answer, error) {
 	defer d.cfg.Facts.Forget()
 	a := answer{to: "./" + local(v.r.PostFormValue("to"))}
+	if v.r.PostForm.Has("subject") {
+		return a, d.holdSubject(v, length)
+	}
 	consumer := v.r.PostFormValue("consumer")
 	if consumer == "" {
 		return a, operator.PauseRelay(v.ctx(), d.db, v.who.Name, length)

@@ -143,7 +143,7 @@ func (b *browser) await(text string, again func()) {
 func (b *browser) click(text string) {
 	b.t.Helper()
 	run(b, chromedp.Click(chromedp.JSPath(fmt.Sprintf(
-		`[...document.querySelectorAll("a, button")].find((e) => e.innerText.trim().replace(/\s+/g, " ") === %q && e.checkVisibility())`, text))))
+		`[...document.querySelectorAll("a, button, summary")].find((e) => e.innerText.trim().replace(/\s+/g, " ") === %q && e.checkVisibility())`, text))))
 }
 
 // prefer chooses light or dark.

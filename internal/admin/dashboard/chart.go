@@ -9,10 +9,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// chart is a line chart of a value over the last hour.
+// chart is a line chart of a value over the last hour, or since the first sample if that is more recent.
 type chart struct {
 	What    string
 	Since   time.Time
+	until   time.Time
 	points  []point
 	highest float64
 }
@@ -28,8 +29,21 @@ func (c *chart) add(at time.Time, value float64) {
 	}
 }
 
+// end adds the current value. If there is no earlier point, it draws that value as a short line, because a single point is invisible.
+func (c *chart) end(value float64) *chart {
+	if len(c.points) == 0 {
+		c.add(c.until.Add(-c.until.Sub(c.Since)/6), value)
+	}
+	c.add(c.until, value)
+	return c
+}
+
 func (p flowPage) newChart(what string) *chart {
-	return &chart{What: what, Since: p.At.Add(-time.Hour)}
+	span := time.Minute
+	if len(p.Minutes) > 0 {
+		span = min(max(span, p.At.Sub(p.Minutes[0].Minute)), time.Hour)
+	}
+	return &chart{What: what, Since: p.At.Add(-span), until: p.At}
 }
 
 // Pending returns the chart of the outbox backlog.
@@ -38,8 +52,7 @@ func (p flowPage) Pending() *chart {
 	for _, m := range p.Minutes {
 		c.add(m.Minute, float64(m.Pending))
 	}
-	c.add(p.At, float64(p.Outbox.Pending))
-	return c
+	return c.end(float64(p.Outbox.Pending))
 }
 
 // Waiting returns the chart of a stream's backlog.
@@ -48,8 +61,7 @@ func (p flowPage) Waiting(s holdups.Stream) *chart {
 	for _, m := range p.Minutes {
 		c.add(m.Minute, float64(m.Waiting[s.Name]))
 	}
-	c.add(p.At, float64(s.Waiting()))
-	return c
+	return c.end(float64(s.Waiting()))
 }
 
 // Rate returns the chart of messages processed per second.
@@ -59,8 +71,7 @@ func (p flowPage) Rate() *chart {
 		before, now := p.Minutes[i-1], p.Minutes[i]
 		c.add(now.Minute, max(0, float64(now.Done-before.Done)/now.Minute.Sub(before.Minute).Seconds()))
 	}
-	c.add(p.At, p.DonePerSecond)
-	return c
+	return c.end(p.DonePerSecond)
 }
 
 // Most returns the highest value in the chart.
@@ -73,16 +84,16 @@ const chartWidth, chartHeight = 300, 40
 func (c *chart) Line() string {
 	var line []string
 	for _, p := range c.points {
-		x := chartWidth * p.at.Sub(c.Since).Hours()
-		line = append(line, fmt.Sprintf("%.1f,%.1f", x, chartHeight-1.5-(chartHeight-3)*p.value/max(1, c.highest)))
-	}
-	if len(line) == 1 { // a polyline needs at least two points
-		line = append(line, line[0])
+		line = append(line, fmt.Sprintf("%.1f,%.1f", c.x(p.at), chartHeight-1.5-(chartHeight-3)*p.value/max(1, c.highest)))
 	}
 	return strings.Join(line, " ")
 }
 
 // Start returns the x coordinate of the first point.
 func (c *chart) Start() string {
-	return fmt.Sprintf("%.1f", chartWidth*c.points[0].at.Sub(c.Since).Hours())
+	return fmt.Sprintf("%.1f", c.x(c.points[0].at))
+}
+
+func (c *chart) x(at time.Time) float64 {
+	return chartWidth * float64(at.Sub(c.Since)) / float64(c.until.Sub(c.Since))
 }

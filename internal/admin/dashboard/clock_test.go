@@ -38,12 +38,13 @@ func onTheVisitorsClock(t *testing.T, i *installation, b *browser) {
 	// The field for a time is on the same clock.
 	i.enqueue("jobs.echo", `{}`)
 	b.visit(i.url + "/messages")
+	b.click("Filter")
 	for _, tt := range []struct {
 		before time.Duration
 		want   string
 	}{{-time.Hour, "No matching messages"}, {time.Hour, "jobs.echo"}} {
 		run(b, chromedp.SetValue(chromedp.CSS("#before"), time.Now().Add(tt.before).In(tokyo).Format("2006-01-02T15:04")))
-		b.click("Show")
+		b.click("Apply")
 		b.see(tt.want)
 	}
 }

@@ -46,6 +46,7 @@ type Dashboard struct {
 	cfg          Config
 	log          *slog.Logger
 	found        shared[message.Found]
+	activity     shared[[]message.Activity]
 	letterGroups shared[[]deadletter.Group]
 	large        shared[payload]
 	keys         keyring
@@ -109,6 +110,10 @@ func (d *Dashboard) routes() []route {
 		{"GET /dead-letters/discard", api.ScopeOperate, d.ask("discard")},
 		{"POST /dead-letters/redrive", api.ScopeOperate, d.do("redrive", operator.Redrive)},
 		{"POST /dead-letters/discard", api.ScopeOperate, d.do("discard", operator.Discard)},
+		{"GET /messages/cancel", api.ScopeOperate, d.changeAll(d.cancelAll())},
+		{"GET /messages/retry", api.ScopeOperate, d.changeAll(d.retryAll())},
+		{"POST /messages/cancel", api.ScopeOperate, d.changeAll(d.cancelAll())},
+		{"POST /messages/retry", api.ScopeOperate, d.changeAll(d.retryAll())},
 		{"POST /retry", api.ScopeOperate, d.retry},
 		{"POST /pause", api.ScopeOperate, d.pause},
 		{"POST /resume", api.ScopeOperate, d.resume},

@@ -39,7 +39,7 @@ func (i *installation) populated() []string {
 	i.exec(`INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at, percent, note)
 		VALUES ($1, 'worker', 'jobs.invoice', 'api-2/17', 2, now() + interval '1 hour', 40, $2)`, failed, strings.Repeat("pages", 40))
 	return []string{
-		"/", "/messages", "/messages?state=waiting", "/messages/" + done.String(), "/messages/" + failed.String(), "/messages/" + dead.String(),
+		"/", "/messages", "/messages?state=waiting&subject=jobs.>", "/messages/cancel?subject=jobs.>", "/messages/" + done.String(), "/messages/" + failed.String(), "/messages/" + dead.String(),
 		"/dead-letters", "/dead-letters?all=1", "/dead-letters/redrive?subject=jobs.report", "/schedules", "/workers", "/docs",
 	}
 }

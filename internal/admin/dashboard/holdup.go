@@ -8,12 +8,9 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"time"
-
-	"github.com/google/uuid"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
-	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -29,7 +26,7 @@ func findHoldups(f holdups.Facts) (list []holdup) {
 
 // Key identifies the problem across refreshes, even when its counts change.
 func (h holdup) Key() string {
-	return strings.Join([]string{h.Check, h.Stream, h.Consumer, h.Subject, h.Error}, " ")
+	return strings.Join([]string{h.Check, h.Stream, h.Consumer, h.Subject, h.MessageKey, h.Error}, " ")
 }
 
 // Word returns the problem's level as a label. Tone returns the tone of that label.
@@ -55,13 +52,19 @@ func (h holdup) Shows() string {
 	if h.Check == holdups.DeadLetters {
 		return "dead-letters?" + h.letters()
 	}
+	if h.IsSubjectPause() {
+		return "messages?" + url.Values{"state": {state}, "subject": {h.Subject}, "key": {h.MessageKey}}.Encode()
+	}
 	return "messages?" + url.Values{"state": {state}, "q": {h.Subject}}.Encode()
 }
 
-// Resumes reports whether resuming the relay or a consumer would solve the problem.
+// Resumes reports whether resuming the relay, a consumer or a subject would solve the problem.
 func (h holdup) Resumes() bool {
-	return h.Check == holdups.RelayPaused || h.Check == holdups.ConsumerPaused
+	return h.Check == holdups.RelayPaused || h.Check == holdups.ConsumerPaused || h.IsSubjectPause()
 }
+
+// IsSubjectPause reports whether the problem is a paused subject.
+func (h holdup) IsSubjectPause() bool { return h.Check == holdups.SubjectPaused }
 
 // Redrives returns the URL of the page that redrives the problem's dead letters, or "" if it has none.
 func (h holdup) Redrives() string {
@@ -106,7 +109,7 @@ func (h holdup) Retry() *ask {
 		what += " on " + h.Subject
 	}
 	a := ask{
-		ID: strconv.FormatUint(uint64(crc32.ChecksumIEEE([]byte(h.Key()))), 16), Of: what + ": " + h.What,
+		ID: checksum(h.Key()), Of: what + ": " + h.What,
 		To: ".", Do: "retry", Label: "Retry now", Question: "Retry " + what + " now?", Confirm: "Retry now", Main: true,
 		Text: "This counts as an attempt for each message. A message that fails again is retried later, or becomes a dead letter if that was its last attempt.", Form: map[string]string{"consumer": h.Consumer, "error": h.Error},
 	}
@@ -118,21 +121,16 @@ func (h holdup) Retry() *ask {
 
 // retry immediately retries all messages that failed with the error in the form.
 func (d *Dashboard) retry(v *visit) (answer, error) {
-	chosen := operator.Retrying{Consumer: v.r.PostFormValue("consumer"), Error: v.r.PostFormValue("error")}
-	if chosen.Error == "" {
+	f := jobfilter.Filter{Consumer: v.r.PostFormValue("consumer"), Error: v.r.PostFormValue("error")}
+	if f.Error == "" {
 		return answer{}, errIncomplete
 	}
 	defer d.cfg.Facts.Forget()
-	n := 0
-	for start := time.Now(); time.Since(start) < bulkFor; {
-		did, err := operator.Retry(v.ctx(), d.db, v.who.Name, chosen, bulkBatch)
-		if err != nil {
-			return answer{}, err
-		}
-		n += did.Messages
-		if chosen.After = did.Last; did.Last == uuid.Nil {
-			break
-		}
+	ctx, cancel := v.bulkContext()
+	defer cancel()
+	n, err := d.retryAll().apply(ctx, v, f)
+	if err != nil {
+		return answer{}, err
 	}
 	if n == 0 {
 		return answer{}, &mistake{http.StatusConflict, "Nothing was changed: these messages are not waiting for a retry, or are no longer in the outbox."}
@@ -145,4 +143,9 @@ var anID = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 // linked escapes text and turns each message ID in it into a link. The root argument is the relative URL of the home page.
 func linked(root, text string) template.HTML {
 	return template.HTML(anID.ReplaceAllString(template.HTMLEscapeString(text), `<a href="`+root+`messages/$0">$0</a>`))
+}
+
+// checksum returns a short form of text that can be part of an HTML id.
+func checksum(text string) string {
+	return strconv.FormatUint(uint64(crc32.ChecksumIEEE([]byte(text))), 16)
 }

@@ -3,10 +3,11 @@ package dashboard
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"strconv"
+	"net/http"
+	"slices"
 	"strings"
-	"time"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -14,6 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -21,6 +23,7 @@ import (
 type flowPage struct {
 	holdups.Facts
 	AtWork atWork
+	Queues queueTable
 	List   list
 }
 
@@ -33,8 +36,8 @@ const (
 
 func (d *Dashboard) flow(v *visit, f holdups.Facts) (answer, error) {
 	working, err := d.atWork(v.ctx(), flowAtWork)
-	newest := d.list(v, f, message.Search{State: v.r.FormValue("state"), Limit: newestRows})
-	return answer{name: "flow", title: "Flow", data: flowPage{f, working, newest}}, err
+	newest, wrongFilter := d.list(v, f, newestRows)
+	return answer{name: "flow", title: "Flow", data: flowPage{f, working, d.queueTable(v.ctx(), f), newest}}, cmp.Or(wrongFilter, err)
 }
 
 func (p flowPage) Workers() (n int64) {
@@ -80,69 +83,65 @@ func (d *Dashboard) workers(v *visit, f holdups.Facts) (answer, error) {
 // list is one page of messages.
 type list struct {
 	message.Found
-	State        string
-	Trouble      string // an error message that is shown instead of the list
-	Before, Zone string // the values of the form fields
+	Form    filterForm
+	Trouble string // an error message that is shown instead of the list
 }
 
-// listStates has the value and the label of each state filter.
+// listStates has the value and the label of each status that a list offers as a filter.
 var listStates = [][2]string{
 	{"", "All"},
-	{message.ListWaiting, "Waiting"},
-	{message.ListRetrying, "Retrying"},
-	{message.ListDone, "Done"},
-	{message.ListDead, "Dead"},
+	{jobfilter.Waiting, "Waiting"},
+	{jobfilter.Running, "Running"},
+	{jobfilter.Retrying, "Retrying"},
+	{jobfilter.Scheduled, "Scheduled"},
+	{jobfilter.Done, "Done"},
+	{jobfilter.Dead, "Dead"},
+	{jobfilter.Cancelled, "Cancelled"},
 }
 
 func (d *Dashboard) messages(v *visit, f holdups.Facts) (answer, error) {
-	text := strings.TrimSpace(v.r.FormValue("q"))
-	if id, err := uuid.Parse(text); err == nil {
+	if id, err := uuid.Parse(strings.TrimSpace(v.r.FormValue("q"))); err == nil {
 		status, err := message.ReadStatus(v.ctx(), d.db, id)
 		if err != nil || status.Status != message.Unknown { // otherwise the UUID may be a key
 			return answer{to: "messages/" + id.String()}, err
 		}
 	}
-	before, zone := v.r.FormValue("before"), v.r.FormValue("zone")
-	upto, wrongUpto := strconv.ParseUint(cmp.Or(v.r.FormValue("upto"), "0"), 10, 63)
-	at, wrongTime := parseTime(before, zone)
-	if wrongUpto != nil || wrongTime != nil {
-		return answer{}, errIncomplete
-	}
-	s := message.Search{State: v.r.FormValue("state"), Text: text, Limit: pageRows, Upto: int64(upto), Before: at}
-	l := d.list(v, f, s)
-	l.Before, l.Zone = before, zone
-	return answer{name: "messages", title: "Messages", data: struct{ List list }{l}}, nil
+	l, err := d.list(v, f, pageRows)
+	return answer{name: "messages", title: "Messages", data: struct{ List list }{l}}, err
 }
 
-// parseTime parses the value of a datetime-local input. If JavaScript is disabled, zone is empty and the server's time zone is used.
-func parseTime(text, zone string) (time.Time, error) {
-	if text == "" {
-		return time.Time{}, nil
+// list searches for the messages that match the request's filter. It returns an error only if the filter is wrong. If the search
+// fails, the list shows an error, and the rest of the page is still rendered.
+func (d *Dashboard) list(v *visit, f holdups.Facts, limit int) (l list, err error) {
+	l.Form = readFilterForm(v.r)
+	s := message.Search{Text: l.Form.Get("q"), Cursor: v.r.FormValue("upto"), Limit: limit}
+	if s.Filter, err = d.filter(v, l.Form); err != nil {
+		return l, err
 	}
-	at, err := time.LoadLocation(cmp.Or(zone, "Local"))
-	if err != nil {
-		return time.Time{}, err
+	if l.Form.Has("queue") {
+		consumers := f.Consumers()
+		i := slices.IndexFunc(consumers, func(c holdups.Consumer) bool { return queueID(c) == l.Form.Get("queue") })
+		if i < 0 {
+			return l, &mistake{http.StatusNotFound, "This queue does not exist, or NATS is unreachable."}
+		}
+		s.Subjects = f.SubjectsOf(consumers[i])
 	}
-	return time.ParseInLocation("2006-01-02T15:04", text, at)
-}
-
-// list searches for messages. If the search fails, the list shows an error, and the rest of the page is still rendered.
-func (d *Dashboard) list(v *visit, f holdups.Facts, s message.Search) list {
-	l := list{State: s.State}
-	found, err := d.found.get(v.ctx(), fmt.Sprintf("%#v", s), func(ctx context.Context) (message.Found, error) {
+	found, err := d.found.get(v.ctx(), fmt.Sprintf("%d %s", limit, l.Form.With("upto", s.Cursor)), func(ctx context.Context) (message.Found, error) {
 		return message.Find(ctx, d.db, s)
 	})
-	if err != nil {
+	if m, ok := errors.AsType[*mistake](asMistake(err)); ok {
+		return l, m
+	} else if err != nil {
 		d.log.WarnContext(v.ctx(), "listing messages failed", "error", err)
 		l.Trouble = "The search for messages timed out. The rest of this page is up to date."
-		return l
+		return l, nil
 	}
-	l.Older, l.Back = found.Older, found.Back
+	l.Next, l.Back = found.Next, found.Back
 	for _, m := range found.Messages { // m is a copy, because found is shared with other requests
 		m.Next = new(m.Await(f))
 		l.Messages = append(l.Messages, m)
 	}
-	return l
+	return l, nil
 }
 
 // state serves an empty page, which the script fetches to refresh the status bar.

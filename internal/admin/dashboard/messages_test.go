@@ -38,7 +38,7 @@ func TestMessages_AreFoundByTimeWhereIDsWereSkipped(t *testing.T) {
 	i.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.new', '1' FROM generate_series(1, 3)`)
 	before := time.Now().Add(-time.Hour).Format("2006-01-02T15:04")
 	n, next := i.lists("/messages?before=" + before)
-	if n != 50 || !strings.Contains(next, "before="+strings.ReplaceAll(before, ":", "%3a")) {
+	if n != 50 || !strings.Contains(next, "before="+strings.ReplaceAll(before, ":", "%3A")) {
 		t.Fatalf("%d messages and then %s, want 50 old ones and the way to older ones", n, next)
 	}
 	if n, next := i.lists(next); n != 10 || next != "" {

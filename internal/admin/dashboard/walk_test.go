@@ -28,6 +28,7 @@ func TestDashboard_InABrowser(t *testing.T) {
 			"lets a reader see and change nothing":               readOnly,
 			"works without JavaScript":                           withoutJavaScript,
 			"fits a phone":                                       onAPhone,
+			"pauses a subject and cancels its jobs by keyboard":  pauseAndCancelByKeyboard,
 			"works by keyboard alone":                            byKeyboard,
 			"keeps a list still while somebody points at it":     pointAtAList,
 			"is accessible, in the light and in the dark":        accessible,

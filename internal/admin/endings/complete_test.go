@@ -24,6 +24,7 @@ var touches = regexp.MustCompile(`jetbox\.(ends|ended|ended_for_all|how_ended|in
 var places = map[string]string{
 	// These finish messages.
 	"bury":                              "failed",
+	"cancel_many":                       "cancelled in bulk",
 	"claim":                             "claimed",
 	"end_wait":                          "answered",
 	"expire":                            "expired",
@@ -50,6 +51,7 @@ var places = map[string]string{
 	"sweep_payloads":                       "large payload",
 	"take_along":                           "ordered key",
 	"take_steps":                           "next step",
+	"without_paused":                       "paused",
 	"take_turns":                           "ordered key",
 	"inbox/internal/running/running.go":    "stopped",
 	"outbox/internal/repair/compare.go":    "comparison",
@@ -77,6 +79,9 @@ var places = map[string]string{
 	"internal/admin/holdups/data.go":         "",
 	"internal/admin/holdups/failing.go":      "",
 	"internal/admin/holdups/letters.go":      "",
+	"internal/admin/message/activity.go":     "",
+	"internal/admin/message/filter.go":       "",
+	"internal/admin/message/search.go":       "",
 	"internal/admin/message/list.go":         "",
 	"internal/admin/message/status.go":       "",
 	"internal/admin/operator/retry.go":       "",

@@ -32,9 +32,9 @@ func TestEndings_LetAllGoOnThatWaitsForThem(t *testing.T) {
 	cells := l.cells()
 	stopRelay, stopWorkers := l.relay(), l.workers()
 	testenv.Eventually(t, "the relay to know the consumers", func() bool {
-		return ask[int](l, `SELECT count(*) FROM jetbox.consumer WHERE confirmed IS NOT NULL`) == 4
+		return ask[int](l, `SELECT count(*) FROM jetbox.consumer WHERE confirmed IS NOT NULL`) == 5
 	})
-	for name, stream := range map[string]string{"worker": l.jobs.Name, "late": l.late.Name, "first": l.events.Name, "second": l.events.Name} {
+	for name, stream := range map[string]string{"worker": l.jobs.Name, "worker-bulk": l.jobs.Name, "late": l.late.Name, "first": l.events.Name, "second": l.events.Name} {
 		testenv.Eventually(t, "the consumer "+name, func() bool { // a worker registers in Postgres before it creates its consumer
 			_, err := l.js.Consumer(t.Context(), stream, name)
 			return err == nil
@@ -76,7 +76,7 @@ func (l *lab) cells() (cells []*cell) {
 		for name, w := range waiters {
 			c := &cell{way: way, waiter: name, subject: l.subject(way, name)}
 			if w.repeats && slices.Contains([]string{"merged", "outdated"}, way) ||
-				w.services && slices.Contains([]string{"expired", "untaken", "claimed", "failed"}, way) {
+				w.services && slices.Contains([]string{"expired", "untaken", "claimed", "failed", "retried in a named queue"}, way) {
 				continue // scheduled runs get new IDs and no unique_key; the other cases finish on another stream or consumer
 			}
 			if rule := w.rule; rule != (outbox.Rule{}) {

@@ -122,7 +122,7 @@ func (l *lab) workers() (stop func()) {
 func (l *lab) worker(stream jetstream.StreamConfig, consumer string, handlers ...inbox.Handler) func(context.Context) error {
 	l.t.Helper()
 	w, err := inbox.NewWorker(testenv.AsOthers(l.t, l.db), l.dial, inbox.WorkerConfig{
-		Stream: stream.Name, Consumer: consumer, Calls: 200, RetryDelay: 2 * time.Second, AckWait: 2 * time.Second,
+		Stream: stream.Name, Consumer: consumer, Calls: 200, RetryDelay: 2 * time.Second, AckWait: 2 * time.Second, Queues: map[string]inbox.Queue{"bulk": {}},
 		DrainTimeout: abrupt, Logger: slog.New(slog.DiscardHandler),
 	}, handlers...)
 	l.check(err)
@@ -132,6 +132,9 @@ func (l *lab) worker(stream jetstream.StreamConfig, consumer string, handlers ..
 // handlers returns one handler for each way.
 func (l *lab) handlers(stream jetstream.StreamConfig) (list []inbox.Handler) {
 	for name, w := range ways {
+		if w.queue != "" && stream.Name != l.jobs.Name {
+			continue
+		}
 		list = append(list, inbox.Handle(subjectIn(prefixOf(stream), name, "*"), func(ctx context.Context, m inbox.Message[payload]) (map[string]uuid.UUID, error) {
 			n, _ := l.called.LoadOrStore(m.ID, new(atomic.Int64))
 			n.(*atomic.Int64).Add(1)
@@ -141,7 +144,7 @@ func (l *lab) handlers(stream jetstream.StreamConfig) (list []inbox.Handler) {
 				}
 			}
 			return map[string]uuid.UUID{"of": m.ID}, nil
-		}).Limit(w.limits).Then(l.prefix+".step.then").OnDeclined(l.prefix+".step.no").OnDead(l.prefix+".step.dead"))
+		}).Limit(w.limits).InQueue(w.queue).Then(l.prefix+".step.then").OnDeclined(l.prefix+".step.no").OnDead(l.prefix+".step.dead"))
 	}
 	return list
 }
@@ -162,7 +165,7 @@ func (l *lab) awaits(id uuid.UUID) bool {
 
 // purge deletes everything on a message's subject from the streams.
 func (l *lab) purge(id uuid.UUID) bool {
-	subject := ask[string](l, `SELECT subject FROM jetbox.outbox WHERE message_id = $1 LIMIT 1`, id)
+	subject := l.subjectOf(id)
 	for _, name := range []string{l.jobs.Name, l.events.Name} {
 		s, err := l.js.Stream(l.t.Context(), name)
 		l.check(err)

@@ -11,6 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
 // way is one way in which a message can finish.
@@ -18,6 +19,7 @@ type way struct {
 	status string // the status that is reported afterwards
 	step   string // the expected follow-up message: "then", "no", "dead" or none
 	limits inbox.Limits
+	queue  string // the named queue of its handler
 	// attempt is the handler's behavior for the message. If it is nil, the handler succeeds.
 	attempt func(ctx context.Context, l *lab, m inbox.Message[payload]) error
 	// before acts on the published message while no worker is running, and during acts on it while the workers are running. Each is
@@ -44,6 +46,12 @@ var ways = map[string]way{
 	"redriven":                          {status: message.Done, step: "dead then", attempt: giveUpUntilRedriven, during: (*lab).redrive},
 	"cancelled":                         {status: message.Cancelled, before: (*lab).cancel},
 	"stopped":                           {status: message.Cancelled, attempt: work, during: (*lab).cancelOnceCalled},
+	"cancelled in bulk":                 {status: message.Cancelled, before: (*lab).cancelInBulk},
+	"stopped in bulk":                   {status: message.Cancelled, attempt: work, during: func(l *lab, id uuid.UUID) bool { return l.calls(id) > 0 && l.cancelInBulk(id) }},
+	"withdrawn in bulk":                 {status: message.Cancelled, limits: later, during: func(l *lab, id uuid.UUID) bool { return l.awaits(id) && l.cancelInBulk(id) }},
+	"paused":                            {status: message.Done, step: "then", before: (*lab).pause, during: func(l *lab, id uuid.UUID) bool { return l.isParked(id) && l.resume(id) }},
+	"cancelled while paused":            {status: message.Cancelled, before: (*lab).pause, during: func(l *lab, id uuid.UUID) bool { return l.isParked(id) && l.cancelInBulk(id) && l.resume(id) }},
+	"retried in a named queue":          {status: message.Done, step: "then", attempt: failFirstForLong, queue: "bulk"},
 	"merged":                            {status: message.Merged},
 	"expired":                           {status: message.Expired}, // its stream has a max_age
 	"claimed":                           {status: message.Done, before: (*lab).claim},
@@ -121,6 +129,32 @@ const (
 func (l *lab) cancel(id uuid.UUID) bool {
 	l.check(operator.Cancel(l.t.Context(), l.db, "ada", id))
 	return true
+}
+
+func (l *lab) subjectOf(id uuid.UUID) string {
+	return ask[string](l, `SELECT subject FROM jetbox.outbox WHERE message_id = $1 LIMIT 1`, id)
+}
+
+// cancelInBulk selects the message by its subject and payload.
+func (l *lab) cancelInBulk(id uuid.UUID) bool {
+	_, err := operator.CancelAll(l.t.Context(), l.db, "ada", jobfilter.Filter{Subject: l.subjectOf(id), Payload: map[string]string{"end": "true"}}, nil, nil)
+	l.check(err)
+	return true
+}
+
+func (l *lab) pause(id uuid.UUID) bool {
+	l.check(operator.PauseSubject(l.t.Context(), l.db, "ada", l.subjectOf(id), "", time.Hour))
+	return true
+}
+
+func (l *lab) resume(id uuid.UUID) bool {
+	l.check(operator.PauseSubject(l.t.Context(), l.db, "ada", l.subjectOf(id), "", 0))
+	return true
+}
+
+func (l *lab) isParked(id uuid.UUID) bool {
+	return ask[bool](l, `SELECT EXISTS (SELECT FROM (SELECT message_id, due_at FROM jetbox.waiting UNION ALL SELECT message_id, due_at FROM jetbox.postponed) w
+		JOIN jetbox.subject_pause p ON p.until = w.due_at WHERE w.message_id = $1)`, id)
 }
 
 func (l *lab) claim(id uuid.UUID) bool { return ask[bool](l, claimSQL, id) }

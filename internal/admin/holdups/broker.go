@@ -56,15 +56,20 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 	}
 	found.lacks, found.Fix = streams.Untaken(info.Config, want)
 	found.StandIn = !streams.StandsIn(info.Config).IsZero()
-	found.has = info.Config.Subjects
+	found.has, found.Floor = info.Config.Subjects, int64(info.State.FirstSeq)-1
+	if info.Config.Retention == jetstream.WorkQueuePolicy && info.State.Msgs > 0 && info.State.NumSubjects <= maxSubjects {
+		if found.BySubject, err = countBySubject(ctx, s); err != nil {
+			return found, err
+		}
+	}
 	consumers := s.ListConsumers(ctx)
 	for c := range consumers.Info() {
 		if c.Config.Metadata[streams.SubscriberKey] != "" { // it belongs to another service
 			continue
 		}
 		found.Consumers = append(found.Consumers, Consumer{
-			Stream: c.Stream, Name: c.Name, Subjects: streams.Filters(c.Config),
-			Waiting: int64(c.NumPending), InHand: int64(c.NumAckPending),
+			Stream: c.Stream, Name: c.Name, Queue: streams.QueueOf(c), Subjects: streams.Filters(c.Config),
+			Waiting: int64(c.NumPending), InHand: int64(c.NumAckPending), Floor: int64(c.AckFloor.Stream),
 			Asks: c.NumWaiting > 0, Quiet: quiet(c), Stands: stands(c), Paused: c.Paused, Resumes: c.PauseRemaining,
 		})
 	}
@@ -129,16 +134,28 @@ func untaken(ctx context.Context, s jetstream.Stream, info *jetstream.StreamInfo
 	if info.State.Msgs == 0 || !more && !slices.ContainsFunc(info.Config.Subjects, func(p string) bool { return !taken(p) }) {
 		return nil, nil
 	}
-	detailed, err := s.Info(ctx, jetstream.WithSubjectFilter(">"))
+	counts, err := countBySubject(ctx, s)
 	if err != nil {
 		return nil, err
 	}
 	var list []Untaken
-	for subject, n := range detailed.State.Subjects {
+	for subject, n := range counts {
 		if !taken(subject) {
-			list = append(list, Untaken{subject, int64(n)})
+			list = append(list, Untaken{subject, n})
 		}
 	}
 	slices.SortFunc(list, func(a, b Untaken) int { return strings.Compare(a.Subject, b.Subject) })
 	return list[:min(len(list), 5)], nil
+}
+
+func countBySubject(ctx context.Context, s jetstream.Stream) (map[string]int64, error) {
+	info, err := s.Info(ctx, jetstream.WithSubjectFilter(">"))
+	if err != nil {
+		return nil, err
+	}
+	counts := make(map[string]int64, len(info.State.Subjects))
+	for subject, n := range info.State.Subjects {
+		counts[subject] = int64(n)
+	}
+	return counts, nil
 }

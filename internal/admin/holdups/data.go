@@ -91,6 +91,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(heldKeysSQL).Query(into(&f.Held))
 	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))
 	b.Queue(pausesSQL).Query(into(&f.Pauses))
+	b.Queue(subjectPausesSQL, SubjectCap+1).Query(into(&f.SubjectPauses))
 	b.Queue(minutesSQL).Query(into(&f.Minutes))
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return f, fmt.Errorf("read tables: %w", err)
@@ -132,10 +133,13 @@ func readRefused(ctx context.Context, conn *pgx.Conn, list []Stream) error {
 
 // cancelledSQL counts recently cancelled messages by subject.
 const cancelledSQL = `
-SELECT i.subject, count(*) AS messages FROM (
-	SELECT DISTINCT message_id FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 10000) a WHERE action = 'cancel') c
-CROSS JOIN LATERAL (SELECT i.subject FROM jetbox.inbox i WHERE i.message_id = c.message_id LIMIT 1) i
-WHERE i.subject = ANY ($1) GROUP BY i.subject`
+WITH recent AS (SELECT message_id, details FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 10000) a WHERE action = 'cancel')
+SELECT subject, sum(n)::bigint AS messages FROM (
+	SELECT i.subject, 1 AS n FROM (SELECT DISTINCT message_id FROM recent) c
+	CROSS JOIN LATERAL (SELECT i.subject FROM jetbox.inbox i WHERE i.message_id = c.message_id LIMIT 1) i
+	UNION ALL
+	SELECT s.key, s.value::bigint FROM recent, jsonb_each_text(details -> 'subjects') s) c -- bulk cancellations
+WHERE subject = ANY ($1) GROUP BY subject`
 
 // leaveOutCancelled subtracts cancelled messages from the counts of NATS, because they stay in the stream until a consumer receives
 // them.

@@ -37,6 +37,7 @@ type Facts struct {
 	Died          []deadletter.Group // the dead letters of the last 24 hours
 	Busy          []string           // consumers with messages that are running or have just failed
 	Pauses        []Pause
+	SubjectPauses []SubjectPause
 	Daemons       []daemon.Alive
 	Minutes       []Minute // the samples of the last hour, oldest first
 	Standby       bool     // the database is a standby
@@ -103,7 +104,9 @@ type Stream struct {
 	Messages   int64
 	Oldest     time.Duration // the age of the oldest waiting message, or zero if unknown
 	Replicas   int
-	StandIn    bool // it is an in-memory substitute for a stream whose files NATS may still have
+	StandIn    bool             // it is an in-memory substitute for a stream whose files NATS may still have
+	Floor      int64            // the sequence number before its first message
+	BySubject  map[string]int64 // the number of messages per subject; only for a work queue with at most maxSubjects subjects
 	Consumers  []Consumer
 	Untaken    []Untaken
 	Refused    []Untaken // subjects whose messages stay in Postgres, because another program's stream does not accept them
@@ -120,6 +123,7 @@ type Untaken struct {
 // Consumer is a durable consumer of a stream.
 type Consumer struct {
 	Stream, Name string
+	Queue        string        // the name of the queue that it implements
 	Subjects     []string      // if empty, the consumer receives all subjects
 	Waiting      int64         // messages that have not been delivered yet
 	InHand       int64         // unacknowledged messages, including those waiting for a retry
@@ -127,6 +131,7 @@ type Consumer struct {
 	Asks         bool          // a worker is waiting for messages
 	Quiet        time.Duration // the time since the last delivery or acknowledgement
 	Stands       time.Duration // the time since the ack floor last advanced, or zero if nothing is unacknowledged
+	Floor        int64         // the stream sequence number up to which it has finished all messages
 	Paused       bool
 	Resumes      time.Duration // the remaining duration of the pause
 }
@@ -227,4 +232,14 @@ func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared [
 		f.waited = time.Since(start)
 	}
 	return err
+}
+
+// SubjectsOf returns the subjects that c receives, also if it has no filter.
+func (f Facts) SubjectsOf(c Consumer) []string {
+	for _, s := range f.Streams {
+		if s.Name == c.Stream && len(c.Subjects) == 0 {
+			return s.Subjects
+		}
+	}
+	return c.Subjects
 }

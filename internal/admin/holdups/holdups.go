@@ -20,18 +20,19 @@ const (
 
 // Holdup is a problem that blocks or delays messages.
 type Holdup struct {
-	Level    string `json:"level"`
-	Check    string `json:"check"` // a stable identifier for programs
-	What     string `json:"what"`  // a summary of the problem
-	Why      string `json:"why"`   // which messages are affected, and since when
-	Next     string `json:"next"`  // what to do
-	Command  string `json:"command,omitempty"`
-	Messages int64  `json:"messages"`         // the number of affected messages; if zero, future messages will be affected
-	Stream   string `json:"stream,omitempty"` // Stream, Consumer and Subject are set only if exactly one is affected
-	Consumer string `json:"consumer,omitempty"`
-	Subject  string `json:"subject,omitempty"`
-	Error    string `json:"error,omitempty"`   // the messages' common error, as a filter for jetbox retry and jetbox dead redrive
-	Example  string `json:"example,omitempty"` // the ID of one affected message
+	Level      string `json:"level"`
+	Check      string `json:"check"` // a stable identifier for programs
+	What       string `json:"what"`  // a summary of the problem
+	Why        string `json:"why"`   // which messages are affected, and since when
+	Next       string `json:"next"`  // what to do
+	Command    string `json:"command,omitempty"`
+	Messages   int64  `json:"messages"`         // the number of affected messages; if zero, future messages will be affected
+	Stream     string `json:"stream,omitempty"` // Stream, Consumer and Subject are set only if exactly one is affected
+	Consumer   string `json:"consumer,omitempty"`
+	Subject    string `json:"subject,omitempty"`
+	MessageKey string `json:"key,omitempty"`     // the key of a paused subject
+	Error      string `json:"error,omitempty"`   // the messages' common error, as a filter for jetbox retry and jetbox dead redrive
+	Example    string `json:"example,omitempty"` // the ID of one affected message
 }
 
 // The values of Holdup.Check.
@@ -64,6 +65,8 @@ const (
 	SubscriptionGap     = "subscription_gap"
 	SubscriptionStopped = "subscription_stopped"
 	RuleWithoutConsumer = "rule_without_consumer"
+	SubjectPaused       = "subject_paused"
+	SharedQueue         = "shared_queue"
 )
 
 // The advice that forEmbedded replaces.
@@ -76,7 +79,7 @@ const (
 
 // Find returns the problems that f reveals, most severe first.
 func Find(f Facts) []Holdup {
-	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.untaken(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.growth(), f.behind(), f.standIns())
+	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.subjectPauses(), f.untaken(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.backlogs(), f.growth(), f.behind(), f.standIns())
 	if f.Embedded {
 		for i, h := range list {
 			list[i] = forEmbedded(h)

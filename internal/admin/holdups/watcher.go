@@ -8,10 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
@@ -127,8 +129,16 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 		if away == nil {
 			js, away = streams.Open(nc, w.APIPrefix)
 		}
-		if f, err = Read(ctx, c.Conn(), js, away, w.Streams); err != nil || !minute.After(w.kept) {
+		if f, err = Read(ctx, c.Conn(), js, away, w.Streams); err != nil {
 			return err
+		}
+		if !w.hasBaseline(f) {
+			if err := f.estimateRates(ctx, c.Conn()); err != nil {
+				return err
+			}
+		}
+		if !minute.After(w.kept) {
+			return nil
 		}
 		if err := keepMinute(ctx, c.Conn(), f); err != nil {
 			w.Logger.LogAttrs(ctx, slog.LevelDebug, "storing the sample for the charts failed", slog.Any("error", err))
@@ -154,21 +164,34 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 	return pause
 }
 
-// measure sets the rates in f. It averages over the last ten seconds, or since the last stored sample.
+// hasBaseline reports whether there is a recent poll that f can be compared with.
+func (w *Watcher) hasBaseline(f Facts) bool {
+	return len(w.pace) > 0 && f.At.Sub(w.pace[len(w.pace)-1].Minute) <= time.Minute
+}
+
+// estimateRates sets the rates in f to the averages of the last minute, as jetbox status shows them.
+func (f *Facts) estimateRates(ctx context.Context, conn *pgx.Conn) error {
+	status, err := inbox.ReadStatus(ctx, conn)
+	for _, c := range status.Consumers {
+		f.DonePerSecond += c.PerSecond
+	}
+	f.EnqueuedPerSecond, f.PublishedPerSecond = f.Outbox.PublishedPerSecond, f.Outbox.PublishedPerSecond
+	return err
+}
+
+// measure sets the rates in f to their averages over the last ten seconds. Without an earlier poll, it leaves the estimates in place.
 func (w *Watcher) measure(f *Facts) {
+	if !w.hasBaseline(*f) {
+		w.pace = nil
+	}
 	for len(w.pace) > 1 && f.At.Sub(w.pace[1].Minute) >= paceOver {
 		w.pace = w.pace[1:]
-	}
-	if len(w.pace) > 0 && f.At.Sub(w.pace[0].Minute) > time.Minute {
-		w.pace = nil
 	}
 	var since Minute
 	if len(w.pace) > 0 {
 		since = w.pace[0]
-	} else if n := len(f.Minutes); n > 0 {
-		since = f.Minutes[n-1]
 	}
-	if since.Enqueued>>24 != f.Enqueued>>24 { // the relay may have skipped the remaining IDs of an outbox partition
+	if len(w.pace) > 0 && since.Enqueued>>24 != f.Enqueued>>24 { // the relay may have skipped the remaining IDs of an outbox partition
 		w.pace, since = nil, Minute{}
 		f.EnqueuedPerSecond, f.PublishedPerSecond, f.DonePerSecond = w.facts.EnqueuedPerSecond, w.facts.PublishedPerSecond, w.facts.DonePerSecond
 	}

@@ -69,7 +69,7 @@ func (f Facts) untaken() (list []Holdup) {
 				Next: "Add a handler for " + u.Subject + " to jetbox.yaml or your Go program, and restart the worker", Messages: u.Messages,
 			}
 			if near := s.meant(u.Subject); near != "" {
-				h.Next = "Did you mean " + near + "? If so, cancel these messages with jetbox cancel. Otherwise add a handler for " +
+				h.Next = "Did you mean " + near + "? If so, cancel these messages with jetbox cancel --subject " + words.Quoted(u.Subject) + ". Otherwise add a handler for " +
 					u.Subject + " to jetbox.yaml or your Go program, and restart the worker"
 			}
 			if !streams.AnyCovers(s.Subjects, u.Subject) {

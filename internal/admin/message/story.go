@@ -92,6 +92,7 @@ func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment,
 		}
 		story = append(story, part...)
 	}
+	story = withOneCancellation(story)
 	kin, err := ReadKin(ctx, db, id)
 	if err != nil {
 		return nil, err
@@ -104,6 +105,21 @@ func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment,
 	story = append(kin.moments(began), story...)
 	slices.SortStableFunc(story, byTime)
 	return causal(story), addLogs(ctx, db, id, story)
+}
+
+// inBulk describes a cancellation that is recorded in the inbox, but has no audit entry of its own.
+const inBulk = "together with other messages"
+
+// withOneCancellation removes the cancellations that come from the inbox if the audit log has a better record. Otherwise it keeps one,
+// because the inbox has a row for each consumer.
+func withOneCancellation(story []Moment) []Moment {
+	known := slices.ContainsFunc(story, func(m Moment) bool { return m.What == audit.Discard || m.What == audit.Cancel && m.Text != inBulk })
+	return slices.DeleteFunc(story, func(m Moment) (redundant bool) {
+		if m.Text == inBulk {
+			redundant, known = known, true
+		}
+		return redundant
+	})
 }
 
 const logsSQL = `SELECT consumer, attempt, written_at, log FROM jetbox.run_log WHERE message_id = $1`
@@ -196,7 +212,8 @@ func fromInbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, 
 		switch {
 		case r.Error != "":
 			list = append(list, failure(deadletter.Attempt{Attempt: r.Attempt, At: r.At, Error: r.Error}, r.Consumer))
-		case r.Cancelled: // fromAudit reports cancellations
+		case r.Cancelled:
+			list = append(list, Moment{At: r.At, What: audit.Cancel, Text: inBulk})
 		case r.Consumer == deadletter.Relay:
 			what, text := endByRelay(r.Result)
 			list = append(list, Moment{At: r.At, What: what, Text: text})

@@ -87,7 +87,11 @@ func cancelScheduled(ctx context.Context, tx pgx.Tx, actor string, id uuid.UUID)
 	if err := outbox.CancelScheduled(ctx, tx, id); err != nil {
 		return err
 	}
-	return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &id, Details: audit.Details(map[string]any{"scheduled": true})})
+	return audit.Record(ctx, tx, scheduledCancellation(actor, id))
+}
+
+func scheduledCancellation(actor string, id uuid.UUID) audit.Entry {
+	return audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &id, Details: audit.Details(map[string]any{"scheduled": true})}
 }
 
 // openSQL returns the consumers that have not finished a message, among those with an inbox in this database and those in $4. If one

@@ -17,6 +17,8 @@ type Retrying struct {
 	Consumer string      // if empty, matches all
 	Error    string      // a substring of the last error's first line, either verbatim or as package holdups normalizes it
 	After    uuid.UUID   // selects only higher IDs
+
+	bulk bool // the caller has written one audit entry for all messages
 }
 
 // retryingSQL scans the index in ID order and stops at the limit, so its cost does not depend on how many messages are waiting. It
@@ -36,7 +38,8 @@ WITH chosen AS MATERIALIZED (
 
 const (
 	countRetryingSQL = retryingSQL + ` SELECT count(*) FROM chosen WHERE id NOT IN (SELECT id FROM ended)`
-	retrySQL         = retryingSQL + ` SELECT id, CASE WHEN id NOT IN (SELECT id FROM ended) THEN jetbox.send_again(id) END AS there FROM chosen ORDER BY id`
+	retrySQL         = retryingSQL + ` SELECT id, CASE WHEN id NOT IN (SELECT id FROM ended) THEN jetbox.send_again(id) END AS there,
+	NOT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = chosen.id) AS copied FROM chosen ORDER BY id`
 )
 
 func (r Retrying) args(limit any) pgx.StrictNamedArgs {
@@ -61,6 +64,8 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 	type sent struct {
 		ID    uuid.UUID
 		There *bool // nil if the message has finished
+		// Copied means that the outbox got a new row for the message. The relay needs an audit entry to know that this row replaces the old one.
+		Copied bool
 	}
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		list, err := database.Collect[sent](ctx, tx, "operator: retry", retrySQL, r.args(limit))
@@ -79,7 +84,9 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 				continue
 			}
 			did.Messages++
-			lines = append(lines, audit.Entry{Actor: actor, Action: audit.TryNow, MessageID: &s.ID})
+			if s.Copied || !r.bulk {
+				lines = append(lines, audit.Entry{Actor: actor, Action: audit.TryNow, MessageID: &s.ID})
+			}
 		}
 		if len(list) < limit {
 			did.Last = uuid.Nil

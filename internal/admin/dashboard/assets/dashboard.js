@@ -138,8 +138,8 @@ const watch = async () => {
 
 setClocks(document);
 document.getElementById("zone").textContent = zone;
-const before = document.querySelector(".before [name=zone]");
-if (before) before.value = zone;
+const zoneField = document.querySelector(".filter [name=zone]");
+if (zoneField) zoneField.value = zone;
 if (live) watch();
 
 // Ignore the second click of a double click, which was meant for the button that opened the dialog.

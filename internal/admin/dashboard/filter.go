@@ -1,0 +1,168 @@
+package dashboard
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"html/template"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
+)
+
+// filterForm is the filter of a list of messages, as the visitor has entered it.
+type filterForm struct{ url.Values }
+
+// filterFields are the names of the form's fields. q and queue can only be used for lists, and not for changes.
+var filterFields = []string{"q", "queue", "state", "subject", "key", "since", "before", "zone", "error", "consumer", "payload"}
+
+func readFilterForm(r *http.Request) filterForm {
+	form := filterForm{url.Values{}}
+	for _, name := range filterFields {
+		if value := strings.TrimSpace(r.FormValue(name)); value != "" {
+			form.Set(name, value)
+		}
+	}
+	return form
+}
+
+// With returns the form as a query string, with one field replaced.
+func (f filterForm) With(name, value string) template.URL {
+	changed := url.Values{name: {value}}
+	for other, values := range f.Values {
+		if other != name {
+			changed[other] = values
+		}
+	}
+	return template.URL(changed.Encode()) // Encode has escaped it
+}
+
+// HasDetails reports whether any of the fields is set that the form shows only on request.
+func (f filterForm) HasDetails() bool {
+	return slices.ContainsFunc([]string{"subject", "key", "since", "before", "error", "consumer", "payload"}, f.Has)
+}
+
+// CanCancel reports whether the filter may match jobs that can be cancelled.
+func (f filterForm) CanCancel() bool {
+	return !f.Has("q") && !f.Has("queue") && (f.Has("state") && slices.Contains(jobfilter.Unfinished, f.Get("state")) || !f.Has("state") && f.HasDetails())
+}
+
+// CanRetry reports whether the filter selects jobs that can be retried.
+func (f filterForm) CanRetry() bool { return f.CanCancel() && f.Get("state") == jobfilter.Retrying }
+
+// filter converts the form, and checks that the visitor may use it.
+func (d *Dashboard) filter(v *visit, form filterForm) (f jobfilter.Filter, err error) {
+	f = jobfilter.Filter{Subject: form.Get("subject"), Key: form.Get("key"), Status: form.Get("state"), Error: form.Get("error"), Consumer: form.Get("consumer")}
+	var wrongSince, wrongUntil error
+	f.Since, wrongSince = parseTime(form.Get("since"), form.Get("zone"))
+	f.Until, wrongUntil = parseTime(form.Get("before"), form.Get("zone"))
+	if wrongSince != nil || wrongUntil != nil {
+		return f, errIncomplete
+	}
+	if form.Has("payload") {
+		if d.cfg.HidePayloads || !v.who.May(api.ScopeOperate) {
+			return f, &mistake{http.StatusForbidden, "You are not allowed to see payloads, so you cannot filter by them."}
+		}
+		f.Payload, err = jobfilter.ParsePayload(form.Values["payload"])
+	}
+	return f, asMistake(cmp.Or(err, f.Validate()))
+}
+
+// parseTime parses the value of a datetime-local input. zone is empty if the browser does not run scripts.
+func parseTime(text, zone string) (time.Time, error) {
+	if text == "" {
+		return time.Time{}, nil
+	}
+	at, err := time.LoadLocation(cmp.Or(zone, "Local"))
+	if err != nil {
+		return time.Time{}, err
+	}
+	return time.ParseInLocation("2006-01-02T15:04", text, at)
+}
+
+// asMistake converts an error that a filter has caused to a message for the visitor. It returns other errors unchanged.
+func asMistake(err error) error {
+	switch {
+	case errors.Is(err, jobfilter.ErrInvalid):
+		return &mistake{http.StatusBadRequest, "This is an " + err.Error() + "."}
+	case errors.Is(err, message.ErrPayloadsForbidden):
+		return &mistake{http.StatusForbidden, "The search was refused: " + err.Error()}
+	}
+	return err
+}
+
+// bulkChange is an operation on all jobs that match a filter.
+type bulkChange struct {
+	Action, Verb, Past, Effect string
+	count, apply               func(context.Context, *visit, jobfilter.Filter) (int64, error)
+}
+
+func (d *Dashboard) cancelAll() bulkChange {
+	return bulkChange{
+		Action: "cancel", Verb: "Cancel", Past: "Cancelled",
+		Effect: "They will not run, and this cannot be undone. Anything that a handler has already done outside Postgres stays done.",
+		count: func(ctx context.Context, _ *visit, f jobfilter.Filter) (int64, error) {
+			return operator.CountCancellable(ctx, d.db, f)
+		},
+		apply: func(ctx context.Context, v *visit, f jobfilter.Filter) (int64, error) {
+			return operator.CancelAll(ctx, d.db, v.who.Name, f, d.cfg.Consumers, nil)
+		},
+	}
+}
+
+func (d *Dashboard) retryAll() bulkChange {
+	return bulkChange{
+		Action: "retry", Verb: "Retry", Past: "Retried",
+		Effect: "Their next attempts start now. A message becomes a dead letter if its last attempt fails.",
+		count: func(ctx context.Context, _ *visit, f jobfilter.Filter) (int64, error) {
+			return operator.CountRetriable(ctx, d.db, f, nil)
+		},
+		apply: func(ctx context.Context, v *visit, f jobfilter.Filter) (int64, error) {
+			did, err := operator.RetryAll(ctx, d.db, v.who.Name, f, nil)
+			return int64(did.Messages), err
+		},
+	}
+}
+
+// bulkContext returns the context for a bulkChange, which may take longer than the time limit of a page.
+func (v *visit) bulkContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(v.ctx()), api.BulkTimeout)
+}
+
+// selectionPage asks for the confirmation of a bulkChange, or reports its result.
+type selectionPage struct {
+	bulkChange
+	Form     filterForm
+	Messages int64
+	Done     bool
+}
+
+// changeAll returns the handler for change. A GET request counts the jobs, and a POST request changes them.
+func (d *Dashboard) changeAll(change bulkChange) func(*visit) (answer, error) {
+	return func(v *visit) (answer, error) {
+		p := selectionPage{bulkChange: change, Form: readFilterForm(v.r), Done: v.r.Method == http.MethodPost}
+		f, err := d.filter(v, p.Form)
+		if err != nil {
+			return answer{}, err
+		}
+		if !p.Form.CanCancel() {
+			return answer{}, errIncomplete
+		}
+		ctx, cancel := v.bulkContext()
+		defer cancel()
+		do := change.count
+		if p.Done {
+			do = change.apply
+			defer d.found.forget()
+		}
+		p.Messages, err = do(ctx, v, f)
+		return answer{name: "selection", title: "Messages", data: p}, asMistake(err)
+	}
+}

@@ -1,0 +1,116 @@
+package dashboard
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// maxSubjectRows is how many subjects the table shows for one queue. The busiest ones are shown.
+const maxSubjectRows = 20
+
+// queueTable is the table of queues and their subjects.
+type queueTable struct {
+	Queues []queue
+	Failed bool // the jobs could not be counted
+}
+
+// queue is a consumer, or the subjects that have none.
+type queue struct {
+	activityRow
+	Subjects []activityRow
+	Omitted  int64 // subjects that are counted in the totals, but have no row
+}
+
+// activityRow is a row of the table.
+type activityRow struct {
+	message.Activity
+	ID     string // unique in the page
+	Name   string
+	Paused bool
+	filter url.Values // selects its jobs
+}
+
+// Link returns the address of the list of the row's jobs that have a status.
+func (r activityRow) Link(status string) string {
+	return "messages?" + r.filter.Encode() + "&state=" + status
+}
+
+func (d *Dashboard) queueTable(ctx context.Context, f holdups.Facts) queueTable {
+	subjects, err := d.activity.get(ctx, "", func(ctx context.Context) (list []message.Activity, err error) {
+		err = d.db.AcquireFunc(ctx, func(c *pgxpool.Conn) error {
+			list, err = message.ReadActivity(ctx, c.Conn(), f)
+			return err
+		})
+		return list, err
+	})
+	if err != nil {
+		d.log.WarnContext(ctx, "could not count the jobs of each subject", "error", err)
+		return queueTable{Failed: true}
+	}
+	var table queueTable
+	consumers := f.Consumers()
+	for _, c := range consumers {
+		row := activityRow{Name: "Queue " + c.Queue + " (consumer " + c.Name + ")", Paused: c.Paused, filter: url.Values{"queue": {queueID(c)}}}
+		table.Queues = append(table.Queues, newQueue(f, row, subjects, takenBy(f, c)))
+	}
+	rest := newQueue(f, activityRow{Name: "No queue"}, subjects, func(subject string) bool {
+		return !slices.ContainsFunc(consumers, func(c holdups.Consumer) bool { return takenBy(f, c)(subject) })
+	})
+	if len(rest.Subjects) > 0 {
+		table.Queues = append(table.Queues, rest)
+	}
+	return table
+}
+
+func queueID(c holdups.Consumer) string { return c.Stream + "/" + c.Name }
+
+func takenBy(f holdups.Facts, c holdups.Consumer) func(subject string) bool {
+	filters := f.SubjectsOf(c)
+	return func(subject string) bool { return streams.AnyCovers(filters, subject) }
+}
+
+// newQueue returns a queue with the row total, and the subjects for which has returns true.
+func newQueue(f holdups.Facts, total activityRow, subjects []message.Activity, has func(string) bool) queue {
+	q := queue{activityRow: total}
+	q.ID = checksum(total.Name + total.filter.Encode())
+	for _, a := range subjects {
+		if has(a.Subject) {
+			q.Add(a)
+			q.Subjects = append(q.Subjects, activityRow{
+				Activity: a, ID: checksum(q.ID + a.Subject), Name: a.Subject, Paused: f.PauseOf(a.Subject, "") != nil, filter: url.Values{"subject": {a.Subject}},
+			})
+		}
+	}
+	if len(q.Subjects) > maxSubjectRows {
+		load := func(r activityRow) float64 { return float64(r.Waiting+r.Running+r.Retrying+r.Dead) + r.PerSecond }
+		slices.SortStableFunc(q.Subjects, func(a, b activityRow) int { return cmp.Compare(load(b), load(a)) })
+		q.Subjects, q.Omitted = q.Subjects[:maxSubjectRows], int64(len(q.Subjects)-maxSubjectRows)
+		slices.SortFunc(q.Subjects, func(a, b activityRow) int { return strings.Compare(a.Name, b.Name) })
+	}
+	return q
+}
+
+// HasTotals reports whether the queue's row shows figures, which need a filter to link to.
+func (q queue) HasTotals() bool { return q.filter != nil }
+
+// holdSubject pauses the subject in the request's form for the given length of time, or resumes it if that is zero.
+func (d *Dashboard) holdSubject(v *visit, length time.Duration) error {
+	err := operator.PauseSubject(v.ctx(), d.db, v.who.Name, strings.TrimSpace(v.r.PostFormValue("subject")), v.r.PostFormValue("key"), length)
+	if errors.Is(err, operator.ErrNotPaused) {
+		return &mistake{http.StatusConflict, "Nothing was changed, because this pause has already ended."}
+	}
+	return asMistake(err)
+}

@@ -1,0 +1,42 @@
+package holdups
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jetboxhq/jetbox/internal/words"
+)
+
+// A subject's backlog is reported if it has at least largeBacklog messages, and the oldest has been waiting for backlogAge.
+const (
+	largeBacklog = 1000
+	backlogAge   = 10 * time.Second
+)
+
+// backlogs finds subjects whose messages are waiting behind a much larger backlog of another subject in the same queue.
+func (f Facts) backlogs() (list []Holdup) {
+	for _, s := range f.Streams {
+		for _, c := range s.Consumers {
+			if s.Oldest < backlogAge || !f.Works(c) {
+				continue
+			}
+			subjects := slices.DeleteFunc(slices.Sorted(maps.Keys(s.BySubject)), func(subject string) bool { return !c.Takes(subject) || f.PauseOf(subject, "") != nil })
+			slices.SortStableFunc(subjects, func(a, b string) int { return int(s.BySubject[b] - s.BySubject[a]) })
+			if len(subjects) < 2 {
+				continue
+			}
+			large, delayed := subjects[0], subjects[len(subjects)-1]
+			if n := s.BySubject[large]; n >= largeBacklog && c.Waiting >= largeBacklog && n >= 10*s.BySubject[delayed] {
+				list = append(list, Holdup{
+					Level: Slow, Check: SharedQueue, Stream: s.Name, Consumer: c.Name, Subject: delayed, Messages: s.BySubject[delayed],
+					What: "A backlog of " + large + " is delaying " + delayed + ".",
+					Why:  fmt.Sprintf("They share a queue, in which %s messages of %s are waiting.", words.Number(n), large),
+					Next: "Give " + large + " its own queue: in jetbox.yaml, add `queues: {bulk: {}}` under worker and `queue: bulk` to its handler",
+				})
+			}
+		}
+	}
+	return list
+}

@@ -1,0 +1,35 @@
+package holdups_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+)
+
+func TestFind_SuggestsAQueueOnlyWhenABacklogDelaysAnotherSubject(t *testing.T) {
+	t.Parallel()
+	shared := []holdups.Consumer{{Name: "worker", Asks: true, Waiting: 20_001}}
+	separate := []holdups.Consumer{{Name: "worker", Asks: true, Subjects: []string{"jobs.mail"}}, {Name: "worker-bulk", Asks: true, Waiting: 20_000, Subjects: []string{"jobs.export"}}}
+	for name, c := range map[string]struct {
+		consumers []holdups.Consumer
+		mails     int64
+		want      bool
+	}{
+		"one queue":          {shared, 1, true},
+		"two queues":         {separate, 1, false},
+		"two large backlogs": {shared, 15_000, false},
+	} {
+		found := holdups.Find(holdups.Facts{Streams: []holdups.Stream{{
+			Name: "JOBS", Oldest: time.Minute, Consumers: c.consumers, BySubject: map[string]int64{"jobs.export": 20_000, "jobs.mail": c.mails},
+		}}})
+		got := slices.ContainsFunc(found, func(h holdups.Holdup) bool {
+			return h.What == "A backlog of jobs.export is delaying jobs.mail." && strings.Contains(h.Next, "queue: bulk")
+		})
+		if got != c.want {
+			t.Errorf("%s: problems = %+v", name, found)
+		}
+	}
+}

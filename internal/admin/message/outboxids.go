@@ -1,0 +1,82 @@
+package message
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// The outbox has no index on time, but the order of its ids is nearly the order of time. Each partition has its own range of ids, and
+// the rest of a range is skipped when the relay moves on to the next partition.
+const (
+	partitionBits = 24   // a partition has 1<<partitionBits ids
+	partitions    = 8    // how many partitions the outbox has
+	searchRadius  = 1000 // how far from an id to look for a row, because the sequence has gaps
+)
+
+const lastIDSQL = `SELECT CASE WHEN is_called THEN last_value ELSE last_value - 1 END FROM jetbox.outbox_id_seq`
+
+func lastOutboxID(ctx context.Context, tx pgx.Tx) (last int64, err error) {
+	if err := tx.QueryRow(ctx, lastIDSQL).Scan(&last); err != nil {
+		return 0, fmt.Errorf("read the last outbox id: %w", err)
+	}
+	return last, nil
+}
+
+const createdAfterSQL = `SELECT created_at FROM jetbox.outbox WHERE id > $1 AND id <= $1 + $2 ORDER BY id LIMIT 1`
+
+// createdAfter returns the time of the first row after id, or zero if there is no row nearby.
+func createdAfter(ctx context.Context, tx pgx.Tx, id int64) (at time.Time, err error) {
+	if err = tx.QueryRow(ctx, createdAfterSQL, id, searchRadius).Scan(&at); errors.Is(err, pgx.ErrNoRows) {
+		return at, nil
+	}
+	return at, err
+}
+
+const lastUsedSQL = `SELECT coalesce(max(id), 0) FROM jetbox.outbox WHERE id >= $1 AND id <= $2`
+
+// lastUsedID returns the highest id up to upto that has a row, or zero if there is none.
+func lastUsedID(ctx context.Context, tx pgx.Tx, upto int64) (id int64, err error) {
+	newest := upto >> partitionBits
+	for p := newest; p >= max(0, newest-partitions) && id == 0 && err == nil; p-- {
+		err = tx.QueryRow(ctx, lastUsedSQL, p<<partitionBits, upto).Scan(&id)
+	}
+	return id, err
+}
+
+// lastIDBefore returns an id up to last, such that all later rows were inserted after the given time. It returns last if the time is zero.
+func lastIDBefore(ctx context.Context, tx pgx.Tx, before time.Time, last int64) (int64, error) {
+	if before.IsZero() {
+		return last, nil
+	}
+	for first := int64(0); last-first > searchRadius; {
+		middle := first + (last-first)/2
+		at, err := createdAfter(ctx, tx, middle)
+		if err == nil && at.IsZero() {
+			at, err = createdAfter(ctx, tx, middle|(1<<partitionBits-1))
+		}
+		if err != nil {
+			return 0, err
+		}
+		if at.Before(before) {
+			first = middle
+		} else {
+			last = middle
+		}
+	}
+	return last, nil
+}
+
+// oldestRow returns the time of the first row in the outbox, whose highest id is last. It returns the Unix epoch if there is no row.
+func oldestRow(ctx context.Context, tx pgx.Tx, last int64) (time.Time, error) {
+	newest := last >> partitionBits
+	for p := max(0, newest-partitions+1); p <= newest; p++ {
+		if at, err := createdAfter(ctx, tx, p<<partitionBits); err != nil || !at.IsZero() {
+			return at, err
+		}
+	}
+	return time.Unix(0, 0), nil
+}

@@ -1,0 +1,180 @@
+package operator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/admin/audit"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
+)
+
+// cancelPause limits the pause during a bulk cancellation, in case the process dies before it can end the pause.
+const cancelPause = 5 * time.Minute
+
+// CountCancellable returns the number of jobs that CancelAll would cancel.
+func CountCancellable(ctx context.Context, db database.DB, f jobfilter.Filter) (int64, error) {
+	if err := checkCancellable(f); err != nil {
+		return 0, err
+	}
+	matches, err := message.Unfinished(ctx, db, f)
+	return int64(len(matches)), err
+}
+
+func checkCancellable(f jobfilter.Filter) error {
+	if err := f.Validate(); err != nil || f.Status == "" || slices.Contains(jobfilter.Unfinished, f.Status) {
+		return err
+	}
+	return fmt.Errorf("%w: jobs with status %s have already ended; only these statuses can be cancelled: %s",
+		jobfilter.ErrInvalid, f.Status, strings.Join(jobfilter.Unfinished, ", "))
+}
+
+// CancelAll cancels all unfinished jobs that match f in one transaction, and returns their number. consumers has the same meaning
+// as for Cancel. If found is not nil, it is called with the number of matches before they are cancelled.
+//
+// Finding and cancelling many jobs takes seconds, and none of them may start during that time. CancelAll therefore pauses the filter's
+// subject and key first, and resumes them at the end.
+func CancelAll(ctx context.Context, db database.DB, actor string, f jobfilter.Filter, consumers []string, found func(int64)) (n int64, err error) {
+	if err := checkCancellable(f); err != nil {
+		return 0, err
+	}
+	pause := subjectPause{actor: actor, pattern: cmp.Or(f.Subject, ">"), key: f.Key, holder: uuid.NewString()}
+	defer func() {
+		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+		defer cancel()
+		if _, notResumed := pause.set(ending, db, 0); notResumed != nil && !database.IsForbidden(notResumed) {
+			err = errors.Join(err, fmt.Errorf("%d jobs were cancelled, and their subject may stay paused for up to five minutes: %w", n, notResumed))
+		}
+	}()
+	if _, err := pause.set(ctx, db, cancelPause); err != nil {
+		return 0, err
+	}
+	matches, err := message.Unfinished(ctx, db, f)
+	if err != nil {
+		return 0, err
+	}
+	if found != nil {
+		found(int64(len(matches)))
+	}
+	if len(matches) == 0 {
+		return 0, nil
+	}
+	return cancelMatches(ctx, db, actor, f, matches, consumers)
+}
+
+const (
+	stopManySQL = `
+UPDATE jetbox.running SET stop = true WHERE (message_id, consumer) IN (
+	SELECT message_id, consumer FROM jetbox.running WHERE message_id IN (SELECT unnest($1::uuid[])) FOR UPDATE SKIP LOCKED)`
+	cancelManySQL = `SELECT id, in_inbox FROM jetbox.cancel_many($1, $2, $3)`
+)
+
+func cancelMatches(ctx context.Context, db database.DB, actor string, f jobfilter.Filter, matches []message.Match, consumers []string) (int64, error) {
+	ids, subjects, subjectOf := make([]uuid.UUID, len(matches)), make([]string, len(matches)), make(map[uuid.UUID]string, len(matches))
+	for i, m := range matches {
+		ids[i], subjects[i], subjectOf[m.ID] = m.ID, m.Subject, m.Subject
+	}
+	if err := database.Exec(ctx, db, "stop the running jobs", stopManySQL, ids); err != nil { // as in Cancel
+		return 0, err
+	}
+	type result struct {
+		ID      uuid.UUID
+		InInbox bool
+	}
+	var cancelled []result
+	err := database.Transact(ctx, db, func(tx pgx.Tx) (err error) {
+		if cancelled, err = database.Collect[result](ctx, tx, "cancel jobs", cancelManySQL, ids, subjects, consumers); err != nil {
+			return err
+		}
+		var entries []audit.Entry
+		bySubject := map[string]int{}
+		for _, c := range cancelled {
+			bySubject[subjectOf[c.ID]]++
+			if !c.InInbox {
+				entries = append(entries, scheduledCancellation(actor, c.ID))
+			}
+		}
+		details := audit.Details(map[string]any{"filter": f.ForAudit(), "messages": len(cancelled), "subjects": bySubject})
+		return audit.Record(ctx, tx, append(entries, audit.Entry{Actor: actor, Action: audit.Cancel, Details: details})...)
+	})
+	if err != nil {
+		return 0, err
+	}
+	return int64(len(cancelled)), nil
+}
+
+// retryBatch is how many jobs one transaction of RetryAll changes.
+const retryBatch = 500
+
+// selectRetrying converts f to selections for Retry. If ids is not empty, it restricts them further.
+func selectRetrying(ctx context.Context, db database.DB, f jobfilter.Filter, ids []uuid.UUID) ([]Retrying, error) {
+	if err := f.Validate(); err != nil {
+		return nil, err
+	}
+	if f.Status != "" && f.Status != jobfilter.Retrying {
+		return nil, fmt.Errorf("%w: only jobs with status retrying can be retried; dead letters are redriven instead", jobfilter.ErrInvalid)
+	}
+	all := Retrying{IDs: ids, Consumer: f.Consumer, Error: f.Error, bulk: len(ids) == 0}
+	if f.Status, f.Consumer, f.Error = "", "", ""; f.IsZero() {
+		return []Retrying{all}, nil
+	}
+	f.Status = jobfilter.Retrying
+	matches, err := message.Unfinished(ctx, db, f)
+	var selections []Retrying
+	for chunk := range slices.Chunk(matches, retryBatch) {
+		part := all
+		part.IDs = []uuid.UUID{}
+		for _, m := range chunk {
+			if len(ids) == 0 || slices.Contains(ids, m.ID) {
+				part.IDs = append(part.IDs, m.ID)
+			}
+		}
+		selections = append(selections, part)
+	}
+	return selections, err
+}
+
+// CountRetriable returns the number of jobs that RetryAll would retry.
+func CountRetriable(ctx context.Context, db database.DB, f jobfilter.Filter, ids []uuid.UUID) (total int64, err error) {
+	selections, err := selectRetrying(ctx, db, f, ids)
+	for i := 0; i < len(selections) && err == nil; i++ {
+		var n int64
+		n, err = CountRetrying(ctx, db, selections[i])
+		total += n
+	}
+	return total, err
+}
+
+// RetryAll starts the next attempt of all jobs that match f and are waiting for a retry. If ids is not empty, it considers only those
+// jobs. It uses several transactions, so it may have retried some jobs even if it returns an error.
+func RetryAll(ctx context.Context, db database.DB, actor string, f jobfilter.Filter, ids []uuid.UUID) (total Retried, err error) {
+	selections, err := selectRetrying(ctx, db, f, ids)
+	if err != nil {
+		return total, err
+	}
+	if len(ids) == 0 { // written first, so that an interrupted operation is on record too
+		entry := audit.Entry{Actor: actor, Action: audit.TryNow, Details: audit.Details(map[string]any{"filter": f.ForAudit()})}
+		if err := audit.Record(ctx, db, entry); err != nil {
+			return total, err
+		}
+	}
+	for _, r := range selections {
+		for more := true; more; more = r.After != uuid.Nil {
+			did, err := Retry(ctx, db, actor, r, retryBatch)
+			if err != nil {
+				return total, err
+			}
+			total.Messages, total.Gone, r.After = total.Messages+did.Messages, total.Gone+did.Gone, did.Last
+		}
+	}
+	return total, nil
+}

@@ -1,0 +1,53 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/admin/audit"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// ErrNotPaused reports an attempt to resume a subject for which there is no pause with the same pattern and key.
+var ErrNotPaused = errors.New("there is no pause with this pattern and key")
+
+// PauseSubject pauses the subjects that match pattern for the duration d, or resumes them if d is zero. If key is not empty, only
+// the messages with that key are affected. Handlers that have already started are not interrupted.
+func PauseSubject(ctx context.Context, db database.DB, actor, pattern, key string, d time.Duration) error {
+	if pattern == "" {
+		return fmt.Errorf("%w: the subject is missing; use > to pause all subjects", jobfilter.ErrInvalid)
+	}
+	if err := (jobfilter.Filter{Subject: pattern, Key: key}).Validate(); err != nil {
+		return err
+	}
+	entry := audit.Entry{Actor: actor, Action: pauseAction(d), Details: audit.Details(map[string]any{"what": "subject", "subject": pattern, "key": key})}
+	return audit.Do(ctx, db, entry, func(tx pgx.Tx) error {
+		existed, err := subjectPause{actor: actor, pattern: pattern, key: key}.set(ctx, tx, d)
+		if err == nil && d == 0 && !existed {
+			return ErrNotPaused
+		}
+		return err
+	})
+}
+
+// subjectPause identifies a row of jetbox.subject_pause.
+type subjectPause struct{ actor, pattern, key, holder string }
+
+const setSubjectPauseSQL = `SELECT jetbox.set_subject_pause($1, $2, $3, $4, $5, $6)`
+
+// set starts the pause for the duration d, or ends it if d is zero. It reports whether the pause existed.
+func (p subjectPause) set(ctx context.Context, db database.DB, d time.Duration) (existed bool, err error) {
+	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
+		return tx.QueryRow(ctx, setSubjectPauseSQL, p.pattern, p.key, p.holder, streams.Pattern([]string{p.pattern}), d, p.actor).Scan(&existed)
+	})
+	if err != nil {
+		return false, fmt.Errorf("%s subject %s: %w", pauseAction(d), p.pattern, err)
+	}
+	return existed, nil
+}
