@@ -15,8 +15,10 @@ import (
 
 type cancelCommand struct {
 	operatorFlags
+	filterFlags
+	confirmFlags
 	Config string      `placeholder:"FILE" help:"Configuration file with the worker's consumer (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
-	IDs    []uuid.UUID `arg:"" name:"id" help:"The IDs of the messages."`
+	IDs    []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the messages."`
 }
 
 func (c cancelCommand) Run(ctx context.Context, w console) error {
@@ -24,6 +26,16 @@ func (c cancelCommand) Run(ctx context.Context, w console) error {
 	file, unknown := file.For(c.Database)
 	if err := found(unread, unknown); err != nil {
 		return err
+	}
+	switch filtered := !c.isZero() || c.All; {
+	case c.checkNotEmpty() != nil:
+		return c.checkNotEmpty()
+	case len(c.IDs) > 0 && (filtered || c.DryRun):
+		return mistakes{errors.New("message IDs cannot be combined with a filter, --all or --dry-run")}
+	case len(c.IDs) == 0 && !filtered:
+		return mistakes{errors.New("specify message IDs, a filter such as --subject or --key, or --all")}
+	case filtered:
+		return c.with(ctx, w, func(conn *pgx.Conn) error { return c.cancelMatches(ctx, w, conn, file.ConsumerName()) })
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		var errs []error
@@ -44,4 +56,40 @@ func (c cancelCommand) Run(ctx context.Context, w console) error {
 		}
 		return errors.Join(errs...)
 	})
+}
+
+// cancelledMany is the JSON output of jetbox cancel with a filter.
+type cancelledMany struct {
+	Action   string `json:"action"`
+	DryRun   bool   `json:"dry_run"`
+	Messages int64  `json:"messages"`
+}
+
+func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.Conn, consumer string) error {
+	f, err := c.filter(ctx, conn)
+	if err != nil {
+		return err
+	}
+	if c.DryRun || !c.Yes {
+		n, err := operator.CountCancellable(ctx, conn, f)
+		switch {
+		case err != nil:
+			return err
+		case c.DryRun:
+			return c.say(w, cancelledMany{"cancel", true, n}, "would cancel "+messages(n))
+		case n == 0:
+			return c.say(w, cancelledMany{"cancel", false, n}, "no unfinished message matches")
+		}
+		if err := confirm(ctx, w, "cancel", n); err != nil {
+			return err
+		}
+	}
+	// An interrupt must not break the connection, which is needed to end the pause that CancelAll starts.
+	n, err := operator.CancelAll(context.WithoutCancel(ctx), conn, actor(), f, []string{consumer}, func(n int64) {
+		_, _ = fmt.Fprintf(w.stderr, "cancelling %s\n", messages(n))
+	})
+	if err != nil {
+		return err
+	}
+	return c.say(w, cancelledMany{"cancel", false, n}, "cancelled "+messages(n))
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,12 +27,19 @@ type deadCommand struct {
 
 type deadFilter struct {
 	Consumer string `help:"Select only this consumer's dead letters. Use $$relay for messages that the relay could not publish."`
-	Subject  string `help:"Select only dead letters on this subject, or on a pattern such as 'jobs.>'."`
-	Reason   string `help:"Select only dead letters whose reason, as shown by dead list, contains this text."`
+	Reason   string `aliases:"error" help:"Select only dead letters whose reason, as shown by dead list, contains this text. --error means the same."`
+	contentFlags
 }
 
-func (f deadFilter) filter() deadletter.Filter {
-	return deadletter.Filter{Consumer: f.Consumer, Subject: f.Subject, Reason: f.Reason}
+func (f deadFilter) isZero() bool {
+	return f.Consumer == "" && f.Reason == "" && f.contentFlags.isZero()
+}
+
+func (f deadFilter) filter(ctx context.Context, conn *pgx.Conn) (deadletter.Filter, error) {
+	subject := text(f.Subject)
+	f.Subject = nil // an empty or malformed subject has always been accepted here
+	content, err := f.contentFlags.filter(ctx, conn)
+	return deadletter.Filter{Consumer: f.Consumer, Subject: subject, Reason: f.Reason, Content: content}, cmp.Or(f.checkNotEmpty(), err, content.Validate())
 }
 
 type deadListCommand struct {
@@ -43,8 +51,12 @@ type deadListCommand struct {
 
 func (c deadListCommand) Run(ctx context.Context, w console) error {
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		f, err := c.filter(ctx, conn)
+		if err != nil {
+			return err
+		}
 		if c.Each {
-			list, err := deadletter.List(ctx, conn, c.filter(), nil, int(c.Limit))
+			list, err := deadletter.List(ctx, conn, f, nil, int(c.Limit))
 			if err != nil {
 				return err
 			}
@@ -52,7 +64,7 @@ func (c deadListCommand) Run(ctx context.Context, w console) error {
 				return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%s", l.MessageID, l.Consumer, l.Subject, clock(&l.DiedAt), l.Attempts, harmless(l.Reason))
 			})
 		}
-		groups, err := deadletter.Groups(ctx, conn, c.filter(), 0)
+		groups, err := deadletter.Groups(ctx, conn, f, 0)
 		if err != nil {
 			return err
 		}
@@ -118,7 +130,7 @@ type deadChange struct {
 
 // change runs d until it has met every letter that has died so far.
 func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
-	if len(c.IDs) == 0 && c.deadFilter == (deadFilter{}) && !c.All {
+	if len(c.IDs) == 0 && c.isZero() && !c.All {
 		return mistakes{errors.New("specify message IDs, filter with --consumer, --subject or --reason, or add --all")}
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
@@ -126,7 +138,10 @@ func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 		if err != nil {
 			return err
 		}
-		f := c.filter()
+		f, err := c.filter(ctx, conn)
+		if err != nil {
+			return err
+		}
 		f.IDs, f.Before = c.IDs, now
 		strangers, err := c.strangers(ctx, conn, f)
 		if err != nil || len(f.IDs) > 0 && len(strangers) == len(f.IDs) {
@@ -181,8 +196,8 @@ func (c deadChoice) strangers(ctx context.Context, conn *pgx.Conn, f deadletter.
 		return nil, err
 	}
 	narrowed := ""
-	if c.deadFilter != (deadFilter{}) {
-		narrowed = " that matches --consumer, --subject and --reason"
+	if !c.isZero() {
+		narrowed = " that matches the filter"
 	}
 	for _, id := range f.IDs {
 		if !slices.ContainsFunc(letters, func(l deadletter.Summary) bool { return l.MessageID == id }) {

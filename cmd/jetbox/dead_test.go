@@ -95,7 +95,7 @@ func TestDead_NamesEachMessageThatIsNoLetter(t *testing.T) {
 		}
 	}
 	if code, _, stderr := invoke(t, i.with(nil), "dead", "redrive", letter, "--subject", "jobs.b"); code != exitFailure ||
-		!strings.Contains(stderr, letter+" is not a dead letter that matches --consumer") {
+		!strings.Contains(stderr, letter+" is not a dead letter that matches the filter") {
 		t.Errorf("dead redrive = %d %q, want that the filter leaves it out", code, stderr)
 	}
 }

@@ -69,7 +69,7 @@ func TestCompletion_KnowsVerbsFlagsAndWords(t *testing.T) {
 		"jetbox re":             "relay retry replay resume",
 		"jetbox comp":           "completion",
 		"jetbox dead ":          "list show redrive discard",
-		"jetbox pause ":         "consumer relay",
+		"jetbox pause ":         "subject consumer relay",
 		"jetbox replay --si":    "--since",
 		"jetbox send --he":      "--help --header",
 		"jetbox dead list --li": "--limit",

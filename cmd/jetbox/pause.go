@@ -18,11 +18,13 @@ import (
 )
 
 type pauseCommand struct {
+	Subject  pauseSubjectCommand  `cmd:"" help:"Pause the messages on a subject. They use no attempts, and other subjects are not delayed." example:"jetbox pause subject jobs.mail --for 2h"`
 	Consumer pauseConsumerCommand `cmd:"" help:"Pause the delivery of messages to a consumer's workers." example:"jetbox pause consumer worker --for 10m"`
 	Relay    pauseRelayCommand    `cmd:"" help:"Stop the relay from publishing." example:"jetbox pause relay --for 10m"`
 }
 
 type resumeCommand struct {
+	Subject  resumeSubjectCommand  `cmd:"" help:"Resume a paused subject." example:"jetbox resume subject jobs.mail"`
 	Consumer resumeConsumerCommand `cmd:"" help:"Resume the delivery of messages to a consumer's workers." example:"jetbox resume consumer worker"`
 	Relay    resumeRelayCommand    `cmd:"" help:"Resume publishing by the relay." example:"jetbox resume relay"`
 }

@@ -14,11 +14,9 @@ import (
 
 type retryCommand struct {
 	operatorFlags
-	IDs      []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the messages."`
-	Error    string      `help:"Select only messages whose last error, as shown by jetbox status, contains this text, such as an endpoint's host."`
-	Consumer string      `help:"Select only this consumer's messages."`
-	All      bool        `help:"Select all messages that match the filters, or all failed messages if there are no filters."`
-	DryRun   bool        `help:"Only print how many messages would be affected."`
+	filterFlags
+	confirmFlags
+	IDs []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the messages."`
 }
 
 // retried is the JSON output of jetbox retry.
@@ -30,28 +28,39 @@ type retried struct {
 }
 
 func (c retryCommand) Run(ctx context.Context, w console) error {
-	if len(c.IDs) == 0 && c.Error == "" && c.Consumer == "" && !c.All {
-		return mistakes{errors.New("specify message IDs, filter with --error or --consumer, or add --all")}
+	// Scripts rely on --error, --consumer and --all working without confirmation.
+	confirms := !c.contentFlags.isZero() || c.contentFlags.checkNotEmpty() != nil || c.Status != nil
+	if err := c.checkNotEmpty(); err != nil && confirms {
+		return err
 	}
-	chosen := operator.Retrying{IDs: c.IDs, Consumer: c.Consumer, Error: c.Error}
-	done := retried{Action: "retry", DryRun: c.DryRun}
-	return c.with(ctx, w, func(conn *pgx.Conn) (err error) {
-		if c.DryRun {
-			done.Messages, err = operator.CountRetrying(ctx, conn, chosen)
-			if err != nil {
+	if len(c.IDs) == 0 && c.isZero() && !c.All {
+		return mistakes{errors.New("specify message IDs, a filter such as --error or --subject, or add --all")}
+	}
+	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		f, err := c.filter(ctx, conn)
+		if err != nil {
+			return err
+		}
+		done := retried{Action: "retry", DryRun: c.DryRun}
+		if c.DryRun || confirms && !c.Yes {
+			if done.Messages, err = operator.CountRetriable(ctx, conn, f, c.IDs); err != nil {
 				return err
 			}
-			return c.say(w, done, "would retry "+messages(done.Messages)+" now")
-		}
-		for more := true; more; more = chosen.After != uuid.Nil {
-			did, err := operator.Retry(ctx, conn, actor(), chosen, 500)
-			if err != nil {
+			if c.DryRun {
+				return c.say(w, done, "would retry "+messages(done.Messages)+" now")
+			}
+			if done.Messages == 0 {
+				return c.say(w, done, "no message matches and is waiting for a retry")
+			}
+			if err := confirm(ctx, w, "retry", done.Messages); err != nil {
 				return err
 			}
-			done.Messages += int64(did.Messages)
-			done.Gone += int64(did.Gone)
-			chosen.After = did.Last
 		}
+		did, err := operator.RetryAll(ctx, conn, actor(), f, c.IDs)
+		if err != nil {
+			return err
+		}
+		done.Messages, done.Gone = int64(did.Messages), int64(did.Gone)
 		if done.Gone > 0 {
 			_, _ = fmt.Fprintf(w.stderr, "%s no longer in the outbox, and will be retried at the original time\n", words.Count(done.Gone, "message is", "messages are"))
 		}

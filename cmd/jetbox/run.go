@@ -15,8 +15,10 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/migrations"
 )
@@ -43,15 +45,16 @@ type cli struct {
 	Status       statusCommand       `cmd:"" help:"Show the numbers of waiting, processed and dead messages, the state of the relay and workers, and any problems." example:"jetbox status --watch"`
 	Health       healthCommand       `cmd:"" help:"Check whether the jetbox process on this machine is ready. The exit code is 0 if it is, and 1 otherwise." example:"jetbox health --http-addr 127.0.0.1:8080"`
 	Tail         tailCommand         `cmd:"" help:"Show messages live as they are published, processed or become dead letters, until Ctrl-C." example:"jetbox tail 'jobs.>'"`
+	List         listCommand         `cmd:"" help:"List the jobs that match a filter, newest first." example:"jetbox list --subject jobs.email --status retrying"`
 	Show         showCommand         `cmd:"" help:"Show the status and history of one message." example:"jetbox show 01890a5d-ac96-774b-bcce-b302099a8057"`
 	Retry        retryCommand        `cmd:"" help:"Retry failed messages now instead of waiting for their next attempt." example:"jetbox retry --error billing.example"`
 	Dead         deadCommand         `cmd:"" help:"List, redrive or discard dead letters."`
 	Send         sendCommand         `cmd:"" help:"Enqueue one message." example:"jetbox send jobs.echo '{\"hello\": \"world\"}' --wait 5s"`
-	Cancel       cancelCommand       `cmd:"" help:"Cancel messages. A handler that is running one of them is stopped and rolled back." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Cancel       cancelCommand       `cmd:"" help:"Cancel messages by ID or by filter. A handler that is running one of them is stopped and rolled back." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
 	Schedule     scheduleCommand     `cmd:"" help:"List, run, pause and cancel cron schedules and scheduled messages."`
 	Replay       replayCommand       `cmd:"" help:"Republish messages that are still in the outbox." example:"jetbox replay --since 1h --dry-run"`
-	Pause        pauseCommand        `cmd:"" help:"Pause a consumer or the relay. Messages are kept until it is resumed."`
-	Resume       resumeCommand       `cmd:"" help:"Resume a paused consumer or relay."`
+	Pause        pauseCommand        `cmd:"" help:"Pause a subject, a consumer or the relay. Messages are kept until it is resumed."`
+	Resume       resumeCommand       `cmd:"" help:"Resume a paused subject, consumer or relay."`
 	Stream       streamCommand       `cmd:"" help:"Recreate streams on disk after NATS has lost its files."`
 	Subscription subscriptionCommand `cmd:"" help:"List the subscriptions to other services' events, or accept a gap in one."`
 	Doctor       doctorCommand       `cmd:"" help:"Check the settings, Postgres and NATS for problems. The exit code is 0 if there are none, 1 for warnings and 2 for errors." example:"jetbox doctor --json"`
@@ -166,6 +169,7 @@ func report(w console, err error) int {
 
 // toCorrect are errors about what a person has written or made.
 var toCorrect = []error{
+	jobfilter.ErrInvalid, message.ErrPayloadsForbidden,
 	streams.ErrConfig, inbox.ErrConsumer, inbox.ErrFunction, database.ErrParameter, api.ErrTokenExists, api.ErrTokenRefused, api.ErrNoToken,
 }
 

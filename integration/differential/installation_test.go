@@ -90,7 +90,7 @@ func install(ctx context.Context, in *installation) error {
 
 // The subjects that the worker can be configured to consume.
 const (
-	workloadSubjects = "jobs.run.>"
+	workloadSubjects = "jobs.run.>, jobs.bulk"
 	otherSubjects    = "jobs.other"
 )
 
@@ -100,7 +100,8 @@ const configYAML = `
 relay: {lease: 2s, confirm_grace: 1s, fallback_poll: 2s}
 subjects: [%s]
 worker:
-  subjects: ["%s"]
+  subjects: [%s]
+  queues: {bulk: {calls: 3}}
   concurrency: 4
   calls: 100
   ack_wait: 5s
@@ -116,10 +117,10 @@ func (in *installation) configure(subjects string) error {
 	for _, w := range workloads {
 		handlers, rules = append(handlers, w.handlers...), append(rules, w.rules...)
 	}
-	if subjects != workloadSubjects {
-		handlers = nil // a worker refuses handlers for subjects that it does not take
+	handlers = append(handlers, `{subject: "jobs.run.>", sql: app.handle}`)
+	if subjects != workloadSubjects { // a worker refuses handlers for subjects that it does not take
+		handlers = []string{`{subject: "jobs.>", sql: app.handle}`}
 	}
-	handlers = append(handlers, `{subject: "jobs.>", sql: app.handle}`)
 	text := fmt.Sprintf(configYAML, strings.Join(rules, ", "), subjects, strings.Join(handlers, "\n    - "))
 	text = strings.NewReplacer("ENDPOINT", in.endpointURL, "COMMAND", commandHandler(in.path(callLog))).Replace(text)
 	return os.WriteFile(in.path("jetbox.yaml"), []byte(text), 0o600)

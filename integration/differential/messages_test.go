@@ -124,6 +124,11 @@ func commandOn(label string, args ...string) action {
 	}
 }
 
+// invoke returns an action that runs a jetbox command.
+func invoke(args ...string) action {
+	return func(ctx context.Context, in *installation) error { return in.run(ctx, args...) }
+}
+
 // unfinishedSQL lists the current round's messages that have not ended as their workload expects.
 const unfinishedSQL = `
 SELECT format('%s is %s%s, want %s', m.name, s.status, ' (' || coalesce(s.reason, s.waits_for) || ')', m.want)

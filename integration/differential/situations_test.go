@@ -25,12 +25,12 @@ var situations = []situation{
 		return slices.Concat(steps, r.startWorkloads(), r.loseBroker(), r.maybeLoseBroker())
 	}},
 	{name: "paused consumer", steps: func(r *round) []step {
-		return slices.Concat(command("pause", "consumer"), r.maybeLoseBroker(), r.startWorkloads(), r.loseBroker(),
-			[]step{compare(whileWaiting)}, command("resume", "consumer"))
+		return slices.Concat(forEachConsumer("pause"), r.maybeLoseBroker(), r.startWorkloads(), r.loseBroker(),
+			[]step{compare(whileWaiting)}, forEachConsumer("resume"))
 	}},
 	{name: "consumer paused beyond the retention", steps: func(r *round) []step {
-		return slices.Concat(command("pause", "consumer"), r.startWorkloads(), passRetentions(), r.loseBroker(),
-			command("resume", "consumer"))
+		return slices.Concat(forEachConsumer("pause"), r.startWorkloads(), passRetentions(), r.loseBroker(),
+			forEachConsumer("resume"))
 	}},
 	{name: "no consumer until after the retention", steps: func(r *round) []step {
 		return slices.Concat([]step{deploy("a worker for other subjects", otherSubjects)}, r.startWorkloads(), passRetentions(),
@@ -53,7 +53,12 @@ const withEmptyDirectory = " (DISTURB: with an empty data directory)"
 
 // command returns a step that runs a jetbox command.
 func command(args ...string) []step {
-	return []step{inBoth(fmt.Sprint("jetbox ", args), func(ctx context.Context, in *installation) error { return in.run(ctx, args...) })}
+	return []step{inBoth(fmt.Sprint("jetbox ", args), invoke(args...))}
+}
+
+// forEachConsumer returns the steps that pause or resume the consumers of both queues.
+func forEachConsumer(verb string) []step {
+	return slices.Concat(command(verb, "consumer"), command(verb, "consumer", "worker-bulk"))
 }
 
 // deploy returns a step that restarts jetbox with a worker for the given subjects.

@@ -74,6 +74,28 @@ var workloads = []workload{
 		finish: inOrder(commandOn("cancelled-delayed", "cancel"), awaitAll("cancelled-late", "s.attempts > 0"), commandOn("cancelled-late", "cancel")),
 	},
 	{
+		name:     "cancel by filter",
+		handlers: []string{`{subject: "jobs.run.filtered.*", sql: app.fail, give_up_after: 7d}`},
+		start: inOrder(
+			send(messages{subject: "filtered.early", count: 20, want: cancelled}),
+			send(messages{subject: "filtered.early", label: "filtered-delayed", count: 2, delay: time.Hour, want: cancelled}),
+			send(messages{subject: "filtered.late", count: 3, want: cancelled}),
+			invoke("cancel", "--subject", "jobs.run.filtered.early", "--yes")),
+		finish: inOrder(awaitAll("filtered.late", "s.attempts > 0"), invoke("cancel", "--subject", "jobs.run.filtered.*", "--status", "retrying", "--yes")),
+	},
+	{
+		name:    "a paused subject",
+		prepare: invoke("pause", "subject", "jobs.run.*.paused"),
+		start:   inOrder(send(messages{subject: "plain.paused", count: 10, want: done}), send(messages{subject: "ordered.paused", count: 12, keys: 2, want: done})),
+		finish: inOrder(awaitAll("plain.paused", "s.status = 'queued' AND s.waits_for LIKE '%resumed' AND s.attempts = 0"),
+			awaitAll("ordered.paused", "s.status = 'queued'"), invoke("resume", "subject", "jobs.run.*.paused")),
+	},
+	{
+		name:     "a named queue",
+		handlers: []string{`{subject: jobs.bulk, http: "ENDPOINT/ok", queue: bulk}`},
+		start:    send(messages{subject: "jobs.bulk", label: "bulk", count: 9, want: done}),
+	},
+	{
 		name: "unique keys and debounce",
 		start: inOrder(
 			send(messages{subject: "unique", count: 3, uniqueKey: true, want: anyEnd}),

@@ -1,0 +1,131 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/admin/typed"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
+)
+
+// contentFlags are the part of the filter that depends only on the message, and not on what has happened to it.
+type contentFlags struct {
+	Subject *string  `placeholder:"STRING" help:"Only jobs on this subject, or on subjects that match a pattern such as 'jobs.>'."`
+	Key     *string  `placeholder:"KEY" help:"Only jobs with this key."`
+	Since   *string  `placeholder:"TIME" help:"Only jobs enqueued at or after this time, such as 2026-11-22T10:00:00Z, or 2h for two hours ago."`
+	Until   *string  `placeholder:"TIME" help:"Only jobs enqueued before this time, written as for --since."`
+	Payload []string `placeholder:"FIELD=VALUE" sep:"none" help:"Only jobs whose JSON payload has this value, such as order.id=4711. Can be repeated."`
+}
+
+// filterFlags select jobs. They mean the same in every command.
+type filterFlags struct {
+	contentFlags
+	Status   *string `placeholder:"STATUS" help:"Only jobs with this status: scheduled, waiting, running, retrying, done, dead, cancelled, merged or expired."`
+	Error    *string `placeholder:"STRING" help:"Only jobs with this text in their latest error."`
+	Consumer *string `placeholder:"STRING" help:"Only jobs that this consumer has attempted or finished."`
+}
+
+func text(flag *string) string {
+	if flag == nil {
+		return ""
+	}
+	return *flag
+}
+
+func (c contentFlags) isZero() bool {
+	return text(c.Subject)+text(c.Key)+text(c.Since)+text(c.Until) == "" && len(c.Payload) == 0
+}
+
+// filter converts the flags. A duration is counted back from the database's clock, which also sets the times of jobs.
+func (c contentFlags) filter(ctx context.Context, conn *pgx.Conn) (jobfilter.Filter, error) {
+	now, err := database.Clock(ctx, conn)
+	if err != nil {
+		return jobfilter.Filter{}, err
+	}
+	f := jobfilter.Filter{Subject: text(c.Subject), Key: text(c.Key)}
+	var errs [3]error
+	f.Since, errs[0] = pointInTime("--since", text(c.Since), now)
+	f.Until, errs[1] = pointInTime("--until", text(c.Until), now)
+	f.Payload, errs[2] = jobfilter.ParsePayload(c.Payload)
+	return f, found(errs[:]...)
+}
+
+func (c filterFlags) filter(ctx context.Context, conn *pgx.Conn) (jobfilter.Filter, error) {
+	f, err := c.contentFlags.filter(ctx, conn)
+	f.Status, f.Error, f.Consumer = strings.ToLower(text(c.Status)), text(c.Error), text(c.Consumer)
+	return f, cmp.Or(err, found(f.Validate()))
+}
+
+func (c filterFlags) isZero() bool {
+	return c.contentFlags.isZero() && text(c.Status)+text(c.Error)+text(c.Consumer) == ""
+}
+
+func (c contentFlags) checkNotEmpty() error {
+	return refuseEmpty(map[string]*string{"subject": c.Subject, "key": c.Key, "since": c.Since, "until": c.Until})
+}
+
+func (c filterFlags) checkNotEmpty() error {
+	return cmp.Or(c.contentFlags.checkNotEmpty(), refuseEmpty(map[string]*string{"status": c.Status, "error": c.Error, "consumer": c.Consumer}))
+}
+
+// refuseEmpty returns an error for each of flags that was given with an empty value. That is usually a shell variable that is
+// not set, and ignoring it would select more jobs than were meant.
+func refuseEmpty(flags map[string]*string) error {
+	var errs []error
+	for name, flag := range flags {
+		if flag != nil && *flag == "" {
+			errs = append(errs, fmt.Errorf("--%s is empty: give it a value, or leave the flag out", name))
+		}
+	}
+	return found(errs...)
+}
+
+func pointInTime(flag, value string, now time.Time) (time.Time, error) {
+	if value == "" {
+		return time.Time{}, nil
+	}
+	if ago, err := typed.Duration(value); err == nil && ago >= 0 {
+		return now.Add(-ago), nil
+	}
+	at, err := typed.Time(value, time.Local)
+	if err != nil {
+		return at, fmt.Errorf("%s: %w, or a duration such as 2h", flag, err)
+	}
+	return at, nil
+}
+
+// confirmFlags are the flags of a command that changes many jobs.
+type confirmFlags struct {
+	All    bool `help:"Select all jobs if there is no filter."`
+	DryRun bool `help:"Show how many jobs match, and change nothing."`
+	Yes    bool `help:"Do not ask for confirmation."`
+}
+
+// confirm asks whether to apply verb to n jobs. If nobody can answer, it returns an error that contains the number.
+func confirm(ctx context.Context, w console, verb string, n int64) error {
+	if !w.terminal {
+		return mistakes{fmt.Errorf("this would %s %s, and nothing was changed: add --yes to confirm", verb, messages(n))}
+	}
+	_, _ = fmt.Fprintf(w.stderr, "This will %s %s. Continue? [y/N] ", verb, messages(n))
+	answers := make(chan string, 1)
+	go func() {
+		line, _ := bufio.NewReader(w.stdin).ReadString('\n') // the end of the input means no
+		answers <- line
+	}()
+	select {
+	case answer := <-answers:
+		if yes, _ := typed.Bool(answer); yes || strings.EqualFold(typed.Trim(answer), "y") { // anything unclear means no
+			return nil
+		}
+	case <-ctx.Done():
+	}
+	return errors.New("not confirmed, so nothing was changed")
+}

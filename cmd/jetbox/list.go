@@ -1,0 +1,67 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/cmd/internal/config"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+)
+
+type listCommand struct {
+	operatorFlags
+	filterFlags
+	Limit  config.Count `default:"100" help:"The maximum number of jobs on a page."`
+	Cursor string       `help:"Continue after an earlier page, which has printed this value. Use the same filter."`
+	All    bool         `help:"Continue to the last page, however long the search takes."`
+}
+
+// maxPage bounds the jobs that one query returns, whatever --limit is.
+const maxPage = 1000
+
+func (c listCommand) Run(ctx context.Context, w console) error {
+	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		f, err := c.filter(ctx, conn)
+		if err != nil {
+			return err
+		}
+		page := message.Found{Next: c.Cursor}
+		var jobs []message.ListedJob
+		for reported, more := time.Now(), true; more; {
+			size := maxPage
+			if !c.All {
+				size = min(size, int(c.Limit)-len(jobs))
+			}
+			if page, err = message.Find(ctx, conn, message.Search{Filter: f, Cursor: page.Next, Limit: size}); err != nil {
+				return err
+			}
+			jobs = append(jobs, page.Jobs()...)
+			if more = page.Next != "" && (c.All || len(page.Messages) == size && len(jobs) < int(c.Limit)); more && time.Since(reported) > 2*time.Second {
+				reported = time.Now()
+				_, _ = fmt.Fprintf(w.stderr, "found %s so far%s\n", messages(int64(len(jobs))), searched(page))
+			}
+		}
+		if len(jobs) > 0 || page.Next == "" {
+			err = show(c.outputFlags, w, "ID\tSUBJECT\tKEY\tSTATUS\tENQUEUED\tATTEMPTS\tERROR", jobs, jobRow)
+		}
+		if page.Next != "" {
+			_, _ = fmt.Fprintf(w.stderr, "found %s%s, and there may be more. To continue, repeat the command with --cursor %s or with --all\n",
+				messages(int64(len(jobs))), searched(page), page.Next)
+		}
+		return err
+	})
+}
+
+func searched(page message.Found) string {
+	if page.Back.IsZero() {
+		return ""
+	}
+	return " going back to " + clock(&page.Back)
+}
+
+func jobRow(j message.ListedJob) string {
+	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%d\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.Status, clock(&j.EnqueuedAt), j.Attempts, harmless(j.Error))
+}

@@ -1,0 +1,83 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/admin/audit"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/words"
+)
+
+type resumeSubjectCommand struct {
+	operatorFlags
+	Pattern string  `arg:"" help:"A subject, or a pattern such as 'jobs.mail.>'."`
+	Key     *string `placeholder:"KEY" help:"Only the messages with this key."`
+}
+
+type pauseSubjectCommand struct {
+	resumeSubjectCommand
+	pauseTime
+}
+
+// pausedSubject is the JSON output of both commands.
+type pausedSubject struct {
+	Action  string `json:"action"`
+	What    string `json:"what"`
+	Subject string `json:"subject"`
+	Key     string `json:"key,omitempty"`
+}
+
+func (c pauseSubjectCommand) Run(ctx context.Context, w console) error {
+	return c.set(ctx, w, c.duration(), func(p holdups.SubjectPause, _ []holdups.SubjectPause) error {
+		line := p.Name() + " is paused"
+		if c.For > 0 {
+			line += " for " + words.Span(c.duration())
+		}
+		line += "; to resume it, run: " + c.command(p.ResumeArguments())
+		return c.say(w, pausedSubject{audit.Pause, "subject", p.Pattern, p.Key}, line)
+	})
+}
+
+func (c resumeSubjectCommand) Run(ctx context.Context, w console) error {
+	return c.set(ctx, w, 0, func(p holdups.SubjectPause, remaining []holdups.SubjectPause) error {
+		for _, other := range remaining {
+			if streams.Overlap([]string{other.Pattern}, []string{p.Pattern}) && (other.Key == "" || p.Key == "" || other.Key == p.Key) {
+				_, _ = fmt.Fprintf(w.stderr, "%s is still paused; to resume it, run: %s\n", other.Name(), c.command(other.ResumeArguments()))
+			}
+		}
+		return c.say(w, pausedSubject{audit.Resume, "subject", p.Pattern, p.Key}, "resumed "+p.Name())
+	})
+}
+
+// set pauses the subject for the duration d, or resumes it if d is zero. It then calls report with all current pauses.
+func (c resumeSubjectCommand) set(ctx context.Context, w console, d time.Duration, report func(holdups.SubjectPause, []holdups.SubjectPause) error) error {
+	if err := refuseEmpty(map[string]*string{"key": c.Key}); err != nil {
+		return err
+	}
+	p := holdups.SubjectPause{Pattern: c.Pattern, Key: text(c.Key)}
+	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		failure := operator.PauseSubject(ctx, conn, actor(), p.Pattern, p.Key, d)
+		if failure != nil && !errors.Is(failure, operator.ErrNotPaused) {
+			return failure
+		}
+		current, err := holdups.ReadSubjectPauses(ctx, conn)
+		switch {
+		case err != nil:
+			return err
+		case failure == nil:
+			return report(p, current)
+		}
+		errs := []error{fmt.Errorf("cannot resume %s: %w", p.Name(), failure)}
+		for _, other := range current {
+			errs = append(errs, fmt.Errorf("to resume %s, run: %s", other.Name(), c.command(other.ResumeArguments())))
+		}
+		return found(errs...)
+	})
+}
