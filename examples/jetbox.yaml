@@ -107,6 +107,11 @@ worker:
   retention: 336h
   drain_timeout: 25s # how long work in progress may take when the worker stops (SHUTDOWN_TIMEOUT)
 
+  # Named queues have their own backlog and capacity, so that their handlers do not delay the
+  # others. A key that is left out has the worker's value. See docs/queues.md.
+  # queues:
+  #   bulk: {calls: 4, concurrency: 2, batch: 100}
+
   # Each handler needs one of sql, http and exec. docs/handlers.md explains them. Without handlers,
   # the worker has four built-in ones for testing: jobs.echo, jobs.sleep, jobs.flaky and jobs.fail.
   #
@@ -125,6 +130,7 @@ worker:
   #     timeout: 10s # the timeout of one attempt; the default is handler_timeout
   #   - subject: jobs.thumbnail
   #     exec: [/usr/local/bin/thumbnail, --size, "200"] # run directly, without a shell
+  #     queue: bulk # one of worker.queues; the default is the queue named default
   #     env: [RENDERER] # environment variables to pass on, in addition to basic ones such as PATH
   #     declined_codes: [3] # exit statuses that mean a negative result (declined), not a failure
   #     final_codes: [65] # exit statuses that are not retried; by default, almost all
