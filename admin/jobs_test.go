@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/admin"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -236,5 +237,24 @@ func TestOperator_ExplainsWhatItRefuses(t *testing.T) {
 	}
 	if l.count(`jetbox.subject_pause`) > 0 {
 		t.Error("a refused cancellation has left a pause behind")
+	}
+}
+
+func TestCancel_LeavesABacklogThatWorkersSkipInBatches(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, jetstream.WorkQueuePolicy)
+	l.startRelay()
+	const jobs = 5000
+	l.send("a", "one", 1, jobs)
+	_, err := l.Cancel(t.Context(), admin.Filter{Key: "one"})
+	l.must(err)
+	l.send("a", "one", 1, 1)
+	l.exec(`CREATE SEQUENCE commits; GRANT USAGE ON commits TO PUBLIC;
+		CREATE FUNCTION count_commit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM nextval('public.commits'); RETURN NULL; END $$;
+		CREATE TRIGGER count_commit AFTER INSERT ON jetbox.inbox EXECUTE FUNCTION count_commit()`)
+	l.startWorker(0)
+	l.awaitCalls("a", "one", 1)
+	if n := testenv.Value[int](t, l.db, `SELECT last_value FROM commits`); n > jobs/5 {
+		t.Errorf("skipping %d cancelled jobs took %d transactions", jobs, n)
 	}
 }

@@ -42,7 +42,6 @@ type queueWorker struct {
 	list      *running.List
 	slots     slots
 	broker    *broker.Broker
-	pauses    store.RecentPauses
 
 	connection atomic.Pointer[broker.Connection] // nil while the worker is not connected
 	trouble    atomic.Pointer[error]             // why there is no connection

@@ -118,7 +118,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 // newProcessor returns a processor that runs n concurrent batches of at most size messages. It starts no batch once
 // open is done.
 func (w *queueWorker) newProcessor(open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
-	inbox := store.Store{Consumer: w.cfg.Consumer, Pauses: &w.pauses}
+	inbox := store.Store{Consumer: w.cfg.Consumer, ChecksPauses: true}
 	return &processor.Processor{
 		Queue: queue.New(n, size), Broker: c, Postgres: w.postgres, Inbox: inbox, Calls: w.calls, Bounds: w.bounds,
 		Successors: &successors.Successors{
@@ -174,8 +174,8 @@ func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *sessi
 		return
 	}
 	w.admission.Admit(d)
-	// A message that will probably not be called goes into a batch, where one transaction defers many of them.
-	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked() && !w.pauses.Match(d) {
+	// A message that will probably not be called goes into a batch, where one transaction defers or skips many of them.
+	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked() && !d.Handler.Skips.Prevail() {
 		calls.Put(d)
 	} else {
 		batches.Put(d)

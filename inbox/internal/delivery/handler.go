@@ -36,6 +36,7 @@ type Handler struct {
 	// The following fields are set by Ready.
 	Judge  *verdict.Judge // classifies the handler's failures
 	Speed  *Speed
+	Skips  *Skips
 	tracer trace.Tracer // nil if tracing is disabled
 }
 
@@ -55,6 +56,7 @@ type Limits struct {
 // worker's.
 func (h Handler) Ready(worker Limits, retryDelay verdict.RetryDelay, log *slog.Logger, tracer trace.Tracer) *Handler {
 	h.Judge, h.Speed, h.tracer = verdict.NewJudge(log.With(slog.String("handler", h.Subject)), retryDelay), &Speed{}, tracer
+	h.Skips = &Skips{}
 	if h.Limits.GiveUpAfter > 0 && h.Limits.MaxAttempts == 0 {
 		h.Limits.MaxAttempts = math.MaxInt32
 		h.Judge.CountFirst()

@@ -175,6 +175,11 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 	for _, d := range s.succeeded {
 		d.Handler.Judge.Done()
 	}
+	for _, d := range slices.Concat(s.ack, s.nak) {
+		if d.Handler != nil {
+			d.Handler.Skips.Record(d.State != delivery.New)
+		}
+	}
 	for _, d := range s.ack {
 		if d.Next == nil || d.Head != nil { // a message that starts a chain stays unacknowledged until the chain ends
 			p.Broker.Ack(ctx, d, d.Outcome.Kind.Label())

@@ -17,8 +17,8 @@ import (
 
 // Store is the inbox of one consumer. Methods that take a pgx.Batch only queue their statements in it.
 type Store struct {
-	Consumer string
-	Pauses   *RecentPauses // updated whenever histories are loaded; if nil, pauses are ignored
+	Consumer     string
+	ChecksPauses bool // false outside a worker, where paused subjects are processed like any others
 }
 
 const (

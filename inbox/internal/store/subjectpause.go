@@ -2,7 +2,6 @@ package store
 
 import (
 	"slices"
-	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 
@@ -19,23 +18,12 @@ func isPaused(pauses []subjectPause, d *delivery.Delivery) bool {
 	})
 }
 
-// RecentPauses holds the subject pauses that a Store has read most recently.
-type RecentPauses struct {
-	pauses atomic.Pointer[[]subjectPause]
-}
-
-// Match reports whether d is probably paused. Only the History of d says so for certain.
-func (r *RecentPauses) Match(d *delivery.Delivery) bool {
-	pauses := r.pauses.Load()
-	return pauses != nil && isPaused(*pauses, d)
-}
-
 const subjectPausesSQL = `SELECT pattern, key FROM jetbox.subject_pause WHERE until > clock_timestamp()`
 
 // findPaused queues a query for the subject pauses, and marks the deliveries that must not start. A call that has already finished is
 // recorded as usual.
 func (s Store) findPaused(b *pgx.Batch, ds []*delivery.Delivery) {
-	if s.Pauses == nil {
+	if !s.ChecksPauses {
 		return
 	}
 	b.Queue(subjectPausesSQL).Query(func(rows pgx.Rows) error {
@@ -43,7 +31,6 @@ func (s Store) findPaused(b *pgx.Batch, ds []*delivery.Delivery) {
 		if err != nil {
 			return err
 		}
-		s.Pauses.pauses.Store(&pauses)
 		for _, d := range ds {
 			if d.State == delivery.New && !d.Finished && isPaused(pauses, d) {
 				d.State = delivery.OnHold

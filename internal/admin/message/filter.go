@@ -167,7 +167,11 @@ const isUnfinished = `NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id 
 func Unfinished(ctx context.Context, db database.DB, f jobfilter.Filter) (matches []Match, err error) {
 	q := query{Filter: f}
 	err = q.read(ctx, db, func(tx pgx.Tx) error {
-		sql := `SELECT message_id AS id, subject FROM (` + q.jobsSQL("true") + `) o WHERE ` + isUnfinished
+		// If millions of finished jobs match, a hash join removes them much faster than one index lookup per job.
+		if _, err := tx.Exec(ctx, `SET LOCAL enable_seqscan = on`); err != nil {
+			return err
+		}
+		sql := `SELECT message_id AS id, subject FROM (` + q.jobsSQL(`NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id)`) + `) o WHERE ` + isUnfinished
 		matches, err = database.Collect[Match](ctx, tx, "select unfinished jobs", sql, q.args(nil))
 		return err
 	})
