@@ -249,8 +249,9 @@ func TestCancel_LeavesABacklogThatWorkersSkipInBatches(t *testing.T) {
 	_, err := l.Cancel(t.Context(), admin.Filter{Key: "one"})
 	l.must(err)
 	l.send("a", "one", 1, 1)
+	// The delay lets messages accumulate between transactions, however slowly NATS delivers them.
 	l.exec(`CREATE SEQUENCE commits; GRANT USAGE ON commits TO PUBLIC;
-		CREATE FUNCTION count_commit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM nextval('public.commits'); RETURN NULL; END $$;
+		CREATE FUNCTION count_commit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM nextval('public.commits'), pg_sleep(0.02); RETURN NULL; END $$;
 		CREATE TRIGGER count_commit AFTER INSERT ON jetbox.inbox EXECUTE FUNCTION count_commit()`)
 	l.startWorker(0)
 	l.awaitCalls("a", "one", 1)

@@ -66,7 +66,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	ctx, stop := context.WithCancelCause(ctx)
 	open, halt := context.WithCancel(work)
 	batches := w.newProcessor(open, c, s, w.cfg.Concurrency, w.cfg.BatchSize)
-	calls := processor.NewCaller(w.newProcessor(open, c, s, w.cfg.Calls, 1), w.cfg.Calls)
+	calls := processor.NewCaller(w.newProcessor(open, c, s, w.cfg.Calls, 1), batches.Queue, w.cfg.Calls)
 	var processors, keepers sync.WaitGroup
 	check := func() {
 		if w.calls.Stuck() >= w.cfg.Concurrency+w.cfg.Calls {
@@ -174,8 +174,8 @@ func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *sessi
 		return
 	}
 	w.admission.Admit(d)
-	// A message that will probably not be called goes into a batch, where one transaction defers or skips many of them.
-	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked() && !d.Handler.Skips.Prevail() {
+	// A message that will probably not be called goes into a batch, where one transaction defers many of them.
+	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked() {
 		calls.Put(d)
 	} else {
 		batches.Put(d)

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/queue"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 )
 
@@ -27,14 +28,15 @@ const (
 // duplicate, is left to the Processor, which gives the message a transaction of its own.
 type Caller struct {
 	*Processor
+	batches *queue.Queue // of the processor that runs many messages in one transaction
 
 	checks, records group
 	unrecorded      chan struct{} // has a value for each result that is waiting for its COMMIT
 }
 
 // NewCaller returns a Caller for n concurrent calls. The batches of p's queue must contain a single message.
-func NewCaller(p *Processor, n int) *Caller {
-	return &Caller{Processor: p, records: group{interval: recordEvery}, unrecorded: make(chan struct{}, 2*n)}
+func NewCaller(p *Processor, batches *queue.Queue, n int) *Caller {
+	return &Caller{Processor: p, batches: batches, records: group{interval: recordEvery}, unrecorded: make(chan struct{}, 2*n)}
 }
 
 // Run runs one call at a time until Open is done, and invokes the callback after at the end of each call. It returns when all its
@@ -44,6 +46,9 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 	defer recording.Wait()
 	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
 		switch d := batch[0]; {
+		case d.Handler.Skips.Prevail() && !d.PassedOn && c.Open.Err() == nil: // a batch skips it more cheaply, or sends it back
+			c.batches.Put(d)
+			c.Queue.Finish(batch)
 		case !c.mayStart(ctx, d):
 			c.finish(ctx, batch, c.process(ctx, batch))
 		case d.HasTurn(), d.IsLarge(), d.IsSuspect(), d.Unaccounted():

@@ -38,6 +38,10 @@ func pauseAndCancelByKeyboard(t *testing.T, i *installation, b *browser) {
 	i.until(i.enqueue("jobs.echo", `{}`), "done")
 	b.visit(i.url)
 	b.see("Queue default (consumer worker)")
+	i.enqueue("jobs.report", `"x"`)
+	testenv.Eventually(t, "a new subject to appear in the table", func() bool {
+		return strings.Contains(eval[string](b, `document.getElementById("queues").textContent`), "1 dead in jobs.report")
+	})
 	b.activate("Pause jobs.echo")
 	b.see("Pause jobs.echo?")
 	b.activate("Pause")

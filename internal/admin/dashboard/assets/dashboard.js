@@ -45,7 +45,7 @@ const update = (old, fresh) => {
 // Rows are not added or removed while a list is hovered or focused, or has a selection or an open dialog. Their contents are
 // still updated.
 const inUse = (part) =>
-	part.dataset.live === "list" && part.matches(":hover, :focus-within, :has(:checked)") || part.querySelector(":popover-open") !== null;
+	part.dataset.live === "list" && part.matches(":hover, :focus-within, :has(input:checked)") || part.querySelector(":popover-open") !== null;
 
 const rowsOf = (part) => new Map([...part.querySelectorAll("[data-key]")].map((row) => [row.dataset.key, row]));
 
