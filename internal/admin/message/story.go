@@ -15,6 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -180,12 +181,36 @@ func fromSchedule(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]Moment, er
 	return database.Collect[Moment](ctx, db, "message: read the scheduled time", scheduledSQL, id)
 }
 
+const subscriptionsSQL = `SELECT stream, subjects FROM jetbox.subscription WHERE declared ORDER BY stream`
+
+// sourceStream returns the stream from which a subscription imports subject, or "" if there is no such subscription.
+func sourceStream(ctx context.Context, db *pgx.Conn, subject string) (string, error) {
+	type subscription struct {
+		Stream   string
+		Subjects []string
+	}
+	subscriptions, err := database.Collect[subscription](ctx, db, "message: read the subscriptions", subscriptionsSQL)
+	for _, s := range subscriptions {
+		if streams.AnyCovers(s.Subjects, subject) {
+			return s.Stream, nil
+		}
+	}
+	return "", err
+}
+
 func fromOutbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, err error) {
 	rows, err := outbox.ReadTrace(ctx, db, id)
-	for _, r := range rows {
+	if err != nil || len(rows) == 0 {
+		return nil, err
+	}
+	source, err := sourceStream(ctx, db, rows[0].Subject)
+	for i, r := range rows {
 		first := Moment{At: r.CreatedAt, What: inserted, Text: fmt.Sprintf("on %s as outbox row %d", r.Subject, r.OutboxID)}
 		if r.Key != nil {
 			first.Text += ", key " + *r.Key
+		}
+		if i == 0 && source != "" {
+			first.Text += "; this subject is imported from stream " + source
 		}
 		if r.Turn {
 			first.What = turn
