@@ -25,11 +25,13 @@ type Filter struct {
 	// Since and Until restrict the time at which a job was enqueued. Since is inclusive, and Until is exclusive.
 	Since time.Time
 	Until time.Time
-	// Error is text in the first line of the job's latest error, or in the reason of its dead letter.
+	// Error selects the jobs that have this text in the first line of their latest error, or in the reason of their dead
+	// letter.
 	Error string
 	// Consumer selects the jobs that this consumer has attempted or finished.
 	Consumer string
-	// Payload maps the paths of JSON fields, such as "order.id", to the values that they must have, written as text.
+	// Payload selects jobs by fields of their JSON payload. Each key is a field path, such as "order.id", and each value is
+	// the text that the field must equal.
 	Payload map[string]string
 }
 
@@ -96,7 +98,7 @@ func (o Operator) Retry(ctx context.Context, f Filter) (int64, error) {
 	return int64(did.Messages), wrap(err)
 }
 
-// Pause keeps the messages whose subject matches pattern from starting for the duration d, or until Resume is called if d is zero.
+// Pause pauses the messages whose subject matches pattern. The pause lasts for d, or until Resume is called if d is zero.
 // If key is not empty, only the messages with that key are paused. Handlers that have already started are not interrupted.
 func (o Operator) Pause(ctx context.Context, pattern, key string, d time.Duration) error {
 	if d < 0 {

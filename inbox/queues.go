@@ -17,7 +17,7 @@ import (
 // DefaultQueue is the name of the queue for the handlers that are not assigned to another one.
 const DefaultQueue = streams.DefaultQueue
 
-// Queue is the capacity of a named queue. A field that is zero has the value of the same field in [WorkerConfig].
+// Queue sets the capacity of a named queue. Fields that are zero inherit their values from [WorkerConfig].
 type Queue struct {
 	Calls       int
 	Concurrency int
@@ -46,12 +46,13 @@ func (c WorkerConfig) queueNames() []string {
 	return append([]string{DefaultQueue}, named...)
 }
 
-// selectedQueues returns the names of the queues that the worker runs if they have handlers.
+// selectedQueues returns the names of the queues that this worker is configured to run, including any that have no
+// handlers.
 func (c WorkerConfig) selectedQueues() []string {
 	return slices.DeleteFunc(c.queueNames(), func(name string) bool { return len(c.OnlyQueues) > 0 && !slices.Contains(c.OnlyQueues, name) })
 }
 
-// planQueues returns the queues that the worker runs. c must have its defaults.
+// planQueues returns the queues that the worker runs. Defaults must already have been applied to c.
 func (c WorkerConfig) planQueues(handlers []Handler) (plans []queuePlan) {
 	for _, name := range c.selectedQueues() {
 		p, capacity := queuePlan{name: name, cfg: c}, c.Queues[name]
@@ -77,8 +78,9 @@ func (c WorkerConfig) planQueues(handlers []Handler) (plans []queuePlan) {
 	return plans
 }
 
-// queueFilters returns a queue's share of the worker's filters. own are the subjects of its handlers, and others those of the other
-// queues. NATS cannot exclude subjects from a filter, so the default queue keeps only the filters that no other queue has a part in.
+// queueFilters derives a queue's subject filters from the worker's filters. own lists the subjects of the queue's
+// handlers, and others lists the subjects of all other queues. NATS cannot exclude subjects from a filter, so the default
+// queue keeps a filter whole only if it does not overlap another queue's subjects.
 func queueFilters(filters, own, others []string, isDefault bool) (share []string) {
 	for _, filter := range filters {
 		if isDefault && (len(others) == 0 || !streams.Overlap(others, []string{filter})) {

@@ -134,7 +134,8 @@ func (w *queueWorker) run(ctx context.Context) error {
 	})
 }
 
-// persist calls try with exponential backoff until it returns over or ctx is done. It logs each new kind of error.
+// persist calls try repeatedly, with exponential backoff, until try reports that it is finished or ctx is done. It logs
+// each new kind of error.
 func (w *queueWorker) persist(ctx context.Context, what string, try func() (over bool, err error)) error {
 	delays := backoff.NewExponentialBackOff()
 	delays.InitialInterval, delays.MaxInterval = 100*time.Millisecond, 10*time.Second
@@ -185,7 +186,7 @@ func (w *queueWorker) problem() error {
 	return nil
 }
 
-// explain adds the name of a named queue to err.
+// explain adds the queue's name to err, unless this is the default queue.
 func (w *queueWorker) explain(err error) error {
 	if err == nil || w.name == DefaultQueue {
 		return err

@@ -185,7 +185,7 @@ func Check(ctx context.Context, conn *pgx.Conn) error {
 	have = max(have, functions.Version) // jetbox.migration may have been emptied
 	switch {
 	case have < Latest():
-		return fmt.Errorf("%w: the database is at %d, this binary needs %d: run jetbox migrate up", ErrVersion, have, Latest())
+		return fmt.Errorf("%w: the database is at version %d, but this binary needs version %d: run jetbox migrate up", ErrVersion, have, Latest())
 	case !fits(have):
 		return newer(have)
 	case have == Latest() && len(lacking(functions)) > 0:
@@ -199,7 +199,7 @@ func Check(ctx context.Context, conn *pgx.Conn) error {
 func fits(have int64) bool { return have/1000 <= Latest()/1000 }
 
 func newer(have int64) error {
-	return fmt.Errorf("%w: the database is at %d, but this binary supports only up to %d: use the newer jetbox that migrated it", ErrVersion, have, Latest())
+	return fmt.Errorf("%w: the database is at version %d, but this binary supports only versions up to %d: use the newer jetbox that migrated it", ErrVersion, have, Latest())
 }
 
 // schemaSQL makes the schema that also holds goose's own table. IF NOT EXISTS

@@ -92,7 +92,7 @@ func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuc
 	}
 	defer postgres.Close(ledgerConn)
 	if stuck {
-		return cmp.Or(ledger.Rewind(ctx, ledgerConn, s.Config.Name, ledger.Newest, "the stream rejected the IDs of messages that it had lost"), ledger.ErrRewound)
+		return cmp.Or(ledger.Rewind(ctx, ledgerConn, s.Config.Name, ledger.Newest, "the stream lost messages, and then rejected them as duplicates when they were republished"), ledger.ErrRewound)
 	}
 	p, err := l.newPipeline(ctx, s, readConn, ledgerConn)
 	if err != nil {

@@ -63,9 +63,9 @@ func (c RelayConfig) validateSubscriptions() error {
 				errs = append(errs, fmt.Errorf("subscription to stream %s: %s", s.Stream, fmt.Sprintf(format, args...)))
 			}
 		}
-		check(s.Stream != "" && len(s.Subjects) > 0, "it needs a stream and at least one subject")
+		check(s.Stream != "" && len(s.Subjects) > 0, "a subscription needs a stream and at least one subject")
 		check(!slices.ContainsFunc(c.Subscriptions[:n], func(o Subscription) bool { return o.Stream == s.Stream }),
-			"it is declared twice: list all subjects in one subscription")
+			"the subscription is declared twice: list all of its subjects in a single subscription")
 		check(!s.StartAt.After(time.Now()), "StartAt is in the future: use StartNow or an earlier time")
 		check(!s.StartNow || s.StartAt.IsZero(), "set either StartAt or StartNow")
 		check(s.Dial != nil || !c.OwnBroker,

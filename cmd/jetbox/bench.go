@@ -68,7 +68,7 @@ func (c benchInsert) Run(ctx context.Context, w console) error {
 
 type benchGrow struct {
 	benchLoad
-	History []int `default:"0,1000000,10000000" help:"Numbers of already published rows in the outbox. Ten million rows need 8 GB of disk space."`
+	History []int `default:"0,1000000,10000000" help:"Outbox sizes to measure, each given as the number of rows that have already been published. Ten million rows need 8 GB of disk space."`
 }
 
 func (c benchGrow) Run(ctx context.Context, w console) error {

@@ -17,7 +17,7 @@ type cancelCommand struct {
 	operatorFlags
 	filterFlags
 	confirmFlags
-	Config string      `placeholder:"FILE" help:"Configuration file with the worker's consumer (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
+	Config string      `placeholder:"FILE" help:"Configuration file from which to read the name of the worker's consumer (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
 	IDs    []uuid.UUID `arg:"" optional:"" name:"id" help:"The IDs of the messages."`
 }
 
@@ -78,7 +78,7 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 		case c.DryRun:
 			return c.say(w, cancelledMany{"cancel", true, n}, "would cancel "+messages(n))
 		case n == 0:
-			return c.say(w, cancelledMany{"cancel", false, n}, "no unfinished message matches")
+			return c.say(w, cancelledMany{"cancel", false, n}, "no unfinished messages match the filter")
 		}
 		if err := confirm(ctx, w, "cancel", n); err != nil {
 			return err

@@ -93,18 +93,19 @@ func (p consumerPlace) missing(err error) error {
 	return fmt.Errorf("consumer %s of stream %s: %w", p.name, p.stream, err)
 }
 
-// brokerReport is what NATS says of the consumer.
+// brokerReport is the state of the consumer as reported by NATS.
 type brokerReport struct {
 	Stream   string `json:"stream"`
 	Consumer string `json:"consumer"`
-	Requests int    `json:"requests"` // for messages: some worker lives
+	Requests int    `json:"requests"` // pending pull requests, which show that a worker is running
 	InFlight int    `json:"in_flight"`
 	Waiting  uint64 `json:"waiting"`
 	Paused   bool   `json:"paused"`
 	Error    string `json:"error,omitempty"`
 }
 
-// report never fails: what Postgres knows is worth showing without NATS. Away is why there is no js.
+// report never fails, because the state in Postgres is worth showing even if NATS is unreachable. If js is nil, away is
+// the reason.
 func (p consumerPlace) report(ctx context.Context, js jetstream.JetStream, away error) brokerReport {
 	r := brokerReport{Stream: p.stream, Consumer: p.name}
 	if away != nil {

@@ -21,7 +21,7 @@ type contentFlags struct {
 	Subject *string  `placeholder:"STRING" help:"Only jobs on this subject, or on subjects that match a pattern such as 'jobs.>'."`
 	Key     *string  `placeholder:"KEY" help:"Only jobs with this key."`
 	Since   *string  `placeholder:"TIME" help:"Only jobs enqueued at or after this time, such as 2026-11-22T10:00:00Z, or 2h for two hours ago."`
-	Until   *string  `placeholder:"TIME" help:"Only jobs enqueued before this time, written as for --since."`
+	Until   *string  `placeholder:"TIME" help:"Only jobs enqueued before this time, in the same format as --since."`
 	Payload []string `placeholder:"FIELD=VALUE" sep:"none" help:"Only jobs whose JSON payload has this value, such as order.id=4711. Can be repeated."`
 }
 
@@ -44,7 +44,8 @@ func (c contentFlags) isZero() bool {
 	return text(c.Subject)+text(c.Key)+text(c.Since)+text(c.Until) == "" && len(c.Payload) == 0
 }
 
-// filter converts the flags. A duration is counted back from the database's clock, which also sets the times of jobs.
+// filter converts the flags to a job filter. Durations are relative to the database's clock, because that clock also
+// timestamps the jobs.
 func (c contentFlags) filter(ctx context.Context, conn *pgx.Conn) (jobfilter.Filter, error) {
 	now, err := database.Clock(ctx, conn)
 	if err != nil {
@@ -76,8 +77,8 @@ func (c filterFlags) checkNotEmpty() error {
 	return cmp.Or(c.contentFlags.checkNotEmpty(), refuseEmpty(map[string]*string{"status": c.Status, "error": c.Error, "consumer": c.Consumer}))
 }
 
-// refuseEmpty returns an error for each of flags that was given with an empty value. That is usually a shell variable that is
-// not set, and ignoring it would select more jobs than were meant.
+// refuseEmpty returns an error for each flag that was given an empty value. An empty value usually comes from an unset
+// shell variable, and ignoring it would select more jobs than intended.
 func refuseEmpty(flags map[string]*string) error {
 	var errs []error
 	for name, flag := range flags {
@@ -109,10 +110,10 @@ type confirmFlags struct {
 	Yes    bool `help:"Do not ask for confirmation."`
 }
 
-// confirm asks whether to apply verb to n jobs. If nobody can answer, it returns an error that contains the number.
+// confirm asks the user whether to apply verb to n jobs. If there is no terminal, it returns an error that includes n.
 func confirm(ctx context.Context, w console, verb string, n int64) error {
 	if !w.terminal {
-		return mistakes{fmt.Errorf("this would %s %s, and nothing was changed: add --yes to confirm", verb, messages(n))}
+		return mistakes{fmt.Errorf("nothing was changed, because this command would %s %s and needs confirmation: add --yes", verb, messages(n))}
 	}
 	_, _ = fmt.Fprintf(w.stderr, "This will %s %s. Continue? [y/N] ", verb, messages(n))
 	answers := make(chan string, 1)

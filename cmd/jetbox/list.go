@@ -15,11 +15,11 @@ type listCommand struct {
 	operatorFlags
 	filterFlags
 	Limit  config.Count `default:"100" help:"The maximum number of jobs on a page."`
-	Cursor string       `help:"Continue after an earlier page, which has printed this value. Use the same filter."`
+	Cursor string       `help:"Continue a search from the cursor that was printed with the previous page. Use the same filter."`
 	All    bool         `help:"Continue to the last page, however long the search takes."`
 }
 
-// maxPage bounds the jobs that one query returns, whatever --limit is.
+// maxPage is the maximum number of jobs that one query returns, regardless of --limit.
 const maxPage = 1000
 
 func (c listCommand) Run(ctx context.Context, w console) error {

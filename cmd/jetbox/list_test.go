@@ -40,7 +40,7 @@ func TestCancel_ChangesNothingUntilItIsConfirmed(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"--key", "odd"}, "would cancel 3 messages, and nothing was changed: add --yes"},
+		{[]string{"--key", "odd"}, "would cancel 3 messages and needs confirmation: add --yes"},
 		{[]string{"--subject", "jobs.a", "--key", "", "--yes"}, "--key is empty"},
 		{[]string{"--yes"}, "specify message IDs, a filter"},
 		{[]string{"--status", "done", "--yes"}, "have already ended"},

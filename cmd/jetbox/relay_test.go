@@ -43,7 +43,7 @@ func TestRelay_ServesTheOtherDatabasesWhileSomeAreUnusable(t *testing.T) {
 			return true
 		}
 	}
-	testenv.Eventually(t, "one relay of three, and the reason of another", ready(`"relay of shop":"ok"`, `"relay of late":"schema version: the database is at 0`))
+	testenv.Eventually(t, "one relay of three, and the reason of another", ready(`"relay of shop":"ok"`, `"relay of late":"schema version: the database is at version 0`))
 	execute(t, shop, `INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, '1')`, prefix+".shop.x")
 	testenv.Eventually(t, "the message in its metrics", func() bool {
 		_, body := get(t, url+"/metrics")

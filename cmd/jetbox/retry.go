@@ -50,7 +50,7 @@ func (c retryCommand) Run(ctx context.Context, w console) error {
 				return c.say(w, done, "would retry "+messages(done.Messages)+" now")
 			}
 			if done.Messages == 0 {
-				return c.say(w, done, "no message matches and is waiting for a retry")
+				return c.say(w, done, "no matching messages are waiting for a retry")
 			}
 			if err := confirm(ctx, w, "retry", done.Messages); err != nil {
 				return err

@@ -86,7 +86,7 @@ func (s *settings) checkWorker() {
 func (s *settings) checkPool(db *pgxpool.Config) {
 	need := int32(s.worker.Connections())
 	if db != nil && strings.Contains(db.ConnString(), "pool_max_conns") && db.MaxConns < need {
-		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but must be at least %d: each queue uses as many connections as its concurrency, and two more", db.MaxConns, need))
+		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but must be at least %d: each queue needs its concurrency plus two connections", db.MaxConns, need))
 	}
 }
 

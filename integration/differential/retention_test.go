@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// passRetentions returns the steps in which more time passes than the outbox, the ledger and the inbox keep their rows.
+// passRetentions returns the steps that advance time beyond the retention periods of the outbox, the ledger and the inbox.
 func passRetentions() []step {
 	// The first cleanup starts a new partition, and the later ones prune the ledger and truncate the old partition. The last
 	// one follows the inbox's expiry, so that both relays have seen it before the broker is lost.

@@ -48,7 +48,7 @@ type Filter struct {
 	Until    time.Time         `json:"until,omitzero" required:"false" doc:"Only jobs that were enqueued before this time"`
 	Error    string            `json:"error,omitempty" doc:"Text in the first line of the job's latest error, or in the reason of its dead letter"`
 	Consumer string            `json:"consumer,omitempty" doc:"Only jobs that this consumer has attempted or finished"`
-	Payload  map[string]string `json:"payload,omitempty" doc:"Values that fields of the JSON payload must have, by their paths, such as order.id"`
+	Payload  map[string]string `json:"payload,omitempty" doc:"Conditions on the JSON payload. Each key is a field path, such as order.id, and each value is the text that the field must equal"`
 }
 
 // IsZero reports whether f matches every job.
@@ -56,7 +56,7 @@ func (f Filter) IsZero() bool {
 	return f.Subject+f.Key+f.Status+f.Error+f.Consumer == "" && f.Since.IsZero() && f.Until.IsZero() && len(f.Payload) == 0
 }
 
-// Validate returns an error if f cannot match any job because of a mistake.
+// Validate returns an error if f is malformed or contradictory, and so could never match a job.
 func (f Filter) Validate() error {
 	texts := slices.Concat([]string{f.Subject, f.Key, f.Status, f.Error, f.Consumer}, slices.Collect(maps.Keys(f.Payload)), slices.Collect(maps.Values(f.Payload)))
 	switch {
@@ -93,7 +93,7 @@ func ParsePayload(conditions []string) (map[string]string, error) {
 	return fields, nil
 }
 
-// ForAudit returns f without the texts that may quote a payload.
+// ForAudit returns a copy of f for the audit log, without the values that may contain payload data.
 func (f Filter) ForAudit() Filter {
 	const omitted = "(omitted)"
 	if f.Error != "" {

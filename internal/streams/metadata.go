@@ -80,8 +80,8 @@ func Holders(ctx context.Context, js jetstream.JetStream, want []jetstream.Strea
 	}), nil
 }
 
-// batchesLater is the metadata key of a stream that was created while one server was unreachable and might have been
-// too old for batch publishing.
+// batchesLater is the metadata key that marks a stream on which batch publishing should be enabled later. The stream was
+// created while a server was unreachable, so it was unknown whether all servers support batch publishing.
 const batchesLater = "jetbox-batches"
 
 // AllowBatches enables the batch publishing modes of want on a stream that was created without them. They make

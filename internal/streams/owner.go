@@ -94,7 +94,7 @@ func strange(info *jetstream.StreamInfo, want jetstream.StreamConfig) error {
 	if before, _ := strconv.ParseInt(want.Metadata[publishedTo], 10, 64); other == "" || before != 0 && IsOf(info, before) {
 		return nil
 	}
-	return misconfigured(info.Config.Name, fmt.Sprintf("belongs to the outbox of %s, whose workers would run this database's "+
+	return misconfigured(info.Config.Name, fmt.Sprintf("belongs to the outbox of %s. If the stream were shared, that database's workers would run this database's "+
 		"messages: declare a stream with a different name and different subjects under streams in jetbox.yaml. If the other "+
 		"database no longer exists, take over its stream: nats stream edit %s --metadata %s=", other, info.Config.Name, madeFor))
 }

@@ -1,4 +1,4 @@
--- Support for operations on many jobs at a time. Package internal/jobfilter selects the jobs.
+-- Functions for bulk operations on jobs. Package internal/jobfilter selects the jobs.
 
 -- has_fields reports whether each field of payload that is named in paths has the corresponding value. Values are compared as text,
 -- and a path separates the names of nested fields with dots.
@@ -20,15 +20,17 @@ BEGIN
 	RETURN true;
 END $$;
 
--- enqueued_at estimates when a message was enqueued, for a row that was written later, at written_at. A UUIDv7 contains that time.
+-- enqueued_at estimates when a message was enqueued, using the timestamp in its UUIDv7. It is meant for rows that were
+-- written later than the message itself, at written_at.
 CREATE OR REPLACE FUNCTION jetbox.enqueued_at(id uuid, written_at timestamptz) RETURNS timestamptz
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 	SELECT least(written_at, CASE WHEN get_byte(uuid_send(id), 6) >> 4 = 7
 		THEN to_timestamp(('x' || encode(substr(uuid_send(id), 1, 6), 'hex'))::bit(48)::bigint / 1000.0::float8) END)
 $$;
 
--- cancel_many cancels the messages ids, whose subjects are in subjects, for all known consumers and for the ones in consumers. It returns
--- the messages that it has cancelled, and omits those that have ended in the meantime.
+-- cancel_many cancels the messages in ids for all known consumers, and for the additional ones in consumers. subjects
+-- holds the subject of each message. It returns the messages that it cancelled, and omits those that have finished in the
+-- meantime.
 --
 -- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message is returned with
 -- in_inbox false, and the caller must record its end in jetbox.operator_action.

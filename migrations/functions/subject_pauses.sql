@@ -15,8 +15,8 @@ BEGIN
 		WHERE p.until > clock_timestamp() AND p.key IN ('', paused_until.key) AND paused_until.subject ~ p.expression);
 END $$;
 
--- park makes the messages ids wait for the end of their pause, or makes them due if the pause has ended. consumer is the consumer
--- that has postponed them, or NULL if the relay is calling.
+-- park reschedules the messages in ids for the end of their pause, or makes them due immediately if the pause has already
+-- ended. consumer is the consumer that postponed them, or NULL if the caller is the relay.
 --
 -- The lock makes a concurrent set_subject_pause wait for this transaction, so that it finds these messages.
 CREATE OR REPLACE FUNCTION jetbox.park(ids uuid[], consumer text) RETURNS void
@@ -84,8 +84,9 @@ BEGIN
 	RETURN true;
 END $$;
 
--- count_parked counts the messages that are parked until the given time, up to most. jetbox.waiting has no index that starts with
--- due_at, so it is searched through the lines that are due at that time.
+-- count_parked counts the messages that are parked until the given time. It stops counting at the limit in the argument
+-- most. jetbox.waiting has no index that starts with due_at, so the query first finds the lines that are due at that time,
+-- and then their messages.
 CREATE OR REPLACE FUNCTION jetbox.count_parked(until timestamptz, most int) RETURNS bigint
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN

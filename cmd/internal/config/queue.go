@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// Queue is an entry of worker.queues. A key that is left out has the worker's value.
+// Queue is an entry of worker.queues. Omitted settings are inherited from the worker.
 type Queue struct {
 	Calls       Count `yaml:"calls"`
 	Concurrency Count `yaml:"concurrency"`
@@ -19,8 +19,8 @@ type Queue struct {
 // QueueName returns the queue that h runs in.
 func (h Handler) QueueName() string { return cmp.Or(h.Queue, streams.DefaultQueue) }
 
-// QueueNames returns the queues that have handlers, beginning with the default queue. Without handlers, that is the default queue,
-// in which the built-in handlers run.
+// QueueNames returns the queues that have handlers, beginning with the default queue. If no handlers are configured, it
+// returns only the default queue, which runs the built-in handlers.
 func (f File) QueueNames() (names []string) {
 	usesDefault := len(f.Worker.Handlers) == 0
 	for _, h := range f.Worker.Handlers {
@@ -36,7 +36,8 @@ func (f File) QueueNames() (names []string) {
 	return names
 }
 
-// checkQueues finds named queues on a stream that is not a work queue. Package inbox checks everything else about queues.
+// checkQueues reports an error if named queues are used on a stream that is not a work queue. Package inbox validates the
+// rest of the queue configuration.
 func (f File) checkQueues(m *mistakes) {
 	declared := f.StreamConfigs()
 	i := slices.IndexFunc(declared, func(s jetstream.StreamConfig) bool { return f.Worker.Stream == "" || s.Name == f.Worker.Stream })
@@ -45,6 +46,6 @@ func (f File) checkQueues(m *mistakes) {
 	}
 	for _, h := range f.Worker.Handlers {
 		m.of(h.at, "handler for "+h.Subject)(h.QueueName() != streams.DefaultQueue,
-			"named queues need a stream with retention workqueue, but stream %s has another retention: remove the key queue", declared[i].Name)
+			"named queues need a stream with retention workqueue, but stream %s has a different retention policy: remove the handler's queue setting", declared[i].Name)
 	}
 }

@@ -39,7 +39,7 @@ type Config struct {
 	FilterSubjects []string
 	AckWait        time.Duration
 	Capacity       int // the normal limit on messages in flight
-	MaxCapacity    int // the limit on messages in flight while the worker is finishing them quickly
+	MaxCapacity    int // the higher limit that applies while messages are being processed quickly
 	// OwnStream is true unless the user has explicitly configured a stream of another database.
 	OwnStream bool
 	// DefaultConsumer is the consumer of the worker's default queue. It differs from Consumer in a named queue.

@@ -26,8 +26,8 @@ func (b *Broker) metadata() map[string]string {
 	return b.owner.Mark(metadata)
 }
 
-// checkWorkQueue refuses a named queue on a stream that keeps its messages. The queue's consumer would start at the beginning of
-// such a stream, and run the messages again that the default queue has already processed.
+// checkWorkQueue rejects a named queue on a stream that retains acknowledged messages. The queue's consumer would start at
+// the beginning of such a stream, and rerun messages that the default queue has already processed.
 func (b *Broker) checkWorkQueue(ctx context.Context, js jetstream.JetStream) error {
 	if !b.isNamedQueue() {
 		return nil
@@ -37,7 +37,7 @@ func (b *Broker) checkWorkQueue(ctx context.Context, js jetstream.JetStream) err
 		return fmt.Errorf("consumer: look up stream %s: %w", b.cfg.Stream, err)
 	}
 	if s.CachedInfo().Config.Retention != jetstream.WorkQueuePolicy {
-		return fmt.Errorf("%w %s: named queues need a stream with retention workqueue, but stream %s has another retention: remove the queues, or read the stream through a subscription",
+		return fmt.Errorf("%w %s: named queues need a stream with retention workqueue, but stream %s has a different retention policy: remove the queues, or read the stream through a subscription",
 			ErrConsumer, b.cfg.Consumer, b.cfg.Stream)
 	}
 	return nil

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// History is what the inbox knows about a message.
+// History is the state of a message as recorded in the inbox.
 type History struct {
 	State     State
 	Attempt   int    // the number of the next attempt, from 1

@@ -2,8 +2,8 @@ package delivery
 
 import "sync/atomic"
 
-// Skips tracks whether most recent messages of a handler were skipped without a call, as they are after a bulk cancellation or
-// during a pause. The zero value is ready to use.
+// Skips tracks whether the majority of a handler's recent messages were skipped without calling the handler, as happens
+// after a bulk cancellation or during a pause. The zero value is ready to use.
 type Skips struct{ score atomic.Int32 }
 
 const maxSkipScore = 16

@@ -26,7 +26,7 @@ type group struct {
 type round struct {
 	ds      []*delivery.Delivery
 	ids     map[uuid.UUID]bool
-	began   time.Time     // zero while deliveries can join
+	began   time.Time     // when the round started; zero while it is still accepting deliveries
 	hurried chan struct{} // has a value if the round must not wait for the interval
 	done    chan struct{}
 	err     error

@@ -13,9 +13,9 @@ import (
 
 const awaitSQL = `SELECT jetbox.await_answers($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)`
 
-// Await records messages whose handler has started asynchronous work in jetbox.awaited instead of the inbox. If no
-// answer arrives in time, the relay republishes the message after the handler's retry delay. After the last attempt, it
-// is republished immediately and becomes a dead letter.
+// Await records that the handlers of ds have started asynchronous work. The messages are stored in jetbox.awaited instead
+// of the inbox. If no answer arrives in time, the relay republishes the message after the handler's retry delay. After the
+// last attempt, the message is republished immediately and becomes a dead letter.
 func (s Store) Await(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) == 0 {
 		return

@@ -39,7 +39,8 @@ func (s Store) ScheduleRetries(b *pgx.Batch, ds []*delivery.Delivery, parked map
 	s.schedule(b, ds, veryLongRetry, parked)
 }
 
-// schedule is ScheduleRetries with postponeAbove in place of veryLongRetry.
+// schedule implements ScheduleRetries, but uses postponeAbove instead of veryLongRetry as the threshold for postponing a
+// message.
 func (s Store) schedule(b *pgx.Batch, ds []*delivery.Delivery, postponeAbove time.Duration, parked map[*delivery.Delivery]bool) {
 	park := func(d *delivery.Delivery) { parked[d] = true }
 	delay := func(d *delivery.Delivery) time.Duration { return d.Outcome.Delay }

@@ -27,8 +27,8 @@ const (
 	leadsSQL     = `SELECT * FROM jetbox.leads($1)`
 )
 
-// Load queues the queries for the History of each of ds: what the inbox knows about it, whether it still has its turn, and
-// whether successors are waiting. The histories are complete once b's results have been read.
+// Load queues the queries for the History of each delivery: its inbox state, whether it still has its turn, and whether
+// successors are waiting. The histories are complete once b's results have been read.
 func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
 	defer s.findPaused(b, ds) // last, because every other state takes precedence
 	s.loadInbox(b, ds)
@@ -82,7 +82,7 @@ func (s Store) LoadSuccessors(b *pgx.Batch, ds []*delivery.Delivery) {
 	s.findPaused(b, ds)
 }
 
-// loadInbox queues a query for what the inbox knows about each of ds.
+// loadInbox queues a query for the inbox state of each delivery.
 func (s Store) loadInbox(b *pgx.Batch, ds []*delivery.Delivery) {
 	for _, d := range ds {
 		d.ResetHistory()

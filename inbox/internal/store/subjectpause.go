@@ -42,8 +42,8 @@ func (s Store) findPaused(b *pgx.Batch, ds []*delivery.Delivery) {
 
 const parkSQL = `SELECT jetbox.park($1, $2)`
 
-// Park moves paused deliveries to Postgres until their pause ends. Once b's results have been read, parked contains them. The
-// caller must ask NATS to redeliver any others.
+// Park moves paused deliveries to Postgres until their pause ends. Once b's results have been read, parked contains the
+// deliveries that were moved. The caller must ask NATS to redeliver the rest.
 func (s Store) Park(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.Delivery]bool) {
 	if len(ds) > 0 {
 		s.schedule(b, ds, 0, parked)

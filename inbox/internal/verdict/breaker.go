@@ -25,11 +25,11 @@ type breaker struct {
 	why      error
 	closesAt time.Time     // calls are blocked until this time
 	pause    time.Duration // for how long the last trip blocked calls
-	next     time.Time     // when the most recently deferred message returns
+	next     time.Time     // when the most recently deferred message is due for redelivery
 	window   time.Duration // the length of the last cycle of accepting and blocking, but at most two pauses
 	rate     int64         // messages per window: the successes of the last cycle, plus the messages deferred since
 	trips    int           // consecutive trips without a success
-	probes   int           // how many more messages return soon while the service is down
+	probes   int           // how many more messages are redelivered early to probe the failing service
 }
 
 const (

@@ -9,8 +9,9 @@ import (
 // MaxRetryDelay is the maximum retry delay for handlers that have no GiveUpAfter.
 const MaxRetryDelay = 5 * time.Minute
 
-// LongestDelay returns the maximum retry delay for a handler with the given GiveUpAfter. Delays grow to 1/24 of that
-// time, for example three hours for three days, which results in about 50 attempts regardless of its length.
+// LongestDelay returns the maximum retry delay for a handler with the given GiveUpAfter. The maximum is 1/24 of
+// GiveUpAfter, but at least MaxRetryDelay. For example, three days give a maximum of three hours. A message therefore gets
+// about 50 attempts, however long GiveUpAfter is.
 func LongestDelay(giveUpAfter time.Duration) time.Duration { return max(MaxRetryDelay, giveUpAfter/24) }
 
 // RetryDelay returns the delay before the next attempt, after the given attempt has failed with err. Attempts are

@@ -129,7 +129,7 @@ func (a *API) routes() {
 		"Create a batch of jobs, and a final job that runs when they have all finished", a.createBatch)
 	register(a, ScopeRead, "list-jobs", "GET /jobs", ok, "List the jobs that match a filter, newest first", a.listJobs)
 	register(a, ScopeOperate, "cancel-jobs", "POST /jobs/cancel", ok, "Cancel all unfinished jobs that match a filter", a.cancelJobs)
-	register(a, ScopeOperate, "retry-jobs", "POST /jobs/retry", ok, "Retry all failed jobs that match a filter now", a.retryJobs)
+	register(a, ScopeOperate, "retry-jobs", "POST /jobs/retry", ok, "Immediately retry all failed jobs that match a filter", a.retryJobs)
 	register(a, ScopeRead, "get-job", "GET /jobs/{id}", ok, "Get a job's status, or wait until the job finishes", a.get)
 	register(a, ScopeRead, "follow-job", "GET /jobs/{id}/events", ok, "Stream a job's status as server-sent events", a.follow)
 	register(a, ScopeProduce, "cancel-job", "DELETE /jobs/{id}", ok, "Cancel an unfinished job", a.cancel)

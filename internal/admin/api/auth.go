@@ -27,7 +27,7 @@ func owner(ctx context.Context) string {
 	return visitor(ctx).Name
 }
 
-// visitor returns the sender of a request that authorize has admitted.
+// visitor returns the client of a request that has passed authorize.
 func visitor(ctx context.Context) Visitor {
 	v, _ := ctx.Value(ownerKey{}).(Visitor)
 	return v

@@ -49,7 +49,7 @@ type Redrive struct {
 	Key     string            `json:"key,omitempty"`
 	Since   time.Time         `json:"since,omitzero" required:"false" doc:"Selects only messages that were enqueued at or after this time"`
 	Until   time.Time         `json:"until,omitzero" required:"false" doc:"Selects only messages that were enqueued before this time"`
-	Payload map[string]string `json:"payload,omitempty" doc:"Values that fields of the JSON payload must have, by their paths, such as order.id"`
+	Payload map[string]string `json:"payload,omitempty" doc:"Conditions on the JSON payload. Each key is a field path, such as order.id, and each value is the text that the field must equal"`
 }
 
 type redriveManyInput struct {

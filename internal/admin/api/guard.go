@@ -54,7 +54,8 @@ func (a *API) guard(r *http.Request) *Problem {
 		return problem(http.StatusUnsupportedMediaType, "content_encoding", "compressed bodies are not supported: send the body without Content-Encoding")
 	case post && r.ContentLength != 0 && (err != nil || media != "application/json"):
 		return problem(http.StatusUnsupportedMediaType, "content_type", "the body must be JSON: send Content-Type: application/json")
-	// A client that sends an empty key meant to send one. Of two keys, nobody knows which one counts.
+	// An empty Idempotency-Key is rejected because the client evidently expects deduplication. Multiple keys are rejected as
+	// ambiguous.
 	case post && len(keys) > 0 && (len(keys) > 1 || !idempotencyKey.MatchString(keys[0])):
 		return problem(http.StatusBadRequest, "invalid_idempotency_key", "the Idempotency-Key header is optional, but must appear only once "+
 			"and have 1 to 200 printable ASCII characters")

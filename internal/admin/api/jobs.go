@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
-// This file has the operations on many jobs.
+// This file implements the endpoints that list, cancel and retry jobs by filter.
 
 type listJobsInput struct {
 	Subject  string    `query:"subject" doc:"A subject, or a pattern with wildcards such as jobs.>"`
@@ -23,9 +23,9 @@ type listJobsInput struct {
 	Until    time.Time `query:"until" doc:"Only jobs that were enqueued before this time"`
 	Error    string    `query:"error" doc:"Text in the first line of the job's latest error, or in the reason of its dead letter"`
 	Consumer string    `query:"consumer" doc:"Only jobs that this consumer has attempted or finished"`
-	Payload  []string  `query:"payload,explode" nullable:"false" doc:"A value that a field of the JSON payload must have, such as order.id=4711. Requires the scope operate"`
+	Payload  []string  `query:"payload,explode" nullable:"false" doc:"A condition on the JSON payload in the form field=value, such as order.id=4711. Requires the operate scope"`
 	Limit    int       `query:"limit" default:"100" minimum:"1" maximum:"1000"`
-	Cursor   string    `query:"cursor" doc:"The value of next in the previous page"`
+	Cursor   string    `query:"cursor" doc:"The cursor that the previous page returned in its next field"`
 }
 
 type listJobsOutput struct {
@@ -40,7 +40,7 @@ type listJobsOutput struct {
 type Selection struct {
 	jobfilter.Filter
 	All    bool `json:"all,omitempty" doc:"Must be true if there is no other condition"`
-	DryRun bool `json:"dry_run,omitempty" doc:"Only count the jobs"`
+	DryRun bool `json:"dry_run,omitempty" doc:"Count the matching jobs without changing them"`
 }
 
 type changeJobsInput struct {
@@ -111,8 +111,8 @@ func (a *API) changeJobs(ctx context.Context, in *changeJobsInput, change func(S
 	})
 }
 
-// nonEmptyMembers returns the members of a JSON object, or an error if one of them is empty. That is usually a variable that the
-// client did not set, and ignoring it would select more jobs than were meant.
+// nonEmptyMembers returns the members of a JSON object, or an error if a member is empty. An empty value usually comes
+// from an unset variable in the client, and ignoring it would select more jobs than intended.
 func nonEmptyMembers(body []byte) (members map[string]json.RawMessage, err error) {
 	if err := json.Unmarshal(body, &members); err != nil {
 		return nil, err
@@ -128,7 +128,7 @@ func nonEmptyMembers(body []byte) (members map[string]json.RawMessage, err error
 // checkFilter returns an error if f is invalid, or if the request may not use it.
 func (a *API) checkFilter(ctx context.Context, f jobfilter.Filter) error {
 	if len(f.Payload) > 0 && (a.cfg.HidePayloads || !visitor(ctx).May(ScopeOperate)) {
-		return problem(http.StatusForbidden, "forbidden", "filtering by payload requires the scope operate, and an installation that does not hide payloads")
+		return problem(http.StatusForbidden, "forbidden", "filtering by payload requires the operate scope, and is disabled if the server is configured to hide payloads")
 	}
 	return f.Validate()
 }

@@ -17,10 +17,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
-// filterForm is the filter of a list of messages, as the visitor has entered it.
+// filterForm holds the filter for a list of messages, as the user entered it.
 type filterForm struct{ url.Values }
 
-// filterFields are the names of the form's fields. q and queue can only be used for lists, and not for changes.
+// filterFields are the names of the form's fields. The fields q and queue apply only to lists, and cannot be used to
+// cancel or retry jobs.
 var filterFields = []string{"q", "queue", "state", "subject", "key", "since", "before", "zone", "error", "consumer", "payload"}
 
 func readFilterForm(r *http.Request) filterForm {
@@ -44,7 +45,7 @@ func (f filterForm) With(name, value string) template.URL {
 	return template.URL(changed.Encode()) // Encode has escaped it
 }
 
-// HasDetails reports whether any of the fields is set that the form shows only on request.
+// HasDetails reports whether any field in the form's collapsible section is set.
 func (f filterForm) HasDetails() bool {
 	return slices.ContainsFunc([]string{"subject", "key", "since", "before", "error", "consumer", "payload"}, f.Has)
 }
@@ -57,7 +58,7 @@ func (f filterForm) CanCancel() bool {
 // CanRetry reports whether the filter selects jobs that can be retried.
 func (f filterForm) CanRetry() bool { return f.CanCancel() && f.Get("state") == jobfilter.Retrying }
 
-// filter converts the form, and checks that the visitor may use it.
+// filter converts the form to a job filter, and checks that the user is allowed to apply it.
 func (d *Dashboard) filter(v *visit, form filterForm) (f jobfilter.Filter, err error) {
 	f = jobfilter.Filter{Subject: form.Get("subject"), Key: form.Get("key"), Status: form.Get("state"), Error: form.Get("error"), Consumer: form.Get("consumer")}
 	var wrongSince, wrongUntil error
@@ -75,7 +76,7 @@ func (d *Dashboard) filter(v *visit, form filterForm) (f jobfilter.Filter, err e
 	return f, asMistake(cmp.Or(err, f.Validate()))
 }
 
-// parseTime parses the value of a datetime-local input. zone is empty if the browser does not run scripts.
+// parseTime parses the value of a datetime-local input. zone is empty if JavaScript is disabled in the browser.
 func parseTime(text, zone string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
@@ -91,7 +92,7 @@ func parseTime(text, zone string) (time.Time, error) {
 func asMistake(err error) error {
 	switch {
 	case errors.Is(err, jobfilter.ErrInvalid):
-		return &mistake{http.StatusBadRequest, "This is an " + err.Error() + "."}
+		return &mistake{http.StatusBadRequest, "The search was refused: " + err.Error() + "."}
 	case errors.Is(err, message.ErrPayloadsForbidden):
 		return &mistake{http.StatusForbidden, "The search was refused: " + err.Error()}
 	}
@@ -107,7 +108,7 @@ type bulkChange struct {
 func (d *Dashboard) cancelAll() bulkChange {
 	return bulkChange{
 		Action: "cancel", Verb: "Cancel", Past: "Cancelled",
-		Effect: "They will not run, and this cannot be undone. Anything that a handler has already done outside Postgres stays done.",
+		Effect: "These messages will not run, and the cancellation cannot be undone. Effects that a handler has already had outside Postgres are not rolled back.",
 		count: func(ctx context.Context, _ *visit, f jobfilter.Filter) (int64, error) {
 			return operator.CountCancellable(ctx, d.db, f)
 		},
@@ -120,7 +121,7 @@ func (d *Dashboard) cancelAll() bulkChange {
 func (d *Dashboard) retryAll() bulkChange {
 	return bulkChange{
 		Action: "retry", Verb: "Retry", Past: "Retried",
-		Effect: "Their next attempts start now. A message becomes a dead letter if its last attempt fails.",
+		Effect: "These messages will be retried immediately. A message becomes a dead letter if its last attempt fails.",
 		count: func(ctx context.Context, _ *visit, f jobfilter.Filter) (int64, error) {
 			return operator.CountRetriable(ctx, d.db, f, nil)
 		},

@@ -145,7 +145,7 @@ func linked(root, text string) template.HTML {
 	return template.HTML(anID.ReplaceAllString(template.HTMLEscapeString(text), `<a href="`+root+`messages/$0">$0</a>`))
 }
 
-// checksum returns a short form of text that can be part of an HTML id.
+// checksum returns a short hash of text for use in an HTML id.
 func checksum(text string) string {
 	return strconv.FormatUint(uint64(crc32.ChecksumIEEE([]byte(text))), 16)
 }

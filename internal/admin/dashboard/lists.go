@@ -87,7 +87,7 @@ type list struct {
 	Trouble string // an error message that is shown instead of the list
 }
 
-// listStates has the value and the label of each status that a list offers as a filter.
+// listStates holds the value and label of each status by which a list can be filtered.
 var listStates = [][2]string{
 	{"", "All"},
 	{jobfilter.Waiting, "Waiting"},

@@ -27,7 +27,7 @@ type queueTable struct {
 	Failed bool // the jobs could not be counted
 }
 
-// queue is a consumer, or the subjects that have none.
+// queue is a section of the table. It represents either one consumer or all subjects that have no consumer.
 type queue struct {
 	activityRow
 	Subjects []activityRow
@@ -43,7 +43,7 @@ type activityRow struct {
 	filter url.Values // selects its jobs
 }
 
-// Link returns the address of the list of the row's jobs that have a status.
+// Link returns the URL of the page that lists this row's jobs with the given status.
 func (r activityRow) Link(status string) string {
 	return "messages?" + r.filter.Encode() + "&state=" + status
 }
@@ -82,7 +82,7 @@ func takenBy(f holdups.Facts, c holdups.Consumer) func(subject string) bool {
 	return func(subject string) bool { return streams.AnyCovers(filters, subject) }
 }
 
-// newQueue returns a queue with the row total, and the subjects for which has returns true.
+// newQueue returns a queue whose summary row is total. It contains the subjects for which the function has returns true.
 func newQueue(f holdups.Facts, total activityRow, subjects []message.Activity, has func(string) bool) queue {
 	q := queue{activityRow: total}
 	q.ID = checksum(total.Name + total.filter.Encode())
@@ -103,7 +103,8 @@ func newQueue(f holdups.Facts, total activityRow, subjects []message.Activity, h
 	return q
 }
 
-// HasTotals reports whether the queue's row shows figures, which need a filter to link to.
+// HasTotals reports whether the queue's row shows totals. Each total links to a list of jobs, so a queue without a filter
+// shows none.
 func (q queue) HasTotals() bool { return q.filter != nil }
 
 // holdSubject pauses the subject in the request's form for the given length of time, or resumes it if that is zero.

@@ -79,7 +79,7 @@ type frame struct {
 	Now         time.Time // by the database's clock, where that is known
 	Who         api.Visitor
 	Did         string // what the visitor has just done
-	Unknown     bool   // nobody has looked at Postgres and NATS yet
+	Unknown     bool   // Postgres and NATS have not been polled yet
 	Holdups     []holdup
 	Dead        int64  // letters
 	Query       string // of the search
@@ -117,7 +117,7 @@ func (d *Dashboard) render(v *visit, status int, a answer) {
 	}
 	v.w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	v.w.WriteHeader(status)
-	_, _ = page.WriteTo(v.w) // the browser has gone: nobody is left to tell
+	_, _ = page.WriteTo(v.w) // the client has disconnected, so the error cannot be reported
 }
 
 // clockOf is a time by the server's clock. The script of the page puts it on the visitor's.

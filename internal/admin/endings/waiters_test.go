@@ -107,7 +107,7 @@ func keepsItsPayload(l *lab, c *cell) string {
 	return ""
 }
 
-// keepsAWorker checks that messages that need an operator do not keep worker --until-empty running.
+// keepsAWorker checks that worker --until-empty can exit even though a message is waiting for an operator.
 func keepsAWorker(l *lab, c *cell) string {
 	if ask[int](l, `SELECT for_turn FROM jetbox.left_to_do($1)`, "^"+regexp.QuoteMeta(c.subject)+"$") > 0 {
 		return "keeps a worker from ending"

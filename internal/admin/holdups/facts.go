@@ -234,7 +234,7 @@ func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared [
 	return err
 }
 
-// SubjectsOf returns the subjects that c receives, also if it has no filter.
+// SubjectsOf returns the subjects that c receives, even if c has no filter.
 func (f Facts) SubjectsOf(c Consumer) []string {
 	for _, s := range f.Streams {
 		if s.Name == c.Stream && len(c.Subjects) == 0 {

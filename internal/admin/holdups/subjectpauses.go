@@ -16,7 +16,7 @@ type SubjectPause struct {
 	Until    time.Time
 	Actor    string
 	PausedAt time.Time
-	Parked   int64 // how many messages are waiting for its end, up to SubjectCap and one more
+	Parked   int64 // the number of messages that are waiting for the pause to end, capped at SubjectCap+1
 }
 
 // Name describes what is paused.

@@ -32,7 +32,8 @@ type Unconsumed struct {
 	Pattern, Subject string
 }
 
-// unconsumedSQL examines one published message of each rule. Work queues are left to the checks for missing workers.
+// unconsumedSQL finds rules whose published messages have no consumer, by sampling one message per rule. It skips work
+// queues, because the checks for missing workers cover them.
 const unconsumedSQL = `
 SELECT s.pattern, w.subject FROM jetbox.subject s CROSS JOIN LATERAL (
 	SELECT w.subject FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at < now() - $1::interval LIMIT 1) w

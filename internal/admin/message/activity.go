@@ -18,7 +18,7 @@ import (
 type Activity struct {
 	Subject                          string
 	Waiting, Running, Retrying, Dead int64
-	PerSecond                        float64    // jobs finished
+	PerSecond                        float64    // finished jobs per second
 	Oldest                           *time.Time // when the oldest unfinished job was enqueued; nil if none was found
 }
 
@@ -32,8 +32,8 @@ func (a *Activity) Add(b Activity) {
 }
 
 const (
-	sampleRows  = 2000    // the length of each part of the outbox that is examined
-	countedRows = 500_000 // how many rows of each other table are counted at most
+	sampleRows  = 2000    // the number of rows in each sample of the outbox
+	countedRows = 500_000 // the maximum number of rows that are counted in each of the other tables
 	rateOver    = 10 * time.Second
 )
 

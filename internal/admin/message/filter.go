@@ -43,7 +43,7 @@ var otherTables = [][2]string{
 const copyColumns = `id AS outbox_id, message_id, subject, key, resend IS TRUE AS is_later, came_from IS NOT NULL AS is_step,
 	CASE WHEN resend THEN jetbox.enqueued_at(message_id, created_at) ELSE created_at END AS enqueued_at`
 
-// rowSQL returns the conditions that a copy can satisfy by itself.
+// rowSQL returns the conditions that can be evaluated on a single row, without reading the job's history.
 func (q query) rowSQL() string {
 	sql := jobfilter.RowSQL + ` AND (@text = '' OR subject ~ @text_pattern OR key = @text)`
 	if len(q.subjects) > 0 {
@@ -133,8 +133,8 @@ func prefixPattern(text string) string {
 	return "^" + strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSuffix(text, ".>")), `\*`, `[^.]+`) + `([.]|$)`
 }
 
-// read calls do in a read-only transaction. Most conditions can be dropped once their arguments are known, so generic plans are
-// disabled.
+// read calls do in a read-only transaction. It disables generic plans, because the planner can eliminate most of the
+// conditions once it knows their arguments.
 func (q query) read(ctx context.Context, db database.DB, do func(pgx.Tx) error) error {
 	if err := q.Validate(); err != nil {
 		return err

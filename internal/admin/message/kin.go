@@ -48,7 +48,7 @@ func (b BatchProgress) Progress() string {
 
 // Kin lists the messages that are related to a message. ReadStatus sets only the fields about batches, and ReadKin sets all fields.
 type Kin struct {
-	CameFrom *Relative      `json:"came_from,omitempty" db:"-" doc:"With related=true: the job whose handler, result or dead letter created this job"`
+	CameFrom *Relative      `json:"came_from,omitempty" db:"-" doc:"With related=true: the job that created this job, either from its handler or as a next step such as then or on_dead"`
 	LedTo    []Relative     `json:"led_to,omitempty" db:"-" doc:"With related=true: the first 100 jobs that this job created"`
 	MemberOf []Relative     `json:"member_of,omitempty" db:"-" doc:"The final jobs of the batches that this job belongs to"`
 	Batch    *BatchProgress `json:"batch,omitempty" db:"-" doc:"If this is the final job of a batch, the progress of that batch"`

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Listed is a message in a list.
+// Listed is one entry in a list of messages: the message's status, and the additional fields that lists display.
 type Listed struct {
 	Status
 	Key        string
@@ -31,22 +31,23 @@ type ListedJob struct {
 	ID         uuid.UUID  `json:"id"`
 	Subject    string     `json:"subject"`
 	Key        string     `json:"key,omitempty"`
-	Status     string     `json:"status" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired" doc:"The status by which jobs are filtered. GET /jobs/{id} reports waiting, running and retrying jobs as queued or sent"`
+	Status     string     `json:"status" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired" doc:"The job's status, as used by the status filter. GET /jobs/{id} reports waiting, running and retrying jobs as queued or sent"`
 	EnqueuedAt time.Time  `json:"enqueued_at"`
 	Attempts   int        `json:"attempts" doc:"The number of failed attempts of a job that is retrying or dead"`
 	Error      string     `json:"error,omitempty" doc:"The first line of the latest error"`
 	RunAt      *time.Time `json:"run_at,omitempty" doc:"When the job is due, if that is known"`
 }
 
-// row is a Listed with its place in the outbox.
+// row is a Listed together with its position in the outbox.
 type row struct {
 	Listed
 	OutboxID int64 // zero if the outbox no longer has the message
 }
 
-// describeSQL follows a common table expression named page, and adds the state of each message. It reports a message that has been
-// published as queued, which sentSQL corrects. A message that was created well before its row is shown with the time in its
-// ID, unless it is a next step, whose ID contains the time of the message that led to it.
+// describeSQL adds the state of each message to a preceding common table expression named page. It reports published
+// messages as queued, which sentSQL then corrects. If a message was created long before its row was inserted, the
+// timestamp in its ID is shown as its enqueue time. Next steps are an exception, because their IDs contain the timestamp
+// of the message that created them.
 const describeSQL = `
 SELECT o.outbox_id, o.message_id AS id, o.subject, coalesce(o.key, '') AS key,
 	CASE WHEN NOT o.is_step AND jetbox.enqueued_at(o.message_id, o.enqueued_at) < o.enqueued_at - interval '1 second'
@@ -117,7 +118,7 @@ func complete(ctx context.Context, tx pgx.Tx, rows []row) (list []Listed, err er
 	return list, nil
 }
 
-// Job returns l as the commands and the jobs API list it.
+// Job converts l to the form that the CLI and the jobs API return.
 func (l Listed) Job() ListedJob {
 	j := ListedJob{ID: l.ID, Subject: value(l.Subject), Key: l.Key, Status: l.JobStatus, EnqueuedAt: l.EnqueuedAt, Attempts: value(l.Attempts), Error: l.Error}
 	if !l.Ended() && !l.answersLater() {

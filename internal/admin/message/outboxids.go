@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// The outbox has no index on time, but the order of its ids is nearly the order of time. Each partition has its own range of ids, and
-// the rest of a range is skipped when the relay moves on to the next partition.
+// The outbox has no index on time, but its ids are in nearly chronological order. Each partition has its own range of ids,
+// and the rest of a range is skipped when the relay moves on to the next partition.
 const (
 	partitionBits = 24   // a partition has 1<<partitionBits ids
 	partitions    = 8    // how many partitions the outbox has
@@ -38,7 +38,7 @@ func createdAfter(ctx context.Context, tx pgx.Tx, id int64) (at time.Time, err e
 
 const lastUsedSQL = `SELECT coalesce(max(id), 0) FROM jetbox.outbox WHERE id >= $1 AND id <= $2`
 
-// lastUsedID returns the highest id up to upto that has a row, or zero if there is none.
+// lastUsedID returns the highest id in the outbox that does not exceed upto, or zero if there is none.
 func lastUsedID(ctx context.Context, tx pgx.Tx, upto int64) (id int64, err error) {
 	newest := upto >> partitionBits
 	for p := newest; p >= max(0, newest-partitions) && id == 0 && err == nil; p-- {
@@ -47,7 +47,8 @@ func lastUsedID(ctx context.Context, tx pgx.Tx, upto int64) (id int64, err error
 	return id, err
 }
 
-// lastIDBefore returns an id up to last, such that all later rows were inserted after the given time. It returns last if the time is zero.
+// lastIDBefore returns an id such that all rows with higher ids were inserted after the given time. The result is at most
+// last, and equals last if the time is zero.
 func lastIDBefore(ctx context.Context, tx pgx.Tx, before time.Time, last int64) (int64, error) {
 	if before.IsZero() {
 		return last, nil

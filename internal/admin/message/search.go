@@ -32,7 +32,7 @@ type Found struct {
 	Back     time.Time // the search has covered the messages that were enqueued after this time; zero if that is unknown
 }
 
-// Jobs returns the messages as the commands and the jobs API list them.
+// Jobs converts the messages to the form that the CLI and the jobs API return.
 func (f Found) Jobs() []ListedJob {
 	jobs := make([]ListedJob, len(f.Messages))
 	for i, m := range f.Messages {
@@ -44,7 +44,7 @@ func (f Found) Jobs() []ListedJob {
 const (
 	searchFor   = 400 * time.Millisecond // the approximate time limit for one page
 	firstWindow = 2000                   // how many rows of the outbox the first query of a page examines
-	idChunk     = 200                    // how many candidates one query examines at least, if they are selected by ID
+	idChunk     = 200                    // the minimum number of candidates per query when they are selected by ID
 )
 
 // A search has two phases. The first scans the outbox backward, and its cursor is "o" followed by the highest outbox id that remains.
@@ -117,8 +117,8 @@ func (s *search) position(ctx context.Context) (cursor string, back time.Time, e
 	return "", back, nil
 }
 
-// isListedRow selects the outbox rows at which jobs are listed. That is a job's first row, or a later one if the job is older than
-// @oldest, the time of the first row in the outbox.
+// isListedRow selects the outbox rows that represent jobs in a list. A job is represented by its first row. If the job is
+// older than @oldest, the time of the oldest row in the outbox, its first row is gone and a later row is used instead.
 const isListedRow = `(resend IS NOT TRUE OR message_id < (SELECT jetbox.uuidv7_at(@oldest)))`
 
 // scanOutbox is the first phase. It reads windows of growing size until the page is full or the time is up.
@@ -206,7 +206,7 @@ func (s *search) scanCandidates(ctx context.Context) error {
 	}
 	idsSQL := `SELECT message_id FROM (SELECT DISTINCT message_id FROM (` + candidates + `) c WHERE message_id < @below ORDER BY 1 DESC OFFSET 0) o
 		WHERE ` + s.historySQL() + ` LIMIT @limit`
-	started = started && s.below == uuid.Max // the first phase has used some of the time
+	started = started && s.below == uuid.Max // true if this page has already spent part of its time limit in the first phase
 	for chunk := max(idChunk, s.limit); s.outboxID == 0 && s.below != uuid.Nil && len(s.rows) < s.limit; started = true {
 		if started && time.Now().After(s.deadline) {
 			return nil
@@ -223,7 +223,7 @@ func (s *search) scanCandidates(ctx context.Context) error {
 	return nil
 }
 
-// addByID adds the matches among ids to the page. final says that there are no more candidates.
+// addByID adds the matching jobs among ids to the page. final is true if there are no more candidates.
 func (s *search) addByID(ctx context.Context, ids []uuid.UUID, final bool) error {
 	if len(ids) == 0 {
 		s.below = uuid.Nil

@@ -111,8 +111,8 @@ func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment,
 // inBulk describes a cancellation that is recorded in the inbox, but has no audit entry of its own.
 const inBulk = "together with other messages"
 
-// withOneCancellation removes the cancellations that come from the inbox if the audit log has a better record. Otherwise it keeps one,
-// because the inbox has a row for each consumer.
+// withOneCancellation removes duplicate cancellations from the story. The inbox records a cancellation once per consumer.
+// All of those entries are dropped if the audit log also records the cancellation, and otherwise the first is kept.
 func withOneCancellation(story []Moment) []Moment {
 	known := slices.ContainsFunc(story, func(m Moment) bool { return m.What == audit.Discard || m.What == audit.Cancel && m.Text != inBulk })
 	return slices.DeleteFunc(story, func(m Moment) (redundant bool) {

@@ -52,7 +52,7 @@ func CancelAll(ctx context.Context, db database.DB, actor string, f jobfilter.Fi
 		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 		defer cancel()
 		if _, notResumed := pause.set(ending, db, 0); notResumed != nil && !database.IsForbidden(notResumed) {
-			err = errors.Join(err, fmt.Errorf("%d jobs were cancelled, and their subject may stay paused for up to five minutes: %w", n, notResumed))
+			err = errors.Join(err, fmt.Errorf("%d jobs were cancelled, but their subject may stay paused for up to five minutes: %w", n, notResumed))
 		}
 	}()
 	if _, err := pause.set(ctx, db, cancelPause); err != nil {
@@ -115,7 +115,7 @@ func cancelMatches(ctx context.Context, db database.DB, actor string, f jobfilte
 // retryBatch is how many jobs one transaction of RetryAll changes.
 const retryBatch = 500
 
-// selectRetrying converts f to selections for Retry. If ids is not empty, it restricts them further.
+// selectRetrying converts f to selections for Retry. If ids is not empty, only the jobs with those IDs are selected.
 func selectRetrying(ctx context.Context, db database.DB, f jobfilter.Filter, ids []uuid.UUID) ([]Retrying, error) {
 	if err := f.Validate(); err != nil {
 		return nil, err

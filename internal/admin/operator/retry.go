@@ -64,7 +64,8 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 	type sent struct {
 		ID    uuid.UUID
 		There *bool // nil if the message has finished
-		// Copied means that the outbox got a new row for the message. The relay needs an audit entry to know that this row replaces the old one.
+		// Copied is true if a new outbox row was inserted for the message. The relay needs an audit entry to know that this row
+		// replaces the old one.
 		Copied bool
 	}
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {

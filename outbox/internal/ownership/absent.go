@@ -81,7 +81,7 @@ FROM jetbox.relay_lease l LEFT JOIN jetbox.nats_identity i ON i.server_id = l.na
 
 func readLastSeen(ctx context.Context, db database.DB) (last lastSeen, err error) {
 	if err := db.QueryRow(ctx, lastSeenSQL).Scan(&last.id, &last.name, &last.address, &last.restored); err != nil {
-		return last, fmt.Errorf("read which server had the streams: %w", err)
+		return last, fmt.Errorf("look up the server that last hosted the streams: %w", err)
 	}
 	return last, nil
 }
@@ -115,5 +115,5 @@ func (o *Owner) noteServer(ctx context.Context, db database.DB) error {
 	if !o.OwnBroker {
 		s = o.server()
 	}
-	return database.Exec(ctx, db, "record which server has the streams", noteServerSQL, s.id, s.name, s.address)
+	return database.Exec(ctx, db, "record the server that hosts the streams", noteServerSQL, s.id, s.name, s.address)
 }

@@ -33,7 +33,7 @@ func readKept(ctx context.Context, db database.DB, from *jetstream.StreamInfo) (
 	rows, _ := db.Query(ctx, keptSQL, k.stream, k.created) // CollectRows returns the query's error
 	var err error
 	if k.moved, err = pgx.CollectRows(rows, pgx.RowToStructByPos[movedSubject]); err != nil {
-		return nil, fmt.Errorf("read which messages were moved from stream %s: %w", k.stream, err)
+		return nil, fmt.Errorf("look up the messages that were moved from stream %s: %w", k.stream, err)
 	}
 	return k, nil
 }

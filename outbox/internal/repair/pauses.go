@@ -29,7 +29,8 @@ func RestorePauses(ctx context.Context, db database.DB, js jetstream.JetStream) 
 	return err
 }
 
-// restorePause reads NATS before Postgres. A command writes them in the opposite order, so its change is never undone here.
+// restorePause applies the pause that is stored in Postgres to the NATS consumer. It reads NATS first and Postgres second.
+// The pause and resume commands write in the opposite order, so restorePause never undoes a concurrent command.
 func restorePause(ctx context.Context, db database.DB, js jetstream.JetStream, stream, name string) error {
 	consumer, err := js.Consumer(ctx, stream, name)
 	if errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {

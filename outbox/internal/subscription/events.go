@@ -19,7 +19,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// event is a message of the stream that is to be imported.
+// event is a message that was read from the publisher's stream and is waiting to be imported.
 type event struct {
 	wire.Envelope
 	subject string
