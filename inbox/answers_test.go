@@ -89,12 +89,13 @@ func TestAnswer_MayComeBeforeTheHandlerHasEnded(t *testing.T) {
 		}
 		_, err := tx.Exec(ctx, effectSQL, m.ID, "")
 		if runs.Load() == 1 {
-			return none{}, errTest // the answer is kept for the next attempt
+			return none{}, errTest // the early answer must be kept for the next attempt
 		}
 		return none{}, err
 	}).Limit(inbox.Limits{AnswerWithin: time.Hour}))
 	id := uuid.Must(uuid.NewV7())
-	e.exec(`INSERT INTO jetbox.outbox (message_id, subject, payload) VALUES ($1, $2, '{}')`, id, e.subject("pay")) // no relay runs here
+	// Write the outbox row by hand, because this test runs no relay.
+	e.exec(`INSERT INTO jetbox.outbox (message_id, subject, payload) VALUES ($1, $2, '{}')`, id, e.subject("pay"))
 	e.publish("pay", `{}`, withID(id))
 	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
 	e.eventuallySettled()
@@ -173,7 +174,8 @@ func TestAnswer_CountsAlthoughTheHandlerThenFails(t *testing.T) {
 				return nil, errTest
 			}).Limit(inbox.Limits{AnswerWithin: time.Hour, MaxAttempts: 2}).OnDead("jobs.refund"))
 			id := uuid.Must(uuid.NewV7())
-			e.exec(`INSERT INTO jetbox.outbox (message_id, subject, payload) VALUES ($1, $2, '{}')`, id, e.subject("pay")) // no relay runs here
+			// Write the outbox row by hand, because this test runs no relay.
+			e.exec(`INSERT INTO jetbox.outbox (message_id, subject, payload) VALUES ($1, $2, '{}')`, id, e.subject("pay"))
 			e.publish("pay", `{}`, withID(id))
 			testenv.Eventually(t, "the message to end", func() bool {
 				return query[int](e, `SELECT count(*) FROM jetbox.ended(ARRAY[$1::uuid])`, id) == 1

@@ -15,7 +15,8 @@ import (
 const cancelInInboxSQL = `
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as) VALUES ($1, 'w', jetbox.inbox_day($1), 'n', 'cancelled')`
 
-// heldCalls starts a worker and n messages, and returns once all their calls are running. The calls return when release is called.
+// heldCalls starts a worker, publishes n messages, and returns once the handler is running for all of them. The handler
+// calls block until release is called.
 func (e *env) heldCalls(n int) (ids []uuid.UUID, calls *atomic.Int64, release func()) {
 	e.t.Helper()
 	calls = new(atomic.Int64)

@@ -48,7 +48,7 @@ func TestWorker_LeavesAloneWhatIsStillAtWork(t *testing.T) {
 			e.publish("n", "")
 			testenv.Eventually(t, "the next message beside it", func() bool { return query[int](e, `SELECT count(*) FROM effect`) == 1 })
 			testenv.Eventually(t, "another delivery", func() bool { return e.consumerInfo().NumRedelivered > 0 })
-			time.Sleep(2 * time.Second) // the message is redelivered in the meantime
+			time.Sleep(2 * time.Second) // NATS redelivers the message during this time
 			if n := calls.Load(); n != 1 {
 				t.Errorf("the handler was called %d times, want once", n)
 			}

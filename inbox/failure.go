@@ -25,7 +25,7 @@ func Busy(d time.Duration, err error) error { return verdict.Busy(d, err) }
 var (
 	// ErrSettled means that the consumer has already processed the message.
 	ErrSettled = verdict.ErrSettled
-	// ErrForgotten means that the inbox has no partition for the message's date, so it cannot detect a duplicate.
-	// Workers reject such messages.
+	// ErrForgotten means that the inbox has no partition for the message's date, and so cannot tell whether the message
+	// is a duplicate. Workers reject such messages.
 	ErrForgotten = verdict.ErrForgotten
 )

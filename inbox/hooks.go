@@ -11,7 +11,7 @@ import (
 
 // Failure describes a failed attempt. It is passed to [WorkerConfig.OnFailure] and [WorkerConfig.OnDeadLetter].
 type Failure struct {
-	Message Message[[]byte] // its payload is not decoded
+	Message Message[[]byte] // the failed message, with its payload not decoded
 	Err     error
 	Dead    bool          // the message has become a dead letter
 	RetryIn time.Duration // the delay before the next attempt, if the message is not dead

@@ -16,7 +16,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// sessionSQL creates observe, which stores what a message can see of its session, and indirect ways to change the session.
+// sessionSQL creates the function observe, which stores the session state that a message can see. It also creates
+// objects that change the session indirectly.
 const sessionSQL = `
 CREATE TABLE public.seen (n int, state text);
 CREATE TABLE public.parent (n int PRIMARY KEY);
@@ -33,7 +34,7 @@ CREATE FUNCTION public.stamp() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN SET 
 CREATE TRIGGER stamp BEFORE INSERT ON public.stamped FOR EACH ROW EXECUTE FUNCTION public.stamp();
 GRANT ALL ON public.seen, public.parent, public.child, public.stamped TO PUBLIC`
 
-// sessionChanges are valid both in SQL and in PL/pgSQL.
+// sessionChanges are statements that change the session, and that are valid both in SQL and in PL/pgSQL.
 var sessionChanges = []string{
 	`SET LOCAL app.tenant = 'local'`,
 	`SET app.tenant = 'session'`,
@@ -147,7 +148,8 @@ func TestHandler_SharesNoTransactionIfItAsksForItsOwn(t *testing.T) {
 	e.wantCount(30, "transaction IDs", `SELECT count(DISTINCT xmin::text) FROM jetbox.inbox`)
 }
 
-// The worker cannot see this statement, but its own statements must still run with its own role.
+// The handler changes its role in a statement that the worker cannot see. The worker's statements must still run with
+// the worker's own role.
 func TestWorker_TakesItsRoleBackFromAHandlerThatBypassesTheTransaction(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -15,7 +15,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// A consumer with too many unacknowledged messages receives no new ones.
+// Long retry delays are spent in Postgres, because a consumer with too many unacknowledged messages receives no new
+// messages.
 func TestWorker_HasALongWaitRestInPostgres(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -46,7 +47,8 @@ func TestWorker_LeavesALongWaitToTheBrokerWhereNoRelayPublishesToItsStream(t *te
 	e.wantCount(0, "messages that wait in Postgres", `SELECT count(*) FROM jetbox.waiting`)
 }
 
-// The other service must not receive a copy for each attempt, and the stream is free to drop the message.
+// Another service reads the same stream. It must not receive a copy of the message for each attempt, and the retry must
+// work even if the stream drops the message.
 func TestWorker_HasALongWaitRestInPostgresForItsConsumerAloneWhereOthersReadTheStream(t *testing.T) {
 	t.Parallel()
 	e := newEnvOn(t, jetstream.StreamConfig{Retention: jetstream.InterestPolicy})
@@ -68,7 +70,7 @@ func TestWorker_HasALongWaitRestInPostgresForItsConsumerAloneWhereOthersReadTheS
 
 	const waits = `SELECT count(*) FROM jetbox.postponed WHERE message_id = $1 AND consumer = 'w' AND due_at > now() + interval '50 minutes'`
 	testenv.Eventually(t, "the message in Postgres", func() bool { return query[int](e, waits, id) == 1 })
-	e.eventuallySettled() // the interest stream has dropped it
+	e.eventuallySettled() // the interest stream has now dropped the message
 	e.exec(`UPDATE jetbox.postponed SET due_at = now()`)
 	testenv.Eventually(t, "the next two attempts", func() bool { return query[int](e, waits, id) == 1 && runs.Load() == 3 })
 	e.exec(`UPDATE jetbox.postponed SET due_at = now()`)
@@ -106,7 +108,8 @@ func TestWorker_HasAllComeThatWaitForABusyHandlerOnceItWorks(t *testing.T) {
 	e.wantCount(1, "messages of another handler, which has done none", waits)
 }
 
-// The worker first checks whether the table is empty. It uses a separate role here, as in production.
+// Before it polls jetbox.postponed, the worker checks whether the table is empty, and row level security must not
+// mislead that check. The worker uses a separate role here, as in production.
 func TestWorker_TakesPostponedMessagesThatRowLevelSecurityHides(t *testing.T) {
 	t.Parallel()
 	e := newCast(t)

@@ -40,13 +40,13 @@ func KeepCursor(ctx context.Context, cursor string) {
 }
 
 // ProgressToken returns a token with which another service can report the progress of the current message, through POST
-// /jobs/ID/progress of the jobs API. The token permits nothing else. It is empty outside of a handler created with
-// Handle.
+// /jobs/ID/progress of the jobs API. The token permits nothing else. The result is empty unless ctx belongs to a handler
+// that was created with Handle.
 func ProgressToken(ctx context.Context) string { return call.Of(ctx).Token(progress.Token) }
 
-// ResultToken returns a token with which another service can answer the current message, through POST /jobs/ID/result
-// or POST /jobs/ID/failure of the jobs API. The token permits nothing else. It is empty outside of a handler that has
-// Limits.AnswerWithin.
+// ResultToken returns a token with which another service can answer the current message, through POST /jobs/ID/result or
+// POST /jobs/ID/failure of the jobs API. The token permits nothing else. The result is empty unless ctx belongs to a
+// handler that has Limits.AnswerWithin set.
 func ResultToken(ctx context.Context) string {
 	if c := call.Of(ctx); c != nil && c.Messages[0].AnswersLater() {
 		return c.Token(progress.ResultToken)
@@ -54,8 +54,8 @@ func ResultToken(ctx context.Context) string {
 	return ""
 }
 
-// OnNotice receives the progress reports of SQL functions that call jetbox.progress(m, percent, note). Set it in the
-// worker's pool.
+// OnNotice receives the progress reports of SQL functions that call jetbox.progress(m, percent, note). Set it as the
+// OnNotice callback in the connection configuration of the worker's pool.
 func OnNotice(conn *pgconn.PgConn, n *pgconn.Notice) {
 	c := call.On(conn)
 	if c == nil || n.Code != "JB001" {
@@ -66,7 +66,7 @@ func OnNotice(conn *pgconn.PgConn, n *pgconn.Notice) {
 		Percent float64
 		Note    string
 	}{Percent: -1} // a JSON null leaves this default in place
-	if json.Unmarshal([]byte(n.Detail), &p) == nil { // otherwise the notice is not from jetbox.progress
+	if json.Unmarshal([]byte(n.Detail), &p) == nil { // a notice that cannot be decoded is not from jetbox.progress
 		c.Report(p.ID, p.Percent, strings.TrimSpace(p.Note))
 	}
 }

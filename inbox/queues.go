@@ -36,7 +36,7 @@ func (h Handler) queueName() string { return cmp.Or(h.queue, DefaultQueue) }
 // queuePlan is the part of a worker's configuration and handlers that belongs to one queue.
 type queuePlan struct {
 	name     string
-	cfg      WorkerConfig // with the queue's consumer, subjects and capacity
+	cfg      WorkerConfig // the worker's configuration, with the queue's own consumer, subjects and capacity
 	handlers []Handler
 }
 
@@ -79,8 +79,8 @@ func (c WorkerConfig) planQueues(handlers []Handler) (plans []queuePlan) {
 }
 
 // queueFilters derives a queue's subject filters from the worker's filters. own lists the subjects of the queue's
-// handlers, and others lists the subjects of all other queues. NATS cannot exclude subjects from a filter, so the default
-// queue keeps a filter whole only if it does not overlap another queue's subjects.
+// handlers, and others lists the subjects of all other queues. NATS cannot exclude subjects from a filter, so the
+// default queue keeps a filter unchanged only if it does not overlap another queue's subjects.
 func queueFilters(filters, own, others []string, isDefault bool) (share []string) {
 	for _, filter := range filters {
 		if isDefault && (len(others) == 0 || !streams.Overlap(others, []string{filter})) {

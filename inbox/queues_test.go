@@ -16,7 +16,8 @@ import (
 
 // withQueues returns a configuration that consumes the whole stream and declares the given queues.
 func (e *env) withQueues(names ...string) inbox.WorkerConfig {
-	e.exec(`INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ($1, '', true) ON CONFLICT DO NOTHING`, e.stream) // as a relay would
+	// Declare the stream as a work queue, as a relay would.
+	e.exec(`INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ($1, '', true) ON CONFLICT DO NOTHING`, e.stream)
 	cfg := e.config()
 	cfg.FilterSubjects, cfg.AckWait, cfg.Queues = []string{e.subject(">")}, time.Second, map[string]inbox.Queue{}
 	for _, name := range names {

@@ -150,7 +150,7 @@ func (w *queueWorker) persist(ctx context.Context, what string, try func() (over
 		if ctx.Err() != nil {
 			break
 		}
-		if time.Since(start) > delays.MaxInterval { // the session was healthy for a while
+		if time.Since(start) > delays.MaxInterval { // the connection was healthy for a while, so reset the backoff
 			delays.Reset()
 		}
 		level := slog.LevelWarn

@@ -18,7 +18,8 @@ import (
 const failedOnceSQL = `
 INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) VALUES ($1, 'w', 1, 'no', now() + $2::interval) RETURNING retry_at`
 
-// The server that was counting down the retry delay is gone, and the new one delivers the message immediately.
+// The NATS server that was counting down the retry delay has been lost, and the new server delivers the message
+// immediately.
 func TestWorker_KeepsTheRetryDelayOfAMessageThatIsPublishedAgain(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -54,7 +55,8 @@ func TestWorker_AddsNoDeadLetterForAMessageThatTheRelayFoundTooOld(t *testing.T)
 	e.wantCount(1, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
 }
 
-// If the lock were released, the relay could give the successor a turn of its own, and exceed the concurrency limit.
+// If a failure released the lock on a prefetched successor, the relay could give that successor a turn of its own, and
+// exceed the concurrency limit.
 func TestWorker_KeepsPrefetchedSuccessorsLockedAfterAFailure(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

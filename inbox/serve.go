@@ -22,13 +22,14 @@ import (
 // errAllAbandoned stops a worker when the number of abandoned handlers reaches its concurrency limit.
 var errAllAbandoned = errors.New("inbox: too many handlers are still running after their context was cancelled: restart the worker")
 
-// interruptions are the errors that make the worker abandon a connection although it is not stopping.
+// interruptions are the errors after which the worker abandons its connection and reconnects.
 var interruptions = []error{broker.ErrSilent, broker.ErrTaken, broker.ErrStrays, broker.ErrClosed, broker.ErrLost, errAllAbandoned}
 
 // slots are semaphores that limit concurrency across all of the worker's connections.
 type slots struct{ batches, calls chan struct{} }
 
-// runInSlots starts a goroutine for each slot. It calls run as soon as a slot is free, unless ctx is done first.
+// runInSlots starts one goroutine for each slot. Each goroutine calls run as soon as it has acquired a slot, unless ctx
+// is done first.
 func runInSlots(ctx context.Context, all *sync.WaitGroup, slots chan struct{}, run func()) {
 	for range cap(slots) {
 		all.Go(func() {
@@ -42,9 +43,9 @@ func runInSlots(ctx context.Context, all *sync.WaitGroup, slots chan struct{}, r
 	}
 }
 
-// serve processes the messages of one connection until ctx is done or an error occurs. Handlers that have started keep
-// running under the context work, and finish waits for them. A handler may take hours, so the next connection does not
-// wait.
+// serve processes the messages of one connection until ctx is done or an error occurs. Handlers that have already
+// started keep running under the context named work, and the returned function finish waits for them. The next
+// connection does not wait for these handlers, because a handler may take hours.
 func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err error) {
 	c, err := w.broker.Connect(ctx)
 	if err != nil {
@@ -97,7 +98,9 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 		err = cause
 	}
 	stop(nil)
-	if err == nil { // drain to avoid redeliveries, but only briefly, because other workers could start the remaining messages
+	if err == nil {
+		// Finish the messages in flight to avoid redeliveries. Wait only briefly, because the remaining messages could
+		// be started by other workers instead.
 		settled, cancel := context.WithTimeout(open, w.cfg.DrainTimeout/10)
 		keepers.Go(func() { s.haltWhenSuperseded(settled, halt) })
 		c.WaitForNone(settled)
@@ -154,7 +157,7 @@ func (w *queueWorker) takePostponed(ctx context.Context, most int) ([]*delivery.
 
 // accept adds a received message to its handler's queue, or returns it to NATS.
 func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *session, d *delivery.Delivery, batches, calls *queue.Queue) {
-	if !streams.FiltersTake(w.cfg.FilterSubjects, d.Subject()) { // it is for another worker of this consumer
+	if !streams.FiltersTake(w.cfg.FilterSubjects, d.Subject()) { // the message is meant for another worker of this consumer
 		c.ReturnStray(ctx, d, w.cfg.RetryDelay)
 		return
 	}
@@ -174,7 +177,8 @@ func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *sessi
 		return
 	}
 	w.admission.Admit(d)
-	// A message that will probably not be called goes into a batch, where one transaction defers many of them.
+	// If the handler's circuit breaker is open, the message will probably be deferred. It then goes into a batch, so
+	// that one transaction can defer many messages.
 	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked() {
 		calls.Put(d)
 	} else {

@@ -20,20 +20,21 @@ const (
 	handoverPoll    = 20 * time.Millisecond
 )
 
-// session is a worker's connection to one embedded NATS server. It carries over what the previous server knew about
-// deliveries, by the protocol in migrations/functions/sessions.sql. With an external NATS it does nothing.
+// session is a worker's connection to one embedded NATS server. It preserves the previous server's knowledge of
+// deliveries across a failover, using the protocol in migrations/functions/sessions.sql. With an external NATS it does
+// nothing.
 type session struct {
 	store.Session
 	opened bool
 	others store.OtherSessions
 
 	mu       sync.Mutex
-	watch    int       // after a crash, how many more of the older messages to watch
+	watch    int       // after a crash, how many more messages to watch as possible causes of that crash
 	received time.Time // all watched messages were enqueued before this time
 	noted    time.Time // the value of received that is recorded in Postgres
 }
 
-// openSession records the worker's session, and waits until no other worker can start a call that it received from a
+// openSession records the worker's session. It then waits until no other worker can start a call for a message from a
 // previous server.
 func (w *queueWorker) openSession(ctx context.Context, c *broker.Connection) (_ *session, err error) {
 	s := &session{Session: store.Session{DB: w.postgres.Pool, Worker: w.id, Stream: w.cfg.Stream, Server: c.ServerID()}}
@@ -45,7 +46,9 @@ func (w *queueWorker) openSession(ctx context.Context, c *broker.Connection) (_ 
 			return s, broker.ErrClosed // the other workers may already be on a newer server
 		}
 		if s.others, err = s.Others(ctx, time.Since(began), handoverTimeout); err != nil || !s.others.Open {
-			s.watch = w.capacity // a crashed worker held only the oldest unfinished messages, and these are published again first
+			// Watch as many messages as a worker can hold. A crashed worker held only the oldest unfinished messages,
+			// and the relay republishes those first.
+			s.watch = w.capacity
 			return s, err
 		}
 	}
@@ -69,13 +72,13 @@ func (s *session) receive(d *delivery.Delivery, connected time.Time) (suspect bo
 	}
 	s.watch--
 	if !enqueued.Before(s.received) {
-		s.received = enqueued.Add(time.Millisecond) // the resolution of the time in an ID
+		s.received = enqueued.Add(time.Millisecond) // the timestamp in an ID has a resolution of one millisecond
 	}
 	return s.others.SuspectsUntil != nil && d.MayPredate(*s.others.SuspectsUntil)
 }
 
-// noteSuspects makes the watched messages suspects in case this worker crashes too. It must be called before they run, and
-// writes to Postgres only if more of them have arrived since the last call.
+// noteSuspects records the watched messages in Postgres, so that they become suspects if this worker crashes too. It
+// must be called before these messages run. It writes only if more watched messages have arrived since the last call.
 func (s *session) noteSuspects(ctx context.Context) error {
 	if !s.others.Crashed {
 		return nil
@@ -97,7 +100,8 @@ func (s *session) noteSuspects(ctx context.Context) error {
 	return nil
 }
 
-// haltWhenSuperseded calls halt as soon as other workers are waiting for this one on a newer server, unless ctx is done first.
+// haltWhenSuperseded calls halt as soon as workers on a newer NATS server are waiting for this worker, unless ctx is
+// done first.
 func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {
 	for s.opened && wait.Sleep(ctx, handoverPoll) {
 		if others, err := s.Others(ctx, 0, handoverTimeout); err == nil && others.Open { // after an error, the next poll tries again

@@ -90,7 +90,7 @@ func TestWorker_LeavesTheStreamOfAnotherDatabaseUnlessSomebodyAsksForIt(t *testi
 	stop := e.start(cfg, e.effect("n"))
 	e.eventuallySettled()
 	stop()
-	cfg.OwnStream = true // the worker has used this stream before
+	cfg.OwnStream = true // this is accepted, because the worker has used the stream before
 	e.start(cfg, e.effect("n"))
 	e.publish("n", "")
 	e.eventuallySettled()

@@ -10,9 +10,10 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/sqltx"
 )
 
-// On returns a handler for effects outside the database, such as HTTP calls. fn is called at least once for each message whose
-// subject matches, and many calls run concurrently. Its result is recorded in the inbox after it has returned, so a crash can cause a
-// second call. Pass the message's IdempotencyKey to the other service, so that it can recognize that.
+// On returns a handler for effects outside the database, such as HTTP calls. fn is called at least once for each message
+// whose subject matches, and many calls run concurrently. Its result is recorded in the inbox after it has returned, so
+// a crash can cause a second call. Pass the message's IdempotencyKey to the other service, so that it can recognize the
+// duplicate.
 func On[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, msg Message[T]) (R, error)) Handler {
 	return Handle(string(subject), fn)
 }

@@ -88,7 +88,7 @@ func TestOn_GivesHandlersThePayloadThatWasSent(t *testing.T) {
 	for want, m := range map[any]jetbox.Message{order{"a", 7}: one.Message(order{"a", 7}), "\x00\x01": many.Message([]byte{0, 1}), 5: outside.Message(5)} {
 		body := m.Bytes
 		if body == nil {
-			body, _ = json.Marshal(m.Payload) // as Enqueue does
+			body, _ = json.Marshal(m.Payload) // encode the payload as Enqueue does
 		}
 		e.publishRaw(&nats.Msg{Subject: m.Subject, Data: body, Header: wire.Encode(wire.Envelope{ID: uuid.New(), ContentType: m.ContentType})})
 		if p := <-got; p != want {

@@ -33,7 +33,7 @@ func (w *queueWorker) waitForPostgres(ctx context.Context) error {
 }
 
 // denied reports whether err is about a missing object or privilege. A missing partition for today and row level
-// security do not count: they have external causes, and the worker waits until these are fixed.
+// security are excluded, because they have external causes, and the worker waits until those causes are fixed.
 func denied(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && !errors.Is(err, store.ErrNoWeek) && !database.IsRowSecurity(err) &&
@@ -101,8 +101,8 @@ func (w *queueWorker) withdrawHandlers(ctx context.Context) {
 }
 
 // keepInbox registers the consumer and the handlers every minute, because a Postgres failover may lose the registration
-// and the handlers' row expires. It skips this while the worker is not connected to NATS, because the consumer may
-// belong to another database. It also maintains the inbox partitions every hour.
+// and the handlers' row expires. It does not register them while the worker is not connected to NATS, because the
+// consumer may belong to another database. It also maintains the inbox partitions every hour.
 func (w *queueWorker) keepInbox(ctx context.Context) {
 	for minute := 1; wait.Sleep(ctx, time.Minute); minute++ {
 		var err error

@@ -22,7 +22,7 @@ type Broker struct {
 	// A stray is a message whose subject only other workers of the consumer can handle. After a stray has been
 	// delivered more than patience times, this worker concludes that none of those workers is running.
 	patience uint64
-	strays   bool // the limit was exceeded, so the next connection must remove the strays' subjects from the consumer
+	strays   bool // a stray has exceeded patience, so the next connection must remove the strays' subjects from the consumer
 	owner    streams.Owner
 	paused   *time.Time // the end of the pause inherited from a consumer that this one replaces
 }
@@ -39,10 +39,12 @@ type Config struct {
 	FilterSubjects []string
 	AckWait        time.Duration
 	Capacity       int // the normal limit on messages in flight
-	MaxCapacity    int // the higher limit that applies while messages are being processed quickly
-	// OwnStream is true unless the user has explicitly configured a stream of another database.
+	MaxCapacity    int // a higher limit on messages in flight, which applies while the worker is processing them quickly
+	// OwnStream requires the stream to belong to this database. It is true unless the user has explicitly configured the
+	// stream of another database.
 	OwnStream bool
-	// DefaultConsumer is the consumer of the worker's default queue. It differs from Consumer in a named queue.
+	// DefaultConsumer is the consumer of the worker's default queue. It differs from Consumer if this Broker serves a
+	// named queue.
 	DefaultConsumer string
 
 	Registry Registry
@@ -60,7 +62,8 @@ const DefaultAckWait = 30 * time.Second
 type Registry interface {
 	// Owner returns the identity of the database.
 	Owner(ctx context.Context) (streams.Owner, error)
-	// CopiedFrom returns the original's cluster if the database is a copy in which no relay has been the leader yet.
+	// CopiedFrom returns the Postgres cluster that this database was copied from, as long as no relay has been the
+	// leader in the copy.
 	CopiedFrom(ctx context.Context) (cluster string, err error)
 	// Register records that the consumer has a running worker.
 	Register(ctx context.Context, consumer string) error
@@ -69,17 +72,18 @@ type Registry interface {
 	// Unseen returns how long ago a worker last registered for a consumer, or nil if none ever has.
 	Unseen(ctx context.Context, consumer string) (*time.Duration, error)
 	// TakeOver records that a consumer is new and receives the messages after stream sequence floor. Other workers may
-	// still be processing some of them.
+	// still be processing some of these messages.
 	TakeOver(ctx context.Context, consumer string, floor uint64) error
 	// IsEmbedded reports whether the database is served by an embedded NATS server.
 	IsEmbedded(ctx context.Context) (bool, error)
-	// Pauses returns the consumer's own pause, if it has one, and then the pauses of the consumers that it may be replacing.
+	// Pauses returns the consumer's own pause, if it has one, followed by the pauses of the consumers that it may be
+	// replacing.
 	Pauses(ctx context.Context, consumer string) ([]Pause, error)
 	// AdoptPause records a pause that exists only in NATS.
 	AdoptPause(ctx context.Context, consumer string, p Pause) error
 }
 
-// Connect returns a connection that receives from the consumer. It creates the consumer if that does not exist.
+// Connect returns a connection that receives messages from the consumer. It creates the consumer if necessary.
 func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 	conn, err := b.cfg.Dial()
 	if err != nil {
@@ -105,8 +109,9 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 	}, nil
 }
 
-// DropStrays makes the next connection remove other workers' subjects from the consumer, as a starting worker does. A
-// worker that still needs those subjects adds them again, so the redelivery limit doubles each time.
+// DropStrays makes the next connection remove other workers' subjects from the consumer, as a starting worker does. If
+// another worker still needs those subjects, it adds them again. To keep the two workers from alternating quickly, each
+// call doubles the redelivery limit for strays.
 func (b *Broker) DropStrays() { b.joined, b.strays, b.patience = false, true, 2*b.patience }
 
 func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {

@@ -34,12 +34,13 @@ type Connection struct {
 // ServerID returns the ID of the NATS server, which is new each time the server starts.
 func (c *Connection) ServerID() string { return c.conn.ConnectedServerId() }
 
-// IsYoung reports whether the connection is less than a minute old. During that time, messages that were in flight on
-// other connections may be delivered again, and look like first deliveries if the stream has moved to another server.
+// IsYoung reports whether the connection is less than a minute old. During that time, NATS may redeliver messages that
+// were in flight on other connections. If the stream has moved to another server, such redeliveries look like first
+// deliveries.
 func (c *Connection) IsYoung() bool { return time.Since(c.Since) < time.Minute }
 
-// AwaitClose returns an error as soon as the connection is permanently closed, or nil when ctx is done. Read notices a
-// closed connection only when the worker has room for more messages.
+// AwaitClose returns an error as soon as the connection is permanently closed, or nil when ctx is done. It is needed
+// because Read notices a closed connection only when the worker has room for more messages.
 func (c *Connection) AwaitClose(ctx context.Context) error {
 	closed := c.conn.StatusChanged(nats.CLOSED)
 	defer c.conn.RemoveStatusListener(closed)
@@ -80,8 +81,8 @@ func (c *Connection) Read(ctx context.Context, accept func(*delivery.Delivery)) 
 	}
 }
 
-// ErrClosed means that the application has closed the connection that it dialed. The worker should dial again, possibly
-// reaching another server.
+// ErrClosed means that the application has closed the NATS connection that it dialed for the worker. The worker should
+// dial again, and may then reach another server.
 var ErrClosed = errors.New("the application has closed the connection to NATS")
 
 // awaitConsumer waits until the consumer is available again, for example after a leader election in NATS, or after a
@@ -139,8 +140,8 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 // atMost returns the smaller of n and limit. A limit of zero means unlimited.
 func atMost[N int | time.Duration](n, limit N) N { return min(n, cmp.Or(max(limit, 0), n)) }
 
-// awaitLull waits until NATS has sent nothing for 20 ms, but at most 200 ms. Unsubscribing earlier would cause the
-// messages in transit to be redelivered.
+// awaitLull waits until NATS has sent nothing for 20 ms, and gives up after 200 ms. Unsubscribing without this wait
+// would cause the messages in transit to be redelivered.
 func (c *Connection) awaitLull() {
 	for range 10 {
 		before := c.arrived.Load()
@@ -176,11 +177,12 @@ func (c *Connection) take(ctx context.Context, d *delivery.Delivery, accept func
 	accept(d)
 }
 
-// Source returns a limited number of deliveries that are due, and how long to wait before the next call if there are no
-// more.
+// Source returns a limited number of deliveries that are due. It also returns how long the caller should wait before
+// calling it again if no more deliveries are due.
 type Source func(ctx context.Context, most int) (ds []*delivery.Delivery, pause time.Duration)
 
-// ReadFrom passes deliveries from another source to accept until ctx is done, within the limit on messages in flight.
+// ReadFrom passes deliveries from a source other than NATS to accept until ctx is done. They count toward the limit on
+// messages in flight.
 func (c *Connection) ReadFrom(ctx context.Context, take Source, accept func(*delivery.Delivery)) {
 	for {
 		most := c.inflight.waitForRoom(ctx)
@@ -197,8 +199,8 @@ func (c *Connection) ReadFrom(ctx context.Context, take Source, accept func(*del
 	}
 }
 
-// KeepAll extends the acknowledgement deadline of all messages in flight until ctx is done. If that fails, NATS
-// redelivers them.
+// KeepAll extends the acknowledgement deadline of all messages in flight until ctx is done. If an extension fails, NATS
+// redelivers the message.
 func (c *Connection) KeepAll(ctx context.Context) {
 	c.inflight.keep(ctx, c.allows.AckWait/3, c.cfg.Metrics.AckFailures.Inc)
 }

@@ -36,14 +36,14 @@ func (b *Broker) consumerConfig() jetstream.ConsumerConfig {
 	}
 }
 
-// madeByJetbox reports whether jetbox created the consumer. Servers before 2.10 keep no metadata, so MaxAckPending
-// counts too.
+// madeByJetbox reports whether jetbox created the consumer. NATS servers before 2.10 do not store metadata, so jetbox's
+// value of MaxAckPending is also accepted as evidence.
 func madeByJetbox(c jetstream.ConsumerConfig) bool {
 	return c.Metadata[streams.MadeBy] != "" || c.MaxAckPending == streams.MaxAckPending
 }
 
-// ensureConsumer creates the durable consumer, or updates it if jetbox created it and its configuration differs. If
-// nothing differs, it only reads, so the worker needs no write permission.
+// ensureConsumer creates the durable consumer, or updates it if jetbox created it and its configuration differs. If the
+// configuration already matches, nothing is written, so the worker needs no write permission.
 //
 // A starting worker replaces the consumer's subjects with its own. A reconnecting worker only adds its own, because a
 // newer worker may have started in the meantime, as happens during a deployment.
@@ -96,7 +96,9 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 		took = nil
 	}
 	anew, err := hasMore(ctx, js, b.cfg.Stream, took, takes)
-	if err == nil && !anew && info.NumAckPending > 0 { // unacknowledged messages of removed subjects would be redelivered forever and count toward MaxAckPending
+	// If subjects were removed, their unacknowledged messages would be redelivered forever and count toward
+	// MaxAckPending.
+	if err == nil && !anew && info.NumAckPending > 0 {
 		anew, err = hasMore(ctx, js, b.cfg.Stream, takes, took)
 	}
 	if err != nil {
@@ -111,15 +113,17 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 	return b.put(ctx, js, want, js.CreateOrUpdateConsumer)
 }
 
-// serves reports whether a consumer that another program created can be used unchanged, which is preferable because
-// that program may recreate it at each start. The consumer must cover all of the worker's subjects that exist in the
-// stream.
+// serves reports whether the worker can use a consumer that another program created without changing it. The consumer
+// must cover all of the worker's subjects that exist in the stream. Leaving it unchanged is preferable, because the
+// other program may recreate it at each start.
 func (b *Broker) serves(ctx context.Context, js jetstream.JetStream, have jetstream.ConsumerConfig) bool {
 	if have.AckWait != b.cfg.AckWait && b.cfg.AckWait != DefaultAckWait {
 		return false
 	}
 	var has []string
-	if s, err := js.Stream(ctx, b.cfg.Stream); err == nil { // without permission to read the stream's subjects, require all of the worker's subjects
+	// If the worker is not permitted to read the stream's subjects, the consumer must cover all of the worker's
+	// subjects.
+	if s, err := js.Stream(ctx, b.cfg.Stream); err == nil {
 		has = s.CachedInfo().Config.Subjects
 	}
 	return !slices.ContainsFunc(b.cfg.FilterSubjects, func(want string) bool {
@@ -131,7 +135,8 @@ func (b *Broker) serves(ctx context.Context, js jetstream.JetStream, have jetstr
 	})
 }
 
-// put creates or updates a consumer with change, within the limits and features of this server.
+// put creates or updates a consumer by calling change. It adapts the configuration to the limits and features of the
+// NATS server.
 func (b *Broker) put(ctx context.Context, js jetstream.JetStream, want jetstream.ConsumerConfig,
 	change func(context.Context, string, jetstream.ConsumerConfig) (jetstream.Consumer, error),
 ) (jetstream.Consumer, error) {
@@ -148,7 +153,7 @@ func (b *Broker) put(ctx context.Context, js jetstream.JetStream, want jetstream
 		if len(want.FilterSubjects) > 1 {
 			return nil, errors.Join(fmt.Errorf("%w %s needs the subjects %s, but NATS %s supports only one subject per consumer. "+
 				"Use NATS 2.10 or newer, or give the worker a single subject (FilterSubjects, or worker.subjects in jetbox.yaml)", ErrConsumer, b.cfg.Consumer, strings.Join(want.FilterSubjects, ", "), js.Conn().ConnectedServerVersion()),
-				js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer)) // without a filter, it would conflict with all other consumers
+				js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer)) // a consumer without filters would conflict with all other consumers
 		}
 		want.FilterSubject, want.FilterSubjects = want.FilterSubjects[0], nil
 		c, err = js.CreateOrUpdateConsumer(ctx, b.cfg.Stream, want)
@@ -156,10 +161,11 @@ func (b *Broker) put(ctx context.Context, js jetstream.JetStream, want jetstream
 	return c, b.refused(ctx, js, err)
 }
 
-// hasMore reports whether a work queue contains messages that match the filters in now but not those in before. If so,
-// the consumer must be recreated: a consumer that gains such subjects has already skipped these messages, and one that
-// loses them keeps the messages that it has delivered. Recreating it duplicates the messages that other workers have in
-// flight. On other streams, the relay finds the skipped messages.
+// hasMore reports whether a work queue contains messages that match the filters in the argument now, but not the filters
+// in before. If so, the consumer must be recreated rather than updated: a consumer that gains subjects has already
+// skipped their messages, and a consumer that loses subjects keeps the messages that it has delivered. Recreating the
+// consumer duplicates the messages that other workers have in flight. On streams that are not work queues, the relay
+// detects and republishes the skipped messages.
 func hasMore(ctx context.Context, js jetstream.JetStream, stream string, before, now []string) (bool, error) {
 	s, err := js.Stream(ctx, stream)
 	if err != nil || s.CachedInfo().Config.Retention != jetstream.WorkQueuePolicy {
@@ -197,7 +203,8 @@ func (b *Broker) refused(ctx context.Context, js jetstream.JetStream, err error)
 			ErrConsumer, b.cfg.Consumer, strings.Join(b.cfg.FilterSubjects, ", "), others(ctx, js, b.cfg.Stream), err)
 	}
 	e, ok := errors.AsType[*jetstream.APIError](err)
-	removed := errors.Is(err, jetstream.ErrConsumerDoesNotExist) // another worker has just deleted it; the next session recreates it
+	// Another worker may have just deleted the consumer. In that case, the next connection recreates it.
+	removed := errors.Is(err, jetstream.ErrConsumerDoesNotExist)
 	if ok && !removed && (e.Code == 400 && e.ErrorCode != streams.NoPeers || e.ErrorCode == jetstream.JSErrCodeOverlappingFilterSubjects) {
 		return fmt.Errorf("%w: %w", ErrConsumer, err)
 	}
@@ -229,8 +236,8 @@ func consumersOf(ctx context.Context, js jetstream.JetStream, stream string) ([]
 	return s.CachedInfo().Config.Subjects, list, lister.Err()
 }
 
-// unfit lists the fields of have that would break the worker's guarantees. An operator has set them, so the worker does
-// not change them.
+// unfit lists the settings of an existing consumer that would break the worker's guarantees. The worker does not change
+// these settings, because an operator has chosen them.
 func unfit(have jetstream.ConsumerConfig) []string {
 	var wrong []string
 	check := func(ok bool, field string, got, want any) {

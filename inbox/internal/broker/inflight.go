@@ -59,8 +59,9 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 	return ok
 }
 
-// waitForRoom returns how many deliveries to request. That is at least half of the limit, because requests are expensive. The limit grows
-// with the worker's speed, so that a fast worker stays busy and a slow one leaves the backlog to other workers.
+// waitForRoom waits until the worker has room for more deliveries, and returns how many to request. The result is at
+// least half of the limit, because pull requests are expensive. The limit grows with the worker's speed, so that a fast
+// worker stays busy and a slow worker leaves the backlog to other workers.
 func (f *inflight) waitForRoom(ctx context.Context) (room int) {
 	f.wait(ctx, func() bool {
 		limit := min(f.limit+f.settled.at(time.Now()), f.maxLimit)
@@ -99,15 +100,16 @@ func (f *inflight) list() []*delivery.Delivery {
 	return slices.Collect(maps.Values(f.all))
 }
 
-// keep periodically extends the acknowledgement deadline of the messages in flight until ctx is done. If that fails,
-// NATS redelivers them.
+// keep periodically extends the acknowledgement deadline of the messages in flight until ctx is done. If an extension
+// fails, NATS redelivers the message.
 func (f *inflight) keep(ctx context.Context, every time.Duration, ackFailed func()) {
 	for wait.Sleep(ctx, every) {
 		for _, d := range f.list() {
 			if time.Since(d.Arrived) < every/2 {
-				continue // it arrived recently, so most of its AckWait remains
+				continue // the message arrived recently, so most of its AckWait remains
 			}
-			if err := d.Msg.InProgress(); err != nil && !errors.Is(err, jetstream.ErrMsgAlreadyAckd) { // it was acknowledged after list returned
+			// The message may have been acknowledged since the list was taken, which is not an error.
+			if err := d.Msg.InProgress(); err != nil && !errors.Is(err, jetstream.ErrMsgAlreadyAckd) {
 				ackFailed()
 			}
 		}

@@ -22,8 +22,8 @@ func overlaps(err error) bool {
 	return ok && (e.ErrorCode == 10099 || e.ErrorCode == 10100)
 }
 
-// makeRoom deletes the consumers that this worker replaces. It returns refusal if one of them was not created by a
-// worker of this database, because only its owner knows whether it is still needed.
+// makeRoom deletes the consumers that this worker replaces. If one of them was not created by a worker of this database,
+// makeRoom returns the error refusal, because only that consumer's owner knows whether it is still needed.
 func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, refusal error) error {
 	all, list, err := consumersOf(ctx, js, b.cfg.Stream)
 	if err != nil {
@@ -38,9 +38,9 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, refusal e
 		if other.Name == b.cfg.Consumer || !streams.Overlap(takes, b.cfg.FilterSubjects) {
 			continue
 		}
-		// Wait for the other consumer's workers if they may be newer than this one, or if they have subjects that this
-		// one does not cover. The exception is another queue of this worker, which recreates its consumer with the
-		// subjects that remain.
+		// Wait for the other consumer's workers to stop if they may be newer than this worker, or if they have subjects
+		// that this worker does not cover. A consumer of another queue of this worker is an exception, because that
+		// queue recreates its consumer with the remaining subjects.
 		patient := b.joined || streams.Gained(b.cfg.FilterSubjects, takes) && !b.isSibling(other)
 		if err := b.replaces(ctx, other, patient, refusal); err != nil {
 			return fmt.Errorf("consumer: replace an overlapping consumer: %w", err)

@@ -12,8 +12,8 @@ import (
 )
 
 // claim registers the consumer, so that the relay compares the published messages with this worker's inbox. It fails if
-// the consumer belongs to another database, or if the stream does and was not configured explicitly. Otherwise the
-// messages of one database would run in another.
+// the consumer belongs to another database, or if the stream belongs to another database and was not configured
+// explicitly. Without these checks, a worker could process the messages of another database.
 func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -46,8 +46,8 @@ func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 	return b.cfg.Registry.Register(ctx, b.cfg.Consumer)
 }
 
-// checkOriginal returns an error if this database is a copy and the original's relay is still running. The worker then
-// waits, as the copy's relay does.
+// checkOriginal returns an error if this database is a copy and the relay of the original database is still running. The
+// worker then waits for that relay to stop, as the copy's own relay does.
 func (b *Broker) checkOriginal(ctx context.Context, js jetstream.JetStream) error {
 	cluster, err := b.cfg.Registry.CopiedFrom(ctx)
 	if err != nil {
@@ -101,8 +101,8 @@ func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error 
 		ErrConsumer, b.cfg.Stream, other, b.cfg.Stream)
 }
 
-// pausedBefore returns the end of the longest pause among the consumers of removed streams whose subjects this consumer
-// takes over.
+// pausedBefore examines the consumers of removed streams whose subjects this consumer takes over, and returns the latest
+// time until which any of them is paused.
 func (b *Broker) pausedBefore(ctx context.Context, js jetstream.JetStream) (until *time.Time, err error) {
 	former, err := b.cfg.Registry.Former(ctx)
 	if err != nil {

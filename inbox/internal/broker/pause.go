@@ -12,7 +12,7 @@ import (
 
 // Pause is a pause of a consumer as Postgres has recorded it.
 type Pause struct {
-	Own     bool     // it belongs to the worker's consumer, and not to one that this consumer may be replacing
+	Own     bool     // the pause belongs to the worker's own consumer, rather than to a consumer that it may be replacing
 	Filters []string // the subjects of the paused consumer
 	Until   time.Time
 }
@@ -32,7 +32,7 @@ func (b *Broker) recordedPause(ctx context.Context) (*Pause, error) {
 	return nil, nil
 }
 
-// newConsumerConfig returns the configuration for a consumer that does not exist, including its pause.
+// newConsumerConfig returns the configuration with which a missing consumer is created, including any recorded pause.
 func (b *Broker) newConsumerConfig(ctx context.Context) (jetstream.ConsumerConfig, error) {
 	cfg := b.consumerConfig()
 	p, err := b.recordedPause(ctx)
@@ -42,9 +42,10 @@ func (b *Broker) newConsumerConfig(ctx context.Context) (jetstream.ConsumerConfi
 	return cfg, err
 }
 
-// syncPause makes a consumer of an embedded NATS server agree with Postgres. The server may have kept the consumer from an
-// earlier term as the leader, and missed a pause or resume command since then. An external server misses no commands, and
-// its operator may also pause consumers with other tools, so it is left alone.
+// syncPause makes the pause of a consumer on an embedded NATS server match the pause in Postgres. The server may have
+// kept the consumer since its process was last the leader, and may have missed a pause or resume command in the
+// meantime. Consumers on an external server are left unchanged, because that server misses no commands, and its operator
+// may also pause consumers with other tools.
 func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *jetstream.ConsumerInfo) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

@@ -25,8 +25,8 @@ func (c *Connection) Redeliver(ctx context.Context, d *delivery.Delivery, outcom
 	c.settle(ctx, d, outcome, func() error { return d.Msg.NakWithDelay(delay) })
 }
 
-// ReturnStray returns a message that only other workers of the consumer have a handler for. If it has been redelivered
-// too often, Watch returns ErrStrays.
+// ReturnStray asks NATS to redeliver a message that only other workers of the consumer have a handler for. If the
+// message has been redelivered too often, Watch returns ErrStrays.
 func (c *Connection) ReturnStray(ctx context.Context, d *delivery.Delivery, delay time.Duration) {
 	if d.Meta.NumDelivered > c.patience {
 		c.strays.Store(true)
@@ -44,7 +44,7 @@ func (c *Connection) GiveBack(ctx context.Context, ds []*delivery.Delivery, dela
 // settle sends the acknowledgement for d at most once. If sending fails, NATS redelivers d, and the inbox detects the
 // duplicate.
 func (c *Connection) settle(ctx context.Context, d *delivery.Delivery, outcome string, tell func() error) {
-	if d.Head != nil { // it was prefetched from Postgres, so NATS expects no acknowledgement
+	if d.Head != nil { // the message was prefetched from Postgres, so NATS expects no acknowledgement
 		c.cfg.Metrics.Arrived(d)
 		tell = func() error { return nil }
 	} else if !c.inflight.remove(d) {

@@ -47,7 +47,8 @@ func (c *Connection) hasPending(ctx context.Context) (bool, error) {
 	defer cancel()
 	info, err := c.consumer.Info(ctx)
 	if err != nil {
-		return c.conn.IsConnected() && !errors.Is(err, jetstream.ErrConsumerNotFound), nil // Read detects a deleted consumer
+		// A deleted consumer is not reported here, because Read detects it.
+		return c.conn.IsConnected() && !errors.Is(err, jetstream.ErrConsumerNotFound), nil
 	}
 	c.cfg.Metrics.Pending.Set(float64(info.NumPending))
 	c.cfg.Metrics.AckPending.Set(float64(info.NumAckPending))
@@ -63,9 +64,9 @@ func (c *Connection) hasPending(ctx context.Context) (bool, error) {
 	return info.NumPending > 0 && !full && !info.Paused, nil
 }
 
-// onQueue reports whether the stream is a work queue, which keeps messages that no consumer subscribes to. An interest
-// stream would drop them although another worker may need them, so there the strays' subjects are removed only when the
-// strays are about to block all other messages.
+// onQueue reports whether the stream is a work queue. A work queue keeps messages that no consumer subscribes to, but an
+// interest stream drops them, even if another worker needs them. On such a stream, the subjects of strays are therefore
+// removed from the consumer only when the strays are about to block all other messages.
 func (c *Connection) onQueue(ctx context.Context) bool {
 	js, err := streams.Open(c.conn, c.cfg.APIPrefix)
 	if err != nil {

@@ -31,7 +31,7 @@ type Calls struct {
 // Stuck returns the number of abandoned handlers that are still running.
 func (c *Calls) Stuck() int { return int(c.stuck.Load()) }
 
-// Expose marks the external calls that are running now, so that Longer returns them however short they are.
+// Expose marks the external calls that are currently running, so that Longer returns them regardless of their duration.
 func (c *Calls) Expose() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -47,7 +47,7 @@ func (c *Calls) Longer(d time.Duration) []*Call {
 	return slices.DeleteFunc(slices.Collect(maps.Keys(c.all)), func(c *Call) bool { return !c.exposed && c.duration() < d })
 }
 
-// Has reports whether a call for the message id is running and started before the given time.
+// Has reports whether a call that started before the given time is still running for the message with the given ID.
 func (c *Calls) Has(id uuid.UUID, before time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -66,15 +66,15 @@ type Call struct {
 	Log      log
 
 	of        *Calls
-	outside   bool        // it runs outside of a transaction
-	exposed   bool        // guarded by of.mu
-	failed    atomic.Bool // the handler failed, so the next attempt may start before this call is unlisted
+	outside   bool        // the handler runs outside of a transaction
+	exposed   bool        // set by Expose; guarded by of.mu
+	failed    atomic.Bool // the handler has failed, so the next attempt may start while this call is still listed
 	cancel    context.CancelFunc
-	cancelled atomic.Bool               // its message was cancelled
-	ended     atomic.Pointer[time.Time] // when its handler returned, if it stays listed after that
+	cancelled atomic.Bool               // the call's message was cancelled
+	ended     atomic.Pointer[time.Time] // when the handler returned; set only for calls that stay listed afterwards
 
 	mu     sync.Mutex
-	said   map[uuid.UUID]Progress // by message ID; the entry for uuid.Nil applies to all messages
+	said   map[uuid.UUID]Progress // the reported progress by message ID; the entry for uuid.Nil applies to all messages
 	cursor *string                // where the next attempt continues, or nil if the handler has saved no cursor
 }
 
@@ -104,8 +104,8 @@ func (c *Call) unlist() {
 	delete(c.of.all, c)
 }
 
-// HasEnded reports whether the handler has returned, for a call started by RunOutside. The call then stays listed only until its
-// result is committed.
+// HasEnded reports whether the handler of a call that RunOutside started has returned. Such a call stays listed until
+// its result is committed.
 func (c *Call) HasEnded() bool { return c.ended.Load() != nil }
 
 // duration returns how long the handler has run, excluding the wait for the COMMIT.

@@ -24,7 +24,8 @@ func On(conn *pgconn.PgConn) *Call {
 	return c
 }
 
-// Token returns the token that sign creates for the call's message. It returns "" if c is nil or has several messages.
+// Token calls sign to create a token for the call's message. It returns "" if c is nil or if the call has several
+// messages.
 func (c *Call) Token(sign func(key []byte, consumer string, id uuid.UUID) string) string {
 	if c == nil || len(c.Messages) != 1 || c.of.Key == nil {
 		return ""

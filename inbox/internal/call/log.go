@@ -26,7 +26,7 @@ func (l *log) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// text returns the log as text that Postgres accepts.
+// text returns the log as a string that is valid in a Postgres text column.
 func (l *log) text() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -21,8 +21,8 @@ type Admission struct {
 	Days     atomic.Pointer[Days] // the date range that the inbox covers, or nil if unknown
 }
 
-// Admit assigns d to the first handler whose subject matches, and rejects d if it cannot be handled. Such messages come
-// only from publishers other than jetbox.
+// Admit assigns d to the first handler whose subject matches, and rejects d if it cannot be handled. Invalid messages
+// come only from publishers other than jetbox.
 func (a *Admission) Admit(d *Delivery) {
 	for _, h := range a.Handlers {
 		if streams.Covers(h.Subject, d.Subject()) {
@@ -42,8 +42,11 @@ func (a *Admission) objection(d *Delivery) error {
 	if !a.Days.Load().Cover(d.Day) {
 		return verdict.ErrForgotten
 	}
-	why := CheckText("subject", d.Subject())   // the subject is stored in the inbox
-	if why == nil && d.Handler.LookUp != nil { // Postgres would reject the whole batch without identifying the invalid message
+	// The subject must be valid text, because it is stored in the inbox.
+	why := CheckText("subject", d.Subject())
+	// Validate the input of a SQL handler here, because Postgres would reject the whole batch without identifying the
+	// invalid message.
+	if why == nil && d.Handler.LookUp != nil {
 		why = cmp.Or(CheckText("header "+wire.KeyHeader, d.Env.Key), CheckText("header "+wire.ContentTypeHeader, d.Env.ContentType),
 			deadletter.CheckDepth(d.Env.ContentType, d.Msg.Data()))
 	}
@@ -65,12 +68,12 @@ func (a *Admission) unhandled(subject string) error {
 // Days is the date range that the inbox has partitions for, from First (inclusive) to End (exclusive).
 type Days struct{ First, End time.Time }
 
-// Cover reports whether the inbox can tell if a message of that day was processed.
+// Cover reports whether the inbox can tell if a message from the given day was processed.
 func (d *Days) Cover(day pgtype.Date) bool {
 	return d == nil || day.InfinityModifier != pgtype.Finite || (!day.Time.Before(d.First) && day.Time.Before(d.End))
 }
 
-// Lack reports whether the inbox should have a partition for that day by now, and has none.
+// Lack reports whether the inbox is missing a partition for the given day that should have been created by now.
 func (d *Days) Lack(day pgtype.Date) bool {
 	return !d.Cover(day) && !day.Time.Before(d.End) && day.Time.Before(time.Now().Add(24*time.Hour))
 }

@@ -27,12 +27,12 @@ type Delivery struct {
 	Outcome Outcome
 
 	Handler *Handler   // nil if no handler matches the subject
-	Whole   *Payload   // the payload of a message that is too large for NATS, while its handler is running
-	Next    *Delivery  // the successor that the last transaction passed the turn to
+	Whole   *Payload   // the full payload of a message that is too large for NATS; set only while the handler is running
+	Next    *Delivery  // the successor to which this message's transaction has passed the turn
 	span    trace.Span // nil if the message is not traced
 
-	MayBeEarly bool // the message may be running elsewhere, or its retry may not be due; the next transaction checks
-	AfterCrash bool // the message is suspected of having crashed a worker on an embedded server that has since been lost
+	MayBeEarly bool // the next transaction must check whether the message is running elsewhere, or its retry is not due yet
+	AfterCrash bool // the message is suspected of having crashed a worker on the previous embedded server
 	Noted      bool // this attempt has been recorded in Postgres as unfinished
 	PassedOn   bool // the delivery has moved from the queue of batches to the queue of external calls
 	broken     int  // how many consecutive transactions lost their Postgres connection while running this delivery
@@ -40,10 +40,10 @@ type Delivery struct {
 
 // Run is the result of running a message.
 type Run struct {
-	// Finished is true if the result stands even if the transaction fails, so that the handler is not called again. That is
-	// the case after an external call, and for a message that is refused without a call.
+	// Finished is true if the result remains valid even if the transaction fails, in which case the handler is not
+	// called again. This applies to external calls, and to messages that are refused without calling the handler.
 	Finished  bool
-	Result    *string // JSON
+	Result    *string // the handler's result as JSON
 	Declined  bool    // the handler succeeded, but declined the request
 	Failure   error
 	Log       string  // what the handler wrote to its log
@@ -58,17 +58,17 @@ func (d *Delivery) Finish(result *string, failure error) {
 // Refuse makes d a dead letter without another attempt.
 func (d *Delivery) Refuse(why error) { d.Finish(nil, verdict.Refuse(why)) }
 
-// Screen is called after the history of d has been loaded. It finishes a new message without calling its handler if its answer has
-// already arrived, if it has no attempt left, or if the handler's circuit breaker is open.
+// Screen finishes a new message without calling its handler if its answer has already arrived, if it has no attempts
+// left, or if the handler's circuit breaker is open. The history of d must have been loaded.
 func (d *Delivery) Screen() {
 	if d.State != New {
 		return
 	}
-	d.MayBeEarly = false // a later check would find this worker's own run
+	d.MayBeEarly = false // checking again later would mistake this worker's own run for that of another worker
 	switch {
 	case d.Finished:
 	case d.Answered && d.AnswersLater() && (d.Handler.Outside && (d.HasFailedBefore() || d.Redelivered()) || d.HadLastAttempt()):
-		d.Finish(nil, nil) // an earlier attempt has started the work
+		d.Finish(nil, nil) // an earlier attempt has already started the work, and its answer has arrived
 	case d.hasFinalAnswer():
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
@@ -80,13 +80,14 @@ func (d *Delivery) Screen() {
 	}
 }
 
-// HadLastAttempt reports whether d used up its attempts before this delivery, which happens if a worker dies during the last one.
+// HadLastAttempt reports whether d had used up its attempts before this delivery. This happens if a worker dies during
+// the last attempt.
 func (d *Delivery) HadLastAttempt() bool {
 	return d.Attempt > d.Handler.Limits.MaxAttempts || d.Handler.Limits.expired(d.FailureSpan)
 }
 
-// LatestAttempt returns the number of the last attempt that was actually made. If d was refused because of the previous attempt,
-// that is the previous attempt's number.
+// LatestAttempt returns the number of the last attempt that was actually made. If d was refused because of the outcome
+// of its previous attempt, the result is the number of that previous attempt.
 func (d *Delivery) LatestAttempt() int {
 	if d.IsRefused() && d.Handler != nil && (d.hasFinalAnswer() || d.HadLastAttempt()) {
 		return max(d.Attempt-1, 1)
@@ -102,7 +103,7 @@ func (d *Delivery) MustRunAlone() bool {
 // RunsOutside reports whether d's handler still has to be called, outside of a transaction.
 func (d *Delivery) RunsOutside() bool { return !d.Finished && d.State == New && d.Handler.Outside }
 
-// AnswersLater reports whether d is done only when its answer has arrived from outside.
+// AnswersLater reports whether d's handler only starts the work, so that d is not done until an external answer arrives.
 func (d *Delivery) AnswersLater() bool { return d.Handler != nil && d.Handler.Limits.AnswerWithin > 0 }
 
 // maxBroken is how many consecutive transactions must lose their connection while running a message before the message is
@@ -115,15 +116,15 @@ func (d *Delivery) CountBroken() { d.broken++ }
 // BreaksPostgres reports whether d is considered the cause of the lost connections.
 func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
 
-// IsSuspect reports whether d is blamed if its next run does not complete. A worker runs only one such message at a time, so that
-// a message that crashes the worker does not use up the last attempt of another one.
+// IsSuspect reports whether d is held responsible if its next run does not complete. A worker runs only one suspect at a
+// time, so that a message that crashes the worker does not use up the last attempt of another message.
 func (d *Delivery) IsSuspect() bool {
 	return d.broken >= maxBroken-1 || d.AfterCrash && !d.Finished && d.Attempt >= d.Handler.Limits.MaxAttempts
 }
 
-// Unaccounted reports whether an earlier delivery of d has no recorded attempt, so that d may have crashed a worker. A message
-// that waits for its turns is republished for each attempt, so its NATS delivery count restarts at 1. The count also
-// restarts after the loss of an embedded server.
+// Unaccounted reports whether an earlier delivery of d left no recorded attempt, which suggests that d may have crashed
+// a worker. The NATS delivery count restarts at 1 for each attempt of a message that needs a turn, because such a
+// message is republished every time. The count also restarts after the loss of an embedded server.
 func (d *Delivery) Unaccounted() bool {
 	return d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered() || d.AfterCrash
 }
@@ -134,7 +135,8 @@ func (d *Delivery) OnRecord() bool { return d.HasFailedBefore() || d.Noted || d.
 // IsRefused reports whether d becomes a dead letter without an attempt.
 func (d *Delivery) IsRefused() bool { return verdict.Is[verdict.Refusal](d.Failure) }
 
-// Blame returns the error that d failed with. It is wrapped in a BusyError if the handler is failing for all messages.
+// Blame returns err, the error that d failed with. It wraps err in a BusyError if the handler is failing for all
+// messages, unless d has reached its GiveUpAfter.
 func (d *Delivery) Blame(err error) error {
 	if d.Handler.Limits.expired(d.FailingFor) {
 		return err
@@ -142,7 +144,8 @@ func (d *Delivery) Blame(err error) error {
 	return d.Handler.Judge.Blame(d.Attempt, err)
 }
 
-// AsReceived returns a copy of d with the payload that NATS delivered, which is only a reference if the payload is large.
+// AsReceived returns a copy of d with the payload that NATS delivered. For a large message, that payload is only a
+// reference to the real payload in Postgres.
 func (d *Delivery) AsReceived() *Delivery {
 	plain := *d
 	plain.Whole = nil

@@ -78,8 +78,8 @@ func (h *Handler) Blocks(ds ...*Delivery) error {
 	return h.Judge.Blocks(func() []string { return Column(ds, func(d *Delivery) string { return d.LastError }) })
 }
 
-// needsOwnTransaction reports whether each message must run in a transaction of its own. The messages in one call of a batch
-// handler are meant to share their session state.
+// needsOwnTransaction reports whether each message must run in a transaction of its own. A Go batch handler that changes
+// its session does not need this, because the messages in one call are meant to share their session state.
 func (h *Handler) needsOwnTransaction() bool {
 	return h.OwnTransaction || (h.Single || h.Function != "") && h.Isolation.Scope() > isolation.None
 }

@@ -13,12 +13,12 @@ type History struct {
 	Cursor    string // the cursor that an earlier attempt saved
 
 	FailingFor  time.Duration // the time since the message first failed or was deferred
-	FailureSpan time.Duration // the time from then until the latest attempt failed
+	FailureSpan time.Duration // the time from the first failure or deferral to the latest failed attempt
 	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
 
-	Answered      bool // a successful answer arrived from outside before the handler finished
+	Answered      bool // a successful external answer arrived before the handler finished
 	Shared        bool // another consumer of the work queue may be running the message
-	HasSuccessors bool // other messages are waiting behind this one, and can run in its transaction
+	HasSuccessors bool // other messages are waiting behind this message, and can run in its transaction
 }
 
 // State says whether a message has to run.
@@ -26,25 +26,25 @@ type State int
 
 // The states of a message.
 const (
-	New        State = iota // it has to run
-	Done                    // it has been processed or cancelled
-	DeadLetter              // it is a dead letter
-	Parked                  // it is waiting in Postgres for its turn, its retry or its answer, and is published again if necessary
-	NotNow                  // another worker is running it or has the handler for it, or its retry in NATS is not due
-	OnHold                  // its subject is paused
+	New        State = iota // the message has to run
+	Done                    // the message has been processed or cancelled
+	DeadLetter              // the message is a dead letter
+	Parked                  // the message is waiting in Postgres for its turn, its retry or its answer
+	NotNow                  // another worker is running the message or has its handler, or its retry is not due yet
+	OnHold                  // the message's subject is paused
 )
 
 // Special values in jetbox.failed_attempt.
 const (
 	// Unfinished is the error of an attempt that was recorded in advance and has not ended.
 	Unfinished = "the worker died, or lost Postgres, during this attempt"
-	// WhileBusy is the attempt number of the row that records a deferral. It does not count as an attempt.
+	// WhileBusy is the attempt number of the row that records a deferral. A deferral does not count as an attempt.
 	WhileBusy = 0
-	// finalPrefix is the prefix of the error in an answer from outside that rules out further attempts.
+	// finalPrefix starts the error text of an external answer that reports a permanent failure.
 	finalPrefix = "the answer is final: "
 )
 
-// Fact is one row of jetbox.inbox_state, which documents the kinds.
+// Fact is one row returned by the SQL function jetbox.inbox_state, whose comment describes the possible values of Kind.
 type Fact struct {
 	Kind                    string
 	Attempt                 int
@@ -52,8 +52,8 @@ type Fact struct {
 	FailingFor, FailureSpan time.Duration
 }
 
-// ResetHistory prepares d for loading its history again. After the current attempt has been recorded in advance, the known
-// attempts are kept, because the inbox would report that record as a failure.
+// ResetHistory clears the history of d before it is loaded again. If the current attempt has been recorded in advance,
+// ResetHistory keeps what is known about the attempts, because the inbox would report the advance record as a failure.
 func (d *Delivery) ResetHistory() {
 	h := History{Attempt: 1}
 	if d.Noted {

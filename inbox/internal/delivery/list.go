@@ -33,8 +33,8 @@ func Dates(ds []*Delivery) []pgtype.Date {
 	return Column(ds, func(d *Delivery) pgtype.Date { return d.Day })
 }
 
-// Args returns the columns of jetbox.message for ds: id, subject, key, headers, payload, payload_bytes, content_type
-// and attempt. It also returns the payload column separately, in which messages with payload_bytes are nil.
+// Args returns the columns of jetbox.message for ds: id, subject, key, headers, payload, payload_bytes, content_type and
+// attempt. It also returns the payload column separately, with nil for each message that uses payload_bytes.
 func Args(ds []*Delivery) (args []any, payloads []*string) {
 	payloads, raw, types := make([]*string, len(ds)), make([][]byte, len(ds)), make([]string, len(ds))
 	for i, d := range ds {

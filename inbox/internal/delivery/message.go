@@ -20,9 +20,9 @@ type Message struct {
 	Day     pgtype.Date // the partition key in the inbox
 	Arrived time.Time
 
-	Head      *Delivery // the delivery that this one was prefetched with, or nil if it arrived by itself
+	Head      *Delivery // the delivery that this one was prefetched with, or nil if it was not prefetched
 	Position  int64     // the outbox id of a prefetched message
-	Postponed bool      // it came from jetbox.postponed, and NATS no longer has it
+	Postponed bool      // the message was read from jetbox.postponed, and NATS no longer has it
 }
 
 // From returns a Delivery for a message that was received from a stream.
@@ -36,7 +36,8 @@ func newDelivery(msg jetstream.Msg, meta *jetstream.MsgMetadata, env wire.Envelo
 	return &Delivery{Message: Message{Msg: msg, Meta: meta, Env: env, Day: DayOf(env.ID), Arrived: time.Now()}, History: History{Attempt: 1}}
 }
 
-// PlaceOf returns an ID for a message that has none of its own. It is derived from the message's position in the stream.
+// PlaceOf returns an ID for a message that was published without one. The ID is derived from the message's position in
+// the stream.
 func PlaceOf(meta *jetstream.MsgMetadata) string {
 	return wire.PlaceID(meta.Stream, meta.Sequence.Stream, meta.Timestamp)
 }
@@ -59,7 +60,8 @@ func (d *Delivery) Subject() string { return d.Msg.Subject() }
 // Redelivered reports whether this is not the message's first delivery.
 func (d *Delivery) Redelivered() bool { return d.Meta.NumDelivered > 1 }
 
-// MayPredate reports whether the message may have been enqueued before t. That is true of every ID that contains no time.
+// MayPredate reports whether the message may have been enqueued before t. It always returns true if the message's ID
+// contains no timestamp.
 func (d *Delivery) MayPredate(t time.Time) bool {
 	enqueued, known := uuidv7.Time(d.Env.ID)
 	return !known || enqueued.Before(t)

@@ -12,7 +12,7 @@ import (
 // Outcome is what happens to a message as the result of one delivery.
 type Outcome struct {
 	Kind   Kind
-	Delay  time.Duration // until the message is delivered again; for Awaiting, counted from when the answer is overdue
+	Delay  time.Duration // the redelivery delay; for Awaiting, it starts when the answer becomes overdue
 	Reason error         // why the message becomes a dead letter; set only for Dead
 }
 
@@ -23,7 +23,7 @@ type Kind int
 const (
 	Succeeded   Kind = iota + 1
 	Declined         // the handler succeeded, but declined the request
-	Awaiting         // the handler started the work, and the answer arrives from outside
+	Awaiting         // the handler has started the work, and the message is waiting for an external answer
 	Retry            // the attempt failed, and another one follows after Delay
 	Deferred         // the handler is busy; the message runs again after Delay, and no attempt is counted
 	Dead             // the message becomes a dead letter
@@ -50,7 +50,8 @@ var errNoAnswer = errors.New("no answer came in time")
 func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 	delayAfter := func(err error) time.Duration {
 		delay := backoff(h.Attempt, err)
-		if left := l.GiveUpAfter - h.FailingFor; left > 0 { // the last attempt starts when GiveUpAfter has passed
+		if left := l.GiveUpAfter - h.FailingFor; left > 0 {
+			// Shorten the delay if necessary, so that the last attempt starts when GiveUpAfter has passed.
 			return min(delay, left)
 		}
 		return delay
@@ -70,7 +71,9 @@ func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 		return Outcome{Kind: Declined}
 	case r.Failure == nil && l.AnswerWithin == 0:
 		return Outcome{Kind: Succeeded}
-	case r.Failure == nil && h.Attempt >= l.MaxAttempts: // without an answer, it becomes a dead letter immediately
+	case r.Failure == nil && h.Attempt >= l.MaxAttempts:
+		// This was the last attempt. If no answer arrives in time, the message becomes a dead letter without a further
+		// delay.
 		return Outcome{Kind: Awaiting}
 	case r.Failure == nil:
 		return Outcome{Kind: Awaiting, Delay: delayAfter(errNoAnswer)}
@@ -101,7 +104,7 @@ func reasonToGiveUp(h *History, failure error, l Limits) error {
 
 // Conclude sets the outcome of d.
 func (d *Delivery) Conclude() {
-	if d.Handler == nil { // it was refused
+	if d.Handler == nil { // a message without a handler has been refused
 		d.Outcome = Decide(&d.History, &d.Run, Limits{}, nil)
 		return
 	}

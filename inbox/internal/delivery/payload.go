@@ -12,7 +12,8 @@ type Payload struct {
 	ContentType string
 }
 
-// IsLarge reports whether the payload is too large for NATS. Then it stays in Postgres, and the message refers to it.
+// IsLarge reports whether the payload is too large for NATS. A large payload stays in Postgres, and the message carries
+// only a reference to it.
 func (d *Delivery) IsLarge() bool { return d.Env.ContentType == wire.LargeType }
 
 // Payload returns the message's payload. A large payload is available only while the handler is running.

@@ -17,5 +17,5 @@ func (s *Skips) Record(skipped bool) {
 	}
 }
 
-// Prevail reports whether the next message will probably be skipped too.
+// Prevail reports whether most recent messages were skipped, so that the next message will probably be skipped too.
 func (s *Skips) Prevail() bool { return s.score.Load() > maxSkipScore/2 }

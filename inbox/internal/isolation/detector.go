@@ -27,13 +27,13 @@ type Detector struct {
 // catalog is what is known about one version of the database's functions and triggers.
 type catalog struct {
 	changes    map[string]Change // keyed by the names that tokens.references reports
-	statements sync.Map          // the results of Detector.Change
-	cached     atomic.Int32      // the size of statements
+	statements sync.Map          // a cache of the results of Detector.Change
+	cached     atomic.Int32      // the number of entries in statements
 }
 
 const (
 	refreshEvery = time.Second
-	// Some ORMs write arguments into the statement, so the cache needs limits.
+	// Some ORMs inline arguments into the SQL text, which makes every statement distinct, so the cache must be bounded.
 	maxCachedStatements = 2000
 	maxCachedLength     = 8 << 10
 )
@@ -70,7 +70,7 @@ FROM pg_catalog.pg_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
 JOIN pg_catalog.pg_class c ON c.oid IN (t.tgrelid, pg_partition_root(t.tgrelid)) WHERE NOT t.tgisinternal`
 )
 
-// definition is a function and its source, or a table and a call of one of its trigger functions.
+// definition is either a function's name and source, or a table's name and SQL that calls one of its trigger functions.
 type definition struct{ Name, Source string }
 
 // Refresh reads the functions and triggers again if they have changed. It queries Postgres at most once per second, and must

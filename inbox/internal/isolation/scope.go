@@ -17,14 +17,14 @@ type Scope int
 // The scopes, from the shortest to the longest.
 const (
 	None        Scope = iota
-	Transaction       // until the COMMIT, or harmless after it
-	Session           // until the session is reset
+	Transaction       // the change lasts until the COMMIT, or is harmless after the COMMIT
+	Session           // the change lasts until the session is reset
 )
 
 // Change is a change to the session. The zero value means that there is none.
 type Change struct {
 	Scope Scope
-	Cause string // the command, for the log
+	Cause string // the SQL command that makes the change, for use in log messages
 }
 
 func (c Change) or(other Change) Change {
@@ -89,7 +89,7 @@ func (t tokens) startsStatement(i int) bool {
 		t.is(i-1, "'") && (t.is(i-2, "execute") || t.is(i-3, "format") || t.is(i-3, ":") && t.is(i-2, "="))
 }
 
-// change returns the longest-lasting change that t makes by itself, without the functions that it calls.
+// change returns the longest-lasting change that t makes directly. It does not examine the functions that t calls.
 func (t tokens) change() (c Change) {
 	for i := range t {
 		c = c.or(t.changeAt(i))

@@ -17,11 +17,11 @@ type Watcher struct {
 	Call     string // a call of the handler's SQL function, such as "app.book()", or empty for a handler in Go
 	Log      *slog.Logger
 
-	seen atomic.Int64 // the longest Scope so far
+	seen atomic.Int64 // the longest-lasting Scope that has been observed so far
 }
 
-// Scope returns how long the handler's changes may last. For a SQL function, that follows from its current source. For a
-// handler in Go, it follows from all the statements that the handler has sent since the worker started.
+// Scope returns how long the handler's changes may last. For a SQL function, the result is derived from its current
+// source. For a Go handler, it is derived from all the statements that the handler has sent since the worker started.
 func (w *Watcher) Scope() Scope {
 	switch {
 	case w == nil:
@@ -47,7 +47,8 @@ func (w *Watcher) inspect(sql string) Scope {
 	return change.Scope
 }
 
-// Watch returns the transaction to pass to the handler.
+// Watch wraps tx so that w sees the statements that the handler sends. The result is the transaction to pass to the
+// handler.
 func (w *Watcher) Watch(tx pgx.Tx) pgx.Tx {
 	if w == nil || w.Call != "" {
 		return tx
@@ -101,8 +102,9 @@ func (t watchedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns [
 	return t.Tx.CopyFrom(ctx, table, columns, rows)
 }
 
-// Reset undoes Session-scoped changes on an idle connection of pool. If the pool sets up its sessions with a hook, a
-// reset would undo that too. The connection is then closed instead, as it is after an error, and the pool opens a new one.
+// Reset undoes Session-scoped changes on an idle connection of pool. If the pool sets up its sessions with a hook,
+// resetting the session would undo that setup too. In that case, and after an error, Reset closes the connection, and
+// the pool opens a new one.
 func Reset(ctx context.Context, pool *pgxpool.Pool, conn *pgx.Conn) {
 	if cfg := pool.Config(); cfg.AfterConnect == nil && cfg.ConnConfig.AfterConnect == nil {
 		if _, err := conn.Exec(ctx, `RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; CLOSE ALL; DISCARD TEMP`); err == nil {

@@ -19,8 +19,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// runChain runs first in its own transaction, followed by each message that the turn is passed to. The first message
-// stays unacknowledged until the chain ends.
+// runChain runs the given delivery in its own transaction, and then runs each successor to which the turn is passed. The
+// first message stays unacknowledged until this chain ends.
 func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) error {
 	last := first
 	for d := first; d != nil; d = d.Next {
@@ -32,7 +32,9 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 		}
 		last = d
 	}
-	if last.State != delivery.New { // The response to a COMMIT was lost, so it is unknown which message has the turn now. Redelivering the first message releases that turn.
+	if last.State != delivery.New {
+		// The response to a COMMIT was lost, so it is unknown which message has the turn now. Redelivering the first
+		// message releases that turn.
 		p.Broker.Redeliver(ctx, first, delivery.OutcomeReturned, 0)
 		return nil
 	}
@@ -40,8 +42,8 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 	return nil
 }
 
-// releaseTurn frees the turn that was passed on from the delivery named first. A redelivery of that message would also
-// free it, but the NATS server may be gone.
+// releaseTurn releases the turn that was passed along a chain of messages, given the chain's first message. Redelivering
+// that message would also release the turn, but the NATS server may no longer exist.
 func (p *Processor) releaseTurn(ctx context.Context, first *delivery.Delivery) {
 	err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.EndTurns(b, []*delivery.Delivery{first}) })
 	if err != nil {
@@ -49,7 +51,7 @@ func (p *Processor) releaseTurn(ctx context.Context, first *delivery.Delivery) {
 	}
 }
 
-// cleanUp commits the statements that queue adds, even if the worker is stopping.
+// cleanUp calls queue to fill a batch, and commits the batch even if the worker is stopping.
 func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
@@ -59,7 +61,7 @@ func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
 // runAlone runs d by itself until it is settled. If d may have crashed a worker before, the attempt is recorded before
 // it starts.
 func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
-	if d.IsSuspect() { // it may crash the worker or Postgres, so it must not run concurrently with another suspect
+	if d.IsSuspect() { // a suspect may crash the worker or Postgres, so only one suspect runs at a time
 		select {
 		case p.Bounds.suspect <- struct{}{}:
 			defer func() { <-p.Bounds.suspect }()
@@ -77,7 +79,9 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 		run = p.attemptLarge
 	}
 	err := run(ctx, d)
-	if d.Noted && (err != nil || d.State == delivery.Parked || d.State == delivery.OnHold) { // otherwise the transaction has removed the record, or written the failure into it
+	if d.Noted && (err != nil || d.State == delivery.Parked || d.State == delivery.OnHold) {
+		// Remove the advance record of the attempt. In all other cases, the transaction has already deleted that record,
+		// or has stored the failure in it.
 		p.removeAttempt(ctx, d)
 	}
 	return err
@@ -148,7 +152,8 @@ func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unli
 	return unlist, nil
 }
 
-// settleAlone settles d in a transaction of its own, in which its handler runs unless d is finished. It retries during an outage.
+// settleAlone settles d in a transaction of its own. It runs d's handler in that transaction, unless d is already
+// finished. During a Postgres outage, it retries the transaction.
 func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error {
 	return p.Postgres.Insist(p.Open, func() error {
 		_, err := p.transact(ctx, transact.Alone, []*delivery.Delivery{d})

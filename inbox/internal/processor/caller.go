@@ -16,10 +16,12 @@ import (
 const (
 	// recordEvery is the longest that a result waits for other results to share its transaction. A crash during this time repeats the call.
 	recordEvery = 5 * time.Millisecond
-	// historyValid is how long after the check a success is recorded without loading the message's history again. The inbox's primary
-	// key detects a cancellation or another worker's success at any time, but not a dead letter.
+	// historyValid is how long a message's history remains valid after it was loaded. A call that succeeds within this
+	// time is recorded without loading the history again. The limit is needed because the inbox's primary key detects a
+	// cancellation or another worker's success, but does not detect that the message has become a dead letter.
 	historyValid = time.Second
-	// lockTimeoutSQL keeps a message that another transaction has locked, for example to cancel it, from delaying the other results.
+	// lockTimeoutSQL limits lock waits, so that one locked message does not delay the results of the other messages. A
+	// message can be locked, for example, by a transaction that is cancelling it.
 	lockTimeoutSQL = `SET LOCAL lock_timeout = '100ms'`
 )
 
@@ -28,10 +30,10 @@ const (
 // duplicate, is left to the Processor, which gives the message a transaction of its own.
 type Caller struct {
 	*Processor
-	batches *queue.Queue // of the processor that runs many messages in one transaction
+	batches *queue.Queue // the queue of the processor that runs many messages in one transaction
 
 	checks, records group
-	unrecorded      chan struct{} // has a value for each result that is waiting for its COMMIT
+	unrecorded      chan struct{} // holds one token for each result that is waiting for its COMMIT
 }
 
 // NewCaller returns a Caller for n concurrent calls. The batches of p's queue must contain a single message.
@@ -39,14 +41,16 @@ func NewCaller(p *Processor, batches *queue.Queue, n int) *Caller {
 	return &Caller{Processor: p, batches: batches, records: group{interval: recordEvery}, unrecorded: make(chan struct{}, 2*n)}
 }
 
-// Run runs one call at a time until Open is done, and invokes the callback after at the end of each call. It returns when all its
-// results have been recorded.
+// Run runs one call at a time until Open is done, and calls the function "after" when each call has ended. It returns
+// when all its results have been recorded.
 func (c *Caller) Run(ctx context.Context, after func()) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
 		switch d := batch[0]; {
-		case d.Handler.Skips.Prevail() && !d.PassedOn && c.Open.Err() == nil: // a batch skips it more cheaply, or sends it back
+		case d.Handler.Skips.Prevail() && !d.PassedOn && c.Open.Err() == nil:
+			// The message will probably be skipped, which is cheaper in a batch. If it has to run after all, the batch
+			// processor returns it to this queue.
 			c.batches.Put(d)
 			c.Queue.Finish(batch)
 		case !c.mayStart(ctx, d):
@@ -60,8 +64,8 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 	}
 }
 
-// mayStart loads the history of d, and reports whether its handler has to be called. It returns false after an error, which the
-// Processor then encounters and handles itself.
+// mayStart loads the history of d, and reports whether its handler has to be called. If the query fails, it returns
+// false and leaves d to the Processor, which repeats the query and handles the error.
 func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
 	if !d.RunsOutside() || c.BeforeBatch(ctx) != nil {
 		return false

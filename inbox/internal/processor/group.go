@@ -11,7 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// overlapAfter is how long a round waits for the previous one, which may be blocked by a lock or a dead connection.
+// overlapAfter is how long a round waits for the previous round before it starts anyway. The previous round may be
+// blocked by a lock or a dead connection.
 const overlapAfter = 100 * time.Millisecond
 
 // A group combines the concurrent requests of many goroutines into rounds, as group commit does in a database. Requests that
@@ -27,13 +28,14 @@ type round struct {
 	ds      []*delivery.Delivery
 	ids     map[uuid.UUID]bool
 	began   time.Time     // when the round started; zero while it is still accepting deliveries
-	hurried chan struct{} // has a value if the round must not wait for the interval
+	hurried chan struct{} // signaled by hurry, to start the round without waiting for the interval
 	done    chan struct{}
 	err     error
 }
 
-// do calls run once for d and the other deliveries of its round, and returns the result. A round never contains two deliveries of
-// the same message. If urgent is true, the round does not wait for the interval.
+// do adds d to the next round, waits until run has been called once for all deliveries of that round, and returns the
+// result. A round never contains two deliveries of the same message. If urgent is true, the round does not wait for the
+// interval.
 func (g *group) do(d *delivery.Delivery, urgent bool, run func([]*delivery.Delivery) error) error {
 	r, previous, first := g.join(d)
 	if urgent {
@@ -60,7 +62,7 @@ func (g *group) do(d *delivery.Delivery, urgent bool, run func([]*delivery.Deliv
 	return r.err
 }
 
-// join adds d to the round that has not begun yet, or to a new one.
+// join adds d to the round that is waiting to start, and creates that round if there is none.
 func (g *group) join(d *delivery.Delivery) (r, previous *round, first bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

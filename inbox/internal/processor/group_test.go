@@ -22,7 +22,7 @@ type rounds struct {
 	all   sync.WaitGroup
 
 	lock sync.Mutex
-	seen [][2]int // milliseconds since start, and deliveries
+	seen [][2]int // for each round, the milliseconds since the test started and the number of deliveries
 }
 
 var errRound = errors.New("the round's result")

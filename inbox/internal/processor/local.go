@@ -59,7 +59,7 @@ func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delive
 	p.updateLeftovers(&last, s)
 	inbox.TakeSteps(&last, s.done, s.dead, attempts)
 	if len(s.failed) > 0 {
-		last.Queue(database.TheirsSQL) // recordFailures has changed the settings
+		last.Queue(database.TheirsSQL) // restore the application's settings, which recordFailures has changed
 	}
 	if err := tx.SendBatch(ctx, &last).Close(); err != nil {
 		return fmt.Errorf("record the outcome: %w", store.Explain(err))
@@ -67,7 +67,8 @@ func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delive
 	return nil
 }
 
-// checkDeferredConstraints fails and undoes the attempt at d if its effects could not be committed.
+// checkDeferredConstraints checks whether the effects of d could be committed. If not, it rolls them back and marks the
+// attempt as failed.
 func checkDeferredConstraints(ctx context.Context, tx pgx.Tx, d *delivery.Delivery) error {
 	if d.Finished || d.Failure != nil {
 		return nil

@@ -36,7 +36,7 @@ type Processor struct {
 	Postpone   time.Duration // the minimum redelivery delay for messages that cannot be settled now
 	Metrics    *metrics.Metrics
 	Log        *slog.Logger
-	Open       context.Context // when it is done, no new work starts
+	Open       context.Context // no new work starts once this context is done
 
 	// BeforeBatch is called before each batch. An error is treated as an outage of Postgres.
 	BeforeBatch func(context.Context) error
@@ -44,7 +44,7 @@ type Processor struct {
 	AfterFailure func(context.Context, *delivery.Delivery)
 }
 
-// Broker is told the outcome of each message. It may ignore repeated calls for the same delivery.
+// Broker receives the outcome of each message. It may ignore repeated calls for the same delivery.
 type Broker interface {
 	Ack(ctx context.Context, d *delivery.Delivery, outcome string)
 	Terminate(ctx context.Context, d *delivery.Delivery, outcome, reason string)
@@ -52,7 +52,7 @@ type Broker interface {
 	GiveBack(ctx context.Context, ds []*delivery.Delivery, delay time.Duration)
 }
 
-// Bounds limits the harm that messages can do to the worker's process.
+// Bounds protects the worker's process from messages that could crash it or exhaust its memory.
 type Bounds struct {
 	suspect chan struct{}       // a lock that is held while running a message that may crash the worker
 	memory  *semaphore.Weighted // limits the total bytes of payloads that are too large for NATS
@@ -63,7 +63,7 @@ func NewBounds() *Bounds {
 	return &Bounds{suspect: make(chan struct{}, 1), memory: semaphore.NewWeighted(largestPayload)}
 }
 
-// Run processes batches until Open is done. It invokes the callback after at the end of each batch.
+// Run processes batches until Open is done. It calls the function "after" when each batch has ended.
 func (p *Processor) Run(ctx context.Context, after func()) {
 	for batch := p.Queue.Take(p.Open.Done()); batch != nil; batch = p.Queue.Take(p.Open.Done()) {
 		p.finish(ctx, batch, p.process(ctx, batch))
@@ -79,7 +79,7 @@ func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err 
 	p.Queue.Finish(batch)
 }
 
-// process settles every delivery of batch. It returns an error if it cannot continue now.
+// process settles every delivery of batch. It returns an error if processing cannot continue at the moment.
 func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) error {
 	if err := p.Postgres.Insist(p.Open, func() error { return verdict.AsOutage(p.BeforeBatch(ctx)) }); err != nil {
 		return err
@@ -91,7 +91,9 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 			switch {
 			case seen[d.Env.ID]: // another delivery of the same message
 				copies = append(copies, d)
-			case d.Redelivered() || d.Finished: // it may fail again, or its result is already known
+			case d.Redelivered() || d.Finished:
+				// A redelivered message may fail again, and a finished message already has its result, so neither runs
+				// with the new messages.
 				careful = append(careful, d)
 			default:
 				first = append(first, d)
@@ -154,9 +156,9 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 	return nil
 }
 
-// passOn moves external calls to the Outside queue and returns the remaining deliveries. The external calls were in
-// this queue because their handler was busy, so that many could be deferred in one transaction. Once the handler has
-// recovered, it receives its messages one at a time again.
+// passOn moves external calls to the Outside queue and returns the remaining deliveries. External calls are put into
+// this queue while their handler is busy, so that one transaction can defer many of them. Once the handler has
+// recovered, they must run individually again.
 func (p *Processor) passOn(ds []*delivery.Delivery) (here []*delivery.Delivery) {
 	for _, d := range ds {
 		if p.Outside != nil && d.RunsOutside() {
@@ -176,7 +178,8 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 		return verdict.AsOutage(err)
 	})
 	if err != nil {
-		return nil, err // the error is ErrHalt, for which runFrom does not use the transaction
+		// The error is ErrHalt, so runFrom does not use the nil transaction.
+		return nil, err
 	}
 	for _, d := range ds {
 		d.Next = nil

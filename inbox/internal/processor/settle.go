@@ -17,17 +17,18 @@ import (
 
 // settlement groups the deliveries of a transaction by what is written for them, and by what NATS is told after the COMMIT.
 type settlement struct {
-	done     []*delivery.Delivery // get a row in the inbox
-	awaiting []*delivery.Delivery // get a row in jetbox.awaited
-	retried  []*delivery.Delivery // get a failed attempt and a time for the next one
-	dead     []*delivery.Delivery // get a failed attempt and a dead letter
-	earlier  []*delivery.Delivery // were already done or dead, and only need their remaining rows removed
-	paused   []*delivery.Delivery // wait in Postgres until their subject is resumed
+	done     []*delivery.Delivery // messages that get a row in the inbox
+	awaiting []*delivery.Delivery // messages that get a row in jetbox.awaited
+	retried  []*delivery.Delivery // messages whose failed attempt is recorded, with the time of their next attempt
+	dead     []*delivery.Delivery // messages whose failed attempt is recorded, and that become dead letters
+	earlier  []*delivery.Delivery // messages that were already done or dead, whose leftover rows are removed
+	paused   []*delivery.Delivery // messages that wait in Postgres until their subject is resumed
 
-	succeeded, failed []*delivery.Delivery // done and awaiting; retried and dead
+	// succeeded combines done and awaiting, and failed combines retried and dead.
+	succeeded, failed []*delivery.Delivery
 
 	ack, nak, term []*delivery.Delivery
-	parked         map[*delivery.Delivery]bool // messages that Postgres has taken over, which are acknowledged instead
+	parked         map[*delivery.Delivery]bool // messages that now wait in Postgres, and so are acknowledged instead of redelivered
 }
 
 // newSettlement decides the outcome of each of ds.
@@ -62,8 +63,8 @@ func newSettlement(ds []*delivery.Delivery) *settlement {
 
 func wasAttempted(d *delivery.Delivery) bool { return !d.IsRefused() }
 
-// commit records the outcome of each finished delivery of t, and commits that together with the handlers' effects. If no
-// message has failed, all the writes and the COMMIT take a single round trip.
+// commit records the outcome of each finished delivery of t, and commits the outcomes together with the handlers'
+// effects. If no message has failed, all the writes and the COMMIT take a single round trip.
 func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settlement, error) {
 	var b pgx.Batch
 	if err := t.RestoreRole(ctx, &b); err != nil {
@@ -88,8 +89,8 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	if len(s.succeeded)+len(s.failed)+len(s.earlier)+len(s.paused) == 0 {
 		return
 	}
-	// The inbox comes first. If another worker has finished a message, this transaction then fails on the primary key
-	// before it has locked any other rows of that message.
+	// Write to the inbox first. If another worker has finished one of the messages, this transaction then violates the
+	// primary key before it has locked any other rows of that message.
 	p.recordEnds(b, s)
 	p.updateLeftovers(b, s)
 	p.Inbox.TakeSteps(b, s.done, s.dead, attempts)
@@ -99,9 +100,9 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	p.Inbox.Park(b, s.paused, s.parked)
 }
 
-// applyEarlyAnswers handles failed deliveries whose answer has already arrived from outside: the work was started after all, so
-// the answer decides how it ended. A handler that runs in the transaction is retried anyway if it has an attempt left, because
-// its own effects were rolled back.
+// applyEarlyAnswers handles failed deliveries whose external answer has already arrived. The answer shows that the
+// handler did start the work, so it determines the outcome. However, a transactional handler is still retried if it has
+// an attempt left, because its own effects were rolled back.
 func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transaction) error {
 	failed := delivery.Those(t.Finished, func(d *delivery.Delivery) bool {
 		return d.State == delivery.New && d.Failure != nil && d.AnswersLater()
@@ -124,8 +125,8 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 	return nil
 }
 
-// recordFailures writes the failed attempts and then the dead letters, which contain copies of them. It returns the number of
-// attempts in each dead letter.
+// recordFailures writes the failed attempts and then the dead letters, which contain copies of these attempts. It
+// returns the number of attempts in each dead letter.
 func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction, s *settlement) (map[*delivery.Delivery]int, error) {
 	if len(s.failed) == 0 {
 		return nil, nil
@@ -141,7 +142,8 @@ func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction,
 
 // recordEnds queues the writes that make each message end exactly once.
 func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
-	p.Inbox.Check(b, delivery.Those(s.dead, wasAttempted)) // the inbox may have no partition for a refused message
+	// Refused messages are not checked, because the inbox may have no partition for them.
+	p.Inbox.Check(b, delivery.Those(s.dead, wasAttempted))
 	p.Inbox.Record(b, s.done)
 	p.Inbox.Await(b, s.awaiting)
 }
@@ -160,7 +162,7 @@ func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
 // releaseTurns queues the statements that let the next messages of ordered and limited subjects run. If the transaction has only
 // a single message, it tries to pass the turn directly to the next one. A trigger releases the turns of dead letters.
 func (p *Processor) releaseTurns(b *pgx.Batch, s *settlement) {
-	p.Successors.ShowTurns(b, s.succeeded) // reads the rows that the next statements delete
+	p.Successors.ShowTurns(b, s.succeeded) // this must come first, because it reads rows that the following statements delete
 	single := len(s.ack)+len(s.nak)+len(s.term) == 1
 	if single && len(s.done) == 1 && p.Open.Err() == nil && p.Successors.PassTurn(b, s.done[0]) {
 		return

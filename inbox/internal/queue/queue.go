@@ -46,12 +46,13 @@ func New(n, limit int) *Queue {
 	return q
 }
 
-// keyOf returns the key under which deliveries run one at a time, or "" if d can run concurrently with any other delivery. An
-// external call that has its turn already satisfies the order and the limits of its subject, so it waits only for copies of the
-// same message.
+// keyOf returns the key by which d is serialized with other deliveries, or "" if d can run concurrently with any other
+// delivery. An external call that holds a turn already satisfies the ordering and the limits of its subject, so it waits
+// only for other copies of the same message.
 func keyOf(d *delivery.Delivery) string {
 	if d.HasTurn() && d.Handler != nil && d.Handler.Outside {
-		return "\x00" + d.Env.ID.String() // no message key has a control character
+		// The prefix prevents collisions with message keys, which never contain control characters.
+		return "\x00" + d.Env.ID.String()
 	}
 	return d.Env.Key
 }
@@ -91,7 +92,7 @@ func (q *Queue) Take(done <-chan struct{}) []*delivery.Delivery {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.idle == 0 { // every waiting processor has been assigned a batch, including this one
+	if q.idle == 0 { // every waiting processor has been assigned a batch, so this processor must take its batch
 		return <-q.batches
 	}
 	q.idle--
@@ -146,8 +147,8 @@ func (q *Queue) begin() {
 	}
 }
 
-// isWorthATransaction reports whether h takes longer for n messages than a transaction's overhead. If so, little is gained by
-// waiting for more messages, which would run one after another.
+// isWorthATransaction reports whether h needs more time for n messages than the overhead of a transaction. If so,
+// waiting for more messages gains little, because they would run one after another anyway.
 func isWorthATransaction(h *delivery.Handler, n int) bool {
 	const overhead = time.Millisecond
 	return h != nil && h.Single && h.Speed.Of(n) >= overhead

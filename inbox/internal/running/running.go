@@ -42,7 +42,7 @@ type List struct {
 	stopped bool       // Run has returned
 	conn    *pgx.Conn
 	rows    map[uuid.UUID]listed
-	needed  time.Time // when there was last a long-running call or a listed row
+	needed  time.Time // the last time at which there was a long-running call or a row to maintain
 	asked   time.Time // when the list last checked for cancelled messages
 }
 
@@ -77,8 +77,8 @@ func (l *List) Run(ctx context.Context) {
 	l.close(ctx)
 }
 
-// ListAll lists every external call that is running, however short it is. When it returns nil, other workers can see these
-// calls.
+// ListAll writes a row for every external call that is running, regardless of its duration. Once it has returned nil,
+// other workers can see these calls.
 func (l *List) ListAll(ctx context.Context) error {
 	l.Calls.Expose()
 	return l.look(ctx)
@@ -145,7 +145,7 @@ func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 	return pgx.ConnectConfig(ctx, conn)
 }
 
-// write updates the rows to match long, and stops the calls whose message was cancelled.
+// write updates the rows to match the long-running calls in long, and stops the calls whose message was cancelled.
 func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 	var b pgx.Batch
 	var gone, due []pgtype.UUID
@@ -164,7 +164,8 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 		}
 		now.at = time.Now()
 		long[id] = now
-		if now.cursor != row.cursor && !now.call.HasEnded() { // its COMMIT removes the cursor
+		// The cursor of a call that has ended is not saved, because the call's COMMIT removes the cursor.
+		if now.cursor != row.cursor && !now.call.HasEnded() {
 			moved = append(moved, now.message)
 		}
 		due, subjects, attempts = append(due, now.message.ID()), append(subjects, now.message.Subject()), append(attempts, now.message.Attempt)
@@ -199,7 +200,8 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 	return nil
 }
 
-// unlistSQL deletes rows, except for progress that an HTTP endpoint reported before its message was listed.
+// unlistSQL deletes rows from jetbox.running. It keeps a row if it holds progress that an HTTP endpoint reported before
+// the worker listed the message.
 const unlistSQL = `DELETE FROM jetbox.running WHERE consumer = $1 AND worker <> '' AND message_id = ANY ($2::uuid[])`
 
 const listSQL = `
@@ -220,7 +222,7 @@ func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUI
 		ds = append(ds, r.message)
 	}
 	store.Ask(b, ds, func(d *delivery.Delivery) {
-		if long[d.Env.ID].call.HasEnded() { // no handler is left to stop
+		if long[d.Env.ID].call.HasEnded() { // the handler has already returned, so there is nothing to stop
 			return
 		}
 		l.Log.LogAttrs(ctx, slog.LevelInfo, "stopping a handler because its message was cancelled or another worker has finished it", slog.String("message_id", d.Env.ID.String()))

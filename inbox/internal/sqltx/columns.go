@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// These methods supply sql.ColumnType with the same answers as pgx's own driver. ORMs use them to scan into maps.
+// These methods give sql.ColumnType the same information as pgx's own driver does. ORMs use it to scan rows into maps.
 
 // modifierOffset is what Postgres adds to the type modifier of a variable-length type.
 const modifierOffset = 4

@@ -1,7 +1,7 @@
 // Package sqltx lets a handler use the worker's transaction as a *sql.Tx. It is a driver for database/sql whose only
 // connection is that transaction.
 //
-// The driver of pgx itself cannot take a connection that is already open.
+// pgx's own database/sql driver cannot be used, because it does not accept a connection that is already open.
 package sqltx
 
 import (
@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Run calls do with a *sql.Tx that runs its statements on tx. Its Commit and Rollback methods do nothing and return the
-// error owned. The *sql.Tx cannot be used after do returns.
+// Run calls do with a *sql.Tx that runs its statements on tx. Its Commit and Rollback methods do nothing except return
+// the error that is passed as owned. The *sql.Tx cannot be used after do returns.
 func Run(ctx context.Context, tx pgx.Tx, owned error, do func(*sql.Tx) error) error {
 	c := &conn{tx: tx, owned: owned}
 	db := sql.OpenDB(c)
@@ -24,8 +24,8 @@ func Run(ctx context.Context, tx pgx.Tx, owned error, do func(*sql.Tx) error) er
 	if err != nil {
 		return errors.Join(fmt.Errorf("begin a database/sql transaction: %w", err), db.Close())
 	}
-	// Deferred so that it also runs if do panics. Both calls only release local resources, and do may already have
-	// ended std, so their errors are ignored.
+	// The cleanup is deferred so that it also runs if do panics. Errors are ignored, because both calls only release
+	// local resources, and do may already have ended the sql.Tx.
 	defer func() { _, _ = std.Rollback(), db.Close() }()
 	err = do(std)
 	if err != nil && strings.Contains(err.Error(), "statement from different database used") { // database/sql has no sentinel for this error
@@ -91,7 +91,7 @@ type stmt struct {
 }
 
 func (s stmt) Close() error  { return nil }
-func (s stmt) NumInput() int { return -1 } // Postgres checks the number
+func (s stmt) NumInput() int { return -1 } // -1 leaves it to Postgres to check the number of arguments
 
 func (s stmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
 	return s.conn.ExecContext(ctx, s.query, args)

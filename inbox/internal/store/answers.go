@@ -37,8 +37,9 @@ func (s Store) Await(b *pgx.Batch, ds []*delivery.Delivery) {
 
 const answeredEarlySQL = `SELECT id, error FROM jetbox.answered_early($1, $2)`
 
-// EarlyAnswers queues a query that calls answered for each of ds whose answer has already arrived from outside. The failure is nil
-// if the work succeeded, and permanent otherwise. Answers that arrive later block until the transaction has ended.
+// EarlyAnswers queues a query that calls answered for each delivery in ds whose external answer has already arrived. The
+// failure that it passes is nil if the work succeeded, and a permanent error otherwise. An answer that arrives after
+// this query blocks until the transaction has ended.
 func (s Store) EarlyAnswers(b *pgx.Batch, ds []*delivery.Delivery, answered func(d *delivery.Delivery, failure error)) {
 	var text string
 	Ask(b, ds, func(d *delivery.Delivery) {

@@ -11,7 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
-// attemptsSQL keeps the time of a message's first deferral, because GiveUpAfter is counted from it.
+// attemptsSQL records attempts. It preserves the time of a message's first deferral, because GiveUpAfter is counted from
+// that time.
 const attemptsSQL = `
 INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at)
 SELECT id, $1, attempt, error, clock_timestamp() + delay
@@ -55,7 +56,7 @@ func (s Store) RemoveAttempt(b *pgx.Batch, d *delivery.Delivery) {
 
 const forgetSQL = `DELETE FROM jetbox.failed_attempt WHERE consumer = $1 AND message_id = ANY ($2::uuid[])`
 
-// Forget removes the failed attempts of ds, which have ended.
+// Forget removes the failed attempts of ds, which must be finished messages.
 func (s Store) Forget(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, (*delivery.Delivery).OnRecord); len(ds) > 0 {
 		b.Queue(forgetSQL, s.Consumer, delivery.IDs(ds))

@@ -22,7 +22,7 @@ func (s Store) KeepCursors(b *pgx.Batch, ds []*delivery.Delivery, cursor func(*d
 
 const endCursorsSQL = `DELETE FROM jetbox.kept_cursor WHERE consumer = $1 AND message_id = ANY ($2::uuid[])`
 
-// EndCursors removes the cursors of ds, which are done.
+// EndCursors removes the cursors of the finished messages ds.
 func (s Store) EndCursors(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Cursor != "" || d.StoppedAt != nil }); len(ds) > 0 {
 		b.Queue(endCursorsSQL, s.Consumer, delivery.IDs(ds))

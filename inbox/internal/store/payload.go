@@ -12,8 +12,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// ErrNoPayload means that a message's large payload is not in the database. It also occurs if the message has already
-// ended, which the next check of the inbox detects.
+// ErrNoPayload means that a message's large payload is not in the database. This is expected if the message has already
+// finished, in which case the next check of the inbox skips the message.
 var ErrNoPayload = errors.New("its large payload is not in this database: payloads above 900,000 bytes stay in the " +
 	"database where the message was enqueued, and only that database's workers can read them")
 

@@ -49,7 +49,9 @@ func (s Store) schedule(b *pgx.Batch, ds []*delivery.Delivery, postponeAbove tim
 		switch {
 		case d.HasTurn():
 			withTurn = append(withTurn, d)
-		case delay(d) >= longRetry, d.Postponed: // NATS no longer has a message that was postponed before
+		case delay(d) >= longRetry, d.Postponed:
+			// A message that was postponed before must stay in Postgres even for a short delay, because NATS no longer
+			// has it.
 			long = append(long, d)
 		}
 	}
@@ -58,7 +60,7 @@ func (s Store) schedule(b *pgx.Batch, ds []*delivery.Delivery, postponeAbove tim
 	}
 	if len(long) > 0 {
 		message, _ := delivery.Args(delivery.Column(long, (*delivery.Delivery).AsReceived))
-		args := append([]any{s.Consumer}, message[:7]...) // without the attempt
+		args := append([]any{s.Consumer}, message[:7]...) // all columns except the attempt number
 		args = append(args,
 			delivery.Column(long, func(d *delivery.Delivery) string { return d.Meta.Stream }),
 			delivery.Column(long, func(d *delivery.Delivery) int64 { return int64(d.Meta.Sequence.Stream) }),
@@ -70,9 +72,10 @@ func (s Store) schedule(b *pgx.Batch, ds []*delivery.Delivery, postponeAbove tim
 
 const nonePostponedSQL = `SELECT NOT row_security_active('jetbox.postponed') AND NOT EXISTS (SELECT FROM jetbox.postponed)`
 
-// NonePostponed reports whether jetbox.postponed is certainly empty, as it usually is. This takes one statement, where
-// TakePostponed takes four. That statement runs with the application's settings, so it may fail, or see no rows because of
-// row level security. The answer is then false, and TakePostponed finds the messages or returns the error.
+// NonePostponed reports whether jetbox.postponed is known to be empty, as it usually is. It needs one statement, whereas
+// TakePostponed needs four. Its statement runs with the application's settings, so it may fail, or row level security
+// may hide the rows. In both cases NonePostponed returns false, and TakePostponed then finds the messages or returns the
+// error.
 func NonePostponed(ctx context.Context, db database.DB) (none bool) {
 	err := db.QueryRow(ctx, nonePostponedSQL).Scan(&none)
 	return err == nil && none
@@ -121,8 +124,8 @@ func (s Store) EndPostponed(b *pgx.Batch, ds []*delivery.Delivery) {
 
 const wakeSQL = `SELECT jetbox.wake($1, $2, $3)`
 
-// Wake makes a limited number of a subject's messages due immediately, if they were deferred for a long time because
-// their handler was unavailable. It returns how many it found.
+// Wake makes a limited number of a subject's messages due immediately. It affects only messages that were deferred for a
+// long time because their handler was unavailable, and returns how many it found.
 func (s Store) Wake(ctx context.Context, db database.DB, subject string, most int) (found int, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, wakeSQL, s.Consumer, streams.Pattern([]string{subject}), most).Scan(&found)

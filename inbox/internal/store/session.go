@@ -12,7 +12,7 @@ import (
 )
 
 // Session records that a worker is receiving messages from one embedded NATS server. migrations/functions/sessions.sql
-// explains why.
+// explains how sessions are used during a failover.
 type Session struct {
 	DB             database.DB
 	Worker         uuid.UUID
@@ -32,7 +32,7 @@ func (s Session) Open(ctx context.Context) (opened bool, err error) {
 	return opened, nil
 }
 
-// OtherSessions describes the sessions on other servers.
+// OtherSessions describes the workers' sessions on other embedded NATS servers.
 type OtherSessions struct {
 	Open          bool       // a worker is still connected to another server
 	Crashed       bool       // a worker crashed on the previous server

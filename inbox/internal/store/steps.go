@@ -16,8 +16,8 @@ import (
 
 const stepsSQL = `SELECT jetbox.take_steps($1, $2, $3, $4, $5, $6, $7)`
 
-// TakeSteps enqueues the next step of each done or dead message whose handler has one. attempts is the result of
-// AddDeadLetters.
+// TakeSteps enqueues the next step of each message that is done or has become a dead letter, if its handler defines such
+// a step. attempts is the result of AddDeadLetters.
 func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts map[*delivery.Delivery]int) {
 	done = delivery.Those(done, func(d *delivery.Delivery) bool { return after(d) != "" })
 	dead = delivery.Those(dead, func(d *delivery.Delivery) bool { return d.Handler != nil && d.Handler.OnDead != "" })
@@ -35,7 +35,8 @@ func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts
 		} else if d.Result != nil {
 			payloads[i] = *d.Result
 		}
-		if key := d.Env.Key; key != "" && wire.CheckKeys(key, "") == nil && delivery.CheckText("key", key) == nil { // a key from another publisher may be invalid in the outbox
+		// The key is validated because a key from a publisher other than jetbox may be invalid in the outbox.
+		if key := d.Env.Key; key != "" && wire.CheckKeys(key, "") == nil && delivery.CheckText("key", key) == nil {
 			keys[i] = &key
 		}
 		headers[i] = d.TraceHeaders()
@@ -66,7 +67,8 @@ func deathNotice(d *delivery.Delivery, attempts int) string {
 	} else {
 		about.Payload, _ = json.Marshal(map[string][]byte{"base64": raw}) // encoding bytes cannot fail
 	}
-	if d.IsLarge() || len(about.Payload) > delivery.MaxResult-8*delivery.MaxReason { // together with the other fields, it would exceed the payload limit
+	if d.IsLarge() || len(about.Payload) > delivery.MaxResult-8*delivery.MaxReason {
+		// Together with the other fields, a payload of this size would exceed the outbox's payload limit.
 		about.Payload = nil
 	}
 	text, _ := json.Marshal(about) // SplitPayload has already checked that the payload is valid JSON

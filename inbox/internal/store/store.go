@@ -30,14 +30,15 @@ const (
 // Load queues the queries for the History of each delivery: its inbox state, whether it still has its turn, and whether
 // successors are waiting. The histories are complete once b's results have been read.
 func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
-	defer s.findPaused(b, ds) // last, because every other state takes precedence
+	defer s.findPaused(b, ds) // this runs last, because every other state takes precedence over a pause
 	s.loadInbox(b, ds)
 	s.findHandledElsewhere(b, ds)
 	s.findEarly(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }))
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) == 0 {
 		return
 	}
-	lost := func(d *delivery.Delivery) { // a Postgres failover has revoked the turn, or this is a late duplicate
+	// A message has lost its turn if a Postgres failover has undone the turn, or if this delivery is a late duplicate.
+	lost := func(d *delivery.Delivery) {
 		if d.State == delivery.New {
 			d.State = delivery.Parked
 		}
@@ -56,9 +57,9 @@ UNION ALL
 SELECT message_id, 0, retry_at <= clock_timestamp() + $3::interval, jetbox.is_postponed(message_id) FROM jetbox.failed_attempt
 WHERE consumer = $1 AND retry_at > clock_timestamp() AND message_id = ANY ($2)`
 
-// findEarly queues a query for the deliveries that have arrived too early, as they do after a failover of NATS: another
-// worker is still running the message, or its last attempt has failed and the retry delay has not passed. A run whose failure is
-// recorded has ended, although its row may stay for a moment.
+// findEarly queues a query for the deliveries that have arrived too early, as they do after a NATS failover. A delivery
+// is early if another worker is still running the message, or if the retry delay of its last attempt has not passed. An
+// attempt whose failure is recorded counts as ended, even if its row in jetbox.running still exists.
 func (s Store) findEarly(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) == 0 {
 		return
@@ -96,7 +97,8 @@ func (s Store) loadInbox(b *pgx.Batch, ds []*delivery.Delivery) {
 // deadlocks. There is deliberately no ON CONFLICT DO NOTHING: if another worker commits the same message first, this
 // INSERT must fail, so that the effects are rolled back.
 //
-// The statement also runs with no messages, because the trigger commit_durably then makes the COMMIT durable.
+// The statement runs even if there are no messages to record, because it fires the trigger commit_durably, which makes
+// the COMMIT durable.
 const recordSQL = `
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, ended_as)
 SELECT id, $1, day, subject, result::json, ended_as
@@ -104,8 +106,8 @@ FROM unnest($2::uuid[], $3::date[], $4::text[], $5::text[], $6::text[]) AS k (id
 
 var declined = "declined"
 
-// sharedSQL covers messages that another consumer of the work queue may still be running, because it had their subject
-// until recently. If both workers run such a message, only one of them can commit.
+// sharedSQL records messages that another consumer of the work queue may still be running, because that consumer had
+// their subject until recently. If workers of both consumers run such a message, only one of them can commit.
 const sharedSQL = `SELECT jetbox.record_for_others($1, $2, $3)`
 
 // Record inserts the IDs and results of processed messages. It fails if another transaction has already recorded one of
@@ -130,8 +132,9 @@ const (
 	UndoSQL      = `ROLLBACK TO SAVEPOINT jetbox`
 )
 
-// Check inserts the IDs of ds into the inbox and rolls the insert back. It fails if another transaction has processed
-// or cancelled one of the messages since their history was loaded, and waits for a transaction that is about to.
+// Check inserts the IDs of ds into the inbox and rolls the insert back. It fails if another transaction has processed or
+// cancelled one of the messages since their history was loaded, and it waits for any transaction that is in the process
+// of doing so.
 func (s Store) Check(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) > 0 {
 		b.Queue(SavepointSQL)
@@ -148,7 +151,7 @@ func Explain(err error) error {
 		return err
 	case e.Code == "23505":
 		return verdict.ErrSettled
-	case e.Code == "23514": // no partition
+	case e.Code == "23514": // check_violation: the inbox has no partition for the row
 		return verdict.ErrForgotten
 	}
 	return err
@@ -156,7 +159,7 @@ func Explain(err error) error {
 
 const endTurnsSQL = `SELECT jetbox.end_turns($1)`
 
-// EndTurns ends the turns of ds, which are done, so that the next messages can get their turns.
+// EndTurns releases the turns of the finished messages ds, so that the next messages can get their turns.
 func (s Store) EndTurns(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) > 0 {
 		b.Queue(endTurnsSQL, delivery.IDs(ds))

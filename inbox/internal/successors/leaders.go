@@ -8,13 +8,14 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-// leaders adapts how many messages with waiting successors start in one transaction: few if each has many successors,
-// and many if each has few.
+// leaders is an adaptive limit on how many messages with waiting successors start in one transaction. The limit is low
+// if each message has many successors, and high if each has few.
 type leaders struct{ n atomic.Int64 }
 
 func (l *leaders) most(size int) int { return cmp.Or(int(l.n.Load()), max(1, size/10)) }
 
-// learn adjusts the limit after n messages have prefetched came successors, out of a possible room.
+// learn adjusts the limit after a prefetch. n is the number of messages whose successors were requested, came is the
+// number of successors that were found, and room is the number that would have fitted.
 func (l *leaders) learn(size, n, came, room int) {
 	switch most := l.most(size); {
 	case came >= room*3/4:
@@ -24,12 +25,14 @@ func (l *leaders) learn(size, n, came, room int) {
 	}
 }
 
-// LeaveRoom splits ds so that messages with waiting successors have room to prefetch them into their transaction.
+// LeaveRoom splits ds into the messages to run now and those to run later, so that the transaction has room for
+// prefetched successors.
 func (s *Successors) LeaveRoom(ds []*delivery.Delivery) (now, later []*delivery.Delivery) {
 	return leaveRoom(ds, s.BatchSize, s.leaders.most(s.BatchSize))
 }
 
-// leaveRoom splits ds for a given batch size. The argument most limits the messages with successors per transaction.
+// leaveRoom implements LeaveRoom for a given batch size. The argument most is the maximum number of messages with
+// successors in one transaction.
 func leaveRoom(ds []*delivery.Delivery, size, most int) (now, later []*delivery.Delivery) {
 	leading := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.HasSuccessors })
 	free := delivery.Those(ds, func(d *delivery.Delivery) bool { return !d.HasSuccessors })
@@ -40,5 +43,5 @@ func leaveRoom(ds []*delivery.Delivery, size, most int) (now, later []*delivery.
 		return free, leading
 	}
 	most = min(most, len(leading))
-	return slices.Clip(leading[:most]), leading[most:] // the caller appends to both
+	return slices.Clip(leading[:most]), leading[most:] // Clip is needed because the caller appends to both slices
 }

@@ -38,7 +38,8 @@ type Successors struct {
 
 const (
 	successorColumns = `id, head, message_id, subject, coalesce(key, '') AS key, headers, payload, payload_bytes, coalesce(content_type, '') AS content_type`
-	// subjectsSQL is the regular expression for the subjects that may be prefetched. It matches none while the consumer is paused.
+	// subjectsSQL is the regular expression for the subjects that may be prefetched. It matches no subject while the
+	// consumer is paused.
 	subjectsSQL  = `CASE WHEN jetbox.is_paused($3, $7) THEN '^$' ELSE $4 END`
 	takeAlongSQL = `SELECT ` + successorColumns + ` FROM jetbox.take_along($1, $2, $3, ` + subjectsSQL + `, $5, $6)`
 )
@@ -50,8 +51,8 @@ type successor struct {
 	delivery.Stored
 }
 
-// SlowBatch is the time after which a transaction starts no more handlers, because its messages are waiting for the
-// COMMIT, and other transactions for its locks.
+// SlowBatch is the time after which a transaction starts no more handlers. A longer transaction would delay both its own
+// finished messages, which are waiting for the COMMIT, and other transactions that are waiting for its locks.
 const SlowBatch = 250 * time.Millisecond
 
 // fairTime is the length of a turn on a fair subject. A turn covers as many messages as fit into this time, and at
@@ -103,7 +104,7 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 // runnable returns the successors that can run in their head's transaction, and those that are already done. For each
 // head, it stops at the first successor that cannot run there.
 func runnable(behind []*delivery.Delivery) (along, settled []*delivery.Delivery) {
-	ended := map[*delivery.Delivery]bool{} // heads whose next successor needs its own turn
+	ended := map[*delivery.Delivery]bool{} // the heads whose next successor cannot run here, and so needs a turn of its own
 	for _, d := range behind {
 		switch {
 		case ended[d.Head]:
@@ -138,15 +139,16 @@ const (
 	showTurnsSQL = `SELECT jetbox.show_turns($1, $2)`
 )
 
-// ShowTurns queues a statement that publishes the prefetched messages in ran for the stream's other consumers.
+// ShowTurns queues a statement that publishes the messages in ran that were prefetched, so that the stream's other
+// consumers receive them too.
 func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
 	if along := delivery.Those(ran, func(d *delivery.Delivery) bool { return d.Head != nil }); len(along) > 0 {
 		b.Queue(showTurnsSQL, delivery.IDs(along), s.Stream)
 	}
 }
 
-// PassTurn ends the turn of d, which is done, and passes it directly to the next message. That message is in d.Next once b has been
-// committed. PassTurn does nothing and returns false unless d was an external call with a turn.
+// PassTurn ends the turn of d, which is done, and passes it directly to the next message. Once b has been committed,
+// d.Next is set to that message. PassTurn does nothing and returns false unless d was an external call with a turn.
 func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
 	if !d.Handler.Outside || d.AnswersLater() || !d.HasTurn() {
 		return false

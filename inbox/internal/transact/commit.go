@@ -32,10 +32,10 @@ func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) err
 
 // sendWithCommit sends b and a COMMIT in one round trip.
 //
-// The server may wait for a standby during the COMMIT. When pgx closes a broken connection, it first sends a cancel request. That
-// would end the wait, and other sessions would see a commit that the standby does not have. pgx has no option to skip the request,
-// so the key that authorizes it is cleared temporarily. This relies on SecretKey returning the connection's own slice, which
-// TestRun_LeavesToTheServerWhatWaitsForAStandby checks.
+// The server may wait for a standby during the COMMIT. When pgx closes a broken connection, it first sends a cancel
+// request. That request would end the wait, and other sessions would see a commit that the standby does not have. pgx
+// has no option to skip the request, so the key that authorizes it is cleared temporarily. This relies on SecretKey
+// returning the connection's own slice, which TestRun_LeavesToTheServerWhatWaitsForAStandby checks.
 func sendWithCommit(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) error {
 	b.Queue(`COMMIT`).Exec(func(done pgconn.CommandTag) error {
 		if done.String() == "ROLLBACK" {

@@ -59,7 +59,8 @@ func (p *Postgres) Renew(err error) {
 		return
 	}
 	now, last := time.Now().UnixNano(), p.renewed.Load()
-	if now-last > int64(time.Second) && p.renewed.CompareAndSwap(last, now) { // at most once per second, because every batch hits the standby until a primary is available
+	// Reset the pool at most once per second, because every batch fails on the standby until a new primary is available.
+	if now-last > int64(time.Second) && p.renewed.CompareAndSwap(last, now) {
 		p.Pool.Reset()
 	}
 }
@@ -81,7 +82,7 @@ func (p *Postgres) NoteOutage(err error) {
 
 // Outage returns an error while an outage is blocking messages.
 func (p *Postgres) Outage() error {
-	if o := p.outage.Load(); o != nil && time.Since(o.at) < 15*time.Second { // an ongoing outage is noted again every few seconds
+	if o := p.outage.Load(); o != nil && time.Since(o.at) < 15*time.Second { // an ongoing outage is recorded again every few seconds, so an older record is stale
 		return fmt.Errorf("messages are waiting for Postgres: %w", o.err)
 	}
 	return nil

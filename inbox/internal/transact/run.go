@@ -41,8 +41,8 @@ func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough f
 	return err
 }
 
-// hasRoomFor reports whether h can be called after the earlier calls of t. A call that changes the session is always the last
-// one in its transaction, and is also the first one if the change is known in advance.
+// hasRoomFor reports whether h can be called in t after the handlers that have already run. A call that changes the
+// session must be the last call in its transaction. If the change is known in advance, it must also be the first.
 func (t *Transaction) hasRoomFor(h *delivery.Handler) bool {
 	return t.savepoints < maxSavepoints && t.changed == isolation.None && (!t.called || h.Isolation.Scope() == isolation.None)
 }
@@ -56,8 +56,9 @@ func (t *Transaction) notBehind(ds []*delivery.Delivery) []*delivery.Delivery {
 	})
 }
 
-// call runs one handler for ds. With savepoints, a failed call is rolled back, and call returns the messages to run
-// again: all except the failed one, or each in a separate call if it is unknown which one failed.
+// call runs one handler for ds. With savepoints, a failed call is rolled back, and the result lists the messages to run
+// again. If it is known which message failed, all the other messages run again. Otherwise each message runs again in a
+// separate call.
 func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again [][]*delivery.Delivery, err error) {
 	if len(ds) == 0 {
 		return nil, nil
@@ -84,9 +85,10 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 		err = intact(t.Tx)
 	}
 	if err == nil {
-		t.changed = h.Isolation.Scope() // a failed call's changes are rolled back
+		t.changed = h.Isolation.Scope() // only a successful call changes the session, because a failed call is rolled back
 		for i, d := range ds {
-			d.Result, d.Failure = results[i], nil // it may have failed in a transaction that was rolled back
+			// Clear any failure that is left from a transaction that was rolled back.
+			d.Result, d.Failure = results[i], nil
 			t.finish(d)
 		}
 		return nil, nil
@@ -140,8 +142,8 @@ func intact(tx pgx.Tx) error {
 
 // plan groups ds into as few calls as possible, while preserving the order of each key.
 func plan(ds []*delivery.Delivery, m Mode) (calls [][]*delivery.Delivery) {
-	open := map[*delivery.Handler]int{} // the call that a handler's messages may join
-	latest := map[string]int{}          // the last call with a message of the key
+	open := map[*delivery.Handler]int{} // for each handler, the index of the call that its messages may join
+	latest := map[string]int{}          // for each key, the index of the last call that contains a message with that key
 	for _, d := range ds {
 		at, ok := open[d.Handler]
 		if !ok || len(calls[at]) >= most(d.Handler, m) || (d.Env.Key != "" && at < latest[d.Env.Key]) {

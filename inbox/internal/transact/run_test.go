@@ -55,7 +55,8 @@ func TestPlan_JoinsWhatNothingKeepsApart(t *testing.T) {
 	t.Parallel()
 	a, b := &delivery.Handler{Subject: "a"}, &delivery.Handler{Subject: "b"}
 	var ds []*delivery.Delivery
-	for i := range 100 { // created, paid, created, paid, with a separate key for each pair
+	// The messages alternate between the two handlers, and each pair of messages has its own key.
+	for i := range 100 {
 		d := &delivery.Delivery{Handler: []*delivery.Handler{a, b}[i%2]}
 		d.Env.Key = fmt.Sprint(i / 2)
 		ds = append(ds, d)

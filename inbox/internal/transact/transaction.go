@@ -29,9 +29,9 @@ type Mode int
 
 // The modes, in the order in which they are tried.
 const (
-	Together       Mode = iota // many messages, without savepoints
-	WithSavepoints             // many messages, and one that fails is rolled back alone
-	Alone                      // one message
+	Together       Mode = iota // many messages share a transaction without savepoints
+	WithSavepoints             // many messages share a transaction, and a failed message is rolled back alone
+	Alone                      // each message has a transaction of its own
 )
 
 // Transaction runs messages, and tracks which of them it has finished.
@@ -39,13 +39,13 @@ type Transaction struct {
 	Tx   pgx.Tx
 	Mode Mode
 
-	Finished  []*delivery.Delivery // have run or need no run, so that their outcome can be decided
-	SetAside  []*delivery.Delivery // need a transaction of their own
-	Unstarted []*delivery.Delivery // were left for the next transaction
-	Undone    []*delivery.Delivery // if the transaction has failed: all but the unstarted ones, whatever list above they are in
+	Finished  []*delivery.Delivery // messages that have run or need not run, so their outcome can be decided
+	SetAside  []*delivery.Delivery // messages that need a transaction of their own
+	Unstarted []*delivery.Delivery // messages that were left for the next transaction
+	Undone    []*delivery.Delivery // set if the transaction has failed: all of its messages except those in Unstarted
 
 	failed     []*delivery.Delivery
-	progressed bool            // a new message has finished
+	progressed bool            // at least one message that had to run has finished
 	called     bool            // a handler has been called in Tx
 	changed    isolation.Scope // how long the handlers' changes to the session last
 	pool       *pgxpool.Pool
@@ -71,7 +71,8 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 	b.Queue(database.OursSQL)
 	rememberRole(&b, conn.Conn().PgConn())
 	inbox.Load(&b, ds)
-	if len(ds) == 1 && !ds[0].HasTurn() { // no other handler will run
+	if len(ds) == 1 && !ds[0].HasTurn() {
+		// A single message without a turn has no successors, so no other handler will run in this transaction.
 		b.Queue(theirsForOneSQL, ds[0].Env.ID.String())
 	} else {
 		b.Queue(database.TheirsSQL)
@@ -88,8 +89,8 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 	return &Transaction{Tx: tx, Mode: mode, pool: db, conn: conn, calls: calls, fresh: true}, nil
 }
 
-// BeginIn returns a Transaction that runs one message in tx, which must have just set a savepoint. The caller commits
-// or rolls back tx.
+// BeginIn returns a Transaction that runs one message in tx. The caller must have just set a savepoint in tx, and is
+// responsible for committing or rolling back tx.
 func BeginIn(tx pgx.Tx, calls *call.Calls) *Transaction {
 	return &Transaction{Tx: tx, Mode: Alone, calls: calls, fresh: true}
 }
@@ -136,7 +137,8 @@ func (t *Transaction) finish(d *delivery.Delivery) {
 	}
 }
 
-// roleKey is the key in a connection's CustomData for the role that it had before any handler used it.
+// roleKey is the key in a connection's CustomData under which the connection's original role is stored, before any
+// handler can change it.
 const roleKey = "jetbox.role"
 
 func rememberRole(b *pgx.Batch, conn *pgconn.PgConn) {
@@ -157,14 +159,17 @@ const restoreRoleSQL = `SELECT pg_catalog.set_config('role', $1, true)`
 
 // RestoreRole restores the worker's own role after handlers have run. last is the batch for Commit, and must still be empty.
 //
-// pgx prepares all new statements of a batch before it runs the first one, which can fail in a handler's role. So the role is restored
-// in a separate round trip if a handler is known to change it, and in mode Alone, which the worker falls back to after such a failure.
+// pgx prepares all new statements of a batch before it runs the first one, and preparing them can fail under a role that
+// a handler has set. The role is therefore restored in a separate round trip if a handler is known to change it. The
+// same is done in mode Alone, because the worker falls back to that mode after such a failure.
 func (t *Transaction) RestoreRole(ctx context.Context, last *pgx.Batch) error {
 	role := t.Tx.Conn().PgConn().CustomData()[roleKey]
 	switch {
 	case !t.called:
 		return nil
-	case t.Mode < Alone && t.changed == isolation.None && len(t.failed) == 0: // failures are recorded before last is sent
+	case t.Mode < Alone && t.changed == isolation.None && len(t.failed) == 0:
+		// The role can be restored as part of last only if no message has failed, because failures are recorded before
+		// last is sent.
 		last.Queue(restoreRoleSQL, role)
 		return nil
 	}

@@ -10,24 +10,25 @@ import (
 	"time"
 )
 
-// breaker is a circuit breaker that blocks the calls of a handler while the service behind it is busy. It also spaces out the
-// deferred messages. They first return at the rate that the service accepted before, and the rate then grows, because the service
-// may have accepted few messages only because few were sent. If the rate gets too high, the breaker trips again.
+// breaker is a circuit breaker that blocks the calls of a handler while the service behind it is busy. It also spreads
+// the redeliveries of deferred messages over time. They start at the rate that the service accepted before. The rate
+// then grows, because the earlier rate may have been limited by demand rather than by the service. If the rate gets too
+// high, the breaker trips again.
 //
-// If it trips repeatedly without a success in between, the service is considered down. A shrinking number of messages is then
-// retried soon, as probes. The other messages are deferred for a long time, because each redelivery has a cost. Judge.Wake brings them
-// back early once the service has recovered.
+// If the breaker trips repeatedly without a success in between, the service is considered down. Some messages are then
+// retried early as probes, and their number shrinks with each trip. The other messages are deferred for a long time,
+// because each redelivery has a cost. Judge.Wake brings them back early once the service has recovered.
 type breaker struct {
 	log       *slog.Logger
-	successes atomic.Int64 // since the breaker last tripped
+	successes atomic.Int64 // the number of successful calls since the breaker last tripped
 
 	mu       sync.Mutex
 	why      error
 	closesAt time.Time     // calls are blocked until this time
 	pause    time.Duration // for how long the last trip blocked calls
-	next     time.Time     // when the most recently deferred message is due for redelivery
-	window   time.Duration // the length of the last cycle of accepting and blocking, but at most two pauses
-	rate     int64         // messages per window: the successes of the last cycle, plus the messages deferred since
+	next     time.Time     // the time at which the most recently deferred message will be redelivered
+	window   time.Duration // the duration of the breaker's last closed and open periods together, capped at twice the pause
+	rate     int64         // the redeliveries per window: the successes in the last window, plus the messages deferred since then
 	trips    int           // consecutive trips without a success
 	probes   int           // how many more messages are redelivered early to probe the failing service
 }
@@ -37,7 +38,7 @@ const (
 	FirstPause   = time.Second
 	longestPause = time.Minute
 	longestSleep = time.Hour
-	firstProbes  = 1000 // the number of messages that return soon while the capacity of the service is unknown
+	firstProbes  = 1000 // the number of messages that are retried early while the service's capacity is unknown
 )
 
 // trip opens the breaker if err, the result of a call, is a BusyError.
@@ -56,7 +57,8 @@ func (b *breaker) trip(err error) {
 	}
 	b.probes = max(firstProbes>>b.trips, 10)
 	b.trips++
-	if closedFor > longestPause { // a few messages in a long time say nothing about the capacity
+	if closedFor > longestPause {
+		// A few successes spread over a long period say nothing about the service's capacity, so start afresh.
 		level, successes, b.pause = slog.LevelWarn, 0, 0
 	}
 	switch {
@@ -69,10 +71,11 @@ func (b *breaker) trip(err error) {
 	default:
 		b.pause = min(max(2*b.pause, FirstPause), longestPause)
 	}
-	// The rate grows with each window, so a long quiet period must not make the window long.
+	// The redelivery rate grows once per window. Cap the window, so that the rate still grows quickly after a long quiet
+	// period.
 	b.window = min(closedFor, b.pause) + b.pause
 	b.rate = int64(float64(successes) * b.window.Seconds() / (closedFor + b.pause).Seconds())
-	if successes == 0 || e.closed { // the capacity is unknown
+	if successes == 0 || e.closed { // the service's capacity is unknown
 		b.window, b.rate = b.pause, firstProbes
 	}
 	b.why, b.closesAt = err, time.Now().Add(b.pause)

@@ -17,7 +17,7 @@ func TestBreaker_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
 		began := time.Now()
 		g.trip(Busy(2*time.Second, errors.New("busy")))
 		time.Sleep(18 * time.Second)
-		g.successes.Add(10) // during a quiet period
+		g.successes.Add(10) // these calls succeed during a quiet period
 		due := make([]time.Duration, 2000)
 		for i := range due {
 			due[i] = 18 * time.Second

@@ -11,7 +11,7 @@ import (
 )
 
 var (
-	// ErrNoReason replaces a nil error that a handler has passed.
+	// ErrNoReason is used in place of a nil error that a handler has passed to Permanent, RetryAfter or Busy.
 	ErrNoReason = errors.New("the handler gave no reason")
 	// ErrSettled means that the consumer has already processed the message.
 	ErrSettled = errors.New("inbox: the message has already been processed")

@@ -43,7 +43,8 @@ func (j *Judge) Interpret(err error, metBefore bool) error {
 var missing = []string{"42883", "42P01", "42703", "42704", "3F000"}
 
 // blameNobody wraps err in a BusyError if a database object is missing, which usually means that a migration is in
-// progress. The error counts against the message if it has failed before and other messages have succeeded since.
+// progress. However, if the message has failed before and other messages have succeeded since, err is returned unchanged
+// and counts as a failed attempt.
 func (j *Judge) blameNobody(err error, metBefore bool) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	noRole := ok && e.Code == "22023" && e.Routine == "call_string_check_hook" // the handler's role does not exist
@@ -71,7 +72,7 @@ func (j *Judge) noteBusy(err error) {
 }
 
 // CountFirst makes a message's first attempt count even if the handler is failing for all messages. It is used with
-// GiveUpAfter, which is measured from that attempt.
+// GiveUpAfter, which is measured from the first failed attempt.
 func (j *Judge) CountFirst() { j.streak.countFirst = true }
 
 // Done records that the handler has processed a message successfully.
@@ -81,8 +82,9 @@ func (j *Judge) Done() {
 	j.works.Store(true)
 }
 
-// Wake resumes deferred messages once the handler has recovered. To avoid flooding the handler, it starts with a small
-// number and doubles it on each call, until wake finds fewer than requested. Wake must not be called concurrently.
+// Wake resumes deferred messages once the handler has recovered, by calling the function wake. To avoid flooding the
+// handler, it requests a small number of messages at first, and doubles that number on each call until wake finds fewer
+// messages than requested. Wake must not be called concurrently.
 func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
 	if !j.works.Load() || j.IsBlocked() {
 		j.woken = 0
@@ -103,8 +105,8 @@ func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
 // NATS may soon deliver no other messages.
 func (j *Judge) SetSaturated(saturated bool) { j.streak.saturated.Store(saturated) }
 
-// IsBlocked reports whether either circuit breaker is open: the one for a busy service, which blocks all calls, or the one for a
-// broken handler, which blocks only messages that have already failed with the same kind of error.
+// IsBlocked reports whether either of the two circuit breakers is open. The breaker for a busy service blocks all calls.
+// The breaker for a broken handler blocks only messages that have already failed with the same kind of error.
 func (j *Judge) IsBlocked() bool { return j.breaker.cause() != nil || j.streak.breaker.cause() != nil }
 
 // Blocks returns the error of the circuit breaker that blocks a call, or nil. lastErrors returns the last error of each message in

@@ -12,7 +12,7 @@ import (
 type Outage struct {
 	error
 	Lost   bool // the connection was lost
-	Blames bool // a message is considered the cause if this happens every time it runs
+	Blames bool // if this outage occurs every time a message runs, that message is considered its cause
 }
 
 func (o *Outage) Unwrap() error { return o.error }
@@ -67,8 +67,9 @@ func passes(err error) bool {
 	}, database.Code(err))
 }
 
-// ours reports whether err comes from the inbox's own statements and is unrelated to any message: a missing privilege,
-// a missing or unwritable table, or a cancelled statement. Messages wait until an operator has fixed the cause.
+// ours reports whether err comes from the inbox's own statements and is unrelated to any message: a missing privilege, a
+// missing or unwritable table, or a cancelled statement. After such an error, messages wait until an operator has fixed
+// the cause.
 func ours(err error) bool {
 	code := database.Code(err)
 	return errors.Is(err, ErrRecord) && code != "" && slices.Contains([]string{"0A", "3F", "42", "55", "57"}, code[:2])
@@ -77,9 +78,9 @@ func ours(err error) bool {
 // readOnly is the SQLSTATE for a write on a standby, such as a former primary after a failover.
 const readOnly = "25006"
 
-// NeedsNewConnections reports whether err can only be fixed by reconnecting. A connection to a primary that has become
-// a standby still looks healthy, and after an ALTER TABLE, every connection has prepared statements that Postgres
-// rejects.
+// NeedsNewConnections reports whether err can only be fixed by reconnecting. There are two such cases: the primary has
+// become a standby although its connections still look healthy, or an ALTER TABLE has invalidated the prepared
+// statements of every connection.
 func NeedsNewConnections(err error) bool {
 	return database.Code(err) == readOnly || database.IsStale(err)
 }

@@ -53,7 +53,8 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 }
 
 // await returns the delay that the breaker g assigns to a deferred message. A worker may defer messages for a long time
-// and then exit, so every worker that sees the handler down schedules a Wake for when it recovers.
+// and then exit. Every worker that finds the handler to be down therefore arranges to call Wake once the handler has
+// recovered.
 func (j *Judge) await(g *breaker) time.Duration {
 	if g.isDown() {
 		j.asleep.Store(true)

@@ -56,8 +56,8 @@ func (s *streak) blame(attempt int, err error) error {
 	return err
 }
 
-// done ends the streak. If the streak had tripped the breaker, the error may have been specific to certain messages, so
-// the threshold for the next streak is raised.
+// done ends the streak after a success. If the streak had tripped the breaker, the success suggests that the error was
+// specific to certain messages, so the threshold for the next streak is raised.
 func (s *streak) done() {
 	if s.n.Load() == 0 {
 		return
@@ -71,7 +71,7 @@ func (s *streak) done() {
 	}
 }
 
-// met reports whether each of lastErrors is of the streak's kind.
+// met reports whether every error in lastErrors is of the same kind as the streak's error.
 func (s *streak) met(lastErrors []string) bool {
 	s.breaker.mu.Lock()
 	defer s.breaker.mu.Unlock()
