@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// last returns the payload of each enqueued final message of a batch, including duplicates.
+// last returns the payloads of the final messages that were enqueued for batches, including any duplicates.
 func (l *lab) last() []string {
 	l.t.Helper()
 	return ask[[]string](l, `SELECT coalesce(array_agg(payload::text), '{}') FROM jetbox.outbox WHERE subject = $1`, l.prefix+".last")
@@ -97,7 +97,7 @@ func TestBatch_DoesNotWaitForMembersThatTheirStreamHasDropped(t *testing.T) {
 	stop()
 	stream, err := l.js.Stream(t.Context(), l.stream.Name)
 	if err == nil {
-		err = stream.Purge(t.Context()) // as NATS does after an hour
+		err = stream.Purge(t.Context()) // simulate NATS dropping the messages after an hour
 	}
 	if err != nil {
 		t.Fatal(err)

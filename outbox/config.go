@@ -35,8 +35,8 @@ type RelayConfig struct {
 	// APIPrefix is the subject prefix of the JetStream API, such as $JS.hub.API for the domain hub. Empty means
 	// $JS.API.
 	APIPrefix string
-	// Program is the name of the program that owns Repeat and Subjects. Different programs that share a database need different
-	// names, and the same Streams and Subscriptions. Empty means "worker".
+	// Program is the name of the program that owns Repeat and Subjects. Different programs that share a database must
+	// have different names, but the same Streams and Subscriptions. Empty means "worker".
 	Program string
 	// Repeat lists the program's schedules, and replaces the program's previous list. Schedules of other programs and of
 	// jetbox.every are not affected.
@@ -69,8 +69,8 @@ type RelayConfig struct {
 	// as in package embedded. A relay that becomes the leader then purges its work queues and republishes the
 	// unfinished messages. A relay that loses its server stays out of the leader election until it has reconnected.
 	OwnBroker bool
-	// Lead is called when the relay becomes the leader under a new epoch, and runs for as long as it is the leader. If
-	// it returns an error, the relay steps down. It may be nil.
+	// Lead is called when the relay becomes the leader under a new epoch, and runs for as long as the relay remains the
+	// leader. If Lead returns an error, the relay steps down. Lead may be nil.
 	Lead func(ctx context.Context, epoch int64) error
 	// Owner is this relay's unique name in jetbox.relay_lease. Empty means the host name, the process ID and a random
 	// suffix.
@@ -147,7 +147,7 @@ type Rule struct {
 	// If Fair is set, keys are served round-robin: however many messages one key has waiting, a new message of another
 	// key starts after at most one turn of each other key.
 	Fair bool `json:"fair"`
-	// The concurrency limit and the rate limit, each for all messages together and per key.
+	// The concurrency limits and rate limits. Each can be set for all matching messages together, and per key.
 	AtOnce          int     `json:"at_once,omitempty"`
 	AtOncePerKey    int     `json:"at_once_per_key,omitempty"`
 	PerSecond       float64 `json:"per_second,omitempty"`

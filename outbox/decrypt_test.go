@@ -11,7 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// A server with the wrong key reports the stream as missing. It deletes the files if the stream is recreated on disk.
+// A NATS server with the wrong encryption key reports the stream as missing, and deletes the stream's files if the
+// stream is recreated on disk.
 func TestRelay_PublishesWithoutTheFilesThatNATSCannotDecrypt(t *testing.T) {
 	t.Parallel()
 	dir, port := t.TempDir(), testenv.FreePort(t)
@@ -53,5 +54,5 @@ func TestRelay_PublishesWithoutTheFilesThatNATSCannotDecrypt(t *testing.T) {
 		m, err := s.GetLastMsgForSubject(t.Context(), l.prefix+".theirs")
 		return err == nil && string(m.Data) == "of another program" && s.CachedInfo().Config.Storage == jetstream.FileStorage
 	})
-	l.holdsAgain(16) // including the other program's message
+	l.holdsAgain(16) // the count includes the other program's message
 }

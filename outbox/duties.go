@@ -15,14 +15,14 @@ import (
 type duty struct {
 	name   string
 	every  time.Duration
-	atRest time.Duration // the interval while the relay is idle; zero means the same as every
+	atRest time.Duration // the interval while the relay is idle; if zero, the normal interval applies
 	do     func(context.Context) error
-	last   time.Time // when it last ran; zero means that it is due immediately
+	last   time.Time // when the task last ran; zero means that it is due immediately
 	failed error     // the error of the last run
 }
 
-// lookEvery is how often the leader checks which tasks are due, and is the shortest interval of any task. Unless the
-// relay is idle, it detects lost messages within this time.
+// lookEvery is how often the leader checks which tasks are due, and is the shortest interval of any task. A relay that
+// is not idle detects lost messages within this time.
 const lookEvery = 5 * time.Second
 
 // due reports whether d should run now. It tolerates a check that comes slightly early.

@@ -17,9 +17,9 @@ import (
 // health tracks the errors that keep the relay from publishing, by stream. The name "" stands for the whole relay.
 type health struct {
 	log     *slog.Logger
-	trouble sync.Map // stream name to error
+	trouble sync.Map // maps a stream's name to its current error
 
-	subscriptions sync.Map // why a subscription is not reading, by its stream
+	subscriptions sync.Map // maps a subscription's stream to the error that keeps it from reading
 }
 
 // err returns all errors that keep the relay from publishing, or nil.
@@ -45,8 +45,9 @@ func (h *health) works(stream string) bool {
 
 func (h *health) recoverAll() { h.trouble.Clear() }
 
-// pauseAfter records err and waits before the next retry. If well is true, the last run was healthy, and the backoff is
-// reset. A new error is logged as a warning, and repetitions at debug level. It returns false if ctx is done.
+// pauseAfter records err and waits before the next retry. The argument well means that the last run was healthy, and
+// resets the backoff. A new error is logged as a warning, and repetitions at debug level. pauseAfter returns false if
+// ctx is done.
 func (h *health) pauseAfter(ctx context.Context, stream string, err error, next *backoff.ExponentialBackOff, well bool) bool {
 	level, err := slog.LevelWarn, database.Explain(err)
 	if before, known := h.trouble.Swap(stream, err); known && wait.Alike(before.(error), err) {

@@ -25,7 +25,7 @@ func TestRelay_BelievesOnlyTheAcksOfItsOwnStream(t *testing.T) {
 		o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{{Scheme: "nats", Host: "127.0.0.1:" + strconv.Itoa(port)}}}}
 	})
 	l := newLabOn(t, leaf.URL())
-	theirs := l.stream // it even has the same name
+	theirs := l.stream // the leaf node's stream even has the same name as ours
 	if _, err := l.js.CreateStream(t.Context(), theirs); err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +43,7 @@ func TestRelay_BelievesOnlyTheAcksOfItsOwnStream(t *testing.T) {
 	l.waitCaughtUp()
 	l.insert(100, 1)
 	l.waitCaughtUp()
-	l.insert(101, 100) // more than the stream has room for
+	l.insert(101, 100) // more messages than the stream has room for
 	testenv.Eventually(t, "a full stream", func() bool { return counted(t, reg, "outbox_publish_failures_total") > 0 })
 	js, err := jetstream.New(testenv.Dial(t, hub.URL()))
 	if err != nil {

@@ -40,7 +40,8 @@ func TestRelay_NoticesThatTheServerTakesLargerMessages(t *testing.T) {
 	}
 	l := newLabOn(t, s.ClientURL())
 	defer l.relay()()
-	large := func() { // too large for a limit of 64 KB
+	// large enqueues a message that exceeds a max_payload of 64 KB.
+	large := func() {
 		l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, to_json(repeat('x', 100000)))`, l.prefix+".x")
 	}
 	large()

@@ -42,7 +42,8 @@ func TestRelay_MovesMessagesThereAndBackAndThere(t *testing.T) {
 	stop := c.runs(renamed)
 	c.holds(renamed, "a", "b")
 	stop()
-	if err := c.js.DeleteStream(t.Context(), c.stream.Name); err != nil { // as the relay does after a minute
+	// Delete the old stream, as the relay would after a minute.
+	if err := c.js.DeleteStream(t.Context(), c.stream.Name); err != nil {
 		t.Fatal(err)
 	}
 	stop = c.runs(c.stream)
@@ -64,7 +65,7 @@ func TestRelay_MovesEachMessageOnceFromAStreamThatKeepsIt(t *testing.T) {
 			c := newChange(t, true)
 			c.edit(c.stream.Name, keep)
 			renamed := c.queue("-NEW", ">")
-			renamed.Duplicates = 100 * time.Millisecond // simulates that the duplicate window has passed
+			renamed.Duplicates = 100 * time.Millisecond // simulate that the duplicate window has already passed
 			for range 2 {
 				stop := c.runs(renamed)
 				c.holds(renamed, "a", "b")

@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// pauseSQL also wakes an idle leader, and the relays that are waiting for a pause to end.
+// pauseSQL records the pause. It also wakes an idle leader, and the relays that are waiting for a pause to end.
 const pauseSQL = `
 WITH paused AS (UPDATE jetbox.relay_lease SET paused_until = clock_timestamp() + $1::interval RETURNING epoch)
 SELECT pg_notify('jetbox_outbox', ''), pg_notify('jetbox_lease', '') FROM paused`

@@ -119,7 +119,7 @@ func (p *pipeline) Encode(ctx context.Context, b *records.Batch) error {
 // PublishTurns publishes messages whose turn has come, ahead of the backlog.
 func (p *pipeline) PublishTurns(ctx, work context.Context) error {
 	select {
-	case <-p.stream.Turned: // discard what was sent to the previous pipeline
+	case <-p.stream.Turned: // discard the rows that were sent to the previous pipeline
 	default:
 	}
 	for {
@@ -156,7 +156,7 @@ func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 			}
 			last = time.Now()
 			p.recorded.Add(int64(len(b.Rows) + b.Over))
-			p.bell.Ring() // the reader polls once more: if it finds nothing, the stream has caught up
+			p.bell.Ring() // make the reader poll once more, so that it notices when the stream has caught up
 			p.m.Published.Add(float64(len(b.Rows) - len(b.Dead) - len(b.Held) - len(b.PutOff)))
 			p.m.Dead.Add(float64(len(b.Dead)))
 			p.health.recover(p.stream.Config.Name)

@@ -57,12 +57,13 @@ func (p program) args() pgx.NamedArgs {
 	return pgx.NamedArgs{"name": p.name, "streams": p.streams, "age": time.Since(p.started), "schedules": schedules, "rules": rules}
 }
 
-// runningSQL takes a lock that shows other relays that the program is running. It does not wait, because any database user could
-// hold that lock.
+// runningSQL takes a lock that shows other relays that the program is running. It does not wait for the lock, because
+// any database user could hold that lock.
 const runningSQL = `SELECT pg_try_advisory_lock_shared(hashtext('jetbox.program'), hashtext($1))`
 
-// claimSQL lists the program's schedules and rules. It removes the entries of this list and of the previous list from programs that
-// are not running. Such a program may be this one under an earlier name, and would otherwise keep them forever.
+// claimSQL stores the program's schedules and rules. It also removes them, and those that the program declared
+// previously, from the lists of programs that are not running. Such a program may be this program under an earlier name,
+// and its list would otherwise keep these schedules and rules alive forever.
 const claimSQL = `
 WITH own AS (
 	SELECT @schedules::jsonb AS schedules, @rules::jsonb AS rules UNION ALL SELECT schedules, rules FROM jetbox.program WHERE name = @name
@@ -96,8 +97,8 @@ FROM jetbox.program own JOIN jetbox.program other ON other.name <> own.name, LAT
 	SELECT 'rule', value FROM jsonb_each(other.rules) WHERE own.rules ? key AND NOT @rules::jsonb ? key) s
 WHERE own.name = @name AND NOT pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(other.name))`
 
-// claim records what the program declares. If it gives up a schedule or rule that another program also declares, that program's
-// definition is written next.
+// claim records the schedules and rules that the program declares. If the program no longer declares a schedule or rule
+// that another program still does, the other program's definition is written afterwards.
 func (s *settings) claim(ctx context.Context) error {
 	args := s.args()
 	var schedules []storedRepeat
@@ -122,16 +123,16 @@ func (s *settings) claim(ctx context.Context) error {
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
 }
 
-// leaderSQL returns the leader's program, whether its schedules or rules differ from this program's, and whether a process of this
-// program that started later has already stored its configuration.
+// leaderSQL returns the leader's program, and whether its schedules or rules differ from this program's. It also returns
+// whether a newer process of this program has already stored its configuration.
 const leaderSQL = `
 SELECT name, streams, (schedules, rules) <> (@schedules::jsonb, @rules::jsonb),
 	EXISTS (SELECT FROM jetbox.program WHERE name = @name AND started_at > clock_timestamp() - @age::interval + '1 second')
 FROM jetbox.program WHERE leader = @leader`
 
-// writeAsStandby stores the configuration if leader belongs to another program. If it belongs to the same program, the
-// configuration takes effect when this relay becomes the leader, as a rolling deployment requires. The result is false if
-// writeAsStandby has to be called again for the same leader.
+// writeAsStandby stores the configuration if leader belongs to another program. If the leader belongs to the same
+// program, the configuration takes effect when this relay becomes the leader, as a rolling deployment requires. The
+// result is false if writeAsStandby has to be called again for the same leader.
 func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
 	var name, streams string
 	var differs, superseded bool

@@ -26,13 +26,13 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
 )
 
-// patience is how many consecutive pipelines may fail because NATS reports a message ID as still in process. That takes
-// several seconds. The messages then get new Nats-Msg-Id values.
+// patience is how many consecutive pipelines may fail because NATS reports that a message ID is still being processed.
+// After this many failures, which take several seconds, the messages get new Nats-Msg-Id values.
 const patience = 6
 
 // broken is how many consecutive pipelines may fail because the relay's embedded server cannot store messages, for
-// example because its disk is lost or full. That takes about 15 seconds. The relay then steps down, so that another
-// relay can take over with its own server.
+// example because its disk is lost or full. After this many failures, which take about 15 seconds, the relay steps down,
+// so that another relay can take over with its own server.
 const broken = 3
 
 // publishTo runs a stream's pipeline, and restarts it after errors. It returns only errors that affect all streams.
@@ -100,7 +100,9 @@ func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuc
 	}
 	defer p.publisher.Close()
 	defer p.back.Close()
-	wait.Signal(l.waiting) // the previous pipeline may have failed before it saw the result of its last COMMIT
+	// Check for waiting messages, because the previous pipeline may have committed some and failed before it saw the
+	// result of the COMMIT.
+	wait.Signal(l.waiting)
 	if s.Generation.Swap(p.ledger.Generation) < 0 {
 		l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay is publishing to a stream", slog.String("stream", s.Config.Name), slog.String("route", p.publisher.Route()))
 	}
@@ -150,8 +152,9 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 		From: &read.Table{Conn: readConn, Takes: s.Takes, Standby: l.cfg.PublishAfterStandby},
 		At:   at, Progress: &s.Progress, Size: size, Metrics: l.m, Others: len(l.streams) > 1, Uncovered: l.uncovered,
 	}
-	// A work queue holds only one message of an ordered key at a time, so messages may skip ahead of a backlog. Other
-	// streams also receive prefetched successors, and their readers rely on the order in which these ran.
+	// A work queue holds only one message of an ordered key at a time, so messages that have their turn may skip ahead
+	// of a backlog. This is not safe on other streams, because they also receive the prefetched successors, and their
+	// readers rely on the order in which these messages ran.
 	if queue {
 		rd.Backlog = &s.Backlog
 	}
@@ -161,7 +164,8 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 	}, nil
 }
 
-// wayBack returns nil unless the relay is republishing messages that the stream has lost.
+// wayBack returns the filter for finished messages while the relay is republishing messages that the stream has lost,
+// and otherwise nil.
 func (l *leader) wayBack(ctx context.Context, led *ledger.Ledger, at records.Position) (*repair.WayBack, error) {
 	until, err := led.LostUntil(ctx)
 	if err != nil {

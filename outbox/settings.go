@@ -14,11 +14,11 @@ import (
 // settings writes the parts of the configuration that are stored in the database.
 type settings struct {
 	program
-	leader string // the relay's owner if it is the leader, otherwise empty
+	leader string // the relay's name in jetbox.relay_lease if it is the leader, and otherwise empty
 	conn   *pgx.Conn
 	log    *slog.Logger
 
-	// Other programs' definitions of what this program has stopped declaring.
+	// The definitions that other programs have for the rules and schedules that this program no longer declares.
 	releasedRules     []Rule
 	releasedSchedules []Repeat
 

@@ -26,8 +26,8 @@ func (l *leader) acquire(ctx context.Context) error {
 	return g.Wait()
 }
 
-// standBy runs while the relay is waiting for the lease. It measures the lag only during a pause, because the leader
-// does so otherwise.
+// standBy runs while the relay is waiting for the lease. It measures the lag only during a pause, because at other times
+// the leader measures it.
 func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 	if o.Leader != l.sharedWith {
 		done, err := (&settings{program: l.program, conn: l.lease.Conn, log: l.cfg.Logger}).writeAsStandby(ctx, o.Leader)

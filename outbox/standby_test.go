@@ -27,7 +27,7 @@ func TestRelay_IsReadyToStandByOnceNATSHasTakenItsSettings(t *testing.T) {
 		testenv.Start(t, r.Run)
 		return r
 	}
-	bad := standBy(func(c *jetstream.StreamConfig) { c.Replicas = 3 }) // there is only one server
+	bad := standBy(func(c *jetstream.StreamConfig) { c.Replicas = 3 }) // this is invalid, because there is only one NATS server
 	testenv.Eventually(t, "the reason", func() bool {
 		err := bad.Ready(t.Context())
 		return err != nil && strings.Contains(err.Error(), "replicas > 1 not supported")

@@ -20,8 +20,8 @@ import (
 // Subscription imports the events of another service's stream into this database's outbox. An imported event is an ordinary
 // message: it takes effect once, and rules, retries and dead letters apply to it. It keeps its ID, subject, key and headers.
 //
-// If the stream no longer has events that the subscription has not read, the subscription stops, and [Relay.Ready] says which period
-// is missing.
+// If events are removed from the stream before the subscription has read them, the subscription stops, and [Relay.Ready]
+// says which period is missing.
 type Subscription struct {
 	// Stream is the stream to read. It must have the retention policy limits.
 	Stream string
@@ -119,7 +119,8 @@ func (l *leader) subscribe(ctx context.Context, s Subscription) {
 		level := slog.LevelWarn
 		_, wasGap := errors.AsType[*streams.Gap](problem)
 		_, isGap := errors.AsType[*streams.Gap](err)
-		if wasGap && isGap || wait.Alike(problem, err) { // a gap grows while the stream is empty
+		// A gap keeps growing while the stream is empty, so two gaps count as the same error even if their texts differ.
+		if wasGap && isGap || wait.Alike(problem, err) {
 			level = slog.LevelDebug
 		} else if isGap {
 			level = slog.LevelError

@@ -16,9 +16,9 @@ import (
 // SubscriptionStatus is what the leader last recorded about a [Subscription].
 type SubscriptionStatus struct {
 	Stream      string     `json:"stream"`
-	Sequence    int64      `json:"sequence"`     // of the last message that was read
-	LagMessages int64      `json:"lag_messages"` // how many messages followed it at CheckedAt
-	LagSeconds  float64    `json:"lag_seconds"`  // 0 if the subscription is up to date; it grows while the subscription is stopped
+	Sequence    int64      `json:"sequence"`     // the stream sequence of the last message that was read
+	LagMessages int64      `json:"lag_messages"` // the number of unread messages at CheckedAt
+	LagSeconds  float64    `json:"lag_seconds"`  // 0 if the subscription is up to date; the lag grows while the subscription is stopped
 	CheckedAt   *time.Time `json:"checked_at"`   // nil if no relay has tried to read the stream
 	Problem     string     `json:"problem"`      // why the subscription is not reading, or empty
 	// If events are missing from the stream, they were published between GapFrom and GapUntil. Otherwise both are nil.
@@ -39,7 +39,8 @@ func (s SubscriptionStatus) State() string {
 	return "reading"
 }
 
-// An idle subscription is checked once a minute.
+// subscriptionsSQL returns the status of each subscription. It allows for the fact that an idle subscription is checked
+// only once per minute.
 const subscriptionsSQL = `
 SELECT stream, sequence, lag AS lag_messages, checked_at, coalesce(problem, '') AS problem,
 	CASE WHEN gap_until IS NOT NULL THEN complete_until END AS gap_from, gap_until,

@@ -26,7 +26,7 @@ type services struct {
 	js              jetstream.JetStream
 	orders, billing *pgxpool.Pool
 	subscription    outbox.Subscription
-	relay           *outbox.Relay // billing's relay
+	relay           *outbox.Relay // the relay of the subscriber, billing
 	sent            int
 }
 
@@ -249,7 +249,7 @@ func TestSubscription_ContinuesWithTheReplayAfterNATSHasLostTheStream(t *testing
 func TestSubscription_StopsAtAGapUntilItIsAccepted(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		lose func(s *services) // loses event 3, which the subscriber has not read
+		lose func(s *services) // makes the stream lose event 3, which the subscriber has not read
 	}{
 		"a purge":           {lose: func(s *services) { s.must(s.stream("ORDERS").Purge(s.t.Context())) }},
 		"a deleted message": {lose: func(s *services) { s.must(s.stream("ORDERS").DeleteMsg(s.t.Context(), 3)) }},
@@ -372,7 +372,7 @@ func TestSubscription_ReportsAGapIfAnotherProgramsStreamIsReplacedWhileItReads(t
 	s.must(s.js.DeleteStream(t.Context(), "ORDERS"))
 	s.foreignStream()
 	s.publish("orders.changed", "3", nil)
-	s.publish("orders.changed", "4", nil) // has the sequence that the subscriber expects next
+	s.publish("orders.changed", "4", nil) // this event gets the sequence number that the subscriber expects next
 	s.awaitGap("1")
 	s.must(s.acceptGap())
 	s.awaitImported("1 3 4")

@@ -3,7 +3,8 @@ package declared
 import "sync/atomic"
 
 // Progress is the time up to which all messages of a stream have been read and recorded, in Unix microseconds by the
-// database's clock. Merging messages waits for it, because reading a burst can take minutes.
+// database's clock. A message with a unique key gets its turn only once Progress has reached its due time. Reading a
+// burst can take minutes, and the unread messages may have to be merged into it.
 type Progress struct{ Until atomic.Int64 }
 
 // Special values of Progress.

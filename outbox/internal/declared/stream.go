@@ -17,11 +17,11 @@ import (
 // goroutines read it.
 type Stream struct {
 	Config     jetstream.StreamConfig
-	Takes      string                 // the regular expression for its subjects, as in jetbox.relay_stream
-	Generation atomic.Int64           // the generation of its ledger position; negative before the first pipeline starts
-	Incomplete atomic.Bool            // other streams may still hold messages of its subjects
-	Behind     atomic.Bool            // messages may be pending
-	Progress   Progress               // how far its messages have been read
+	Takes      string                 // the regular expression for the stream's subjects, as in jetbox.relay_stream
+	Generation atomic.Int64           // the generation of the stream's ledger position; negative before the first pipeline starts
+	Incomplete atomic.Bool            // other streams may still hold messages of this stream's subjects
+	Behind     atomic.Bool            // the outbox may have unpublished messages for this stream
+	Progress   Progress               // how far the stream's messages have been read
 	Backlog    atomic.Pointer[string] // during a backlog, the snapshot up to which messages with a turn have been published
 	Turned     chan []records.Row     // messages that have their turn and skip ahead of the backlog
 
@@ -40,7 +40,7 @@ func New(configs []jetstream.StreamConfig) []*Stream {
 			others = append(others, streams.Carried(cfg)...)
 		}
 	}
-	list[0].Takes = "" // all subjects
+	list[0].Takes = "" // an empty pattern matches all subjects
 	if len(others) > 0 {
 		list[0].Takes = "^(?!" + strings.TrimPrefix(streams.Pattern(others), "^") + ")"
 	}

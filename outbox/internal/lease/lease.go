@@ -29,7 +29,7 @@ type Lease struct {
 	Owner string
 	TTL   time.Duration
 	Epoch int64
-	until atomic.Pointer[time.Time] // no publishing after this moment
+	until atomic.Pointer[time.Time] // the time after which this relay must not publish
 	Rules atomic.Pointer[[]string]  // the contents of jetbox.subject at the last renewal
 }
 
@@ -37,8 +37,8 @@ type Lease struct {
 // lease.
 func (l *Lease) Valid() bool { return time.Now().Before(*l.until.Load()) }
 
-// Extend starts a new term at asked, the time before the query was sent, so that the local expiry is never later than
-// the database's.
+// Extend starts a new lease term. asked is the time just before the query was sent. Counting from that time ensures that
+// the lease never expires later in this process than in the database.
 func (l *Lease) Extend(asked time.Time) { l.until.Store(new(asked.Add(l.TTL))) }
 
 const listenLeaseSQL = `LISTEN jetbox_lease`
@@ -73,10 +73,10 @@ func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
 	}
 }
 
-// takeLeaseSQL does not take the lease from an idle relay, which holds the doorbell's lock. It does take a lease that
-// was renewed in the future: the clock has been set back, and the lease would otherwise outlive its holder by the same
-// amount. For the same reason, a relay retries after at most one lease term, or one minute during a pause. The last
-// column sets the timeout for awaitDoorbellSQL.
+// takeLeaseSQL acquires the lease if it is free. It does not take the lease from an idle relay, which holds the doorbell
+// lock. It does take a lease whose renewal time is in the future, because the clock must have been set back, and the
+// lease would otherwise outlive its holder by the same amount. For the same reason, a relay retries after at most one
+// lease term, or one minute during a pause. The last column sets the timeout for awaitDoorbellSQL.
 const takeLeaseSQL = `
 WITH taken AS (
 	UPDATE jetbox.relay_lease
@@ -117,8 +117,9 @@ func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
 }
 
 // awaitDoorbellSQL waits for the lock of an idle relay, which Postgres releases when that relay dies. The wait has a
-// timeout, because it delays VACUUM and because a frozen relay keeps its lock. The timeout is passed in a session
-// setting, in milliseconds, because DO takes no parameters and pg_stat_statements would store each distinct text.
+// timeout, because a long-running statement delays VACUUM, and because a frozen relay keeps its lock. The timeout is
+// passed in a session setting, in milliseconds, because DO takes no parameters, and inlining the value would fill
+// pg_stat_statements with distinct statements.
 const awaitDoorbellSQL = `
 DO $$ BEGIN
 	PERFORM set_config('lock_timeout', current_setting('jetbox.patience'), true);
@@ -126,9 +127,11 @@ DO $$ BEGIN
 EXCEPTION WHEN lock_not_available OR query_canceled THEN
 END $$`
 
-// awaitDoorbell returns when the idle leader has woken up or died, or after d, the wait that take has just returned.
+// awaitDoorbell returns when the idle leader has woken up or died, or after the timeout d. d must be the wait time that
+// the last call of take returned.
 func (l *Lease) awaitDoorbell(ctx context.Context, d time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, d+l.TTL) // the connection may be dead without an error
+	// The connection may have died without reporting an error, so the client needs a timeout too.
+	ctx, cancel := context.WithTimeout(ctx, d+l.TTL)
 	defer cancel()
 	return database.Exec(ctx, l.Conn, "wait for the idle leader", awaitDoorbellSQL)
 }
@@ -144,15 +147,15 @@ RETURNING greatest('0', least(jetbox.next_scheduled() - clock_timestamp(), jetbo
 		jetbox.next_look() - clock_timestamp(), '1 hour')),
 	coalesce(paused_until > clock_timestamp(), false), jetbox.subject_rules()`
 
-// Renew extends the lease, unless another relay has taken it. An idle relay passes a nonzero rest: the lease then
-// expires, but stays reserved for this relay for that long. due is the time until the next scheduled message, cron run
-// or batch check. paused reports whether an operator has paused publishing.
+// Renew extends the lease, unless another relay has taken it. An idle relay passes a nonzero duration as rest. The lease
+// then expires as usual, but stays reserved for this relay for that duration. due is the time until the next scheduled
+// message, cron run or batch check. paused reports whether an operator has paused publishing.
 func (l *Lease) Renew(ctx context.Context, rest time.Duration) (due time.Duration, paused bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	asked := time.Now()
 	end := *l.until.Load()
-	if l.rests || !l.Valid() { // the lease is reserved for this relay even if it expires in the meantime
+	if l.rests || !l.Valid() { // an idle relay's lease stays reserved for it, even if the lease expires during this query
 		end = asked.Add(l.TTL)
 	}
 	ctx, cancel := context.WithDeadlineCause(ctx, end, ErrLost)

@@ -52,7 +52,7 @@ func TestLease_EndsThoughTheClockWasSetBack(t *testing.T) {
 	}
 }
 
-// VACUUM FULL or a producer can hold such a lock.
+// VACUUM FULL or an application's transaction can hold a lock on jetbox.scheduled.
 func TestLease_IsRenewedWhileTheScheduledMessagesAreLocked(t *testing.T) {
 	t.Parallel()
 	a, b := relaytest.ConnectTwo(t)
@@ -132,7 +132,7 @@ func TestLease_OfARelayAtRestIsKeptWhileItsDoorbellLives(t *testing.T) {
 	}
 }
 
-// A frozen relay keeps the doorbell's lock, so the wait for it must end by itself.
+// A frozen relay keeps the doorbell lock, so a standby's wait for that lock must time out.
 func TestLease_OfAFrozenRelayAtRestIsTakenWhenTheRestEnds(t *testing.T) {
 	t.Parallel()
 	a, b := relaytest.ConnectTwo(t)

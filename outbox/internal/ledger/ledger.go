@@ -26,7 +26,7 @@ type Ledger struct {
 	Epoch      int64
 	Seq        int64
 	Generation int64 // part of Nats-Msg-Id unless 0; increasing it bypasses the deduplication in NATS
-	// The stream's incarnation and last sequence when the newest row was written.
+	// part of Nats-Msg-Id if it is not 0; increasing it bypasses the deduplication in NATS
 	Created, Last int64
 }
 
@@ -37,7 +37,7 @@ WHERE stream = $1
 ORDER BY seq DESC
 LIMIT 1`
 
-// Load reads the newest row. Without one, the relay has published nothing yet.
+// The stream's incarnation and last sequence number at the time when the newest row was written.
 func (l *Ledger) Load(ctx context.Context) (at records.Position, err error) {
 	err = l.Conn.QueryRow(ctx, positionSQL, l.Stream).Scan(&l.Seq, &l.Generation, &at.Snap, &at.Prev, &at.Pos, &l.Created, &l.Last)
 	switch {
@@ -49,8 +49,8 @@ func (l *Ledger) Load(ctx context.Context) (at records.Position, err error) {
 	return at, nil
 }
 
-// appendSQL writes no row if the lease has a newer epoch. Even without that check, the primary key would reject one of
-// two competing relays.
+// appendSQL adds a row to the ledger, unless the lease has a newer epoch. Even without that check, the primary key would
+// reject one of two competing relays.
 const appendSQL = `
 INSERT INTO jetbox.relay_batch (stream, seq, epoch, generation, snap, prev_snap, pos_id, n, first_id, last_id, stream_created, stream_seq, published_at)
 SELECT @stream, @seq, @epoch, @generation, @snap::text::pg_snapshot, nullif(@prev::text, '')::pg_snapshot,
@@ -62,7 +62,8 @@ WHERE epoch = @epoch`
 // Append records that b has been published. The same transaction stores the rows that were not published: rejected rows
 // become dead letters, and the rest wait for their turn or their stream.
 func (l *Ledger) Append(ctx context.Context, b *records.Batch) error {
-	if err := l.judgeUntaken(ctx, b); err != nil { // must come first, so that the dead letters of the rows that it skips are kept
+	// judgeUntaken must run before removeLetters, so that the rows that it skips keep their existing dead letters.
+	if err := l.judgeUntaken(ctx, b); err != nil {
 		return err
 	}
 	if l.Generation > 0 && len(b.Rows) > 0 {

@@ -17,7 +17,7 @@ var ErrRewound = errors.New("the relay was rewound to republish messages")
 // DeclaredAnew is the reason in a ledger row that was written because the streams' subjects changed.
 const DeclaredAnew = "the declared streams have changed"
 
-// Newest is the target of a rewind that keeps the position.
+// Newest is a rewind target that keeps the current position and only starts a new generation.
 const Newest = -1
 
 // FurtherBackSQL completes a recursive query named back (seq), which follows earlier rewinds. Suppose that row 11
@@ -54,8 +54,8 @@ func Rewind(ctx context.Context, db database.DB, stream string, target int64, re
 	return rewind(ctx, db, stream, target, reason, false, nil, nil)
 }
 
-// GoBack is like Rewind, but for a stream that has lost messages. The argument has is the stream's current state.
-// Messages that have already ended are not republished.
+// GoBack is like Rewind, but is used for a stream that has lost messages. The argument named has describes the stream's
+// current state. Messages that have already finished are not republished.
 func GoBack(ctx context.Context, db database.DB, stream string, target int64, reason string, has records.State) error {
 	return rewind(ctx, db, stream, target, reason, true, has.Created.UnixNano(), int64(has.LastSeq))
 }

@@ -20,8 +20,8 @@ UNION
 SELECT u.id FROM unnest($1::bigint[], $4::uuid[]) AS u (id, message_id)
 WHERE u.message_id IN (SELECT jetbox.ended_for_all($4, $5))`
 
-// judgeUntaken makes dead letters of the messages that match no stream. It skips messages that were already published
-// or have ended, which the relay reads again after a change to jetbox.yaml or during a replay.
+// judgeUntaken turns the messages that match no stream into dead letters. It skips messages that were already published
+// or have finished. The relay reads such messages again after a change to jetbox.yaml or during a replay.
 func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 	if len(b.Untaken) == 0 {
 		return nil

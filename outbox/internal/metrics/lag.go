@@ -61,7 +61,8 @@ func (m *Relay) MeasureLag(ctx context.Context, conn *pgx.Conn, pending bool) {
 	m.oldest.Set(age.Seconds())
 }
 
-// waitingSQL also counts the messages that have no rule but a unique key.
+// waitingSQL counts the waiting messages of each rule. Messages that have a unique key but no rule are counted under the
+// empty pattern.
 const waitingSQL = `
 SELECT s.pattern, (SELECT count(*) FROM (
 	SELECT FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND coalesce(w.due_at, '-infinity') <= now() LIMIT $1) w)

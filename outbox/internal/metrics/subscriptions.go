@@ -57,7 +57,8 @@ func (s Subscription) Stopped(gap bool, lag uint64, since time.Time) {
 	m := s.relay.subscriptions
 	m.lag.WithLabelValues(s.stream).Set(float64(lag))
 	m.lagAge.WithLabelValues(s.stream).Set(max(0, time.Since(since).Seconds()))
-	hasGap := m.hasGap.WithLabelValues(s.stream) // creates the gauge, and keeps an earlier gap during another problem
+	// Create the gauge without resetting it, so that an earlier gap is still reported during another problem.
+	hasGap := m.hasGap.WithLabelValues(s.stream)
 	if gap {
 		hasGap.Set(1)
 	}

@@ -13,8 +13,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// standIn creates in-memory stand-ins for missing streams if the server may still have their files but be unable to
-// decrypt them. In every other case it leaves the streams to be created as declared. A cluster restores streams itself.
+// standIn creates in-memory substitutes for missing streams if the server may still have the streams' files but be
+// unable to decrypt them. In every other case it does nothing, and the streams are later created as declared. It also
+// does nothing for a NATS cluster, which restores streams by itself.
 func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
 	if o.OwnBroker || o.NC.ConnectedClusterName() != "" {
 		return nil
@@ -52,14 +53,14 @@ func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.St
 
 // server identifies a NATS server. An empty field is unknown.
 type server struct {
-	id      string // changes at each start
-	name    string // only if one is configured
+	id      string // the server's ID, which changes at each start
+	name    string // the server's name, if one is configured
 	address string
 }
 
 func (o *Owner) server() server {
 	s := server{id: o.NC.ConnectedServerId(), name: o.NC.ConnectedServerName()}
-	if s.name == s.id { // the default name
+	if s.name == s.id { // a server without a configured name reports its ID as its name
 		s.name = ""
 	}
 	if url := o.NC.ConnectedUrl(); url != "" {
@@ -71,7 +72,7 @@ func (o *Owner) server() server {
 // lastSeen is the server on which the relay last saw all of its streams.
 type lastSeen struct {
 	server
-	restored bool // the database has been restored or promoted since
+	restored bool // the database has been restored or promoted since the relay saw this server
 }
 
 const lastSeenSQL = `

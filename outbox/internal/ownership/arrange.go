@@ -1,4 +1,5 @@
-// Package ownership decides which stream has a subject, and moves messages when that changes.
+// Package ownership decides which stream each subject belongs to, and moves a subject's messages when it is assigned to
+// another stream.
 package ownership
 
 import (
@@ -50,7 +51,7 @@ type Owner struct {
 }
 
 // Arrange assigns all streams the subjects that jetbox.yaml declares. Other problems with a stream are reported by its
-// pipeline. A configuration error is returned only until the relay has connected successfully once.
+// pipeline. Arrange returns a configuration error only if the relay has never connected successfully.
 func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) error {
 	want := make([]jetstream.StreamConfig, len(o.Streams))
 	for i, s := range o.Streams {
@@ -95,12 +96,13 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 		return err
 	}
 	err = streams.Ensure(ctx, o.JS, want, false)
-	if err := o.noteKnown(ctx, conn, want); err != nil { // even after an error, because some streams may have changed
+	// Record the subjects even after an error, because some streams may already have changed.
+	if err := o.noteKnown(ctx, conn, want); err != nil {
 		return err
 	}
 	if errors.Is(err, streams.ErrConfig) && (past.silent != nil || len(others) > 0) {
-		// The unresponsive stream may have the subjects, or a relay with an older jetbox.yaml may have just reassigned
-		// them.
+		// The conflict may be temporary: an unresponsive stream may still have the subjects, or a relay with an older
+		// jetbox.yaml may have just reassigned them.
 		moving := errors.New("subjects were just removed from another stream")
 		return fmt.Errorf("set up the streams: %s; will retry: %w", err.Error(), cmp.Or(past.silent, moving)) // err is not wrapped, so that it is not treated as fatal
 	}

@@ -40,7 +40,8 @@ func TestArrange_TriesAgainWhileAnOldStreamDoesNotAnswer(t *testing.T) {
 	stream := func(name string) jetstream.StreamConfig {
 		cfg := streams.Default()
 		cfg.Name, cfg.Subjects = strings.ToUpper(subject)+name, []string{subject + ".>"}
-		t.Cleanup(func() { _ = js.DeleteStream(context.Background(), cfg.Name) }) // it may never have been created
+		// The error is ignored, because the stream may never have been created.
+		t.Cleanup(func() { _ = js.DeleteStream(context.Background(), cfg.Name) })
 		return cfg
 	}
 	old, renamed := stream(""), stream("-NEW")

@@ -18,10 +18,10 @@ const streamsSQL = `SELECT coalesce(array_agg(name || ' ' || takes ORDER BY name
 	SELECT array_agg(name || ' ' || takes ORDER BY name) FROM unnest($1::text[], $2::text[]) AS d (name, takes))
 FROM jetbox.relay_stream`
 
-// declareSQL restarts each stream whose subjects have changed from the oldest position of all streams, because its own
-// position may be ahead of the stream that previously had these subjects. Snapshots from one primary are totally
-// ordered. A stream that has published nothing is at the beginning. The contents of a newly declared stream are
-// recorded as unknown.
+// declareSQL rewinds each stream whose subjects have changed to the oldest position of all streams, because its own
+// position may be ahead of the stream that previously had these subjects. The oldest position is well defined, because
+// snapshots from one primary are totally ordered. A stream that has published nothing counts as being at the beginning.
+// The contents of a newly declared stream are recorded as unknown.
 const (
 	declareSQL = `
 WITH forgotten AS (DELETE FROM jetbox.relay_stream)
@@ -63,8 +63,9 @@ WHERE NOT EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.name = d.name AND s.
 ON CONFLICT DO NOTHING`
 	// takeOverSQL records that messages in flight at one consumer may now be delivered to another.
 	takeOverSQL = `UPDATE jetbox.consumer SET took_over_at = now()`
-	// nameStreamsSQL marks the work queues immediately. Workers may be running before NoteKind is called, and without the mark they
-	// would repeat messages that another consumer has finished.
+	// nameStreamsSQL records the declared streams, and marks the work queues among them immediately. Workers may be
+	// running before NoteKind is called, and without that mark they would repeat messages that another consumer has
+	// finished.
 	nameStreamsSQL = `
 INSERT INTO jetbox.relay_stream (name, takes, queue, truncated_until)
 SELECT name, takes, nullif(name <> ALL (coalesce($3::text[], '{}')), false), $4 FROM unnest($1::text[], $2::text[]) AS d (name, takes)`

@@ -40,8 +40,8 @@ func TestDeclare_BeginsWithTheOldestPositionOfAllStreams(t *testing.T) {
 	}
 }
 
-// Otherwise a service would treat messages that the queue's workers have finished as its own, and an event that one
-// service has processed would be skipped by the other.
+// The consumers of an event stream must not be treated as consumers of a new work queue. Otherwise a service would treat
+// messages that the queue's workers have finished as its own, and would skip events that another service has processed.
 func TestNoteKind_KeepsConsumersOfEventsApartFromANewWorkQueue(t *testing.T) {
 	t.Parallel()
 	conn := relaytest.Connect(t, testenv.Database(t))

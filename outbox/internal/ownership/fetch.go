@@ -70,8 +70,8 @@ func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to j
 	return nil
 }
 
-// allHaveCome returns an error if the new stream has interest retention and lacks a consumer that still has pending
-// messages in the old stream.
+// allHaveCome returns an error if the new stream has interest retention and is missing one of the consumers that still
+// have pending messages in the old stream.
 func allHaveCome(ctx context.Context, from, to jetstream.Stream, subject string) error {
 	old, name := from.CachedInfo().Config, to.CachedInfo().Config.Name
 	if to.CachedInfo().Config.Retention != jetstream.InterestPolicy || old.Retention == jetstream.WorkQueuePolicy {

@@ -27,14 +27,14 @@ const movedAtOnce = 500
 type move struct {
 	js      jetstream.JetStream
 	from    jetstream.Stream
-	old     *jetstream.StreamInfo // the info of from
+	old     *jetstream.StreamInfo // the info of the stream that the messages are moved from
 	to      jetstream.StreamConfig
 	subject string
 	kept    *kept
-	refused []error // messages that the new stream has permanently rejected, which stay in the old one
+	refused []error // the errors of messages that the new stream has permanently rejected; these messages stay in the old stream
 }
 
-// move moves the messages of subject from the stream old to another one.
+// move moves the messages of subject from the old stream to the subject's new stream.
 func (o *Owner) move(ctx context.Context, db database.DB, old *jetstream.StreamInfo, to jetstream.StreamConfig, subject string) error {
 	from, err := o.JS.Stream(ctx, old.Config.Name)
 	if err != nil {
@@ -117,7 +117,7 @@ func (m *move) tryPublish(ctx context.Context, list []*jetstream.RawStreamMsg) (
 		}
 	}
 	for i, ack := range acks {
-		select { // streams.Open has set a timeout for each acknowledgement
+		select { // this cannot block forever, because streams.Open has set a timeout for each acknowledgement
 		case <-ack.Ok():
 			taken = append(taken, list[i])
 		case err := <-ack.Err():
@@ -132,8 +132,8 @@ func (m *move) tryPublish(ctx context.Context, list []*jetstream.RawStreamMsg) (
 	return taken, refused, nil
 }
 
-// letGo deletes the moved messages from the old stream. If that is not possible, it records them as moved in the
-// database.
+// letGo deletes the moved messages from the old stream. If they cannot be deleted, it records in the database that they
+// have been moved.
 func (m *move) letGo(ctx context.Context, moved []*jetstream.RawStreamMsg, next uint64) (err error) {
 	switch c := m.old.Config; {
 	case c.Sealed || c.DenyPurge && c.DenyDelete:
@@ -164,11 +164,12 @@ func moved(m *jetstream.RawStreamMsg, from *jetstream.StreamInfo) *nats.Msg {
 		}
 	}
 	id := m.Header.Get(wire.MessageIDHeader)
-	if id == "" { // the message is from another publisher
+	if id == "" { // the message is from a publisher other than jetbox
 		id = cmp.Or(m.Header.Get(wire.BrokerIDHeader), wire.PlaceID(from.Config.Name, m.Sequence, m.Time))
 	}
 	again.Header.Set(wire.MessageIDHeader, id)
-	// Include the incarnation, because a recreated stream starts at sequence 1 again, and NATS remembers recent IDs.
+	// The ID includes the old stream's incarnation, because a recreated stream starts at sequence 1 again while NATS
+	// still remembers the recent IDs.
 	again.Header.Set(wire.BrokerIDHeader, fmt.Sprintf("%s#m%s.%x.%d", id, from.Config.Name, streams.Incarnation(from).UnixNano(), m.Sequence))
 	return again
 }

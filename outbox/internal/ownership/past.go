@@ -16,7 +16,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/partitions"
 )
 
-// markSQL also returns, for each name, the incarnation of the stream that the relay last published to.
+// markSQL returns the identity of the database and, for each stream name, the incarnation that the relay last published
+// to.
 const markSQL = `
 SELECT o.installation, o.place, ARRAY (
 	SELECT coalesce((SELECT b.stream_created FROM jetbox.relay_batch b
@@ -67,7 +68,9 @@ func pastStreams(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, wa
 	quickly, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	holders, err := streams.Holders(quickly, js, want)
-	if err != nil { // the relay may lack this permission, which it needs only if NATS rejects a stream
+	if err != nil {
+		// The relay may not be permitted to list streams. The error is not fatal, because the list is needed only if
+		// NATS rejects a stream.
 		log.LogAttrs(ctx, slog.LevelDebug, "could not check whether other streams have the subjects that jetbox.yaml declares", slog.Any("error", err))
 	}
 	all := slices.Concat(p.ledger, holders)
@@ -76,7 +79,7 @@ func pastStreams(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, wa
 		info, err := streams.Info(ctx, js, name)
 		switch {
 		case errors.Is(err, jetstream.ErrStreamNotFound):
-		case err != nil: // this must not block the other streams
+		case err != nil: // one unavailable stream must not block the other streams
 			p.silent = errors.Join(p.silent, err)
 			log.LogAttrs(ctx, slog.LevelWarn, "a stream that is not in jetbox.yaml is unavailable", slog.Any("error", err))
 		default:
@@ -115,9 +118,9 @@ func (p past) inTheWay(want []jetstream.StreamConfig) (list []jetstream.StreamCo
 	return list, err
 }
 
-// Plan describes the changes that a relay with the streams in want would make in NATS on becoming the leader, one line
-// per change. It omits the expected streams, which the current leader is about to create. The error describes what such
-// a relay would reject.
+// Plan describes the changes that a relay would make in NATS if it became the leader with the streams in want. It
+// returns one line per change, and omits the expected streams, which the current leader is about to create. The error
+// describes any configuration that such a relay would reject.
 func Plan(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, want []jetstream.StreamConfig, log *slog.Logger, expected ...string) ([]string, error) {
 	changes, wrong := streams.Plan(ctx, js, want, expected...)
 	past, err := pastStreams(ctx, db, js, want, log)

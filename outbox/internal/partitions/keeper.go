@@ -28,7 +28,7 @@ type Keeper struct {
 type visit struct {
 	lap       int64
 	at        time.Time
-	compacted bool // the partition holds nothing but stragglers
+	compacted bool // the partition contains only stragglers
 	kept      int
 }
 
@@ -74,9 +74,9 @@ func (r *Keeper) Tidy(ctx context.Context, find Finder) (more bool, err error) {
 		database.Exec(ctx, r.conn, "prune past positions", prunePastSQL, r.retention))
 }
 
-// expiredSQL returns the size of a partition, and whether its retention has passed. It has passed if messages with higher
-// ids were published more than the retention period ago. If there are no later messages, it passes after two weeks, the
-// inbox's default retention, so that a straggler becomes a dead letter in an idle system too.
+// expiredSQL returns the size of a partition, and whether its retention has passed. It has passed if messages with
+// higher ids were published more than the retention period ago. If there are no later messages, the retention passes
+// after two weeks, the inbox's default retention, so that a straggler becomes a dead letter in an idle system too.
 //
 // On a stream that is not a work queue, the relay must also have compared the partition's messages with the inbox of every
 // active consumer. Work queues need no such condition, because their unfinished messages are kept as stragglers.
@@ -96,7 +96,7 @@ func (r *Keeper) clean(ctx context.Context, lap int64, crowded bool, find Finder
 	r.scan = nil
 	before := r.visits[lap%children]
 	if before.lap == lap && time.Since(before.at) < min(r.retention, time.Hour) {
-		return nil // its stragglers were checked recently
+		return nil // the partition's stragglers were checked recently
 	}
 	var size int64
 	var expired bool
@@ -132,7 +132,7 @@ func (r *Keeper) clean(ctx context.Context, lap int64, crowded bool, find Finder
 	return nil
 }
 
-// finish truncates a partition that has been searched, unless it is in use.
+// finish truncates a partition that has been searched for stragglers, unless the partition is in use.
 func (r *Keeper) finish(ctx context.Context, s *scan, expired bool) error {
 	truncated, err := r.truncate(ctx, s)
 	if !truncated {
@@ -150,10 +150,10 @@ func (r *Keeper) finish(ctx context.Context, s *scan, expired bool) error {
 	return nil
 }
 
-// moveOnSQL advances the id sequence to the next partition when the live one holds messages older than a quarter of the
-// retention, so that an outbox with little traffic is truncated too. The margin on last_value keeps concurrent nextval
-// calls from passing the new value before it is set. The next partition must be empty except for stragglers, or the
-// rows of its previous cycle would stay for another rotation of the partition ring.
+// moveOnSQL advances the id sequence to the next partition when the live partition holds messages older than a quarter
+// of the retention, so that an outbox with little traffic is truncated too. The margin on last_value keeps concurrent
+// nextval calls from overtaking the new value before it is set. The next partition must be empty except for stragglers,
+// or the rows of its previous cycle would stay for another rotation of the partition ring.
 const moveOnSQL = `
 SELECT setval('jetbox.outbox_id_seq', @next, false)
 FROM jetbox.outbox_id_seq
@@ -162,8 +162,9 @@ WHERE last_value < @next - (1 << 20)
 	AND EXISTS (SELECT FROM jetbox.relay_batch
 		WHERE last_id >= @first AND published_at < now() - @age::interval)`
 
-// pruneSQL deletes ledger rows that are older than twice the retention. A replay could start from any newer row. It
-// always keeps the newest row of each stream, and examines a bounded number of rows per stream.
+// pruneSQL deletes ledger rows that are older than twice the retention. Newer rows are kept, because a replay could
+// start from any of them. The statement always keeps the newest row of each stream, and examines a bounded number of
+// rows per stream.
 const pruneSQL = StreamsSQL + `
 DELETE FROM jetbox.relay_batch
 WHERE (stream, seq) IN (SELECT old.stream, old.seq FROM streams s CROSS JOIN LATERAL (

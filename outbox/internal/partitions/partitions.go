@@ -48,12 +48,12 @@ WITH RECURSIVE streams AS (
 	SELECT (SELECT min(b.stream) FROM jetbox.relay_batch b WHERE b.stream > s.stream) FROM streams s WHERE s.stream IS NOT NULL
 )`
 
-// Coverage extends the outbox's BRIN index to newly inserted rows, which INSERT does not do. Every backlog query and
-// every lookup of a message has to scan the pages that are not summarized yet.
-type Coverage struct{ lap, block int64 } // where to continue
+// Coverage extends the outbox's BRIN index to newly inserted rows, because INSERT does not summarize new pages. Every
+// backlog query and every lookup of a message has to scan the pages that are not summarized yet.
+type Coverage struct{ lap, block int64 } // the cycle and the block at which summarizing continues
 
-// CoverEvery is the number of new rows after which the index is extended. Until then, a lookup reads up to about five
-// extra megabytes.
+// CoverEvery is the number of new rows after which the index is extended. Between extensions, a lookup reads up to about
+// five megabytes of unsummarized pages.
 const CoverEvery = 20_000
 
 const summarizeSQL = `SELECT jetbox.summarize_outbox($1, $2)`
@@ -72,7 +72,7 @@ func (c *Coverage) Extend(ctx context.Context, conn *pgx.Conn) (more bool, err e
 	err = conn.QueryRow(ctx, summarizeSQL, c.lap%children, c.block).Scan(&to)
 	switch {
 	case database.IsLockTimeout(err):
-		return false, nil // a vacuum holds the lock; try again next time
+		return false, nil // a VACUUM holds the lock, so leave the work to the next call
 	case err != nil:
 		return false, fmt.Errorf("summarize the index of partition %d: %w", c.lap%children, err)
 	}

@@ -29,10 +29,11 @@ type Finder func(ctx context.Context, child int64, from, to uint32) ([]Straggler
 var ErrTooEarly = errors.New("the relay has not opened all streams yet")
 
 const (
-	// pagesPerStep is 16 MB, or up to 100,000 rows.
+	// pagesPerStep is how many pages one step of a search reads. It amounts to 16 MB, or up to 100,000 rows.
 	pagesPerStep = 2048
-	// Stragglers pass through the relay's memory, and readers of the outbox wait while they are written back. These limits
-	// keep that to about a second. A partition with more stragglers is left as it is until they have finished.
+	// Stragglers pass through the relay's memory, and readers of the outbox wait while they are written back. These
+	// limits keep that wait to about a second. A partition with more stragglers is left as it is until they have
+	// finished.
 	maxStragglers     = 50_000
 	maxStragglerBytes = 64 << 20
 )
@@ -40,8 +41,8 @@ const (
 // scan is a search for stragglers in the partition of one cycle.
 type scan struct {
 	lap        int64
-	snapshot   string // rows that are not visible in it may have been missed
-	next, end  uint32 // pages
+	snapshot   string // the snapshot at the start of the scan; rows that are not visible in it may have been missed
+	next, end  uint32 // the range of pages that remains to be searched
 	stragglers []Straggler
 	bytes      int64
 }
@@ -66,15 +67,17 @@ func (s *scan) advance(ctx context.Context, find Finder) error {
 }
 
 const (
-	// An INSERT into the partition is blocked while we wait for its lock, and every other query on it is blocked while we
-	// hold the lock. Without statistics, Postgres estimates that a third of the rows are pending, and would scan the whole
-	// partition only to find none. If a stream has been stalled for a long time, the query times out, and the partition is
-	// not truncated.
+	// The timeouts are short, because INSERTs into the partition are blocked while the relay waits for its lock, and all
+	// other queries on it are blocked while the relay holds the lock. Without statistics, Postgres estimates that a
+	// third of the rows are pending, and would scan the whole partition only to find none, so the planner is steered
+	// toward the index. If a stream has been stalled for a long time, the query times out, and the partition is not
+	// truncated.
 	quicklySQL = `
 SELECT set_config('lock_timeout', '50ms', true), set_config('statement_timeout', '5s', true),
 	set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)`
-	// A transaction that committed late may have inserted a row with an old id into the partition. While a stream is
-	// working through a backlog, the rows in its snapshot are published only up to its position.
+	// pendingSQL checks the partition for unpublished rows. Such a row can have an old id if its transaction committed
+	// late. Also, while a stream is working through a backlog, the rows in its snapshot are published only up to its
+	// position.
 	pendingSQL = `
 SELECT coalesce(bool_or(coalesce(p.pos_id < $1, false)
 	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax(coalesce(p.snap, '1:1:')) AND (p.takes = '' OR subject ~ p.takes))
@@ -86,7 +89,8 @@ FROM jetbox.relay_position p`
 	lateSQL      = `
 SELECT EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax($1::text::pg_snapshot))
 	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip($1::text::pg_snapshot))))`
-	// truncatedSQL finds the newest batch with rows up to id $1: the last one that ends there, or the one that extends beyond it.
+	// truncatedSQL advances each stream's truncated_until to the publish time of the newest batch that contains rows up
+	// to id $1. That batch either ends at or before $1, or extends beyond it.
 	truncatedSQL = `
 UPDATE jetbox.relay_stream s SET truncated_until = greatest(s.truncated_until,
 	(SELECT b.published_at FROM jetbox.relay_batch b WHERE b.stream = s.name AND b.last_id <= $1 ORDER BY b.last_id DESC LIMIT 1),
@@ -98,7 +102,8 @@ UPDATE jetbox.relay_stream s SET truncated_until = greatest(s.truncated_until,
 	copyInSQL = `COPY jetbox.outbox_%d FROM STDIN (FORMAT binary, FREEZE)`
 )
 
-// beginScan returns nil if the partition of the given cycle still holds an unpublished message.
+// beginScan starts a search for stragglers in the partition of the given cycle. It returns nil if that partition still
+// holds an unpublished message.
 func (r *Keeper) beginScan(ctx context.Context, lap int64) (s *scan, err error) {
 	err = r.quickly(ctx, lap, func(tx pgx.Tx) (err error) {
 		s, err = checkPublished(ctx, tx, lap)
@@ -153,7 +158,7 @@ func (r *Keeper) truncate(ctx context.Context, s *scan) (truncated bool, err err
 }
 
 // readStragglers returns the rows of stragglers in the binary format of COPY, or nil if there are none. COPY takes no
-// parameters, so the numbers are part of the statement.
+// parameters, so the ids and xids are inlined in the statement.
 func readStragglers(ctx context.Context, tx pgx.Tx, child int64, stragglers []Straggler) (*bytes.Buffer, error) {
 	if len(stragglers) == 0 {
 		return nil, nil

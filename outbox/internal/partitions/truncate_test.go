@@ -27,7 +27,7 @@ func TestRing_StaysSmallAndKeepsAStragglerUnchangedForTenRetentions(t *testing.T
 	t.Parallel()
 	l := newRingLab(t)
 	l.exec(`INSERT INTO jetbox.outbox (subject, key, headers, payload_bytes)
-		SELECT 'stuck', 'k', '{"a": "b"}', string_agg(sha256(n::text::bytea), '') FROM generate_series(1, 1000) n`) // large enough for TOAST
+		SELECT 'stuck', 'k', '{"a": "b"}', string_agg(sha256(n::text::bytea), '') FROM generate_series(1, 1000) n`) // a payload that is large enough for TOAST
 	before := l.stuckRows()
 	for lap := range int64(40) { // a cycle lasts a quarter of the retention
 		l.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT 'a', '1' FROM generate_series(1, 10)`)
@@ -87,7 +87,7 @@ func TestRing_SearchesALargePartitionInSteps(t *testing.T) {
 	l := newRingLab(t)
 	l.exec(`ALTER TABLE jetbox.outbox_0 SET (fillfactor = 10)`)
 	l.exec(`INSERT INTO jetbox.outbox (subject, payload)
-		SELECT CASE WHEN n % 1000 = 0 THEN 'stuck' ELSE 'a' END, to_json(repeat('x', 500)) FROM generate_series(1, 5000) n`) // one row per page
+		SELECT CASE WHEN n % 1000 = 0 THEN 'stuck' ELSE 'a' END, to_json(repeat('x', 500)) FROM generate_series(1, 5000) n`) // with this fillfactor, each row takes a page
 	l.expireLap()
 	if more, err := l.ring.Tidy(t.Context(), l.findStragglers); err != nil || !more {
 		t.Errorf("Tidy returns %v, %v after one step, want more", more, err)
@@ -105,7 +105,8 @@ func TestRing_LeavesAPartitionWithALargeBacklogAsItIs(t *testing.T) {
 	l.want(maxStragglers+2, "writing the backlog back would block the relay for too long")
 }
 
-// A dump takes its snapshot before it locks the tables, and so does every statement that calls a function.
+// A snapshot can be older than the truncation, because a dump takes its snapshot before it locks the tables. So does
+// every statement that reads the outbox through a function.
 func TestRing_KeepsAStragglerVisibleToAnOlderSnapshot(t *testing.T) {
 	t.Parallel()
 	l := newRingLab(t)

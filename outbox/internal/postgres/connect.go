@@ -18,7 +18,7 @@ import (
 var ReaderSettings = map[string]string{
 	"enable_seqscan": "off", "enable_bitmapscan": "off", "plan_cache_mode": "force_generic_plan",
 	"max_parallel_workers_per_gather": "0", "work_mem": "32MB", // enough to sort a chunk in memory
-	"tcp_user_timeout": "60s", // a half-read chunk waits while a batch is being published
+	"tcp_user_timeout": "60s", // long enough for a half-read chunk to wait while a batch is being published
 }
 
 // LedgerSettings are the settings for connections that write the ledger. Commits are asynchronous, because losing
@@ -44,8 +44,9 @@ func Connect(ctx context.Context, db *pgx.ConnConfig, role string, settings map[
 	return conn, nil
 }
 
-// sessionParams are sent as startup parameters. A connection pooler rejects them, which is intended, because it would
-// lose the relay's locks. JIT is off because compiling one of the relay's statements takes longer than running it.
+// sessionParams are sent as startup parameters. A connection pooler rejects them, which is intended, because the relay's
+// session locks would not work through a pooler. JIT is off because compiling one of the relay's statements takes longer
+// than running it.
 var sessionParams = map[string]string{
 	"jit": "off", "synchronous_commit": "on",
 	"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "2", "tcp_keepalives_count": "3", "tcp_user_timeout": "10s",

@@ -15,7 +15,7 @@ import (
 )
 
 // Encode converts the rows of b to NATS messages while the previous batch is being published. It sets aside rows that
-// must wait for their turn or their stream. An error means that it could not determine whether NATS would store a
+// must wait for their turn or their stream. An error means that Encode could not determine whether NATS would store a
 // message.
 func (p *Publisher) Encode(b *records.Batch) error {
 	b.Msgs, b.From = make([]*nats.Msg, 0, len(b.Rows)), make([]*records.Row, 0, len(b.Rows))
@@ -52,7 +52,8 @@ func (p *Publisher) Encode(b *records.Batch) error {
 
 var errUntaken = errors.New("no declared stream takes this subject: declare one in jetbox.yaml")
 
-// check returns an error if the stream cannot store m. The subject of m is empty if the stream does not carry it.
+// check returns an error if the stream cannot store m. The subject of m is empty if the stream does not accept that
+// subject.
 func (p *Publisher) check(m *nats.Msg, taken bool) error {
 	switch {
 	case int64(m.Size()) > p.cfg.MaxPayload:
@@ -79,7 +80,7 @@ func (p *Publisher) hold(b *records.Batch, r *records.Row) bool {
 	if b.Held == nil {
 		b.Held = make([]records.Row, 0, len(b.Rows)) // the other rows probably have to wait too
 	}
-	b.Held = append(b.Held, *r) // a copy, as batches are joined and sorted
+	b.Held = append(b.Held, *r) // copy the row, because batches are later joined and sorted
 	return true
 }
 
@@ -106,7 +107,7 @@ func (p *Publisher) putOff(b *records.Batch, r *records.Row) bool {
 			return false
 		}
 	}
-	b.PutOff = append(b.PutOff, *r) // a copy, as batches are joined and sorted
+	b.PutOff = append(b.PutOff, *r) // copy the row, because batches are later joined and sorted
 	return true
 }
 

@@ -7,8 +7,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// fullness implements the backoff for a full stream. As long as workers are freeing space, a stream with a size limit
-// is nearly as fast as one without, so the pipeline retries instead of restarting at each rejection.
+// fullness implements the backoff for a full stream. The pipeline retries instead of restarting at each rejection, so a
+// stream with a size limit is nearly as fast as an unlimited stream as long as workers are freeing space.
 type fullness struct {
 	began, stored time.Time // when the batch started, and when the stream last accepted a message
 	pause         time.Duration
@@ -19,7 +19,7 @@ const (
 	mostPause  = 50 * time.Millisecond
 	// patience is how long the stream may stay full before the pipeline stops and reports an error.
 	patience = time.Second
-	// mostForABatch bounds the time for which the reader's statement stays open.
+	// mostForABatch is the longest that one batch is retried. It limits how long the reader's statement stays open.
 	mostForABatch = 20 * time.Second
 )
 

@@ -23,7 +23,9 @@ func (p *Publisher) checkLimit(m *nats.Msg) error {
 		return nil
 	}
 	nc, err := p.cfg.Dial()
-	if err != nil { // the server has reached its connection limit, or the current connection is about to fail too
+	if err != nil {
+		// Skip the check. Either the server has reached its connection limit, or the current connection is about to fail
+		// too.
 		return nil
 	}
 	defer nc.Close()

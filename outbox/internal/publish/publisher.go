@@ -28,12 +28,12 @@ type Config struct {
 	Generation int64            // part of each message's Nats-Msg-Id
 	Dial       func() (*nats.Conn, error)
 	Lease      *lease.Lease
-	Size       *records.BatchSize // is updated with the duration of each publish
+	Size       *records.BatchSize // the adaptive batch size, which is updated with the duration of each publish
 	Metrics    *metrics.Relay
 	Tracer     trace.Tracer // nil if tracing is disabled
 
 	// Connect sets the remaining fields.
-	Info       *jetstream.StreamInfo // the info of To
+	Info       *jetstream.StreamInfo // the info of the stream To
 	Route      Route
 	Interest   *streams.Interest // nil if the stream stores all messages
 	MaxPayload int64             // the NATS server's max_payload
@@ -50,7 +50,7 @@ type Route interface {
 type Publisher struct {
 	cfg    Config
 	stream jetstream.StreamConfig // the stream's actual configuration in NATS
-	looked time.Time              // when stream was last reloaded
+	looked time.Time              // when the field stream was last reloaded from NATS
 	state  records.State
 
 	limitAsked time.Time // when max_payload was last read from the server
@@ -118,7 +118,9 @@ func (p *Publisher) Publish(ctx context.Context, b *records.Batch) error {
 		if class != route.BadMessage {
 			return &Error{p.cfg.Stream.Config.Name, err}
 		}
-		if len(b.Rows) > 0 { // a message that skipped ahead is rejected later, with its own batch
+		// A batch without rows holds messages that skipped ahead of the backlog. They are rejected later, when their own
+		// batch is published.
+		if len(b.Rows) > 0 {
 			reject(b, b.From[0], err)
 		}
 		b.Msgs, b.From = b.Msgs[1:], b.From[1:]
@@ -134,19 +136,19 @@ func (p *Publisher) Publish(ctx context.Context, b *records.Batch) error {
 	return nil
 }
 
-// PublishTurns publishes messages that have been given their turn ahead of a backlog. Otherwise they could be delayed
-// by minutes, and would block the later messages of their keys.
+// PublishTurns publishes messages that have been given their turn, without waiting for the backlog. Behind a backlog
+// they could be delayed by minutes, and would block the later messages of their keys.
 func (p *Publisher) PublishTurns(ctx context.Context, turns []records.Row) error {
 	var b records.Batch
 	for i := range turns {
 		r := &turns[i]
 		headers, err := r.Check()
-		if err != nil { // it is rejected later, with its own batch
+		if err != nil { // the message is rejected later, when its own batch is published
 			continue
 		}
 		m := r.Message(p.cfg.Generation, headers)
 		m.Subject = streams.Address(p.cfg.Info.Config, r.Subject)
-		if p.check(m, true) == nil { // a work queue needs no consumer
+		if p.check(m, true) == nil { // a work queue stores a message even if no consumer takes its subject
 			b.Msgs, b.From = append(b.Msgs, m), append(b.From, r)
 		}
 	}

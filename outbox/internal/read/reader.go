@@ -47,8 +47,9 @@ type Source interface {
 	First(ctx context.Context, since string) (int64, error)
 	// StartWalk returns an upper bound for the ids in the open window.
 	StartWalk(ctx context.Context) (end int64, err error)
-	// Chunk passes the rows of p's window to the callback in id order, from p's position up to the id to. All of them
-	// must be in one partition. It may stop early, and returns the id up to which it has read.
+	// Chunk passes the rows of p's window to the callback in id order, starting after p's position and ending at the id
+	// given as "to". All of these rows must be in one partition. Chunk may stop early, and returns the id up to which it
+	// has read.
 	Chunk(ctx context.Context, p records.Position, to int64, each func(records.Row) error) (read int64, err error)
 	EndWalk(ctx context.Context) error
 }
@@ -60,7 +61,7 @@ type Reader struct {
 	Out       chan<- *records.Batch
 	Size      *records.BatchSize
 	Progress  *declared.Progress
-	Others    bool                    // the relay has other streams too
+	Others    bool                    // the relay also publishes to other streams
 	Uncovered chan<- struct{}         // requests that the BRIN index be extended before a window is read
 	Backlog   *atomic.Pointer[string] // receives the snapshot of a window; nil if no message may skip ahead of a backlog
 	Metrics   *metrics.Relay
@@ -75,7 +76,7 @@ type Reader struct {
 // Found is the result of one poll, which is a single statement and so has a single snapshot.
 type Found struct {
 	Snap     string
-	At       int64 // by the database's clock, in microseconds since 1970
+	At       int64 // the time of the poll by the database's clock, in Unix microseconds
 	Rows     []records.Row
 	Overflow bool // the poll exceeded its row or byte limit, so Rows is incomplete
 }
@@ -110,11 +111,11 @@ func (r *Reader) Next(ctx context.Context) (n int, err error) {
 // sendPoll sends the rows of a complete poll. An empty poll advances the snapshot only in memory, because the older
 // snapshot in the ledger still covers the same rows.
 func (r *Reader) sendPoll(ctx context.Context, f Found) error {
-	// The poll may be split into several batches. Until the last one, the position lies within a window, so that a
-	// restart resumes there.
+	// The poll may be split into several batches. Every batch except the last gets a position within a window, so that a
+	// restart resumes in the middle of the poll.
 	r.At = r.At.Within(f.Snap, 0)
-	// Sorting by id, never by xid, preserves the order per key: a transaction that waits for another's row lock gets
-	// its id afterwards.
+	// Sorting by id rather than by xid preserves the order of each key, because a transaction that waits for another
+	// transaction's row lock draws its id afterwards.
 	slices.SortFunc(f.Rows, records.ByID)
 	for _, one := range f.Rows {
 		if err := r.add(ctx, one); err != nil {

@@ -83,7 +83,7 @@ func (t *Table) look(ctx context.Context, since string, turns bool) (f Found, er
 	}
 	rows.Close() // discards the remaining rows
 	switch {
-	case turns: // these rows say nothing about the size of the others
+	case turns: // a poll for turns says nothing about the size of other rows, so keep the limit
 	case size > pollBytes:
 		t.rows = max(len(f.Rows), fewRows)
 	default:
@@ -98,7 +98,8 @@ func (t *Table) look(ctx context.Context, since string, turns bool) (f Found, er
 const standbySQL = `SELECT coalesce(flush_lsn::text, ''), coalesce(flush_lsn >= $2::pg_lsn, false)
 FROM pg_stat_replication WHERE application_name = $1 ORDER BY flush_lsn DESC NULLS LAST LIMIT 1`
 
-// awaitStandby waits until the standby has flushed the WAL position written. It returns an error after 5 seconds.
+// awaitStandby waits until the standby has flushed the WAL up to the given position. It returns an error after 5
+// seconds.
 func (t *Table) awaitStandby(ctx context.Context, written string) error {
 	var flushed string
 	for until := time.Now().Add(5 * time.Second); time.Now().Before(until); {
@@ -118,7 +119,7 @@ func (t *Table) awaitStandby(ctx context.Context, written string) error {
 	return fmt.Errorf("standby %s is lagging: it has flushed %s, and messages are waiting for %s", t.Standby, flushed, written)
 }
 
-// firstSQL reads only the rows of the window.
+// firstSQL finds the lowest id in a window, and reads no rows outside of that window.
 const firstSQL = `
 SELECT coalesce(min(id), 0) FROM (
 	SELECT id FROM jetbox.outbox WHERE xid >= pg_snapshot_xmax($1) AND ($2 = '' OR subject ~ $2)
@@ -156,9 +157,9 @@ WHERE id > $1 AND id <= $2
 	AND ($6 = '' OR subject ~ $6)
 ORDER BY id LIMIT $5`
 
-// Chunk passes the rows of p's window to the callback in id order, from p's position up to the id to. All of them must
-// be in one partition. It returns the id up to which it has read. That id can be less than to if it stops early, or
-// greater if it skips ids that have no rows.
+// Chunk passes the rows of p's window to the callback in id order, starting after p's position and ending at the id
+// given as "to". All of these rows must be in one partition. Chunk returns the id up to which it has read. That id is
+// less than "to" if Chunk stops early, and greater if it skips ids that have no rows.
 func (t *Table) Chunk(ctx context.Context, p records.Position, to int64, each func(records.Row) error) (read int64, err error) {
 	rows, _ := t.Conn.Query(ctx, fmt.Sprintf(chunkSQL, partitions.Child(p.Pos+1)), records.BinaryFormat, // rows.Err returns the query's error
 		p.Pos, to, p.Prev, p.Snap, chunkIDs, t.Takes)
@@ -171,7 +172,7 @@ func (t *Table) Chunk(ctx context.Context, p records.Position, to int64, each fu
 		if err := each(one); err != nil {
 			return 0, err
 		}
-		if n == chunkIDs { // there may be more
+		if n == chunkIDs { // the chunk has reached its row limit, so there may be more rows in the range
 			to = one.ID
 		}
 	}

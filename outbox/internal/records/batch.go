@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// BatchRows is the maximum number of rows in a batch. At this size, the wait for the last acknowledgement is
-	// negligible.
+	// BatchRows is the maximum number of rows in a batch. At this size, waiting for the last acknowledgement takes a
+	// negligible share of a batch's time.
 	BatchRows = 8000
 	// BatchBytes is the size at which a batch is full, so that several batches fit into memory.
 	BatchBytes = 4 << 20
@@ -26,9 +26,9 @@ type Batch struct {
 	Size   int
 	Over   int      // the number of rows that were skipped because their messages have ended
 	After  Position // the position once this batch is published
-	Polled int64    // when its rows were polled, by the database's clock
+	Polled int64    // when the rows were polled, by the database's clock
 
-	// The messages that remain to be published, and the row of each.
+	// The messages that remain to be published, and the outbox row that each was made from.
 	Msgs []*nats.Msg
 	From []*Row
 
@@ -43,16 +43,16 @@ type Batch struct {
 	Sampled []Sampled // the messages that belong to sampled traces
 }
 
-// FirstID returns the lowest id of its rows.
+// FirstID returns the lowest id of the batch's rows.
 func (b *Batch) FirstID() int64 { return b.Rows[0].ID }
 
-// LastID returns the highest id of its rows.
+// LastID returns the highest id of the batch's rows.
 func (b *Batch) LastID() int64 { return b.Rows[len(b.Rows)-1].ID }
 
 // ByID compares two rows by id, for sorting.
 func ByID(a, b Row) int { return cmp.Compare(a.ID, b.ID) }
 
-// State is a stream's incarnation and last acknowledged sequence when a batch was recorded.
+// State is a stream's incarnation and last acknowledged sequence number at the time when a batch was recorded.
 type State struct {
 	Created time.Time
 	LastSeq uint64
@@ -62,7 +62,7 @@ type State struct {
 type Sampled struct {
 	*Row
 	Trace  trace.SpanContext
-	Reason error // why it became a dead letter, or nil if it was published
+	Reason error // why the message became a dead letter, or nil if it was published
 }
 
 // Join appends the next batch to b. It returns false without doing so if either batch ends inside a window.

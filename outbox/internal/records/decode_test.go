@@ -16,11 +16,11 @@ func TestMain(m *testing.M) { testenv.Main(m) }
 func TestDecode_ReturnsTheRowOrAnErrorAndNeverGuesses(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	// As text, this ID has as many bytes as a binary one.
+	// This id has eight digits, so its text format has the same length as its binary format.
 	testenv.Exec(t, db, `SELECT setval('jetbox.outbox_id_seq', 16777216)`)
 	testenv.Exec(t, db, `INSERT INTO jetbox.outbox (subject, payload, unique_key, wait) VALUES ('jobs.a', '7', 'u', '1 month -29 days')`)
 	decode := func(columns string, option any) (records.Row, error) {
-		rows, _ := db.Query(t.Context(), `SELECT `+columns+` FROM jetbox.outbox`, option) // the rows return the error again
+		rows, _ := db.Query(t.Context(), `SELECT `+columns+` FROM jetbox.outbox`, option) // reading the rows returns the query's error
 		return pgx.CollectExactlyOneRow(rows, func(row pgx.CollectableRow) (records.Row, error) {
 			return records.Decode(row.FieldDescriptions(), row.RawValues())
 		})

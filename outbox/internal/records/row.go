@@ -24,7 +24,7 @@ type Row struct {
 	Key         string
 	Headers     []byte // JSON object of strings; nil when NULL
 	Body        []byte
-	Binary      bool // body came from payload_bytes
+	Binary      bool // the body came from the column payload_bytes
 	ContentType string
 	Resend      bool // the message was sent before
 
@@ -41,8 +41,8 @@ func (r *Row) Size() int {
 }
 
 // Check returns the row's headers, or an error if the row is invalid for any stream. The table's trigger enforces the
-// same rules, but it runs with the application's search_path, because pinning the path costs about 4 µs per INSERT. A
-// role that may create operators can therefore bypass it.
+// same rules, but a role that may create operators can bypass it. That is because the trigger runs with the
+// application's search_path: pinning the path would cost about 4 µs per INSERT.
 func (r *Row) Check() (nats.Header, error) {
 	if err := errors.Join(wire.CheckSubject(r.Subject), wire.CheckKeys(r.Key, r.UniqueKey)); err != nil {
 		return nil, err

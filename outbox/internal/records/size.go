@@ -9,7 +9,8 @@ import (
 // an unrecorded batch is published again, so only small batches make progress if NATS is slow and often unavailable.
 type BatchSize struct{ rows atomic.Int64 }
 
-// leastRows is the initial and minimum batch size. It is worth a round trip even if that takes a second.
+// leastRows is the initial and minimum batch size. A batch of this size justifies a round trip even if the round trip
+// takes a second.
 const leastRows = 500
 
 // Full reports whether b has reached the size limit.

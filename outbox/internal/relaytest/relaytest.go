@@ -14,7 +14,7 @@ import (
 // Connect returns a connection with the relay's settings, which is closed when the test ends.
 func Connect(t testing.TB, db *pgxpool.Pool) *pgx.Conn {
 	t.Helper()
-	// A test may leave a transaction open for as long as it likes.
+	// Disable the relay's idle transaction timeout, so that a test can leave a transaction open for as long as it needs.
 	conn, err := postgres.Connect(t.Context(), db.Config().ConnConfig, "test", map[string]string{"idle_in_transaction_session_timeout": "0"})
 	if err != nil {
 		t.Fatal(err)

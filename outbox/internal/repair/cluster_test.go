@@ -14,8 +14,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// For a few milliseconds after it starts, a server may report that a consumer has no pending messages, without naming a
-// cluster.
+// For a few milliseconds after it starts, a NATS server may wrongly report that a consumer has no pending messages. Such
+// a reply names no cluster.
 func TestSettled_BelievesNoServerThatIsStarting(t *testing.T) {
 	t.Parallel()
 	nc := testenv.Dial(t, testenv.Cluster(t)[0].ClientURL())
@@ -41,7 +41,7 @@ func TestSettled_BelievesNoServerThatIsStarting(t *testing.T) {
 		to := "$JS.API." + strings.TrimPrefix(m.Subject, "starting.")
 		answer, err := nc.Request(to, m.Data, 5*time.Second)
 		if err != nil {
-			return // the request times out
+			return // send no reply, so that the request times out
 		}
 		var info map[string]any
 		if json.Unmarshal(answer.Data, &info) == nil && strings.Contains(to, ".CONSUMER.INFO.") {

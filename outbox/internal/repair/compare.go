@@ -28,13 +28,13 @@ import (
 type confirmed struct {
 	Stream, Name string
 	UpTo         *int64   `db:"confirmed"` // the last batch that was compared
-	Filters      []string // the consumer's filters at that time, or nil if unknown
+	Filters      []string // the consumer's filters at the last comparison, or nil if unknown
 	Done         bool     // all published messages have been compared
-	Took         *string  // the subject pattern of a stream that was removed from jetbox.yaml, and otherwise nil
+	Took         *string  // the stream's subject pattern if it was removed from jetbox.yaml, and otherwise nil
 }
 
-// consumersSQL skips consumers that have had no worker during the retention period. A work queue that was removed from
-// jetbox.yaml is compared as a whole, because it may never have had a consumer.
+// consumersSQL lists the consumers to compare. It skips consumers that have had no worker during the retention period. A
+// work queue that was removed from jetbox.yaml is compared as a whole, because it may never have had a consumer.
 const consumersSQL = `
 SELECT c.stream, c.name, c.confirmed, c.filters,
 	f.name IS NOT NULL OR c.confirmed IS NOT DISTINCT FROM (SELECT coalesce(max(b.seq), 0) FROM jetbox.relay_batch b WHERE b.stream = c.stream) AS done,
@@ -63,7 +63,8 @@ func (c *Comparison) Run(ctx context.Context) error {
 		return err
 	}
 	c.Complete = !slices.ContainsFunc(consumers, func(of confirmed) bool { return !of.Done })
-	for _, of := range consumers { // including those that are up to date, because their subjects may have changed
+	// Consumers that are up to date are included, because their subjects may have changed.
+	for _, of := range consumers {
 		if failed := c.consumer(ctx, of); failed != nil { // one failure must not block the other consumers
 			err = errors.Join(err, fmt.Errorf("compare with the inbox of consumer %s of stream %s: %w", of.Name, of.Stream, failed))
 		}
@@ -71,7 +72,7 @@ func (c *Comparison) Run(ctx context.Context) error {
 	return err
 }
 
-// maxRounds limits the work of one check. The next check continues from there.
+// maxRounds limits the work of one comparison. The next comparison continues where this one stopped.
 const maxRounds = 20
 
 func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
@@ -91,7 +92,9 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 			return nil // the consumer or the stream is about to be created
 		case err != nil:
 			return err
-		case of.UpTo == nil, streams.Gained(of.Filters, s.filters): // a consumer never receives messages that it has already skipped
+		case of.UpTo == nil, streams.Gained(of.Filters, s.filters):
+			// The consumer is new or has gained subjects. NATS never delivers messages that a consumer has already
+			// skipped, so the comparison starts from the oldest message.
 			c.Complete = false
 			return database.Exec(ctx, c.Conn, "begin", beginSQL, of.Stream, of.Name, streams.Incarnation(s.stream).UnixNano(), int64(s.stream.State.FirstSeq),
 				s.filters, s.stream.Config.Retention == jetstream.InterestPolicy)
@@ -144,23 +147,26 @@ func (c *Comparison) settled(ctx context.Context, of confirmed) (s settled, err 
 	}
 	s = settled{stream: stream, filters: streams.Filters(info.Config), upTo: int64(info.AckFloor.Stream)}
 	if info.NumPending == 0 && info.NumAckPending == 0 {
-		s.upTo = math.MaxInt64 // the ack floor stops at the last message that matches the consumer's filters
+		// The consumer has finished everything. Its ack floor would understate that, because it stops at the last
+		// message that matches the consumer's filters.
+		s.upTo = math.MaxInt64
 	}
 	return s, nil
 }
 
-// beginSQL sets a consumer's checkpoint to the oldest message that the stream still holds, because earlier messages
-// were not meant for it. An interest stream holds nothing from before the consumer existed. The checkpoint never moves
-// forward here.
+// beginSQL sets a consumer's checkpoint to just before the oldest message that the stream still holds, because earlier
+// messages were not meant for the consumer. On an interest stream, the checkpoint is set to the newest batch, because
+// such a stream holds nothing from before the consumer existed. This statement never moves an existing checkpoint
+// forward.
 const beginSQL = `
 UPDATE jetbox.consumer SET filters = $5, confirmed = least(confirmed, (
 	SELECT coalesce(max(seq), 0) FROM jetbox.relay_batch WHERE stream = $1 AND (stream_created = $3 AND stream_seq < $4 OR $6)))
 WHERE stream = $1 AND name = $2`
 
-// entriesSQL lists the next ledger rows, up to the first that is too recent to compare. A row with a future timestamp
-// is not too recent, because the clock was set back. Rows that were rewound after a loss are returned as empty, because
-// later rows cover their republished messages. The relay must read these rows before it queries the consumer, because a
-// later message may still be in transit.
+// entriesSQL lists the next ledger rows, up to the first row that is too recent to compare. A timestamp in the future
+// means that the clock was set back, so such a row does not count as too recent. Rows that were rewound after a loss are
+// returned as empty, because later rows cover their republished messages. The relay must run this query before it asks
+// NATS for the consumer's state, because the messages of a later row may still be in transit.
 const entriesSQL = `
 SELECT seq, NOT again AND seq > coalesce(lag(seq) OVER (ORDER BY seq), $2, 0) + 1 AS after_gap,
 	CASE WHEN again THEN 0 ELSE coalesce(first_id, 0) END AS first, coalesce(last_id, 0) AS last, coalesce(stream_created, 0) AS created,
@@ -186,11 +192,13 @@ UPDATE jetbox.consumer
 SET confirmed = $3, filters = $5, resent = resent + $4, resent_at = CASE WHEN $4 > 0 THEN clock_timestamp() ELSE resent_at END
 WHERE stream = $1 AND name = $2`
 
-// compare enqueues the lost messages of entries again, and advances the consumer's checkpoint past them.
+// compare finds the lost messages in the given ledger entries, enqueues them again, and advances the consumer's
+// checkpoint past these entries.
 func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry, s settled) error {
 	resent := 0
 	err := pgx.BeginFunc(ctx, c.Conn, func(tx pgx.Tx) error {
-		// Yield to a migration: in a deadlock, Postgres would abort one of the two transactions after a second.
+		// Use a short lock timeout to yield to a migration. In a deadlock, Postgres would abort one of the two
+		// transactions after a second, and that could be the migration.
 		if _, err := tx.Exec(ctx, database.ByIndexSQL+`; SET LOCAL lock_timeout = '500ms'`); err != nil {
 			return err
 		}
@@ -217,7 +225,8 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 // may have finished a message. Nearly all messages are done, which a single index lookup shows, so jetbox.ends is called only for the
 // rest. Messages that are older than the inbox's retention are enqueued too, and a worker turns them into dead letters.
 //
-// The new row gets at least the created_at of the lost row, even if the clock was set back, because currentSQL compares that with turn_at.
+// The new row gets at least the created_at of the lost row, even if the clock was set back, because currentSQL compares
+// created_at with turn_at.
 const (
 	resendSQL = `
 WITH before AS (
@@ -241,8 +250,9 @@ ORDER BY id`
 	ofPollSQL = `jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid)
 		AND (o.xid >= coalesce((SELECT pg_snapshot_xmax(snap) FROM before), '0') AND o.xid < pg_snapshot_xmax(b.snap)
 			OR o.xid = ANY (ARRAY (SELECT pg_snapshot_xip(snap) FROM before)))`
-	// A window may have millions of rows, of which each batch covers an id range. The functions keep the planner from
-	// using the xid index, which would scan the whole window for each batch.
+	// ofWindowSQL finds the rows of one batch in a window. A window may have millions of rows, of which each batch
+	// covers an id range. The visibility test uses functions to keep the planner from using the xid index, which would
+	// scan the whole window for each batch.
 	ofWindowSQL = `pg_visible_in_snapshot(o.xid, b.snap) AND NOT pg_visible_in_snapshot(o.xid, b.prev_snap)`
 )
 

@@ -7,7 +7,8 @@ package repair
 // turn is due. Of the rows that carry a turn, only the latest is current: its created_at is not before the message's turn_at.
 // A row is also replaced by the copy that an operator's redrive or retry has added. Retrying a message that has a turn adds no copy.
 //
-// The arguments are @consumer, and @any, which is true on a work queue, where it does not matter which consumer has the message.
+// The query takes the arguments @consumer and @any. @any is true on a work queue, where it does not matter which
+// consumer has the message.
 const currentSQL = `(
 	NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = o.message_id AND NOT a.early AND (a.consumer = @consumer OR @any) OFFSET 0)
 	AND NOT EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = o.message_id AND (p.consumer = @consumer OR @any) OFFSET 0)

@@ -35,14 +35,15 @@ type Lineage struct {
 	Epoch   int64 // the epoch of the relay's lease
 	Log     *slog.Logger
 	Metrics *metrics.Relay
-	// Original returns the name of the database that this one is a copy of, if its relay is running in the given
-	// cluster.
+	// Original returns the name of the database that this database was copied from, if that database has a running relay
+	// in the given Postgres cluster.
 	Original func(cluster string) string
-	// Restart is how long the original may be without a leader during a failover between its relays.
+	// Restart is how long the original database may be without a leader during a failover between its relays.
 	Restart time.Duration
 }
 
-// Check detects that the database has moved, and repairs the ledger. The caller must hold the lease.
+// Check detects that the database has been promoted, restored or copied, and repairs the ledger. The caller must hold
+// the lease.
 //
 // If a standby was promoted or a backup was restored to a point in time, the newest transactions may be lost while NATS
 // still remembers their message IDs. So all further messages get new Nats-Msg-Id values. Earlier messages are covered

@@ -21,7 +21,7 @@ import (
 // Losses detects messages that streams have lost.
 type Losses struct {
 	JS        jetstream.JetStream
-	OwnBroker bool // as in the relay's configuration
+	OwnBroker bool // the value of RelayConfig.OwnBroker
 	Log       *slog.Logger
 	Metrics   *metrics.Relay
 }
@@ -78,8 +78,8 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 const movedHere = "another process has taken the lead"
 
 // intactSQL finds the newest batch that has lost no messages: either the stream still holds it, or all of its messages
-// had been acknowledged. A stream that was recreated from the old stream's configuration has the old ID too, so batches
-// from before its creation do not count.
+// had been acknowledged. A stream that was recreated from the old stream's configuration inherits the old stream's ID,
+// so batches from before its creation time do not count as intact.
 const intactSQL = `
 SELECT greatest((SELECT max(seq) FROM jetbox.relay_batch WHERE stream = $1 AND stream_created = $2 AND stream_seq <= $3 AND published_at > $4),
 	(SELECT settled FROM jetbox.relay_stream WHERE name = $1), 0)`
@@ -87,7 +87,7 @@ SELECT greatest((SELECT max(seq) FROM jetbox.relay_batch WHERE stream = $1 AND s
 func intact(ctx context.Context, db database.DB, info *jetstream.StreamInfo, has records.State) (seq int64, err error) {
 	var since time.Time
 	if !has.Created.Equal(info.Created) {
-		since = info.Created.Add(10 * time.Second) // clocks may differ
+		since = info.Created.Add(10 * time.Second) // allow for a difference between the clocks of NATS and Postgres
 	}
 	err = db.QueryRow(ctx, intactSQL, info.Config.Name, has.Created.UnixNano(), int64(has.LastSeq), since).Scan(&seq)
 	if err != nil {
@@ -121,8 +121,8 @@ FROM (SELECT seq FROM jetbox.relay_batch WHERE stream = $1 AND stream_created = 
 	AND seq > coalesce((SELECT settled FROM jetbox.relay_stream WHERE name = $1), 0) ORDER BY seq DESC LIMIT 1) b
 WHERE s.name = $1`
 
-// noteSettled records the last batch whose messages have all left a work queue. Messages leave it in any order as they
-// are acknowledged, so the stream's first remaining sequence determines that batch.
+// noteSettled records the last batch whose messages have all left a work queue. Messages are acknowledged in any order,
+// so that batch is determined by the lowest sequence number that remains in the stream.
 func noteSettled(ctx context.Context, db database.DB, info *jetstream.StreamInfo) error {
 	if info.Config.Retention != jetstream.WorkQueuePolicy {
 		return nil

@@ -30,9 +30,9 @@ SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, 
 FROM open o WHERE message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_id FROM open))) AND ` + currentSQL + `
 ORDER BY id`
 
-// resendMoved handles a work queue that was lost in the same deploy that gave some of its subjects to a new stream. Rewinding
-// the lost stream does not publish those subjects, and the new stream finds nothing to move. So their unfinished messages are
-// enqueued again.
+// resendMoved handles a work queue that was lost in the same deploy that gave some of its subjects to a new stream.
+// Rewinding the lost stream does not publish those subjects, and the new stream finds nothing to move. resendMoved
+// therefore enqueues the unfinished messages of those subjects again.
 func resendMoved(ctx context.Context, db database.DB, stream string) error {
 	return database.Exec(ctx, db, "enqueue the lost messages of subjects that have moved", resendMovedSQL,
 		pgx.StrictNamedArgs{"stream": stream, "declared": ledger.DeclaredAnew, "consumer": "", "any": true})

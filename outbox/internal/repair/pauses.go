@@ -34,7 +34,7 @@ func RestorePauses(ctx context.Context, db database.DB, js jetstream.JetStream) 
 func restorePause(ctx context.Context, db database.DB, js jetstream.JetStream, stream, name string) error {
 	consumer, err := js.Consumer(ctx, stream, name)
 	if errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {
-		return nil // the worker that creates it applies the pause
+		return nil // the consumer does not exist yet, and the worker that creates it will apply the pause
 	}
 	if err != nil {
 		return err

@@ -23,9 +23,10 @@ type Stragglers struct {
 	Metrics *metrics.Relay
 }
 
-// stragglersSQL returns the stragglers in a range of pages. No worker can run a message that is older than the inbox's retention. If
-// a consumer takes its subject, the row is kept all the same, so that the worker creates the dead letter and sends on_dead. Otherwise
-// this statement creates the dead letter, and returns the row with dead set.
+// stragglersSQL returns the stragglers in a range of pages. No worker can run a message that is older than the inbox's
+// retention. If a consumer takes the subject of such a message, its row is still kept, so that the worker creates the
+// dead letter and sends on_dead. Otherwise this statement creates the dead letter, and returns the row with the column
+// dead set to true.
 //
 // The watermarks exclude nearly all rows of a healthy system. Only the remaining rows are looked up in the inbox. A message
 // that is in jetbox.scheduled is waiting there until a stream accepts its subject.

@@ -39,7 +39,8 @@ func newQueueLab(t *testing.T) *queueLab {
 	return l
 }
 
-// publish enqueues and publishes one message in a batch of its own. Its ID is as old as age.
+// publish enqueues one message and publishes it in a batch of its own. The timestamp in the message's ID is backdated by
+// age.
 func (l *queueLab) publish(subject, age string) {
 	l.t.Helper()
 	testenv.Exec(l.t, l.db, `INSERT INTO jetbox.outbox (message_id, subject, payload) VALUES (jetbox.uuidv7_at(now() - $2::text::interval), $1, '1')`, l.prefix+subject, age)
@@ -112,7 +113,8 @@ func TestStragglers_AreTheMessagesThatOnlyTheStreamWouldStillHave(t *testing.T) 
 	}
 }
 
-// The first message has no consumer, so the start of the stream says nothing about the later ones.
+// The first message has no consumer and stays in the stream, so the stream's first sequence does not show which later
+// messages are finished.
 func TestStragglers_LeaveOutWhatAConsumerWithoutAnInboxHasReceived(t *testing.T) {
 	t.Parallel()
 	l := newQueueLab(t)

@@ -23,7 +23,7 @@ type watermark struct {
 	subjects, except string // regular expressions; an empty except excludes nothing
 	onlyForgotten    bool   // the watermark applies only to messages that are older than the inbox's retention
 	batch            int64
-	snapshot         string // the rows that are visible in it were published up to batch
+	snapshot         string // the rows that are visible in this snapshot were published in batch or earlier
 }
 
 type watermarks []watermark
@@ -38,10 +38,10 @@ func (ms watermarks) args() pgx.StrictNamedArgs {
 	return pgx.StrictNamedArgs{"subjects": subjects, "except": except, "snapshots": snapshots, "forgotten": forgotten}
 }
 
-// queue is a work queue as Postgres knows it.
+// queue describes a work queue as it is recorded in Postgres.
 type queue struct {
 	Name, Takes string
-	Former      bool  // it is no longer declared
+	Former      bool  // the stream is no longer declared
 	Unknown     bool  // the stream has just been declared, and may not be a work queue
 	Settled     int64 // the messages up to this batch have left the stream
 }
@@ -70,7 +70,7 @@ func (s Stragglers) watermarks(ctx context.Context) (subjects []string, all wate
 	return subjects, all, nil
 }
 
-// localConsumer has its inbox in this database.
+// localConsumer is a consumer that has its inbox in this database.
 type localConsumer struct {
 	Name      string
 	Filters   []string
@@ -80,7 +80,8 @@ type localConsumer struct {
 const localConsumersSQL = `
 SELECT name, coalesce(nullif(filters, '{}'), '{>}') AS filters, coalesce(confirmed, 0) AS confirmed FROM jetbox.consumer WHERE stream = $1`
 
-// snapshotSQL returns the snapshot of a batch. If the relay was rewound to an earlier batch since, that batch counts instead.
+// snapshotSQL returns the snapshot of a batch. If the relay has since been rewound to an earlier batch, it returns the
+// snapshot of that earlier batch.
 const snapshotSQL = `
 WITH RECURSIVE back (seq) AS (SELECT @batch::bigint` + ledger.FurtherBackSQL + `)
 SELECT coalesce((SELECT coalesce(prev_snap, snap) FROM jetbox.relay_batch WHERE stream = @stream AND seq = (SELECT min(seq) FROM back)), '1:1:')::text`
@@ -90,8 +91,8 @@ func (s Stragglers) watermarksOf(ctx context.Context, q queue) (watermarks, erro
 	if err != nil {
 		return nil, err
 	}
-	// A message that has left the stream may have been purged. If a local consumer takes its subject, it counts as finished
-	// only once the relay has also compared it with the inbox.
+	// A message that has left the stream may have been purged. If a local consumer takes its subject, the message counts
+	// as finished only once the relay has also compared it with the inbox.
 	var marks watermarks
 	var filters []string
 	for _, c := range locals {
@@ -116,7 +117,8 @@ func (s Stragglers) watermarksOf(ctx context.Context, q queue) (watermarks, erro
 	return marks, nil
 }
 
-// both returns a regular expression for the subjects that match the regular expression takes and one of filters.
+// both returns a regular expression for the subjects that match both the given regular expression and one of the
+// filters.
 func both(takes string, filters []string) string {
 	if takes == "" {
 		return streams.Pattern(filters)

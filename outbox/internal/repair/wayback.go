@@ -23,8 +23,8 @@ type WayBack struct {
 	end  uint64 // the replay is complete once the relay has read a snapshot with this xmax
 }
 
-// NewWayBack returns nil if the relay is not replaying lost messages, that is, if until is empty or the position is
-// past that snapshot.
+// NewWayBack returns a WayBack for a replay that ends at the snapshot until. It returns nil if the relay is not
+// replaying lost messages, that is, if until is empty or the position is already past it.
 func NewWayBack(at records.Position, until string) *WayBack {
 	if until == "" || !at.Open() && xmax(at.Snap) >= xmax(until) {
 		return nil
@@ -55,7 +55,7 @@ SELECT id, message_id FROM ended WHERE ended
 UNION ALL
 SELECT o.id, o.message_id FROM open o WHERE NOT ` + currentSQL
 
-// Close closes the connection. It may be called on nil.
+// Close closes the connection. It does nothing if w is nil.
 func (w *WayBack) Close() {
 	if w != nil {
 		postgres.Close(w.Conn)
@@ -73,7 +73,8 @@ func (w *WayBack) LeaveOut(ctx context.Context, b *records.Batch) error {
 	for _, r := range b.Rows {
 		ids, messages, subjects = append(ids, r.ID), append(messages, pgtype.UUID{Bytes: r.MessageID, Valid: true}), append(subjects, r.Subject)
 	}
-	type row struct { // after a restore, two rows can have the same id
+	// Rows are identified by both IDs, because two rows can have the same id after a restore.
+	type row struct {
 		ID        int64
 		MessageID uuid.UUID
 	}
@@ -88,7 +89,7 @@ func (w *WayBack) LeaveOut(ctx context.Context, b *records.Batch) error {
 	}
 	b.LeaveOut(func(r *records.Row) bool { return unneeded[row{r.ID, r.MessageID}] })
 	if !b.After.Open() && xmax(b.After.Snap) >= w.end {
-		w.end = 0 // all later rows are new
+		w.end = 0 // the replay is complete, so all later rows are new
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func TestWayBack_PublishesOneRowOfEachUnfinishedMessage(t *testing.T) {
 	)
 	for name, tt := range map[string]struct {
 		history []string
-		want    []int64 // row ids
+		want    []int64 // the ids of the expected rows
 	}{
 		"unfinished":                     {[]string{row}, []int64{1}},
 		"done":                           {[]string{row, done}, nil},

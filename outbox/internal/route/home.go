@@ -54,7 +54,8 @@ func (r *homeRoute) publish(ctx context.Context, msgs []*nats.Msg) (stored int, 
 	ctx, cancel := context.WithTimeoutCause(ctx, ackTimeout, errors.New("timed out waiting for an acknowledgement"))
 	defer cancel()
 	msgs = msgs[:independent(msgs)]
-	prefix := r.inbox + "." + rand.Text() + "." // unique, to ignore late replies to an earlier call
+	// The prefix is unique, so that late replies to an earlier call are ignored.
+	prefix := r.inbox + "." + rand.Text() + "."
 	for i, m := range msgs {
 		m.Reply = prefix + strconv.Itoa(i)
 		err = r.nc.PublishMsg(m)
@@ -73,7 +74,8 @@ func (r *homeRoute) publish(ctx context.Context, msgs []*nats.Msg) (stored int, 
 	return len(msgs), seq, err
 }
 
-// collect returns the stream's reply to each of n messages, which is nil if the message was stored.
+// collect waits for the stream's replies to n messages, and returns one error per message. The error is nil if the
+// message was stored.
 func (r *homeRoute) collect(ctx context.Context, prefix string, n int) (seq uint64, answers []error) {
 	answers = make([]error, n)
 	waiting := make(map[string]int, n)

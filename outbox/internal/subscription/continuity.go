@@ -17,7 +17,8 @@ const replayGrace = 10 * time.Second
 
 var errReplaced = errors.New("the stream was recreated a moment ago, and its publisher has not started to replay events yet")
 
-// locate moves the position to where reading can continue without losing an event, or returns a *streams.Gap.
+// locate moves the position to where reading can continue without losing an event. If there is no such position, it
+// returns a *streams.Gap.
 func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 	if im.at.Incarnation == 0 {
 		if err := im.begin(ctx, stream); err != nil {
@@ -44,7 +45,8 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 			return err
 		}
 		next.Sequence = b.resumeAfter
-		next.GapAccepted = info.State.Msgs > 0 // more messages may expire before the first one is read
+		// Keep accepting gaps, because more messages may expire before the first one is read.
+		next.GapAccepted = info.State.Msgs > 0
 		next.addCutoff(cutoff{Before: b.until, Generation: generation})
 		if !im.at.gapUntil.IsZero() {
 			log.LogAttrs(ctx, slog.LevelWarn, "the subscription is skipping the missing events, because an operator has accepted the gap")
@@ -62,16 +64,20 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err error) {
 	info, next := stream.CachedInfo(), im.at
 	next.Incarnation, next.CompleteUntil, next.Subjects = streams.Incarnation(info).UnixNano(), im.StartAt, im.Subjects
-	if im.StartNow { // the stream may not have existed when the subscription was first declared
+	if im.StartNow {
+		// Start at the time when the subscription was first declared, because the stream may not have existed then.
 		next.CompleteUntil = im.at.createdAt
 	}
 	if !next.CompleteUntil.IsZero() {
 		next.addCutoff(cutoff{Before: next.CompleteUntil})
 	}
 	switch state := info.State; {
-	case next.CompleteUntil.IsZero(): // the beginning is whatever the stream has when reading starts
+	case next.CompleteUntil.IsZero():
+		// There is no start time, so start with the oldest message that the stream has when reading begins.
 		next.CompleteUntil, next.GapAccepted = info.Created, state.LastSeq > 0
-	case state.FirstSeq > 1 && next.CompleteUntil.Before(firstTime(info)) && !im.StartNow: // position 0 makes findBreak report the gap
+	case state.FirstSeq > 1 && next.CompleteUntil.Before(firstTime(info)) && !im.StartNow:
+		// The stream no longer has the messages from the start time. Leave the position at 0, so that findBreak reports
+		// the gap.
 	default:
 		if next.Sequence, err = sequenceBefore(ctx, stream, next.CompleteUntil); err != nil {
 			return err
@@ -88,9 +94,10 @@ func firstTime(info *jetstream.StreamInfo) time.Time {
 	return info.State.FirstTime
 }
 
-// A discontinuity is a position that is not followed by its successor in the stream.
+// A discontinuity describes a break in the stream: the message that should follow the subscription's position is
+// missing.
 type discontinuity struct {
-	replaced    bool      // the stream has lost the position itself, so its sequence numbers have a new meaning
+	replaced    bool      // the stream has lost the message at the position, so its sequence numbers now refer to other messages
 	resumeAfter uint64    // the position that skips the missing messages
 	until       time.Time // the end of the period in which events may be missing
 }
@@ -105,12 +112,14 @@ func (im *Importer) findBreak(ctx context.Context, stream jetstream.Stream) (*di
 		if err != nil && !errors.Is(err, jetstream.ErrMsgNotFound) {
 			return nil, fmt.Errorf("read the last imported message: %w", err)
 		}
-		rewound = err == nil && last.Time.Sub(*im.at.StoredAt).Abs() > time.Microsecond // the precision of Postgres
+		// Postgres stores times with a precision of one microsecond.
+		rewound = err == nil && last.Time.Sub(*im.at.StoredAt).Abs() > time.Microsecond
 	}
 	after := im.at.Sequence
 	if replaced {
 		after = 0
-	} else if rewound { // the messages from before the position have been read
+	} else if rewound {
+		// Skip the messages that were stored before CompleteUntil, because they have already been read.
 		var err error
 		if after, err = sequenceBefore(ctx, stream, im.at.CompleteUntil); err != nil {
 			return nil, err
@@ -132,7 +141,8 @@ func (im *Importer) findBreak(ctx context.Context, stream jetstream.Stream) (*di
 	return b, nil
 }
 
-// coveringReplay returns the earliest replay that has all the events that the subscription has not read, or nil.
+// coveringReplay returns the earliest replay that includes all of the subscription's unread events, or nil if there is
+// none.
 func (im *Importer) coveringReplay(info *jetstream.StreamInfo, b *discontinuity) *streams.Replay {
 	for _, r := range streams.Replays(info.Config) {
 		intact := r.Sequence >= info.State.FirstSeq && (b.replaced || r.Sequence > b.resumeAfter)

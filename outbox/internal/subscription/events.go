@@ -24,17 +24,19 @@ type event struct {
 	wire.Envelope
 	subject string
 	body    []byte
-	at      position // after this message
+	at      position // the subscription's position after this message
 
-	replayed   bool  // the publisher may have sent it before
-	generation int64 // see generationOf
+	replayed   bool  // the publisher may have sent this event before
+	generation int64 // the publisher's generation; see generationOf
 }
 
 func newEvent(m jetstream.Msg, meta *jetstream.MsgMetadata, at position) event {
 	place := wire.PlaceID(meta.Stream, meta.Sequence.Stream, meta.Timestamp)
 	e := event{Envelope: wire.Decode(m.Headers(), place), subject: m.Subject(), body: m.Data(), at: at}
 	e.replayed, e.generation = strings.Contains(m.Headers().Get(wire.BrokerIDHeader), "#r"), generationOf(m.Headers())
-	if id := wire.ID(m.Headers(), place); id != place && id != e.ID.String() { // two publishers may both use the ID "42"
+	// An ID that is not a UUID is qualified with the stream's name, because two publishers may both use an ID such as
+	// "42".
+	if id := wire.ID(m.Headers(), place); id != place && id != e.ID.String() {
 		e.ID = wire.NameID(meta.Stream + "/" + id)
 	}
 	for name, values := range e.Headers {
@@ -63,15 +65,17 @@ const originalIDHeader = "Original-Message-Id"
 
 const horizonSQL = `SELECT jetbox.inbox_horizon()`
 
-// renameOld gives a new ID to each event whose own ID is too old for the inbox, as when a new subscriber reads months of history.
-// The new ID is derived from the old one and contains no time, so duplicates are still recognized. If a newer event has already
-// been imported under its own ID, the old event may have been processed too. It then keeps its ID, and the worker makes it a dead letter.
+// renameOld gives a new ID to each event whose own ID is too old for the inbox, as when a new subscriber reads months of
+// history. The new ID is derived from the old one and contains no timestamp, so duplicates are still recognized. If a
+// newer event has already been imported under its own ID, the old event may have been processed too. In that case, the
+// old event keeps its ID, and the worker makes it a dead letter.
 func (im *Importer) renameOld(ctx context.Context, events []event) error {
 	newest, horizon := im.at.NewestIDAt, time.Time{}
 	for i := range events {
 		e := &events[i]
 		created, hasTime := uuidv7.Time(e.ID)
-		if hasTime && horizon.IsZero() && time.Since(created) > 12*time.Hour { // the inbox's retention is at least a day
+		// The inbox's retention is at least a day, so the horizon is needed only for older events.
+		if hasTime && horizon.IsZero() && time.Since(created) > 12*time.Hour {
 			if err := im.Conn.QueryRow(ctx, horizonSQL).Scan(&horizon); err != nil {
 				return fmt.Errorf("check the inbox's retention: %w", err)
 			}
@@ -89,8 +93,9 @@ func (im *Importer) renameOld(ctx context.Context, events []event) error {
 	return nil
 }
 
-// Duplicates are harmless: the relay ignores a copy of a waiting message, and the worker finds the others in the inbox. But a replay
-// can consist of millions of them, and it is much cheaper to leave them out here.
+// Duplicates are harmless, because the relay ignores a copy of a waiting message, and the worker finds all other
+// duplicates in the inbox. However, a replay can consist of millions of duplicates, and it is much cheaper to filter
+// them out during the import.
 const (
 	insertSQL       = `INSERT INTO jetbox.outbox (` + enqueue.Names + `) SELECT * ` + enqueue.From
 	insertUnseenSQL = insertSQL + ` WHERE id NOT IN (SELECT jetbox.ended($1))`
@@ -113,7 +118,8 @@ func (im *Importer) save(ctx context.Context, next position, events []event) err
 	if !isRefusal(err) {
 		return err
 	}
-	for _, e := range events { // Postgres does not say which event it has refused
+	// Insert the events one at a time, because Postgres does not say which event it has refused.
+	for _, e := range events {
 		if err = im.insert(ctx, e.at, []event{e}); isRefusal(err) {
 			err = im.reject(ctx, e, err)
 		}
@@ -127,11 +133,12 @@ func (im *Importer) save(ctx context.Context, next position, events []event) err
 // isRefusal reports whether err is about the content of a message.
 func isRefusal(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (e.Code == "23514" || slices.Contains([]string{"22", "54"}, e.Code[:2])) // a check; a data exception or a limit
+	// The codes are a check violation, a data exception and an exceeded program limit.
+	return ok && (e.Code == "23514" || slices.Contains([]string{"22", "54"}, e.Code[:2]))
 }
 
 func (im *Importer) insert(ctx context.Context, next position, events []event) error {
-	var b pgx.Batch // its statements run in one implicit transaction
+	var b pgx.Batch // the statements of a batch run in one implicit transaction
 	next.GapAccepted, next.gapUntil = false, time.Time{}
 	im.queueMove(&b, next)
 	if len(events) > 0 {
@@ -159,7 +166,8 @@ func (im *Importer) reject(ctx context.Context, e event, refusal error) error {
 	reason := "the outbox refuses this event of stream " + im.Stream
 	if pg, ok := errors.AsType[*pgconn.PgError](refusal); ok && pg.ConstraintName != "" {
 		reason += ", because it violates the constraint " + pg.ConstraintName
-	} else { // the text of the error may quote the event
+	} else {
+		// The error's text is not stored, because it may quote the event.
 		reason += ", because its subject, key or headers are not valid text"
 	}
 	e.at.GapAccepted, e.at.gapUntil = false, time.Time{}

@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// position is a row of jetbox.subscription, which documents the fields.
+// position is a row of jetbox.subscription. The migration that creates the table documents the fields.
 type position struct {
 	Incarnation               int64
 	Sequence                  uint64
@@ -80,14 +80,14 @@ SELECT 1 / count(*) FROM moved`
 
 var errMoved = fmt.Errorf("%w: the position in the database has changed", ErrInterrupted)
 
-// queueMove queues the statement that replaces the position with next. If the stored position differs from im's, it fails
-// with errMoved.
+// queueMove queues the statement that replaces the position with next. The statement fails with errMoved if the stored
+// position differs from the importer's current position.
 func (im *Importer) queueMove(b *pgx.Batch, next position) {
 	b.Queue(moveSQL, im.Stream, im.at.Incarnation, im.at.Sequence,
 		next.Incarnation, next.Sequence, next.StoredAt, next.CompleteUntil, next.NewestIDAt, next.Lag, next.GapAccepted)
 }
 
-// explain recognizes the failure of moveSQL.
+// explain converts the failure of moveSQL's compare-and-swap to errMoved.
 func explain(err error) error {
 	if database.Code(err) == "22012" {
 		return errMoved
@@ -117,7 +117,7 @@ func (im *Importer) saveProblem(ctx context.Context, problem error) error {
 		until = &gap.Until
 	}
 	since := im.at.CompleteUntil
-	if im.at.Incarnation == 0 { // it has never found its stream
+	if im.at.Incarnation == 0 { // the subscription has never found its stream
 		since = cmp.Or(im.at.createdAt, time.Now())
 	}
 	im.Metrics.Stopped(until != nil, im.at.Lag, since)

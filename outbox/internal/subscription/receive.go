@@ -34,7 +34,8 @@ func receive(ctx context.Context, fail func(error), js jetstream.JetStream, stre
 	if err != nil {
 		return nil, nil, fmt.Errorf("create a temporary consumer: %w", err)
 	}
-	if nc.Stats().Reconnects > 0 { // the position was verified before the reconnection
+	if nc.Stats().Reconnects > 0 {
+		// The position was verified before the client reconnected, and the stream may have been replaced since.
 		return nil, nil, errDisconnected
 	}
 	messages, err := consumer.Messages(jetstream.PullMaxMessagesWithBytesLimit(2*batchMessages, max(2*batchBytes, 2*int(nc.MaxPayload()))))
@@ -66,7 +67,7 @@ func forward(ctx context.Context, messages jetstream.MessagesContext, out chan<-
 			return fmt.Errorf("receive messages: %w", err)
 		}
 		for bytes >= batchBytes && len(out) > 0 && ctx.Err() == nil {
-			time.Sleep(time.Millisecond) // a channel cannot signal that it has become empty
+			time.Sleep(time.Millisecond) // poll, because a channel cannot signal that it has become empty
 		}
 		if len(out) == 0 {
 			bytes = 0
@@ -83,7 +84,8 @@ func forward(ctx context.Context, messages jetstream.MessagesContext, out chan<-
 func deleteConsumer(ctx context.Context, stream jetstream.Stream, c jetstream.Consumer) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 500*time.Millisecond)
 	defer cancel()
-	_ = stream.DeleteConsumer(ctx, c.CachedInfo().Name) // otherwise it expires
+	// If the deletion fails, the consumer expires by itself.
+	_ = stream.DeleteConsumer(ctx, c.CachedInfo().Name)
 }
 
 // sequenceBefore returns the sequence of the last message that was stored before t.

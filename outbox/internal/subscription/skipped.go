@@ -17,29 +17,32 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// A subscription skips events on purpose: those before its start, those in an accepted gap, and those on a subject that it adds
-// later. If the publisher replays them, the inbox does not recognize them, and they would run after newer events of the same key. So
-// each skip leaves a cutoff, and replayed events from before a cutoff are not imported.
+// A subscription skips some events on purpose: events before its start, events in an accepted gap, and earlier events on
+// a subject that is added later. If the publisher replayed these events, the inbox would not recognize them, and they
+// would run after newer events of the same key. Each skip therefore records a cutoff, and replayed events from before a
+// cutoff are not imported.
 
-// cutoff excludes the replayed events whose ID was created before a time.
+// cutoff excludes the replayed events whose ID has a timestamp before a given time.
 type cutoff struct {
 	Before time.Time `json:"before"`
 	// Generation is the publisher's generation when a gap was accepted. The events of this generation are not excluded, because
 	// a partial replay may have recovered some of them from the gap.
 	Generation int64 `json:"generation,omitempty"`
-	// Except are the subjects that the subscription had before others were added.
+	// Except lists the subjects to which the cutoff does not apply, because the subscription had them before the new
+	// subjects were added.
 	Except []string `json:"except,omitempty"`
 }
 
-// generationOf returns the generation of the publisher's ledger in which a message was published. Each replay starts a higher
-// one. The result is zero before the first replay, and for a message that was sent again individually, as by a redrive.
+// generationOf returns the generation of the publisher's ledger in which a message was published. Each replay starts a
+// higher generation. The result is zero before the first replay, and for a message that was sent again individually, as
+// by a redrive.
 func generationOf(h nats.Header) int64 {
 	_, suffix, _ := strings.Cut(h.Get(wire.BrokerIDHeader), "#r")
-	generation, _ := strconv.ParseInt(suffix, 10, 64) // zero after a syntax error
+	generation, _ := strconv.ParseInt(suffix, 10, 64) // an invalid suffix results in zero
 	return generation
 }
 
-// currentGeneration returns the highest generation that the stream shows.
+// currentGeneration returns the publisher's highest generation, according to the stream's metadata and its last message.
 func currentGeneration(ctx context.Context, stream jetstream.Stream) (generation int64, err error) {
 	info := stream.CachedInfo()
 	for _, r := range streams.Replays(info.Config) {
@@ -64,7 +67,7 @@ func (p *position) addCutoff(c cutoff) { p.Cutoffs = append(slices.Clip(p.Cutoff
 func (p *position) excludes(e *event) bool {
 	created, hasTime := uuidv7.Time(e.ID)
 	return hasTime && slices.ContainsFunc(p.Cutoffs, func(c cutoff) bool {
-		before := c.Before.Truncate(time.Millisecond) // the resolution of the time in an ID
+		before := c.Before.Truncate(time.Millisecond) // the timestamp in an ID has a resolution of one millisecond
 		return e.generation > c.Generation && created.Before(before) && !streams.AnyCovers(c.Except, e.subject)
 	})
 }

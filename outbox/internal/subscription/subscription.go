@@ -3,8 +3,8 @@
 // The position in the stream is stored in jetbox.subscription, in the transaction that inserts the events. NATS keeps no state
 // for a subscriber, so after a restore of the database the subscription simply continues from the restored position.
 //
-// An Importer reads every message of the stream, including subjects that it does not import. Sequence numbers must therefore
-// be consecutive, and any jump is a gap. continuity.go decides what happens then.
+// An Importer reads every message of the stream, including subjects that it does not import. Sequence numbers must
+// therefore be consecutive, and any jump is a gap. The code in continuity.go handles gaps.
 package subscription
 
 import (
@@ -57,7 +57,7 @@ const (
 	saveEvery = time.Minute
 )
 
-// ErrInterrupted means that the sequence of messages was interrupted. The next call of Run finds out why.
+// ErrInterrupted means that the sequence of messages was interrupted. The next call of Run determines the cause.
 var ErrInterrupted = errors.New("the stream's messages are not consecutive")
 
 // Run imports events until ctx is done or an error occurs. It records the error for jetbox status before it returns it.
@@ -151,7 +151,7 @@ func (im *Importer) read(ctx context.Context, js jetstream.JetStream, stream jet
 	}
 }
 
-// importBatch imports first and the messages that have arrived behind it.
+// importBatch imports the given message together with any messages that have arrived after it.
 func (im *Importer) importBatch(ctx context.Context, first jetstream.Msg, more <-chan jetstream.Msg) error {
 	var events []event
 	next, bytes := im.at, 0
@@ -181,8 +181,8 @@ func nextIf(messages <-chan jetstream.Msg, wanted bool) jetstream.Msg {
 	return <-messages
 }
 
-// check compares the position with the stream. Unless the importer is starting, no message has arrived for a while, so it
-// should be at the end.
+// check compares the subscription's position with the state of the stream. It is called at startup, and when no message
+// has arrived for a while. In the latter case, the position should be at the end of the stream.
 func (im *Importer) check(ctx context.Context, js jetstream.JetStream, starting bool) error {
 	info, err := streams.Info(ctx, js, im.Stream)
 	if err != nil {

@@ -1,4 +1,4 @@
-// Package turns parks messages that must wait for their turn, and releases them when it comes. The SQL function
+// Package turns parks messages that must wait for their turn, and releases them when their turn comes. The SQL function
 // jetbox.give_turns decides which messages are next (migrations/functions/turns.sql).
 package turns
 
@@ -20,7 +20,8 @@ const (
 	giveTurnsSQL = `SELECT more, at_work, waiting FROM jetbox.give_turns(CASE $1::bigint WHEN 0 THEN 'infinity' ELSE 'epoch'::timestamptz + $1 * interval '1 microsecond' END)`
 	// endKnownSQL releases the turns of messages that have already ended.
 	endKnownSQL = `SELECT jetbox.end_known_turns()`
-	// lookAgainSQL rechecks keys that may have been missed. It returns the position to continue from.
+	// lookAgainSQL rechecks keys whose next turn may have been missed. It returns the position at which the next check
+	// continues.
 	lookAgainSQL = `SELECT after_pattern, after_line FROM jetbox.look_again(1000, $1, $2)`
 	renewSQL     = `SELECT jetbox.renew_waiting()`
 )
@@ -38,7 +39,9 @@ type Giver struct {
 // because their successors may be waiting for them. It sleeps while no message is waiting.
 func (g *Giver) Run(ctx context.Context) error {
 	const soon, often, seldom, mendEvery = 2 * time.Millisecond, 50 * time.Millisecond, time.Second, 5 * time.Second
-	const atRest = 10 * time.Second // used while all messages are waiting for a due time, which the leader signals
+	// atRest is the polling interval while all messages are waiting for a due time. It can be long, because the leader
+	// signals when a message becomes due.
+	const atRest = 10 * time.Second
 	pause := soon
 	var mended time.Time
 	var pattern, line *string

@@ -20,7 +20,7 @@ import (
 // published.
 
 // RuleFor returns the first entry of jetbox.subject_rules that matches a subject, or "" if there is none. An entry
-// consists of the pattern and whether each key has its own line.
+// consists of the rule's pattern and a flag that says whether each key has a waiting line of its own.
 func RuleFor(rules []string, subject string) string {
 	for _, rule := range rules {
 		if pattern, _, _ := strings.Cut(rule, " "); streams.Covers(pattern, subject) {
@@ -30,8 +30,9 @@ func RuleFor(rules []string, subject string) string {
 	return ""
 }
 
-// holdSQL skips messages that are already waiting, which happens when a row is read again. It does not use ON CONFLICT,
-// which would block on a worker that is running the message, and costs a third more.
+// holdSQL inserts rows into jetbox.waiting. It skips messages that are already waiting, as they are when the relay reads
+// a row again. It does not use ON CONFLICT, which would block on a worker that is running the message, and costs a third
+// more.
 //
 // A message whose unique_key is not shared with another message gets its due time immediately. The rest, including
 // replays that may already have been merged, get a NULL due_at and are handled by jetbox.merge_waiting.
@@ -76,7 +77,7 @@ func Hold(ctx context.Context, tx pgx.Tx, rows []records.Row, at int64) error {
 	}
 	for i := range rows {
 		r := &rows[i]
-		if had[r.MessageID] { // it was enqueued twice
+		if had[r.MessageID] { // the message was enqueued twice
 			continue
 		}
 		had[r.MessageID] = true
