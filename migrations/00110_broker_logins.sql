@@ -1,6 +1,6 @@
 -- +goose Up
--- The last epoch whose leader announced itself with the advisory lock that jetbox.live_broker checks. Processes built for
--- schema version 96 do not set it.
+-- The last epoch whose leader announced itself with the advisory lock that jetbox.live_broker checks. Processes built
+-- for schema version 96 do not set this column.
 ALTER TABLE jetbox.broker ADD COLUMN locked_epoch bigint NOT NULL DEFAULT 0;
 
 -- The token in jetbox.broker has every permission on the embedded NATS server, so only relays may read it. The other roles

@@ -1,9 +1,12 @@
 -- +goose Up
--- What the relay knew when it last saw all of its streams. If a stream is missing later, the relay compares this row with the
--- current state to distinguish a new server or a restored database from a server that cannot decrypt its files.
+-- The state of NATS and Postgres when the relay last saw all of its streams. If a stream is missing later, the relay
+-- compares this row with the current state. This distinguishes a new server or a restored database from a server that
+-- cannot decrypt its files.
 CREATE TABLE jetbox.nats_identity (
 	only_one    boolean PRIMARY KEY DEFAULT true CHECK (only_one),
-	server_id   text NOT NULL, -- The row is out of date if relay_lease.nats_server differs: older relays write only that column.
+	-- If relay_lease.nats_server differs from this ID, the row is out of date, because older relays write only that
+	-- column.
+	server_id   text NOT NULL,
 	server_name text,          -- server_name in the server's configuration, or NULL if it has none
 	address     text,          -- the URL that the relay connected to, without credentials
 	lineage     text,          -- the value of jetbox.lineage()
@@ -14,5 +17,5 @@ INSERT INTO jetbox.nats_identity (server_id, lineage)
 SELECT nats_server, nullif(lineage, '') FROM jetbox.relay_lease WHERE nats_server <> '';
 
 GRANT SELECT, INSERT, UPDATE ON jetbox.nats_identity TO jetbox_relay;
--- For jetbox stream recreate.
+-- The command "jetbox stream recreate" needs this privilege.
 GRANT UPDATE (nats_server) ON jetbox.relay_lease TO jetbox_operator;

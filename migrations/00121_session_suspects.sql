@@ -1,4 +1,5 @@
 -- +goose Up
--- A worker that takes over from a crashed one records which of the older messages it has started: those enqueued before this time.
--- If it crashes too, one of them may be the cause. NULL means that it has recorded none.
+-- A worker that takes over from a crashed worker records here how far into the backlog it has progressed: it has started
+-- messages that were enqueued before this time. If it crashes too, one of these messages may be the cause. NULL means
+-- that the worker has not recorded a time.
 ALTER TABLE jetbox.worker_session ADD COLUMN suspects_until timestamptz;

@@ -5,8 +5,8 @@ CREATE TABLE jetbox.program (
 	name       text        PRIMARY KEY,
 	schedules  jsonb       NOT NULL, -- the definition of each schedule, by name
 	rules      jsonb       NOT NULL, -- the definition of each rule, by pattern
-	streams    text        NOT NULL, -- a summary of its streams and subscriptions, which all programs must agree on
-	started_at timestamptz NOT NULL, -- when the process started whose configuration this is
+	streams    text        NOT NULL, -- a summary of the program's streams and subscriptions, which all programs must agree on
+	started_at timestamptz NOT NULL, -- the start time of the process that stored this configuration
 	leader     text                  -- the owner in jetbox.relay_lease when this program was last the leader
 );
 

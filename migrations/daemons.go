@@ -7,16 +7,18 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// latestRelease is the schema version of the latest release. Only its daemons can keep running during an upgrade.
+// latestRelease is the schema version of the latest release. Only daemons of that release can keep running during an
+// upgrade.
 const latestRelease = 96
 
-// daemonsSQL finds the sessions of daemons. It ignores new sessions, because a daemon of this version connects briefly to check
-// the schema before it exits. Every jetbox up has sessions of a relay.
+// daemonsSQL finds the sessions of daemons. It ignores new sessions, because a daemon of this version connects briefly
+// to check the schema before it exits. A jetbox up process is found through the sessions of its relay.
 const daemonsSQL = `
 SELECT coalesce(string_agg(DISTINCT application_name, ', '), '') FROM pg_stat_activity
 WHERE datname = current_database() AND application_name ~ '^jetbox (relay|worker|api)' AND backend_start < now() - interval '2 seconds'`
 
-// refuseOldDaemons returns an error if any daemon is connected to db, whose schema is older than that of the latest release.
+// refuseOldDaemons returns an error if any daemon is connected to db. It is called if the schema of db is older than
+// that of the latest release.
 func refuseOldDaemons(ctx context.Context, db database.DB) error {
 	var daemons string
 	if err := db.QueryRow(ctx, daemonsSQL).Scan(&daemons); err != nil {

@@ -8,14 +8,15 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// isOver runs the query twice, so that the second run sees the changes of the first.
+// isOver runs the query twice and returns the second result, which reflects any changes that the first run has made.
 func isOver(t *testing.T, db *pgxpool.Pool, sql string, args ...any) bool {
 	t.Helper()
 	ask[bool](t, db, sql, args...)
 	return ask[bool](t, db, sql, args...)
 }
 
-// The timestamp in a step's ID advances with the age of the message.
+// The timestamp in a step's ID advances as the message gets older, so a late redrive must also recognize a step with an
+// earlier ID.
 func TestSteps_ALetterThatIsRedrivenLateHasNoSecondOnDead(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -30,7 +31,7 @@ func TestSteps_ALetterThatIsRedrivenLateHasNoSecondOnDead(t *testing.T) {
 	}
 }
 
-// The handler of an answered message may never run.
+// A message that already has its answer may never run its handler, so a message that was merged into it would be lost.
 func TestUnique_IsNotMergedIntoAMessageThatHasItsAnswer(t *testing.T) {
 	t.Parallel()
 	for when, due := range map[string]string{"it waits already": "now()", "both are new": "NULL"} {
@@ -55,8 +56,8 @@ func TestUnique_IsNotMergedIntoAMessageThatHasItsAnswer(t *testing.T) {
 	}
 }
 
-// The outbox keeps a message for a day and its stream for a week, so the ledger cannot show which messages the stream
-// drops.
+// The outbox keeps a message for a day, but the stream keeps it for a week. By the time the stream drops the message,
+// the ledger no longer describes it.
 func TestEnds_AMessageThatTheOutboxHasForgottenExpires(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ begin, over string }{
@@ -111,7 +112,7 @@ func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {
 			for n := range 30 {
 				must(t, db, steps, ask[string](t, db, newest), n+1)
 			}
-			// The cycle check runs only for IDs that end in zeros.
+			// The check for cycles of steps runs only for IDs that end in zeros.
 			must(t, db, `INSERT INTO jetbox.outbox (message_id, subject, payload, came_from)
 				SELECT (left(message_id::text, -3) || '000')::uuid, 'jobs.1', '1', message_id FROM jetbox.outbox ORDER BY id DESC LIMIT 1`)
 			must(t, db, then, ask[string](t, db, newest), 0)
@@ -122,7 +123,8 @@ func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {
 	}
 }
 
-// A service may start after the cancellation. The message was waiting for its turn, and still gets it.
+// A message is cancelled while it is waiting for its turn, and still gets that turn. A service that starts after the
+// cancellation must treat the message as finished.
 func TestEnds_WhatIsCancelledIsOverForAServiceThatStartsLater(t *testing.T) {
 	t.Parallel()
 	for turn, cancelled := range map[string]bool{"gen_random_uuid()": true, "NULL": false} { // a row without a turn means that the message was resent

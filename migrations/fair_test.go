@@ -30,7 +30,7 @@ func TestFair_ANewMessageWaitsForOneTurnOfEachOtherKeyAtMost(t *testing.T) {
 				SELECT nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), 'jobs.a', k, 'jobs.a', '1', now() FROM unnest(ARRAY['', 'big', 'huge']) k, generate_series(1, 300)`)
 			must(t, db, `INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, now() FROM jetbox.waiting`)
 			random := rand.New(rand.NewPCG(7, 7))
-			turns := map[string]map[string]int{} // the turns that other keys have had since a key's new message arrived
+			turns := map[string]map[string]int{} // for each key with a new message, how many turns each other key has had since that message arrived
 			atWork := map[string]string{}        // the key of each running message
 			for n := range 200 {
 				switch random.IntN(3) {
@@ -65,7 +65,8 @@ func TestFair_ANewMessageWaitsForOneTurnOfEachOtherKeyAtMost(t *testing.T) {
 	}
 }
 
-// giveTurns adds the messages that have a turn to atWork, and returns the keys of those that are new.
+// giveTurns adds the messages that have a turn to atWork, and returns the keys of the messages that were not there
+// before.
 func giveTurns(t *testing.T, db *pgxpool.Pool, atWork map[string]string) (given []string) {
 	t.Helper()
 	must(t, db, `SELECT jetbox.give_turns('infinity')`)

@@ -29,7 +29,7 @@ func ours() map[string]int {
 	functions, _ := definitions()
 	for _, name := range append(names, functions...) {
 		for _, m := range made.FindAllStringSubmatch(text(name), -1) {
-			if m[1] == "FUNCTION" && seen[m[0]] { // a variant for another version of Postgres
+			if m[1] == "FUNCTION" && seen[m[0]] { // the function has a second definition for another version of Postgres
 				continue
 			}
 			seen[m[0]] = true
@@ -99,8 +99,8 @@ EXCEPTION WHEN insufficient_privilege THEN
 	NULL; -- jetbox doctor reports objects in the wrong schema
 END $$`
 
-// setPath runs pathSQL unless the application already has tables in the schema jetbox. In that case, a migration tool
-// would look for them in public and create empty ones there.
+// setPath runs pathSQL unless the application already has tables in the schema jetbox. If the path were changed then,
+// the application's migration tool would look for these tables in public, and create empty copies there.
 func setPath(ctx context.Context, cfg *pgx.ConnConfig) error {
 	return withConn(ctx, cfg, func(conn *pgx.Conn) error {
 		list, err := foreign(ctx, conn)

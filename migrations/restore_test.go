@@ -29,9 +29,10 @@ func TestAdoptOutbox_GivesMessagesOfTheTimeOfARestoreTheirPlace(t *testing.T) {
 			must(t, db, `ALTER TABLE jetbox.outbox DISABLE TRIGGER check_message`) // a restore creates triggers last
 			const insertSQL = `INSERT INTO jetbox.outbox (id, xid, subject, payload, created_at)
 				SELECT id, %s, to_json(n), now() - ago * interval '1 minute' FROM (VALUES %s) AS v (id, n, ago) WHERE %s`
-			must(t, db, fmt.Sprintf(insertSQL, `'3', 'jobs.a'`, ids, `n < 3`)) // from the dump
+			must(t, db, fmt.Sprintf(insertSQL, `'3', 'jobs.a'`, ids, `n < 3`)) // these rows simulate the contents of the dump
 			must(t, db, fmt.Sprintf(insertSQL, `pg_current_xact_id(), CASE n WHEN 3 THEN 'no subject' ELSE 'jobs.a' END`, ids, `n > 2 AND n <> 4`))
-			must(t, db, `DO $$ BEGIN `+fmt.Sprintf(insertSQL, `pg_current_xact_id(), 'jobs.a'`, ids, `n = 4`)+`; EXCEPTION WHEN division_by_zero THEN END $$`) // in a subtransaction
+			// This message is inserted in a subtransaction.
+			must(t, db, `DO $$ BEGIN `+fmt.Sprintf(insertSQL, `pg_current_xact_id(), 'jobs.a'`, ids, `n = 4`)+`; EXCEPTION WHEN division_by_zero THEN END $$`)
 			must(t, db, `ALTER TABLE jetbox.outbox ENABLE TRIGGER check_message`)
 			must(t, db, `SELECT setval('jetbox.outbox_id_seq', 3)`)
 			must(t, db, `SELECT jetbox.adopt_outbox()`)
@@ -52,7 +53,8 @@ func TestAdoptOutbox_PutsWhatIsWrittenMeanwhileBehindAllOlderMessages(t *testing
 	t.Parallel()
 	db := testenv.Database(t)
 	must(t, db, `INSERT INTO jetbox.outbox (xid, subject, payload, created_at) SELECT '3', 'jobs.a', to_json(n), now() - interval '1 hour' FROM generate_series(2, 5000) n`)
-	must(t, db, `INSERT INTO jetbox.outbox (id, subject, payload, created_at) VALUES (0, 'jobs.a', '5001', now() - interval '1 minute')`) // during the restore
+	// This message is inserted during the restore.
+	must(t, db, `INSERT INTO jetbox.outbox (id, subject, payload, created_at) VALUES (0, 'jobs.a', '5001', now() - interval '1 minute')`)
 	write := func(exec func(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)) error {
 		_, err := exec(t.Context(), `INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.a', to_json(count(*) + 2) FROM jetbox.outbox`)
 		return err
@@ -103,7 +105,8 @@ func TestAdoptOutbox_PutsWhatIsWrittenMeanwhileBehindAllOlderMessages(t *testing
 func TestAdoptOutbox_TellsScheduledMessagesApart(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	must(t, db, `ALTER TABLE jetbox.scheduled DROP CONSTRAINT scheduled_pkey`) // as if a restore had failed to create it
+	// Drop the primary key, as if a restore had failed to create it.
+	must(t, db, `ALTER TABLE jetbox.scheduled DROP CONSTRAINT scheduled_pkey`)
 	must(t, db, `INSERT INTO jetbox.scheduled (id, subject, payload, run_at) OVERRIDING SYSTEM VALUE VALUES (1, 'jobs.a', '1', now()), (1, 'jobs.a', '2', '2999-01-01'), (7, 'jobs.a', '3', '2999-01-01')`)
 	must(t, db, `SELECT jetbox.adopt_outbox()`)
 	must(t, db, `SELECT jetbox.schedule('jobs.a', '4', '2999-01-01')`)

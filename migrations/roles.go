@@ -36,7 +36,8 @@ func readRoles(ctx context.Context, db database.DB) (r roles, err error) {
 	return r, nil
 }
 
-// ownerOnly reports whether a schema of this version has to be migrated without roles. Only a new installation creates them.
+// ownerOnly reports whether a schema of the given version has to be migrated without roles. Only a new installation
+// creates the roles.
 func (r roles) ownerOnly(version int64) bool {
 	return len(r.missing) == len(roleNames) && (version > 0 || !r.mayCreate)
 }
@@ -54,7 +55,7 @@ func (r roles) createSQL() string {
 	return "CREATE ROLE " + strings.Join(r.missing, " NOLOGIN; CREATE ROLE ") + " NOLOGIN"
 }
 
-// ownerOnlyNotice explains an owner-only installation before it is made. It is empty in every other case.
+// ownerOnlyNotice returns a notice to show before an owner-only installation. It returns "" in every other case.
 func ownerOnlyNotice(ctx context.Context, db database.DB) (string, error) {
 	r, err := readRoles(ctx, db)
 	if err != nil || !r.ownerOnly(0) {

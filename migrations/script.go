@@ -141,7 +141,8 @@ const needsRolesSQL = `IF to_regrole('jetbox_relay') IS NULL
 		USING HINT = 'Generate the script with --owner-only. For a new installation, an administrator can also create the roles first.';
 END IF;`
 
-// needsNoRolesSQL refuses an installation with roles, because they would get no privileges on the new tables and functions.
+// needsNoRolesSQL makes an owner-only script fail if jetbox was installed with roles, because these roles would get no
+// privileges on the new tables and functions.
 const needsNoRolesSQL = `IF EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl) WHERE nspname = 'jetbox' AND grantee = to_regrole('jetbox_relay')) THEN
 	RAISE EXCEPTION 'jetbox was not migrated: it was installed with roles, and this script would not grant them their new privileges'
 		USING HINT = 'Generate the script without --owner-only.';

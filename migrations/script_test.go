@@ -53,7 +53,8 @@ func applyWithPsql(t *testing.T, db *pgx.ConnConfig, sql string) error {
 	return err
 }
 
-// applyWithGoose uses a session lock, as an application might. The script takes the same lock.
+// applyWithGoose applies sql with goose's session lock enabled, as an application might. The script takes the same
+// advisory lock, and must not block on it.
 func applyWithGoose(t *testing.T, cfg *pgx.ConnConfig, sql string) error {
 	t.Helper()
 	db := stdlib.OpenDB(*cfg)
@@ -163,7 +164,7 @@ func TestScript_RefusesASchemaThatItCannotMigrate(t *testing.T) {
 			t.Parallel()
 			db := testenv.Stored(t, "..", tt.release)
 			before := dump(t, db)
-			// Without ON_ERROR_STOP, psql would continue with any further statement.
+			// Without ON_ERROR_STOP, psql would continue after an error if the script had any further statements.
 			out, err := client(t, db, script(t, tt.opts), "psql", "-Xq")
 			if err != nil || !strings.Contains(out, tt.want) {
 				t.Errorf("psql = %q, %v, want %q", out, err, tt.want)

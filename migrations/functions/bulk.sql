@@ -3,8 +3,8 @@
 -- has_fields reports whether each field of payload that is named in paths has the corresponding value. Values are compared as text,
 -- and a path separates the names of nested fields with dots.
 --
--- The type json can store the escapes for a zero byte and for half of a surrogate pair, but its operators reject them. They are
--- replaced, so that one such payload does not make every search fail.
+-- The type json can store the escapes for a zero byte and for half of a surrogate pair, but its operators reject them.
+-- These escapes are replaced, so that one such payload does not make every search fail.
 CREATE OR REPLACE FUNCTION jetbox.has_fields(payload json, paths text[], wanted text[]) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE AS $$
 BEGIN
@@ -21,7 +21,7 @@ BEGIN
 END $$;
 
 -- enqueued_at estimates when a message was enqueued, using the timestamp in its UUIDv7. It is meant for rows that were
--- written later than the message itself, at written_at.
+-- written some time after the message was enqueued. written_at is the time at which the row was written.
 CREATE OR REPLACE FUNCTION jetbox.enqueued_at(id uuid, written_at timestamptz) RETURNS timestamptz
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 	SELECT least(written_at, CASE WHEN get_byte(uuid_send(id), 6) >> 4 = 7
@@ -45,7 +45,7 @@ BEGIN
 	RETURN QUERY WITH unscheduled AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) RETURNING s.message_id)
 	SELECT DISTINCT u.message_id, false FROM unscheduled u WHERE jetbox.inbox_day(u.message_id) <> ALL (days);
 
-	-- The order is the one in which workers write, so that they cannot deadlock with this statement.
+	-- Insert the rows in the same order as workers do, to avoid deadlocks with them.
 	WITH written AS (
 		INSERT INTO jetbox.inbox AS i (message_id, consumer, day, subject, ended_as, cancelled)
 		SELECT k.id, n.name, k.day, k.subject, 'cancelled', true

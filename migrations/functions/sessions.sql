@@ -24,8 +24,9 @@ BEGIN
 	RETURN true;
 END $$;
 
--- close_session removes a worker's session. If the worker has lost its server, so have the other workers, and the timeout for
--- closing their sessions starts now. After a crash of the leader, that timeout runs while the lease is expiring, so it adds no delay.
+-- close_session removes a worker's session. If the worker has lost its NATS server, the other workers have lost it too,
+-- so the timeout for closing their sessions starts now. After a crash of the leader, this timeout runs while the lease
+-- is expiring, and so adds no delay.
 CREATE OR REPLACE FUNCTION jetbox.close_session(worker uuid, server text, lost boolean) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	DELETE FROM jetbox.worker_session s WHERE s.worker = $1;

@@ -18,7 +18,7 @@ END $$;
 -- park reschedules the messages in ids for the end of their pause, or makes them due immediately if the pause has already
 -- ended. consumer is the consumer that postponed them, or NULL if the caller is the relay.
 --
--- The lock makes a concurrent set_subject_pause wait for this transaction, so that it finds these messages.
+-- The lock makes a concurrent set_subject_pause wait for this transaction, so that it sees the parked messages.
 CREATE OR REPLACE FUNCTION jetbox.park(ids uuid[], consumer text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -32,8 +32,8 @@ BEGIN
 	WHERE p.message_id = ANY (ids) AND p.consumer = park.consumer;
 END $$;
 
--- without_paused parks the paused messages among ids, which are about to get their turns, and returns the others. A message that has
--- been cancelled gets its turn anyway, because that removes it from jetbox.waiting.
+-- without_paused parks the paused messages among ids, which are about to get their turns, and returns the others. A
+-- message that has been cancelled gets its turn anyway, because getting its turn removes it from jetbox.waiting.
 CREATE OR REPLACE FUNCTION jetbox.without_paused(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql AS $$
 DECLARE
 	paused uuid[];
@@ -76,7 +76,8 @@ BEGIN
 	IF old_end IS NULL THEN
 		RETURN false;
 	END IF;
-	-- The first call does most of the work without blocking anybody. The second finds the messages that were parked in the meantime.
+	-- The first call does most of the work without blocking other transactions. The second call, under the lock, finds
+	-- the messages that were parked in the meantime.
 	PERFORM jetbox.reschedule_parked(old_end);
 	LOCK TABLE jetbox.subject_pause IN EXCLUSIVE MODE;
 	PERFORM jetbox.reschedule_parked(old_end);
@@ -84,9 +85,9 @@ BEGIN
 	RETURN true;
 END $$;
 
--- count_parked counts the messages that are parked until the given time. It stops counting at the limit in the argument
--- most. jetbox.waiting has no index that starts with due_at, so the query first finds the lines that are due at that time,
--- and then their messages.
+-- count_parked counts the messages that are parked until the given time. The argument most limits the count.
+-- jetbox.waiting has no index that starts with due_at, so the query first finds the lines that are due at that time, and
+-- then their messages.
 CREATE OR REPLACE FUNCTION jetbox.count_parked(until timestamptz, most int) RETURNS bigint
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN

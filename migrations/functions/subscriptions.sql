@@ -1,6 +1,7 @@
 -- Functions that the relay calls when it imports the events of a subscription.
 
--- inbox_horizon returns the time from which message IDs are safe to use: the inbox has a partition for them, and is not about to drop it.
+-- inbox_horizon returns the earliest timestamp that a message ID can safely have. The inbox has partitions for IDs from
+-- this time on, and is not about to drop them.
 CREATE OR REPLACE FUNCTION jetbox.inbox_horizon() RETURNS timestamptz
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	SELECT greatest((SELECT min(w) FROM jetbox.inbox_weeks() w)::timestamp AT TIME ZONE 'UTC',
