@@ -87,8 +87,8 @@ func TestApp_UsesAnExternalNATS(t *testing.T) {
 	await(t, db, "false", `SELECT jetbox.nats_is_embedded()`)
 }
 
-// The pool's own configuration names no existing user, and the user that BeforeConnect names has no privileges until AfterConnect
-// has set a role.
+// The pool's configuration names a user that does not exist. Its BeforeConnect hook substitutes a real user, which has
+// no privileges until the AfterConnect hook has set a role.
 func TestApp_ConnectsWithThePoolsHooks(t *testing.T) {
 	t.Parallel()
 	db, user := testenv.Database(t), "app_"+strings.ToLower(rand.Text())
@@ -141,7 +141,7 @@ func TestApp_ChangesOnlyTheSchedulesAndRulesOfItsOwnProgram(t *testing.T) {
 	stored("a b c shared")
 
 	stopBilling()
-	stopBilling = program("billing", "b") // as a standby
+	stopBilling = program("billing", "b") // billing restarts as a standby
 	stored("a b shared")
 	await(t, db, "shop", `SELECT key FROM jetbox.repeat WHERE name = 'shared'`)
 
@@ -150,7 +150,7 @@ func TestApp_ChangesOnlyTheSchedulesAndRulesOfItsOwnProgram(t *testing.T) {
 	stored("b d")
 
 	stopBilling()
-	stopRenamed := program("renamed", "d", "e") // a rolling deployment, in which shop is still running
+	stopRenamed := program("renamed", "d", "e") // as in a rolling deployment, the program shop is still running under its old name
 	stored("b d e")
 	stopRenamed()
 	stopShop()
@@ -200,7 +200,7 @@ func TestApp_CallsMiddlewareForEveryHandlerAndEachHookOnce(t *testing.T) {
 		if err := next(context.WithValue(ctx, key{}, "acme")); err != nil && strings.Contains(err.Error(), "boom") {
 			return inbox.Permanent(err)
 		}
-		return nil // this must not suppress the other errors
+		return nil // returning nil from middleware must not suppress the handler's other errors
 	}
 	cfg := inbox.WorkerConfig{RetryDelay: time.Millisecond, Middleware: []inbox.Middleware{middleware}, OnFailure: hook("failure"), OnDeadLetter: hook("dead")}
 	stop := start(t, db, embedded.Config{Worker: cfg},

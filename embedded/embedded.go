@@ -50,8 +50,8 @@ type Config struct {
 	NATSURL string
 	// NATSOptions are added to each connection to NATSURL, for example for credentials or TLS.
 	NATSOptions []nats.Option
-	// Relay configures streams, schedules and rules. Its Program defaults to Worker.Consumer, and its BeforeConnect is replaced
-	// by the pool's.
+	// Relay configures streams, schedules and rules. Relay.Program defaults to Worker.Consumer, and Relay.BeforeConnect
+	// is replaced by the pool's BeforeConnect hook.
 	Relay outbox.RelayConfig
 	// Worker configures concurrency, retries, middleware and hooks.
 	Worker inbox.WorkerConfig
@@ -124,8 +124,8 @@ func New(db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) (*App, error) 
 	return newApp(db, cfg, handlers)
 }
 
-// Run is like [New] followed by [App.Run], except that it still starts if a schedule or rule is invalid, which it logs, or
-// if no message can reach one of the handlers.
+// Run is like [New] followed by [App.Run], but is more tolerant. It logs an invalid schedule or rule instead of failing,
+// and it starts even if no message can reach one of the handlers.
 func Run(ctx context.Context, db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) error {
 	app, err := newApp(db, cfg, handlers)
 	if err != nil {

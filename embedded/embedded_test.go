@@ -54,7 +54,7 @@ func TestRun_ProcessesEachMessageOnceInTwoPrograms(t *testing.T) {
 	}
 }
 
-// This happens when Postgres and the program start at the same time.
+// Postgres may not be accepting connections yet if it is started at the same time as the program.
 func TestRun_WaitsForAPostgresThatIsNotThereYet(t *testing.T) {
 	t.Parallel()
 	cfg := testenv.Database(t).Config()

@@ -17,7 +17,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// These tests replace the embedded NATS server. Each start has an empty directory unless the test names one.
+// These tests replace the embedded NATS server with a new one. Each server starts with an empty directory unless the
+// test specifies a directory.
 
 type deployment struct {
 	t  *testing.T
@@ -78,16 +79,19 @@ func TestRun_PublishesMessagesOlderThanTheRetentionAgainInOrder(t *testing.T) {
 	d.send("jobs.later", 1)
 	d.send("jobs.now", 0)
 	d.awaitHandled("0")
-	d.exec(`SELECT setval('jetbox.outbox_id_seq', 1001::bigint << 24)`) // a thousand cycles later, in the next partition
+	// Skip a thousand cycles of the partition ring, so that new rows go into the next partition.
+	d.exec(`SELECT setval('jetbox.outbox_id_seq', 1001::bigint << 24)`)
 	d.send("jobs.later", 2)
 	d.awaitPublished()
 	d.exec(`SELECT setval('jetbox.outbox_id_seq', 1002::bigint << 24)`)
-	d.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.filler', 'k', '0' FROM generate_series(1, 5000)`) // more than one poll
+	// Insert more rows than the relay can read in one poll.
+	d.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.filler', 'k', '0' FROM generate_series(1, 5000)`)
 	d.send("jobs.later", 3)
 	d.awaitPublished()
 	d.exec(`UPDATE jetbox.relay_batch SET published_at = published_at - interval '3 days'`)
 	testenv.Eventually(t, "the finished message to leave the outbox", func() bool {
-		stop() // a relay cleans up the outbox when it starts, and then only once per minute
+		// Restart the relay, because it cleans up the outbox at startup and after that only once per minute.
+		stop()
 		stop = d.start(kept, record("jobs.now"))
 		return wait.Until(t.Context(), 10*time.Second, func() (bool, error) {
 			return testenv.Value[bool](t, d.db, `SELECT NOT EXISTS (SELECT FROM jetbox.outbox WHERE subject = 'jobs.now')`), nil
@@ -150,16 +154,18 @@ func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
 	d.send("jobs.a", 2)
 
 	renamed := embedded.Config{Worker: inbox.WorkerConfig{Consumer: "renamed"}}
-	for _, cfg := range []embedded.Config{cfg, {}, renamed} { // a server that missed the pause, an empty one, and a new consumer
+	// The three configurations produce a server that has missed the pause command, an empty server, and a new consumer.
+	for _, cfg := range []embedded.Config{cfg, {}, renamed} {
 		stop = d.start(cfg, record("jobs.a"))
 		d.await("the worker", `SELECT count(*) = 1 FROM jetbox.worker_session`)
 		d.awaitPublished()
-		stop() // a stopping worker finishes what it has received
+		stop() // a graceful stop finishes any messages that the worker has received
 	}
 	stop = d.start(renamed, record("jobs.a"))
 	d.await("the worker", `SELECT count(*) = 1 FROM jetbox.worker_session`)
 	resumed := testenv.Value[time.Time](t, d.db, `SELECT clock_timestamp()`)
-	d.exec(pauseSQL, "renamed", -time.Hour) // only in Postgres, as when the command reaches a server that is being replaced
+	// Resume the consumer only in Postgres, as happens when the command reaches a NATS server that is being replaced.
+	d.exec(pauseSQL, "renamed", -time.Hour)
 	d.awaitHandled("1 2")
 	if at := testenv.Value[time.Time](t, d.db, `SELECT at FROM handled WHERE n = 2`); at.Before(resumed) {
 		t.Errorf("the message ran %v before the end of the pause", resumed.Sub(at))
@@ -207,7 +213,7 @@ func TestRun_DoesNotRepeatACallThatIsRunningDuringAHandover(t *testing.T) {
 	}
 }
 
-// A process that is killed leaves its session open.
+// The test simulates a crash with an open row in jetbox.worker_session, which is what a killed process leaves behind.
 func TestRun_RecordsAnAttemptInAdvanceOnlyAfterASecondCrash(t *testing.T) {
 	t.Parallel()
 	const crashSQL = `INSERT INTO jetbox.worker_session (worker, stream, server, suspects_until) VALUES (gen_random_uuid(), 'JOBS', 'gone', `
@@ -233,7 +239,7 @@ func TestRun_RecordsAnAttemptInAdvanceOnlyAfterASecondCrash(t *testing.T) {
 				return nil, err
 			}))
 			d.awaitHandled("0 " + tt.want)
-			d.send("jobs.a", 0) // too new to have caused the crash
+			d.send("jobs.a", 0) // this message is too new to have caused the crash
 			d.awaitHandled("0 " + tt.want + " 0")
 		})
 	}

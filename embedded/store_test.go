@@ -18,7 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// app is a database whose handler records each message in the table effect.
+// app is a test database with a handler that records each message in the table effect.
 type app struct {
 	t  *testing.T
 	db *pgxpool.Pool
@@ -170,7 +170,7 @@ func TestRun_LeavesTheElectionWhileItsDiskIsBroken(t *testing.T) {
 	testenv.Exec(t, a.db, `CREATE TABLE winner (owner text);
 		CREATE FUNCTION note_winner() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.winner VALUES (NEW.owner); RETURN NULL; END';
 		CREATE TRIGGER note_winner AFTER UPDATE OF epoch ON jetbox.relay_lease FOR EACH ROW EXECUTE FUNCTION note_winner()`)
-	stopLeader() // the lease is then free for several seconds
+	stopLeader() // after the leader stops, the lease stays free for several seconds
 	a.start("healthy", t.TempDir())
 	a.send("jobs.after")
 	a.awaitEffects("jobs.after")
