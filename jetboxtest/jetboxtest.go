@@ -78,8 +78,8 @@ func RequireEnqueued[T any](t testing.TB, db DB, subject jetbox.Subject[T]) Mess
 type Options struct {
 	// Worker is the configuration that the application uses, with its middleware, hooks and retry limits.
 	Worker inbox.WorkerConfig
-	// Scheduled also runs the messages that are scheduled for later or are being debounced. That happens once for each subject, so a
-	// job that schedules itself again runs only once.
+	// Scheduled also runs the messages that are scheduled for later or are being debounced. Such messages are released
+	// only once for each subject, so a job that schedules itself again runs only once.
 	Scheduled bool
 	// AllowDead permits dead letters. By default they fail the test.
 	AllowDead bool
@@ -92,7 +92,7 @@ type Result struct {
 	inbox.Outcome
 }
 
-// maxMessages stops handlers that keep enqueuing messages for each other.
+// maxMessages limits how many messages Run processes, in case handlers keep enqueuing messages for each other.
 const maxMessages = 10_000
 
 // Run processes all pending messages for which there is a handler, and the messages that these enqueue, including next steps and

@@ -208,7 +208,7 @@ func TestRun_ContinuesAfterAnAnswerThatIsAFailure(t *testing.T) {
 	}
 }
 
-// recorder is a test that records its errors.
+// recorder is a fake test that records errors instead of failing.
 type recorder struct {
 	testing.TB
 	errors []string

@@ -22,8 +22,8 @@ type row struct {
 	Headers                              map[string]string
 	Body                                 []byte
 	RunAt                                *time.Time // nil if the message is in the outbox
-	Later                                bool       // it is scheduled for later, or is being debounced
-	Replaces                             bool       // its payload replaces that of an earlier message with the same unique key
+	Later                                bool       // the message is scheduled for later, or is being debounced
+	Replaces                             bool       // the message's payload replaces that of an earlier message with the same unique key
 }
 
 const pendingSQL = `
@@ -46,7 +46,7 @@ WHERE message_id NOT IN (SELECT e.id FROM jetbox.ends(ARRAY (SELECT message_id F
 	AND message_id NOT IN (SELECT a.message_id FROM jetbox.awaited a)
 ORDER BY run_at NULLS FIRST, m.id`
 
-// readPending returns the messages that none of the given consumers has finished. Nil means all consumers.
+// readPending returns the messages that none of the given consumers has finished. A nil list means all consumers.
 func readPending(ctx context.Context, db DB, consumers []string) (rows []row, err error) {
 	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		rows, err = database.Collect[row](ctx, tx, "read the pending messages", pendingSQL, consumers)
@@ -63,7 +63,7 @@ func dueNow(rows []row) []row {
 	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.Later })
 }
 
-// advance returns the rows whose subject is not in advanced, and adds their subjects to it.
+// advance returns the rows whose subject is not in the set advanced yet, and adds their subjects to that set.
 func advance(rows []row, advanced map[string]bool) []row {
 	rows = slices.DeleteFunc(rows, func(r row) bool { return advanced[r.Subject] })
 	for _, r := range rows {
@@ -72,7 +72,7 @@ func advance(rows []row, advanced map[string]bool) []row {
 	return rows
 }
 
-// A group consists of messages that are merged into its first one.
+// A group is a list of messages that are merged into the first message of the list.
 type group []row
 
 func byUniqueKey(rows []row) (groups []group) {
@@ -90,7 +90,7 @@ func byUniqueKey(rows []row) (groups []group) {
 	return groups
 }
 
-// target returns the message that runs.
+// target returns the message that runs on behalf of the whole group.
 func (g group) target() row {
 	target := g[0]
 	for _, r := range g[1:] {
@@ -144,7 +144,8 @@ DO $$ BEGIN
 	WHILE jetbox.count_batches() LOOP END LOOP;
 END $$`
 
-// endWaits releases the messages whose answer was a failure, and enqueues the last message of each batch whose members have ended.
+// endWaits releases the messages whose external answer was a failure, and enqueues the final message of each batch whose
+// members have all finished.
 func endWaits(ctx context.Context, db DB) error {
 	return exec(ctx, db, "check answers and batches", endWaitsSQL)
 }
