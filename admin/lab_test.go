@@ -27,6 +27,7 @@ type lab struct {
 	db     *pgxpool.Pool
 	url    string
 	stream jetstream.StreamConfig
+	prefix string // of the stream's subjects
 
 	mu    sync.Mutex
 	calls []call
@@ -41,7 +42,7 @@ type call struct {
 func newLab(t *testing.T, retention jetstream.RetentionPolicy) *lab {
 	t.Helper()
 	l := &lab{t: t, db: testenv.Database(t), url: testenv.NATSURL(t), stream: testenv.Stream(t, jetstream.StreamConfig{Retention: retention})}
-	l.DB = l.as("jetbox_operator")
+	l.DB, l.prefix = l.as("jetbox_operator"), strings.TrimSuffix(l.stream.Subjects[0], ">")
 	return l
 }
 
@@ -62,7 +63,7 @@ func (l *lab) must(err error) {
 }
 
 func (l *lab) subject(name string) string {
-	return strings.TrimSuffix(l.stream.Subjects[0], ">") + name
+	return l.prefix + name
 }
 
 func (l *lab) dial() (*nats.Conn, error) { return nats.Connect(l.url) }
@@ -89,13 +90,13 @@ func (l *lab) send(name, key string, first, last int) {
 		l.subject(name), key, first, last)
 }
 
-func (l *lab) startRelay(rules ...outbox.Rule) {
+func (l *lab) startRelay(rules ...outbox.Rule) (stop func()) {
 	l.t.Helper()
 	relay, err := outbox.NewRelay(l.as("jetbox_relay").Config().ConnConfig, l.dial, outbox.RelayConfig{
 		Streams: []jetstream.StreamConfig{l.stream}, Subjects: rules, Logger: slog.New(slog.NewTextHandler(l.t.Output(), nil)),
 	})
 	l.must(err)
-	testenv.Start(l.t, relay.Run)
+	return testenv.Start(l.t, relay.Run)
 }
 
 // startWorker runs a worker whose handlers record their calls, and take the given time. Subjects that end in tx run in its transactions.

@@ -108,7 +108,7 @@ func (c WorkerConfig) checkQueues(handlers []Handler) error {
 		if slices.Contains(names, name) {
 			return
 		}
-		advice := "the queues are " + strings.Join(names, ", ")
+		advice := "use one of the declared queues: " + strings.Join(names, ", ")
 		if near := words.Nearest(name, names); near != "" {
 			advice = "did you mean " + near + "?"
 		}

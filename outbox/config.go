@@ -29,6 +29,8 @@ type RelayConfig struct {
 	// Streams are the declared streams. The relay creates or updates them to match. A message whose subject matches
 	// none of them becomes a dead letter. AllowAtomicPublish and AllowBatchPublish apply only to streams that the relay
 	// creates. Nil means a single work queue, JOBS, on jobs.>, which is left unchanged if it exists.
+	//
+	// Set Retention to jetstream.WorkQueuePolicy in a stream of jobs. Unlike in jetbox.yaml, that is not the default.
 	Streams []jetstream.StreamConfig
 	// VerifyStreams makes the relay only check the streams, for a NATS user that is not permitted to change them.
 	VerifyStreams bool

@@ -31,6 +31,7 @@ type pipeline struct {
 	stream    *declared.Stream
 	reader    *read.Reader
 	back      *repair.WayBack // nil unless lost messages are being republished
+	discarded repair.Discarded
 	publisher *publish.Publisher
 	ledger    *ledger.Ledger
 
@@ -107,6 +108,7 @@ func (p *pipeline) Encode(ctx context.Context, b *records.Batch) error {
 	if err := p.back.LeaveOut(ctx, b); err != nil {
 		return err
 	}
+	p.discarded.LeaveOut(b)
 	if len(b.Rows) > 0 {
 		p.stream.Behind.Store(true)
 		if err := p.lease.Wake(ctx); err != nil {

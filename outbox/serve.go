@@ -141,6 +141,10 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 			return nil, err
 		}
 	}
+	discarded, err := repair.ReadDiscarded(ctx, ledgerConn)
+	if err != nil {
+		return nil, err
+	}
 	size := &records.BatchSize{}
 	pub, err := publish.Connect(ctx, l.nc, ledgerConn, l.cfg.Logger, publish.Config{
 		Stream: s, JS: l.js, To: to, Generation: led.Generation, Dial: l.dial, Lease: l.lease, Size: size, Metrics: l.m, Tracer: tracing.Tracer(l.cfg.Traces, "outbox"),
@@ -159,7 +163,7 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 		rd.Backlog = &s.Backlog
 	}
 	return &pipeline{
-		stream: s, reader: rd, back: back, publisher: pub, ledger: led,
+		stream: s, reader: rd, back: back, discarded: discarded, publisher: pub, ledger: led,
 		bell: l.bell, lease: l.lease, health: l.health, m: l.m, uncovered: l.uncovered, waiting: l.waiting,
 	}, nil
 }

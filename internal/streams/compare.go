@@ -28,7 +28,7 @@ type difference struct {
 func (d difference) line(stream string) string {
 	remedy := "run nats stream edit " + stream + " " + d.edit
 	if d.kind == fixed {
-		remedy = fmt.Sprintf("this setting cannot be changed: set %s: %s in jetbox.yaml, or drain the stream and delete it", d.field, d.have)
+		remedy = fmt.Sprintf("this setting cannot be changed: set %s: %s in jetbox.yaml or in RelayConfig.Streams, or drain the stream and delete it", d.field, d.have)
 	}
 	return fmt.Sprintf("%s is %s, but must be %s: %s", d.field, d.have, d.need, remedy)
 }

@@ -191,3 +191,13 @@ GRANT EXECUTE ON FUNCTION jetbox.lineage(), jetbox.adopt_outbox(), jetbox.summar
 	jetbox.remove_letters(bigint, bigint, uuid[]) TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.see_consumer(text, text) TO jetbox_worker, jetbox_consumer;
 GRANT EXECUTE ON FUNCTION jetbox.send_again(uuid) TO jetbox_api, jetbox_operator;
+
+-- discarded_rows returns the outbox rows that the relay has rejected, and whose dead letters have been discarded.
+CREATE OR REPLACE FUNCTION jetbox.discarded_rows() RETURNS TABLE (message_id uuid, outbox_id bigint)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	SELECT a.message_id, max((a.details ->> 'outbox_id')::bigint) FROM jetbox.operator_action a
+	WHERE a.action = 'discard' AND a.consumer = '$relay' AND a.details ->> 'outbox_id' IS NOT NULL GROUP BY a.message_id
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.discarded_rows() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.discarded_rows() TO jetbox_relay;

@@ -133,7 +133,7 @@ func change(
 				l = withoutErrorTexts(l)
 			}
 			entries[i] = audit.Entry{Actor: actor, Action: action, MessageID: &l.MessageID, Consumer: &l.Consumer, Details: audit.Details(map[string]any{
-				"reason": l.Reason, "errors": l.Errors, "attempts": l.Attempts, "died_at": l.DiedAt, "subject": l.Subject,
+				"reason": l.Reason, "errors": l.Errors, "attempts": l.Attempts, "died_at": l.DiedAt, "subject": l.Subject, "outbox_id": l.OutboxID,
 			})}
 		}
 		return audit.Record(ctx, tx, entries...)
@@ -168,9 +168,8 @@ func once(letters []deadletter.Full) (list []deadletter.Full) {
 
 const endTurnsSQL = `SELECT jetbox.end_turns($1)`
 
-// Discard permanently deletes up to limit of the dead letters that match f. Their consumers skip the messages even after a replay.
-// The exception is a message that no stream accepted: it had no consumer, so a replay publishes it. The audit log retains neither
-// payloads nor errors.
+// Discard permanently deletes up to limit of the dead letters that match f. The messages do not run again, even after a replay. The
+// audit log retains neither payloads nor errors.
 func Discard(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	return change(ctx, db, actor, audit.Discard, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
 		ids := make([]uuid.UUID, len(letters))

@@ -1,0 +1,56 @@
+package admin_test
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+func TestDiscard_KeepsAMessageThatNoStreamAcceptedOutOfLaterReplays(t *testing.T) {
+	t.Parallel()
+	for _, retention := range []jetstream.RetentionPolicy{jetstream.WorkQueuePolicy, jetstream.LimitsPolicy} {
+		t.Run(retention.String(), func(t *testing.T) {
+			t.Parallel()
+			l := newLab(t, retention)
+			all := l.stream.Subjects
+			l.send("a", "discarded", 1, 1)
+			l.send("a", "kept", 1, 1)
+			l.stream.Subjects = []string{l.subject("other")}
+			stop := l.startRelay()
+			l.awaitCount(2, `jetbox.dead_letter`)
+			stop()
+			_, err := operator.Discard(t.Context(), l.DB, "test", deadletter.Filter{Content: jobfilter.Filter{Key: "discarded"}}, 10)
+			l.must(err)
+
+			l.stream.Subjects = all
+			l.startRelay()
+			l.startWorker(0)
+			l.send("a", "new", 1, 1)
+			l.awaitCalls("a", "new", 1)
+			l.replayAll()
+			l.awaitCalls("a", "kept", 1)
+			l.wantNoCall("a", "discarded")
+		})
+	}
+}
+
+// replayAll makes the relay publish the whole outbox again.
+func (l *lab) replayAll() {
+	l.t.Helper()
+	testenv.Eventually(l.t, "the replay has started", func() bool {
+		//nolint:staticcheck // this is what the command "jetbox replay" calls
+		err := pgx.BeginFunc(l.t.Context(), l.db, func(tx pgx.Tx) error { return outbox.StartReplay(l.t.Context(), tx, outbox.Replay{}) })
+		if !errors.Is(err, outbox.ErrReplayRaced) { //nolint:staticcheck // as above
+			l.must(err)
+		}
+		return err == nil
+	})
+}
