@@ -46,7 +46,7 @@ type Config struct {
 	ReadOnly bool
 	// HidePayloads hides payloads and headers from every user. It also hides results in the dashboard, but not in the jobs API.
 	HidePayloads bool
-	// Consumers lists the consumers for which a message is cancelled. The default is "worker", as in inbox.WorkerConfig.
+	// Consumers lists the consumers that must skip a cancelled message. The default is "worker", as in inbox.WorkerConfig.
 	Consumers []string
 	// Streams should match outbox.RelayConfig.Streams, and has the same default.
 	Streams []jetstream.StreamConfig
@@ -163,9 +163,11 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	r = r.Clone(api.WithVisitor(r.Context(), h.visitor(user)))
-	if !strings.HasPrefix(r.URL.Path, "/") { // the stripped prefix ends with a slash, or was the whole path
+	// The leading slash is missing if the stripped prefix ended with a slash, or was the whole path.
+	if !strings.HasPrefix(r.URL.Path, "/") {
 		if full, err := url.ParseRequestURI(r.RequestURI); err == nil && r.URL.Path == "" && !strings.HasSuffix(full.Path, "/") {
-			w.Header().Set("Location", "./"+path.Base(full.EscapedPath())+"/") // the pages use relative links
+			// The pages use relative links, so the dashboard's URL must end with a slash.
+			w.Header().Set("Location", "./"+path.Base(full.EscapedPath())+"/")
 			w.WriteHeader(http.StatusTemporaryRedirect)
 			return
 		}

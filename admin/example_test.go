@@ -9,7 +9,7 @@ import (
 	"github.com/jetboxhq/jetbox/admin"
 )
 
-// These stand in for the application's own pool and authentication.
+// These variables stand in for the application's own connection pool and authentication.
 var (
 	pool        *pgxpool.Pool
 	currentUser func(*http.Request) (email string, isAdmin bool)

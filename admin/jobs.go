@@ -25,8 +25,7 @@ type Filter struct {
 	// Since and Until restrict the time at which a job was enqueued. Since is inclusive, and Until is exclusive.
 	Since time.Time
 	Until time.Time
-	// Error selects the jobs that have this text in the first line of their latest error, or in the reason of their dead
-	// letter.
+	// Error selects the jobs that contain this text in the first line of their latest error, or in their dead letter's reason.
 	Error string
 	// Consumer selects the jobs that this consumer has attempted or finished.
 	Consumer string
@@ -40,7 +39,7 @@ type Job struct {
 	ID         uuid.UUID
 	Subject    string
 	Key        string
-	Status     string // as in Filter
+	Status     string // one of the values listed for Filter.Status
 	EnqueuedAt time.Time
 	Attempts   int        // the number of failed attempts of a job that is retrying or dead
 	Error      string     // the first line of the latest error
@@ -53,7 +52,8 @@ type Operator struct {
 	DB *pgxpool.Pool
 	// Name appears in the audit log. Empty means "application".
 	Name string
-	// Consumers lists consumers whose workers may not have started yet, as in Config.
+	// Consumers lists the consumers that must skip a cancelled job, even if their workers have not started yet. It has the same
+	// meaning as Config.Consumers.
 	Consumers []string
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// storedJob is what the filter should see of a job.
+// storedJob holds the attributes of a job that filters are expected to match against.
 type storedJob struct {
 	id                   uuid.UUID
 	subject, key, status string
@@ -23,7 +23,7 @@ type storedJob struct {
 	age                  time.Duration
 }
 
-// layouts lists, for each status, the combinations of rows in which a job can have it. rowSQL inserts these rows.
+// layouts lists, for each status, the combinations of table rows that give a job that status. rowSQL inserts these rows.
 var layouts = map[string][]string{
 	"waiting":   {"outbox", "outbox resend", "resend", "waiting", "outbox waiting", "postponed"},
 	"scheduled": {"scheduled"},
@@ -74,7 +74,7 @@ func (l *lab) storeJobs(r *rand.Rand, now time.Time) (jobs []storedJob) {
 	return jobs
 }
 
-// randomFilter returns a filter, and a function that implements it.
+// randomFilter returns a random filter, and a predicate that reports whether a job should match it.
 func randomFilter(r *rand.Rand, now time.Time) (f admin.Filter, matches func(storedJob) bool) {
 	f = admin.Filter{
 		Subject: pick(r, "", "", "jobs.a", "jobs.*", "jobs.a.>"), Key: pick(r, "", "", "x"), Error: pick(r, "", "", "", "for y"),
@@ -169,7 +169,8 @@ func TestCancel_LetsNoJobStartWhileItIsRunning(t *testing.T) {
 	l.startWorker(200 * time.Millisecond)
 	l.send("a", "", 1, 5000)
 	l.awaitCalls("a", "", 1)
-	lock, err := l.db.Begin(t.Context()) // the cancellation cannot write its audit entry, and so cannot commit
+	// This transaction locks the audit log, so the cancellation cannot write its audit entry or commit.
+	lock, err := l.db.Begin(t.Context())
 	l.must(err)
 	_, err = lock.Exec(t.Context(), `LOCK jetbox.operator_action IN SHARE MODE`)
 	l.must(err)
@@ -180,7 +181,8 @@ func TestCancel_LetsNoJobStartWhileItIsRunning(t *testing.T) {
 	}()
 	l.awaitCount(1, `pg_locks WHERE NOT granted AND relation = 'jetbox.operator_action'::regclass AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`)
 	before := len(l.called("a", ""))
-	time.Sleep(time.Second) // five more rounds of calls, if they could start
+	// Wait long enough for five more rounds of handler calls, in case the pause fails to block them.
+	time.Sleep(time.Second)
 	l.must(lock.Rollback(t.Context()))
 	l.must(<-result)
 	l.send("b", "", 1, 1)
@@ -249,7 +251,8 @@ func TestCancel_LeavesABacklogThatWorkersSkipInBatches(t *testing.T) {
 	_, err := l.Cancel(t.Context(), admin.Filter{Key: "one"})
 	l.must(err)
 	l.send("a", "one", 1, 1)
-	// The delay lets messages accumulate between transactions, however slowly NATS delivers them.
+	// The trigger counts the worker's transactions. It also sleeps, so that messages accumulate between transactions even if
+	// NATS delivers them slowly.
 	l.exec(`CREATE SEQUENCE commits; GRANT USAGE ON commits TO PUBLIC;
 		CREATE FUNCTION count_commit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM nextval('public.commits'), pg_sleep(0.02); RETURN NULL; END $$;
 		CREATE TRIGGER count_commit AFTER INSERT ON jetbox.inbox EXECUTE FUNCTION count_commit()`)

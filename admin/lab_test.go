@@ -20,7 +20,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// lab is a database and a stream. Its Operator has only the privileges of jetbox_operator.
+// lab is a test fixture with a database and a stream. Its Operator has only the privileges of jetbox_operator.
 type lab struct {
 	admin.Operator
 	t      *testing.T
@@ -33,7 +33,7 @@ type lab struct {
 	calls []call
 }
 
-// call is the start of a handler.
+// call records one invocation of a handler.
 type call struct {
 	subject, key string
 	n            int
@@ -83,7 +83,7 @@ func (l *lab) awaitCount(want int, from string, args ...any) {
 	testenv.Eventually(l.t, "the rows of "+from, func() bool { return l.count(from, args...) == want })
 }
 
-// send enqueues the numbers from first to last.
+// send enqueues one message for each number from first to last, with the number as its payload.
 func (l *lab) send(name, key string, first, last int) {
 	l.t.Helper()
 	l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT $1, nullif($2, ''), to_json(n) FROM generate_series($3::int, $4::int) n`,
@@ -99,7 +99,8 @@ func (l *lab) startRelay(rules ...outbox.Rule) (stop func()) {
 	return testenv.Start(l.t, relay.Run)
 }
 
-// startWorker runs a worker whose handlers record their calls, and take the given time. Subjects that end in tx run in its transactions.
+// startWorker runs a worker whose handlers record their calls and take the given time. The handlers of subjects that end in tx
+// run in the worker's transaction.
 func (l *lab) startWorker(takes time.Duration) {
 	l.t.Helper()
 	record := func(_ context.Context, m inbox.Message[int]) (any, error) {
@@ -142,7 +143,7 @@ func (l *lab) wantNoCall(name, key string) {
 	}
 }
 
-// all returns the jobs on all pages.
+// all pages through the list of jobs that match f, and returns every job.
 func (l *lab) all(f admin.Filter, limit int) (all []admin.Job) {
 	l.t.Helper()
 	for cursor, more := "", true; more; more = cursor != "" {
