@@ -62,8 +62,8 @@ const (
 	enqueueOneSQL = `INSERT INTO jetbox.outbox (` + enqueue.Names + `) VALUES (` + enqueue.Values + `)`
 )
 
-// enqueueFromSQL holds the variants that are used inside a handler. They also record the handler's message in
-// came_from.
+// enqueueFromSQL maps each enqueue statement to the variant that is used inside a handler. That variant also records the
+// handler's message in came_from.
 var enqueueFromSQL = map[string]string{
 	enqueueSQL:    `INSERT INTO jetbox.outbox (` + enqueue.Names + `, came_from) SELECT *, $11::uuid ` + enqueue.From,
 	enqueueOneSQL: `INSERT INTO jetbox.outbox (` + enqueue.Names + `, came_from) VALUES (` + enqueue.Values + `, $11)`,

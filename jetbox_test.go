@@ -24,8 +24,9 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// transactions run do with pgx and with database/sql, and commit unless it fails. QueryExecModeExec is the mode for
-// PgBouncer, in which pgx must infer each argument's type without asking the server.
+// transactions holds one function for pgx and for each database/sql variant. Each runs do in a transaction, and commits unless
+// do fails. QueryExecModeExec is the mode for PgBouncer, in which pgx must infer each argument's type without asking the
+// server.
 var transactions = map[string]func(ctx context.Context, db *pgx.ConnConfig, do func(pgx.Tx) error) error{
 	"pgx":                   withPgx(pgx.QueryExecModeCacheStatement),
 	"pgx, exec":             withPgx(pgx.QueryExecModeExec),
@@ -232,7 +233,8 @@ func TestSQL_RefusesWhatIsNoTransaction(t *testing.T) {
 	}
 }
 
-// inbox.Fail tells NATS what it has recorded in the database, so that record must not be rolled back.
+// inbox.Fail records a failure in the database and then reports it to NATS, so it must not run in a transaction that could be
+// rolled back.
 func TestSQL_RefusesATransactionForWhatHasToStay(t *testing.T) {
 	t.Parallel()
 	db := stdlib.OpenDBFromPool(testenv.Database(t))

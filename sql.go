@@ -113,7 +113,7 @@ func (t *sqlTx) encode(args []any) ([]any, error) {
 	for i, arg := range args {
 		known, ok := types.TypeForValue(arg)
 		if body, isBytes := arg.([]byte); isBytes && body != nil || !ok {
-			encoded[i] = arg // bytes, nil, or a driver.Valuer
+			encoded[i] = arg // byte slices, nil and driver.Valuer values are passed on unchanged
 			continue
 		}
 		text, err := types.Encode(known.OID, pgtype.TextFormatCode, arg, nil)
@@ -142,7 +142,7 @@ func (r sqlRow) Scan(dest ...any) error {
 	} else {
 		err = cmp.Or(asPgError(r.rows.Err()), pgx.ErrNoRows)
 	}
-	return cmp.Or(err, r.rows.Close()) // Close is called in any case
+	return cmp.Or(err, r.rows.Close()) // Close is called even if err is not nil
 }
 
 // asPgError attaches a *pgconn.PgError to an error from lib/pq or bun's pgdriver, so that jetbox can classify it. Both
@@ -203,7 +203,7 @@ func (t *sqlTx) SendBatch(context.Context, *pgx.Batch) pgx.BatchResults {
 }
 
 type refusedRows struct {
-	pgx.Rows // nil; callers stop at the error and use no other method
+	pgx.Rows // nil, because callers stop at the error and call no other method
 	err      error
 }
 
@@ -212,7 +212,7 @@ func (refusedRows) Next() bool   { return false }
 func (r refusedRows) Err() error { return r.err }
 
 type refusedBatch struct {
-	pgx.BatchResults // nil, as in refusedRows
+	pgx.BatchResults // nil, because callers stop at the error and call no other method
 	err              error
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// result is one round of one system.
+// result holds the measurements of one system in one round.
 type result struct {
 	Rate32, Rate128     float64 // jobs per second with 32 and 128 workers
 	P50, P99            time.Duration
@@ -48,7 +48,7 @@ type trial struct {
 	latencies []time.Duration // one for each call of the handler
 }
 
-const warmUp = 500 // jobs that open connections and prepare statements before a measurement
+const warmUp = 500 // the number of jobs that run before a measurement, to open connections and prepare statements
 
 // withTrial starts s in a new database, warms it up, and calls do.
 func withTrial(ctx context.Context, server *pgxpool.Config, s system, workers int, do func(context.Context, *trial) error) (err error) {
@@ -109,7 +109,7 @@ func (t *trial) produce(ctx context.Context, rate, n int) error {
 	return g.Wait()
 }
 
-// await returns when the completion of n jobs is committed. It queries Postgres only after the last handler has started.
+// await waits until n jobs have been committed as complete. It queries Postgres only after the last handler has started.
 func (t *trial) await(ctx context.Context, n int) error {
 	for wait.Sleep(ctx, 5*time.Millisecond) {
 		t.mu.Lock()
@@ -132,7 +132,7 @@ func (t *trial) await(ctx context.Context, n int) error {
 	return ctx.Err()
 }
 
-// throughput inserts n jobs in one transaction, and returns the rate from its COMMIT until all are completed.
+// throughput inserts n jobs in one transaction, and returns the jobs per second from its COMMIT until the last job is complete.
 func (t *trial) throughput(ctx context.Context, n int) (float64, error) {
 	if err := t.insert(ctx, slices.Repeat([]job{newJob()}, n)...); err != nil {
 		return 0, err

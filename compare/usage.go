@@ -30,7 +30,8 @@ func readUsage(ctx context.Context, db *pgxpool.Pool) (usage, error) {
 	}
 	stats := map[int]procfs.ProcStat{}
 	for _, p := range processes {
-		if stat, err := p.Stat(); err == nil { // otherwise the process has just exited
+		// Stat fails if the process has just exited.
+		if stat, err := p.Stat(); err == nil {
 			stats[p.PID] = stat
 		}
 	}

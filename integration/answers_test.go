@@ -42,7 +42,7 @@ worker:
 	return l
 }
 
-// answer answers one of the waiting messages twice. It returns false if no message is waiting.
+// answer sends the answer to one waiting message twice. It returns false if no message is waiting.
 func (l *lab) answer() bool {
 	l.t.Helper()
 	var id uuid.UUID

@@ -28,7 +28,8 @@ func (c *changing) declare(name string, subjects ...string) jetstream.StreamConf
 	for _, s := range subjects {
 		cfg.Subjects = append(cfg.Subjects, c.prefix+"."+s)
 	}
-	c.t.Cleanup(func() { _ = c.js.DeleteStream(context.Background(), cfg.Name) }) // it may already be deleted
+	// The stream may already have been deleted.
+	c.t.Cleanup(func() { _ = c.js.DeleteStream(context.Background(), cfg.Name) })
 	return cfg
 }
 
@@ -145,7 +146,8 @@ func TestChange_LosesNoMessageForAnyConsumerOfItsStream(t *testing.T) {
 				stopRelay()
 				c.enqueue()
 				play(c)
-				if policy == jetstream.InterestPolicy { // otherwise the relay waits up to a minute before it retries the move
+				if policy == jetstream.InterestPolicy {
+					// Restart the relay, which would otherwise wait up to a minute before it retries moving the messages.
 					c.again()
 				}
 				c.sees("stats")

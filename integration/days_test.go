@@ -20,7 +20,7 @@ WITH w AS (UPDATE jetbox.waiting SET due_at = due_at - $1::interval, arrived_at 
 	l AS (UPDATE jetbox.waiting_line SET look_at = look_at - $1)
 UPDATE jetbox.failed_attempt SET failed_at = failed_at - $1, retry_at = retry_at - $1`
 
-// The orders wait in Postgres between their attempts.
+// While the endpoint is unavailable, the messages wait in Postgres between their attempts.
 func TestDays_AnEndpointThatIsAwayFor60HoursLosesNoOrder(t *testing.T) {
 	t.Parallel()
 	const orders, away = 20, 60 * time.Hour
@@ -102,7 +102,8 @@ worker:
 	}
 }
 
-// Such a message is in neither the stream nor the inbox, so it looks lost to the relay.
+// A message that is waiting in Postgres for one of several services is in neither the stream nor that service's inbox, so the
+// relay could mistake it for a lost message.
 func TestDays_TheRelayTakesNoMessageForLostThatWaitsForOneOfSeveralServices(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)

@@ -32,7 +32,7 @@ worker: {stream: ` + l.stream + `, consumer: w, ack_wait: 2s, max_attempts: 1, h
 	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, json_build_array('fail', repeat('x', 1000000)))`, subject)
 	l.eventually(1, `SELECT count(*) FROM jetbox.dead_letter`)
 
-	// A debounced message takes the payload of the last one.
+	// When messages are debounced, the single run gets the payload of the last message.
 	for n := range 3 {
 		l.exec(`INSERT INTO jetbox.outbox (subject, payload, unique_key, wait, longest_wait) VALUES ($1, json_build_array('unique', repeat('x', 1000000 + $2::int)), 'u', '1 s', '1 min')`, subject, n)
 	}

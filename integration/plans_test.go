@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// readsSQL counts the pages and the rows that have been read from the tables of jetbox and their indexes. A bad plan reads
-	// many of one or the other.
+	// readsSQL counts the pages and the rows that have been read from jetbox's tables and their indexes. A bad query plan shows
+	// up as a high count of either pages or rows.
 	readsSQL = `
 SELECT (SELECT sum(heap_blks_hit + heap_blks_read + coalesce(idx_blks_hit + idx_blks_read, 0)) FROM pg_statio_user_tables WHERE schemaname = 'jetbox')::bigint
 	+ (SELECT sum(seq_tup_read) FROM pg_stat_user_tables WHERE schemaname = 'jetbox')::bigint
@@ -36,7 +36,7 @@ END $$`
 )
 
 // The queue tables are usually empty when autovacuum visits them, and full a moment later. Postgres then plans for an empty
-// table, for which every index costs the same, and may choose one that it has to read from end to end for each message.
+// table, where every index has the same cost, and may choose an index that it has to scan completely for each message.
 func TestPlans_ReadNoMoreAfterTheEmptyTablesWereVacuumed(t *testing.T) {
 	t.Parallel()
 	const burst = 5000
@@ -72,11 +72,12 @@ worker: {stream: %[1]s, retry_delay: 10ms, handlers: [{subject: %[2]s, sql: app.
 				if err := errors.Join(worker.Stop(), relay.Stop()); err != nil {
 					t.Fatal(err)
 				}
-				// A session reports its statistics before it leaves pg_stat_activity.
+				// Wait for the sessions to end, because a session flushes its statistics before it leaves pg_stat_activity.
 				l.eventually(0, `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'jetbox %'`)
 				return (l.count(readsSQL) - before) / burst
 			}
-			readsPerMessage() // lookups in an empty inbox are cheaper than later ones
+			// Discard the first measurement, because lookups are cheaper while the inbox is empty.
+			readsPerMessage()
 			fresh := readsPerMessage()
 			for _, maintenance := range []string{"VACUUM", "VACUUM FULL ANALYZE"} {
 				l.exec(maintenance + ` jetbox.waiting, jetbox.waiting_line, jetbox.waiting_pace, jetbox.failed_attempt, jetbox.dead_letter, jetbox.running, jetbox.awaited`)

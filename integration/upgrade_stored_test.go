@@ -30,13 +30,15 @@ func TestUpgrade_GoesOnWithWhatEachReleaseStored(t *testing.T) {
 			l.address(l.start("relay", "relay", broker))
 			worker := l.start("worker", "worker", broker)
 			const laterSQL = `SELECT count(*) FROM effect WHERE n IN (51, 52, 53, 60)`
-			batches := l.count(`SELECT count(*) FROM jetbox.batch`) // the first releases had none
+			// The count is zero for the earliest releases, which did not support batches.
+			batches := l.count(`SELECT count(*) FROM jetbox.batch`)
 			l.exec(`INSERT INTO shop_order (n) VALUES (60)`)
 			if n := l.count(laterSQL); n != 0 {
 				t.Errorf("%d messages passed a relay that is paused", n)
 			}
 			l.verb("resume", "relay")
-			l.address(worker) // it waits for the stream, which the relay creates once it is the leader
+			// The worker has been waiting for the stream, which the relay creates once it is the leader.
+			l.address(worker)
 			l.eventually(4, laterSQL)
 			l.eventually(3, `SELECT count(*) FROM effect WHERE n BETWEEN 31 AND 33`)
 			l.eventually(7, `SELECT count(*) FROM effect WHERE n < 10 OR n IS NULL`)
@@ -126,6 +128,7 @@ func upgradedLab(t *testing.T, release, config string) *lab {
 	l := newBareLabOn(t, db)
 	l.write(config)
 	l.verb("migrate", "up")
-	l.exec(`SELECT jetbox.maintain_inbox('87600 hours', '14 days')`) // its messages may be years old
+	// Keep the inbox for ten years, because the stored messages may be years old.
+	l.exec(`SELECT jetbox.maintain_inbox('87600 hours', '14 days')`)
 	return l
 }

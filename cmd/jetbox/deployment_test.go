@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// Every deployment stops a process while clients are waiting for their jobs to finish.
+// Every deployment stops an API process, typically while clients are still waiting for their jobs to finish.
 func TestAPI_AnswersAllWhoWaitWhenItStops(t *testing.T) {
 	t.Parallel()
 	i := install(t, "")
@@ -37,7 +37,7 @@ func TestAPI_AnswersAllWhoWaitWhenItStops(t *testing.T) {
 			answers <- answer{path, body, code, err}
 		}()
 	}
-	time.Sleep(time.Second) // until both clients are waiting
+	time.Sleep(time.Second) // give both clients time to start waiting
 	begin := time.Now()
 	api.stop()
 	for range 2 {

@@ -18,7 +18,8 @@ func TestDaemons_WorkWithAnyDriverOptionsInTheURL(t *testing.T) {
 			t.Parallel()
 			i := install(t, "worker: {handlers: [{subject: PREFIX.>, sql: public.work}]}")
 			execute(t, i.db, `CREATE FUNCTION work(m jetbox.message) RETURNS json LANGUAGE sql AS 'SELECT m.payload'`)
-			execute(t, i.db, `SELECT setval('jetbox.outbox_id_seq', 16777216)`) // eight digits, the same length as a bigint in binary format
+			// Make the IDs eight digits long, so that their text has the same length as a bigint in binary format.
+			execute(t, i.db, `SELECT setval('jetbox.outbox_id_seq', 16777216)`)
 			execute(t, i.db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ($1, true)`, i.prefix+".ordered")
 			execute(t, i.db, `INSERT INTO jetbox.outbox (subject, key, payload)
 				SELECT $1 || s, 'k', '"é"' FROM unnest('{.plain,.ordered}'::text[]) s, generate_series(1, 5)`, i.prefix)

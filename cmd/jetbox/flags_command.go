@@ -10,7 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// command returns a command line that the user can paste. It runs this binary with the same database.
+// command returns a command line that the user can paste to run this binary against the same database.
 func (f upDatabaseFlags) command(args string) string {
 	dir, _ := os.Getwd() // on error, the binary's absolute path is used
 	return program(dir) + " " + args + flags("--database-url", f.DatabaseURL, "--database", f.Database, "--data-dir", f.DataDir)
@@ -54,7 +54,7 @@ func program(dir string) string {
 	return words.Quoted(exe)
 }
 
-// step returns the advice for h, followed by its command.
+// step returns the advice for the problem h, followed by the command to run.
 func step(h holdups.Holdup, f upDatabaseFlags, c consumerFlags) string {
 	if h.Command == "" {
 		return h.Next
@@ -64,12 +64,14 @@ func step(h holdups.Holdup, f upDatabaseFlags, c consumerFlags) string {
 		return h.Next + ": " + h.Command
 	}
 	daemon := args == "relay" || args == "worker"
-	if daemon { // these commands have no --data-dir flag
+	if daemon {
+		// The commands relay and worker have no --data-dir flag.
 		f.DataDir = ""
 	}
 	command := h.Next + ": " + f.command(args)
 	if daemon || args == "up" || args == "stream recreate" || strings.HasPrefix(args, "resume consumer ") {
-		c.Stream, c.Consumer = "", "" // args already contains them, or the command does not accept them
+		// Omit --stream and --consumer, because args already contains these flags or the command does not accept them.
+		c.Stream, c.Consumer = "", ""
 		command += c.asFlags()
 	}
 	return command

@@ -27,7 +27,7 @@ type consumerFlags struct {
 	Consumer string `help:"The worker's consumer. It overrides jetbox.yaml."`
 }
 
-// consumerPlace is where a consumer is, for a person who looks or pauses.
+// consumerPlace identifies a consumer and its NATS server, for the commands that inspect or pause the consumer.
 type consumerPlace struct {
 	broker       natsconn.Config
 	stream, name string
@@ -51,8 +51,8 @@ func hasEnvFile(dir string, env environment) bool {
 	return err == nil
 }
 
-// open connects to the NATS server that has the streams of db. The caller closes the connection, even if it is nil.
-// db may be nil if Postgres is unreachable and a NATS server is configured.
+// open connects to the NATS server that has the streams of db. The caller must close the connection, which is safe even if it
+// is nil. db may be nil if Postgres is unreachable and a NATS server is configured.
 func (p consumerPlace) open(ctx context.Context, db *pgx.Conn) (*nats.Conn, jetstream.JetStream, error) {
 	nc, err := p.dial(ctx, db)
 	if err != nil {
@@ -70,7 +70,8 @@ func (p consumerPlace) dial(ctx context.Context, db *pgx.Conn) (*nats.Conn, erro
 		return p.broker.Dial(name, inboxPrefix)
 	}
 	if p.nearUp && !p.broker.IsNamed() {
-		// Until its first election, jetbox up has left no trace in the database. If the query fails, locate decides.
+		// Before its first leader election, the database does not show that jetbox up serves it. If this query fails,
+		// locate.Dial chooses the server as usual.
 		var neverLed bool
 		if err := db.QueryRow(ctx, neverLedSQL).Scan(&neverLed); err == nil && neverLed {
 			return nil, locate.ErrNoLeader
@@ -79,7 +80,7 @@ func (p consumerPlace) dial(ctx context.Context, db *pgx.Conn) (*nats.Conn, erro
 	return locate.Dial(ctx, db, p.broker, name, inboxPrefix)
 }
 
-// missing explains an error about a consumer that is not there.
+// missing converts an error from looking up the consumer to a message for the user, for example if the consumer does not exist.
 func (p consumerPlace) missing(err error) error {
 	if errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {
 		return mistakes{fmt.Errorf("there is no consumer %s on stream %s: a worker creates it when it first starts", p.name, p.stream)}
@@ -87,7 +88,8 @@ func (p consumerPlace) missing(err error) error {
 	if f, is := doctor.JetStreamOff(err); is {
 		return mistakes{fmt.Errorf("%s: %s", f.Found, f.Fix)}
 	}
-	if errors.Is(err, operator.ErrBroker) { // it names the consumer
+	if errors.Is(err, operator.ErrBroker) {
+		// This error already names the consumer.
 		return err
 	}
 	return fmt.Errorf("consumer %s of stream %s: %w", p.name, p.stream, err)
@@ -104,8 +106,8 @@ type brokerReport struct {
 	Error    string `json:"error,omitempty"`
 }
 
-// report never fails, because the state in Postgres is worth showing even if NATS is unreachable. If js is nil, away is
-// the reason.
+// report returns the consumer's state in NATS. It records errors in the result instead of failing, because the state in
+// Postgres is worth showing even if NATS is unreachable. If js is nil, away is the connection error.
 func (p consumerPlace) report(ctx context.Context, js jetstream.JetStream, away error) brokerReport {
 	r := brokerReport{Stream: p.stream, Consumer: p.name}
 	if away != nil {
@@ -124,7 +126,7 @@ func (p consumerPlace) report(ctx context.Context, js jetstream.JetStream, away 
 	return r
 }
 
-// workers says whether anyone processes, as far as NATS can tell.
+// workers describes whether any worker is processing the consumer's messages, as far as NATS can tell.
 func (r brokerReport) workers() string {
 	state := "none connected"
 	switch {

@@ -9,14 +9,16 @@ import (
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 )
 
-// Names that released versions had. The help leaves them out, and each says what to write in its place.
+// This file supports flags and syntax from earlier releases. They are hidden from the help, and using them prints a warning
+// that says what to change.
 
-// deprecatedFlags named a consumer to compare the relay's messages with. The relay compares them with all inboxes.
+// deprecatedFlags holds a flag that used to select the consumer whose inbox the relay checks for lost messages. The flag has no
+// effect, because the relay checks the inboxes of all consumers.
 type deprecatedFlags struct {
 	ConfirmConsumer string `hidden:"" help:"Deprecated: this flag has no effect."`
 }
 
-// warn names the settings that change nothing.
+// warn logs a warning for each deprecated setting that is in use.
 func (f deprecatedFlags) warn(log *slog.Logger, env environment, file config.File) {
 	for name, value := range map[string]string{
 		"--confirm-consumer": f.ConfirmConsumer, "JETBOX_CONFIRM_CONSUMER": env["JETBOX_CONFIRM_CONSUMER"],
@@ -28,7 +30,8 @@ func (f deprecatedFlags) warn(log *slog.Logger, env environment, file config.Fil
 	}
 }
 
-// today returns args as they are written today. The second word of pause and resume could be last, or left out.
+// today rewrites the deprecated syntax of pause and resume to the current syntax. In the deprecated syntax, the word "relay" or
+// "consumer" comes after the flags, or is omitted.
 func today(args []string, w console) []string {
 	if len(args) == 0 || args[0] != "pause" && args[0] != "resume" || len(args) > 1 && !strings.HasPrefix(args[1], "-") ||
 		slices.Contains(args, "--help") || slices.Contains(args, "-h") {

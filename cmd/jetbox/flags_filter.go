@@ -16,7 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
-// contentFlags are the part of the filter that depends only on the message, and not on what has happened to it.
+// contentFlags are the filter flags that depend only on the message itself, and not on its processing history.
 type contentFlags struct {
 	Subject *string  `placeholder:"STRING" help:"Only jobs on this subject, or on subjects that match a pattern such as 'jobs.>'."`
 	Key     *string  `placeholder:"KEY" help:"Only jobs with this key."`
@@ -118,12 +118,13 @@ func confirm(ctx context.Context, w console, verb string, n int64) error {
 	_, _ = fmt.Fprintf(w.stderr, "This will %s %s. Continue? [y/N] ", verb, messages(n))
 	answers := make(chan string, 1)
 	go func() {
-		line, _ := bufio.NewReader(w.stdin).ReadString('\n') // the end of the input means no
+		line, _ := bufio.NewReader(w.stdin).ReadString('\n') // end of input counts as "no"
 		answers <- line
 	}()
 	select {
 	case answer := <-answers:
-		if yes, _ := typed.Bool(answer); yes || strings.EqualFold(typed.Trim(answer), "y") { // anything unclear means no
+		// Any answer that is not a clear "yes" counts as "no".
+		if yes, _ := typed.Bool(answer); yes || strings.EqualFold(typed.Trim(answer), "y") {
 			return nil
 		}
 	case <-ctx.Done():

@@ -69,7 +69,8 @@ func writeRows[T any](table *tabwriter.Writer, header string, rows []T, line fun
 		_, _ = fmt.Fprintln(table, header) // Flush returns the error
 	}
 	for _, r := range rows {
-		_, _ = fmt.Fprintln(table, withoutControls(line(r), "\t\n")) // subjects come from producers, so they are untrusted too
+		// Control characters are removed from every column, because even subjects are untrusted input from producers.
+		_, _ = fmt.Fprintln(table, withoutControls(line(r), "\t\n"))
 	}
 }
 

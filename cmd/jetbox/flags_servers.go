@@ -80,11 +80,13 @@ type upDatabaseFlags struct {
 	DataDir string `placeholder:"jetbox-data" help:"If no URL is set, use the servers of the jetbox up that has this data directory (JETBOX_DATA_DIR)."`
 }
 
-// connect opens a connection to the configured database, or else to that of a running jetbox up. The caller must close it.
+// connect opens a connection to the configured database. If none is configured, it connects to the database of a running jetbox
+// up. The caller must close the connection.
 func (f upDatabaseFlags) connect(ctx context.Context, env environment, name string, patience time.Duration) (*pgx.Conn, error) {
 	ours := !f.named(env)
 	if ours {
-		if file, err := env.file(""); err == nil { // this command needs the file only to detect multiple databases
+		// This command reads jetbox.yaml only to find out whether it configures several databases.
+		if file, err := env.file(""); err == nil {
 			if _, err := file.For(""); err != nil {
 				return nil, mistakes{err}
 			}
@@ -100,7 +102,8 @@ func (f upDatabaseFlags) connect(ctx context.Context, env environment, name stri
 		return nil, mistakes{err}
 	}
 	conn, err := database.Connect(ctx, cfg.ConnConfig, patience)
-	if ours && errors.Is(err, syscall.ECONNREFUSED) { // jetbox up was killed, or it would have removed jetbox.env
+	if ours && errors.Is(err, syscall.ECONNREFUSED) {
+		// jetbox up must have been killed, because it removes jetbox.env when it shuts down normally.
 		return nil, fmt.Errorf("%w: the jetbox up with its data in %s is no longer running: start it again", database.ErrUnreachable, dataDir(f.DataDir, env))
 	}
 	return conn, err

@@ -85,7 +85,7 @@ func (f *ups) start(name string, environ ...string) *exec.Cmd {
 func (f *ups) stop(name string) {
 	up := f.running[name]
 	delete(f.running, name)
-	_ = up.Process.Signal(syscall.SIGTERM) // it may have been killed
+	_ = up.Process.Signal(syscall.SIGTERM) // the process may already have been killed
 	_ = up.Wait()
 }
 
@@ -154,7 +154,8 @@ func TestUp_GoesOnWithOrderLimitsBatchesAnswersAndSchedulesAfterATakeover(t *tes
 	first := f.leader()
 
 	var asks, report string
-	for i := range 10 { // some before the failover, and some after it
+	// Some of these messages are enqueued before the failover, and some after it.
+	for i := range 10 {
 		execute(t, db, `INSERT INTO jetbox.outbox (subject, key, payload)
 			SELECT s, 'k' || n % 3, json_build_object('n', $1 * 20 + n) FROM unnest('{jobs.ordered,jobs.limited,jobs.plain}'::text[]) s, generate_series(0, 19) n ORDER BY n`, i)
 		if i == 4 {
@@ -239,7 +240,7 @@ func TestUp_SendsAgainWhatItsStreamInMemoryHasForgotten(t *testing.T) {
 	}
 }
 
-// This is how jetbox api runs next to a Go program that embeds jetbox and has no HTTP port.
+// This tests a deployment in which jetbox api runs next to a Go program that embeds jetbox but has no HTTP port.
 func TestAPI_ReachesTheNATSInsideAnotherProcess(t *testing.T) {
 	t.Parallel()
 	f := newUps(t)
@@ -262,11 +263,12 @@ func TestUp_LeavesALeaderWhoseDiskIsLost(t *testing.T) {
 		execute(t, f.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.plain', '{"n": 0}')`)
 		return one[bool](t, f.db, `SELECT EXISTS (SELECT FROM done)`)
 	})
-	dir := filepath.Join(f.dir, first) // with a file in its place, the directory cannot be created again
+	// Replacing this directory with a file prevents the process from recreating it.
+	dir := filepath.Join(f.dir, first)
 	if err := errors.Join(os.Rename(dir, dir+".lost"), os.WriteFile(dir, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	// NATS can still write to its open file, but needs a new file after 8 MB.
+	// NATS can still write to the file that it has open, but needs a new file after 8 MB of messages.
 	execute(t, f.db, `INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.large', json_build_object('n', n, 'x', repeat('x', 800000)) FROM generate_series(1, 20) n`)
 	testenv.Eventually(t, "all effects", func() bool {
 		return one[int](t, f.db, `SELECT count(DISTINCT n) FROM done WHERE subject = 'jobs.large'`) == 20

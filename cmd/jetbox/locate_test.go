@@ -10,7 +10,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// staleDataDir returns a data directory whose jetbox.env names a server, as a killed jetbox up leaves it.
+// staleDataDir returns a data directory like the one that a killed jetbox up leaves behind: its jetbox.env still points to
+// natsURL.
 func staleDataDir(t *testing.T, natsURL string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -20,7 +21,8 @@ func staleDataDir(t *testing.T, natsURL string) string {
 	return dir
 }
 
-// servedByUp starts jetbox up, and waits until it has processed a message. The variables have no NATS_URL.
+// servedByUp starts jetbox up, and waits until it has processed a message. The environment variables of the returned
+// installation do not include NATS_URL.
 func servedByUp(t *testing.T) (i installation, up *process) {
 	t.Helper()
 	i.db = testenv.Database(t)

@@ -16,7 +16,8 @@ import (
 
 // .ci/run runs the tests of this file again on the oldest and the newest supported PostgreSQL, which it puts first on the PATH.
 
-// managed is a cluster without the roles of jetbox, whose database app belongs to the user admin, who is not a superuser.
+// managed simulates a managed Postgres service. The cluster does not have jetbox's roles, and its database app is owned by the
+// user admin, who is not a superuser.
 type managed struct{ superuser *pgx.ConnConfig }
 
 func newManaged(t *testing.T, adminAttributes string) managed {
@@ -50,7 +51,7 @@ func (m managed) login(t *testing.T, user string) *pgxpool.Pool {
 
 const placeOrderSQL = `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.order.placed', '{"id": 7, "total": 3}')`
 
-// createHandler creates the SQL handler of docs/handlers.md, and grants its table to a user.
+// createHandler creates the SQL handler from docs/handlers.md, and grants a user access to the handler's table.
 func createHandler(t *testing.T, admin *pgxpool.Pool, user string) {
 	t.Helper()
 	execute(t, admin, blocks(t, "docs/handlers.md", "sql")[0])
@@ -103,8 +104,8 @@ func TestManagedPostgres_RunsWithTheOwnerAsItsOnlyRole(t *testing.T) {
 	}
 	m.wantUpToRunAJob(t, "admin", "admin")
 
-	// An upgrade must leave out the grants too, even if the owner may create roles by then. Dropping the checksums makes it
-	// apply every file of functions/ again.
+	// An upgrade must also skip the grants, even if the owner has gained the privilege to create roles by then. Removing the
+	// stored checksums makes the upgrade reapply every file in functions/.
 	superuser, err := pgxpool.New(t.Context(), dsn(m.superuser))
 	if err != nil {
 		t.Fatal(err)
@@ -139,7 +140,7 @@ func TestManagedPostgres_AcceptsTheOwnerOnlyScript(t *testing.T) {
 	m.wantUpToRunAJob(t, "admin", "admin")
 }
 
-// withoutDDL returns a cluster whose schema was created by the script, and whose user program has only the given roles.
+// withoutDDL returns a cluster whose schema was created by the SQL script. Its user named "program" has only the given roles.
 func withoutDDL(t *testing.T, roles string) managed {
 	t.Helper()
 	m := newManaged(t, "CREATEROLE")

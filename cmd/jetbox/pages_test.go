@@ -15,7 +15,8 @@ import (
 // pasted matches the code blocks that a reader pastes into psql or a shell. Blocks without a language are not run.
 var pasted = regexp.MustCompile("(?ms)^```(sql|sh)\n(.*?)^```")
 
-// The reader starts jetbox up, with the page's jetbox.yaml if the page needs handlers, and pastes the blocks in order.
+// The test acts like a reader of each page. It starts jetbox up, with the page's jetbox.yaml if the page needs handlers, and
+// pastes the code blocks in order.
 func TestPages_PrintCommandsThatWork(t *testing.T) {
 	t.Parallel()
 	for page, handlers := range map[string]bool{
@@ -36,7 +37,7 @@ func TestPages_PrintCommandsThatWork(t *testing.T) {
 	}
 }
 
-// The tutorial gives the expected result of each query in a comment.
+// The tutorial gives the expected result of each query in an SQL comment, which this test compares with the actual result.
 func TestTutorial_HasTheResultsThatItDescribes(t *testing.T) {
 	t.Parallel()
 	const page = "docs/tutorial.md"
@@ -54,7 +55,8 @@ func TestTutorial_HasTheResultsThatItDescribes(t *testing.T) {
 		if strings.Contains(block[2], "jetbox dead list") && !strings.Contains(out, "enough_stock") {
 			t.Errorf("%sprinted %q, want the name of the violated constraint", block[2], out)
 		}
-		// A reader is slower than the worker.
+		// A human reader is slower than the worker, so the tutorial assumes that all messages have finished before the next
+		// block.
 		testenv.Eventually(t, "all messages to finish", func() bool { return paste(t, dir, "sql", unfinishedSQL) == "0" })
 	}
 	if checked == 0 {

@@ -26,7 +26,7 @@ type pauseSubjectCommand struct {
 	pauseTime
 }
 
-// pausedSubject is the JSON output of both commands.
+// pausedSubject is the JSON output of the commands that pause and resume a subject.
 type pausedSubject struct {
 	Action  string `json:"action"`
 	What    string `json:"what"`

@@ -24,11 +24,11 @@ type retried struct {
 	Action   string `json:"action"`
 	DryRun   bool   `json:"dry_run"`
 	Messages int64  `json:"messages"`
-	Gone     int64  `json:"gone"` // messages that are no longer in the outbox, and are retried at their original time
+	Gone     int64  `json:"gone"` // messages that are no longer in the outbox, and so keep their original retry time
 }
 
 func (c retryCommand) Run(ctx context.Context, w console) error {
-	// Scripts rely on --error, --consumer and --all working without confirmation.
+	// The flags --error, --consumer and --all do not ask for confirmation, because scripts depend on that.
 	confirms := !c.contentFlags.isZero() || c.contentFlags.checkNotEmpty() != nil || c.Status != nil
 	if err := c.checkNotEmpty(); err != nil && confirms {
 		return err

@@ -26,8 +26,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// start fails if any setting is invalid, warns about misspelled variables, and opens the HTTP port before anything else starts. The
-// caller must call close, even after an error.
+// start validates the settings, warns about misspelled environment variables, and opens the HTTP port before any service
+// starts. The caller must call close, even after an error.
 func (s *settings) start(ctx context.Context) (err error) {
 	daemon.Outlive()
 	if err := found(s.mistakes...); err != nil {
@@ -49,7 +49,7 @@ func (s *settings) close() {
 	}
 }
 
-// pool creates a connection pool that is closed by close.
+// pool creates a connection pool. The method close closes it.
 func (s *settings) pool(ctx context.Context, db *pgxpool.Config, conns int32) (*pgxpool.Pool, error) {
 	db = db.Copy()
 	db.MaxConns = conns
@@ -71,7 +71,8 @@ func (s *settings) checkHandlers() {
 	s.note(err)
 }
 
-// checkWorker records the errors that NewWorker would return, and an error if the built-in handlers could never receive a message.
+// checkWorker records the errors that NewWorker would return. It also records an error if the built-in handlers could never
+// receive a message.
 func (s *settings) checkWorker() {
 	s.checkHandlers()
 	for _, c := range s.relay.Streams {
@@ -108,9 +109,9 @@ func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Wo
 	return inbox.NewWorker(pool, s.dialFor(db.ConnConfig, "worker"), cfg, s.handlers...)
 }
 
-// dialFor returns the dial function for the relay or the worker of db. That function refuses to use the default NATS address while
-// db is served by jetbox up, because a worker would wait for messages on the wrong server, and a relay would publish where no worker
-// is listening.
+// dialFor returns the NATS dial function for the relay or the worker of db. That function refuses to use the default NATS
+// address while db is served by jetbox up. Otherwise a worker would wait for messages on the wrong server, and a relay would
+// publish to a server that has no workers.
 func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, error) {
 	dial := s.dial(part)
 	if s.fleet != nil || s.nats.IsNamed() {
@@ -136,7 +137,7 @@ func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, 
 	}
 }
 
-// serve runs services together with the HTTP server that reports the health of parts.
+// serve runs services, together with an HTTP server that reports the health of the given parts.
 func (s *settings) serve(ctx context.Context, parts []daemon.Part, services ...daemon.Service) error {
 	mux := http.NewServeMux()
 	daemon.HandleHealth(mux, s.metrics, parts...)
@@ -158,7 +159,8 @@ func (s *settings) serve(ctx context.Context, parts []daemon.Part, services ...d
 	return err
 }
 
-// processName returns a new name for a part of this process. Two containers may share host name and process ID.
+// processName returns a unique name for a component of this process. The host name and process ID are not enough, because two
+// containers may share both.
 func processName() string {
 	return fmt.Sprintf("%s/%d/%s", host(), os.Getpid(), rand.Text()[:6])
 }

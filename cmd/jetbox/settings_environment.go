@@ -60,7 +60,9 @@ func (e environment) secret(name string) (string, error) {
 		return "", fmt.Errorf("%s_FILE: %w", name, err)
 	}
 	text := strings.TrimRight(string(typed.Text(file)), "\r\n")
-	if text == "" { // a secret that is not mounted yet must not be mistaken for no secret
+	if text == "" {
+		// An empty file may be a secret that has not been mounted yet, so it must not be treated as if no secret were
+		// configured.
 		return "", fmt.Errorf("%s_FILE: %s is empty", name, path)
 	}
 	return text, nil

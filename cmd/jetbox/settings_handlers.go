@@ -16,7 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// builtin reports whether the built-in handlers are used, because jetbox.yaml has none.
+// builtin reports whether the built-in handlers are used, which is the case if jetbox.yaml defines no handlers.
 func (s *settings) builtin() bool { return len(s.wanted) == 0 }
 
 // makeHandlers creates the handlers. Only a process with a worker calls it, because other processes may lack the commands and
@@ -49,8 +49,8 @@ func (s *settings) makeHandlers() {
 	}
 }
 
-// limits returns the limits of one handler. With answers: later, the timeout applies to the answer, and also to the call if it is
-// shorter than the worker's handler timeout.
+// limits returns the limits of one handler. If the handler is configured with "answers: later", its timeout applies to the wait
+// for the answer. The timeout then also applies to the call itself, if it is shorter than the worker's handler timeout.
 func (s *settings) limits(h config.Handler) inbox.Limits {
 	l := inbox.Limits{MaxAttempts: int(h.MaxAttempts), GiveUpAfter: time.Duration(h.GiveUpAfter), Timeout: time.Duration(h.Timeout), KeepLog: h.KeepLog}
 	if h.Answers != "" {
@@ -104,7 +104,7 @@ func (s *settings) fromFile(h config.Handler) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(h.HeadersFromEnv)), s.env.hasFile) || s.env.hasFile(h.SignWith)
 }
 
-// proof returns the headers for h's requests, including their secrets, and the secrets for signing the requests.
+// proof returns the credentials for h's requests: the headers, with their secret values filled in, and the signing secrets.
 func (s *settings) proof(h config.Handler) (header http.Header, signWith []string, err error) {
 	header = http.Header{}
 	var errs []error

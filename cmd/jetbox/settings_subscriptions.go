@@ -21,7 +21,7 @@ import (
 // subscriptions returns the subscriptions of file. Their events go to the worker's stream.
 func (s *settings) subscriptions(file config.File) (list []outbox.Subscription) {
 	for _, entry := range file.Subscriptions {
-		c, _ := entry.Config() // loading the file has already reported the error
+		c, _ := entry.Config() // any error was already reported when the file was loaded
 		if slices.ContainsFunc(file.StreamConfigs(), func(c jetstream.StreamConfig) bool { return c.Name == file.Worker.Stream }) {
 			c.Into = file.Worker.Stream
 		}
@@ -56,7 +56,9 @@ func (s *settings) otherNATS(entry config.Subscription) (dial outbox.Dialer, api
 // examineSubscriptions reports the subscriptions whose stream cannot be read.
 func (s *settings) examineSubscriptions(ctx context.Context) (found []doctor.Finding) {
 	for _, sub := range s.relay.Subscriptions {
-		if sub.Dial == nil && !s.nats.IsNamed() { // the default address may be some other server
+		if sub.Dial == nil && !s.nats.IsNamed() {
+			// Without a configured server there is nothing to check, because an unrelated server may be listening at the
+			// default address.
 			continue
 		}
 		if err := s.checkSubscription(ctx, sub); err != nil {
@@ -85,7 +87,8 @@ func (s *settings) checkSubscription(ctx context.Context, sub outbox.Subscriptio
 	return sub.Check(ctx, js)
 }
 
-// foreignStream explains what a worker does not guarantee if it consumes a stream that this database does not publish to.
+// foreignStream returns a finding if the worker consumes a stream that this database does not publish to. The finding explains
+// which guarantees do not apply.
 func (s *settings) foreignStream() []doctor.Finding {
 	if s.worker.OwnStream || s.worker.Stream == "" {
 		return nil

@@ -14,11 +14,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/natsserver"
 )
 
-// replacedNATS is an installation whose relay has published three messages to a server that is gone.
+// replacedNATS is an installation whose relay has published three messages to a NATS server that has since been shut down.
 type replacedNATS struct {
 	installation
 	t    *testing.T
-	port int // the port of the server that is gone
+	port int // the port of the previous server
 }
 
 func serverName(name string) func(*server.Options) {

@@ -8,7 +8,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// prometheus-nats-exporter exports metrics with the same names as jetbox's workers, for all consumers, even if no worker is running.
+// prometheus-nats-exporter exports metrics with the same names as the metrics of jetbox's workers. It does so for all
+// consumers, even if no worker is running.
 func TestAlerts_HoldBesideTheExporterOfNATS(t *testing.T) {
 	rules := alerts(t)
 	for _, tt := range []struct {

@@ -43,7 +43,8 @@ const (
 
 type tenantKey struct{}
 
-// worker gives every handler the tenant of its message, and reports each failed attempt once.
+// worker is the worker's configuration. It passes each message's tenant to the handler in the context, and logs each failed
+// attempt.
 var worker = inbox.WorkerConfig{
 	Middleware: []inbox.Middleware{func(ctx context.Context, c inbox.Call, next func(context.Context) error) error {
 		return next(context.WithValue(ctx, tenantKey{}, nats.Header(c.Messages[0].Headers).Get("Tenant")))

@@ -42,8 +42,8 @@ func work(ctx context.Context, database, nats string) error {
 	return worker.Run(ctx)
 }
 
-// Each message inserts a row into one table and updates a row of another, in the worker's transaction rather than one
-// of GORM's.
+// The handler inserts a row into one table and updates a row in another. It runs in the worker's transaction, not in a
+// transaction that GORM has started.
 func TestShip_ChangesTwoTablesOnceWhileItsWorkerIsKilled(t *testing.T) {
 	t.Parallel()
 	const sales, kills = 3000, 8

@@ -14,21 +14,21 @@ import (
 // observer returns one aspect of an installation as lines of text. The order of the lines does not matter.
 type observer func(context.Context, *installation) ([]string, error)
 
-// view is what a comparison covers.
+// view selects the aspects of an installation that a comparison covers.
 type view struct {
 	name      string
-	observers []observer // checked in this order, up to the first difference
+	observers []observer // checked in this order, until one of them finds a difference
 }
 
 var (
 	effectsAndCalls = view{"effects, order, dead letters and calls", []observer{observeEffects, observeOrder, observeDeadLetters, observeCalls}}
-	// whileWaiting applies while the workloads' messages cannot run.
+	// whileWaiting is the view that is compared while the workloads' messages cannot run.
 	whileWaiting = view{"the state while messages are waiting", append(slices.Clone(effectsAndCalls.observers), observePause)}
 	everything   = view{"everything", append(slices.Clone(effectsAndCalls.observers), observeMessages, observeStatus)}
 )
 
-// compare returns a step that waits until both installations look the same. It has to wait because losing the broker may
-// cause a delay. A duplicate or a loss never goes away, so it is reported when the step times out.
+// compare returns a step that waits until both installations look the same. It has to wait because losing the broker may cause
+// a delay. A difference that is caused by a duplicate or a lost message is permanent, and is reported when the step times out.
 func compare(v view) step {
 	return step{"COMPARE " + v.name, func(ctx context.Context, p pair) error {
 		var last []string
@@ -55,7 +55,7 @@ func compare(v view) step {
 	}}
 }
 
-// describeMessages returns, for the report of a failure, the messages whose status differs between the installations.
+// describeMessages lists the messages whose status differs between the installations. It is used in failure reports.
 func (p pair) describeMessages(ctx context.Context) string {
 	found, err := p.differences(ctx, observeMessages)
 	switch {
@@ -80,7 +80,8 @@ func (p pair) differences(ctx context.Context, observe observer) ([]string, erro
 	return difference(seen[p.undisturbed], seen[p.disturbed]), err
 }
 
-// unsettled marks a line that is a difference even if both installations have it, such as an unreachable broker.
+// unsettled marks a line that counts as a difference even if both installations have it, such as a line about an unreachable
+// broker.
 const unsettled = "NOT SETTLED: "
 
 // difference describes each line that does not occur equally often in both lists.

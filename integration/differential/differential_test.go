@@ -26,8 +26,8 @@ var (
 // defaultSeeds together cover every situation, workload and way to lose the broker.
 var defaultSeeds = []uint64{35, 48, 3, 27, 14, 73, 49}
 
-// concurrentSeeds is limited by the connections that the test's Postgres accepts. It does not follow the -parallel flag,
-// because a scenario spends most of its time waiting.
+// concurrentSeeds is the number of scenarios that run concurrently. It is limited by how many connections the test's Postgres
+// accepts. It is independent of the -parallel flag, because a scenario spends most of its time waiting.
 const concurrentSeeds = 4
 
 func TestMain(m *testing.M) { testenv.Main(m) }
@@ -93,7 +93,7 @@ func runScenario(t *testing.T, binary string, s scenario) {
 	}
 }
 
-// pair is the two installations that run a scenario.
+// pair holds the two installations that run a scenario.
 type pair struct{ undisturbed, disturbed *installation }
 
 // each calls do for both installations concurrently.

@@ -53,11 +53,11 @@ CREATE FUNCTION app.decline(m jetbox.message) RETURNS json LANGUAGE sql AS $$ SE
 const callLog = "calls.txt"
 
 const (
-	// Commands and requests take long enough to be in flight when the broker is lost, but less than the second after which
-	// a worker lists them in jetbox.running.
+	// Commands and requests take long enough to be in flight when the broker is lost. They take less than a second, because a
+	// worker lists longer calls in jetbox.running.
 	commandDuration = 400 * time.Millisecond
 	requestDuration = 800 * time.Millisecond
-	// slowRequestDuration is long enough for a call to be listed.
+	// slowRequestDuration is long enough for the worker to list the call in jetbox.running.
 	slowRequestDuration = 4 * time.Second
 )
 
@@ -72,10 +72,10 @@ type endpoint struct {
 
 	mu      sync.Mutex
 	running map[string]int  // calls in flight, by subject
-	broken  map[string]bool // by subject
+	broken  map[string]bool // the subjects for which the endpoint is currently broken
 }
 
-// concurrencyLimit is the at_once of the subject that calls /limited.
+// concurrencyLimit is the concurrency limit (at_once) of the subject whose handler calls /limited.
 const concurrencyLimit = 2
 
 func (e *endpoint) routes(t *testing.T) http.Handler {
@@ -127,7 +127,8 @@ type call struct {
 
 var errIncomplete = errors.New("the caller was killed before it had sent the whole request")
 
-// begin records a call. A call that exceeds the concurrency limit gets a second line, which the comparison then shows.
+// begin records a call in the call log. A call that exceeds the concurrency limit is recorded with an additional line, which
+// makes the comparison fail.
 func (e *endpoint) begin(r *http.Request) (call, error) {
 	c := call{subject: r.Header.Get("Jetbox-Subject")}
 	if json.NewDecoder(r.Body).Decode(&c.payload) != nil {

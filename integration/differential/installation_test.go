@@ -35,11 +35,11 @@ type installation struct {
 	processes       int // the number of processes started so far
 
 	round   int
-	crashed map[int]bool // by round: whether a process was killed in either installation
+	crashed map[int]bool // for each round, whether a process was killed in either installation
 	days    int          // the number of simulated days that have passed
 }
 
-// newInstallation creates an empty database and a directory below dir. The step install starts jetbox.
+// newInstallation creates an empty database and a subdirectory of dir. It does not start jetbox; the action install does.
 func newInstallation(t *testing.T, binary, dir string, disturbed bool) *installation {
 	t.Helper()
 	in := &installation{name: "undisturbed", disturbed: disturbed, binary: binary, crashed: map[int]bool{}}
@@ -118,7 +118,8 @@ func (in *installation) configure(subjects string) error {
 		handlers, rules = append(handlers, w.handlers...), append(rules, w.rules...)
 	}
 	handlers = append(handlers, `{subject: "jobs.run.>", sql: app.handle}`)
-	if subjects != workloadSubjects { // a worker refuses handlers for subjects that it does not take
+	if subjects != workloadSubjects {
+		// A worker rejects handlers for subjects that it does not consume.
 		handlers = []string{`{subject: "jobs.>", sql: app.handle}`}
 	}
 	text := fmt.Sprintf(configYAML, strings.Join(rules, ", "), subjects, strings.Join(handlers, "\n    - "))
@@ -128,7 +129,8 @@ func (in *installation) configure(subjects string) error {
 
 func (in *installation) path(name string) string { return filepath.Join(in.dir, name) }
 
-// environment has no NATS_URL, so jetbox up starts its own broker and commands look it up in the database.
+// environment returns the environment variables for jetbox. It omits NATS_URL, so jetbox up starts its own broker, and commands
+// find that broker through the database.
 func (in *installation) environment() []string {
 	return []string{
 		"PATH=" + os.Getenv("PATH"), "DATABASE_URL=" + in.databaseURL,

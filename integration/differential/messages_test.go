@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// The statuses in which a message is expected to end.
+// The final statuses that a workload can expect for its messages.
 const (
 	done      = "done"
 	dead      = "dead"
@@ -22,21 +22,21 @@ const (
 
 // messages describes a group of messages that are sent in one transaction.
 type messages struct {
-	subject   string // after "jobs.run.", unless it starts with "jobs."
+	subject   string // prefixed with "jobs.run.", unless it already starts with "jobs."
 	label     string // identifies the group within its round; the default is the subject
 	count     int
 	want      string
 	keys      int  // how many keys the messages use in rotation; zero means no key
-	batch     bool // a last message on jobs.run.last follows when all have ended
+	batch     bool // send the group as a batch, whose final message has the subject jobs.run.last
 	uniqueKey bool
 	debounce  time.Duration
 	delay     time.Duration
 	spacing   time.Duration // added to the delay for each message
-	age       time.Duration // of the message IDs
+	age       time.Duration // how far the timestamps in the message IDs are backdated
 	padding   int           // bytes added to each payload
 }
 
-// prefix returns how the names of the current round's messages with this label begin.
+// prefix returns the name prefix of the current round's messages that have this label.
 func (in *installation) prefix(label string) string {
 	return fmt.Sprintf("round%d/%s/", in.round, label)
 }
@@ -44,8 +44,8 @@ func (in *installation) prefix(label string) string {
 // idsSQL selects the IDs of the messages whose names have the prefix $1.
 const idsSQL = `SELECT id FROM app.sent WHERE starts_with(name, $1)`
 
-// sendSQL records the messages in app.sent, and is followed by the INSERT that sends them. A UUIDv7 begins with its time
-// in milliseconds, which is replaced with the time at which the message is due or was supposedly created.
+// sendSQL records the messages in app.sent. The caller appends the INSERT that sends them. A UUIDv7 begins with a timestamp in
+// milliseconds, which the query replaces with the message's due time or its simulated creation time.
 const sendSQL = `
 WITH m AS MATERIALIZED (
 	SELECT i, @prefix || lpad(i::text, 3, '0') AS name, @prefix || 'key' || i % nullif(@keys::int, 0) AS key,
@@ -92,7 +92,7 @@ func send(m messages) action {
 	}
 }
 
-// withPrefix returns an action that is built from the name prefix of the current round's messages with this label.
+// withPrefix returns an action that calls build with the name prefix for label in the current round, and runs the result.
 func withPrefix(label string, build func(prefix string) action) action {
 	return func(ctx context.Context, in *installation) error { return build(in.prefix(label))(ctx, in) }
 }
@@ -105,7 +105,8 @@ func awaitAll(label, condition string) action {
 	})
 }
 
-// awaitEffects returns an action that waits for messages that jetbox sends itself, and whose IDs are therefore unknown.
+// awaitEffects returns an action that waits for the effects of messages that jetbox sends itself, whose IDs the test does not
+// know.
 func awaitEffects(subject, label string, count int) action {
 	return withPrefix(label, func(prefix string) action {
 		return await(fmt.Sprintf("%d effects of %s* on the subject %s", count, prefix, subject),

@@ -22,8 +22,8 @@ func observeOrder(ctx context.Context, in *installation) ([]string, error) {
 	return in.lines(ctx, orderSQL)
 }
 
-// deadLettersSQL omits the attempts and the reason for the rounds in $1, where a crash may have ended an attempt. The times
-// and IDs in a reason differ between the installations.
+// deadLettersSQL lists the dead letters. For the rounds in $1, it omits the number of attempts and the reason, because a crash
+// may have interrupted an attempt. Addresses and IDs in a reason are masked, because they differ between the installations.
 const deadLettersSQL = `
 SELECT concat_ws(' ', 'dead letter', d.subject, d.key, coalesce(m.name, d.payload::text), CASE WHEN NOT coalesce(m.name ^@ ANY ($1), false) THEN
 	format('of %s after %s attempts: %s', d.consumer, d.attempts, regexp_replace(d.reason, '127\.0\.0\.1:\d+|[0-9a-f-]{36}', '...', 'g')) END)
@@ -75,8 +75,8 @@ func observeCalls(_ context.Context, in *installation) ([]string, error) {
 	return lines, nil
 }
 
-// messagesSQL replaces the ID in the result of a merged message with a name. Whether an unfinished message is waiting in
-// Postgres or in the broker is not part of the comparison.
+// messagesSQL lists the state of each message. In the result of a merged message, it replaces the ID with a name. It does not
+// distinguish whether an unfinished message is waiting in Postgres or in the broker.
 const messagesSQL = `
 SELECT concat_ws(' ', 'message', m.name, CASE WHEN s.status IN ('queued', 'sent') THEN 'unfinished' ELSE s.status END,
 	coalesce((SELECT 'into ' || o.name FROM app.sent o WHERE o.id::text = s.result->>'merged_into'), s.result::text))
@@ -86,7 +86,7 @@ func observeMessages(ctx context.Context, in *installation) ([]string, error) {
 	return in.lines(ctx, messagesSQL)
 }
 
-// status has the parts of jetbox status --json that name neither processes nor times.
+// status holds the fields of jetbox status --json that contain no process names or timestamps.
 type status struct {
 	Outbox struct {
 		Pending, Scheduled int
@@ -116,7 +116,7 @@ type status struct {
 	} `json:"hold_ups"`
 }
 
-// readStatus also returns lines for whatever shows that the installation is still recovering.
+// readStatus runs jetbox status. It also returns a line for each sign that the installation is still recovering.
 func (in *installation) readStatus(ctx context.Context) (s status, lines []string, err error) {
 	out, err := in.output(ctx, "status", "--json")
 	if err != nil {

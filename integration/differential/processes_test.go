@@ -13,7 +13,7 @@ import (
 type loss struct {
 	name      string
 	kills     bool // the leader gets SIGKILL instead of SIGTERM
-	failsOver bool // a standby takes over, instead of a process that starts afterwards
+	failsOver bool // a running standby takes over, instead of a newly started process
 }
 
 func (l loss) String() string { return l.name }
@@ -54,7 +54,7 @@ func start(ctx context.Context, in *installation) error {
 	return in.awaitLeader(ctx)
 }
 
-// stop stops jetbox in an orderly way. An exit code other than 0 is an error.
+// stop shuts jetbox down gracefully. An exit code other than 0 is an error.
 func stop(_ context.Context, in *installation) error {
 	var errs []error
 	for _, p := range []*up{in.standby, in.leader} {
@@ -74,7 +74,8 @@ func startStandby(ctx context.Context, in *installation) (err error) {
 	return await("the standby to start", `SELECT EXISTS (SELECT FROM jetbox.daemon WHERE started_at > $1)`, in.standby.started)(ctx, in)
 }
 
-// leadsSQL checks that the newest process is running and serves the broker. A paused relay does not become the leader.
+// leadsSQL checks that the newest process is running and provides the broker. If the relay is paused, it is enough that the
+// process is running, because a paused relay does not become the leader.
 const leadsSQL = `
 SELECT EXISTS (SELECT FROM jetbox.daemon d WHERE d.started_at > $1 AND (
 	d.name IN (SELECT owner FROM jetbox.broker) OR (SELECT paused_until > now() FROM jetbox.relay_lease)))`
@@ -86,7 +87,7 @@ func (in *installation) awaitLeader(ctx context.Context) error {
 // up is a jetbox up process.
 type up struct {
 	*process.Process
-	started time.Time // by the clock of Postgres
+	started time.Time // the start time, according to the database's clock
 }
 
 // startProcess starts the next leader without waiting for it.
@@ -119,7 +120,7 @@ func (in *installation) newProcess(ctx context.Context) (*up, error) {
 	return p, nil
 }
 
-// checkProcesses returns an error if a process has exited although nobody stopped it.
+// checkProcesses returns an error if a process has exited unexpectedly.
 func (in *installation) checkProcesses() error {
 	for _, p := range []*up{in.leader, in.standby} {
 		if p == nil {

@@ -8,8 +8,9 @@ import (
 
 // passRetentions returns the steps that advance time beyond the retention periods of the outbox, the ledger and the inbox.
 func passRetentions() []step {
-	// The first cleanup starts a new partition, and the later ones prune the ledger and truncate the old partition. The last
-	// one follows the inbox's expiry, so that both relays have seen it before the broker is lost.
+	// Each pass triggers one cleanup by the relay. The first cleanup starts a new partition, and the later ones prune the
+	// ledger and truncate the old partition. The last cleanup runs after the inbox partitions have been dropped, so that both
+	// relays have noticed that before the broker is lost.
 	pass := inBoth("let two days pass, and wait for the relay's cleanup", passTwoDays)
 	return []step{
 		pass, pass, inBoth("drop the inbox partitions of earlier weeks", ageInbox), pass,
@@ -20,14 +21,14 @@ func passRetentions() []step {
 const (
 	// cycleSQL returns how many outbox partitions were filled before the current one.
 	cycleSQL = `SELECT last_value >> 24 FROM jetbox.outbox_id_seq`
-	// publishedSQL checks that the relay has published a message from the current partition, and that none is pending.
+	// publishedSQL checks that the relay has published a message from the current partition, and that no message is pending.
 	publishedSQL = `
 SELECT EXISTS (SELECT FROM jetbox.relay_batch WHERE last_id >> 24 >= $1)
 	AND NOT EXISTS (SELECT FROM jetbox.outbox o, jetbox.relay_position p WHERE NOT jetbox.covers(p.snap, p.prev_snap, p.pos_id, o.id, o.xid))`
 )
 
-// passTwoDays returns when the relay's cleanup has started a new outbox partition. That requires a published message in
-// the current partition, so it sends one first.
+// passTwoDays simulates two days passing, and waits until the relay's cleanup has started a new outbox partition. The relay
+// does that only if the current partition has a published message, so passTwoDays sends a message first.
 func passTwoDays(ctx context.Context, in *installation) error {
 	var cycle int64
 	if err := in.db.QueryRow(ctx, cycleSQL).Scan(&cycle); err != nil {
@@ -42,13 +43,14 @@ func passTwoDays(ctx context.Context, in *installation) error {
 	)(ctx, in)
 }
 
-// ageLedger moves the ledger back by more than twice the outbox's retention, which is how long the relay keeps it.
+// ageLedger backdates the ledger so that the relay prunes it. The relay keeps the ledger for twice the outbox's retention.
 func ageLedger(ctx context.Context, in *installation) error {
 	return in.exec(ctx, `UPDATE jetbox.relay_batch SET published_at = published_at - interval '49 hours'`)
 }
 
-// truncatedSQL checks the oldest of the three partitions that passTwoDays has closed, which holds the round's messages. It
-// also holds finished messages from before the round. Only those must disappear, because unfinished messages may stay.
+// truncatedSQL checks that the partition with the round's messages was truncated. That is the oldest of the three partitions
+// that passTwoDays has closed. The query looks only for finished messages from before the round, because unfinished messages
+// may remain in the outbox.
 const truncatedSQL = `
 SELECT NOT EXISTS (SELECT FROM jetbox.outbox o JOIN jetbox.inbox i USING (message_id) WHERE o.id >> 24 <= (` + cycleSQL + `) - 3)`
 
@@ -58,7 +60,7 @@ func awaitTruncation(ctx context.Context, in *installation) error {
 }
 
 // cleanUpUntil triggers the relay's cleanup until the query returns true. A relay cleans up once a minute and whenever it
-// becomes the leader, so pausing and resuming it saves the wait without touching the broker.
+// becomes the leader, so pausing and resuming the relay triggers a cleanup immediately, without affecting the broker.
 func cleanUpUntil(what, query string, args ...any) action {
 	return func(ctx context.Context, in *installation) error {
 		var triggered time.Time
@@ -75,8 +77,8 @@ func cleanUpUntil(what, query string, args ...any) action {
 	}
 }
 
-// ageInbox expires the messages with old IDs. The inbox takes a message's age from its ID, which cannot be dated back, so
-// this runs the inbox's maintenance with a short retention instead. Each call drops at most one weekly partition.
+// ageInbox removes the messages with old IDs from the inbox. The inbox derives a message's age from its ID, which cannot be
+// backdated, so this runs the inbox's maintenance with a short retention instead. Each call drops at most one weekly partition.
 func ageInbox(ctx context.Context, in *installation) error {
 	err := in.poll(ctx, "the inbox to drop its old partitions", func() (bool, error) {
 		return in.holds(ctx, `SELECT first_day > (now() AT TIME ZONE 'UTC')::date - 9 FROM jetbox.maintain_inbox('2 days', '14 days')`)

@@ -13,10 +13,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// action is something that a user does to an installation, or waits for.
+// action performs a user's operation on an installation, or waits for a condition.
 type action func(context.Context, *installation) error
 
-// step is one line of a scenario.
+// step is one named step of a scenario.
 type step struct {
 	name string
 	run  func(context.Context, pair) error
@@ -27,19 +27,19 @@ func inBoth(name string, do action) step {
 	return step{name, func(ctx context.Context, p pair) error { return p.each(ctx, do) }}
 }
 
-// inDisturbed returns a step that leaves the undisturbed installation alone.
+// inDisturbed returns a step that performs the action only in the installation that loses its broker.
 func inDisturbed(name string, do action) step {
 	return step{"DISTURB: " + name, func(ctx context.Context, p pair) error { return do(ctx, p.disturbed) }}
 }
 
-// scenario is everything that a seed decides.
+// scenario is the sequence of steps that is generated from one seed.
 type scenario struct {
 	seed   uint64
 	rounds []*round
 	steps  []step
 }
 
-// roundsPerScenario is more than one, so that a round also meets the state that an earlier round has left behind.
+// roundsPerScenario is greater than one, so that a round also runs on the state that an earlier round has left behind.
 const roundsPerScenario = 2
 
 func newScenario(seed uint64) scenario {
@@ -49,7 +49,7 @@ func newScenario(seed uint64) scenario {
 		s.rounds = append(s.rounds, r)
 		s.steps = append(s.steps, r.steps()...)
 	}
-	// A duplicate that was still running at the last comparison has finished after an orderly stop.
+	// Compare once more after a graceful shutdown, which lets any duplicate that was still running finish.
 	s.steps = append(s.steps, inBoth("stop jetbox", stop), compare(effectsAndCalls))
 	return s
 }
@@ -129,7 +129,7 @@ func (r *round) loseBroker() []step {
 	})}
 }
 
-// maybeLoseBroker is loseBroker in one of three cases, and otherwise returns no steps.
+// maybeLoseBroker calls loseBroker with a probability of one in three, and otherwise returns no steps.
 func (r *round) maybeLoseBroker() []step {
 	if r.draw(3) > 0 {
 		return nil

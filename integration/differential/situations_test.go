@@ -10,7 +10,8 @@ import (
 type situation struct {
 	name    string
 	crashes bool // processes crash in both installations, so external calls may be repeated
-	// steps must start the workloads and lose the broker. Afterwards, jetbox must be running and processing messages.
+	// steps returns the steps of a round, which must start the workloads and lose the broker. After these steps, jetbox must be
+	// running and processing messages.
 	steps func(*round) []step
 }
 
@@ -19,7 +20,8 @@ func (s situation) String() string { return s.name }
 var situations = []situation{
 	{name: "normal operation", steps: func(r *round) []step {
 		var steps []step
-		if r.loss.failsOver { // the standby's worker then also has calls in flight
+		if r.loss.failsOver {
+			// Start the standby early, so that its worker also has calls in flight when the broker is lost.
 			steps = append(steps, inDisturbed("start a standby", startStandby))
 		}
 		return slices.Concat(steps, r.startWorkloads(), r.loseBroker(), r.maybeLoseBroker())
@@ -48,7 +50,7 @@ var situations = []situation{
 	}},
 }
 
-// withEmptyDirectory describes the steps that start jetbox in both installations.
+// withEmptyDirectory is appended to the names of the steps that start jetbox in both installations.
 const withEmptyDirectory = " (DISTURB: with an empty data directory)"
 
 // command returns a step that runs a jetbox command.
@@ -74,10 +76,12 @@ func deploy(what, subjects string) step {
 // poisonHandler kills the process that runs it. The delay gives a NATS server time to write its delivery count to disk.
 const poisonHandler = `{subject: jobs.run.poison, exec: [sh, -c, 'sleep 0.5; kill -9 $PPID'], max_attempts: 2}`
 
-// maxCrashes is generous for two attempts, because a crash is not attributed to a message that was not yet a suspect.
+// maxCrashes is the most crashes that the poison message may cause. It is well above the message's two attempts, because a
+// crash does not count as an attempt until the message is suspected of causing it.
 const maxCrashes = 8
 
-// survivePoison sends a message that kills its process, and acts as a supervisor until the message is a dead letter.
+// survivePoison sends a message that kills the process that runs it, and keeps restarting jetbox until the message is a dead
+// letter.
 func survivePoison(ctx context.Context, in *installation) error {
 	if err := send(messages{subject: "poison", count: 1, want: dead})(ctx, in); err != nil {
 		return err

@@ -181,7 +181,7 @@ var workloads = []workload{
 
 const (
 	answerSQL = `SELECT jetbox.answer(id, json_build_object('name', name)) FROM app.sent WHERE starts_with(name, $1)`
-	// everySQL creates a schedule for leap days. The workload makes it due, so it runs exactly once.
+	// everySQL creates a schedule that fires only on leap days. The workload makes it due manually, so it runs exactly once.
 	everySQL = `SELECT jetbox.every('leap-day', '0 0 29 2 *', 'jobs.run.periodic', json_build_object('name', $1 || 'run'))`
 )
 

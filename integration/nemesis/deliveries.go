@@ -10,18 +10,19 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// deliveries checks the order of keys on a work queue. A work queue keeps no history, so it observes each message on
-// its way to a worker.
+// deliveries checks that a work queue delivers the messages of each key in order. A work queue keeps no history, so the check
+// observes each message on its way to a worker.
 type deliveries struct {
 	mu       sync.Mutex
-	since    time.Time // no delivery of a message created after this time was missed
+	since    time.Time // all deliveries of messages created after this time were observed
 	seen     map[string]bool
-	newest   map[string]int64 // by key
+	newest   map[string]int64 // the highest message number that was delivered, by key
 	inverted int64
 	over     bool
 }
 
-// watchDeliveries works only with a single server, through which all deliveries pass.
+// watchDeliveries starts observing deliveries. It requires a single NATS server, so that all deliveries pass through that
+// server.
 func (l *lab) watchDeliveries() error {
 	if l.plan.Servers != 1 {
 		return nil
@@ -31,7 +32,8 @@ func (l *lab) watchDeliveries() error {
 	return err
 }
 
-// before stops the check if f removes messages from the stream, reuses a number, or changes the clock.
+// before is called before the fault f is injected. It disables the order check if f removes messages from the stream, reuses a
+// message number, or changes the clock.
 func (d *deliveries) before(f fault) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -45,11 +47,12 @@ func (d *deliveries) missed(*nats.Conn) {
 	d.since = time.Now().Add(time.Second)
 }
 
-// note counts a message whose first delivery follows that of a later message with the same key.
+// note records a delivery. It counts a violation if a message is first delivered after a later message with the same key.
 func (d *deliveries) note(m *nats.Msg) {
 	key, text := m.Header.Get("Jetbox-Key"), m.Header.Get("Jetbox-Message-Id")
 	id, err := uuid.Parse(text)
-	var body struct { // a next step has no kind, and is ordered separately
+	// A follow-up message has an empty Kind, and its order is checked separately.
+	var body struct {
 		N    int64
 		Kind string
 	}

@@ -14,12 +14,12 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// ranWhilePaused names the violation of a pause.
+// ranWhilePaused is the name under which violations of a pause are reported.
 const ranWhilePaused = "messages that ran during a pause"
 
 // pauses is the state of the faults that pause the consumer.
 type pauses struct {
-	sync.Mutex              // held from pause to resume, because a slow fault can outlast its time in the plan
+	sync.Mutex              // held from pause to resume, because a slow fault can overlap with the next one
 	ran        atomic.Int64 // messages that ran during a pause
 }
 
@@ -55,18 +55,18 @@ func (l *lab) whilePaused(ctx context.Context, do func() error) (err error) {
 	}))
 }
 
-// markPauseSQL records each key's newest message number at the start of a pause. Messages up to that number may already
-// be in flight, but later messages must not run. Numbers are used instead of times because other faults shift the clock.
+// markPauseSQL records each key's newest message number at the start of a pause. Messages up to that number may already be in
+// flight, but later messages must not run. Numbers are used instead of times because other faults shift the clock.
 //
-// If a failover or a restore takes the pause back, it also takes these rows back, so nothing is counted. The check of the
-// audit log covers a pause that was taken back before this statement.
+// If a failover or a restore undoes the pause, it also removes these rows, so no violation is counted. If the pause was undone
+// before this statement runs, the condition on the audit log keeps the rows from being inserted.
 const markPauseSQL = `
 INSERT INTO nemesis.pause SELECT $1, key, n FROM nemesis.counter
 WHERE (SELECT action FROM jetbox.operator_action WHERE action IN ('pause', 'resume') AND consumer IS NOT NULL ORDER BY id DESC LIMIT 1) = 'pause'
 ON CONFLICT DO NOTHING`
 
-// ranWhilePausedSQL ignores messages whose INSERT a restore has taken back. The restore also takes their key's counter back, so
-// they would appear to be newer than the pause.
+// ranWhilePausedSQL counts the messages that ran during a pause. It ignores messages whose INSERT was undone by a restore. The
+// restore also resets their key's counter, so they would appear to be newer than the pause.
 const ranWhilePausedSQL = `
 SELECT count(*) FROM nemesis.pause p JOIN nemesis.effect e ON e.key = p.key AND e.n > p.n JOIN nemesis.truth t ON t.id = e.id WHERE p.id = $1`
 

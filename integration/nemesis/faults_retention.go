@@ -20,7 +20,7 @@ func passRetention(ctx context.Context, l *lab, f fault) error {
 	chosen := int(f.For.Milliseconds()) % len(names)
 	leader := names[chosen]
 	return l.whilePaused(ctx, func() error {
-		wait.Sleep(ctx, f.For/4) // messages pile up
+		wait.Sleep(ctx, f.For/4) // let messages accumulate
 		return l.whileStopped(ctx, slices.Delete(names, chosen, chosen+1), func() error {
 			l.aged.Store(true)
 			if err := l.truncateOutbox(ctx); err != nil {
@@ -42,11 +42,12 @@ func (l *lab) whileStopped(ctx context.Context, names []string, do func() error)
 const (
 	// cycleSQL returns how many outbox partitions were filled before the current one.
 	cycleSQL = `SELECT last_value >> 24 FROM jetbox.outbox_id_seq`
-	// currentPartitionSQL also returns the partition's file, which TRUNCATE replaces.
+	// currentPartitionSQL returns the current outbox partition and its file. TRUNCATE replaces the file, so a change reveals a
+	// truncation.
 	currentPartitionSQL = `SELECT name, pg_relation_filenode(name::regclass) FROM concat('jetbox.outbox_', (` + cycleSQL + `) % 8) name`
 	truncatedSQL        = `SELECT pg_relation_filenode($1::text::regclass) <> $2`
-	// ageLedgerSQL moves the ledger back by more than twice the default retention, which is how long the relay keeps it. It
-	// does nothing and returns false until the relay has caught up with the current partition.
+	// ageLedgerSQL backdates the ledger so that the relay prunes it. The relay keeps the ledger for twice the default
+	// retention. The statement does nothing and returns false until the relay has caught up with the current partition.
 	ageLedgerSQL = `
 WITH aged AS (
 	UPDATE jetbox.relay_batch SET published_at = published_at - interval '49 hours'
@@ -55,8 +56,8 @@ WITH aged AS (
 SELECT EXISTS (SELECT FROM aged)`
 )
 
-// truncateOutbox dates the ledger back and triggers the relay's cleanup until the current partition has been truncated.
-// That takes at least two cleanups, because the first one only starts a new partition.
+// truncateOutbox backdates the ledger and triggers the relay's cleanup until the current partition has been truncated. That
+// takes at least two cleanups, because the first one only starts a new partition.
 func (l *lab) truncateOutbox(ctx context.Context) error {
 	var partition string
 	var file uint32
@@ -70,7 +71,7 @@ func (l *lab) truncateOutbox(ctx context.Context) error {
 		if err := l.await(ctx, 15*time.Second, ageLedgerSQL); err != nil {
 			return err
 		}
-		// A relay cleans up once a minute, and whenever it becomes the leader.
+		// Pausing and resuming the relay triggers a cleanup, because a relay cleans up whenever it becomes the leader.
 		if err := errors.Join(l.operate(ctx, "pause", "relay"), l.operate(ctx, "resume", "relay")); err != nil {
 			return err
 		}

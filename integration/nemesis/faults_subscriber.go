@@ -18,7 +18,7 @@ import (
 // A mishap is a fault that is injected into a run with a subscriber. It lasts for about the given duration.
 type mishap func(ctx context.Context, lasts time.Duration) error
 
-// mishaps returns groups of faults. The groups strike independently of each other.
+// mishaps returns groups of faults. Each group is injected independently of the others.
 func (s *services) mishaps() []map[string]mishap {
 	of := func(l *lab, do func(context.Context, *lab, fault) error) mishap {
 		return func(ctx context.Context, lasts time.Duration) error { return do(ctx, l, fault{For: lasts}) }

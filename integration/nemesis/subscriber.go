@@ -18,10 +18,11 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// services is a run with two databases. The relay of orders publishes events, and billing's two jetbox up processes subscribe to
-// them. Billing must end up with one effect for each event that orders has committed, in the order of its key.
+// services is a test run with two services, orders and billing, each with its own database. The relay of orders publishes
+// events, and billing's two jetbox up processes subscribe to them. Billing must end up with exactly one effect for each event
+// that orders has committed, in order for each key.
 type services struct {
-	orders, billing *lab // only their Postgres and its failovers and restores are used
+	orders, billing *lab // used only for their Postgres servers, including failovers and restores
 	dir             string
 	nats            *server
 	daemons         []*daemon // the jetbox processes
@@ -50,7 +51,7 @@ CREATE FUNCTION book(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
 	IF m.attempt = 1 AND random() < 0.01 THEN RAISE 'not yet'; END IF;
 	INSERT INTO booked (id, step) VALUES ((m.payload->>'order')::int, (m.payload->>'step')::int);
 END $$`
-	// The argument of judgeSQL is the number of steps of each order.
+	// judgeSQL counts the lost, duplicated and reordered events. $1 is an array with the number of events of each order.
 	judgeSQL = `
 WITH b AS (SELECT *, lag(step, 1, 0) OVER (PARTITION BY id ORDER BY n) AS previous FROM booked)
 SELECT (SELECT sum(steps) FROM unnest($1::int[]) steps), count(*),
@@ -85,8 +86,9 @@ func runSubscriber(ctx context.Context, seed uint64, duration time.Duration, o o
 	return r, err
 }
 
-// open starts the databases, and prepares the processes. The failovers of orders lose no commits, so that its table says what
-// billing must have. With an odd seed, billing keeps its own jobs on the embedded NATS.
+// open starts the databases, and prepares the processes. The orders database uses synchronous replication, so its failovers
+// lose no commits and its table shows which events billing must receive. With an odd seed, billing keeps its own jobs on the
+// embedded NATS.
 func (s *services) open(ctx context.Context, g *errgroup.Group, seed uint64, bin binaries) (err error) {
 	if s.orders, err = s.openDatabase(ctx, g, "orders", synchronous, ordersSQL); err != nil {
 		return err
@@ -178,7 +180,8 @@ func (s *services) emit(ctx context.Context, seed uint64) error {
 	defer db.Close()
 	for random := rand.New(rand.NewPCG(seed, 0)); wait.Sleep(ctx, 20*time.Millisecond); {
 		limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
-		_, _ = db.Exec(limited, emitSQL, random.IntN(196)) // the table shows whether it was committed
+		// The error is ignored, because the final check reads from the table which changes were committed.
+		_, _ = db.Exec(limited, emitSQL, random.IntN(196))
 		cancel()
 	}
 	return nil

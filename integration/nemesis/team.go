@@ -15,8 +15,9 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// teamSchemaSQL sets up a second team with its own database and jetbox.yaml, which shares the run's NATS. It sometimes
-// starts with the first team's file by mistake, and must then neither process nor remove the first team's messages.
+// teamSchemaSQL sets up a second team with its own database and jetbox.yaml, on the same NATS as the first team. The second
+// team sometimes starts with the first team's file by mistake, and must then neither process nor remove the first team's
+// messages.
 
 const teamSchemaSQL = `
 CREATE SCHEMA team;
@@ -37,8 +38,8 @@ worker:
   handlers: [{subject: team.>, sql: team.handle}]
 `
 
-// hasTeam reports whether the run has a second team. It has none if a dump is restored, which covers only the first
-// team's database, or with jetbox up, which has no external NATS to share.
+// hasTeam reports whether the run has a second team. Runs that restore a dump have none, because the dump covers only the first
+// team's database. Runs with jetbox up have none either, because there is no external NATS to share.
 func (p plan) hasTeam() bool { return p.Servers > 0 && p.Moves != restored }
 
 func (l *lab) addTeam(ctx context.Context) error {
@@ -90,7 +91,7 @@ func (l *lab) orderForTeam(ctx context.Context) error {
 	return nil
 }
 
-// trespass starts the second team with the first team's file, and then rolls that back.
+// trespass restarts the second team with the first team's jetbox.yaml, and later restarts it with its own file.
 func trespass(ctx context.Context, l *lab, f fault) error {
 	d := l.daemons["team"]
 	err := d.end(ctx, syscall.SIGTERM, 0, func() error {
@@ -107,7 +108,7 @@ var teamInvariants = []invariant{
 	{"dead letters of the second team", `SELECT count(*) FROM jetbox.dead_letter`},
 }
 
-// foreignSQL counts the first team's messages that the second one has processed.
+// foreignSQL counts the first team's messages that the second team has processed.
 const foreignSQL = `SELECT count(*) FROM team.effect e WHERE e.id = ANY ($1::uuid[])`
 
 const allIDsSQL = `SELECT coalesce(array_agg(id::text), '{}') FROM nemesis.truth`

@@ -1,5 +1,5 @@
-// Package cause stores in a context which message is being handled, so that the messages that a handler enqueues can
-// refer to it.
+// Package cause records in a context which message is being handled, so that the messages that a handler enqueues can refer to
+// the message that caused them.
 package cause
 
 import (

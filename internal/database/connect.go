@@ -55,7 +55,7 @@ func (c realCause) Error() string {
 	return rest[0] + " " + strings.Join(rest[1:], "; ")
 }
 
-// Connect opens a connection. If the database is unreachable, it retries until the timeout patience has elapsed.
+// Connect opens a connection. If the database is unreachable, it retries for the duration given by patience.
 func Connect(ctx context.Context, cfg *pgx.ConnConfig, patience time.Duration) (*pgx.Conn, error) {
 	deadline := time.Now().Add(patience)
 	for pause := 250 * time.Millisecond; ; pause = min(2*pause, time.Second) {

@@ -9,7 +9,7 @@ import (
 // jetbox often gets the application's URL or pool configuration, whose pgx options were chosen for the application's
 // queries. This file sets the options that our own statements rely on. session.go does the same for the server's settings.
 
-// cacheCapacity is the default size of both caches in pgx.
+// cacheCapacity is the default size of the statement cache and the description cache in pgx.
 const cacheCapacity = 512
 
 // OwnDriver sets the pgx options for connections that may go through a pooler in transaction mode.
@@ -27,7 +27,7 @@ func OwnDriver(cfg *pgx.ConnConfig) {
 	if cfg.RuntimeParams == nil {
 		cfg.RuntimeParams = map[string]string{}
 	}
-	cfg.RuntimeParams["client_encoding"] = "UTF8" // pgx does not convert text
+	cfg.RuntimeParams["client_encoding"] = "UTF8" // pgx assumes UTF-8, and does not convert other encodings
 }
 
 // LastingDriver is like OwnDriver, but for connections that keep their session and never run the application's code,

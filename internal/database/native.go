@@ -19,10 +19,11 @@ func Native(ctx context.Context, tx pgx.Tx) (pgx.Tx, error) {
 	if _, err := tx.Exec(ctx, "SELECT", &found); err != nil {
 		return nil, fmt.Errorf(`this needs a usable transaction of the database/sql driver "pgx" (github.com/jackc/pgx/v5/stdlib): %w`, err)
 	}
-	return found.conn.BeginTx(ctx, pgx.TxOptions{BeginQuery: "SELECT"}) // the transaction has already begun
+	// Send a no-op instead of BEGIN, because the transaction has already begun.
+	return found.conn.BeginTx(ctx, pgx.TxOptions{BeginQuery: "SELECT"})
 }
 
-// connFinder is a query argument to which pgx passes the connection that runs the query.
+// connFinder is a query argument that captures the connection on which pgx runs the query.
 type connFinder struct{ conn *pgx.Conn }
 
 // RewriteQuery implements pgx.QueryRewriter.

@@ -1,4 +1,5 @@
-// Package datadir manages the directory in which a server that this process runs stores its data, port and password.
+// Package datadir manages the data directory of a server that this process runs. The directory stores the server's data, port
+// and password.
 package datadir
 
 import (

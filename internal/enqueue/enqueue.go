@@ -40,13 +40,13 @@ var ErrPayload = errors.New("exactly one of Payload and Bytes is required")
 var Trace = func(_ context.Context, headers map[string]string) map[string]string { return headers }
 
 const (
-	// Names lists the columns that Columns has values for.
+	// Names is the SQL list of the columns for which Columns holds values.
 	Names = `message_id, subject, key, headers, payload, payload_bytes, content_type, unique_key, wait, longest_wait`
 	// From is a FROM clause that reads the arguments returned by Columns.Args.
 	From = `FROM (SELECT id, subject, key, headers::json, payload::json, bytes, content_type, unique_key, wait, longest_wait
 FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::bytea[], $7::text[], $8::text[], $9::interval[], $10::interval[])
 	AS m (id, subject, key, headers, payload, bytes, content_type, unique_key, wait, longest_wait)) m`
-	// Values is a VALUES list for the arguments returned by Columns.First. For a single message, it is a sixth cheaper
+	// Values is a VALUES list for the arguments returned by Columns.First. For a single message, it costs about a sixth less
 	// than From.
 	Values = `$1, $2, $3, $4::text::json, $5::text::json, $6, $7, $8, $9, $10`
 )
@@ -79,7 +79,7 @@ func (c *Columns) IDs() []uuid.UUID {
 	return ids
 }
 
-// column returns nil if all values are nil, because unnest pads a short array with NULLs.
+// column returns values, or nil if all of them are nil. The result is equivalent, because unnest pads a short array with NULLs.
 func column[T any](values []*T) []*T {
 	if slices.ContainsFunc(values, func(v *T) bool { return v != nil }) {
 		return values

@@ -65,7 +65,8 @@ func TestCopy_NeverUsesTheServerOfTheOriginal(t *testing.T) {
 	if Server(t.Context(), original) == nil {
 		t.Error("a command on the original finds no server")
 	}
-	m, _ := join(t, copied, "leader", "") // even under the same name
+	// The copy has a member with the same name as the original's leader, which must make no difference.
+	m, _ := join(t, copied, "leader", "")
 	if Server(t.Context(), copied) != nil {
 		t.Error("a command on the copy finds the original's server")
 	}
@@ -84,7 +85,9 @@ func TestCopy_OfTheDiskNeverUsesTheServerOfTheOriginal(t *testing.T) {
 	dial(t, leader)
 	backup, err := postgres.Backup(t.Context())
 	must(t, err)
-	leave() // its server keeps running, as if it were still connected to the original
+	// The leader leaves the database, but its NATS server keeps running, as if the process were still connected to the
+	// original.
+	leave()
 	must(t, postgres.RollBack(t.Context(), backup))
 	testenv.Eventually(t, "the copy", func() bool { return db.Ping(t.Context()) == nil })
 	db.Reset()
@@ -194,7 +197,8 @@ func TestRoles_CanNeitherTakeNorRemoveNorForgeMessages(t *testing.T) {
 	}
 }
 
-// NATS sends the reply to a permitted request to any subject, with its own privileges.
+// NATS sends the reply to a permitted request to any reply subject, using the server's own privileges. A restricted role must
+// not be able to purge or delete a stream that way.
 func TestRoles_CannotRemoveMessagesThroughAReplySubject(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -23,8 +23,8 @@ func (a address) login() Login {
 	return Login{URL: scheme + "://" + a.Token + "@" + host, Certificate: a.Certificate}
 }
 
-// lockName is the text from which jetbox.live_broker derives the advisory lock of the process that announced this
-// address.
+// lockName returns the text from which the key of an advisory lock is derived. The process that announced this address holds
+// that lock, and jetbox.live_broker checks for it.
 func (a address) lockName() string { return a.Owner + a.URL + a.Token + a.Certificate }
 
 // appName is the application_name of the connection on which a member follows the leader. Each member has one such
@@ -34,7 +34,7 @@ const appName = "jetbox member"
 // queryTimeout limits a query that no caller can cancel.
 const queryTimeout = 5 * time.Second
 
-// once calls run with a temporary connection. Members need one too rarely to keep it open.
+// once calls run with a temporary Postgres connection. Members need such a connection too rarely to keep it open.
 func (c Config) once(ctx context.Context, run func(*pgx.Conn) error) error {
 	conn, err := c.connect(ctx)
 	if err != nil {

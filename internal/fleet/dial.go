@@ -72,7 +72,7 @@ func (m *Member) Dial(name, inboxPrefix string, more ...nats.Option) (*nats.Conn
 	}
 }
 
-// explain returns the known cause of a failure to dial an address, or else err.
+// explain returns a more specific error if the reason for a failed dial is known, and err otherwise.
 func (m *Member) explain(at address, err error) error {
 	if at.Owner == m.cfg.Owner {
 		return cmp.Or(m.server.Trouble(), err)
@@ -86,7 +86,8 @@ func (m *Member) explain(at address, err error) error {
 func (m *Member) dial(here context.Context, at address, name, inboxPrefix string, more []nats.Option) (*nats.Conn, error) {
 	target := at
 	if at.Owner == m.cfg.Owner && at.URL == m.own.URL {
-		target = m.loopback() // the leader's worker runs even if the advertised address is wrong
+		// Use the loopback address, so that the leader's own worker can connect even if the advertised address is wrong.
+		target = m.loopback()
 	}
 	conn, err := target.dial(name, inboxPrefix, append(more[:len(more):len(more)], nats.NoReconnect(), nats.SetCustomDialer(dialer{here}))...)
 	if err != nil {
@@ -124,11 +125,12 @@ func (a address) dial(name, inboxPrefix string, more ...nats.Option) (*nats.Conn
 
 const serverSQL = `SELECT url, certificate, relay_token, worker_token, operator_token FROM jetbox.live_broker`
 
-// Server returns a function that connects to the leader's embedded server, for a command that is not a member. It returns
-// nil if no such leader is connected to this database, as in a copy of it, or if the role of db has no token.
+// Server returns a function that connects to the leader's embedded server. It is meant for commands, which are not members. It
+// returns nil if no leader with an embedded server is connected to this database, as is the case for a copy of a database, or
+// if the role of db has no token.
 //
-// The connection logs in as the NATS user that its inbox prefix belongs to: _INBOX_worker as the worker, _INBOX_operator
-// and _INBOX_doctor as the operator, and any other prefix as the relay. It fails if the role of db may not use that user.
+// The inbox prefix selects the NATS user: _INBOX_worker logs in as the worker, _INBOX_operator and _INBOX_doctor as the
+// operator, and any other prefix as the relay. The connection fails if the role of db may not use that user.
 func Server(ctx context.Context, db database.DB) func(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
 	var at address
 	var relay, worker, operator string

@@ -38,8 +38,8 @@ type Config struct {
 	Owner string
 	// Dir is the directory for the server's streams, port and token.
 	Dir string
-	// Advertise is the host and port at which the members on other machines reach the server. Empty means that all
-	// members are on this machine, and the server listens only on the loopback.
+	// Advertise is the host and port at which the members on other machines reach the server. Empty means that all members are
+	// on this machine, and the server listens only on the loopback interface.
 	Advertise string
 	Logger    *slog.Logger
 	// Moved is called when the streams have moved to another server. It may be nil.
@@ -72,8 +72,8 @@ type Member struct {
 	// outOfReach.
 	unreachable error
 
-	cutOff  chan complaints // follow sends Lead the number of members that cannot reach this server
-	changed chan struct{}   // tells report that the member's problem may have changed
+	cutOff  chan complaints // carries the number of members that cannot reach this server, from the follow loop to Lead
+	changed chan struct{}   // signals the report loop that the member's problem may have changed
 }
 
 // New returns a member. It does no I/O.

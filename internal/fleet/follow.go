@@ -41,7 +41,8 @@ func (m *Member) listen(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }() // it has no open transaction
+	// The error is ignored, because the connection has no open transaction.
+	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
 	if err := database.Exec(ctx, conn, "join the fleet", joinSQL, m.own.lockName(), appName); err != nil {
 		return err
 	}

@@ -13,18 +13,18 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// complaints is how many members have reported that they cannot reach the server that was announced under epoch.
+// complaints holds the number of members that cannot reach the server that was announced in the given leader epoch.
 type complaints struct {
 	epoch int64
 	n     int
 }
 
-// probation is how long a leader must be free of complaints before it may step down, if there were complaints about its
-// predecessor.
+// probation applies if members were unable to reach the previous leader. The new leader then does not step down for being
+// unreachable, unless its first report of that kind comes later than this period after its election.
 const probation = time.Minute
 
-// announceSQL returns no row if a newer leader has been elected. Otherwise it returns whether any member was unable to reach
-// the previous leader.
+// announceSQL publishes the address of this process's server in jetbox.broker. It returns no row if a newer leader has been
+// elected. Otherwise it returns whether any member was unable to reach the previous leader.
 const announceSQL = `
 WITH announced AS (
 	INSERT INTO jetbox.broker AS b (epoch, locked_epoch, owner, url, token, certificate)

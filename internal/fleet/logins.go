@@ -8,8 +8,9 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// The server has three users, and a client's token selects one of them. The relay's token is random, and the other two are
-// derived from it, so the view jetbox.live_broker can give each Postgres role its token without storing it.
+// The NATS server has three users, and a client's token selects one of them. The relay's token is random, and the other two
+// tokens are derived from it. The view jetbox.live_broker can therefore give each Postgres role its token without storing the
+// derived tokens.
 
 // workerPermissions allow a worker to manage its consumer and to receive and acknowledge messages.
 func workerPermissions() *server.Permissions {

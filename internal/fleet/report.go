@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// DaemonKind is the kind of the row in jetbox.daemon that a member has while it has a problem with an embedded server. The
+// DaemonKind is the kind of the row that a member writes to jetbox.daemon while it has a problem with an embedded server. The
 // problem is in the row's details, under the key "trouble".
 const DaemonKind = "nats"
 
@@ -42,7 +42,8 @@ func (m *Member) report(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-m.changed: // signalled at least after each periodic check of the store
+		case <-m.changed:
+			// This channel is signalled after every periodic check of the store, so the loop needs no timer.
 		}
 	}
 	if written != "" {
@@ -64,19 +65,21 @@ func (m *Member) problem() string {
 	return ""
 }
 
-// writeProblem removes the row if problem is empty. It reports whether it has succeeded.
+// writeProblem stores problem in the member's row in jetbox.daemon, or removes the row if problem is empty. It reports whether
+// it has succeeded.
 func (m *Member) writeProblem(problem string) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout)
 	defer cancel()
 	name := m.cfg.Owner + "/" + DaemonKind
-	host, _ := os.Hostname() // only a label
+	host, _ := os.Hostname() // the host name is only informational, so an error is harmless
 	err := m.cfg.once(ctx, func(conn *pgx.Conn) error {
 		if problem == "" {
 			return database.Exec(ctx, conn, "withdraw the problem", withdrawSQL, name)
 		}
 		return database.Exec(ctx, conn, "report the problem", reportSQL, name, DaemonKind, host, problem)
 	})
-	if err != nil { // the relay and the worker warn if Postgres is unavailable
+	if err != nil {
+		// Log only at debug level, because the relay and the worker already warn if Postgres is unavailable.
 		m.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot record the state of the embedded NATS server, will retry", slog.Any("error", err))
 	}
 	return err == nil

@@ -19,10 +19,10 @@ import (
 
 // The statuses by which jobs can be selected. Each job has exactly one.
 const (
-	Scheduled = "scheduled" // its time has not come
-	Waiting   = "waiting"   // it has not been attempted
-	Running   = "running"   // its handler has been running for more than a second, or it is waiting for an answer
-	Retrying  = "retrying"  // it has failed or was deferred, and will run again
+	Scheduled = "scheduled" // the job is not due yet
+	Waiting   = "waiting"   // the job has not been attempted
+	Running   = "running"   // the job's handler has been running for more than a second, or the job is waiting for an answer
+	Retrying  = "retrying"  // the job has failed or was deferred, and will run again
 	Done      = "done"
 	Dead      = "dead"
 	Cancelled = "cancelled"
@@ -108,11 +108,12 @@ func (f Filter) ForAudit() Filter {
 
 // These conditions use unqualified column names, and take their named arguments from Args.
 const (
-	// RowSQL applies Subject and Key.
+	// RowSQL is the condition for the filter's Subject and Key.
 	RowSQL = `(@f_subject = '' OR subject ~ @f_subject) AND (@f_key = '' OR key = @f_key)`
-	// PayloadSQL applies Payload. It needs the privilege to read payloads even if the filter has no such condition.
+	// PayloadSQL is the condition for the filter's Payload. It needs the privilege to read payloads even if Payload is empty.
 	//
-	// Searching the text for a part of the value is much faster than parsing the JSON, and rules out most rows.
+	// It first searches the payload's text for a part of the value, which is much faster than parsing the JSON and rules out
+	// most rows.
 	PayloadSQL = `CASE WHEN cardinality(@f_paths::text[]) = 0 THEN true
 	WHEN content_type = '` + wire.LargeType + `' THEN
 		jetbox.has_fields((SELECT large.payload FROM jetbox.payload(encode(payload_bytes, 'escape')) large), @f_paths, @f_values::text[])

@@ -38,7 +38,8 @@ type Disposable struct {
 	restore func() error
 	wake    chan struct{} // tells Run that the server has failed
 
-	// Trouble and RecentError read these two without mu, which is held while the server starts or stops.
+	// Trouble and RecentError read these two atomic fields without locking mu, because mu is held while the server starts or
+	// stops.
 	trouble atomic.Pointer[error]
 	monitor atomic.Pointer[monitor]
 
@@ -51,11 +52,11 @@ type Disposable struct {
 type DisposableConfig struct {
 	// Dir is the data directory. Only one process can use it at a time.
 	Dir string
-	// Port is where the server listens. Zero means the port that it last used in Dir, or any free port.
+	// Port is the port that the server listens on. Zero means the port that it last used with Dir, or any free port.
 	Port int
 	// Tune changes the server's options.
 	Tune []func(*server.Options)
-	// Restore is called before each start, to write the caller's own files into Dir if they are missing. Nil does nothing.
+	// Restore is called before each start, to write the caller's own files into Dir if they are missing. It may be nil.
 	Restore func() error
 	// Logger receives the server's warnings and errors.
 	Logger *slog.Logger
@@ -81,7 +82,7 @@ func StartDisposable(cfg DisposableConfig) (*Disposable, error) {
 	return d, nil
 }
 
-// Port is where the server listens. It does not change when the server restarts.
+// Port returns the port that the server listens on. It does not change when the server restarts.
 func (d *Disposable) Port() int { return d.options.Port }
 
 // Clients returns how many connections the server has.
@@ -139,7 +140,7 @@ func (d *Disposable) Run(ctx context.Context, changed func()) {
 	}
 }
 
-// Check tests the store now, and stops the server if the store has failed. It returns the same as Trouble.
+// Check tests the store now, and stops the server if the store has failed. It returns the same error as Trouble.
 func (d *Disposable) Check() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -163,7 +164,8 @@ func (d *Disposable) diagnose() error {
 	if config == nil || !d.running.JetStreamEnabled() {
 		return errors.New("the server has disabled JetStream")
 	}
-	// The server derives its size limit from the space that was free when it started.
+	// The server derives its size limit from the disk space that was free when it started, so it needs a restart to use space
+	// that has been freed since.
 	if limitHit && datadir.FreeBytes(d.dir) > 2*config.MaxStore {
 		return errors.New("the store has reached a size limit that was set when the disk had less free space")
 	}

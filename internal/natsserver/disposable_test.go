@@ -38,7 +38,7 @@ func (b *logBuffer) String() string {
 	return b.text.String()
 }
 
-// supervised is a Disposable whose Run is running.
+// supervised is a Disposable whose Run method is running in the background.
 type supervised struct {
 	*Disposable
 	t     *testing.T
@@ -181,7 +181,7 @@ func TestDisposable_RestartsOnTheSamePortWhenItsDirectoryIsDeleted(t *testing.T)
 	}
 }
 
-// The test file can still be written here, so only the server's log shows the failure.
+// In this test, the probe file can still be written, so only the server's log reveals the failure.
 func TestDisposable_RestartsWhenTheServerLogsAFailedWrite(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -267,7 +267,8 @@ func TestMonitor_LogsARepeatedLineOnceAndBlamesTheStoreForNoClient(t *testing.T)
 	t.Parallel()
 	log := &logBuffer{}
 	m := &monitor{log: slog.New(slog.NewTextHandler(log, nil)), failed: func() { t.Error("the store was blamed") }}
-	m.write(slog.LevelError, `Address "0.0.0.0" can not be resolved properly`) // at startup, on a host without a network
+	// The server logs this line at startup on a host without a network.
+	m.write(slog.LevelError, `Address "0.0.0.0" can not be resolved properly`)
 	m.markStarted()
 	for port := range 3 {
 		m.write(slog.LevelError, fmt.Sprintf(`127.0.0.1:%d - cid:%d - Publish Violation - Subject "corrupt"`, port, port))

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// serverLog replaces the server's own logger, which would exit the process at a fatal line.
+// serverLog replaces the server's own logger, which would exit the process on a fatal error.
 type serverLog struct {
 	write func(slog.Level, string)
 	fatal chan string // receives the first fatal line
@@ -82,7 +82,8 @@ func (m *monitor) write(level slog.Level, line string) {
 		level = slog.LevelDebug
 	case clientLine.MatchString(line):
 		level = slog.LevelWarn
-	case !m.started, storeFailureLine.MatchString(line): // during startup, a file that cannot be loaded causes only a warning
+	case !m.started, storeFailureLine.MatchString(line):
+		// Any warning during startup counts as a failure, because the server only warns about a file that it cannot load.
 		if m.failure == "" {
 			m.failure = line
 			m.failed()
@@ -122,7 +123,7 @@ func (m *monitor) storeState() (failure string, limitHit bool) {
 	return m.failure, m.limitHit
 }
 
-// recentError returns the server's last error that concerned neither one client nor the store, unless it is old.
+// recentError returns the server's last error if it is recent. Errors about a single client or about the store are excluded.
 func (m *monitor) recentError() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -27,8 +27,8 @@ const (
 	portFile = "nats.port"
 )
 
-// Server is a JetStream server inside this process. It syncs its files every two minutes, which is the default. Killing
-// the process loses no messages. A power failure can, and the relay then republishes them.
+// Server is a JetStream server inside this process. It syncs its files every two minutes, which is the default. Killing the
+// process loses no messages. A power failure can lose messages, which the relay then republishes.
 type Server struct {
 	dir     string
 	options server.Options
@@ -60,7 +60,7 @@ func (s *Server) URL() string {
 	return "nats://" + net.JoinHostPort("127.0.0.1", strconv.Itoa(s.options.Port))
 }
 
-// Port is where the server listens.
+// Port returns the port that the server listens on.
 func (s *Server) Port() int { return s.options.Port }
 
 // Clients returns how many connections the server has.

@@ -20,13 +20,14 @@ import (
 
 // firstStart keeps the existing store if it is intact.
 func (d *Disposable) firstStart() error {
-	// The store is not at fault if the port is taken, so that is checked before anything is discarded.
+	// Check the port before discarding anything, because a port that is in use is no reason to discard the store.
 	port, err := d.freePort()
 	if err != nil {
 		return err
 	}
 	if d.store.inUse() {
-		// After a crash, files can be damaged in ways that the server does not notice. The relay refills a work queue.
+		// After a crash, files can be damaged in ways that the server does not notice. The work queues are therefore dropped,
+		// and the relay republishes their messages.
 		err = d.store.dropWorkQueues()
 	}
 	if err == nil {
@@ -127,7 +128,8 @@ func (d *Disposable) start() error {
 		shutdown(running)
 		return err
 	}
-	if d.options.Port != port { // only at the first start, before any caller can read the port
+	if d.options.Port != port {
+		// The port changes only at the first start, before any caller can read it.
 		d.options.Port = port
 	}
 	d.running = running

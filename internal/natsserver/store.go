@@ -35,7 +35,7 @@ func (s store) probe(size int) error {
 	return os.Remove(s.path(probeFile))
 }
 
-// markInUse syncs the marker, because it has to survive a power cut.
+// markInUse creates the in-use marker file, and syncs it so that it survives a power failure.
 func (s store) markInUse() error {
 	file, err := os.OpenFile(s.path(inUseFile), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
@@ -74,7 +74,7 @@ type storedStream struct {
 
 // streams lists the streams on disk, and returns an error if the configuration of any stream is unreadable.
 func (s store) streams() ([]storedStream, error) {
-	// The server renames a stream to a hidden directory before it deletes the files.
+	// Skip hidden directories, because the server renames a stream's directory to a hidden name before it deletes the files.
 	dirs, err := fs.Glob(os.DirFS(string(s)), server.JetStreamStoreDir+"/*/streams/[^.]*")
 	if err != nil {
 		return nil, err

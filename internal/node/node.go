@@ -29,7 +29,8 @@ type NATS struct {
 func (n NATS) Dial(part string) func() (*nats.Conn, error) {
 	dial := n.External.Dial
 	switch {
-	case n.Fleet != nil && part == "relay": // a relay publishes only while it is the leader, and then to its own server
+	case n.Fleet != nil && part == "relay":
+		// A relay publishes only while it is the leader, and the leader always uses its own server.
 		dial = n.Fleet.DialOwn
 	case n.Fleet != nil:
 		dial = n.Fleet.Dial
@@ -47,7 +48,8 @@ func (n NATS) Run(ctx context.Context, do func(context.Context) error) error {
 	return n.Fleet.Run(ctx, do)
 }
 
-// RelayConfig returns cfg for a relay that, as the leader, tells the other processes of db which server to use.
+// RelayConfig returns cfg with a Lead hook. When the relay becomes the leader, the hook tells the other processes of db which
+// NATS server to use.
 func (n NATS) RelayConfig(db *pgx.ConnConfig, cfg outbox.RelayConfig) outbox.RelayConfig {
 	if n.Fleet != nil {
 		cfg.OwnBroker, cfg.Lead = true, n.Fleet.Lead

@@ -43,7 +43,8 @@ func (s Schema) Prepare(ctx context.Context) (role string, err error) {
 func (s Schema) try(ctx context.Context) (role string, err error) {
 	db, err := database.BeforeConnect(s.DB.BeforeConnect).Apply(ctx, s.DB.ConnConfig)
 	if err != nil {
-		return "", fmt.Errorf("%w: %w", database.ErrUnreachable, err) // the service that issues passwords may be down
+		// Treat this error as temporary, because the service that issues passwords may be down.
+		return "", fmt.Errorf("%w: %w", database.ErrUnreachable, err)
 	}
 	conn, err := database.Connect(ctx, db, time.Second)
 	if err != nil {

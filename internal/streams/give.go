@@ -44,9 +44,9 @@ func giveOnly(ctx context.Context, js jetstream.JetStream, cfg jetstream.StreamC
 	return nil
 }
 
-// swap first removes from each stream in want the subjects that it is losing, and then assigns the new subjects,
-// because two streams cannot exchange a subject in one step. If a stream has any other problem, swap changes nothing
-// and returns refusal.
+// swap updates the subjects of the streams in want in two steps, because two streams cannot exchange a subject in one step. It
+// first removes the subjects that each stream is losing, and then assigns the new subjects. If a stream has any other problem,
+// swap changes nothing and returns the error refusal.
 func swap(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig, refusal error) error {
 	if _, wrong := Plan(ctx, js, want); wrong != nil {
 		return refusal
@@ -75,7 +75,7 @@ func swap(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamCo
 	return ensureAll(ctx, js, want, false)
 }
 
-// common returns the subjects in either list that the other list covers.
+// common returns the intersection of two lists of subject patterns: the subjects in each list that the other list covers.
 func common(have, want []string) (both []string) {
 	for _, s := range have {
 		if AnyCovers(want, s) {

@@ -20,7 +20,8 @@ func Importing(c jetstream.StreamConfig, subjects []string) jetstream.StreamConf
 		if AnyCovers(Carried(c), s) {
 			continue
 		}
-		narrower := func(have string) bool { return Covers(prefix+s, have) } // NATS refuses subjects that overlap
+		// Aliases that the new one covers are removed, because NATS rejects overlapping subjects.
+		narrower := func(have string) bool { return Covers(prefix+s, have) }
 		c.Subjects = append(slices.DeleteFunc(slices.Clone(c.Subjects), narrower), prefix+s)
 		c.SubjectTransform = &jetstream.SubjectTransformConfig{Source: prefix + ">", Destination: ">"}
 	}

@@ -25,8 +25,8 @@ const (
 // has not specified, which jetstream.StreamConfig cannot distinguish from zero values.
 const unasked = "jetbox-unasked"
 
-// Unasked marks fields of c as not specified by the user. Their values apply to a new stream, but an existing stream
-// keeps its own.
+// Unasked marks fields of c as not specified by the user. Their values apply to a new stream, but an existing stream keeps its
+// current values.
 func Unasked(c jetstream.StreamConfig, fields ...string) jetstream.StreamConfig {
 	return noted(c, unasked, strings.Join(fields, " "))
 }
@@ -49,8 +49,8 @@ func asks(c jetstream.StreamConfig, field string) bool {
 	return !slices.Contains(strings.Fields(c.Metadata[unasked]), field)
 }
 
-// Holders returns the undeclared streams that have subjects of the streams in want. NATS does not allow two streams to
-// share a subject.
+// Holders returns the undeclared streams whose subjects overlap with those of the streams in want. NATS does not allow two
+// streams to share a subject.
 func Holders(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig) (names []string, err error) {
 	for _, w := range want {
 		info, err := lookUp(ctx, js, w.Name)
@@ -84,7 +84,7 @@ func Holders(ctx context.Context, js jetstream.JetStream, want []jetstream.Strea
 // created while a server was unreachable, so it was unknown whether all servers support batch publishing.
 const batchesLater = "jetbox-batches"
 
-// AllowBatches enables the batch publishing modes of want on a stream that was created without them. They make
+// AllowBatches enables the batch publishing modes of want on a stream that was created without them. Batch publishing makes
 // publishing cheaper.
 func AllowBatches(ctx context.Context, js jetstream.JetStream, want jetstream.StreamConfig) (changed bool, err error) {
 	info, err := lookUp(ctx, js, want.Name)
@@ -101,7 +101,7 @@ func AllowBatches(ctx context.Context, js jetstream.JetStream, want jetstream.St
 	return c.AllowAtomicPublish || c.AllowBatchPublish, nil
 }
 
-// allowBatches enables in c the batch publishing modes of want that all servers support. If a server may be
+// allowBatches enables in c each batch publishing mode that want requests and all servers support. If a server may be
 // unreachable, it enables none and returns false.
 func allowBatches(ctx context.Context, js jetstream.JetStream, c *jetstream.StreamConfig, want jetstream.StreamConfig) bool {
 	c.AllowAtomicPublish, c.AllowBatchPublish = false, false

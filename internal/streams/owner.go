@@ -23,7 +23,7 @@ type Owner struct {
 }
 
 const (
-	madeFor = "jetbox-database" // the installation
+	madeFor = "jetbox-database" // the metadata key for the installation ID
 	madeAt  = "jetbox-place"
 )
 
@@ -52,8 +52,8 @@ func (o Owner) Marked(metadata map[string]string) bool {
 	return o.Installation != "" && metadata[madeFor] == o.Installation
 }
 
-// Other returns the name of the database that the metadata names, if that is another database. It returns "" if it is
-// this one or is unknown, because other programs and older versions record no owner.
+// Other returns the name of the owner in the metadata, if the owner is another database. It returns "" if the owner is this
+// database or is unknown. Other programs and older versions record no owner.
 func (o Owner) Other(metadata map[string]string) string {
 	if metadata[madeFor] == "" || o.Installation == "" || o.Has(metadata) {
 		return ""
@@ -64,8 +64,8 @@ func (o Owner) Other(metadata map[string]string) string {
 	return "another database"
 }
 
-// publishedTo is a metadata key that is never sent to the server. It identifies the stream of this name that the
-// database has published to before.
+// publishedTo is a metadata key that is never sent to the server. Its value is the incarnation of the stream that the database
+// has previously published to under the same name.
 const publishedTo = "jetbox-published"
 
 // For returns c marked as belonging to o. before is the incarnation of the stream of that name that the relay has
@@ -99,9 +99,9 @@ func strange(info *jetstream.StreamInfo, want jetstream.StreamConfig) error {
 		"database no longer exists, take over its stream: nats stream edit %s --metadata %s=", other, info.Config.Name, madeFor))
 }
 
-// owned returns have marked with the owner of want, and whether that is a change. Only streams that jetbox created are
-// marked: another program may recreate its stream at each start, and NATS rejects that if the configuration has
-// changed.
+// owned returns the configuration have, marked with the owner of want, and reports whether that changed it. Only streams that
+// jetbox created are marked: another program may recreate its stream at each start, and NATS rejects that if the configuration
+// has changed.
 func owned(have, want jetstream.StreamConfig) (jetstream.StreamConfig, bool) {
 	o := OwnerOf(want)
 	if have.Metadata[MadeBy] == "" || o.Other(have.Metadata) != "" && have.Metadata[madeAt] != "" {
@@ -112,8 +112,9 @@ func owned(have, want jetstream.StreamConfig) (jetstream.StreamConfig, bool) {
 	return have, !maps.Equal(before, have.Metadata)
 }
 
-// Incarnation distinguishes a stream from an earlier stream with the same name. If jetbox created the stream, it is a
-// hash of the ID in the metadata. Otherwise it is the creation time, which NATS up to 2.14.5 can change by itself.
+// Incarnation returns a value that distinguishes a stream from an earlier stream with the same name. If jetbox created the
+// stream, the value is a hash of the ID in the metadata. Otherwise it is the creation time, which NATS up to 2.14.5 can change
+// by itself.
 func Incarnation(info *jetstream.StreamInfo) time.Time {
 	id := info.Config.Metadata[MadeBy]
 	if id == "" {

@@ -10,10 +10,11 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// Replay is a publisher's note in the metadata of its stream: all events that were first published after Since are republished,
-// starting at Sequence. A subscriber that is missing events resumes from there, if Since is early enough.
+// Replay is a record that a publisher stores in its stream's metadata. It says that all events that were first published after
+// Since are being republished, starting at Sequence. A subscriber that is missing events resumes from there, if Since is early
+// enough.
 type Replay struct {
-	Generation int64     `json:"generation"` // of the publisher's ledger; it identifies the replay
+	Generation int64     `json:"generation"` // the generation of the publisher's ledger, which identifies the replay
 	Sequence   uint64    `json:"sequence"`
 	Since      time.Time `json:"since"`
 	At         time.Time `json:"at"` // when the replay began, by the clock of NATS
@@ -26,7 +27,8 @@ const (
 
 // Replays returns the most recent replays of a stream, ordered by sequence.
 func Replays(c jetstream.StreamConfig) (replays []Replay) {
-	if json.Unmarshal([]byte(c.Metadata[replaysKey]), &replays) != nil { // there are none, or somebody has edited them
+	if json.Unmarshal([]byte(c.Metadata[replaysKey]), &replays) != nil {
+		// The metadata has no replays, or it has been edited by hand.
 		return nil
 	}
 	return replays
@@ -44,7 +46,8 @@ func NoteReplay(ctx context.Context, js jetstream.JetStream, stream string, gene
 		return nil
 	}
 	this := Replay{Generation: generation, Sequence: info.State.LastSeq + 1, Since: since, At: info.TimeStamp}
-	replays = append(slices.DeleteFunc(replays, func(r Replay) bool { return r.Sequence > this.Sequence }), this) // the stream has lost those
+	// Drop the records of replays whose messages the stream has lost.
+	replays = append(slices.DeleteFunc(replays, func(r Replay) bool { return r.Sequence > this.Sequence }), this)
 	text, err := json.Marshal(replays[max(0, len(replays)-maxReplays):])
 	if err == nil {
 		_, err = js.UpdateStream(ctx, noted(info.Config, replaysKey, string(text)))
@@ -55,7 +58,8 @@ func NoteReplay(ctx context.Context, js jetstream.JetStream, stream string, gene
 	return nil
 }
 
-// Gap is a period whose events a stream no longer has. A subscription stops until they are replayed or the gap is accepted.
+// Gap is a period for which a stream no longer has the events. A subscription stops until the events are replayed or the gap is
+// accepted.
 type Gap struct {
 	Stream      string
 	From, Until time.Time

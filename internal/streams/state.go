@@ -38,7 +38,7 @@ func Domain(ctx context.Context, js jetstream.JetStream, name string) (string, e
 	defer cancel()
 	reply, err := js.Conn().RequestWithContext(ctx, prefix+".STREAM.INFO."+name, nil)
 	var info struct {
-		Domain string `json:"domain"` // jetstream.StreamInfo lacks it
+		Domain string `json:"domain"` // jetstream.StreamInfo does not have this field
 	}
 	if err == nil {
 		err = json.Unmarshal(reply.Data, &info)

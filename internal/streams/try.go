@@ -8,9 +8,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// Try applies the replicas and limits of want to the streams that exist, because only the server knows whether it can
-// provide them. A standby relay thereby learns whether it could take over while the leader is still publishing.
-// Subjects and retention affect which messages are stored, so only the leader changes them.
+// Try applies the replicas and limits of want to the existing streams, because only the server knows whether it can provide
+// them. This tells a standby relay, while the leader is still publishing, whether it would be able to take over. Subjects and
+// retention affect which messages are stored, so only the leader changes them.
 func Try(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig) error {
 	var wrong []error
 	for _, w := range want {

@@ -30,7 +30,7 @@ func (l *lab) calls(ctx context.Context, r *Report) error {
 	return err
 }
 
-// call measures how long it takes until the results of r.Messages calls are committed.
+// call measures how long it takes to run r.Messages handler calls and commit their results.
 func (l *lab) call(ctx context.Context, r *WorkerResult) error {
 	s, work, err := l.backlog(ctx, r)
 	if err != nil {
@@ -45,7 +45,8 @@ func (l *lab) call(ctx context.Context, r *WorkerResult) error {
 		called = append(called, id)
 	}
 	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		_, _ = io.Copy(io.Discard, req.Body) // after an error, the worker retries and the duplicate is reported
+		// If reading the body fails, the worker retries the request and the benchmark reports the duplicate.
+		_, _ = io.Copy(io.Discard, req.Body)
 		do(path.Base(req.Header.Get("Idempotency-Key")))
 		w.WriteHeader(http.StatusNoContent)
 	}))

@@ -20,13 +20,14 @@ type origin struct {
 	prefix   string // the prefix of the subjects
 }
 
-// SubscriptionResult compares the events of another database with local messages, from INSERT to committed effect.
+// SubscriptionResult compares events imported from another database with local messages. Both are measured from the INSERT to
+// the committed effect.
 type SubscriptionResult struct {
 	Bench     string  `json:"bench"`
-	Rate      float64 `json:"rate"` // at saturation, with 100 messages per transaction
+	Rate      float64 `json:"rate"` // the throughput at saturation, with 100 messages per transaction
 	LocalRate float64 `json:"local_rate"`
 	Ratio     float64 `json:"ratio"`
-	P50       float64 `json:"p50_ms"` // at the fixed rate
+	P50       float64 `json:"p50_ms"` // the median latency at a fixed message rate
 	P99       float64 `json:"p99_ms"`
 	LocalP50  float64 `json:"local_p50_ms"`
 	LocalP99  float64 `json:"local_p99_ms"`
@@ -73,7 +74,7 @@ func (l *lab) subscription(ctx context.Context, r *Report) error {
 	}, func(ctx context.Context) error { return l.compareOrigins(ctx, r, origins) })
 }
 
-// compareOrigins measures the local origin and the publisher alternately.
+// compareOrigins alternates between measuring local messages and events imported from the publisher.
 func (l *lab) compareOrigins(ctx context.Context, report *Report, origins [2]origin) error {
 	var tallies [2]tally
 	var p50, p99 [2][]float64
@@ -90,12 +91,14 @@ func (l *lab) compareOrigins(ctx context.Context, report *Report, origins [2]ori
 	if err := alternate(1, func(int) error { return l.saturateOnce(ctx, load, "warm-up", &tally{}) }); err != nil {
 		return err
 	}
-	err := alternate(l.Rounds, func(i int) error { // measured first, because Postgres stays busy for a while after saturation
+	// Latency is measured before throughput, because Postgres stays busy for a while after it has been saturated.
+	err := alternate(l.Rounds, func(i int) error {
 		came, _, _, err := l.openLoop(ctx)
 		if err != nil {
 			return err
 		}
-		ms := values(came[min(producers, len(came)-1):]) // without the first message of each connection
+		// Exclude the first message of each producer's connection from the latencies.
+		ms := values(came[min(producers, len(came)-1):])
 		p50[i], p99[i] = append(p50[i], median(ms)), append(p99[i], quantile(ms, 0.99))
 		return tallies[i].add(ctx, l, len(came))
 	})

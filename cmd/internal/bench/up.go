@@ -6,8 +6,8 @@ import (
 	"fmt"
 )
 
-// UpResult compares jetbox up with its embedded NATS server, with an external server, and with an in-memory stream. All values are
-// medians of the rounds.
+// UpResult compares three setups of jetbox up: the embedded NATS server, an external server, and an in-memory stream. All
+// values are medians over the rounds.
 type UpResult struct {
 	Bench     string    `json:"bench"`
 	Messages  int       `json:"messages"`
@@ -15,7 +15,7 @@ type UpResult struct {
 	ApartRate float64   `json:"apart_rate"` // effects per second with an external server
 	Ratio     float64   `json:"ratio"`
 	Ratios    []float64 `json:"ratios"` // one value per round
-	// These are for the embedded server with storage: memory. The ratios are relative to Rate.
+	// These fields hold the results for the embedded server with an in-memory stream. The ratios are relative to Rate.
 	MemoryRate   float64   `json:"memory_rate"`
 	MemoryRatio  float64   `json:"memory_ratio"`
 	MemoryRatios []float64 `json:"memory_ratios"`

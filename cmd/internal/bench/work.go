@@ -18,8 +18,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// while runs aside in the background until f returns. It ignores errors that aside returns after that, which are caused by the
-// cancellation.
+// while runs the function aside in the background until f returns, and then cancels it. Errors that aside returns after the
+// cancellation are ignored.
 func while(ctx context.Context, aside, f func(context.Context) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	working, stop := context.WithCancel(ctx)
@@ -44,11 +44,12 @@ func together(ctx context.Context, n int, f func(ctx context.Context, i int) err
 	return g.Wait()
 }
 
-// until polls sql until it counts n messages, and returns how many arrived at each poll.
+// until polls the count query sql until its result reaches n. It returns how many new messages each poll found.
 func (l *lab) until(ctx context.Context, n int, sql string, args ...any) (came []Point, err error) {
 	start, before := time.Now(), 0
 	err = wait.Until(ctx, 10*time.Minute, func() (bool, error) {
-		at := time.Since(start).Seconds() // taken before the query, which has its own latency
+		// Take the time before the query, so that the query's latency is not included.
+		at := time.Since(start).Seconds()
 		now, err := l.number(ctx, sql, args...)
 		came = append(came, Point{at, float64(now - before)})
 		before = now
@@ -68,7 +69,7 @@ func (l *lab) during(ctx context.Context, work func(context.Context) error, n in
 
 func end(came []Point) float64 { return came[len(came)-1].At }
 
-// atOnce enqueues n messages in one transaction, and then measures like until, starting at the commit.
+// atOnce enqueues n messages in one transaction, and then polls like the method until. Times are measured from the commit.
 func (l *lab) atOnce(ctx context.Context, n int, enqueue func(pgx.Tx) error, sql string, args ...any) (came []Point, err error) {
 	tx, err := l.db.Begin(ctx)
 	if err != nil {
@@ -82,8 +83,8 @@ func (l *lab) atOnce(ctx context.Context, n int, enqueue func(pgx.Tx) error, sql
 }
 
 const (
-	// effectSQL creates the table that every handler writes to. The message ID is not unique in it, so that duplicate effects are
-	// visible.
+	// effectSQL creates the table that every handler writes to. The message ID has no unique constraint, so that duplicate
+	// effects are visible.
 	effectSQL = `
 CREATE TABLE public.effect (
 	id         bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -94,8 +95,8 @@ CREATE FUNCTION public.handle(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	INSERT INTO public.effect (message_id, body) VALUES (m.message_id, m.payload->>'text')
 $$`
 	clearSQL = `TRUNCATE public.effect RESTART IDENTITY`
-	// effectsSQL counts the messages that have an effect. Until the count can have reached $1, it returns the highest ID, which is
-	// cheaper.
+	// effectsSQL counts the messages that have an effect. While the highest ID is still below $1, it returns that ID instead,
+	// which is cheaper than counting.
 	effectsSQL = `
 SELECT CASE WHEN newest < $1 THEN newest ELSE (SELECT count(DISTINCT message_id) FROM public.effect) END
 FROM (SELECT coalesce(max(id), 0) AS newest FROM public.effect) e`
@@ -107,7 +108,8 @@ type tally struct {
 	Rates   []float64 `json:"rates,omitempty"` // one value per round
 }
 
-// add counts the effects of n messages, and deletes them. It keeps the inbox, or a relay would publish the messages again.
+// add adds the effects of n messages to the tally, and then deletes the effects. It keeps the inbox rows, because a relay would
+// otherwise republish the messages.
 func (t *tally) add(ctx context.Context, l *lab, n int) error {
 	effects, err := l.number(ctx, `SELECT count(*) FROM public.effect`)
 	if err != nil {
@@ -147,7 +149,8 @@ func (l *lab) atWork(ctx context.Context, f func(context.Context) error) error {
 	tell := inbox.SQLFunction(subject(l.jobs, "tell"), "public.tell")
 	worker := func(ctx context.Context) error { return l.runWorker(ctx, l.jobs, work, tell) }
 	err = while(ctx, worker, func(ctx context.Context) error {
-		if _, err := l.until(ctx, 1, effectsSQL, 1); err != nil { // the relay's first message
+		// Wait until the first message has passed through the relay.
+		if _, err := l.until(ctx, 1, effectsSQL, 1); err != nil {
 			return err
 		}
 		if err := l.exec(ctx, "clear", clearSQL); err != nil {

@@ -19,7 +19,7 @@ func (p place) At() string { return p.at }
 
 func (p *place) foundAt(at string) { p.at = at }
 
-// mistakes collects the errors that involve several keys, each of which is valid on its own.
+// mistakes collects validation errors about combinations of YAML keys, where each key is valid on its own.
 type mistakes []error
 
 type note func(wrong bool, format string, args ...any)
@@ -71,8 +71,9 @@ func (f File) checkWorkerStream(wrong note) {
 	}
 }
 
-// checkWorkerSubjects reports subjects that the worker's stream can never contain, provided that the file declares the stream.
-// Messages on them would all become dead letters. It also reports handlers whose subject is not in worker.subjects.
+// checkWorkerSubjects reports subjects that the worker's stream can never contain, because every message on such a subject
+// would become a dead letter. This check applies only if the file declares the stream. It also reports handlers whose subject
+// is not in worker.subjects.
 func (f File) checkWorkerSubjects(m *mistakes, file string) {
 	declared := f.StreamConfigs()
 	i := slices.IndexFunc(declared, func(s jetstream.StreamConfig) bool { return f.Worker.Stream == "" || s.Name == f.Worker.Stream })

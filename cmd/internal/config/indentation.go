@@ -19,7 +19,8 @@ func misaligned(lines []string) string {
 		if above == "" || above[0] == '#' || item && !strings.HasPrefix(above, "- ") {
 			continue
 		}
-		if !item { // a key is aligned with the key above it, not with the dash before that key
+		if !item {
+			// A key must be aligned with the key above it, not with the list dash that precedes that key.
 			above = strings.TrimLeft(strings.TrimPrefix(above, "- "), " ")
 		}
 		begin := len(lines[i]) - len(above)

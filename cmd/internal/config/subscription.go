@@ -15,7 +15,7 @@ type Subscription struct {
 	Stream   string   `yaml:"stream"`
 	Subjects []string `yaml:"subjects"`
 	Start    string   `yaml:"start"` // "beginning", "now" or a timestamp
-	NATS     string   `yaml:"nats"`  // the prefix of the variables that name another NATS server
+	NATS     string   `yaml:"nats"`  // the prefix of the environment variables that configure another NATS server
 }
 
 func (s Subscription) check(wrong note) {
@@ -30,7 +30,7 @@ func (s Subscription) check(wrong note) {
 		"nats: expected a name made of lowercase letters, digits and dashes, not a URL. For example, nats: shared reads the URL from the variable SHARED_NATS_URL")
 }
 
-// Config returns the subscription for the relay, without its target stream and its server.
+// Config converts s to the relay's configuration of a subscription. It does not set the target stream or the NATS server.
 func (s Subscription) Config() (c outbox.Subscription, err error) {
 	c = outbox.Subscription{Stream: s.Stream, Subjects: s.Subjects}
 	switch strings.ToLower(s.Start) {
@@ -48,7 +48,7 @@ func (s Subscription) Config() (c outbox.Subscription, err error) {
 	return c, nil
 }
 
-// VariablePrefix returns what precedes NATS_URL and the other NATS variables for this subscription's server.
+// VariablePrefix returns the prefix of the environment variables, such as NATS_URL, that configure this subscription's server.
 func (s Subscription) VariablePrefix() string {
 	return strings.ToUpper(strings.ReplaceAll(s.NATS, "-", "_")) + "_"
 }

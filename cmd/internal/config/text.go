@@ -10,19 +10,20 @@ import (
 )
 
 var (
-	// directive matches a %YAML directive. The library rejects version 1.2, although it can parse it.
+	// directive matches a %YAML directive. The YAML library rejects a directive for version 1.2, although it can parse such
+	// files.
 	directive = regexp.MustCompile(`(?m)^%YAML .*$`)
 	// fence matches a Markdown code fence that was pasted along with the YAML.
 	fence = regexp.MustCompile("(?m)^```[a-z]*[ \r]*$")
-	// layout matches the indentation and key of a line. Text from a web page may have non-breaking spaces there, which YAML does not
-	// treat as spaces. Those inside a value are preserved.
+	// layout matches the indentation and key of a line. Text that was copied from a web page may have non-breaking spaces
+	// there, which YAML does not treat as spaces. Non-breaking spaces inside a value are preserved.
 	layout = regexp.MustCompile(`(?m)^[ \x{a0}]*(?:-[ \x{a0}]+)?(?:[A-Za-z_-]+:[ \x{a0}]+)?`)
 )
 
 // clean removes copy-and-paste artifacts from the file. It preserves line numbers.
 func clean(file []byte) []byte {
 	text := typed.Text(file)
-	// Invalid bytes are harmless in a comment. The decoder rejects them in a value.
+	// Invalid UTF-8 is harmless in a YAML comment. If it occurs in a value, the decoder rejects it later.
 	text = bytes.ToValidUTF8(text, []byte(string(utf8.RuneError)))
 	text = directive.ReplaceAll(text, nil)
 	text = fence.ReplaceAll(text, nil)

@@ -36,7 +36,8 @@ func newProof(header http.Header, secrets []string) (*proof, error) {
 	return p, errors.Join(errs...)
 }
 
-// wrapped matches base64 that was wrapped over several lines, after 64 characters as openssl does or after 76 as base64 does.
+// wrapped matches base64 text that was wrapped over several lines. The openssl command wraps after 64 characters, and the
+// base64 command after 76.
 var wrapped = regexp.MustCompile(`(?m)(?:^|[ \t])(whsec_)?((?:(?:[A-Za-z0-9+/]{76}|[A-Za-z0-9+/]{64})\r?\n)+[A-Za-z0-9+/]+=*)(?:\s|$)`)
 
 // SplitSecrets returns the signing secrets in text, which are separated by white space. It joins the lines of a secret that

@@ -9,16 +9,17 @@ import (
 	"sync/atomic"
 )
 
-// If a reused connection is closed before the response, net/http sends a request with an Idempotency-Key again on the next
-// idle connection, without a limit. One retry is useful, because the server may have closed the connection for being
-// idle. With more retries, a request that crashes the endpoint would crash it once for each connection in the pool.
+// maxSends limits how often one request is sent. If a reused connection is closed before the response arrives, net/http resends
+// a request that has an Idempotency-Key on the next idle connection, and it does so without a limit. One retry is useful,
+// because the server may have closed the connection for being idle. With more retries, a request that crashes the endpoint
+// would crash it once for each connection in the pool.
 const maxSends = 2
 
 var errNoResponse = errors.New("the endpoint closed the connection without a response")
 
 type sendsKey struct{}
 
-// countSends returns a context for one request, which counts how often the request is sent.
+// countSends returns a context that counts how many times one request is sent.
 func countSends(ctx context.Context) context.Context {
 	sends := new(atomic.Int32)
 	return httptrace.WithClientTrace(context.WithValue(ctx, sendsKey{}, sends), &httptrace.ClientTrace{WroteHeaders: func() { sends.Add(1) }})

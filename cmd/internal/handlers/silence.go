@@ -5,11 +5,13 @@ import (
 	"time"
 )
 
-// If a peer disappears without closing the connection, TCP keeps retransmitting for 15 minutes. With HTTP/2 all requests share one
-// connection, so every message would use up its attempts on it. Pings and HTTP.leave prevent that.
+// If a peer disappears without closing the connection, TCP keeps retransmitting for 15 minutes. With HTTP/2, all requests share
+// one connection, so every message would use up its attempts on the dead connection. This file prevents that by pinging the
+// peer, and by switching to new connections after a timeout (HTTP.leave).
 
-// A connection that has received nothing for the duration of silence is pinged. If the ping times out, the connection is closed and
-// its requests fail. The timeout is long, because some servers do not respond to pings while a handler occupies their only thread.
+// A connection is pinged when it has received nothing for the period in the constant silence. If the ping times out, the
+// connection is closed and its requests fail. The timeout is long, because some servers do not respond to pings while a handler
+// occupies their only thread.
 const (
 	silence     = 5 * time.Second
 	pingTimeout = 10 * time.Second
@@ -21,8 +23,8 @@ func (h *HTTP) currentClient() *http.Client {
 	return h.client
 }
 
-// leave switches to a new client after a request on old has timed out, so that later requests use new connections. Requests in
-// flight continue.
+// leave replaces the client old after one of its requests has timed out, so that later requests use new connections. Requests
+// in flight are not interrupted.
 func (h *HTTP) leave(old *http.Client) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

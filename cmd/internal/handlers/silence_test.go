@@ -19,7 +19,7 @@ type road struct {
 	net.Listener
 	to     string
 	dialed atomic.Int32
-	silent atomic.Int32 // the number of connections, counted from the first, that are silent
+	silent atomic.Int32 // how many of the oldest connections have stopped carrying data
 	ends   sync.WaitGroup
 }
 
@@ -65,7 +65,7 @@ func (r *road) serve() {
 	}
 }
 
-// The endpoint's host disappears without closing its connections. A new connection reaches its replacement.
+// The endpoint's host disappears without closing its connections. Only a new connection reaches the host that replaces it.
 func TestHTTP_LeavesASilentConnection(t *testing.T) {
 	t.Parallel()
 	for _, http2 := range []bool{false, true} {

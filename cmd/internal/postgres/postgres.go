@@ -19,7 +19,7 @@ import (
 // Example is the sample URL in error messages.
 const Example = "postgres://relay@db/app"
 
-// Parse parses the connection string dsn. Errors refer to it by the name of its variable, and never include its value.
+// Parse parses the connection string dsn. Errors name the environment variable that dsn came from, and never include its value.
 func Parse(variable, dsn, name string) (*pgxpool.Config, error) {
 	text, err := connectionString(dsn)
 	if err != nil {
@@ -61,7 +61,8 @@ func reason(err error) string {
 		return ""
 	}
 	bare := *e
-	bare.ConnString = "" // otherwise a reason might match the user's own text
+	// Remove the connection string from the error, so that a known error text cannot match a part of it by accident.
+	bare.ConnString = ""
 	for _, r := range reasons {
 		if strings.Contains(bare.Error(), r) {
 			return ": " + r
@@ -75,7 +76,7 @@ const unset = "(no password)"
 
 var userAndPassword = regexp.MustCompile(`:[^/].*@`)
 
-// HasPassword reports whether dsn contains a password. It relies on pgx using the last of two equal keywords.
+// HasPassword reports whether dsn contains a password. It relies on pgx using the last value if a keyword occurs twice.
 func HasPassword(dsn string) bool {
 	text, err := connectionString(dsn)
 	if err == nil {
@@ -88,8 +89,8 @@ func HasPassword(dsn string) bool {
 	return cfg.Password != unset || strings.Contains(dsn, "sslpassword")
 }
 
-// gone is how long a server may leave data unacknowledged before its connection is closed. Linux's default is about 15 minutes,
-// during which a worker would withhold its messages from workers that can reach another server.
+// gone is how long a server may leave TCP data unacknowledged before the connection is closed. Linux's default is about 15
+// minutes. For that long, a worker would hold on to messages that other workers could process through another server.
 const gone = 15 * time.Second
 
 // dialer uses TCP keepalives to detect machines and firewalls that drop connections silently.

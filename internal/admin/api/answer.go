@@ -11,8 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/progress"
 )
 
-// This file has the operations with which an HTTP endpoint reports on the job that it is processing. They are authorized by a token
-// that was delivered with the message, not by an API token.
+// This file implements the API operations that an HTTP handler's endpoint calls to report on the job that it is processing.
+// These operations are authorized by a token that was delivered with the message, not by an API token.
 
 // Progress is the body of POST /jobs/{id}/progress.
 type Progress struct {

@@ -35,11 +35,11 @@ import (
 type Config struct {
 	DefaultSubject string           // used for jobs without a subject; if empty, the subject is required
 	Consumers      []string         // the consumers that must skip a cancelled job; the default is "worker"
-	Open           bool             // requires no token until the first one is created; for loopback addresses only
+	Open           bool             // requires no token until the first token is created; intended for loopback addresses only
 	AnyHost        bool             // with Open, accepts any Host header, not only localhost and IP addresses
 	Mounted        bool             // the API is served under an unknown path prefix, so it uses relative URLs
 	HidePayloads   bool             // omits the payloads and headers of dead letters from all responses
-	Facts          *holdups.Watcher // used to report what a job is waiting for; if nil, responses omit that
+	Facts          *holdups.Watcher // used to report what a job is waiting for; if nil, responses omit that information
 	Version        string           // the version in the OpenAPI document; the default is "unknown"
 	Logger         *slog.Logger     // if nil, nothing is logged
 }
@@ -54,7 +54,7 @@ type API struct {
 	needed   atomic.Bool // set once a token exists; every request must then be authenticated
 	uploads  *uploads
 	reads    *readQueue    // limits concurrent reads of job status
-	searches chan struct{} // limits concurrent dead letter searches, so that connections remain for jobs
+	searches chan struct{} // limits concurrent dead letter searches, so that they cannot use up the connections that jobs need
 
 	crossOrigin *http.CrossOriginProtection
 	mux         *http.ServeMux
@@ -85,8 +85,8 @@ func New(db *pgxpool.Pool, cfg Config) (*API, error) {
 	return a, nil
 }
 
-// Run notifies clients that are waiting for jobs and deletes expired rows until ctx is done. Waiting clients then get a response
-// immediately. Run must be called only once.
+// Run does the API's background work until ctx is done: it notifies clients that are waiting for jobs, and deletes expired
+// rows. When Run returns, all waiting clients get a response immediately. Run must be called only once.
 func (a *API) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return a.watcher.run(ctx) })

@@ -85,7 +85,8 @@ const anonymous = "anonymous"
 type Visitor struct {
 	Name   string // the name of the token, or "anonymous"
 	Scopes []string
-	// External means that an application or a proxy has authenticated the visitor, who therefore cannot log out of the dashboard.
+	// External means that an application or a proxy has authenticated the visitor. Such a visitor cannot log out of the
+	// dashboard.
 	External bool
 }
 
@@ -109,7 +110,8 @@ func (a *API) Admit(r *http.Request, token string) (Visitor, error) {
 	if p := a.checkSite(r); p != nil {
 		return Visitor{}, p
 	}
-	// An authenticating proxy may send a jetbox token. If it forwards a token of its own instead, the cookie still applies.
+	// An authenticating proxy may send a jetbox token in the Authorization header. If the header contains the proxy's own token
+	// instead, the token from the cookie is used.
 	sent := bearer(r.Header.Get("Authorization"))
 	proxied := strings.HasPrefix(sent, tokenPrefix)
 	if proxied {
@@ -130,7 +132,8 @@ func (a *API) identify(ctx context.Context, addr, token string, named bool) (v V
 		return v, nil
 	}
 	if token == "" && (a.needed.Load() || !a.cfg.Open) {
-		return v, errUnauthorized // needs no query, and does not count as a failed attempt
+		// This rejection needs no database query, so it does not count toward the limit on failed attempts.
+		return v, errUnauthorized
 	}
 	hash := hashToken(token)
 	if token != "" && a.throttle.refuses(addr, hash) {

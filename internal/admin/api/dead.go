@@ -40,10 +40,11 @@ type Redrive struct {
 	Subject  string     `json:"subject,omitempty"`
 	Reason   string     `json:"reason,omitempty" doc:"Selects dead letters whose reason contains this text"`
 	Before   *time.Time `json:"before,omitempty" doc:"Selects only dead letters created before this time. Copy it from the first response into all later requests, or messages that fail again will be redriven endlessly"`
-	// A redrive does not undo the effects of an on_dead message, such as a refund.
+	// SkipFollowed exists because a redrive does not undo the effects of an on_dead message, such as a refund.
 	SkipFollowed bool `json:"skip_followed,omitempty" doc:"Skips dead letters whose on_dead message has been sent"`
 	Limit        int  `json:"limit,omitempty" minimum:"1" maximum:"500" doc:"The maximum number of dead letters to redrive in this request. The default is 100"`
-	// Without Except, a full batch of refused letters would block all newer ones.
+	// Except lets a client skip dead letters that were refused. Otherwise a full batch of them would block all newer dead
+	// letters.
 	Except []uuid.UUID `json:"except,omitempty" maxItems:"1000" doc:"Message IDs to skip, such as those that earlier responses listed as refused"`
 
 	Key     string            `json:"key,omitempty"`

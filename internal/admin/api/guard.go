@@ -16,7 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/framing"
 )
 
-// Handler is the whole API behind its guard.
+// Handler returns an http.Handler that applies the checks in guard to each request, and then routes it to an operation.
 func (a *API) Handler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "no-store")
@@ -31,17 +31,19 @@ func (a *API) Handler() http.Handler {
 			return
 		}
 		if r.Method == http.MethodGet && r.ContentLength == 0 {
-			// The server's read timeout would end a wait, though nothing is left to read. Some writers have none.
+			// Clear the server's read deadline, which would cancel a long poll even though there is no body left to read. The
+			// error is ignored, because not every ResponseWriter supports deadlines.
 			_ = http.NewResponseController(w).SetReadDeadline(time.Time{})
 		}
-		// A job belongs to the trace of the request that made it.
+		// Extract the request's trace context, so that a job becomes part of the trace of the request that created it.
 		a.route(w, r.WithContext(propagation.TraceContext{}.Extract(r.Context(), propagation.HeaderCarrier(r.Header))))
 	})
 }
 
 var idempotencyKey = regexp.MustCompile(`^[ -~]{1,200}$`)
 
-// guard refuses what no handler should see.
+// guard returns a Problem if the request must be rejected before routing, because of its origin, encoding, content type,
+// idempotency key or size.
 func (a *API) guard(r *http.Request) *Problem {
 	p := a.checkSite(r)
 	post := r.Method == http.MethodPost
@@ -54,8 +56,8 @@ func (a *API) guard(r *http.Request) *Problem {
 		return problem(http.StatusUnsupportedMediaType, "content_encoding", "compressed bodies are not supported: send the body without Content-Encoding")
 	case post && r.ContentLength != 0 && (err != nil || media != "application/json"):
 		return problem(http.StatusUnsupportedMediaType, "content_type", "the body must be JSON: send Content-Type: application/json")
-	// An empty Idempotency-Key is rejected because the client evidently expects deduplication. Multiple keys are rejected as
-	// ambiguous.
+	// An empty Idempotency-Key is rejected, because a client that sends the header expects deduplication and would not get it.
+	// Multiple keys are rejected as ambiguous.
 	case post && len(keys) > 0 && (len(keys) > 1 || !idempotencyKey.MatchString(keys[0])):
 		return problem(http.StatusBadRequest, "invalid_idempotency_key", "the Idempotency-Key header is optional, but must appear only once "+
 			"and have 1 to 200 printable ASCII characters")
@@ -65,12 +67,13 @@ func (a *API) guard(r *http.Request) *Problem {
 	return nil
 }
 
-// checkSite refuses what a page of another web site sends.
+// checkSite rejects cross-site requests from browsers, and requests with a Host header that is not allowed.
 func (a *API) checkSite(r *http.Request) *Problem {
 	if err := a.crossOrigin.Check(r); err != nil {
 		return problem(http.StatusForbidden, "cross_site", "cross-site requests are not allowed")
 	}
-	// A web page whose name is made to resolve to this machine sends its own name.
+	// Guard against DNS rebinding: if another site's domain resolves to this machine, its requests carry that domain in the
+	// Host header.
 	if a.cfg.Open && !a.cfg.AnyHost && !isLocal(r.Host) {
 		return problem(http.StatusForbidden, "host_not_allowed", "on a loopback address, the API accepts only localhost or an IP address as "+
 			"the host: configure your proxy to send Host: localhost")
@@ -78,13 +81,13 @@ func (a *API) checkSite(r *http.Request) *Problem {
 	return nil
 }
 
-// isLocal reports whether host is a name that no DNS decides about.
+// isLocal reports whether host is localhost or an IP address, neither of which can be redirected through DNS.
 func isLocal(host string) bool {
 	name := (&url.URL{Host: host}).Hostname()
 	return name == "localhost" || net.ParseIP(name) != nil
 }
 
-// route answers what no pattern matches with a problem instead of plain text.
+// route dispatches the request. If no route matches, it responds with a JSON Problem instead of the plain text of net/http.
 func (a *API) route(w http.ResponseWriter, r *http.Request) {
 	h, pattern := a.mux.Handler(r)
 	if pattern != "" {
@@ -102,15 +105,16 @@ func (a *API) route(w http.ResponseWriter, r *http.Request) {
 	problem(http.StatusMethodNotAllowed, "method_not_allowed", "this path supports only these methods: "+allow).write(w)
 }
 
-// headOnly keeps an answer's header and drops the rest.
+// headOnly is a ResponseWriter that records the response headers, and discards the status and the body.
 type headOnly struct{ header http.Header }
 
 func (h *headOnly) Header() http.Header         { return h.header }
 func (h *headOnly) Write(b []byte) (int, error) { return len(b), nil }
 func (h *headOnly) WriteHeader(int)             {}
 
-// listener hears a client out before it refuses the request. Most clients read no answer until they have sent
-// their body. If the server closed the connection before, they would see a reset in place of the reason.
+// listener is a ResponseWriter that drains the request body before it sends an error. Most clients do not read the response
+// until they have sent the whole body. If the server closed the connection earlier, they would see a connection reset instead
+// of the error.
 type listener struct {
 	http.ResponseWriter
 	r *http.Request
@@ -122,7 +126,8 @@ const (
 	silence   = 2 * time.Second
 )
 
-// WriteHeader reads the rest of the body first, if more of it comes. A client that expects 100 Continue has sent none.
+// WriteHeader drains the request body before it writes an error status. It skips this step if the client is waiting for 100
+// Continue, because such a client has not sent a body.
 func (l *listener) WriteHeader(status int) {
 	if status >= http.StatusBadRequest && l.r.ContentLength != 0 && l.r.Header.Get("Expect") == "" {
 		l.hearOut()
@@ -136,11 +141,12 @@ func (l *listener) hearOut() {
 		if in.SetReadDeadline(time.Now().Add(silence)) != nil {
 			return
 		}
-		if _, err := io.CopyN(io.Discard, l.r.Body, 1<<20); err != nil { // its end, or silence
+		if _, err := io.CopyN(io.Discard, l.r.Body, 1<<20); err != nil {
+			// The body has ended, or the client has stopped sending.
 			return
 		}
 	}
 }
 
-// Unwrap lets a ResponseController find the connection.
+// Unwrap gives http.ResponseController access to the underlying ResponseWriter.
 func (l *listener) Unwrap() http.ResponseWriter { return l.ResponseWriter }

@@ -148,7 +148,7 @@ func (a *API) createBatch(ctx context.Context, in *createBatchInput) (*createOut
 	if err != nil {
 		return nil, err
 	}
-	var id uuid.UUID // the ID of the last job, created by this request or an earlier one with the same key
+	var id uuid.UUID // the ID of the batch's final job, which an earlier request with the same key may have created
 	errRepeated := errors.New("the batch already exists")
 	err = database.Transact(ctx, a.db, func(tx pgx.Tx) error {
 		made, err := outbox.EnqueueBatch(ctx, tx, last, jobs...)
@@ -285,9 +285,11 @@ DELETE FROM jetbox.idempotency_key WHERE (owner, key) IN (
 	LIMIT $1 FOR UPDATE SKIP LOCKED)`
 
 const (
-	pruneEvery  = 10 * time.Minute
-	pruneRows   = 10_000
-	keepActions = 400 * 24 * time.Hour // exceeds the inbox retention, because only the audit log distinguishes cancelled from done
+	pruneEvery = 10 * time.Minute
+	pruneRows  = 10_000
+	// keepActions is the retention of the audit log. It exceeds the inbox retention, because only the audit log distinguishes a
+	// cancelled job from a job that is done.
+	keepActions = 400 * 24 * time.Hour
 )
 
 // upkeep periodically deletes expired rows. A failed run is retried in the next period.

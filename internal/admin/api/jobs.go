@@ -125,7 +125,7 @@ func nonEmptyMembers(body []byte) (members map[string]json.RawMessage, err error
 	return members, nil
 }
 
-// checkFilter returns an error if f is invalid, or if the request may not use it.
+// checkFilter returns an error if f is invalid, or if the client is not authorized to use it.
 func (a *API) checkFilter(ctx context.Context, f jobfilter.Filter) error {
 	if len(f.Payload) > 0 && (a.cfg.HidePayloads || !visitor(ctx).May(ScopeOperate)) {
 		return problem(http.StatusForbidden, "forbidden", "filtering by payload requires the operate scope, and is disabled if the server is configured to hide payloads")

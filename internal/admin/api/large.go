@@ -21,8 +21,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// sendLarge is a middleware that replaces getDead if a payload is too large to be stored in the dead letter itself. It sends the
-// same response, but streams it, because a JSON encoder would need several times the payload's size in memory.
+// sendLarge is a middleware that takes over from getDead if a payload is too large to be stored in the dead letter itself. It
+// sends the same response, but streams it, because a JSON encoder would need several times the payload's size in memory.
 func (a *API) sendLarge(c huma.Context, next func(huma.Context)) {
 	id, err := uuid.Parse(c.Param("id"))
 	if a.cfg.HidePayloads || err != nil {

@@ -6,12 +6,11 @@ import (
 	"time"
 )
 
-// readQueue limits how many requests read a job's status concurrently, and queues the remaining requests in order of
-// arrival.
+// readQueue limits how many requests read a job's status concurrently, and queues the remaining requests in order of arrival.
 //
-// When many jobs finish together, all of their waiting clients need a read at the same moment. In the pool's own queue
-// they would delay every other request, and the last ones would time out although Postgres is answering. Here a request
-// times out only if no read at all succeeds during a whole timeout period.
+// When many jobs finish together, all of their waiting clients need a read at the same moment. If these reads queued for the
+// connection pool, they would delay every other request, and the last reads would time out even though Postgres is responding.
+// In a readQueue, a request times out only if no read at all succeeds during a whole timeout period.
 type readQueue struct {
 	slots     chan struct{}
 	timeout   time.Duration
@@ -40,7 +39,8 @@ func (q *readQueue) do(ctx context.Context, read func(context.Context) error) er
 func (q *readQueue) acquire(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	// A timer checks for progress, because a request that left the select below would lose its position in the queue.
+	// The progress check runs in a timer callback, because leaving the select below to check would cost the request its
+	// position in the queue.
 	var check func(before int64)
 	check = func(before int64) {
 		timer := time.AfterFunc(q.timeout, func() {

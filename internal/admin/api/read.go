@@ -40,7 +40,8 @@ type getInput struct {
 	ID     uuid.UUID `path:"id" doc:"The job's ID, a UUID"`
 	Wait   string    `query:"wait" doc:"Waits up to this long for the job to finish before responding, for example 30s. The maximum is 55s."`
 	Prefer string    `header:"Prefer" doc:"An alternative to the wait parameter, in seconds, for example wait=30."`
-	// Related is optional because it requires a search, which clients that poll should not pay for.
+	// Related messages are returned only on request, because finding them requires a search that would slow down polling
+	// clients.
 	Related bool `query:"related" doc:"Also returns the job that created this job, and the jobs that this job created"`
 }
 
@@ -95,7 +96,7 @@ func preferredWait(prefer string) time.Duration {
 	return 0
 }
 
-// statusAfter returns the job's status once it has ended, or after wait.
+// statusAfter waits until the job has finished or the duration wait has elapsed, and returns the job's status.
 func (a *API) statusAfter(ctx context.Context, id uuid.UUID, wait time.Duration) (message.Status, error) {
 	s, err := a.status(ctx, id)
 	if err != nil || s.Ended() || wait == 0 {
@@ -183,7 +184,9 @@ func (a *API) stream(ctx context.Context, w http.ResponseWriter, id uuid.UUID, s
 		if s, err = a.statusAfter(ctx, id, followEvery); err != nil {
 			return // the client reconnects and then gets the error
 		}
-		if !s.Ended() { // avoid a busy loop: the watcher reports a cancelled and re-enqueued job as finished
+		if !s.Ended() {
+			// Sleep to avoid a busy loop. If a job was cancelled and then enqueued again, the watcher keeps reporting it as
+			// finished.
 			a.watcher.sleep(ctx, time.Until(next))
 		}
 	}

@@ -36,7 +36,8 @@ func decode[T any](body []byte) (v T, err error) {
 		return v, badJSON("", "the body must be a JSON object")
 	}
 	err = json.Unmarshal(body, &v, json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFunc(readTime)),
-		jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true)) // checkJSON has already ruled these out
+		// checkJSON has already validated the body, so the decoder need not check it again.
+		jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 	wrong, isWrong := errors.AsType[*json.SemanticError](err)
 	switch {
 	case errors.Is(err, json.ErrUnknownName):
@@ -117,7 +118,7 @@ func (v *value) UnmarshalJSONFrom(dec *jsontext.Decoder) error {
 	return err
 }
 
-// Schema allows anything.
+// Schema returns an OpenAPI schema that accepts any JSON value.
 func (value) Schema(huma.Registry) *huma.Schema { return &huma.Schema{} }
 
 func badJSON(pointer, detail string) *Problem {

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// A job may be as large as the outbox allows. Bodies larger than maxBody share a memory budget, and reserve it only as their data
-// arrives, so a stalled client does not block other clients.
+// A job may be as large as the outbox allows. Request bodies larger than maxBody share a memory budget. They reserve memory
+// only as their data arrives, so a stalled client does not block other clients.
 const (
 	maxBody      = 1 << 20
 	maxPayload   = 64 << 20
@@ -23,7 +23,7 @@ const (
 	sharedMemory = 32 << 20
 	collected    = 16 << 20 // a body larger than this triggers a garbage collection
 
-	bodyTimeout  = 15 * time.Second // the timeout for receiving each maxBody bytes
+	bodyTimeout  = 15 * time.Second // the timeout for receiving each chunk of maxBody bytes
 	largeTimeout = time.Minute      // the timeout for receiving a large body, and again for storing it
 )
 
@@ -47,7 +47,7 @@ var (
 type uploads struct {
 	memory  *semaphore.Weighted
 	last    chan struct{} // held by the one upload that may exceed the memory budget, which prevents a deadlock
-	storing chan struct{} // held by the one upload that is being stored, so that connections remain for small jobs
+	storing chan struct{} // held by the one upload that is being written to Postgres, which leaves the other connections for small jobs
 }
 
 func newUploads() *uploads {
@@ -64,7 +64,7 @@ func bodyOf(ctx context.Context) []byte {
 	return nil
 }
 
-// receive reads the whole body of a job, and passes it on in the context.
+// receive is a middleware that reads the whole request body, and passes it to the operation in the context.
 func (a *API) receive(c huma.Context, next func(huma.Context)) {
 	r, w := humago.Unwrap(c)
 	u := &upload{uploads: a.uploads, from: r.Body, conn: http.NewResponseController(w), begin: time.Now()}
@@ -114,7 +114,8 @@ func (u *upload) read(ctx context.Context, length int64) (err error) {
 		case errors.Is(err, io.EOF) && len(body) == 0:
 			return errNoBody
 		case errors.Is(err, io.EOF):
-			_ = u.conn.SetReadDeadline(time.Time{}) // otherwise the deadline would cancel the request during the database work
+			// Clear the read deadline, which would otherwise cancel the request during the database work.
+			_ = u.conn.SetReadDeadline(time.Time{})
 			u.body = body
 			return nil
 		case timeout != nil && timeout.Timeout():
@@ -168,7 +169,8 @@ func (u *upload) store(ctx context.Context) error {
 	select {
 	case u.uploads.storing <- struct{}{}:
 		u.storing = true
-		_ = u.conn.SetWriteDeadline(time.Now().Add(2 * largeTimeout)) // the server's own deadline started with the request's first byte
+		// Extend the write deadline, because the server's default deadline has been running since the request began.
+		_ = u.conn.SetWriteDeadline(time.Now().Add(2 * largeTimeout))
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -177,7 +179,8 @@ func (u *upload) store(ctx context.Context) error {
 
 // end releases the upload's memory and slots.
 func (u *upload) end() {
-	u.body = nil // a Postgres connection retains the context of its last statement, and with it u
+	// Drop the body explicitly. A Postgres connection retains the context of its last statement, which refers to u.
+	u.body = nil
 	if u.isLast || u.held > collected {
 		runtime.GC() // free this body before the next one is allocated
 	}

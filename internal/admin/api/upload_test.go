@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Clients stall like this when a laptop is closed during an upload.
+// A client stalls in the middle of an upload if, for example, its user closes the laptop.
 func TestPost_TakesLargeJobsWhileOtherClientsStall(t *testing.T) {
 	t.Parallel()
 	s := open(t)

@@ -51,7 +51,7 @@ func Record(ctx context.Context, db database.DB, entries ...Entry) error {
 	return database.Exec(ctx, db, "audit: record", recordSQL, Details(entries))
 }
 
-// Do calls change and records did in one transaction.
+// Do calls change, and appends the entry did to the audit log in the same transaction.
 func Do(ctx context.Context, db database.DB, did Entry, change func(pgx.Tx) error) error {
 	return database.Transact(ctx, db, func(tx pgx.Tx) error {
 		if err := change(tx); err != nil {
@@ -65,7 +65,7 @@ func Do(ctx context.Context, db database.DB, did Entry, change func(pgx.Tx) erro
 func Details(fields any) json.RawMessage {
 	text, err := json.Marshal(fields)
 	if err != nil {
-		panic(err) // strings, numbers and JSON from the database always encode
+		panic(err) // cannot happen, because the fields are strings, numbers and JSON from the database
 	}
 	return text
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// A request may be on its way when the daemon is told to stop.
+// A request may already be in transit when the daemon begins to shut down.
 func TestHTTP_AnswersOnConnectionsThatClientsHave(t *testing.T) {
 	t.Parallel()
 	ln, err := Listen(t.Context(), "127.0.0.1:0")

@@ -14,7 +14,7 @@ import (
 
 const (
 	beatEvery  = time.Minute             // the heartbeat interval
-	beatAgain  = 1500 * time.Millisecond // the interval while there is an error, so that a recovery shows quickly
+	beatAgain  = 1500 * time.Millisecond // the heartbeat interval while there is an error, so that a recovery becomes visible quickly
 	checkEvery = 5 * time.Second         // how often a healthy daemon checks itself for errors
 )
 
@@ -51,15 +51,16 @@ ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp(), details = excluded
 
 const endSQL = `DELETE FROM jetbox.daemon WHERE name = $1`
 
-// failSQL records the error with which a daemon exited. It deletes the error of the daemon's predecessor.
+// failSQL records the error with which a daemon exited. It deletes the rows of earlier failed daemons of the same kind and
+// consumer.
 const failSQL = `
 WITH replaced AS (DELETE FROM jetbox.daemon WHERE name <> $1 AND kind = $2 AND details ->> 'ended' = 'true'
 	AND details ->> 'consumer' IS NOT DISTINCT FROM $5::jsonb ->> 'consumer')
 INSERT INTO jetbox.daemon (name, kind, host, version, details) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp(), details = excluded.details`
 
-// Run writes heartbeats until ctx is done. It then deletes the row, or records the error if a service has failed. It leaves
-// reporting an unreachable database to the daemon's other services.
+// Run writes heartbeats until ctx is done. It then deletes the row, or records the error if a service has failed. It does not
+// report an unreachable database, because the daemon's other services do.
 func (h Heartbeat) Run(ctx context.Context) error {
 	var conn *pgx.Conn
 	for alive := true; alive; {
@@ -120,7 +121,8 @@ func (h Heartbeat) exec(ctx context.Context, conn *pgx.Conn, sql string, args ..
 	}
 	anew, err := pgx.ConnectConfig(ctx, h.DB)
 	if err != nil {
-		return conn, err // a non-nil conn tells Run that there may be a row to delete
+		// Return the old connection, because a non-nil conn tells Run that there may be a row to delete.
+		return conn, err
 	}
 	_, err = anew.Exec(ctx, sql, args...)
 	return anew, err

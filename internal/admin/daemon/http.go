@@ -30,7 +30,8 @@ type HTTP struct {
 func Listen(ctx context.Context, addr string) (net.Listener, error) {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		host, _, _ := net.SplitHostPort(addr) // addr is valid, or Listen would have failed differently
+		// addr must be well-formed, because Listen would otherwise have returned a different error.
+		host, _, _ := net.SplitHostPort(addr)
 		return nil, fmt.Errorf("HTTP_ADDR: %s is in use by another process: choose another port, or use --http-addr %s to pick a free one",
 			addr, net.JoinHostPort(host, "0"))
 	}
@@ -47,7 +48,7 @@ func (h HTTP) Run(ctx context.Context) error {
 		Handler:           farewell(ctx, h.Handler),
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       30 * time.Second,
-		WriteTimeout:      2 * time.Minute, // a client may wait for a result
+		WriteTimeout:      2 * time.Minute, // long enough for a client that is waiting for a job's result
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(h.Logger.Handler(), slog.LevelWarn),

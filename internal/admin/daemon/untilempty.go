@@ -26,14 +26,14 @@ type UntilEmpty struct {
 
 	conn  *pgx.Conn
 	nats  *nats.Conn
-	takes string // a regular expression for the consumer's subjects; matches all until NATS is queried
+	takes string // a regular expression for the consumer's subjects; it matches every subject until NATS has been queried
 }
 
 type rest struct {
 	inOutbox, forTurn, inStream, begun int64
 	behindDead, forAnswer, paused      int64  // messages that need outside intervention
 	forAttempt                         int64  // messages whose next attempt is more than five minutes away
-	mark                               string // changes whenever a message is enqueued or published
+	mark                               string // a value that changes whenever a message is enqueued or published
 }
 
 func (l rest) none() bool { return l.inOutbox+l.forTurn+l.inStream+l.begun == 0 }
@@ -90,7 +90,7 @@ func (u *UntilEmpty) close() {
 	if u.conn != nil {
 		_ = u.conn.Close(context.Background()) // the connection was only used for reading
 	}
-	u.nats.Close() // does nothing if it is nil
+	u.nats.Close() // Close is safe to call on a nil connection
 	u.conn, u.nats = nil, nil
 }
 

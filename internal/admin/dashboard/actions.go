@@ -25,10 +25,10 @@ import (
 // ask is an action on a message or a schedule, together with its confirmation dialog.
 type ask struct {
 	ID, To                             string // the message's ID or the schedule's name, and the URL to post to
-	Of                                 string // a description of the target, for IDs that mean nothing to a reader
-	Subject, Key                       string // set for a message
+	Of                                 string // a description of the target, because an ID alone means nothing to the user
+	Subject, Key                       string // set only if the target is a message
 	Do, Label, Question, Text, Confirm string
-	Main                               bool              // the primary action
+	Main                               bool              // whether this is the primary action
 	Ends                               bool              // the action cannot be undone
 	Form                               map[string]string // additional form fields
 }
@@ -46,7 +46,7 @@ func (a ask) What() string {
 	return a.Subject + ", ID " + a.ID
 }
 
-// Asks returns the actions that the visitor may perform on a list item, or on the message that the page shows.
+// Asks returns the actions that the visitor may perform on the given list item, or on the message that the page shows.
 func (f frame) Asks(of any) []ask {
 	switch of := of.(type) {
 	case messagePage:
@@ -81,7 +81,8 @@ func (f frame) asks(s message.Status, key, to string) (list []ask) {
 			a := about
 			a.Do, a.Label, a.Question, a.Text, a.Confirm = do, label, question, text, label
 			if a.Ends = do == "cancel" || do == "discard"; a.Ends {
-				a.Confirm = strings.TrimSuffix(question, "?") // a plain "Cancel" could be mistaken for closing the dialog
+				// Label the button with the whole question, because a plain "Cancel" could be mistaken for closing the dialog.
+				a.Confirm = strings.TrimSuffix(question, "?")
 			}
 			a.Main = !a.Ends
 			list = append(list, a)
@@ -116,7 +117,8 @@ func (f frame) asksOfSchedule(s operator.Repeating) (list []ask) {
 	if s.Paused {
 		list[1] = ask{Do: "resume", Label: "Resume", Question: "Resume " + s.Name + "?", Text: "It will run again at its next scheduled time."}
 	}
-	if !s.FromFile { // the relay would recreate a schedule from jetbox.yaml
+	// A schedule from jetbox.yaml cannot be cancelled here, because the relay would recreate it.
+	if !s.FromFile {
 		list = append(list, ask{Do: "cancel", Label: "Cancel", Question: "Cancel " + s.Name + " permanently?", Text: "It will not run again. Messages that it has " +
 			"already enqueued are not affected."})
 	}
@@ -154,10 +156,11 @@ func runNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) err
 	return err
 }
 
-// changeLetters is operator.Redrive or operator.Discard.
+// changeLetters is the signature of operator.Redrive and operator.Discard.
 type changeLetters func(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (operator.Outcome, error)
 
-// ofOne applies change to the dead letters of one message. If another operator has already done so, the error says who.
+// ofOne applies change to the dead letters of one message. If another operator has already done so, the error names that
+// operator.
 func (change changeLetters) ofOne(ctx context.Context, db database.DB, actor string, id uuid.UUID) error {
 	out, err := change(ctx, db, actor, deadletter.Filter{IDs: []uuid.UUID{id}}, 100)
 	switch {
@@ -204,7 +207,8 @@ func (d *Dashboard) pause(v *visit) (answer, error) {
 
 func (d *Dashboard) resume(v *visit) (answer, error) { return d.hold(v, 0) }
 
-// hold pauses the subject or the consumer in the form, or the relay if the form has neither. A length of zero resumes it.
+// hold pauses the subject or the consumer that the form names, or the relay if it names neither. If length is zero, it resumes
+// the target instead.
 func (d *Dashboard) hold(v *visit, length time.Duration) (answer, error) {
 	defer d.cfg.Facts.Forget()
 	a := answer{to: "./" + local(v.r.PostFormValue("to"))}

@@ -44,7 +44,7 @@ func accessible(t *testing.T, i *installation, b *browser) {
 			}
 		}
 	}
-	look("/") // the empty dashboard
+	look("/") // check the dashboard while it is still empty
 	for _, path := range append(i.populated(), "/login", "/nothing") {
 		look(path)
 	}

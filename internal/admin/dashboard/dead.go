@@ -43,7 +43,7 @@ var attempts = regexp.MustCompile(`^attempt \d+ of \d+ failed: `)
 const (
 	groupAmong = 50_000      // the maximum number of letters that are grouped
 	bulkBatch  = 100         // the number of letters changed per transaction
-	bulkFor    = time.Second // the time after which a request reports its progress, and the browser sends the next
+	bulkFor    = time.Second // how long one request works before it reports its progress; the browser then sends another request
 )
 
 func (d *Dashboard) deadLetters(v *visit) (answer, error) {
@@ -81,7 +81,7 @@ type bulk struct {
 	Filter      deadletter.Filter // its Except field collects the refused letters
 	Total, Done int64
 	Followed    int64  // the number of letters whose on_dead message was sent
-	Rule        string // why the most recent refusal happened
+	Rule        string // the reason why the most recently refused letter could not be redriven
 }
 
 func (b bulk) Left() bool     { return b.Done+b.Refused() < b.Total } // Left reports whether letters remain.
@@ -161,7 +161,8 @@ func readBulk(r *http.Request, action string) (bulk, error) {
 func letterFilter(r *http.Request) (deadletter.Filter, error) {
 	f := deadletter.Filter{Consumer: r.FormValue("consumer"), Subject: r.FormValue("subject"), Reason: r.FormValue("reason"), Whole: r.FormValue("whole") != "", Unfollowed: r.FormValue("unfollowed") != ""}
 	for field, ids := range map[string]*[]uuid.UUID{"id": &f.IDs, "except": &f.Except} {
-		for text := range strings.SplitSeq(strings.Join(r.Form[field], ","), ",") { // IDs may be comma-separated, because a form is limited to 10,000 fields
+		// A field may hold several comma-separated IDs, because a form is limited to 10,000 fields.
+		for text := range strings.SplitSeq(strings.Join(r.Form[field], ","), ",") {
 			id, err := uuid.Parse(text)
 			if err != nil && text != "" {
 				return f, errIncomplete

@@ -30,7 +30,8 @@ func (v *visit) note() {
 	}
 }
 
-// did returns the confirmation of the visitor's last action, and clears it. It returns "" for the script's background refreshes.
+// did returns the flash message about the visitor's last action, and clears it. It returns "" for background refreshes by the
+// page's script.
 func (v *visit) did() string {
 	c, err := v.r.Cookie(didCookie)
 	if mode := v.r.Header.Get("Sec-Fetch-Mode"); err != nil || mode != "" && mode != "navigate" {

@@ -53,7 +53,7 @@ const aJob = `{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "status": `
 
 const anAnswer = `{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "ended": true}`
 
-// jobExamples is in the order in which a new user needs the operations.
+// jobExamples lists the examples in the order in which a new user needs the operations.
 var jobExamples = []example{
 	{"create-job", `-i URL/jobs -H 'Content-Type: application/json' -d '{"subject": "jobs.echo", "payload": {"hello": "world"}}'`, aJob + `"queued", "subject": "jobs.echo"}`},
 	{
@@ -100,7 +100,8 @@ func (d *Dashboard) docs(w http.ResponseWriter, r *http.Request) {
 		Answer: fields(doc, "Status", "answer"), Problem: fields(doc, "Problem", "answer"),
 	}
 	if c, err := r.Cookie(cookie); err == nil && who.Name == "" {
-		who, _ = d.cfg.API.Admit(r, c.Value) // only to show the navigation to a visitor who is logged in
+		// The visitor is identified only to decide whether to show the navigation, which requires a login.
+		who, _ = d.cfg.API.Admit(r, c.Value)
 	}
 	d.render(&visit{w: w, r: r, who: who}, http.StatusOK, answer{name: "docs", title: "Jobs API", data: p})
 }
@@ -109,7 +110,8 @@ func operations(doc *huma.OpenAPI, examples []example, curl, server string) (lis
 	for _, e := range examples {
 		op := lookUp(doc, e.id)
 		start := curl
-		if api.Scope(op) == "" { // the example already includes the message's token
+		// An operation without a scope uses the message's token, which the example already includes.
+		if api.Scope(op) == "" {
 			start = "curl "
 		}
 		o := operation{Operation: op, Scope: api.Scope(op), Try: start + strings.ReplaceAll(e.args, "URL", server), Answer: e.answer}

@@ -42,7 +42,7 @@ func (f filterForm) With(name, value string) template.URL {
 			changed[other] = values
 		}
 	}
-	return template.URL(changed.Encode()) // Encode has escaped it
+	return template.URL(changed.Encode()) // safe, because Encode has escaped the values
 }
 
 // HasDetails reports whether any field in the form's collapsible section is set.

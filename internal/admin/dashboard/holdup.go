@@ -29,7 +29,7 @@ func (h holdup) Key() string {
 	return strings.Join([]string{h.Check, h.Stream, h.Consumer, h.Subject, h.MessageKey, h.Error}, " ")
 }
 
-// Word returns the problem's level as a label. Tone returns the tone of that label.
+// Word returns the problem's severity level as a label, and Tone returns the style in which the label is displayed.
 
 func (h holdup) Word() string { return strings.ToUpper(h.Level[:1]) + h.Level[1:] }
 
@@ -81,7 +81,7 @@ func (h holdup) Redrives() string {
 	return "dead-letters/redrive?subject=" + url.QueryEscape(h.Subject)
 }
 
-// letters returns the query string that selects the problem's group on the Dead letters page.
+// letters returns the query string that selects the problem's group of dead letters on the Dead letters page.
 func (h holdup) letters() string {
 	return url.Values{"consumer": {h.Consumer}, "subject": {h.Subject}, "reason": {h.Error}, "whole": {"1"}}.Encode()
 }

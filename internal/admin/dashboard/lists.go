@@ -72,7 +72,7 @@ func (d *Dashboard) schedules(v *visit) (answer, error) {
 type workersPage struct {
 	holdups.Facts
 	AtWork atWork
-	Relay  holdups.Consumer // always empty, which the pause dialog takes to mean the relay
+	Relay  holdups.Consumer // always the zero Consumer, which stands for the relay in the pause dialog
 }
 
 func (d *Dashboard) workers(v *visit, f holdups.Facts) (answer, error) {
@@ -102,7 +102,8 @@ var listStates = [][2]string{
 func (d *Dashboard) messages(v *visit, f holdups.Facts) (answer, error) {
 	if id, err := uuid.Parse(strings.TrimSpace(v.r.FormValue("q"))); err == nil {
 		status, err := message.ReadStatus(v.ctx(), d.db, id)
-		if err != nil || status.Status != message.Unknown { // otherwise the UUID may be a key
+		// If no message has this ID, the UUID may be a key, so it is used as a search text instead.
+		if err != nil || status.Status != message.Unknown {
 			return answer{to: "messages/" + id.String()}, err
 		}
 	}
@@ -137,7 +138,8 @@ func (d *Dashboard) list(v *visit, f holdups.Facts, limit int) (l list, err erro
 		return l, nil
 	}
 	l.Next, l.Back = found.Next, found.Back
-	for _, m := range found.Messages { // m is a copy, because found is shared with other requests
+	// Modify only the copy m, because found is shared with other requests.
+	for _, m := range found.Messages {
 		m.Next = new(m.Await(f))
 		l.Messages = append(l.Messages, m)
 	}

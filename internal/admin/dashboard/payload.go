@@ -23,7 +23,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// carries is the content of a message, limited to what the visitor may see.
+// carries holds the parts of a message's content that the visitor is allowed to see.
 type carries struct {
 	Hidden  string // why the payload is not shown
 	Type    string
@@ -62,7 +62,7 @@ func (d *Dashboard) carries(v *visit, s message.Status) (c carries, err error) {
 	c.Partly = p.Size > int64(len(p.Body))
 	text := p.Body
 	for n := 1; c.Partly && n < utf8.UTFMax && !utf8.Valid(text); n++ {
-		text = text[:len(text)-1] // the cut may have split a character
+		text = text[:len(text)-1] // the truncation may have split a UTF-8 character
 	}
 	switch {
 	case !utf8.Valid(text):
@@ -142,7 +142,8 @@ func (d *Dashboard) payload(ctx context.Context, id uuid.UUID, most int) (p payl
 	large, err := payload{}, error(nil)
 	if most > maxShown {
 		large, err = read(ctx)
-	} else { // cached, because pages refresh every second and Postgres has to read the whole payload
+	} else {
+		// The preview is cached, because pages refresh every second and Postgres has to read the whole payload each time.
 		large, err = d.large.get(ctx, string(p.Body), read)
 	}
 	if err != nil {
@@ -158,8 +159,8 @@ SELECT type, substr(body, 1, $2), octet_length(body)
 FROM (SELECT coalesce(content_type, 'application/json') AS type, coalesce(payload_bytes, convert_to(payload::text, 'UTF8')) AS body
 	FROM jetbox.payload($1)) p`
 
-// contentSQL reads the newest row, because a message that was published again has several. It prefers jetbox.waiting, where a later
-// message with the same unique key may have replaced the payload.
+// contentSQL reads a message's content. It prefers the row in jetbox.waiting, where a later message with the same unique key
+// may have replaced the payload. Otherwise it reads the newest outbox row, because a republished message has several.
 const contentSQL = `
 SELECT coalesce(content_type, 'application/json'), coalesce(headers, '{}'),
 	coalesce(payload_bytes, convert_to(payload::text, 'UTF8'))
@@ -179,7 +180,8 @@ func (p *payload) read(ctx context.Context, db database.DB, id uuid.UUID) error 
 	}
 	if len(letters) > 0 {
 		l := letters[0]
-		p.Type, p.Body = cmp.Or(l.ContentType, "application/json"), slices.Concat(l.Payload, l.PayloadBytes) // only one of the two is set
+		// A dead letter has either a JSON payload or a binary one, never both.
+		p.Type, p.Body = cmp.Or(l.ContentType, "application/json"), slices.Concat(l.Payload, l.PayloadBytes)
 		if l.Headers == nil {
 			return nil
 		}

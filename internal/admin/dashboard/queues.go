@@ -37,10 +37,10 @@ type queue struct {
 // activityRow is a row of the table.
 type activityRow struct {
 	message.Activity
-	ID     string // unique in the page
+	ID     string // an HTML id that is unique on the page
 	Name   string
 	Paused bool
-	filter url.Values // selects its jobs
+	filter url.Values // the filter that selects this row's jobs
 }
 
 // Link returns the URL of the page that lists this row's jobs with the given status.
@@ -82,7 +82,7 @@ func takenBy(f holdups.Facts, c holdups.Consumer) func(subject string) bool {
 	return func(subject string) bool { return streams.AnyCovers(filters, subject) }
 }
 
-// newQueue returns a queue whose summary row is total. It contains the subjects for which the function has returns true.
+// newQueue returns a queue with total as its summary row. It includes each subject for which has(subject) is true.
 func newQueue(f holdups.Facts, total activityRow, subjects []message.Activity, has func(string) bool) queue {
 	q := queue{activityRow: total}
 	q.ID = checksum(total.Name + total.filter.Encode())
@@ -107,7 +107,7 @@ func newQueue(f holdups.Facts, total activityRow, subjects []message.Activity, h
 // shows none.
 func (q queue) HasTotals() bool { return q.filter != nil }
 
-// holdSubject pauses the subject in the request's form for the given length of time, or resumes it if that is zero.
+// holdSubject pauses the subject in the request's form for the given length of time. If length is zero, it resumes the subject.
 func (d *Dashboard) holdSubject(v *visit, length time.Duration) error {
 	err := operator.PauseSubject(v.ctx(), d.db, v.who.Name, strings.TrimSpace(v.r.PostFormValue("subject")), v.r.PostFormValue("key"), length)
 	if errors.Is(err, operator.ErrNotPaused) {

@@ -27,7 +27,8 @@ var (
 	assetFiles embed.FS
 )
 
-// assets are the same for everybody, and their address changes with them.
+// assets serves the static files. Any cache may keep them indefinitely, because they are the same for all visitors and their
+// URLs change with their content.
 func assets() http.Handler {
 	files := http.FileServerFS(assetFiles)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -36,23 +37,24 @@ func assets() http.Handler {
 	})
 }
 
-// edition stands for the content of the assets.
+// edition is a hash of the static files, which is used for cache busting.
 var edition = func() string {
 	sum := sha256.New()
-	files, _ := assetFiles.ReadDir("assets") // it is part of the binary
+	files, _ := assetFiles.ReadDir("assets") // cannot fail, because the directory is embedded in the binary
 	for _, f := range files {
 		text, _ := assetFiles.ReadFile("assets/" + f.Name())
-		_, _ = sum.Write(text) // a hash takes everything
+		_, _ = sum.Write(text) // writing to a hash never fails
 	}
 	return hex.EncodeToString(sum.Sum(nil)[:6])
 }()
 
 var pages = template.Must(template.New("").Funcs(template.FuncMap{
-	"number":  words.Number,
-	"span":    words.Span,
-	"count":   words.Count,
-	"rate":    words.Rate,
-	"counted": func(n int64) string { return words.Capped(n, holdups.DeadCap) }, // of subjects, too
+	"number": words.Number,
+	"span":   words.Span,
+	"count":  words.Count,
+	"rate":   words.Rate,
+	// The counts of dead letters and of a subject's messages have the same cap.
+	"counted": func(n int64) string { return words.Capped(n, holdups.DeadCap) },
 	"states":  func() [][2]string { return listStates },
 	"keys":    func(m map[string]int) []string { return slices.Sorted(maps.Keys(m)) },
 	"age":     words.Age,
@@ -65,46 +67,49 @@ var pages = template.Must(template.New("").Funcs(template.FuncMap{
 	"linked":  linked,
 	"size":    func(list []holdup) int64 { return int64(len(list)) },
 	"minute":  minuteOf,
-	"long":    func(key string) bool { return len(key) > 48 }, // it may break anywhere
-	"due":     words.In,
+	// A long key may be wrapped at any character.
+	"long": func(key string) bool { return len(key) > 48 },
+	"due":  words.In,
 }).ParseFS(pageFiles, "pages/*.html"))
 
-// frame is what all pages have around them.
+// frame is the data for the layout that all pages share.
 type frame struct {
 	Name, Title string
-	Root        string // the way to the first page
+	Root        string // the relative URL of the home page
 	Edition     string
 	Version     string
 	Zone        string
-	Now         time.Time // by the database's clock, where that is known
+	Now         time.Time // the current time, according to the database's clock if that is available
 	Who         api.Visitor
-	Did         string // what the visitor has just done
+	Did         string // the flash message that confirms the visitor's last action
 	Unknown     bool   // Postgres and NATS have not been polled yet
 	Holdups     []holdup
-	Dead        int64  // letters
-	Query       string // of the search
+	Dead        int64  // the number of dead letters
+	Query       string // the text in the search box
 	Data        any
 }
 
-// What the visitor may do: change what runs, cancel messages, and come in at all.
+// These methods report whether the visitor has the operate scope, has the produce scope, and has been admitted at all.
 
 func (f frame) Operates() bool { return f.Who.May(api.ScopeOperate) }
 func (f frame) Produces() bool { return f.Who.May(api.ScopeProduce) }
 func (f frame) Known() bool    { return f.Who.Name != "" }
 
-// Since is how long a time is past, by the database's clock.
+// Since returns the time that has elapsed since t, according to the database's clock.
 func (f frame) Since(t time.Time) time.Duration { return max(0, f.Now.Sub(t)) }
 
 func (d *Dashboard) render(v *visit, status int, a answer) {
 	now := time.Now()
-	root := cmp.Or(strings.Repeat("../", max(0, strings.Count(v.r.URL.Path, "/")-1)), "./") // a proxy may add a prefix
+	// The URL of the home page is relative, because a proxy may add a path prefix.
+	root := cmp.Or(strings.Repeat("../", max(0, strings.Count(v.r.URL.Path, "/")-1)), "./")
 	f := frame{
 		Name: a.name, Title: a.title, Root: root, Edition: edition, Version: d.cfg.Version,
 		Zone: now.Format("MST"), Now: now, Who: v.who, Query: v.r.URL.Query().Get("q"), Data: a.data,
 	}
 	if f.Known() {
 		f.Did = v.did()
-		facts, _ := d.cfg.Facts.Facts(v.ctx()) // a page that needs the facts says what is wrong with them
+		// The error is ignored here, because pages that depend on the facts report it themselves.
+		facts, _ := d.cfg.Facts.Facts(v.ctx())
 		if f.Unknown = facts.At.IsZero(); !f.Unknown {
 			f.Now, f.Dead, f.Holdups = facts.At, facts.Dead, findHoldups(facts)
 		}
@@ -117,23 +122,23 @@ func (d *Dashboard) render(v *visit, status int, a answer) {
 	}
 	v.w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	v.w.WriteHeader(status)
-	_, _ = page.WriteTo(v.w) // the client has disconnected, so the error cannot be reported
+	_, _ = page.WriteTo(v.w) // a write fails only if the client has disconnected
 }
 
-// clockOf is a time by the server's clock. The script of the page puts it on the visitor's.
+// clockOf renders t in the server's time zone. The page's script then converts it to the visitor's time zone.
 func clockOf(t time.Time) template.HTML {
 	return template.HTML(fmt.Sprintf(`<time data-clock datetime="%s" title="%s">%s</time>`, t.UTC().Format(time.RFC3339Nano), utc(t), words.Clock(t)))
 }
 
-// minuteOf is clockOf without seconds.
+// minuteOf is like clockOf, but omits the seconds.
 func minuteOf(t time.Time) template.HTML {
 	return template.HTML(fmt.Sprintf(`<time data-clock="min" datetime="%s">%s</time>`, t.UTC().Format(time.RFC3339Nano), t.Local().Format("15:04")))
 }
 
-// utc is what a time shows to those who point at it.
+// utc formats t in UTC, for the tooltip of a timestamp.
 func utc(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 
-// there is a time by the clocks of a zone, and empty where that is not known.
+// there formats t in the given time zone. It returns "" if the zone is unknown.
 func there(t time.Time, zone string) string {
 	at, err := time.LoadLocation(zone)
 	if err != nil {

@@ -57,7 +57,8 @@ func (d *Dashboard) refuse(v *visit, err error) {
 	}
 	l := login{Wrong: "Log in, and then try again."}
 	if v.r.Method == http.MethodGet {
-		// Browsers do not send a SameSite=Strict cookie when following a link from another site, so the page reloads itself once.
+		// Browsers do not send a SameSite=Strict cookie when following a link from another site, so the page reloads itself
+		// once to get the cookie.
 		again := v.r.Header.Get("Sec-Fetch-Site") == "cross-site"
 		l = login{To: strings.TrimPrefix(v.r.URL.RequestURI(), "/"), Again: again}
 	}
@@ -118,7 +119,8 @@ func explain(err error) *mistake {
 		return m
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok {
-		if p.Code == api.DatabaseUnavailable { // its detail is written for API clients
+		if p.Code == api.DatabaseUnavailable {
+			// This problem's detail text is written for API clients, and is not suitable for the dashboard.
 			return &mistake{p.Status, noPostgres}
 		}
 		return &mistake{p.Status, sentence(p.Detail)}
@@ -147,7 +149,7 @@ func missing(*visit) (answer, error) {
 
 // login is the data for the login page.
 type login struct {
-	To, Wrong string // To is the page to open after logging in
+	To, Wrong string // the page to open after logging in, and the error message to display
 	Again     bool   // reload the page once
 }
 
@@ -187,7 +189,8 @@ func (d *Dashboard) logout(w http.ResponseWriter, r *http.Request) {
 	(&visit{w: w, r: r}).see("./login")
 }
 
-// local returns to if it is a relative URL within the dashboard, and otherwise "", the home page. This prevents open redirects.
+// local validates the redirect target to, which prevents open redirects. It returns the target if it is a relative URL within
+// the dashboard, and otherwise "", which stands for the home page.
 func local(to string) string {
 	u, err := url.Parse(to)
 	if err != nil || u.IsAbs() || u.Host != "" || strings.ContainsAny(to, "\\\r\n") ||

@@ -41,7 +41,7 @@ type Config struct {
 	Steps            []string                 // the subjects of the handlers' follow-up messages
 	Functions        []string                 // the SQL function of each handler, or "" if it has none
 	Roles            []string                 // the role that each function runs as, or "" for the worker's role
-	Private          bool                     // the database is the private one of jetbox up, which has only a superuser
+	Private          bool                     // whether this is the private database of jetbox up, whose only user is a superuser
 	OldTransaction   time.Duration            // the age at which an open transaction is reported; the default is a minute
 	Now              func() time.Time         // this machine's clock; nil means time.Now
 }

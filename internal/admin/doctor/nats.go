@@ -76,7 +76,8 @@ func (f *findings) stream(ctx context.Context, js jetstream.JetStream, want jets
 	}
 	err = streams.Ensure(ctx, js, []jetstream.StreamConfig{want}, true)
 	if errors.Is(err, streams.ErrConfig) && !verifyOnly {
-		_, err = streams.Plan(ctx, js, []jetstream.StreamConfig{want}) // report only the differences that the relay cannot fix
+		// Report only the differences that the relay cannot fix by itself.
+		_, err = streams.Plan(ctx, js, []jetstream.StreamConfig{want})
 	}
 	switch {
 	case errors.Is(err, streams.ErrNotReady):

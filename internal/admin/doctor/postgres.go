@@ -18,12 +18,12 @@ import (
 
 // look is a check in SQL. Each row that it returns is a finding, with the columns level, check, found and fix.
 type look struct {
-	what string // what is checked, for the warning if the role lacks the privileges
+	what string // a description of the check, used in the warning if the role lacks the privileges to run it
 	sql  string
 }
 
 // Examine checks the server, the session of conn and, if the schema version is right, jetbox's tables. If conn goes through a
-// connection pooler, it reports only that, because the other results would be unreliable.
+// connection pooler, Examine reports only the pooler, because the other results would be unreliable.
 func Examine(ctx context.Context, conn *pgx.Conn, cfg Config) (found []Finding, err error) {
 	pooler, err := Pooler(ctx, conn)
 	if err != nil {
@@ -33,7 +33,8 @@ func Examine(ctx context.Context, conn *pgx.Conn, cfg Config) (found []Finding, 
 		return []Finding{*pooler}, nil
 	}
 	schema := migrations.Check(ctx, conn)
-	if schema != nil && !database.IsRowSecurity(schema) { // a later check lists the tables with row level security
+	// An error caused by row level security is skipped here, because a later check lists the affected tables.
+	if schema != nil && !database.IsRowSecurity(schema) {
 		found = append(found, Schema(conn, schema))
 	}
 	more, err := Postgres(ctx, conn, cfg, schema == nil)
@@ -91,12 +92,14 @@ const backendSQL = `SELECT pg_backend_pid()`
 // Pooler returns a finding if there is a connection pooler between this process and Postgres, and nil otherwise. Call it first,
 // because a pooler makes all other information about the session unreliable.
 func Pooler(ctx context.Context, conn *pgx.Conn) (*Finding, error) {
-	// Bypass pgx, which needs either prepared statements or standard_conforming_strings. Neither is known to work yet.
+	// Use the low-level connection, because pgx needs either prepared statements or standard_conforming_strings, and neither is
+	// known to work yet.
 	results, err := conn.PgConn().Exec(ctx, backendSQL).ReadAll()
 	if err != nil {
 		return nil, fmt.Errorf("check for a connection pooler: %w", err)
 	}
-	if pid := string(results[0].Rows[0][0]); pid == fmt.Sprint(conn.PgConn().PID()) { // a pooler reports a made-up process ID at connection time
+	// A pooler reports a made-up process ID at connection time, so a matching ID means that the connection is direct.
+	if pid := string(results[0].Rows[0][0]); pid == fmt.Sprint(conn.PgConn().PID()) {
 		return nil, nil
 	}
 	return &Finding{

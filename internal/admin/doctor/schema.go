@@ -24,7 +24,7 @@ SELECT 'error', 'inbox_partitions', format('the inbox has partitions only until 
 	'start a relay or a worker, or run SELECT * FROM jetbox.maintain_inbox(''14 days'', ''14 days'')'
 FROM jetbox.inbox_weeks() w HAVING coalesce(max(w) + 7, '-infinity') < (now() AT TIME ZONE 'UTC')::date + 3`},
 
-	// Restoring a dump fails to create a table's primary key if an application has written conflicting rows during the restore.
+	// A primary key can be missing after a dump was restored, if an application wrote conflicting rows during the restore.
 	{"the primary keys", `
 SELECT 'error', 'primary_key', format('jetbox.%I has no primary key, so duplicate rows are not detected', relname),
 	'restore the dump again while no application is writing, or delete the duplicates and add the primary key'
@@ -47,8 +47,8 @@ FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_proc f ON f.oid =
 WHERE c.relnamespace = 'jetbox'::regnamespace AND f.pronamespace <> 'jetbox'::regnamespace
 	AND NOT t.tgisinternal AND t.tgparentid = 0 AND t.tgenabled <> 'D' ORDER BY 3`},
 
-	// Roles belong to the cluster, so only the CONNECT privilege separates the databases that use them. pg_shdepend shows in which
-	// databases a role has privileges. A grantee of 0 is PUBLIC.
+	// Roles are shared by the whole cluster, so only the CONNECT privilege keeps a role of one jetbox database out of another.
+	// pg_shdepend shows in which databases a role has privileges. A grantee of 0 is PUBLIC.
 	{"the other databases of the cluster", `
 WITH shared AS (
 	SELECT r.oid FROM pg_namespace n, aclexplode(n.nspacl) a JOIN pg_roles r ON r.oid = a.grantee
@@ -66,8 +66,9 @@ FROM pg_database d, aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) a
 WHERE d.datname = current_database() AND a.privilege_type = 'CONNECT' AND (a.grantee = 0 OR a.grantee IN (SELECT oid FROM shared))
 HAVING count(*) > 0 AND EXISTS (SELECT FROM others)`},
 
-	// This reports the privileges that the relay and the worker need and this role lacks. It reports nothing if the role has all
-	// privileges of one of relay, worker, API and operator, because the role is then meant for that purpose.
+	// This check reports the privileges that the relay and the worker need but the current role lacks. It reports nothing if
+	// the role has all the privileges of the relay, the worker, the API or an operator, because the role is then meant for that
+	// one purpose.
 	{"privileges", `
 WITH need (part, relation, privilege) AS (SELECT part, 'jetbox.' || name, regexp_split_to_table(list, ' ') FROM (VALUES
 	('relay', 'outbox', 'SELECT INSERT'), ('relay', 'outbox_0', 'TRUNCATE'), ('relay', 'relay_batch', 'SELECT INSERT DELETE'),

@@ -44,7 +44,7 @@ FROM pg_settings JOIN (VALUES
 ) AS rule (level, name, wrong, below, why, fix) USING (name)
 WHERE CASE WHEN below IS NULL THEN reset_val = wrong ELSE reset_val::int BETWEEN 1 AND below - 1 END`},
 
-	// Event triggers that fire only for other commands are ignored.
+	// This check ignores event triggers that cannot fire when an inbox partition is created.
 	{"event triggers", `
 SELECT 'warning', 'event_trigger', 'these event triggers run when the inbox creates its weekly partition: '
 	|| string_agg(quote_ident(evtname), ', ' ORDER BY evtname) || '. If one of them fails, the partition is not created',

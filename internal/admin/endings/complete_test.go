@@ -20,9 +20,10 @@ import (
 // touches matches SQL that finishes a message or checks whether a message has finished.
 var touches = regexp.MustCompile(`jetbox\.(ends|ended|ended_for_all|how_ended|inbox_state)\(|(FROM|JOIN|INTO|UPDATE) jetbox\.(inbox|dead_letter)\b`)
 
-// places lists the functions, views and files that match touches, each with the way or the waiter that tests it.
+// places lists the functions, views and files that match the pattern touches. Each maps to the entry in ways or waiters that
+// tests it.
 var places = map[string]string{
-	// These finish messages.
+	// The following entries finish messages.
 	"bury":                              "failed",
 	"cancel_many":                       "cancelled in bulk",
 	"claim":                             "claimed",
@@ -35,7 +36,7 @@ var places = map[string]string{
 	"inbox/internal/store/store.go":     "done",
 	"internal/deadletter/deadletter.go": "dead",
 
-	// These wait for messages to finish.
+	// The following entries wait for messages to finish.
 	"await_answers":                        "answer",
 	"count_batches":                        "batch",
 	"end_batch":                            "batch",
@@ -61,7 +62,7 @@ var places = map[string]string{
 	"outbox/internal/ledger/untaken.go":    "untaken",
 	"outbox/internal/turns/hold.go":        "unique key",
 
-	// These only display messages, are helpers of the entries above, or have their own tests.
+	// The following entries only display messages, are helpers of the entries above, or have their own tests.
 	"at_work":                                "",
 	"ended":                                  "",
 	"ended_for_all":                          "",
@@ -95,7 +96,8 @@ var places = map[string]string{
 	"remove_letters":                         "",
 }
 
-// New code that matches touches must be added to places, which makes its author decide whether it needs a new way or waiter.
+// New code that matches the pattern touches must be added to the map places. This makes its author decide whether the test
+// matrix needs a new entry in ways or waiters.
 func TestEndings_KnowEveryPlaceThatEndsMessagesOrWaitsForTheirEnd(t *testing.T) {
 	t.Parallel()
 	found := map[string]bool{}
@@ -144,7 +146,8 @@ func TestEndings_KnowEveryPlaceThatEndsMessagesOrWaitsForTheirEnd(t *testing.T) 
 
 func TestEndings_TryEveryState(t *testing.T) {
 	t.Parallel()
-	tried := map[string]bool{message.Queued: true, message.Scheduled: true, message.Sent: true, message.Unknown: true} // these are not final states
+	// Queued and Scheduled need no entry in ways, because they are not final states.
+	tried := map[string]bool{message.Queued: true, message.Scheduled: true, message.Sent: true, message.Unknown: true}
 	for _, w := range ways {
 		tried[w.status] = true
 	}

@@ -19,8 +19,9 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// cell is one combination of a way and a waiter. It has three messages with the same key. The first finishes in the cell's way, the
-// second is sent together with it, and the third is sent after the restart.
+// cell is one combination in the test matrix: a way to finish, and a waiter (a feature that waits for a message to finish). It
+// has three messages with the same key. The first finishes in the given way, the second is sent together with it, and the third
+// is sent after the restart.
 type cell struct {
 	way, waiter, subject       string
 	first, second, third, last uuid.UUID // last is the final message of a batch
@@ -77,7 +78,9 @@ func (l *lab) cells() (cells []*cell) {
 			c := &cell{way: way, waiter: name, subject: l.subject(way, name)}
 			if w.repeats && slices.Contains([]string{"merged", "outdated"}, way) ||
 				w.services && slices.Contains([]string{"expired", "untaken", "claimed", "failed", "retried in a named queue"}, way) {
-				continue // scheduled runs get new IDs and no unique_key; the other cases finish on another stream or consumer
+				// These combinations are impossible. Scheduled runs get new IDs and have no unique_key, and the ways that are
+				// excluded for two services finish on another stream or consumer.
+				continue
 			}
 			if rule := w.rule; rule != (outbox.Rule{}) {
 				rule.Pattern = c.subject
@@ -125,8 +128,8 @@ func (l *lab) send(cells []*cell) {
 	}
 }
 
-// overtakes reports whether the second message would take the cell's only turn while the first is waiting for others with its
-// unique_key.
+// overtakes reports whether the cell's second message would run before the first. That happens if the cell has both a rule and
+// a unique_key: the second message takes the only turn while the first is waiting for duplicates to be merged into it.
 func overtakes(c *cell) bool {
 	w := waiters[c.waiter]
 	return w.unique && w.rule != outbox.Rule{}

@@ -21,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// payload marks the message that should finish in its cell's way.
+// payload is the payload of the test's messages. It marks the one message per cell that must finish in the way under test.
 type payload struct {
 	End bool   `json:"end"`
 	Pad string `json:"pad"`
@@ -33,7 +33,7 @@ type lab struct {
 	db        *pgxpool.Pool
 	url       string // the URL of NATS
 	js        jetstream.JetStream
-	prefix    string // the prefix of the subjects of jobs
+	prefix    string // the subject prefix of the jobs
 	rules     []outbox.Rule
 	restarted time.Time
 

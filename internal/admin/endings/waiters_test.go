@@ -12,12 +12,13 @@ import (
 
 // waiter is a feature that waits for a message to finish.
 type waiter struct {
-	// These fields select the feature: a subject rule, a shared unique_key, a batch, a payload that is too large for NATS, a cron
-	// schedule, two consuming services, or a wait for others with the same unique_key.
+	// These fields select the feature: a subject rule, a shared unique_key, a batch, a payload that is too large for NATS, a
+	// cron schedule, two consuming services, or a delay during which messages with the same unique_key are merged.
 	rule                                    outbox.Rule
 	unique, batch, large, repeats, services bool
 	wait                                    time.Duration
-	// still describes what is wrong after the message has finished, or returns "" if nothing is.
+	// still is called after the message has finished. It describes what is wrong with the feature's state, or returns "" if the
+	// state is correct.
 	still func(l *lab, c *cell) string
 }
 
@@ -86,8 +87,8 @@ func takesAnAnswer(l *lab, c *cell) string {
 	return ""
 }
 
-// canBeClaimed checks that a message that a consumer has finished cannot be claimed again. A message that the relay has finished may
-// still be processed if it is delivered.
+// canBeClaimed checks that a message cannot be claimed again after a consumer has finished it. A message that the relay has
+// finished may still be processed if it is delivered.
 func canBeClaimed(l *lab, c *cell) string {
 	if slices.Contains([]string{"merged", "expired", "untaken", "outdated"}, c.way) {
 		return ""
@@ -101,7 +102,8 @@ func canBeClaimed(l *lab, c *cell) string {
 func keepsItsPayload(l *lab, c *cell) string {
 	l.exec(`SELECT jetbox.sweep_payloads()`)
 	kept := ask[bool](l, `SELECT EXISTS (SELECT FROM jetbox.large_payload WHERE message_id = $1)`, c.first)
-	if dead := ways[c.way].status == message.Dead; kept != dead { // a dead letter may be redriven
+	// The payload must be kept only for a dead letter, which may be redriven.
+	if dead := ways[c.way].status == message.Dead; kept != dead {
 		return fmt.Sprintf("keeps its payload: %t", kept)
 	}
 	return ""

@@ -22,8 +22,8 @@ type way struct {
 	queue  string // the named queue of its handler
 	// attempt is the handler's behavior for the message. If it is nil, the handler succeeds.
 	attempt func(ctx context.Context, l *lab, m inbox.Message[payload]) error
-	// before acts on the published message while no worker is running, and during acts on it while the workers are running. Each is
-	// called repeatedly until it returns true.
+	// before is applied to the published message while no worker is running, and during is applied while the workers are
+	// running. Each function is called repeatedly until it returns true.
 	before, during func(l *lab, id uuid.UUID) bool
 }
 
@@ -33,29 +33,30 @@ var errDeclined = errors.New("declined")
 
 // ways lists all ways in which a message can finish. Each is tested with each of the waiters.
 var ways = map[string]way{
-	"done":                              {status: message.Done, step: "then"},
-	"retried":                           {status: message.Done, step: "then", attempt: failFirst},
-	"retried late":                      {status: message.Done, step: "then", attempt: failFirstForLong}, // the retry waits in Postgres
-	"declined":                          {status: message.Done, step: "no", attempt: decline},
-	"declined later":                    {status: message.Done, step: "no", limits: later, during: (*lab).declineOnceAwaited},
-	"dead":                              {status: message.Dead, step: "dead", attempt: giveUp},
-	"exhausted":                         {status: message.Dead, step: "dead", limits: inbox.Limits{MaxAttempts: 2}, attempt: fail},
-	"outdated":                          {status: message.Dead, step: "dead"}, // its ID is older than the inbox retention
-	"untaken":                           {status: message.Dead},               // no stream accepts its subject
-	"discarded":                         {status: message.Cancelled, step: "dead", attempt: giveUp, during: (*lab).discard},
-	"redriven":                          {status: message.Done, step: "dead then", attempt: giveUpUntilRedriven, during: (*lab).redrive},
-	"cancelled":                         {status: message.Cancelled, before: (*lab).cancel},
-	"stopped":                           {status: message.Cancelled, attempt: work, during: (*lab).cancelOnceCalled},
-	"cancelled in bulk":                 {status: message.Cancelled, before: (*lab).cancelInBulk},
-	"stopped in bulk":                   {status: message.Cancelled, attempt: work, during: func(l *lab, id uuid.UUID) bool { return l.calls(id) > 0 && l.cancelInBulk(id) }},
-	"withdrawn in bulk":                 {status: message.Cancelled, limits: later, during: func(l *lab, id uuid.UUID) bool { return l.awaits(id) && l.cancelInBulk(id) }},
-	"paused":                            {status: message.Done, step: "then", before: (*lab).pause, during: func(l *lab, id uuid.UUID) bool { return l.isParked(id) && l.resume(id) }},
-	"cancelled while paused":            {status: message.Cancelled, before: (*lab).pause, during: func(l *lab, id uuid.UUID) bool { return l.isParked(id) && l.cancelInBulk(id) && l.resume(id) }},
-	"retried in a named queue":          {status: message.Done, step: "then", attempt: failFirstForLong, queue: "bulk"},
-	"merged":                            {status: message.Merged},
-	"expired":                           {status: message.Expired}, // its stream has a max_age
-	"claimed":                           {status: message.Done, before: (*lab).claim},
-	"failed":                            {status: message.Dead, before: (*lab).fail}, // failed by a program that uses jetbox.claim
+	"done":                     {status: message.Done, step: "then"},
+	"retried":                  {status: message.Done, step: "then", attempt: failFirst},
+	"retried late":             {status: message.Done, step: "then", attempt: failFirstForLong}, // the retry waits in Postgres
+	"declined":                 {status: message.Done, step: "no", attempt: decline},
+	"declined later":           {status: message.Done, step: "no", limits: later, during: (*lab).declineOnceAwaited},
+	"dead":                     {status: message.Dead, step: "dead", attempt: giveUp},
+	"exhausted":                {status: message.Dead, step: "dead", limits: inbox.Limits{MaxAttempts: 2}, attempt: fail},
+	"outdated":                 {status: message.Dead, step: "dead"}, // the message's ID is older than the inbox retention
+	"untaken":                  {status: message.Dead},               // no stream accepts the message's subject
+	"discarded":                {status: message.Cancelled, step: "dead", attempt: giveUp, during: (*lab).discard},
+	"redriven":                 {status: message.Done, step: "dead then", attempt: giveUpUntilRedriven, during: (*lab).redrive},
+	"cancelled":                {status: message.Cancelled, before: (*lab).cancel},
+	"stopped":                  {status: message.Cancelled, attempt: work, during: (*lab).cancelOnceCalled},
+	"cancelled in bulk":        {status: message.Cancelled, before: (*lab).cancelInBulk},
+	"stopped in bulk":          {status: message.Cancelled, attempt: work, during: func(l *lab, id uuid.UUID) bool { return l.calls(id) > 0 && l.cancelInBulk(id) }},
+	"withdrawn in bulk":        {status: message.Cancelled, limits: later, during: func(l *lab, id uuid.UUID) bool { return l.awaits(id) && l.cancelInBulk(id) }},
+	"paused":                   {status: message.Done, step: "then", before: (*lab).pause, during: func(l *lab, id uuid.UUID) bool { return l.isParked(id) && l.resume(id) }},
+	"cancelled while paused":   {status: message.Cancelled, before: (*lab).pause, during: func(l *lab, id uuid.UUID) bool { return l.isParked(id) && l.cancelInBulk(id) && l.resume(id) }},
+	"retried in a named queue": {status: message.Done, step: "then", attempt: failFirstForLong, queue: "bulk"},
+	"merged":                   {status: message.Merged},
+	"expired":                  {status: message.Expired}, // the message exceeds its stream's max_age
+	"claimed":                  {status: message.Done, before: (*lab).claim},
+	// A program that uses jetbox.claim reports the failure.
+	"failed":                            {status: message.Dead, before: (*lab).fail},
 	"answered":                          {status: message.Done, step: "then", limits: later, during: (*lab).answerOnceAwaited},
 	"refused":                           {status: message.Dead, step: "dead", limits: later, during: (*lab).refuseOnceAwaited},
 	"withdrawn":                         {status: message.Cancelled, limits: later, during: (*lab).cancelOnceAwaited},
@@ -99,7 +100,7 @@ func giveUpUntilRedriven(_ context.Context, l *lab, m inbox.Message[payload]) er
 	return inbox.Permanent(errDeclined)
 }
 
-// work blocks until it is cancelled.
+// work is a handler that blocks until it is cancelled.
 func work(ctx context.Context, _ *lab, _ inbox.Message[payload]) error {
 	<-ctx.Done()
 	return ctx.Err()
@@ -135,7 +136,7 @@ func (l *lab) subjectOf(id uuid.UUID) string {
 	return ask[string](l, `SELECT subject FROM jetbox.outbox WHERE message_id = $1 LIMIT 1`, id)
 }
 
-// cancelInBulk selects the message by its subject and payload.
+// cancelInBulk cancels the message with a bulk cancellation that selects it by subject and payload.
 func (l *lab) cancelInBulk(id uuid.UUID) bool {
 	_, err := operator.CancelAll(l.t.Context(), l.db, "ada", jobfilter.Filter{Subject: l.subjectOf(id), Payload: map[string]string{"end": "true"}}, nil, nil)
 	l.check(err)

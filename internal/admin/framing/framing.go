@@ -19,7 +19,8 @@ func Watch(srv *http.Server, l net.Listener) net.Listener {
 	return listener{l}
 }
 
-// MayBeAmbiguous reports whether r may have had both headers. That is true of every chunked request on a server without Watch.
+// MayBeAmbiguous reports whether r may have had both Content-Length and Transfer-Encoding. On a server that does not use Watch,
+// it returns true for every chunked request.
 func MayBeAmbiguous(r *http.Request) bool {
 	c, watched := r.Context().Value(connKey{}).(*conn)
 	return len(r.TransferEncoding) > 0 && (!watched || c.sawLength.Load())
@@ -41,7 +42,7 @@ const lengthHeader = "content-length"
 
 type conn struct {
 	net.Conn
-	matched   int // how many bytes of lengthHeader the input ends with
+	matched   int // the length of the prefix of lengthHeader that the latest input matches
 	sawLength atomic.Bool
 }
 
@@ -51,7 +52,8 @@ func (c *conn) Read(p []byte) (int, error) {
 		switch lower := p[i] | 0x20; lower {
 		case lengthHeader[c.matched]:
 			c.matched++
-		case lengthHeader[0]: // this letter occurs nowhere else in the name
+		case lengthHeader[0]:
+			// Restarting the match here is enough, because the first letter occurs nowhere else in the header name.
 			c.matched = 1
 		default:
 			c.matched = 0

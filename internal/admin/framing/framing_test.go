@@ -31,7 +31,8 @@ func TestMayBeAmbiguous_IsFalseOnlyIfNoLengthAccompaniesTheChunks(t *testing.T) 
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		for _, b := range []byte("POST / HTTP/1.1\r\nHost: a\r\n" + headers + "\r\n\r\n0\r\n\r\n") { // the name may span several reads
+		// Send one byte at a time, because the header name may be split across several reads.
+		for _, b := range []byte("POST / HTTP/1.1\r\nHost: a\r\n" + headers + "\r\n\r\n0\r\n\r\n") {
 			if _, err := conn.Write([]byte{b}); err != nil {
 				t.Fatal(err)
 			}

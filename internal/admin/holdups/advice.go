@@ -20,7 +20,8 @@ func (f Facts) unreachableLeader() []Holdup {
 		h.What = "The server in NATS_URL is unreachable, and this database does not use it."
 		h.Why = "The database is served by jetbox up, whose NATS server changes at each failover."
 		h.Next = "Unset NATS_URL"
-	case f.Outbox.Leader == "": // there is no server without a leader, and Facts.relay gives the advice for that case
+	case f.Outbox.Leader == "":
+		// Without a leader there is no server to reach. Facts.relay gives the advice for that case.
 		return nil
 	default:
 		h.What = "The NATS server inside the leader, " + f.Outbox.Leader + ", is unreachable."
@@ -29,7 +30,7 @@ func (f Facts) unreachableLeader() []Holdup {
 	return []Holdup{h}
 }
 
-// forEmbedded replaces the advice to start a separate relay or worker.
+// forEmbedded adapts h to the embedded setup, by replacing any advice to start a separate relay or worker.
 func forEmbedded(h Holdup) Holdup {
 	if h.Command != startRelay && h.Command != startWorker {
 		return h

@@ -92,7 +92,8 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			}))
 			l.must(err)
 			l.start(w.Run)
-			l.polling() // otherwise the startup of the relay and the worker would count toward the handler's usual duration
+			// Wait until the worker is ready, so that the startup time does not count toward the handler's usual duration.
+			l.polling()
 			l.enqueue("jobs.a", 4)
 			testenv.Eventually(l.t, "the first messages to be done", func() bool { return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.inbox`) == 4 })
 			l.enqueue("jobs.a", 3)

@@ -48,5 +48,5 @@ func (c *connection) close() {
 	if c.pending != nil {
 		c.nc = (<-c.pending).nc
 	}
-	c.nc.Close() // does nothing if it is nil
+	c.nc.Close() // Close is safe to call on a nil connection
 }

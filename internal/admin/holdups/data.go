@@ -107,8 +107,8 @@ func into[T any](list *[]T) func(pgx.Rows) error {
 	}
 }
 
-// refusedSQL counts the messages that a stream does not accept, which the relay retries every minute. The count may include messages
-// that are scheduled within the next minute, but the stream will reject those too.
+// refusedSQL counts the messages that a stream does not accept. The relay retries these messages every minute. The count may
+// include messages that are scheduled within the next minute, but the stream will reject those too.
 const refusedSQL = `
 SELECT subject, count(*) AS messages FROM (
 	SELECT subject FROM jetbox.scheduled WHERE run_at < now() + interval '1 minute' ORDER BY run_at LIMIT 10000) s
@@ -196,10 +196,11 @@ func keepMinute(ctx context.Context, conn *pgx.Conn, f Facts) error {
 type SubjectStatus struct {
 	outbox.Subject      // an empty Pattern stands for messages with a unique key on subjects without a rule
 	FromFile       bool `json:"from_file"`
-	// Waiting counts the messages that are waiting for their turn, and AtWork those that have it. Both are capped at SubjectCap.
+	// Waiting counts the messages that are waiting for their turn, and AtWork the messages that hold a turn. Both are capped at
+	// SubjectCap.
 	Waiting    int64         `json:"waiting"`
 	AtWork     int64         `json:"at_work"`
-	Unanswered int64         `json:"-"` // how many of the running messages are waiting for an answer from outside
+	Unanswered int64         `json:"-"` // how many of the running messages are waiting for an external answer
 	LimitedFor time.Duration `json:"-"` // how long a limit has been delaying a message that is otherwise ready
 	MissedFor  time.Duration `json:"-"` // how long a message of an ordered key has been due without being blocked
 }

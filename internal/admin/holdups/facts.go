@@ -51,7 +51,7 @@ type Facts struct {
 	// Embedded is set if the database is served by jetbox up or package embedded.
 	Embedded bool
 
-	away    error          // the error that the field NATS describes
+	away    error          // the error behind the text in the NATS field
 	waited  time.Duration  // how long Read waited for NATS before the read failed
 	NATS    string         // why the streams could not be read, or "" if they could
 	Off     doctor.Finding // set if NATS is reachable but JetStream is unavailable
@@ -65,11 +65,11 @@ const (
 	SubjectCap     = DeadCap          // the limit when counting the messages of a subject with a rule
 	heldCap        = 100              // the limit when counting keys that are blocked by dead letters
 	maxSubjects    = 10_000           // a work queue with more subjects is not searched for leftover messages
-	many           = 3                // the number of messages with the same error that is reported immediately
+	many           = 3                // an error is reported immediately if this many messages share it
 	lasting        = 5 * time.Second  // how long a message must be failing or stalled to be reported
 	Forever        = daemon.Forever   // a longer pause counts as indefinite
 	oldTransaction = time.Minute      // the age at which an open transaction that has written to the outbox is reported
-	patience       = 2 * time.Second  // the timeout for NATS, and the delay before Read checks whether a lock blocks it
+	patience       = 2 * time.Second  // the timeout for NATS, and how long Read runs before it checks for a blocking lock
 	slowPostgres   = 30 * time.Second // the timeout for Postgres when it is slow but not blocked
 )
 
@@ -95,7 +95,7 @@ type Minute struct {
 	Done     int64            // as in Facts
 }
 
-// Stream is a declared stream, or one that was declared before and still has messages.
+// Stream is a stream that is declared, or that used to be declared and still has messages.
 type Stream struct {
 	Name       string
 	Past       bool
@@ -104,8 +104,8 @@ type Stream struct {
 	Messages   int64
 	Oldest     time.Duration // the age of the oldest waiting message, or zero if unknown
 	Replicas   int
-	StandIn    bool             // it is an in-memory substitute for a stream whose files NATS may still have
-	Floor      int64            // the sequence number before its first message
+	StandIn    bool             // whether this is an in-memory substitute for a stream whose files NATS may still have
+	Floor      int64            // the sequence number just before the stream's first message
 	BySubject  map[string]int64 // the number of messages per subject; only for a work queue with at most maxSubjects subjects
 	Consumers  []Consumer
 	Untaken    []Untaken
@@ -123,7 +123,7 @@ type Untaken struct {
 // Consumer is a durable consumer of a stream.
 type Consumer struct {
 	Stream, Name string
-	Queue        string        // the name of the queue that it implements
+	Queue        string        // the name of the queue that the consumer implements
 	Subjects     []string      // if empty, the consumer receives all subjects
 	Waiting      int64         // messages that have not been delivered yet
 	InHand       int64         // unacknowledged messages, including those waiting for a retry
@@ -131,7 +131,7 @@ type Consumer struct {
 	Asks         bool          // a worker is waiting for messages
 	Quiet        time.Duration // the time since the last delivery or acknowledgement
 	Stands       time.Duration // the time since the ack floor last advanced, or zero if nothing is unacknowledged
-	Floor        int64         // the stream sequence number up to which it has finished all messages
+	Floor        int64         // the stream sequence number up to which the consumer has finished all messages
 	Paused       bool
 	Resumes      time.Duration // the remaining duration of the pause
 }
@@ -182,7 +182,8 @@ func (f Facts) Attempts(consumer, subject string) int {
 	return 0
 }
 
-// ago returns the newest sample that is at least d old. It returns nil if there is none within about unseenEvery of that time.
+// ago returns the newest sample that is at least d old. It returns nil if that sample is older than d by more than about
+// unseenEvery, or if there is none.
 func (f Facts) ago(d time.Duration) *Minute {
 	for _, m := range slices.Backward(f.Minutes) {
 		if age := f.At.Sub(m.Minute); age >= d && age <= d+unseenEvery+time.Minute {
@@ -192,9 +193,9 @@ func (f Facts) ago(d time.Duration) *Minute {
 	return nil
 }
 
-// Read queries Postgres and NATS about the declared streams. If NATS is unreachable, that is recorded in the facts and
-// is not an error. The time spent waiting for NATS does not count toward the timeout for Postgres. If js is nil, away
-// says why. If another session holds an exclusive lock that Read needs, the error is a *BlockedError.
+// Read queries Postgres and NATS about the declared streams. If NATS is unreachable, that is recorded in the facts and is not
+// an error. The time spent waiting for NATS does not count toward the timeout for Postgres. If js is nil, away is the
+// connection error. If another session holds an exclusive lock that Read needs, the error is a *BlockedError.
 func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away error, declared []jetstream.StreamConfig) (f Facts, err error) {
 	err = unlessBlocked(ctx, conn.Config(), func(ctx context.Context) (err error) {
 		if f, err = readDatabase(ctx, conn); err != nil {

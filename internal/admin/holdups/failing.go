@@ -22,7 +22,7 @@ type Failing struct {
 	Last     time.Time
 	Messages int64
 	Until    *time.Time // the latest retry time in the group, if known
-	Waits    bool       // the handler is busy, which does not count as an attempt
+	Waits    bool       // whether the handler has responded that it is busy, which does not count as an attempt
 	Example  uuid.UUID
 	Done     succeeded // the messages on the same subjects that have succeeded since Last
 }
@@ -74,8 +74,8 @@ func (f *Facts) scanFailing(rows pgx.Rows) error {
 	return err
 }
 
-// LongWait exceeds the interval at which a busy handler is probed. Messages with a longer delay are retried as soon as the handler
-// completes any message.
+// LongWait is the retry delay above which a message is expected to run earlier than scheduled. A busy handler is probed more
+// often than this, and the waiting messages are retried as soon as it completes any message.
 const LongWait = 5 * time.Minute
 
 const (
@@ -127,8 +127,8 @@ func (f Facts) failures() (list []Holdup) {
 	return list
 }
 
-// lasts returns how long a group has been failing. For a busy handler only the last response is recorded, so it uses the timestamp
-// in the message's ID.
+// lasts returns how long a group has been failing. For a busy handler, only the last response is recorded, so the duration is
+// measured from the timestamp in the message's ID.
 func (f Facts) lasts(g Failing) time.Duration {
 	if g.Waits && g.Example.Version() == 7 {
 		return f.At.Sub(time.Unix(g.Example.Time().UnixTime()))

@@ -26,11 +26,11 @@ type Holdup struct {
 	Why        string `json:"why"`   // which messages are affected, and since when
 	Next       string `json:"next"`  // what to do
 	Command    string `json:"command,omitempty"`
-	Messages   int64  `json:"messages"`         // the number of affected messages; if zero, future messages will be affected
+	Messages   int64  `json:"messages"`         // the number of affected messages; zero if only future messages will be affected
 	Stream     string `json:"stream,omitempty"` // Stream, Consumer and Subject are set only if exactly one is affected
 	Consumer   string `json:"consumer,omitempty"`
 	Subject    string `json:"subject,omitempty"`
-	MessageKey string `json:"key,omitempty"`     // the key of a paused subject
+	MessageKey string `json:"key,omitempty"`     // the paused key, if a subject is paused for only one key
 	Error      string `json:"error,omitempty"`   // the messages' common error, as a filter for jetbox retry and jetbox dead redrive
 	Example    string `json:"example,omitempty"` // the ID of one affected message
 }
@@ -69,7 +69,7 @@ const (
 	SharedQueue         = "shared_queue"
 )
 
-// The advice that forEmbedded replaces.
+// These texts are the advice that forEmbedded replaces for the embedded setup.
 const (
 	startRelay      = "jetbox relay"
 	startWorker     = "jetbox worker"
@@ -85,7 +85,8 @@ func Find(f Facts) []Holdup {
 			list[i] = forEmbedded(h)
 		}
 	}
-	slices.SortStableFunc(list, func(a, b Holdup) int { return strings.Compare(b.Level, a.Level) }) // stopped before slow
+	// Sort problems of level Stopped before those of level Slow.
+	slices.SortStableFunc(list, func(a, b Holdup) int { return strings.Compare(b.Level, a.Level) })
 	return list
 }
 
@@ -112,7 +113,8 @@ func (f Facts) relay() []Holdup {
 	return nil
 }
 
-// readOnly describes a read-only database. It ignores the processes' reports, because they cannot be updated there.
+// readOnly returns the problem to report for a read-only database. It ignores the errors that processes have reported, because
+// processes cannot update their reports in such a database.
 func (f Facts) readOnly() Holdup {
 	h := Holdup{Level: Stopped, Check: ReadOnly, What: "The database is read-only.", Why: f.pending("Messages can be neither enqueued nor processed."), Messages: f.Outbox.Pending}
 	if f.Standby {
@@ -125,7 +127,7 @@ func (f Facts) readOnly() Holdup {
 	return h
 }
 
-// orRelay refines h if a relay has exited with an error, or was seen recently but is not the leader.
+// orRelay returns a more specific version of h if a relay has exited with an error, or was seen recently but is not the leader.
 func (f Facts) orRelay(h Holdup) Holdup {
 	d := f.lastRelay()
 	if d == nil {
@@ -139,7 +141,8 @@ func (f Facts) orRelay(h Holdup) Holdup {
 	h.What = "No relay is the leader."
 	h.Why += " A relay on " + d.Host + " was last seen " + words.Ago(d.Silent) + "."
 	h.Next = "Check its log, or start another relay"
-	if says := f.trouble(d.Name); says != "" { // another relay would have the same problem
+	if says := f.trouble(d.Name); says != "" {
+		// Report this relay's error instead of advising to start a relay, because a new relay would have the same problem.
 		h.Why += " It reports: " + says + "."
 		h.Next, h.Command = remedy(says)+". The relay then recovers automatically", ""
 	}
@@ -200,7 +203,7 @@ func (f Facts) until(end time.Time) string {
 	return " for another " + words.Span(left)
 }
 
-// pending describes the outbox backlog, or returns otherwise if the outbox is empty.
+// pending describes the outbox backlog. If the outbox is empty, it returns the fallback text in its argument.
 func (f Facts) pending(otherwise string) string {
 	if f.Outbox.Pending == 0 {
 		return otherwise
@@ -236,7 +239,8 @@ func (f Facts) broker() (list []Holdup) {
 	}
 	for _, s := range f.Streams {
 		switch {
-		case s.Gone && f.Outbox.Leader == "" && f.lastRelay() != nil: // the cause is already reported for that relay
+		case s.Gone && f.Outbox.Leader == "" && f.lastRelay() != nil:
+			// The relay's own problem is reported separately, and explains why the stream is missing.
 		case s.Gone:
 			list = append(list, f.orRefusal(Holdup{
 				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its messages will stay in the outbox."),
@@ -253,7 +257,7 @@ func (f Facts) broker() (list []Holdup) {
 	return list
 }
 
-// standIns explains why a stream is in memory. Its messages are processed as usual.
+// standIns reports the streams that have been replaced by an in-memory stand-in. Their messages are processed as usual.
 func (f Facts) standIns() (list []Holdup) {
 	for _, s := range f.Streams {
 		if s.StandIn && !s.Past {

@@ -101,7 +101,7 @@ func (l *lab) polling() {
 	})
 }
 
-// holdups returns the current problems. It retries if NATS was too slow, because facts without streams would prove nothing.
+// holdups returns the current problems. It retries if NATS timed out, because the facts would then lack the streams.
 func (l *lab) holdups() []holdups.Holdup {
 	l.t.Helper()
 	var f holdups.Facts

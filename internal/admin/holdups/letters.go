@@ -74,7 +74,7 @@ func (f Facts) keys() (list []Holdup) {
 // hopeless matches the reasons of dead letters that would fail again after a redrive, whatever has been fixed.
 var hopeless = regexp.MustCompile(`^(its ID is too old or too new|its large payload is not in this database|the outbox refuses this event)`)
 
-// unlessHopeless returns h, but replaces its advice to redrive if that cannot succeed.
+// unlessHopeless returns h. If a redrive cannot succeed, it first replaces the advice to redrive.
 func unlessHopeless(h Holdup, reason string, letter uuid.UUID) Holdup {
 	if hopeless.MatchString(reason) {
 		h.Next, h.Command = "A redrive would fail again. Send a new message if the work is still needed, then discard the dead letter", "jetbox dead discard "+letter.String()

@@ -20,7 +20,7 @@ type Lock struct {
 	Holder   string // the session that holds the lock
 	Table    string // empty for a row lock
 	Waits    time.Duration
-	Subjects []string // the subjects of the waiting handlers, inferred from their start times
+	Subjects []string // the subjects of the blocked handlers, inferred from the handlers' start times
 	Messages int64
 	End      string // the statement that terminates the session
 	MayEnd   bool   // the current role has the privilege to run End
@@ -104,7 +104,7 @@ func findBlocker(ctx context.Context, db *pgx.ConnConfig) *BlockedError {
 	if err != nil {
 		return nil
 	}
-	defer func() { _ = conn.Close(ctx) }() // a read-only connection has nothing to lose
+	defer func() { _ = conn.Close(ctx) }() // the connection was only used for reading
 	found, err := database.Collect[Lock](ctx, conn, "find an exclusive lock", exclusiveSQL)
 	if err != nil || len(found) == 0 {
 		return nil

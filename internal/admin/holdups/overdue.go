@@ -17,20 +17,20 @@ import (
 type Overdue struct {
 	Consumer, Subject string
 	Messages          int64
-	Age               time.Duration // how long the oldest has been running
+	Age               time.Duration // how long the oldest of the messages has been running
 	Example           uuid.UUID
-	Usual             time.Duration // the usual time from INSERT to completion; zero if unknown, or if others have finished meanwhile
+	Usual             time.Duration // the usual time from INSERT to completion; zero if unknown, or if other messages have finished meanwhile
 }
 
-// overdueSQL ignores messages that have been running for over ten minutes, because a few minutes of history cannot show whether that
-// is unusual.
+// overdueSQL finds long-running messages. It ignores those that have been running for over ten minutes, because a few minutes
+// of history cannot show whether such a duration is unusual.
 const overdueSQL = `
 SELECT consumer, subject, count(*) AS messages, clock_timestamp() - min(started_at) AS age, (array_agg(message_id ORDER BY started_at))[1] AS example, interval '0' AS usual
 FROM jetbox.at_work GROUP BY 1, 2
 HAVING count(*) >= 2 AND min(started_at) BETWEEN clock_timestamp() - interval '10 minutes' AND clock_timestamp() - $1::interval
 ORDER BY messages DESC LIMIT 3`
 
-const usually = 9 // the sample size for the usual duration; older messages may have been delayed by an outage
+const usually = 9 // the number of recent messages that determine the usual duration; older ones may have been delayed by an outage
 
 // readUsual determines the usual duration for each subject with long-running messages. It reads only the newest rows of the inbox.
 func (f *Facts) readUsual(ctx context.Context, conn *pgx.Conn) error {
@@ -42,7 +42,8 @@ func (f *Facts) readUsual(ctx context.Context, conn *pgx.Conn) error {
 		var took []time.Duration
 		since := false
 		for _, d := range done {
-			if d.Consumer != o.Consumer || d.Subject != o.Subject || d.Cancelled || d.MessageID.Version() != 7 || d.ProcessedAt.After(f.At) { // a timestamp in the future means that the clock was ahead
+			// Rows with a timestamp in the future are skipped too, because they were written while the clock was ahead.
+			if d.Consumer != o.Consumer || d.Subject != o.Subject || d.Cancelled || d.MessageID.Version() != 7 || d.ProcessedAt.After(f.At) {
 				continue
 			}
 			since = since || d.ProcessedAt.After(f.At.Add(-o.Age))

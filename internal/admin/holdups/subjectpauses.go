@@ -36,7 +36,7 @@ func (p SubjectPause) ResumeArguments() string {
 	return arguments
 }
 
-// subjectPausesSQL leaves out the short pauses of bulk cancellations.
+// subjectPausesSQL lists the pauses of subjects, except for the short pauses that bulk cancellations create.
 const subjectPausesSQL = `
 SELECT p.pattern, p.key, p.until, p.actor, p.paused_at, jetbox.count_parked(p.until, $1) AS parked
 FROM jetbox.subject_pause p WHERE p.holder = '' AND p.until > clock_timestamp() ORDER BY p.pattern, p.key`

@@ -28,7 +28,7 @@ type Watcher struct {
 	APIPrefix string // as in outbox.RelayConfig
 
 	once   sync.Once
-	wanted chan struct{} // signals that a caller wants facts
+	wanted chan struct{} // signals that a caller is waiting for facts
 	forgot chan struct{} // signals that Forget was called
 	kept   time.Time     // the last minute for which a sample was stored
 
@@ -49,9 +49,9 @@ func (w *Watcher) init() {
 
 const (
 	lookEvery    = 2 * time.Second
-	unseenEvery  = 5 * time.Minute  // between two points of the dashboard's charts while Facts has no callers
-	unseenSpread = 5 * time.Second  // the longest random delay, so that one process stores a point before the others check
-	effort       = 20               // the pause after a poll is this multiple of its duration
+	unseenEvery  = 5 * time.Minute  // the interval between chart samples while Facts has no callers
+	unseenSpread = 5 * time.Second  // the maximum jitter, so that one process stores the sample before the other processes check for it
+	effort       = 20               // the delay after a poll, as a multiple of the poll's duration
 	longestPause = 40 * time.Second // the longest interval between polls while callers are waiting
 	paceOver     = 10 * time.Second // the period over which rates are averaged
 )
@@ -150,7 +150,8 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 	pause = min(max(lookEvery, effort*(time.Since(start)-f.waited)), longestPause)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.changed.After(start) { // these facts may be older than the change
+	if w.changed.After(start) {
+		// Forget was called during the poll, so these facts may predate the change.
 		wait.Signal(w.wanted)
 		return pause
 	}
@@ -191,7 +192,9 @@ func (w *Watcher) measure(f *Facts) {
 	if len(w.pace) > 0 {
 		since = w.pace[0]
 	}
-	if len(w.pace) > 0 && since.Enqueued>>24 != f.Enqueued>>24 { // the relay may have skipped the remaining IDs of an outbox partition
+	if len(w.pace) > 0 && since.Enqueued>>24 != f.Enqueued>>24 {
+		// The rate cannot be derived from IDs across a partition switch, because the relay may have skipped the remaining IDs
+		// of the old partition.
 		w.pace, since = nil, Minute{}
 		f.EnqueuedPerSecond, f.PublishedPerSecond, f.DonePerSecond = w.facts.EnqueuedPerSecond, w.facts.PublishedPerSecond, w.facts.DonePerSecond
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// An idle outbox skips up to 16 million IDs when the relay switches to the next partition.
+// When the relay switches to the next partition, a mostly idle outbox skips up to 16 million IDs.
 func TestWatcher_CountsNoIDsThatWereSkipped(t *testing.T) {
 	t.Parallel()
 	var w holdups.Watcher
@@ -28,7 +28,8 @@ func TestWatcher_CountsNoIDsThatWereSkipped(t *testing.T) {
 	}
 }
 
-// The poll that was in progress read the tables before the change.
+// A poll that is in progress when Forget is called may have read the tables before the change, so its result must not be
+// cached.
 func TestForget_HasTheNextFactsKnowOfTheChange(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -55,7 +56,8 @@ func TestForget_HasTheNextFactsKnowOfTheChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	var f holdups.Facts
-	testenv.Eventually(t, "the first facts", func() bool { // the test checks the first facts, however long they take to read
+	// Wait for the first facts, however long the poll takes, because they are what the test checks.
+	testenv.Eventually(t, "the first facts", func() bool {
 		f, err = w.Facts(t.Context())
 		return !errors.Is(err, holdups.ErrStarting)
 	})
@@ -82,7 +84,8 @@ func TestWatcher_LearnsThatAnotherOneHasLookedInThisMinute(t *testing.T) {
 		if err == nil && holdups.IsMinuteKept(t.Context(), db) {
 			return true
 		}
-		other.Forget() // the minute may have changed, and the watcher would pause first
+		// Trigger another poll immediately, because a new minute may have begun since the last one.
+		other.Forget()
 		return false
 	})
 }

@@ -83,7 +83,7 @@ func (f Facts) untaken() (list []Holdup) {
 	return list
 }
 
-// meant returns a consumer's subject that subject is probably a misspelling of, or "" if there is none.
+// meant looks for a typo. It returns a consumer's subject that is very similar to subject, or "" if there is none.
 func (s Stream) meant(subject string) string {
 	var known []string
 	for _, c := range s.Consumers {
@@ -106,7 +106,8 @@ func (f Facts) mover(from string, subjects []string) string {
 	return "Add " + words.Subjects(subjects, "its subjects") + " to a stream in jetbox.yaml, and restart the relays"
 }
 
-// orMend refines h with the error of a worker that has exited or cannot work. Starting another worker would not help in that case.
+// orMend returns a more specific version of h if a worker has exited with an error or cannot work. Starting another worker
+// would not help in that case.
 func (f Facts) orMend(h Holdup) Holdup {
 	for _, d := range f.Daemons {
 		w := d.Details

@@ -24,7 +24,7 @@ var (
 	ErrNoLeader = errors.New("the embedded NATS has no leader: start jetbox up, or the Go program that embeds jetbox")
 	// ErrLeader wraps the error of a connection to the leader's embedded server.
 	ErrLeader = errors.New("the NATS server inside the leader is unreachable")
-	// ErrOverridden is added to the error from dialing a configured server if the database uses the embedded server.
+	// ErrOverridden is added to the error when a configured server cannot be reached and the database uses the embedded server.
 	ErrOverridden = errors.New("this database is served by jetbox up or package embedded: unset NATS_URL to use the leader's server")
 )
 
@@ -63,7 +63,8 @@ func Dial(ctx context.Context, db database.DB, cfg natsconn.Config, name, inboxP
 		if err == nil {
 			return nc, nil
 		}
-		if embedded, unknown := IsEmbedded(ctx, db); unknown == nil && embedded { // checked only to add advice to the error
+		// This query serves only to add advice to the error.
+		if embedded, unknown := IsEmbedded(ctx, db); unknown == nil && embedded {
 			err = fmt.Errorf("%w; %w", err, ErrOverridden)
 		}
 		return nil, err

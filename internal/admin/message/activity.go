@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Activity counts the jobs of a subject or a queue, by the statuses of package jobfilter.
+// Activity counts the jobs of a subject or a queue by status, using the statuses that package jobfilter defines.
 type Activity struct {
 	Subject                          string
 	Waiting, Running, Retrying, Dead int64

@@ -25,12 +25,12 @@ var ErrPayloadsForbidden = errors.New("this database role may not read payloads,
 // query builds the SQL for a filter. In its conditions, o is a row with the columns in copyColumns.
 type query struct {
 	jobfilter.Filter
-	text     string   // as in Search
-	subjects []string // as in Search
+	text     string   // the value of Search.Text
+	subjects []string // the value of Search.Subjects
 }
 
-// A job can have copies in several tables, and its rows in the outbox may have been removed already. These are the other tables,
-// each with the column that says when the row was written.
+// otherTables lists the tables besides the outbox that may hold a copy of a job, each with the column that says when the row
+// was written. They are searched too, because the job's rows in the outbox may already have been removed.
 var otherTables = [][2]string{
 	{"jetbox.scheduled", "created_at"},
 	{"jetbox.waiting", "arrived_at"},
@@ -60,7 +60,7 @@ func (q query) outboxSQL(where string) string {
 	return `SELECT ` + copyColumns + ` FROM jetbox.outbox o WHERE ` + where + ` AND ` + q.rowSQL()
 }
 
-// othersSQL is like outboxSQL for otherTables.
+// othersSQL is like outboxSQL, but queries the tables in otherTables.
 func (q query) othersSQL(where string) string {
 	var parts []string
 	for _, t := range otherTables {
@@ -76,8 +76,8 @@ func (q query) jobsSQL(where string) string {
 		ORDER BY message_id DESC, is_later, outbox_id DESC) o WHERE ` + q.jobSQL()
 }
 
-// statusOfJob is the status of the job o.message_id, as package jobfilter defines it. It agrees with jetbox.ends, which is too slow to
-// call for every row of a search. OFFSET 0 forces one index lookup per job.
+// statusOfJob is an SQL expression for the status of the job o.message_id, as package jobfilter defines it. It agrees with
+// jetbox.ends, which is too slow to call for every row of a search. OFFSET 0 forces one index lookup per job.
 const statusOfJob = `CASE WHEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id OFFSET 0) THEN 'dead' ELSE coalesce(
 	(SELECT coalesce(nullif(i.ended_as, 'declined'), CASE WHEN i.cancelled THEN 'cancelled' WHEN i.consumer = '$relay' THEN 'merged' ELSE 'done' END) AS how
 		FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id)
@@ -119,7 +119,7 @@ func (q query) historySQL() string {
 	return sql
 }
 
-// args returns the arguments of the query's conditions together with more.
+// args returns the arguments of the query's conditions, merged with the additional arguments in more.
 func (q query) args(more pgx.NamedArgs) pgx.NamedArgs {
 	args := pgx.NamedArgs{"text": q.text, "text_pattern": prefixPattern(q.text), "subjects": streams.Pattern(q.subjects), "status": q.Status, "consumer": q.Consumer}
 	maps.Copy(args, q.Args())

@@ -15,7 +15,7 @@ import (
 type Relative struct {
 	ID      uuid.UUID `json:"id"`
 	Subject string    `json:"subject,omitempty"`
-	At      time.Time `json:"-"` // when it was enqueued; not set for CameFrom
+	At      time.Time `json:"-"` // when the related message was enqueued; not set for CameFrom
 }
 
 // BatchProgress counts the members of a batch by outcome.

@@ -14,7 +14,7 @@ type Listed struct {
 	Status
 	Key        string
 	EnqueuedAt time.Time
-	JobStatus  string // as package jobfilter defines it
+	JobStatus  string // the job's status, as package jobfilter defines it
 	Error      string // the first line of the latest error
 }
 
@@ -26,7 +26,7 @@ func (l Listed) Took() time.Duration {
 	return max(l.ChangedAt.Sub(l.EnqueuedAt), time.Microsecond)
 }
 
-// ListedJob is an entry in a list of jobs.
+// ListedJob is an entry in a list of jobs, in the form that the CLI and the jobs API return.
 type ListedJob struct {
 	ID         uuid.UUID  `json:"id"`
 	Subject    string     `json:"subject"`
@@ -65,7 +65,7 @@ LEFT JOIN LATERAL (SELECT d.attempts, d.reason FROM jetbox.dead_letter d WHERE d
 LEFT JOIN LATERAL (SELECT max(attempt) AS attempts, max(consumer) AS consumer, max(retry_at) AS retry_at
 	FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id) f ON true`
 
-// describe returns the messages that the query page selects, in the given order.
+// describe runs the SQL query in page, and returns the state of the selected messages in the given order.
 func describe(ctx context.Context, tx pgx.Tx, page, order string, args pgx.NamedArgs) ([]row, error) {
 	sql := `WITH page AS MATERIALIZED (` + page + ` ORDER BY ` + order + ` LIMIT @limit)` + describeSQL + ` ORDER BY ` + order
 	rows, _ := tx.Query(ctx, sql, args) // CollectRows returns the error
@@ -79,7 +79,7 @@ WITH newest AS MATERIALIZED (
 SELECT message_id FROM jetbox.outbox_status WHERE state = 'sent' AND id = ANY (ARRAY (SELECT id FROM newest))
 	AND id BETWEEN (SELECT min(id) FROM newest) AND (SELECT max(id) FROM newest)`
 
-// findSent returns the messages that rows reports as queued although they have been published.
+// findSent returns the messages that are marked as queued in rows, but have in fact been published.
 func findSent(ctx context.Context, tx pgx.Tx, rows []row) ([]uuid.UUID, error) {
 	var ids []uuid.UUID
 	var outboxIDs []int64
@@ -110,7 +110,8 @@ func complete(ctx context.Context, tx pgx.Tx, rows []row) (list []Listed, err er
 		if slices.Contains(sent, r.ID) {
 			r.Status.Status = Sent
 		}
-		if r.Ended() { // another consumer may still be running it
+		if r.Ended() {
+			// Do not show a finished message as running, even if another consumer is still running it.
 			r.Running = nil
 		}
 		list = append(list, r.Listed)

@@ -25,7 +25,8 @@ func (n Next) String() string {
 	return n.For + ", " + words.In(*n.At)
 }
 
-// Await determines from f what the message is waiting for. The result is empty if the message is running, done or cancelled.
+// Await uses the facts f to determine what the message is waiting for. The result is empty if the message is running, done or
+// cancelled.
 func (s Status) Await(f holdups.Facts) Next {
 	switch {
 	case s.Running != nil:
@@ -33,7 +34,8 @@ func (s Status) Await(f holdups.Facts) Next {
 	case s.answersLater():
 		since := ""
 		if s.ChangedAt != nil {
-			since = " (requested " + words.Ago(f.At.Sub(*s.ChangedAt)) + ")" // relative, so that it needs no time zone
+			// The time is shown relative to now, so that it needs no time zone.
+			since = " (requested " + words.Ago(f.At.Sub(*s.ChangedAt)) + ")"
 		}
 		return Next{"its answer" + since + " or the timeout", s.RunAt}
 	case s.Status == Scheduled:
@@ -86,7 +88,7 @@ func (s Status) publishing(f holdups.Facts) Next {
 	return Next{For: "the relay"}
 }
 
-// Values that jetbox.waits_for returns for a message that no other message blocks.
+// These are the values that jetbox.waits_for returns if the message is not blocked by another message.
 const (
 	itsTime   = "its time"
 	itsTurn   = "its turn"
@@ -124,7 +126,7 @@ func (s Status) processing(f holdups.Facts) Next {
 	return Next{For: "delivery to consumer " + c.Name}
 }
 
-// busy returns a description of the handler if its last response was that it is busy, and "" otherwise. Such a response is recorded
+// busy returns a description of the handler if it last responded that it is busy, and "" otherwise. Such a response is recorded
 // as attempt 0.
 func (s Status) busy() string {
 	n := len(s.Errors)
@@ -156,7 +158,8 @@ func (s Status) attempt(f holdups.Facts) Next {
 	return Next{text, s.RunAt}
 }
 
-// consumer returns the consumer whose attempts failed. If none failed, it returns the first consumer that matches the subject.
+// consumer returns the consumer in which the message has failed. If the message has not failed, it returns the first consumer
+// that matches the subject.
 func (s Status) consumer(f holdups.Facts) *holdups.Consumer {
 	for _, c := range f.Consumers() {
 		if c.Name == value(s.Consumer) || value(s.Consumer) == "" && c.Takes(value(s.Subject)) {

@@ -38,7 +38,7 @@ func createdAfter(ctx context.Context, tx pgx.Tx, id int64) (at time.Time, err e
 
 const lastUsedSQL = `SELECT coalesce(max(id), 0) FROM jetbox.outbox WHERE id >= $1 AND id <= $2`
 
-// lastUsedID returns the highest id in the outbox that does not exceed upto, or zero if there is none.
+// lastUsedID returns the highest outbox id that is less than or equal to upto, or zero if there is none.
 func lastUsedID(ctx context.Context, tx pgx.Tx, upto int64) (id int64, err error) {
 	newest := upto >> partitionBits
 	for p := newest; p >= max(0, newest-partitions) && id == 0 && err == nil; p-- {
@@ -71,7 +71,8 @@ func lastIDBefore(ctx context.Context, tx pgx.Tx, before time.Time, last int64) 
 	return last, nil
 }
 
-// oldestRow returns the time of the first row in the outbox, whose highest id is last. It returns the Unix epoch if there is no row.
+// oldestRow returns the time of the first row in the outbox, or the Unix epoch if the outbox is empty. The argument last is the
+// highest id in the outbox.
 func oldestRow(ctx context.Context, tx pgx.Tx, last int64) (time.Time, error) {
 	newest := last >> partitionBits
 	for p := max(0, newest-partitions+1); p <= newest; p++ {

@@ -44,26 +44,27 @@ func (f Found) Jobs() []ListedJob {
 const (
 	searchFor   = 400 * time.Millisecond // the approximate time limit for one page
 	firstWindow = 2000                   // how many rows of the outbox the first query of a page examines
-	idChunk     = 200                    // the minimum number of candidates per query when they are selected by ID
+	idChunk     = 200                    // the minimum number of candidate IDs that one query examines
 )
 
-// A search has two phases. The first scans the outbox backward, and its cursor is "o" followed by the highest outbox id that remains.
-// The second finds the jobs that the first one could not, in descending order of their message IDs. Its cursor is "m" followed by the
-// last of these IDs. If a small table lists all candidates, as it does for dead letters, the first phase is skipped.
+// A search has two phases. The first scans the outbox backward, and its cursor is "o" followed by the highest outbox id that
+// has not been scanned yet. The second finds the jobs that the first phase could not find, in descending order of their message
+// IDs. Its cursor is "m" followed by the last message ID that it examined. If a small table lists all candidates, as it does
+// for dead letters, the first phase is skipped.
 type search struct {
 	query
 	tx       pgx.Tx
 	limit    int
 	deadline time.Time
-	oldest   time.Time // see isListedRow
+	oldest   time.Time // the argument @oldest of isListedRow
 
-	outboxID int64     // zero after the first phase
-	below    uuid.UUID // uuid.Nil after the second phase
+	outboxID int64     // the cursor of the first phase; zero once that phase is complete
+	below    uuid.UUID // the cursor of the second phase; uuid.Nil once that phase is complete
 	rows     []row
 }
 
-// Find returns a page of matching messages, the newest first. If matches are rare, it stops after about half a second, so a page
-// may be short or empty even though there is another one.
+// Find returns a page of matching messages, the newest first. If matches are rare, it stops after about half a second, so a
+// page may be short or empty even though more pages follow.
 func Find(ctx context.Context, db database.DB, req Search) (f Found, err error) {
 	s := search{query: query{req.Filter, req.Text, req.Subjects}, limit: req.Limit, below: uuid.Max, deadline: time.Now().Add(searchFor)}
 	if err := s.seek(req.Cursor); err != nil {
@@ -127,7 +128,9 @@ func (s *search) scanOutbox(ctx context.Context, fromStart bool) error {
 	if err != nil {
 		return err
 	}
-	if s.oldest = time.Unix(0, 0); s.Until.IsZero() { // otherwise the scan starts in the middle, and would miss later rows
+	// A job can be represented by a later row only if Until is unset. With Until, the scan starts in the middle of the outbox
+	// and would miss later rows.
+	if s.oldest = time.Unix(0, 0); s.Until.IsZero() {
 		if s.oldest, err = oldestRow(ctx, s.tx, last); err != nil {
 			return err
 		}

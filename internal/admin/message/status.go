@@ -54,11 +54,12 @@ type Status struct {
 	Attempts  *int                 `json:"attempts,omitempty" doc:"The number of failed attempts so far"`
 	RunAt     *time.Time           `json:"run_at,omitempty" doc:"When the first or next attempt is due"`
 	ChangedAt *time.Time           `json:"changed_at,omitempty"`
-	WaitsFor  *string              `json:"-"` // exposed through Next
+	WaitsFor  *string              `json:"-"` // not encoded, because Next reports the same information
 	Running   *Running             `json:"running,omitempty" doc:"The worker that is running the job, if the attempt has taken more than a second"`
-	InBatch   bool                 `json:"-"` // the details are in Kin
+	InBatch   bool                 `json:"-"` // whether the message belongs to a batch; Kin has the details
 	Kin
-	// Next is set by callers from Await, because it depends on the overall state of Postgres and NATS.
+	// Next is not filled in by ReadStatus, because it depends on the overall state of Postgres and NATS. Callers set it to the
+	// result of Await.
 	Next *Next `json:"next,omitempty" db:"-" doc:"What the job is waiting for and, if known, when the wait ends"`
 }
 
@@ -123,7 +124,8 @@ func mergedInto(result json.RawMessage) string {
 	var r struct {
 		MergedInto string `json:"merged_into"`
 	}
-	_ = json.Unmarshal(result, &r) // a handler may return anything
+	// The error is ignored, because a handler's result can be any JSON value.
+	_ = json.Unmarshal(result, &r)
 	return r.MergedInto
 }
 
@@ -163,7 +165,7 @@ func ReadStatus(ctx context.Context, db database.DB, id uuid.UUID) (Status, erro
 
 const endedSQL = `SELECT jetbox.ended($1::uuid[])`
 
-// Ended returns the set of the given messages that have finished. It uses one query, which is efficient for many IDs.
+// Ended returns which of the given messages have finished. It uses a single query, so it is efficient for many IDs.
 func Ended(ctx context.Context, db database.DB, ids []uuid.UUID) (map[uuid.UUID]bool, error) {
 	ended := map[uuid.UUID]bool{}
 	var id uuid.UUID

@@ -108,7 +108,7 @@ func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment,
 	return causal(story), addLogs(ctx, db, id, story)
 }
 
-// inBulk describes a cancellation that is recorded in the inbox, but has no audit entry of its own.
+// inBulk is the history text for a bulk cancellation, which is recorded in the inbox but has no audit entry per message.
 const inBulk = "together with other messages"
 
 // withOneCancellation removes duplicate cancellations from the story. The inbox records a cancellation once per consumer.

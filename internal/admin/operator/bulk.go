@@ -18,7 +18,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
-// cancelPause limits the pause during a bulk cancellation, in case the process dies before it can end the pause.
+// cancelPause is the maximum duration of the pause during a bulk cancellation, in case the process dies before it can end the
+// pause.
 const cancelPause = 5 * time.Minute
 
 // CountCancellable returns the number of jobs that CancelAll would cancel.
@@ -83,7 +84,8 @@ func cancelMatches(ctx context.Context, db database.DB, actor string, f jobfilte
 	for i, m := range matches {
 		ids[i], subjects[i], subjectOf[m.ID] = m.ID, m.Subject, m.Subject
 	}
-	if err := database.Exec(ctx, db, "stop the running jobs", stopManySQL, ids); err != nil { // as in Cancel
+	// Stop the running handlers first, as Cancel does.
+	if err := database.Exec(ctx, db, "stop the running jobs", stopManySQL, ids); err != nil {
 		return 0, err
 	}
 	type result struct {
@@ -161,7 +163,8 @@ func RetryAll(ctx context.Context, db database.DB, actor string, f jobfilter.Fil
 	if err != nil {
 		return total, err
 	}
-	if len(ids) == 0 { // written first, so that an interrupted operation is on record too
+	if len(ids) == 0 {
+		// Write the audit entry before retrying any job, so that an interrupted operation is recorded too.
 		entry := audit.Entry{Actor: actor, Action: audit.TryNow, Details: audit.Details(map[string]any{"filter": f.ForAudit()})}
 		if err := audit.Record(ctx, db, entry); err != nil {
 			return total, err

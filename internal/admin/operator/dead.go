@@ -33,9 +33,9 @@ type Refusal struct {
 	Rule string    `json:"rule" doc:"Why the message was refused: it violates a constraint of jetbox.outbox, or its ID is too old"`
 }
 
-// Redrive enqueues up to limit of the dead letters that match f again, with their original IDs, in one transaction. Consumers that
-// have already processed a message skip it. Letters whose IDs are older than the inbox retention are left alone: a worker would
-// reject them, and the resulting dead letter would replace their original errors.
+// Redrive re-enqueues the dead letters that match f, with their original IDs. It handles at most limit letters, in one
+// transaction. Consumers that have already processed a message skip it. Letters whose IDs are older than the inbox retention
+// are left alone: a worker would reject them, and the resulting dead letter would replace their original errors.
 func Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	var out Outcome
 	fit, err := Redrivable(ctx, db, f)
@@ -85,7 +85,7 @@ func Redrivable(ctx context.Context, db database.DB, f deadletter.Filter) (deadl
 	return f, nil
 }
 
-// tooOld is the reason for refusing an old dead letter that was requested by its ID.
+// tooOld is the reason that Redrive gives when it is asked for a specific dead letter whose ID is too old.
 const tooOld = "its ID is older than the inbox retention: enqueue the payload as a new message"
 
 func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
@@ -154,7 +154,7 @@ func withoutErrorTexts(l deadletter.Full) deadletter.Full {
 	return l
 }
 
-// once returns the first dead letter of each message.
+// once removes duplicates from letters, keeping only the first dead letter of each message.
 func once(letters []deadletter.Full) (list []deadletter.Full) {
 	seen := map[uuid.UUID]bool{}
 	for _, l := range letters {
@@ -168,8 +168,14 @@ func once(letters []deadletter.Full) (list []deadletter.Full) {
 
 const endTurnsSQL = `SELECT jetbox.end_turns($1)`
 
+<<<<<<< Updated upstream
 // Discard permanently deletes up to limit of the dead letters that match f. The messages do not run again, even after a replay. The
 // audit log retains neither payloads nor errors.
+=======
+// Discard permanently deletes the dead letters that match f, at most limit of them. Their consumers skip the messages even
+// after a replay. The exception is a message that no stream accepted: it had no consumer, so a replay publishes it. The audit
+// log retains neither payloads nor errors.
+>>>>>>> Stashed changes
 func Discard(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	return change(ctx, db, actor, audit.Discard, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
 		ids := make([]uuid.UUID, len(letters))

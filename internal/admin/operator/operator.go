@@ -45,7 +45,8 @@ func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, con
 	if err != nil {
 		return err
 	}
-	id = s.ID // differs if RunNow has given the message a new ID
+	// Use the current ID, because RunNow may have given the message a new one.
+	id = s.ID
 	if err := database.Exec(ctx, db, "operator: ask running handlers to stop", stopSQL, id); err != nil {
 		return err
 	}
@@ -59,7 +60,8 @@ func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, con
 		}
 		return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &id})
 	})
-	if errors.Is(err, inbox.ErrSettled) { // a worker or another operator finished it concurrently
+	if errors.Is(err, inbox.ErrSettled) {
+		// A worker or another operator has finished the message concurrently.
 		if s, err = message.ReadStatus(ctx, db, id); err == nil {
 			err = &StateError{s}
 		}
@@ -81,8 +83,8 @@ func CancelScheduled(ctx context.Context, db database.DB, actor string, id uuid.
 	return database.Transact(ctx, db, func(tx pgx.Tx) error { return cancelScheduled(ctx, tx, actor, id) })
 }
 
-// cancelScheduled deletes a scheduled message. The audit entry notes that the inbox has no row for id, so if the ID is enqueued
-// again, its status is that of the new message.
+// cancelScheduled deletes a scheduled message. The audit entry records that the message was only scheduled, and so has no inbox
+// row. If the same ID is enqueued again, its status is therefore that of the new message.
 func cancelScheduled(ctx context.Context, tx pgx.Tx, actor string, id uuid.UUID) error {
 	if err := outbox.CancelScheduled(ctx, tx, id); err != nil {
 		return err
@@ -94,8 +96,9 @@ func scheduledCancellation(actor string, id uuid.UUID) audit.Entry {
 	return audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &id, Details: audit.Details(map[string]any{"scheduled": true})}
 }
 
-// openSQL returns the consumers that have not finished a message, among those with an inbox in this database and those in $4. If one
-// consumer has finished it, only other services that receive its subject are considered.
+// openSQL returns the consumers that have not finished a message. It considers the consumers with an inbox in this database and
+// those in $4. If any consumer has already finished the message, it considers only the consumers that receive the message's
+// subject.
 const openSQL = `
 SELECT jetbox.open_for($1, CASE WHEN $2 THEN ARRAY (SELECT consumer FROM jetbox.readers($3))
 	ELSE ARRAY (SELECT name FROM jetbox.consumer UNION SELECT unnest($4::text[])) END)`
@@ -117,7 +120,7 @@ func cancelSent(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers []string
 	if err := inbox.Cancel(ctx, tx, id, *s.Subject, consumers...); err != nil || s.WaitsFor == nil || s.Status != message.Queued {
 		return err
 	}
-	// Release the message now, so that a worker skips it. Otherwise it would block its key until it is due.
+	// Release the message now, so that a worker receives and skips it. Otherwise it would block its key until it is due.
 	return database.Exec(ctx, tx, "operator: release the cancelled message", sendAgainSQL, id)
 }
 
@@ -164,7 +167,8 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 
 const recordPauseSQL = `SELECT jetbox.set_pause(stream, name, $3, NULL) FROM jetbox.consumer WHERE stream = $1 AND name = $2`
 
-// RecordPause is PauseConsumer for an embedded NATS server that is not running. The next server applies the pause when it starts.
+// RecordPause is like PauseConsumer, but only records the pause in Postgres. It is used while no embedded NATS server is
+// running. The next server applies the pause when it starts.
 func RecordPause(ctx context.Context, db database.DB, actor, stream, consumer string, d time.Duration) error {
 	return audit.Do(ctx, db, audit.Entry{Actor: actor, Action: pauseAction(d), Consumer: &consumer}, func(tx pgx.Tx) error {
 		tag, err := tx.Exec(ctx, recordPauseSQL, stream, consumer, pauseEnd(d))
@@ -198,8 +202,8 @@ WITH due AS (
 	WHERE message_id = $1 RETURNING message_id)
 SELECT message_id FROM due, jetbox.move_payload($1, message_id) -- a payload that is too large for NATS is stored under the ID`
 
-// RunNow makes a scheduled message due immediately, and returns its ID. The ID changes if the inbox has no partition yet for the
-// timestamp in the old one. The old ID then reports the status of the new one.
+// RunNow makes a scheduled message due immediately, and returns its ID. The message gets a new ID if the inbox has no partition
+// yet for the timestamp in its old ID. Looking up the old ID then returns the status under the new ID.
 func RunNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) (now uuid.UUID, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, runScheduledSQL, id).Scan(&now); err != nil {

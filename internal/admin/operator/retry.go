@@ -13,10 +13,10 @@ import (
 
 // Retrying selects failed messages that are waiting for their next attempt. The zero value selects all of them.
 type Retrying struct {
-	IDs      []uuid.UUID // if empty, matches all
-	Consumer string      // if empty, matches all
+	IDs      []uuid.UUID // the messages to select; empty means all messages
+	Consumer string      // the consumer to select; empty means all consumers
 	Error    string      // a substring of the last error's first line, either verbatim or as package holdups normalizes it
-	After    uuid.UUID   // selects only higher IDs
+	After    uuid.UUID   // a pagination cursor: only higher IDs are selected
 
 	bulk bool // the caller has written one audit entry for all messages
 }
@@ -55,11 +55,11 @@ func CountRetrying(ctx context.Context, db database.DB, r Retrying) (n int64, er
 // Retried is the result of Retry.
 type Retried struct {
 	Messages int       // the messages that are being retried now
-	Gone     int       // the messages that are no longer in the outbox, and are retried at their original time
+	Gone     int       // the messages that are no longer in the outbox, and so keep their original retry time
 	Last     uuid.UUID // the value of Retrying.After for the next call, or zero if no messages remain
 }
 
-// Retry is like TryNow for up to limit of the messages that match r.
+// Retry is like TryNow, but applies to the messages that match r, at most limit of them.
 func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit int) (did Retried, err error) {
 	type sent struct {
 		ID    uuid.UUID

@@ -45,7 +45,8 @@ func RecreateStreams(ctx context.Context, db database.DB, js jetstream.JetStream
 		if len(missing) == 0 {
 			return nil
 		}
-		// The relay has not accepted this server yet, and would try to create stand-ins on it.
+		// Forget which server had the streams. Otherwise the relay, which has not accepted the current server yet, would try to
+		// create in-memory stand-ins on it.
 		return database.Exec(ctx, tx, "clear the record of which server had the streams", forgetServerSQL)
 	})
 	return names, err

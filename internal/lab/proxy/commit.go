@@ -31,7 +31,8 @@ func (p *Proxy) Transactions() int { return int(p.transactions.Load()) }
 // transactionEnd is the message with which Postgres reports that a session is idle and outside of a transaction.
 var transactionEnd = encode(&pgproto3.ReadyForQuery{TxStatus: 'I'})
 
-// keeps returns false for a COMMIT, or the reply to one, that must be dropped. The caller must hold mu.
+// keeps reports whether the data b is forwarded. It returns false if b is a COMMIT, or the reply to a COMMIT, that must be
+// dropped. The caller must hold mu.
 func (p *Proxy) keeps(l *link, d Direction, b []byte) bool {
 	if d == ToClient || !IsCommit(b) {
 		return d == ToServer || !l.deaf

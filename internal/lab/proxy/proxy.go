@@ -34,7 +34,7 @@ type Proxy struct {
 	mu     sync.Mutex // guards the fields below
 	target string
 	links  map[*link]struct{}
-	gates  [2]chan struct{} // the channel is closed while traffic may pass
+	gates  [2]chan struct{} // one channel per direction, which is closed while traffic may pass
 	delay  time.Duration    // added to each read
 	slice  int              // the maximum bytes per write, or 0 for no limit
 	losing [2]int           // how many COMMITs, and how many replies to them, to drop
@@ -43,7 +43,8 @@ type Proxy struct {
 	transactions atomic.Int64
 }
 
-// Listen opens a port for target, a host and port or the path of a socket. Nothing is forwarded until Run.
+// Listen opens a port that proxies to target, which is a host and port or the path of a socket. Nothing is forwarded until Run
+// is called.
 func Listen(target string) (*Proxy, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -76,7 +76,8 @@ func Stream(t testing.TB, cfg jetstream.StreamConfig) jetstream.StreamConfig {
 	atEnd(t, func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
-		if err := js.DeleteStream(ctx, cfg.Name); !errors.Is(err, jetstream.ErrStreamNotFound) { // the test may have deleted it already
+		// The test may already have deleted the stream.
+		if err := js.DeleteStream(ctx, cfg.Name); !errors.Is(err, jetstream.ErrStreamNotFound) {
 			return err
 		}
 		return nil
@@ -92,8 +93,8 @@ func startNATS(ctx context.Context) (url string, stop closer, err error) {
 		return "", stop, err
 	}
 	return url, stop, withJetStream(url, func(js jetstream.JetStream) error {
-		// This stream is never deleted. When the last stream is deleted, nats-server 2.15.2 also removes the directory
-		// of a stream that is being created.
+		// This placeholder stream is never deleted, which works around a race in nats-server 2.15.2. When its last stream is
+		// deleted, that server also removes the directory of a stream that is being created.
 		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "TESTENV"})
 		return err
 	})
@@ -229,7 +230,7 @@ func (s *NATSServer) Run(version string) {
 	s.t.Helper()
 	program := NATSBinary(s.t, version)
 	if s.run == nil {
-		s.t.Cleanup(func() { _ = s.run.Stop() }) // it may have stopped already
+		s.t.Cleanup(func() { _ = s.run.Stop() }) // the server may already have stopped
 	} else {
 		s.Stop()
 	}
@@ -252,7 +253,8 @@ func NATSBinary(t testing.TB, version string) string {
 		return program
 	}
 	require(t, "cache", os.MkdirAll(dir, 0o755))
-	build, err := os.MkdirTemp(dir, "build") // another test may be building it too; the last one to finish wins
+	// Build in a separate directory, because another test may be building the same binary. The last one to finish wins.
+	build, err := os.MkdirTemp(dir, "build")
 	require(t, "cache", err)
 	defer func() { _ = os.RemoveAll(build) }() // leftovers are harmless, because they are in a temporary directory
 	install := exec.CommandContext(t.Context(), "go", "install", "github.com/nats-io/nats-server/v2@"+version)

@@ -58,8 +58,8 @@ type local interface {
 	Stop() error
 }
 
-// shared is a server for all tests: the one named by the environment variable, or else a container, or else a local
-// one.
+// shared is the server that all tests use. It is the server in the environment variable if that is set, and otherwise a
+// container or, failing that, a local server.
 type shared struct {
 	kind, variable string
 	contain        container
@@ -151,7 +151,7 @@ func runNATS(ctx context.Context) (testcontainers.Container, string, error) {
 	return c, url, err
 }
 
-// Jetbox returns the path of a jetbox binary, which the first test that needs it builds.
+// Jetbox returns the path of a jetbox binary. The binary is built on first use.
 func Jetbox(t testing.TB) string {
 	t.Helper()
 	return jetbox.get(t)
@@ -182,7 +182,8 @@ func buildJetbox(ctx context.Context) (path string, remove closer, err error) {
 // lookAt reads the directories that jetbox is built from, so that a change there invalidates the cached result of go
 // test.
 func lookAt(source string) error {
-	if _, err := os.ReadDir(source); err != nil { // the root package
+	// Read the directory of the root package.
+	if _, err := os.ReadDir(source); err != nil {
 		return fmt.Errorf("read the source directories: %w", err)
 	}
 	for _, dir := range []string{"cmd", "inbox", "internal", "migrations", "outbox"} {
