@@ -168,14 +168,8 @@ func once(letters []deadletter.Full) (list []deadletter.Full) {
 
 const endTurnsSQL = `SELECT jetbox.end_turns($1)`
 
-<<<<<<< Updated upstream
 // Discard permanently deletes up to limit of the dead letters that match f. The messages do not run again, even after a replay. The
 // audit log retains neither payloads nor errors.
-=======
-// Discard permanently deletes the dead letters that match f, at most limit of them. Their consumers skip the messages even
-// after a replay. The exception is a message that no stream accepted: it had no consumer, so a replay publishes it. The audit
-// log retains neither payloads nor errors.
->>>>>>> Stashed changes
 func Discard(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	return change(ctx, db, actor, audit.Discard, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
 		ids := make([]uuid.UUID, len(letters))
