@@ -34,9 +34,9 @@ type options struct {
 
 func main() {
 	var o options
-	flag.IntVar(&o.rounds, "rounds", 3, "how often to repeat each measurement")
-	flag.IntVar(&o.backlog, "backlog", 50_000, "how many jobs to run for the throughput")
-	flag.IntVar(&o.rate, "rate", 800, "jobs per second while latency and CPU are measured")
+	flag.IntVar(&o.rounds, "rounds", 3, "number of times to repeat each measurement")
+	flag.IntVar(&o.backlog, "backlog", 50_000, "number of jobs in the throughput measurement")
+	flag.IntVar(&o.rate, "rate", 800, "jobs per second during the latency and CPU measurement")
 	flag.DurationVar(&o.duration, "duration", 10*time.Second, "how long to measure latency and CPU")
 	flag.Parse()
 	if o.rounds < 1 || o.backlog < 1 || int(o.duration.Seconds()*float64(o.rate)) < 1 {

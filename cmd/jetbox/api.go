@@ -24,7 +24,7 @@ import (
 type apiFlags struct {
 	DefaultSubject string `placeholder:"SUBJECT" help:"Subject for jobs that do not specify one (JETBOX_DEFAULT_SUBJECT)."`
 	InsecureListen bool   `help:"Accept requests without a token from anyone who can reach the address."`
-	LocalPort      bool   `help:"Accept requests without a token if their Host is localhost or an IP address. Use it for a port that only this machine can reach, as in docker-compose.yml."`
+	LocalPort      bool   `help:"Accept requests without a token if their Host header is localhost or an IP address. Use this flag only for a port that only this machine can reach, as in docker-compose.yml."`
 	HidePayloads   bool   `help:"Hide payloads and headers, and also hide results in the dashboard (JETBOX_HIDE_PAYLOADS=true)."`
 	TraceURL       string `name:"trace-url" placeholder:"URL" help:"URL template for links to traces, such as https://tempo.example.com/trace/{id} (JETBOX_TRACE_URL)."`
 }

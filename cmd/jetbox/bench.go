@@ -18,7 +18,7 @@ import (
 type benchCommand struct {
 	Relay        benchLoad   `cmd:"" help:"Measure the relay's throughput, compared with publishing directly to NATS." example:"jetbox bench relay"`
 	Worker       benchLoad   `cmd:"" help:"Measure the throughput of each kind of handler, compared with one transaction per message, and the cost of ordering and limits." example:"jetbox bench worker"`
-	E2E          benchE2E    `cmd:"" name:"e2e" help:"Measure the path from INSERT to committed effect: throughput, then latency at a fixed rate." example:"jetbox bench e2e"`
+	E2E          benchE2E    `cmd:"" name:"e2e" help:"Measure end-to-end throughput, and latency at a fixed rate, from the INSERT to the handler's commit." example:"jetbox bench e2e"`
 	Subscription benchE2E    `cmd:"" help:"Measure the throughput and latency of events from another database, compared with local messages." example:"jetbox bench subscription"`
 	Up           benchLoad   `cmd:"" help:"Measure jetbox up with its embedded NATS server, compared with an external server and with an in-memory stream." example:"jetbox bench up"`
 	Insert       benchInsert `cmd:"" help:"Measure INSERTs into the outbox, compared with a plain table." example:"jetbox bench insert"`
@@ -59,7 +59,7 @@ func (c benchE2E) Run(ctx context.Context, w console, verb *kong.Context) error 
 type benchInsert struct {
 	benchFlags
 	Size     int           `default:"128" help:"Payload size in bytes."`
-	Duration time.Duration `default:"10s" help:"Duration of each round, per number of connections."`
+	Duration time.Duration `default:"10s" help:"Duration of each round. A round is run for each connection count."`
 }
 
 func (c benchInsert) Run(ctx context.Context, w console) error {
@@ -89,7 +89,7 @@ func (c benchPages) Run(ctx context.Context, w console) error {
 
 type benchNATS struct {
 	Dir        string `arg:"" help:"The data directory."`
-	SyncAlways bool   `help:"Sync before each acknowledgement."`
+	SyncAlways bool   `help:"Call fsync before each acknowledgement."`
 }
 
 func (c benchNATS) Run(w console) error {

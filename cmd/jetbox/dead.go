@@ -27,7 +27,7 @@ type deadCommand struct {
 
 type deadFilter struct {
 	Consumer string `help:"Select only this consumer's dead letters. Use $$relay for messages that the relay could not publish."`
-	Reason   string `aliases:"error" help:"Select only dead letters whose reason, as shown by dead list, contains this text. --error means the same."`
+	Reason   string `aliases:"error" help:"Select only dead letters whose reason, as shown by dead list, contains this text. --error is an alias."`
 	contentFlags
 }
 
@@ -268,7 +268,7 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
 			if n.Followed == 0 {
 				return ""
 			}
-			return fmt.Sprintf("%d of %s: the on_dead message was already sent, and a redrive does not undo its effects, such as a refund. To skip them, add --skip-followed",
+			return fmt.Sprintf("for %d of %s, the on_dead message was already sent, and a redrive does not undo its effects, such as a refund. To skip these dead letters, add --skip-followed",
 				n.Followed, words.Count(n.Letters, "dead letter", "dead letters"))
 		},
 	})

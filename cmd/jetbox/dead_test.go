@@ -44,8 +44,8 @@ func TestDead_RedriveTellsWhoseOnDeadMessageWasSent(t *testing.T) {
 	execute(t, i.db, `SELECT jetbox.take_steps('w', ARRAY[message_id], '{true}', '{jobs.refund}', '{NULL}', '{NULL}', '{1}')
 		FROM (SELECT message_id FROM jetbox.dead_letter ORDER BY message_id LIMIT 2) d`)
 	execute(t, i.db, `UPDATE jetbox.dead_letter SET followed = NULL WHERE message_id = (SELECT min(message_id::text)::uuid FROM jetbox.dead_letter)`) // of an earlier version
-	const warning = "2 of 3 dead letters: the on_dead message was already sent, and a redrive does not undo its effects, such as a " +
-		"refund. To skip them, add --skip-followed\n"
+	const warning = "for 2 of 3 dead letters, the on_dead message was already sent, and a redrive does not undo its effects, such as a " +
+		"refund. To skip these dead letters, add --skip-followed\n"
 	code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all", "--dry-run")
 	if code != exitOK || stdout != "would redrive 3 messages\n" || stderr != warning {
 		t.Errorf("dead redrive --dry-run = %d %q %q, want a warning", code, stdout, stderr)
@@ -53,7 +53,7 @@ func TestDead_RedriveTellsWhoseOnDeadMessageWasSent(t *testing.T) {
 	if code, stdout, _ := invoke(t, i.with(nil), "dead", "redrive", "--all", "--skip-followed"); code != exitOK || !strings.HasPrefix(stdout, "1 message redriven; ") {
 		t.Errorf("dead redrive --skip-followed = %d %q, want one message", code, stdout)
 	}
-	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 messages redriven; ") || !strings.HasPrefix(stderr, "2 of 2") {
+	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 messages redriven; ") || !strings.HasPrefix(stderr, "for 2 of 2") {
 		t.Errorf("dead redrive = %d %q %q, want the other two, and a warning", code, stdout, stderr)
 	}
 }

@@ -23,7 +23,7 @@ import (
 // doctorCommand takes the daemons' settings: it examines what they would do.
 type doctorCommand struct {
 	daemonFlags
-	DataDir string `placeholder:"jetbox-data" help:"If no URL is set, use the servers of the jetbox up that has this data directory (JETBOX_DATA_DIR)."`
+	DataDir string `placeholder:"jetbox-data" help:"Data directory of a running jetbox up. If no URL is set, the command connects to that process's servers (JETBOX_DATA_DIR)."`
 	outputFlags
 }
 
@@ -110,7 +110,7 @@ func unreachableNATS(err error) doctor.Finding {
 	switch {
 	case errors.Is(err, locate.ErrNoLeader):
 		return doctor.Finding{
-			Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was not examined, because no process is the leader",
+			Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was not checked, because no jetbox process is currently the leader",
 			Fix: "start jetbox up, or the Go program that embeds jetbox",
 		}
 	case errors.Is(err, locate.ErrLeader):

@@ -77,7 +77,7 @@ func (f databaseFlags) config(env environment, name string) (*pgxpool.Config, er
 // upDatabaseFlags is like databaseFlags, but falls back to the Postgres of a running jetbox up.
 type upDatabaseFlags struct {
 	databaseFlags
-	DataDir string `placeholder:"jetbox-data" help:"If no URL is set, use the servers of the jetbox up that has this data directory (JETBOX_DATA_DIR)."`
+	DataDir string `placeholder:"jetbox-data" help:"Data directory of a running jetbox up. If no URL is set, the command connects to that process's servers (JETBOX_DATA_DIR)."`
 }
 
 // connect opens a connection to the configured database. If none is configured, it connects to the database of a running jetbox
@@ -104,16 +104,16 @@ func (f upDatabaseFlags) connect(ctx context.Context, env environment, name stri
 	conn, err := database.Connect(ctx, cfg.ConnConfig, patience)
 	if ours && errors.Is(err, syscall.ECONNREFUSED) {
 		// jetbox up must have been killed, because it removes jetbox.env when it shuts down normally.
-		return nil, fmt.Errorf("%w: the jetbox up with its data in %s is no longer running: start it again", database.ErrUnreachable, dataDir(f.DataDir, env))
+		return nil, fmt.Errorf("%w: the jetbox up process that used the data directory %s is no longer running: start it again", database.ErrUnreachable, dataDir(f.DataDir, env))
 	}
 	return conn, err
 }
 
 type natsFlags struct {
-	NATSURL   string `name:"nats-url" placeholder:"URL" help:"NATS servers, separated by commas (NATS_URL; default nats://127.0.0.1:4222, unless jetbox up serves the database)."`
+	NATSURL   string `name:"nats-url" placeholder:"URL" help:"Comma-separated NATS server URLs (NATS_URL). The default is the embedded server if jetbox up is running on this database, and nats://127.0.0.1:4222 otherwise."`
 	NATSCreds string `name:"nats-creds" placeholder:"FILE" help:"Credentials file (NATS_CREDS)."`
 	NATSNKey  string `name:"nats-nkey" placeholder:"FILE" help:"File with an nkey seed (NATS_NKEY)."`
-	NATSUser  string `name:"nats-user" help:"User; the password comes from NATS_PASSWORD or NATS_PASSWORD_FILE (NATS_USER)."`
+	NATSUser  string `name:"nats-user" help:"NATS user name (NATS_USER). The password is read from NATS_PASSWORD or NATS_PASSWORD_FILE."`
 	NATSCA    string `name:"nats-ca" placeholder:"FILE" help:"CA certificates to trust (NATS_CA)."`
 	NATSCert  string `name:"nats-cert" placeholder:"FILE" help:"Client certificate (NATS_CERT)."`
 	NATSKey   string `name:"nats-key" placeholder:"FILE" help:"Private key of the client certificate (NATS_KEY)."`

@@ -48,7 +48,7 @@ func checkAddr(addr string) error {
 		_, err = new(net.Resolver).LookupPort(context.Background(), "tcp", port)
 	}
 	if err != nil {
-		return fmt.Errorf("--http-addr (or HTTP_ADDR): %q is not host:port with a port of 0 to 65535; examples: 8080, 127.0.0.1:8080", addr)
+		return fmt.Errorf("--http-addr (or HTTP_ADDR): %q is not a valid address: expected a port from 0 to 65535, or host:port; examples: 8080, 127.0.0.1:8080", addr)
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func migrateUp(ctx context.Context, w console, db *pgx.ConnConfig, list bool) er
 
 type migrateDownCommand struct {
 	migrateFlags
-	To  int64 `required:"" placeholder:"VERSION" help:"The version to return to. Use 0 to remove jetbox. A downgrade needs no migration, because an older jetbox works with a newer schema."`
+	To  int64 `required:"" placeholder:"VERSION" help:"The schema version to revert to. Use 0 to remove jetbox. Downgrading the binary needs no migration, because older releases work with a newer schema."`
 	Yes bool  `help:"Confirm that the tables and their data will be dropped."`
 }
 
@@ -83,7 +83,7 @@ func (c migrateDownCommand) Run(ctx context.Context, w console) error {
 		return err
 	}
 	if c.To > 0 {
-		_, err = fmt.Fprintf(w.stderr, "nothing to undo: a jetbox that needs schema version %d works with the current schema\n", c.To)
+		_, err = fmt.Fprintf(w.stderr, "nothing to undo: a jetbox release that needs schema version %d also works with the current schema\n", c.To)
 		return err
 	}
 	_, err = fmt.Fprintf(w.stderr, "migrations reverted: %d; the database is at version %d\n", n, c.To)
@@ -111,7 +111,7 @@ func (c migrateStatusCommand) Run(ctx context.Context, w console) error {
 
 type migrateSQLCommand struct {
 	From      int64 `placeholder:"VERSION" help:"Schema version that the database already has (default 0: jetbox is not installed)."`
-	OwnerOnly bool  `help:"Leave out the roles of jetbox and their privileges, for a user who may not create roles."`
+	OwnerOnly bool  `help:"Omit the statements that create jetbox's roles and grant their privileges. Use this if your Postgres user is not allowed to create roles."`
 }
 
 func (c migrateSQLCommand) Run(w console) error {

@@ -69,7 +69,7 @@ func (c relayCommand) serveAll(ctx context.Context, s *settings, file config.Fil
 // databases is where the databases of the file are, in its order.
 func (c relayCommand) databases(s *settings, file config.File) (list []*pgx.ConnConfig) {
 	if c.DatabaseURL != "" || s.env["DATABASE_URL"] != "" || s.env["DATABASE_URL_FILE"] != "" {
-		s.note(errors.New("DATABASE_URL (or --database-url) is set, but jetbox.yaml lists several databases: remove one or the other"))
+		s.note(errors.New("DATABASE_URL (or --database-url) is set, but jetbox.yaml lists several databases: unset the URL, or remove the databases section"))
 	}
 	taken := map[string]string{}
 	for _, d := range file.Databases {

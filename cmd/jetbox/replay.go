@@ -16,11 +16,11 @@ import (
 
 type replayCommand struct {
 	operatorFlags
-	Since  string `placeholder:"TIME" help:"Replay the messages published since this time, such as 2026-11-22T10:00:00Z, or within a duration, such as 90m. A stream that was added since then receives all of its messages that are still in the outbox."`
+	Since  string `placeholder:"TIME" help:"Replay the messages published since this time, such as 2026-11-22T10:00:00Z, or 90m for 90 minutes ago. A stream that was added after that time receives all of its messages that are still in the outbox."`
 	FromID int64  `name:"from-id" placeholder:"ID" help:"Replay from the batch that contains this id in jetbox.outbox."`
 	Batch  int64  `hidden:"" help:"Deprecated: use --since. Replay from this batch, if there is only one stream."`
 	DryRun bool   `help:"Only print how many messages would be affected."`
-	Yes    bool   `help:"Confirm the replay. Workers skip messages that they have processed, but other consumers of the stream receive them again."`
+	Yes    bool   `help:"Confirm the replay. Workers skip messages that they have already processed, but other consumers of the stream receive them again."`
 }
 
 func (c replayCommand) Run(ctx context.Context, w console) error {
@@ -39,7 +39,7 @@ func (c replayCommand) Run(ctx context.Context, w console) error {
 		if err != nil {
 			return err
 		}
-		line := "the relay will publish " + messages(r.Messages) + " again; to follow them: " + c.command("tail")
+		line := "the relay will publish " + messages(r.Messages) + " again; to watch the progress: " + c.command("tail")
 		if c.DryRun {
 			line = fmt.Sprintf("would publish %s again", messages(r.Messages))
 		}

@@ -37,20 +37,20 @@ const (
 type cli struct {
 	Up           upCommand           `cmd:"" help:"Run the relay, a worker and the jobs API in one process. It starts its own Postgres and NATS unless you provide URLs." example:"jetbox up --http-addr 127.0.0.1:9000"`
 	Demo         demoCommand         `cmd:"" help:"Kill the relay, workers and NATS under load, then count lost and duplicated effects." example:"jetbox demo --json"`
-	Bench        benchCommand        `cmd:"" help:"Run benchmarks on this machine: relay, worker, end to end, INSERT, growth and the dashboard."`
+	Bench        benchCommand        `cmd:"" help:"Benchmark the relay, the worker, end-to-end delivery, INSERTs, large outboxes or the dashboard on this machine."`
 	Relay        relayCommand        `cmd:"" help:"Publish the messages of committed transactions." example:"jetbox relay --database-url postgres://relay@db/app --nats-url nats://nats:4222"`
 	Worker       workerCommand       `cmd:"" help:"Run handlers, and commit the effect of each message exactly once." example:"jetbox worker --config jetbox.yaml"`
 	API          apiCommand          `cmd:"" name:"api" help:"Serve the jobs API, which accepts jobs over HTTP and returns their results." example:"jetbox api --http-addr 127.0.0.1:8080 --default-subject jobs.default"`
 	Token        tokenCommand        `cmd:"" help:"Create, list and revoke tokens for the jobs API."`
-	Status       statusCommand       `cmd:"" help:"Show the numbers of waiting, processed and dead messages, the state of the relay and workers, and any problems." example:"jetbox status --watch"`
+	Status       statusCommand       `cmd:"" help:"Show the number of waiting, processed and dead messages, the state of the relay and workers, and any problems." example:"jetbox status --watch"`
 	Health       healthCommand       `cmd:"" help:"Check whether the jetbox process on this machine is ready. The exit code is 0 if it is, and 1 otherwise." example:"jetbox health --http-addr 127.0.0.1:8080"`
-	Tail         tailCommand         `cmd:"" help:"Show messages live as they are published, processed or become dead letters, until Ctrl-C." example:"jetbox tail 'jobs.>'"`
+	Tail         tailCommand         `cmd:"" help:"Show messages in real time as they are published, processed or dead-lettered. Press Ctrl-C to stop." example:"jetbox tail 'jobs.>'"`
 	List         listCommand         `cmd:"" help:"List the jobs that match a filter, newest first." example:"jetbox list --subject jobs.email --status retrying"`
 	Show         showCommand         `cmd:"" help:"Show the status and history of one message." example:"jetbox show 01890a5d-ac96-774b-bcce-b302099a8057"`
 	Retry        retryCommand        `cmd:"" help:"Retry failed messages now instead of waiting for their next attempt." example:"jetbox retry --error billing.example"`
 	Dead         deadCommand         `cmd:"" help:"List, redrive or discard dead letters."`
 	Send         sendCommand         `cmd:"" help:"Enqueue one message." example:"jetbox send jobs.echo '{\"hello\": \"world\"}' --wait 5s"`
-	Cancel       cancelCommand       `cmd:"" help:"Cancel messages by ID or by filter. A handler that is running one of them is stopped and rolled back." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Cancel       cancelCommand       `cmd:"" help:"Cancel messages by ID or by filter. If a message is running, its handler is stopped and its transaction is rolled back." example:"jetbox cancel 01890a5d-ac96-774b-bcce-b302099a8057"`
 	Schedule     scheduleCommand     `cmd:"" help:"List, run, pause and cancel cron schedules and scheduled messages."`
 	Replay       replayCommand       `cmd:"" help:"Republish messages that are still in the outbox." example:"jetbox replay --since 1h --dry-run"`
 	Pause        pauseCommand        `cmd:"" help:"Pause a subject, a consumer or the relay. Messages are kept until it is resumed."`

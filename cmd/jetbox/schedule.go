@@ -25,7 +25,7 @@ type scheduleCommand struct {
 type scheduleListCommand struct {
 	operatorFlags
 	Subject string       `help:"List only entries on this subject."`
-	Limit   config.Count `default:"100" help:"Maximum number of schedules, and of messages, to list."`
+	Limit   config.Count `default:"100" help:"Maximum number of entries to list. The limit applies separately to schedules and to scheduled messages."`
 }
 
 func (c scheduleListCommand) Run(ctx context.Context, w console) error {

@@ -36,8 +36,8 @@ type sendCommand struct {
 // uniqueFlags leave out a message while another one like it waits.
 type uniqueFlags struct {
 	Key         string        `help:"Merge the message into a waiting message with the same unique key and subject, if there is one."`
-	Wait        time.Duration `help:"How long the message waits for others with the same unique key."`
-	LongestWait time.Duration `help:"Enable debouncing: each later message with the same unique key replaces the payload and restarts the wait, for at most this long after the first."`
+	Wait        time.Duration `help:"How long to delay the message so that later messages with the same unique key can be merged into it."`
+	LongestWait time.Duration `help:"Enable debouncing: each later message with the same unique key replaces the payload and restarts the wait. This flag limits the total wait, measured from the first message."`
 }
 
 func (c sendCommand) Run(ctx context.Context, w console) error {

@@ -32,7 +32,7 @@ type daemonFlags struct {
 	natsFlags
 	deprecatedFlags
 	Config              string `placeholder:"FILE" help:"Configuration file with streams and handlers (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
-	Streams             string `placeholder:"ensure" help:"With ensure, streams are created and updated to match jetbox.yaml. With verify, they are only checked (JETBOX_STREAMS)."`
+	Streams             string `placeholder:"ensure" help:"How to manage streams: ensure creates and updates them to match jetbox.yaml, and verify only checks them (JETBOX_STREAMS)."`
 	HTTPAddr            string `name:"http-addr" placeholder:"127.0.0.1:8080" help:"Address on which to serve /healthz, /readyz and /metrics (HTTP_ADDR)."`
 	LogLevel            string `placeholder:"info" help:"debug, info, warn or error (LOG_LEVEL)."`
 	LogFormat           string `placeholder:"auto" help:"auto, json or text (LOG_FORMAT)."`

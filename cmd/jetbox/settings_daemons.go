@@ -87,7 +87,7 @@ func (s *settings) checkWorker() {
 func (s *settings) checkPool(db *pgxpool.Config) {
 	need := int32(s.worker.Connections())
 	if db != nil && strings.Contains(db.ConnString(), "pool_max_conns") && db.MaxConns < need {
-		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but must be at least %d: each queue needs its concurrency plus two connections", db.MaxConns, need))
+		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but must be at least %d: each queue needs as many connections as its concurrency, plus two", db.MaxConns, need))
 	}
 }
 
@@ -130,8 +130,8 @@ func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, 
 			return nil, err
 		}
 		if embedded {
-			return nil, fmt.Errorf("jetbox %s cannot use the NATS server inside jetbox up, which serves this database: "+
-				"run jetbox up instead, or set NATS_URL to move to a NATS server of your own", part)
+			return nil, fmt.Errorf("jetbox %s cannot use the NATS server inside jetbox up, which this database currently "+
+				"uses: run jetbox up instead, or set NATS_URL to switch to an external NATS server", part)
 		}
 		return dial()
 	}

@@ -76,7 +76,7 @@ func TestRun_NamesEachMistake(t *testing.T) {
 		"secret file missing":             {[]string{"relay"}, vars{"DATABASE_URL": somewhere, "NATS_TOKEN_FILE": "/nowhere"}, "NATS_TOKEN_FILE: open /nowhere"},
 		"secret file empty":               {[]string{"relay"}, vars{"DATABASE_URL": somewhere, "NATS_TOKEN_FILE": writeFile(t, "empty", "\n")}, "is empty"},
 		"address without a port":          {[]string{"worker", "--http-addr", "foo"}, vars{"DATABASE_URL": somewhere}, "examples: 8080, 127.0.0.1:8080"},
-		"address beyond ports":            {[]string{"api"}, vars{"DATABASE_URL": somewhere, "HTTP_ADDR": "127.0.0.1:99999"}, "a port of 0 to 65535"},
+		"address beyond ports":            {[]string{"api"}, vars{"DATABASE_URL": somewhere, "HTTP_ADDR": "127.0.0.1:99999"}, "a port from 0 to 65535"},
 		"hide payloads":                   {[]string{"api"}, vars{"DATABASE_URL": somewhere, "JETBOX_HIDE_PAYLOADS": "maybe"}, `JETBOX_HIDE_PAYLOADS: "maybe" is not true or false`},
 		"default subject":                 {[]string{"api"}, vars{"DATABASE_URL": somewhere, "JETBOX_DEFAULT_SUBJECT": "a b"}, "such as jobs.default"},
 		"default subject with a wildcard": {[]string{"up", "--default-subject", "jobs.>"}, vars{"DATABASE_URL": somewhere}, `JETBOX_DEFAULT_SUBJECT): "jobs.>" is not`},

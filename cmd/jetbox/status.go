@@ -25,7 +25,7 @@ import (
 type statusCommand struct {
 	operatorFlags
 	consumerFlags
-	Watch bool `help:"Refresh every second, until Ctrl-C."`
+	Watch bool `help:"Refresh every second. Press Ctrl-C to stop."`
 }
 
 // statusReport is the contract of status --json.

@@ -10,7 +10,7 @@ import (
 )
 
 type streamCommand struct {
-	Recreate recreateStreamsCommand `cmd:"" help:"Confirm that NATS has lost its files. Streams that are kept in memory for that reason are deleted, and the relay creates them on disk and republishes their messages." example:"jetbox stream recreate"`
+	Recreate recreateStreamsCommand `cmd:"" help:"Confirm that NATS has lost its files. The temporary in-memory streams are then deleted, and the relay recreates them on disk and republishes their messages." example:"jetbox stream recreate"`
 }
 
 type recreateStreamsCommand struct {

@@ -134,7 +134,7 @@ func TestStreamRecreate_HelpsWhereNATSRefusesAStandIn(t *testing.T) {
 	})
 	testenv.Eventually(t, "status to name the command", func() bool {
 		_, out, _ := invoke(t, r.vars, "status")
-		return strings.Contains(out, "refuses to keep it in memory") && strings.Contains(out, "jetbox stream recreate")
+		return strings.Contains(out, "temporary in-memory replacement") && strings.Contains(out, "jetbox stream recreate")
 	})
 	if code, out, stderr := invoke(t, r.vars, "stream", "recreate"); code != exitOK {
 		t.Fatalf("stream recreate exits with %d: %s%s", code, out, stderr)

@@ -64,7 +64,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 		return err
 	}
 	if err := own.open(ctx, w, c.natsFlags.named(s.env)); errors.Is(err, datadir.ErrInUse) {
-		return fmt.Errorf("another jetbox up is already running with its data in %s: stop it, or choose another directory with --data-dir", own.dir)
+		return fmt.Errorf("another jetbox up process is already using the data directory %s: stop it, or choose another directory with --data-dir", own.dir)
 	} else if errors.Is(err, fs.ErrPermission) {
 		return fmt.Errorf("%w: choose a writable directory with --data-dir", err)
 	} else if err != nil {
@@ -109,8 +109,8 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 func (s *settings) warnOfStreams(ctx context.Context) {
 	for _, c := range s.relay.Streams {
 		if s.fleet != nil && c.Retention != jetstream.WorkQueuePolicy {
-			s.log.LogAttrs(ctx, slog.LevelWarn, "this stream retains messages for other readers, but the embedded NATS server loses them at a "+
-				"failover: set NATS_URL to an external server",
+			s.log.LogAttrs(ctx, slog.LevelWarn, "this stream retains messages for other readers, but the embedded NATS server loses them during "+
+				"a failover: set NATS_URL to an external server",
 				slog.String("stream", c.Name))
 		}
 	}
@@ -250,5 +250,5 @@ func fromEnvFile(name, dir string) (string, error) {
 			return url, nil
 		}
 	}
-	return "", fmt.Errorf("the jetbox up that is running in %s uses an external server: set %s here too", dir, name)
+	return "", fmt.Errorf("the jetbox up process with the data directory %s uses an external server: set %s for this command too", dir, name)
 }

@@ -54,7 +54,7 @@ func TestUp_NeedsNothingButADirectory(t *testing.T) {
 	if code, _, stderr := invoke(t, wrong, "status"); code != exitFailure || strings.Contains(stderr, "tls") || !strings.Contains(stderr, "password authentication failed") {
 		t.Errorf("status with a wrong password = %d %q, want %d and that cause alone", code, stderr, exitFailure)
 	}
-	if code, _, stderr := invoke(t, vars{"JETBOX_DATA_DIR": dir, "HTTP_ADDR": "0"}, "up"); code != exitFailure || !strings.Contains(stderr, "already running with its data in "+dir) {
+	if code, _, stderr := invoke(t, vars{"JETBOX_DATA_DIR": dir, "HTTP_ADDR": "0"}, "up"); code != exitFailure || !strings.Contains(stderr, "already using the data directory "+dir) {
 		t.Errorf("a second up = %d %q, want %d and the directory", code, stderr, exitFailure)
 	}
 	killed, err := os.ReadFile(envFile(dir))

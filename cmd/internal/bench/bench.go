@@ -74,7 +74,7 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("duration is %v, but must be at least 100ms", c.Duration))
 	}
 	if !slices.IsSorted(append([]int{0}, c.History...)) {
-		errs = append(errs, errors.New("the values of history must be in ascending order"))
+		errs = append(errs, errors.New("the history sizes must be in ascending order"))
 	}
 	return errors.Join(errs...)
 }

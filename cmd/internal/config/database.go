@@ -46,7 +46,7 @@ func (f File) checkDatabases(m *mistakes) {
 	for i, d := range f.Databases {
 		wrong := m.of(d.at, "database "+d.Name)
 		wrong(i == 0 && len(f.Streams)+len(f.Schedules)+len(f.Subjects)+len(f.Subscriptions) > 0,
-			"if the file has a databases section, streams, schedules, subjects and subscriptions must be inside its entries")
+			"the file has a databases section, so move streams, schedules, subjects and subscriptions under the database that they belong to")
 		wrong(!databaseName.MatchString(d.Name), "the name must be 1 to 40 lowercase letters, digits and dashes, and start with a letter")
 		for _, other := range f.Databases[:i] {
 			wrong(other.Name == d.Name, "an earlier entry has the same name")

@@ -49,7 +49,7 @@ func TestLoad_RefusesDatabasesThatCouldMixTheirMessages(t *testing.T) {
 		"databases:\n  - name: a\n  - name: b\n":                       `:3:5: database b: stream JOBS already belongs to database a`,
 		a + "  - {name: a, streams: [{name: B, subjects: [b.>]}]}\n":   `:3:6: database a: an earlier entry has the same name`,
 		"databases:\n  - name: A_b\n":                                  `:2:5: database A_b: the name must be 1 to 40 lowercase letters`,
-		a + "streams: [{name: B, subjects: [b.>]}]\n":                  `:2:6: database a: if the file has a databases section, streams, schedules, subjects and subscriptions must be inside its entries`,
+		a + "streams: [{name: B, subjects: [b.>]}]\n":                  `:2:6: database a: the file has a databases section, so move streams, schedules, subjects and subscriptions under the database that they belong to`,
 		a + "worker: {handlers: [{subject: b.x, sql: f}]}\n":           `handler for b.x: no database has a stream that accepts this subject`,
 		"databases:\n  - {name: a, streams: [{name: A}]}\n":            `:2:26: stream A: subjects: at least one subject is required`,
 	} {

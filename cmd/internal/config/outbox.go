@@ -38,7 +38,7 @@ func (f File) checkOutbox(m *mistakes) {
 		wrong := of(s.at, "subject "+s.Subject, "an earlier entry has the same subject: merge the two entries")
 		s.check(wrong)
 		wrong(f.taking(s.Subject) == 0, "no stream accepts this subject")
-		wrong(f.taking(s.Subject) > 1 && s.Ordered, "it matches several streams, but order is guaranteed only within a stream: write one entry per stream")
+		wrong(f.taking(s.Subject) > 1 && s.Ordered, "the subject matches several streams, but ordering is guaranteed only within one stream: write one entry per stream")
 	}
 }
 

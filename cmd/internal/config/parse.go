@@ -119,7 +119,7 @@ func (d *decoder) decode(n *yaml.Node, dst reflect.Value) {
 	case n.Kind == yaml.AliasNode:
 		if d.aliases++; d.aliases > maxAliases {
 			if d.aliases == maxAliases+1 {
-				d.fail(n, "more than %d aliases, or an alias that refers to itself: replace the alias with its value", maxAliases)
+				d.fail(n, "the file has more than %d aliases, or an alias that refers to itself: replace the alias with its value", maxAliases)
 			}
 			return
 		}
@@ -259,7 +259,7 @@ func (d *decoder) scalar(n *yaml.Node, dst reflect.Value) {
 	}
 	text := n.Value
 	if text == "" && n.Style&(yaml.FoldedStyle|yaml.LiteralStyle) != 0 {
-		d.fail(n, "a value that is only > or | must be in quotes")
+		d.fail(n, "a value that consists of just > or | must be quoted")
 		return
 	}
 	if why := mangled(text); why != "" {

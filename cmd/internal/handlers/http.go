@@ -107,8 +107,8 @@ func (h *HTTP) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	}
 	if page.Match(bytes.TrimSpace(body)) { // some endpoints answer so, and others hide behind a login
 		h.paged.Do(func() {
-			h.log.LogAttrs(ctx, slog.LevelWarn, "endpoint returned an HTML page, which counts as success: check a message's result to make "+
-				"sure that it is not from a login page or a proxy",
+			h.log.LogAttrs(ctx, slog.LevelWarn, "the endpoint returned an HTML page, which counts as success: check the message's result to "+
+				"make sure that the response did not come from a login page or a proxy",
 				slog.String("host", h.host), slog.String("subject", msg.Subject), slog.String("message_id", msg.ID.String()))
 		})
 	}

@@ -170,7 +170,7 @@ type exporter struct {
 func (e *exporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	if err != nil && !e.failing {
-		e.log.LogAttrs(ctx, slog.LevelWarn, "exporting traces failed; they are dropped until it succeeds again", slog.Any("error", err))
+		e.log.LogAttrs(ctx, slog.LevelWarn, "could not export traces; traces will be dropped until exporting works again", slog.Any("error", err))
 	}
 	e.failing = err != nil
 	return nil
