@@ -24,7 +24,8 @@ func TestWorker_GivesUpAfterTheTimeThatAHandlerSays(t *testing.T) {
 	if l := e.letter(byTime); took < long || took > 3*long || l.Attempts <= 5 {
 		t.Errorf("the message is dead after %d attempts in %v, want more than 5 in %v: %s", l.Attempts, took, long, l.Reason)
 	}
-	contains(t, "reason", e.letter(byTime).Reason, "after the first one: the test's own failure")
+	contains(t, "reason", e.letter(byTime).Reason, "the message has been failing for ")
+	contains(t, "reason", e.letter(byTime).Reason, ": the test's own failure")
 	contains(t, "reason", e.letter(byBoth).Reason, "attempt 3 of 3 failed")
 	if l := e.letter(atOnce); l.Attempts != 2 {
 		t.Errorf("%d attempts, want the first one and one at the end of the time", l.Attempts)
@@ -40,7 +41,7 @@ func TestWorker_GivesUpAfterTheTimeAlsoWhereTheLastAttemptDidNotEnd(t *testing.T
 		VALUES ($1, 'w', 1, 'away', now() - interval '3 days'), ($1, 'w', 2, 'the worker died', now())`, id)
 	e.start(e.config(), e.effect("n").Limit(inbox.Limits{GiveUpAfter: 72 * time.Hour}))
 	testenv.Eventually(t, "the dead letter", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.dead_letter`) == 1 })
-	contains(t, "reason", e.letter(id).Reason, "2 attempts failed, the last one with: the worker died")
+	contains(t, "reason", e.letter(id).Reason, "2 attempts failed; the last error was: the worker died")
 	e.wantEffects(0)
 }
 

@@ -133,7 +133,7 @@ const (
 	leaveSQL = ` UNION ALL SELECT NULL WHERE set_config('jetbox.message', '', true) IS NULL`
 )
 
-var errNoJSON = errors.New("the message has payload_bytes, and the function reads only payload, which is NULL: send JSON in payload, or read m.payload_bytes in the function")
+var errNoJSON = errors.New("the message has a binary payload in payload_bytes, but the function reads only the payload field, which is NULL: send JSON in payload, or read m.payload_bytes in the function")
 
 // run calls the function for all of ds in one statement. It also takes the role's rights, and gives them back. An error
 // needs no way back to the worker's role: what undoes the call undoes that change too.

@@ -96,7 +96,7 @@ func (w *queueWorker) withdrawHandlers(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 500*time.Millisecond)
 	defer cancel()
 	if err := (store.Store{Consumer: w.cfg.Consumer}).WithdrawHandlers(ctx, w.postgres.Pool, w.id); err != nil {
-		w.log.LogAttrs(ctx, slog.LevelDebug, "could not withdraw this worker's handlers; other workers may take up to 90 seconds to notice that it has stopped", slog.Any("error", err))
+		w.log.LogAttrs(ctx, slog.LevelDebug, "could not unregister this worker's handlers; other workers may take up to 90 seconds to notice that it has stopped", slog.Any("error", err))
 	}
 }
 

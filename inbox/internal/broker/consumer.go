@@ -65,7 +65,7 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 		}
 		// Another worker created the consumer first.
 		if info, err = Check(ctx, js, b.cfg.Stream, b.cfg.Consumer); err != nil || info == nil {
-			return nil, cmp.Or(err, errors.New("consumer: another process created and deleted it concurrently"))
+			return nil, cmp.Or(err, errors.New("another process created and then deleted the consumer while this worker was creating it"))
 		}
 	}
 	if err := b.checkOwner(info); err != nil {
@@ -89,7 +89,7 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 	}
 	if streams.Gained(takes, took) {
 		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "some subjects were removed from the consumer and need another consumer. Until "+
-			"then, an interest stream drops their messages, and other streams keep them",
+			"one exists, their messages are dropped if the stream has interest retention, and kept otherwise",
 			slog.String("stream", b.cfg.Stream), slog.Any("has", took), slog.Any("wants", takes))
 	}
 	if b.strays { // the strays may have subjects that were removed from the consumer earlier
@@ -106,7 +106,7 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 	}
 	if anew {
 		if err := js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
-			return nil, fmt.Errorf("consumer: delete it in order to change its subjects: %w", err)
+			return nil, fmt.Errorf("delete the consumer in order to change its subjects: %w", err)
 		}
 	}
 	want.AckWait, want.FilterSubject, want.FilterSubjects = b.cfg.AckWait, "", takes

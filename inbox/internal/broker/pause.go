@@ -61,7 +61,7 @@ func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *je
 			return nil
 		}
 		if err := streams.SetPause(ctx, js, b.cfg.Stream, b.cfg.Consumer, p.Until); err != nil {
-			return fmt.Errorf("consumer: restore its pause: %w", err)
+			return fmt.Errorf("restore the consumer's paused state: %w", err)
 		}
 	case info.Paused:
 		return b.cfg.Registry.AdoptPause(ctx, b.cfg.Consumer, Pause{Filters: streams.Filters(info.Config), Until: *info.Config.PauseUntil})

@@ -16,7 +16,7 @@ import (
 
 var (
 	errGoexit     = errors.New("handler called runtime.Goexit")
-	errNotStarted = errors.New("the worker has stopped starting calls")
+	errNotStarted = errors.New("the worker is no longer starting handler calls")
 )
 
 type outcome struct {

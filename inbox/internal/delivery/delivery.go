@@ -72,7 +72,7 @@ func (d *Delivery) Screen() {
 	case d.hasFinalAnswer():
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
-		d.Refuse(fmt.Errorf("%d attempts failed, the last one with: %s", d.Attempt-1, verdict.Line(d.LastError, MaxReason)))
+		d.Refuse(fmt.Errorf("%d attempts failed; the last error was: %s", d.Attempt-1, verdict.Line(d.LastError, MaxReason)))
 	default:
 		if why := d.Handler.Blocks(d); why != nil {
 			d.Finish(nil, why)

@@ -43,7 +43,7 @@ const (
 	MaxReason = 1000
 )
 
-var errNoAnswer = errors.New("no answer came in time")
+var errNoAnswer = errors.New("timed out waiting for an answer")
 
 // Decide returns the outcome of the run r for a message with the history h. It has no side effects other than calling backoff,
 // at most once.
@@ -97,7 +97,7 @@ func reasonToGiveUp(h *History, failure error, l Limits) error {
 	case l.expired(h.FailingFor) && h.WasDeferred:
 		return fmt.Errorf("the handler was still busy after %s: %w", words.Span(l.GiveUpAfter), failure)
 	case l.expired(h.FailingFor):
-		return fmt.Errorf("attempt %d failed, %s after the first one: %w", h.Attempt, words.Span(h.FailingFor), failure)
+		return fmt.Errorf("attempt %d failed, and the message has been failing for %s: %w", h.Attempt, words.Span(h.FailingFor), failure)
 	}
 	return nil
 }

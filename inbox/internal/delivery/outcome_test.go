@@ -37,7 +37,7 @@ func TestDecide_MapsHistoryAndRunToOneOutcome(t *testing.T) {
 		"busy":                          {first, busy, three, Deferred, time.Minute, ""},
 		"busy at the last attempt":      {last, busy, three, Deferred, 3 * time.Minute, ""},
 		"failure just before the limit": {History{Attempt: 9, FailingFor: 59 * time.Minute}, failed, hour, Retry, time.Minute, ""},
-		"failure after the limit":       {History{Attempt: 9, FailingFor: 2 * time.Hour}, failed, hour, Dead, 0, "attempt 9 failed, 2 h after the first one: broken"},
+		"failure after the limit":       {History{Attempt: 9, FailingFor: 2 * time.Hour}, failed, hour, Dead, 0, "attempt 9 failed, and the message has been failing for 2 h: broken"},
 		"busy just before the limit":    {History{Attempt: 1, FailingFor: time.Hour - time.Second}, busy, hour, Deferred, time.Second, ""},
 		"busy after the limit":          {History{Attempt: 1, WasDeferred: true, FailingFor: 2 * time.Hour}, busy, hour, Dead, 0, "the handler was still busy after 1 h: broken"},
 		"done meanwhile":                {History{State: Done}, failed, three, Duplicate, 0, ""},

@@ -38,8 +38,8 @@ func New(to prometheus.Registerer, stream, consumer string) (*Metrics, error) {
 	m := &Metrics{
 		processed: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "inbox_processed_messages_total",
-			Help: "Number of finished deliveries. outcome is committed, duplicate (already done), retry (failed), dead, or returned " +
-				"(the worker was stopping, or Postgres was unavailable). subject is the handler's pattern, or empty if no handler " +
+			Help: "Number of finished deliveries. The outcome label is committed, duplicate (already done), retry (failed), dead, or returned " +
+				"(the worker was stopping, or Postgres was unavailable). The subject label is the handler's pattern, or empty if no handler " +
 				"matches.",
 		}, []string{"subject", "outcome"}),
 		duration: prometheus.NewHistogram(doubling("inbox_process_duration_seconds",

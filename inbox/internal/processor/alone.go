@@ -47,7 +47,7 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 func (p *Processor) releaseTurn(ctx context.Context, first *delivery.Delivery) {
 	err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.EndTurns(b, []*delivery.Delivery{first}) })
 	if err != nil {
-		p.Log.LogAttrs(ctx, slog.LevelDebug, "could not release a turn, so the next message is delayed", first.Attrs(err)...)
+		p.Log.LogAttrs(ctx, slog.LevelDebug, "could not release the message's turn, so the next message in line will be delayed", first.Attrs(err)...)
 	}
 }
 

@@ -119,7 +119,7 @@ func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
 	})
 	if err != nil {
 		c.Metrics.Rollbacks.Inc()
-		c.Log.LogAttrs(ctx, slog.LevelDebug, "could not record results together, so each gets its own transaction", slog.Any("error", err))
+		c.Log.LogAttrs(ctx, slog.LevelDebug, "could not record the results in one transaction, so each result is being recorded separately", slog.Any("error", err))
 		return err
 	}
 	c.settle(ctx, s, time.Since(start))

@@ -29,7 +29,7 @@ func (s Store) AnnounceHandlers(ctx context.Context, tx pgx.Tx, worker uuid.UUID
 	for i, h := range handlers {
 		subjects[i] = h.Subject
 	}
-	return database.Exec(ctx, tx, "announce the worker's handlers", announceSQL, worker.String(), s.Consumer, streams.Pattern(subjects))
+	return database.Exec(ctx, tx, "register the worker's handlers", announceSQL, worker.String(), s.Consumer, streams.Pattern(subjects))
 }
 
 const withdrawSQL = `DELETE FROM jetbox.worker_handlers WHERE worker = $1::text::uuid`
@@ -37,7 +37,7 @@ const withdrawSQL = `DELETE FROM jetbox.worker_handlers WHERE worker = $1::text:
 // WithdrawHandlers undoes AnnounceHandlers.
 func (s Store) WithdrawHandlers(ctx context.Context, db database.DB, worker uuid.UUID) error {
 	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "withdraw the worker's handlers", withdrawSQL, worker.String())
+		return database.Exec(ctx, tx, "unregister the worker's handlers", withdrawSQL, worker.String())
 	})
 }
 

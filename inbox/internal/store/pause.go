@@ -22,7 +22,7 @@ const adoptPauseSQL = `SELECT jetbox.adopt_pause($1, $2, $3, $4)`
 // AdoptPause implements [broker.Registry].
 func (c Consumers) AdoptPause(ctx context.Context, consumer string, p broker.Pause) error {
 	return database.Transact(ctx, c.DB, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "record the consumer's pause", adoptPauseSQL, c.Stream, consumer, p.Until, p.Filters)
+		return database.Exec(ctx, tx, "record that the consumer is paused", adoptPauseSQL, c.Stream, consumer, p.Until, p.Filters)
 	})
 }
 

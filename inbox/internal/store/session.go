@@ -58,7 +58,7 @@ const noteSuspectsSQL = `SELECT jetbox.note_suspects($1::text::uuid, $2, $3)`
 // NoteSuspects records that unfinished messages enqueued before until are suspects if this worker crashes.
 func (s Session) NoteSuspects(ctx context.Context, until time.Time) error {
 	return database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "record the progress after a crash", noteSuspectsSQL, s.Worker.String(), s.Server, until)
+		return database.Exec(ctx, tx, "record the progress of crash recovery", noteSuspectsSQL, s.Worker.String(), s.Server, until)
 	})
 }
 

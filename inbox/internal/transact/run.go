@@ -122,7 +122,7 @@ func (t *Transaction) holds(err error) bool {
 
 var (
 	errTxEnded = errors.New("the handler committed or rolled back the worker's transaction, so its effects may have been committed " +
-		"without the message being recorded")
+		"without the message being marked as processed")
 	errTxBusy = errors.New("the handler returned success but left query results open: read or close all rows")
 	errTxLeft = errors.New("the handler returned success although a failed statement had aborted its transaction")
 )

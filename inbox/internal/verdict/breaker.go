@@ -81,7 +81,7 @@ func (b *breaker) trip(err error) {
 	b.why, b.closesAt = err, time.Now().Add(b.pause)
 	what := "the handler is busy, so its messages are being deferred"
 	if e.alike {
-		what = "the handler is failing with the same error for all messages, so they are being deferred: they resume automatically once it is fixed"
+		what = "the handler is failing with the same error for all messages, so they are being deferred: processing resumes automatically once the handler is fixed"
 	}
 	b.log.Log(context.Background(), level, what, slog.Duration("pause", b.pause), slog.Any("error", err))
 }
