@@ -37,7 +37,7 @@ func change(ctx context.Context, try func(timeout time.Duration) (int, error)) (
 		case !database.IsLockTimeout(err) && database.Code(err) != deadlockDetected || ctx.Err() != nil:
 			return changed, fmt.Errorf("migrations: %w", isTaken(withHint(err)))
 		case time.Since(began) > patience:
-			return changed, fmt.Errorf("migrations: other transactions kept a table locked: end the transactions that jetbox doctor "+
+			return changed, fmt.Errorf("migrations: timed out because other transactions are holding a table lock: end the transactions that jetbox doctor "+
 				"lists, or stop the workers, and migrate again: %w", err)
 		}
 		select {

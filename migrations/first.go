@@ -159,8 +159,8 @@ func firstText(name string) string {
 // inTheWay names what of the application's the schema cannot be changed under.
 func inTheWay(err error) error {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "2BP01" { // dependent_objects_still_exist
-		return fmt.Errorf("%w: nothing was changed, because objects of the application depend on jetbox objects that have to "+
-			"change: %s. Drop them, migrate, and create them again: %w", ErrVersion, strings.NewReplacer("\n", ", ", "jetbox_first.", "jetbox.").Replace(e.Detail), err)
+		return fmt.Errorf("%w: nothing was changed, because some of the application's objects depend on jetbox objects that "+
+			"must be changed: %s. Drop them, migrate, and create them again: %w", ErrVersion, strings.NewReplacer("\n", ", ", "jetbox_first.", "jetbox.").Replace(e.Detail), err)
 	}
 	return err
 }

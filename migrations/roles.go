@@ -48,7 +48,7 @@ func (r roles) checkInstall() error {
 	if r.mayCreate || len(r.missing) == 0 || r.ownerOnly(0) {
 		return nil
 	}
-	return fmt.Errorf("%s may not create the roles that jetbox needs: ask an administrator to run %s; then migrate again", r.user, r.createSQL())
+	return fmt.Errorf("%s is not allowed to create the roles that jetbox needs: ask an administrator to run %s; then migrate again", r.user, r.createSQL())
 }
 
 func (r roles) createSQL() string {
@@ -64,7 +64,7 @@ func ownerOnlyNotice(ctx context.Context, db database.DB) (string, error) {
 	if version, err := readVersion(ctx, db); err != nil || version > 0 {
 		return "", err
 	}
-	return fmt.Sprintf("%s may not create roles, so jetbox is installed with %[1]s as its only role. Applications and daemons must all log in as %[1]s. "+
+	return fmt.Sprintf("%s is not allowed to create roles, so jetbox is installed with %[1]s as its only role. Applications and daemons must all log in as %[1]s. "+
 		"For separate roles, see docs/postgres.md, \"Without roles\"", r.user), nil
 }
 

@@ -19,7 +19,7 @@ func TestRelay_MovesWhatIsDueBehindARowThatBreaksARule(t *testing.T) {
 		return ask[int](l, `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'sent'`) == 2
 	})
 	got := ask[string](l, `SELECT concat_ws(' ', consumer, subject, payload, key, headers->'a', reason) FROM jetbox.dead_letter`)
-	if want := `$relay no space {"n": 1} k "b" the outbox refuses it: subject_is_1_to_16_tokens_of_letters_digits_dash_underscore`; got != want {
+	if want := `$relay no space {"n": 1} k "b" the outbox rejected the message: subject_is_1_to_16_tokens_of_letters_digits_dash_underscore`; got != want {
 		t.Errorf("dead letter = %s, want %s", got, want)
 	}
 	if n := ask[int](l, `SELECT count(*) FROM jetbox.scheduled`); n != 0 {
@@ -42,7 +42,7 @@ func TestRelay_MovesWhatIsDueBehindARowThatCannotBeRead(t *testing.T) {
 	testenv.Eventually(t, "the good one to be published", func() bool {
 		return ask[int](l, `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'sent'`) == 1
 	})
-	if got, want := ask[string](l, `SELECT string_agg(reason, ' ') FROM jetbox.dead_letter`), "the outbox refuses it: SQLSTATE 22P05"; got != want {
+	if got, want := ask[string](l, `SELECT string_agg(reason, ' ') FROM jetbox.dead_letter`), "the outbox rejected the message: SQLSTATE 22P05"; got != want {
 		t.Errorf("dead letter = %s, want %s", got, want)
 	}
 }
@@ -59,7 +59,7 @@ func TestRelay_MovesWhatIsDueBehindARowThatTheApplicationRefuses(t *testing.T) {
 	testenv.Eventually(t, "the good one to be published", func() bool {
 		return ask[int](l, `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'sent'`) == 1
 	})
-	if got, want := ask[string](l, `SELECT string_agg(key || ' ' || reason, ' ') FROM jetbox.dead_letter`), "bad the outbox refuses it: SQLSTATE P0001"; got != want {
+	if got, want := ask[string](l, `SELECT string_agg(key || ' ' || reason, ' ') FROM jetbox.dead_letter`), "bad the outbox rejected the message: SQLSTATE P0001"; got != want {
 		t.Errorf("dead letter = %s, want %s", got, want)
 	}
 }

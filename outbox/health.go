@@ -53,7 +53,7 @@ func (h *health) pauseAfter(ctx context.Context, stream string, err error, next 
 	if before, known := h.trouble.Swap(stream, err); known && wait.Alike(before.(error), err) {
 		level = slog.LevelDebug
 	}
-	h.log.LogAttrs(ctx, level, "relay interrupted by an error, will retry",
+	h.log.LogAttrs(ctx, level, "the relay was interrupted by an error and will retry",
 		slog.String("stream", stream), slog.String("class", string(route.Classify(err))), slog.Any("error", err))
 	if well {
 		next.Reset()

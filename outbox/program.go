@@ -112,12 +112,12 @@ func (s *settings) claim(ctx context.Context) error {
 	}
 	s.releasedRules = append(s.releasedRules, rules...)
 	args["leader"] = database.Nullable(s.leader)
-	if err := s.write(ctx, "program "+s.name, claimSQL, args); err != nil {
+	if err := s.write(ctx, "write program "+s.name, claimSQL, args); err != nil {
 		return err
 	}
-	conflicts, err := database.Collect[conflict](ctx, s.conn, "compare with other programs", conflictsSQL, s.name)
+	conflicts, err := database.Collect[conflict](ctx, s.conn, "check for conflicts with other programs", conflictsSQL, s.name)
 	for _, c := range conflicts {
-		s.log.LogAttrs(ctx, slog.LevelWarn, "another program declares this differently, and the last program to start wins: declare it in only one of them",
+		s.log.LogAttrs(ctx, slog.LevelWarn, "another program declares this schedule or rule differently, and the program that started last wins: declare it in only one program",
 			slog.String(c.Kind, c.Name), slog.String("program", c.Program))
 	}
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
@@ -145,8 +145,8 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 	case err != nil:
 		return false, fmt.Errorf("look up the leader's program: %w", err)
 	case name == s.name && differs:
-		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has schedules or rules that differ from the leader's, and they apply only once it becomes the leader. "+
-			"That is normal during a deployment. If the two are different programs, give each its own consumer name", slog.String("program", name))
+		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
+			"the leader. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		return true, nil
 	case name == s.name || superseded:
 		return true, nil

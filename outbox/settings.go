@@ -44,7 +44,7 @@ func (s *settings) write(ctx context.Context, what, sql string, args ...any) err
 		if _, err := tx.Exec(ctx, beginWriteSQL); err != nil {
 			return err
 		}
-		return database.Exec(ctx, tx, "write "+what, sql, args...)
+		return database.Exec(ctx, tx, what, sql, args...)
 	})
 	s.incomplete = s.incomplete || database.IsLockTimeout(err)
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
@@ -77,12 +77,12 @@ func (s *settings) writeRules(ctx context.Context) error {
 	patterns, errs := []string{}, []error{s.claim(ctx)}
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
-		errs = append(errs, s.write(ctx, "subject "+r.Pattern, writeSubjectSQL, pgx.StrictNamedArgs{
+		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, pgx.StrictNamedArgs{
 			"pattern": r.Pattern, "ordered": r.Ordered, "skip_dead": r.SkipDead, "fair": r.Fair, "at_once": r.AtOnce, "at_once_per_key": r.AtOncePerKey,
 			"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey,
 		}))
 	}
-	return cmp.Or(append(errs, s.write(ctx, "the removal of rules that are no longer configured", dropSubjectsSQL, patterns))...)
+	return cmp.Or(append(errs, s.write(ctx, "remove the rules that are no longer configured", dropSubjectsSQL, patterns))...)
 }
 
 const (
@@ -98,12 +98,12 @@ func (s *settings) writeSchedules(ctx context.Context) error {
 	names, errs := []string{}, []error{}
 	for _, r := range slices.Concat(s.releasedSchedules, s.schedules) {
 		names = append(names, r.Name)
-		errs = append(errs, s.write(ctx, "schedule "+r.Name, writeRepeatSQL, pgx.StrictNamedArgs{
+		errs = append(errs, s.write(ctx, "write schedule "+r.Name, writeRepeatSQL, pgx.StrictNamedArgs{
 			"name": r.Name, "cron": r.Cron, "subject": r.Subject, "payload": cmp.Or(string(r.Payload), "{}"), "time_zone": cmp.Or(r.TimeZone, "UTC"),
 			"key": database.Nullable(r.Key), "headers": r.Headers, "queue": r.Queue,
 		}))
 	}
 	return cmp.Or(append(errs,
-		s.write(ctx, "the removal of schedules that are no longer configured", dropRepeatsSQL, names),
-		s.write(ctx, "the restart of stopped schedules", retryRepeatsSQL))...)
+		s.write(ctx, "remove the schedules that are no longer configured", dropRepeatsSQL, names),
+		s.write(ctx, "restart stopped schedules", retryRepeatsSQL))...)
 }

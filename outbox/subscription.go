@@ -67,14 +67,14 @@ func (c RelayConfig) validateSubscriptions() error {
 		check(!slices.ContainsFunc(c.Subscriptions[:n], func(o Subscription) bool { return o.Stream == s.Stream }),
 			"the subscription is declared twice: list all of its subjects in a single subscription")
 		check(!s.StartAt.After(time.Now()), "StartAt is in the future: use StartNow or an earlier time")
-		check(!s.StartNow || s.StartAt.IsZero(), "set either StartAt or StartNow")
+		check(!s.StartNow || s.StartAt.IsZero(), "StartAt and StartNow cannot both be set")
 		check(s.Dial != nil || !c.OwnBroker,
 			"the embedded NATS server has only this database's streams: specify the publisher's server (Dial in Go, nats in jetbox.yaml), or set NATS_URL")
 		target := s.target(c.Streams)
 		check(target >= 0 && c.Streams[target].Retention == jetstream.WorkQueuePolicy,
-			"its events need a work queue of this database, and stream %s is not declared as one", cmp.Or(s.Into, c.Streams[0].Name))
+			"events must be imported into one of this database's work queue streams, but stream %s is not declared as a work queue", cmp.Or(s.Into, c.Streams[0].Name))
 		for i, declared := range c.Streams {
-			check(s.Dial != nil || declared.Name != s.Stream, "this database publishes to that stream itself: remove it from the declared streams")
+			check(s.Dial != nil || declared.Name != s.Stream, "a database cannot subscribe to a stream that it publishes to: remove the stream from the declared streams")
 			check(i == target || declared.Name == s.Stream || len(s.Subjects) == 0 || !streams.Overlap(streams.Carried(declared), s.Subjects),
 				"the declared stream %s has the same subjects: remove them from that stream", declared.Name)
 		}
@@ -103,7 +103,7 @@ func (l *leader) subscribe(ctx context.Context, s Subscription) {
 	pause, problem := newPause(), error(nil)
 	im.Reading = func() {
 		if problem != nil {
-			im.Log.LogAttrs(ctx, slog.LevelInfo, "the subscription is reading again")
+			im.Log.LogAttrs(ctx, slog.LevelInfo, "the subscription has resumed")
 			l.health.subscriptions.Delete(s.Stream)
 		}
 		problem = nil

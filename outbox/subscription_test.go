@@ -447,11 +447,11 @@ func TestNewRelay_RefusesASubscriptionThatCannotWork(t *testing.T) {
 	orders := []outbox.Subscription{{Stream: "ORDERS", Subjects: []string{"orders.>"}}}
 	other := jetstream.StreamConfig{Name: "OTHER", Subjects: []string{"orders.x"}}
 	for want, cfg := range map[string]outbox.RelayConfig{
-		"embedded NATS":            {Subscriptions: orders, OwnBroker: true},
-		"declared twice":           {Subscriptions: append(orders, orders...)},
-		"need a work queue":        {Subscriptions: orders, Streams: []jetstream.StreamConfig{other}},
-		"publishes to that stream": {Subscriptions: orders, Streams: []jetstream.StreamConfig{streams.Default(), ordersStream}},
-		"has the same subjects":    {Subscriptions: orders, Streams: []jetstream.StreamConfig{streams.Default(), other}},
+		"embedded NATS":                 {Subscriptions: orders, OwnBroker: true},
+		"declared twice":                {Subscriptions: append(orders, orders...)},
+		"not declared as a work queue":  {Subscriptions: orders, Streams: []jetstream.StreamConfig{other}},
+		"a stream that it publishes to": {Subscriptions: orders, Streams: []jetstream.StreamConfig{streams.Default(), ordersStream}},
+		"has the same subjects":         {Subscriptions: orders, Streams: []jetstream.StreamConfig{streams.Default(), other}},
 	} {
 		if _, err := outbox.NewRelay(nil, nil, cfg); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("NewRelay = %v, want an error with %q", err, want)

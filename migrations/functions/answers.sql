@@ -168,7 +168,7 @@ BEGIN
 		SELECT s.status, s.subject, s.changed_at INTO was FROM jetbox.message_status(id) s;
 		RAISE EXCEPTION 'message % is not waiting for an answer: it has been % since %', id,
 			CASE was.status WHEN 'dead' THEN 'a dead letter' ELSE was.status END, to_char(was.changed_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS "UTC"')
-			USING ERRCODE = 'JB002', HINT = 'The message was ended by an earlier answer, a timeout or an operator. This answer had no effect.';
+			USING ERRCODE = 'JB002', HINT = 'The message was already finished by an earlier answer, a timeout or an operator. This answer had no effect.';
 	END IF;
 	IF n = 0 AND EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = ANY (open) AND (a.early OR a.error IS NOT NULL)) THEN
 		RAISE EXCEPTION 'message % has already been answered', id USING ERRCODE = 'JB002', HINT = 'This answer had no effect.';

@@ -89,7 +89,7 @@ BEGIN
 			VALUES (due.message_id, '$relay', due.subject, due.key,
 				CASE WHEN jetbox.escapes_are_text(due.headers) THEN CASE WHEN jetbox.headers_are_strings(due.headers) THEN due.headers END END,
 				due.payload, due.payload_bytes, coalesce(due.content_type, CASE WHEN due.payload_bytes IS NOT NULL THEN 'application/octet-stream' END),
-				'the outbox refuses it: ' || CASE code WHEN '23514' THEN rule ELSE 'SQLSTATE ' || code END)
+				'the outbox rejected the message: ' || CASE code WHEN '23514' THEN rule ELSE 'SQLSTATE ' || code END)
 			ON CONFLICT (message_id, consumer) DO UPDATE SET
 				subject = excluded.subject, key = excluded.key, headers = excluded.headers, payload = excluded.payload,
 				payload_bytes = excluded.payload_bytes, content_type = excluded.content_type, reason = excluded.reason, died_at = excluded.died_at;

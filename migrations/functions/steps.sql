@@ -145,7 +145,7 @@ BEGIN
 				RAISE;
 			END IF;
 			GET STACKED DIAGNOSTICS rule = CONSTRAINT_NAME;
-			reason := 'the outbox refuses it: ' || coalesce(nullif(rule, ''), 'SQLSTATE ' || SQLSTATE);
+			reason := 'the outbox rejected the message: ' || coalesce(nullif(rule, ''), 'SQLSTATE ' || SQLSTATE);
 		END;
 	END IF;
 	INSERT INTO jetbox.dead_letter (message_id, consumer, subject, key, headers, payload, reason)

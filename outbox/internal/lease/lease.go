@@ -53,7 +53,7 @@ type Obstacle struct {
 
 // Acquire waits until the lease is free and takes it under a new epoch. It calls standBy each time that it has to wait.
 func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
-	if err := database.Exec(ctx, l.Conn, "listen for the release of the lease", listenLeaseSQL); err != nil {
+	if err := database.Exec(ctx, l.Conn, "listen for lease release notifications", listenLeaseSQL); err != nil {
 		return err
 	}
 	for {
@@ -133,7 +133,7 @@ func (l *Lease) awaitDoorbell(ctx context.Context, d time.Duration) error {
 	// The connection may have died without reporting an error, so the client needs a timeout too.
 	ctx, cancel := context.WithTimeout(ctx, d+l.TTL)
 	defer cancel()
-	return database.Exec(ctx, l.Conn, "wait for the idle leader", awaitDoorbellSQL)
+	return database.Exec(ctx, l.Conn, "wait on the idle leader's doorbell lock", awaitDoorbellSQL)
 }
 
 // renewLeaseSQL also returns the next due time, the pause state and the rules, to save round trips.

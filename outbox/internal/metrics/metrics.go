@@ -43,24 +43,24 @@ func New() *Relay {
 	return &Relay{
 		Active:    gauge("outbox_relay_active", "1 while this relay is the leader. The gauges of a standby relay are 0."),
 		Published: counter("outbox_published_messages_total", "Number of messages that NATS has acknowledged and that are recorded in the ledger."),
-		Dead:      counter("outbox_dead_messages_total", "Dead letters of the relay: messages that no stream could accept, or that no worker processed within the retention of the inbox."),
-		Failures: counters("outbox_publish_failures_total", "reason", "Number of failed publishes. reason is configuration (the "+
+		Dead:      counter("outbox_dead_messages_total", "Number of messages that the relay dead-lettered because no stream could accept them, or because no worker processed them within the inbox retention."),
+		Failures: counters("outbox_publish_failures_total", "reason", "Number of failed publishes. The reason label is configuration (the "+
 			"relay's log names the setting to correct), back_pressure (a stream is full or the server is busy), in_process (NATS is "+
 			"still storing an earlier copy) or unknown (such as a timeout)."),
 		Duration: doubling("outbox_publish_duration_seconds", "Time from sending a batch to NATS until its last acknowledgement.", 0.0005),
 		Size:     doubling("outbox_batch_messages", "Number of messages per published batch.", 1),
-		polls:    counters("outbox_poll_cycles_total", "result", "Polls of the outbox. result is empty, partial, or full, which means a backlog."),
-		wakeups:  counters("outbox_wakeups_total", "source", "Wake-ups of an idle relay. source is notify (by a writer) or poll (by the timer)."),
+		polls:    counters("outbox_poll_cycles_total", "result", "Number of times that the relay polled the outbox. The result label is empty, partial or full; full indicates a backlog."),
+		wakeups:  counters("outbox_wakeups_total", "source", "Number of times that an idle relay woke up. The source label is notify (woken by a writer) or poll (woken by the timer)."),
 		Rewinds: counter("outbox_rewinds_total",
 			"Number of times that the relay rewound its ledger, for example after a Postgres failover or the deletion of a stream."),
 		Resent: counter("outbox_resent_messages_total", "Number of messages that were republished because they were missing from a consumer's inbox."),
 		pending: gauge("outbox_pending_messages",
 			"Number of committed messages that have not been published yet. It is an estimate above 100,000 and while a backlog is being read."),
-		oldest: gauge("outbox_oldest_pending_age_seconds", "Age of the oldest pending message, by the clock of Postgres."),
+		oldest: gauge("outbox_oldest_pending_age_seconds", "Age of the oldest pending message, measured with the Postgres server's clock."),
 		Waiting: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "outbox_waiting_messages",
 			Help: "Number of messages that are due but are waiting for their turn because of ordering, a limit or a unique key. " +
-				"subject is the rule's pattern, or empty for unique keys. At most 100,000 are counted per subject, and none while " +
+				"The subject label is the rule's pattern, or empty for unique keys. At most 100,000 are counted per subject, and none while " +
 				"the relay is paused.",
 		}, []string{"subject"}),
 		subscriptions: newSubscriptions(),

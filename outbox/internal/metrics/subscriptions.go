@@ -19,9 +19,9 @@ func newSubscriptions() subscriptions {
 	}
 	return subscriptions{
 		imported: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "outbox_subscription_events_total", Help: "Events that a subscription has read for its subjects, including duplicates.",
+			Name: "outbox_subscription_events_total", Help: "Number of events that the subscription has read on its subjects, including duplicates.",
 		}, labels),
-		lag:    gauge("outbox_subscription_lag_messages", "Messages of the stream that the subscription has not read yet. Only the leader reports this."),
+		lag:    gauge("outbox_subscription_lag_messages", "Number of messages in the stream that the subscription has not read yet. Only the leader reports this."),
 		lagAge: gauge("outbox_subscription_lag_seconds", "How far the subscription is behind its stream. It also grows while the subscription is stopped."),
 		hasGap: gauge("outbox_subscription_gap", "1 while a subscription is stopped because events are missing from its stream."),
 	}

@@ -81,7 +81,7 @@ func pastStreams(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, wa
 		case errors.Is(err, jetstream.ErrStreamNotFound):
 		case err != nil: // one unavailable stream must not block the other streams
 			p.silent = errors.Join(p.silent, err)
-			log.LogAttrs(ctx, slog.LevelWarn, "a stream that is not in jetbox.yaml is unavailable", slog.Any("error", err))
+			log.LogAttrs(ctx, slog.LevelWarn, "a stream that is not declared in jetbox.yaml is unavailable", slog.Any("error", err))
 		default:
 			p.list = append(p.list, info)
 		}

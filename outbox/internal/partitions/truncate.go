@@ -147,7 +147,7 @@ func (r *Keeper) truncate(ctx context.Context, s *scan) (truncated bool, err err
 		if late {
 			return nil
 		}
-		if err := database.Exec(ctx, tx, "record how far the outbox is truncated", truncatedSQL, LastID(s.lap)); err != nil {
+		if err := database.Exec(ctx, tx, "record the position up to which the outbox is truncated", truncatedSQL, LastID(s.lap)); err != nil {
 			return err
 		}
 		err = replaceRows(ctx, tx, child, rows)
@@ -181,7 +181,7 @@ func replaceRows(ctx context.Context, tx pgx.Tx, child int64, rows *bytes.Buffer
 		return err
 	}
 	if _, err := tx.Conn().PgConn().CopyFrom(ctx, rows, fmt.Sprintf(copyInSQL, child)); err != nil {
-		return fmt.Errorf("write unfinished messages back: %w", err)
+		return fmt.Errorf("reinsert unfinished messages: %w", err)
 	}
 	return database.Exec(ctx, tx, "index unfinished messages", summarizeSQL, child, 0)
 }

@@ -58,7 +58,7 @@ type Comparison struct {
 
 // Run compares the newly published messages with the inbox of every consumer.
 func (c *Comparison) Run(ctx context.Context) error {
-	consumers, err := database.Collect[confirmed](ctx, c.Conn, "compare with the inboxes: list consumers", consumersSQL, c.Retention)
+	consumers, err := database.Collect[confirmed](ctx, c.Conn, "list the consumers whose inboxes are checked for lost messages", consumersSQL, c.Retention)
 	if err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func (c *Comparison) Run(ctx context.Context) error {
 	// Consumers that are up to date are included, because their subjects may have changed.
 	for _, of := range consumers {
 		if failed := c.consumer(ctx, of); failed != nil { // one failure must not block the other consumers
-			err = errors.Join(err, fmt.Errorf("compare with the inbox of consumer %s of stream %s: %w", of.Name, of.Stream, failed))
+			err = errors.Join(err, fmt.Errorf("check the inbox of consumer %s of stream %s for lost messages: %w", of.Name, of.Stream, failed))
 		}
 	}
 	return err

@@ -93,7 +93,7 @@ func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err
 		if err != nil {
 			return err
 		}
-		if err := database.Exec(ctx, tx, "correct due times for the new server's clock", correctTimesSQL); err != nil {
+		if err := database.Exec(ctx, tx, "adjust due times to the new server's clock", correctTimesSQL); err != nil {
 			return err
 		}
 		return database.Exec(ctx, tx, "record the cluster and timeline", setLineageSQL, now, l.Epoch)
@@ -120,7 +120,7 @@ func (l Lineage) awaitOriginal(ctx context.Context, cluster string) error {
 		if original != "" {
 			if heard.IsZero() {
 				l.Log.LogAttrs(ctx, slog.LevelWarn, "this database is a copy and the original's relay is still running, so this "+
-					"relay is waiting: stop the original's relay if the copy replaces it, or give the copy its own NATS", slog.String("original", original))
+					"relay is waiting: stop the original's relay if the copy replaces it, or give the copy its own NATS server", slog.String("original", original))
 			}
 			heard = time.Now()
 		}

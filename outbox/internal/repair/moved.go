@@ -34,6 +34,6 @@ ORDER BY id`
 // Rewinding the lost stream does not publish those subjects, and the new stream finds nothing to move. resendMoved
 // therefore enqueues the unfinished messages of those subjects again.
 func resendMoved(ctx context.Context, db database.DB, stream string) error {
-	return database.Exec(ctx, db, "enqueue the lost messages of subjects that have moved", resendMovedSQL,
+	return database.Exec(ctx, db, "re-enqueue lost messages whose subjects have moved to another stream", resendMovedSQL,
 		pgx.StrictNamedArgs{"stream": stream, "declared": ledger.DeclaredAnew, "consumer": "", "any": true})
 }

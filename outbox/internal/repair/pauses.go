@@ -23,7 +23,7 @@ func RestorePauses(ctx context.Context, db database.DB, js jetstream.JetStream) 
 	consumers, err := database.Collect[struct{ Stream, Name string }](ctx, db, "list paused consumers", pausedConsumersSQL)
 	for _, c := range consumers {
 		if failed := restorePause(ctx, db, js, c.Stream, c.Name); failed != nil {
-			err = errors.Join(err, fmt.Errorf("restore the pause of consumer %s of stream %s: %w", c.Name, c.Stream, failed))
+			err = errors.Join(err, fmt.Errorf("restore the paused state of consumer %s of stream %s: %w", c.Name, c.Stream, failed))
 		}
 	}
 	return err

@@ -29,7 +29,7 @@ func AnnounceReplay(ctx context.Context, db database.DB, js jetstream.JetStream,
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("check how far back the replay reaches: %w", err)
+		return fmt.Errorf("determine the start time of the replay: %w", err)
 	}
 	return streams.NoteReplay(ctx, js, stream, generation, since)
 }

@@ -88,7 +88,7 @@ func (s Stragglers) Find(ctx context.Context, child int64, from, to uint32) ([]p
 	}
 	if dead := len(rows) - len(stragglers); dead > 0 {
 		s.Metrics.Dead.Add(float64(dead))
-		s.Log.LogAttrs(ctx, slog.LevelError, "messages became dead letters because no worker processed them within the retention of the inbox; "+
+		s.Log.LogAttrs(ctx, slog.LevelError, "messages became dead letters because no worker processed them within the inbox retention; "+
 			"list them with jetbox dead", slog.Int("messages", dead))
 	}
 	return stragglers, nil

@@ -138,7 +138,7 @@ func (b *fastBatch) reply(data []byte) {
 	case r.Error != nil && b.err == nil:
 		b.err = r.Error
 	case r.Type == "gap" && b.err == nil:
-		b.err = errors.New("the server missed a message")
+		b.err = errors.New("the server reported a gap in the batch")
 	}
 	if r.Type == "" {
 		b.ended, b.count, b.seq = true, r.Count, r.Seq

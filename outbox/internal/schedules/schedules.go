@@ -112,7 +112,7 @@ func run(ctx context.Context, conn *pgx.Conn, log *slog.Logger, list []repeat) e
 	}
 	// It breaks a rule, or a value cannot be read. The error's text may hold part of the row: it is left out.
 	if code := database.Code(err); strings.HasPrefix(code, "22") || strings.HasPrefix(code, "23") {
-		return list[0].stop(ctx, conn, log, "the outbox refuses it: "+cmp.Or(database.BrokenRule(err), "SQLSTATE "+code))
+		return list[0].stop(ctx, conn, log, "the outbox rejected the message: "+cmp.Or(database.BrokenRule(err), "SQLSTATE "+code))
 	}
 	return fmt.Errorf("schedule %s: %w", list[0].Name, err)
 }

@@ -15,7 +15,7 @@ import (
 // replayGrace is how long a publisher may take to start its replay after it has recreated its stream.
 const replayGrace = 10 * time.Second
 
-var errReplaced = errors.New("the stream was recreated a moment ago, and its publisher has not started to replay events yet")
+var errReplaced = errors.New("the stream was just recreated, and its publisher has not started to replay events yet")
 
 // locate moves the position to where reading can continue without losing an event. If there is no such position, it
 // returns a *streams.Gap.

@@ -105,7 +105,7 @@ const (
 func (im *Importer) save(ctx context.Context, next position, events []event) error {
 	received := len(events)
 	if events = slices.DeleteFunc(events, func(e event) bool { return next.excludes(&e) }); len(events) < received {
-		im.Log.LogAttrs(ctx, slog.LevelInfo, "ignoring replayed events from before the subscription's start, an accepted gap or an added subject",
+		im.Log.LogAttrs(ctx, slog.LevelInfo, "ignoring replayed events that were published before the subscription started, before a gap was accepted, or before their subject was added",
 			slog.Int("events", received-len(events)), slog.Uint64("sequence", next.Sequence))
 	}
 	if err := im.renameOld(ctx, events); err != nil {

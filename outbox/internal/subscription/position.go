@@ -78,7 +78,7 @@ WITH moved AS (
 	WHERE stream = $1 AND incarnation = $2 AND sequence = $3 RETURNING 1)
 SELECT 1 / count(*) FROM moved`
 
-var errMoved = fmt.Errorf("%w: the position in the database has changed", ErrInterrupted)
+var errMoved = fmt.Errorf("%w: the subscription's position in the database has changed", ErrInterrupted)
 
 // queueMove queues the statement that replaces the position with next. The statement fails with errMoved if the stored
 // position differs from the importer's current position.
@@ -121,5 +121,5 @@ func (im *Importer) saveProblem(ctx context.Context, problem error) error {
 		since = cmp.Or(im.at.createdAt, time.Now())
 	}
 	im.Metrics.Stopped(until != nil, im.at.Lag, since)
-	return database.Exec(ctx, im.Conn, "record the subscription's problem", problemSQL, im.Stream, deadletter.Text(problem.Error()), until, im.at.Lag)
+	return database.Exec(ctx, im.Conn, "record the subscription's error", problemSQL, im.Stream, deadletter.Text(problem.Error()), until, im.at.Lag)
 }

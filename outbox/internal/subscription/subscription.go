@@ -58,7 +58,7 @@ const (
 )
 
 // ErrInterrupted means that the sequence of messages was interrupted. The next call of Run determines the cause.
-var ErrInterrupted = errors.New("the stream's messages are not consecutive")
+var ErrInterrupted = errors.New("the stream's sequence numbers are not consecutive")
 
 // Run imports events until ctx is done or an error occurs. It records the error for jetbox status before it returns it.
 func (im *Importer) Run(ctx context.Context) error {
@@ -114,7 +114,7 @@ func Open(ctx context.Context, js jetstream.JetStream, name string, subjects []s
 	}
 	for _, s := range subjects {
 		if c := info.Config; len(c.Subjects) > 0 && len(c.Sources) == 0 && c.SubjectTransform == nil && !streams.Overlap(c.Subjects, []string{s}) {
-			return nil, fmt.Errorf("the stream has only the subjects %s, so it has no events on %s: correct the subscription", strings.Join(c.Subjects, ", "), s)
+			return nil, fmt.Errorf("the stream accepts only the subjects %s, so it has no events on %s: correct the subscription", strings.Join(c.Subjects, ", "), s)
 		}
 	}
 	stream.CachedInfo().Config.AllowDirect = false // only the stream's leader may answer, because replicas and mirrors can lag
