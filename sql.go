@@ -76,7 +76,7 @@ func (t *sqlTx) Autocommit() database.DB {
 	case t.tx == nil:
 		return t
 	case t.err == nil:
-		return &sqlTx{err: fmt.Errorf("jetbox: a %T is a transaction, which may still be rolled back: pass the *sql.DB", t.tx)}
+		return &sqlTx{err: fmt.Errorf("jetbox: this call must not run in a transaction, which could be rolled back, but got a %T: pass the *sql.DB", t.tx)}
 	}
 	return &sqlTx{tx: t.tx}
 }

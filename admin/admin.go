@@ -123,7 +123,7 @@ func (h *Handler) start(ctx context.Context, db *pgxpool.Pool) error {
 	for _, run := range []func(context.Context) error{jobs.Run, facts.Run} {
 		h.background.Go(func() {
 			if err := run(ctx); err != nil {
-				cfg.Logger.LogAttrs(ctx, slog.LevelError, "a background task of the dashboard has stopped", slog.Any("error", err))
+				cfg.Logger.LogAttrs(ctx, slog.LevelError, "a dashboard background task has stopped", slog.Any("error", err))
 			}
 		})
 	}

@@ -82,7 +82,7 @@ func (o Operator) CountUnfinished(ctx context.Context, f Filter) (int64, error) 
 // none of the jobs can start. An empty filter is refused; use the subject > to cancel every job.
 func (o Operator) Cancel(ctx context.Context, f Filter) (int64, error) {
 	if jobfilter.Filter(f).IsZero() {
-		return 0, errors.New("admin: the filter is empty: set Subject to > to cancel every job")
+		return 0, errors.New("admin: the filter is empty: to cancel every job, set Subject to \">\"")
 	}
 	consumers := o.Consumers
 	if len(consumers) == 0 {

@@ -17,7 +17,7 @@ func Native(ctx context.Context, tx pgx.Tx) (pgx.Tx, error) {
 	}
 	var found connFinder
 	if _, err := tx.Exec(ctx, "SELECT", &found); err != nil {
-		return nil, fmt.Errorf(`this needs a usable transaction of the database/sql driver "pgx" (github.com/jackc/pgx/v5/stdlib): %w`, err)
+		return nil, fmt.Errorf(`this operation requires an open transaction from the database/sql driver "pgx" (github.com/jackc/pgx/v5/stdlib): %w`, err)
 	}
 	// Send a no-op instead of BEGIN, because the transaction has already begun.
 	return found.conn.BeginTx(ctx, pgx.TxOptions{BeginQuery: "SELECT"})

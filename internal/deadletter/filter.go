@@ -174,7 +174,7 @@ LIMIT @limit`
 func Oldest(ctx context.Context, db database.Querier, f Filter, limit int) ([]Summary, error) {
 	args := f.args()
 	args["limit"] = limit
-	return database.Collect[Summary](ctx, db, "deadletter: find the oldest", oldestSQL, args)
+	return database.Collect[Summary](ctx, db, "deadletter: find the oldest dead letters", oldestSQL, args)
 }
 
 // Group is the letters that one mistake has probably in common.

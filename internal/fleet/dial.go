@@ -29,7 +29,7 @@ const (
 
 var (
 	errNoLeader = errors.New("no leader has been elected yet, so there is no NATS server to connect to")
-	errOutside  = errors.New("the leader uses an external NATS, but this process has none configured: set NATS_URL here too")
+	errOutside  = errors.New("the leader uses an external NATS server, but this process has none configured: set NATS_URL for this process too")
 	errMoved    = errors.New("another process has become the leader")
 	errEnding   = errors.New("this process is shutting down")
 )
@@ -142,7 +142,7 @@ func Server(ctx context.Context, db database.DB) func(name, inboxPrefix string, 
 	return func(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
 		login := at
 		if login.Token = cmp.Or(tokens[inboxPrefix], relay); login.Token == "" {
-			return nil, fmt.Errorf("this Postgres role may not connect to the embedded NATS server as %q: "+
+			return nil, fmt.Errorf("this Postgres role is not allowed to connect to the embedded NATS server as %q: "+
 				"commands need jetbox_operator or jetbox_api, and a worker needs jetbox_worker", name)
 		}
 		return login.dial(name, inboxPrefix, more...)

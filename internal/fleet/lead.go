@@ -55,7 +55,7 @@ func (m *Member) Lead(ctx context.Context, epoch int64) error {
 		at.Epoch = epoch
 		m.setAddress(at)
 	} else if !errors.Is(err, pgx.ErrNoRows) {
-		return wait.UnlessDone(ctx, fmt.Errorf("announce the NATS server: %w", err))
+		return wait.UnlessDone(ctx, fmt.Errorf("record the address of the embedded NATS server: %w", err))
 	}
 	for probationEnds, seen := time.After(probation), 0; ; {
 		select {
@@ -73,7 +73,7 @@ func (m *Member) Lead(ctx context.Context, epoch int64) error {
 			if 2*c.n > others && !stay {
 				return wait.UnlessDone(ctx, fmt.Errorf("stepping down as the leader, because %w", problem))
 			}
-			m.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "this process stays the leader, although some workers cannot receive messages", slog.Any("error", problem))
+			m.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "this process remains the leader, although some workers cannot receive messages", slog.Any("error", problem))
 		}
 	}
 }

@@ -137,6 +137,6 @@ func TestLead_StaysIfThePreviousLeaderWasUnreachableToo(t *testing.T) {
 		t.Fatal("Lead = nil, want the first leader to step down")
 	}
 	_, gaveUp := lead(t, db, b)
-	log.await(t, "stays the leader")
+	log.await(t, "remains the leader")
 	stillLeads(t, gaveUp)
 }

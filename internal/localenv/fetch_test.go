@@ -68,7 +68,7 @@ func TestFetch_KeepsNothingOfAnArchiveThatIsWrong(t *testing.T) {
 			f, _ := fetching(t, []byte(served))
 			f.build.sha256 = sum(archive)
 			_, err := f.start(t.Context(), t.TempDir(), nil, nil)
-			if err == nil || !strings.Contains(err.Error(), "its SHA-256 is") {
+			if err == nil || !strings.Contains(err.Error(), "its SHA-256 checksum is") {
 				t.Errorf("start = %v, want a refusal", err)
 			}
 			onlyThere(t, f.build)

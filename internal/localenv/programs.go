@@ -21,7 +21,7 @@ import (
 
 const oldestMajor = 14
 
-var errNoPrograms = errors.New("they are not installed")
+var errNoPrograms = errors.New("the binaries are not installed")
 
 // finder says where to look for a server; a test looks elsewhere.
 type finder struct {
@@ -238,7 +238,7 @@ func (b build) verify(path string) error {
 		return fmt.Errorf("compute the checksum: %w", err)
 	}
 	if sum := fmt.Sprintf("%x", sha256.Sum256(archive)); sum != b.sha256 {
-		return fmt.Errorf("its SHA-256 is %s, but that of %s.tar.gz must be %s", sum, b.name, b.sha256)
+		return fmt.Errorf("its SHA-256 checksum is %s, but the expected checksum of %s.tar.gz is %s", sum, b.name, b.sha256)
 	}
 	return nil
 }

@@ -301,7 +301,7 @@ func LogTo(log *slog.Logger) nats.Option {
 		}
 		o.AsyncErrorCB = func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			if errors.Is(err, nats.ErrPermissionViolation) {
-				say(slog.LevelError, "NATS denied an operation that this user has no permission for", slog.Any("error", err))
+				say(slog.LevelError, "NATS denied an operation because this user lacks the required permission", slog.Any("error", err))
 				return
 			}
 			say(slog.LevelWarn, "NATS reported an error", slog.Any("error", err))

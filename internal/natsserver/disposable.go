@@ -197,7 +197,7 @@ func (d *Disposable) claim(owner string, foreign func(map[string]string) bool) e
 		return err
 	}
 	if known || slices.ContainsFunc(streams, func(s storedStream) bool { return foreign(s.Metadata) }) {
-		d.logDiscard(slog.LevelInfo, errors.New("it belongs to another database, or to this one before a restore or failover"))
+		d.logDiscard(slog.LevelInfo, errors.New("the store belongs to another database, or predates a restore or failover of this database"))
 		if err := d.restartEmpty(); err != nil {
 			return err
 		}

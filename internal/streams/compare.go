@@ -38,7 +38,7 @@ func judge(have, want jetstream.StreamConfig) (target jetstream.StreamConfig, ed
 	target = merge(have, want)
 	lines := losses(target)
 	if want.SubjectTransform != nil && transform(target) != transform(want) {
-		lines = append(lines, "it already has a subject transform, so it cannot receive the events of a subscription: declare another work queue for them")
+		lines = append(lines, "the stream already has a subject transform, so it cannot receive the events of a subscription: declare another work queue for them")
 	}
 	for _, d := range compare(have, target) {
 		if d.kind == fixed {

@@ -26,10 +26,10 @@ func losses(c jetstream.StreamConfig) (found complaints) {
 	found.note(c.Discard == jetstream.DiscardOld && c.MaxBytes > 0,
 		"discard is old with max_bytes %d, so a full stream drops messages it has acknowledged: %s --discard=new", c.MaxBytes, edit)
 	found.note(c.MaxMsgsPerSubject > 0 && (c.Discard == jetstream.DiscardOld || !c.DiscardNewPerSubject),
-		"max_msgs_per_subject is %d, so a new message drops an older one of its subject: %s --max-msgs-per-subject=-1", c.MaxMsgsPerSubject, edit)
+		"max_msgs_per_subject is %d, so a new message evicts an older message on the same subject: %s --max-msgs-per-subject=-1", c.MaxMsgsPerSubject, edit)
 	found.note(c.MaxAge > 0 && c.MaxAge < minAge,
 		"max_age is %s, but must be at least %s or unlimited, because older messages are dropped while workers are down: %s --max-age=%s", c.MaxAge, minAge, edit, minAge)
-	found.note(c.NoAck, "no_ack is true, so a publisher never learns what was stored: %s --ack", edit)
+	found.note(c.NoAck, "no_ack is true, so publishers get no confirmation that a message was stored: %s --ack", edit)
 	found.note(c.PersistMode == jetstream.AsyncPersistMode,
 		"persist_mode is async, so messages are acknowledged before they are written, and this cannot be changed: drain the stream and delete it")
 	return found
@@ -42,7 +42,7 @@ const MaxAckPending = 20_000
 func Narrow(c jetstream.ConsumerConfig) (found complaints) {
 	found.note(c.MaxAckPending > 0 && c.MaxAckPending < 1000, // what the server gives by itself
 		"max_ack_pending is %d, but a worker requests %d: if that many messages are waiting for a retry, all other messages are blocked", c.MaxAckPending, MaxAckPending)
-	found.note(c.MaxRequestBatch > 0 && c.MaxRequestBatch < 100, "max_request_batch is %d: workers need more requests and are slower", c.MaxRequestBatch)
+	found.note(c.MaxRequestBatch > 0 && c.MaxRequestBatch < 100, "max_request_batch is %d: workers have to send more fetch requests, which slows them down", c.MaxRequestBatch)
 	found.note(c.InactiveThreshold > 0 && c.InactiveThreshold < 24*time.Hour,
 		"inactive_threshold is %s: NATS deletes the consumer if no worker runs for that long, and a new consumer receives all of "+
 			"the stream's messages again", c.InactiveThreshold)

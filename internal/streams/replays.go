@@ -66,7 +66,7 @@ type Gap struct {
 }
 
 func (g *Gap) Error() string {
-	return fmt.Sprintf("the events published %s are missing from the stream. To replay them, run in the publisher's database: %s. "+
+	return fmt.Sprintf("the events published %s are missing from the stream. To replay them, run this against the publisher's database: %s. "+
 		"To continue without them, run: %s", g.Period(), g.ReplayCommand(), g.AcceptCommand())
 }
 

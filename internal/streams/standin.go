@@ -31,7 +31,7 @@ func StandIn(ctx context.Context, js jetstream.JetStream, want jetstream.StreamC
 	c.Storage = jetstream.MemoryStorage
 	_, err := js.CreateStream(ctx, noted(c, standIn, time.Now().UTC().Format(time.RFC3339)))
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
-		return fmt.Errorf("NATS has restarted without stream %s, and refuses to keep it in memory as a temporary substitute (%w). "+
+		return fmt.Errorf("stream %s is missing after a NATS restart, and NATS rejected the request to create a temporary in-memory replacement (%w). "+
 			"If NATS has the wrong encryption key, restart it with the right one. If the server is new or has lost its disk, run: %s", want.Name, err, RecreateCommand)
 	}
 	return nil

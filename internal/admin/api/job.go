@@ -42,7 +42,7 @@ type BatchJob struct {
 
 	UniqueKey   *string `json:"unique_key,omitempty" minLength:"1" maxLength:"200" doc:"While a job with this key and subject is waiting to run, later jobs are merged into it. Cancelling that job also cancels the merged jobs."`
 	Wait        span    `json:"wait,omitempty" example:"30s" doc:"How long a job with a unique_key waits for other jobs to be merged into it. The maximum is 168h."`
-	LongestWait span    `json:"longest_wait,omitempty" example:"5m" doc:"Enables debouncing: each later job replaces the payload and restarts the wait, for at most this long after the first job."`
+	LongestWait span    `json:"longest_wait,omitempty" example:"5m" doc:"Enables debouncing: each later job replaces the payload and restarts the wait. This field limits the total wait, measured from the first job."`
 }
 
 // Batch is the body of POST /batches.

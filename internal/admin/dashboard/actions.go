@@ -95,9 +95,9 @@ func (f frame) asks(s message.Status, key, to string) (list []ask) {
 		"It is published immediately instead of at its scheduled time.", message.Scheduled)
 	if s.CanTry() {
 		add(api.ScopeOperate, "try", "Retry now", "Retry this message now?",
-			"This counts as an attempt. If it fails, the message is also retried at the original time.", message.Sent)
+			"This counts as an attempt. If it fails, the retry that is already scheduled still takes place.", message.Sent)
 		add(api.ScopeOperate, "try", "Retry now", "Retry this message now?",
-			"It skips the remaining delay and runs at its next turn.", message.Queued)
+			"The message skips the remaining retry delay and runs as soon as ordering and limits allow.", message.Queued)
 	}
 	add(api.ScopeOperate, "discard", "Discard", "Discard this dead letter?",
 		"It is deleted permanently. The audit log records the discard, but not the payload.", message.Dead)

@@ -224,7 +224,7 @@ func TestDashboard_DoesItsWorkWithTheRightsOfItsRole(t *testing.T) {
 		}
 	}
 	queued, dead := i.enqueue("jobs.invoice", `"secret"`), query[uuid.UUID](i, `SELECT message_id FROM jetbox.dead_letter`)
-	if got := i.request("GET", "/messages/"+queued.String(), nil); !strings.Contains(got.body, "does not have the privilege to read payloads") || strings.Contains(got.body, "secret") {
+	if got := i.request("GET", "/messages/"+queued.String(), nil); !strings.Contains(got.body, "does not have permission to read payloads") || strings.Contains(got.body, "secret") {
 		t.Errorf("GET = %s, want the reason why there is no payload", got.body)
 	}
 	later := func() string {

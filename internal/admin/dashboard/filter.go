@@ -92,9 +92,9 @@ func parseTime(text, zone string) (time.Time, error) {
 func asMistake(err error) error {
 	switch {
 	case errors.Is(err, jobfilter.ErrInvalid):
-		return &mistake{http.StatusBadRequest, "The search was refused: " + err.Error() + "."}
+		return &mistake{http.StatusBadRequest, "The search could not be run: " + err.Error() + "."}
 	case errors.Is(err, message.ErrPayloadsForbidden):
-		return &mistake{http.StatusForbidden, "The search was refused: " + err.Error()}
+		return &mistake{http.StatusForbidden, "The search could not be run: " + err.Error()}
 	}
 	return err
 }

@@ -79,9 +79,9 @@ func (d *Dashboard) carries(v *visit, s message.Status) (c carries, err error) {
 func whyHidden(err error) string {
 	switch {
 	case database.IsForbidden(err):
-		return "The Postgres role of this process does not have the privilege to read payloads."
+		return "This process's Postgres role does not have permission to read payloads."
 	case errors.Is(err, pgx.ErrNoRows):
-		return "The payload is no longer available, because the outbox retention has passed."
+		return "The payload is no longer available, because the message is older than the outbox retention."
 	}
 	return ""
 }

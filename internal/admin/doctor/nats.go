@@ -34,7 +34,7 @@ func NATS(ctx context.Context, js jetstream.JetStream, cfg Config) ([]Finding, e
 	}
 	if err != nil {
 		found.note(true, Error, "nats_permissions", "a request to the JetStream API failed: "+err.Error(),
-			"give this NATS user the permissions that deploy/nats-permissions.conf lists for its daemon")
+			"give this NATS user the permissions listed in deploy/nats-permissions.conf for the relay or worker that uses it")
 		return found, nil
 	}
 	found.limits(account.Limits, cfg.Streams)
@@ -103,7 +103,7 @@ func (f *findings) habits(info *jetstream.StreamInfo) {
 	f.note(c.Duplicates < 30*time.Second, Warning, "duplicate_window",
 		fmt.Sprintf("%s has a duplicate window of only %s, so duplicates reach the workers, whose inbox discards them", name, c.Duplicates), "set duplicate_window: 2m in jetbox.yaml")
 	f.note(c.Retention == jetstream.LimitsPolicy && c.MaxAge <= 0 && c.MaxBytes <= 0 && c.MaxMsgs <= 0, Warning, "stream_unlimited",
-		name+" keeps its messages forever, so it will fill the disk of NATS", "set a max_age for the stream in jetbox.yaml that is longer than any subscriber's downtime, such as max_age: 30d")
+		name+" keeps its messages forever, so it will eventually fill the NATS server's disk", "set a max_age for the stream in jetbox.yaml that is longer than any subscriber's downtime, such as max_age: 30d")
 	since := streams.StandsIn(c)
 	f.note(!since.IsZero(), Error, "stream_files", fmt.Sprintf("%s has been in memory since %s, because NATS restarted without it", name, since.Format(time.DateTime+" MST")),
 		"if NATS has the wrong encryption key, restart it with the right one. If the server is new or has lost its disk, run: "+streams.RecreateCommand)

@@ -127,7 +127,7 @@ func (f *findings) clock(ctx context.Context, conn *pgx.Conn, now func() time.Ti
 	there, err := database.Clock(ctx, conn)
 	skew := max(before.Sub(there), there.Sub(now()))
 	f.note(err == nil && skew >= 2*time.Second, Warning, "clock_skew",
-		fmt.Sprintf("this machine's clock and the database's are %s apart", skew.Round(time.Millisecond)), "run an NTP client on both machines")
+		fmt.Sprintf("the clocks of this machine and the database server are %s apart", skew.Round(time.Millisecond)), "run an NTP client on both machines")
 	return err
 }
 
@@ -145,12 +145,12 @@ func letOperate(conn *pgx.Conn) string {
 
 // Schema converts an error from migrations.Check to a finding with the appropriate fix.
 func Schema(conn *pgx.Conn, err error) Finding {
-	f := Finding{Error, "schema", err.Error(), "jetbox migrate up, as the owner of the database"}
+	f := Finding{Error, "schema", err.Error(), "jetbox migrate up (run it as the owner of the database)"}
 	switch {
 	case database.IsForbidden(err):
 		f.Fix = letOperate(conn)
 	case strings.Contains(err.Error(), "use the newer jetbox"): // the schema is too new, so migrating up would not help
-		f.Fix = "use the jetbox that migrated it, or a newer one, here and in every daemon"
+		f.Fix = "upgrade this binary and every daemon to the jetbox release that migrated the database, or to a newer release"
 	}
 	return f
 }

@@ -108,7 +108,7 @@ func TestSchema_NamesWhatHelps(t *testing.T) {
 	execute(t, connect(t, ahead), `INSERT INTO jetbox.migration (version_id, is_applied) VALUES (1001, true)`)
 	for want, conn := range map[string]*pgx.Conn{
 		"jetbox migrate up":         connect(t, testenv.EmptyDatabase(t)),
-		"use the jetbox that":       connect(t, ahead),
+		"upgrade this binary":       connect(t, ahead),
 		"GRANT jetbox_operator TO ": member(t, plain(t), ""),
 	} {
 		err := migrations.Check(t.Context(), conn)

@@ -21,11 +21,11 @@ import (
 
 var (
 	// ErrNoLeader reports that the database uses the embedded NATS server, and that no process is providing it.
-	ErrNoLeader = errors.New("the embedded NATS has no leader: start jetbox up, or the Go program that embeds jetbox")
+	ErrNoLeader = errors.New("the embedded NATS server is not running, because no jetbox process is the leader: start jetbox up, or the Go program that embeds jetbox")
 	// ErrLeader wraps the error of a connection to the leader's embedded server.
-	ErrLeader = errors.New("the NATS server inside the leader is unreachable")
+	ErrLeader = errors.New("the leader's embedded NATS server is unreachable")
 	// ErrOverridden is added to the error when a configured server cannot be reached and the database uses the embedded server.
-	ErrOverridden = errors.New("this database is served by jetbox up or package embedded: unset NATS_URL to use the leader's server")
+	ErrOverridden = errors.New("this database uses an embedded NATS server (jetbox up or package embedded): unset NATS_URL to connect to it")
 )
 
 const embeddedSQL = `SELECT jetbox.nats_is_embedded()`

@@ -99,7 +99,7 @@ func (s *search) seek(cursor string) (err error) {
 		err = strconv.ErrSyntax
 	}
 	if err != nil || s.outboxID < 0 || s.outboxID > 0 && s.candidatesSQL() != "" {
-		return fmt.Errorf("%w: the cursor does not come from an earlier page of this search", jobfilter.ErrInvalid)
+		return fmt.Errorf("%w: the cursor was not returned by an earlier page of this search", jobfilter.ErrInvalid)
 	}
 	return nil
 }

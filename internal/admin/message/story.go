@@ -219,11 +219,11 @@ func fromOutbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment,
 		switch {
 		case r.Batch == nil:
 		case r.Held:
-			list = append(list, Moment{At: *r.PublishedAt, What: held, Text: "until it is its turn"})
+			list = append(list, Moment{At: *r.PublishedAt, What: held, Text: "until ordering and limits allow it to run"})
 		default:
 			text := fmt.Sprintf("in batch %d", *r.Batch)
 			if r.Stream != nil && r.StreamSeq != nil {
-				text += fmt.Sprintf(" to stream %s, which was then at sequence %d", *r.Stream, *r.StreamSeq)
+				text += fmt.Sprintf(" to stream %s, whose last sequence number was then %d", *r.Stream, *r.StreamSeq)
 			}
 			list = append(list, Moment{At: *r.PublishedAt, What: published, Text: text})
 		}
