@@ -34,7 +34,8 @@ type Message[T any] struct {
 	consumer string
 }
 
-// IdempotencyKey is the same for every attempt at this message by this consumer. Send it along to other services.
+// IdempotencyKey is the same for every attempt at this message by this consumer, even if the handler moves to another
+// queue. Send it along to other services.
 func (m Message[T]) IdempotencyKey() string { return m.consumer + "/" + m.ID.String() }
 
 // newMessage returns a fresh copy that the handler may modify.
@@ -44,7 +45,7 @@ func newMessage[T any](d *delivery.Delivery) (Message[T], error) {
 	return Message[T]{
 		ID: d.Env.ID, Subject: d.Subject(), Key: d.Env.Key, Headers: http.Header(d.Env.Headers).Clone(),
 		ContentType: p.ContentType, Payload: payload,
-		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, consumer: d.Meta.Consumer,
+		Attempt: d.Attempt, Cursor: d.Cursor, StoredAt: d.Meta.Timestamp, consumer: d.Worker(),
 	}, err
 }
 

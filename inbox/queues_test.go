@@ -48,6 +48,20 @@ func TestQueues_DoNotDelayEachOther(t *testing.T) {
 	}
 }
 
+func TestQueues_DoNotChangeTheIdempotencyKey(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.publish("export", "")
+	seen := make(chan inbox.Message[[]byte], 10)
+	e.start(e.withQueues("bulk"), inbox.Handle(e.subject("export"), func(_ context.Context, m inbox.Message[[]byte]) (none, error) {
+		seen <- m
+		return none{}, nil
+	}).InQueue("bulk"))
+	if m := <-seen; m.IdempotencyKey() != "w/"+m.ID.String() {
+		t.Errorf("the idempotency key is %s, want the same as in the default queue", m.IdempotencyKey())
+	}
+}
+
 func TestQueues_RunOnlyWhereTheyAreSelected(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

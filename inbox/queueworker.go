@@ -61,6 +61,9 @@ func newQueueWorker(db *pgxpool.Pool, dial Dialer, plan queuePlan, defaultConsum
 		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log)},
 		postgres:  &transact.Postgres{Pool: db, Patience: cfg.AckWait, Log: log},
 	}
+	for _, h := range w.admission.Handlers {
+		h.Worker = defaultConsumer
+	}
 	w.watchHandlers()
 	w.list = &running.List{Pool: db, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
 	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
@@ -84,12 +85,27 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 			return err
 		}
 	}
-	// An interrupt must not break the connection, which is needed to end the pause that CancelAll starts.
-	n, err := operator.CancelAll(context.WithoutCancel(ctx), conn, actor(), f, []string{consumer}, func(n int64) {
+	// An interrupt breaks the connection that is in use, and CancelAll then needs a new one to end its pause.
+	pool, err := poolLike(ctx, conn)
+	if err != nil {
+		return err
+	}
+	defer pool.Close()
+	n, err := operator.CancelAll(ctx, pool, actor(), f, []string{consumer}, func(n int64) {
 		_, _ = fmt.Fprintf(w.stderr, "cancelling %s\n", messages(n))
 	})
 	if err != nil {
 		return err
 	}
 	return c.say(w, cancelledMany{"cancel", false, n}, "cancelled "+messages(n))
+}
+
+// poolLike returns a pool whose connections have the same configuration as conn.
+func poolLike(ctx context.Context, conn *pgx.Conn) (*pgxpool.Pool, error) {
+	cfg, err := pgxpool.ParseConfig(conn.Config().ConnString())
+	if err != nil {
+		return nil, err
+	}
+	cfg.ConnConfig, cfg.MinConns = conn.Config(), 0
+	return pgxpool.NewWithConfig(ctx, cfg)
 }

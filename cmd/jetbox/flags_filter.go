@@ -100,6 +100,9 @@ func pointInTime(flag, value string, now time.Time) (time.Time, error) {
 	if err != nil {
 		return at, fmt.Errorf("%s: %w, or a duration such as 2h", flag, err)
 	}
+	if at.IsZero() { // the filter would ignore it
+		return at, fmt.Errorf("%s is the zero time: give it a real time, or leave the flag out", flag)
+	}
 	return at, nil
 }
 

@@ -2,9 +2,14 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
+
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // withOrders returns an installation with five jobs: those with an odd number have the key odd.
@@ -42,6 +47,7 @@ func TestCancel_ChangesNothingUntilItIsConfirmed(t *testing.T) {
 	}{
 		{[]string{"--key", "odd"}, "would cancel 3 messages and needs confirmation: add --yes"},
 		{[]string{"--subject", "jobs.a", "--key", "", "--yes"}, "--key is empty"},
+		{[]string{"--subject", "jobs.a", "--until", "0001-01-01T00:00:00Z", "--yes"}, "--until is the zero time"},
 		{[]string{"--yes"}, "specify message IDs, a filter"},
 		{[]string{"--status", "done", "--yes"}, "have already ended"},
 	} {
@@ -67,6 +73,52 @@ func TestCancel_ChangesNothingUntilItIsConfirmed(t *testing.T) {
 	id := strings.Fields(strings.Split(succeed(t, i.with(nil), "list", "--status", "cancelled"), "\n")[1])[0]
 	if got := succeed(t, i.with(nil), "show", id); strings.Count(got, "together with other messages") != 1 {
 		t.Errorf("show = %q, want the cancellation once", got)
+	}
+}
+
+func TestCancel_StopsAndEndsItsPauseWhenItIsInterrupted(t *testing.T) {
+	t.Parallel()
+	i := withOrders(t)
+	lock, err := i.db.Begin(t.Context())
+	if err == nil {
+		defer lock.Rollback(t.Context()) //nolint:errcheck // it only holds a lock
+		_, err = lock.Exec(t.Context(), `LOCK jetbox.operator_action IN SHARE MODE`)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, interrupt := context.WithCancel(t.Context())
+	var out bytes.Buffer
+	var command sync.WaitGroup
+	var code int
+	command.Go(func() {
+		code = run(ctx, []string{"cancel", "--key", "odd", "--yes"}, console{environ: []string{"DATABASE_URL=" + i.with(nil)["DATABASE_URL"]}, stdout: &out, stderr: &out})
+	})
+	pauses := func() int {
+		list, err := holdups.ReadSubjectPauses(t.Context(), i.db)
+		if err != nil {
+			t.Error(err)
+		}
+		return len(list)
+	}
+	testenv.Eventually(t, "the pause", func() bool { return pauses() == 1 })
+	interrupt()
+	command.Wait()
+	if got := succeed(t, i.with(nil), "cancel", "--key", "odd", "--dry-run"); code == exitOK || pauses() > 0 || got != "would cancel 3 messages\n" {
+		t.Errorf("the interrupted command = %d %q, and left %d pauses; afterwards: %s", code, &out, pauses(), got)
+	}
+}
+
+func TestResumeSubject_EndsThePauseOfAKilledCancellation(t *testing.T) {
+	t.Parallel()
+	i := withOrders(t)
+	execute(t, i.db, `SELECT jetbox.set_subject_pause('>', '', 'a killed command', '.', '5 minutes', 'ada')`)
+	if _, got, _ := invoke(t, i.with(nil), "status"); !strings.Contains(got, "was killed") || !strings.Contains(got, "resume subject '>'") {
+		t.Errorf("status = %q, want the pause and the command that ends it", got)
+	}
+	succeed(t, i.with(nil), "resume", "subject", ">")
+	if _, got, _ := invoke(t, i.with(nil), "status"); strings.Contains(got, "is paused") {
+		t.Errorf("status = %q, want no pause", got)
 	}
 }
 

@@ -47,12 +47,18 @@ func (s *settings) consumers() (names []string) {
 
 // workerBeats returns a heartbeat for each queue of worker.
 func (s *settings) workerBeats(db *pgx.ConnConfig, worker *inbox.Worker) (beats daemon.Together) {
+	unselected := map[string]string{}
+	for _, h := range s.wanted {
+		if !s.runsQueue(h.QueueName()) {
+			unselected[h.Subject] = h.QueueName()
+		}
+	}
 	for _, queue := range s.queues {
 		consumer, attempts := streams.QueueConsumer(s.worker.Consumer, queue), s.maxAttempts(queue)
 		processed := telemetry.RateOf(s.metrics, "inbox_processed_messages_total", prometheus.Labels{"consumer": consumer, "outcome": "committed"})
 		beats = append(beats, s.beat(db, processName(), "worker", worker.Trouble, func() daemon.Details {
 			return daemon.Details{
-				PerSecond: processed(), Attempts: attempts, Stream: s.worker.Stream, Consumer: consumer,
+				PerSecond: processed(), Attempts: attempts, Stream: s.worker.Stream, Consumer: consumer, Unselected: unselected,
 				InHand: int(telemetry.Sum(s.metrics, "inbox_in_flight_messages", prometheus.Labels{"consumer": consumer})),
 			}
 		}))

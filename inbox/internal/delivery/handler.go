@@ -31,6 +31,7 @@ type Handler struct {
 	Function   string                                               // the name of the SQL function, if the handler is one
 
 	OwnTransaction bool               // each message runs in a transaction of its own
+	Worker         string             // set by the worker: its consumer name, which is the same for all of its queues
 	Isolation      *isolation.Watcher // set by the worker for handlers that run in its transactions
 
 	// The following fields are set by Ready.
@@ -118,4 +119,12 @@ func (s *Speed) Within(d time.Duration) int {
 		return Few
 	}
 	return int(min(int64(d)/one, math.MaxInt32))
+}
+
+// Worker returns the consumer name of the worker that runs d. Unlike d.Meta.Consumer, it does not depend on the queue.
+func (d *Delivery) Worker() string {
+	if d.Handler == nil || d.Handler.Worker == "" {
+		return d.Meta.Consumer
+	}
+	return d.Handler.Worker
 }

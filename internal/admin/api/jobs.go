@@ -118,11 +118,17 @@ func nonEmptyMembers(body []byte) (members map[string]json.RawMessage, err error
 		return nil, err
 	}
 	for name, value := range members {
-		if text := string(value); text == "null" || text == `""` || text == "{}" {
+		if text := string(value); text == "null" || text == `""` || text == "{}" || isZeroTime(value) {
 			return nil, badJSON("/"+name, "must not be empty: omit the field if you do not need it")
 		}
 	}
 	return members, nil
+}
+
+// isZeroTime reports whether value is how Go encodes a time that was not set.
+func isZeroTime(value json.RawMessage) bool {
+	var t time.Time
+	return t.UnmarshalJSON(value) == nil && t.IsZero()
 }
 
 // checkFilter returns an error if f is invalid, or if the client is not authorized to use it.

@@ -48,7 +48,7 @@ func TestCancelJobs_NeedsAnExplicitSelection(t *testing.T) {
 	t.Parallel()
 	s := open(t)
 	s.execute(fiveJobsSQL)
-	for _, body := range []string{`{}`, `{"subject": "jobs.a", "key": ""}`, `{"kye": "k1"}`} {
+	for _, body := range []string{`{}`, `{"subject": "jobs.a", "key": ""}`, `{"kye": "k1"}`, `{"subject": "jobs.a", "until": "0001-01-01T00:00:00Z"}`} {
 		if got := s.do("POST", "/jobs/cancel", body); got.code/100 != 4 {
 			t.Errorf("%s = %d %s, want it to be refused", body, got.code, got.body)
 		}

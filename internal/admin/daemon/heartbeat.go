@@ -41,6 +41,8 @@ type Details struct {
 	Consumer string         `json:"consumer,omitempty"`
 	InHand   int            `json:"in_hand,omitempty"`
 	Attempts map[string]int `json:"attempts,omitempty"` // the maximum number of attempts, by handler subject
+	// Unselected maps the subjects of the handlers that --queues excludes to the names of their queues.
+	Unselected map[string]string `json:"unselected,omitempty"`
 }
 
 // beatSQL writes a heartbeat, and deletes the rows of daemons that have not been seen for a day.

@@ -27,7 +27,11 @@ var filterFields = []string{"q", "queue", "state", "subject", "key", "since", "b
 func readFilterForm(r *http.Request) filterForm {
 	form := filterForm{url.Values{}}
 	for _, name := range filterFields {
-		if value := strings.TrimSpace(r.FormValue(name)); value != "" {
+		value := strings.TrimSpace(r.FormValue(name))
+		if name == "key" || name == "error" { // ignoring a value that consists of spaces would select more jobs
+			value = cmp.Or(value, r.FormValue(name))
+		}
+		if value != "" {
 			form.Set(name, value)
 		}
 	}

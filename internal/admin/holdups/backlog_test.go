@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 )
 
@@ -31,5 +32,19 @@ func TestFind_SuggestsAQueueOnlyWhenABacklogDelaysAnotherSubject(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%s: problems = %+v", name, found)
 		}
+	}
+}
+
+func TestFind_NamesTheQueueThatNoWorkerIsRunning(t *testing.T) {
+	t.Parallel()
+	found := holdups.Find(holdups.Facts{
+		Daemons: []daemon.Alive{{Kind: "worker", Details: daemon.Details{Unselected: map[string]string{"jobs.y": "default"}}}},
+		Streams: []holdups.Stream{{
+			Name: "JOBS", Subjects: []string{"jobs.>"}, Untaken: []holdups.Untaken{{Subject: "jobs.y", Messages: 1}},
+			Consumers: []holdups.Consumer{{Name: "worker-bulk", Asks: true, Subjects: []string{"jobs.e"}}},
+		}},
+	})
+	if !slices.ContainsFunc(found, func(h holdups.Holdup) bool { return strings.HasSuffix(h.Next, "--queues default") }) {
+		t.Errorf("problems = %+v, want advice to run the default queue", found)
 	}
 }

@@ -149,6 +149,15 @@ func (s Stream) Waiting() (n int64) {
 	return n
 }
 
+// Undelivered is like Waiting, but includes the messages that no consumer receives.
+func (s Stream) Undelivered() int64 {
+	n := s.Waiting()
+	for _, u := range s.Untaken {
+		n += u.Messages
+	}
+	return n
+}
+
 // Consumers returns the consumers of all streams.
 func (f Facts) Consumers() (list []Consumer) {
 	for _, s := range f.Streams {

@@ -9,14 +9,15 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// SubjectPause is a pause that an operator has set for a subject.
+// SubjectPause is a pause that an operator or a bulk cancellation has set for a subject.
 type SubjectPause struct {
-	Pattern  string
-	Key      string // empty if the pause applies to all keys
-	Until    time.Time
-	Actor    string
-	PausedAt time.Time
-	Parked   int64 // the number of messages that are waiting for the pause to end, capped at SubjectCap+1
+	Pattern    string
+	Key        string // empty if the pause applies to all keys
+	Until      time.Time
+	Actor      string
+	PausedAt   time.Time
+	Cancelling bool  // the pause was set by a bulk cancellation
+	Parked     int64 // the number of messages that are waiting for the pause to end, capped at SubjectCap+1
 }
 
 // Name describes what is paused.
@@ -36,10 +37,9 @@ func (p SubjectPause) ResumeArguments() string {
 	return arguments
 }
 
-// subjectPausesSQL lists the pauses of subjects, except for the short pauses that bulk cancellations create.
 const subjectPausesSQL = `
-SELECT p.pattern, p.key, p.until, p.actor, p.paused_at, jetbox.count_parked(p.until, $1) AS parked
-FROM jetbox.subject_pause p WHERE p.holder = '' AND p.until > clock_timestamp() ORDER BY p.pattern, p.key`
+SELECT p.pattern, p.key, p.until, p.actor, p.paused_at, p.holder <> '' AS cancelling, jetbox.count_parked(p.until, $1) AS parked
+FROM jetbox.subject_pause p WHERE p.until > clock_timestamp() ORDER BY p.pattern, p.key, p.holder`
 
 // ReadSubjectPauses returns the current pauses of subjects.
 func ReadSubjectPauses(ctx context.Context, db database.Querier) ([]SubjectPause, error) {
@@ -59,8 +59,11 @@ func (f Facts) PauseOf(subject, key string) *SubjectPause {
 func (f Facts) subjectPauses() (list []Holdup) {
 	for _, p := range f.SubjectPauses {
 		why := "It was paused by " + p.Actor + " " + words.Ago(f.At.Sub(p.PausedAt)) + "."
+		if p.Cancelling {
+			why += " The pause belongs to a cancellation that is still running or was killed."
+		}
 		if p.Parked > 0 {
-			why += " " + words.Capped(p.Parked, SubjectCap) + choose(p.Parked == 1, " message is", " messages are") + " waiting."
+			why += " At least " + words.Capped(p.Parked, SubjectCap) + choose(p.Parked == 1, " message is", " messages are") + " waiting."
 		}
 		list = append(list, Holdup{
 			Level: Stopped, Check: SubjectPaused, Subject: p.Pattern, MessageKey: p.Key, What: "The " + p.Name() + " is paused" + f.until(p.Until) + ".",

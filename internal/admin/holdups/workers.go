@@ -72,6 +72,9 @@ func (f Facts) untaken() (list []Holdup) {
 				h.Next = "Did you mean " + near + "? If so, cancel these messages with jetbox cancel --subject " + words.Quoted(u.Subject) + ". Otherwise add a handler for " +
 					u.Subject + " to jetbox.yaml or your Go program, and restart the worker"
 			}
+			if queue := f.unselectedQueue(u.Subject); queue != "" {
+				h.Next = "Its handler is in queue " + queue + ", which no worker is running. Start a process with --queues " + queue
+			}
 			if !streams.AnyCovers(s.Subjects, u.Subject) {
 				h.Next, h.Command = f.mover(s.Name, []string{u.Subject}), startRelay
 				list = append(list, h)
@@ -81,6 +84,19 @@ func (f Facts) untaken() (list []Holdup) {
 		}
 	}
 	return list
+}
+
+// unselectedQueue returns the queue of a handler for subject that a running worker has excluded with --queues, or "" if
+// there is no such handler.
+func (f Facts) unselectedQueue(subject string) string {
+	for _, d := range f.Daemons {
+		for pattern, queue := range d.Details.Unselected {
+			if !d.Dead() && streams.Covers(pattern, subject) {
+				return queue
+			}
+		}
+	}
+	return ""
 }
 
 // meant looks for a typo. It returns a consumer's subject that is very similar to subject, or "" if there is none.

@@ -30,10 +30,24 @@ func PauseSubject(ctx context.Context, db database.DB, actor, pattern, key strin
 	return audit.Do(ctx, db, entry, func(tx pgx.Tx) error {
 		existed, err := subjectPause{actor: actor, pattern: pattern, key: key}.set(ctx, tx, d)
 		if err == nil && d == 0 && !existed {
-			return ErrNotPaused
+			return endCancelPauses(ctx, tx, actor, pattern, key)
 		}
 		return err
 	})
+}
+
+const holdersSQL = `SELECT holder FROM jetbox.subject_pause WHERE pattern = $1 AND key = $2`
+
+// endCancelPauses ends the pauses that killed cancellations have left behind. It returns ErrNotPaused if there are none.
+func endCancelPauses(ctx context.Context, tx pgx.Tx, actor, pattern, key string) error {
+	pauses, err := database.Collect[struct{ Holder string }](ctx, tx, "read the paused subjects", holdersSQL, pattern, key)
+	if err == nil && len(pauses) == 0 {
+		return ErrNotPaused
+	}
+	for i := 0; i < len(pauses) && err == nil; i++ {
+		_, err = subjectPause{actor: actor, pattern: pattern, key: key, holder: pauses[i].Holder}.set(ctx, tx, 0)
+	}
+	return err
 }
 
 // subjectPause identifies a row of jetbox.subject_pause.
