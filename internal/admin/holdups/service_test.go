@@ -22,7 +22,7 @@ func TestFind_SaysWhatMendsAnError(t *testing.T) {
 		"ERROR: temporary file size exceeds temp_file_limit (1024kB) (SQLSTATE 53400)":                    "Raise temp_file_limit",
 		`ERROR: nextval: reached maximum value of sequence "orders_id_seq" (2147483647) (SQLSTATE 2200H)`: "Change sequence orders_id_seq and its column to bigint",
 		"ERROR: permission denied for table orders (SQLSTATE 42501)":                                      "Grant the worker's role privileges on table orders.",
-		"no handler for subject jobs.a":                                                                   "Add a handler for jobs.a to jetbox.yaml (or",
+		"no handler for subject jobs.a":                                                                   "Add a handler for jobs.a to jetbox.yaml and restart",
 		"no declared stream takes this subject: declare one in jetbox.yaml":                               "Add the subject to a stream in jetbox.yaml",
 		"no such customer": "Fix the cause.",
 	} {
