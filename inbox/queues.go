@@ -116,7 +116,7 @@ func (c WorkerConfig) checkQueues(handlers []Handler) error {
 	}
 	for _, name := range names {
 		if !queueNamePattern.MatchString(name) {
-			errs = append(errs, fmt.Errorf("queue %q: a name consists of 1 to 40 letters, digits, dashes and underscores", name))
+			errs = append(errs, fmt.Errorf("queue %q: the name must consist of 1 to 40 letters, digits, dashes and underscores", name))
 		}
 		if q := c.Queues[name]; min(q.Calls, q.Concurrency, q.BatchSize) < 0 || q.BatchSize > maxBatchSize {
 			errs = append(errs, fmt.Errorf("queue %s: its capacity must not be negative, and its batch size must not exceed %d", name, maxBatchSize))

@@ -134,7 +134,7 @@ func TestNewWorker_ExplainsMistakesInQueues(t *testing.T) {
 		"declared queues: default, bulk": {inbox.WorkerConfig{Queues: bulk, OnlyQueues: []string{"urgent"}}, []inbox.Handler{export}},
 		"no handler is assigned":         {inbox.WorkerConfig{Queues: bulk, OnlyQueues: []string{"bulk"}}, []inbox.Handler{export}},
 		"can belong to only one queue":   {inbox.WorkerConfig{Queues: bulk}, []inbox.Handler{export.InQueue("bulk"), e.effect(">")}},
-		"a name consists of":             {inbox.WorkerConfig{Queues: map[string]inbox.Queue{"a.b": {}}}, []inbox.Handler{export}},
+		"name must consist of":           {inbox.WorkerConfig{Queues: map[string]inbox.Queue{"a.b": {}}}, []inbox.Handler{export}},
 		"capacity must not be negative":  {inbox.WorkerConfig{Queues: map[string]inbox.Queue{"bulk": {Calls: -1}}}, []inbox.Handler{export}},
 	} {
 		if _, err := inbox.NewWorker(e.db, e.dial, c.cfg, c.handlers...); err == nil || !strings.Contains(err.Error(), want) {

@@ -53,7 +53,7 @@ func (c resumeRelayCommand) Run(ctx context.Context, w console) error {
 		if err := operator.PauseRelay(ctx, conn, actor(), 0); err != nil {
 			return err
 		}
-		return c.say(w, paused{Action: audit.Resume, What: "relay"}, "the relay is resumed")
+		return c.say(w, paused{Action: audit.Resume, What: "relay"}, "the relay has been resumed")
 	})
 }
 
@@ -113,7 +113,7 @@ type paused struct {
 type resumeConsumerCommand struct {
 	operatorFlags
 	consumerFlags
-	Name string `arg:"" optional:"" help:"The consumer. It overrides jetbox.yaml, and is the same as --consumer."`
+	Name string `arg:"" optional:"" help:"The consumer's name. This is the same as --consumer, and overrides jetbox.yaml."`
 }
 
 func (c resumeConsumerCommand) Run(ctx context.Context, w console) error { return c.set(ctx, w, 0) }
@@ -130,7 +130,7 @@ func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Durati
 			return place.missing(err)
 		}
 		done := paused{Action: audit.Resume, What: "consumer", Consumer: place.name, Stream: place.stream}
-		line := fmt.Sprintf("consumer %s of stream %s is resumed", place.name, place.stream)
+		line := fmt.Sprintf("consumer %s of stream %s has been resumed", place.name, place.stream)
 		if d > 0 {
 			done.Action = audit.Pause
 			line = fmt.Sprintf("consumer %s of stream %s is paused; to resume: %s", place.name, place.stream, c.command("resume consumer")+c.asFlags())

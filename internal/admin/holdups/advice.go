@@ -18,13 +18,13 @@ func (f Facts) unreachableLeader() []Holdup {
 	switch {
 	case errors.Is(f.away, locate.ErrOverridden):
 		h.What = "The server in NATS_URL is unreachable, and this database does not use it."
-		h.Why = "The database is served by jetbox up, whose NATS server changes at each failover."
+		h.Why = "This database uses the NATS server that is embedded in jetbox up, so the address changes at each failover."
 		h.Next = "Unset NATS_URL"
 	case f.Outbox.Leader == "":
 		// Without a leader there is no server to reach. Facts.relay gives the advice for that case.
 		return nil
 	default:
-		h.What = "The NATS server inside the leader, " + f.Outbox.Leader + ", is unreachable."
+		h.What = "The embedded NATS server of the leader, " + f.Outbox.Leader + ", is unreachable."
 		h.Next = "Make sure that another jetbox up is running to take over. If the leader is on another machine, start it with --advertise"
 	}
 	return []Holdup{h}

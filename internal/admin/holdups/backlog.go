@@ -32,7 +32,7 @@ func (f Facts) backlogs() (list []Holdup) {
 				list = append(list, Holdup{
 					Level: Slow, Check: SharedQueue, Stream: s.Name, Consumer: c.Name, Subject: delayed, Messages: s.BySubject[delayed],
 					What: "A backlog of " + large + " is delaying " + delayed + ".",
-					Why:  fmt.Sprintf("They share a queue, in which %s messages of %s are waiting.", words.Number(n), large),
+					Why:  fmt.Sprintf("They share a queue, in which %s messages on %s are waiting.", words.Number(n), large),
 					Next: "Give " + large + " its own queue: in jetbox.yaml, add `queues: {bulk: {}}` under worker and `queue: bulk` to its handler",
 				})
 			}

@@ -123,7 +123,7 @@ func (f Facts) readOnly() Holdup {
 		return h
 	}
 	h.Why += " default_transaction_read_only is on."
-	h.Next, h.Command = "Check whether the disk is full or the database is being moved, then reset the setting", f.ReadOnly
+	h.Next, h.Command = "Check whether the disk is full or the database is being moved, then turn default_transaction_read_only off", f.ReadOnly
 	return h
 }
 

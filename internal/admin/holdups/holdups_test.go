@@ -177,7 +177,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				return tag.RowsAffected() == 2
 			})
 			return func() { l.must(change.Rollback(l.t.Context())) }
-		}, "A key of jobs.a is stalled, although nothing is blocking it. Its first message has been due for 2 min"},
+		}, "The messages of one key on jobs.a are stalled, although nothing is blocking them. The first message has been due for 2 min"},
 		holdups.Growing: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done) VALUES (now() - interval '6 minutes', 0, '{"JOBS": 10}', 0, 0)`)
 			l.relay()

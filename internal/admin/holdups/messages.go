@@ -40,8 +40,8 @@ func (f Facts) missed() (list []Holdup) {
 	for _, s := range f.Subjects {
 		if s.MissedFor >= time.Minute {
 			list = append(list, Holdup{
-				Level: Stopped, Check: Missed, Subject: s.Pattern, What: "A key of " + s.Pattern + " is stalled, although nothing is blocking it.",
-				Why:  "Its first message has been due for " + words.Span(s.MissedFor) + ". The relay rechecks all keys automatically, at a thousand keys every few seconds.",
+				Level: Stopped, Check: Missed, Subject: s.Pattern, What: "The messages of one key on " + s.Pattern + " are stalled, although nothing is blocking them.",
+				Why:  "The first message has been due for " + words.Span(s.MissedFor) + ". The relay rechecks all keys automatically, about a thousand every few seconds.",
 				Next: "Check the relay's log for errors, such as a lock on jetbox.subject", Messages: s.Waiting,
 			})
 		}

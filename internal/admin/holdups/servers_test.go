@@ -24,9 +24,9 @@ func TestFind_AdvisesNoSeparateDaemonOrServerForTheEmbeddedNATS(t *testing.T) {
 	leader := outbox.Status{Leader: "host/1"}
 	idle := []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Stream: "JOBS", Name: "worker", Waiting: 3}}}}
 	for want, f := range map[string]holdups.Facts{
-		"or run: jetbox up":                          {NATS: "connection refused"},
-		"inside the leader, host/1, is unreachable.": {NATS: "timed out", Outbox: leader},
-		"Add a handler":                              {Outbox: leader, Streams: idle},
+		"or run: jetbox up":                      {NATS: "connection refused"},
+		"of the leader, host/1, is unreachable.": {NATS: "timed out", Outbox: leader},
+		"Add a handler":                          {Outbox: leader, Streams: idle},
 	} {
 		f.Embedded = true
 		got := holdups.Find(f)

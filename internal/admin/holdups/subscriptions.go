@@ -44,7 +44,7 @@ func (f Facts) unconsumed() (list []Holdup) {
 	for _, u := range f.Unconsumed {
 		list = append(list, Holdup{
 			Level: Stopped, Check: RuleWithoutConsumer, Subject: u.Subject, What: "The rule for " + u.Pattern + " is blocking messages.",
-			Why:  "It publishes further messages only when earlier ones are in this database's inbox, but no worker of this database consumes " + u.Subject + ".",
+			Why:  "The rule releases a message only after earlier ones have been processed in this database, but no worker of this database consumes " + u.Subject + ".",
 			Next: "Start a worker for that subject, or move the rule to the jetbox.yaml of the services that subscribe to it",
 		})
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // ErrNotPaused reports an attempt to resume a subject for which there is no pause with the same pattern and key.
-var ErrNotPaused = errors.New("there is no pause with this pattern and key")
+var ErrNotPaused = errors.New("no pause has exactly this pattern and key")
 
 // PauseSubject pauses the subjects that match pattern for the duration d, or resumes them if d is zero. If key is not empty, only
 // the messages with that key are affected. Handlers that have already started are not interrupted.
