@@ -94,8 +94,8 @@ func TestEnds_AMessageThatTheOutboxHasForgottenExpires(t *testing.T) {
 	}
 }
 
-// Two services each send their results to the other. A cycle of next steps is stopped, but a handler that enqueues the
-// next message itself decides when to stop.
+// Two services each send their results to the other. If the cycle consists only of chained steps, jetbox detects and
+// stops it. If a handler enqueues one of the messages, jetbox lets the cycle continue, because the handler can end it.
 func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {
 	t.Parallel()
 	const then = `SELECT jetbox.take_steps('worker', ARRAY[$1::uuid], '{false}', ARRAY['jobs.' || $2::int % 2], '{NULL}', '{NULL}', '{1}')`

@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// withOrders returns an installation with five jobs: those with an odd number have the key odd.
+// withOrders returns an installation with five jobs, for orders 1 to 5. The jobs for orders 1, 3 and 5 have the key "odd".
 func withOrders(t *testing.T) installation {
 	t.Helper()
 	i := install(t, "")

@@ -113,7 +113,7 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 	return b.put(ctx, js, want, js.CreateOrUpdateConsumer)
 }
 
-// serves reports whether the worker can use a consumer that another program created without changing it. The consumer
+// serves reports whether a consumer that another program created is usable by the worker as it is. The consumer
 // must cover all of the worker's subjects that exist in the stream. Leaving it unchanged is preferable, because the
 // other program may recreate it at each start.
 func (b *Broker) serves(ctx context.Context, js jetstream.JetStream, have jetstream.ConsumerConfig) bool {

@@ -131,7 +131,8 @@ func (u *upload) read(ctx context.Context, length int64) (err error) {
 	}
 }
 
-// grow returns a copy of body with a larger capacity. Near the end it allocates the full length, to reduce copying.
+// grow returns a copy of body with four times the capacity. If that would exceed half of the expected length, it
+// allocates room for the whole body instead, which avoids another copy.
 func (u *upload) grow(ctx context.Context, body []byte, length int) ([]byte, error) {
 	size := 4 * cap(body)
 	if size > length/2 {

@@ -38,7 +38,7 @@ func forEmbedded(h Holdup) Holdup {
 	h.Command = "jetbox up"
 	switch {
 	case h.Check == Growing:
-		h.Next, h.Command = "Raise the worker's concurrency, or start another jetbox up with its own --data-dir", ""
+		h.Next, h.Command = "Raise the worker's concurrency, or start another jetbox up process with its own --data-dir", ""
 	case h.Next == nextStartWorker:
 		h.Next, h.Command = "Add a handler for these messages to jetbox.yaml or to your Go program, and restart it", ""
 	case h.Next == nextStartRelay || h.Check == StreamGone:

@@ -205,9 +205,9 @@ type SubjectStatus struct {
 	MissedFor  time.Duration `json:"-"` // how long a message of an ordered key has been due without being blocked
 }
 
-// subjectsSQL reads a bounded number of waiting messages per rule. A message that is due and not behind a dead letter is waiting for
-// a limit if the rule has one, and otherwise for earlier messages of its key. Messages without a rule or a unique key are only
-// waiting for a retry, and are not counted.
+// subjectsSQL reads a bounded number of waiting messages per rule. It infers why a message is still waiting although it is due and
+// no dead letter blocks it: if the rule has a limit, the limit is the cause; otherwise, the message is waiting for earlier messages
+// with the same key. Messages that have neither a rule nor a unique key are not counted, because they are only waiting for a retry.
 const subjectsSQL = `
 WITH subject AS (
 	SELECT pattern, ordered, skip_dead, fair, coalesce(at_once, 0) AS at_once, coalesce(at_once_per_key, 0) AS at_once_per_key,

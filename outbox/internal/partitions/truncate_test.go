@@ -105,8 +105,8 @@ func TestRing_LeavesAPartitionWithALargeBacklogAsItIs(t *testing.T) {
 	l.want(maxStragglers+2, "writing the backlog back would block the relay for too long")
 }
 
-// A snapshot can be older than the truncation, because a dump takes its snapshot before it locks the tables. So does
-// every statement that reads the outbox through a function.
+// A snapshot can be older than the truncation, because a dump takes its snapshot before it locks the tables. A
+// statement that reads the outbox through a function also takes its snapshot before its locks.
 func TestRing_KeepsAStragglerVisibleToAnOlderSnapshot(t *testing.T) {
 	t.Parallel()
 	l := newRingLab(t)
