@@ -82,7 +82,7 @@ func (d *Dashboard) fail(v *visit, err error) {
 	d.render(v, m.status, answer{name: "error", title: http.StatusText(m.status), data: p})
 }
 
-const noPostgres = "Postgres did not answer, or the query failed. For details, run jetbox status or see the log of this process."
+const noPostgres = "Postgres is unreachable, or the query failed. For details, run jetbox status or see the log of this process."
 
 // errorPage is the data for the error page.
 type errorPage struct {
