@@ -37,7 +37,7 @@ func TestAnswer_EndsTheMessageTogetherWithTheCallersChanges(t *testing.T) {
 	id := e.publish("pay", `{"total": 30}`)
 	e.eventuallyCount(1, awaitedSQL)
 	e.eventuallySettled()
-	e.publish("pay", `{"total": 30}`, replayed(id, 1)) // a duplicate does not run while the original is waiting
+	e.publish("pay", `{"total": 30}`, replayed(id, 1)) // a duplicate must not run while the original message is waiting for its answer
 	e.eventuallySettled()
 
 	answer := func(result string, commit bool) error {
@@ -107,8 +107,8 @@ func TestAnswer_MayComeBeforeTheHandlerHasEnded(t *testing.T) {
 	}
 }
 
-// An answer can arrive while the work queue's consumer has a different name, for example before a rename is rolled
-// back.
+// An early answer is stored under the name that the work queue's consumer has at that time. It must still apply if the
+// consumer has another name when the handler finishes, for example because a rename was rolled back.
 func TestAnswer_ThatCameEarlyCountsForAConsumerThatWasRenamed(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -81,7 +81,7 @@ func TestWorker_GivesUpAfterTheTimeAlsoWhereAHandlerFailsForAll(t *testing.T) {
 	testenv.Eventually(t, "all dead letters", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.dead_letter`) == messages })
 }
 
-// Many messages of one kind fail, with successful messages in between.
+// Many messages fail with the same error, but other messages succeed in between.
 func TestWorker_GivesUpBadMessagesHoweverManyFailAlike(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

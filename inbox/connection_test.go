@@ -72,7 +72,8 @@ func TestWorker_LeavesAloneWhatIsStillAtWork(t *testing.T) {
 	}
 }
 
-// A long call's row in jetbox.running remains for a moment after the call has failed.
+// A long-running call keeps its row in jetbox.running for a moment after it has failed. That leftover row must not
+// delay the next attempt.
 func TestWorker_TriesAgainAtOnceAfterALongCallHasFailed(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -31,7 +31,7 @@ func Declined[R any](ctx context.Context, result R) (R, error) {
 	return result, nil
 }
 
-// markedNo matches the start of a value returned by the SQL function jetbox.declined.
+// markedNo matches the prefix that identifies a value returned by the SQL function jetbox.declined.
 var markedNo = regexp.MustCompile(`^\s*\{\s*"jetbox\.declined"\s*:`)
 
 // readDeclined returns the result of a SQL handler, and whether the handler wrapped it with jetbox.declined.

@@ -13,14 +13,15 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Middleware wraps each call of a handler. It runs the handler by calling next, to which it may pass a derived context. next
-// returns the handler's error. A panic and a payload that cannot be decoded are returned as errors too.
+// Middleware wraps each call of a handler. It runs the handler by calling next, to which it may pass a derived context.
+// next returns the handler's error. It also returns an error if the handler panics or the payload cannot be decoded.
 //
-// Middleware may replace the error, for example with [Permanent], but cannot suppress it: if it returns nil, the handler's error
-// still applies. If it returns nil without calling next, the messages succeed without a result.
+// Middleware may replace the error, for example with [Permanent], but cannot suppress it: if the middleware returns
+// nil, the handler's error still applies. If the middleware returns nil without calling next, the messages succeed
+// without a result.
 //
-// If one message fails, the worker calls the handlers of all messages in the same transaction again, so middleware can see one
-// attempt more than once. Use [WorkerConfig.OnFailure] to report errors.
+// If one message fails, the worker calls the handlers again for all messages that shared its transaction, so middleware
+// can see one attempt more than once. Use [WorkerConfig.OnFailure] to report errors.
 type Middleware func(ctx context.Context, c Call, next func(context.Context) error) error
 
 // Call describes one call of a handler.

@@ -15,8 +15,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// Long retry delays are spent in Postgres, because a consumer with too many unacknowledged messages receives no new
-// messages.
+// A message with a long retry delay waits in Postgres rather than in NATS, because a consumer with too many
+// unacknowledged messages receives no new messages.
 func TestWorker_HasALongWaitRestInPostgres(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -84,7 +84,8 @@ func TestWorker_HasALongWaitRestInPostgresForItsConsumerAloneWhereOthersReadTheS
 	e.wantNoTrace()
 }
 
-// The worker of the next deployment does not know about the deferred messages, which are due in ten minutes.
+// The first worker defers the messages for ten minutes and exits. The worker of the next deployment must resume them
+// early, although it did not defer them itself.
 func TestWorker_HasAllComeThatWaitForABusyHandlerOnceItWorks(t *testing.T) {
 	t.Parallel()
 	e := newEnvOn(t, jetstream.StreamConfig{Retention: jetstream.InterestPolicy})

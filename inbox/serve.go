@@ -44,8 +44,8 @@ func runInSlots(ctx context.Context, all *sync.WaitGroup, slots chan struct{}, r
 }
 
 // serve processes the messages of one connection until ctx is done or an error occurs. Handlers that have already
-// started keep running under the context named work, and the returned function finish waits for them. The next
-// connection does not wait for these handlers, because a handler may take hours.
+// started keep running under the context "work". serve returns a function, finish, that waits for these handlers. The
+// worker opens its next connection without waiting for them, because a handler may take hours.
 func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err error) {
 	c, err := w.broker.Connect(ctx)
 	if err != nil {
@@ -99,8 +99,8 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	}
 	stop(nil)
 	if err == nil {
-		// Finish the messages in flight to avoid redeliveries. Wait only briefly, because the remaining messages could
-		// be started by other workers instead.
+		// Finish the messages in flight to avoid redeliveries. Wait only briefly, because other workers could be
+		// running the messages that this worker has not started yet.
 		settled, cancel := context.WithTimeout(open, w.cfg.DrainTimeout/10)
 		keepers.Go(func() { s.haltWhenSuperseded(settled, halt) })
 		c.WaitForNone(settled)
@@ -118,8 +118,8 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	}, err
 }
 
-// newProcessor returns a processor that runs n concurrent batches of at most size messages. It starts no batch once
-// open is done.
+// newProcessor returns a processor that runs n concurrent batches, each with at most size messages. It starts no more
+// batches once the context "open" is done.
 func (w *queueWorker) newProcessor(open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
 	inbox := store.Store{Consumer: w.cfg.Consumer, ChecksPauses: true}
 	return &processor.Processor{
@@ -141,8 +141,8 @@ func (w *queueWorker) newProcessor(open context.Context, c *broker.Connection, s
 	}
 }
 
-// takePostponed returns this consumer's postponed messages that are due, and the time until the next poll. Messages are
-// postponed for more than five minutes, so an empty table can be polled less often.
+// takePostponed returns this consumer's postponed messages that are due, and the time until the next poll. If the table
+// is empty, the next poll can wait longer, because a newly postponed message is not due for at least five minutes.
 func (w *queueWorker) takePostponed(ctx context.Context, most int) ([]*delivery.Delivery, time.Duration) {
 	pause := min(w.cfg.AckWait, 30*time.Second)
 	if store.NonePostponed(ctx, w.postgres.Pool) {

@@ -20,9 +20,9 @@ const (
 	handoverPoll    = 20 * time.Millisecond
 )
 
-// session is a worker's connection to one embedded NATS server. It preserves the previous server's knowledge of
-// deliveries across a failover, using the protocol in migrations/functions/sessions.sql. With an external NATS it does
-// nothing.
+// session represents a worker's connection to one embedded NATS server. After a failover, the new server does not know
+// which messages the previous server had delivered. Sessions make up for that, using the protocol in
+// migrations/functions/sessions.sql. With an external NATS, a session does nothing.
 type session struct {
 	store.Session
 	opened bool
@@ -31,7 +31,7 @@ type session struct {
 	mu       sync.Mutex
 	watch    int       // after a crash, how many more messages to watch as possible causes of that crash
 	received time.Time // all watched messages were enqueued before this time
-	noted    time.Time // the value of received that is recorded in Postgres
+	noted    time.Time // the value of the field "received" that was last recorded in Postgres
 }
 
 // openSession records the worker's session. It then waits until no other worker can start a call for a message from a
@@ -46,17 +46,17 @@ func (w *queueWorker) openSession(ctx context.Context, c *broker.Connection) (_ 
 			return s, broker.ErrClosed // the other workers may already be on a newer server
 		}
 		if s.others, err = s.Others(ctx, time.Since(began), handoverTimeout); err != nil || !s.others.Open {
-			// Watch as many messages as a worker can hold. A crashed worker held only the oldest unfinished messages,
-			// and the relay republishes those first.
+			// Treat as many messages as one worker can hold as possible causes of a crash. That is enough, because a
+			// crashed worker held only the oldest unfinished messages, and the relay republishes those messages first.
 			s.watch = w.capacity
 			return s, err
 		}
 	}
 }
 
-// receive starts watching d if a worker that crashed on the previous server may have held it. A watched message becomes a suspect
-// if this worker crashes too. receive reports whether d is already suspected of having caused the earlier crash.
-// connected is the time at which the worker connected to the current server.
+// receive starts watching d if a worker that crashed on the previous server may have held d. A watched message becomes
+// a suspect if this worker crashes too. The result reports whether d is already suspected of having caused the earlier
+// crash. The argument "connected" is the time at which this worker connected to the current server.
 func (s *session) receive(d *delivery.Delivery, connected time.Time) (suspect bool) {
 	if !s.others.Crashed || !d.MayPredate(connected) {
 		return false

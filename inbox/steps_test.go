@@ -56,7 +56,9 @@ func TestHandler_HandsEachResultOverOnce(t *testing.T) {
 	}
 }
 
-// A restored database has lost the record of a finished message, and the consumer has been renamed in the meantime.
+// A restored database has lost the record of a finished message, so the message runs again. The work queue's consumer
+// has been renamed in the meantime, but the next step must get the same ID as before, so that it is recognized as a
+// duplicate.
 func TestHandler_HasOneNextStepOnAWorkQueueWhateverItsConsumerIsCalled(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -65,7 +65,7 @@ func TestWorker_RunsNoMessagesOfAnotherDatabase(t *testing.T) {
 	e.eventuallySettled()
 	stop()
 	second := e.inAnotherDatabase()
-	for range 2 { // the second start must fail as well
+	for range 2 { // start twice, to check that the rejected first start does not make the second one succeed
 		second.refuses(second.config(), "belongs to the workers of database ")
 	}
 	e.publish("n", "")

@@ -16,8 +16,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// Some messages of a transaction fail, and others try to commit or roll it back. Each successful message must have its
-// effect exactly once, including the messages that it enqueued.
+// Some messages of a transaction fail, and the handlers of other messages try to commit or roll back the transaction.
+// For each successful message, the handler's writes and the messages that it enqueued must be committed exactly once.
 func TestOnSQLTx_CommitsEffectsWithTheMessage(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -100,9 +100,10 @@ func (w *queueWorker) withdrawHandlers(ctx context.Context) {
 	}
 }
 
-// keepInbox registers the consumer and the handlers every minute, because a Postgres failover may lose the registration
-// and the handlers' row expires. It does not register them while the worker is not connected to NATS, because the
-// consumer may belong to another database. It also maintains the inbox partitions every hour.
+// keepInbox registers the consumer and the handlers every minute. This is needed because a Postgres failover may lose
+// the consumer's registration, and because the row that lists the handlers expires. Registration is skipped while the
+// worker is not connected to NATS, because the consumer may belong to another database. keepInbox also maintains the
+// inbox partitions every hour.
 func (w *queueWorker) keepInbox(ctx context.Context) {
 	for minute := 1; wait.Sleep(ctx, time.Minute); minute++ {
 		var err error

@@ -19,12 +19,13 @@ import (
 type Broker struct {
 	cfg    Config
 	joined bool // an earlier connection has already set up the consumer
-	// A stray is a message whose subject only other workers of the consumer can handle. After a stray has been
-	// delivered more than patience times, this worker concludes that none of those workers is running.
+	// A stray is a message that this worker has no handler for, but another worker of the same consumer has. patience
+	// is the redelivery limit for strays. Once a stray has been delivered more often than that, this worker concludes
+	// that no worker with a handler for it is running.
 	patience uint64
-	strays   bool // a stray has exceeded patience, so the next connection must remove the strays' subjects from the consumer
+	strays   bool // a stray has exceeded the redelivery limit, so the next connection must remove the strays' subjects from the consumer
 	owner    streams.Owner
-	paused   *time.Time // the end of the pause inherited from a consumer that this one replaces
+	paused   *time.Time // when the inherited pause ends, if this consumer replaces a paused consumer
 }
 
 // New returns a Broker for one worker.
@@ -50,8 +51,8 @@ type Config struct {
 	Registry Registry
 	Metrics  *metrics.Metrics
 	Log      *slog.Logger
-	// Crowd is called with true while so many messages are waiting for a retry that NATS may soon stop delivering new
-	// ones.
+	// Crowd is called with true while the number of messages that are waiting for a retry is so high that NATS may soon
+	// stop delivering new messages.
 	Crowd func(bool)
 }
 
@@ -62,8 +63,8 @@ const DefaultAckWait = 30 * time.Second
 type Registry interface {
 	// Owner returns the identity of the database.
 	Owner(ctx context.Context) (streams.Owner, error)
-	// CopiedFrom returns the Postgres cluster that this database was copied from, as long as no relay has been the
-	// leader in the copy.
+	// CopiedFrom returns the Postgres cluster that this database was copied from. It does so only until a relay first
+	// becomes the leader in the copy.
 	CopiedFrom(ctx context.Context) (cluster string, err error)
 	// Register records that the consumer has a running worker.
 	Register(ctx context.Context, consumer string) error
@@ -71,8 +72,8 @@ type Registry interface {
 	Former(ctx context.Context) (map[string][]string, error)
 	// Unseen returns how long ago a worker last registered for a consumer, or nil if none ever has.
 	Unseen(ctx context.Context, consumer string) (*time.Duration, error)
-	// TakeOver records that a consumer is new and receives the messages after stream sequence floor. Other workers may
-	// still be processing some of these messages.
+	// TakeOver records that a consumer is new, and that it receives the messages whose stream sequence is greater than
+	// the argument floor. Other workers may still be processing some of these messages.
 	TakeOver(ctx context.Context, consumer string, floor uint64) error
 	// IsEmbedded reports whether the database is served by an embedded NATS server.
 	IsEmbedded(ctx context.Context) (bool, error)
@@ -110,8 +111,8 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 }
 
 // DropStrays makes the next connection remove other workers' subjects from the consumer, as a starting worker does. If
-// another worker still needs those subjects, it adds them again. To keep the two workers from alternating quickly, each
-// call doubles the redelivery limit for strays.
+// another worker still needs those subjects, that worker adds them again. Each call doubles the redelivery limit for
+// strays, so that the two workers do not keep removing and adding the subjects in quick succession.
 func (b *Broker) DropStrays() { b.joined, b.strays, b.patience = false, true, 2*b.patience }
 
 func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {

@@ -36,8 +36,8 @@ func (b *Broker) consumerConfig() jetstream.ConsumerConfig {
 	}
 }
 
-// madeByJetbox reports whether jetbox created the consumer. NATS servers before 2.10 do not store metadata, so jetbox's
-// value of MaxAckPending is also accepted as evidence.
+// madeByJetbox reports whether jetbox created the consumer. NATS servers before 2.10 do not store a consumer's
+// metadata, so a consumer also counts as jetbox's if its MaxAckPending has the value that jetbox sets.
 func madeByJetbox(c jetstream.ConsumerConfig) bool {
 	return c.Metadata[streams.MadeBy] != "" || c.MaxAckPending == streams.MaxAckPending
 }
@@ -92,12 +92,12 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 			"one exists, their messages are dropped if the stream has interest retention, and kept otherwise",
 			slog.String("stream", b.cfg.Stream), slog.Any("has", took), slog.Any("wants", takes))
 	}
-	if b.strays { // the strays may have subjects that were removed from the consumer earlier
+	if b.strays { // the strays' subjects may have been removed from the consumer earlier, so do not rely on its current filters
 		took = nil
 	}
 	anew, err := hasMore(ctx, js, b.cfg.Stream, took, takes)
-	// If subjects were removed, their unacknowledged messages would be redelivered forever and count toward
-	// MaxAckPending.
+	// Check the removed subjects too. Unless the consumer is recreated, their unacknowledged messages would be
+	// redelivered forever and count toward MaxAckPending.
 	if err == nil && !anew && info.NumAckPending > 0 {
 		anew, err = hasMore(ctx, js, b.cfg.Stream, takes, took)
 	}
@@ -113,9 +113,9 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 	return b.put(ctx, js, want, js.CreateOrUpdateConsumer)
 }
 
-// serves reports whether a consumer that another program created is usable by the worker as it is. The consumer
-// must cover all of the worker's subjects that exist in the stream. Leaving it unchanged is preferable, because the
-// other program may recreate it at each start.
+// serves reports whether the worker can use an existing consumer, created by another program, in its current
+// configuration. The consumer must cover all of the worker's subjects that exist in the stream. The worker avoids
+// updating such a consumer, because the other program may recreate the consumer whenever that program starts.
 func (b *Broker) serves(ctx context.Context, js jetstream.JetStream, have jetstream.ConsumerConfig) bool {
 	if have.AckWait != b.cfg.AckWait && b.cfg.AckWait != DefaultAckWait {
 		return false
@@ -161,11 +161,16 @@ func (b *Broker) put(ctx context.Context, js jetstream.JetStream, want jetstream
 	return c, b.refused(ctx, js, err)
 }
 
-// hasMore reports whether a work queue contains messages that match the filters in the argument now, but not the filters
-// in before. If so, the consumer must be recreated rather than updated: a consumer that gains subjects has already
-// skipped their messages, and a consumer that loses subjects keeps the messages that it has delivered. Recreating the
-// consumer duplicates the messages that other workers have in flight. On streams that are not work queues, the relay
-// detects and republishes the skipped messages.
+// hasMore reports whether a work queue contains messages that match the filter list "now" but not the filter list
+// "before".
+//
+// If there are such messages, the consumer must be recreated rather than updated. An updated consumer would not deliver
+// the messages of an added subject, because it has already skipped them. It would also keep the messages of a removed
+// subject that it has already delivered. The drawback of recreating the consumer is that the messages that other
+// workers have in flight are delivered again.
+//
+// For a stream that is not a work queue, hasMore returns false. There, the relay detects and republishes the skipped
+// messages.
 func hasMore(ctx context.Context, js jetstream.JetStream, stream string, before, now []string) (bool, error) {
 	s, err := js.Stream(ctx, stream)
 	if err != nil || s.CachedInfo().Config.Retention != jetstream.WorkQueuePolicy {

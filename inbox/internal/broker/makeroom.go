@@ -13,8 +13,8 @@ import (
 )
 
 // A work queue allows one consumer per subject. When a worker is renamed, or its subjects move to another worker, two
-// consumers need the same subjects. The new consumer replaces the old one if it covers all of the old one's subjects,
-// or once the old one has no running workers.
+// consumers need the same subjects. If the new consumer covers all subjects of the old consumer, it replaces the old
+// consumer immediately. Otherwise it waits until the old consumer has no running workers.
 
 // overlaps reports whether err means that another consumer of the work queue has some of the same subjects.
 func overlaps(err error) bool {
@@ -22,8 +22,9 @@ func overlaps(err error) bool {
 	return ok && (e.ErrorCode == 10099 || e.ErrorCode == 10100)
 }
 
-// makeRoom deletes the consumers that this worker replaces. If one of them was not created by a worker of this database,
-// makeRoom returns the error refusal, because only that consumer's owner knows whether it is still needed.
+// makeRoom deletes the consumers that this worker's consumer replaces. If one of them was not created by a worker of
+// this database, makeRoom deletes nothing, because only that consumer's owner knows whether it is still needed. It then
+// returns the error that was passed as the argument refusal.
 func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, refusal error) error {
 	all, list, err := consumersOf(ctx, js, b.cfg.Stream)
 	if err != nil {
@@ -38,9 +39,10 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, refusal e
 		if other.Name == b.cfg.Consumer || !streams.Overlap(takes, b.cfg.FilterSubjects) {
 			continue
 		}
-		// Wait for the other consumer's workers to stop if they may be newer than this worker, or if they have subjects
-		// that this worker does not cover. A consumer of another queue of this worker is an exception, because that
-		// queue recreates its consumer with the remaining subjects.
+		// Wait for the other consumer's workers to stop in two cases. First, this worker is reconnecting, so the other
+		// workers may be newer. Second, the other consumer has subjects that this worker does not cover. The second
+		// case does not apply if the other consumer belongs to another queue of this worker, because that queue
+		// recreates its consumer with the remaining subjects.
 		patient := b.joined || streams.Gained(b.cfg.FilterSubjects, takes) && !b.isSibling(other)
 		if err := b.replaces(ctx, other, patient, refusal); err != nil {
 			return fmt.Errorf("consumer: replace an overlapping consumer: %w", err)

@@ -28,8 +28,9 @@ func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 	if err != nil {
 		return err
 	}
-	// After a database is renamed, only the relay updates the owner in the metadata. So unless the consumer is marked
-	// as ours, the stream's metadata decides which database it belongs to.
+	// After a database is renamed, only the relay updates the owner that is stored in NATS metadata. Unless the
+	// consumer's metadata already names this database as the owner, the stream's metadata therefore decides which
+	// database the consumer belongs to.
 	if info == nil || !b.owner.Marked(info.Config.Metadata) {
 		if err := b.checkStream(ctx, js); err != nil {
 			return err
@@ -73,8 +74,8 @@ func (b *Broker) checkOwner(info *jetstream.ConsumerInfo) error {
 		"rm %s %s", ErrConsumer, b.cfg.Consumer, b.cfg.Stream, other, b.cfg.Stream, b.cfg.Consumer)
 }
 
-// checkStream returns an error if the stream belongs to another database. It skips consumers that have been registered
-// in this database before, because older versions did not record an owner.
+// checkStream returns an error if the stream belongs to another database. The check is skipped if the worker's consumer
+// has been registered in this database before, because older versions of jetbox did not record an owner.
 func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error {
 	if !b.cfg.OwnStream {
 		return nil
@@ -101,8 +102,8 @@ func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error 
 		ErrConsumer, b.cfg.Stream, other, b.cfg.Stream)
 }
 
-// pausedBefore examines the consumers of removed streams whose subjects this consumer takes over, and returns the latest
-// time until which any of them is paused.
+// pausedBefore looks for paused consumers that this consumer replaces: consumers with overlapping subjects, on streams
+// that were removed from the configuration. It returns the time at which the last of their pauses ends.
 func (b *Broker) pausedBefore(ctx context.Context, js jetstream.JetStream) (until *time.Time, err error) {
 	former, err := b.cfg.Registry.Former(ctx)
 	if err != nil {

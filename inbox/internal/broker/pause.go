@@ -42,10 +42,10 @@ func (b *Broker) newConsumerConfig(ctx context.Context) (jetstream.ConsumerConfi
 	return cfg, err
 }
 
-// syncPause makes the pause of a consumer on an embedded NATS server match the pause in Postgres. The server may have
-// kept the consumer since its process was last the leader, and may have missed a pause or resume command in the
-// meantime. Consumers on an external server are left unchanged, because that server misses no commands, and its operator
-// may also pause consumers with other tools.
+// syncPause pauses or resumes a consumer on an embedded NATS server, so that it matches the pause recorded in Postgres.
+// The server's files may date from the last time that its process was the leader, so the server may have missed a pause
+// or resume command since then. Consumers on an external server are left unchanged, because that server misses no
+// commands, and its operator may also pause consumers with other tools.
 func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *jetstream.ConsumerInfo) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

@@ -64,9 +64,10 @@ func (c *Connection) hasPending(ctx context.Context) (bool, error) {
 	return info.NumPending > 0 && !full && !info.Paused, nil
 }
 
-// onQueue reports whether the stream is a work queue. A work queue keeps messages that no consumer subscribes to, but an
-// interest stream drops them, even if another worker needs them. On such a stream, the subjects of strays are therefore
-// removed from the consumer only when the strays are about to block all other messages.
+// onQueue reports whether the stream is a work queue. This determines when the subjects of strays are removed from the
+// consumer. A work queue keeps messages that no consumer subscribes to. An interest stream drops them, even if another
+// worker needs them. On a stream that is not a work queue, the subjects are therefore removed only when the strays are
+// about to block all other messages.
 func (c *Connection) onQueue(ctx context.Context) bool {
 	js, err := streams.Open(c.conn, c.cfg.APIPrefix)
 	if err != nil {

@@ -47,7 +47,7 @@ func (c *Calls) Longer(d time.Duration) []*Call {
 	return slices.DeleteFunc(slices.Collect(maps.Keys(c.all)), func(c *Call) bool { return !c.exposed && c.duration() < d })
 }
 
-// Has reports whether a call that started before the given time is still running for the message with the given ID.
+// Has reports whether the message with the given ID has a running call that started before the given time.
 func (c *Calls) Has(id uuid.UUID, before time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -152,8 +152,9 @@ func (c *Call) KeepCursor(cursor string) {
 	}
 }
 
-// Cursor returns the most recently saved cursor. The pointer changes only when the cursor does. It is nil if no cursor was
-// saved, or if the call's work is rolled back when it fails.
+// Cursor returns the most recently saved cursor. It returns the same pointer until the cursor changes. The result is
+// nil if no cursor was saved. It is always nil for a transactional handler, whose work is rolled back when the call
+// fails.
 func (c *Call) Cursor() *string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

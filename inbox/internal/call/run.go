@@ -31,10 +31,12 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]
 	return results, err
 }
 
-// RunOutside calls the handler of d outside of a transaction, and marks d as finished. If the context open is already
-// cancelled, the handler is not called, and d stays unfinished. The call stays in the list of running calls until the
-// caller has tried to commit its outcome and has called unlist. Until that COMMIT, this list is all that keeps another
-// delivery of the message from repeating the call.
+// RunOutside calls the handler of d outside of a transaction, and marks d as finished. If the context "open" is already
+// cancelled, the handler is not called, and d stays unfinished.
+//
+// The call stays in the list of running calls until the caller calls unlist, which it must do after trying to commit
+// the outcome. Until the outcome is committed, only this list prevents another delivery of the message from calling the
+// handler again.
 func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unlist func()) {
 	call, results, err := c.run(ctx, open, nil, []*delivery.Delivery{d})
 	call.ended.Store(new(time.Now()))
@@ -63,7 +65,7 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 		copies[i].Declined = false
 	}
 	call = c.begin(own, tx, cancel)
-	// This is checked after the call has been registered, so that Expose sees every call that starts.
+	// Check for cancellation only after the call has been registered, so that Expose sees every call that starts.
 	if open.Err() != nil {
 		return call, nil, errNotStarted
 	}

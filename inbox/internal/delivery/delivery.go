@@ -31,7 +31,7 @@ type Delivery struct {
 	Next    *Delivery  // the successor to which this message's transaction has passed the turn
 	span    trace.Span // nil if the message is not traced
 
-	MayBeEarly bool // the next transaction must check whether the message is running elsewhere, or its retry is not due yet
+	MayBeEarly bool // the next transaction must check whether the message is running on another worker, and whether its retry is due
 	AfterCrash bool // the message is suspected of having crashed a worker on the previous embedded server
 	Noted      bool // this attempt has been recorded in Postgres as unfinished
 	PassedOn   bool // the delivery has moved from the queue of batches to the queue of external calls
@@ -58,8 +58,9 @@ func (d *Delivery) Finish(result *string, failure error) {
 // Refuse makes d a dead letter without another attempt.
 func (d *Delivery) Refuse(why error) { d.Finish(nil, verdict.Refuse(why)) }
 
-// Screen finishes a new message without calling its handler if its answer has already arrived, if it has no attempts
-// left, or if the handler's circuit breaker is open. The history of d must have been loaded.
+// Screen finishes a new message without calling its handler in three cases: the message's external answer has already
+// arrived, the message has no attempts left, or the handler's circuit breaker is open. The history of d must have been
+// loaded.
 func (d *Delivery) Screen() {
 	if d.State != New {
 		return
@@ -116,15 +117,18 @@ func (d *Delivery) CountBroken() { d.broken++ }
 // BreaksPostgres reports whether d is considered the cause of the lost connections.
 func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
 
-// IsSuspect reports whether d is held responsible if its next run does not complete. A worker runs only one suspect at a
-// time, so that a message that crashes the worker does not use up the last attempt of another message.
+// IsSuspect reports whether d will be blamed if the worker crashes or loses its Postgres connection during d's next
+// run. A worker runs only one suspect at a time, so that a message that crashes the worker does not use up the last
+// attempt of another message.
 func (d *Delivery) IsSuspect() bool {
 	return d.broken >= maxBroken-1 || d.AfterCrash && !d.Finished && d.Attempt >= d.Handler.Limits.MaxAttempts
 }
 
 // Unaccounted reports whether an earlier delivery of d left no recorded attempt, which suggests that d may have crashed
-// a worker. The NATS delivery count restarts at 1 for each attempt of a message that needs a turn, because such a
-// message is republished every time. The count also restarts after the loss of an embedded server.
+// a worker. Normally, this shows as a NATS delivery count that is higher than the attempt number. Two cases need checks
+// of their own, because the delivery count restarts at 1. A message that needs a turn is republished for each attempt,
+// so any redelivery of it is suspicious. After the loss of an embedded server, d.AfterCrash is used instead of the
+// count.
 func (d *Delivery) Unaccounted() bool {
 	return d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered() || d.AfterCrash
 }
@@ -136,7 +140,7 @@ func (d *Delivery) OnRecord() bool { return d.HasFailedBefore() || d.Noted || d.
 func (d *Delivery) IsRefused() bool { return verdict.Is[verdict.Refusal](d.Failure) }
 
 // Blame returns err, the error that d failed with. It wraps err in a BusyError if the handler is failing for all
-// messages, unless d has reached its GiveUpAfter.
+// messages, unless d has already been failing for as long as the handler's GiveUpAfter allows.
 func (d *Delivery) Blame(err error) error {
 	if d.Handler.Limits.expired(d.FailingFor) {
 		return err

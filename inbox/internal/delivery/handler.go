@@ -70,8 +70,8 @@ func (h Handler) Ready(worker Limits, retryDelay verdict.RetryDelay, log *slog.L
 // expired reports whether a message that has been failing for the duration d has reached GiveUpAfter.
 func (l Limits) expired(d time.Duration) bool { return l.GiveUpAfter > 0 && d >= l.GiveUpAfter }
 
-// Blocks returns the error of the circuit breaker that blocks a call for ds, or nil. A message that has reached its GiveUpAfter
-// gets its last attempt even while a breaker is open.
+// Blocks returns the error of the circuit breaker that blocks a call for ds, or nil. A message that has been failing
+// for as long as GiveUpAfter allows gets its last attempt even while a breaker is open.
 func (h *Handler) Blocks(ds ...*Delivery) error {
 	if slices.ContainsFunc(ds, func(d *Delivery) bool { return h.Limits.expired(d.FailingFor) }) {
 		return nil
@@ -93,8 +93,9 @@ func (h *Handler) Label() string {
 	return h.Subject
 }
 
-// Few is the number of messages per call after a failure, or while the handler's speed is unknown. It is a compromise:
-// each call costs a round trip, but a failed call is repeated for each of its messages.
+// Few is the number of messages per call after a failure, or while the handler's speed is unknown. The value is a
+// compromise. Smaller calls need more round trips, but if a larger call fails, more messages have to be run again one
+// by one.
 const Few = 8
 
 // Speed is a moving average of a handler's duration per message.

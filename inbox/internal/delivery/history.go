@@ -30,7 +30,7 @@ const (
 	Done                    // the message has been processed or cancelled
 	DeadLetter              // the message is a dead letter
 	Parked                  // the message is waiting in Postgres for its turn, its retry or its answer
-	NotNow                  // another worker is running the message or has its handler, or its retry is not due yet
+	NotNow                  // the message is running on another worker, or only another worker has a handler for it, or its retry is not due yet
 	OnHold                  // the message's subject is paused
 )
 
@@ -52,8 +52,9 @@ type Fact struct {
 	FailingFor, FailureSpan time.Duration
 }
 
-// ResetHistory clears the history of d before it is loaded again. If the current attempt has been recorded in advance,
-// ResetHistory keeps what is known about the attempts, because the inbox would report the advance record as a failure.
+// ResetHistory clears the history of d before it is loaded again. If the current attempt was recorded before it
+// started, ResetHistory keeps what is known about the earlier attempts. Reloading that information would give a wrong
+// result, because the inbox would report the current attempt as a failed one.
 func (d *Delivery) ResetHistory() {
 	h := History{Attempt: 1}
 	if d.Noted {

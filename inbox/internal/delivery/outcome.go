@@ -12,8 +12,8 @@ import (
 // Outcome is what happens to a message as the result of one delivery.
 type Outcome struct {
 	Kind   Kind
-	Delay  time.Duration // the redelivery delay; for Awaiting, it starts when the answer becomes overdue
-	Reason error         // why the message becomes a dead letter; set only for Dead
+	Delay  time.Duration // the redelivery delay; if Kind is Awaiting, the delay starts when the answer becomes overdue
+	Reason error         // why the message becomes a dead letter; set only if Kind is Dead
 }
 
 // Kind is the kind of an Outcome. docs/design.md has a diagram of the transitions.
@@ -72,8 +72,8 @@ func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 	case r.Failure == nil && l.AnswerWithin == 0:
 		return Outcome{Kind: Succeeded}
 	case r.Failure == nil && h.Attempt >= l.MaxAttempts:
-		// This was the last attempt. If no answer arrives in time, the message becomes a dead letter without a further
-		// delay.
+		// This was the last attempt, so there is no retry delay: if the answer does not arrive in time, the message
+		// becomes a dead letter immediately.
 		return Outcome{Kind: Awaiting}
 	case r.Failure == nil:
 		return Outcome{Kind: Awaiting, Delay: delayAfter(errNoAnswer)}

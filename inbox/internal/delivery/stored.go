@@ -21,8 +21,8 @@ type Stored struct {
 	ContentType      string
 }
 
-// Delivery returns a Delivery for a message that was read from Postgres instead of NATS. For a prefetched message, turn
-// is the turn of the message that it follows.
+// Delivery returns a Delivery for a message that was read from Postgres instead of NATS. A prefetched message has no
+// turn of its own, so the argument turn is then the turn of the message that it was prefetched with.
 func (s *Stored) Delivery(meta *jetstream.MsgMetadata, turn string) (*Delivery, error) {
 	msg := &kept{subject: s.Subject, data: s.PayloadBytes}
 	d := newDelivery(msg, meta, wire.Envelope{ID: s.MessageID, Turn: turn, Key: s.Key, ContentType: s.ContentType, Headers: nats.Header{}})

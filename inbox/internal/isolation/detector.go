@@ -70,7 +70,8 @@ FROM pg_catalog.pg_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
 JOIN pg_catalog.pg_class c ON c.oid IN (t.tgrelid, pg_partition_root(t.tgrelid)) WHERE NOT t.tgisinternal`
 )
 
-// definition is either a function's name and source, or a table's name and SQL that calls one of its trigger functions.
+// definition describes a function or a trigger. For a function, it holds the function's name and source. For a trigger,
+// it holds the table's name, and SQL that calls the trigger function.
 type definition struct{ Name, Source string }
 
 // Refresh reads the functions and triggers again if they have changed. It queries Postgres at most once per second, and must
@@ -106,8 +107,9 @@ func (d *Detector) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// newCatalog propagates the change that each function makes to all the functions and tables that can reach it. It ignores
-// schemas and argument types.
+// newCatalog determines how each function changes the session. It attributes the same change to every function that
+// calls that function, directly or indirectly, and to every table whose triggers do so. Names are compared without
+// their schemas and argument types.
 func newCatalog(definitions []definition) *catalog {
 	users, direct := map[string][]string{}, map[string]Change{}
 	for _, def := range definitions {

@@ -33,8 +33,8 @@ func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) erro
 		last = d
 	}
 	if last.State != delivery.New {
-		// The response to a COMMIT was lost, so it is unknown which message has the turn now. Redelivering the first
-		// message releases that turn.
+		// The response to a COMMIT was lost, so it is unknown which message of the chain has the turn now. Redelivering
+		// the chain's first message releases the turn, whichever message has it.
 		p.Broker.Redeliver(ctx, first, delivery.OutcomeReturned, 0)
 		return nil
 	}
@@ -80,8 +80,9 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 	}
 	err := run(ctx, d)
 	if d.Noted && (err != nil || d.State == delivery.Parked || d.State == delivery.OnHold) {
-		// Remove the advance record of the attempt. In all other cases, the transaction has already deleted that record,
-		// or has stored the failure in it.
+		// The attempt was recorded before it started, but it must not count, so remove the record. In the cases that
+		// this condition excludes, the transaction has already deleted the record, or has stored the attempt's failure
+		// in it.
 		p.removeAttempt(ctx, d)
 	}
 	return err

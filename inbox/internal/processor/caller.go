@@ -17,8 +17,9 @@ const (
 	// recordEvery is the longest that a result waits for other results to share its transaction. A crash during this time repeats the call.
 	recordEvery = 5 * time.Millisecond
 	// historyValid is how long a message's history remains valid after it was loaded. A call that succeeds within this
-	// time is recorded without loading the history again. The limit is needed because the inbox's primary key detects a
-	// cancellation or another worker's success, but does not detect that the message has become a dead letter.
+	// time is recorded without loading the history again. If the message was cancelled or finished by another worker in
+	// the meantime, recording it violates the inbox's primary key. Nothing detects that the message has become a dead
+	// letter in the meantime, which is why the time is limited.
 	historyValid = time.Second
 	// lockTimeoutSQL limits lock waits, so that one locked message does not delay the results of the other messages. A
 	// message can be locked, for example, by a transaction that is cancelling it.
@@ -41,16 +42,16 @@ func NewCaller(p *Processor, batches *queue.Queue, n int) *Caller {
 	return &Caller{Processor: p, batches: batches, records: group{interval: recordEvery}, unrecorded: make(chan struct{}, 2*n)}
 }
 
-// Run runs one call at a time until Open is done, and calls the function "after" when each call has ended. It returns
-// when all its results have been recorded.
+// Run runs one call at a time until the context Open is done, and calls the function "after" when each call has ended.
+// It returns once the results of all these calls have been recorded.
 func (c *Caller) Run(ctx context.Context, after func()) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
 		switch d := batch[0]; {
 		case d.Handler.Skips.Prevail() && !d.PassedOn && c.Open.Err() == nil:
-			// The message will probably be skipped, which is cheaper in a batch. If it has to run after all, the batch
-			// processor returns it to this queue.
+			// The message will probably be skipped, and skipping is cheaper in a batch. If the message has to run after
+			// all, the batch processor returns it to the queue of external calls.
 			c.batches.Put(d)
 			c.Queue.Finish(batch)
 		case !c.mayStart(ctx, d):

@@ -56,7 +56,7 @@ func (g *group) do(d *delivery.Delivery, urgent bool, run func([]*delivery.Deliv
 	g.mu.Lock()
 	r.began = time.Now()
 	ds := slices.Clip(r.ds)
-	r.ds, r.ids = nil, nil // the group keeps its last round, which must not retain the payloads
+	r.ds, r.ids = nil, nil // the group keeps a reference to its last round, so let the payloads be garbage collected
 	g.mu.Unlock()
 	r.err = run(ds)
 	return r.err

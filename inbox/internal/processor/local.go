@@ -14,8 +14,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// RunIn makes one attempt at d in the transaction of a test, and records its outcome there. It treats d as if it had been failing
-// for the given time. The caller ends tx, and decides when to retry.
+// RunIn makes one attempt at d in tx, the transaction of a test, and records the outcome in tx. It treats d as if the
+// message had already been failing for the duration failingFor. The caller commits or rolls back tx, and decides when
+// to retry.
 func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delivery, failingFor time.Duration) (err error) {
 	if h := d.Handler; h != nil && h.LookUp != nil {
 		if h.Call, err = h.LookUp(ctx, tx); err != nil {

@@ -63,7 +63,7 @@ func NewBounds() *Bounds {
 	return &Bounds{suspect: make(chan struct{}, 1), memory: semaphore.NewWeighted(largestPayload)}
 }
 
-// Run processes batches until Open is done. It calls the function "after" when each batch has ended.
+// Run processes batches until the context Open is done. It calls the function "after" when each batch has ended.
 func (p *Processor) Run(ctx context.Context, after func()) {
 	for batch := p.Queue.Take(p.Open.Done()); batch != nil; batch = p.Queue.Take(p.Open.Done()) {
 		p.finish(ctx, batch, p.process(ctx, batch))
@@ -92,8 +92,9 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 			case seen[d.Env.ID]: // another delivery of the same message
 				copies = append(copies, d)
 			case d.Redelivered() || d.Finished:
-				// A redelivered message may fail again, and a finished message already has its result, so neither runs
-				// with the new messages.
+				// Keep redelivered and finished messages out of the transaction of the new messages. A redelivered
+				// message may fail again and abort that transaction. A finished message already has its result, and
+				// only needs to be recorded.
 				careful = append(careful, d)
 			default:
 				first = append(first, d)
@@ -156,9 +157,9 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 	return nil
 }
 
-// passOn moves external calls to the Outside queue and returns the remaining deliveries. External calls are put into
-// this queue while their handler is busy, so that one transaction can defer many of them. Once the handler has
-// recovered, they must run individually again.
+// passOn moves external calls to the Outside queue and returns the remaining deliveries. While a handler is busy, its
+// external calls are put into this Processor's queue of batches, so that one transaction can defer many of them. Once
+// the handler has recovered, they must run individually again.
 func (p *Processor) passOn(ds []*delivery.Delivery) (here []*delivery.Delivery) {
 	for _, d := range ds {
 		if p.Outside != nil && d.RunsOutside() {

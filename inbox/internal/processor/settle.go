@@ -89,8 +89,8 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	if len(s.succeeded)+len(s.failed)+len(s.earlier)+len(s.paused) == 0 {
 		return
 	}
-	// Write to the inbox first. If another worker has finished one of the messages, this transaction then violates the
-	// primary key before it has locked any other rows of that message.
+	// Write to the inbox first. If another worker has finished one of the messages, the write violates the inbox's
+	// primary key. This transaction then fails before it has locked that message's rows in any other table.
 	p.recordEnds(b, s)
 	p.updateLeftovers(b, s)
 	p.Inbox.TakeSteps(b, s.done, s.dead, attempts)
@@ -100,9 +100,10 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	p.Inbox.Park(b, s.paused, s.parked)
 }
 
-// applyEarlyAnswers handles failed deliveries whose external answer has already arrived. The answer shows that the
-// handler did start the work, so it determines the outcome. However, a transactional handler is still retried if it has
-// an attempt left, because its own effects were rolled back.
+// applyEarlyAnswers handles deliveries whose handler has failed although their external answer has already arrived. The
+// answer shows that the handler did start the work, so the answer determines the outcome instead of the handler's
+// error. There is one exception: after a successful answer, a transactional handler is still retried if the message has
+// an attempt left, because the handler's own effects were rolled back.
 func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transaction) error {
 	failed := delivery.Those(t.Finished, func(d *delivery.Delivery) bool {
 		return d.State == delivery.New && d.Failure != nil && d.AnswersLater()
@@ -140,7 +141,9 @@ func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction,
 	return p.Inbox.AddDeadLetters(ctx, t.Tx, s.dead)
 }
 
-// recordEnds queues the writes that make each message end exactly once.
+// recordEnds queues the writes that record which messages are done or are waiting for an answer. It also checks that no
+// other transaction has finished a message that is about to become a dead letter. Together, these ensure that a message
+// gets only one final outcome.
 func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
 	// Refused messages are not checked, because the inbox may have no partition for them.
 	p.Inbox.Check(b, delivery.Those(s.dead, wasAttempted))
@@ -159,8 +162,9 @@ func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
 	p.Inbox.EndCursors(b, s.done)
 }
 
-// releaseTurns queues the statements that let the next messages of ordered and limited subjects run. If the transaction has only
-// a single message, it tries to pass the turn directly to the next one. A trigger releases the turns of dead letters.
+// releaseTurns queues the statements that let the next messages of ordered and limited subjects run. If the transaction
+// has only a single message, releaseTurns tries to pass that message's turn directly to the next waiting message. The
+// turns of dead letters are released by a trigger instead.
 func (p *Processor) releaseTurns(b *pgx.Batch, s *settlement) {
 	p.Successors.ShowTurns(b, s.succeeded) // this must come first, because it reads rows that the following statements delete
 	single := len(s.ack)+len(s.nak)+len(s.term) == 1

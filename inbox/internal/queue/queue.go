@@ -46,9 +46,9 @@ func New(n, limit int) *Queue {
 	return q
 }
 
-// keyOf returns the key by which d is serialized with other deliveries, or "" if d can run concurrently with any other
-// delivery. An external call that holds a turn already satisfies the ordering and the limits of its subject, so it waits
-// only for other copies of the same message.
+// keyOf returns the key that serializes d: deliveries with the same key run one after another. It returns "" if d can
+// run concurrently with any other delivery. If an external call holds a turn, the turn already guarantees the ordering
+// and the limits of its subject, so the call waits only for other deliveries of the same message.
 func keyOf(d *delivery.Delivery) string {
 	if d.HasTurn() && d.Handler != nil && d.Handler.Outside {
 		// The prefix prevents collisions with message keys, which never contain control characters.
@@ -92,7 +92,7 @@ func (q *Queue) Take(done <-chan struct{}) []*delivery.Delivery {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.idle == 0 { // every waiting processor has been assigned a batch, so this processor must take its batch
+	if q.idle == 0 { // a batch has already been dispatched for every waiting processor, including this one, so it must be taken
 		return <-q.batches
 	}
 	q.idle--
@@ -147,8 +147,9 @@ func (q *Queue) begin() {
 	}
 }
 
-// isWorthATransaction reports whether h needs more time for n messages than the overhead of a transaction. If so,
-// waiting for more messages gains little, because they would run one after another anyway.
+// isWorthATransaction reports whether running h for n messages is expected to take longer than the overhead of a
+// transaction. If so, waiting for a larger batch gains little, because h would process the additional messages one
+// after another anyway.
 func isWorthATransaction(h *delivery.Handler, n int) bool {
 	const overhead = time.Millisecond
 	return h != nil && h.Single && h.Speed.Of(n) >= overhead

@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Run calls do with a *sql.Tx that runs its statements on tx. Its Commit and Rollback methods do nothing except return
-// the error that is passed as owned. The *sql.Tx cannot be used after do returns.
+// Run calls the function do with a *sql.Tx that runs its statements on tx. The Commit and Rollback methods of the
+// *sql.Tx do nothing except return the error in the argument "owned". The *sql.Tx cannot be used after do returns.
 func Run(ctx context.Context, tx pgx.Tx, owned error, do func(*sql.Tx) error) error {
 	c := &conn{tx: tx, owned: owned}
 	db := sql.OpenDB(c)
@@ -24,8 +24,8 @@ func Run(ctx context.Context, tx pgx.Tx, owned error, do func(*sql.Tx) error) er
 	if err != nil {
 		return errors.Join(fmt.Errorf("begin a database/sql transaction: %w", err), db.Close())
 	}
-	// The cleanup is deferred so that it also runs if do panics. Errors are ignored, because both calls only release
-	// local resources, and do may already have ended the sql.Tx.
+	// The cleanup is deferred so that it also runs if the callback panics. The errors of Rollback and Close are
+	// ignored, because both only release local resources, and the callback may already have ended the sql.Tx.
 	defer func() { _, _ = std.Rollback(), db.Close() }()
 	err = do(std)
 	if err != nil && strings.Contains(err.Error(), "statement from different database used") { // database/sql has no sentinel for this error

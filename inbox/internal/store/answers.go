@@ -13,9 +13,10 @@ import (
 
 const awaitSQL = `SELECT jetbox.await_answers($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)`
 
-// Await records that the handlers of ds have started asynchronous work. The messages are stored in jetbox.awaited instead
-// of the inbox. If no answer arrives in time, the relay republishes the message after the handler's retry delay. After the
-// last attempt, the message is republished immediately and becomes a dead letter.
+// Await records that the handlers of ds have started asynchronous work. The messages are stored in jetbox.awaited
+// instead of the inbox. If no answer arrives in time, the relay republishes the message after the handler's retry
+// delay. If that was the message's last attempt, the relay republishes it without a delay, and it becomes a dead
+// letter.
 func (s Store) Await(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) == 0 {
 		return
@@ -37,9 +38,10 @@ func (s Store) Await(b *pgx.Batch, ds []*delivery.Delivery) {
 
 const answeredEarlySQL = `SELECT id, error FROM jetbox.answered_early($1, $2)`
 
-// EarlyAnswers queues a query that calls answered for each delivery in ds whose external answer has already arrived. The
-// failure that it passes is nil if the work succeeded, and a permanent error otherwise. An answer that arrives after
-// this query blocks until the transaction has ended.
+// EarlyAnswers queues a query for the deliveries in ds whose external answer has already arrived, and calls the
+// function "answered" for each of them. That function's argument failure is nil if the work succeeded, and a permanent
+// error otherwise. Once the query has run, a session that submits an answer is blocked until this transaction has
+// ended.
 func (s Store) EarlyAnswers(b *pgx.Batch, ds []*delivery.Delivery, answered func(d *delivery.Delivery, failure error)) {
 	var text string
 	Ask(b, ds, func(d *delivery.Delivery) {

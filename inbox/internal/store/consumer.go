@@ -39,8 +39,8 @@ func (c Consumers) Owner(ctx context.Context) (o streams.Owner, err error) {
 
 const copiedFromSQL = `SELECT jetbox.copied_from()`
 
-// CopiedFrom returns the Postgres cluster that this database was copied from, as long as no relay has been the leader in
-// the copy.
+// CopiedFrom returns the Postgres cluster that this database was copied from. It does so only until a relay first
+// becomes the leader in the copy.
 func (c Consumers) CopiedFrom(ctx context.Context) (cluster string, err error) {
 	if err := c.DB.QueryRow(ctx, copiedFromSQL).Scan(&cluster); err != nil {
 		return "", fmt.Errorf("check whether the database is a copy: %w", err)
@@ -77,8 +77,8 @@ func (c Consumers) Unseen(ctx context.Context, consumer string) (unseen *time.Du
 
 const takeOverSQL = `SELECT jetbox.take_over($1, $2, $3)`
 
-// TakeOver records that consumer is new and receives the messages after stream sequence floor. Other workers may still
-// be processing some of these messages.
+// TakeOver records that consumer is new, and that it receives the messages whose stream sequence is greater than the
+// argument floor. Other workers may still be processing some of these messages.
 func (c Consumers) TakeOver(ctx context.Context, consumer string, floor uint64) error {
 	return database.Transact(ctx, c.DB, func(tx pgx.Tx) error {
 		return database.Exec(ctx, tx, "record the new consumer", takeOverSQL, c.Stream, consumer, int64(floor))

@@ -72,10 +72,10 @@ func (s Store) schedule(b *pgx.Batch, ds []*delivery.Delivery, postponeAbove tim
 
 const nonePostponedSQL = `SELECT NOT row_security_active('jetbox.postponed') AND NOT EXISTS (SELECT FROM jetbox.postponed)`
 
-// NonePostponed reports whether jetbox.postponed is known to be empty, as it usually is. It needs one statement, whereas
-// TakePostponed needs four. Its statement runs with the application's settings, so it may fail, or row level security
-// may hide the rows. In both cases NonePostponed returns false, and TakePostponed then finds the messages or returns the
-// error.
+// NonePostponed reports whether jetbox.postponed is known to be empty, as it usually is. The check takes one statement,
+// whereas TakePostponed takes four. That one statement runs with the application's session settings, so it may fail, or
+// row level security may hide the rows. In both cases NonePostponed returns false, and TakePostponed then finds the
+// messages or returns the error.
 func NonePostponed(ctx context.Context, db database.DB) (none bool) {
 	err := db.QueryRow(ctx, nonePostponedSQL).Scan(&none)
 	return err == nil && none

@@ -55,7 +55,8 @@ func (s Session) Others(ctx context.Context, waited, timeout time.Duration) (o O
 
 const noteSuspectsSQL = `SELECT jetbox.note_suspects($1::text::uuid, $2, $3)`
 
-// NoteSuspects records that unfinished messages enqueued before until are suspects if this worker crashes.
+// NoteSuspects records which messages become suspects if this worker crashes: the unfinished messages that were
+// enqueued before the given time.
 func (s Session) NoteSuspects(ctx context.Context, until time.Time) error {
 	return database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
 		return database.Exec(ctx, tx, "record the progress of crash recovery", noteSuspectsSQL, s.Worker.String(), s.Server, until)

@@ -35,7 +35,8 @@ func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts
 		} else if d.Result != nil {
 			payloads[i] = *d.Result
 		}
-		// The key is validated because a key from a publisher other than jetbox may be invalid in the outbox.
+		// Copy the key to the next step only if it is valid. A publisher other than jetbox may have set a key that the
+		// outbox would reject.
 		if key := d.Env.Key; key != "" && wire.CheckKeys(key, "") == nil && delivery.CheckText("key", key) == nil {
 			keys[i] = &key
 		}

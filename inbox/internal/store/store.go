@@ -18,7 +18,7 @@ import (
 // Store is the inbox of one consumer. Methods that take a pgx.Batch only queue their statements in it.
 type Store struct {
 	Consumer     string
-	ChecksPauses bool // false outside a worker, where paused subjects are processed like any others
+	ChecksPauses bool // false if the Store is used outside a worker; messages of paused subjects are then processed like any others
 }
 
 const (
@@ -106,8 +106,9 @@ FROM unnest($2::uuid[], $3::date[], $4::text[], $5::text[], $6::text[]) AS k (id
 
 var declined = "declined"
 
-// sharedSQL records messages that another consumer of the work queue may still be running, because that consumer had
-// their subject until recently. If workers of both consumers run such a message, only one of them can commit.
+// sharedSQL records messages as processed on behalf of other consumers of the work queue. Another consumer may still be
+// running such a message if the message's subject belonged to that consumer until recently. With this record, only one
+// of the two consumers' workers can commit the message.
 const sharedSQL = `SELECT jetbox.record_for_others($1, $2, $3)`
 
 // Record inserts the IDs and results of processed messages. It fails if another transaction has already recorded one of
@@ -132,9 +133,9 @@ const (
 	UndoSQL      = `ROLLBACK TO SAVEPOINT jetbox`
 )
 
-// Check inserts the IDs of ds into the inbox and rolls the insert back. It fails if another transaction has processed or
-// cancelled one of the messages since their history was loaded, and it waits for any transaction that is in the process
-// of doing so.
+// Check inserts the IDs of ds into the inbox and rolls the insert back. It fails if another transaction has processed
+// or cancelled one of the messages since their history was loaded. If such a transaction is still open, Check waits for
+// it to end.
 func (s Store) Check(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) > 0 {
 		b.Queue(SavepointSQL)

@@ -21,8 +21,8 @@ var ErrNoWeek = errors.New("the inbox has no partition for today")
 const maintainSQL = `SELECT first_day, end_day FROM jetbox.maintain_inbox($1, '14 days')`
 
 // Maintain creates and drops inbox partitions, and returns the date range that the inbox covers. If Postgres refuses to
-// create a partition but today's exists, the worker can continue. In that case, refused is the error from Postgres, and
-// err is nil.
+// create a partition but the partition for today exists, the worker can continue. In that case, the result "refused" is
+// the error from Postgres, and err is nil.
 func Maintain(ctx context.Context, db database.DB, retention time.Duration) (days delivery.Days, refused, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, maintainSQL, retention).Scan(&days.First, &days.End)
@@ -43,8 +43,8 @@ SELECT coalesce(min(w), 'epoch'), coalesce(max(w) + 7, 'epoch'),
 	(SELECT coalesce(string_agg(evtname, ', '), '') FROM pg_event_trigger WHERE evtenabled <> 'D')
 FROM jetbox.inbox_weeks() w`
 
-// makeDo is the fallback after new partitions could not be created, and why is the error from that attempt. It returns
-// the date range of the existing partitions, and fails if there is no partition for today.
+// makeDo is the fallback for when new partitions could not be created. The argument "why" is the error from creating
+// them. makeDo returns the date range of the existing partitions, and fails if there is no partition for today.
 func makeDo(ctx context.Context, db database.DB, why error) (days delivery.Days, refused, err error) {
 	var triggers string
 	if err := db.QueryRow(ctx, weeksSQL).Scan(&days.First, &days.End, &triggers); err != nil {

@@ -8,14 +8,15 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-// leaders is an adaptive limit on how many messages with waiting successors start in one transaction. The limit is low
-// if each message has many successors, and high if each has few.
+// leaders is an adaptive limit on the number of heads in one transaction. A head is a message that has successors
+// waiting behind it. The limit is low if each head has many successors, and high if each has few.
 type leaders struct{ n atomic.Int64 }
 
 func (l *leaders) most(size int) int { return cmp.Or(int(l.n.Load()), max(1, size/10)) }
 
-// learn adjusts the limit after a prefetch. n is the number of messages whose successors were requested, came is the
-// number of successors that were found, and room is the number that would have fitted.
+// learn adjusts the limit after a prefetch. Its arguments are the maximum batch size (size), the number of messages
+// whose successors were requested (n), the number of successors that were found (came), and the number of successors
+// that would have fitted into the transaction (room).
 func (l *leaders) learn(size, n, came, room int) {
 	switch most := l.most(size); {
 	case came >= room*3/4:
@@ -31,8 +32,8 @@ func (s *Successors) LeaveRoom(ds []*delivery.Delivery) (now, later []*delivery.
 	return leaveRoom(ds, s.BatchSize, s.leaders.most(s.BatchSize))
 }
 
-// leaveRoom implements LeaveRoom for a given batch size. The argument most is the maximum number of messages with
-// successors in one transaction.
+// leaveRoom implements LeaveRoom for a given batch size. The argument "most" limits how many messages in one
+// transaction may have waiting successors.
 func leaveRoom(ds []*delivery.Delivery, size, most int) (now, later []*delivery.Delivery) {
 	leading := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.HasSuccessors })
 	free := delivery.Those(ds, func(d *delivery.Delivery) bool { return !d.HasSuccessors })

@@ -6,7 +6,8 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-// If an ordered message split the batch, the unordered messages would run in many small transactions.
+// Messages without a turn must stay in one batch. If the batch were split at each ordered message, they would run in
+// many small transactions.
 func TestLeaveRoom_KeepsMessagesWithoutATurnTogether(t *testing.T) {
 	t.Parallel()
 	batch := func(free, heads int) (ds []*delivery.Delivery) {
@@ -43,7 +44,7 @@ func TestLeaveRoom_KeepsMessagesWithoutATurnTogether(t *testing.T) {
 func TestLeaders_LeaveRoomForThoseThatWaitBehindThem(t *testing.T) {
 	t.Parallel()
 	const size = 500
-	for _, tt := range []struct{ behind, least, most int }{ // behind is the number of successors of each head
+	for _, tt := range []struct{ behind, least, most int }{ // the field "behind" is the number of successors that are waiting behind each ordered message
 		{behind: 0, least: 100, most: size / 4},
 		{behind: 1, least: 100, most: size / 4},
 		{behind: 9, least: 25, most: 60},

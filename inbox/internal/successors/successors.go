@@ -139,8 +139,8 @@ const (
 	showTurnsSQL = `SELECT jetbox.show_turns($1, $2)`
 )
 
-// ShowTurns queues a statement that publishes the messages in ran that were prefetched, so that the stream's other
-// consumers receive them too.
+// ShowTurns queues a statement that publishes the prefetched messages among the deliveries that have run. These
+// messages came directly from Postgres, so the stream's other consumers would otherwise not receive them.
 func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
 	if along := delivery.Those(ran, func(d *delivery.Delivery) bool { return d.Head != nil }); len(along) > 0 {
 		b.Queue(showTurnsSQL, delivery.IDs(along), s.Stream)

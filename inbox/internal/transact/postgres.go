@@ -36,7 +36,8 @@ type outage struct {
 // ErrHalt means that processing cannot continue now.
 var ErrHalt = errors.New("the worker is stopping, or Postgres is unavailable")
 
-// Insist retries try during a Postgres outage. It returns ErrHalt when Patience has elapsed or open is done.
+// Insist calls the function try, and retries it during a Postgres outage. It returns ErrHalt when the retry limit
+// Patience has elapsed or the context "open" is done.
 func (p *Postgres) Insist(open context.Context, try func() error) error {
 	delays := backoff.NewExponentialBackOff()
 	delays.InitialInterval, delays.MaxInterval = 50*time.Millisecond, 5*time.Second

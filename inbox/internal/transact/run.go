@@ -20,8 +20,8 @@ import (
 // server.
 const maxSavepoints = 64
 
-// Run calls the handlers for ds. Once at least one message has finished and enough returns true, it leaves the
-// remaining messages unstarted. After an error, t cannot be committed.
+// Run calls the handlers for ds. It stops early if at least one message has finished and the function "enough" returns
+// true, and then leaves the remaining messages unstarted. After an error, t cannot be committed.
 func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough func() bool) (err error) {
 	if t.Mode == Together && len(ds) == 1 { // a single message gains nothing from running without savepoints
 		t.Mode, t.fresh = WithSavepoints, false
@@ -42,7 +42,8 @@ func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough f
 }
 
 // hasRoomFor reports whether h can be called in t after the handlers that have already run. A call that changes the
-// session must be the last call in its transaction. If the change is known in advance, it must also be the first.
+// session must be the last call in its transaction. If h is already known to change the session, its call must be the
+// only one in the transaction.
 func (t *Transaction) hasRoomFor(h *delivery.Handler) bool {
 	return t.savepoints < maxSavepoints && t.changed == isolation.None && (!t.called || h.Isolation.Scope() == isolation.None)
 }

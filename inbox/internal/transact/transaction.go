@@ -55,8 +55,8 @@ type Transaction struct {
 	fresh      bool // nothing has happened since the last savepoint
 }
 
-// theirsForOneSQL restores the application's settings for the handler of a single message. It also records that message
-// as the cause of everything that the handler enqueues.
+// theirsForOneSQL restores the application's session settings before the handler runs, in a transaction that has a
+// single message. It also records that message as the cause of every message that the handler enqueues.
 var theirsForOneSQL = database.TheirsSQL + ` UNION ALL SELECT set_config('jetbox.message', $1, true)`
 
 // Begin starts a transaction for ds, and loads their inbox state in the same round trip.
@@ -107,8 +107,8 @@ func teachUUID(conn *pgx.Conn) {
 	types.TryWrapEncodePlanFuncs = slices.Insert(types.TryWrapEncodePlanFuncs, 0, pgtype.TryWrapEncodePlanFunc(pgxuuid.TryWrapUUIDEncodePlan))
 }
 
-// KeepLocks makes the next call set a new savepoint. Rolling back to the previous one would release the row locks that the
-// transaction has acquired since then.
+// KeepLocks makes the next handler call set a new savepoint. Otherwise, a failure of that call would roll back to the
+// previous savepoint, and release the row locks that the transaction has acquired since that savepoint.
 func (t *Transaction) KeepLocks() { t.fresh = false }
 
 // Triage returns the deliveries in ds whose handler has to run in t. It finishes the others, or sets them aside.
@@ -157,26 +157,28 @@ func rememberRole(b *pgx.Batch, conn *pgconn.PgConn) {
 
 const restoreRoleSQL = `SELECT pg_catalog.set_config('role', $1, true)`
 
-// RestoreRole restores the worker's own role after handlers have run. last is the batch for Commit, and must still be empty.
+// RestoreRole restores the worker's own role after handlers have run. The argument "last" is the batch that will be
+// passed to Commit, and must still be empty.
 //
-// pgx prepares all new statements of a batch before it runs the first one, and preparing them can fail under a role that
-// a handler has set. The role is therefore restored in a separate round trip if a handler is known to change it. The
-// same is done in mode Alone, because the worker falls back to that mode after such a failure.
+// pgx prepares all new statements of a batch before it runs the first one, and preparing them can fail under a role
+// that a handler has set. The role is therefore restored in a separate round trip if a handler is known to change it.
+// In mode Alone, the role is always restored in a separate round trip, because the worker falls back to that mode when
+// preparing a statement has failed.
 func (t *Transaction) RestoreRole(ctx context.Context, last *pgx.Batch) error {
 	role := t.Tx.Conn().PgConn().CustomData()[roleKey]
 	switch {
 	case !t.called:
 		return nil
 	case t.Mode < Alone && t.changed == isolation.None && len(t.failed) == 0:
-		// The role can be restored as part of last only if no message has failed, because failures are recorded before
-		// last is sent.
+		// Restoring the role can be left to the final batch only if no message has failed. Failures are recorded before
+		// that batch is sent, and recording them needs the worker's role.
 		last.Queue(restoreRoleSQL, role)
 		return nil
 	}
 	return database.Exec(ctx, t.Tx, "restore the worker's role", restoreRoleSQL, role)
 }
 
-// Commit sends the batch last and the COMMIT in one round trip.
+// Commit sends the statements in the batch "last" together with the COMMIT, in one round trip.
 func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 	if err := sendWithCommit(ctx, t.Tx.Conn(), last); err != nil {
 		return fmt.Errorf("%w: %w", verdict.ErrRecord, store.Explain(err))

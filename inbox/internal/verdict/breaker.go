@@ -10,14 +10,15 @@ import (
 	"time"
 )
 
-// breaker is a circuit breaker that blocks the calls of a handler while the service behind it is busy. It also spreads
-// the redeliveries of deferred messages over time. They start at the rate that the service accepted before. The rate
-// then grows, because the earlier rate may have been limited by demand rather than by the service. If the rate gets too
-// high, the breaker trips again.
+// breaker is a circuit breaker that blocks the calls of a handler while the service that the handler calls is busy. It
+// also spreads the redeliveries of deferred messages over time. The redeliveries start at the rate that the service
+// accepted before it became busy. The rate then grows, because the earlier rate may have been limited by demand rather
+// than by the service. If the rate gets too high, the breaker trips again.
 //
 // If the breaker trips repeatedly without a success in between, the service is considered down. Some messages are then
-// retried early as probes, and their number shrinks with each trip. The other messages are deferred for a long time,
-// because each redelivery has a cost. Judge.Wake brings them back early once the service has recovered.
+// retried early as probes, and the number of probes shrinks with each trip. The other messages are deferred for a long
+// time, because each redelivery has a cost. Judge.Wake makes the deferred messages due early once the service has
+// recovered.
 type breaker struct {
 	log       *slog.Logger
 	successes atomic.Int64 // the number of successful calls since the breaker last tripped
@@ -27,8 +28,8 @@ type breaker struct {
 	closesAt time.Time     // calls are blocked until this time
 	pause    time.Duration // for how long the last trip blocked calls
 	next     time.Time     // the time at which the most recently deferred message will be redelivered
-	window   time.Duration // the duration of the breaker's last closed and open periods together, capped at twice the pause
-	rate     int64         // the redeliveries per window: the successes in the last window, plus the messages deferred since then
+	window   time.Duration // how long the breaker was last closed (counted up to the length of pause), plus the pause that followed
+	rate     int64         // the redeliveries per window: starts at the successes per window before the trip, and grows by one for each deferred message
 	trips    int           // consecutive trips without a success
 	probes   int           // how many more messages are redelivered early to probe the failing service
 }
@@ -58,7 +59,8 @@ func (b *breaker) trip(err error) {
 	b.probes = max(firstProbes>>b.trips, 10)
 	b.trips++
 	if closedFor > longestPause {
-		// A few successes spread over a long period say nothing about the service's capacity, so start afresh.
+		// The breaker has been closed for a long time. The average rate of successes over such a period says nothing
+		// about the service's capacity, so discard the count and the previous pause.
 		level, successes, b.pause = slog.LevelWarn, 0, 0
 	}
 	switch {
@@ -66,7 +68,7 @@ func (b *breaker) trip(err error) {
 		b.pause = e.After
 	case successes > 0:
 		b.pause = FirstPause
-	case e.alike: // the handler itself is broken, so a long pause would protect no service
+	case e.alike: // the handler itself is broken, so keep the pause short: there is no overloaded service to protect
 		b.pause = min(max(2*b.pause, FirstPause), 10*time.Second)
 	default:
 		b.pause = min(max(2*b.pause, FirstPause), longestPause)
@@ -96,7 +98,7 @@ func (b *breaker) cause() error {
 	return nil
 }
 
-// isDown reports whether the breaker has tripped again without a success in between.
+// isDown reports whether the breaker has tripped at least twice without a successful call in between.
 func (b *breaker) isDown() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -1,6 +1,6 @@
 // Package verdict classifies handler failures. A failure leads to a retry after a delay, to a deferral that does not
-// count as an attempt, or to a dead letter, unless it is a Postgres outage that no message has caused. The package
-// works with errors and attempt numbers, not with messages.
+// count as an attempt, or to a dead letter. A Postgres outage that no message has caused leads to none of these. The
+// package works with errors and attempt numbers, not with messages.
 package verdict
 
 import (
@@ -63,7 +63,7 @@ func (e *BusyError) Unwrap() error { return e.error }
 // Refusal is an error that makes a message a dead letter without another attempt.
 type Refusal struct{ error }
 
-// Refuse wraps the error why in a Refusal.
+// Refuse wraps an error in a Refusal.
 func Refuse(why error) error { return Refusal{why} }
 
 // Culprit is an error that identifies which message of a batch call has failed.

@@ -43,8 +43,8 @@ func (j *Judge) Interpret(err error, metBefore bool) error {
 var missing = []string{"42883", "42P01", "42703", "42704", "3F000"}
 
 // blameNobody wraps err in a BusyError if a database object is missing, which usually means that a migration is in
-// progress. However, if the message has failed before and other messages have succeeded since, err is returned unchanged
-// and counts as a failed attempt.
+// progress. There is an exception if the message has failed before and other messages have succeeded since. The error
+// is then probably specific to this message, so it is returned unchanged and counts as a failed attempt.
 func (j *Judge) blameNobody(err error, metBefore bool) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	noRole := ok && e.Code == "22023" && e.Routine == "call_string_check_hook" // the handler's role does not exist
@@ -82,9 +82,9 @@ func (j *Judge) Done() {
 	j.works.Store(true)
 }
 
-// Wake resumes deferred messages once the handler has recovered, by calling the function wake. To avoid flooding the
-// handler, it requests a small number of messages at first, and doubles that number on each call until wake finds fewer
-// messages than requested. Wake must not be called concurrently.
+// Wake resumes deferred messages once the handler has recovered, by calling the callback wake. To avoid flooding the
+// handler, the first call of Wake asks the callback to resume only a small number of messages. Each further call
+// doubles that number, until the callback finds fewer messages than requested. Wake must not be called concurrently.
 func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
 	if !j.works.Load() || j.IsBlocked() {
 		j.woken = 0
@@ -109,8 +109,9 @@ func (j *Judge) SetSaturated(saturated bool) { j.streak.saturated.Store(saturate
 // The breaker for a broken handler blocks only messages that have already failed with the same kind of error.
 func (j *Judge) IsBlocked() bool { return j.breaker.cause() != nil || j.streak.breaker.cause() != nil }
 
-// Blocks returns the error of the circuit breaker that blocks a call, or nil. lastErrors returns the last error of each message in
-// the call, or an empty string if it has none. A broken handler is still called for messages that have not yet failed with its error.
+// Blocks returns the error of the circuit breaker that blocks a call, or nil. The callback lastErrors returns the last
+// error of each message in the call, with an empty string for a message that has not failed. A handler that is
+// considered broken is still called for messages that have not yet failed with the error that tripped its breaker.
 func (j *Judge) Blocks(lastErrors func() []string) error {
 	if why := j.breaker.cause(); why != nil {
 		return why

@@ -131,7 +131,7 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 	})
 }
 
-// Another worker has deferred messages for a long time and has since exited, so this worker must resume them.
+// Another worker has deferred messages with a long delay and has since exited, so this worker must resume them.
 func TestJudge_WakesMessagesThatAnotherWorkerHadSleep(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

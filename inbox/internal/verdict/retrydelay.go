@@ -52,9 +52,9 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	return max(j.retryDelay(attempt, err), 0)
 }
 
-// await returns the delay that the breaker g assigns to a deferred message. A worker may defer messages for a long time
-// and then exit. Every worker that finds the handler to be down therefore arranges to call Wake once the handler has
-// recovered.
+// await returns the delay that the breaker g assigns to a deferred message. If the handler is down, await also arranges
+// for Wake to resume deferred messages once the handler has recovered. Every worker does this, because the worker that
+// gave a message a long delay may have exited by then.
 func (j *Judge) await(g *breaker) time.Duration {
 	if g.isDown() {
 		j.asleep.Store(true)
