@@ -150,7 +150,7 @@ func TestApp_ChangesOnlyTheSchedulesAndRulesOfItsOwnProgram(t *testing.T) {
 	stored("b d")
 
 	stopBilling()
-	stopRenamed := program("renamed", "d", "e") // as in a rolling deployment, the program shop is still running under its old name
+	stopRenamed := program("renamed", "d", "e") // as in a rolling deployment, the program "shop" keeps running while its successor "renamed" starts
 	stored("b d e")
 	stopRenamed()
 	stopShop()

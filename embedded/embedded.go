@@ -38,12 +38,12 @@ import (
 // Config configures an App. The zero value is ready for production.
 type Config struct {
 	// Dir is where the NATS server keeps its files. Each process on a machine needs its own directory. If the files are
-	// damaged, deleted or from another database, Run discards them and publishes the unfinished messages again. While Dir
-	// cannot be written, this process cannot be the leader. Empty means the directory jetbox-data.
+	// damaged, deleted or from another database, Run discards them and publishes the unfinished messages again. This
+	// process cannot become the leader while Dir is not writable. The default is the directory "jetbox-data".
 	Dir string
 	// Advertise is the host and port at which other machines reach the NATS server of this process, such as
-	// 10.0.0.5:4222. The connections are encrypted. If it is empty, all processes must run on one machine, and the
-	// server listens on a free port of the loopback interface.
+	// 10.0.0.5:4222. The connections are encrypted. If Advertise is empty, all processes must run on one machine, and
+	// the server listens on a free port of the loopback interface.
 	Advertise string
 	// NATSURL is the address of an external NATS, or several addresses separated by commas. If it is set, no NATS server is
 	// embedded, and Dir and Advertise are ignored.
@@ -124,8 +124,8 @@ func New(db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) (*App, error) 
 	return newApp(db, cfg, handlers)
 }
 
-// Run is like [New] followed by [App.Run], but is more tolerant. It logs an invalid schedule or rule instead of failing,
-// and it starts even if no message can reach one of the handlers.
+// Run is like [New] followed by [App.Run], but is more tolerant. It logs an invalid schedule or rule instead of
+// failing, and it starts even if a handler has a subject that the worker's stream does not accept.
 func Run(ctx context.Context, db *pgxpool.Pool, cfg Config, handlers ...inbox.Handler) error {
 	app, err := newApp(db, cfg, handlers)
 	if err != nil {

@@ -154,7 +154,8 @@ func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
 	d.send("jobs.a", 2)
 
 	renamed := embedded.Config{Worker: inbox.WorkerConfig{Consumer: "renamed"}}
-	// The three configurations produce a server that has missed the pause command, an empty server, and a new consumer.
+	// The message must stay paused across three restarts. The first reuses the directory of a NATS server that has
+	// missed the pause command. The second starts an empty server. The third also gives the consumer a new name.
 	for _, cfg := range []embedded.Config{cfg, {}, renamed} {
 		stop = d.start(cfg, record("jobs.a"))
 		d.await("the worker", `SELECT count(*) = 1 FROM jetbox.worker_session`)
@@ -217,7 +218,8 @@ func TestRun_DoesNotRepeatACallThatIsRunningDuringAHandover(t *testing.T) {
 func TestRun_RecordsAnAttemptInAdvanceOnlyAfterASecondCrash(t *testing.T) {
 	t.Parallel()
 	const crashSQL = `INSERT INTO jetbox.worker_session (worker, stream, server, suspects_until) VALUES (gen_random_uuid(), 'JOBS', 'gone', `
-	// The handler stores the number of recorded attempts, plus 10 if its message would be a suspect after a crash.
+	// The handler encodes two facts in the number that it stores. It counts the attempts that were recorded in advance,
+	// and adds 10 if its message would become a suspect should the current worker crash.
 	for name, tt := range map[string]struct{ crash, want string }{
 		"after an orderly stop":                        {"SELECT", "0"},
 		"after one crash":                              {crashSQL + `NULL)`, "10"},

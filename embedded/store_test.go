@@ -18,7 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// app is a test database with a handler that records each message in the table effect.
+// app is a test database with a handler that records each message in the table "effect".
 type app struct {
 	t  *testing.T
 	db *pgxpool.Pool
@@ -68,7 +68,8 @@ func (a app) await(what, sql string, args ...any) {
 	testenv.Eventually(a.t, what, func() bool { return testenv.Value[bool](a.t, a.db, sql, args...) })
 }
 
-// leaveBacklog runs a program in dir that processes jobs.done and leaves jobs.waiting in its stream.
+// leaveBacklog runs a program whose NATS server stores its files in dir. The program processes the messages on
+// "jobs.done", and stops with the messages on "jobs.waiting" still in its stream.
 func (a app) leaveBacklog(dir string) {
 	a.t.Helper()
 	stop := a.start("first", dir, "jobs.done")
