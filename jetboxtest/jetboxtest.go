@@ -78,8 +78,8 @@ func RequireEnqueued[T any](t testing.TB, db DB, subject jetbox.Subject[T]) Mess
 type Options struct {
 	// Worker is the configuration that the application uses, with its middleware, hooks and retry limits.
 	Worker inbox.WorkerConfig
-	// Scheduled also runs the messages that are scheduled for later or are being debounced. Such messages are released
-	// only once for each subject, so a job that schedules itself again runs only once.
+	// Scheduled makes Run also process the messages that are scheduled for later or are being debounced. Run releases
+	// such messages only once for each subject, so a job that schedules itself again runs only once.
 	Scheduled bool
 	// AllowDead permits dead letters. By default they fail the test.
 	AllowDead bool

@@ -63,7 +63,7 @@ func dueNow(rows []row) []row {
 	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.Later })
 }
 
-// advance returns the rows whose subject is not in the set advanced yet, and adds their subjects to that set.
+// advance returns the rows whose subject is not yet in the set "advanced", and adds their subjects to that set.
 func advance(rows []row, advanced map[string]bool) []row {
 	rows = slices.DeleteFunc(rows, func(r row) bool { return advanced[r.Subject] })
 	for _, r := range rows {
@@ -122,8 +122,8 @@ func recordMerged(ctx context.Context, db DB, g group) error {
 	return nil
 }
 
-// releaseSQL moves a scheduled message to the outbox. Like "jetbox schedule run", it replaces the ID if the inbox does not cover
-// the ID's date yet.
+// releaseSQL moves a scheduled message to the outbox. Like "jetbox schedule run", it gives the message a new ID if the
+// timestamp in the old ID is so far in the future that the inbox may have no partition for it yet.
 const releaseSQL = `
 WITH due AS (DELETE FROM jetbox.scheduled WHERE message_id = $1 RETURNING *)
 INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type)
