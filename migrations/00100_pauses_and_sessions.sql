@@ -1,6 +1,6 @@
 -- +goose Up
--- The end of the consumer's latest pause. NATS enforces the pause, and this column restores it when the consumer has to be
--- created again. NULL means that jetbox has never paused or resumed the consumer.
+-- The time at which the consumer's latest pause ends. NATS enforces the pause, and this column is used to restore the
+-- pause when the consumer has to be created again. NULL means that jetbox has never paused or resumed the consumer.
 ALTER TABLE jetbox.consumer ADD COLUMN paused_until timestamptz;
 
 -- One row for each worker that is receiving messages from an embedded NATS server. functions/sessions.sql explains how

@@ -1,11 +1,11 @@
 -- +goose Up
 -- The state of NATS and Postgres when the relay last saw all of its streams. If a stream is missing later, the relay
--- compares this row with the current state. This distinguishes a new server or a restored database from a server that
--- cannot decrypt its files.
+-- compares this row with the current state to find out why. The comparison tells it whether the NATS server is new or
+-- the database was restored, or whether the same server merely cannot decrypt its files.
 CREATE TABLE jetbox.nats_identity (
 	only_one    boolean PRIMARY KEY DEFAULT true CHECK (only_one),
-	-- If relay_lease.nats_server differs from this ID, the row is out of date, because older relays write only that
-	-- column.
+	-- If relay_lease.nats_server differs from this ID, this row is out of date: older relays update
+	-- relay_lease.nats_server, but not this table.
 	server_id   text NOT NULL,
 	server_name text,          -- server_name in the server's configuration, or NULL if it has none
 	address     text,          -- the URL that the relay connected to, without credentials

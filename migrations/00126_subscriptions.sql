@@ -15,8 +15,8 @@ CREATE TABLE jetbox.subscription (
 	complete_until  timestamptz NOT NULL DEFAULT 'epoch', -- all events that were published before this time have been read
 	newest_id_at    timestamptz NOT NULL DEFAULT 'epoch', -- the latest timestamp in the ID of any imported event
 
-	-- These columns describe the events that the subscription has skipped on purpose, and must not import from a replay
-	-- either. See outbox/internal/subscription/skipped.go.
+	-- These columns describe the events that the subscription has skipped on purpose. If these events are replayed, the
+	-- subscription must skip them again. See outbox/internal/subscription/skipped.go.
 	subjects        text[]      NOT NULL DEFAULT '{}',
 	cutoffs         jsonb       NOT NULL DEFAULT '[]',
 

@@ -11,8 +11,9 @@ import (
 // upgrade.
 const latestRelease = 96
 
-// daemonsSQL finds the sessions of daemons. It ignores new sessions, because a daemon of this version connects briefly
-// to check the schema before it exits. A jetbox up process is found through the sessions of its relay.
+// daemonsSQL finds the sessions of daemons. It ignores sessions that are less than two seconds old, because a daemon of
+// this version connects briefly to check the schema before it exits. A "jetbox up" process is found through the
+// sessions of its relay.
 const daemonsSQL = `
 SELECT coalesce(string_agg(DISTINCT application_name, ', '), '') FROM pg_stat_activity
 WHERE datname = current_database() AND application_name ~ '^jetbox (relay|worker|api)' AND backend_start < now() - interval '2 seconds'`

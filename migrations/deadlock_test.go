@@ -11,8 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// A worker's transaction reads jetbox.waiting before it writes there. A migration that upgraded its lock in between would deadlock
-// with it.
+// A worker's transaction first reads jetbox.waiting and then writes to it. If a migration upgraded its own lock on the
+// table between the read and the write, the migration and the worker would deadlock.
 func TestUp_DoesNotDeadlockWithAWorkerOfTheLatestRelease(t *testing.T) {
 	t.Parallel()
 	releases := testenv.Releases(t, "..")

@@ -15,8 +15,9 @@ func isOver(t *testing.T, db *pgxpool.Pool, sql string, args ...any) bool {
 	return ask[bool](t, db, sql, args...)
 }
 
-// The timestamp in a step's ID advances as the message gets older, so a late redrive must also recognize a step with an
-// earlier ID.
+// The ID of an on_dead step contains a timestamp, which is moved forward as the dead message gets older. If an old dead
+// letter is redriven and dies again, its step therefore gets a different ID. jetbox must still recognize that the step
+// was already sent under the earlier ID.
 func TestSteps_ALetterThatIsRedrivenLateHasNoSecondOnDead(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -31,7 +32,8 @@ func TestSteps_ALetterThatIsRedrivenLateHasNoSecondOnDead(t *testing.T) {
 	}
 }
 
-// A message that already has its answer may never run its handler, so a message that was merged into it would be lost.
+// The handler may never run for a message whose answer has already arrived. Any message that was merged into such a
+// message would be lost.
 func TestUnique_IsNotMergedIntoAMessageThatHasItsAnswer(t *testing.T) {
 	t.Parallel()
 	for when, due := range map[string]string{"it waits already": "now()", "both are new": "NULL"} {
@@ -57,7 +59,7 @@ func TestUnique_IsNotMergedIntoAMessageThatHasItsAnswer(t *testing.T) {
 }
 
 // The outbox keeps a message for a day, but the stream keeps it for a week. By the time the stream drops the message,
-// the ledger no longer describes it.
+// the ledger has no record of the message any more. The message must expire nevertheless.
 func TestEnds_AMessageThatTheOutboxHasForgottenExpires(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ begin, over string }{
@@ -127,7 +129,7 @@ func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {
 // cancellation must treat the message as finished.
 func TestEnds_WhatIsCancelledIsOverForAServiceThatStartsLater(t *testing.T) {
 	t.Parallel()
-	for turn, cancelled := range map[string]bool{"gen_random_uuid()": true, "NULL": false} { // a row without a turn means that the message was resent
+	for turn, cancelled := range map[string]bool{"gen_random_uuid()": true, "NULL": false} { // an outbox row whose turn is NULL means that the message was resent, so it must run
 		db := testenv.Database(t)
 		id := ask[string](t, db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('events.a', '1') RETURNING message_id::text`)
 		must(t, db, `INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT $1::uuid, 'first', jetbox.inbox_day($1::uuid), 'events.a'`, id)
@@ -139,7 +141,8 @@ func TestEnds_WhatIsCancelledIsOverForAServiceThatStartsLater(t *testing.T) {
 	}
 }
 
-// The events are read by programs without an inbox, so it is unknown whether they were processed.
+// The events are read by programs that have no inbox, so jetbox cannot tell whether an event was processed. Its status
+// must be "unknown" rather than "expired".
 func TestEnds_EventsForOtherProgramsDoNotExpire(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

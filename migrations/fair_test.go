@@ -65,8 +65,8 @@ func TestFair_ANewMessageWaitsForOneTurnOfEachOtherKeyAtMost(t *testing.T) {
 	}
 }
 
-// giveTurns adds the messages that have a turn to atWork, and returns the keys of the messages that were not there
-// before.
+// giveTurns runs jetbox.give_turns, and adds the messages that have a turn to the map atWork. It returns the key of
+// each message that is new in the map.
 func giveTurns(t *testing.T, db *pgxpool.Pool, atWork map[string]string) (given []string) {
 	t.Helper()
 	must(t, db, `SELECT jetbox.give_turns('infinity')`)

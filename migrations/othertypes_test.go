@@ -6,7 +6,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// An INSERT converts jsonb to json, and a number to text. The functions accept the same types.
+// An INSERT implicitly converts jsonb to json, and a number to text. The SQL functions of jetbox must accept arguments
+// of the same types as an INSERT does.
 func TestFunctions_TakeTheTypesThatAnInsertTakes(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -41,7 +42,8 @@ func TestFunctions_TakeTheTypesThatAnInsertTakes(t *testing.T) {
 	}
 }
 
-// Drivers ask Postgres for parameter types. A driver that encodes values as JSON must be told that the type is json.
+// Drivers ask Postgres for the types of a statement's parameters. Postgres must report a payload parameter as json,
+// because some drivers rely on that type to encode the value as JSON.
 func TestFunctions_LeaveTheTypesOfOpenParametersAsTheyWere(t *testing.T) {
 	t.Parallel()
 	conn, err := testenv.Database(t).Acquire(t.Context())

@@ -12,8 +12,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// A restore sets the sequence after it has loaded the rows. Messages that are inserted before then get duplicate or
-// lower ids.
+// A restore sets the outbox's id sequence only after it has loaded the rows. A message that is inserted before the
+// sequence is set gets an id that duplicates the id of a restored row, or is lower than it.
 func TestAdoptOutbox_GivesMessagesOfTheTimeOfARestoreTheirPlace(t *testing.T) {
 	t.Parallel()
 	for name, ids := range map[string]string{
@@ -117,7 +117,8 @@ func TestAdoptOutbox_TellsScheduledMessagesApart(t *testing.T) {
 	}
 }
 
-// Only relays and workers create the inbox's partitions, so enqueuing must not depend on them.
+// Only relays and workers create the inbox's partitions. Enqueuing must work without these partitions, because no relay
+// or worker may have run for a long time.
 func TestOutbox_TakesMessagesHoweverLongNoDaemonHasRun(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

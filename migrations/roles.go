@@ -36,8 +36,9 @@ func readRoles(ctx context.Context, db database.DB) (r roles, err error) {
 	return r, nil
 }
 
-// ownerOnly reports whether a schema of the given version has to be migrated without roles. Only a new installation
-// creates the roles.
+// ownerOnly reports whether a schema of the given version has to be migrated without the roles of jetbox. This is the
+// case if none of the roles exists and the migration will not create them. They are created only during a new
+// installation, by a user who may create roles.
 func (r roles) ownerOnly(version int64) bool {
 	return len(r.missing) == len(roleNames) && (version > 0 || !r.mayCreate)
 }

@@ -1,14 +1,15 @@
--- live_broker says how to connect to the leader's embedded NATS server. It is empty unless the leader's process has a
--- session in this very database. A dump, a standby, a backup and a disk snapshot all contain the row of jetbox.broker,
--- but none of them contains the session, so the view never reveals the original's address in a copy of the database. A
--- row without a URL means that the leader uses an external NATS.
+-- live_broker says how to connect to the leader's embedded NATS server. The view is empty unless the leader's process
+-- has a session in this very database. A dump, a standby, a backup and a disk snapshot all contain the row of
+-- jetbox.broker, but none of them contains the session, so the view never reveals the original's address in a copy of
+-- the database. A row without a URL means that the leader uses an external NATS.
 --
--- Each process proves its presence with an advisory lock that is derived from the row that it would announce
--- (internal/fleet/follow.go). Processes built for schema version 96 take no lock and accept only the relay's token. A
--- row that such a process has written is valid while any such process is connected.
+-- Each process proves that it is connected by holding an advisory lock. The lock's key is a hash of the row that the
+-- process writes to jetbox.broker if it becomes the leader (internal/fleet/follow.go). Processes built for schema
+-- version 96 take no lock and accept only the relay's token. A row that such a process has written is valid while any
+-- such process is connected.
 --
--- A token is empty unless the current role may use it. The restricted tokens are hashes of the relay's token, which the server
--- computes in the same way (internal/fleet/logins.go).
+-- Each token column is empty unless the current role may use that token. The worker and operator tokens are hashes of
+-- the relay's token. The NATS server computes the same hashes (internal/fleet/logins.go).
 CREATE OR REPLACE VIEW jetbox.live_broker WITH (security_barrier) AS
 WITH member_lock AS MATERIALIZED (
 	SELECT l.pid, l.objid FROM pg_locks l JOIN pg_database d ON d.oid = l.database

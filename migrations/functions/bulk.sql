@@ -28,12 +28,12 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 		THEN to_timestamp(('x' || encode(substr(uuid_send(id), 1, 6), 'hex'))::bit(48)::bigint / 1000.0::float8) END)
 $$;
 
--- cancel_many cancels the messages in ids for all known consumers, and for the additional ones in consumers. subjects
--- holds the subject of each message. It returns the messages that it cancelled, and omits those that have finished in the
--- meantime.
+-- cancel_many cancels the messages in ids. It does so for all known consumers, and for any others that are named in the
+-- argument "consumers". The argument "subjects" holds the subject of each message. The function returns the messages
+-- that it cancelled, and omits those that have finished in the meantime.
 --
--- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message is returned with
--- in_inbox false, and the caller must record its end in jetbox.operator_action.
+-- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message is returned
+-- with in_inbox set to false, and the caller must record its cancellation in jetbox.operator_action.
 CREATE OR REPLACE FUNCTION jetbox.cancel_many(ids uuid[], subjects text[], consumers text[]) RETURNS TABLE (id uuid, in_inbox boolean)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE

@@ -1,8 +1,8 @@
 -- Pauses of consumers. NATS enforces a pause, and jetbox.consumer.paused_until keeps it across the loss of the NATS server.
 
--- set_pause records the end of a consumer's pause, and returns the previous value. A time in the past resumes the
--- consumer. The argument filters lists the consumer's subjects, which a replacement consumer uses to find the pause.
--- Nothing is recorded for a consumer that has no inbox in this database.
+-- set_pause records when a consumer's pause ends, and returns the end time that was recorded before. A time in the past
+-- resumes the consumer. The argument "filters" lists the consumer's subjects. A consumer that later replaces this one
+-- uses these subjects to find the pause. Nothing is recorded for a consumer that has no inbox in this database.
 CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4)

@@ -24,9 +24,9 @@ BEGIN
 	RETURN true;
 END $$;
 
--- close_session removes a worker's session. If the worker has lost its NATS server, the other workers have lost it too,
--- so the timeout for closing their sessions starts now. After a crash of the leader, this timeout runs while the lease
--- is expiring, and so adds no delay.
+-- close_session removes a worker's session. If the worker has lost its NATS server, the other workers have lost that
+-- server too, so the time that they have to close their sessions starts now. After a crash of the leader, that time
+-- passes while the leader's lease is expiring anyway, so it does not delay the failover.
 CREATE OR REPLACE FUNCTION jetbox.close_session(worker uuid, server text, lost boolean) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	DELETE FROM jetbox.worker_session s WHERE s.worker = $1;
@@ -34,11 +34,13 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	WHERE s.worker IN (SELECT o.worker FROM jetbox.worker_session o WHERE lost AND o.server = $2 FOR UPDATE SKIP LOCKED)
 $$;
 
--- other_sessions reports whether a worker of the stream is still connected to another server. It first marks such a worker as crashed
--- if the caller has waited for timeout, or if the worker's server was lost that long ago. A report of a lost server expires after 30 seconds,
--- because it may have come from a single worker with a network problem.
+-- other_sessions reports whether a worker of the stream is still connected to another NATS server. Before it answers,
+-- it marks such a worker as crashed in two cases: the caller has already waited for the duration "timeout", or the
+-- worker's server was reported lost at least that long ago. A report of a lost server expires after 30 seconds, because
+-- it may have come from a single worker with a network problem.
 --
--- crashed reports whether a worker crashed on the previous server. suspects_until is the latest time that such a worker passed to note_suspects.
+-- The result "crashed" reports whether a worker crashed on the previous server. suspects_until is the latest of the
+-- timestamps that the crashed workers passed to note_suspects.
 DROP FUNCTION IF EXISTS jetbox.other_sessions(text, text, interval, interval);
 CREATE FUNCTION jetbox.other_sessions(stream text, server text, waited interval, timeout interval,
 	OUT open boolean, OUT crashed boolean, OUT suspects_until timestamptz)
@@ -50,7 +52,8 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	FROM jetbox.worker_session s WHERE s.stream = $1 AND s.server <> $2
 $$;
 
--- note_suspects records that a worker is about to run messages that were enqueued before until.
+-- note_suspects records that a worker is about to run messages that were enqueued before the time in the argument
+-- "until".
 CREATE OR REPLACE FUNCTION jetbox.note_suspects(worker uuid, server text, until timestamptz) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	UPDATE jetbox.worker_session s SET suspects_until = greatest(s.suspects_until, until) WHERE s.worker = $1 AND s.server = $2

@@ -15,10 +15,12 @@ BEGIN
 		WHERE p.until > clock_timestamp() AND p.key IN ('', paused_until.key) AND paused_until.subject ~ p.expression);
 END $$;
 
--- park reschedules the messages in ids for the end of their pause, or makes them due immediately if the pause has already
--- ended. consumer is the consumer that postponed them, or NULL if the caller is the relay.
+-- park reschedules the messages in ids for the time at which their pause ends, or makes them due immediately if the
+-- pause has already ended. The argument "consumer" names the consumer that postponed them, and is NULL if the caller is
+-- the relay.
 --
--- The lock makes a concurrent set_subject_pause wait for this transaction, so that it sees the parked messages.
+-- The table lock makes a concurrent set_subject_pause wait for this transaction, so that set_subject_pause sees the
+-- parked messages.
 CREATE OR REPLACE FUNCTION jetbox.park(ids uuid[], consumer text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -32,8 +34,9 @@ BEGIN
 	WHERE p.message_id = ANY (ids) AND p.consumer = park.consumer;
 END $$;
 
--- without_paused parks the paused messages among ids, which are about to get their turns, and returns the others. A
--- message that has been cancelled gets its turn anyway, because getting its turn removes it from jetbox.waiting.
+-- without_paused is given the IDs of messages that are about to get their turns. It parks the messages that are paused,
+-- and returns the IDs of the rest. A paused message that has been cancelled is not parked, because it is only removed
+-- from jetbox.waiting when it gets its turn.
 CREATE OR REPLACE FUNCTION jetbox.without_paused(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql AS $$
 DECLARE
 	paused uuid[];
@@ -85,9 +88,9 @@ BEGIN
 	RETURN true;
 END $$;
 
--- count_parked counts the messages that are parked until the given time. The argument most limits the count.
--- jetbox.waiting has no index that starts with due_at, so the query first finds the lines that are due at that time, and
--- then their messages.
+-- count_parked counts the messages that are parked until the given time. It stops counting at the limit in the argument
+-- "most". jetbox.waiting has no index that starts with due_at, so the query first finds the queues in
+-- jetbox.waiting_line that are due at that time, and then counts the messages of those queues.
 CREATE OR REPLACE FUNCTION jetbox.count_parked(until timestamptz, most int) RETURNS bigint
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
