@@ -46,9 +46,9 @@ type Message struct {
 	// ContentType is the media type of Bytes. Empty means application/octet-stream.
 	ContentType string
 	// UniqueKey deduplicates waiting messages. While a message is waiting, later messages with the same UniqueKey and
-	// Subject are merged into it: their status is "merged" and refers to the first message. The first message is
-	// delayed by Wait. If LongestWait is set, the messages are debounced: each later one replaces the payload and
-	// restarts Wait, until LongestWait has passed since the first.
+	// Subject are merged into it. Their status is "merged" and refers to the first message. The first message is
+	// delayed by Wait. If LongestWait is set, the messages are debounced: each later message replaces the payload and
+	// restarts the delay, until LongestWait has passed since the first message was enqueued.
 	UniqueKey   string
 	Wait        time.Duration
 	LongestWait time.Duration
@@ -62,8 +62,8 @@ const (
 	enqueueOneSQL = `INSERT INTO jetbox.outbox (` + enqueue.Names + `) VALUES (` + enqueue.Values + `)`
 )
 
-// enqueueFromSQL maps each enqueue statement to the variant that is used inside a handler. That variant also records the
-// handler's message in came_from.
+// enqueueFromSQL maps each enqueue statement to the variant that is used inside a handler. That variant also stores the
+// ID of the message that is being handled in the column came_from.
 var enqueueFromSQL = map[string]string{
 	enqueueSQL:    `INSERT INTO jetbox.outbox (` + enqueue.Names + `, came_from) SELECT *, $11::uuid ` + enqueue.From,
 	enqueueOneSQL: `INSERT INTO jetbox.outbox (` + enqueue.Names + `, came_from) VALUES (` + enqueue.Values + `, $11)`,
@@ -144,8 +144,8 @@ var ErrNotScheduled = errors.New("jetbox: the message is not scheduled")
 
 const cancelScheduledSQL = `DELETE FROM jetbox.scheduled WHERE message_id = $1`
 
-// CancelScheduled deletes a scheduled message as part of tx. If the relay is enqueuing the message at that moment, it
-// waits for the relay. It returns [ErrNotScheduled] if there is no such message.
+// CancelScheduled deletes a scheduled message as part of tx. If the relay is enqueuing the message at that moment,
+// CancelScheduled waits for the relay to finish. It returns [ErrNotScheduled] if there is no such message.
 func CancelScheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID) error {
 	tag, err := tx.Exec(ctx, cancelScheduledSQL, id)
 	if err != nil {
@@ -159,10 +159,12 @@ func CancelScheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID) error {
 
 const afterSQL = `SELECT jetbox.after($1, $2, $3::text::json, $4, $5::text::json, $6)`
 
-// EnqueueBatch enqueues members as part of tx, and sends the message last once all of them have ended, successfully or
-// not. It returns the ID of last, whose status shows the batch's progress. The payload of last must be a JSON object. A
-// field "batch" is added to it with the counts total, done, dead, cancelled and expired. last may also have a Key and
-// Headers.
+// EnqueueBatch enqueues members as part of tx. Once all members have ended, successfully or not, a final message is
+// sent, which is given in the argument "last". EnqueueBatch returns the ID of the final message, whose status shows the
+// batch's progress.
+//
+// The payload of the final message must be a JSON object. A field "batch" is added to that object, with the counts
+// "total", "done", "dead", "cancelled" and "expired". The final message may also have a Key and Headers.
 func EnqueueBatch(ctx context.Context, tx pgx.Tx, last Message, members ...Message) (id uuid.UUID, err error) {
 	if last.ID != uuid.Nil || last.Bytes != nil || last.UniqueKey != "" {
 		return id, errors.New("jetbox: enqueue batch: the last message must not have an ID, Bytes or a UniqueKey")

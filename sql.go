@@ -49,8 +49,8 @@ func SQL(tx SQLTx) pgx.Tx {
 	return t
 }
 
-// innermost returns the *sql.Tx in the field Tx of a wrapper, if there is one. This is needed for bun, whose
-// transaction does not pass on the arguments for placeholders such as $1.
+// innermost returns the *sql.Tx in the field Tx of a wrapper, if there is one. This is needed for bun, whose own
+// transaction type does not pass query arguments to the driver, so placeholders such as $1 would have no values.
 func innermost(tx SQLTx) SQLTx {
 	if v := reflect.Indirect(reflect.ValueOf(tx)); v.Kind() == reflect.Struct {
 		if field := v.FieldByName("Tx"); field.IsValid() && field.CanInterface() {
@@ -103,8 +103,9 @@ func (t *sqlTx) QueryRow(ctx context.Context, query string, args ...any) pgx.Row
 	return sqlRow{rows, asPgError(err)}
 }
 
-// encode converts args to the Postgres text format, which every driver passes on unchanged. Byte slices are not
-// converted, because lib/pq would encode the text of a bytea a second time.
+// encode converts args to strings in the Postgres text format, because every driver passes strings on unchanged. Byte
+// slices are not converted, because lib/pq would take the text form of a bytea for raw bytes and encode it a second
+// time.
 func (t *sqlTx) encode(args []any) ([]any, error) {
 	if t.err != nil {
 		return nil, t.err
