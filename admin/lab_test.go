@@ -27,7 +27,7 @@ type lab struct {
 	db     *pgxpool.Pool
 	url    string
 	stream jetstream.StreamConfig
-	prefix string // of the stream's subjects
+	prefix string // the prefix of the stream's subjects
 
 	mu    sync.Mutex
 	calls []call

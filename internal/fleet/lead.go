@@ -19,8 +19,9 @@ type complaints struct {
 	n     int
 }
 
-// probation applies if members were unable to reach the previous leader. The new leader then does not step down for being
-// unreachable, unless its first report of that kind comes later than this period after its election.
+// probation is a period after an election that matters only if members were unable to reach the previous leader. If a
+// member reports during this period that the new leader is unreachable too, the new leader never steps down for being
+// unreachable. If no member does, the usual rule for stepping down applies afterwards.
 const probation = time.Minute
 
 // announceSQL publishes the address of this process's server in jetbox.broker. It returns no row if a newer leader has been

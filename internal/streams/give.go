@@ -44,9 +44,9 @@ func giveOnly(ctx context.Context, js jetstream.JetStream, cfg jetstream.StreamC
 	return nil
 }
 
-// swap updates the subjects of the streams in want in two steps, because two streams cannot exchange a subject in one step. It
-// first removes the subjects that each stream is losing, and then assigns the new subjects. If a stream has any other problem,
-// swap changes nothing and returns the error refusal.
+// swap updates the subjects of the streams in want. It needs two steps, because two streams cannot exchange a subject
+// atomically: it first removes the subjects that each stream is losing, and then assigns the new subjects. If a stream has
+// a problem other than overlapping subjects, swap changes nothing and returns the error that was passed as refusal.
 func swap(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig, refusal error) error {
 	if _, wrong := Plan(ctx, js, want); wrong != nil {
 		return refusal

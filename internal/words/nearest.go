@@ -1,6 +1,7 @@
 package words
 
-// Nearest returns the known word that was probably meant, or none. A long word may have more letters wrong.
+// Nearest returns the known word that is most similar to word, or "" if none is similar enough to suggest a typo. Longer
+// words may differ in more letters.
 func Nearest(word string, known []string) string {
 	best, distance := "", 2+len(word)/10
 	for _, k := range known {
@@ -11,7 +12,7 @@ func Nearest(word string, known []string) string {
 	return best
 }
 
-// edits is the Levenshtein distance: letters to add, drop or change.
+// edits returns the Levenshtein distance between a and b.
 func edits(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {

@@ -1,4 +1,4 @@
-// Package words writes numbers, times and texts as people read them.
+// Package words formats numbers, times and text for people to read.
 package words
 
 import (
@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Number writes n as people read it: 3,380.
+// Number formats n with thousands separators, such as "3,380".
 func Number(n int64) string {
 	digits := strconv.FormatInt(n, 10)
 	for i := len(digits) - 3; i > 0 && digits[i-1] != '-'; i -= 3 {
@@ -17,7 +17,8 @@ func Number(n int64) string {
 	return digits
 }
 
-// Capped writes n, or that there are more than the most that was counted.
+// Capped formats a count that has an upper limit. If n exceeds the limit, it returns the limit followed by a plus sign,
+// such as "1,000+".
 func Capped(n, most int64) string {
 	if n > most {
 		return Number(most) + "+"
@@ -25,7 +26,7 @@ func Capped(n, most int64) string {
 	return Number(n)
 }
 
-// Count writes n with its noun.
+// Count formats n followed by the singular or the plural form of a noun.
 func Count(n int64, one, more string) string {
 	if n == 1 {
 		return "1 " + one
@@ -33,7 +34,7 @@ func Count(n int64, one, more string) string {
 	return Number(n) + " " + more
 }
 
-// Rate writes how many there are a second, and keeps small rates from looking like none.
+// Rate formats a rate per second. A very small rate is shown as "under 0.1", so that it is not mistaken for zero.
 func Rate(perSecond float64) string {
 	switch {
 	case perSecond == 0:
@@ -46,7 +47,7 @@ func Rate(perSecond float64) string {
 	return Number(int64(perSecond + 0.5))
 }
 
-// Span writes a duration in at most two units: 2 min 10 s.
+// Span formats a duration with at most two units, such as "2 min 10 s".
 func Span(d time.Duration) string {
 	switch d = max(d, 0); {
 	case d < time.Millisecond:
@@ -67,7 +68,7 @@ func Span(d time.Duration) string {
 	return units(d, 24*time.Hour, "days", time.Hour, "h")
 }
 
-// In says how far away a time is.
+// In formats the time remaining until the given time, such as "in 2 min". It returns "now" if no time remains.
 func In(at time.Time) string {
 	if left := time.Until(at).Round(time.Second); left > 0 {
 		return "in " + Span(left)
@@ -83,7 +84,7 @@ func units(d, big time.Duration, bigName string, small time.Duration, smallName 
 	return text
 }
 
-// Age is a time that goes on: in whole seconds.
+// Age formats an elapsed time in whole seconds. It returns "now" for less than a second.
 func Age(d time.Duration) string {
 	if d < time.Second {
 		return "now"
@@ -91,7 +92,7 @@ func Age(d time.Duration) string {
 	return Span(d.Truncate(time.Second))
 }
 
-// Ago is how long something is past.
+// Ago formats an elapsed time as, for example, "2 min ago". It returns "just now" for less than a second.
 func Ago(d time.Duration) string {
 	if d < time.Second {
 		return "just now"
@@ -99,7 +100,7 @@ func Ago(d time.Duration) string {
 	return Age(d) + " ago"
 }
 
-// Clock is a time of this day, or a day and its time.
+// Clock formats t as a local time of day. It includes the date unless t is today.
 func Clock(t time.Time) string {
 	t = t.Local()
 	if now := time.Now(); t.YearDay() == now.YearDay() && t.Year() == now.Year() {
@@ -108,10 +109,11 @@ func Clock(t time.Time) string {
 	return t.Format("2 Jan 15:04:05")
 }
 
-// Moment is Clock with milliseconds.
+// Moment is like Clock, but includes milliseconds.
 func Moment(t time.Time) string { return Clock(t) + t.Format(".000") }
 
-// Subjects lists them, or says what else is meant where there are none.
+// Subjects formats a list of subjects for use in a sentence, and abbreviates a list of more than three. If the list is
+// empty, it returns the fallback text in its second argument.
 func Subjects(list []string, otherwise string) string {
 	switch n := len(list); {
 	case n == 0:

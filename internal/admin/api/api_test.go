@@ -29,7 +29,7 @@ type server struct {
 	t        *testing.T
 	db       *pgxpool.Pool
 	url      string
-	log      *bytes.Buffer // read it only after the request
+	log      *bytes.Buffer // the API's log; read it only after the request has finished
 	c        *http.Client
 	api      *api.API
 	contract contract
@@ -39,7 +39,7 @@ func serve(t *testing.T, cfg api.Config) server {
 	t.Helper()
 	s := server{t: t, db: testenv.Database(t), log: &bytes.Buffer{}}
 	cfg.Logger = slog.New(slog.NewJSONHandler(s.log, nil))
-	t.Cleanup(func() { // it runs after the server has stopped
+	t.Cleanup(func() { // this cleanup runs after the server has stopped
 		if t.Failed() {
 			t.Logf("the API's log: %.4000s", s.log)
 		}
@@ -66,7 +66,7 @@ func serve(t *testing.T, cfg api.Config) server {
 
 func open(t *testing.T) server { return serve(t, api.Config{Open: true}) }
 
-// answer is a response that has been read.
+// answer is an HTTP response whose body has been read.
 type answer struct {
 	code   int
 	header http.Header
@@ -82,7 +82,7 @@ func (a answer) field(name string) string {
 	return text
 }
 
-// do sends a request; headers are "Name: value".
+// do sends a request. Each header has the form "Name: value".
 func (s server) do(method, path, body string, headers ...string) answer {
 	s.t.Helper()
 	req, err := http.NewRequestWithContext(s.t.Context(), method, s.url+path, strings.NewReader(body))
@@ -129,7 +129,7 @@ func (s server) count(sql string, args ...any) (n int) {
 	return n
 }
 
-// post makes a job and returns its ID.
+// post creates a job and returns its ID.
 func (s server) post(body string) string {
 	s.t.Helper()
 	a := s.do("POST", "/jobs", body)
@@ -178,7 +178,8 @@ func TestPost_TakesAnEmptyKeyForNone(t *testing.T) {
 	}
 }
 
-// The document does not say so, but some clients write null for what they leave out.
+// Some clients send null for the fields that they omit. The API accepts that, although the OpenAPI document does not say
+// so.
 func TestPost_TakesNullForWhatIsLeftOut(t *testing.T) {
 	t.Parallel()
 	s := serve(t, api.Config{Open: true, DefaultSubject: "jobs.default"})
@@ -228,7 +229,8 @@ func TestPost_SchedulesWhatIsForLater(t *testing.T) {
 	if g := s.do("GET", a.header.Get("Location"), ""); a.field("status") != "scheduled" || g.field("status") != "scheduled" {
 		t.Fatalf("POST, GET = %s, %s, want scheduled", a.body, g.body)
 	}
-	// The inbox meets the ID in two months, and must have a place for it then.
+	// The ID must contain the job's run time. The job reaches the inbox in two months, and the inbox must then have a
+	// partition for the timestamp in the ID.
 	if got := s.count(`SELECT abs(extract(epoch FROM run_at) * 1000 - ('x' || left(replace(message_id::text, '-', ''), 12))::bit(48)::bigint)::int
 		FROM jetbox.scheduled`); got > 1000 {
 		t.Errorf("the ID's time is %d ms off the run time", got)
@@ -286,5 +288,3 @@ func TestPrune_ForgetsKeysAfterADay(t *testing.T) {
 		t.Errorf("%d actions are left, want the fresh one", n)
 	}
 }
-
-// A thousand clients cost what one costs.

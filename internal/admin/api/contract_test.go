@@ -16,8 +16,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/api"
 )
 
-// contract is the API's own OpenAPI document, which every request that a test
-// sends with success, and every answer, must keep to.
+// contract is the API's OpenAPI document. Every response in the tests must conform to it, and so must every request that
+// succeeds.
 type contract struct {
 	document *openapi3.T
 	router   routers.Router
@@ -38,12 +38,12 @@ func newContract(t *testing.T, a *api.API) contract {
 	return contract{document, router}
 }
 
-// check fails the test where request or answer differ from the document.
+// check fails the test if the request or the response does not conform to the OpenAPI document.
 func (c contract) check(t *testing.T, req *http.Request, body string, a answer) {
 	t.Helper()
 	in, err := c.request(req, body)
 	if errors.Is(err, routers.ErrPathNotFound) || a.code == http.StatusMethodNotAllowed {
-		return // a static page, or nothing at all
+		return // the request is for a static page, or for a route that does not exist
 	}
 	if err != nil {
 		t.Errorf("%s %s = %d, and the document has no such operation: %v", req.Method, req.URL, a.code, err)
@@ -60,12 +60,14 @@ func (c contract) check(t *testing.T, req *http.Request, body string, a answer) 
 	}
 }
 
-// request is a copy of req, whose body has been read, as the document sees it.
+// request converts req to the input of the OpenAPI validator. It takes the body as an argument, because req.Body has
+// already been read.
 func (c contract) request(req *http.Request, body string) (*openapi3filter.RequestValidationInput, error) {
 	req = req.Clone(req.Context())
 	req.Body = io.NopCloser(strings.NewReader(body))
 	route, path, err := c.router.FindRoute(req)
-	// Who may do what is said in the document; whether all may is not.
+	// Skip the validation of credentials. The document lists the required tokens, but does not say whether this server is
+	// configured to accept requests without a token.
 	open := &openapi3filter.Options{AuthenticationFunc: openapi3filter.NoopAuthenticationFunc}
 	return &openapi3filter.RequestValidationInput{Request: req, PathParams: path, Route: route, Options: open}, err
 }

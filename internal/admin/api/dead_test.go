@@ -30,8 +30,8 @@ func TestDelete_CancelsOnlyWhatHasNotEnded(t *testing.T) {
 	}
 }
 
-// A message of next month gets another ID if it goes out now: the inbox has no place yet
-// for the month that its own carries.
+// A message that is scheduled for next month gets a new ID if it runs now, because the inbox has no partition yet for the
+// timestamp in its original ID.
 func TestRunNow_KeepsTheJobForItsClient(t *testing.T) {
 	t.Parallel()
 	s := open(t)
@@ -70,7 +70,7 @@ func TestPost_CallsNothingDoneThatIsForgotten(t *testing.T) {
 func TestDelete_SaysThatAJobIsTooOldToRun(t *testing.T) {
 	t.Parallel()
 	s := open(t)
-	const old = "0168e0a1-0000-7000-8000-000000000001" // of 2019
+	const old = "0168e0a1-0000-7000-8000-000000000001" // the timestamp in this ID is from 2019
 	s.execute(`INSERT INTO jetbox.outbox (message_id, subject, payload, resend) VALUES ($1, 'jobs.a', '1', true)`, old)
 	if a := s.do("DELETE", "/jobs/"+old, ""); a.code != 409 || a.field("code") != "job_too_old" {
 		t.Errorf("DELETE = %d %s, want 409", a.code, a.body)
@@ -118,7 +118,7 @@ func TestDead_IsShownWhole(t *testing.T) {
 	}
 }
 
-// Such a payload is too large for NATS, so the letter has only what refers to it.
+// The payload is too large for NATS, so the dead letter holds only a reference to it.
 func TestDead_ShowsALargePayload(t *testing.T) {
 	t.Parallel()
 	for _, hide := range []bool{false, true} {
@@ -167,7 +167,8 @@ func TestDead_HidesPayloadsWhereItIsTold(t *testing.T) {
 	}
 }
 
-// A client whose variable is not set means some letters, and not all.
+// An empty filter value usually comes from an unset variable in the client. Ignoring it would redrive all dead letters,
+// although the client meant to select only some.
 func TestRedriveMany_RefusesEmptyFilters(t *testing.T) {
 	t.Parallel()
 	s := open(t)
@@ -197,7 +198,8 @@ func TestRedrive_RepeatedSendsOnce(t *testing.T) {
 	}
 }
 
-// As many letters as a request takes, which no outbox takes, hide no other.
+// Dead letters that the outbox rejects must not keep other dead letters from being redriven, even if there are enough of
+// them to fill a whole request.
 func TestRedriveMany_GetsPastWhatIsRefused(t *testing.T) {
 	t.Parallel()
 	s := open(t)

@@ -12,14 +12,14 @@ import (
 	"time"
 )
 
-// deep is n arrays in one another.
+// deep returns n nested JSON arrays.
 func deep(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
 
 func with(payload string) string { return `{"subject": "jobs.a", "payload": ` + payload + `}` }
 
 const secret = "hunter2"
 
-// badInput is a row of the catalogue of bad input.
+// badInput is a test case: an invalid request and the expected response.
 type badInput struct {
 	method, path, body string
 	headers            []string
@@ -27,10 +27,11 @@ type badInput struct {
 	want               string
 }
 
-// some is a job that nobody has made. ID in a path stands for one that someone has.
+// some is the ID of a job that does not exist. In contrast, the placeholder "ID" in a test case's path is replaced with
+// the ID of an existing job.
 const some = "01890a5d-ac96-774b-bcce-b302099a8057"
 
-// badBodies are none of the API's JSON.
+// badBodies returns requests whose bodies are not JSON in the form that the API accepts.
 func badBodies() map[string]badInput {
 	return map[string]badInput{
 		"text":                    {"POST", "/jobs", job, []string{"Content-Type: text/plain"}, 415, "content_type"},
@@ -64,7 +65,7 @@ func badBodies() map[string]badInput {
 	}
 }
 
-// badJobs break a rule of the outbox.
+// badJobs returns requests whose jobs violate a constraint of the outbox.
 func badJobs() map[string]badInput {
 	return map[string]badInput{
 		"secret in subject":        {"POST", "/jobs", `{"subject": "jobs hunter2", "payload": "hunter2"}`, nil, 422, `"/subject"`},
@@ -96,7 +97,7 @@ func badJobs() map[string]badInput {
 	}
 }
 
-// badRequests are wrong beside the body.
+// badRequests returns requests that are invalid for other reasons, such as their path or headers.
 func badRequests() map[string]badInput {
 	return map[string]badInput{
 		"dead letter of nobody":    {"GET", "/dead/" + some, "", nil, 404, "no dead letter has this ID"},
@@ -137,8 +138,8 @@ func badRequests() map[string]badInput {
 	}
 }
 
-// Each answer names the thing and the rule, as a problem with a code, and repeats
-// nothing that was sent.
+// Each response must be a Problem with an error code, and must say what is invalid and which rule it violates. It must not
+// echo any value from the request.
 func TestHandler_AnswersBadInputWithAProblem(t *testing.T) {
 	t.Parallel()
 	s := open(t)
@@ -152,7 +153,7 @@ func TestHandler_AnswersBadInputWithAProblem(t *testing.T) {
 			})
 		}
 	}
-	t.Cleanup(func() { // after the parallel rows
+	t.Cleanup(func() { // runs after the parallel subtests have finished
 		if strings.Contains(s.log.String(), secret) {
 			t.Errorf("the log repeats what was sent: %s", s.log)
 		}
@@ -171,7 +172,7 @@ func (s server) refuses(t *testing.T, tt badInput) {
 	}
 }
 
-// A body without a length is cut off, not read to its end.
+// The server must stop reading a body that has no Content-Length once the body exceeds the size limit.
 func TestHandler_EndsAnEndlessBody(t *testing.T) {
 	t.Parallel()
 	s := open(t)
@@ -183,7 +184,7 @@ func TestHandler_EndsAnEndlessBody(t *testing.T) {
 	send(t, conn, "POST /jobs HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n")
 	chunk := "10000\r\n" + strings.Repeat(" ", 0x10000) + "\r\n"
 	go func() {
-		for range 1200 { // 75 MiB; the server closes before
+		for range 1200 { // 75 MiB in total; the server closes the connection before all of it is sent
 			if _, err := fmt.Fprint(conn, chunk); err != nil {
 				return
 			}
@@ -198,7 +199,7 @@ func TestHandler_EndsAnEndlessBody(t *testing.T) {
 	}
 }
 
-// As clients in Python and Node do, this one reads no answer before it has sent all.
+// Like HTTP clients in Python and Node, this test does not read the response until it has sent the whole request body.
 func TestHandler_HearsALongBodyOutBeforeItRefuses(t *testing.T) {
 	t.Parallel()
 	s := open(t)
@@ -221,7 +222,7 @@ func TestHandler_HearsALongBodyOutBeforeItRefuses(t *testing.T) {
 	}
 }
 
-// A GET may wait long, but not for a body.
+// A GET request may wait a long time for a job, but the read timeout still applies if its body never arrives.
 func TestHandler_EndsABodyThatDoesNotCome(t *testing.T) {
 	t.Parallel()
 	web := httptest.NewUnstartedServer(open(t).api.Handler())
@@ -269,7 +270,7 @@ func send(t *testing.T, to io.Writer, text string) {
 func TestJob_MayBeLargerThanAMessageOfNATS(t *testing.T) {
 	t.Parallel()
 	s := open(t)
-	for range 3 { // one after another
+	for range 3 { // the subtests run sequentially
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
 			if got := s.do("POST", "/jobs", `{"subject": "jobs.a", "payload": "`+strings.Repeat("x", 3<<20)+`"}`); got.code != 202 {
@@ -279,7 +280,8 @@ func TestJob_MayBeLargerThanAMessageOfNATS(t *testing.T) {
 	}
 }
 
-// The document asks for the clean form, so this client does not keep to it.
+// The OpenAPI document requires RFC 3339 timestamps, so this test sends its requests without validating them against the
+// document.
 func TestHandler_TakesATimeAsPostgresPrintsIt(t *testing.T) {
 	t.Parallel()
 	s := open(t)

@@ -16,7 +16,7 @@ import (
 
 const problemType = "application/problem+json"
 
-// Problem is an error as RFC 9457 has it. It never repeats what the client sent.
+// Problem is an error response in the format of RFC 9457. It never echoes values that the client sent.
 type Problem struct {
 	Type   string   `json:"type" doc:"Always about:blank. Use code to identify the error"`
 	Title  string   `json:"title"`
@@ -24,13 +24,13 @@ type Problem struct {
 	Code   string   `json:"code" doc:"A stable, machine-readable error code"`
 	Detail string   `json:"detail,omitempty" doc:"What is wrong, and what to do"`
 	Errors []Detail `json:"errors,omitempty"`
-	State  string   `json:"state,omitempty"` // of a job whose state is the problem
+	State  string   `json:"state,omitempty"` // the job's state, if that state is the reason for the error
 }
 
-// DatabaseUnavailable is the code of a request that Postgres did not answer.
+// DatabaseUnavailable is the error code for a request that failed because Postgres was unavailable.
 const DatabaseUnavailable = "database_unavailable"
 
-// Detail is one place of a request that is wrong.
+// Detail describes one invalid field or parameter of a request.
 type Detail struct {
 	Pointer string `json:"pointer" doc:"A JSON pointer into the body, or the name of a parameter"`
 	Detail  string `json:"detail"`
@@ -47,13 +47,13 @@ func (p *Problem) at(pointer, detail string) *Problem {
 
 func (p *Problem) Error() string { return p.Code + ": " + p.Detail }
 
-// GetStatus is the status of the answer.
+// GetStatus returns the HTTP status code of the response.
 func (p *Problem) GetStatus() int { return p.Status }
 
-// ContentType is that of the answer.
+// ContentType returns the content type of the response.
 func (p *Problem) ContentType(string) string { return problemType }
 
-// GetHeaders are those that clients need to go on.
+// GetHeaders returns the response headers that tell a client how to authenticate or when to retry.
 func (p *Problem) GetHeaders() http.Header {
 	switch p.Status {
 	case http.StatusUnauthorized:
@@ -68,16 +68,16 @@ func (p *Problem) write(w http.ResponseWriter) {
 	maps.Copy(w.Header(), p.GetHeaders())
 	w.Header().Set("Content-Type", problemType)
 	w.WriteHeader(p.Status)
-	_ = json.NewEncoder(w).Encode(p) // the client has gone: nobody is left to tell
+	_ = json.NewEncoder(w).Encode(p) // a write fails only if the client has disconnected
 }
 
-// write answers a request that no operation gets to see.
+// write sends p as the response to a request that is rejected before it reaches an operation.
 func write(c huma.Context, p *Problem) {
 	_, w := humago.Unwrap(c)
 	p.write(w)
 }
 
-// asProblem rewrites huma's own errors, which repeat the values they refuse.
+// asProblem converts huma's own errors to Problems, because huma's messages echo the rejected values.
 func asProblem(_ huma.Context, _ string, v any) (any, error) {
 	e, ok := v.(*huma.ErrorModel)
 	if !ok {
@@ -85,7 +85,7 @@ func asProblem(_ huma.Context, _ string, v any) (any, error) {
 	}
 	switch e.Status {
 	case http.StatusBadRequest:
-		if e.Detail == "request body is required" { // its only words that repeat nothing
+		if e.Detail == "request body is required" { // the only such message from huma that echoes no input
 			return errNoBody, nil
 		}
 	case http.StatusRequestEntityTooLarge:
@@ -102,7 +102,8 @@ func asProblem(_ huma.Context, _ string, v any) (any, error) {
 	return p, nil
 }
 
-// fail turns an error into what a client may know. The log gets the rest, but neither a row's values nor a payload.
+// fail converts err to a Problem that is safe to show to the client. Internal details go to the log instead, without row
+// values or payloads.
 func (a *API) fail(ctx context.Context, err error) *Problem {
 	if p, ok := errors.AsType[*Problem](err); ok {
 		return p
@@ -123,7 +124,8 @@ func (a *API) fail(ctx context.Context, err error) *Problem {
 		"the database request failed or timed out: retry the request, with the same Idempotency-Key if it has one")
 }
 
-// refusal names the rule of the tables that a job breaks. Postgres' own message could repeat the value.
+// refusal returns a Problem that names the table constraint that a job violates. It does not use the message from
+// Postgres, which could contain the rejected value.
 func refusal(e *pgconn.PgError) *Problem {
 	switch e.Code {
 	case "22021", "22P05":

@@ -10,7 +10,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/progress"
 )
 
-// An endpoint may say how far its own message is, and nothing else. GET shows that, and a cancelled job says so.
+// An endpoint's token allows it to report progress only for its own message. A GET request for the job then shows that
+// progress. If the job has been cancelled, the response to the progress report says so.
 func TestProgress_IsForTheMessageOfItsToken(t *testing.T) {
 	t.Parallel()
 	s := open(t)

@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// operator is a connection of the person who makes tokens.
+// operator returns a database connection with which the test creates tokens, as an operator would.
 func (s server) operator() *pgx.Conn {
 	s.t.Helper()
 	conn, err := pgx.ConnectConfig(s.t.Context(), s.db.Config().ConnConfig)
@@ -37,7 +37,7 @@ func (s server) token(conn *pgx.Conn, name, scope string, lifetime time.Duration
 	return token
 }
 
-// as sends a request with an Authorization header, and a job where one is made.
+// as sends a request with the given Authorization header. A request to /jobs has a job as its body.
 func (s server) as(authorization, method, path string) answer {
 	s.t.Helper()
 	body := ""
@@ -95,8 +95,8 @@ func TestToken_IsKeptAsAHashAndEndsWhenItIsRevoked(t *testing.T) {
 	}
 }
 
-// Who guesses is told to wait, and keeps nobody out who shares the address and
-// has a token that was right before.
+// A client that keeps sending wrong tokens is rate-limited. Another client at the same address is not affected if its
+// token has been accepted before.
 func TestHandler_SlowsDownWhoSendsWrongTokens(t *testing.T) {
 	t.Parallel()
 	s := open(t)
@@ -121,7 +121,7 @@ func TestHandler_SlowsDownWhoSendsWrongTokens(t *testing.T) {
 	testenv.Eventually(t, "a token to be looked at again", func() bool { return s.as("Bearer "+late, "GET", "/jobs/"+id).code == http.StatusOK })
 }
 
-// Keys say nothing to another token.
+// Idempotency keys are scoped to a token, so two tokens that use the same key create two jobs.
 func TestPost_KeepsTokensKeysApart(t *testing.T) {
 	t.Parallel()
 	s := open(t)

@@ -91,7 +91,7 @@ func TestFollow_AnswersHEADAtOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // on one connection, which the first answer must not keep
+	for range 2 { // both requests use one connection, so the first response must release it
 		res, err := s.c.Do(req)
 		if err != nil {
 			t.Fatal(err)
@@ -119,14 +119,14 @@ func TestFollow_TellsEachChange(t *testing.T) {
 	if !strings.Contains(a.body, "id: done\nevent: status\n") {
 		t.Errorf("the last of the events %s has no id", a.body)
 	}
-	for last, want := range map[string]int{"done": http.StatusNoContent, "queued": http.StatusOK} { // an EventSource connects again
+	for last, want := range map[string]int{"done": http.StatusNoContent, "queued": http.StatusOK} { // simulates an EventSource that reconnects
 		if a := s.do("GET", "/jobs/"+id+"/events", "", "Last-Event-ID: "+last); a.code != want {
 			t.Errorf("after the event %s: %d %s, want %d", last, a.code, a.body, want)
 		}
 	}
 }
 
-// Its cancellation is still on record.
+// The earlier cancellation is still recorded, and must not make the rescheduled job count as finished.
 func TestWait_WaitsForAJobThatWasCancelledAndScheduledAgain(t *testing.T) {
 	t.Parallel()
 	s := open(t)

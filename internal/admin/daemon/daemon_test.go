@@ -54,7 +54,8 @@ func TestRun_TakesAnEarlyStopForAnError(t *testing.T) {
 	}
 }
 
-// After ALTER ROLE ... SET role, only the rights of that other role count.
+// After ALTER ROLE ... SET role, the session has only the privileges of the role that was set, not those of the login
+// user.
 func TestWhenMigrated_NamesTheRoleThatLacksARight(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t).Config().ConnConfig
@@ -93,8 +94,8 @@ func TestHTTP_FinishesRequestsInFlight(t *testing.T) {
 	}
 }
 
-// awaitRefusal returns once addr takes no more connections: the server is
-// shutting down while its caller's request is still open.
+// awaitRefusal waits until addr refuses connections. The caller then knows that the server has begun to shut down while
+// the caller's request is still in flight.
 func awaitRefusal(addr string) {
 	for {
 		conn, err := net.Dial("tcp", addr)

@@ -15,11 +15,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// programs are the names under which a Chromium is installed.
+// programs lists the executable names under which Chromium may be installed.
 var programs = []string{"chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome"}
 
-// startChromium starts one for the tabs of a test. Without any the test is skipped, and
-// fails under CI=true.
+// startChromium starts a browser in which a test can open tabs. If Chromium is not installed, the test is skipped, or
+// fails if CI=true.
 func startChromium(t *testing.T) context.Context {
 	t.Helper()
 	path := ""
@@ -39,7 +39,7 @@ func startChromium(t *testing.T) context.Context {
 		chromedp.ExecPath(path), chromedp.DisableGPU, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
 		chromedp.WindowSize(1240, 900))
 	if os.Geteuid() == 0 {
-		options = append(options, chromedp.NoSandbox) // it does not start as root otherwise
+		options = append(options, chromedp.NoSandbox) // Chromium does not start as root with the sandbox enabled
 	}
 	ctx, stop := chromedp.NewExecAllocator(context.Background(), options...)
 	t.Cleanup(stop)
@@ -57,7 +57,7 @@ type browser struct {
 	ctx context.Context
 }
 
-// open returns a tab. What the console says against a page fails the test.
+// open opens a new tab. The test fails if a page causes a warning or an error in the browser's console.
 func open(t *testing.T, chromium context.Context) *browser {
 	t.Helper()
 	ctx, closeTab := chromedp.NewContext(chromium, chromedp.WithNewBrowserContext())
@@ -65,7 +65,7 @@ func open(t *testing.T, chromium context.Context) *browser {
 	go func() {
 		defer close(done)
 		for m, err := range console {
-			// A page that is refused is no fault of the page.
+			// Network messages are ignored, because the browser also logs an expected HTTP error status as an error.
 			if err == nil && m.Source != "network" && m.Type != chromedp.ConsoleDebug && m.Type != chromedp.ConsoleInfo {
 				t.Errorf("the console says %s, at %s:%d", m, m.URL, m.Line)
 			}
@@ -81,7 +81,7 @@ func run[T any](b *browser, a chromedp.Action[T]) T {
 	defer cancel()
 	v, err := chromedp.Run(ctx, a)
 	if err != nil {
-		text, _ := chromedp.Run(b.ctx, chromedp.Evaluate[string](`location.href + "\n" + document.body.innerText`)) // for the message alone
+		text, _ := chromedp.Run(b.ctx, chromedp.Evaluate[string](`location.href + "\n" + document.body.innerText`)) // the page's text is needed only for the failure message
 		b.t.Fatalf("%v, on %s", err, text)
 	}
 	return v
@@ -92,7 +92,7 @@ func (b *browser) visit(url string) {
 	run(b, chromedp.Navigate(url))
 }
 
-// eval returns what a script in the page does.
+// eval runs a script in the page and returns its result.
 func eval[T any](b *browser, script string) T {
 	b.t.Helper()
 	return run(b, chromedp.Evaluate[T](script, chromedp.EvalAwaitPromise))
@@ -111,8 +111,9 @@ func (b *browser) awaitFocusOnStatus(text string) {
 	})
 }
 
-// reload opens the page again until it shows text. It waits before that, because a reload ends what a click has begun. A page
-// without scripts also reloads itself, and one of two reloads at once is aborted.
+// reload reloads the page until it shows text. It waits before each reload, because reloading would abort a request that a
+// click has started. Aborted reloads are ignored: without JavaScript the page also reloads itself, and the browser aborts
+// one of two concurrent reloads.
 func (b *browser) reload(text string) {
 	b.t.Helper()
 	b.await(text, func() {
@@ -123,12 +124,12 @@ func (b *browser) reload(text string) {
 	})
 }
 
-// await reads the page until it shows text, and calls again after each time that it does not.
+// await polls the page until it shows text. After each unsuccessful poll, it calls the function again().
 func (b *browser) await(text string, again func()) {
 	b.t.Helper()
 	last := ""
 	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		// A page that is just being left or loaded has no body.
+		// The document may have no body while the browser is navigating.
 		now, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](`document.body?.innerText ?? ""`))
 		if err == nil && strings.Contains(now, text) {
 			return
@@ -139,14 +140,14 @@ func (b *browser) await(text string, again func()) {
 	b.t.Fatalf("the page does not show %q, but:\n%s", text, last)
 }
 
-// click presses the button or link with that text, which can be seen.
+// click clicks the visible button or link that has the given text.
 func (b *browser) click(text string) {
 	b.t.Helper()
 	run(b, chromedp.Click(chromedp.JSPath(fmt.Sprintf(
 		`[...document.querySelectorAll("a, button, summary")].find((e) => e.innerText.trim().replace(/\s+/g, " ") === %q && e.checkVisibility())`, text))))
 }
 
-// prefer chooses light or dark.
+// prefer sets the browser's preferred color scheme to "light" or "dark".
 func (b *browser) prefer(scheme string) {
 	b.t.Helper()
 	_, err := chromedp.Call(b.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{

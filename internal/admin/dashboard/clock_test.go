@@ -27,7 +27,7 @@ func onTheVisitorsClock(t *testing.T, i *installation, b *browser) {
 	if title := eval[string](b, `document.querySelector("time[data-clock]").title`); title != "2027-07-03 20:30:00 UTC" {
 		t.Errorf("the time shows %q to those who point at it, want it in UTC", title)
 	}
-	// So is what a message waits for.
+	// The description of what a message is waiting for also uses the visitor's time zone.
 	later := i.enqueue("jobs.pay", `{}`)
 	i.exec(`INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, since, until) VALUES ($1, 'worker', 'jobs.pay', 1, now() - interval '3 minutes', now() + interval '1 hour')`, later)
 	b.visit(i.url + "/messages/" + later.String())
@@ -35,7 +35,7 @@ func onTheVisitorsClock(t *testing.T, i *installation, b *browser) {
 	if text := eval[string](b, `document.querySelector("#now").innerText`); strings.Contains(text, "UTC") {
 		t.Errorf("the page says %q, want the visitor's clock alone", text)
 	}
-	// The field for a time is on the same clock.
+	// A time that is entered in the filter form is interpreted in the visitor's time zone too.
 	i.enqueue("jobs.echo", `{}`)
 	b.visit(i.url + "/messages")
 	b.click("Filter")

@@ -1,10 +1,10 @@
-// Package dashboard shows in a browser where each message is and what it waits for.
+// Package dashboard implements the web dashboard, which shows where each message is and what it is waiting for.
 //
-// Each page is a template that the server fills in, and works without JavaScript. A few lines of JavaScript fetch the
-// page again while its tab is visible, and put what has changed in its place.
+// Each page is rendered from a template on the server, and works without JavaScript. While the tab is visible, a small
+// script periodically fetches the page again and replaces the parts that have changed.
 //
-// A request passes the API's door: the same tokens, scopes and audit. All links are relative, so that a proxy may serve
-// the dashboard under any prefix.
+// The dashboard uses the same tokens, scopes and audit log as the jobs API. All links are relative, so that a proxy can
+// serve the dashboard under any path prefix.
 package dashboard
 
 import (
@@ -28,19 +28,19 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
-// Config says what a Dashboard shows.
+// Config configures a Dashboard.
 type Config struct {
-	API          *api.API                   // lets people in
-	Facts        *holdups.Watcher           // of the same database
-	Dial         func() (*nats.Conn, error) // to pause and resume a consumer
-	Consumers    []string                   // skip a cancelled message; none means worker
-	HidePayloads bool                       // nobody sees payloads, headers and results
-	TraceURL     string                     // where a trace can be seen, with {id} in it; empty means nowhere
-	Version      string                     // at the end of each page
-	Logger       *slog.Logger               // for what an operator should see; nil discards it
+	API          *api.API                   // authenticates visitors
+	Facts        *holdups.Watcher           // must watch the same database as the dashboard
+	Dial         func() (*nats.Conn, error) // connects to NATS, to pause or resume a consumer
+	Consumers    []string                   // the consumers that must skip a cancelled message; the default is "worker"
+	HidePayloads bool                       // hides payloads, headers and results from all visitors
+	TraceURL     string                     // the URL of a trace, with {id} in place of the trace ID; if empty, traces are not linked
+	Version      string                     // shown in the footer of each page
+	Logger       *slog.Logger               // if nil, nothing is logged
 }
 
-// Dashboard answers requests of browsers.
+// Dashboard is the http.Handler that serves the dashboard.
 type Dashboard struct {
 	db           *pgxpool.Pool
 	cfg          Config
@@ -57,7 +57,7 @@ type Dashboard struct {
 // MaxConns is how many connections a Dashboard and its Watcher need.
 const MaxConns = 4
 
-// New returns a Dashboard over db.
+// New returns a Dashboard that uses db.
 func New(db *pgxpool.Pool, cfg Config) (*Dashboard, error) {
 	if db == nil || cfg.API == nil || cfg.Facts == nil || cfg.Dial == nil {
 		return nil, errors.New("dashboard: the Postgres pool, Config.API, Config.Facts and Config.Dial are required")
@@ -71,7 +71,7 @@ func New(db *pgxpool.Pool, cfg Config) (*Dashboard, error) {
 		d.mux.HandleFunc(r.pattern, d.page(r))
 	}
 	d.mux.HandleFunc("/", d.page(route{"/", api.ScopeRead, missing}))
-	d.mux.HandleFunc("GET /docs", d.docs) // these are for everybody
+	d.mux.HandleFunc("GET /docs", d.docs) // this route and the following ones require no token
 	d.mux.HandleFunc("GET /login", d.loginForm)
 	d.mux.HandleFunc("POST /login", d.login)
 	d.mux.HandleFunc("POST /logout", d.logout)
@@ -79,13 +79,13 @@ func New(db *pgxpool.Pool, cfg Config) (*Dashboard, error) {
 	return d, nil
 }
 
-// route is a page, or a change that leads to one, and the scope that it takes.
+// route is a page, or an action that leads to a page, together with the token scope that it requires.
 type route struct {
 	pattern, scope string
 	make           func(*visit) (answer, error)
 }
 
-// routes are all that show or change something. What changes something is a POST.
+// routes returns all routes that show or change data. Every route that changes data uses POST.
 func (d *Dashboard) routes() []route {
 	return []route{
 		{"GET /{$}", api.ScopeRead, d.withFacts(d.flow)},
@@ -121,15 +121,16 @@ func (d *Dashboard) routes() []route {
 }
 
 const (
-	pageTimeout = 5 * time.Second // for a page: what is not known by then is left out
-	maxForm     = 1 << 20         // room for 20,000 dead letters that are chosen, or that a redrive leaves
+	pageTimeout = 5 * time.Second // the time limit for a page; data that has not been read by then is omitted
+	maxForm     = 1 << 20         // the size limit of a form; it fits the IDs of 20,000 dead letters that were selected, or refused by a redrive
 
-	// policy allows nothing but our own style, script and icon, and nobody to put a page of ours into one of theirs.
+	// policy is the Content Security Policy. It allows only the dashboard's own styles, scripts and images, and forbids
+	// embedding the dashboard in a frame.
 	policy = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; " +
 		"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
 
-// ServeHTTP answers a browser.
+// ServeHTTP implements http.Handler.
 func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", policy)
@@ -142,16 +143,16 @@ func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	d.mux.ServeHTTP(w, r)
 }
 
-// answer is what a page shows: a template of its own name, and its data.
+// answer is the result of a route. It is usually a page, given as the name of a template, a title and the template's data.
 type answer struct {
 	name  string
 	title string
 	data  any
-	to    string // in place of all that: the address of another page, relative to this one
-	file  *file  // as well
+	to    string // if set, the browser is redirected to this relative URL instead
+	file  *file  // if set, this file is sent as a download instead
 }
 
-// page answers those who have the route's scope.
+// page returns the handler for a route. The handler refuses visitors who lack the route's scope.
 func (d *Dashboard) page(of route) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), d.timeout)
@@ -190,9 +191,10 @@ func (d *Dashboard) withFacts(show func(*visit, holdups.Facts) (answer, error)) 
 	}
 }
 
-// legible reports whether Postgres can take the texts of a request.
+// legible reports whether the request's path and form values are text that Postgres accepts: valid UTF-8 without zero
+// bytes.
 func legible(r *http.Request) bool {
-	_ = r.ParseForm() // the page says what is missing
+	_ = r.ParseForm() // if the form is malformed, the page reports the missing fields
 	texts := []string{r.URL.Path}
 	for _, values := range r.Form {
 		texts = append(texts, values...)

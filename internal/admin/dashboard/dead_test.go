@@ -21,14 +21,14 @@ func (i *installation) bury(n int, subject, reason string) {
 func TestDeadLetters_AreShownHoweverManyThereAre(t *testing.T) {
 	t.Parallel()
 	i := install(t)
-	i.exec(`ALTER TABLE jetbox.dead_letter DISABLE TRIGGER USER`) // which takes seconds
+	i.exec(`ALTER TABLE jetbox.dead_letter DISABLE TRIGGER USER`) // the triggers would add seconds to the insert below
 	i.bury(50_000, "jobs.a", "timeout")
 	if got := i.request("GET", "/dead-letters", nil); got.code != http.StatusOK || !strings.Contains(got.body, "Only the newest 50,000 dead letters are grouped here") {
 		t.Errorf("GET = %d %s", got.code, got.body)
 	}
 }
 
-// The reason of one group may be a part of another's.
+// One group's reason may be a substring of another group's reason.
 func TestDeadLetters_OfOneGroupAreNoOthers(t *testing.T) {
 	t.Parallel()
 	i := install(t)
@@ -64,7 +64,7 @@ func TestDeadLetters_WhoseOnDeadMessageWasSentCanBeLeftOutOfARedrive(t *testing.
 	}
 }
 
-// What was refused goes from form to form.
+// The IDs of the refused dead letters are passed from each request to the next in a form field.
 func TestDeadLetters_AreRedrivenPastThousandsThatAreRefused(t *testing.T) {
 	t.Parallel()
 	i := install(t)

@@ -17,7 +17,7 @@ import (
 
 var tries = regexp.MustCompile(`(?s)class="try">(.*?)</pre>\s*<pre [^>]*><span>(\d+)</span>`)
 
-// The page is pasted from: each of its commands does what it says.
+// Users copy commands from the documentation page, so each example command must work as described.
 func TestDocs_HaveExamplesThatWork(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("curl"); err != nil {
@@ -32,7 +32,7 @@ func TestDocs_HaveExamplesThatWork(t *testing.T) {
 		t.Fatalf("the page has %d examples, want one for each of %d operations", len(examples), n)
 	}
 	for _, e := range examples {
-		id := i.enqueue("jobs.later", `{}`) // dead, for want of a handler
+		id := i.enqueue("jobs.later", `{}`) // becomes a dead letter, because the subject has no handler
 		i.until(id, "dead")
 		answers := strings.Contains(e[1], "RESULT_TOKEN")
 		if strings.Contains(e[1], "DELETE") || strings.Contains(e[1], "progress") || answers {
@@ -52,7 +52,7 @@ func TestDocs_HaveExamplesThatWork(t *testing.T) {
 	}
 }
 
-// operations are the API's own.
+// operations returns the IDs of the operations in the API's OpenAPI document.
 func (i *installation) operations() (ids []string) {
 	i.t.Helper()
 	var doc struct {

@@ -15,7 +15,7 @@ import (
 
 func escaped(text string) string { return url.QueryEscape(text) }
 
-// changes are all addresses that change something.
+// changes returns the paths of all POST routes, with id as the message ID.
 func (i *installation) changes(id uuid.UUID) (list []string) {
 	for _, pattern := range i.pages.Patterns() {
 		if path, changes := strings.CutPrefix(pattern, "POST "); changes {
@@ -25,7 +25,7 @@ func (i *installation) changes(id uuid.UUID) (list []string) {
 	return list
 }
 
-// populated fills the tables, and returns the pages that show something of it.
+// populated fills the tables with sample data, and returns the paths of the pages that display it.
 func (i *installation) populated() []string {
 	i.t.Helper()
 	i.relay()
@@ -142,8 +142,8 @@ func TestDocs_AreNoWrongToken(t *testing.T) {
 	}
 }
 
-// A cookie with SameSite=Strict does not come with a link from a chat: the page has to
-// ask for itself once more.
+// A browser does not send a SameSite=Strict cookie when it follows a link from another site, such as a chat. The page must
+// therefore reload itself once.
 func TestDashboard_OpensALinkFromAnotherSiteForWhoIsLoggedIn(t *testing.T) {
 	t.Parallel()
 	i := install(t)
@@ -199,7 +199,7 @@ func TestDashboard_HidesPayloadsWhereItIsTold(t *testing.T) {
 	}
 }
 
-// A proxy may take a prefix away: all that a page points to is relative.
+// A proxy may strip a path prefix, so all URLs in a page must be relative.
 func TestDashboard_WorksUnderAPrefix(t *testing.T) {
 	t.Parallel()
 	i := install(t)
@@ -214,7 +214,7 @@ func TestDashboard_WorksUnderAPrefix(t *testing.T) {
 	}
 }
 
-// The installation's pool has the rights of jetbox_api, which may not read payloads.
+// The dashboard's connection pool has the privileges of jetbox_api, which is not allowed to read payloads.
 func TestDashboard_DoesItsWorkWithTheRightsOfItsRole(t *testing.T) {
 	t.Parallel()
 	i := install(t)
@@ -256,7 +256,7 @@ func TestDashboard_DoesItsWorkWithTheRightsOfItsRole(t *testing.T) {
 	}
 }
 
-// A message of next month carries an ID of its month, for which the inbox has no place yet.
+// The ID of a message that is scheduled for next month contains a timestamp for which the inbox has no partition yet.
 func TestDashboard_RunsAMessageOfNextMonthNow(t *testing.T) {
 	t.Parallel()
 	i := install(t)
@@ -274,7 +274,7 @@ func TestDashboard_RunsAMessageOfNextMonthNow(t *testing.T) {
 	}
 }
 
-// Its next attempt is a minute away.
+// Without the operator's action, the message's next attempt would be a minute away.
 func TestDashboard_TriesAMessageNow(t *testing.T) {
 	t.Parallel()
 	i := install(t)

@@ -33,7 +33,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// installation is a dashboard over a database and a broker of the test's own.
+// installation is a test fixture: a dashboard with its own database and NATS server.
 type installation struct {
 	pageTimeout time.Duration // for the next call of serve; zero means no practical limit
 
@@ -41,11 +41,11 @@ type installation struct {
 	db    *pgxpool.Pool
 	nats  string
 	url   string
-	away  atomic.Bool // the server answers nobody
+	away  atomic.Bool // if true, the server closes each connection without responding
 	pages *dashboard.Dashboard
 }
 
-// install starts the API and the dashboard. No relay and no worker runs yet.
+// install starts the API and the dashboard, but no relay or worker.
 func install(t *testing.T, change ...func(*dashboard.Config)) *installation {
 	t.Helper()
 	i := &installation{t: t, db: testenv.Database(t), nats: testenv.OwnNATS(t).URL()}
@@ -53,7 +53,7 @@ func install(t *testing.T, change ...func(*dashboard.Config)) *installation {
 	return i
 }
 
-// as returns a pool that has the rights of a role alone.
+// as returns a pool that has only the privileges of role.
 func (i *installation) as(role string) *pgxpool.Pool {
 	i.t.Helper()
 	cfg := i.db.Config().Copy()
@@ -93,7 +93,7 @@ func (i *installation) serve(db *pgxpool.Pool, change ...func(*dashboard.Config)
 	i.run(a.Run, facts.Run)
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if i.away.Load() {
-			panic(http.ErrAbortHandler) // which closes the connection
+			panic(http.ErrAbortHandler) // makes net/http close the connection
 		}
 		mux.ServeHTTP(w, r)
 	}))
@@ -108,7 +108,7 @@ func (i *installation) run(services ...func(context.Context) error) (stop func()
 	return testenv.Start(i.t, services...)
 }
 
-// relay publishes until stop is called.
+// relay runs a relay until stop is called.
 func (i *installation) relay() (stop func()) {
 	i.t.Helper()
 	r, err := outbox.NewRelay(i.db.Config().ConnConfig, i.dial, outbox.RelayConfig{Lease: time.Second})
@@ -120,8 +120,8 @@ func (i *installation) relay() (stop func()) {
 
 var errBilling = errors.New("billing.example answered 429 Too Many Requests")
 
-// worker has three handlers: one returns what it gets, one fails for a minute each time,
-// one for good.
+// worker starts a worker with three handlers. The first returns its payload, the second always fails with a retry delay of
+// one minute, and the third fails permanently.
 func (i *installation) worker() (stop func()) {
 	i.t.Helper()
 	w, err := inbox.NewWorker(i.db, i.dial, inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}},
@@ -185,14 +185,14 @@ func (i *installation) token(name string, scopes ...string) (token string) {
 	return token
 }
 
-// reply is what the server says.
+// reply is an HTTP response from the dashboard.
 type reply struct {
 	code   int
 	header http.Header
 	body   string
 }
 
-// request sends what a browser would, headers as Name: value. It follows no redirect.
+// request sends a request as a browser would, but does not follow redirects. Each header has the form "Name: value".
 func (i *installation) request(method, path string, form url.Values, headers ...string) reply {
 	i.t.Helper()
 	req, err := http.NewRequestWithContext(i.t.Context(), method, i.url+path, strings.NewReader(form.Encode()))

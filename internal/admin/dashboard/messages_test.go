@@ -13,7 +13,8 @@ import (
 
 var older = regexp.MustCompile(`<a href="([^"]+)">Search older messages`)
 
-// lists counts the messages of a page, and returns the address of the older ones.
+// lists fetches the page at path. It returns the number of messages on that page, and the URL of the next page of older
+// messages.
 func (i *installation) lists(path string) (n int, next string) {
 	i.t.Helper()
 	got := i.request("GET", path, nil)
@@ -26,7 +27,7 @@ func (i *installation) lists(path string) (n int, next string) {
 	return strings.Count(got.body, `<td role="cell" class="subject">`), next
 }
 
-// A quiet outbox skips up to 16 million ids when the relay begins another child.
+// When the relay switches to the next partition, a mostly idle outbox skips up to 16 million IDs.
 func TestMessages_AreFoundByTimeWhereIDsWereSkipped(t *testing.T) {
 	t.Parallel()
 	i := install(t)
@@ -58,7 +59,7 @@ func TestMessages_AreInOrderOfAgeAcrossPages(t *testing.T) {
 		VALUES (jetbox.uuidv7_at(now() - interval '2 hours'), 'jobs.old', '1', now() - interval '2 hours') RETURNING message_id`)
 	i.exec(fillSQL)
 	i.exec(againSQL, old, "jobs.old")
-	gone := query[uuid.UUID](i, `SELECT jetbox.uuidv7_at(now() - interval '3 hours')`) // its first row is not there any more
+	gone := query[uuid.UUID](i, `SELECT jetbox.uuidv7_at(now() - interval '3 hours')`) // a message whose first outbox row has been removed
 	i.exec(againSQL, gone, "jobs.gone")
 
 	first := i.request("GET", "/messages", nil).body

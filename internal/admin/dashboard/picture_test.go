@@ -16,7 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// TestPicture draws the README's picture of the first page: make picture.
+// TestPicture takes the screenshot of the home page for the README. Run it with "make picture".
 func TestPicture(t *testing.T) {
 	file := os.Getenv("PICTURE")
 	if file == "" {
@@ -30,7 +30,7 @@ func TestPicture(t *testing.T) {
 	run(b, chromedp.EmulateViewport(1240, 1010, chromedp.EmulateScale(2)))
 	b.visit(i.url)
 	b.see("jobs.invoice is failing with the same error.")
-	for n := range 12 * 40 { // a shop that sells for a while
+	for n := range 12 * 40 { // simulates a steady flow of orders
 		i.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ('jobs.order.placed', $1, '{}')`, fmt.Sprint(8000+n))
 		time.Sleep(20 * time.Millisecond)
 	}
@@ -43,7 +43,7 @@ func TestPicture(t *testing.T) {
 	}
 }
 
-// shop has workers for orders, invoices and reports, and nobody who sends emails.
+// shop starts workers for orders, invoices and reports. The consumer for emails has no worker.
 func (i *installation) shop() {
 	i.t.Helper()
 	js, err := jetstream.New(testenv.Dial(i.t, i.nats))
@@ -69,7 +69,7 @@ func (i *installation) shop() {
 	i.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT s, '{}' FROM unnest('{jobs.email,jobs.invoice,jobs.report}'::text[], '{338,31,11}'::int[]) AS k (s, n), generate_series(1, n)`)
 }
 
-// past is the quarter of an hour before, and who worked in it.
+// past inserts chart samples for the last 15 minutes, and the heartbeats of two workers.
 func (i *installation) past() {
 	i.t.Helper()
 	i.exec(`INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done)

@@ -89,7 +89,8 @@ type frame struct {
 	Data        any
 }
 
-// These methods report whether the visitor has the operate scope, has the produce scope, and has been admitted at all.
+// Operates and Produces report whether the visitor has the "operate" or the "produce" scope. Known reports whether the
+// visitor has been admitted at all.
 
 func (f frame) Operates() bool { return f.Who.May(api.ScopeOperate) }
 func (f frame) Produces() bool { return f.Who.May(api.ScopeProduce) }

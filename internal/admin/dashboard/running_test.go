@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// film writes an effect, and then renders a page each 100 ms.
+// film starts a worker whose handler inserts a row, and then reports progress every 100 ms.
 func (i *installation) film() {
 	i.exec(`CREATE TABLE film (n int)`)
 	w, err := inbox.NewWorker(i.db, i.dial, inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}},
@@ -44,7 +44,7 @@ func cancelWhatIsAtWork(t *testing.T, i *installation, b *browser) {
 	id := i.enqueue("jobs.film", `{}`)
 	b.see("Running now")
 	b.see("rendering page")
-	// The bar moves, also while somebody points at the list.
+	// The progress bar keeps updating even while a link in the list has the focus.
 	run(b, chromedp.Evaluate[*string](`document.querySelector("#at-work a").focus()`))
 	const bar = `document.querySelector("#at-work progress")?.value ?? 0`
 	first := eval[float64](b, bar)

@@ -6,31 +6,33 @@ import (
 	"time"
 )
 
-// shared keeps an answer for a moment, so that many who look at one page cost as much as one. Its zero value is ready.
+// shared caches query results briefly, so that many visitors of one page cause no more load than a single visitor. The
+// zero value is ready to use.
 type shared[T any] struct {
 	mu      sync.Mutex
 	answers map[string]*kept[T]
 }
 
 type kept[T any] struct {
-	mu    sync.Mutex // held by who asks; the others wait for the answer
+	mu    sync.Mutex // held while the query runs, so that concurrent callers wait for its result
 	value T
 	until time.Time
 }
 
 const (
 	keepFor = 2 * time.Second
-	effort  = 20 // an answer is kept so many times as long as the question took
+	effort  = 20 // a result is cached for this multiple of its query's duration, if that is longer than keepFor
 )
 
-// forget has each question asked anew.
+// forget clears the cache.
 func (s *shared[T]) forget() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clear(s.answers)
 }
 
-// get returns the answer to a question: the last one, or what ask says.
+// get returns the cached result for the key question. If the result is missing or has expired, get calls ask and caches
+// what it returns.
 func (s *shared[T]) get(ctx context.Context, question string, ask func(context.Context) (T, error)) (T, error) {
 	s.mu.Lock()
 	k := s.answers[question]

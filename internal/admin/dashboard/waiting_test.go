@@ -37,7 +37,8 @@ func TestDashboard_ShowsWhatWaitsForItsTurn(t *testing.T) {
 	testenv.Eventually(t, "the second attempt", func() bool { return query[int](i, `SELECT count(*) FROM jetbox.failed_attempt`) == 2 })
 }
 
-// The worker takes the second message from Postgres, and runs it behind the first one.
+// The worker prefetches the second message from Postgres and runs it after the first, so the second message is never in
+// the stream.
 func TestDashboard_DoesNotCallPublishedWhatWasNeverInTheStream(t *testing.T) {
 	t.Parallel()
 	i := install(t)
@@ -55,7 +56,8 @@ func TestDashboard_DoesNotCallPublishedWhatWasNeverInTheStream(t *testing.T) {
 	}
 }
 
-// A message that waits for its turn is a new row in the outbox at each attempt.
+// A message that waits for its turn gets a new outbox row for each attempt, so its age must come from its ID and not from
+// the row.
 func TestDashboard_CountsAMessagesAgeFromItsFirstInsert(t *testing.T) {
 	t.Parallel()
 	i := install(t)

@@ -12,11 +12,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// Each walk is a person with a browser: what they open, press and read.
+// Each walk is a scenario in which a user opens pages, clicks and reads in a real browser.
 func TestDashboard_InABrowser(t *testing.T) {
 	t.Parallel()
 	chromium := startChromium(t)
-	t.Run("walks", func(t *testing.T) { // the browser stays until the last of them
+	t.Run("walks", func(t *testing.T) { // this group keeps the browser running until all walks have finished
 		for name, walk := range map[string]func(*testing.T, *installation, *browser){
 			"shows a message that comes while somebody looks":    seeAMessageComeLive,
 			"finds a message by its ID, its key and its subject": findAMessage,
@@ -68,7 +68,7 @@ func seeAMessageComeLive(t *testing.T, i *installation, b *browser) {
 }
 
 func findAMessage(_ *testing.T, i *installation, b *browser) {
-	i.exec(`GRANT SELECT ON jetbox.outbox TO jetbox_api`) // payloads, too
+	i.exec(`GRANT SELECT ON jetbox.outbox TO jetbox_api`) // allows the dashboard to read payloads too
 	i.relay()
 	i.worker()
 	id := i.enqueue("jobs.echo", `{"hello": "world"}`)
@@ -130,7 +130,8 @@ func redriveAGroup(t *testing.T, i *installation, b *browser) {
 	b.see("Discarded")
 }
 
-// tryAllNow is an operator with a keyboard, after the provider is back.
+// tryAllNow simulates an operator who uses the keyboard to retry all failed messages after an outage of an external
+// service.
 func tryAllNow(t *testing.T, i *installation, b *browser) {
 	i.relay()
 	i.worker()
@@ -164,7 +165,7 @@ func readOnly(t *testing.T, i *installation, b *browser) {
 	run(b, chromedp.SendKeys(chromedp.CSS("#token"), "jetbox_wrong"+kb.Enter))
 	b.see("This token is invalid")
 	run(b, chromedp.SendKeys(chromedp.CSS("#token"), reader+kb.Enter))
-	b.see("Became a dead letter") // where the visitor wanted to go
+	b.see("Became a dead letter") // the login has redirected to the page that the visitor first requested
 	b.see("reader (read-only)")
 	if text := eval[string](b, `document.body.innerText`); strings.Contains(text, "monthly\"") || strings.Contains(text, "Redrive") {
 		t.Errorf("a reader sees a payload, or what they may not do:\n%s", text)
@@ -229,7 +230,7 @@ func byKeyboard(t *testing.T, i *installation, b *browser) {
 	id := i.enqueue("jobs.echo", `{}`)
 	i.until(id, "sent")
 	b.visit(i.url)
-	// tab goes on until the element with that text has the focus, and can be seen to.
+	// tab presses the Tab key until the element with the given text has the focus, and checks that the focus is visible.
 	tab := func(text string) {
 		t.Helper()
 		for range 60 {
@@ -245,7 +246,7 @@ func byKeyboard(t *testing.T, i *installation, b *browser) {
 	}
 	tab("Skip to content")
 	run(b, chromedp.KeyEvent(kb.Enter))
-	tab("jobs.echo") // past the menu
+	tab("jobs.echo") // the skip link has bypassed the menu
 	run(b, chromedp.KeyEvent(kb.Enter))
 	b.see("History")
 	tab("Cancel")

@@ -21,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// plain is a database of the test's own in which the doctor has nothing to name.
+// plain returns the configuration of a new test database in which the doctor finds no problems.
 func plain(t *testing.T) *pgx.ConnConfig {
 	t.Helper()
 	db := testenv.Database(t)
@@ -46,8 +46,8 @@ func execute(t *testing.T, conn *pgx.Conn, sql string) {
 	}
 }
 
-// checks names what was found, but for what testenv's servers are: without
-// durability, for speed, without another role than their superuser, and shared by many databases.
+// checks returns the check names of the findings. It omits three findings that are expected on testenv's servers: fsync is
+// off for speed, the tests connect as a superuser, and many databases share the same roles.
 func checks(found []doctor.Finding) []string {
 	var names []string
 	for _, f := range found {
@@ -75,7 +75,7 @@ func TestPostgres_IsQuietAboutAGoodDatabase(t *testing.T) {
 	}
 }
 
-// Each is one planted mistake; the doctor finds it, and nothing else.
+// Each case introduces one misconfiguration. The doctor must report that problem and no other.
 func TestPostgres_FindsEachMistake(t *testing.T) {
 	t.Parallel()
 	for want, sql := range map[string]string{
@@ -208,7 +208,7 @@ func TestPostgres_FindsOldTransactions(t *testing.T) {
 	}
 }
 
-// A parallel worker stands for an autovacuum: both belong to Postgres.
+// A parallel worker stands in for autovacuum in this test, because both are internal processes of Postgres.
 func TestPostgres_LeavesPostgresOwnTransactionsAlone(t *testing.T) {
 	t.Parallel()
 	db := plain(t)
@@ -242,7 +242,7 @@ func TestPostgres_FindsClocksThatDiffer(t *testing.T) {
 	}
 }
 
-// jets returns an installation's configuration on a server, as the relay makes it.
+// jets returns a JetStream client for the server at url, and a configuration with the default stream and consumer.
 func jets(t *testing.T, url string) (jetstream.JetStream, doctor.Config) {
 	t.Helper()
 	js, err := jetstream.New(testenv.Dial(t, url))
@@ -289,7 +289,7 @@ func TestNATS_FindsEachMistake(t *testing.T) {
 			t.Parallel()
 			js, cfg := jets(t, testenv.OwnNATS(t).URL())
 			stream := streams.Unasked(streams.Default())
-			stream.AllowAtomicPublish, stream.AllowBatchPublish = false, false // which no_ack forbids
+			stream.AllowAtomicPublish, stream.AllowBatchPublish = false, false // NATS does not allow these modes together with no_ack
 			consumer := jetstream.ConsumerConfig{Durable: "worker", AckPolicy: jetstream.AckExplicitPolicy, MaxDeliver: -1}
 			plant(&stream, &consumer)
 			if !strings.HasPrefix(want, "stream") || want == "stream_full" {

@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// member returns a connection of a login that is in a role, or in none.
+// member returns a connection as a new user who is a member of role, or of no role if role is empty.
 func member(t *testing.T, db *pgx.ConnConfig, role string) *pgx.Conn {
 	t.Helper()
 	login := db.Copy()
@@ -58,7 +58,7 @@ func TestPostgres_GoesOnAfterWhatARoleMayNotSee(t *testing.T) {
 	}
 }
 
-// Each fix is run, and leads to the next finding.
+// The test applies each suggested fix, after which the doctor must report the next missing privilege.
 func TestPostgres_NamesEachRightThatAWorkerLacksToCallItsFunction(t *testing.T) {
 	t.Parallel()
 	db := plain(t)

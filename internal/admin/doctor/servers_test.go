@@ -24,7 +24,8 @@ func TestPostgres_FindsAPoolerInBetween(t *testing.T) {
 	}
 }
 
-// A server with a standby.signal waits for a primary, and answers queries.
+// A server that starts with a standby.signal file is a standby. It accepts read-only queries even though it has no
+// primary.
 func TestPostgres_FindsAStandby(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -78,8 +78,8 @@ func (l *lab) cells() (cells []*cell) {
 			c := &cell{way: way, waiter: name, subject: l.subject(way, name)}
 			if w.repeats && slices.Contains([]string{"merged", "outdated"}, way) ||
 				w.services && slices.Contains([]string{"expired", "untaken", "claimed", "failed", "retried in a named queue"}, way) {
-				// These combinations are impossible. Scheduled runs get new IDs and have no unique_key, and the ways that are
-				// excluded for two services finish on another stream or consumer.
+				// These combinations are impossible. The runs of a cron schedule cannot be merged or outdated, because they get new IDs
+				// and have no unique_key. The ways in the second list need a different stream or consumer than the two services use.
 				continue
 			}
 			if rule := w.rule; rule != (outbox.Rule{}) {

@@ -27,7 +27,8 @@ type payload struct {
 	Pad string `json:"pad"`
 }
 
-// lab has a relay, workers and three streams. The stream late has a max_age, and the stream events has two consuming services.
+// lab is a test fixture with a relay, workers and three streams. The stream in the field "late" has a max_age, and the
+// stream in the field "events" is consumed by two services.
 type lab struct {
 	t         *testing.T
 	db        *pgxpool.Pool

@@ -17,7 +17,7 @@ import (
 // way is one way in which a message can finish.
 type way struct {
 	status string // the status that is reported afterwards
-	step   string // the expected follow-up message: "then", "no", "dead" or none
+	step   string // the expected follow-up messages, separated by spaces: "then", "no" or "dead"; empty if there are none
 	limits inbox.Limits
 	queue  string // the named queue of its handler
 	// attempt is the handler's behavior for the message. If it is nil, the handler succeeds.

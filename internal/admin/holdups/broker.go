@@ -25,7 +25,8 @@ func readStreams(ctx context.Context, js jetstream.JetStream, declared []jetstre
 	return list, nil
 }
 
-// readPast finds streams that jetbox.yaml no longer names and that still have messages, if it is permitted to look.
+// readPast returns the streams that jetbox.yaml no longer declares but that still have messages. It skips streams that it
+// cannot read, for example for lack of permission.
 func readPast(ctx context.Context, js jetstream.JetStream, names []string) (list []Stream) {
 	ctx, cancel := context.WithTimeout(ctx, patience/4)
 	defer cancel()
@@ -50,7 +51,8 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 	found := Stream{
 		Name: want.Name, Subjects: streams.Carried(want), Full: full(info), Messages: int64(info.State.Msgs), Replicas: max(1, info.Config.Replicas),
 	}
-	// Of a work queue each message that is there waits. Other streams keep those that are done.
+	// The first message gives the age of the backlog only in a work queue, where every stored message is unfinished. Other
+	// streams also retain finished messages.
 	if info.Config.Retention == jetstream.WorkQueuePolicy && info.State.Msgs > 0 {
 		found.Oldest = info.TimeStamp.Sub(info.State.FirstTime)
 	}
@@ -64,7 +66,7 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 	}
 	consumers := s.ListConsumers(ctx)
 	for c := range consumers.Info() {
-		if c.Config.Metadata[streams.SubscriberKey] != "" { // it belongs to another service
+		if c.Config.Metadata[streams.SubscriberKey] != "" { // this consumer belongs to another service's subscription
 			continue
 		}
 		found.Consumers = append(found.Consumers, Consumer{
@@ -79,29 +81,30 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 	if err := consumers.Err(); err != nil {
 		return found, err
 	}
-	if len(found.Consumers) < info.State.Consumers { // a subscriber, or a consumer without a leader, may take the other subjects
+	if len(found.Consumers) < info.State.Consumers { // a consumer that is not listed (a subscriber's, or one without a leader) may receive the other subjects
 		return found, nil
 	}
-	if len(found.Consumers) == 0 && info.Config.Retention == jetstream.LimitsPolicy { // its subscribers may come later
+	if len(found.Consumers) == 0 && info.Config.Retention == jetstream.LimitsPolicy { // this stream retains messages for subscribers that may be added later
 		return found, nil
 	}
 	found.Untaken, err = untaken(ctx, s, info, found.Consumers)
 	return found, err
 }
 
-// full reports whether the stream refuses messages, or nearly so: the last ones before its limit in bytes do not fit.
+// full reports whether the stream rejects new messages because it has reached a limit. A stream counts as full at 99% of
+// its byte limit, because the next message may not fit into the remaining space.
 func full(info *jetstream.StreamInfo) bool {
 	c, s := info.Config, info.State
 	return c.Discard == jetstream.DiscardNew &&
 		(c.MaxMsgs > 0 && s.Msgs >= uint64(c.MaxMsgs) || c.MaxBytes > 0 && s.Bytes >= uint64(c.MaxBytes)/100*99)
 }
 
-// quiet returns for how long a consumer has neither delivered a message nor got an ack.
+// quiet returns the time since the consumer last delivered a message or received an acknowledgement.
 func quiet(info *jetstream.ConsumerInfo) time.Duration {
 	return sinceLast(info, info.Delivered.Last, info.AckFloor.Last)
 }
 
-// stands returns for how long the first of the messages in hand has been the first one. It is zero if there is none.
+// stands returns the time since the consumer's ack floor last advanced, or zero if no message is unacknowledged.
 func stands(info *jetstream.ConsumerInfo) time.Duration {
 	if info.NumAckPending == 0 {
 		return 0
@@ -109,7 +112,8 @@ func stands(info *jetstream.ConsumerInfo) time.Duration {
 	return sinceLast(info, info.AckFloor.Last)
 }
 
-// sinceLast returns the time since the last of times, of which any may be nil, or since the consumer was created.
+// sinceLast returns the time since the latest of the given times, ignoring nil values. If all are nil, it returns the time
+// since the consumer was created.
 func sinceLast(info *jetstream.ConsumerInfo, times ...*time.Time) time.Duration {
 	last := info.Created
 	for _, at := range times {
@@ -120,8 +124,10 @@ func sinceLast(info *jetstream.ConsumerInfo, times ...*time.Time) time.Duration 
 	return info.TimeStamp.Sub(last)
 }
 
-// untaken asks for the stream's subjects only where its consumers leave some out: they may be many. A work queue can
-// also hold messages of subjects that it had before, so its messages are compared with those of its consumers.
+// untaken returns up to five subjects that have messages in the stream but no consumer. Counting messages by subject can
+// be expensive, so it does that in only two cases. The first is that the consumers do not cover all of the stream's
+// subjects. The second is that a work queue has more messages than its consumers account for, which can happen after a
+// subject was removed from the stream.
 func untaken(ctx context.Context, s jetstream.Stream, info *jetstream.StreamInfo, consumers []Consumer) ([]Untaken, error) {
 	taken := func(subject string) bool {
 		return slices.ContainsFunc(consumers, func(c Consumer) bool { return c.Takes(subject) })

@@ -7,7 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// EnqueuedPerSecond is what w makes of the outbox's last id at that moment.
+// EnqueuedPerSecond gives w a sample in which last is the highest outbox id at the given time, and returns the enqueue
+// rate that w computes.
 func (w *Watcher) EnqueuedPerSecond(at time.Time, last int64) float64 {
 	f := Facts{At: at, Enqueued: last}
 	w.measure(&f)
@@ -15,14 +16,14 @@ func (w *Watcher) EnqueuedPerSecond(at time.Time, last int64) float64 {
 	return f.EnqueuedPerSecond
 }
 
-// OldTransactions are those of that age that have written to the outbox.
+// OldTransactions returns Facts with the open transactions that are older than age and have written to the outbox.
 func OldTransactions(ctx context.Context, conn *pgx.Conn, age time.Duration) (Facts, error) {
 	f := Facts{At: time.Now()}
 	rows, err := conn.Query(ctx, transactionsSQL, age)
 	if err != nil {
 		return f, err
 	}
-	f.Outbox.Leader = "somebody" // without whom there is another hold-up
+	f.Outbox.Leader = "somebody" // otherwise a missing relay would be reported too
 	return f, into(&f.Transactions)(rows)
 }
 

@@ -191,8 +191,8 @@ func (f Facts) Attempts(consumer, subject string) int {
 	return 0
 }
 
-// ago returns the newest sample that is at least d old. It returns nil if that sample is older than d by more than about
-// unseenEvery, or if there is none.
+// ago returns the newest sample that is at least d old. It returns nil if there is no such sample, or if the sample is too
+// old to be useful: older than d plus unseenEvery plus a minute.
 func (f Facts) ago(d time.Duration) *Minute {
 	for _, m := range slices.Backward(f.Minutes) {
 		if age := f.At.Sub(m.Minute); age >= d && age <= d+unseenEvery+time.Minute {

@@ -23,7 +23,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// Each hold-up is provoked, and goes when its cause does.
+// Each case provokes one problem. The problem must be reported, and must disappear once its cause is fixed.
 func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 	t.Parallel()
 	for check, tt := range map[string]struct {
@@ -43,7 +43,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			pause(time.Hour)
 			l.enqueue("jobs.a", 1)
 			return func() { pause(0) }
-		}, "The relay is paused for another 5"}, // 59 min, or so
+		}, "The relay is paused for another 5"}, // matches "59 min" or slightly less
 		holdups.NATSAway: {func(l *lab) func() {
 			l.relay()
 			l.must(l.broker.Stop())
@@ -182,7 +182,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			l.exec(`INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done) VALUES (now() - interval '6 minutes', 0, '{"JOBS": 10}', 0, 0)`)
 			l.relay()
 			release := l.hangingWorker()
-			l.enqueue("jobs.a", 30_000) // more than a consumer hands out
+			l.enqueue("jobs.a", 30_000) // more than the consumer delivers without acknowledgements
 			return func() { release(); l.exec(`DELETE FROM jetbox.flow_minute`) }
 		}, "Messages are arriving faster than the workers of stream JOBS can process them. 10 messages were waiting a few minutes ago"},
 	} {
@@ -300,10 +300,10 @@ func TestFind_NamesATransactionThatKeepsItsMessages(t *testing.T) {
 		t.Errorf("%s: %v", got[0].Command, err)
 	}
 	testenv.Eventually(t, "the end of the transaction", func() bool { return len(find()) == 0 })
-	_ = writer.Rollback(context.Background()) // its connection is gone
+	_ = writer.Rollback(context.Background()) // the error is expected, because the connection has been terminated
 }
 
-// jetbox.yaml gives jobs.b to another stream, and no relay has read it yet.
+// jetbox.yaml has moved the subject jobs.b to another stream, but no relay has started with the new configuration yet.
 func TestFind_SeesMessagesOfASubjectThatTheirStreamHasLost(t *testing.T) {
 	t.Parallel()
 	l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}

@@ -74,7 +74,8 @@ func (f Facts) keys() (list []Holdup) {
 // hopeless matches the reasons of dead letters that would fail again after a redrive, whatever has been fixed.
 var hopeless = regexp.MustCompile(`^(its ID is too old or too new|its large payload is not in this database|the outbox refuses this event)`)
 
-// unlessHopeless returns h. If a redrive cannot succeed, it first replaces the advice to redrive.
+// unlessHopeless returns h unchanged, unless reason shows that a redrive would fail again. In that case, it replaces the
+// advice to redrive with advice to discard the dead letter.
 func unlessHopeless(h Holdup, reason string, letter uuid.UUID) Holdup {
 	if hopeless.MatchString(reason) {
 		h.Next, h.Command = "A redrive would fail again. Send a new message if the work is still needed, then discard the dead letter", "jetbox dead discard "+letter.String()

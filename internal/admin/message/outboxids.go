@@ -47,8 +47,8 @@ func lastUsedID(ctx context.Context, tx pgx.Tx, upto int64) (id int64, err error
 	return id, err
 }
 
-// lastIDBefore returns an id such that all rows with higher ids were inserted after the given time. The result is at most
-// last, and equals last if the time is zero.
+// lastIDBefore returns an outbox id such that all rows with higher ids were inserted after the given time. The result
+// never exceeds the argument "last", which is also returned if the time is zero.
 func lastIDBefore(ctx context.Context, tx pgx.Tx, before time.Time, last int64) (int64, error) {
 	if before.IsZero() {
 		return last, nil

@@ -128,8 +128,8 @@ func (s *search) scanOutbox(ctx context.Context, fromStart bool) error {
 	if err != nil {
 		return err
 	}
-	// A job can be represented by a later row only if Until is unset. With Until, the scan starts in the middle of the outbox
-	// and would miss later rows.
+	// If a job's first outbox row is gone, a later row represents it in the list (see isListedRow). This is disabled if the
+	// filter sets Until, because the scan then starts in the middle of the outbox and would miss the later rows.
 	if s.oldest = time.Unix(0, 0); s.Until.IsZero() {
 		if s.oldest, err = oldestRow(ctx, s.tx, last); err != nil {
 			return err

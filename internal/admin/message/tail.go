@@ -18,10 +18,10 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// Skipped is what a Passing tells beside sent, done and dead.
+// Skipped is the value of Passing.What for an entry that stands for omitted events, when there are too many to show.
 const Skipped = "skipped"
 
-// Passing is one step of a message, as it happens.
+// Passing is an event that a Tail reports, such as a message being published or finished.
 type Passing struct {
 	At       time.Time  `json:"at"`
 	What     string     `json:"what"`
@@ -31,29 +31,30 @@ type Passing struct {
 	Text     string     `json:"text,omitempty"`
 }
 
-// Tail follows messages on both sides: as the relay sends them, and as consumers finish them. It reads the newest
-// ledger rows, the inbox's last pages and the latest dead letters, and takes no lock that anyone waits for.
+// Tail follows messages live, as the relay publishes them and as consumers finish them. It reads only the newest ledger
+// rows, the last pages of the inbox and the latest dead letters, and takes no locks that block other sessions.
 type Tail struct {
 	conn    *pgx.Conn
-	subject string // a pattern; empty is any
+	subject string // a subject pattern; empty matches all subjects
 	place   outbox.Place
 	since   time.Time
 	seen    map[end]time.Time
 }
 
-// end is a message that a consumer has finished.
+// end identifies a finished message and the consumer that finished it.
 type end struct {
 	id       uuid.UUID
 	consumer string
 }
 
 const (
-	late     = 5 * time.Second        // how long a row may take from its clock to its commit
-	recorded = 100 * time.Millisecond // how long the ledger may take to tell that a message was sent
-	tailRows = 2000                   // bounds what one look shows of each end
+	late     = 5 * time.Second        // the longest expected delay between a row's timestamp and its commit
+	recorded = 100 * time.Millisecond // how long to wait for the ledger to record that a message was published
+	tailRows = 2000                   // the maximum number of inbox rows, and of dead letters, that one poll reads
 )
 
-// NewTail returns a Tail that begins now. Subject may hold wildcards; empty is all.
+// NewTail returns a Tail that reports events from now on. The subject may contain wildcards, and an empty subject matches
+// all messages.
 func NewTail(ctx context.Context, conn *pgx.Conn, subject string) (*Tail, error) {
 	now, err := database.Clock(ctx, conn)
 	if err != nil {
@@ -64,11 +65,11 @@ func NewTail(ctx context.Context, conn *pgx.Conn, subject string) (*Tail, error)
 		return nil, err
 	}
 	t := &Tail{conn: conn, subject: subject, place: place, since: now, seen: map[end]time.Time{}}
-	_, err = t.ended(ctx) // those of the seconds before are not news
+	_, err = t.ended(ctx) // mark the messages that finished in the last few seconds as already seen
 	return t, err
 }
 
-// Next returns what has passed since the last call, in order.
+// Next returns the events since the previous call, in chronological order.
 func (t *Tail) Next(ctx context.Context) ([]Passing, error) {
 	ended, err := t.ended(ctx)
 	if err != nil {
@@ -105,7 +106,8 @@ func (t *Tail) sent(ctx context.Context) (list []Passing, err error) {
 	return list, nil
 }
 
-// ended looks a little into the past again, for rows that were committed after later ones.
+// ended returns the messages that have finished since the previous poll. It rereads the last few seconds, because a row
+// may be committed after rows with later timestamps.
 func (t *Tail) ended(ctx context.Context) ([]Passing, error) {
 	after := t.since.Add(-late)
 	done, err := inbox.ReadRecent(ctx, t.conn, after, tailRows)
@@ -138,7 +140,8 @@ func (t *Tail) ended(ctx context.Context) ([]Passing, error) {
 	return fresh, nil
 }
 
-// unseen leaves out what an earlier look has shown, and forgets what no later look will meet.
+// unseen returns the events in list that no earlier poll has reported. It also removes the entries from t.seen that are
+// too old to be read again.
 func (t *Tail) unseen(list []Passing) (fresh []Passing) {
 	for _, p := range list {
 		k := end{*p.ID, p.Consumer}

@@ -53,7 +53,7 @@ func TestTail_TellsEachStepOnce(t *testing.T) {
 	done, dead := enqueue(t, db), enqueue(t, db)
 	testenv.Exec(t, db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('other.a', '1')`)
 	testenv.Exec(t, db, publishAllSQL)
-	if what, _ := next(t, f); what != "sent sent sent" { // the first one was sent only now, too
+	if what, _ := next(t, f); what != "sent sent sent" { // includes the first message, which has only now been published
 		t.Errorf("Next = %s, want what is sent on jobs.*", what)
 	}
 	testenv.Exec(t, db, processSQL, done)
@@ -67,7 +67,7 @@ func TestTail_TellsEachStepOnce(t *testing.T) {
 	}
 }
 
-// A row that another transaction held back comes after later ones.
+// A row from a slow transaction becomes visible after rows with later timestamps.
 func TestTail_MissesNoLateCommit(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -119,7 +119,7 @@ func TestTail_TellsWhatWasCancelledFromWhatIsDone(t *testing.T) {
 	}
 }
 
-// They were not sent: they wait for their time.
+// The relay holds these messages back until their wait has elapsed, so they must not be reported as published.
 func TestTail_SurvivesMoreHeldMessagesThanItShows(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -65,7 +65,7 @@ func TestCancel_EndsWhatIsNotProcessed(t *testing.T) {
 	db := testenv.Database(t)
 	later := testenv.Value[uuid.UUID](t, db, `SELECT jetbox.schedule('jobs.a', '1', run_at => now() + interval '1 hour')`)
 	for _, id := range []uuid.UUID{later, enqueue(t, db)} {
-		for range 2 { // a second time changes nothing
+		for range 2 { // cancelling a second time changes nothing
 			if err := operator.Cancel(t.Context(), db, someone, id, "worker"); err != nil {
 				t.Fatal(err)
 			}
@@ -96,7 +96,7 @@ func TestCancel_LeavesAloneWhatHasEnded(t *testing.T) {
 	}
 }
 
-// A worker whose transaction is open when a cancel comes wins if it commits.
+// If a worker's transaction is open when the cancellation arrives and then commits, the message is done and not cancelled.
 func TestCancel_WaitsForTheWorkerThatRuns(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -143,7 +143,8 @@ func TestRedrive_SendsTheMessageAgainOnce(t *testing.T) {
 	}
 }
 
-// The broker would take a message that it remembers for a duplicate, and drop it.
+// A redriven message must be marked as a resend. Otherwise NATS would drop it as a duplicate if its ID is still in the
+// deduplication window.
 func TestRedrive_SendsAgainWhatTheBrokerRemembers(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -157,8 +158,9 @@ func TestRedrive_SendsAgainWhatTheBrokerRemembers(t *testing.T) {
 	}
 }
 
-// A worker would refuse it, and what is known of it would be gone. What no stream
-// took may still be for somebody.
+// A dead letter whose ID is older than the inbox retention is not redriven, because a worker would reject it and its
+// original error would be lost. The exception is a message that no stream accepted: it was never delivered, and a
+// recipient may still need it.
 func TestRedrive_LeavesWhatTheInboxNoLongerRemembers(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -180,7 +182,7 @@ func TestRedrive_LeavesWhatTheInboxNoLongerRemembers(t *testing.T) {
 	}
 }
 
-// Letters beyond the limit, or that somebody else has in hand, are not refused.
+// Dead letters that are beyond the limit, or locked by another transaction, must not be reported as refused.
 func TestRedrive_RefusesNoLetterThatItHasNotReached(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -195,7 +197,7 @@ func TestRedrive_RefusesNoLetterThatItHasNotReached(t *testing.T) {
 	}
 }
 
-// Each letter that the outbox refuses costs a transaction, so it counts.
+// A dead letter that the outbox rejects counts toward the limit, because each rejection costs a transaction.
 func TestRedrive_LooksAtNoMoreLettersThanItsLimit(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -227,7 +229,7 @@ func TestRedrive_LeavesWhatNoOutboxTakes(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	good, bad := enqueue(t, db), enqueue(t, db)
-	bury(t, db, bad, "jobs.ä") // the older one
+	bury(t, db, bad, "jobs.ä") // the invalid dead letter is the older of the two
 	bury(t, db, good, "jobs.a")
 	out, err := operator.Redrive(t.Context(), db, someone, deadletter.Filter{}, 2)
 	if err != nil || !slices.Equal(out.Messages, []uuid.UUID{good}) || len(out.Refused) != 1 || out.Refused[0].ID != bad ||
@@ -239,7 +241,7 @@ func TestRedrive_LeavesWhatNoOutboxTakes(t *testing.T) {
 	}
 }
 
-// The relay would bury the message again if it got another turn.
+// Discarding must not give the message another turn, because the relay would make it a dead letter again.
 func TestDiscard_FreesTheKeyOfAMessageThatNoStreamTakes(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
@@ -288,14 +290,14 @@ func TestCancel_IsForEveryConsumer(t *testing.T) {
 	}
 }
 
-// One of two services has done it. The other one can still be spared.
+// One of two services has already processed the event. It can still be cancelled for the other service.
 func TestCancel_EndsAnEventForTheServicesThatHaveYetToProcessIt(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	testenv.Exec(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('EVENTS', '', false)`)
 	testenv.Exec(t, db, `INSERT INTO jetbox.consumer (stream, name, queue) VALUES ('EVENTS', 'worker', false), ('EVENTS', 'mailer', false)`)
 	id := enqueue(t, db)
-	testenv.Exec(t, db, processSQL, id) // by worker
+	testenv.Exec(t, db, processSQL, id) // the consumer "worker" processes the event
 	if err := operator.Cancel(t.Context(), db, someone, id, "worker"); err != nil {
 		t.Fatal(err)
 	}
@@ -310,7 +312,7 @@ func TestCancel_EndsAnEventForTheServicesThatHaveYetToProcessIt(t *testing.T) {
 	}
 }
 
-// failSQL has a message fail, and wait in Postgres for its next attempt.
+// failSQL records a failed attempt of a message, and parks the message in Postgres until its next attempt.
 const failSQL = `
 WITH f AS (INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) VALUES ($1, 'worker', 1, $2, now() + interval '1 hour'))
 INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at)
@@ -331,7 +333,7 @@ func TestRetry_TriesWhatFailedForOneReasonAtOnce(t *testing.T) {
 	if n, err := operator.CountRetrying(t.Context(), db, chosen); n != 3 || err != nil {
 		t.Errorf("CountRetrying = %d, %v, want 3", n, err)
 	}
-	for _, want := range []int{2, 1, 0} { // what is tried now is chosen no more
+	for _, want := range []int{2, 1, 0} { // messages that one call has retried are not selected by the next call
 		did, err := operator.Retry(t.Context(), db, someone, chosen, 2)
 		if err != nil || did.Messages != want || did.Gone > 0 {
 			t.Errorf("Retry = %+v, %v, want %d messages", did, err, want)

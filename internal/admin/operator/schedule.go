@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Repeating is a schedule as it stands.
+// Repeating is a cron schedule with its current state.
 type Repeating struct {
 	Name     string  `json:"name"`
 	Cron     string  `json:"cron"`
@@ -24,19 +24,19 @@ type Repeating struct {
 	Paused   bool    `json:"paused"`
 	FromFile bool    `json:"from_file"`
 
-	NextAt    *time.Time `json:"next_at"` // nil while it is paused or has an Error, and until the relay has computed it
+	NextAt    *time.Time `json:"next_at"` // nil if the schedule is paused or has an Error, or if the relay has not computed the time yet
 	Error     *string    `json:"error,omitempty"`
 	LastAt    *time.Time `json:"last_at"` // when the last run was due
 	LastID    *uuid.UUID `json:"last_id,omitempty"`
-	SkippedAt *time.Time `json:"skipped_at,omitempty"` // the last time that was left out because a run was not done
+	SkippedAt *time.Time `json:"skipped_at,omitempty"` // the time of the latest run that was skipped because an earlier run had not finished
 }
 
-// Late reports that the last time was left out: the run before it was not done.
+// Late reports whether the most recent run was skipped because an earlier run had not finished.
 func (r Repeating) Late() bool {
 	return r.SkippedAt != nil && r.LastAt != nil && r.SkippedAt.After(*r.LastAt)
 }
 
-// State says in a few words how the schedule is.
+// State returns a short description of the schedule's state.
 func (r Repeating) State() string {
 	switch {
 	case r.Paused:
@@ -54,14 +54,14 @@ SELECT name, cron, time_zone, subject, key, overlap, paused, from_file, CASE WHE
 	last_at, CASE WHEN last_at IS NOT NULL THEN message_id END AS last_id, skipped_at
 FROM jetbox.repeat WHERE $1 IN ('', subject) ORDER BY name LIMIT $2`
 
-// ListRepeating returns the schedules by name. An empty subject means all.
+// ListRepeating returns up to limit schedules for subject, sorted by name. An empty subject selects all schedules.
 func ListRepeating(ctx context.Context, db *pgx.Conn, subject string, limit int) ([]Repeating, error) {
 	return database.Collect[Repeating](ctx, db, "operator: list schedules", listRepeatingSQL, subject, limit)
 }
 
 const runNowSQL = `SELECT id FROM jetbox.run_now($1) AS id WHERE id IS NOT NULL`
 
-// RunSchedule enqueues a schedule's message now, even while it is paused, and returns the message's ID.
+// RunSchedule enqueues a schedule's message immediately, even if the schedule is paused, and returns the message's ID.
 func RunSchedule(ctx context.Context, db database.DB, actor, name string) (id uuid.UUID, err error) {
 	err = changeSchedule(ctx, db, audit.Entry{Actor: actor, Action: audit.RunNow, MessageID: &id}, name, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, runNowSQL, name).Scan(&id)
@@ -69,19 +69,21 @@ func RunSchedule(ctx context.Context, db database.DB, actor, name string) (id uu
 	return id, err
 }
 
-// pauseRepeatSQL has the times that pass during a pause left out.
+// pauseRepeatSQL pauses or resumes a schedule. It resets the column "since", so that the runs that fell in a pause are
+// skipped.
 const pauseRepeatSQL = `
 UPDATE jetbox.repeat SET paused = $2, error = CASE WHEN $2 THEN error END,
 	next_at = CASE WHEN paused = $2 THEN next_at END,
 	since = CASE WHEN paused = $2 AND error IS NULL THEN since ELSE clock_timestamp() END
 WHERE name = $1 RETURNING name`
 
-// PauseSchedule keeps a schedule from running. Times that pass meanwhile are left out.
+// PauseSchedule pauses a schedule. Runs that fall in the pause are skipped.
 func PauseSchedule(ctx context.Context, db database.DB, actor, name string) error {
 	return setPaused(ctx, db, audit.Entry{Actor: actor, Action: audit.Pause}, name, true)
 }
 
-// ResumeSchedule has a schedule run again, from its next time on. That also goes for one that an error has stopped.
+// ResumeSchedule resumes a schedule that was paused or was stopped by an error. The schedule next runs at its next regular
+// time.
 func ResumeSchedule(ctx context.Context, db database.DB, actor, name string) error {
 	return setPaused(ctx, db, audit.Entry{Actor: actor, Action: audit.Resume}, name, false)
 }
@@ -94,7 +96,7 @@ func setPaused(ctx context.Context, db database.DB, did audit.Entry, name string
 
 const cancelRepeatSQL = `DELETE FROM jetbox.repeat WHERE name = $1 RETURNING from_file`
 
-// CancelSchedule removes a schedule. What it has enqueued stays.
+// CancelSchedule removes a schedule. Messages that the schedule has already enqueued are not cancelled.
 func CancelSchedule(ctx context.Context, db database.DB, actor, name string) error {
 	return changeSchedule(ctx, db, audit.Entry{Actor: actor, Action: audit.Cancel}, name, func(tx pgx.Tx) error {
 		var fromFile bool
@@ -106,7 +108,8 @@ func CancelSchedule(ctx context.Context, db database.DB, actor, name string) err
 	})
 }
 
-// changeSchedule runs a statement that returns the schedule's row, and records that, or does neither.
+// changeSchedule calls change and writes the audit entry in one transaction. If change returns pgx.ErrNoRows, the schedule
+// does not exist, and the returned error wraps ErrNoRepeat.
 func changeSchedule(ctx context.Context, db database.DB, did audit.Entry, name string, change func(pgx.Tx) error) error {
 	did.Details = audit.Details(map[string]any{"schedule": name})
 	err := audit.Do(ctx, db, did, change)

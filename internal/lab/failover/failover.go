@@ -1,5 +1,6 @@
-// Package failover runs a private Postgres that moves: to its standby, back to an earlier time, or into a new cluster.
-// One address leads to the primary of now, as a virtual IP does. It needs the installed programs of PostgreSQL.
+// Package failover runs a private Postgres whose primary can be replaced: by promoting a standby, by restoring a backup,
+// or by loading a dump into a new cluster. Clients use one address that always leads to the current primary, like a
+// virtual IP. The PostgreSQL binaries must be installed.
 package failover
 
 import (
@@ -21,31 +22,33 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// Postgres is the primary, its standby and former primaries. One goroutine at a time may move it.
+// Postgres manages the primary, its standby and any former primaries. The methods that replace the primary must not be
+// called concurrently.
 type Postgres struct {
 	dir      string
 	env      []string
 	settings []string
 	url      string
 
-	clients *proxy.Proxy // leads clients to the primary
-	log     *proxy.Proxy // leads the standby to the primary, whose log it reads
+	clients *proxy.Proxy // forwards client connections to the primary
+	log     *proxy.Proxy // forwards the standby's replication connection to the primary
 
 	primary, standby *Server
-	servers          []*Server // all that were started
-	dirs             int       // of servers, made so far
+	servers          []*Server // all servers that have been started
+	dirs             int       // the number of server directories created so far
 }
 
-// Server is one server and its data.
+// Server is one Postgres server with its data directory.
 type Server struct {
 	*localenv.Postgres
 	dir string
 }
 
-// ownSettings keep the log that a standby or a restore may ask for, and have a standby connect again at once.
+// ownSettings retain the WAL that a standby or a restore may need, and make a standby reconnect quickly.
 var ownSettings = []string{"wal_keep_size=1GB", "wal_retrieve_retry_interval=100ms"}
 
-// Start starts the first server, with its data below dir. env and settings are of all. Clients reach it with Run.
+// Start starts the first primary, with its data under dir. The arguments env and settings also apply to all later servers.
+// Clients can connect only while Run is running.
 func Start(ctx context.Context, dir string, env []string, settings ...string) (*Postgres, error) {
 	p := &Postgres{dir: dir, env: env, settings: slices.Concat(ownSettings, settings)}
 	first, err := p.start(ctx, p.newDir())
@@ -62,7 +65,7 @@ func Start(ctx context.Context, dir string, env []string, settings ...string) (*
 	return p, nil
 }
 
-// Run carries connections until ctx is done.
+// Run forwards client and replication connections to the primary until ctx is done.
 func (p *Postgres) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return p.clients.Run(ctx) })
@@ -70,16 +73,17 @@ func (p *Postgres) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// URL leads to the database jetbox on the primary of the moment.
+// URL returns the connection URL for the database "jetbox" on whichever server is currently the primary.
 func (p *Postgres) URL() string { return p.url }
 
 // Addr is the host and port of URL.
 func (p *Postgres) Addr() string { return p.clients.Addr() }
 
-// Kill ends the primary as a crash of its machine does, except that its disk stays.
+// Kill stops the primary with the signal sig to simulate a crash. The primary's data is kept.
 func (p *Postgres) Kill(sig syscall.Signal) error { return p.primary.kill(sig) }
 
-// Restart starts the killed primary again, once the children of the killed one have ended.
+// Restart starts the primary again after Kill. It retries for up to a minute, because the old server's child processes
+// must exit first.
 func (p *Postgres) Restart(ctx context.Context) error {
 	for deadline := time.Now().Add(time.Minute); ; {
 		again, err := p.start(ctx, p.primary.dir)
@@ -93,7 +97,7 @@ func (p *Postgres) Restart(ctx context.Context) error {
 	}
 }
 
-// lead makes s the primary, for clients and for the next standby.
+// lead makes s the primary: it redirects client and replication connections to s, and closes the existing connections.
 func (p *Postgres) lead(s *Server) {
 	p.primary = s
 	for _, link := range []*proxy.Proxy{p.clients, p.log} {
@@ -102,7 +106,7 @@ func (p *Postgres) lead(s *Server) {
 	}
 }
 
-// Stop kills all servers. Their data can be started again.
+// Stop kills all servers, and keeps their data directories.
 func (p *Postgres) Stop() error {
 	var errs []error
 	for _, s := range p.servers {
@@ -136,7 +140,7 @@ func (s *Server) at(host string) string { return strings.Replace(s.URL(), s.host
 
 func (s *Server) data() string { return filepath.Join(s.dir, "postgres") }
 
-// kill sends sig to the server and waits for its end. A second call does nothing.
+// kill sends sig to the server and waits for it to exit. A second call does nothing.
 func (s *Server) kill(sig syscall.Signal) error {
 	if err := s.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("kill postgres: %w", err)

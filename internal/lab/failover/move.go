@@ -15,10 +15,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// StandbyName is how the standby calls itself to the primary.
+// StandbyName is the name with which the standby identifies itself to the primary.
 const StandbyName = "standby"
 
-// AddStandby gives the primary a standby. Commits wait for a synchronous one.
+// AddStandby starts a standby of the primary. If synchronous is true, commits on the primary wait for the standby.
 func (p *Postgres) AddStandby(ctx context.Context, synchronous bool) error {
 	dir, err := p.Backup(ctx)
 	if err != nil {
@@ -51,19 +51,20 @@ func (p *Postgres) CatchUp(ctx context.Context) error {
 	return p.until(ctx, p.standby, `SELECT pg_last_wal_replay_lsn() >= '`+at+`'`)
 }
 
-// HoldStandby keeps from the standby what the primary writes from now on.
+// HoldStandby suspends replication, so that the standby does not receive the primary's writes from now on.
 func (p *Postgres) HoldStandby() { p.log.Hold(proxy.ToClient) }
 
-// ReleaseStandby gives the standby what it lacks.
+// ReleaseStandby resumes replication after HoldStandby.
 func (p *Postgres) ReleaseStandby() { p.log.Release(proxy.ToClient) }
 
-// Promote makes the standby the primary, with what it has. The old primary may run on without clients.
+// Promote makes the standby the primary. Writes that the standby has not received are lost. Promote does not stop the old
+// primary, but clients no longer reach it.
 func (p *Postgres) Promote(ctx context.Context) error {
 	if p.standby == nil {
 		return errors.New("promote: there is no standby")
 	}
-	p.log.Cut() // what was held back is lost
-	// A session that waited for the end would hold up the replay of what is left.
+	p.log.Cut() // drops the WAL that HoldStandby has held back
+	// Do not wait inside pg_promote, because the waiting session would block the replay of the remaining WAL.
 	if err := p.standby.exec(ctx, `SELECT pg_promote(wait => false)`); err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
@@ -78,7 +79,8 @@ func (p *Postgres) Promote(ctx context.Context) error {
 
 const outOfRecoverySQL = `SELECT NOT pg_is_in_recovery()`
 
-// Backup copies the primary's data of now, and says where. If the primary restarts meanwhile, the copy begins anew.
+// Backup takes a base backup of the primary, and returns its directory. If the backup fails, for example because the
+// primary restarts, it is retried.
 func (p *Postgres) Backup(ctx context.Context) (dir string, err error) {
 	for range 10 {
 		if dir, err = p.copy(ctx); err == nil {
@@ -109,7 +111,7 @@ func (p *Postgres) copy(ctx context.Context) (dir string, err error) {
 		"-d", p.primary.at(p.log.Addr())+"&application_name="+StandbyName)
 }
 
-// RestorePoint gives a name to what is committed now.
+// RestorePoint creates a named restore point that includes everything committed so far.
 func (p *Postgres) RestorePoint(ctx context.Context, name string) error {
 	err := p.primary.exec(ctx, `SELECT pg_create_restore_point('`+name+`')`)
 	if err == nil {
@@ -121,18 +123,19 @@ func (p *Postgres) RestorePoint(ctx context.Context, name string) error {
 	return nil
 }
 
-// flush has the primary write all of its log to disk, by a commit of its own.
+// flush commits a transaction on the primary, which forces all earlier WAL to disk.
 func (p *Postgres) flush(ctx context.Context) error {
 	return p.primary.exec(ctx, `SELECT pg_logical_emit_message(true, '', '')`)
 }
 
-// Restore starts the backup in the primary's place, with all that was committed at a RestorePoint.
+// Restore replaces the primary with the backup, recovered up to the named restore point.
 func (p *Postgres) Restore(ctx context.Context, backup, point string) error {
 	return p.replace(ctx, backup, "primary_conninfo=", "recovery_target_name="+point, "recovery_target_action=promote",
 		"restore_command=cp "+filepath.Join(p.primary.data(), "pg_wal", "%f")+" %p")
 }
 
-// RollBack starts the backup as it is in the primary's place, as when an older snapshot of the disk is mounted.
+// RollBack replaces the primary with the backup without replaying any later WAL. This simulates mounting an older disk
+// snapshot.
 func (p *Postgres) RollBack(ctx context.Context, backup string) error {
 	if err := os.Remove(filepath.Join(backup, "postgres", "standby.signal")); err != nil {
 		return fmt.Errorf("roll back: %w", err)
@@ -155,7 +158,7 @@ func (p *Postgres) replace(ctx context.Context, backup string, settings ...strin
 	return nil
 }
 
-// Dump returns a new cluster with a dump of the database as it is now.
+// Dump starts a new cluster, and loads a dump of the current database into it.
 func (p *Postgres) Dump(ctx context.Context) (*Server, error) {
 	dir, err := p.prepare()
 	if err != nil {
@@ -173,7 +176,7 @@ func (p *Postgres) Dump(ctx context.Context) (*Server, error) {
 	return s, err
 }
 
-// MoveTo kills the primary and has s in its place.
+// MoveTo kills the primary and makes s the new primary.
 func (p *Postgres) MoveTo(s *Server) error {
 	if err := p.Kill(syscall.SIGQUIT); err != nil {
 		return err
@@ -188,14 +191,14 @@ func (p *Postgres) run(ctx context.Context, user *syscall.Credential, program st
 		return err
 	}
 	cmd := exec.CommandContext(ctx, filepath.Join(bin, program), args...)
-	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Credential: user} // any user may be there
+	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Credential: user} // every user has access to the root directory
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w: %s", program, err, bytes.TrimSpace(out))
 	}
 	return nil
 }
 
-// prepare makes the directory of a server to come, which has the same password.
+// prepare creates the directory for a new server, with a copy of the primary's password file.
 func (p *Postgres) prepare() (dir string, err error) {
 	const file = "postgres.password"
 	dir = p.newDir()
@@ -209,7 +212,7 @@ func (p *Postgres) prepare() (dir string, err error) {
 func (p *Postgres) until(ctx context.Context, s *Server, sql string) error {
 	err := wait.Until(ctx, time.Minute, func() (done bool, _ error) {
 		err := s.exec(ctx, sql, &done)
-		return err == nil && done, nil // it may not answer yet
+		return err == nil && done, nil // errors are ignored, because the server may not accept connections yet
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, sql)

@@ -1,4 +1,4 @@
-// Package tempdb makes a database on a server that others may use too, and removes it again.
+// Package tempdb creates and drops a temporary database, on a server that may be shared with other users.
 package tempdb
 
 import (
@@ -17,22 +17,23 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// Database is a database with the schema jetbox. Its maker calls Drop at the end.
+// Database is a temporary database with the jetbox schema. The caller of Create must call Drop.
 type Database struct {
 	Config *pgxpool.Config
-	Server string // which one, in words
+	Server string // a human-readable description of the server
 
 	name  string
 	admin *pgx.Conn
-	roles string             // that the server had before, with commas
-	own   *localenv.Postgres // nil: the server is not ours
+	roles string             // the roles that existed before the database was created, separated by commas
+	own   *localenv.Postgres // the private server, or nil if an existing server is used
 }
 
 const (
 	ourRoles = `FROM pg_roles WHERE rolname IN
 	('jetbox_producer', 'jetbox_relay', 'jetbox_worker', 'jetbox_consumer', 'jetbox_api', 'jetbox_operator')`
 	rolesSQL = `SELECT coalesce(string_agg(rolname, ','), '') ` + ourRoles
-	// dropRolesSQL keeps roles in use: another database was migrated meanwhile.
+	// dropRolesSQL drops the roles that the migrations have created. It keeps any role that is still in use, which happens if
+	// another database has been migrated in the meantime.
 	dropRolesSQL = `
 DO $$ DECLARE role name; BEGIN
 	FOR role IN SELECT rolname ` + ourRoles + ` AND rolname <> ALL ('{%s}') LOOP
@@ -40,12 +41,14 @@ DO $$ DECLARE role name; BEGIN
 		BEGIN EXECUTE 'DROP ROLE ' || role; EXCEPTION WHEN dependent_objects_still_exist OR internal_error THEN NULL; END;
 	END LOOP;
 END $$`
-	// Two processes that make a database on one server take turns: roles belong to the server.
+	// This lock serializes the processes that create or drop a database on one server, because roles are shared by all of its
+	// databases.
 	lockSQL   = `SELECT pg_advisory_lock(hashtext('jetbox tempdb'))`
 	unlockSQL = `SELECT pg_advisory_unlock(hashtext('jetbox tempdb'))`
 )
 
-// Create makes the database name on a server. Nil is a private one with these settings and its data in dir.
+// Create creates a database with the given name on server. If server is nil, it first starts a private server with the
+// given settings and with its data in dir.
 func Create(ctx context.Context, server *pgxpool.Config, dir, name string, settings ...string) (*Database, error) {
 	if server != nil {
 		return createOn(ctx, server, name)
@@ -67,7 +70,7 @@ func Create(ctx context.Context, server *pgxpool.Config, dir, name string, setti
 
 func createOn(ctx context.Context, server *pgxpool.Config, name string) (*Database, error) {
 	cfg := server.Copy()
-	database.OwnSessions(&cfg.ConnConfig.Config) // admin is idle from here until Drop
+	database.OwnSessions(&cfg.ConnConfig.Config) // the admin connection must survive being idle until Drop
 	admin, err := pgx.ConnectConfig(ctx, cfg.ConnConfig)
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres: %w", err)
@@ -88,7 +91,8 @@ func createOn(ctx context.Context, server *pgxpool.Config, name string) (*Databa
 	return d, nil
 }
 
-// create leaves admin with the lock, for the migrations.
+// create creates the database. It returns with d.admin still holding the advisory lock, so that the lock also covers the
+// migrations.
 func (d *Database) create(ctx context.Context) error {
 	if _, err := d.admin.Exec(ctx, lockSQL); err != nil {
 		return err
@@ -100,7 +104,7 @@ func (d *Database) create(ctx context.Context) error {
 	return err
 }
 
-// Drop removes the database, and the roles that came with it, and ends a private server.
+// Drop drops the database and the roles that were created with it. If the server is private, Drop also stops it.
 func (d *Database) Drop(ctx context.Context) error {
 	_, err := d.admin.Exec(ctx, `DROP DATABASE `+d.name+` WITH (FORCE)`)
 	if err == nil {
@@ -119,12 +123,13 @@ func (d *Database) Drop(ctx context.Context) error {
 	return err
 }
 
-// DSN is how another process reaches the database. Settings in pairs, as "host", "127.0.0.1", win over the user's.
+// DSN returns a connection string with which another process can reach the database. The settings are pairs of name and
+// value, such as "host", "127.0.0.1", and override those in the user's connection string.
 func (d *Database) DSN(settings ...string) string {
 	return with(d.Config.ConnString(), append([]string{"dbname", d.name}, settings...))
 }
 
-// with is dsn, a URL or libpq's words, with other settings.
+// with returns dsn with the given pairs of name and value applied. The dsn may be a URL or a libpq keyword/value string.
 func with(dsn string, settings []string) string {
 	u, err := url.Parse(dsn)
 	if err != nil || !strings.Contains(dsn, "://") {

@@ -14,7 +14,7 @@ func TestMain(m *testing.M) { testenv.Main(m) }
 
 func TestCreate_LeavesNothingAfterDrop(t *testing.T) {
 	t.Parallel()
-	p := testenv.OwnPostgres(t, t.TempDir()) // roles belong to the server
+	p := testenv.OwnPostgres(t, t.TempDir()) // the test needs its own server, because roles are shared by all databases
 	server, err := pgxpool.ParseConfig(p.URL())
 	if err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestCreate_LeavesNothingAfterDrop(t *testing.T) {
 
 func TestCreate_KeepsItsSessionUntilDrop(t *testing.T) {
 	t.Parallel()
-	server := testenv.Database(t).Config() // ends sessions that are idle
+	server := testenv.Database(t).Config() // test databases have an idle_session_timeout
 	d, err := Create(t.Context(), server, "", server.ConnConfig.Database+"_temp")
 	if err != nil {
 		t.Fatal(err)

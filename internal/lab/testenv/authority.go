@@ -15,16 +15,16 @@ import (
 	"time"
 )
 
-// Authority signs certificates of a test's own.
+// Authority is a certificate authority for a test.
 type Authority struct {
-	File string // its certificate
+	File string // the path of the authority's certificate
 
 	t    testing.TB
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-// NewAuthority returns one that nobody trusts yet.
+// NewAuthority returns a new self-signed certificate authority.
 func NewAuthority(t testing.TB) *Authority {
 	t.Helper()
 	a := &Authority{t: t}
@@ -36,7 +36,8 @@ func NewAuthority(t testing.TB) *Authority {
 	return a
 }
 
-// Leaf writes a certificate for the address ip, valid until end. Its key lies beside it, with .key behind its name.
+// Leaf writes a certificate for the address ip that expires at the given time, and returns its path. The private key is at
+// the same path with ".key" appended.
 func (a *Authority) Leaf(ip string, end time.Time) (file string) {
 	a.t.Helper()
 	file, _ = a.sign(&x509.Certificate{
@@ -46,7 +47,8 @@ func (a *Authority) Leaf(ip string, end time.Time) (file string) {
 	return file
 }
 
-// sign writes c and its new key. It signs itself where by is nil.
+// sign generates a key for c, signs c with the given key, and writes the certificate and its new key to files. If the
+// given key is nil, the certificate is self-signed.
 func (a *Authority) sign(c *x509.Certificate, by *ecdsa.PrivateKey) (file string, key *ecdsa.PrivateKey) {
 	a.t.Helper()
 	must := func(err error) { require(a.t, "certificate", err) }

@@ -10,7 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// A standby that held nothing back, or lacked nothing, would prove nothing.
+// This checks that HoldStandby really makes a failover lose commits. Otherwise the tests that rely on it would prove
+// nothing.
 
 func TestMovingPostgres_LosesWithAnAsynchronousStandbyWhatWasHeldBack(t *testing.T) {
 	t.Parallel()
@@ -24,9 +25,9 @@ func TestMovingPostgres_LosesWithAnAsynchronousStandbyWhatWasHeldBack(t *testing
 	must(t, p.Promote(t.Context()))
 	has(t, db, "kept")
 	note(t, db, "new")
-	must(t, p.AddStandby(t.Context(), false)) // the next one
+	must(t, p.AddStandby(t.Context(), false)) // a standby of the new primary
 	must(t, p.CatchUp(t.Context()))
-	must(t, p.Promote(t.Context())) // its primary lives on, without clients
+	must(t, p.Promote(t.Context())) // this time the old primary keeps running, without clients
 	has(t, db, "kept", "new")
 }
 
@@ -96,10 +97,10 @@ func note(t *testing.T, db *pgxpool.Pool, text string) {
 	}
 }
 
-// has compares what was noted, in alphabetical order.
+// has checks that the primary has exactly the payloads in want, which must be in alphabetical order.
 func has(t *testing.T, db *pgxpool.Pool, want ...string) {
 	t.Helper()
-	db.Reset() // its connections were to another server
+	db.Reset() // the pool may still have connections to a former primary
 	var same bool
 	var got []string
 	err := db.QueryRow(t.Context(), `SELECT coalesce(array_agg(payload #>> '{}' ORDER BY payload #>> '{}'), '{}') = $1, array_agg(payload #>> '{}') FROM jetbox.outbox`,

@@ -22,7 +22,7 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// settings suit a server that is thrown away. Tests use two-phase commit.
+// settings configure a disposable test server. Prepared transactions are enabled because some tests use two-phase commit.
 var settings = []string{"fsync=off", "max_connections=300", "max_prepared_transactions=20"}
 
 // Database returns a pool on a migrated database of the test's own.
@@ -38,14 +38,16 @@ func Database(t testing.TB) *pgxpool.Pool {
 	return open(t, cfg)
 }
 
-// patient is for a test's own statements: the machine may be busy, and nobody begins them again that could not be
-// serialized. Those whom the test gives the pool's ConnConfig, a URL or a pool of AsOthers get what the database says.
+// patient configures a session for the test's own statements. It disables timeouts, because the machine may be busy. It
+// also selects read committed, because tests do not retry after a serialization failure. Code that connects through the
+// pool's ConnConfig, a URL or AsOthers gets the database's default settings instead.
 func patient(ctx context.Context, conn *pgx.Conn) error {
 	_, err := conn.Exec(ctx, `SET statement_timeout = 0; SET idle_session_timeout = 0; SET default_transaction_isolation = 'read committed'`)
 	return err
 }
 
-// AsOthers returns another pool on the same database, whose sessions are as the database has them.
+// AsOthers returns another pool for the same database. Its sessions use the database's default settings, without the
+// overrides that [patient] applies.
 func AsOthers(t testing.TB, db *pgxpool.Pool) *pgxpool.Pool {
 	t.Helper()
 	cfg := db.Config()
@@ -73,13 +75,14 @@ func open(t testing.TB, cfg *pgxpool.Config) *pgxpool.Pool {
 	return pool
 }
 
-// house is how the databases of others are. Each test's own is like that.
+// house lists non-default settings that a user's database may have. Every test database gets these settings.
 var house = []string{
 	"default_transaction_isolation = 'repeatable read'", "statement_timeout = '10s'", "idle_session_timeout = '10s'",
 	"timezone = 'America/St_Johns'",
 }
 
-// neighboursSQL is what others have in a database beside jetbox.
+// neighboursSQL creates objects that a user's database may contain besides jetbox: a publication of all tables, and an
+// event trigger that audits DDL.
 const neighboursSQL = `
 CREATE PUBLICATION everything FOR ALL TABLES;
 CREATE SCHEMA somebody;
@@ -94,21 +97,23 @@ DROP EVENT TRIGGER IF EXISTS audit;
 DROP SCHEMA IF EXISTS somebody CASCADE;
 DROP PUBLICATION IF EXISTS everything`
 
-// Plain makes db as Postgres makes a new database, for a test that says why it needs that.
+// Plain resets db to the defaults of Postgres, by removing the settings in house and the objects of neighboursSQL. The
+// last argument explains why the test needs that.
 func Plain(t testing.TB, db *pgxpool.Pool, why string) {
 	t.Helper()
 	_, err := db.Exec(t.Context(), noNeighboursSQL+"; ALTER DATABASE "+db.Config().ConnConfig.Database+" RESET ALL")
 	require(t, "reset the database's settings, because "+why, err)
-	db.Reset() // its sessions have the old settings
+	db.Reset() // the pool's open sessions still have the old settings
 }
 
-// EmptyDatabase returns the way to a database of the test's own without the schema.
+// EmptyDatabase returns the connection configuration of a new test database without the jetbox schema.
 func EmptyDatabase(t testing.TB) *pgx.ConnConfig {
 	t.Helper()
 	return postgres.get(t).create(t, blank)
 }
 
-// blank makes databases alike on all servers: some images default to SQL_ASCII.
+// blank is the template clause for an empty database. It sets the encoding and locale explicitly, because some container
+// images default to SQL_ASCII.
 const blank = "template0 ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE 'C'"
 
 // OwnPostgres returns a server that only this test has, with its data in dir. With -short the test is skipped.
@@ -123,13 +128,13 @@ func OwnPostgres(t testing.TB, dir string) *localenv.Postgres {
 	return p
 }
 
-// database is a server and this binary's template on it.
+// database is a Postgres server, together with the template database that this test binary has created on it.
 type database struct {
 	admin *pgxpool.Pool
-	house []string // settings of each database
+	house []string // the settings that each test database gets
 
 	once     sync.Once
-	migrated string // empty until the first test that needs it
+	migrated string // the name of the template database; empty until a test needs it
 	err      error
 }
 
@@ -155,13 +160,14 @@ func startPostgres(ctx context.Context) (*database, closer, error) {
 		return nil, stop, err
 	}
 	const german = "lc_messages = 'de_DE.UTF-8'"
-	if _, err := admin.Exec(ctx, "BEGIN; SET LOCAL "+german+"; COMMIT"); err == nil { // the server has the locale
+	if _, err := admin.Exec(ctx, "BEGIN; SET LOCAL "+german+"; COMMIT"); err == nil { // succeeds only if the locale is installed on the server
 		db.house = append(db.house, german)
 	}
 	return db, stop, nil
 }
 
-// template names the migrated database that the tests' own are copied from.
+// template returns the name of the migrated database from which test databases are copied. It creates that database on
+// first use.
 func (db *database) template() (string, error) {
 	db.once.Do(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
@@ -196,7 +202,7 @@ func execute(ctx context.Context, cfg *pgx.ConnConfig, sql string) error {
 	return errors.Join(err, conn.Close(ctx))
 }
 
-// create makes a database that is dropped when the test ends, whoever is still connected to it.
+// create creates a database that is dropped when the test ends, even if sessions are still connected to it.
 func (db *database) create(t testing.TB, template string) *pgx.ConnConfig {
 	t.Helper()
 	name := "jetbox_test_" + unique()
@@ -228,7 +234,8 @@ func (db *database) close() error {
 	return db.drop(db.migrated)
 }
 
-// MovingPostgres returns a Postgres that only this test has, and a pool on its migrated database, wherever that moves.
+// MovingPostgres starts a Postgres for this test alone, whose primary can be replaced. It also returns a pool for the
+// migrated database, which always connects to the current primary.
 func MovingPostgres(t testing.TB, with ...string) (*failover.Postgres, *pgxpool.Pool) {
 	t.Helper()
 	if testing.Short() {
@@ -249,7 +256,8 @@ func MovingPostgres(t testing.TB, with ...string) (*failover.Postgres, *pgxpool.
 	return p, pool
 }
 
-// Pooled is the way to a database as through PgBouncer, which gives each connection a process ID of its own making.
+// Pooled returns a copy of db whose connections appear to go through PgBouncer: like PgBouncer, it reports a made-up
+// process ID for each connection.
 func Pooled(db *pgx.ConnConfig) *pgx.ConnConfig {
 	db = db.Copy()
 	db.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend { return pgproto3.NewFrontend(pooler{r}, w) }
@@ -270,7 +278,7 @@ func (p pooler) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Releases returns the name of each release, the oldest first. root is the way to the module's folder.
+// Releases returns the names of all releases, oldest first. The argument root is the path of the module's root directory.
 func Releases(t testing.TB, root string) []string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(root, "integration", "released", "releases"))
@@ -278,10 +286,10 @@ func Releases(t testing.TB, root string) []string {
 	return strings.Fields(string(text))
 }
 
-// Stored returns a database of the test's own with what a release has stored in integration/released/.
+// Stored returns a new test database that is restored from the dump of the given release in integration/released/.
 func Stored(t testing.TB, root, release string) *pgx.ConnConfig {
 	t.Helper()
-	Database(t) // the roles exist from here on
+	Database(t) // ensures that jetbox's roles exist on the server
 	file, err := os.Open(filepath.Join(root, "integration", "released", release+".sql.gz"))
 	require(t, "each release needs a stored database: create it with integration/released/store", err)
 	defer file.Close()

@@ -128,7 +128,7 @@ func TestServers_MissingOnesFailTheTest(t *testing.T) {
 	}
 }
 
-// recorder stands in for a test that must not end the real one.
+// recorder is a fake testing.TB that records a failure or a skip without ending the real test.
 type recorder struct {
 	testing.TB
 	verdict string
