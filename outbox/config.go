@@ -26,11 +26,12 @@ type Dialer func() (*nats.Conn, error)
 
 // RelayConfig tunes a Relay. The zero value is ready for production.
 type RelayConfig struct {
-	// Streams are the declared streams. The relay creates or updates them to match. A message whose subject matches
-	// none of them becomes a dead letter. AllowAtomicPublish and AllowBatchPublish apply only to streams that the relay
-	// creates. Nil means a single work queue, JOBS, on jobs.>, which is left unchanged if it exists.
+	// Streams are the declared streams. The relay creates or updates them to match. A message whose subject matches none of
+	// them becomes a dead letter. AllowAtomicPublish and AllowBatchPublish apply only to streams that the relay creates.
+	// Nil means a single work queue, JOBS, on jobs.>, which is left unchanged if it exists.
 	//
-	// Set Retention to jetstream.WorkQueuePolicy in a stream of jobs. Unlike in jetbox.yaml, that is not the default.
+	// For a stream of jobs, set the stream's Retention to jetstream.WorkQueuePolicy. That policy is the default in
+	// jetbox.yaml, but not here.
 	Streams []jetstream.StreamConfig
 	// VerifyStreams makes the relay only check the streams, for a NATS user that is not permitted to change them.
 	VerifyStreams bool
@@ -48,7 +49,7 @@ type RelayConfig struct {
 	Subjects []Subject
 	// Subscriptions import the events of other services. Only the leader runs them.
 	Subscriptions []Subscription
-	// Retention is how long published messages stay in the outbox, for a replay. Zero means 24 hours.
+	// Retention is how long published messages stay in the outbox, so that they can be replayed. Zero means 24 hours.
 	Retention time.Duration
 	// Lease is how long other relays wait before taking over from a leader that has died. Zero means 4 seconds.
 	Lease time.Duration
@@ -59,7 +60,8 @@ type RelayConfig struct {
 	// DrainTimeout limits how long Run spends finishing the batches in flight after its context is done. Zero means 10
 	// seconds.
 	DrainTimeout time.Duration
-	// ConfirmGrace is how old a published message must be before the relay compares it with the inboxes. Zero means 5s.
+	// ConfirmGrace is how long the relay waits after publishing a message before it checks the consumers' inboxes to find
+	// out whether the message was lost. Zero means 5 seconds.
 	ConfirmGrace time.Duration
 	// Deprecated: these fields have no effect. The relay checks the inboxes of all consumers.
 	ConfirmConsumer, ConfirmStream string
@@ -146,8 +148,8 @@ type Rule struct {
 	// unless SkipDead is set.
 	Ordered  bool `json:"ordered"`
 	SkipDead bool `json:"skip_dead"`
-	// If Fair is set, keys are served round-robin: however many messages one key has waiting, a new message of another
-	// key starts after at most one turn of each other key.
+	// If Fair is set, keys are served round-robin, so that a key with many waiting messages cannot starve the other keys. A
+	// message for a key with no backlog starts after every other key has had at most one turn.
 	Fair bool `json:"fair"`
 	// The concurrency limits and rate limits. Each can be set for all matching messages together, and per key.
 	AtOnce          int     `json:"at_once,omitempty"`

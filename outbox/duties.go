@@ -21,8 +21,8 @@ type duty struct {
 	failed error     // the error of the last run
 }
 
-// lookEvery is how often the leader checks which tasks are due, and is the shortest interval of any task. A relay that
-// is not idle detects lost messages within this time.
+// lookEvery is how often the leader checks which tasks are due, so no task runs more often than this. A relay that is
+// not idle detects lost messages within this time.
 const lookEvery = 5 * time.Second
 
 // due reports whether d should run now. It tolerates a check that comes slightly early.

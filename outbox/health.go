@@ -45,9 +45,9 @@ func (h *health) works(stream string) bool {
 
 func (h *health) recoverAll() { h.trouble.Clear() }
 
-// pauseAfter records err and waits before the next retry. The argument well means that the last run was healthy, and
-// resets the backoff. A new error is logged as a warning, and repetitions at debug level. pauseAfter returns false if
-// ctx is done.
+// pauseAfter records err and waits before the next retry. If the argument "well" is true, the relay was healthy before
+// this error, and the backoff is reset. A new error is logged as a warning, and repetitions at debug level. pauseAfter
+// returns false if ctx is done.
 func (h *health) pauseAfter(ctx context.Context, stream string, err error, next *backoff.ExponentialBackOff, well bool) bool {
 	level, err := slog.LevelWarn, database.Explain(err)
 	if before, known := h.trouble.Swap(stream, err); known && wait.Alike(before.(error), err) {

@@ -84,8 +84,8 @@ func TestRelay_MovesEachMessageOnceFromAStreamThatKeepsIt(t *testing.T) {
 	}
 }
 
-// With the defaults of `nats stream add`, a stream's mirrors also answer direct requests for it. This mirror has only
-// half of the subjects.
+// If a stream was created with the defaults of `nats stream add`, its mirrors also answer direct requests for its
+// messages. The mirror in this test has only half of the stream's subjects.
 func TestRelay_MovesAllMessagesThoughAMirrorLacksSome(t *testing.T) {
 	t.Parallel()
 	c := &change{newLab(t)}

@@ -42,7 +42,7 @@ type pipeline struct {
 	uncovered chan<- struct{} // signals that the BRIN index needs to be extended
 	waiting   chan<- struct{} // signals that new messages are waiting for their turn
 
-	recorded atomic.Int64 // how many of the messages that the reader has sent are recorded
+	recorded atomic.Int64 // the number of messages from the reader that have been recorded in the ledger
 }
 
 // Run stops reading when ctx is done. It returns once everything that was read is recorded, or at the first error.

@@ -61,9 +61,10 @@ func (p program) args() pgx.NamedArgs {
 // any database user could hold that lock.
 const runningSQL = `SELECT pg_try_advisory_lock_shared(hashtext('jetbox.program'), hashtext($1))`
 
-// claimSQL stores the program's schedules and rules. It also removes them, and those that the program declared
-// previously, from the lists of programs that are not running. Such a program may be this program under an earlier name,
-// and its list would otherwise keep these schedules and rules alive forever.
+// claimSQL stores the program's schedules and rules. It also cleans up the lists of other programs that are not
+// running: it removes every schedule and rule that this program declares now or declared previously. Such a list may
+// have been stored by this program under an earlier name, and would otherwise keep these schedules and rules alive
+// forever.
 const claimSQL = `
 WITH own AS (
 	SELECT @schedules::jsonb AS schedules, @rules::jsonb AS rules UNION ALL SELECT schedules, rules FROM jetbox.program WHERE name = @name
@@ -88,7 +89,8 @@ WHERE own.name = $1`
 
 type conflict struct{ Program, Kind, Name string }
 
-// releasedSQL returns other running programs' definitions of the schedules and rules that this program no longer declares.
+// releasedSQL finds the schedules and rules that this program no longer declares but another running program still
+// does. It returns the other program's definitions of them.
 const releasedSQL = `
 SELECT jsonb_agg(s.value) FILTER (WHERE s.kind = 'schedule'), jsonb_agg(s.value) FILTER (WHERE s.kind = 'rule')
 FROM jetbox.program own JOIN jetbox.program other ON other.name <> own.name, LATERAL (
@@ -123,16 +125,16 @@ func (s *settings) claim(ctx context.Context) error {
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
 }
 
-// leaderSQL returns the leader's program, and whether its schedules or rules differ from this program's. It also returns
-// whether a newer process of this program has already stored its configuration.
+// leaderSQL returns the leader's program, and whether its schedules or rules differ from this program's. It also
+// reports whether a process of this program that started later than this one has already stored a configuration.
 const leaderSQL = `
 SELECT name, streams, (schedules, rules) <> (@schedules::jsonb, @rules::jsonb),
 	EXISTS (SELECT FROM jetbox.program WHERE name = @name AND started_at > clock_timestamp() - @age::interval + '1 second')
 FROM jetbox.program WHERE leader = @leader`
 
-// writeAsStandby stores the configuration if leader belongs to another program. If the leader belongs to the same
-// program, the configuration takes effect when this relay becomes the leader, as a rolling deployment requires. The
-// result is false if writeAsStandby has to be called again for the same leader.
+// writeAsStandby stores this relay's configuration if the leader belongs to another program. If the leader belongs to
+// the same program, the configuration takes effect when this relay becomes the leader, as a rolling deployment
+// requires. The result is false if writeAsStandby has to be called again for the same leader.
 func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
 	var name, streams string
 	var differs, superseded bool

@@ -100,8 +100,8 @@ func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuc
 	}
 	defer p.publisher.Close()
 	defer p.back.Close()
-	// Check for waiting messages, because the previous pipeline may have committed some and failed before it saw the
-	// result of the COMMIT.
+	// Trigger a check for messages that are waiting for their turn. The previous pipeline may have moved some to
+	// jetbox.waiting, and then failed before it saw the result of the COMMIT.
 	wait.Signal(l.waiting)
 	if s.Generation.Swap(p.ledger.Generation) < 0 {
 		l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay is publishing to a stream", slog.String("stream", s.Config.Name), slog.String("route", p.publisher.Route()))
@@ -156,9 +156,9 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 		From: &read.Table{Conn: readConn, Takes: s.Takes, Standby: l.cfg.PublishAfterStandby},
 		At:   at, Progress: &s.Progress, Size: size, Metrics: l.m, Others: len(l.streams) > 1, Uncovered: l.uncovered,
 	}
-	// A work queue holds only one message of an ordered key at a time, so messages that have their turn may skip ahead
-	// of a backlog. This is not safe on other streams, because they also receive the prefetched successors, and their
-	// readers rely on the order in which these messages ran.
+	// A work queue holds only one message of an ordered key at a time, so messages that have their turn may skip ahead of a
+	// backlog. Skipping ahead is not safe on a stream that is not a work queue. Such a stream also receives the successors
+	// that workers have prefetched, and its readers expect the messages in the order in which they ran.
 	if queue {
 		rd.Backlog = &s.Backlog
 	}

@@ -18,7 +18,8 @@ type settings struct {
 	conn   *pgx.Conn
 	log    *slog.Logger
 
-	// The definitions that other programs have for the rules and schedules that this program no longer declares.
+	// These fields hold the rules and schedules that this program no longer declares but another program still does, as
+	// defined by that other program.
 	releasedRules     []Rule
 	releasedSchedules []Repeat
 

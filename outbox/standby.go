@@ -52,8 +52,8 @@ func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 	l.paused = o.Paused
 }
 
-// tryStreams keeps a standby from becoming ready until NATS has accepted its stream settings. Otherwise a deployment
-// could remove the current leader although this relay cannot replace it.
+// tryStreams keeps a standby from becoming ready until NATS has accepted its stream settings. Otherwise a rolling
+// deployment could stop the current leader even though this relay is unable to take over.
 func (l *leader) tryStreams(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, l.cfg.Lease)
 	defer cancel()

@@ -23,12 +23,13 @@ import (
 // If events are removed from the stream before the subscription has read them, the subscription stops, and [Relay.Ready]
 // says which period is missing.
 type Subscription struct {
-	// Stream is the stream to read. It must have the retention policy limits.
+	// Stream is the stream to read. Its retention policy must be "limits" (jetstream.LimitsPolicy).
 	Stream string
 	// Subjects are the subjects to import, such as orders.>. A change applies to the events that have not been read yet.
 	Subjects []string
-	// StartAt is the time of the first event to import. The zero value means the beginning of the stream. StartNow means the time at
-	// which the subscription is first declared. Both are ignored once the subscription has a position.
+	// StartAt is the time of the first event to import. The zero value means the beginning of the stream. StartNow means
+	// the time at which the subscription is first declared. StartAt and StartNow are ignored once the subscription has a
+	// position.
 	StartAt  time.Time
 	StartNow bool
 	// Into is the declared work queue that delivers the events to this database's workers. Empty means the first declared stream.

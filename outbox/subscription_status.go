@@ -21,7 +21,8 @@ type SubscriptionStatus struct {
 	LagSeconds  float64    `json:"lag_seconds"`  // 0 if the subscription is up to date; the lag grows while the subscription is stopped
 	CheckedAt   *time.Time `json:"checked_at"`   // nil if no relay has tried to read the stream
 	Problem     string     `json:"problem"`      // why the subscription is not reading, or empty
-	// If events are missing from the stream, they were published between GapFrom and GapUntil. Otherwise both are nil.
+	// GapFrom and GapUntil bound the period in which the events that are missing from the stream were published. Both are
+	// nil if no events are missing.
 	GapFrom  *time.Time `json:"gap_from"`
 	GapUntil *time.Time `json:"gap_until"`
 }
@@ -61,8 +62,8 @@ var ErrNoGap = errors.New("outbox: the subscription has no gap")
 const acceptGapSQL = `
 UPDATE jetbox.subscription SET gap_accepted = true WHERE stream = $1 AND declared AND gap_until IS NOT NULL RETURNING complete_until, gap_until`
 
-// AcceptGap resumes the subscription to stream without the missing events, within seconds after tx has committed. It
-// returns the period that is skipped.
+// AcceptGap lets the subscription to stream skip its missing events. The subscription resumes within seconds after tx
+// has committed. AcceptGap returns the period that is skipped.
 func AcceptGap(ctx context.Context, tx pgx.Tx, stream string) (from, until time.Time, err error) {
 	err = tx.QueryRow(ctx, acceptGapSQL, stream).Scan(&from, &until)
 	if errors.Is(err, pgx.ErrNoRows) {

@@ -3,8 +3,9 @@ package declared
 import "sync/atomic"
 
 // Progress is the time up to which all messages of a stream have been read and recorded, in Unix microseconds by the
-// database's clock. A message with a unique key gets its turn only once Progress has reached its due time. Reading a
-// burst can take minutes, and the unread messages may have to be merged into it.
+// database's clock. A message with a unique key does not get its turn until Progress has reached the message's due
+// time. The reason is that reading a burst of messages can take minutes, and unread messages with the same unique key
+// may still have to be merged into the waiting message.
 type Progress struct{ Until atomic.Int64 }
 
 // Special values of Progress.
@@ -13,7 +14,8 @@ const (
 	NothingYet = 1
 )
 
-// Found records that a poll found n messages. before is the time of the previous poll, which left nothing unread.
+// Found records that a poll found n messages. If the stream was caught up and n is positive, its progress is set to the
+// argument "before", which is the time of the previous poll.
 func (p *Progress) Found(before int64, n int) {
 	if n > 0 {
 		p.Until.CompareAndSwap(CaughtUp, max(before, NothingYet))

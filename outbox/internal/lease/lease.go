@@ -73,10 +73,14 @@ func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
 	}
 }
 
-// takeLeaseSQL acquires the lease if it is free. It does not take the lease from an idle relay, which holds the doorbell
-// lock. It does take a lease whose renewal time is in the future, because the clock must have been set back, and the
-// lease would otherwise outlive its holder by the same amount. For the same reason, a relay retries after at most one
-// lease term, or one minute during a pause. The last column sets the timeout for awaitDoorbellSQL.
+// takeLeaseSQL acquires the lease if it is free. It does not take the lease from an idle relay, which holds the
+// doorbell lock.
+//
+// The statement also takes a lease whose renewal time is in the future. Such a time means that the clock was set back,
+// and the lease of a dead leader would otherwise stay valid until the clock has caught up. Because the clock can be set
+// back, the wait before the next try is also capped: at one lease term normally, and at one minute during a pause.
+//
+// The last column sets the timeout for awaitDoorbellSQL.
 const takeLeaseSQL = `
 WITH taken AS (
 	UPDATE jetbox.relay_lease
@@ -128,7 +132,7 @@ EXCEPTION WHEN lock_not_available OR query_canceled THEN
 END $$`
 
 // awaitDoorbell returns when the idle leader has woken up or died, or after the timeout d. d must be the wait time that
-// the last call of take returned.
+// the latest call of Lease.take returned.
 func (l *Lease) awaitDoorbell(ctx context.Context, d time.Duration) error {
 	// The connection may have died without reporting an error, so the client needs a timeout too.
 	ctx, cancel := context.WithTimeout(ctx, d+l.TTL)
@@ -147,9 +151,10 @@ RETURNING greatest('0', least(jetbox.next_scheduled() - clock_timestamp(), jetbo
 		jetbox.next_look() - clock_timestamp(), '1 hour')),
 	coalesce(paused_until > clock_timestamp(), false), jetbox.subject_rules()`
 
-// Renew extends the lease, unless another relay has taken it. An idle relay passes a nonzero duration as rest. The lease
-// then expires as usual, but stays reserved for this relay for that duration. due is the time until the next scheduled
-// message, cron run or batch check. paused reports whether an operator has paused publishing.
+// Renew extends the lease, unless another relay has taken it. An idle relay passes a nonzero duration in the argument
+// "rest". The lease then expires as usual, but stays reserved for this relay for that duration. The result "due" is the
+// time until the next scheduled message, cron run or batch check. paused reports whether an operator has paused
+// publishing.
 func (l *Lease) Renew(ctx context.Context, rest time.Duration) (due time.Duration, paused bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

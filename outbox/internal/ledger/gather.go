@@ -7,8 +7,9 @@ import (
 )
 
 const (
-	// RecordEvery is how long published batches wait in order to be recorded together. A batch of at least recordRows
-	// messages is recorded immediately. One ledger row per poll could add up to seven gigabytes per day.
+	// RecordEvery is how long the relay collects published batches before it records them together in one ledger row. A
+	// batch of at least recordRows messages is recorded immediately. If every poll had its own row, the ledger could grow
+	// by seven gigabytes per day.
 	RecordEvery = 50 * time.Millisecond
 	recordRows  = 256
 

@@ -26,7 +26,7 @@ type Ledger struct {
 	Epoch      int64
 	Seq        int64
 	Generation int64 // part of Nats-Msg-Id unless 0; increasing it bypasses the deduplication in NATS
-	// part of Nats-Msg-Id if it is not 0; increasing it bypasses the deduplication in NATS
+	// Created and Last are the stream's incarnation and last sequence number at the time when the newest row was written.
 	Created, Last int64
 }
 
@@ -37,7 +37,8 @@ WHERE stream = $1
 ORDER BY seq DESC
 LIMIT 1`
 
-// The stream's incarnation and last sequence number at the time when the newest row was written.
+// Load reads the newest row of the stream's ledger into l, and returns the relay's position. If the ledger has no row
+// for the stream, the position is the beginning of the outbox.
 func (l *Ledger) Load(ctx context.Context) (at records.Position, err error) {
 	err = l.Conn.QueryRow(ctx, positionSQL, l.Stream).Scan(&l.Seq, &l.Generation, &at.Snap, &at.Prev, &at.Pos, &l.Created, &l.Last)
 	switch {
@@ -62,7 +63,8 @@ WHERE epoch = @epoch`
 // Append records that b has been published. The same transaction stores the rows that were not published: rejected rows
 // become dead letters, and the rest wait for their turn or their stream.
 func (l *Ledger) Append(ctx context.Context, b *records.Batch) error {
-	// judgeUntaken must run before removeLetters, so that the rows that it skips keep their existing dead letters.
+	// judgeUntaken must run before removeLetters. A row that judgeUntaken skips gets no new dead letter, so removeLetters
+	// must not delete the row's existing dead letter.
 	if err := l.judgeUntaken(ctx, b); err != nil {
 		return err
 	}

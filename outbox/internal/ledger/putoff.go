@@ -14,8 +14,8 @@ import (
 // untakenPause is the retry delay for a message whose stream does not accept its subject yet.
 const untakenPause = time.Minute
 
-// putOffSQL inserts rows into jetbox.scheduled. It skips messages that are already scheduled, as they are when the relay
-// reads a row again.
+// putOffSQL inserts rows into jetbox.scheduled. It skips messages that are already in that table, which happens when
+// the relay reads an outbox row for the second time.
 const putOffSQL = `
 INSERT INTO jetbox.scheduled (message_id, subject, key, headers, payload, payload_bytes, content_type, unique_key, wait, longest_wait, run_at)
 SELECT message_id, subject, key, headers::json, payload::json, bytes, content_type, unique_key, wait, longest_wait, now() + $11::interval

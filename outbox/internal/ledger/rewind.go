@@ -54,7 +54,7 @@ func Rewind(ctx context.Context, db database.DB, stream string, target int64, re
 	return rewind(ctx, db, stream, target, reason, false, nil, nil)
 }
 
-// GoBack is like Rewind, but is used for a stream that has lost messages. The argument named has describes the stream's
+// GoBack is like Rewind, but is used for a stream that has lost messages. The argument "has" describes the stream's
 // current state. Messages that have already finished are not republished.
 func GoBack(ctx context.Context, db database.DB, stream string, target int64, reason string, has records.State) error {
 	return rewind(ctx, db, stream, target, reason, true, has.Created.UnixNano(), int64(has.LastSeq))
@@ -70,8 +70,8 @@ const lostUntilSQL = `
 SELECT coalesce(lost_until::text, '') FROM jetbox.relay_batch
 WHERE stream = $1 AND rewound_to IS NOT NULL ORDER BY seq DESC LIMIT 1`
 
-// LostUntil returns the snapshot up to which the relay is republishing lost messages. It is empty if the relay has not
-// been rewound, or was last rewound for another reason.
+// LostUntil returns the snapshot up to which the relay is republishing lost messages. The result is empty if the relay
+// has never been rewound, or if its latest rewind was not caused by lost messages.
 func (l *Ledger) LostUntil(ctx context.Context) (snap string, err error) {
 	err = l.Conn.QueryRow(ctx, lostUntilSQL, l.Stream).Scan(&snap)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {

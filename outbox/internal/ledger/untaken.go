@@ -11,7 +11,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// settledBeforeSQL finds the rows that were published before jetbox.yaml changed, and the messages that have ended.
+// settledBeforeSQL selects, among the given outbox rows, those that need no dead letter: rows that were published
+// before jetbox.yaml changed, and rows whose message has already ended.
 const settledBeforeSQL = `
 SELECT o.id FROM jetbox.outbox o JOIN unnest($1::bigint[]) AS u (id) USING (id)
 WHERE EXISTS (SELECT FROM jetbox.past_position) AND o.id BETWEEN $2 AND $3 AND EXISTS (

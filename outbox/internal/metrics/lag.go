@@ -12,8 +12,9 @@ import (
 // CountedAtMost limits the rows that a count reads, so that it stays cheap however large the backlog or the history is.
 const CountedAtMost = 100_000
 
-// UnsentSQL uses the xid index to find pending rows, which are those that the newest ledger row of their stream does
-// not cover. While a backlog is being read, the remainder is estimated from the ids.
+// UnsentSQL uses the xid index to find the pending outbox rows. A row is pending if the newest ledger row of its stream
+// does not cover it. While a backlog is being read, the number of pending rows is estimated from the range of ids that
+// is still unread.
 const UnsentSQL = `
 WITH position AS (
 	SELECT takes, coalesce(prev_snap, snap, '1:1:') AS snap, pos_id FROM jetbox.relay_position

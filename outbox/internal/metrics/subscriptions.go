@@ -36,8 +36,8 @@ type Subscription struct {
 // Subscription returns the metrics of the subscription to stream.
 func (m *Relay) Subscription(stream string) Subscription { return Subscription{m, stream} }
 
-// Imported adds events to the counter and updates the gauges. lag is the number of unread messages, and stored is the time at which
-// NATS stored the last message that was read.
+// Imported adds events to the counter and updates the gauges. lag is the number of unread messages, and the argument
+// "stored" is the time at which NATS stored the last message that was read.
 func (s Subscription) Imported(events int, lag uint64, stored *time.Time) {
 	m, age := s.relay.subscriptions, 0.0
 	if lag > 0 && stored != nil {
@@ -57,7 +57,8 @@ func (s Subscription) Stopped(gap bool, lag uint64, since time.Time) {
 	m := s.relay.subscriptions
 	m.lag.WithLabelValues(s.stream).Set(float64(lag))
 	m.lagAge.WithLabelValues(s.stream).Set(max(0, time.Since(since).Seconds()))
-	// Create the gauge without resetting it, so that an earlier gap is still reported during another problem.
+	// Create the gap gauge if it does not exist, but do not reset it. A gap that was found earlier must still be reported
+	// when the subscription stops for a different reason.
 	hasGap := m.hasGap.WithLabelValues(s.stream)
 	if gap {
 		hasGap.Set(1)

@@ -13,9 +13,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// standIn creates in-memory substitutes for missing streams if the server may still have the streams' files but be
-// unable to decrypt them. In every other case it does nothing, and the streams are later created as declared. It also
-// does nothing for a NATS cluster, which restores streams by itself.
+// standIn creates in-memory substitutes for streams that are missing after a NATS restart. The server may have been
+// started with the wrong encryption key, in which case the streams' files still exist, and recreating the streams on
+// disk would delete them. If the server is known to be a different one, standIn does nothing, and the streams are later
+// created as declared. It also does nothing for an embedded server, or for a NATS cluster, which restores streams by
+// itself.
 func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
 	if o.OwnBroker || o.NC.ConnectedClusterName() != "" {
 		return nil
@@ -87,9 +89,9 @@ func readLastSeen(ctx context.Context, db database.DB) (last lastSeen, err error
 	return last, nil
 }
 
-// changeTo returns the change that explains why the current server lacks the streams. It returns "" if this may be
-// the same server after a restart. Configured names take precedence over addresses, because one server can have several
-// addresses.
+// changeTo describes what has changed since l was recorded, such as the server's name or address, to explain why the
+// current server lacks the streams. It returns "" if this may be the same server after a restart. Configured names take
+// precedence over addresses, because one server can have several addresses.
 func (l lastSeen) changeTo(now server) string {
 	switch named := l.name != "" && now.name != ""; {
 	case l.restored:

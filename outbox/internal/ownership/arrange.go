@@ -126,7 +126,8 @@ func (o *Owner) RemovePast(ctx context.Context, db database.DB) error {
 		case info.Config.Metadata[streams.MadeBy] == "" || info.State.Msgs > 0 || !slices.Equal(info.Config.Subjects, []string{streams.Nowhere(name)}):
 			continue
 		}
-		// The stream's messages have been moved, so they must not be reported as missing from the inboxes.
+		// The stream's messages have been moved to other streams. Delete the stream's records, so that the relay does not look
+		// for these messages in the inboxes and report them as lost.
 		if err := database.Exec(ctx, db, "delete the records of stream "+name, forgetStreamSQL, name); err != nil {
 			return err
 		}

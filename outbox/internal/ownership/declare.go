@@ -18,10 +18,11 @@ const streamsSQL = `SELECT coalesce(array_agg(name || ' ' || takes ORDER BY name
 	SELECT array_agg(name || ' ' || takes ORDER BY name) FROM unnest($1::text[], $2::text[]) AS d (name, takes))
 FROM jetbox.relay_stream`
 
-// declareSQL rewinds each stream whose subjects have changed to the oldest position of all streams, because its own
-// position may be ahead of the stream that previously had these subjects. The oldest position is well defined, because
-// snapshots from one primary are totally ordered. A stream that has published nothing counts as being at the beginning.
-// The contents of a newly declared stream are recorded as unknown.
+// declareSQL finds the streams whose subjects have changed, and rewinds each of them to the oldest position that any
+// stream has. Otherwise a stream could miss messages, because it may be ahead of the stream that previously had its new
+// subjects. The oldest position is well defined, because snapshots from one primary are totally ordered. A stream that
+// has published nothing counts as being at the beginning. The contents of a newly declared stream are recorded as
+// unknown.
 const (
 	declareSQL = `
 WITH forgotten AS (DELETE FROM jetbox.relay_stream)
@@ -46,14 +47,15 @@ INSERT INTO jetbox.former_stream (name, takes, queue, confirmed)
 SELECT s.name, s.takes, s.queue, (SELECT coalesce(min(coalesce(c.confirmed, 0)), 0) FROM jetbox.consumer c WHERE c.stream = s.name)
 FROM jetbox.relay_stream s WHERE s.name <> ALL ($1::text[])
 ON CONFLICT (name) DO UPDATE SET takes = excluded.takes, queue = excluded.queue, confirmed = excluded.confirmed`
-	// keepPositionsSQL saves the current positions, so that the relay recognizes rows as published when it reads them
-	// again after their stream was removed.
+	// keepPositionsSQL saves the current position of every stream. After a stream has been removed, the relay may read that
+	// stream's outbox rows again, and the saved position shows that they were already published.
 	keepPositionsSQL = `
 INSERT INTO jetbox.past_position (stream, takes, snap, prev_snap, pos_id)
 SELECT stream, takes, snap, prev_snap, pos_id FROM jetbox.relay_position WHERE snap IS NOT NULL`
-	// expectSQL registers the expected consumers of streams that deliver every message to every consumer. The
-	// comparison with the inboxes then resends the messages that were published before such a consumer was created. It
-	// must run before nameStreamsSQL, and before declareSQL writes the position.
+	// expectSQL applies to new or changed streams that are not work queues. It registers the consumers that are expected on
+	// such a stream, before they exist in NATS. When the relay later compares the published messages with the inboxes, it
+	// resends the messages that such a consumer missed because it was created too late. This statement must run before
+	// nameStreamsSQL, and before declareSQL writes the position.
 	expectSQL = `
 INSERT INTO jetbox.consumer (stream, name, confirmed, queue)
 SELECT d.name, c.name, (SELECT coalesce(max(b.seq), 0) FROM jetbox.relay_batch b WHERE b.stream = d.name), false

@@ -77,7 +77,8 @@ func TestNoteKind_KeepsConsumersOfEventsApartFromANewWorkQueue(t *testing.T) {
 	}
 }
 
-// A worker can receive messages between Declare and NoteKind, for example after a restore.
+// After a restore, for example, a worker can receive messages when the relay has called Declare but has not yet called
+// NoteKind.
 func TestDeclare_KeepsAMessageFinishedForTheConsumerOfARenamedWorkQueue(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

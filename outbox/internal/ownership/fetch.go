@@ -70,8 +70,8 @@ func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to j
 	return nil
 }
 
-// allHaveCome returns an error if the new stream has interest retention and is missing one of the consumers that still
-// have pending messages in the old stream.
+// allHaveCome checks that the new stream has every consumer that still has pending messages in the old stream, and
+// returns an error if one is missing. The check applies only if the new stream has interest retention.
 func allHaveCome(ctx context.Context, from, to jetstream.Stream, subject string) error {
 	old, name := from.CachedInfo().Config, to.CachedInfo().Config.Name
 	if to.CachedInfo().Config.Retention != jetstream.InterestPolicy || old.Retention == jetstream.WorkQueuePolicy {

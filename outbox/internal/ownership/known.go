@@ -31,8 +31,9 @@ SELECT $3::text[] WHERE NOT EXISTS (SELECT FROM jetbox.known_stream)
 	OR $2 = (SELECT b.stream_created FROM jetbox.relay_batch b WHERE b.stream = $1 AND b.stream_created IS NOT NULL ORDER BY b.seq DESC LIMIT 1)
 LIMIT 1`
 
-// recall finds streams that received messages during a period that the database has since lost, and rewinds the relay to
-// the beginning for these streams. It must run before the relay changes the streams.
+// recall finds the streams that got their subjects after the point in time to which the database has been restored. For
+// each such stream, it rewinds the relay to the beginning of the outbox. It must run before the relay changes the
+// streams.
 func (o *Owner) recall(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
 	for _, s := range want {
 		info := o.look(ctx, s.Name)

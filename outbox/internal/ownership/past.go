@@ -48,8 +48,9 @@ func names(list []jetstream.StreamConfig) []string {
 	return names
 }
 
-// past holds the undeclared streams that are in the ledger or have subjects of declared streams. The ledger may lack
-// some streams that the relay created, because a failover or restore can lose recent transactions.
+// past holds two kinds of streams that jetbox.yaml does not declare: streams that appear in the ledger, and streams
+// that have a subject of a declared stream. The second kind is needed because a failover or restore can lose recent
+// transactions, so the ledger may lack a stream that the relay created.
 type past struct {
 	owner  streams.Owner
 	ledger []string
@@ -118,9 +119,9 @@ func (p past) inTheWay(want []jetstream.StreamConfig) (list []jetstream.StreamCo
 	return list, err
 }
 
-// Plan describes the changes that a relay would make in NATS if it became the leader with the streams in want. It
-// returns one line per change, and omits the expected streams, which the current leader is about to create. The error
-// describes any configuration that such a relay would reject.
+// Plan describes the changes that a relay would make in NATS if it became the leader with the stream configuration
+// "want". It returns one line per change. It omits the streams named in "expected", which the current leader is about
+// to create. The error describes any configuration that such a relay would reject.
 func Plan(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, want []jetstream.StreamConfig, log *slog.Logger, expected ...string) ([]string, error) {
 	changes, wrong := streams.Plan(ctx, js, want, expected...)
 	past, err := pastStreams(ctx, db, js, want, log)

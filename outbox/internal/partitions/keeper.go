@@ -55,8 +55,8 @@ func (r *Keeper) Tidy(ctx context.Context, find Finder) (more bool, err error) {
 		from = r.scan.lap
 	}
 	for lap := from; lap < live; lap++ {
-		// The partition after the live one is filled next. If more than seven partitions are filled within one retention
-		// period, it must be truncated before its retention has passed.
+		// The oldest partition in the ring is the next one to be filled. If more than seven partitions are filled within one
+		// retention period, the oldest partition must be truncated before its retention has passed.
 		crowded := lap == live-children+1 && last&(1<<lapBits-1) > 1<<(lapBits-2)
 		if err := r.clean(ctx, lap, crowded, find); err != nil {
 			return false, fmt.Errorf("truncate partition %d: %w", lap%children, err)
@@ -74,12 +74,13 @@ func (r *Keeper) Tidy(ctx context.Context, find Finder) (more bool, err error) {
 		database.Exec(ctx, r.conn, "prune past positions", prunePastSQL, r.retention))
 }
 
-// expiredSQL returns the size of a partition, and whether its retention has passed. It has passed if messages with
-// higher ids were published more than the retention period ago. If there are no later messages, the retention passes
-// after two weeks, the inbox's default retention, so that a straggler becomes a dead letter in an idle system too.
+// expiredSQL returns the size of a partition, and whether its retention has passed. The retention has passed if a
+// message from a later partition was published more than the retention period ago. An idle system has no such message.
+// There, the retention counts as passed once nothing has been published for at least two weeks, which is the inbox's
+// default retention. This allows stragglers to become dead letters in an idle system too.
 //
-// On a stream that is not a work queue, the relay must also have compared the partition's messages with the inbox of every
-// active consumer. Work queues need no such condition, because their unfinished messages are kept as stragglers.
+// On a stream that is not a work queue, the relay must also have compared the partition's messages with the inbox of
+// every active consumer. Work queues need no such condition, because their unfinished messages are kept as stragglers.
 const expiredSQL = StreamsSQL + `
 SELECT pg_relation_size('jetbox.outbox_%d'),
 	(EXISTS (SELECT FROM jetbox.relay_batch WHERE last_id > $1 AND published_at < now() - $2::interval)
@@ -151,9 +152,12 @@ func (r *Keeper) finish(ctx context.Context, s *scan, expired bool) error {
 }
 
 // moveOnSQL advances the id sequence to the next partition when the live partition holds messages older than a quarter
-// of the retention, so that an outbox with little traffic is truncated too. The margin on last_value keeps concurrent
-// nextval calls from overtaking the new value before it is set. The next partition must be empty except for stragglers,
-// or the rows of its previous cycle would stay for another rotation of the partition ring.
+// of the retention. Without this, an outbox with little traffic would never fill a partition, and so would not be
+// truncated.
+//
+// The statement does nothing if the sequence is already close to the next partition, because concurrent nextval calls
+// could pass the new value before it is set. It also does nothing unless the next partition is empty except for
+// stragglers. Otherwise the old rows in that partition would stay for another rotation of the partition ring.
 const moveOnSQL = `
 SELECT setval('jetbox.outbox_id_seq', @next, false)
 FROM jetbox.outbox_id_seq

@@ -31,9 +31,9 @@ var ErrTooEarly = errors.New("the relay has not opened all streams yet")
 const (
 	// pagesPerStep is how many pages one step of a search reads. It amounts to 16 MB, or up to 100,000 rows.
 	pagesPerStep = 2048
-	// Stragglers pass through the relay's memory, and readers of the outbox wait while they are written back. These
-	// limits keep that wait to about a second. A partition with more stragglers is left as it is until they have
-	// finished.
+	// These limits apply to the stragglers of one partition. The relay holds the stragglers in memory during a truncation,
+	// and readers of the outbox are blocked while it writes them back. The limits keep that delay to about a second. A
+	// partition that exceeds them is not truncated until enough of its messages have finished.
 	maxStragglers     = 50_000
 	maxStragglerBytes = 64 << 20
 )
@@ -67,17 +67,19 @@ func (s *scan) advance(ctx context.Context, find Finder) error {
 }
 
 const (
-	// The timeouts are short, because INSERTs into the partition are blocked while the relay waits for its lock, and all
-	// other queries on it are blocked while the relay holds the lock. Without statistics, Postgres estimates that a
-	// third of the rows are pending, and would scan the whole partition only to find none, so the planner is steered
-	// toward the index. If a stream has been stalled for a long time, the query times out, and the partition is not
-	// truncated.
+	// quicklySQL sets short timeouts, because the relay's lock on a partition blocks other sessions. INSERTs into the
+	// partition are blocked while the relay waits for the lock, and all queries on it are blocked while the relay holds the
+	// lock.
+	//
+	// The statement also steers the planner toward the index. Without statistics, Postgres estimates that a third of the
+	// rows are pending, and would scan the whole partition only to find none. If a stream has been stalled for a long time,
+	// the query for pending rows times out, and the partition is not truncated.
 	quicklySQL = `
 SELECT set_config('lock_timeout', '50ms', true), set_config('statement_timeout', '5s', true),
 	set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)`
 	// pendingSQL checks the partition for unpublished rows. Such a row can have an old id if its transaction committed
-	// late. Also, while a stream is working through a backlog, the rows in its snapshot are published only up to its
-	// position.
+	// late. A row that is visible in a stream's snapshot can also be unpublished: while the stream is working through a
+	// backlog, it has published only the rows up to the id in its position.
 	pendingSQL = `
 SELECT coalesce(bool_or(coalesce(p.pos_id < $1, false)
 	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax(coalesce(p.snap, '1:1:')) AND (p.takes = '' OR subject ~ p.takes))
@@ -89,8 +91,9 @@ FROM jetbox.relay_position p`
 	lateSQL      = `
 SELECT EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax($1::text::pg_snapshot))
 	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip($1::text::pg_snapshot))))`
-	// truncatedSQL advances each stream's truncated_until to the publish time of the newest batch that contains rows up
-	// to id $1. That batch either ends at or before $1, or extends beyond it.
+	// truncatedSQL advances each stream's truncated_until to the publish time of the newest batch that contains an id of at
+	// most $1. There are two candidates for that batch: the last batch that ends at or before $1, and a batch that starts
+	// at or before $1 and ends after it.
 	truncatedSQL = `
 UPDATE jetbox.relay_stream s SET truncated_until = greatest(s.truncated_until,
 	(SELECT b.published_at FROM jetbox.relay_batch b WHERE b.stream = s.name AND b.last_id <= $1 ORDER BY b.last_id DESC LIMIT 1),

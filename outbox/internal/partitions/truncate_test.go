@@ -105,8 +105,9 @@ func TestRing_LeavesAPartitionWithALargeBacklogAsItIs(t *testing.T) {
 	l.want(maxStragglers+2, "writing the backlog back would block the relay for too long")
 }
 
-// A snapshot can be older than the truncation, because a dump takes its snapshot before it locks the tables. A
-// statement that reads the outbox through a function also takes its snapshot before its locks.
+// A reader can see the partition with a snapshot that is older than the truncation. This happens if the reader takes
+// its snapshot before it locks the table, which is true of a dump, and of any statement that reads the outbox through a
+// function.
 func TestRing_KeepsAStragglerVisibleToAnOlderSnapshot(t *testing.T) {
 	t.Parallel()
 	l := newRingLab(t)

@@ -18,7 +18,7 @@ import (
 var ReaderSettings = map[string]string{
 	"enable_seqscan": "off", "enable_bitmapscan": "off", "plan_cache_mode": "force_generic_plan",
 	"max_parallel_workers_per_gather": "0", "work_mem": "32MB", // enough to sort a chunk in memory
-	"tcp_user_timeout": "60s", // long enough for a half-read chunk to wait while a batch is being published
+	"tcp_user_timeout": "60s", // long enough that the connection survives while the reader pauses in the middle of a chunk to wait for the publisher
 }
 
 // LedgerSettings are the settings for connections that write the ledger. Commits are asynchronous, because losing

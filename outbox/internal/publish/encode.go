@@ -78,14 +78,14 @@ func (p *Publisher) hold(b *records.Batch, r *records.Row) bool {
 		return false
 	}
 	if b.Held == nil {
-		b.Held = make([]records.Row, 0, len(b.Rows)) // the other rows probably have to wait too
+		b.Held = make([]records.Row, 0, len(b.Rows)) // reserve space for the whole batch, because its other rows probably have to wait too
 	}
 	b.Held = append(b.Held, *r) // copy the row, because batches are later joined and sorted
 	return true
 }
 
-// lookAgainAfter is how often the stream's subjects are reloaded. It is shorter than the time for which a message is
-// deferred.
+// lookAgainAfter is how often the stream's subjects are reloaded. It is shorter than the retry delay of a message whose
+// subject the stream does not accept, so each retry sees a fresh list of subjects.
 const lookAgainAfter = 30 * time.Second
 
 // putOff reports whether r must be deferred because its stream does not accept its subject yet.

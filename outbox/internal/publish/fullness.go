@@ -7,8 +7,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// fullness implements the backoff for a full stream. The pipeline retries instead of restarting at each rejection, so a
-// stream with a size limit is nearly as fast as an unlimited stream as long as workers are freeing space.
+// fullness implements the backoff for a full stream. When the stream rejects a message, the pipeline retries the
+// message instead of restarting. As long as workers keep freeing space, a stream with a size limit is therefore nearly
+// as fast as an unlimited stream.
 type fullness struct {
 	began, stored time.Time // when the batch started, and when the stream last accepted a message
 	pause         time.Duration

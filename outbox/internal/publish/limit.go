@@ -24,8 +24,8 @@ func (p *Publisher) checkLimit(m *nats.Msg) error {
 	}
 	nc, err := p.cfg.Dial()
 	if err != nil {
-		// Skip the check. Either the server has reached its connection limit, or the current connection is about to fail
-		// too.
+		// The new connection failed, so skip the check. Either the server has reached its connection limit, or the current
+		// connection is about to fail too.
 		return nil
 	}
 	defer nc.Close()

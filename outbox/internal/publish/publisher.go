@@ -118,8 +118,8 @@ func (p *Publisher) Publish(ctx context.Context, b *records.Batch) error {
 		if class != route.BadMessage {
 			return &Error{p.cfg.Stream.Config.Name, err}
 		}
-		// A batch without rows holds messages that skipped ahead of the backlog. They are rejected later, when their own
-		// batch is published.
+		// A batch without rows holds messages that skipped ahead of the backlog. Do not create a dead letter for such a message
+		// now. That happens later, when the relay reaches the message's row in the backlog.
 		if len(b.Rows) > 0 {
 			reject(b, b.From[0], err)
 		}
@@ -143,7 +143,7 @@ func (p *Publisher) PublishTurns(ctx context.Context, turns []records.Row) error
 	for i := range turns {
 		r := &turns[i]
 		headers, err := r.Check()
-		if err != nil { // the message is rejected later, when its own batch is published
+		if err != nil { // the message becomes a dead letter later, when the relay reaches its row in the backlog
 			continue
 		}
 		m := r.Message(p.cfg.Generation, headers)

@@ -12,7 +12,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// sampleStored collects the sampled traces of the first n messages that remain in b.
+// sampleStored examines the first n unpublished messages of b, which NATS has just stored, and records those that
+// belong to a sampled trace.
 func (p *Publisher) sampleStored(b *records.Batch, n int) {
 	if p.cfg.Tracer == nil {
 		return

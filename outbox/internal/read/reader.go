@@ -108,8 +108,8 @@ func (r *Reader) Next(ctx context.Context) (n int, err error) {
 	return pollRows, nil
 }
 
-// sendPoll sends the rows of a complete poll. An empty poll advances the snapshot only in memory, because the older
-// snapshot in the ledger still covers the same rows.
+// sendPoll sends the rows of a complete poll. An empty poll usually advances the snapshot only in memory. The ledger
+// need not be updated, because no rows to publish lie between its older snapshot and the new one.
 func (r *Reader) sendPoll(ctx context.Context, f Found) error {
 	// The poll may be split into several batches. Every batch except the last gets a position within a window, so that a
 	// restart resumes in the middle of the poll.

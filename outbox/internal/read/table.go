@@ -32,9 +32,9 @@ const fewRows = 100
 // snapshot $1. If $4 is true, it returns only messages that have their turn.
 //
 // A transaction that has ended since $1 either started later or was open at that time. The second SELECT finds the rows
-// of the former, whose xid is at least the snapshot's xmax. The third finds the rows of the latter, which the snapshot
-// lists as xip, and skips transactions that are still open. So the rows of a long transaction are read once when it
-// ends, not at every poll until then.
+// of transactions that started later: their xid is at least the snapshot's xmax. The third SELECT finds the rows of
+// transactions that were open, which the snapshot lists as xip. It skips any that are still open, so the rows of a long
+// transaction are read once when it ends, not at every poll until then.
 const pollSQL = `
 SELECT 0::bigint AS id, NULL::uuid AS message_id, pg_current_snapshot()::text AS subject, pg_current_wal_insert_lsn()::text AS key,
 	NULL::json AS headers, NULL::json AS payload, NULL::bytea AS payload_bytes,
@@ -83,7 +83,7 @@ func (t *Table) look(ctx context.Context, since string, turns bool) (f Found, er
 	}
 	rows.Close() // discards the remaining rows
 	switch {
-	case turns: // a poll for turns says nothing about the size of other rows, so keep the limit
+	case turns: // this poll read only messages that have their turn, which may not be typical in size, so keep the row limit
 	case size > pollBytes:
 		t.rows = max(len(f.Rows), fewRows)
 	default:
@@ -183,5 +183,6 @@ func (t *Table) Chunk(ctx context.Context, p records.Position, to int64, each fu
 	return read, err
 }
 
-// gapSQL returns the id before the next straggler. Thousands of empty cycles may lie between two stragglers.
+// gapSQL skips ids that have no rows. It returns the id just before the first row between $1 and $2, or the id just
+// before $2 if there is no such row. This matters because thousands of empty cycles may lie between two stragglers.
 const gapSQL = `SELECT coalesce(min(id), $2) - 1 FROM jetbox.outbox WHERE id > $1 AND id < $2`

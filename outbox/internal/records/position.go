@@ -17,7 +17,8 @@ type Position struct {
 // Open reports whether a window is open.
 func (p Position) Open() bool { return p.Prev != "" }
 
-// Within returns the position inside the window (p, to] after id pos.
+// Within returns a position inside the window that runs from p's snapshot to the snapshot "to". At that position, the
+// window's rows up to and including id pos have been published.
 func (p Position) Within(to string, pos int64) Position {
 	return Position{Snap: to, Prev: p.Snap, Pos: pos}
 }

@@ -29,7 +29,7 @@ type Row struct {
 	Resend      bool // the message was sent before
 
 	// The following fields are empty for most messages.
-	Turn              string // identifies the installation that gave the message its turn; empty if it did not have to wait
+	Turn              string // identifies the installation that gave the message its turn; empty if the message did not have to wait for a turn
 	UniqueKey         string
 	Wait, LongestWait *time.Duration
 	Rule              string // the rule that makes the message wait, in the format of jetbox.subject_rules
@@ -41,8 +41,8 @@ func (r *Row) Size() int {
 }
 
 // Check returns the row's headers, or an error if the row is invalid for any stream. The table's trigger enforces the
-// same rules, but a role that may create operators can bypass it. That is because the trigger runs with the
-// application's search_path: pinning the path would cost about 4 µs per INSERT.
+// same rules, but a role that may create operators can bypass it. The bypass is possible because the trigger runs with
+// the application's search_path. Giving the trigger a fixed search_path would cost about 4 µs per INSERT.
 func (r *Row) Check() (nats.Header, error) {
 	if err := errors.Join(wire.CheckSubject(r.Subject), wire.CheckKeys(r.Key, r.UniqueKey)); err != nil {
 		return nil, err
@@ -103,8 +103,8 @@ func (r *Row) Header() (nats.Header, error) {
 	return h, err
 }
 
-// Since returns when r was enqueued, according to the timestamp in its ID. It returns start if that timestamp is
-// unusable, for example because the message is being resent with its old ID.
+// Since returns when r was enqueued, according to the timestamp in its ID. It returns the argument "start" if that
+// timestamp is unusable, for example because the message is being resent with its old ID.
 func (r *Row) Since(start time.Time) time.Time {
 	at, ok := uuidv7.Time(r.MessageID)
 	if !ok || r.Resend || at.After(start) { // the ID may come from a clock that is ahead

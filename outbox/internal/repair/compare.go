@@ -93,8 +93,8 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 		case err != nil:
 			return err
 		case of.UpTo == nil, streams.Gained(of.Filters, s.filters):
-			// The consumer is new or has gained subjects. NATS never delivers messages that a consumer has already
-			// skipped, so the comparison starts from the oldest message.
+			// The consumer is new or has gained subjects. It may already have skipped earlier messages on these subjects, and NATS
+			// will never deliver them. The comparison therefore starts again from the oldest message.
 			c.Complete = false
 			return database.Exec(ctx, c.Conn, "begin", beginSQL, of.Stream, of.Name, streams.Incarnation(s.stream).UnixNano(), int64(s.stream.State.FirstSeq),
 				s.filters, s.stream.Config.Retention == jetstream.InterestPolicy)
@@ -147,8 +147,8 @@ func (c *Comparison) settled(ctx context.Context, of confirmed) (s settled, err 
 	}
 	s = settled{stream: stream, filters: streams.Filters(info.Config), upTo: int64(info.AckFloor.Stream)}
 	if info.NumPending == 0 && info.NumAckPending == 0 {
-		// The consumer has finished everything. Its ack floor would understate that, because it stops at the last
-		// message that matches the consumer's filters.
+		// The consumer has no pending messages, so it has finished the whole stream. Its ack floor may be lower than the
+		// stream's last sequence number, because the ack floor stops at the last message that matches the consumer's filters.
 		s.upTo = math.MaxInt64
 	}
 	return s, nil
@@ -164,9 +164,11 @@ UPDATE jetbox.consumer SET filters = $5, confirmed = least(confirmed, (
 WHERE stream = $1 AND name = $2`
 
 // entriesSQL lists the next ledger rows, up to the first row that is too recent to compare. A timestamp in the future
-// means that the clock was set back, so such a row does not count as too recent. Rows that were rewound after a loss are
-// returned as empty, because later rows cover their republished messages. The relay must run this query before it asks
-// NATS for the consumer's state, because the messages of a later row may still be in transit.
+// means that the clock was set back, so such a row does not count as too recent. If the relay was rewound past a row
+// after a loss, that row is returned as an empty batch, because later rows cover its republished messages.
+//
+// The relay must run this query before it asks NATS for the consumer's state. In the opposite order, the query could
+// return a batch that was published after NATS replied, and whose messages are still in transit.
 const entriesSQL = `
 SELECT seq, NOT again AND seq > coalesce(lag(seq) OVER (ORDER BY seq), $2, 0) + 1 AS after_gap,
 	CASE WHEN again THEN 0 ELSE coalesce(first_id, 0) END AS first, coalesce(last_id, 0) AS last, coalesce(stream_created, 0) AS created,
@@ -259,7 +261,7 @@ ORDER BY id`
 // resend enqueues the lost messages of e again. They are then published like any other row.
 func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n int, err error) {
 	maxAge, queue := s.stream.Config.MaxAge, s.stream.Config.Retention == jetstream.WorkQueuePolicy
-	if e.AfterGap && queue { // the entry also stands for the pruned batches, whose stragglers are still in the outbox
+	if e.AfterGap && queue { // the ledger rows before this entry were pruned, so search all ids to include the stragglers of those batches
 		e.First, e.Last, e.InWindow = 1, math.MaxInt64, false
 	}
 	if e.First == 0 || maxAge > 0 && e.Age > maxAge-time.Second { // messages that the stream dropped because of max_age are not lost

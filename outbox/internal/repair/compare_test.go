@@ -70,8 +70,8 @@ func TestConfirm_MissesWhatIsGoneAndNothingElse(t *testing.T) {
 	}
 }
 
-// The clock is set back by ten minutes between the start of the transaction that gives a turn and its INSERT. Every row
-// of that turn is then lost.
+// The clock is set back by ten minutes in the middle of a transaction that gives a message its turn, just before the
+// transaction inserts the outbox row. The stream then loses every copy of the message that was published for that turn.
 func TestConfirm_MissesATurnThatWasGivenWhileTheClockWasAhead(t *testing.T) {
 	t.Parallel()
 	conn := relaytest.Connect(t, testenv.Database(t))

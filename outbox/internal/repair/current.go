@@ -1,11 +1,13 @@
 package repair
 
-// currentSQL is true if the outbox row o is current, that is, the row to republish if the stream loses the unfinished message.
-// A message can have several rows, and publishing more than one of them could run its handler twice at the same time.
+// currentSQL is true if the outbox row o is current, that is, the row to republish if the stream loses the unfinished
+// message. A message can have several rows, and publishing more than one of them could run its handler twice at the
+// same time.
 //
-// A row is not current if the message is waiting in Postgres, from where it is published when its answer, its next attempt or its
-// turn is due. Of the rows that carry a turn, only the latest is current: its created_at is not before the message's turn_at.
-// A row is also replaced by the copy that an operator's redrive or retry has added. Retrying a message that has a turn adds no copy.
+// No row is current while the message is waiting in Postgres for an answer, its next attempt or its turn, because the
+// message is published from there when the wait ends. Of the rows that carry a turn, only the latest is current: its
+// created_at is not before the message's turn_at. A row also stops being current when an operator's redrive or retry
+// adds a newer copy of it. The exception is a retry of a message that has a turn, which adds no copy.
 //
 // The query takes the arguments @consumer and @any. @any is true on a work queue, where it does not matter which
 // consumer has the message.

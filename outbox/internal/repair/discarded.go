@@ -9,8 +9,9 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// Discarded has the messages that the relay could not publish, and that an operator has since discarded. No consumer has a record of
-// these messages, so a replay must not publish them. Each message ID maps to the outbox id of the row that was rejected.
+// Discarded holds the messages that the relay could not publish, and that an operator has since discarded. No consumer
+// has a record of these messages, so a replay must not publish them. Each message ID maps to the outbox id of the row
+// that was rejected.
 type Discarded map[uuid.UUID]int64
 
 const discardedSQL = `SELECT message_id, outbox_id FROM jetbox.discarded_rows()`

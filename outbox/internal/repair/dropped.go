@@ -13,8 +13,8 @@ import (
 
 const endDroppedSQL = `SELECT jetbox.end_dropped($1, $2, $3, $4)`
 
-// EndDropped marks messages as expired if their stream dropped them because of max_age before a worker processed them.
-// This unblocks whatever was waiting for them to end.
+// EndDropped finds the messages that a stream dropped because of max_age before a worker processed them, and marks them
+// as expired. This unblocks anything that was waiting for these messages to end.
 func EndDropped(ctx context.Context, db database.DB, js jetstream.JetStream, stream string) error {
 	info, err := streams.Info(ctx, js, stream)
 	if err != nil {

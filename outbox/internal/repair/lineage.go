@@ -35,8 +35,8 @@ type Lineage struct {
 	Epoch   int64 // the epoch of the relay's lease
 	Log     *slog.Logger
 	Metrics *metrics.Relay
-	// Original returns the name of the database that this database was copied from, if that database has a running relay
-	// in the given Postgres cluster.
+	// Original returns the name of the database that this database was copied from, provided that the original has a
+	// running relay in the given Postgres cluster.
 	Original func(cluster string) string
 	// Restart is how long the original database may be without a leader during a failover between its relays.
 	Restart time.Duration

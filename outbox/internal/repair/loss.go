@@ -64,7 +64,8 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 		l.Metrics.Rewinds.Inc()
 	}
 	if err == nil && recreated && info.Config.Retention == jetstream.WorkQueuePolicy {
-		// Messages that have outlived the stream's max_age expire now, so that the rewind does not revive them.
+		// Mark the messages that are older than the stream's max_age as expired before rewinding, so that the rewind does not
+		// republish them.
 		err = errors.Join(EndDropped(ctx, db, l.JS, name), resendMoved(ctx, db, name))
 	}
 	if err != nil {
@@ -98,8 +99,9 @@ func intact(ctx context.Context, db database.DB, info *jetstream.StreamInfo, has
 
 const settledSQL = `SELECT coalesce((SELECT settled FROM jetbox.relay_stream WHERE name = $1), 0)`
 
-// takeOver purges a work queue that was last on another process's server, and returns the last batch whose messages had
-// all been acknowledged there. Purging is safe, because any messages left from an earlier term are also in the outbox.
+// takeOver purges this process's copy of a work queue that was last hosted on another process's NATS server. It returns
+// the last batch whose messages had all been acknowledged on that other server. Purging is safe, because any messages
+// that remain from this process's earlier term as leader are also in the outbox.
 func (l Losses) takeOver(ctx context.Context, db database.DB, name string) (seq int64, err error) {
 	stream, err := l.JS.Stream(ctx, name)
 	if err == nil {

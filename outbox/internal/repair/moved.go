@@ -9,8 +9,9 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 )
 
-// In resendMovedSQL, the CTE change has a row only if the relay has not seen the lost stream since the configuration changed. The CTE
-// gained lists the streams that were created by that change, each with the snapshot from which it began to read the outbox.
+// In resendMovedSQL, the CTE "change" has a row only if the relay has not seen the lost stream since the configuration
+// changed. The CTE "gained" lists the streams that were created by that change, each with the snapshot from which it
+// began to read the outbox.
 const resendMovedSQL = `
 WITH change AS MATERIALIZED (
 	SELECT p.takes, p.changed_at FROM jetbox.past_position p
@@ -31,8 +32,9 @@ FROM open o WHERE message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_i
 ORDER BY id`
 
 // resendMoved handles a work queue that was lost in the same deploy that gave some of its subjects to a new stream.
-// Rewinding the lost stream does not publish those subjects, and the new stream finds nothing to move. resendMoved
-// therefore enqueues the unfinished messages of those subjects again.
+// Rewinding the lost stream does not republish the messages on those subjects, because they no longer belong to it.
+// They cannot be moved to the new stream either, because they were lost with the old one. resendMoved therefore
+// enqueues the unfinished messages of those subjects again.
 func resendMoved(ctx context.Context, db database.DB, stream string) error {
 	return database.Exec(ctx, db, "re-enqueue lost messages whose subjects have moved to another stream", resendMovedSQL,
 		pgx.StrictNamedArgs{"stream": stream, "declared": ledger.DeclaredAnew, "consumer": "", "any": true})

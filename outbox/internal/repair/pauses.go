@@ -17,8 +17,9 @@ const (
 	pausedUntilSQL     = `SELECT paused_until FROM jetbox.consumer WHERE stream = $1 AND name = $2`
 )
 
-// RestorePauses makes the consumers of an embedded NATS server follow the pauses that Postgres has recorded. Workers do the
-// same when they connect. This catches a pause or resume command that reached the old server during a failover.
+// RestorePauses makes the consumers of an embedded NATS server follow the pauses that Postgres has recorded. Workers do
+// the same when they connect. RestorePauses is needed because, during a failover, a pause or resume command may have
+// reached only the previous leader's server.
 func RestorePauses(ctx context.Context, db database.DB, js jetstream.JetStream) error {
 	consumers, err := database.Collect[struct{ Stream, Name string }](ctx, db, "list paused consumers", pausedConsumersSQL)
 	for _, c := range consumers {

@@ -16,14 +16,14 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/partitions"
 )
 
-// A watermark says that the messages of some subjects are finished up to a batch of the ledger. Watermarks save a lookup in
-// the inbox for each row, and they cover the messages about which the inbox knows nothing: those of consumers without an inbox
-// in this database, and those that the inbox has forgotten.
+// A watermark says that the messages of some subjects are finished up to a batch of the ledger. Watermarks save a
+// lookup in the inbox for each row, and they also cover two kinds of messages that the inbox has no record of: messages
+// for consumers without an inbox in this database, and messages that are older than the inbox's retention.
 type watermark struct {
 	subjects, except string // regular expressions; an empty except excludes nothing
 	onlyForgotten    bool   // the watermark applies only to messages that are older than the inbox's retention
 	batch            int64
-	snapshot         string // the rows that are visible in this snapshot were published in batch or earlier
+	snapshot         string // the rows that are visible in this snapshot were published in the watermark's batch or an earlier one
 }
 
 type watermarks []watermark
@@ -91,8 +91,8 @@ func (s Stragglers) watermarksOf(ctx context.Context, q queue) (watermarks, erro
 	if err != nil {
 		return nil, err
 	}
-	// A message that has left the stream may have been purged. If a local consumer takes its subject, the message counts
-	// as finished only once the relay has also compared it with the inbox.
+	// A message that has left the stream may have been purged rather than processed. If a local consumer takes its subject,
+	// the message counts as finished only once the relay has also compared it with the inbox.
 	var marks watermarks
 	var filters []string
 	for _, c := range locals {

@@ -15,9 +15,11 @@ import (
 )
 
 // WayBack filters out finished messages while the relay is republishing the messages that a work queue has lost.
-// Messages with the same key keep their order, because the relay reads all of them again, and none is published twice.
+// Messages with the same key keep their order, because the relay reads all of them again and publishes none of them
+// twice.
 //
-// Other streams receive all messages again, because they may have readers without an inbox, whose progress is unknown.
+// A stream that is not a work queue gets no such filter, and receives all messages again. It may have readers without
+// an inbox, so the relay cannot know which messages they have finished.
 type WayBack struct {
 	Conn *pgx.Conn
 	end  uint64 // the replay is complete once the relay has read a snapshot with this xmax
@@ -73,7 +75,8 @@ func (w *WayBack) LeaveOut(ctx context.Context, b *records.Batch) error {
 	for _, r := range b.Rows {
 		ids, messages, subjects = append(ids, r.ID), append(messages, pgtype.UUID{Bytes: r.MessageID, Valid: true}), append(subjects, r.Subject)
 	}
-	// Rows are identified by both IDs, because two rows can have the same id after a restore.
+	// A row is identified by its outbox id together with its message ID, because two rows can have the same outbox id after
+	// a restore.
 	type row struct {
 		ID        int64
 		MessageID uuid.UUID

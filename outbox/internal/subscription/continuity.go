@@ -45,7 +45,8 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 			return err
 		}
 		next.Sequence = b.resumeAfter
-		// Keep accepting gaps, because more messages may expire before the first one is read.
+		// If the stream has messages, leave the gap marked as accepted, because more of them may expire before the subscription
+		// reads the first one.
 		next.GapAccepted = info.State.Msgs > 0
 		next.addCutoff(cutoff{Before: b.until, Generation: generation})
 		if !im.at.gapUntil.IsZero() {
@@ -86,7 +87,8 @@ func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err err
 	return im.move(ctx, next)
 }
 
-// firstTime returns the start of the period that the stream's messages cover.
+// firstTime returns the time of the stream's oldest message. For an empty stream, it returns the time of the last
+// message that the stream had.
 func firstTime(info *jetstream.StreamInfo) time.Time {
 	if info.State.Msgs == 0 {
 		return info.State.LastTime

@@ -40,7 +40,7 @@ func newEvent(m jetstream.Msg, meta *jetstream.MsgMetadata, at position) event {
 		e.ID = wire.NameID(meta.Stream + "/" + id)
 	}
 	for name, values := range e.Headers {
-		if strings.EqualFold(name, "status") || strings.EqualFold(name, "description") { // the outbox refuses these names
+		if strings.EqualFold(name, "status") || strings.EqualFold(name, "description") { // the outbox rejects headers with these names
 			e.Headers["Original-"+name] = values
 			delete(e.Headers, name)
 		}
@@ -65,16 +65,18 @@ const originalIDHeader = "Original-Message-Id"
 
 const horizonSQL = `SELECT jetbox.inbox_horizon()`
 
-// renameOld gives a new ID to each event whose own ID is too old for the inbox, as when a new subscriber reads months of
-// history. The new ID is derived from the old one and contains no timestamp, so duplicates are still recognized. If a
-// newer event has already been imported under its own ID, the old event may have been processed too. In that case, the
-// old event keeps its ID, and the worker makes it a dead letter.
+// renameOld gives a new ID to each event whose own ID is too old for the inbox, as when a new subscriber reads months
+// of history. The new ID is derived from the old one and contains no timestamp, so duplicates are still recognized.
+// There is one exception. If a newer event has already been imported under its original ID, the old event may already
+// have been processed, and a new ID could make it run twice. Such an event keeps its ID, and the worker makes it a dead
+// letter.
 func (im *Importer) renameOld(ctx context.Context, events []event) error {
 	newest, horizon := im.at.NewestIDAt, time.Time{}
 	for i := range events {
 		e := &events[i]
 		created, hasTime := uuidv7.Time(e.ID)
-		// The inbox's retention is at least a day, so the horizon is needed only for older events.
+		// The horizon is the oldest ID timestamp that the inbox accepts. The inbox's retention is at least a day, so there is
+		// no need to query the horizon for a recent event.
 		if hasTime && horizon.IsZero() && time.Since(created) > 12*time.Hour {
 			if err := im.Conn.QueryRow(ctx, horizonSQL).Scan(&horizon); err != nil {
 				return fmt.Errorf("check the inbox's retention: %w", err)

@@ -29,8 +29,9 @@ type position struct {
 	createdAt, gapUntil time.Time
 }
 
-// advance moves p to the message that meta describes. CompleteUntil advances only at the end of the stream, because a replayed
-// event is stored later than it was first published.
+// advance moves p to the message that meta describes. CompleteUntil advances only if that message is the last one in
+// the stream. Until then, the unread messages may include replayed events, which were first published earlier than
+// their timestamps in the stream suggest.
 func (p *position) advance(meta *jetstream.MsgMetadata) {
 	p.Sequence, p.StoredAt, p.Lag = meta.Sequence.Stream, &meta.Timestamp, meta.NumPending
 	if p.Lag == 0 {

@@ -35,7 +35,8 @@ func receive(ctx context.Context, fail func(error), js jetstream.JetStream, stre
 		return nil, nil, fmt.Errorf("create a temporary consumer: %w", err)
 	}
 	if nc.Stats().Reconnects > 0 {
-		// The position was verified before the client reconnected, and the stream may have been replaced since.
+		// The client has reconnected since the subscription's position was checked against the stream, and the stream may have
+		// been replaced in the meantime.
 		return nil, nil, errDisconnected
 	}
 	messages, err := consumer.Messages(jetstream.PullMaxMessagesWithBytesLimit(2*batchMessages, max(2*batchBytes, 2*int(nc.MaxPayload()))))

@@ -20,8 +20,8 @@ const (
 	giveTurnsSQL = `SELECT more, at_work, waiting FROM jetbox.give_turns(CASE $1::bigint WHEN 0 THEN 'infinity' ELSE 'epoch'::timestamptz + $1 * interval '1 microsecond' END)`
 	// endKnownSQL releases the turns of messages that have already ended.
 	endKnownSQL = `SELECT jetbox.end_known_turns()`
-	// lookAgainSQL rechecks keys whose next turn may have been missed. It returns the position at which the next check
-	// continues.
+	// lookAgainSQL rechecks keys whose next turn may have been missed. It checks a limited number of keys, and returns a
+	// cursor from which the next check continues.
 	lookAgainSQL = `SELECT after_pattern, after_line FROM jetbox.look_again(1000, $1, $2)`
 	renewSQL     = `SELECT jetbox.renew_waiting()`
 )
@@ -89,7 +89,8 @@ func (g *Giver) Run(ctx context.Context) error {
 	}
 }
 
-// pass sends the messages that have just been given their turn to the pipelines that have a backlog.
+// pass finds the messages that have just been given their turn. If their stream's pipeline is working through a
+// backlog, pass hands them to that pipeline, so that they can skip ahead.
 func (g *Giver) pass(ctx context.Context) error {
 	for _, s := range g.Streams {
 		since := s.Backlog.Load()

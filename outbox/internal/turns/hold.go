@@ -30,12 +30,13 @@ func RuleFor(rules []string, subject string) string {
 	return ""
 }
 
-// holdSQL inserts rows into jetbox.waiting. It skips messages that are already waiting, as they are when the relay reads
-// a row again. It does not use ON CONFLICT, which would block on a worker that is running the message, and costs a third
-// more.
+// holdSQL inserts rows into jetbox.waiting. It skips messages that are already in that table, which happens when the
+// relay reads an outbox row for the second time. It does not use ON CONFLICT, which would block on a worker that is
+// running the message, and costs a third more.
 //
-// A message whose unique_key is not shared with another message gets its due time immediately. The rest, including
-// replays that may already have been merged, get a NULL due_at and are handled by jetbox.merge_waiting.
+// A message whose unique_key is not shared with another message gets its due time immediately. All other messages with
+// a unique_key, including replays that may already have been merged, get a NULL due_at and are handled by
+// jetbox.merge_waiting.
 //
 // If the Postgres clock briefly jumps ahead, now() may be in the future while arrived_at is not, so the earlier of the
 // two is used.
@@ -62,7 +63,7 @@ INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, due_at FROM held 
 // analyzeEvery is the average number of held rows between two checks of the planner's statistics.
 const analyzeEvery = 500
 
-// Hold moves rows to jetbox.waiting, as part of tx. The argument at is the time at which they were polled.
+// Hold moves rows to jetbox.waiting, as part of tx. The argument "at" is the time of the poll that read the rows.
 func Hold(ctx context.Context, tx pgx.Tx, rows []records.Row, at int64) error {
 	if len(rows) == 0 {
 		return nil
