@@ -18,7 +18,8 @@ func TestDaemons_WorkWithAnyDriverOptionsInTheURL(t *testing.T) {
 			t.Parallel()
 			i := install(t, "worker: {handlers: [{subject: PREFIX.>, sql: public.work}]}")
 			execute(t, i.db, `CREATE FUNCTION work(m jetbox.message) RETURNS json LANGUAGE sql AS 'SELECT m.payload'`)
-			// Make the IDs eight digits long, so that their text has the same length as a bigint in binary format.
+			// Make the outbox ids eight digits long. Such an id takes eight bytes in both text and binary format, so its length
+			// does not reveal which format the driver has used.
 			execute(t, i.db, `SELECT setval('jetbox.outbox_id_seq', 16777216)`)
 			execute(t, i.db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ($1, true)`, i.prefix+".ordered")
 			execute(t, i.db, `INSERT INTO jetbox.outbox (subject, key, payload)

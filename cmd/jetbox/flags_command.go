@@ -54,7 +54,7 @@ func program(dir string) string {
 	return words.Quoted(exe)
 }
 
-// step returns the advice for the problem h, followed by the command to run.
+// step returns the advice for the problem h, followed by the command that the user should run, if there is one.
 func step(h holdups.Holdup, f upDatabaseFlags, c consumerFlags) string {
 	if h.Command == "" {
 		return h.Next

@@ -70,8 +70,8 @@ func (p consumerPlace) dial(ctx context.Context, db *pgx.Conn) (*nats.Conn, erro
 		return p.broker.Dial(name, inboxPrefix)
 	}
 	if p.nearUp && !p.broker.IsNamed() {
-		// Before its first leader election, the database does not show that jetbox up serves it. If this query fails,
-		// locate.Dial chooses the server as usual.
+		// A database does not record that it is served by jetbox up until a leader has been elected, so check whether it has
+		// ever had a leader. If this query fails, locate.Dial chooses the server as usual.
 		var neverLed bool
 		if err := db.QueryRow(ctx, neverLedSQL).Scan(&neverLed); err == nil && neverLed {
 			return nil, locate.ErrNoLeader

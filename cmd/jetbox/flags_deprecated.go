@@ -30,8 +30,8 @@ func (f deprecatedFlags) warn(log *slog.Logger, env environment, file config.Fil
 	}
 }
 
-// today rewrites the deprecated syntax of pause and resume to the current syntax. In the deprecated syntax, the word "relay" or
-// "consumer" comes after the flags, or is omitted.
+// today rewrites the deprecated syntax of the pause and resume commands to the current syntax. In the deprecated
+// syntax, the word "relay" or "consumer" comes after the flags, or is omitted.
 func today(args []string, w console) []string {
 	if len(args) == 0 || args[0] != "pause" && args[0] != "resume" || len(args) > 1 && !strings.HasPrefix(args[1], "-") ||
 		slices.Contains(args, "--help") || slices.Contains(args, "-h") {

@@ -100,7 +100,7 @@ func pointInTime(flag, value string, now time.Time) (time.Time, error) {
 	if err != nil {
 		return at, fmt.Errorf("%s: %w, or a duration such as 2h", flag, err)
 	}
-	if at.IsZero() { // the filter would ignore it
+	if at.IsZero() { // the filter would treat the zero time as not set
 		return at, fmt.Errorf("%s is the zero time: give it a real time, or leave the flag out", flag)
 	}
 	return at, nil
@@ -113,7 +113,8 @@ type confirmFlags struct {
 	Yes    bool `help:"Do not ask for confirmation."`
 }
 
-// confirm asks the user whether to apply verb to n jobs. If there is no terminal, it returns an error that includes n.
+// confirm asks the user to confirm an operation on n jobs. verb names the operation, such as "cancel". If there is no
+// terminal, confirm returns an error that says how many jobs would be affected.
 func confirm(ctx context.Context, w console, verb string, n int64) error {
 	if !w.terminal {
 		return mistakes{fmt.Errorf("nothing was changed, because this command would %s %s and needs confirmation: add --yes", verb, messages(n))}

@@ -263,7 +263,7 @@ func TestUp_LeavesALeaderWhoseDiskIsLost(t *testing.T) {
 		execute(t, f.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.plain', '{"n": 0}')`)
 		return one[bool](t, f.db, `SELECT EXISTS (SELECT FROM done)`)
 	})
-	// Replacing this directory with a file prevents the process from recreating it.
+	// Replace the leader's data directory with a file, so that the process cannot recreate the directory.
 	dir := filepath.Join(f.dir, first)
 	if err := errors.Join(os.Rename(dir, dir+".lost"), os.WriteFile(dir, nil, 0o600)); err != nil {
 		t.Fatal(err)

@@ -14,10 +14,11 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// .ci/run runs the tests of this file again on the oldest and the newest supported PostgreSQL, which it puts first on the PATH.
+// CI (.ci/run) also runs the tests in this file against the oldest and the newest supported PostgreSQL version. It
+// selects a version by putting its binaries first on the PATH.
 
-// managed simulates a managed Postgres service. The cluster does not have jetbox's roles, and its database app is owned by the
-// user admin, who is not a superuser.
+// managed simulates a managed Postgres service. The cluster does not have jetbox's roles, and its database "app" is
+// owned by the user "admin", who is not a superuser.
 type managed struct{ superuser *pgx.ConnConfig }
 
 func newManaged(t *testing.T, adminAttributes string) managed {

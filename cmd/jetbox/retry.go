@@ -28,7 +28,8 @@ type retried struct {
 }
 
 func (c retryCommand) Run(ctx context.Context, w console) error {
-	// The flags --error, --consumer and --all do not ask for confirmation, because scripts depend on that.
+	// A retry that selects jobs only with --error, --consumer or --all does not ask for confirmation, because existing
+	// scripts expect these flags to work without a prompt.
 	confirms := !c.contentFlags.isZero() || c.contentFlags.checkNotEmpty() != nil || c.Status != nil
 	if err := c.checkNotEmpty(); err != nil && confirms {
 		return err

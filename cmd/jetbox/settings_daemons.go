@@ -42,14 +42,14 @@ func (s *settings) start(ctx context.Context) (err error) {
 	return err
 }
 
-// close releases the process's resources in reverse order.
+// close releases the process's resources in the reverse order of their creation.
 func (s *settings) close() {
 	for _, release := range slices.Backward(s.release) {
 		release()
 	}
 }
 
-// pool creates a connection pool. The method close closes it.
+// pool creates a connection pool, which settings.close closes later.
 func (s *settings) pool(ctx context.Context, db *pgxpool.Config, conns int32) (*pgxpool.Pool, error) {
 	db = db.Copy()
 	db.MaxConns = conns

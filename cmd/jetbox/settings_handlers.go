@@ -49,8 +49,9 @@ func (s *settings) makeHandlers() {
 	}
 }
 
-// limits returns the limits of one handler. If the handler is configured with "answers: later", its timeout applies to the wait
-// for the answer. The timeout then also applies to the call itself, if it is shorter than the worker's handler timeout.
+// limits returns the limits of one handler. If the handler is configured with "answers: later", its timeout setting
+// limits the wait for the answer. The call that starts the work is then limited by the shorter of that setting and the
+// worker's handler timeout.
 func (s *settings) limits(h config.Handler) inbox.Limits {
 	l := inbox.Limits{MaxAttempts: int(h.MaxAttempts), GiveUpAfter: time.Duration(h.GiveUpAfter), Timeout: time.Duration(h.Timeout), KeepLog: h.KeepLog}
 	if h.Answers != "" {

@@ -27,7 +27,8 @@ func queuesOf(w config.Worker) map[string]inbox.Queue {
 	return queues
 }
 
-// selectQueues restricts the worker to the queues in f, if there are any.
+// selectQueues restricts the worker to the queues that the flags or JETBOX_QUEUES name. If no queue is named, the
+// worker runs all queues.
 func (s *settings) selectQueues(f queueFlags) {
 	s.worker.OnlyQueues = strings.Fields(strings.ReplaceAll(s.env.or(f.Queues, "JETBOX_QUEUES"), ",", " "))
 	s.queues = slices.DeleteFunc(s.queues, func(name string) bool { return !s.runsQueue(name) })
@@ -66,7 +67,8 @@ func (s *settings) workerBeats(db *pgx.ConnConfig, worker *inbox.Worker) (beats 
 	return beats
 }
 
-// maxAttempts returns the attempt limit of each handler in a queue, by subject. It is zero if only give_up_after limits the attempts.
+// maxAttempts returns the attempt limit of each handler in a queue, by subject. A handler's limit is zero if only
+// give_up_after limits the attempts.
 func (s *settings) maxAttempts(queue string) map[string]int {
 	byDefault := cmp.Or(s.worker.MaxAttempts, 5)
 	if s.builtin() {

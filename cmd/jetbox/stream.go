@@ -19,7 +19,7 @@ type recreateStreamsCommand struct {
 	Config string `placeholder:"FILE" help:"Configuration file with the streams (JETBOX_CONFIG; default jetbox.yaml, if it exists)."`
 }
 
-// recreated is the stable output format of stream recreate --json.
+// recreated is the output of "jetbox stream recreate --json". Its format is stable.
 type recreated struct {
 	Streams []string `json:"streams"`
 }

@@ -44,7 +44,7 @@ type acceptGapCommand struct {
 	Yes    bool   `help:"Confirm that the missing events will not be processed."`
 }
 
-// acceptedGap is the stable output format of subscription accept-gap --json.
+// acceptedGap is the output of "jetbox subscription accept-gap --json". Its format is stable.
 type acceptedGap struct {
 	Stream string    `json:"stream"`
 	From   time.Time `json:"from"`

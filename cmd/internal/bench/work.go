@@ -18,8 +18,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// while runs the function aside in the background until f returns, and then cancels it. Errors that aside returns after the
-// cancellation are ignored.
+// while calls f, and runs the function passed as "aside" in the background. When f returns, the background function is
+// cancelled, and any error that it returns after that is ignored.
 func while(ctx context.Context, aside, f func(context.Context) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	working, stop := context.WithCancel(ctx)
@@ -69,7 +69,8 @@ func (l *lab) during(ctx context.Context, work func(context.Context) error, n in
 
 func end(came []Point) float64 { return came[len(came)-1].At }
 
-// atOnce enqueues n messages in one transaction, and then polls like the method until. Times are measured from the commit.
+// atOnce enqueues n messages in one transaction, and then polls sql in the same way as lab.until. Times are measured
+// from the commit.
 func (l *lab) atOnce(ctx context.Context, n int, enqueue func(pgx.Tx) error, sql string, args ...any) (came []Point, err error) {
 	tx, err := l.db.Begin(ctx)
 	if err != nil {
@@ -95,8 +96,8 @@ CREATE FUNCTION public.handle(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	INSERT INTO public.effect (message_id, body) VALUES (m.message_id, m.payload->>'text')
 $$`
 	clearSQL = `TRUNCATE public.effect RESTART IDENTITY`
-	// effectsSQL counts the messages that have an effect. While the highest ID is still below $1, it returns that ID instead,
-	// which is cheaper than counting.
+	// effectsSQL counts the messages that have an effect. As long as the highest id in the effect table is below the
+	// expected count $1, the query returns that id instead, which is cheaper than counting.
 	effectsSQL = `
 SELECT CASE WHEN newest < $1 THEN newest ELSE (SELECT count(DISTINCT message_id) FROM public.effect) END
 FROM (SELECT coalesce(max(id), 0) AS newest FROM public.effect) e`
@@ -108,8 +109,8 @@ type tally struct {
 	Rates   []float64 `json:"rates,omitempty"` // one value per round
 }
 
-// add adds the effects of n messages to the tally, and then deletes the effects. It keeps the inbox rows, because a relay would
-// otherwise republish the messages.
+// add adds the effects of n messages to the tally, and then deletes the effects. It keeps the inbox rows, because
+// without them a relay would republish the messages.
 func (t *tally) add(ctx context.Context, l *lab, n int) error {
 	effects, err := l.number(ctx, `SELECT count(*) FROM public.effect`)
 	if err != nil {
@@ -225,7 +226,7 @@ func (l *lab) logged(command, key string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	found := regexp.MustCompile(`(?s).*"` + key + `":"([^"]+)"`).FindSubmatch(text) // finds the last occurrence
+	found := regexp.MustCompile(`(?s).*"` + key + `":"([^"]+)"`).FindSubmatch(text) // finds the last occurrence of key in the text
 	if found == nil {
 		return "", nil
 	}

@@ -7,8 +7,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// misaligned describes the indentation error in the last of lines, or returns "" if it finds none. It assumes that the line should
-// be aligned with the earlier line whose indentation is closest.
+// misaligned describes the indentation error in the last element of lines, or returns "" if it finds none. It assumes
+// that this line was meant to be aligned with the earlier line that has the most similar indentation.
 func misaligned(lines []string) string {
 	wrong := lines[len(lines)-1]
 	text := strings.TrimLeft(wrong, " ")

@@ -40,9 +40,10 @@ func newProof(header http.Header, secrets []string) (*proof, error) {
 // base64 command after 76.
 var wrapped = regexp.MustCompile(`(?m)(?:^|[ \t])(whsec_)?((?:(?:[A-Za-z0-9+/]{76}|[A-Za-z0-9+/]{64})\r?\n)+[A-Za-z0-9+/]+=*)(?:\s|$)`)
 
-// SplitSecrets returns the signing secrets in text, which are separated by white space. It joins the lines of a secret that
-// was wrapped. Without the prefix whsec_, such lines could also be separate secrets, so both interpretations are returned: a
-// receiver accepts a request if any of its signatures is valid.
+// SplitSecrets returns the signing secrets in text, which are separated by white space. If a secret was wrapped over
+// several lines, the lines are joined. Lines without the "whsec_" prefix are ambiguous, because each could also be a
+// separate secret. In that case, both the joined secret and the individual lines are returned. The extra secrets are
+// harmless, because a receiver accepts a request if any of its signatures is valid.
 func SplitSecrets(text string) (secrets []string) {
 	text = wrapped.ReplaceAllStringFunc(text, func(lines string) string {
 		joined := " " + strings.Join(strings.Fields(lines), "") + " "

@@ -9,9 +9,9 @@ import (
 // one connection, so every message would use up its attempts on the dead connection. This file prevents that by pinging the
 // peer, and by switching to new connections after a timeout (HTTP.leave).
 
-// A connection is pinged when it has received nothing for the period in the constant silence. If the ping times out, the
-// connection is closed and its requests fail. The timeout is long, because some servers do not respond to pings while a handler
-// occupies their only thread.
+// The constant "silence" is how long a connection may receive nothing before it is pinged. If the ping times out, the
+// connection is closed and its requests fail. The timeout is long, because some servers do not respond to pings while a
+// handler occupies their only thread.
 const (
 	silence     = 5 * time.Second
 	pingTimeout = 10 * time.Second
@@ -23,8 +23,8 @@ func (h *HTTP) currentClient() *http.Client {
 	return h.client
 }
 
-// leave replaces the client old after one of its requests has timed out, so that later requests use new connections. Requests
-// in flight are not interrupted.
+// leave replaces the given HTTP client after one of its requests has timed out, so that later requests use new
+// connections. Requests in flight are not interrupted.
 func (h *HTTP) leave(old *http.Client) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

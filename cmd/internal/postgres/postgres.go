@@ -61,7 +61,8 @@ func reason(err error) string {
 		return ""
 	}
 	bare := *e
-	// Remove the connection string from the error, so that a known error text cannot match a part of it by accident.
+	// Remove the connection string from the error before searching for the known error texts. Otherwise one of them could
+	// match a part of the connection string by accident.
 	bare.ConnString = ""
 	for _, r := range reasons {
 		if strings.Contains(bare.Error(), r) {
