@@ -42,7 +42,8 @@ worker:
 	return l
 }
 
-// answer sends the answer to one waiting message twice. It returns false if no message is waiting.
+// answer picks one message that is waiting for an answer, and answers it twice. It returns false if no message is
+// waiting.
 func (l *lab) answer() bool {
 	l.t.Helper()
 	var id uuid.UUID

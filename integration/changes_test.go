@@ -15,8 +15,8 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// changing is an installation with two consumers, mail and stats, that each receive every message while jetbox.yaml
-// changes.
+// changing is an installation whose jetbox.yaml changes during a test. It has two consumers, "mail" and "stats", and
+// each of them receives every message.
 type changing struct {
 	*lab
 	retention jetstream.RetentionPolicy
@@ -83,7 +83,7 @@ func (c *changing) sees(consumer string) {
 }
 
 // seesNewest waits until a consumer has processed the latest message. On an interest stream, older messages may stay in
-// the old stream until all of its consumers exist on the new one.
+// the old stream until all of the old stream's consumers have been created on the new stream.
 func (c *changing) seesNewest(consumer string) {
 	c.t.Helper()
 	c.eventually(1, `SELECT count(*) FROM app.seen WHERE consumer = $1 AND id = (SELECT message_id FROM jetbox.outbox WHERE resend IS NOT TRUE ORDER BY id DESC LIMIT 1)`, consumer)

@@ -102,8 +102,8 @@ worker:
 	}
 }
 
-// A message that is waiting in Postgres for one of several services is in neither the stream nor that service's inbox, so the
-// relay could mistake it for a lost message.
+// Several services consume the same message, and one of them has postponed it in Postgres. The message is then neither
+// in the stream nor in that service's inbox, so the relay could mistake it for a lost message.
 func TestDays_TheRelayTakesNoMessageForLostThatWaitsForOneOfSeveralServices(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)

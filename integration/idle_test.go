@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// The slowest periodic tasks run once a minute, so the test counts transactions over whole minutes. It counts them at a proxy,
-// because the statistics of Postgres include autovacuum. The count is higher for a minute in which a task first runs, because
-// the task has to prepare its statements.
+// The slowest periodic tasks run once a minute, so the test counts transactions over whole minutes. It counts them at a
+// proxy, because the transaction statistics of Postgres include autovacuum. The count is higher in the minute in which
+// a task runs for the first time, because the task has to prepare its statements.
 func TestUp_ThreeIdleProcessesAskPostgresLessThanOnceASecond(t *testing.T) {
 	t.Parallel()
 	l := newBareLab(t)

@@ -84,7 +84,7 @@ func TestUpgrade_ResumesAPostponedMessageAtItsCursor(t *testing.T) {
 			if story := l.verb("show", id); !strings.Contains(story, "the disk is full") {
 				t.Errorf("show lacks the log of the failed run:\n%s", story)
 			}
-			// The outbox no longer has the message, so it can only come from jetbox.postponed.
+			// Delete the message from the outbox, so that the relay can republish it only from jetbox.postponed.
 			l.exec(`DELETE FROM jetbox.outbox WHERE message_id = $1`, id)
 			l.exec(`UPDATE jetbox.postponed SET due_at = now()`)
 			l.exec(`UPDATE jetbox.failed_attempt SET retry_at = now() WHERE message_id = $1`, id)

@@ -30,7 +30,7 @@ $$;
 
 CREATE FUNCTION app.flaky(m jetbox.message) RETURNS json LANGUAGE plpgsql AS $$
 DECLARE
-	result CONSTANT json := app.handle(m); -- a failed attempt must roll this back
+	result CONSTANT json := app.handle(m); -- if the attempt fails, the effect of this call must be rolled back
 BEGIN
 	IF m.attempt <= 2 THEN
 		RAISE EXCEPTION 'the first two attempts fail';
@@ -53,8 +53,8 @@ CREATE FUNCTION app.decline(m jetbox.message) RETURNS json LANGUAGE sql AS $$ SE
 const callLog = "calls.txt"
 
 const (
-	// Commands and requests take long enough to be in flight when the broker is lost. They take less than a second, because a
-	// worker lists longer calls in jetbox.running.
+	// Commands and requests run long enough that some are in flight when the broker is lost. They run for less than a
+	// second, so that the worker does not list them in jetbox.running, as it does with longer calls.
 	commandDuration = 400 * time.Millisecond
 	requestDuration = 800 * time.Millisecond
 	// slowRequestDuration is long enough for the worker to list the call in jetbox.running.
@@ -154,7 +154,8 @@ func (e *endpoint) begin(r *http.Request) (call, error) {
 	return c, errors.Join(err, file.Close())
 }
 
-// overLimit replaces the subject in the line that reports a call beyond the concurrency limit.
+// overLimit marks a line of the call log that reports a call beyond the concurrency limit. It takes the place of the
+// subject in that line.
 const overLimit = "over-the-concurrency-limit"
 
 func (e *endpoint) end(c call) {

@@ -94,8 +94,8 @@ const (
 	otherSubjects    = "jobs.other"
 )
 
-// configYAML shortens the delays that follow a crash. It allows many attempts, because a crash can cost every message in
-// flight an attempt.
+// configYAML shortens the delays that follow a crash. It allows many attempts, because a crash can use up one attempt
+// of every message in flight.
 const configYAML = `
 relay: {lease: 2s, confirm_grace: 1s, fallback_poll: 2s}
 subjects: [%s]

@@ -44,8 +44,9 @@ func (in *installation) prefix(label string) string {
 // idsSQL selects the IDs of the messages whose names have the prefix $1.
 const idsSQL = `SELECT id FROM app.sent WHERE starts_with(name, $1)`
 
-// sendSQL records the messages in app.sent. The caller appends the INSERT that sends them. A UUIDv7 begins with a timestamp in
-// milliseconds, which the query replaces with the message's due time or its simulated creation time.
+// sendSQL records the messages in app.sent. The caller appends the INSERT that sends them. Each message ID is a UUIDv7,
+// which begins with a timestamp in milliseconds. The query replaces that timestamp with the message's due time or its
+// simulated creation time.
 const sendSQL = `
 WITH m AS MATERIALIZED (
 	SELECT i, @prefix || lpad(i::text, 3, '0') AS name, @prefix || 'key' || i % nullif(@keys::int, 0) AS key,
@@ -105,8 +106,8 @@ func awaitAll(label, condition string) action {
 	})
 }
 
-// awaitEffects returns an action that waits for the effects of messages that jetbox sends itself, whose IDs the test does not
-// know.
+// awaitEffects returns an action that waits until count effects exist for the subject and label. It is used for
+// messages that jetbox sends itself, because the test does not know their IDs.
 func awaitEffects(subject, label string, count int) action {
 	return withPrefix(label, func(prefix string) action {
 		return await(fmt.Sprintf("%d effects of %s* on the subject %s", count, prefix, subject),

@@ -44,8 +44,9 @@ func (in *installation) roundsWithCrashes() []string {
 	return prefixes
 }
 
-// observeCalls returns one line per external call, and the order of the calls of each ordered key. A crash may repeat a
-// call, so for a round with crashes it only reports which messages had calls, and ignores immediate repetitions in the order.
+// observeCalls returns one line per external call, and the order of the calls for each ordered key. A crash may cause a
+// call to be repeated. For a round with crashes, observeCalls therefore reports only which messages had calls, not how
+// many. It also ignores consecutive calls for the same message when it reports the order.
 func observeCalls(_ context.Context, in *installation) ([]string, error) {
 	text, err := os.ReadFile(in.path(callLog))
 	if err != nil {
@@ -57,7 +58,7 @@ func observeCalls(_ context.Context, in *installation) ([]string, error) {
 		fields := strings.SplitN(entry, " ", 3)
 		var payload struct{ Name string }
 		if len(fields) < 3 || json.Unmarshal([]byte(fields[2]), &payload) != nil {
-			continue // the line is still being written, or the worker was killed before it had passed the payload
+			continue // the line is still being written, or the worker was killed before it wrote the payload to the command
 		}
 		subject, key, name := fields[0], fields[1], payload.Name
 		line := fmt.Sprintf("call %s %s", subject, name)

@@ -8,9 +8,9 @@ import (
 
 // passRetentions returns the steps that advance time beyond the retention periods of the outbox, the ledger and the inbox.
 func passRetentions() []step {
-	// Each pass triggers one cleanup by the relay. The first cleanup starts a new partition, and the later ones prune the
-	// ledger and truncate the old partition. The last cleanup runs after the inbox partitions have been dropped, so that both
-	// relays have noticed that before the broker is lost.
+	// Each pass triggers one cleanup by the relay. The first cleanup starts a new outbox partition, and the later ones
+	// prune the ledger and truncate the old partition. The last cleanup runs after the inbox partitions have been dropped,
+	// so that both relays notice the dropped partitions before the broker is lost.
 	pass := inBoth("let two days pass, and wait for the relay's cleanup", passTwoDays)
 	return []step{
 		pass, pass, inBoth("drop the inbox partitions of earlier weeks", ageInbox), pass,
@@ -77,8 +77,9 @@ func cleanUpUntil(what, query string, args ...any) action {
 	}
 }
 
-// ageInbox removes the messages with old IDs from the inbox. The inbox derives a message's age from its ID, which cannot be
-// backdated, so this runs the inbox's maintenance with a short retention instead. Each call drops at most one weekly partition.
+// ageInbox removes the messages with old IDs from the inbox. The inbox derives a message's age from its ID, which
+// cannot be backdated, so ageInbox runs the inbox's maintenance with a short retention instead. Each maintenance run
+// drops at most one weekly partition.
 func ageInbox(ctx context.Context, in *installation) error {
 	err := in.poll(ctx, "the inbox to drop its old partitions", func() (bool, error) {
 		return in.holds(ctx, `SELECT first_day > (now() AT TIME ZONE 'UTC')::date - 9 FROM jetbox.maintain_inbox('2 days', '14 days')`)

@@ -143,8 +143,8 @@ func (r *round) draw(n uint64) uint64 {
 	return r.hash(fmt.Sprint("draw ", r.draws)) % n
 }
 
-// hash returns a random number that depends only on the seed, the round and the name. Because choices are made by name, a
-// new entry in one of the lists leaves the other choices of existing seeds as they are.
+// hash returns a pseudorandom number that depends only on the seed, the round and the name. Each random choice has its
+// own name, so adding an entry to one list of options does not change the other choices that an existing seed makes.
 func (r *round) hash(name string) uint64 {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%d/%d/%s", r.seed, r.number, name))
 	return binary.BigEndian.Uint64(sum[:])

@@ -76,8 +76,9 @@ func deploy(what, subjects string) step {
 // poisonHandler kills the process that runs it. The delay gives a NATS server time to write its delivery count to disk.
 const poisonHandler = `{subject: jobs.run.poison, exec: [sh, -c, 'sleep 0.5; kill -9 $PPID'], max_attempts: 2}`
 
-// maxCrashes is the most crashes that the poison message may cause. It is well above the message's two attempts, because a
-// crash does not count as an attempt until the message is suspected of causing it.
+// maxCrashes is the maximum number of crashes that the poison message may cause. It is well above the message's limit
+// of two attempts, because crashes count as attempts only after the worker has begun to suspect this message of causing
+// them.
 const maxCrashes = 8
 
 // survivePoison sends a message that kills the process that runs it, and keeps restarting jetbox until the message is a dead

@@ -14,7 +14,7 @@ import (
 // observes each message on its way to a worker.
 type deliveries struct {
 	mu       sync.Mutex
-	since    time.Time // all deliveries of messages created after this time were observed
+	since    time.Time // the check has observed every delivery of the messages that were created after this time
 	seen     map[string]bool
 	newest   map[string]int64 // the highest message number that was delivered, by key
 	inverted int64

@@ -55,11 +55,13 @@ func (l *lab) whilePaused(ctx context.Context, do func() error) (err error) {
 	}))
 }
 
-// markPauseSQL records each key's newest message number at the start of a pause. Messages up to that number may already be in
-// flight, but later messages must not run. Numbers are used instead of times because other faults shift the clock.
+// markPauseSQL records each key's newest message number at the start of a pause. Messages up to that number may already
+// be in flight, but later messages must not run. Numbers are used instead of times because other faults shift the
+// clock.
 //
-// If a failover or a restore undoes the pause, it also removes these rows, so no violation is counted. If the pause was undone
-// before this statement runs, the condition on the audit log keeps the rows from being inserted.
+// A failover or a restore that undoes the pause also removes the rows that this statement has inserted, so no violation
+// is counted. If the pause was undone before this statement runs, the statement inserts nothing, because it checks the
+// audit log for the pause.
 const markPauseSQL = `
 INSERT INTO nemesis.pause SELECT $1, key, n FROM nemesis.counter
 WHERE (SELECT action FROM jetbox.operator_action WHERE action IN ('pause', 'resume') AND consumer IS NOT NULL ORDER BY id DESC LIMIT 1) = 'pause'

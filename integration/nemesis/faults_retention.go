@@ -13,8 +13,8 @@ import (
 // passRetention simulates the expiry of the outbox's retention while messages are waiting for a paused consumer. It
 // then destroys the broker, so the messages survive only if Postgres still has them.
 //
-// Only one process runs in the meantime. Otherwise every cleanup that the fault triggers would come with a failover,
-// after which the relay republishes the waiting messages and keeps their partition.
+// Only one jetbox process runs during this fault. With several processes, each cleanup that the fault triggers would
+// also cause a failover. The new leader would then republish the waiting messages and keep their partition.
 func passRetention(ctx context.Context, l *lab, f fault) error {
 	names := l.plan.daemonNames()
 	chosen := int(f.For.Milliseconds()) % len(names)
@@ -47,7 +47,8 @@ const (
 	currentPartitionSQL = `SELECT name, pg_relation_filenode(name::regclass) FROM concat('jetbox.outbox_', (` + cycleSQL + `) % 8) name`
 	truncatedSQL        = `SELECT pg_relation_filenode($1::text::regclass) <> $2`
 	// ageLedgerSQL backdates the ledger so that the relay prunes it. The relay keeps the ledger for twice the default
-	// retention. The statement does nothing and returns false until the relay has caught up with the current partition.
+	// retention. If the relay has not yet published from the current partition, the statement does nothing and returns
+	// false.
 	ageLedgerSQL = `
 WITH aged AS (
 	UPDATE jetbox.relay_batch SET published_at = published_at - interval '49 hours'

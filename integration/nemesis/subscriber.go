@@ -18,9 +18,10 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
-// services is a test run with two services, orders and billing, each with its own database. The relay of orders publishes
-// events, and billing's two jetbox up processes subscribe to them. Billing must end up with exactly one effect for each event
-// that orders has committed, in order for each key.
+// services is a test run with two services, "orders" and "billing", each with its own database. The orders service
+// publishes events through its relay. The billing service subscribes to them, and runs two jetbox up processes. For
+// each event that the orders service has committed, the billing service must commit exactly one effect, in order for
+// each key.
 type services struct {
 	orders, billing *lab // used only for their Postgres servers, including failovers and restores
 	dir             string
@@ -51,7 +52,8 @@ CREATE FUNCTION book(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
 	IF m.attempt = 1 AND random() < 0.01 THEN RAISE 'not yet'; END IF;
 	INSERT INTO booked (id, step) VALUES ((m.payload->>'order')::int, (m.payload->>'step')::int);
 END $$`
-	// judgeSQL counts the lost, duplicated and reordered events. $1 is an array with the number of events of each order.
+	// judgeSQL counts the lost, duplicated and reordered events. $1 is an array that holds, for each row of the orders
+	// table, the number of events that were emitted for it.
 	judgeSQL = `
 WITH b AS (SELECT *, lag(step, 1, 0) OVER (PARTITION BY id ORDER BY n) AS previous FROM booked)
 SELECT (SELECT sum(steps) FROM unnest($1::int[]) steps), count(*),
@@ -86,9 +88,9 @@ func runSubscriber(ctx context.Context, seed uint64, duration time.Duration, o o
 	return r, err
 }
 
-// open starts the databases, and prepares the processes. The orders database uses synchronous replication, so its failovers
-// lose no commits and its table shows which events billing must receive. With an odd seed, billing keeps its own jobs on the
-// embedded NATS.
+// open starts the databases, and prepares the processes. The orders database uses synchronous replication, so its
+// failovers lose no commits. Its table therefore shows which events the billing service must receive. If the seed is
+// odd, the billing service uses the embedded NATS server for its own jobs.
 func (s *services) open(ctx context.Context, g *errgroup.Group, seed uint64, bin binaries) (err error) {
 	if s.orders, err = s.openDatabase(ctx, g, "orders", synchronous, ordersSQL); err != nil {
 		return err
