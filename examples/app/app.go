@@ -80,7 +80,7 @@ func handlers(db *gorm.DB) []inbox.Handler {
 	}
 }
 
-// adminUser stands in for the application's login.
+// adminUser is a placeholder for the application's own authentication.
 func adminUser(r *http.Request) admin.User {
 	name, password, _ := r.BasicAuth()
 	if password == "" || subtle.ConstantTimeCompare([]byte(password), []byte(os.Getenv("ADMIN_PASSWORD"))) != 1 {

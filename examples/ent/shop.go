@@ -44,8 +44,8 @@ var Ship = inbox.OnSQLTx(Sold, func(ctx context.Context, tx *sql.Tx, msg inbox.M
 	return nil, client.Product.UpdateOneID(msg.Payload.Product).AddShipped(1).Exec(ctx)
 })
 
-// within is a driver for a transaction that is already open. It ignores the transactions that ent starts for some
-// statements.
+// within is an ent driver for an open transaction. When ent starts a transaction of its own, the driver reuses the open
+// one.
 type within struct{ *entsql.Driver }
 
 func (w within) Tx(context.Context) (dialect.Tx, error) { return dialect.NopTx(w), nil }

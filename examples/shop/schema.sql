@@ -18,15 +18,15 @@ CREATE FUNCTION shop.place_order(wanted text) RETURNS bigint LANGUAGE sql AS $$
 	SELECT id FROM placed
 $$;
 
--- The payload of jobs.ship is the provider's answer. If the product is sold out, the CHECK on shop.product makes the
--- message fail, and jobs.refund follows.
+-- The payload of jobs.ship is the payment provider's answer. If the product is sold out, the CHECK on shop.product
+-- fails the handler. The message then becomes a dead letter, which enqueues jobs.refund.
 CREATE FUNCTION shop.ship(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	UPDATE shop.product SET stock = stock - 1
 	WHERE name = (SELECT product FROM shop.orders WHERE id = (m.payload->>'order')::bigint);
 	UPDATE shop.orders SET state = 'shipped' WHERE id = (m.payload->>'order')::bigint
 $$;
 
--- jobs.refund reports a dead letter, and contains the dead letter's payload.
+-- jobs.refund is sent when jobs.ship becomes a dead letter. The original payload is in its "payload" field.
 CREATE FUNCTION shop.refund(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	UPDATE shop.orders SET state = 'refunded' WHERE id = (m.payload->'payload'->>'order')::bigint
 $$;
@@ -41,7 +41,7 @@ CREATE TABLE shop.invoice (customer int NOT NULL REFERENCES shop.customer, month
 CREATE TABLE shop.report (month text NOT NULL, invoices int NOT NULL);
 INSERT INTO shop.customer SELECT generate_series(1, 1000);
 
--- The invoices and the message that follows them are also enqueued in one transaction.
+-- The invoice jobs and the report job, which runs after they have ended, are enqueued in one transaction.
 CREATE FUNCTION shop.bill(m jetbox.message) RETURNS void LANGUAGE sql AS $$
 	WITH invoices AS (
 		INSERT INTO jetbox.outbox (subject, payload)

@@ -1,6 +1,6 @@
 CREATE TABLE invoices (order_id bigint PRIMARY KEY, total int NOT NULL, state text NOT NULL);
 
--- The first attempt at every tenth order fails. The later events of that order wait for it, so the UPDATE always finds its row.
+-- For every tenth order, the first attempt fails. The order's later events wait for the retry, so the UPDATE always finds the invoice.
 CREATE FUNCTION book(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	id CONSTANT bigint := m.payload ->> 'id';
