@@ -109,7 +109,8 @@ func (t *trial) produce(ctx context.Context, rate, n int) error {
 	return g.Wait()
 }
 
-// await waits until n jobs have been committed as complete. It queries Postgres only after the last handler has started.
+// await waits until the completion of n jobs has been committed. It does not query Postgres until the handler has been
+// called for all n jobs.
 func (t *trial) await(ctx context.Context, n int) error {
 	for wait.Sleep(ctx, 5*time.Millisecond) {
 		t.mu.Lock()

@@ -102,7 +102,8 @@ var (
 	})
 )
 
-// jetboxSystem runs package embedded with its defaults. A handler in a transaction needs a connection, so at most 32 run concurrently.
+// jetboxSystem runs jetbox through package embedded, with the default settings. A handler that runs in a transaction
+// needs a database connection, so at most 32 such handlers run concurrently.
 func jetboxSystem(name string, handler func(handle func(job)) inbox.Handler) system {
 	open := func(_ context.Context, db *pgxpool.Pool, workers int, handle func(job)) (queue, error) {
 		return queue{
