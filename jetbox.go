@@ -174,7 +174,7 @@ func EnqueueBatch(ctx context.Context, tx pgx.Tx, last Message, members ...Messa
 	}
 	c, err := encode(ctx, []Message{last})
 	if err != nil {
-		return id, fmt.Errorf("jetbox: enqueue batch: last %w", err)
+		return id, fmt.Errorf("jetbox: enqueue batch: last message: %w", errors.Unwrap(err)) // drop the index that encode adds
 	}
 	ids := make([]pgtype.UUID, len(members))
 	if len(members) > 0 {

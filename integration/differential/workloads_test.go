@@ -13,7 +13,7 @@ type workload struct {
 	// command that records its calls. A subject without a handler here is handled by the SQL function app.handle.
 	handlers, rules []string
 
-	prepare action // optional; runs before the situation begins
+	prepare action // optional; runs before the installation is put into the situation under test
 	start   action // runs during the situation, so it must not wait for a relay or a worker
 	finish  action // optional; runs when messages are being processed again
 }

@@ -181,7 +181,7 @@ func (l *lab) machine(ctx context.Context) ([]string, error) {
 		}
 	}
 	return []string{
-		fmt.Sprintf("machine: %s, %d cores, %s/%s, shared with the private servers", processor(), runtime.NumCPU(), runtime.GOOS, runtime.GOARCH),
+		fmt.Sprintf("machine: %s, %d cores, %s/%s, shared with any servers that the benchmark started", processor(), runtime.NumCPU(), runtime.GOOS, runtime.GOARCH),
 		fmt.Sprintf("postgres: %s, %s", l.database.Server, settings),
 		fmt.Sprintf("nats: %s (%s), file storage, one replica", l.nc.ConnectedServerVersion(), sync),
 		fmt.Sprintf("medians of %d rounds", l.Rounds),

@@ -42,7 +42,7 @@ type List struct {
 	stopped bool       // Run has returned
 	conn    *pgx.Conn
 	rows    map[uuid.UUID]listed
-	needed  time.Time // the last time at which there was a long-running call or a row to maintain
+	needed  time.Time // when conn was last needed, either to list a long-running call or to delete its row
 	asked   time.Time // when the list last checked for cancelled messages
 }
 

@@ -85,7 +85,7 @@ func asProblem(_ huma.Context, _ string, v any) (any, error) {
 	}
 	switch e.Status {
 	case http.StatusBadRequest:
-		if e.Detail == "request body is required" { // the only such message from huma that echoes no input
+		if e.Detail == "request body is required" { // huma's other messages for status 400 echo the input
 			return errNoBody, nil
 		}
 	case http.StatusRequestEntityTooLarge:

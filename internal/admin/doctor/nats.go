@@ -113,7 +113,7 @@ func (f *findings) habits(info *jetstream.StreamInfo) {
 	f.note(c.MaxMsgSize > 0 && c.MaxMsgSize < largest, Error, "max_msg_size",
 		fmt.Sprintf("%s accepts messages of up to %d bytes, but the outbox accepts up to %d", name, c.MaxMsgSize, largest), "nats stream edit "+c.Name+" --max-msg-size=-1")
 	f.note(info.Cluster != nil && info.Cluster.Name != "" && c.Replicas < 3, Warning, "replicas",
-		fmt.Sprintf("%s has replicas: %d in a cluster, so it becomes unavailable if one of its servers stops", name, c.Replicas), "set replicas: 3 in jetbox.yaml")
+		fmt.Sprintf("%s is in a NATS cluster, but its replica count is only %d, so it becomes unavailable if one of its servers stops", name, c.Replicas), "set replicas: 3 in jetbox.yaml")
 	f.note(c.MaxBytes > 0 && info.State.Bytes > uint64(c.MaxBytes)/10*9, Warning, "stream_full",
 		fmt.Sprintf("%s is using %d of %d bytes, and the relay stops publishing to it when it is full", name, info.State.Bytes, c.MaxBytes), "start more workers, or raise max_bytes")
 }
@@ -148,8 +148,8 @@ func names(list []jetstream.StreamConfig) (names []string) {
 // limits reports limits of the NATS account that are lower than the configuration needs.
 func (f *findings) limits(l jetstream.AccountLimits, want []jetstream.StreamConfig) {
 	f.note(l.MaxAckPending > 0 && l.MaxAckPending < streams.MaxAckPending, Warning, "nats_account",
-		fmt.Sprintf("the NATS account allows %d unacknowledged messages per consumer, but a worker needs %d: if that many are waiting for a "+
-			"retry, all other messages are blocked",
+		fmt.Sprintf("the NATS account allows %d unacknowledged messages per consumer, but a worker needs %d: if messages that are waiting for a "+
+			"retry reach the account's limit, all other messages are blocked",
 			l.MaxAckPending, streams.MaxAckPending), fmt.Sprintf("raise max_ack_pending of the account to %d", streams.MaxAckPending))
 	for _, s := range want {
 		most := l.StoreMaxStreamBytes

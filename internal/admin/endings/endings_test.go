@@ -79,7 +79,8 @@ func (l *lab) cells() (cells []*cell) {
 			if w.repeats && slices.Contains([]string{"merged", "outdated"}, way) ||
 				w.services && slices.Contains([]string{"expired", "untaken", "claimed", "failed", "retried in a named queue"}, way) {
 				// These combinations are impossible. The runs of a cron schedule cannot be merged or outdated, because they get new IDs
-				// and have no unique_key. The ways in the second list need a different stream or consumer than the two services use.
+				// and have no unique_key. The outcomes in the second list need a stream or a consumer that the two services
+				// in this test do not use.
 				continue
 			}
 			if rule := w.rule; rule != (outbox.Rule{}) {

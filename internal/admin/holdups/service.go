@@ -28,7 +28,8 @@ func called(err string) string {
 	return ""
 }
 
-// service returns a sentence that describes the state of the service in err, or "" if err does not indicate an outage.
+// service takes the text of a handler's error and returns a sentence that says which service is failing and how. It
+// returns "" if the error does not indicate an outage.
 func service(err string) string {
 	if ofUnreachable.MatchString(err) {
 		return called(err) + " is unreachable."

@@ -45,7 +45,7 @@ func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.St
 		if err := streams.StandIn(ctx, o.JS, s); err != nil {
 			return err
 		}
-		o.Log.LogAttrs(ctx, slog.LevelError, "a stream is missing after a NATS restart, so it is being kept in memory for now. "+
+		o.Log.LogAttrs(ctx, slog.LevelError, "a stream is missing after a NATS restart, so the relay created a temporary in-memory replacement. "+
 			"If NATS has the wrong encryption key, restart it with the right one: the stream's files are still there. "+
 			"If the server is new or has lost its disk, run: "+streams.RecreateCommand,
 			slog.String("stream", s.Name), slog.Duration("on_disk_after", streams.StandInFor))
