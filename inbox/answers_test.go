@@ -121,6 +121,21 @@ func TestAnswer_ThatCameEarlyCountsForAConsumerThatWasRenamed(t *testing.T) {
 	}
 }
 
+// If the database is restored to a time before a rename, it has no record of the consumer that now runs the message.
+func TestAnswer_ThatCameEarlyCountsForAnUnknownConsumerOnlyOnAWorkQueue(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '^jobs[.]', true), ('EVENTS', '^events[.]', false)`)
+	for subject, want := range map[string]int{"jobs.pay": 1, "events.paid": 0} {
+		id := uuid.Must(uuid.NewV7())
+		e.exec(`INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result) VALUES ($1, 'before', '', 0, now() + interval '1 day', true, '"paid"')`, id)
+		e.exec(`SELECT jetbox.await_answers('now', ARRAY[$1::uuid], ARRAY[$2], '{NULL}', '{NULL}', '{1}', '{NULL}', '{NULL}', '{1}', '{1 day}', '{1 s}', '{NULL}', '{NULL}')`, id, subject)
+		if got := query[int](e, `SELECT count(*) FROM jetbox.inbox WHERE message_id = $1`, id); got != want {
+			t.Errorf("%s: the inbox has %d rows, want %d", subject, got, want)
+		}
+	}
+}
+
 func TestAnswer_MayComeBeforeAnyConsumerOfTheMessageIsKnown(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

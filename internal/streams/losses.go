@@ -41,7 +41,7 @@ const MaxAckPending = 20_000
 // Narrow says what the server, the account, the stream or a person gives a consumer less of than a worker asks for.
 func Narrow(c jetstream.ConsumerConfig) (found complaints) {
 	found.note(c.MaxAckPending > 0 && c.MaxAckPending < 1000, // what the server gives by itself
-		"max_ack_pending is %d, but a worker requests %d: if that many messages are waiting for a retry, all other messages are blocked", c.MaxAckPending, MaxAckPending)
+		"max_ack_pending is %d, but a worker requests %d: if messages that are waiting for a retry reach the limit, all other messages are blocked", c.MaxAckPending, MaxAckPending)
 	found.note(c.MaxRequestBatch > 0 && c.MaxRequestBatch < 100, "max_request_batch is %d: workers have to send more fetch requests, which slows them down", c.MaxRequestBatch)
 	found.note(c.InactiveThreshold > 0 && c.InactiveThreshold < 24*time.Hour,
 		"inactive_threshold is %s: NATS deletes the consumer if no worker runs for that long, and a new consumer receives all of "+

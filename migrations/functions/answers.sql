@@ -3,12 +3,17 @@
 -- adopt_answers reassigns early answers to a consumer. These are answers that were stored for another consumer of its
 -- work queue, which may be its former name, and answers that were stored without a consumer because the subject had no
 -- known reader yet.
-CREATE OR REPLACE FUNCTION jetbox.adopt_answers(consumer_name text, ids uuid[]) RETURNS void
+--
+-- subjects has the subject of each message, if the caller knows it. The subject identifies a work queue even if
+-- jetbox.consumer has no row for one of the consumers, as after a restore to a time before a rename.
+DROP FUNCTION IF EXISTS jetbox.adopt_answers(text, uuid[]);
+CREATE OR REPLACE FUNCTION jetbox.adopt_answers(consumer_name text, ids uuid[], subjects text[] DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
 	UPDATE jetbox.awaited a SET consumer = consumer_name WHERE a.ctid = ANY (ARRAY (
 		SELECT DISTINCT ON (o.message_id) o.ctid FROM jetbox.awaited o
-		WHERE o.message_id = ANY (ids) AND o.early AND o.consumer <> consumer_name AND (o.consumer = '' OR o.consumer = ANY (jetbox.same_queue(consumer_name)))
+		WHERE o.message_id = ANY (ids) AND o.early AND o.consumer <> consumer_name
+			AND (o.consumer = '' OR o.consumer = ANY (jetbox.same_queue(consumer_name)) OR jetbox.is_queue(subjects[array_position(ids, o.message_id)]))
 			AND NOT EXISTS (SELECT FROM jetbox.awaited mine WHERE mine.message_id = o.message_id AND mine.consumer = consumer_name)
 		ORDER BY o.message_id, o.since));
 END $$;
@@ -25,7 +30,7 @@ DECLARE
 	n int;
 	this jetbox.awaited;
 BEGIN
-	PERFORM jetbox.adopt_answers(consumer, ids);
+	PERFORM jetbox.adopt_answers(consumer, ids, subjects);
 	INSERT INTO jetbox.awaited AS a (message_id, consumer, subject, key, headers, payload, payload_bytes, content_type, attempt, since, until, retry_after,
 		next_subject, next_headers, declined_subject)
 	SELECT id, await_answers.consumer, subject, nullif(key, ''), header::json, payload::json, body, nullif(content_type, ''), attempt, began, began + lasts, retry,
@@ -236,7 +241,7 @@ BEGIN
 	RETURN n;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
+REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
