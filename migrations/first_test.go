@@ -95,7 +95,7 @@ func TestUp_ChangesNothingIfItCannotCarryAllOver(t *testing.T) {
 		says   []string
 	}{
 		"a view of the ledger":       {`CREATE VIEW public.ledger AS SELECT streams FROM jetbox.relay_batch`, []string{"view ledger depends on table jetbox.relay_batch", "nothing was changed"}},
-		"a schema between releases":  {`CREATE FUNCTION jetbox.later() RETURNS int LANGUAGE sql AS 'SELECT 1'`, []string{"no release", "docs/upgrade.md"}},
+		"a schema between releases":  {`CREATE FUNCTION jetbox.later() RETURNS int LANGUAGE sql AS 'SELECT 1'`, []string{"not created by any release", "docs/upgrade.md"}},
 		"a worker that is connected": {`SET application_name = 'jetbox worker'; SELECT pg_sleep(2.1)`, []string{"Stop them and migrate again", "jetbox worker"}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -83,7 +83,7 @@ func TestCheck_NamesAnOlderSchemaAndTheFix(t *testing.T) {
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	conn := connect(t, db)
-	mention(t, migrations.Check(t.Context(), conn), "at 0", fmt.Sprint("needs ", migrations.Latest()), "jetbox migrate up")
+	mention(t, migrations.Check(t.Context(), conn), "at version 0", fmt.Sprint("needs version ", migrations.Latest()), "jetbox migrate up")
 	up(t, db)
 	if err := migrations.Check(t.Context(), conn); err != nil {
 		t.Errorf("Check of the latest schema = %v, want nil", err)
@@ -183,13 +183,13 @@ func TestCheck_TakesANewerSchemaOfTheSameThousand(t *testing.T) {
 		t.Errorf("Check = %v, want nil", err)
 	}
 	_, err := migrations.Down(t.Context(), db, 0)
-	mention(t, err, "at 999", fmt.Sprint("up to ", migrations.Latest()), "newer jetbox")
+	mention(t, err, "at version 999", fmt.Sprint("up to ", migrations.Latest()), "newer jetbox")
 
 	pretend(1001)
 	_, upErr := migrations.Up(t.Context(), db)
 	_, downErr := migrations.Down(t.Context(), db, 0)
 	for _, err := range []error{upErr, downErr, migrations.Check(t.Context(), conn)} {
-		mention(t, err, "at 1001", fmt.Sprint("up to ", migrations.Latest()), "newer jetbox")
+		mention(t, err, "at version 1001", fmt.Sprint("up to ", migrations.Latest()), "newer jetbox")
 	}
 }
 

@@ -474,7 +474,7 @@ func TestEnsure_LeavesTheStreamOfAnotherDatabaseAlone(t *testing.T) {
 			}
 			for _, verifyOnly := range []bool{false, true} {
 				err := ensure(t, js, verifyOnly, streams.For(tt.second, before, c))
-				if (err == nil) != tt.want || err != nil && (!errors.Is(err, streams.ErrConfig) || !strings.Contains(err.Error(), "belongs to the outbox of database app,")) {
+				if (err == nil) != tt.want || err != nil && (!errors.Is(err, streams.ErrConfig) || !strings.Contains(err.Error(), "belongs to the outbox of database app.")) {
 					t.Errorf("Ensure = %v, want it to go on: %v", err, tt.want)
 				}
 			}

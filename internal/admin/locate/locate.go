@@ -21,7 +21,7 @@ import (
 
 var (
 	// ErrNoLeader reports that the database uses the embedded NATS server, and that no process is providing it.
-	ErrNoLeader = errors.New("the embedded NATS server is not running, because no jetbox process is the leader: start jetbox up, or the Go program that embeds jetbox")
+	ErrNoLeader = errors.New("no process is running the embedded NATS server: start jetbox up, or the Go program that embeds jetbox")
 	// ErrLeader wraps the error of a connection to the leader's embedded server.
 	ErrLeader = errors.New("the leader's embedded NATS server is unreachable")
 	// ErrOverridden is added to the error when a configured server cannot be reached and the database uses the embedded server.
