@@ -19,7 +19,7 @@ services: build ## run three example services, two of which subscribe to the eve
 GOTEST := go tool gotestsum --format pkgname-and-test-fails
 
 # The tests spend most of their time waiting, so four packages run concurrently, starting with the slowest.
-test: ## run the quick tests against real servers (about 9 minutes on two cores)
+test: ## run the quick tests against real servers (about 12 minutes on two cores)
 	$(GOTEST) --packages="$$(go list ./outbox ./cmd/jetbox ./inbox ./... | grep -v -e '/integration$$' -e /nemesis -e /differential | tr '\n' ' ')" \
 		-- -count=1 -timeout 30m -p 4
 	cd deploy/check && go test -count=1 .
