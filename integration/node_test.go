@@ -183,7 +183,7 @@ func TestNode_TellsTheStoryOfAFailureAsAWorkerDoes(t *testing.T) {
 var (
 	step = regexp.MustCompile(`(?m)^\d{4}-\S+ \S+ +(\w+)`)
 	// Times, IDs and places differ, and a worker quotes Postgres.
-	ownPart = regexp.MustCompile(`\d{4}-\S+ \S+|[0-9a-f-]{36}|shipping|worker|jobs\.\S+|(row|batch|sequence) \d+|ERROR:|\(SQLSTATE P0001\)`)
+	ownPart = regexp.MustCompile(`\d{4}-\S+ \S+|[0-9a-f-]{36}|shipping|worker|jobs\.\S+|(row|batch|was then) \d+|ERROR:|\(SQLSTATE P0001\)`)
 )
 
 // same compares what jetbox show says about the two messages.
