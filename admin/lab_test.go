@@ -107,7 +107,7 @@ func (l *lab) startWorker(takes time.Duration) {
 		l.mu.Lock()
 		l.calls = append(l.calls, call{m.Subject, m.Key, m.Payload})
 		l.mu.Unlock()
-		time.Sleep(takes)
+		time.Sleep(takes) // simulates the handler's work
 		return nil, nil
 	}
 	worker, err := inbox.NewWorker(l.as("jetbox_worker"), l.dial,

@@ -109,7 +109,7 @@ func TestResume_StrandsNoMessageThatIsBeingParked(t *testing.T) {
 	for round := range rounds {
 		l.must(l.Pause(t.Context(), l.subject("a.tx"), "", 0))
 		l.send("a.tx", "", 1, 100)
-		time.Sleep(time.Duration(round) * time.Millisecond)
+		time.Sleep(time.Duration(round) * time.Millisecond) // each round resumes at a different stage of parking
 		l.must(l.Resume(t.Context(), l.subject("a.tx"), ""))
 	}
 	l.awaitCount(100*rounds, `jetbox.inbox`)

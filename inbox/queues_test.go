@@ -84,7 +84,7 @@ func TestQueues_TakeTheirBacklogAlongInRollingDeploys(t *testing.T) {
 	e := newEnv(t)
 	slow := func(name, queue string) inbox.Handler {
 		return inbox.HandleTx(e.subject(name), func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (none, error) {
-			time.Sleep(3 * time.Millisecond)
+			time.Sleep(3 * time.Millisecond) // makes the backlog last through the deploys
 			_, err := tx.Exec(ctx, effectSQL, m.ID, name)
 			return none{}, err
 		}).InQueue(queue)

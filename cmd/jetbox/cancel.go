@@ -28,9 +28,10 @@ func (c cancelCommand) Run(ctx context.Context, w console) error {
 	if err := found(unread, unknown); err != nil {
 		return err
 	}
+	if err := c.checkNotEmpty(); err != nil {
+		return err
+	}
 	switch filtered := !c.isZero() || c.All; {
-	case c.checkNotEmpty() != nil:
-		return c.checkNotEmpty()
 	case len(c.IDs) > 0 && (filtered || c.DryRun):
 		return mistakes{errors.New("message IDs cannot be combined with a filter, --all or --dry-run")}
 	case len(c.IDs) == 0 && !filtered:

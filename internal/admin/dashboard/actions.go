@@ -213,7 +213,7 @@ func (d *Dashboard) hold(v *visit, length time.Duration) (answer, error) {
 	defer d.cfg.Facts.Forget()
 	a := answer{to: "./" + local(v.r.PostFormValue("to"))}
 	if v.r.PostForm.Has("subject") {
-		return a, d.holdSubject(v, length)
+		return a, d.pauseSubject(v, length)
 	}
 	consumer := v.r.PostFormValue("consumer")
 	if consumer == "" {

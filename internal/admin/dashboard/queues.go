@@ -107,8 +107,8 @@ func newQueue(f holdups.Facts, total activityRow, subjects []message.Activity, h
 // shows none.
 func (q queue) HasTotals() bool { return q.filter != nil }
 
-// holdSubject pauses the subject in the request's form for the given length of time. If length is zero, it resumes the subject.
-func (d *Dashboard) holdSubject(v *visit, length time.Duration) error {
+// pauseSubject pauses the subject in the request's form for the given length of time. If length is zero, it resumes the subject.
+func (d *Dashboard) pauseSubject(v *visit, length time.Duration) error {
 	err := operator.PauseSubject(v.ctx(), d.db, v.who.Name, strings.TrimSpace(v.r.PostFormValue("subject")), v.r.PostFormValue("key"), length)
 	if errors.Is(err, operator.ErrNotPaused) {
 		return &mistake{http.StatusConflict, "Nothing was changed, because this pause has already ended."}
