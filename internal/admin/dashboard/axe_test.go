@@ -15,9 +15,11 @@ const axeScript = `(async () => {
 		for (const v of (await axe.run()).violations) for (const n of v.nodes) broken.push(where + v.id + ": " + n.html + " " + n.failureSummary);
 	};
 	await look("");
-	for (const dialog of document.querySelectorAll("[popover]")) {
-		const kind = dialog.id.split("-")[0];
-		if (kinds.has(kind)) continue;
+	// Find each dialog just before opening it, because the page may replace its dialogs while axe-core is running.
+	const kindOf = (dialog) => dialog.id.split("-")[0];
+	const next = () => [...document.querySelectorAll("[popover]")].find((dialog) => !kinds.has(kindOf(dialog)));
+	for (let dialog = next(); dialog; dialog = next()) {
+		const kind = kindOf(dialog);
 		kinds.add(kind);
 		dialog.showPopover();
 		await look("dialog " + kind + ": ");
