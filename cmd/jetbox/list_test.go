@@ -122,6 +122,16 @@ func TestResumeSubject_EndsThePauseOfAKilledCancellation(t *testing.T) {
 	}
 }
 
+func TestStatus_DoesNotPresentAnOperatorsPauseAsThatOfACancellation(t *testing.T) {
+	t.Parallel()
+	i := withOrders(t)
+	succeed(t, i.with(nil), "pause", "subject", "jobs.a")
+	execute(t, i.db, `SELECT jetbox.set_subject_pause('jobs.a', '', 'a killed command', '.', '5 minutes', 'ada')`)
+	if _, got, _ := invoke(t, i.with(nil), "status"); strings.Contains(got, "was killed") || strings.Count(got, "resume subject") != 1 {
+		t.Errorf("status = %q, want only the operator's pause", got)
+	}
+}
+
 func TestDead_TakesTheSameFilter(t *testing.T) {
 	t.Parallel()
 	i := withOrders(t)

@@ -48,3 +48,14 @@ func TestFind_NamesTheQueueThatNoWorkerIsRunning(t *testing.T) {
 		t.Errorf("problems = %+v, want advice to run the default queue", found)
 	}
 }
+
+func TestFind_NamesTheQueueOfAConsumerThatHasLostItsWorkers(t *testing.T) {
+	t.Parallel()
+	found := holdups.Find(holdups.Facts{
+		Daemons: []daemon.Alive{{Kind: "worker", Details: daemon.Details{Unselected: map[string]string{"jobs.export": "slow"}}}},
+		Streams: []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Name: "worker-slow", Waiting: 20, Subjects: []string{"jobs.export"}}}}},
+	})
+	if !slices.ContainsFunc(found, func(h holdups.Holdup) bool { return strings.HasSuffix(h.Next, "--queues slow") }) {
+		t.Errorf("problems = %+v, want advice to run the queue slow", found)
+	}
+}

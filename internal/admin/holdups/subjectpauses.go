@@ -37,8 +37,10 @@ func (p SubjectPause) ResumeArguments() string {
 	return arguments
 }
 
+// subjectPausesSQL returns one pause for each pattern and key. An operator's pause hides those of cancellations, because
+// jetbox resume subject ends it first.
 const subjectPausesSQL = `
-SELECT p.pattern, p.key, p.until, p.actor, p.paused_at, p.holder <> '' AS cancelling, jetbox.count_parked(p.until, $1) AS parked
+SELECT DISTINCT ON (p.pattern, p.key) p.pattern, p.key, p.until, p.actor, p.paused_at, p.holder <> '' AS cancelling, jetbox.count_parked(p.until, $1) AS parked
 FROM jetbox.subject_pause p WHERE p.until > clock_timestamp() ORDER BY p.pattern, p.key, p.holder`
 
 // ReadSubjectPauses returns the current pauses of subjects.

@@ -29,11 +29,11 @@ func (f Facts) workers() (list []Holdup) {
 				Why: waiting, Next: f.mover(c.Stream, c.Subjects), Command: startRelay, Messages: held,
 			})
 		case held > 0 && !f.Works(c):
-			list = append(list, f.orMend(Holdup{
+			list = append(list, f.orMend(f.orSelectQueue(Holdup{
 				Level: Stopped, Check: NoWorker, Stream: c.Stream, Consumer: c.Name, What: "No worker is processing " + words.Subjects(c.Subjects, c.Stream) + ".",
 				Why:  waiting + " No worker is connected to consumer " + c.Name + ".",
 				Next: nextStartWorker, Command: startWorker, Messages: held,
-			}))
+			}, c.Subjects...)))
 		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= lasting && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0:
 			list = append(list, Holdup{
 				Level: Stopped, Check: WorkerStuck, Stream: c.Stream, Consumer: c.Name, What: "A worker for " + words.Subjects(c.Subjects, c.Stream) + " has received messages, but is not running any.",
@@ -72,9 +72,7 @@ func (f Facts) untaken() (list []Holdup) {
 				h.Next = "Did you mean " + near + "? If so, cancel these messages with jetbox cancel --subject " + words.Quoted(u.Subject) + ". Otherwise add a handler for " +
 					u.Subject + " to jetbox.yaml or your Go program, and restart the worker"
 			}
-			if queue := f.unselectedQueue(u.Subject); queue != "" {
-				h.Next = "Its handler is in queue " + queue + ", which no worker is running. Start a process with --queues " + queue
-			}
+			h = f.orSelectQueue(h, u.Subject)
 			if !streams.AnyCovers(s.Subjects, u.Subject) {
 				h.Next, h.Command = f.mover(s.Name, []string{u.Subject}), startRelay
 				list = append(list, h)
@@ -86,17 +84,18 @@ func (f Facts) untaken() (list []Holdup) {
 	return list
 }
 
-// unselectedQueue returns the queue of a handler for subject that a running worker has excluded with --queues, or "" if
-// there is no such handler.
-func (f Facts) unselectedQueue(subject string) string {
+// orSelectQueue replaces the advice in h if a running worker has a handler for one of subjects, but has excluded its
+// queue with --queues.
+func (f Facts) orSelectQueue(h Holdup, subjects ...string) Holdup {
 	for _, d := range f.Daemons {
 		for pattern, queue := range d.Details.Unselected {
-			if !d.Dead() && streams.Covers(pattern, subject) {
-				return queue
+			if !d.Dead() && streams.Overlap([]string{pattern}, subjects) {
+				h.Next, h.Command = "The handler is in queue "+queue+", which no worker is running. Start a process with --queues "+queue, ""
+				return h
 			}
 		}
 	}
-	return ""
+	return h
 }
 
 // meant looks for a typo. It returns a consumer's subject that is very similar to subject, or "" if there is none.
