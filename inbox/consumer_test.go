@@ -1,6 +1,8 @@
 package inbox_test
 
 import (
+	"os"
+	"path/filepath"
 	"sync"
 	"testing"
 	"time"
@@ -128,4 +130,32 @@ func TestWorkers_ThatStartTogetherAgreeOnOneConsumer(t *testing.T) {
 	}
 	e.eventuallySettled()
 	e.wantEffects(len(names))
+}
+
+// If one worker creates a consumer while another is deleting its predecessor, nats-server removes the directory of the
+// new consumer. The test removes the directory itself, because that race is rare.
+func TestWorker_RecreatesAConsumerThatHasLostItsDirectory(t *testing.T) {
+	t.Parallel()
+	srv := testenv.OwnNATS(t)
+	e := newEnvAt(t, srv.URL(), jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy})
+	e.publish("a", "")
+	stop := e.start(e.config(), e.effect("a"))
+	e.eventuallySettled()
+	stop()
+
+	dirs, err := filepath.Glob(filepath.Join(srv.StoreDir(), "jetstream", "*", "streams", e.stream, "obs", "w"))
+	if err != nil || len(dirs) != 1 {
+		t.Fatalf("the consumer's directories = %v, %v, want one", dirs, err)
+	}
+	// A rename is atomic, whereas RemoveAll could fail if the server is still writing the consumer's state.
+	if err := os.Rename(dirs[0], filepath.Join(t.TempDir(), "w")); err != nil {
+		t.Fatal(err)
+	}
+
+	e.publish("a", "")
+	e.start(e.config(), e.effect("a"), e.effect("b")) // the added subject requires an update of the consumer
+	e.eventuallySettled()
+	e.publish("b", "")
+	e.eventuallySettled()
+	e.wantEffects(3)
 }

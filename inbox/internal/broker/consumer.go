@@ -104,13 +104,42 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 	if err != nil {
 		return nil, fmt.Errorf("consumer: check for messages on the added or removed subjects: %w", err)
 	}
-	if anew {
-		if err := js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
-			return nil, fmt.Errorf("delete the consumer in order to change its subjects: %w", err)
-		}
-	}
 	want.AckWait, want.FilterSubject, want.FilterSubjects = b.cfg.AckWait, "", takes
-	return b.put(ctx, js, want, js.CreateOrUpdateConsumer)
+	return b.update(ctx, js, want, anew)
+}
+
+// update changes the consumer's configuration to want. If recreate is true, it deletes the consumer first.
+func (b *Broker) update(ctx context.Context, js jetstream.JetStream, want jetstream.ConsumerConfig, recreate bool) (jetstream.Consumer, error) {
+	for attempt := 1; ; attempt++ {
+		if recreate {
+			if err := js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
+				return nil, fmt.Errorf("delete the consumer in order to recreate it: %w", err)
+			}
+		}
+		c, err := b.put(ctx, js, want, js.CreateOrUpdateConsumer)
+		// Only a work queue is certain to keep its messages when a consumer is deleted.
+		if recreate = attempt == 1 && hasLostDirectory(err) && isWorkQueue(ctx, js, b.cfg.Stream); !recreate {
+			return c, err
+		}
+		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "NATS has lost the consumer's files and cannot update it, so the worker is recreating it",
+			slog.String("stream", b.cfg.Stream), slog.Any("error", err))
+	}
+}
+
+// hasLostDirectory reports whether an update failed because the consumer's directory is missing on the server.
+//
+// When nats-server deletes a consumer, it releases the name before it removes the directory. If another worker creates
+// the consumer in between, the new consumer loses its directory. It still delivers messages, but all updates fail.
+func hasLostDirectory(err error) bool {
+	e, ok := errors.AsType[*jetstream.APIError](err)
+	return ok && e.ErrorCode == jetstream.JSErrCodeConsumerCreate &&
+		(strings.Contains(e.Description, "no such file or directory") || strings.Contains(e.Description, "cannot find the path")) // Unix, Windows
+}
+
+// isWorkQueue reports whether the stream is a work queue. It returns false if the stream's info cannot be read.
+func isWorkQueue(ctx context.Context, js jetstream.JetStream, stream string) bool {
+	s, err := js.Stream(ctx, stream)
+	return err == nil && s.CachedInfo().Config.Retention == jetstream.WorkQueuePolicy
 }
 
 // serves reports whether the worker can use an existing consumer, created by another program, in its current

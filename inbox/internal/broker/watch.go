@@ -70,9 +70,5 @@ func (c *Connection) hasPending(ctx context.Context) (bool, error) {
 // about to block all other messages.
 func (c *Connection) onQueue(ctx context.Context) bool {
 	js, err := streams.Open(c.conn, c.cfg.APIPrefix)
-	if err != nil {
-		return false
-	}
-	s, err := js.Stream(ctx, c.cfg.Stream)
-	return err == nil && s.CachedInfo().Config.Retention == jetstream.WorkQueuePolicy
+	return err == nil && isWorkQueue(ctx, js, c.cfg.Stream)
 }
