@@ -174,8 +174,11 @@ func (p *Processor) passOn(ds []*delivery.Delivery) (here []*delivery.Delivery) 
 
 // transact runs ds in one transaction, and settles them if it commits.
 func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) (t *transact.Transaction, err error) {
+	var overhead time.Duration
 	err = p.Postgres.Insist(p.Open, func() error {
+		beginning := time.Now()
 		t, err = transact.Begin(ctx, p.Postgres.Pool, p.Inbox, p.Calls, mode, ds)
+		overhead = time.Since(beginning)
 		return verdict.AsOutage(err)
 	})
 	if err != nil {
@@ -201,7 +204,9 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 	}
 	var s *settlement
 	if err == nil {
+		committing := time.Now()
 		s, err = p.commit(ctx, t)
+		p.Queue.ObserveOverhead(overhead + time.Since(committing))
 	}
 	if err != nil {
 		err = t.Undo(ctx, ds, err)

@@ -20,6 +20,8 @@ type Queue struct {
 	limit   int // the maximum number of messages in a batch
 	batches chan []*delivery.Delivery
 
+	overhead delivery.Speed // the time that a transaction takes apart from its handlers
+
 	mu         sync.Mutex
 	idle, busy int               // the number of processors waiting for a batch, and the number of running batches
 	line       []*chain          // the chains that are ready to run, in order
@@ -113,6 +115,9 @@ func (q *Queue) Committing() (committed func()) {
 	}
 }
 
+// ObserveOverhead records how long a transaction took to begin and to commit.
+func (q *Queue) ObserveOverhead(took time.Duration) { q.overhead.Learn(1, took) }
+
 // Finish marks a batch as finished, and unblocks the messages that were waiting for its keys.
 func (q *Queue) Finish(batch []*delivery.Delivery) {
 	q.mu.Lock()
@@ -138,7 +143,7 @@ func (q *Queue) begin() {
 	for q.idle > 0 && q.waiting > 0 {
 		first := q.line[0].ds[0]
 		age := time.Since(first.Arrived)
-		if q.busy > 0 && q.waiting < q.limit && age < joinWait && !isWorthATransaction(first.Handler, q.waiting) {
+		if q.busy > 0 && q.waiting < q.limit && age < joinWait && !q.isWorthATransaction(first.Handler, q.waiting) {
 			q.late.Reset(joinWait - age)
 			return
 		}
@@ -150,9 +155,11 @@ func (q *Queue) begin() {
 // isWorthATransaction reports whether running h for n messages is expected to take longer than the overhead of a
 // transaction. If so, waiting for a larger batch gains little, because h would process the additional messages one
 // after another anyway.
-func isWorthATransaction(h *delivery.Handler, n int) bool {
-	const overhead = time.Millisecond
-	return h != nil && h.Single && h.Speed.Of(n) >= overhead
+//
+// The overhead is measured rather than assumed, because it grows when Postgres is short of CPU. One transaction per
+// message would then increase the load further.
+func (q *Queue) isWorthATransaction(h *delivery.Handler, n int) bool {
+	return h != nil && h.Single && h.Speed.Of(n) >= max(q.overhead.Of(1), time.Millisecond)
 }
 
 // fill builds a batch. If only some messages of a key fit, the rest wait until the batch has finished.

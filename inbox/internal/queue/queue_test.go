@@ -112,6 +112,31 @@ func TestQueue_WaitForABatchThatRunsButNotLong(t *testing.T) {
 	})
 }
 
+func TestQueue_WaitsForALargerBatchOnlyIfATransactionCostsMoreThanTheHandler(t *testing.T) {
+	t.Parallel()
+	for overhead, wantMessages := range map[time.Duration]int{0: 1, time.Millisecond: 1, 5 * time.Millisecond: 3} {
+		synctest.Test(t, func(t *testing.T) {
+			h := &delivery.Handler{Single: true}
+			h.Speed.Learn(1, 2*time.Millisecond)
+			q := New(2, 10)
+			q.ObserveOverhead(overhead)
+			q.Put(waiting("", 1, 0))
+			q.Take(nil) // this batch keeps running
+
+			var batch []*delivery.Delivery
+			for n := uint64(2); batch == nil && n < 10; n++ {
+				d := waiting("", n, 0)
+				d.Handler = h
+				q.Put(d)
+				batch = q.Take(now())
+			}
+			if len(batch) != wantMessages {
+				t.Errorf("with an overhead of %v, the second batch has %d messages, want %d", overhead, len(batch), wantMessages)
+			}
+		})
+	}
+}
+
 func TestQueue_BeginBesideABatchThatCommits(t *testing.T) {
 	t.Parallel()
 	q := New(3, 10)
