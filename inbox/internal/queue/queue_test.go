@@ -116,7 +116,7 @@ func TestQueue_WaitsForALargerBatchOnlyIfATransactionCostsMoreThanTheHandler(t *
 	t.Parallel()
 	for overhead, wantMessages := range map[time.Duration]int{0: 1, time.Millisecond: 1, 5 * time.Millisecond: 3} {
 		synctest.Test(t, func(t *testing.T) {
-			h := &delivery.Handler{Single: true}
+			h := &delivery.Handler{Single: true, Speed: new(delivery.Speed)}
 			h.Speed.Learn(1, 2*time.Millisecond)
 			q := New(2, 10)
 			q.ObserveOverhead(overhead)
