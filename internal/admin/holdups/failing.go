@@ -34,21 +34,26 @@ type succeeded struct {
 }
 
 // failingSQL groups the messages that are waiting for a retry by their latest error. It ignores stale rows of messages that were
-// never redelivered, and messages that are in the inbox because they were cancelled or expired. The subjects and the first failure
-// come from a few examples per group, because only the outbox has the subject. All errors about an unavailable endpoint form one
+// never redelivered, and messages that have finished, for example by being cancelled. The subjects and the first failure come
+// from a few examples per group, because only the outbox has the subject. All errors about an unavailable endpoint form one
 // group, whatever the network or proxy error is.
+//
+// On a work queue, a message can move to another consumer and leave its earlier attempts behind. The consumers of work queues
+// therefore count as one reader, whose name is empty.
 //
 // It examines the newest 2,000 attempts, which takes 0.1 s. With 20,000 it took a second, and callers timed out on a busy machine.
 const failingSQL = `
 WITH recent AS (
-	SELECT * FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
+	SELECT *, CASE WHEN consumer IN (SELECT c.name FROM jetbox.consumer c WHERE c.queue) THEN '' ELSE consumer END AS reader
+	FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
 	ORDER BY failed_at DESC LIMIT 2000
 ), latest AS (
-	SELECT DISTINCT ON (message_id, consumer) message_id, consumer, left(split_part(error, E'\n', 1), 200) AS error, retry_at, attempt, failed_at,
-		min(failed_at) OVER (PARTITION BY message_id, consumer) AS first_at
-	FROM recent r WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id
-		AND (i.consumer IN (r.consumer, '$relay') OR r.consumer IN (SELECT c.name FROM jetbox.consumer c WHERE c.queue)) OFFSET 0)
-	ORDER BY message_id, consumer, failed_at DESC
+	SELECT DISTINCT ON (message_id, reader) message_id, consumer, left(split_part(error, E'\n', 1), 200) AS error, retry_at, attempt, failed_at,
+		min(failed_at) OVER (PARTITION BY message_id, reader) AS first_at
+	FROM recent r
+	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
+		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = r.message_id AND r.reader IN ('', d.consumer) OFFSET 0)
+	ORDER BY message_id, reader, failed_at DESC
 ), grouped AS (
 	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason,
 		(array_agg(error ORDER BY failed_at DESC))[1] AS newest, min(first_at) AS since, max(failed_at) AS last,

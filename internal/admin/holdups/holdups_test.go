@@ -246,6 +246,33 @@ func TestFind_LeavesOutWhatIsCancelled(t *testing.T) {
 	says("1 message is waiting behind it.")
 }
 
+func TestFind_IgnoresTheAttemptsThatAMovedMessageLeftBehind(t *testing.T) {
+	t.Parallel()
+	l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}
+	failing := func() (consumers []string) {
+		for _, h := range l.holdups() {
+			if h.Check == holdups.OneError {
+				consumers = append(consumers, h.Consumer)
+			}
+		}
+		return consumers
+	}
+	l.enqueue("jobs.a", 12)
+	l.exec(`INSERT INTO jetbox.consumer (stream, name, queue) VALUES ('JOBS', 'worker', true), ('JOBS', 'worker-bulk', true)`)
+	for _, consumer := range []string{"worker", "worker-bulk"} {
+		l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, failed_at, retry_at)
+			SELECT message_id, '` + consumer + `', 1, 'billing is down', clock_timestamp(), now() + interval '1 hour' FROM jetbox.outbox`)
+		if got := failing(); !slices.Equal(got, []string{consumer}) {
+			t.Errorf("failing consumers = %q, want only %s", got, consumer)
+		}
+	}
+	l.exec(`DELETE FROM jetbox.failed_attempt WHERE consumer = 'worker-bulk'`)
+	l.exec(`INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, reason) SELECT message_id, 'worker-bulk', subject, payload, 'failed' FROM jetbox.outbox`)
+	if got := failing(); len(got) > 0 {
+		t.Errorf("failing consumers = %q, although all messages are dead letters", got)
+	}
+}
+
 func TestFind_NamesWhatFailsNowBesideManyThatWaitForLong(t *testing.T) {
 	t.Parallel()
 	l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}
