@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os/signal"
+	"syscall"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
@@ -86,6 +88,12 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 			return err
 		}
 	}
+	// SIGHUP would otherwise kill a process that has no terminal, and leave the cancellation's pause behind.
+	if !signal.Ignored(syscall.SIGHUP) {
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
+	}
 	// An interrupt breaks the connection that is in use, and CancelAll then needs a new one to end its pause.
 	pool, err := poolLike(ctx, conn)
 	if err != nil {
@@ -95,6 +103,10 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 	n, err := operator.CancelAll(ctx, pool, actor(), f, []string{consumer}, func(n int64) {
 		_, _ = fmt.Fprintf(w.stderr, "cancelling %s\n", messages(n))
 	})
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("the cancellation was interrupted, and no message was cancelled unless it was already committing. "+
+			"Running jobs that match may have been stopped. Run the command again to finish: %w", err)
+	}
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -32,6 +34,7 @@ type consumerPlace struct {
 	broker       natsconn.Config
 	stream, name string
 	declared     []jetstream.StreamConfig // the relay's streams
+	queues       map[string]string        // the consumer of each queue in jetbox.yaml, by the queue's name
 	nearUp       bool                     // the data directory contains the jetbox.env that jetbox up writes
 }
 
@@ -41,6 +44,10 @@ func (f consumerFlags) place(w console, db upDatabaseFlags) (consumerPlace, erro
 	file, unknown := file.For(db.Database)
 	broker, err := f.natsFlags.config(env)
 	p := consumerPlace{broker: broker, declared: file.StreamConfigs(), name: cmp.Or(f.Consumer, streams.QueueConsumer(file.ConsumerName(), file.QueueNames()[0]))}
+	p.queues = map[string]string{}
+	for _, queue := range file.QueueNames() {
+		p.queues[queue] = streams.QueueConsumer(file.ConsumerName(), queue)
+	}
 	p.nearUp = hasEnvFile(db.DataDir, env)
 	p.stream = cmp.Or(f.Stream, file.Worker.Stream, p.declared[0].Name)
 	return p, found(unread, unknown, err)
@@ -83,6 +90,9 @@ func (p consumerPlace) dial(ctx context.Context, db *pgx.Conn) (*nats.Conn, erro
 // missing converts an error from looking up the consumer to a message for the user, for example if the consumer does not exist.
 func (p consumerPlace) missing(err error) error {
 	if errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {
+		if consumer, isQueue := p.queues[p.name]; isQueue && consumer != p.name {
+			return mistakes{fmt.Errorf("there is no consumer %s on stream %s: for the queue %s, specify the consumer %s", p.name, p.stream, p.name, consumer)}
+		}
 		return mistakes{fmt.Errorf("there is no consumer %s on stream %s: a worker creates it when it first starts", p.name, p.stream)}
 	}
 	if f, is := doctor.JetStreamOff(err); is {
@@ -124,6 +134,21 @@ func (p consumerPlace) report(ctx context.Context, js jetstream.JetStream, away 
 	info := c.CachedInfo()
 	r.Requests, r.InFlight, r.Waiting, r.Paused = info.NumWaiting, info.NumAckPending, info.NumPending, info.Paused
 	return r
+}
+
+// queueReport is the state of one queue's consumer.
+type queueReport struct {
+	Queue string `json:"queue"`
+	brokerReport
+}
+
+// reportQueues returns the state of each queue in jetbox.yaml, sorted by name.
+func (p consumerPlace) reportQueues(ctx context.Context, js jetstream.JetStream, away error) (reports []queueReport) {
+	for _, queue := range slices.Sorted(maps.Keys(p.queues)) {
+		p.name = p.queues[queue]
+		reports = append(reports, queueReport{queue, p.report(ctx, js, away)})
+	}
+	return reports
 }
 
 // workers describes whether any worker is processing the consumer's messages, as far as NATS can tell.

@@ -2,10 +2,12 @@ package main
 
 import (
 	"bytes"
-	"context"
+	"os"
+	"os/exec"
+	"os/signal"
 	"regexp"
 	"strings"
-	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
@@ -78,34 +80,54 @@ func TestCancel_ChangesNothingUntilItIsConfirmed(t *testing.T) {
 
 func TestCancel_StopsAndEndsItsPauseWhenItIsInterrupted(t *testing.T) {
 	t.Parallel()
+	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
+		t.Run(sig.String(), func(t *testing.T) {
+			t.Parallel()
+			if signal.Ignored(sig) {
+				t.Skip("the command would inherit that this signal is ignored")
+			}
+			i := withOrders(t)
+			lock, err := i.db.Begin(t.Context())
+			if err == nil {
+				defer lock.Rollback(t.Context()) //nolint:errcheck // it only holds a lock
+				_, err = lock.Exec(t.Context(), `LOCK jetbox.operator_action IN SHARE MODE`)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			var out bytes.Buffer
+			command := exec.CommandContext(t.Context(), os.Args[0], "cancel", "--key", "odd", "--yes")
+			command.Env, command.Stderr = i.with(vars{"JETBOX_IS_THIS_TEST": "1"}).environ(), &out
+			if err := command.Start(); err != nil {
+				t.Fatal(err)
+			}
+			pauses := func() int {
+				list, err := holdups.ReadSubjectPauses(t.Context(), i.db)
+				if err != nil {
+					t.Error(err)
+				}
+				return len(list)
+			}
+			testenv.Eventually(t, "the pause", func() bool { return pauses() == 1 })
+			if err := command.Process.Signal(sig); err != nil {
+				t.Fatal(err)
+			}
+			if err := command.Wait(); err == nil || !strings.Contains(out.String(), "no message was cancelled") {
+				t.Errorf("the interrupted command = %v %q, want it to fail and say that nothing was cancelled", err, &out)
+			}
+			if got := succeed(t, i.with(nil), "cancel", "--key", "odd", "--dry-run"); pauses() > 0 || got != "would cancel 3 messages\n" {
+				t.Errorf("the interrupted command left %d pauses; afterwards: %s", pauses(), got)
+			}
+		})
+	}
+}
+
+func TestStatus_DoesNotCountCancelledMessagesAsProcessed(t *testing.T) {
+	t.Parallel()
 	i := withOrders(t)
-	lock, err := i.db.Begin(t.Context())
-	if err == nil {
-		defer lock.Rollback(t.Context()) //nolint:errcheck // it only holds a lock
-		_, err = lock.Exec(t.Context(), `LOCK jetbox.operator_action IN SHARE MODE`)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, interrupt := context.WithCancel(t.Context())
-	var out bytes.Buffer
-	var command sync.WaitGroup
-	var code int
-	command.Go(func() {
-		code = run(ctx, []string{"cancel", "--key", "odd", "--yes"}, console{environ: []string{"DATABASE_URL=" + i.with(nil)["DATABASE_URL"]}, stdout: &out, stderr: &out})
-	})
-	pauses := func() int {
-		list, err := holdups.ReadSubjectPauses(t.Context(), i.db)
-		if err != nil {
-			t.Error(err)
-		}
-		return len(list)
-	}
-	testenv.Eventually(t, "the pause", func() bool { return pauses() == 1 })
-	interrupt()
-	command.Wait()
-	if got := succeed(t, i.with(nil), "cancel", "--key", "odd", "--dry-run"); code == exitOK || pauses() > 0 || got != "would cancel 3 messages\n" {
-		t.Errorf("the interrupted command = %d %q, and left %d pauses; afterwards: %s", code, &out, pauses(), got)
+	succeed(t, i.with(nil), "cancel", "--all", "--yes")
+	if got := succeed(t, i.with(nil), "status", "--json"); regexp.MustCompile(`"processed(_per_second)?":(0\.|[1-9])`).MatchString(got) {
+		t.Errorf("status = %s, want nothing processed", got)
 	}
 }
 

@@ -53,7 +53,9 @@ func (c upCommand) printNextSteps(w console, s *settings, own *servers) {
 	if !s.builtin() {
 		var subjects []string
 		for _, h := range s.wanted {
-			subjects = append(subjects, h.Subject)
+			if s.runsQueue(h.QueueName()) {
+				subjects = append(subjects, h.Subject)
+			}
 		}
 		_, _ = fmt.Fprintf(table, "  handlers\t%s\n", strings.Join(subjects, ", "))
 	}

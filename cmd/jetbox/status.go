@@ -42,6 +42,7 @@ type statusReport struct {
 	Repairs   []operator.Repair       `json:"published_again"` // in the last day: a stream had lost it, or the database had moved
 
 	Subscriptions []outbox.SubscriptionStatus `json:"subscriptions"`
+	Queues        []queueReport               `json:"queues"` // empty unless jetbox.yaml has several queues
 }
 
 // most is how many messages at work, and how many schedules, status shows.
@@ -98,6 +99,9 @@ func (c statusCommand) once(ctx context.Context, w console, conn *pgx.Conn, plac
 		return err
 	}
 	r.Broker = place.report(ctx, js, away)
+	if len(place.queues) > 1 {
+		r.Queues = place.reportQueues(ctx, js, away)
+	}
 	if c.JSON {
 		return json.NewEncoder(w.stdout).Encode(r)
 	}
@@ -109,7 +113,7 @@ func (c statusCommand) once(ctx context.Context, w console, conn *pgx.Conn, plac
 
 func readStatus(ctx context.Context, conn *pgx.Conn, f holdups.Facts) (statusReport, error) {
 	r := statusReport{ // no list is null in JSON
-		Outbox: outboxReport{f.Outbox, f.Outbox.OldestPendingAge.Seconds()}, Inbox: []consumerReport{},
+		Outbox: outboxReport{f.Outbox, f.Outbox.OldestPendingAge.Seconds()}, Inbox: []consumerReport{}, Queues: []queueReport{},
 		HoldUps: append([]holdups.Holdup{}, holdups.Find(f)...), Subjects: append([]holdups.SubjectStatus{}, f.Subjects...),
 		Subscriptions: append([]outbox.SubscriptionStatus{}, f.Subscriptions...),
 	}
@@ -143,10 +147,15 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 		{"published", fmt.Sprintf("%s, %s/s in the last minute", words.Number(o.Published), words.Rate(o.PublishedPerSecond))},
 		{"last batch", last},
 		{"relay", relayState(o.Status, f.command("resume relay"))},
-		{"workers", r.Broker.workers()},
 	} {
 		_, _ = fmt.Fprintln(table, line[0]+"\t"+line[1]) // Flush returns the error
 	}
+	if len(r.Queues) == 0 || c.Consumer != "" {
+		_, _ = fmt.Fprintln(table, "workers\t"+r.Broker.workers())
+	}
+	writeRows(table, "\nQUEUE\tCONSUMER\tWORKERS", r.Queues, func(q queueReport) string {
+		return q.Queue + "\t" + q.Consumer + "\t" + q.workers()
+	})
 	writeRows(table, "\nCONSUMER\tPROCESSED\tPER SECOND\tRETRYING\tNEXT ATTEMPT\tDEAD LETTERS", r.Inbox, func(c consumerReport) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%d", c.Consumer, count(c.Processed, r.Capped), words.Rate(c.ProcessedPerSecond), c.Retrying, clock(c.NextAttemptAt), c.DeadLetters)
 	})
