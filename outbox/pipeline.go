@@ -3,11 +3,13 @@ package outbox
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/doorbell"
@@ -39,6 +41,7 @@ type pipeline struct {
 	lease     *lease.Lease
 	health    *health
 	m         *metrics.Relay
+	log       *slog.Logger
 	uncovered chan<- struct{} // signals that the BRIN index needs to be extended
 	waiting   chan<- struct{} // signals that new messages are waiting for their turn
 
@@ -160,7 +163,7 @@ func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 			p.recorded.Add(int64(len(b.Rows) + b.Over))
 			p.bell.Ring() // make the reader poll once more, so that it notices when the stream has caught up
 			p.m.Published.Add(float64(len(b.Rows) - len(b.Dead) - len(b.Held) - len(b.PutOff)))
-			p.m.Dead.Add(float64(len(b.Dead)))
+			p.reportDead(ctx, b.Dead)
 			p.health.recover(p.stream.Config.Name)
 			if unseen += len(b.Rows); unseen >= partitions.CoverEvery {
 				unseen = 0
@@ -170,4 +173,14 @@ func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 		}
 	}
 	return nil
+}
+
+// reportDead counts the dead letters of one batch, and logs a single line for all of them.
+func (p *pipeline) reportDead(ctx context.Context, dead []deadletter.Letter) {
+	if len(dead) == 0 {
+		return
+	}
+	p.m.Dead.Add(float64(len(dead)))
+	p.log.LogAttrs(ctx, slog.LevelError, "messages could not be published and became dead letters: run jetbox dead list to see them",
+		slog.Int("messages", len(dead)), slog.String("first_message_id", dead[0].MessageID.String()), slog.String("first_reason", dead[0].Reason))
 }

@@ -164,7 +164,7 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 	}
 	return &pipeline{
 		stream: s, reader: rd, back: back, discarded: discarded, publisher: pub, ledger: led,
-		bell: l.bell, lease: l.lease, health: l.health, m: l.m, uncovered: l.uncovered, waiting: l.waiting,
+		bell: l.bell, lease: l.lease, health: l.health, m: l.m, log: l.cfg.Logger, uncovered: l.uncovered, waiting: l.waiting,
 	}, nil
 }
 
