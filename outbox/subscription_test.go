@@ -362,6 +362,94 @@ func TestSubscription_DoesNotImportSkippedEventsFromALaterReplay(t *testing.T) {
 	}
 }
 
+// awaitReplay starts a replay, and waits until it has republished the newest event.
+func (s *services) awaitReplay(since time.Time) {
+	s.t.Helper()
+	s.replay(since)
+	testenv.Eventually(s.t, "the replay", func() bool {
+		stream := s.stream("ORDERS")
+		replays := streams.Replays(stream.CachedInfo().Config)
+		last, err := stream.GetLastMsgForSubject(s.t.Context(), "orders.changed")
+		return err == nil && len(replays) > 0 && last.Sequence >= replays[len(replays)-1].Sequence && string(last.Data) == strconv.Itoa(s.sent)
+	})
+}
+
+func TestSubscription_DoesNotMistakeALateCommitForAReplayedEvent(t *testing.T) {
+	t.Parallel()
+	for name, start := range map[string]func(s *services){
+		"start now": func(s *services) {
+			s.subscription.StartNow = true
+			s.startBilling()
+		},
+		"a start time": func(s *services) {
+			s.subscription.StartAt = s.nextMillisecond()
+			s.startBilling()
+		},
+		"an added subject": func(s *services) {
+			s.subscription.Subjects = []string{"orders.other"}
+			stop := s.startBilling()
+			s.publish("orders.unrelated", "0", nil)
+			testenv.Eventually(s.t, "the events to be passed", func() bool { return s.status().Sequence == 3 })
+			stop()
+			s.subscription.Subjects = []string{"orders.other", "orders.changed"}
+			s.startBilling()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newServices(t)
+			s.startOrders()
+			s.emit(1)
+			s.awaitReplay(time.Now().Add(-time.Hour))
+
+			late, err := s.orders.Begin(t.Context())
+			s.must(err)
+			defer late.Rollback(t.Context()) //nolint:errcheck // this fails after the commit
+			_, err = late.Exec(t.Context(), `SELECT jetbox.enqueue('orders.changed', '2')`)
+			s.must(err)
+			s.nextMillisecond()
+			start(s)
+			s.awaitReading()
+			s.must(late.Commit(t.Context()))
+			s.awaitImported("2")
+		})
+	}
+}
+
+func TestSubscription_KeepsTheOrderIfItSkipsAGapAfterAReplayThatWasTooShort(t *testing.T) {
+	t.Parallel()
+	for _, joinsLate := range []bool{false, true} {
+		t.Run(fmt.Sprint("joins late: ", joinsLate), func(t *testing.T) {
+			t.Parallel()
+			s := newServices(t)
+			s.startOrders()
+			if !joinsLate {
+				stop := s.startBilling()
+				s.awaitReading()
+				stop()
+			}
+			s.emit(1)
+			testenv.Eventually(t, "the ledger's row", func() bool {
+				return testenv.Value[bool](t, s.orders, `SELECT EXISTS (SELECT FROM jetbox.relay_batch WHERE n > 0)`)
+			})
+			since := s.nextMillisecond()
+			s.emit(2)
+			s.must(s.stream("ORDERS").Purge(t.Context()))
+			s.nextMillisecond()
+			s.emit(2)
+			s.awaitReplay(since)
+
+			s.startBilling()
+			if !joinsLate {
+				s.awaitGap("")
+				s.must(s.acceptGap())
+			}
+			s.emit(1)
+			s.awaitImported("4 5 6")
+		})
+	}
+}
+
 func TestSubscription_ReportsAGapIfAnotherProgramsStreamIsReplacedWhileItReads(t *testing.T) {
 	t.Parallel()
 	s := newServices(t)

@@ -25,7 +25,7 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 			return err
 		}
 	}
-	if err := im.noteSubjects(ctx); err != nil {
+	if err := im.noteSubjects(ctx, stream); err != nil {
 		return err
 	}
 	b, err := im.findBreak(ctx, stream)
@@ -40,15 +40,13 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 		next.Sequence = replay.Sequence - 1
 		log.LogAttrs(ctx, slog.LevelInfo, "the stream has lost messages, so the subscription is continuing from the publisher's replay")
 	case im.at.GapAccepted:
-		generation, err := currentGeneration(ctx, stream)
-		if err != nil {
+		if err := next.addCutoff(ctx, stream, b.until, nil); err != nil {
 			return err
 		}
 		next.Sequence = b.resumeAfter
 		// If the stream has messages, leave the gap marked as accepted, because more of them may expire before the subscription
 		// reads the first one.
 		next.GapAccepted = info.State.Msgs > 0
-		next.addCutoff(cutoff{Before: b.until, Generation: generation})
 		if !im.at.gapUntil.IsZero() {
 			log.LogAttrs(ctx, slog.LevelWarn, "the subscription is skipping the missing events, because an operator has accepted the gap")
 		}
@@ -70,7 +68,9 @@ func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err err
 		next.CompleteUntil = im.at.createdAt
 	}
 	if !next.CompleteUntil.IsZero() {
-		next.addCutoff(cutoff{Before: next.CompleteUntil})
+		if err := next.addCutoff(ctx, stream, next.CompleteUntil, nil); err != nil {
+			return err
+		}
 	}
 	switch state := info.State; {
 	case next.CompleteUntil.IsZero():

@@ -25,8 +25,8 @@ import (
 // cutoff excludes the replayed events whose ID has a timestamp before a given time.
 type cutoff struct {
 	Before time.Time `json:"before"`
-	// Generation is the publisher's generation when a gap was accepted. The events of this generation are not excluded, because
-	// a partial replay may have recovered some of them from the gap.
+	// Generation is the publisher's generation at the time Before. Only the events of later generations are excluded. An event
+	// of this generation may have an older ID because its transaction committed late, or because the relay was behind.
 	Generation int64 `json:"generation,omitempty"`
 	// Except lists the subjects to which the cutoff does not apply, because the subscription had them before the new
 	// subjects were added.
@@ -42,26 +42,37 @@ func generationOf(h nats.Header) int64 {
 	return generation
 }
 
-// currentGeneration returns the publisher's highest generation, according to the stream's metadata and its last message.
-func currentGeneration(ctx context.Context, stream jetstream.Stream) (generation int64, err error) {
-	info := stream.CachedInfo()
-	for _, r := range streams.Replays(info.Config) {
-		generation = max(generation, r.Generation)
+// generationAt returns the publisher's generation at time t, according to the stream's metadata and the last message that
+// was stored at or before t.
+func generationAt(ctx context.Context, stream jetstream.Stream, t time.Time) (generation int64, err error) {
+	for _, r := range streams.Replays(stream.CachedInfo().Config) {
+		if !r.At.After(t) {
+			generation = max(generation, r.Generation)
+		}
 	}
-	if info.State.Msgs == 0 {
-		return generation, nil
+	sequence, err := sequenceBefore(ctx, stream, t.Add(time.Nanosecond))
+	if err != nil || sequence == 0 {
+		return generation, err
 	}
-	last, err := stream.GetMsg(ctx, info.State.LastSeq)
+	last, err := stream.GetMsg(ctx, sequence)
 	if errors.Is(err, jetstream.ErrMsgNotFound) {
 		return generation, nil
 	}
 	if err != nil {
-		return 0, fmt.Errorf("read the last message: %w", err)
+		return 0, fmt.Errorf("read message %d: %w", sequence, err)
 	}
 	return max(generation, generationOf(last.Header)), nil
 }
 
-func (p *position) addCutoff(c cutoff) { p.Cutoffs = append(slices.Clip(p.Cutoffs), c) }
+// addCutoff records that the subscription has skipped the events before the given time, except those on the given subjects.
+func (p *position) addCutoff(ctx context.Context, stream jetstream.Stream, before time.Time, except []string) error {
+	generation, err := generationAt(ctx, stream, before)
+	if err != nil {
+		return err
+	}
+	p.Cutoffs = append(slices.Clip(p.Cutoffs), cutoff{Before: before, Generation: generation, Except: except})
+	return nil
+}
 
 // excludes reports whether e is a replay of an event that the subscription has already passed.
 func (p *position) excludes(e *event) bool {
@@ -73,13 +84,15 @@ func (p *position) excludes(e *event) bool {
 }
 
 // noteSubjects records the subscription's subjects, with a cutoff if some of them are new.
-func (im *Importer) noteSubjects(ctx context.Context) error {
+func (im *Importer) noteSubjects(ctx context.Context, stream jetstream.Stream) error {
 	next := im.at
 	if slices.Equal(next.Subjects, im.Subjects) {
 		return nil
 	}
 	if slices.ContainsFunc(im.Subjects, func(s string) bool { return !streams.AnyCovers(next.Subjects, s) }) {
-		next.addCutoff(cutoff{Before: next.CompleteUntil, Except: next.Subjects})
+		if err := next.addCutoff(ctx, stream, next.CompleteUntil, next.Subjects); err != nil {
+			return err
+		}
 	}
 	next.Subjects = im.Subjects
 	return im.move(ctx, next)
