@@ -74,6 +74,9 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 	if err != nil {
 		return err
 	}
+	if err := warnAboutSubscribers(ctx, w, conn, f.Subject, "cancellation"); err != nil {
+		return err
+	}
 	if c.DryRun || !c.Yes {
 		n, err := operator.CountCancellable(ctx, conn, f)
 		switch {

@@ -183,3 +183,21 @@ func TestResumeSubject_NamesThePausesThatRemain(t *testing.T) {
 		t.Errorf("resume = %d %q, want a warning about the wider pause", code, stderr)
 	}
 }
+
+func TestCancelAndPause_WarnThatSubscribersAreNotAffected(t *testing.T) {
+	t.Parallel()
+	i := install(t, "")
+	execute(t, i.db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '^jobs[.].+$', true), ('ORDERS', '^orders[.].+$', false)`)
+	for command, warns := range map[string]bool{
+		"cancel --yes --key a":             true,
+		"cancel --yes --subject orders.>":  true,
+		"cancel --yes --subject jobs.mail": false,
+		"pause subject orders.changed":     true,
+		"pause subject jobs.>":             false,
+	} {
+		code, _, stderr := invoke(t, i.with(nil), strings.Fields(command)...)
+		if code != exitOK || strings.Contains(stderr, "any subscribers of ORDERS still process") != warns {
+			t.Errorf("%s = %d %q, want a warning: %t", command, code, stderr, warns)
+		}
+	}
+}

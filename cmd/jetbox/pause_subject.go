@@ -71,6 +71,8 @@ func (c resumeSubjectCommand) set(ctx context.Context, w console, d time.Duratio
 		switch {
 		case err != nil:
 			return err
+		case failure == nil && d > 0:
+			return errors.Join(report(p, current), warnAboutSubscribers(ctx, w, conn, p.Pattern, "pause"))
 		case failure == nil:
 			return report(p, current)
 		}

@@ -72,3 +72,19 @@ func (c acceptGapCommand) Run(ctx context.Context, w console) error {
 		return c.say(w, gap, "the subscription to stream "+c.Stream+" will skip the events that are missing "+(*streams.Gap)(&gap).Period())
 	})
 }
+
+// sharedStreamsSQL finds the streams that are not work queues and accept the subject pattern $1. It compares the pattern as if it
+// were a subject, so it misses a stream that only some expansions of a wildcard lead to.
+const sharedStreamsSQL = `SELECT coalesce(string_agg(name, ', ' ORDER BY name), '') FROM jetbox.relay_stream WHERE NOT queue AND ($1 IN ('', '>') OR $1 ~ takes)`
+
+// warnAboutSubscribers prints a warning if an operation on the subject pattern may include events that other services receive.
+func warnAboutSubscribers(ctx context.Context, w console, conn *pgx.Conn, pattern, operation string) error {
+	var names string
+	if err := conn.QueryRow(ctx, sharedStreamsSQL, pattern).Scan(&names); err != nil {
+		return fmt.Errorf("check whether other services can receive these messages: %w", err)
+	}
+	if names != "" {
+		_, _ = fmt.Fprintf(w.stderr, "warning: the %s applies only to this database's workers; any subscribers of %s still process these events\n", operation, names)
+	}
+	return nil
+}

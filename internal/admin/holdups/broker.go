@@ -50,6 +50,7 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 	info := s.CachedInfo()
 	found := Stream{
 		Name: want.Name, Subjects: streams.Carried(want), Full: full(info), Messages: int64(info.State.Msgs), Replicas: max(1, info.Config.Replicas),
+		Events: info.Config.Retention == jetstream.LimitsPolicy,
 	}
 	// The first message gives the age of the backlog only in a work queue, where every stored message is unfinished. Other
 	// streams also retain finished messages.

@@ -112,6 +112,8 @@ func (s Status) processing(f holdups.Facts) Next {
 	switch {
 	case f.NATS != "":
 		return Next{For: "a worker"}
+	case c == nil && slices.ContainsFunc(f.Streams, func(in holdups.Stream) bool { return in.Events && streams.AnyCovers(in.Subjects, value(s.Subject)) }):
+		return Next{For: "subscribers, whose progress is recorded only in their own databases"}
 	case c == nil:
 		return Next{For: "a consumer (none matches " + value(s.Subject) + ")"}
 	case c.Paused:
