@@ -3,7 +3,9 @@ package inbox_test
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -108,6 +110,51 @@ func TestQueues_TakeTheirBacklogAlongInRollingDeploys(t *testing.T) {
 	e.wantCount(sent, "effects", `SELECT count(*) FROM effect`)
 	e.wantCount(sent, "messages with an effect", `SELECT count(DISTINCT message_id) FROM effect`)
 	e.wantCount(0, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
+}
+
+// writerFunc adapts a function to io.Writer.
+type writerFunc func(p []byte)
+
+func (f writerFunc) Write(p []byte) (int, error) {
+	f(p)
+	return len(p), nil
+}
+
+func TestQueues_AreReplacedEvenIfAnotherOneAppearsDuringTheStart(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	createQueue := func(subject, queue string) {
+		e.publish(subject, "")
+		stop := e.start(e.withQueues(queue), e.effect(subject).InQueue(queue))
+		e.eventuallySettled()
+		stop()
+	}
+	createQueue("a", "x")
+
+	// Hold the new worker at the log line that it writes after it has listed the consumers to replace.
+	listed, proceed := make(chan struct{}), make(chan struct{})
+	hold := sync.OnceFunc(func() {
+		close(listed)
+		select {
+		case <-proceed:
+		case <-t.Context().Done():
+		}
+	})
+	cfg := e.withQueues()
+	cfg.Logger = slog.New(slog.NewTextHandler(writerFunc(func(line []byte) {
+		if strings.Contains(string(line), "replacing another consumer") {
+			hold()
+		}
+	}), nil))
+	e.start(cfg, e.effect("a"), e.effect("b"))
+	<-listed
+	createQueue("b", "y")
+	close(proceed)
+
+	e.publish("a", "")
+	e.publish("b", "")
+	e.eventuallySettled()
+	e.wantCount(4, "effects", `SELECT count(*) FROM effect`)
 }
 
 func TestQueues_NeedAWorkQueue(t *testing.T) {

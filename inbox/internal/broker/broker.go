@@ -125,10 +125,12 @@ func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (jetstream.Co
 		}
 	}
 	consumer, err := b.ensureConsumer(ctx, js)
-	if overlaps(err) {
-		if err = b.makeRoom(ctx, js, err); err == nil {
-			consumer, err = b.ensureConsumer(ctx, js)
+	// Try several times, because a worker that is starting at the same moment may create another overlapping consumer.
+	for attempt := 0; overlaps(err) && attempt < 10; attempt++ {
+		if err := b.makeRoom(ctx, js, err); err != nil {
+			return nil, err
 		}
+		consumer, err = b.ensureConsumer(ctx, js)
 	}
 	if err != nil {
 		return nil, err
