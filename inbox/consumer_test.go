@@ -133,7 +133,7 @@ func TestWorkers_ThatStartTogetherAgreeOnOneConsumer(t *testing.T) {
 }
 
 // If one worker creates a consumer while another is deleting its predecessor, nats-server removes the directory of the
-// new consumer. The test removes the directory itself, because that race is rare.
+// new consumer. That race is rare, so the test simulates it by removing the directory.
 func TestWorker_RecreatesAConsumerThatHasLostItsDirectory(t *testing.T) {
 	t.Parallel()
 	srv := testenv.OwnNATS(t)

@@ -131,7 +131,7 @@ func TestQueues_AreReplacedEvenIfAnotherOneAppearsDuringTheStart(t *testing.T) {
 	}
 	createQueue("a", "x")
 
-	// Hold the new worker at the log line that it writes after it has listed the consumers to replace.
+	// The new worker writes a log line after it has listed the consumers to replace. Block the worker at that point.
 	listed, proceed := make(chan struct{}), make(chan struct{})
 	hold := sync.OnceFunc(func() {
 		close(listed)

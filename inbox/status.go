@@ -25,7 +25,7 @@ type Status struct {
 // Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 type ConsumerStatus struct {
 	Consumer  string
-	Processed int64   // counted messages in the inbox, not including cancelled messages
+	Processed int64   // messages in the inbox, excluding cancelled messages; the count may be capped
 	Retrying  int64   // messages with a failed attempt that are neither done nor dead
 	PerSecond float64 // processed in the last minute, as its mean
 	Dead      int64   // dead letters; the relay's own are under deadletter.Relay

@@ -389,7 +389,7 @@ func TestSubscription_DoesNotMistakeALateCommitForAReplayedEvent(t *testing.T) {
 			s.subscription.Subjects = []string{"orders.other"}
 			stop := s.startBilling()
 			s.publish("orders.unrelated", "0", nil)
-			testenv.Eventually(s.t, "the events to be passed", func() bool { return s.status().Sequence == 3 })
+			testenv.Eventually(s.t, "the subscription to move past the events", func() bool { return s.status().Sequence == 3 })
 			stop()
 			s.subscription.Subjects = []string{"orders.other", "orders.changed"}
 			s.startBilling()

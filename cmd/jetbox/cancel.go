@@ -91,7 +91,8 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 			return err
 		}
 	}
-	// SIGHUP would otherwise kill a process that has no terminal, and leave the cancellation's pause behind.
+	// Treat SIGHUP as an interrupt. Otherwise, it would kill a process that has no terminal, and the pause that the
+	// cancellation sets would stay in effect.
 	if !signal.Ignored(syscall.SIGHUP) {
 		var stop context.CancelFunc
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
@@ -107,8 +108,8 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 		_, _ = fmt.Fprintf(w.stderr, "cancelling %s\n", messages(n))
 	})
 	if err != nil && ctx.Err() != nil {
-		return fmt.Errorf("the cancellation was interrupted, and no message was cancelled unless it was already committing. "+
-			"Running jobs that match may have been stopped. Run the command again to finish: %w", err)
+		return fmt.Errorf("the command was interrupted, so no message was cancelled, unless the cancellation was already being committed. "+
+			"Matching jobs that were running may have been stopped. Run the command again to finish the cancellation: %w", err)
 	}
 	if err != nil {
 		return err

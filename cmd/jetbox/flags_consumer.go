@@ -34,7 +34,7 @@ type consumerPlace struct {
 	broker       natsconn.Config
 	stream, name string
 	declared     []jetstream.StreamConfig // the relay's streams
-	queues       map[string]string        // the consumer of each queue in jetbox.yaml, by the queue's name
+	queues       map[string]string        // maps the name of each queue in jetbox.yaml to its consumer
 	nearUp       bool                     // the data directory contains the jetbox.env that jetbox up writes
 }
 

@@ -84,7 +84,7 @@ func TestCancel_StopsAndEndsItsPauseWhenItIsInterrupted(t *testing.T) {
 		t.Run(sig.String(), func(t *testing.T) {
 			t.Parallel()
 			if signal.Ignored(sig) {
-				t.Skip("the command would inherit that this signal is ignored")
+				t.Skip("this process ignores the signal, so the command would ignore it too")
 			}
 			i := withOrders(t)
 			lock, err := i.db.Begin(t.Context())

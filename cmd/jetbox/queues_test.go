@@ -19,7 +19,7 @@ func TestCommands_DistinguishTheQueuesInTheFile(t *testing.T) {
 	up := launch(t, v, "up", "--queues", "bulk")
 	testenv.Eventually(t, "the banner", func() bool { return strings.Contains(up.stderr.String(), "\nIn another terminal") })
 	if !regexp.MustCompile(`handlers +jobs.export\n`).MatchString(up.stderr.String()) {
-		t.Errorf("the banner does not list only the handler of the selected queue:\n%s", up.stderr.String())
+		t.Errorf("the banner should list only the handler of the selected queue:\n%s", up.stderr.String())
 	}
 
 	rows := regexp.MustCompile(`\nbulk +worker-bulk +listening.*\ndefault +worker +unknown: there is no consumer worker `)

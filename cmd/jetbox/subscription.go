@@ -73,8 +73,8 @@ func (c acceptGapCommand) Run(ctx context.Context, w console) error {
 	})
 }
 
-// sharedStreamsSQL finds the streams that are not work queues and accept the subject pattern $1. It compares the pattern as if it
-// were a subject, so it misses a stream that only some expansions of a wildcard lead to.
+// sharedStreamsSQL finds the streams that are not work queues and accept the subject pattern $1. It treats the pattern as a
+// literal subject, so it can miss a stream that accepts only some of the subjects that a wildcard matches.
 const sharedStreamsSQL = `SELECT coalesce(string_agg(name, ', ' ORDER BY name), '') FROM jetbox.relay_stream WHERE NOT queue AND ($1 IN ('', '>') OR $1 ~ takes)`
 
 // warnAboutSubscribers prints a warning if an operation on the subject pattern may include events that other services receive.

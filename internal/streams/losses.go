@@ -29,7 +29,7 @@ func losses(c jetstream.StreamConfig) (found complaints) {
 		"max_msgs_per_subject is %d, so a new message evicts an older message on the same subject: %s --max-msgs-per-subject=-1", c.MaxMsgsPerSubject, edit)
 	found.note(c.MaxAge > 0 && c.MaxAge < minAge,
 		"max_age is %s, but must be at least %s or unlimited, because older messages are dropped while workers are down: "+
-			"increase it in jetbox.yaml or in RelayConfig.Streams, or, if it is not set there, %s --max-age=%s", c.MaxAge, minAge, edit, minAge)
+			"increase max_age in jetbox.yaml or RelayConfig.Streams. If it is not set there, %s --max-age=%s", c.MaxAge, minAge, edit, minAge)
 	found.note(c.NoAck, "no_ack is true, so publishers get no confirmation that a message was stored: %s --ack", edit)
 	found.note(c.PersistMode == jetstream.AsyncPersistMode,
 		"persist_mode is async, so messages are acknowledged before they are written, and this cannot be changed: drain the stream and delete it")

@@ -117,7 +117,7 @@ func (b *Broker) update(ctx context.Context, js jetstream.JetStream, want jetstr
 			}
 		}
 		c, err := b.put(ctx, js, want, js.CreateOrUpdateConsumer)
-		// Only a work queue is certain to keep its messages when a consumer is deleted.
+		// Recreate the consumer only on a work queue, because other streams may drop messages when a consumer is deleted.
 		if recreate = attempt == 1 && hasLostDirectory(err) && isWorkQueue(ctx, js, b.cfg.Stream); !recreate {
 			return c, err
 		}

@@ -20,7 +20,7 @@ type Queue struct {
 	limit   int // the maximum number of messages in a batch
 	batches chan []*delivery.Delivery
 
-	overhead delivery.Speed // the time that a transaction takes apart from its handlers
+	overhead delivery.Speed // how long a transaction takes, excluding the time spent in its handlers
 
 	mu         sync.Mutex
 	idle, busy int               // the number of processors waiting for a batch, and the number of running batches
@@ -156,8 +156,8 @@ func (q *Queue) begin() {
 // transaction. If so, waiting for a larger batch gains little, because h would process the additional messages one
 // after another anyway.
 //
-// The overhead is measured rather than assumed, because it grows when Postgres is short of CPU. One transaction per
-// message would then increase the load further.
+// The overhead is measured rather than assumed, because it grows when Postgres is short of CPU. Running each message
+// in its own transaction would then increase the load further.
 func (q *Queue) isWorthATransaction(h *delivery.Handler, n int) bool {
 	return h != nil && h.Single && h.Speed.Of(n) >= max(q.overhead.Of(1), time.Millisecond)
 }

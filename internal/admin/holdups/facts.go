@@ -104,7 +104,7 @@ type Stream struct {
 	Messages   int64
 	Oldest     time.Duration // the age of the oldest waiting message, or zero if unknown
 	Replicas   int
-	Events     bool             // whether the stream has retention limits, so that other services can subscribe to it
+	Events     bool             // whether the retention policy is "limits", which allows other services to subscribe
 	StandIn    bool             // whether this is an in-memory substitute for a stream whose files NATS may still have
 	Floor      int64            // the sequence number just before the stream's first message
 	BySubject  map[string]int64 // the number of messages per subject; only for a work queue with at most maxSubjects subjects

@@ -38,8 +38,8 @@ type succeeded struct {
 // from a few examples per group, because only the outbox has the subject. All errors about an unavailable endpoint form one
 // group, whatever the network or proxy error is.
 //
-// On a work queue, a message can move to another consumer and leave its earlier attempts behind. The consumers of work queues
-// therefore count as one reader, whose name is empty.
+// On a work queue, a message can move to another consumer while its earlier attempts stay recorded under the old consumer. The
+// query therefore treats all consumers of work queues as a single reader, whose name is the empty string.
 //
 // It examines the newest 2,000 attempts, which takes 0.1 s. With 20,000 it took a second, and callers timed out on a busy machine.
 const failingSQL = `

@@ -25,8 +25,8 @@ import (
 // cutoff excludes the replayed events whose ID has a timestamp before a given time.
 type cutoff struct {
 	Before time.Time `json:"before"`
-	// Generation is the publisher's generation at the time Before. Only the events of later generations are excluded. An event
-	// of this generation may have an older ID because its transaction committed late, or because the relay was behind.
+	// Generation is the publisher's generation at the cutoff time. Only events of later generations are excluded, because a new
+	// event of this generation can also have an ID from before the cutoff if its transaction committed late or the relay was behind.
 	Generation int64 `json:"generation,omitempty"`
 	// Except lists the subjects to which the cutoff does not apply, because the subscription had them before the new
 	// subjects were added.
