@@ -96,6 +96,20 @@ func TestEnds_AMessageThatTheOutboxHasForgottenExpires(t *testing.T) {
 	}
 }
 
+// After NATS is restored from an older disk, the ledger has rows with sequence numbers that the stream has not reached again.
+func TestEnds_BatchesThatTheStreamHasLostDoNotDelayLaterExpiries(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '', true)`)
+	must(t, db, `INSERT INTO jetbox.relay_batch (stream, seq, epoch, snap, n, stream_created, stream_seq, rewound_to, reason, lost_until, published_at)
+		SELECT 'JOBS', seq, 1, '1:1:', n, 7, stream_seq, rewound_to, 'test', lost_until::pg_snapshot, now() - interval '2 hours'
+		FROM (VALUES (1, 26, 26, NULL, NULL), (2, 0, 0, 0, '1:1:'), (3, 5, 5, NULL, NULL), (4, 5, 10, NULL, NULL)) AS b (seq, n, stream_seq, rewound_to, lost_until)`)
+	must(t, db, `SELECT jetbox.end_dropped('JOBS', '1 hour', 6, '{7}')`)
+	if seq := ask[int64](t, db, `SELECT seq FROM jetbox.relay_dropped`); seq != 3 {
+		t.Errorf("the ledger was examined up to row %d, want 3, which is the last batch that the stream has dropped", seq)
+	}
+}
+
 // Two services each send their results to the other. If the cycle consists only of chained steps, jetbox detects and
 // stops it. If a handler enqueues one of the messages, jetbox lets the cycle continue, because the handler can end it.
 func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {

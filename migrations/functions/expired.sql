@@ -5,7 +5,7 @@
 -- end_dropped marks dropped messages as expired, and returns whether there may be more. It examines the next batches in
 -- the stream's ledger that are older than max_age and precede first_seq, the stream's first message. created lists the
 -- creation times under which the ledger knows the current stream; all messages of an earlier stream with that name are
--- gone.
+-- gone. So are the messages of a batch that the stream has lost, whose sequence numbers may since have been reused.
 CREATE OR REPLACE FUNCTION jetbox.end_dropped(stream text, max_age interval, first_seq bigint, created bigint[]) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_column
@@ -25,7 +25,8 @@ BEGIN
 	SELECT d.seq, d.later INTO place, again FROM jetbox.relay_dropped d WHERE d.stream = end_dropped.stream;
 	SELECT coalesce(max(b.seq), place) INTO upto FROM (
 		SELECT b.seq, sum(b.n) OVER o - b.n < 20000 AND bool_and(b.published_at NOT BETWEEN now() - end_dropped.max_age AND now()
-			AND (b.n = 0 OR b.stream_created <> ALL (created) OR b.stream_seq < first_seq)) OVER o AS gone
+			AND (b.n = 0 OR b.stream_created <> ALL (created) OR b.stream_seq < first_seq
+				OR EXISTS (SELECT FROM jetbox.relay_batch r WHERE r.stream = b.stream AND r.seq > b.seq AND r.rewound_to < b.seq AND r.lost_until IS NOT NULL))) OVER o AS gone
 		FROM (SELECT * FROM jetbox.relay_batch b WHERE b.stream = end_dropped.stream AND b.seq > place ORDER BY b.seq LIMIT 200) b
 		WINDOW o AS (ORDER BY b.seq)) b
 	WHERE b.gone;
