@@ -114,7 +114,15 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 
 const forgetStreamSQL = `WITH kept AS (DELETE FROM jetbox.kept_message WHERE stream = $1) DELETE FROM jetbox.former_stream WHERE name = $1`
 
-// RemovePast deletes the undeclared streams that jetbox created, once they are empty.
+// uncomparedSQL reports whether the relay has yet to compare the messages that it moved out of a work queue with the inboxes.
+// That comparison needs a consumer with an inbox in this database. See afterMove in package repair.
+const uncomparedSQL = `
+SELECT EXISTS (SELECT FROM jetbox.former_stream f WHERE f.name = $1 AND f.queue
+		AND f.confirmed < (SELECT max(b.seq) FROM jetbox.relay_batch b WHERE b.stream = f.name))
+	AND EXISTS (SELECT FROM jetbox.consumer c JOIN jetbox.relay_stream s ON s.name = c.stream WHERE s.queue AND c.seen_at > now() - interval '1 day')`
+
+// RemovePast deletes the undeclared streams that jetbox created, once they are empty. A work queue is kept until the
+// messages that were moved out of it have been processed.
 func (o *Owner) RemovePast(ctx context.Context, db database.DB) error {
 	for _, name := range o.past {
 		info, err := streams.Info(ctx, o.JS, name)
@@ -124,6 +132,13 @@ func (o *Owner) RemovePast(ctx context.Context, db database.DB) error {
 		case err != nil:
 			return err
 		case info.Config.Metadata[streams.MadeBy] == "" || info.State.Msgs > 0 || !slices.Equal(info.Config.Subjects, []string{streams.Nowhere(name)}):
+			continue
+		}
+		var uncompared bool
+		if err := db.QueryRow(ctx, uncomparedSQL, name).Scan(&uncompared); err != nil {
+			return fmt.Errorf("check whether the messages of stream %s have been processed: %w", name, err)
+		}
+		if uncompared {
 			continue
 		}
 		// The stream's messages have been moved to other streams. Delete the stream's records, so that the relay does not look

@@ -54,6 +54,8 @@ type Comparison struct {
 	Log       *slog.Logger
 	Metrics   *metrics.Relay
 	Complete  bool // all published messages have been compared
+
+	movedUpTo map[move]int64 // the last sequence number of the new stream, when the old stream was first found empty
 }
 
 // Run compares the newly published messages with the inbox of every consumer.
@@ -84,8 +86,13 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 		s, err := c.settled(ctx, of)
 		gone := errors.Is(err, jetstream.ErrStreamNotFound)
 		switch {
+		case of.Took != nil && !gone && (of.Name != "" || len(entries) == 0):
+			return nil
 		case of.Took != nil && !gone:
-			return nil // the stream still exists, and its messages are being moved
+			var ready bool
+			if s, ready, err = c.afterMove(ctx, of); !ready {
+				return err
+			}
 		case of.Took != nil:
 			s = of.former()
 		case gone, errors.Is(err, jetstream.ErrConsumerNotFound):
