@@ -65,7 +65,10 @@ func (l *lab) checkStream(ctx context.Context, found map[string]int64) error {
 	reached, ids := map[string]int64{}, map[uint64]string{}
 	mayVanish := slices.Contains(l.plan.allows(), gone) // orders of the API, whose numbers then have a gap
 	err := l.readStream(ctx, func(seq uint64, m jetstream.Msg) {
-		if !follows(reached, m) && !(mayVanish && m.Headers().Get("Jetbox-Key") == "api") {
+		// A next step repeats the number of the message that caused it. If that message was rolled back, the number belongs to
+		// a history that no longer exists.
+		undone := mayVanish && m.Subject() == "jobs.next"
+		if !undone && !follows(reached, m) && !(mayVanish && m.Headers().Get("Jetbox-Key") == "api") {
 			found[inverted]++
 		}
 		// With a turn it may be acked to get another one, and where an answer is to come, it is acked before that.
