@@ -105,25 +105,27 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 		return nil, fmt.Errorf("consumer: check for messages on the added or removed subjects: %w", err)
 	}
 	want.AckWait, want.FilterSubject, want.FilterSubjects = b.cfg.AckWait, "", takes
-	return b.update(ctx, js, want, anew)
-}
-
-// update changes the consumer's configuration to want. If recreate is true, it deletes the consumer first.
-func (b *Broker) update(ctx context.Context, js jetstream.JetStream, want jetstream.ConsumerConfig, recreate bool) (jetstream.Consumer, error) {
-	for attempt := 1; ; attempt++ {
-		if recreate {
-			if err := js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
-				return nil, fmt.Errorf("delete the consumer in order to recreate it: %w", err)
-			}
-		}
-		c, err := b.put(ctx, js, want, js.CreateOrUpdateConsumer)
-		// Recreate the consumer only on a work queue, because other streams may drop messages when a consumer is deleted.
-		if recreate = attempt == 1 && hasLostDirectory(err) && isWorkQueue(ctx, js, b.cfg.Stream); !recreate {
-			return c, err
-		}
+	var c jetstream.Consumer
+	if anew {
+		c, err = b.recreate(ctx, js, want)
+	} else {
+		c, err = b.put(ctx, js, want, js.CreateOrUpdateConsumer)
+	}
+	// Repair the consumer only on a work queue, because other streams may drop messages when a consumer is deleted.
+	if hasLostDirectory(err) && isWorkQueue(ctx, js, b.cfg.Stream) {
 		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "NATS has lost the consumer's files and cannot update it, so the worker is recreating it",
 			slog.String("stream", b.cfg.Stream), slog.Any("error", err))
+		return b.recreate(ctx, js, want)
 	}
+	return c, err
+}
+
+// recreate deletes the consumer, and creates it again with the configuration want.
+func (b *Broker) recreate(ctx context.Context, js jetstream.JetStream, want jetstream.ConsumerConfig) (jetstream.Consumer, error) {
+	if err := js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
+		return nil, fmt.Errorf("delete the consumer in order to recreate it: %w", err)
+	}
+	return b.put(ctx, js, want, js.CreateOrUpdateConsumer)
 }
 
 // hasLostDirectory reports whether an update failed because the consumer's directory is missing on the server.
