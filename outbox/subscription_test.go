@@ -184,6 +184,17 @@ func (s *services) replay(since time.Time) {
 	})
 }
 
+// addSubjectAfterTwoMessages waits until a subscriber of orders.other has passed the stream's two messages, and restarts
+// it with orders.changed as an additional subject.
+func (s *services) addSubjectAfterTwoMessages(stopBilling func()) {
+	s.t.Helper()
+	s.publish("orders.unrelated", "0", nil)
+	testenv.Eventually(s.t, "the subscription to move past the events", func() bool { return s.status().Sequence == 3 })
+	stopBilling()
+	s.subscription.Subjects = []string{"orders.other", "orders.changed"}
+	s.startBilling()
+}
+
 func (s *services) acceptGap() error {
 	return pgx.BeginFunc(s.t.Context(), s.billing, func(tx pgx.Tx) error {
 		_, _, err := outbox.AcceptGap(s.t.Context(), tx, "ORDERS")
@@ -339,11 +350,7 @@ func TestSubscription_DoesNotImportSkippedEventsFromALaterReplay(t *testing.T) {
 			stop := s.startBilling()
 			s.emit(2)
 			s.nextMillisecond()
-			s.publish("orders.unrelated", "0", nil)
-			testenv.Eventually(s.t, "the events to be passed", func() bool { return s.status().Sequence == 3 })
-			stop()
-			s.subscription.Subjects = []string{"orders.other", "orders.changed"}
-			s.startBilling()
+			s.addSubjectAfterTwoMessages(stop)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -388,11 +395,7 @@ func TestSubscription_DoesNotMistakeALateCommitForAReplayedEvent(t *testing.T) {
 		"an added subject": func(s *services) {
 			s.subscription.Subjects = []string{"orders.other"}
 			stop := s.startBilling()
-			s.publish("orders.unrelated", "0", nil)
-			testenv.Eventually(s.t, "the subscription to move past the events", func() bool { return s.status().Sequence == 3 })
-			stop()
-			s.subscription.Subjects = []string{"orders.other", "orders.changed"}
-			s.startBilling()
+			s.addSubjectAfterTwoMessages(stop)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
