@@ -111,10 +111,23 @@ type status struct {
 		Name, Cron, Subject, Error string
 		Paused                     bool
 	}
-	Problems []struct {
-		Level, Check, Stream, Consumer, Subject string
-		Messages                                int
-	} `json:"hold_ups"`
+	Problems []problem `json:"hold_ups"`
+}
+
+type problem struct {
+	Level, Check, Stream, Consumer, Subject string
+	Messages                                int
+}
+
+// withoutReasons replaces the problems about dead letters with one that has no details. jetbox status groups dead
+// letters by reason and reports only three groups, so these details change when a crash changes a reason.
+func withoutReasons(problems []problem) []problem {
+	const check = "dead_letters"
+	others := slices.DeleteFunc(slices.Clone(problems), func(p problem) bool { return p.Check == check })
+	if len(others) < len(problems) {
+		others = append(others, problem{Check: check})
+	}
+	return others
 }
 
 // readStatus runs jetbox status. It also returns a line for each sign that the installation is still recovering.
@@ -147,6 +160,9 @@ func observeStatus(ctx context.Context, in *installation) ([]string, error) {
 	}
 	if s.Broker.Waiting > 0 {
 		lines = append(lines, fmt.Sprintf("%s%d messages are waiting for the worker", unsettled, s.Broker.Waiting))
+	}
+	if len(in.roundsWithCrashes()) > 0 {
+		s.Problems = withoutReasons(s.Problems)
 	}
 	lines = append(lines, fmt.Sprintf("status: %d scheduled, consumer %s of stream %s", s.Outbox.Scheduled, s.Broker.Consumer, s.Broker.Stream))
 	return slices.Concat(lines, describeEach("inbox", s.Inbox), describeEach("running", s.Running), describeEach("awaited", s.Awaited),
