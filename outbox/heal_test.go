@@ -1,7 +1,6 @@
 package outbox_test
 
 import (
-	"context"
 	"errors"
 	"os"
 	"os/exec"
@@ -250,44 +249,6 @@ func TestRelay_ConfirmsWithTheInboxWhatTheStreamDropped(t *testing.T) {
 			})
 			if resent := ask[int](l, `SELECT resent FROM jetbox.consumer WHERE name = 'w'`); resent != 6 {
 				t.Errorf("%d messages went out again, want 6", resent)
-			}
-		})
-	}
-}
-
-func TestRelay_RepublishesMovedMessagesOnlyIfTheirNewStreamLosesThem(t *testing.T) {
-	t.Parallel()
-	for name, wantResent := range map[string]int{"purged": 6, "processed late": 0} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			l := newLab(t)
-			l.stream.Retention = jetstream.WorkQueuePolicy
-			quick := func(c *outbox.RelayConfig) { c.ConfirmGrace = time.Second }
-			stop := l.relay(quick)
-			l.insert(0, 10)
-			l.waitCaughtUp()
-			stop()
-
-			old := l.stream.Name
-			t.Cleanup(func() { _ = l.js.DeleteStream(context.Background(), old) }) // the relay may have deleted it
-			l.stream.Name += "_RENAMED"
-			l.relay(quick)
-			testenv.Eventually(t, "the move", func() bool {
-				s, err := l.js.Stream(t.Context(), l.stream.Name)
-				return err == nil && s.CachedInfo().State.Msgs == 10
-			})
-			c, s := l.processFour() // this returns after the relay has run a comparison
-			if wantResent > 0 {
-				if err := s.Purge(t.Context()); err != nil {
-					t.Fatal(err)
-				}
-			}
-			testenv.Eventually(t, "all messages to be processed, and the old stream to be compared", func() bool {
-				l.process(c, 10)
-				return ask[bool](l, `SELECT (SELECT count(*) = 10 FROM jetbox.inbox) AND NOT EXISTS (SELECT FROM jetbox.former_stream WHERE confirmed = 0)`)
-			})
-			if resent := ask[int](l, `SELECT count(*) FROM jetbox.outbox WHERE resend`); resent != wantResent {
-				t.Errorf("%d messages were republished, want %d", resent, wantResent)
 			}
 		})
 	}

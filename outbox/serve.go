@@ -127,7 +127,9 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 		return nil, err
 	}
 	if !l.cfg.VerifyStreams {
-		l.owner.Fetch(ctx, ledgerConn, s, to)
+		if err := l.owner.Fetch(ctx, led, s, to); err != nil {
+			return nil, err
+		}
 	}
 	if !l.cfg.VerifyStreams && to.CachedInfo().Config.Retention == jetstream.LimitsPolicy {
 		if err := repair.AnnounceReplay(ctx, ledgerConn, l.js, s.Config.Name, led.Seq, led.Generation); err != nil {

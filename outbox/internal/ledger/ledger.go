@@ -111,7 +111,12 @@ func (l *Ledger) insert(ctx context.Context, db database.DB, b *records.Batch) e
 	if len(b.Rows) > 0 {
 		args["first"], args["last"] = b.FirstID(), b.LastID()
 	}
-	tag, err := db.Exec(ctx, appendSQL, args)
+	return l.write(ctx, db, appendSQL, args)
+}
+
+// write runs a statement that appends one row to the ledger.
+func (l *Ledger) write(ctx context.Context, db database.DB, sql string, args pgx.StrictNamedArgs) error {
+	tag, err := db.Exec(ctx, sql, args)
 	switch {
 	case database.Code(err) == "23505":
 		return ErrRewound // a rewind or a new leader has already written this row

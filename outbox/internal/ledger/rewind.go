@@ -28,14 +28,17 @@ const FurtherBackSQL = `
 	SELECT r.rewound_to FROM back JOIN jetbox.relay_batch r ON r.stream = @stream AND r.seq > back.seq AND r.rewound_to < back.seq`
 
 // rewindSQL appends the position of an older row under a higher generation. The generation is at least the current Unix
-// time, so it exceeds any generation that was lost in a restore.
+// time, so it exceeds any generation that was lost in a restore. If the stream has lost messages that were moved to it from
+// another stream, the relay returns to the beginning of the outbox, because they can be older than any of the stream's batches.
 const rewindSQL = `
 WITH RECURSIVE newest AS (
 	SELECT coalesce(max(seq), 0) AS seq FROM jetbox.relay_batch WHERE stream = @stream
 ), back (seq) AS (
 	SELECT CASE @target::bigint WHEN -1 THEN seq ELSE @target END FROM newest` + FurtherBackSQL + `
 ), furthest AS (
-	SELECT min(seq) AS seq FROM back
+	SELECT CASE WHEN @lost AND EXISTS (SELECT FROM jetbox.relay_batch m WHERE m.stream = @stream AND m.seq > b.seq AND m.moved_xid IS NOT NULL)
+		THEN 0 ELSE b.seq END AS seq
+	FROM (SELECT min(seq) AS seq FROM back) b
 )
 INSERT INTO jetbox.relay_batch (stream, seq, epoch, generation, rewound_to, reason, snap, prev_snap, pos_id, n, stream_created, stream_seq, lost_until)
 SELECT @stream, newest.seq + 1, lease.epoch,

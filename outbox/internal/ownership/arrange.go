@@ -25,7 +25,7 @@ import (
 // 1. Arrange removes the subject from the old stream and adds it to the new one. NATS leaves the subject's messages in
 // the old stream, where no worker receives them any more.
 // 2. Fetch copies these messages to the new stream in order, and deletes each from the old stream once the new one has
-// acknowledged it.
+// acknowledged it. It then records the move in the new stream's ledger, so that the relay notices if they are lost.
 // 3. The new stream's pipeline then publishes newer messages, so the messages of a key stay in order.
 //
 // If Fetch fails, newer messages do not wait for it. A periodic task restarts the pipeline, which calls Fetch again.
@@ -114,15 +114,7 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 
 const forgetStreamSQL = `WITH kept AS (DELETE FROM jetbox.kept_message WHERE stream = $1) DELETE FROM jetbox.former_stream WHERE name = $1`
 
-// uncomparedSQL reports whether the relay has yet to compare the messages that it moved out of a work queue with the inboxes.
-// That comparison needs a consumer with an inbox in this database. See afterMove in package repair.
-const uncomparedSQL = `
-SELECT EXISTS (SELECT FROM jetbox.former_stream f WHERE f.name = $1 AND f.queue
-		AND f.confirmed < (SELECT max(b.seq) FROM jetbox.relay_batch b WHERE b.stream = f.name))
-	AND EXISTS (SELECT FROM jetbox.consumer c JOIN jetbox.relay_stream s ON s.name = c.stream WHERE s.queue AND c.seen_at > now() - interval '1 day')`
-
-// RemovePast deletes the undeclared streams that jetbox created, once they are empty. A work queue is kept until the
-// messages that were moved out of it have been processed.
+// RemovePast deletes the undeclared streams that jetbox created, once they are empty.
 func (o *Owner) RemovePast(ctx context.Context, db database.DB) error {
 	for _, name := range o.past {
 		info, err := streams.Info(ctx, o.JS, name)
@@ -132,13 +124,6 @@ func (o *Owner) RemovePast(ctx context.Context, db database.DB) error {
 		case err != nil:
 			return err
 		case info.Config.Metadata[streams.MadeBy] == "" || info.State.Msgs > 0 || !slices.Equal(info.Config.Subjects, []string{streams.Nowhere(name)}):
-			continue
-		}
-		var uncompared bool
-		if err := db.QueryRow(ctx, uncomparedSQL, name).Scan(&uncompared); err != nil {
-			return fmt.Errorf("check whether the messages of stream %s have been processed: %w", name, err)
-		}
-		if uncompared {
 			continue
 		}
 		// The stream's messages have been moved to other streams. Delete the stream's records, so that the relay does not look

@@ -23,12 +23,16 @@ FROM jetbox.relay_stream`
 // subjects. The oldest position is well defined, because snapshots from one primary are totally ordered. A stream that
 // has published nothing counts as being at the beginning. The contents of a newly declared stream are recorded as
 // unknown.
+//
+// Any changed stream may receive the unfinished messages of the other changed work queues, so its new row announces a
+// move. $4 and $5 are the results of changedQueues.
 const (
 	declareSQL = `
 WITH forgotten AS (DELETE FROM jetbox.relay_stream)
-INSERT INTO jetbox.relay_batch (stream, seq, epoch, generation, rewound_to, reason, snap, n, stream_created, stream_seq)
+INSERT INTO jetbox.relay_batch (stream, seq, epoch, generation, rewound_to, reason, snap, n, stream_created, stream_seq, moved_xid)
 SELECT d.name, coalesce(p.seq, 0) + 1, $2, coalesce(p.generation, 0), coalesce(back.seq, 0), '` + ledger.DeclaredAnew + `', oldest.snap, 0,
-	CASE WHEN s.name IS NOT NULL THEN p.stream_created END, CASE WHEN s.name IS NOT NULL THEN p.stream_seq END
+	CASE WHEN s.name IS NOT NULL THEN p.stream_created END, CASE WHEN s.name IS NOT NULL THEN p.stream_seq END,
+	(SELECT pg_snapshot_xmin(q.snap) FROM unnest($4::text[], $5::text[]::pg_snapshot[]) AS q (name, snap) WHERE q.name <> d.name ORDER BY 1 LIMIT 1)
 FROM unnest($1::text[], $3::text[]) AS d (name, takes)
 LEFT JOIN jetbox.relay_stream s USING (name)
 LEFT JOIN LATERAL (SELECT * FROM jetbox.relay_batch b WHERE b.stream = d.name ORDER BY b.seq DESC LIMIT 1) p ON true
@@ -97,14 +101,46 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 	if err := tx.QueryRow(ctx, carryOverSQL).Scan(&knownLogs, &truncatedUntil); err != nil {
 		return fmt.Errorf("read the state of the declared streams: %w", err)
 	}
+	queues, finished, err := changedQueues(ctx, tx, names, takes)
+	if err != nil {
+		return err
+	}
 	return cmp.Or(
 		database.Exec(ctx, tx, "record the removed streams", keepFormerSQL, names),
 		database.Exec(ctx, tx, "save the streams' positions", keepPositionsSQL),
 		database.Exec(ctx, tx, "register the expected consumers", expectSQL, logs, logTakes),
-		database.Exec(ctx, tx, "set the positions of the changed streams", declareSQL, names, epoch, takes),
+		database.Exec(ctx, tx, "set the positions of the changed streams", declareSQL, names, epoch, takes, queues, finished),
 		database.Exec(ctx, tx, "record the declared streams", nameStreamsSQL, names, takes, append(knownLogs, logs...), truncatedUntil),
 		database.Exec(ctx, tx, "record that the consumers' subjects have changed", takeOverSQL),
 	)
+}
+
+// changedQueuesSQL lists the work queues that are being removed or whose subjects are changing. For each, it returns the
+// last batch whose messages have all left the stream and have been compared with the inboxes.
+const changedQueuesSQL = `
+SELECT s.name, least(coalesce(s.settled, 0), (SELECT min(coalesce(c.confirmed, 0)) FROM jetbox.consumer c WHERE c.stream = s.name)) AS batch
+FROM jetbox.relay_stream s
+WHERE s.queue AND (s.name, s.takes) NOT IN (SELECT * FROM unnest($1::text[], $2::text[]))`
+
+// changedQueues returns the work queues that may be losing subjects. For each, it also returns a snapshot whose visible
+// messages have all finished.
+func changedQueues(ctx context.Context, tx pgx.Tx, names, takes []string) (queues, finished []string, err error) {
+	type queue struct {
+		Name  string
+		Batch int64
+	}
+	list, err := database.Collect[queue](ctx, tx, "list the changed work queues", changedQueuesSQL, names, takes)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, q := range list {
+		snap, err := ledger.Snapshot(ctx, tx, q.Name, q.Batch)
+		if err != nil {
+			return nil, nil, err
+		}
+		queues, finished = append(queues, q.Name), append(finished, snap)
+	}
+	return queues, finished, nil
 }
 
 // noteKindSQL records whether a stream is a work queue. jetbox.inbox_state needs to know, because on a work queue a message that one

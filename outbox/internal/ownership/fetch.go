@@ -13,40 +13,60 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
+	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
+	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
-// Fetch moves the messages of a stream's subjects out of the other streams. If it fails, a periodic task retries it.
-func (o *Owner) Fetch(ctx context.Context, db database.DB, s *declared.Stream, to jetstream.Stream) {
+// Fetch moves the messages of a stream's subjects out of the other streams, and records the move in the stream's ledger.
+// It returns an error only if it cannot record the move. If the move itself fails, a periodic task retries it.
+func (o *Owner) Fetch(ctx context.Context, led *ledger.Ledger, s *declared.Stream, to jetstream.Stream) error {
 	s.Incomplete.Store(false)
 	names := slices.Clone(o.past)
 	for _, other := range o.Streams {
 		names = append(names, other.Config.Name)
 	}
+	copied := false
 	for _, name := range names {
 		if name == s.Config.Name {
 			continue
 		}
-		if err := o.fetchFrom(ctx, db, name, to); err != nil && ctx.Err() == nil {
+		n, err := o.fetchFrom(ctx, led.Conn, name, to)
+		copied = copied || n > 0
+		if err != nil && ctx.Err() == nil {
 			s.Incomplete.Store(true)
 			o.Log.LogAttrs(ctx, slog.LevelWarn, "could not move messages from the stream that previously had their subject, will retry",
 				slog.String("from", name), slog.String("to", s.Config.Name), slog.Any("error", err))
 		}
 	}
-}
-
-func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to jetstream.Stream) error {
-	from, err := o.JS.Stream(ctx, name)
-	if errors.Is(err, jetstream.ErrStreamNotFound) {
+	if s.Incomplete.Load() {
 		return nil
 	}
+	return led.RecordMove(ctx, copied, func() (records.State, error) {
+		info, err := streams.Info(ctx, o.JS, s.Config.Name)
+		if err != nil {
+			return records.State{}, err
+		}
+		if led.Created != 0 && (!streams.IsOf(info, led.Created) || int64(info.State.LastSeq) < led.Last) {
+			return records.State{}, ledger.ErrRewound // the stream lost messages during the move, which the next pipeline repairs
+		}
+		return records.State{Created: streams.Incarnation(info), LastSeq: info.State.LastSeq}, nil
+	})
+}
+
+// fetchFrom moves the messages of the stream's subjects out of the named stream, and returns how many it moved.
+func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to jetstream.Stream) (total int, err error) {
+	from, err := o.JS.Stream(ctx, name)
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
+		return total, nil
+	}
 	if err != nil {
-		return err
+		return total, err
 	}
 	interest := streams.NewInterest(to)
 	for _, subject := range streams.Carried(to.CachedInfo().Config) {
 		left, err := from.Info(ctx, jetstream.WithSubjectFilter(subject))
 		if err != nil {
-			return err
+			return total, err
 		}
 		if len(left.State.Subjects) == 0 {
 			continue
@@ -54,20 +74,21 @@ func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to j
 		for one := range left.State.Subjects {
 			takes, err := interest.Takes(one)
 			if err != nil {
-				return err
+				return total, err
 			}
 			if !takes {
-				return errors.New("no consumer subscribes to " + one + ", and the new stream has interest retention, so it would drop the messages")
+				return total, errors.New("no consumer subscribes to " + one + ", and the new stream has interest retention, so it would drop the messages")
 			}
 		}
 		if err := allHaveCome(ctx, from, to, subject); err != nil {
-			return err
+			return total, err
 		}
-		if err := o.move(ctx, db, left, to.CachedInfo().Config, subject); err != nil {
-			return err
+		n, err := o.move(ctx, db, left, to.CachedInfo().Config, subject)
+		if total += n; err != nil {
+			return total, err
 		}
 	}
-	return nil
+	return total, nil
 }
 
 // allHaveCome checks that the new stream has every consumer that still has pending messages in the old stream, and

@@ -34,17 +34,17 @@ type move struct {
 	refused []error // the errors of messages that the new stream has permanently rejected; these messages stay in the old stream
 }
 
-// move moves the messages of subject from the old stream to the subject's new stream.
-func (o *Owner) move(ctx context.Context, db database.DB, old *jetstream.StreamInfo, to jetstream.StreamConfig, subject string) error {
+// move moves the messages of subject from the old stream to the subject's new stream, and returns how many it moved.
+func (o *Owner) move(ctx context.Context, db database.DB, old *jetstream.StreamInfo, to jetstream.StreamConfig, subject string) (int, error) {
 	from, err := o.JS.Stream(ctx, old.Config.Name)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	// Ask the stream's leader, because mirrors also answer direct requests and may lack messages.
 	from.CachedInfo().Config.AllowDirect = false
 	m := &move{js: o.JS, from: from, old: old, to: to, subject: subject}
 	if m.kept, err = readKept(ctx, db, old); err != nil {
-		return err
+		return 0, err
 	}
 	o.Busy(to.Name, fmt.Errorf("the messages of %s are being moved from stream %s", subject, old.Config.Name))
 	total, err := m.all(ctx)
@@ -52,7 +52,7 @@ func (o *Owner) move(ctx context.Context, db database.DB, old *jetstream.StreamI
 		o.Log.LogAttrs(ctx, slog.LevelInfo, "moved messages to the stream that now has their subject",
 			slog.String("subject", subject), slog.String("from", old.Config.Name), slog.String("to", to.Name), slog.Int("messages", total))
 	}
-	return errors.Join(err, errors.Join(m.refused...))
+	return total, errors.Join(err, errors.Join(m.refused...))
 }
 
 func (m *move) all(ctx context.Context) (total int, err error) {

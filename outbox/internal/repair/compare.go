@@ -34,16 +34,17 @@ type confirmed struct {
 }
 
 // consumersSQL lists the consumers to compare. It skips consumers that have had no worker during the retention period. A
-// work queue that was removed from jetbox.yaml is compared as a whole, because it may never have had a consumer.
+// work queue that was removed from jetbox.yaml is compared as a whole, because it may never have had a consumer. It
+// comes first, so that its lost messages are not also enqueued for the stream that has taken over their subjects.
 const consumersSQL = `
+SELECT name AS stream, '' AS name, confirmed, NULL AS filters, true AS done, takes AS took FROM jetbox.former_stream WHERE queue IS DISTINCT FROM false
+UNION ALL
 SELECT c.stream, c.name, c.confirmed, c.filters,
-	f.name IS NOT NULL OR c.confirmed IS NOT DISTINCT FROM (SELECT coalesce(max(b.seq), 0) FROM jetbox.relay_batch b WHERE b.stream = c.stream) AS done,
-	f.takes AS took
+	f.name IS NOT NULL OR c.confirmed IS NOT DISTINCT FROM (SELECT coalesce(max(b.seq), 0) FROM jetbox.relay_batch b WHERE b.stream = c.stream),
+	f.takes
 FROM jetbox.consumer c LEFT JOIN jetbox.former_stream f ON f.name = c.stream
 WHERE c.seen_at > now() - greatest($1::interval, '1 day')
-	AND (NOT f.queue OR f.name IS NULL AND c.stream IN (SELECT name FROM jetbox.relay_stream))
-UNION ALL
-SELECT name, '', confirmed, NULL, true, takes FROM jetbox.former_stream WHERE queue IS DISTINCT FROM false`
+	AND (NOT f.queue OR f.name IS NULL AND c.stream IN (SELECT name FROM jetbox.relay_stream))`
 
 // Comparison compares what the relay has published with the inboxes.
 type Comparison struct {
@@ -55,7 +56,7 @@ type Comparison struct {
 	Metrics   *metrics.Relay
 	Complete  bool // all published messages have been compared
 
-	movedUpTo map[move]int64 // the last sequence number of the new stream, when the old stream was first found empty
+	formerLeft bool // the current run has not finished with a work queue that was removed and deleted
 }
 
 // Run compares the newly published messages with the inbox of every consumer.
@@ -65,6 +66,7 @@ func (c *Comparison) Run(ctx context.Context) error {
 		return err
 	}
 	c.Complete = !slices.ContainsFunc(consumers, func(of confirmed) bool { return !of.Done })
+	c.formerLeft = false
 	// Consumers that are up to date are included, because their subjects may have changed.
 	for _, of := range consumers {
 		if failed := c.consumer(ctx, of); failed != nil { // one failure must not block the other consumers
@@ -86,13 +88,8 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 		s, err := c.settled(ctx, of)
 		gone := errors.Is(err, jetstream.ErrStreamNotFound)
 		switch {
-		case of.Took != nil && !gone && (of.Name != "" || len(entries) == 0):
-			return nil
 		case of.Took != nil && !gone:
-			var ready bool
-			if s, ready, err = c.afterMove(ctx, of); !ready {
-				return err
-			}
+			return nil // the stream still exists, and its messages are being moved
 		case of.Took != nil:
 			s = of.former()
 		case gone, errors.Is(err, jetstream.ErrConsumerNotFound):
@@ -106,7 +103,10 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 			return database.Exec(ctx, c.Conn, "begin", beginSQL, of.Stream, of.Name, streams.Incarnation(s.stream).UnixNano(), int64(s.stream.State.FirstSeq),
 				s.filters, s.stream.Config.Retention == jetstream.InterestPolicy)
 		}
-		if n := slices.IndexFunc(entries, func(e entry) bool { return e.StreamSeq > s.upTo && streams.IsOf(s.stream, e.Created) }); n >= 0 {
+		tooEarly := func(e entry) bool {
+			return e.StreamSeq > s.upTo && streams.IsOf(s.stream, e.Created) || e.Moved && c.formerLeft && of.Took == nil
+		}
+		if n := slices.IndexFunc(entries, tooEarly); n >= 0 {
 			entries = entries[:n]
 		}
 		if len(entries) == 0 {
@@ -117,6 +117,7 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 		}
 		of.UpTo = &entries[len(entries)-1].Seq
 	}
+	c.formerLeft = c.formerLeft || of.Name == ""
 	return nil
 }
 
@@ -164,10 +165,12 @@ func (c *Comparison) settled(ctx context.Context, of confirmed) (s settled, err 
 // beginSQL sets a consumer's checkpoint to just before the oldest message that the stream still holds, because earlier
 // messages were not meant for the consumer. On an interest stream, the checkpoint is set to the newest batch, because
 // such a stream holds nothing from before the consumer existed. This statement never moves an existing checkpoint
-// forward.
+// forward. It does not skip a move unless a later message has left the stream, because a move may have brought no messages
+// although the old stream had lost some.
 const beginSQL = `
 UPDATE jetbox.consumer SET filters = $5, confirmed = least(confirmed, (
-	SELECT coalesce(max(seq), 0) FROM jetbox.relay_batch WHERE stream = $1 AND (stream_created = $3 AND stream_seq < $4 OR $6)))
+	SELECT coalesce(max(seq), 0) FROM jetbox.relay_batch WHERE stream = $1 AND (stream_created = $3 AND stream_seq < $4 OR $6)), (
+	SELECT min(seq) - 1 FROM jetbox.relay_batch WHERE stream = $1 AND moved_xid IS NOT NULL AND stream_created = $3 AND stream_seq >= $4 - 1))
 WHERE stream = $1 AND name = $2`
 
 // entriesSQL lists the next ledger rows, up to the first row that is too recent to compare. A timestamp in the future
@@ -179,7 +182,8 @@ WHERE stream = $1 AND name = $2`
 const entriesSQL = `
 SELECT seq, NOT again AND seq > coalesce(lag(seq) OVER (ORDER BY seq), $2, 0) + 1 AS after_gap,
 	CASE WHEN again THEN 0 ELSE coalesce(first_id, 0) END AS first, coalesce(last_id, 0) AS last, coalesce(stream_created, 0) AS created,
-	CASE WHEN again THEN 0 ELSE coalesce(stream_seq, 0) END AS stream_seq, pos_id IS NOT NULL AS in_window, clock_timestamp() - published_at AS age
+	CASE WHEN again THEN 0 ELSE coalesce(stream_seq, 0) END AS stream_seq, pos_id IS NOT NULL AS in_window, clock_timestamp() - published_at AS age,
+	NOT again AND moved_xid IS NOT NULL AND rewound_to IS NULL AS moved
 FROM (
 	SELECT b.*, bool_and(published_at NOT BETWEEN clock_timestamp() - $3::interval AND clock_timestamp()) OVER (ORDER BY seq) AS old,
 		EXISTS (SELECT FROM jetbox.relay_batch r WHERE r.stream = $1 AND r.seq > b.seq AND r.rewound_to < b.seq AND r.lost_until IS NOT NULL) AS again
@@ -191,6 +195,7 @@ type entry struct {
 	Seq, First, Last, Created, StreamSeq int64
 	InWindow                             bool
 	AfterGap                             bool // the preceding ledger rows were pruned before they were compared
+	Moved                                bool // the row completes a move of messages from other streams
 	Age                                  time.Duration
 }
 
@@ -263,20 +268,29 @@ ORDER BY id`
 	// covers an id range. The visibility test uses functions to keep the planner from using the xid index, which would
 	// scan the whole window for each batch.
 	ofWindowSQL = `pg_visible_in_snapshot(o.xid, b.snap) AND NOT pg_visible_in_snapshot(o.xid, b.prev_snap)`
+	// ofMoveSQL finds the rows that the stream took over from other work queues, including rows that those queues had already
+	// lost. It skips messages that have been enqueued again since the move.
+	ofMoveSQL = `o.xid >= b.moved_xid AND o.xid < pg_snapshot_xmax(b.snap) AND jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid)
+		AND o.subject ~ @has AND o.subject ~ @takes
+		AND o.message_id NOT IN (SELECT r.message_id FROM jetbox.outbox r, jetbox.relay_batch m
+			WHERE m.stream = @stream AND m.seq = @seq AND r.resend AND r.xid >= pg_snapshot_xmin(coalesce(m.prev_snap, m.snap))
+				AND NOT jetbox.covers(m.snap, m.prev_snap, m.pos_id, r.id, r.xid))`
 )
 
 // resend enqueues the lost messages of e again. They are then published like any other row.
 func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n int, err error) {
 	maxAge, queue := s.stream.Config.MaxAge, s.stream.Config.Retention == jetstream.WorkQueuePolicy
-	if e.AfterGap && queue { // the ledger rows before this entry were pruned, so search all ids to include the stragglers of those batches
-		e.First, e.Last, e.InWindow = 1, math.MaxInt64, false
+	rows := ofPollSQL
+	switch {
+	case e.AfterGap && queue: // the ledger rows before this entry were pruned, so search all ids to include the stragglers of those batches
+		e.First, e.Last = 1, math.MaxInt64
+	case e.Moved && queue:
+		e.First, e.Last, rows = 1, math.MaxInt64, ofMoveSQL
+	case e.InWindow:
+		rows = ofWindowSQL
 	}
 	if e.First == 0 || maxAge > 0 && e.Age > maxAge-time.Second { // messages that the stream dropped because of max_age are not lost
 		return 0, nil
-	}
-	rows := ofPollSQL
-	if e.InWindow {
-		rows = ofWindowSQL
 	}
 	takes := s.filters
 	if len(takes) == 0 {

@@ -74,6 +74,8 @@ func TestStragglers_AreTheMessagesThatOnlyTheStreamWouldStillHave(t *testing.T) 
 		settled  = `UPDATE jetbox.relay_stream SET settled = 1;`
 		compared = `UPDATE jetbox.consumer SET confirmed = 1;`
 		rewound  = `INSERT INTO jetbox.relay_batch (stream, seq, epoch, snap, n, rewound_to) SELECT name, 2, 1, '1:1:', 0, 0 FROM jetbox.relay_stream;`
+		moved    = `INSERT INTO jetbox.relay_batch (stream, seq, epoch, snap, n, moved_xid)
+			SELECT b.stream, 2, 1, b.snap, 0, o.xid FROM jetbox.relay_batch b, jetbox.outbox o;`
 	)
 	for name, tt := range map[string]struct {
 		age, state string
@@ -85,6 +87,7 @@ func TestStragglers_AreTheMessagesThatOnlyTheStreamWouldStillHave(t *testing.T) 
 		"compared but still there":      {age: "0", state: consumer + compared, kept: true},
 		"of another consumer's subject": {age: "0", state: consumer + compared + `UPDATE jetbox.consumer SET filters = '{x.y}'`, kept: true},
 		"lost after it was compared":    {age: "0", state: consumer + settled + compared + rewound, kept: true},
+		"moved to the stream since":     {age: "0", state: consumer + settled + compared + moved, kept: true},
 		"gone and compared":             {age: "0", state: consumer + settled + compared},
 		"taken by an unknown program":   {age: "0", state: settled},
 		"not on a work queue":           {age: "0", state: `UPDATE jetbox.relay_stream SET queue = false`},

@@ -80,12 +80,6 @@ type localConsumer struct {
 const localConsumersSQL = `
 SELECT name, coalesce(nullif(filters, '{}'), '{>}') AS filters, coalesce(confirmed, 0) AS confirmed FROM jetbox.consumer WHERE stream = $1`
 
-// snapshotSQL returns the snapshot of a batch. If the relay has since been rewound to an earlier batch, it returns the
-// snapshot of that earlier batch.
-const snapshotSQL = `
-WITH RECURSIVE back (seq) AS (SELECT @batch::bigint` + ledger.FurtherBackSQL + `)
-SELECT coalesce((SELECT coalesce(prev_snap, snap) FROM jetbox.relay_batch WHERE stream = @stream AND seq = (SELECT min(seq) FROM back)), '1:1:')::text`
-
 func (s Stragglers) watermarksOf(ctx context.Context, q queue) (watermarks, error) {
 	locals, err := database.Collect[localConsumer](ctx, s.Conn, "list consumers", localConsumersSQL, q.Name)
 	if err != nil {
@@ -110,8 +104,8 @@ func (s Stragglers) watermarksOf(ctx context.Context, q queue) (watermarks, erro
 		marks = append(marks, foreign...)
 	}
 	for i, m := range marks {
-		if err := s.Conn.QueryRow(ctx, snapshotSQL, pgx.StrictNamedArgs{"stream": q.Name, "batch": m.batch}).Scan(&marks[i].snapshot); err != nil {
-			return nil, fmt.Errorf("read the ledger: %w", err)
+		if marks[i].snapshot, err = ledger.Snapshot(ctx, s.Conn, q.Name, m.batch); err != nil {
+			return nil, err
 		}
 	}
 	return marks, nil
