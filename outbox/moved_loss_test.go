@@ -36,8 +36,9 @@ var subjectMoves = map[string]func(*change) subjectMove{
 	},
 }
 
-// fill publishes ten messages on the subject .b with the configuration from before the move. If the new stream exists
-// already, it gets a message that leaves the stream again, so that its ledger has a finished batch after those ten.
+// fill publishes ten messages on the subject .b with the configuration from before the move. If the destination stream
+// already exists, fill also publishes one message to it and then purges it, so that the destination's ledger has a
+// finished batch that is newer than the ten messages.
 func (c *change) fill(m subjectMove) {
 	c.t.Helper()
 	stop := c.runs(m.before...)

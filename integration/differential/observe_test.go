@@ -119,8 +119,8 @@ type problem struct {
 	Messages                                int
 }
 
-// withoutReasons replaces the problems about dead letters with one that has no details. jetbox status groups dead
-// letters by reason and reports only three groups, so these details change when a crash changes a reason.
+// withoutReasons replaces all dead-letter problems with a single problem that has no details. jetbox status groups dead
+// letters by reason and reports at most three groups, so the details differ if a crash changes a dead letter's reason.
 func withoutReasons(problems []problem) []problem {
 	const check = "dead_letters"
 	others := slices.DeleteFunc(slices.Clone(problems), func(p problem) bool { return p.Check == check })

@@ -28,8 +28,9 @@ const FurtherBackSQL = `
 	SELECT r.rewound_to FROM back JOIN jetbox.relay_batch r ON r.stream = @stream AND r.seq > back.seq AND r.rewound_to < back.seq`
 
 // rewindSQL appends the position of an older row under a higher generation. The generation is at least the current Unix
-// time, so it exceeds any generation that was lost in a restore. If the stream has lost messages that were moved to it from
-// another stream, the relay returns to the beginning of the outbox, because they can be older than any of the stream's batches.
+// time, so it exceeds any generation that was lost in a restore. If a rewind after a loss goes back past a move from another
+// stream, the relay restarts at the beginning of the outbox, because the moved messages can be older than any of this
+// stream's batches.
 const rewindSQL = `
 WITH RECURSIVE newest AS (
 	SELECT coalesce(max(seq), 0) AS seq FROM jetbox.relay_batch WHERE stream = @stream

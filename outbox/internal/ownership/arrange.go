@@ -25,7 +25,8 @@ import (
 // 1. Arrange removes the subject from the old stream and adds it to the new one. NATS leaves the subject's messages in
 // the old stream, where no worker receives them any more.
 // 2. Fetch copies these messages to the new stream in order, and deletes each from the old stream once the new one has
-// acknowledged it. It then records the move in the new stream's ledger, so that the relay notices if they are lost.
+// acknowledged it. It then records the move in the new stream's ledger, so that the relay can detect a loss of
+// the moved messages.
 // 3. The new stream's pipeline then publishes newer messages, so the messages of a key stay in order.
 //
 // If Fetch fails, newer messages do not wait for it. A periodic task restarts the pipeline, which calls Fetch again.

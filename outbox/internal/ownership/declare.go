@@ -24,8 +24,9 @@ FROM jetbox.relay_stream`
 // has published nothing counts as being at the beginning. The contents of a newly declared stream are recorded as
 // unknown.
 //
-// Any changed stream may receive the unfinished messages of the other changed work queues, so its new row announces a
-// move. $4 and $5 are the results of changedQueues.
+// A stream whose subjects change may receive unfinished messages from any other work queue that is changed or removed at
+// the same time. If there is such a queue, the stream's new ledger row announces a move by setting moved_xid. $4 and $5
+// are the queue names and snapshots that changedQueues returns.
 const (
 	declareSQL = `
 WITH forgotten AS (DELETE FROM jetbox.relay_stream)
@@ -122,8 +123,8 @@ SELECT s.name, least(coalesce(s.settled, 0), (SELECT min(coalesce(c.confirmed, 0
 FROM jetbox.relay_stream s
 WHERE s.queue AND (s.name, s.takes) NOT IN (SELECT * FROM unnest($1::text[], $2::text[]))`
 
-// changedQueues returns the work queues that may be losing subjects. For each, it also returns a snapshot whose visible
-// messages have all finished.
+// changedQueues returns the work queues whose subjects may be moving to another stream. For each queue, it also returns
+// a Postgres snapshot in which only finished messages of that queue are visible.
 func changedQueues(ctx context.Context, tx pgx.Tx, names, takes []string) (queues, finished []string, err error) {
 	type queue struct {
 		Name  string

@@ -47,13 +47,14 @@ func (o *Owner) Fetch(ctx context.Context, led *ledger.Ledger, s *declared.Strea
 			return records.State{}, err
 		}
 		if led.Created != 0 && (!streams.IsOf(info, led.Created) || int64(info.State.LastSeq) < led.Last) {
-			return records.State{}, ledger.ErrRewound // the stream lost messages during the move, which the next pipeline repairs
+			return records.State{}, ledger.ErrRewound // the stream lost messages during the move; a pipeline restart repairs this
 		}
 		return records.State{Created: streams.Incarnation(info), LastSeq: info.State.LastSeq}, nil
 	})
 }
 
-// fetchFrom moves the messages of the stream's subjects out of the named stream, and returns how many it moved.
+// fetchFrom moves messages from the named stream to the stream "to" if that stream now has their subjects. It returns the
+// number of messages moved.
 func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to jetstream.Stream) (total int, err error) {
 	from, err := o.JS.Stream(ctx, name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {

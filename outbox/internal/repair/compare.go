@@ -34,8 +34,9 @@ type confirmed struct {
 }
 
 // consumersSQL lists the consumers to compare. It skips consumers that have had no worker during the retention period. A
-// work queue that was removed from jetbox.yaml is compared as a whole, because it may never have had a consumer. It
-// comes first, so that its lost messages are not also enqueued for the stream that has taken over their subjects.
+// work queue that was removed from jetbox.yaml is compared as a whole, because it may never have had a consumer. Removed
+// queues are listed first, so that their lost messages are not enqueued a second time by the comparison for the stream
+// that has taken over their subjects.
 const consumersSQL = `
 SELECT name AS stream, '' AS name, confirmed, NULL AS filters, true AS done, takes AS took FROM jetbox.former_stream WHERE queue IS DISTINCT FROM false
 UNION ALL
@@ -56,7 +57,7 @@ type Comparison struct {
 	Metrics   *metrics.Relay
 	Complete  bool // all published messages have been compared
 
-	formerLeft bool // the current run has not finished with a work queue that was removed and deleted
+	formerLeft bool // this run reached maxRounds while comparing a removed work queue, so moves are not compared yet
 }
 
 // Run compares the newly published messages with the inbox of every consumer.
@@ -89,7 +90,7 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 		gone := errors.Is(err, jetstream.ErrStreamNotFound)
 		switch {
 		case of.Took != nil && !gone:
-			return nil // the stream still exists, and its messages are being moved
+			return nil // a stream that was removed from jetbox.yaml is compared only after it has been deleted from NATS
 		case of.Took != nil:
 			s = of.former()
 		case gone, errors.Is(err, jetstream.ErrConsumerNotFound):
@@ -165,8 +166,10 @@ func (c *Comparison) settled(ctx context.Context, of confirmed) (s settled, err 
 // beginSQL sets a consumer's checkpoint to just before the oldest message that the stream still holds, because earlier
 // messages were not meant for the consumer. On an interest stream, the checkpoint is set to the newest batch, because
 // such a stream holds nothing from before the consumer existed. This statement never moves an existing checkpoint
-// forward. It does not skip a move unless a later message has left the stream, because a move may have brought no messages
-// although the old stream had lost some.
+// forward.
+//
+// The checkpoint also stays before the ledger rows of a move, unless a message published after the move has already left
+// the stream. Even a move that copied no messages must be compared, because the old stream may have lost them.
 const beginSQL = `
 UPDATE jetbox.consumer SET filters = $5, confirmed = least(confirmed, (
 	SELECT coalesce(max(seq), 0) FROM jetbox.relay_batch WHERE stream = $1 AND (stream_created = $3 AND stream_seq < $4 OR $6)), (
@@ -268,8 +271,8 @@ ORDER BY id`
 	// covers an id range. The visibility test uses functions to keep the planner from using the xid index, which would
 	// scan the whole window for each batch.
 	ofWindowSQL = `pg_visible_in_snapshot(o.xid, b.snap) AND NOT pg_visible_in_snapshot(o.xid, b.prev_snap)`
-	// ofMoveSQL finds the rows that the stream took over from other work queues, including rows that those queues had already
-	// lost. It skips messages that have been enqueued again since the move.
+	// ofMoveSQL finds the outbox rows of the messages that the stream took over from other work queues, including messages
+	// that those queues had lost before the move. It skips messages that have been enqueued again since the move.
 	ofMoveSQL = `o.xid >= b.moved_xid AND o.xid < pg_snapshot_xmax(b.snap) AND jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid)
 		AND o.subject ~ @has AND o.subject ~ @takes
 		AND o.message_id NOT IN (SELECT r.message_id FROM jetbox.outbox r, jetbox.relay_batch m
