@@ -3,6 +3,7 @@ package outbox_test
 import (
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -163,4 +164,28 @@ func TestRelay_DeliversEachMovedMessageOnceWhicheverStreamLosesIt(t *testing.T) 
 			cases.Wait()
 		})
 	}
+}
+
+// The stream that receives the subject has been idle, and its position is recorded only every few seconds.
+func TestRelay_DoesNotAlsoRepublishMovedMessagesAfterAGracefulStop(t *testing.T) {
+	t.Parallel()
+	c := &change{lab: newLab(t)}
+	m := subjectMoves["to an existing stream"](c)
+	stop := c.runs(m.before...)
+	testenv.Eventually(t, "both streams to record a position", func() bool {
+		return ask[int](c.lab, `SELECT count(DISTINCT stream) FROM jetbox.relay_batch`) == 2
+	})
+	c.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT $1, to_json(i) FROM generate_series(0, 9) i`, c.prefix+".b")
+	c.waitCaughtUp()
+	for range 2 { // a reader has processed the result of one poll when it starts the next
+		since := ask[time.Time](c.lab, `SELECT clock_timestamp()`)
+		testenv.Eventually(t, "both streams to be polled", func() bool {
+			c.exec(`SELECT jetbox.announce()`)
+			return ask[bool](c.lab, `SELECT count(*) = 2 FROM pg_stat_activity
+				WHERE datname = current_database() AND application_name = 'jetbox relay reader' AND query_start > $1`, since)
+		})
+	}
+	stop()
+	c.runs(m.after...)
+	c.finish(c.consume(m.to()), 10)
 }

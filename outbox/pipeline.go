@@ -61,7 +61,10 @@ func (p *pipeline) Run(ctx, work context.Context) error {
 	p.reader.Out = read
 	g.Go(func() error {
 		defer close(read)
-		return p.read(reading)
+		if err := p.read(reading); err != nil || stages.Err() != nil {
+			return err
+		}
+		return p.reader.Flush(stages)
 	})
 	g.Go(func() error { return pass(stages, read, encoded, p.Encode) })
 	g.Go(func() error { return pass(stages, encoded, published, p.publisher.Publish) })

@@ -71,6 +71,7 @@ type Reader struct {
 	found    records.Batch // rows that have been read but not yet sent
 	polled   int64         // when the open window was created, or zero if an earlier pipeline created it
 	recorded time.Time
+	unsent   records.Position // the position after the latest poll, if that poll was empty and no batch was sent for it
 }
 
 // Found is the result of one poll, which is a single statement and so has a single snapshot.
@@ -91,7 +92,7 @@ func (r *Reader) Next(ctx context.Context) (n int, err error) {
 		}
 		r.Metrics.Poll(len(p.Rows), p.Overflow)
 		r.Progress.Found(r.polled, len(p.Rows))
-		r.polled = p.At
+		r.polled, r.unsent = p.At, records.Position{}
 		if !p.Overflow {
 			return len(p.Rows), r.sendPoll(ctx, p)
 		}
@@ -124,8 +125,20 @@ func (r *Reader) sendPoll(ctx context.Context, f Found) error {
 	}
 	r.At = records.Position{Snap: f.Snap} // the last batch marks the whole poll as read
 	if len(f.Rows) == 0 && (!r.Others || time.Since(r.recorded) < recordIdle) {
+		r.unsent = r.At
 		return nil
 	}
+	return r.send(ctx)
+}
+
+// Flush sends the position that empty polls have reached since the last batch. The relay calls it when it stops. If the
+// next relay has a different configuration, the changed streams resume from the oldest position of any stream, so an
+// outdated position would cause messages to be published twice.
+func (r *Reader) Flush(ctx context.Context) error {
+	if !r.Others || r.unsent.Snap == "" {
+		return nil
+	}
+	r.At = r.unsent
 	return r.send(ctx)
 }
 
