@@ -25,6 +25,14 @@ const StandInFor = 24 * time.Hour
 // RecreateCommand is what an operator runs to confirm that the files of the streams are lost.
 const RecreateCommand = "jetbox stream recreate"
 
+// subjectsOverlap is the error code with which NATS rejects a stream whose subjects overlap with those of an existing stream.
+const subjectsOverlap jetstream.ErrorCode = 10065
+
+// Overlaps reports whether err means that another stream has some of the requested subjects.
+func Overlaps(err error) bool {
+	return errors.Is(err, &jetstream.APIError{ErrorCode: subjectsOverlap})
+}
+
 // StandIn creates a stand-in for the stream want.
 func StandIn(ctx context.Context, js jetstream.JetStream, want jetstream.StreamConfig) error {
 	c := anew(ctx, js, want)

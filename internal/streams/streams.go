@@ -193,7 +193,7 @@ func remedy(ctx context.Context, js jetstream.JetStream, c jetstream.StreamConfi
 		return ": " + inFile(c, "max_bytes: 1000000000")
 	case 10002, 10028, 10047, 10122: // more than the account or the server has left
 		return ": " + inFile(c, "max_bytes: N") + ", where N is no more than the available storage"
-	case 10065: // subjects overlap with an existing stream
+	case subjectsOverlap:
 		return ": declare " + inTheWay(ctx, js, c) + " under streams in jetbox.yaml, or give " + c.Name + " different subjects"
 	}
 	return ""

@@ -42,7 +42,13 @@ func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.St
 			o.Log.LogAttrs(ctx, slog.LevelWarn, "creating a missing stream as declared, because "+change, slog.String("stream", s.Name))
 			continue
 		}
-		if err := streams.StandIn(ctx, o.JS, s); err != nil {
+		err = streams.StandIn(ctx, o.JS, s)
+		if streams.Overlaps(err) { // the server can read its files, which date from before the subjects moved to this stream
+			o.Log.LogAttrs(ctx, slog.LevelWarn, "creating a missing stream as declared, because NATS has returned to a state in which "+
+				"another stream had its subjects", slog.String("stream", s.Name))
+			continue
+		}
+		if err != nil {
 			return err
 		}
 		o.Log.LogAttrs(ctx, slog.LevelError, "a stream is missing after a NATS restart, so the relay created a temporary in-memory replacement. "+

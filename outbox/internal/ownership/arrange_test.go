@@ -15,6 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/postgres"
+	"github.com/jetboxhq/jetbox/outbox/internal/relaytest"
 )
 
 // mute is a JetStream in which one stream does not respond, as during a leader election.
@@ -62,5 +63,37 @@ func TestArrange_TriesAgainWhileAnOldStreamDoesNotAnswer(t *testing.T) {
 	}
 	if err := arrange(js, renamed); err != nil {
 		t.Errorf("arrange = %v, once the stream answers", err)
+	}
+}
+
+// NATS was restored from a copy that is older than the stream to which a subject has moved.
+func TestArrange_CreatesAMissingStreamWhoseSubjectIsBackInTheOldStream(t *testing.T) {
+	t.Parallel()
+	db, nc := testenv.Database(t), testenv.NATS(t)
+	js, err := jetstream.New(nc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	subject := testenv.Subject(t)
+	stream := func(name string, subjects ...string) jetstream.StreamConfig {
+		cfg := streams.Default()
+		cfg.Name, cfg.Subjects = strings.ToUpper(subject)+name, subjects
+		t.Cleanup(func() { _ = js.DeleteStream(context.Background(), cfg.Name) }) // the stream may never have been created
+		return cfg
+	}
+	arrange := func(configs ...jetstream.StreamConfig) {
+		o := &Owner{NC: nc, JS: js, Streams: declared.New(configs), Log: slog.New(slog.DiscardHandler)}
+		if err := o.Arrange(t.Context(), relaytest.Connect(t, db), false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	arrange(stream("", subject+".a", subject+".b"))
+	missing := stream("-NEW", subject+".b")
+	testenv.Exec(t, db, `INSERT INTO jetbox.relay_batch (stream, seq, epoch, snap, n, stream_created) VALUES ($1, 1, 0, '1:1:', 0, 1)`, missing.Name)
+	testenv.Exec(t, db, `UPDATE jetbox.relay_lease SET nats_server = 'before the restart'`)
+
+	arrange(stream("", subject+".a"), missing)
+	if got, err := js.StreamNameBySubject(t.Context(), subject+".b"); got != missing.Name {
+		t.Errorf("the subject belongs to stream %q (%v), want %s", got, err, missing.Name)
 	}
 }
