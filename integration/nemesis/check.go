@@ -162,10 +162,11 @@ var ledgerInvariants = []invariant{
 	{"ledger rows written by a replaced relay", `SELECT count(*) FROM (
 		SELECT epoch, lag(epoch) OVER (PARTITION BY stream ORDER BY seq) AS before FROM jetbox.relay_batch) b WHERE epoch < before`},
 	{"duplicate ledger sequence numbers", `SELECT count(*) - count(DISTINCT (stream, seq)) FROM jetbox.relay_batch`},
+	// A row that completes a move repeats the position of the preceding row, which may be a rewind.
 	{"ledger positions that move backwards", `SELECT count(*) FROM (
-		SELECT rewound_to, pg_snapshot_xmax(snap) AS at,
+		SELECT rewound_to, moved_xid, pg_snapshot_xmax(snap) AS at,
 			max(pg_snapshot_xmax(snap)) OVER (PARTITION BY stream, generation ORDER BY seq) AS best
-		FROM jetbox.relay_batch) b WHERE at < best AND rewound_to IS NULL`},
+		FROM jetbox.relay_batch) b WHERE at < best AND rewound_to IS NULL AND moved_xid IS NULL`},
 }
 
 // check counts every violation by the name of its invariant.
