@@ -166,7 +166,7 @@ func TestRelay_DeliversEachMovedMessageOnceWhicheverStreamLosesIt(t *testing.T) 
 	}
 }
 
-// The stream that receives the subject has been idle, and its position is recorded only every few seconds.
+// The subject moves to an idle stream. While the relay is running, it records an idle stream's position only every 10 seconds.
 func TestRelay_DoesNotAlsoRepublishMovedMessagesAfterAGracefulStop(t *testing.T) {
 	t.Parallel()
 	c := &change{lab: newLab(t)}
@@ -177,7 +177,7 @@ func TestRelay_DoesNotAlsoRepublishMovedMessagesAfterAGracefulStop(t *testing.T)
 	})
 	c.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT $1, to_json(i) FROM generate_series(0, 9) i`, c.prefix+".b")
 	c.waitCaughtUp()
-	for range 2 { // a reader has processed the result of one poll when it starts the next
+	for range 2 { // wait for two polls, because the start of the second proves that the reader has processed the first
 		since := ask[time.Time](c.lab, `SELECT clock_timestamp()`)
 		testenv.Eventually(t, "both streams to be polled", func() bool {
 			c.exec(`SELECT jetbox.announce()`)

@@ -162,7 +162,8 @@ var ledgerInvariants = []invariant{
 	{"ledger rows written by a replaced relay", `SELECT count(*) FROM (
 		SELECT epoch, lag(epoch) OVER (PARTITION BY stream ORDER BY seq) AS before FROM jetbox.relay_batch) b WHERE epoch < before`},
 	{"duplicate ledger sequence numbers", `SELECT count(*) - count(DISTINCT (stream, seq)) FROM jetbox.relay_batch`},
-	// A row that completes a move repeats the position of the preceding row, which may be a rewind.
+	// A ledger row that completes a move of messages between streams is exempt, because it copies the position of the
+	// preceding row, which may have been rewound.
 	{"ledger positions that move backwards", `SELECT count(*) FROM (
 		SELECT rewound_to, moved_xid, pg_snapshot_xmax(snap) AS at,
 			max(pg_snapshot_xmax(snap)) OVER (PARTITION BY stream, generation ORDER BY seq) AS best

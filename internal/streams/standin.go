@@ -28,7 +28,7 @@ const RecreateCommand = "jetbox stream recreate"
 // subjectsOverlap is the error code with which NATS rejects a stream whose subjects overlap with those of an existing stream.
 const subjectsOverlap jetstream.ErrorCode = 10065
 
-// Overlaps reports whether err means that another stream has some of the requested subjects.
+// Overlaps reports whether err means that NATS rejected a stream because its subjects overlap with those of another stream.
 func Overlaps(err error) bool {
 	return errors.Is(err, &jetstream.APIError{ErrorCode: subjectsOverlap})
 }

@@ -43,9 +43,11 @@ func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.St
 			continue
 		}
 		err = streams.StandIn(ctx, o.JS, s)
-		if streams.Overlaps(err) { // the server can read its files, which date from before the subjects moved to this stream
-			o.Log.LogAttrs(ctx, slog.LevelWarn, "creating a missing stream as declared, because NATS has returned to a state in which "+
-				"another stream had its subjects", slog.String("stream", s.Name))
+		if streams.Overlaps(err) {
+			// NATS loaded the other stream, so the encryption key is correct and no stand-in is needed. The server's
+			// data predates the move of the subjects to this stream.
+			o.Log.LogAttrs(ctx, slog.LevelWarn, "creating a missing stream as declared, because another stream has some "+
+				"of its subjects. NATS was probably restored from an older backup", slog.String("stream", s.Name))
 			continue
 		}
 		if err != nil {

@@ -66,7 +66,7 @@ func TestArrange_TriesAgainWhileAnOldStreamDoesNotAnswer(t *testing.T) {
 	}
 }
 
-// NATS was restored from a copy that is older than the stream to which a subject has moved.
+// A subject was moved to a new stream, and NATS was then restored from a backup taken before that stream was created.
 func TestArrange_CreatesAMissingStreamWhoseSubjectIsBackInTheOldStream(t *testing.T) {
 	t.Parallel()
 	db, nc := testenv.Database(t), testenv.NATS(t)

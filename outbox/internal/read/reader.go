@@ -131,9 +131,10 @@ func (r *Reader) sendPoll(ctx context.Context, f Found) error {
 	return r.send(ctx)
 }
 
-// Flush sends the position that empty polls have reached since the last batch. The relay calls it when it stops. If the
-// next relay has a different configuration, the changed streams resume from the oldest position of any stream, so an
-// outdated position would cause messages to be published twice.
+// Flush sends an empty batch to record the reader's position, if empty polls have advanced it since the last batch. It does
+// nothing if the relay has only one stream. The relay calls Flush during a graceful shutdown, because the next relay rewinds
+// any stream whose subjects have changed to the oldest position among all streams. A stale position would therefore cause
+// messages to be published twice.
 func (r *Reader) Flush(ctx context.Context) error {
 	if !r.Others || r.unsent.Snap == "" {
 		return nil
