@@ -10,9 +10,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/lease"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 	"github.com/jetboxhq/jetbox/outbox/internal/turns"
@@ -48,6 +50,12 @@ func (l *Ledger) Load(ctx context.Context) (at records.Position, err error) {
 		return at, fmt.Errorf("load the relay's position: %w", err)
 	}
 	return at, nil
+}
+
+// Matches reports whether the stream is the incarnation that the loaded row refers to, and has reached the sequence number
+// that the row records. If it is not, the stream has lost messages.
+func (l *Ledger) Matches(info *jetstream.StreamInfo) bool {
+	return streams.IsOf(info, l.Created) && info.State.LastSeq >= uint64(l.Last)
 }
 
 // appendSQL adds a row to the ledger, unless the lease has a newer epoch. Even without that check, the primary key would

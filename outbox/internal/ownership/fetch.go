@@ -46,7 +46,7 @@ func (o *Owner) Fetch(ctx context.Context, led *ledger.Ledger, s *declared.Strea
 		if err != nil {
 			return records.State{}, err
 		}
-		if led.Created != 0 && (!streams.IsOf(info, led.Created) || int64(info.State.LastSeq) < led.Last) {
+		if led.Created != 0 && !led.Matches(info) {
 			return records.State{}, ledger.ErrRewound // the stream lost messages during the move; a pipeline restart repairs this
 		}
 		return records.State{Created: streams.Incarnation(info), LastSeq: info.State.LastSeq}, nil

@@ -34,9 +34,10 @@ type confirmed struct {
 }
 
 // consumersSQL lists the consumers to compare. It skips consumers that have had no worker during the retention period. A
-// work queue that was removed from jetbox.yaml is compared as a whole, because it may never have had a consumer. Removed
-// queues are listed first, so that their lost messages are not enqueued a second time by the comparison for the stream
-// that has taken over their subjects.
+// work queue that was removed from jetbox.yaml is compared as a whole, because it may never have had a consumer.
+//
+// Removed queues are listed first. Otherwise the relay could republish a lost message twice: once for the subject's new
+// stream, and again for the removed queue.
 const consumersSQL = `
 SELECT name AS stream, '' AS name, confirmed, NULL AS filters, true AS done, takes AS took FROM jetbox.former_stream WHERE queue IS DISTINCT FROM false
 UNION ALL

@@ -48,11 +48,11 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 	if err != nil {
 		return err
 	}
-	has := records.State{Created: streams.Incarnation(info), LastSeq: info.State.LastSeq}
-	recreated := !streams.IsOf(info, newest.Created)
-	if !recreated && has.LastSeq >= uint64(newest.Last) {
+	if newest.Matches(info) {
 		return noteSettled(ctx, db, info)
 	}
+	has := records.State{Created: streams.Incarnation(info), LastSeq: info.State.LastSeq}
+	recreated := !streams.IsOf(info, newest.Created)
 	reason := "the stream had lost messages"
 	target, err := intact(ctx, db, info, has)
 	if recreated && l.OwnBroker && info.Config.Retention == jetstream.WorkQueuePolicy {
