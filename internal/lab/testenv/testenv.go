@@ -41,6 +41,14 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
+// Slow marks a test that takes long. It is skipped with -short, so "make test" leaves it to "make test-slow".
+func Slow(t testing.TB) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("slow: make test-slow runs it")
+	}
+}
+
 // Eventually fails the test unless cond becomes true within a minute.
 func Eventually(t testing.TB, what string, cond func() bool) {
 	t.Helper()
