@@ -15,6 +15,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/tracing"
@@ -95,14 +96,16 @@ func isSubject(s string) bool {
 		!slices.Contains(tokens[:len(tokens)-1], ">")
 }
 
-// Connections returns the number of connections that the worker's pool should have. Each queue needs one for every concurrent
-// batch, and two for maintenance and health checks.
+// Connections returns the number of connections that the worker's pool should have: one for each concurrent batch, and
+// two for maintenance and health checks. The queues share their connections, so together they need at most 16, or twice
+// the largest Concurrency if that is more. A larger pool allows more batches to run concurrently.
 func (c WorkerConfig) Connections() int {
-	n := 0
+	sum, largest := 0, defaultConcurrency
 	for _, name := range c.selectedQueues() {
-		n += cmp.Or(c.Queues[name].Concurrency, c.Concurrency, defaultConcurrency) + 2
+		n := cmp.Or(c.Queues[name].Concurrency, c.Concurrency, defaultConcurrency)
+		sum, largest = sum+n, max(largest, n)
 	}
-	return n
+	return min(sum, 2*largest) + transact.Spare
 }
 
 // Consumes reports whether a worker with this configuration and these handlers receives the messages of subject.

@@ -2,6 +2,7 @@ package inbox_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -98,14 +99,9 @@ func observeSessions(t *testing.T, seed uint64, batch int) []string {
 			return err
 		}
 	}
-	db, err := pgxpool.NewWithConfig(t.Context(), pool)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(db.Close)
 	cfg := e.config()
 	cfg.BatchSize, cfg.Concurrency, cfg.MaxAttempts = batch, 1, 1
-	e.startOn(db, e.dial, cfg, handlers...)
+	e.startOn(e.open(pool), e.dial, cfg, handlers...)
 	e.eventuallySettled()
 	e.wantNoTrace()
 	e.wantCount(messages, "messages that started with an untouched session", `SELECT count(*) FROM seen WHERE n > 0 AND state = $1`,
@@ -173,5 +169,79 @@ func TestWorker_WarnsAndRunsIfItMayNotReadTheCatalog(t *testing.T) {
 	c.wantEffects(1)
 	if !log.has("cannot detect functions and triggers") {
 		t.Error("the worker did not log a warning")
+	}
+}
+
+// open returns a pool that is closed when the test ends.
+func (e *env) open(cfg *pgxpool.Config) *pgxpool.Pool {
+	e.t.Helper()
+	db, err := pgxpool.NewWithConfig(e.t.Context(), cfg)
+	if err != nil {
+		e.t.Fatal(err)
+	}
+	e.t.Cleanup(db.Close)
+	return db
+}
+
+// PgBouncer has one connection, and another client is always waiting for it. That client therefore sees the session
+// immediately after each of the worker's transactions.
+func TestWorker_ResetsASessionBeforePgBouncerPassesItOn(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE FUNCTION public.bill(m jetbox.message) RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', 'a', false) $$;
+		CREATE FUNCTION public.look(m jetbox.message) RETURNS text LANGUAGE sql AS $$ SELECT current_setting('timezone') $$;
+		GRANT USAGE ON SCHEMA jetbox TO pg_monitor`)
+	bouncer := testenv.StartPgBouncer(t, e.db.Config().ConnConfig, "transaction", 1)
+	pool, err := pgxpool.ParseConfig(bouncer.URL + "&default_query_exec_mode=cache_describe&timezone=Asia/Tokyo")
+	if err != nil {
+		t.Fatal(err)
+	}
+	other := e.open(pool.Copy())
+	stopOther := testenv.Start(t, func(ctx context.Context) error {
+		for ctx.Err() == nil {
+			var tenant string
+			err := other.QueryRow(context.WithoutCancel(ctx), `SELECT coalesce(current_setting('app.tenant', true), '')`).Scan(&tenant)
+			if err != nil || tenant != "" {
+				return errors.Join(err, fmt.Errorf("another client saw the tenant %q", tenant))
+			}
+		}
+		return nil
+	})
+	for range 10 {
+		e.publish("bill", "1")
+		e.publish("look", "1")
+	}
+	_, stop := e.startOn(e.open(pool), e.dial, e.config(),
+		inbox.SQLFunction(e.subject("bill"), "public.bill"), inbox.SQLFunctionAs("pg_monitor", e.subject("look"), "public.look"))
+	e.eventuallySettled()
+	stop()
+	stopOther()
+	e.wantNoTrace()
+	e.wantCount(10, "messages that ran in the URL's time zone", `SELECT count(*) FROM jetbox.inbox WHERE result #>> '{}' = 'Asia/Tokyo'`)
+	bouncer.WantUnchanged(t)
+}
+
+func TestWorker_ReadsAtomicFunctionsWithoutLockingTheirTables(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE TABLE public.archive (n int);
+		CREATE FUNCTION public.archived() RETURNS bigint LANGUAGE sql BEGIN ATOMIC SELECT count(*) FROM public.archive; END;
+		CREATE FUNCTION public.brief(m jetbox.message) RETURNS text LANGUAGE sql RETURN set_config('app.tenant', lower(m.subject), true);
+		CREATE FUNCTION public.lasting(m jetbox.message) RETURNS text LANGUAGE sql RETURN set_config('app.tenant', true::text, NOT true)`)
+	tx, err := e.db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = tx.Rollback(context.Background()) }()
+	if _, err := tx.Exec(t.Context(), `LOCK TABLE public.archive`); err != nil {
+		t.Fatal(err)
+	}
+	cfg, log := e.journaled()
+	e.publish("brief", "1")
+	e.publish("lasting", "1")
+	e.start(cfg, inbox.SQLFunction(e.subject("brief"), "public.brief"), inbox.SQLFunction(e.subject("lasting"), "public.lasting"))
+	e.eventuallySettled()
+	if !log.has("runs in its own transaction", "set_config in brief()") || !log.has("the session is reset", "other than true in lasting()") {
+		t.Error("the worker did not tell a local setting from a setting for the session")
 	}
 }

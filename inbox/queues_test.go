@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -187,5 +188,37 @@ func TestNewWorker_ExplainsMistakesInQueues(t *testing.T) {
 		if _, err := inbox.NewWorker(e.db, e.dial, c.cfg, c.handlers...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("NewWorker = %v, want an error with %q", err, want)
 		}
+	}
+}
+
+func TestQueues_ShareThePoolWithoutStarvingEachOther(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	cfg, handlers := e.withQueues(), []inbox.Handler{e.effect("mail")}
+	cfg.BatchSize = 1
+	var blocked atomic.Int32
+	release := make(chan struct{})
+	defer close(release)
+	for _, name := range []string{"a", "b", "c", "d", "e"} {
+		cfg.Queues[name] = inbox.Queue{}
+		handlers = append(handlers, inbox.HandleTx(e.subject(name), func(context.Context, pgx.Tx, inbox.Message[[]byte]) (none, error) {
+			blocked.Add(1)
+			<-release
+			return none{}, nil
+		}).InQueue(name))
+		for range 10 {
+			e.publish(name, "")
+		}
+	}
+	pool := e.db.Config()
+	if pool.MaxConns = int32(cfg.Connections()); pool.MaxConns != 18 {
+		t.Errorf("six queues need %d connections, want 18", pool.MaxConns)
+	}
+	e.startOn(e.open(pool), e.dial, cfg, handlers...)
+	testenv.Eventually(t, "all connections but one to be blocked", func() bool { return blocked.Load() == 15 })
+	e.publish("mail", "")
+	testenv.Eventually(t, "the mail", func() bool { return query[int](e, `SELECT count(*) FROM effect`) == 1 })
+	if n := blocked.Load(); n != 15 {
+		t.Errorf("the blocked queues hold %d connections, want 15", n)
 	}
 }

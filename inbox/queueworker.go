@@ -11,7 +11,6 @@ import (
 
 	"github.com/cenkalti/backoff/v5"
 	"github.com/google/uuid"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
@@ -48,8 +47,8 @@ type queueWorker struct {
 }
 
 // newQueueWorker returns the worker for one queue. defaultConsumer is the consumer of the default queue.
-func newQueueWorker(db *pgxpool.Pool, dial Dialer, plan queuePlan, defaultConsumer string) (*queueWorker, error) {
-	cfg, handlers := plan.cfg, plan.handlers
+func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, defaultConsumer string) (*queueWorker, error) {
+	db, cfg, handlers := parent.db, plan.cfg, plan.handlers
 	m, err := metrics.New(cfg.Metrics, cfg.Stream, cfg.Consumer)
 	if err != nil {
 		return nil, fmt.Errorf("inbox: register metrics: %w", err)
@@ -64,8 +63,8 @@ func newQueueWorker(db *pgxpool.Pool, dial Dialer, plan queuePlan, defaultConsum
 	for _, h := range w.admission.Handlers {
 		h.Worker = defaultConsumer
 	}
-	w.watchHandlers()
-	w.list = &running.List{Pool: db, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
+	w.watchHandlers(parent.detector)
+	w.list = &running.List{Connection: parent.listing, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
 	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
 	w.broker = broker.New(broker.Config{
 		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, DefaultConsumer: defaultConsumer, FilterSubjects: cfg.FilterSubjects,
@@ -81,8 +80,7 @@ func newQueueWorker(db *pgxpool.Pool, dial Dialer, plan queuePlan, defaultConsum
 }
 
 // watchHandlers sets up the detection of handlers that change their session.
-func (w *queueWorker) watchHandlers() {
-	detector := &isolation.Detector{DB: w.postgres.Pool, Log: w.log}
+func (w *queueWorker) watchHandlers(detector *isolation.Detector) {
 	for _, h := range w.admission.Handlers {
 		if h.Outside {
 			continue

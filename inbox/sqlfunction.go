@@ -158,7 +158,8 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 		return err
 	})
 	if c.role != "" {
-		// For the session: what a function set for that itself would outlive the transaction.
+		// Restore the role for the session, in case the function has set it for the session. This is the value that the
+		// session had before, so nothing is left behind on a pooler's connection.
 		b.Queue(setRoleSQL, c.worker, false).QueryRow(func(row pgx.Row) error {
 			var after string
 			err := row.Scan(&after, nil)
@@ -183,4 +184,4 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 }
 
 // setRoleSQL sets the role, for the session or the transaction, and returns the old one.
-const setRoleSQL = `SELECT current_user, set_config('role', $1, $2)`
+const setRoleSQL = `SELECT current_setting('role'), set_config('role', $1, $2)`

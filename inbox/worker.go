@@ -8,6 +8,10 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
+	"github.com/jetboxhq/jetbox/inbox/internal/running"
+	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 )
 
 // Dialer connects to NATS. The worker closes the connection, and calls the Dialer again if the connection has been closed permanently.
@@ -17,6 +21,11 @@ type Dialer func() (*nats.Conn, error)
 type Worker struct {
 	db     *pgxpool.Pool
 	queues []*queueWorker
+
+	// The queues share the following.
+	budget   transact.Budget
+	detector *isolation.Detector
+	listing  *running.Connection
 }
 
 // NewWorker returns a worker that runs handlers. If several handlers match a subject, the first one is used.
@@ -32,11 +41,15 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 	if err != nil {
 		return nil, fmt.Errorf("inbox: %w", err)
 	}
-	w := &Worker{db: db}
-	for _, plan := range cfg.planQueues(handlers) {
-		q, err := newQueueWorker(db, dial, plan, cfg.Consumer)
+	w := &Worker{db: db, detector: &isolation.Detector{DB: db, Log: cfg.Logger}, listing: &running.Connection{Pool: db}}
+	plans := cfg.planQueues(handlers)
+	for _, plan := range plans {
+		q, err := newQueueWorker(w, dial, plan, cfg.Consumer)
 		if err != nil {
 			return nil, err
+		}
+		if len(plans) > 1 {
+			q.postgres.Share = w.budget.NewShare()
 		}
 		w.queues = append(w.queues, q)
 	}
@@ -53,6 +66,7 @@ func (w *Worker) Prepare(ctx context.Context) error {
 // of DrainTimeout, and returns nil. It returns an error only if it cannot recover by itself: the schema or a function is missing, the
 // durable consumer has an unsuitable configuration, or too many handlers ignore their context.
 func (w *Worker) Run(ctx context.Context) error {
+	w.budget.Fit(int(w.db.Stat().MaxConns()))
 	g, ctx := errgroup.WithContext(ctx)
 	for _, q := range w.queues {
 		g.Go(func() error { return q.explain(q.run(ctx)) })

@@ -83,11 +83,15 @@ func (s *settings) checkWorker() {
 	}
 }
 
+func setsPoolSize(db *pgxpool.Config) bool {
+	return strings.Contains(db.ConnString(), "pool_max_conns")
+}
+
 // checkPool records an error if pool_max_conns is explicitly set too low.
 func (s *settings) checkPool(db *pgxpool.Config) {
 	need := int32(s.worker.Connections())
-	if db != nil && strings.Contains(db.ConnString(), "pool_max_conns") && db.MaxConns < need {
-		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but must be at least %d: each queue needs as many connections as its concurrency, plus two", db.MaxConns, need))
+	if db != nil && setsPoolSize(db) && db.MaxConns < need {
+		s.note(fmt.Errorf("DATABASE_URL: pool_max_conns is %d, but must be at least %d: raise it, or lower the worker's concurrency", db.MaxConns, need))
 	}
 }
 
@@ -98,9 +102,13 @@ func (s *settings) newRelay(db *pgx.ConnConfig) (*outbox.Relay, error) {
 }
 
 func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Worker, error) {
+	size := int32(s.worker.Connections())
+	if setsPoolSize(db) {
+		size = max(size, db.MaxConns)
+	}
 	db = node.WorkerPool(db, s.worker)
 	db.ConnConfig.AfterConnect = nil // handlers get the database's default session settings
-	pool, err := s.pool(ctx, db, db.MaxConns)
+	pool, err := s.pool(ctx, db, size)
 	if err != nil {
 		return nil, err
 	}

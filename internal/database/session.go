@@ -81,10 +81,13 @@ func sessionSQL(more map[string]string) string {
 WHERE current_setting(name, true) IS NOT NULL`, values(settings))
 }
 
-func values(settings map[string]string) string {
+func values(settings map[string]string) string { return joined(settings, "('%s', '%s')") }
+
+// joined formats the name and value of each setting, and separates the results with commas.
+func joined(settings map[string]string, format string) string {
 	var list []string
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		list = append(list, fmt.Sprintf("('%s', '%s')", name, settings[name]))
+		list = append(list, fmt.Sprintf(format, name, settings[name]))
 	}
 	return strings.Join(list, ", ")
 }
@@ -109,6 +112,8 @@ var (
 	// OursSQL gives the transaction the settings of our statements, and keeps those that it had.
 	OursSQL = fmt.Sprintf(`SELECT set_config('jetbox.' || name, current_setting(name), true), set_config(name, value, true)
 FROM (VALUES %s) AS s (name, value)`, values(needs))
+	// OursForGoodSQL is OursSQL for a transaction that runs no more handlers. It is a select list, which callers may extend.
+	OursForGoodSQL = `SELECT ` + joined(needs, "pg_catalog.set_config('%s', '%s', true)")
 	// TheirsSQL gives back what OursSQL has kept.
 	TheirsSQL = fmt.Sprintf(`SELECT set_config(name, current_setting('jetbox.' || name), true) FROM (VALUES %s) AS s (name, value)`, values(needs))
 )

@@ -64,6 +64,6 @@ func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	db = db.Copy()
 	database.OwnDriver(db.ConnConfig)
 	db.ConnConfig.OnNotice = inbox.OnNotice
-	db.MaxConns = max(db.MaxConns, int32(cfg.Connections()))
+	db.MaxConns = int32(cfg.Connections())
 	return db
 }

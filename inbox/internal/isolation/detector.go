@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"regexp"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -56,23 +58,55 @@ func (d *Detector) Change(sql string) Change {
 }
 
 // Objects below OID 16384 belong to Postgres itself.
+//
+// A function with a BEGIN ATOMIC body has no source text, and pg_get_function_sqlbody would lock every table that the
+// body uses. So its source is reconstructed from its dependencies. Postgres records no dependencies on built-in
+// functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree.
 const (
 	versionSQL = `
 SELECT concat(count(*), ' ', sum(xmin::text::bigint)) FROM (
 	SELECT xmin FROM pg_catalog.pg_proc WHERE oid >= 16384
 	UNION ALL SELECT xmin FROM pg_catalog.pg_trigger WHERE NOT tgisinternal) objects`
 	sourcesSQL = `
-SELECT lower(p.proname) || '(' AS name, coalesce(pg_get_function_sqlbody(p.oid), p.prosrc) AS source
+SELECT lower(p.proname) || '(' AS name,
+	CASE WHEN p.prosqlbody IS NULL THEN p.prosrc ELSE (
+		SELECT coalesce(string_agg(coalesce(f.proname || '()', 'UPDATE ' || c.relname), '; '), '') FROM pg_catalog.pg_depend d
+		LEFT JOIN pg_catalog.pg_proc f ON d.refclassid = f.tableoid AND d.refobjid = f.oid
+		LEFT JOIN pg_catalog.pg_class c ON d.refclassid = c.tableoid AND d.refobjid = c.oid
+		WHERE d.classid = p.tableoid AND d.objid = p.oid) END AS source,
+	CASE WHEN p.prosqlbody::text LIKE '%:funcid 2078 %' THEN p.prosqlbody::text ELSE '' END AS tree
 FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE p.oid >= 16384 AND n.nspname <> 'jetbox'
 UNION ALL
-SELECT lower(c.relname), p.proname || '()'
+SELECT lower(c.relname), p.proname || '()', ''
 FROM pg_catalog.pg_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
 JOIN pg_catalog.pg_class c ON c.oid IN (t.tgrelid, pg_partition_root(t.tgrelid)) WHERE NOT t.tgisinternal`
 )
 
 // definition describes a function or a trigger. For a function, it holds the function's name and source. For a trigger,
 // it holds the table's name, and SQL that calls the trigger function.
-type definition struct{ Name, Source string }
+type definition struct {
+	Name, Source string
+	Tree         string // the parse tree of a BEGIN ATOMIC body that calls set_config
+}
+
+// treeParts matches an escaped character, a call of set_config, the constant true, or a bracket in a parse tree.
+var treeParts = regexp.MustCompile(`\\.|:funcid 2078 |\{CONST :consttype 16 [^{}]*\[ 1[ 0]*\]\}|[(){}]`)
+
+// tokens returns the tokens of the source, followed by an outline of the parse tree in which a call of set_config looks
+// as it does in SQL.
+func (def definition) tokens() tokens {
+	t := append(tokenize(def.Source, true), ";")
+	for _, part := range treeParts.FindAllString(def.Tree, -1) {
+		switch {
+		case part[0] == ':':
+			part = "set_config"
+		case strings.HasPrefix(part, "{CONST"):
+			part = "true"
+		}
+		t = append(t, part)
+	}
+	return t
+}
 
 // Refresh reads the functions and triggers again if they have changed. It queries Postgres at most once per second, and must
 // succeed once before Change is called.
@@ -113,7 +147,7 @@ func (d *Detector) Refresh(ctx context.Context) error {
 func newCatalog(definitions []definition) *catalog {
 	users, direct := map[string][]string{}, map[string]Change{}
 	for _, def := range definitions {
-		t := tokenize(def.Source, true)
+		t := def.tokens()
 		t.references(func(name string) { users[name] = append(users[name], def.Name) })
 		if change := t.change(); change.Scope > direct[def.Name].Scope {
 			direct[def.Name] = Change{change.Scope, change.Cause + " in " + def.Name + ")"}

@@ -6,14 +6,14 @@ func TestDetector_FindsChangesInStatementsFunctionsAndTriggers(t *testing.T) {
 	t.Parallel()
 	var d Detector
 	d.catalog.Store(newCatalog([]definition{
-		{"as_tenant(", `BEGIN PERFORM set_config('app.tenant', lower(t), true); END`},
-		{"outer(", `SELECT app."As_Tenant"($1)`},
-		{"recursive(", `SELECT recursive(n - 1) + outer(n)`},
-		{"dynamic(", `BEGIN EXECUTE format('SET ROLE %I', r); END`},
-		{"built(", `BEGIN q := 'SET search_path = ' || s; EXECUTE q; END`},
-		{"pages(", `BEGIN OPEN c FOR SELECT 1; END`},
-		{"harmless(", "BEGIN -- it's not SET LOCAL x\n UPDATE users\nSET role = 'set up'; RAISE 'reset failed'; END"},
-		{"orders", `outer()`},
+		{Name: "as_tenant(", Source: `BEGIN PERFORM set_config('app.tenant', lower(t), true); END`},
+		{Name: "outer(", Source: `SELECT app."As_Tenant"($1)`},
+		{Name: "recursive(", Source: `SELECT recursive(n - 1) + outer(n)`},
+		{Name: "dynamic(", Source: `BEGIN EXECUTE format('SET ROLE %I', r); END`},
+		{Name: "built(", Source: `BEGIN q := 'SET search_path = ' || s; EXECUTE q; END`},
+		{Name: "pages(", Source: `BEGIN OPEN c FOR SELECT 1; END`},
+		{Name: "harmless(", Source: "BEGIN -- it's not SET LOCAL x\n UPDATE users\nSET role = 'set up'; RAISE 'reset failed'; END"},
+		{Name: "orders", Source: `outer()`},
 	}))
 	for sql, want := range map[string]Scope{
 		`SET LOCAL app.tenant = 'a'`:                                   Transaction,

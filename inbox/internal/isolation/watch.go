@@ -102,14 +102,20 @@ func (t watchedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns [
 	return t.Tx.CopyFrom(ctx, table, columns, rows)
 }
 
-// Reset undoes Session-scoped changes on an idle connection of pool. If the pool sets up its sessions with a hook,
-// resetting the session would undo that setup too. In that case, and after an error, Reset closes the connection, and
-// the pool opens a new one.
-func Reset(ctx context.Context, pool *pgxpool.Pool, conn *pgx.Conn) {
-	if cfg := pool.Config(); cfg.AfterConnect == nil && cfg.ConnConfig.AfterConnect == nil {
-		if _, err := conn.Exec(ctx, `RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; CLOSE ALL; DISCARD TEMP`); err == nil {
-			return
-		}
+// QueueReset queues the statements that undo Session-scoped changes. They must follow the COMMIT in the same batch: a
+// pooler hands the session to another client as soon as that batch has ended.
+//
+// A reset also undoes the pool's AfterConnect hook, and the startup parameters that a pooler has applied. The batch sets
+// reusable to true if it has succeeded and neither of these applies. Otherwise the caller must close conn.
+func QueueReset(b *pgx.Batch, pool *pgxpool.Pool, conn *pgx.Conn, reusable *bool) {
+	for _, sql := range []string{`RESET SESSION AUTHORIZATION`, `RESET ROLE`, `RESET ALL`, `CLOSE ALL`, `DISCARD TEMP`} {
+		b.Queue(sql)
 	}
-	_ = conn.Close(ctx) // the connection is unusable afterwards even if this fails
+	b.Queue(`SELECT pg_catalog.pg_backend_pid()`).QueryRow(func(row pgx.Row) error {
+		var pid uint32
+		err := row.Scan(&pid)
+		cfg := pool.Config()
+		*reusable = pid == conn.PgConn().PID() && cfg.AfterConnect == nil && cfg.ConnConfig.AfterConnect == nil
+		return err
+	})
 }

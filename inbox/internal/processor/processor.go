@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -174,6 +175,13 @@ func (p *Processor) passOn(ds []*delivery.Delivery) (here []*delivery.Delivery) 
 
 // transact runs ds in one transaction, and settles them if it commits.
 func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) (t *transact.Transaction, err error) {
+	if slices.ContainsFunc(ds, func(d *delivery.Delivery) bool { return d.Handler != nil && !d.Handler.Outside && !d.Finished }) {
+		release, err := p.Postgres.Share.Acquire(p.Open)
+		if err != nil {
+			return nil, transact.ErrHalt
+		}
+		defer release()
+	}
 	var overhead time.Duration
 	err = p.Postgres.Insist(p.Open, func() error {
 		beginning := time.Now()

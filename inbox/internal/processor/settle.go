@@ -67,7 +67,7 @@ func wasAttempted(d *delivery.Delivery) bool { return !d.IsRefused() }
 // effects. If no message has failed, all the writes and the COMMIT take a single round trip.
 func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settlement, error) {
 	var b pgx.Batch
-	if err := t.RestoreRole(ctx, &b); err != nil {
+	if err := t.Reclaim(ctx, &b); err != nil {
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
 	if err := p.applyEarlyAnswers(ctx, t); err != nil { // an answer can change an outcome
@@ -78,7 +78,6 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settl
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
-	b.Queue(database.OursSQL)
 	p.queueWrites(&b, s, attempts)
 	defer p.Queue.Committing()() // another batch may begin while this one commits
 	return s, t.Commit(ctx, &b)

@@ -30,19 +30,25 @@ const (
 	idleFor   = 30 * time.Second       // how long the connection stays open after the last long call
 )
 
-// List maintains one worker's rows in jetbox.running. It has its own connection, because the handlers may use up the
-// pool.
+// Connection is the connection that the lists of all queues share. It is not part of the pool, because the handlers may
+// use up the pool, and it is open only while a list needs it.
+type Connection struct {
+	Pool *pgxpool.Pool // only its configuration is used
+
+	mu     sync.Mutex // guards the fields below, and the state of every List
+	conn   *pgx.Conn
+	needed time.Time // when conn was last needed, either to list a long-running call or to delete its row
+}
+
+// List maintains one worker's rows in jetbox.running.
 type List struct {
-	Pool     *pgxpool.Pool // only its configuration is used
+	*Connection
 	Calls    *call.Calls
 	Consumer string
 	Log      *slog.Logger
 
-	mu      sync.Mutex // guards the fields below
-	stopped bool       // Run has returned
-	conn    *pgx.Conn
+	stopped bool // Run has returned
 	rows    map[uuid.UUID]listed
-	needed  time.Time // when conn was last needed, either to list a long-running call or to delete its row
 	asked   time.Time // when the list last checked for cancelled messages
 }
 
@@ -69,7 +75,7 @@ func (l *List) Run(ctx context.Context) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.stopped = true
-	if l.conn != nil && len(l.rows) > 0 {
+	if len(l.rows) > 0 {
 		if err := l.write(ctx, nil); err != nil {
 			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not clear the list of running messages; its entries expire in a few seconds", slog.Any("error", err))
 		}
@@ -117,11 +123,6 @@ func (l *List) look(ctx context.Context) (err error) {
 	l.needed = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, listedFor)
 	defer cancel()
-	if l.conn == nil || l.conn.IsClosed() {
-		if l.conn, err = connectAs(ctx, l.Pool); err != nil {
-			return fmt.Errorf("connect to Postgres: %w", err)
-		}
-	}
 	return l.write(ctx, long)
 }
 
@@ -146,7 +147,7 @@ func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 }
 
 // write updates the rows to match the long-running calls in long, and stops the calls whose message was cancelled.
-func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
+func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) (err error) {
 	var b pgx.Batch
 	var gone, due []pgtype.UUID
 	var moved []*delivery.Delivery
@@ -192,6 +193,11 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) error {
 	}
 	if b.Len() == 0 {
 		return nil
+	}
+	if l.conn == nil || l.conn.IsClosed() {
+		if l.conn, err = connectAs(ctx, l.Pool); err != nil {
+			return fmt.Errorf("connect to Postgres: %w", err)
+		}
 	}
 	if err := l.conn.SendBatch(ctx, &b).Close(); err != nil {
 		return err

@@ -24,25 +24,32 @@ func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) err
 	b.Queue(`BEGIN ISOLATION LEVEL READ COMMITTED`)
 	b.Queue(database.OursSQL)
 	queue(&b)
+	queueCommit(&b)
 	if err = sendWithCommit(ctx, conn.Conn(), &b); err != nil {
 		rollBack(ctx, conn.Conn())
 	}
 	return err
 }
 
-// sendWithCommit sends b and a COMMIT in one round trip.
+// queueCommit adds a COMMIT to b. After b has been sent, the result tells whether the COMMIT has succeeded.
+func queueCommit(b *pgx.Batch) (committed *bool) {
+	committed = new(bool)
+	b.Queue(`COMMIT`).Exec(func(done pgconn.CommandTag) error {
+		if *committed = done.String() != "ROLLBACK"; !*committed {
+			return pgx.ErrTxCommitRollback
+		}
+		return nil
+	})
+	return committed
+}
+
+// sendWithCommit sends b, which contains a COMMIT.
 //
 // The server may wait for a standby during the COMMIT. When pgx closes a broken connection, it first sends a cancel
 // request. That request would end the wait, and other sessions would see a commit that the standby does not have. pgx
 // has no option to skip the request, so the key that authorizes it is cleared temporarily. This relies on SecretKey
 // returning the connection's own slice, which TestRun_LeavesToTheServerWhatWaitsForAStandby checks.
 func sendWithCommit(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) error {
-	b.Queue(`COMMIT`).Exec(func(done pgconn.CommandTag) error {
-		if done.String() == "ROLLBACK" {
-			return pgx.ErrTxCommitRollback
-		}
-		return nil
-	})
 	key := conn.PgConn().SecretKey()
 	saved := slices.Clone(key)
 	clear(key)

@@ -20,6 +20,7 @@ import (
 // outage once.
 type Postgres struct {
 	Pool     *pgxpool.Pool
+	Share    *Share        // limits the transactions in which handlers run
 	Patience time.Duration // how long Insist keeps retrying
 	Log      *slog.Logger
 

@@ -155,36 +155,39 @@ func rememberRole(b *pgx.Batch, conn *pgconn.PgConn) {
 	})
 }
 
-const restoreRoleSQL = `SELECT pg_catalog.set_config('role', $1, true)`
+// reclaimSQL restores the worker's role and the settings of its statements, for the rest of the transaction.
+var reclaimSQL = database.OursForGoodSQL + `, pg_catalog.set_config('role', $1, true)`
 
-// RestoreRole restores the worker's own role after handlers have run. The argument "last" is the batch that will be
-// passed to Commit, and must still be empty.
+// Reclaim restores the worker's own role and settings after handlers have run. The argument "last" is the batch that
+// will be passed to Commit, and must still be empty.
 //
 // pgx prepares all new statements of a batch before it runs the first one, and preparing them can fail under a role
 // that a handler has set. The role is therefore restored in a separate round trip if a handler is known to change it.
 // In mode Alone, the role is always restored in a separate round trip, because the worker falls back to that mode when
 // preparing a statement has failed.
-func (t *Transaction) RestoreRole(ctx context.Context, last *pgx.Batch) error {
+func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
 	role := t.Tx.Conn().PgConn().CustomData()[roleKey]
-	switch {
-	case !t.called:
-		return nil
-	case t.Mode < Alone && t.changed == isolation.None && len(t.failed) == 0:
-		// Restoring the role can be left to the final batch only if no message has failed. Failures are recorded before
-		// that batch is sent, and recording them needs the worker's role.
-		last.Queue(restoreRoleSQL, role)
+	// Failures are recorded before the final batch is sent, and recording them needs the worker's role.
+	if !t.called || t.Mode < Alone && t.changed == isolation.None && len(t.failed) == 0 {
+		last.Queue(reclaimSQL, role)
 		return nil
 	}
-	return database.Exec(ctx, t.Tx, "restore the worker's role", restoreRoleSQL, role)
+	return database.Exec(ctx, t.Tx, "restore the worker's role", reclaimSQL, role)
 }
 
 // Commit sends the statements in the batch "last" together with the COMMIT, in one round trip.
 func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
-	if err := sendWithCommit(ctx, t.Tx.Conn(), last); err != nil {
-		return fmt.Errorf("%w: %w", verdict.ErrRecord, store.Explain(err))
+	conn, reusable := t.Tx.Conn(), t.changed != isolation.Session
+	committed := queueCommit(last)
+	if !reusable {
+		isolation.QueueReset(last, t.pool, conn, &reusable)
 	}
-	if t.changed == isolation.Session {
-		isolation.Reset(ctx, t.pool, t.Tx.Conn())
+	err := sendWithCommit(ctx, conn, last)
+	if *committed && !reusable {
+		_ = conn.Close(ctx) // the connection is unusable afterwards even if this fails
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", verdict.ErrRecord, store.Explain(err))
 	}
 	t.conn.Release()
 	return nil
