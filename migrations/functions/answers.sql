@@ -80,7 +80,7 @@ BEGIN
 			ARRAY[coalesce(said.result::text, 'null')]);
 	END IF;
 	DELETE FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = consumer_name;
-	DELETE FROM jetbox.failed_attempt f WHERE f.message_id = id AND f.consumer = consumer_name;
+	DELETE FROM jetbox.failed_attempt f WHERE f.message_id = id AND jetbox.shares_history(consumer_name, f.consumer);
 	PERFORM jetbox.end_turns(ARRAY[id]);
 	PERFORM jetbox.end_payloads(ARRAY[id]) WHERE this.content_type = 'application/vnd.jetbox.payload';
 	RETURN ended;
@@ -106,7 +106,7 @@ BEGIN
 	END IF;
 	LOOP
 		FOR this IN SELECT a.* FROM jetbox.awaited a
-			WHERE a.message_id = answer.message_id AND a.consumer = coalesce(answer.consumer, a.consumer) AND NOT a.early AND a.error IS NULL LOOP
+			WHERE a.message_id = answer.message_id AND jetbox.shares_history(coalesce(answer.consumer, a.consumer), a.consumer) AND NOT a.early AND a.error IS NULL LOOP
 			ended := jetbox.end_wait(this.message_id, this.consumer, result) OR ended;
 		END LOOP;
 		IF ended THEN
@@ -128,7 +128,8 @@ DECLARE
 BEGIN
 	LOOP
 		UPDATE jetbox.awaited a SET until = now(), error = why, retry_after = CASE WHEN final THEN '0' ELSE a.retry_after END
-		WHERE a.message_id = answer_failed.message_id AND a.consumer = coalesce(answer_failed.consumer, a.consumer) AND NOT a.early AND a.error IS NULL;
+		WHERE a.message_id = answer_failed.message_id AND jetbox.shares_history(coalesce(answer_failed.consumer, a.consumer), a.consumer)
+			AND NOT a.early AND a.error IS NULL;
 		IF FOUND THEN
 			PERFORM jetbox.announce();
 			RETURN true;
@@ -161,7 +162,8 @@ BEGIN
 		RAISE EXCEPTION 'no message has the ID %', id USING ERRCODE = 'no_data_found';
 	END IF;
 	open := jetbox.open_for(id, names);
-	IF error NOT LIKE 'the answer is final: %' AND EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = id AND f.consumer = ANY (open) AND f.retry_at > now()) THEN
+	IF error NOT LIKE 'the answer is final: %' AND EXISTS (
+		SELECT FROM jetbox.failed_attempt f, unnest(open) name WHERE f.message_id = id AND jetbox.shares_history(name, f.consumer) AND f.retry_at > now()) THEN
 		RETURN true; -- that attempt has already failed, and the next one has not started
 	END IF;
 	PERFORM jetbox.adopt_answers(name, ARRAY[id]) FROM unnest(open) name;
@@ -196,7 +198,7 @@ LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET e
 BEGIN
 	RETURN QUERY SELECT a.message_id, CASE WHEN a.early THEN 'answered' ELSE 'awaited' END, 0, coalesce(a.error, '')
 	FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (SELECT * FROM jetbox.awaited a WHERE a.message_id = k.id OFFSET 0) a
-	WHERE a.consumer = consumer_name OR NOT a.early AND jetbox.is_queue(a.subject);
+	WHERE jetbox.shares_history(consumer_name, a.consumer) OR NOT a.early AND jetbox.is_queue(a.subject);
 END $$;
 
 -- answered_early returns the messages among ids whose answer arrived before their handler finished. error is empty if

@@ -102,6 +102,8 @@ END $$;
 --   cursor    an earlier attempt has saved a cursor, which is in the column cursor
 --   shared    another consumer of the work queue may be running the message
 --
+-- On a work queue, these facts belong to the message, whichever consumer has recorded them.
+--
 -- Every batch of a worker calls this, and most messages are new. So one statement first finds out which kinds of fact exist, and the
 -- others run only if they can find something. OFFSET 0 and LIMIT 1 force one index lookup per ID. Otherwise Postgres might scan a partition
 -- that was empty when it was analyzed. The plans are made once per session, because planning takes ten times as long as running them.
@@ -111,6 +113,7 @@ LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off SET plan_cache_mo
 DECLARE
 	have uuid[];
 	exist record;
+	names text[] := ARRAY[consumer_name];
 BEGIN
 	SELECT ARRAY (SELECT k.id FROM unnest(ids, days) AS k (id, day)
 			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
@@ -120,6 +123,9 @@ BEGIN
 		EXISTS (SELECT FROM jetbox.kept_cursor) AS cursors,
 		EXISTS (SELECT FROM jetbox.consumer c WHERE c.name <> consumer_name) AS other_consumers
 	INTO exist;
+	IF exist.other_consumers THEN
+		names := jetbox.same_queue(consumer_name);
+	END IF;
 	IF exist.ended <> '{}' THEN
 		have := ARRAY (SELECT DISTINCT unnest(exist.ended));
 		RETURN QUERY SELECT e.id, CASE e.ended_as WHEN 'dead' THEN 'dead' ELSE 'done' END, 0, '', '', interval '0', interval '0' FROM jetbox.how_ended(have, ARRAY[consumer_name], NULL) e;
@@ -131,19 +137,20 @@ BEGIN
 		RETURN QUERY SELECT k.id, 'tried', last.attempt, last.error, '', clock_timestamp() - first.at, CASE last.attempt WHEN 0 THEN '0' ELSE last.failed_at - first.at END
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
 			SELECT f.attempt, f.error, f.failed_at FROM jetbox.failed_attempt f
-			WHERE f.message_id = k.id AND f.consumer = consumer_name ORDER BY f.attempt DESC LIMIT 1) AS last
+			WHERE f.message_id = k.id AND f.consumer = ANY (names) ORDER BY f.attempt DESC, f.failed_at DESC LIMIT 1) AS last
 		CROSS JOIN LATERAL ( -- attempt 0 records a deferral, which may have come before or after the first failure
-			SELECT min(f.at) AS at FROM (SELECT coalesce(f.deferred_since, f.failed_at) AS at FROM jetbox.failed_attempt f
-				WHERE f.message_id = k.id AND f.consumer = consumer_name ORDER BY f.attempt LIMIT 2) f) AS first;
+			SELECT min(coalesce(f.deferred_since, f.failed_at)) AS at FROM jetbox.failed_attempt f
+			WHERE f.message_id = k.id AND f.consumer = ANY (names)) AS first;
 	END IF;
 	IF exist.answers THEN
 		RETURN QUERY SELECT a.*, '', interval '0', interval '0' FROM jetbox.known_answers(consumer_name, ids) a;
 	END IF;
 	IF exist.cursors THEN
 		RETURN QUERY SELECT c.message_id, 'cursor', 0, '', c.cursor, interval '0', interval '0'
-		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (SELECT * FROM jetbox.kept_cursor c WHERE c.message_id = k.id AND c.consumer = consumer_name OFFSET 0) c;
+		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
+			SELECT * FROM jetbox.kept_cursor c WHERE c.message_id = k.id AND c.consumer = ANY (names) ORDER BY c.kept_at DESC LIMIT 1) c;
 	END IF;
-	IF exist.other_consumers AND cardinality(jetbox.same_queue(consumer_name)) > 1 THEN
+	IF cardinality(names) > 1 THEN
 		RETURN QUERY SELECT s.id, 'shared', 0, '', '', interval '0', interval '0' FROM jetbox.shared(consumer_name, ids) AS s (id);
 	END IF;
 END $$;
@@ -243,7 +250,7 @@ BEGIN
 	IF waits THEN
 		PERFORM jetbox.end_turns(ARRAY[this]);
 	END IF;
-	DELETE FROM jetbox.failed_attempt f WHERE f.message_id = this AND f.consumer = claim.consumer;
+	DELETE FROM jetbox.failed_attempt f WHERE f.message_id = this AND jetbox.shares_history(claim.consumer, f.consumer);
 	RETURN claimed;
 END $$;
 
@@ -279,7 +286,7 @@ DECLARE
 BEGIN
 	IF jetbox.inbox_covers(born) THEN
 		SELECT coalesce(max(f.attempt), 0) + 1 INTO last
-		FROM jetbox.failed_attempt f WHERE f.message_id = id AND f.consumer = fail.consumer;
+		FROM jetbox.failed_attempt f WHERE f.message_id = id AND jetbox.shares_history(fail.consumer, f.consumer);
 		retry_ms := 1000 * least(2000000, coalesce(extract(epoch FROM retry_after), least(300, 2 ^ least(last - 1, 9)) * (1 + random()) / 2)); -- 23 days
 		INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at)
 		VALUES (id, fail.consumer, last, why, clock_timestamp() + retry_ms * interval '1 millisecond')
@@ -326,7 +333,7 @@ BEGIN
 		END;
 	END IF;
 	WITH attempts AS (
-		DELETE FROM jetbox.failed_attempt f WHERE f.message_id = id AND f.consumer = bury.consumer RETURNING f.*
+		DELETE FROM jetbox.failed_attempt f WHERE f.message_id = id AND jetbox.shares_history(bury.consumer, f.consumer) RETURNING f.*
 	)
 	INSERT INTO jetbox.dead_letter (message_id, consumer, subject, key, headers, payload, payload_bytes, content_type, reason, errors, attempts)
 	SELECT id, bury.consumer, bury.subject, flat ->> 'Jetbox-Key',

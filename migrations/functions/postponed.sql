@@ -54,14 +54,15 @@ CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int) R
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_column
 DECLARE
+	names CONSTANT text[] := jetbox.same_queue(wake.consumer);
 	found CONSTANT uuid[] := ARRAY (
 		SELECT f.message_id FROM jetbox.failed_attempt f
-		WHERE f.consumer = wake.consumer AND f.attempt = 0 AND f.retry_at > now() AND f.retry_at > f.failed_at + interval '5 minutes'
+		WHERE f.consumer = ANY (names) AND f.attempt = 0 AND f.retry_at > now() AND f.retry_at > f.failed_at + interval '5 minutes'
 			AND (EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = f.message_id AND w.subject ~ subjects OFFSET 0)
 				OR EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = f.message_id AND p.consumer = wake.consumer AND p.subject ~ subjects OFFSET 0))
 		ORDER BY f.message_id LIMIT most FOR UPDATE SKIP LOCKED); -- another worker is waking the locked rows
 BEGIN
-	UPDATE jetbox.failed_attempt f SET retry_at = now() WHERE f.message_id = ANY (found) AND f.consumer = wake.consumer AND f.attempt = 0;
+	UPDATE jetbox.failed_attempt f SET retry_at = now() WHERE f.message_id = ANY (found) AND f.consumer = ANY (names) AND f.attempt = 0;
 	UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = ANY (found) AND p.consumer = wake.consumer;
 	WITH woken AS (
 		UPDATE jetbox.waiting w SET due_at = now() WHERE w.message_id = ANY (found) AND w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity'

@@ -22,6 +22,13 @@ BEGIN
 		UNION ALL SELECT consumer_name) names);
 END $$;
 
+-- shares_history reports whether the attempts, cursors and calls that the consumer other has recorded for a message also count for
+-- consumer_name. Postgres inlines it, so the common case of equal names costs nothing.
+CREATE OR REPLACE FUNCTION jetbox.shares_history(consumer_name text, other text) RETURNS boolean
+LANGUAGE sql STABLE AS $$
+	SELECT CASE WHEN other = consumer_name THEN true ELSE other = ANY (jetbox.same_queue(consumer_name)) END
+$$;
+
 -- shared returns which of ids another consumer may have in hand: those from before consumer_name got its subjects.
 -- Clocks may differ by some seconds. An ID that carries no time may be of any.
 CREATE OR REPLACE FUNCTION jetbox.shared(consumer_name text, ids uuid[]) RETURNS SETOF uuid
@@ -75,5 +82,5 @@ $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shared(text, uuid[]), jetbox.record_for_others(text, uuid[], date[]),
 	jetbox.take_over(text, text), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shared(text, uuid[]), jetbox.record_for_others(text, uuid[], date[]),
+GRANT EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shares_history(text, text), jetbox.shared(text, uuid[]), jetbox.record_for_others(text, uuid[], date[]),
 	jetbox.take_over(text, text), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() TO jetbox_worker;

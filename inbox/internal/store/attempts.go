@@ -54,7 +54,7 @@ func (s Store) RemoveAttempt(b *pgx.Batch, d *delivery.Delivery) {
 	b.Queue(removeAttemptSQL, d.ID(), s.Consumer, d.Attempt, delivery.Unfinished)
 }
 
-const forgetSQL = `DELETE FROM jetbox.failed_attempt WHERE consumer = $1 AND message_id = ANY ($2::uuid[])`
+const forgetSQL = `DELETE FROM jetbox.failed_attempt WHERE message_id = ANY ($2::uuid[]) AND jetbox.shares_history($1, consumer)`
 
 // Forget removes the failed attempts of ds, which must be finished messages.
 func (s Store) Forget(b *pgx.Batch, ds []*delivery.Delivery) {

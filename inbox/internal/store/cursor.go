@@ -8,7 +8,7 @@ import (
 
 const keepCursorsSQL = `
 WITH c AS (SELECT * FROM unnest($2::uuid[], $3::text[]) AS c (id, cursor)),
-	cleared AS (DELETE FROM jetbox.kept_cursor WHERE consumer = $1 AND message_id = ANY (ARRAY (SELECT id FROM c WHERE cursor = '')))
+	cleared AS (DELETE FROM jetbox.kept_cursor WHERE message_id = ANY (ARRAY (SELECT id FROM c WHERE cursor = '')) AND jetbox.shares_history($1, consumer))
 INSERT INTO jetbox.kept_cursor AS k (message_id, consumer, cursor) SELECT id, $1, cursor FROM c WHERE cursor <> '' ORDER BY id
 ON CONFLICT (message_id, consumer) DO UPDATE SET cursor = excluded.cursor, kept_at = excluded.kept_at`
 
@@ -20,7 +20,7 @@ func (s Store) KeepCursors(b *pgx.Batch, ds []*delivery.Delivery, cursor func(*d
 	}
 }
 
-const endCursorsSQL = `DELETE FROM jetbox.kept_cursor WHERE consumer = $1 AND message_id = ANY ($2::uuid[])`
+const endCursorsSQL = `DELETE FROM jetbox.kept_cursor WHERE message_id = ANY ($2::uuid[]) AND jetbox.shares_history($1, consumer)`
 
 // EndCursors removes the cursors of the finished messages ds.
 func (s Store) EndCursors(b *pgx.Batch, ds []*delivery.Delivery) {

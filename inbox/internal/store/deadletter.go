@@ -12,8 +12,8 @@ import (
 )
 
 const failuresSQL = `
-SELECT message_id, attempt, failed_at, error FROM jetbox.failed_attempt
-WHERE consumer = $1 AND message_id = ANY ($2::uuid[]) ORDER BY attempt`
+SELECT DISTINCT ON (message_id, attempt) message_id, attempt, failed_at, error FROM jetbox.failed_attempt
+WHERE message_id = ANY ($2::uuid[]) AND jetbox.shares_history($1, consumer) ORDER BY message_id, attempt, failed_at DESC`
 
 // AddDeadLetters inserts ds into jetbox.dead_letter together with their recorded attempts. It returns the number of
 // attempts in each dead letter.

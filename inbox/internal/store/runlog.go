@@ -11,7 +11,7 @@ const (
 INSERT INTO jetbox.run_log (message_id, consumer, attempt, log)
 SELECT id, $1, attempt, log FROM unnest($2::uuid[], $3::int[], $4::text[]) AS k (id, attempt, log) ORDER BY id
 ON CONFLICT (message_id, consumer) DO UPDATE SET attempt = excluded.attempt, log = excluded.log, written_at = excluded.written_at`
-	removeLogsSQL = `DELETE FROM jetbox.run_log WHERE consumer = $1 AND message_id = ANY ($2::uuid[])`
+	removeLogsSQL = `DELETE FROM jetbox.run_log WHERE message_id = ANY ($2::uuid[]) AND jetbox.shares_history($1, consumer)`
 )
 
 // KeepLogs stores the latest log of each failed message, and of each successful message whose handler has set KeepLog.

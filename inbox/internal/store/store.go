@@ -31,9 +31,11 @@ const (
 // successors are waiting. The histories are complete once b's results have been read.
 func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
 	defer s.findPaused(b, ds) // this runs last, because every other state takes precedence over a pause
+	early := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly })
+	running := s.findRunning(b, early)
 	s.loadInbox(b, ds)
 	s.findHandledElsewhere(b, ds)
-	s.findEarly(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }))
+	s.findEarly(b, early, running)
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) == 0 {
 		return
 	}
@@ -48,33 +50,50 @@ func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
 	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
 }
 
-// earlySQL finds messages that are running, and messages whose next attempt is not due yet. A message waits in NATS if its
-// retry delay is at most $3, and in Postgres if it is longer.
-const earlySQL = `
-SELECT message_id, attempt, false, false FROM jetbox.running
-WHERE consumer = $1 AND worker <> '' AND expires_at > clock_timestamp() AND message_id = ANY ($2)
-UNION ALL
-SELECT message_id, 0, retry_at <= clock_timestamp() + $3::interval, jetbox.is_postponed(message_id) FROM jetbox.failed_attempt
-WHERE consumer = $1 AND retry_at > clock_timestamp() AND message_id = ANY ($2)`
+// runningSQL finds the messages that a worker is running. An attempt whose failure is recorded has ended, even if it is
+// still listed. An attempt that was only recorded in advance has not.
+const runningSQL = `
+SELECT r.message_id FROM jetbox.running r
+WHERE r.message_id = ANY ($2) AND jetbox.shares_history($1, r.consumer) AND r.worker <> '' AND r.expires_at > clock_timestamp()
+	AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f
+		WHERE f.message_id = r.message_id AND f.consumer = r.consumer AND f.attempt >= r.attempt AND f.error <> $3 OFFSET 0)`
 
-// findEarly queues a query for the deliveries that have arrived too early, as they do after a NATS failover. A delivery
-// is early if another worker is still running the message, or if the retry delay of its last attempt has not passed. An
-// attempt whose failure is recorded counts as ended, even if its row in jetbox.running still exists.
-func (s Store) findEarly(b *pgx.Batch, ds []*delivery.Delivery) {
+// findRunning queues a query for the deliveries whose message another worker is running. It must come before the query
+// for the inbox. A worker records a call's outcome before it stops listing the call, so the opposite order could miss both.
+func (s Store) findRunning(b *pgx.Batch, ds []*delivery.Delivery) (running map[*delivery.Delivery]bool) {
+	if len(ds) == 0 {
+		return nil
+	}
+	running = map[*delivery.Delivery]bool{}
+	Ask(b, ds, func(d *delivery.Delivery) { running[d] = true }, nil, runningSQL, s.Consumer, delivery.IDs(ds), delivery.Unfinished)
+	return running
+}
+
+// notDueSQL finds the messages whose next attempt is not due yet. A message waits in NATS if its retry delay is at most
+// $3, and in Postgres if it is longer.
+const notDueSQL = `
+SELECT k.id, coalesce(f.retry_at <= clock_timestamp() + $3::interval, false), f.retry_at IS NOT NULL AND jetbox.is_postponed(k.id)
+FROM unnest($2::uuid[]) AS k (id) CROSS JOIN LATERAL (
+	SELECT min(retry_at) AS retry_at FROM jetbox.failed_attempt
+	WHERE message_id = k.id AND jetbox.shares_history($1, consumer) AND retry_at > clock_timestamp()) f`
+
+// findEarly queues a query for the deliveries that have arrived too early, as they do after a NATS failover or when
+// their consumer has been replaced. A delivery is early if another worker is still running the message, or if the retry
+// delay of its last attempt has not passed. running is the result of findRunning.
+func (s Store) findEarly(b *pgx.Batch, ds []*delivery.Delivery, running map[*delivery.Delivery]bool) {
 	if len(ds) == 0 {
 		return
 	}
-	var running int // the number of the running attempt
 	var delayed, postponed bool
 	Ask(b, ds, func(d *delivery.Delivery) {
 		switch {
 		case d.State != delivery.New:
 		case postponed && !d.HasTurn() && !d.Postponed:
 			d.State = delivery.Parked
-		case running >= d.Attempt, delayed && !d.HasTurn() && !d.Postponed:
+		case running[d], delayed && !d.HasTurn() && !d.Postponed:
 			d.State = delivery.NotNow
 		}
-	}, []any{&running, &delayed, &postponed}, earlySQL, s.Consumer, delivery.IDs(ds), longRetry)
+	}, []any{&delayed, &postponed}, notDueSQL, s.Consumer, delivery.IDs(ds), longRetry)
 }
 
 // LoadSuccessors is like Load for messages that are prefetched from Postgres, and so have no turn of their own.
