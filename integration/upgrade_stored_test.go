@@ -13,6 +13,9 @@ import (
 
 const storedYAML = `
 relay: {lease: 1s}
+streams:
+  - {name: JOBS, subjects: [jobs.>]}
+  - {name: TASKS, subjects: [tasks.>]}
 worker:
   max_attempts: 2
   retry_delay: 200ms
@@ -23,7 +26,7 @@ worker:
 
 func TestUpgrade_GoesOnWithWhatEachReleaseStored(t *testing.T) {
 	t.Parallel()
-	for _, release := range testenv.Releases(t, "..") {
+	for i, release := range testenv.Releases(t, "..") {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			l, broker := upgradedLab(t, release, storedYAML), testenv.OwnNATS(t).URL()
@@ -39,6 +42,12 @@ func TestUpgrade_GoesOnWithWhatEachReleaseStored(t *testing.T) {
 			l.verb("resume", "relay")
 			// The worker has been waiting for the stream, which the relay creates once it is the leader.
 			l.address(worker)
+			if i >= firstWithQueues {
+				testenv.Eventually(t, "status to report that the consumer is still paused", func() bool {
+					return strings.Contains(l.verb("status", "--nats-url", broker), "jetbox resume consumer")
+				})
+				l.verb("resume", "consumer", "--nats-url", broker)
+			}
 			l.eventually(4, laterSQL)
 			l.eventually(3, `SELECT count(*) FROM effect WHERE n BETWEEN 31 AND 33`)
 			l.eventually(7, `SELECT count(*) FROM effect WHERE n < 10 OR n IS NULL`)
@@ -86,13 +95,13 @@ func TestUpgrade_ResumesAPostponedMessageAtItsCursor(t *testing.T) {
 			}
 			// Delete the message from the outbox, so that the relay can republish it only from jetbox.postponed.
 			l.exec(`DELETE FROM jetbox.outbox WHERE message_id = $1`, id)
-			l.exec(`UPDATE jetbox.postponed SET due_at = now()`)
+			l.exec(`UPDATE jetbox.postponed SET due_at = now() WHERE message_id = $1`, id)
 			l.exec(`UPDATE jetbox.failed_attempt SET retry_at = now() WHERE message_id = $1`, id)
 			l.verb("resume", "relay")
 			l.address(l.start("relay", "relay", broker))
 			l.start("worker", "exporter", broker)
 			l.eventually(1, `SELECT count(*) FROM jetbox.inbox WHERE message_id = $1 AND result::text = '500'`, id)
-			l.eventually(0, `SELECT (SELECT count(*) FROM jetbox.postponed) + (SELECT count(*) FROM jetbox.kept_cursor)`)
+			l.eventually(0, `SELECT (SELECT count(*) FROM jetbox.postponed WHERE message_id = $1) + (SELECT count(*) FROM jetbox.kept_cursor WHERE message_id = $1)`, id)
 		})
 	}
 }
@@ -110,6 +119,52 @@ func TestUpgrade_KeepsDeclinedResultsAndTheStepAfterThem(t *testing.T) {
 			}
 			l.exec(`SELECT jetbox.answer(message_id, jetbox.declined('{"n": 71}')) FROM jetbox.awaited`)
 			l.eventually(1, `SELECT count(*) FROM jetbox.outbox WHERE subject = 'jobs.work' AND payload->>'n' = '71'`)
+		})
+	}
+}
+
+// queuesYAML has the named queue of the stored database. The result of an export is the cursor that it was started with.
+const queuesYAML = `
+relay: {lease: 1s}
+streams:
+  - {name: JOBS, subjects: [jobs.>]}
+  - {name: TASKS, subjects: [tasks.>]}
+worker:
+  stream: TASKS
+  consumer: tasks
+  retention: 87600h
+  queues: {bulk: {}}
+  handlers:
+    - {subject: tasks.mail, sql: public.work}
+    - {subject: tasks.pay, sql: public.begin_payment, answers: later, timeout: 43000h, queue: bulk}
+    - {subject: tasks.export, exec: [sh, -c, 'echo "$JETBOX_CURSOR"'], queue: bulk}
+`
+
+// firstWithQueues is the index of the first release that has named queues, subscriptions, and pauses in Postgres.
+const firstWithQueues = 4
+
+func TestUpgrade_KeepsNamedQueuesPausesAndSubscriptions(t *testing.T) {
+	t.Parallel()
+	for _, release := range testenv.Releases(t, "..")[firstWithQueues:] {
+		t.Run(release, func(t *testing.T) {
+			t.Parallel()
+			l, broker := upgradedLab(t, release, queuesYAML), testenv.OwnNATS(t).URL()
+			l.eventually(2, `SELECT sequence FROM jetbox.subscription WHERE stream = 'ORDERS'`)
+			l.verb("resume", "relay")
+			l.address(l.start("relay", "relay", broker))
+			l.address(l.start("worker", "tasks", broker))
+
+			l.verb("retry", "--subject", "tasks.export", "--yes")
+			l.eventually(1, `SELECT count(*) FROM jetbox.inbox WHERE subject = 'tasks.export' AND result::text = '700'`)
+			l.exec(`SELECT jetbox.answer(message_id, '93') FROM jetbox.outbox WHERE subject = 'tasks.pay'`)
+			l.eventually(1, `SELECT count(*) FROM jetbox.inbox WHERE subject = 'tasks.pay' AND result::text = '93'`)
+
+			const mailSQL = `SELECT count(*) FROM effect WHERE n = 92`
+			if l.count(mailSQL) != 0 {
+				t.Error("a job ran although its subject is paused")
+			}
+			l.verb("resume", "subject", "tasks.mail")
+			l.eventually(1, mailSQL)
 		})
 	}
 }
