@@ -20,7 +20,7 @@ type Filter struct {
 	// Subject is a subject, or a pattern with wildcards such as jobs.>.
 	Subject string
 	Key     string
-	// Status is scheduled, waiting, running, retrying, done, dead, cancelled, merged or expired.
+	// Status is scheduled, waiting, running, retrying, done, dead, cancelled, merged, expired or published.
 	Status string
 	// Since and Until restrict the time at which a job was enqueued. Since is inclusive, and Until is exclusive.
 	Since time.Time
@@ -39,11 +39,12 @@ type Job struct {
 	ID         uuid.UUID
 	Subject    string
 	Key        string
-	Status     string // one of the values listed for Filter.Status
+	Status     string // the same as State, except that a published job is reported as waiting
 	EnqueuedAt time.Time
 	Attempts   int        // the number of failed attempts of a job that is retrying or dead
 	Error      string     // the first line of the latest error
 	RunAt      *time.Time // when the job is due, or nil if that is unknown
+	State      string     // one of the values listed for Filter.Status
 }
 
 // Operator lists and changes jobs, as the commands jetbox list, cancel, retry and pause do. It needs no connection to NATS.

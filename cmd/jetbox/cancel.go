@@ -50,7 +50,7 @@ func (c cancelCommand) Run(ctx context.Context, w console) error {
 			case wrongState && state.Status.Status == message.Unknown:
 				err = fmt.Errorf("no message has the ID %s, or the message is so old that its records have been deleted", id)
 			case wrongState:
-				err = fmt.Errorf("message %s is %s: only an unfinished message can be cancelled", id, state.Status.Status)
+				err = fmt.Errorf("message %s is %s: only an unfinished message can be cancelled", id, state.Status.State)
 			case errors.Is(err, inbox.ErrForgotten):
 				err = fmt.Errorf("message %s is older than the inbox retention, so no worker will run it", id)
 			case err == nil:

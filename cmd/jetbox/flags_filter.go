@@ -28,7 +28,7 @@ type contentFlags struct {
 // filterFlags select jobs. They mean the same in every command.
 type filterFlags struct {
 	contentFlags
-	Status   *string `placeholder:"STATUS" help:"Only jobs with this status: scheduled, waiting, running, retrying, done, dead, cancelled, merged or expired."`
+	Status   *string `placeholder:"STATUS" help:"Only jobs with this status: scheduled, waiting, running, retrying, done, dead, cancelled, merged, expired or published."`
 	Error    *string `placeholder:"STRING" help:"Only jobs with this text in their latest error."`
 	Consumer *string `placeholder:"STRING" help:"Only jobs that this consumer has attempted or finished."`
 }

@@ -63,5 +63,5 @@ func searched(page message.Found) string {
 }
 
 func jobRow(j message.ListedJob) string {
-	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%d\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.Status, clock(&j.EnqueuedAt), j.Attempts, harmless(j.Error))
+	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%d\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.State, clock(&j.EnqueuedAt), j.Attempts, harmless(j.Error))
 }

@@ -160,7 +160,7 @@ func (c sendCommand) report(ctx context.Context, w console, conn *pgx.Conn, id u
 		if s.Reason != nil {
 			text = *s.Reason
 		}
-		return fmt.Sprintf("%s\t%s\t%s", s.ID, s.Status, harmless(text))
+		return fmt.Sprintf("%s\t%s\t%s", s.ID, s.State, harmless(text))
 	})
 }
 
@@ -170,7 +170,7 @@ func (c sendCommand) judge(s message.Status) error {
 	case c.Wait == 0 || s.Status == message.Done:
 		return nil
 	case s.Ended():
-		return fmt.Errorf("message %s is %s; to see why: %s", s.ID, s.Status, c.command("show "+s.ID.String()))
+		return fmt.Errorf("message %s is %s; to see why: %s", s.ID, s.State, c.command("show "+s.ID.String()))
 	}
-	return fmt.Errorf("message %s was not processed within %s (it is %s); to check again: %s", s.ID, c.Wait, s.Status, c.command("show "+s.ID.String()))
+	return fmt.Errorf("message %s was not processed within %s (it is %s); to check again: %s", s.ID, c.Wait, s.State, c.command("show "+s.ID.String()))
 }

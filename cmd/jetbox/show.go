@@ -11,6 +11,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
 type showCommand struct {
@@ -38,7 +39,7 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 			return fmt.Errorf("no message has the ID %s, or the message is so old that its records have been deleted", c.ID)
 		}
 		if !c.JSON {
-			state := status.Status
+			state := status.State
 			if status.Declined {
 				state += ", with a negative result (declined)"
 			}
@@ -48,6 +49,8 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 			_, _ = fmt.Fprintf(w.stdout, "%s is %s\n", c.ID, state)
 			if r := status.Running; r != nil {
 				_, _ = fmt.Fprintf(w.stdout, "Worker %s has been running it since %s, attempt %d. %s\n", harmless(r.Worker), clock(&r.Since), r.Attempt, harmless(r.Progress()))
+			} else if status.State == jobfilter.Published {
+				_, _ = fmt.Fprintln(w.stdout, "Only other services receive it, and they record their progress in their own databases.")
 			} else if !status.Ended() || status.Status == message.Dead {
 				nc, js, away := place.open(ctx, conn)
 				defer func() { nc.Close() }() // does nothing if there is none

@@ -17,23 +17,24 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// The statuses by which jobs can be selected. Each job has exactly one.
+// The states of a job. Each job has exactly one, which the SQL function jetbox.states determines and documents.
 const (
-	Scheduled = "scheduled" // the job is not due yet
-	Waiting   = "waiting"   // the job has not been attempted
-	Running   = "running"   // the job's handler has been running for more than a second, or the job is waiting for an answer
-	Retrying  = "retrying"  // the job has failed or was deferred, and will run again
+	Scheduled = "scheduled"
+	Waiting   = "waiting"
+	Running   = "running"
+	Retrying  = "retrying"
 	Done      = "done"
 	Dead      = "dead"
 	Cancelled = "cancelled"
 	Merged    = "merged"
 	Expired   = "expired"
+	Published = "published"
 )
 
-// Unfinished lists the statuses of the jobs that may still run, and Statuses lists all statuses.
+// Unfinished lists the states of the jobs that may still run, and Statuses lists all states.
 var (
 	Unfinished = []string{Scheduled, Waiting, Running, Retrying}
-	Statuses   = append(slices.Clone(Unfinished), Done, Dead, Cancelled, Merged, Expired)
+	Statuses   = append(slices.Clone(Unfinished), Done, Dead, Cancelled, Merged, Expired, Published)
 )
 
 // ErrInvalid is wrapped by the errors of Validate.
@@ -43,7 +44,7 @@ var ErrInvalid = errors.New("invalid filter")
 type Filter struct {
 	Subject  string            `json:"subject,omitempty" doc:"A subject, or a pattern with wildcards such as jobs.>"`
 	Key      string            `json:"key,omitempty"`
-	Status   string            `json:"status,omitempty" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired"`
+	Status   string            `json:"status,omitempty" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired,published"`
 	Since    time.Time         `json:"since,omitzero" required:"false" doc:"Only jobs that were enqueued at or after this time"`
 	Until    time.Time         `json:"until,omitzero" required:"false" doc:"Only jobs that were enqueued before this time"`
 	Error    string            `json:"error,omitempty" doc:"Text in the first line of the job's latest error, or in the reason of its dead letter"`

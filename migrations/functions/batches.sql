@@ -145,7 +145,8 @@ BEGIN
 	UPDATE jetbox.batch t SET dead = t.dead - again, look_at = now(), ended_at = CASE WHEN again = 0 THEN now() END,
 		sent_as = CASE WHEN t.created_at < now() - coalesce((SELECT r.retention FROM jetbox.inbox_retention r), '14 days') / 2 THEN jetbox.uuidv7() ELSE t.message_id END
 	WHERE t.message_id = ended RETURNING * INTO b;
-	IF again > 0 THEN
+	-- An earlier release cancels the final message in the inbox, under its first ID.
+	IF again > 0 OR EXISTS (SELECT FROM jetbox.ended(ARRAY[ended])) THEN
 		RETURN;
 	END IF;
 	numbers := json_build_object('id', b.message_id, 'total', b.total, 'done', b.done, 'dead', b.dead, 'cancelled', b.cancelled, 'expired', b.expired);

@@ -1,4 +1,4 @@
--- Functions for bulk operations on jobs. Package internal/jobfilter selects the jobs.
+-- Functions that select and cancel jobs. Package internal/jobfilter defines the filter.
 
 -- has_fields reports whether each field of payload that is named in paths has the corresponding value. Values are compared as text,
 -- and a path separates the names of nested fields with dots.
@@ -28,22 +28,60 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 		THEN to_timestamp(('x' || encode(substr(uuid_send(id), 1, 6), 'hex'))::bit(48)::bigint / 1000.0::float8) END)
 $$;
 
+-- withdraw_batches closes the open batches among ids without sending their final jobs, and returns their IDs. The caller
+-- must record each cancellation in jetbox.operator_action. The inbox is no place for it, because a batch can outlast the
+-- inbox's retention.
+CREATE OR REPLACE FUNCTION jetbox.withdraw_batches(ids uuid[]) RETURNS SETOF uuid
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	UPDATE jetbox.batch b SET ended_at = now(), sent_as = NULL WHERE b.message_id = ANY (ids) AND b.ended_at IS NULL RETURNING b.message_id
+$$;
+
+-- release_cancelled removes jobs from the tables in which they were waiting, after they have been cancelled for the given
+-- consumer, or for all consumers if that is NULL. A cancelled job that stayed there would still use up its turn, and so
+-- delay other jobs. A job that has its turn keeps it until a worker skips the job, because its handler may be running.
+CREATE OR REPLACE FUNCTION jetbox.release_cancelled(ids uuid[], for_consumer text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+	event_subjects CONSTANT text[] := ARRAY (SELECT s.takes FROM jetbox.relay_stream s WHERE NOT s.queue);
+	removed uuid[];
+	events uuid[];
+BEGIN
+	WITH unanswered AS (
+		DELETE FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = coalesce(for_consumer, a.consumer) RETURNING a.message_id
+	), postponed AS (
+		DELETE FROM jetbox.postponed p WHERE p.message_id = ANY (ids) AND p.consumer = coalesce(for_consumer, p.consumer) RETURNING p.message_id
+	), waiting AS (
+		SELECT w.message_id, w.subject ~ ANY (event_subjects) AS is_event FROM jetbox.waiting w
+		WHERE for_consumer IS NULL AND w.message_id = ANY (ids) AND coalesce(w.turn_at IS NULL, false) FOR UPDATE SKIP LOCKED
+	)
+	SELECT ARRAY (TABLE unanswered UNION TABLE postponed UNION SELECT w.message_id FROM waiting w WHERE NOT w.is_event),
+		ARRAY (SELECT w.message_id FROM waiting w WHERE w.is_event) INTO removed, events;
+	-- Other services still receive an event, so it is published as soon as possible, and the local workers skip it.
+	PERFORM jetbox.send_again(e.id), jetbox.announce() FROM unnest(events) AS e (id)
+	WHERE EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = e.id AND w.due_at > now() AND w.due_at < 'infinity' OFFSET 0);
+	IF removed <> '{}' THEN
+		PERFORM jetbox.end_turns(removed), jetbox.announce();
+		DELETE FROM jetbox.failed_attempt f WHERE f.message_id = ANY (removed) AND f.consumer = coalesce(for_consumer, f.consumer);
+	END IF;
+END $$;
+
 -- cancel_many cancels the messages in ids. It does so for all known consumers, and for any others that are named in the
 -- argument "consumers". The argument "subjects" holds the subject of each message. The function returns the messages
--- that it cancelled, and omits those that have finished in the meantime.
+-- that it cancelled, and omits those that have finished or got a new ID in the meantime.
 --
--- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message is returned
--- with in_inbox set to false, and the caller must record its cancellation in jetbox.operator_action.
+-- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message, and the
+-- final job of an open batch, is returned with in_inbox set to false, and the caller must record its cancellation in
+-- jetbox.operator_action.
 CREATE OR REPLACE FUNCTION jetbox.cancel_many(ids uuid[], subjects text[], consumers text[]) RETURNS TABLE (id uuid, in_inbox boolean)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
 	names CONSTANT text[] := ARRAY (SELECT c.name FROM jetbox.consumer c UNION SELECT unnest(consumers));
 	days CONSTANT date[] := ARRAY (SELECT d.day FROM (SELECT DISTINCT jetbox.inbox_day(k.id) AS day FROM unnest(ids) AS k (id) OFFSET 0) d WHERE jetbox.inbox_covers(d.day));
+	withdrawn CONSTANT uuid[] := ARRAY (SELECT jetbox.withdraw_batches(ids));
 	cancelled_ids uuid[];
-	removed uuid[];
 BEGIN
 	RETURN QUERY WITH unscheduled AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) RETURNING s.message_id)
-	SELECT DISTINCT u.message_id, false FROM unscheduled u WHERE jetbox.inbox_day(u.message_id) <> ALL (days);
+	SELECT DISTINCT u.message_id, false FROM unscheduled u WHERE jetbox.inbox_day(u.message_id) <> ALL (days)
+	UNION ALL SELECT unnest(withdrawn), false;
 
 	-- Insert the rows in the same order as workers do, to avoid deadlocks with them.
 	WITH written AS (
@@ -51,23 +89,29 @@ BEGIN
 		SELECT k.id, n.name, k.day, k.subject, 'cancelled', true
 		FROM (SELECT m.id, m.subject, jetbox.inbox_day(m.id) AS day FROM unnest(ids, subjects) AS m (id, subject) OFFSET 0) k, unnest(names) AS n (name)
 		WHERE k.day = ANY (days) AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id OFFSET 0)
+			AND k.id NOT IN (SELECT unnest(withdrawn) UNION ALL SELECT r.message_id FROM jetbox.renamed_job r WHERE r.message_id = ANY (ids))
 		ORDER BY k.id, n.name
 		ON CONFLICT DO NOTHING RETURNING i.message_id)
 	SELECT coalesce(array_agg(w.message_id), '{}') INTO cancelled_ids
 	FROM (SELECT message_id FROM written GROUP BY message_id HAVING count(*) = cardinality(names)) w;
 
-	-- A cancelled message that stayed in these tables would still use up its turn, and so delay other messages.
-	WITH unanswered AS (DELETE FROM jetbox.awaited a WHERE a.message_id = ANY (cancelled_ids) RETURNING a.message_id),
-		postponed AS (DELETE FROM jetbox.postponed p WHERE p.message_id = ANY (cancelled_ids) RETURNING p.message_id),
-		waiting AS (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (cancelled_ids) AND coalesce(w.turn_at IS NULL, false) FOR UPDATE SKIP LOCKED)
-	SELECT ARRAY (TABLE unanswered UNION TABLE postponed UNION TABLE waiting) INTO removed;
-	PERFORM jetbox.end_turns(removed);
-	DELETE FROM jetbox.failed_attempt f WHERE f.message_id = ANY (removed);
-	PERFORM jetbox.announce() WHERE removed <> '{}';
-
+	PERFORM jetbox.release_cancelled(cancelled_ids, NULL);
 	RETURN QUERY SELECT unnest(cancelled_ids), true;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.cancel_many(uuid[], text[], text[]) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.cancel_many(uuid[], text[], text[]), jetbox.has_fields(json, text[], text[]), jetbox.enqueued_at(uuid, timestamptz)
+-- mark_cancelled completes the cancellation of a single job when it is recorded in the audit log. The same transaction has
+-- already inserted the job's rows into the inbox.
+CREATE OR REPLACE FUNCTION jetbox.mark_cancelled() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+	UPDATE jetbox.inbox i SET ended_as = 'cancelled', cancelled = true -- the last version reads cancelled
+	WHERE i.message_id = NEW.message_id AND i.consumer = coalesce(NEW.consumer, i.consumer) AND i.processed_at >= NEW.at;
+	PERFORM jetbox.release_cancelled(ARRAY[NEW.message_id], NEW.consumer);
+	RETURN NULL;
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.release_cancelled(uuid[], text),
+	jetbox.cancel_many(uuid[], text[], text[]), jetbox.mark_cancelled() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.cancel_many(uuid[], text[], text[]),
+	jetbox.has_fields(json, text[], text[]), jetbox.enqueued_at(uuid, timestamptz)
 	TO jetbox_api, jetbox_operator;

@@ -22,6 +22,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/wire"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -93,9 +94,9 @@ func (a *API) create(ctx context.Context, in *KeyInput) (*createOutput, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := message.Status{ID: outbox.NewID(time.Now()), Status: message.Queued, Subject: &msg.Subject, RunAt: job.RunAt}
+	s := message.Status{ID: outbox.NewID(time.Now()), State: jobfilter.Waiting, Status: message.Queued, Subject: &msg.Subject, RunAt: job.RunAt}
 	if job.RunAt != nil {
-		s.ID, s.Status = outbox.ScheduledID(*job.RunAt), message.Scheduled
+		s.ID, s.State, s.Status = outbox.ScheduledID(*job.RunAt), jobfilter.Scheduled, message.Scheduled
 	}
 	msg.ID = s.ID
 	first := s.ID
@@ -220,8 +221,8 @@ func (a *API) cancel(ctx context.Context, in *jobInput) (*statusOutput, error) {
 	case wrongState && e.Status.Status == message.Unknown:
 		return nil, errUnknown
 	case wrongState:
-		p := problem(http.StatusConflict, "job_has_ended", "the job is "+e.Status.Status+": only an unfinished job can be cancelled")
-		p.State = e.Status.Status
+		p := problem(http.StatusConflict, "job_has_ended", "the job is "+e.Status.State+": only an unfinished job can be cancelled")
+		p.State = e.Status.State
 		return nil, p
 	case errors.Is(err, inbox.ErrForgotten):
 		return nil, problem(http.StatusConflict, "job_too_old", "the job's ID is older than the inbox retention, so no worker will run it")

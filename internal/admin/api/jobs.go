@@ -18,7 +18,7 @@ import (
 type listJobsInput struct {
 	Subject  string    `query:"subject" doc:"A subject, or a pattern with wildcards such as jobs.>"`
 	Key      string    `query:"key"`
-	Status   string    `query:"status" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired"`
+	Status   string    `query:"status" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired,published"`
 	Since    time.Time `query:"since" doc:"Only jobs that were enqueued at or after this time"`
 	Until    time.Time `query:"until" doc:"Only jobs that were enqueued before this time"`
 	Error    string    `query:"error" doc:"Text in the first line of the job's latest error, or in the reason of its dead letter"`

@@ -17,6 +17,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -77,7 +78,7 @@ func (f frame) asks(s message.Status, key, to string) (list []ask) {
 		about.Subject = *s.Subject
 	}
 	add := func(scope, do, label, question, text string, states ...string) {
-		if f.Who.May(scope) && slices.Contains(states, s.Status) {
+		if f.Who.May(scope) && slices.Contains(states, s.Status) && s.State != jobfilter.Published {
 			a := about
 			a.Do, a.Label, a.Question, a.Text, a.Confirm = do, label, question, text, label
 			if a.Ends = do == "cancel" || do == "discard"; a.Ends {

@@ -75,13 +75,7 @@ func (k *keyring) remember(keys map[uuid.UUID]string) {
 	maps.Copy(k.known, keys)
 }
 
-const keysSQL = `
-SELECT m.id, coalesce(
-	(SELECT key FROM jetbox.outbox WHERE message_id = m.id ORDER BY id DESC LIMIT 1),
-	(SELECT key FROM jetbox.waiting WHERE message_id = m.id LIMIT 1),
-	(SELECT key FROM jetbox.scheduled WHERE message_id = m.id LIMIT 1),
-	(SELECT key FROM jetbox.dead_letter WHERE message_id = m.id LIMIT 1), '') AS key
-FROM unnest($1::uuid[]) AS m (id)`
+const keysSQL = `SELECT message_id, coalesce(key, '') FROM jetbox.current_copy($1)`
 
 // keysOf returns the keys of the given messages. A message without a key maps to "".
 func (d *Dashboard) keysOf(ctx context.Context, ids ...uuid.UUID) (map[uuid.UUID]string, error) {

@@ -14,6 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -120,6 +121,8 @@ func (p *messagePage) tell(story []message.Moment) {
 		p.Now, p.Why = "Merged.", "It was merged into a waiting message with the same unique key."
 	case p.Status.Status == message.Expired:
 		p.Now, p.Why = "Expired.", "It exceeded the stream's max_age before a worker processed it."
+	case p.State == jobfilter.Published:
+		p.Now, p.Why = "Published.", "Only other services receive it, and they record their progress in their own databases."
 	case p.Declined:
 		p.Now = "Done, with a negative result (declined)."
 	case p.Status.Status == message.Done && len(story) > 1:

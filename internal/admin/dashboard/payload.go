@@ -78,7 +78,7 @@ func (d *Dashboard) carries(v *visit, s message.Status) (c carries, err error) {
 // whyHidden explains a missing payload to the visitor. It returns "" if err is nil or unexpected.
 func whyHidden(err error) string {
 	switch {
-	case database.IsForbidden(err):
+	case database.IsForbidden(err), errors.Is(err, message.ErrPayloadsForbidden):
 		return "This process's Postgres role does not have permission to read payloads."
 	case errors.Is(err, pgx.ErrNoRows):
 		return "The payload is no longer available, because the message is older than the outbox retention."
@@ -159,18 +159,10 @@ SELECT type, substr(body, 1, $2), octet_length(body)
 FROM (SELECT coalesce(content_type, 'application/json') AS type, coalesce(payload_bytes, convert_to(payload::text, 'UTF8')) AS body
 	FROM jetbox.payload($1)) p`
 
-// contentSQL reads a message's content. It prefers the row in jetbox.waiting, where a later message with the same unique key
-// may have replaced the payload. Otherwise it reads the newest outbox row, because a republished message has several.
+// contentSQL reads a message's current content, and whether the role may read it.
 const contentSQL = `
-SELECT coalesce(content_type, 'application/json'), coalesce(headers, '{}'),
-	coalesce(payload_bytes, convert_to(payload::text, 'UTF8'))
-FROM (
-	(SELECT headers, payload, payload_bytes, content_type FROM jetbox.waiting WHERE message_id = $1 LIMIT 1)
-	UNION ALL
-	(SELECT headers, payload, payload_bytes, content_type FROM jetbox.outbox WHERE message_id = $1 ORDER BY id DESC LIMIT 1)
-	UNION ALL
-	(SELECT headers, payload, payload_bytes, content_type FROM jetbox.scheduled WHERE message_id = $1 LIMIT 1)
-	LIMIT 1) c`
+SELECT coalesce(content_type, 'application/json'), coalesce(headers, '{}'), coalesce(payload_bytes, convert_to(payload::text, 'UTF8')), jetbox.may_read_payloads()
+FROM jetbox.current_copy(ARRAY[$1::uuid])`
 
 // read loads the payload. It tries the message's dead letter first, because more roles have access to that table.
 func (p *payload) read(ctx context.Context, db database.DB, id uuid.UUID) error {
@@ -188,7 +180,11 @@ func (p *payload) read(ctx context.Context, db database.DB, id uuid.UUID) error 
 		return json.Unmarshal(l.Headers, &p.Headers)
 	}
 	return database.ReadByIndex(ctx, db, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, contentSQL, id).Scan(&p.Type, &p.Headers, &p.Body)
+		var may bool
+		if err := tx.QueryRow(ctx, contentSQL, id).Scan(&p.Type, &p.Headers, &p.Body, &may); err != nil || may {
+			return err
+		}
+		return message.ErrPayloadsForbidden
 	})
 }
 

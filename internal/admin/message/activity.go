@@ -47,8 +47,9 @@ WITH start AS MATERIALIZED (
 	UNION SELECT last_value - @sample FROM jetbox.outbox_id_seq
 ), sample AS MATERIALIZED (
 	SELECT DISTINCT ON (message_id) o.* FROM start s CROSS JOIN LATERAL (
-		SELECT ` + copyColumns + ` FROM jetbox.outbox WHERE id > s.id AND id <= s.id + @sample OFFSET 0) o
-	WHERE ` + isUnfinished + ` ORDER BY message_id, outbox_id
+		SELECT outbox_id, message_id, subject, enqueued_at FROM jetbox.outbox_job WHERE outbox_id > s.id AND outbox_id <= s.id + @sample OFFSET 0) o
+	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) OFFSET 0)
+		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id OFFSET 0) ORDER BY message_id, outbox_id
 ), held AS MATERIALIZED (
 	(SELECT message_id, subject, arrived_at AS at, turn_at IS NULL AS counts FROM jetbox.waiting WHERE due_at IS DISTINCT FROM 'infinity' LIMIT @most)
 	UNION ALL (SELECT message_id, subject, stored_at, true FROM jetbox.postponed LIMIT @most)

@@ -1,6 +1,7 @@
 package message
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,28 +21,18 @@ import (
 
 // ErrPayloadsForbidden reports a payload filter that the database role is not allowed to apply.
 var ErrPayloadsForbidden = errors.New("this database role may not read payloads, so it cannot filter by them; to allow that, run: " +
-	"GRANT SELECT ON jetbox.outbox, jetbox.waiting, jetbox.scheduled, jetbox.awaited, jetbox.postponed TO jetbox_operator, jetbox_api")
+	"GRANT SELECT ON jetbox.outbox TO jetbox_operator, jetbox_api")
 
-// query builds the SQL for a filter. In its conditions, o is a row with the columns in copyColumns.
+// query builds the SQL for a filter. In its conditions, o is a copy of a job, that is, a row of jetbox.outbox_job or
+// jetbox.held_job.
+//
+// Jobs are selected in two steps. The first finds the candidates, which are the jobs that have a matching copy. The second
+// checks the conditions on their state and current payload, which takes longer.
 type query struct {
 	jobfilter.Filter
 	text     string   // the value of Search.Text
 	subjects []string // the value of Search.Subjects
 }
-
-// otherTables lists the tables besides the outbox that may hold a copy of a job, each with the column that says when the row
-// was written. They are searched too, because the job's rows in the outbox may already have been removed.
-var otherTables = [][2]string{
-	{"jetbox.scheduled", "created_at"},
-	{"jetbox.waiting", "arrived_at"},
-	{"jetbox.awaited", "since"},
-	{"jetbox.postponed", "stored_at"},
-	{"jetbox.dead_letter", "died_at"},
-}
-
-// copyColumns describe a row of the outbox. Each turn, replay and redrive of a job adds a row with resend set.
-const copyColumns = `id AS outbox_id, message_id, subject, key, resend IS TRUE AS is_later, came_from IS NOT NULL AS is_step,
-	CASE WHEN resend THEN jetbox.enqueued_at(message_id, created_at) ELSE created_at END AS enqueued_at`
 
 // rowSQL returns the conditions that can be evaluated on a single row, without reading the job's history.
 func (q query) rowSQL() string {
@@ -55,40 +46,22 @@ func (q query) rowSQL() string {
 	return sql
 }
 
-// outboxSQL returns a query for the matching rows of the outbox that also satisfy where.
-func (q query) outboxSQL(where string) string {
-	return `SELECT ` + copyColumns + ` FROM jetbox.outbox o WHERE ` + where + ` AND ` + q.rowSQL()
+// copiesSQL returns a query for the matching copies in the given view that also satisfy where.
+func (q query) copiesSQL(view, where string) string {
+	return `SELECT outbox_id, message_id, subject, key, resend, came_from, enqueued_at FROM ` + view + ` o WHERE ` + where + ` AND ` + q.rowSQL()
 }
 
-// othersSQL is like outboxSQL, but queries the tables in otherTables.
-func (q query) othersSQL(where string) string {
-	var parts []string
-	for _, t := range otherTables {
-		parts = append(parts, fmt.Sprintf(`SELECT 0::bigint AS outbox_id, message_id, subject, key, true AS is_later, false AS is_step, jetbox.enqueued_at(message_id, %s) AS enqueued_at
-			FROM %s o WHERE subject <> '' AND %s AND %s`, t[1], t[0], where, q.rowSQL()))
-	}
-	return strings.Join(parts, "\nUNION ALL ")
-}
+const (
+	outboxCopies = "jetbox.outbox_job"
+	heldCopies   = "jetbox.held_job"
+)
 
-// jobsSQL returns a query with one row for each matching job whose ID satisfies where.
+// jobsSQL returns a query with one row for each job that has a matching copy for which where is true. It prefers the job's first
+// row in the outbox, which has the time at which the job was enqueued.
 func (q query) jobsSQL(where string) string {
-	return `SELECT * FROM (SELECT DISTINCT ON (message_id) * FROM (` + q.outboxSQL(where) + "\nUNION ALL " + q.othersSQL(where) + `) copies
-		ORDER BY message_id DESC, is_later, outbox_id DESC) o WHERE ` + q.jobSQL()
+	return `SELECT DISTINCT ON (message_id) * FROM (` + q.copiesSQL(outboxCopies, where) + ` UNION ALL ` + q.copiesSQL(heldCopies, where) + `) copies
+		ORDER BY message_id DESC, resend, outbox_id DESC`
 }
-
-// statusOfJob is an SQL expression for the status of the job o.message_id, as package jobfilter defines it. It agrees with
-// jetbox.ends, which is too slow to call for every row of a search. OFFSET 0 forces one index lookup per job.
-const statusOfJob = `CASE WHEN EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id OFFSET 0) THEN 'dead' ELSE coalesce(
-	(SELECT coalesce(nullif(i.ended_as, 'declined'), CASE WHEN i.cancelled THEN 'cancelled' WHEN i.consumer = '$relay' THEN 'merged' ELSE 'done' END) AS how
-		FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id)
-		ORDER BY i.cancelled IS TRUE OR i.consumer = '$relay' LIMIT 1),
-	CASE WHEN EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = o.message_id OFFSET 0) THEN 'scheduled'
-		WHEN o.message_id IN (` + runningIDs + `) THEN 'running'
-		WHEN EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = o.message_id AND NOT a.early OFFSET 0) THEN 'running'
-		WHEN EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id OFFSET 0) THEN 'retrying'
-		ELSE 'waiting' END) END`
-
-const runningIDs = `SELECT message_id FROM jetbox.at_work`
 
 // latestError is the first line of the latest error of the job o.message_id, if the job is not dead.
 const latestError = `(SELECT left(split_part(f.error, E'\n', 1), 200) FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id ORDER BY f.failed_at DESC LIMIT 1)`
@@ -96,6 +69,9 @@ const latestError = `(SELECT left(split_part(f.error, E'\n', 1), 200) FROM jetbo
 const (
 	errorSQL = `(EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id AND ` + deadletter.ReasonSQL + ` OFFSET 0)
 	OR EXISTS (SELECT FROM (SELECT ` + latestError + ` AS error OFFSET 0) f WHERE strpos(error, @reason) > 0 OR strpos(` + holdups.PlainError + `, @reason) > 0))`
+	// notDoneSQL quickly rules out most of the jobs that are done. It is only an optimization, because jetbox.states decides.
+	notDoneSQL = `NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id)
+	AND i.ended_as IS NULL AND i.cancelled IS NOT TRUE AND i.consumer <> '$relay' OFFSET 0)`
 	consumerSQL = `EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id AND f.consumer = @consumer
 	UNION ALL SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id AND d.consumer = @consumer
 	UNION ALL SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.consumer = @consumer AND i.subject <> '')`
@@ -107,8 +83,8 @@ func (q query) jobSQL() string { return jobfilter.TimeSQL("o.enqueued_at") + ` A
 // historySQL returns the conditions that need only o.message_id.
 func (q query) historySQL() string {
 	sql := `true`
-	if q.Status != "" {
-		sql += ` AND ` + statusOfJob + ` = @status`
+	if q.Status != "" && q.Status != jobfilter.Done && q.Status != jobfilter.Dead {
+		sql += ` AND ` + notDoneSQL
 	}
 	if q.Error != "" {
 		sql += ` AND ` + errorSQL
@@ -117,6 +93,27 @@ func (q query) historySQL() string {
 		sql += ` AND ` + consumerSQL
 	}
 	return sql
+}
+
+// checksState reports whether stateSQL or currentPayloadSQL can reject a candidate.
+func (q query) checksState() bool { return q.Status != "" || q.Error != "" || len(q.Payload) > 0 }
+
+// stateSQL returns the conditions on a row s of jetbox.states.
+func (q query) stateSQL() string {
+	sql := `@status IN ('', s.state)`
+	if q.Error != "" { // a job that has ended in another way may still have failed attempts
+		sql += ` AND s.state IN ('running', 'retrying', 'dead')`
+	}
+	return sql
+}
+
+// currentPayloadSQL returns the condition that the job s.id still has a matching payload, because a debounce can replace it. It
+// reads the arguments of jetbox.states from a common table expression named found.
+func (q query) currentPayloadSQL() string {
+	if len(q.Payload) == 0 {
+		return `true`
+	}
+	return `(s.id IN (SELECT message_id FROM found, jetbox.current_copy(found.ids, found.from_id) WHERE ` + jobfilter.PayloadSQL + `)) IS TRUE`
 }
 
 // args returns the arguments of the query's conditions, merged with the additional arguments in more.
@@ -143,13 +140,16 @@ func (q query) read(ctx context.Context, db database.DB, do func(pgx.Tx) error) 
 		if _, err := tx.Exec(ctx, `SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '64MB'`); err != nil {
 			return err
 		}
+		if len(q.Payload) > 0 {
+			var may bool
+			if err := tx.QueryRow(ctx, `SELECT jetbox.may_read_payloads()`).Scan(&may); err != nil || !may {
+				return cmp.Or(err, ErrPayloadsForbidden)
+			}
+		}
 		return do(tx)
 	})
-	switch {
-	case err == nil:
-		return nil
-	case len(q.Payload) > 0 && database.IsForbidden(err):
-		return ErrPayloadsForbidden
+	if err == nil || errors.Is(err, ErrPayloadsForbidden) {
+		return err
 	}
 	return fmt.Errorf("search for jobs: %w", err)
 }
@@ -160,19 +160,23 @@ type Match struct {
 	Subject string
 }
 
-const isUnfinished = `NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) OFFSET 0)
-	AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id OFFSET 0)`
-
-// Unfinished returns all jobs that match f and may still run.
-func Unfinished(ctx context.Context, db database.DB, f jobfilter.Filter) (matches []Match, err error) {
+// Unfinished returns all jobs that match f and may still run. It also returns the unfinished jobs that were created by one of
+// the jobs in parents, if they match the subject, key and payload of f.
+//
+// It uses a single snapshot, so if a job finishes at the same time, the result has either that job or its next step.
+func Unfinished(ctx context.Context, db database.DB, f jobfilter.Filter, parents ...uuid.UUID) (matches []Match, err error) {
 	q := query{Filter: f}
+	sql := `WITH open AS MATERIALIZED (` + q.jobsSQL(`NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id)`) + `),
+		child AS MATERIALIZED (SELECT unnest(array_agg(message_id)) FROM open WHERE came_from = ANY (@parents::uuid[])),
+		found AS MATERIALIZED (SELECT array_agg(message_id) AS ids, min(outbox_id) AS from_id FROM open o WHERE message_id IN (TABLE child) OR ` + q.jobSQL() + `)
+		SELECT s.id, s.subject FROM found, jetbox.states(found.ids, found.from_id) s
+		WHERE s.state = ANY (@unfinished) AND (s.id IN (TABLE child) OR ` + q.stateSQL() + `) AND ` + q.currentPayloadSQL()
 	err = q.read(ctx, db, func(tx pgx.Tx) error {
 		// If millions of finished jobs match, a hash join removes them much faster than one index lookup per job.
 		if _, err := tx.Exec(ctx, `SET LOCAL enable_seqscan = on`); err != nil {
 			return err
 		}
-		sql := `SELECT message_id AS id, subject FROM (` + q.jobsSQL(`NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id)`) + `) o WHERE ` + isUnfinished
-		matches, err = database.Collect[Match](ctx, tx, "select unfinished jobs", sql, q.args(nil))
+		matches, err = database.Collect[Match](ctx, tx, "select unfinished jobs", sql, q.args(pgx.NamedArgs{"parents": parents, "unfinished": jobfilter.Unfinished}))
 		return err
 	})
 	return matches, err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
@@ -25,11 +26,11 @@ func (n Next) String() string {
 	return n.For + ", " + words.In(*n.At)
 }
 
-// Await uses the facts f to determine what the message is waiting for. The result is empty if the message is running, done or
-// cancelled.
+// Await uses the facts f to determine what the message is waiting for. The result is empty if the message is running, or
+// has finished in any way other than as a dead letter.
 func (s Status) Await(f holdups.Facts) Next {
 	switch {
-	case s.Running != nil:
+	case s.Running != nil, s.State == jobfilter.Published:
 		return Next{}
 	case s.answersLater():
 		since := ""
@@ -110,10 +111,10 @@ func ending(f holdups.Facts, at time.Time) *time.Time {
 func (s Status) processing(f holdups.Facts) Next {
 	c, busy := s.consumer(f), s.busy()
 	switch {
+	case s.WaitsFor != nil && *s.WaitsFor != itsTime:
+		return Next{*s.WaitsFor, s.RunAt}
 	case f.NATS != "":
 		return Next{For: "a worker"}
-	case c == nil && slices.ContainsFunc(f.Streams, func(in holdups.Stream) bool { return in.Events && streams.AnyCovers(in.Subjects, value(s.Subject)) }):
-		return Next{For: "subscribers, whose progress is recorded only in their own databases"}
 	case c == nil:
 		return Next{For: "a consumer (none matches " + value(s.Subject) + ")"}
 	case c.Paused:

@@ -43,9 +43,7 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 		"stream JOBS, which does not exist":    {message.Status{Status: "queued", Subject: new("jobs.a")}, func(f *holdups.Facts) { f.Streams[0].Gone = true }},
 		"delivery to consumer mailer":          {message.Status{Status: "sent", Subject: new("jobs.email")}, nil},
 		"a consumer (none matches jobs.c)":     {message.Status{Status: "sent", Subject: new("jobs.c")}, nil},
-		"subscribers, whose progress is recorded only in their own databases": {message.Status{Status: "sent", Subject: new("jobs.c")}, func(f *holdups.Facts) {
-			f.Streams[0].Events = true
-		}},
+		"subject jobs.a to be resumed":         {message.Status{Status: "sent", Subject: new("jobs.a"), WaitsFor: new("subject jobs.a to be resumed")}, nil},
 		"consumer mailer to be resumed, in 1 min": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
 			f.Streams[0].Consumers[0].Paused, f.Streams[0].Consumers[0].Resumes = true, time.Minute
 		}},

@@ -44,6 +44,7 @@ func (f Found) Jobs() []ListedJob {
 const (
 	searchFor   = 400 * time.Millisecond // the approximate time limit for one page
 	firstWindow = 2000                   // how many rows of the outbox the first query of a page examines
+	maxChecked  = 2000                   // the maximum number of candidates from the outbox whose state one query checks
 	idChunk     = 200                    // the minimum number of candidate IDs that one query examines
 )
 
@@ -60,7 +61,7 @@ type search struct {
 
 	outboxID int64     // the cursor of the first phase; zero once that phase is complete
 	below    uuid.UUID // the cursor of the second phase; uuid.Nil once that phase is complete
-	rows     []row
+	jobs     []Listed
 }
 
 // Find returns a page of matching messages, the newest first. If matches are rare, it stops after about half a second, so a
@@ -80,10 +81,8 @@ func Find(ctx context.Context, db database.DB, req Search) (f Found, err error) 
 		if err := s.scanCandidates(ctx); err != nil {
 			return err
 		}
-		if f.Next, f.Back, err = s.position(ctx); err != nil {
-			return err
-		}
-		f.Messages, err = complete(ctx, tx, s.rows)
+		f.Messages = s.jobs
+		f.Next, f.Back, err = s.position(ctx)
 		return err
 	})
 	slices.SortStableFunc(f.Messages, func(a, b Listed) int { return b.EnqueuedAt.Compare(a.EnqueuedAt) })
@@ -120,7 +119,7 @@ func (s *search) position(ctx context.Context) (cursor string, back time.Time, e
 
 // isListedRow selects the outbox rows that represent jobs in a list. A job is represented by its first row. If the job is
 // older than @oldest, the time of the oldest row in the outbox, its first row is gone and a later row is used instead.
-const isListedRow = `(resend IS NOT TRUE OR message_id < (SELECT jetbox.uuidv7_at(@oldest)))`
+const isListedRow = `(NOT resend OR message_id < (SELECT jetbox.uuidv7_at(@oldest)))`
 
 // scanOutbox is the first phase. It reads windows of growing size until the page is full or the time is up.
 func (s *search) scanOutbox(ctx context.Context, fromStart bool) error {
@@ -140,23 +139,46 @@ func (s *search) scanOutbox(ctx context.Context, fromStart bool) error {
 			return err
 		}
 	}
-	page := `SELECT * FROM (` + s.outboxSQL(`id > @after AND id <= @upto AND `+isListedRow) + ` ORDER BY id DESC OFFSET 0) o WHERE ` + s.jobSQL()
-	for window := int64(firstWindow); s.outboxID > 0 && len(s.rows) < s.limit && window > 0; {
-		start := time.Now()
-		more, err := describe(ctx, s.tx, page, "o.outbox_id DESC",
-			s.args(pgx.NamedArgs{"after": s.outboxID - window, "upto": s.outboxID, "oldest": s.oldest, "limit": s.limit - len(s.rows)}))
+	sql := `SELECT ` + candidateColumns + ` FROM (` + s.copiesSQL(outboxCopies, `outbox_id > @after AND outbox_id <= @upto AND `+isListedRow) + `
+		ORDER BY outbox_id DESC OFFSET 0) o WHERE ` + s.jobSQL() + ` ORDER BY outbox_id DESC LIMIT @limit`
+	for window := int64(firstWindow); s.outboxID > 0 && len(s.jobs) < s.limit && window > 0; {
+		start, limit := time.Now(), s.limit-len(s.jobs)
+		if s.checksState() {
+			limit = max(limit, maxChecked)
+		}
+		found, err := database.Collect[candidate](ctx, s.tx, "scan the outbox", sql,
+			s.args(pgx.NamedArgs{"after": s.outboxID - window, "upto": s.outboxID, "oldest": s.oldest, "limit": limit}))
 		if err != nil {
 			return err
 		}
-		s.rows, s.outboxID = append(s.rows, more...), max(0, s.outboxID-window)
-		if len(s.rows) == s.limit {
-			s.outboxID = s.rows[s.limit-1].OutboxID - 1
+		examined, err := s.add(ctx, found)
+		if err != nil {
+			return err
 		}
+		if examined == limit || len(s.jobs) == s.limit { // the rest of the window has not been examined
+			window = s.outboxID - found[examined-1].OutboxID + 1
+		}
+		s.outboxID = max(0, s.outboxID-window)
 		if window, err = s.nextWindow(ctx, window, time.Since(start)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// add adds the candidates that match to the page until it is full, and returns how many candidates it has examined.
+func (s *search) add(ctx context.Context, candidates []candidate) (examined int, err error) {
+	statuses, err := s.describe(ctx, s.tx, candidates, s.limit-len(s.jobs))
+	for ; err == nil && examined < len(candidates) && len(s.jobs) < s.limit; examined++ {
+		c := candidates[examined]
+		status, matches := statuses[c.ID]
+		// A job has several candidates if it was enqueued twice, or if its first row is gone.
+		if matches && !slices.ContainsFunc(s.jobs, func(l Listed) bool { return l.ID == c.ID }) {
+			status.Subject = &c.Subject
+			s.jobs = append(s.jobs, Listed{Status: status, Key: c.Key, EnqueuedAt: c.EnqueuedAt})
+		}
+	}
+	return examined, err
 }
 
 // nextWindow returns the size of the next window, given the size and duration of the last one. It returns zero if the time is up. It also
@@ -178,14 +200,17 @@ func (s *search) nextWindow(ctx context.Context, window int64, took time.Duratio
 // candidatesSQL returns a query for the IDs of all jobs that may match, or an empty string if the outbox has to be scanned.
 func (q query) candidatesSQL() string {
 	const failed = `SELECT message_id FROM jetbox.failed_attempt`
-	dead := `SELECT message_id FROM jetbox.dead_letter WHERE ` + q.rowSQL()
+	held := func(place, where string) string {
+		return `SELECT message_id FROM ` + heldCopies + ` WHERE place = '` + place + `' AND ` + where
+	}
+	dead := held("dead_letter", q.rowSQL())
 	switch {
 	case q.Status == jobfilter.Dead:
 		return dead
 	case q.Status == jobfilter.Scheduled:
-		return `SELECT message_id FROM jetbox.scheduled WHERE ` + q.rowSQL()
+		return held("scheduled", q.rowSQL())
 	case q.Status == jobfilter.Running:
-		return runningIDs + ` UNION ALL SELECT message_id FROM jetbox.awaited`
+		return `SELECT message_id FROM jetbox.at_work UNION ALL ` + held("awaited", "true")
 	case q.Status == jobfilter.Retrying:
 		return failed
 	case q.Error != "":
@@ -195,10 +220,14 @@ func (q query) candidatesSQL() string {
 }
 
 // unlistedSQL returns a query for the IDs of the jobs that the first phase cannot find. EXCEPT reads the outbox once, whereas a join
-// might search it for each job.
+// might search it for each job. The first phase also misses a debounced job whose payload matches only since it was replaced.
 func (q query) unlistedSQL() string {
-	return `SELECT message_id FROM (` + q.outboxSQL("resend") + ` UNION ALL ` + q.othersSQL("true") + `) later
-		EXCEPT SELECT message_id FROM jetbox.outbox WHERE ` + isListedRow + ` AND ` + jobfilter.RowSQL
+	listed := isListedRow + ` AND ` + jobfilter.RowSQL
+	if len(q.Payload) > 0 {
+		listed += ` AND (unique_key IS NULL OR ` + jobfilter.PayloadSQL + `)`
+	}
+	return `SELECT message_id FROM (` + q.copiesSQL(outboxCopies, "resend") + ` UNION ALL ` + q.copiesSQL(heldCopies, "true") + `) later
+		EXCEPT SELECT message_id FROM ` + outboxCopies + ` WHERE ` + listed
 }
 
 // scanCandidates is the second phase.
@@ -210,7 +239,7 @@ func (s *search) scanCandidates(ctx context.Context) error {
 	idsSQL := `SELECT message_id FROM (SELECT DISTINCT message_id FROM (` + candidates + `) c WHERE message_id < @below ORDER BY 1 DESC OFFSET 0) o
 		WHERE ` + s.historySQL() + ` LIMIT @limit`
 	started = started && s.below == uuid.Max // true if this page has already spent part of its time limit in the first phase
-	for chunk := max(idChunk, s.limit); s.outboxID == 0 && s.below != uuid.Nil && len(s.rows) < s.limit; started = true {
+	for chunk := max(idChunk, s.limit); s.outboxID == 0 && s.below != uuid.Nil && len(s.jobs) < s.limit; started = true {
 		if started && time.Now().After(s.deadline) {
 			return nil
 		}
@@ -232,16 +261,17 @@ func (s *search) addByID(ctx context.Context, ids []uuid.UUID, final bool) error
 		s.below = uuid.Nil
 		return nil
 	}
-	more, err := describe(ctx, s.tx, s.jobsSQL(`message_id = ANY (@ids::uuid[])`), "o.message_id DESC",
-		s.args(pgx.NamedArgs{"ids": ids, "limit": s.limit - len(s.rows)}))
+	sql := `SELECT ` + candidateColumns + ` FROM (` + s.jobsSQL(`message_id = ANY (@ids::uuid[])`) + `) o WHERE ` + s.jobSQL() + ` ORDER BY message_id DESC`
+	found, err := database.Collect[candidate](ctx, s.tx, "look up jobs", sql, s.args(pgx.NamedArgs{"ids": ids}))
 	if err != nil {
 		return err
 	}
-	s.rows, s.below = append(s.rows, more...), ids[len(ids)-1]
-	if len(s.rows) == s.limit && s.rows[s.limit-1].ID != s.below {
-		s.below = s.rows[s.limit-1].ID
+	examined, err := s.add(ctx, found)
+	s.below = ids[len(ids)-1]
+	if len(s.jobs) == s.limit && found[examined-1].ID != s.below {
+		s.below = found[examined-1].ID
 	} else if final {
 		s.below = uuid.Nil
 	}
-	return nil
+	return err
 }

@@ -1,5 +1,5 @@
-// Package message reports the status of messages for the CLI, the jobs API and the dashboard. A new state, event or reason for
-// waiting needs a change in each of these files:
+// Package message reports the status of messages for the CLI, the jobs API and the dashboard. The states and the reasons for
+// waiting are defined in migrations/functions/states.sql, and these files present them:
 //
 //   - status.go: a message's state, and its label
 //   - next.go: what a message is waiting for
@@ -13,6 +13,7 @@
 package message
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -26,9 +27,10 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
-// The states of a message.
+// The values of Status.Status. Package jobfilter has the values of Status.State.
 const (
 	Unknown   = "unknown"
 	Scheduled = "scheduled"
@@ -44,7 +46,8 @@ const (
 // Status is the current state of a message.
 type Status struct {
 	ID        uuid.UUID            `json:"id" db:"id"`
-	Status    string               `json:"status" enum:"queued,scheduled,sent,done,dead,cancelled,merged,expired,unknown" doc:"sent: the message is in NATS and no worker has finished it yet. merged: it was merged into another job with the same unique_key. expired: it exceeded its stream's max_age. unknown: the job was accepted, but its records have since been deleted"`
+	State     string               `json:"state" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired,published,unknown" doc:"The job's state, as lists and the status filter name it. published: the job is an event for other services, and no consumer of this database receives it"`
+	Status    string               `json:"status" enum:"queued,scheduled,sent,done,dead,cancelled,merged,expired,unknown" doc:"Like state, but with queued or sent instead of waiting, running, retrying and published. sent: the message is in NATS and no worker has finished it yet. merged: it was merged into another job with the same unique_key. expired: it exceeded its stream's max_age. unknown: the job was accepted, but its records have since been deleted"`
 	Subject   *string              `json:"subject,omitempty"`
 	Consumer  *string              `json:"consumer,omitempty"`
 	Result    json.RawMessage      `json:"result,omitempty" doc:"The value that the handler returned. For a merged job, merged_into has the ID of the job that replaced it"`
@@ -66,29 +69,14 @@ type Status struct {
 // Badge is the label that is displayed for a state or an event. Tone is one of good, bad, warn, work, next and plain.
 type Badge struct{ Title, Tone string }
 
+var tones = map[string]string{jobfilter.Running: "work", jobfilter.Retrying: "warn", jobfilter.Expired: "warn", jobfilter.Done: "good", jobfilter.Dead: "bad"}
+
 // Badge returns the label for the message's state.
 func (s Status) Badge() Badge {
-	switch {
-	case s.Running != nil:
-		return Badge{"running", "work"}
-	case s.answersLater():
-		return Badge{"awaiting an answer", "work"}
-	case (s.Status == Queued || s.Status == Sent) && value(s.Attempts) > 0:
-		return Badge{"retrying", "warn"}
-	case s.Status == Queued:
-		return Badge{"in the outbox", "plain"}
-	case s.Status == Sent:
-		return Badge{"in the stream", "plain"}
-	case s.Declined:
-		return Badge{"declined", "plain"}
-	case s.Status == Done:
-		return Badge{"done", "good"}
-	case s.Status == Dead:
-		return Badge{"dead", "bad"}
-	case s.Status == Expired:
-		return Badge{"expired", "warn"}
+	if s.Declined {
+		return Badge{s.State, "plain"}
 	}
-	return Badge{s.Status, "plain"}
+	return Badge{s.State, cmp.Or(tones[s.State], "plain")}
 }
 
 // value returns *p, or the zero value if p is nil.
@@ -99,7 +87,7 @@ func value[T any](p *T) (v T) {
 	return v
 }
 
-// Ended reports whether the message is in a final state, which only an operator can change.
+// Ended reports whether the message's outcome is recorded in this database. Only an operator can change it then.
 func (s Status) Ended() bool {
 	return slices.Contains([]string{Done, Dead, Cancelled, Merged, Expired}, s.Status)
 }
@@ -134,29 +122,22 @@ func (s Status) CanTry() bool {
 	return s.Status == Sent && value(s.Attempts) > 0 && !s.answersLater() || s.Status == Queued && s.RunAt != nil
 }
 
-// atWork is the start of a subquery for the first worker that is running a message. The caller appends the message's ID and a
-// closing parenthesis.
-const atWork = `(SELECT (array_agg(json_build_object('consumer', consumer, 'worker', worker, 'attempt', attempt,
-		'since', started_at, 'percent', percent, 'note', note) ORDER BY started_at))[1]
-	FROM jetbox.at_work WHERE message_id = `
-
+// statusSQL is the start of a query for the Status of jobs. The caller appends the function's arguments and the alias s.
 const statusSQL = `
-SELECT s.*, s.status = 'done' AND EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = s.id AND i.consumer = s.consumer AND i.ended_as = 'declined') AS declined,
-	CASE WHEN s.status IN ('queued', 'sent') THEN ` + atWork + `s.id) END AS running,
-	EXISTS (SELECT FROM jetbox.batch b WHERE b.message_id = s.id) OR EXISTS (SELECT FROM jetbox.batch_member m WHERE m.message_id = s.id) AS in_batch
-FROM jetbox.message_status($1) s`
+SELECT s.id, s.state, s.status, s.subject, s.consumer, s.result, s.declined, s.reason, s.errors, s.attempts, s.run_at, s.changed_at, s.waits_for,
+	(SELECT json_build_object('consumer', r.consumer, 'worker', r.worker, 'attempt', r.attempt, 'since', r.started_at, 'percent', r.percent, 'note', r.note)
+		FROM jetbox.at_work r WHERE s.state = 'running' AND r.message_id = s.id ORDER BY r.started_at LIMIT 1) AS running,
+	EXISTS (SELECT FROM jetbox.batch b WHERE b.message_id = s.id OFFSET 0) OR EXISTS (SELECT FROM jetbox.batch_member m WHERE m.message_id = s.id OFFSET 0) AS in_batch
+FROM jetbox.job_status`
 
 // ReadStatus returns the status of a message. The ID in the result differs from id if operator.RunNow has given the message a new
 // one.
 func ReadStatus(ctx context.Context, db database.DB, id uuid.UUID) (Status, error) {
-	list, err := database.Collect[Status](ctx, db, "message: read status", statusSQL, id)
+	list, err := database.Collect[Status](ctx, db, "message: read status", statusSQL+`(ARRAY[$1::uuid]) s`, id)
 	if err != nil {
 		return Status{}, err
 	}
 	s := list[0]
-	if s.Attempts != nil && len(s.Errors) > 0 && s.Errors[0].Attempt == 0 && !s.Ended() {
-		*s.Attempts-- // a busy response does not count as an attempt
-	}
 	if s.InBatch {
 		s.Kin, err = readBatches(ctx, db, s.ID)
 	}

@@ -3,7 +3,6 @@ package operator
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
@@ -18,9 +18,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
-// cancelPause is the maximum duration of the pause during a bulk cancellation, in case the process dies before it can end the
-// pause.
-const cancelPause = 5 * time.Minute
+const (
+	// cancelPause is how long the pause of a bulk cancellation lasts unless it is renewed, in case the process dies.
+	cancelPause = 5 * time.Minute
+	// maxCancelRounds limits how often a bulk cancellation selects its jobs. Two rounds are usually enough, but consumers
+	// that ignore pauses can keep finishing jobs.
+	maxCancelRounds = 10
+)
 
 // CountCancellable returns the number of jobs that CancelAll would cancel.
 func CountCancellable(ctx context.Context, db database.DB, f jobfilter.Filter) (int64, error) {
@@ -44,32 +48,27 @@ func checkCancellable(f jobfilter.Filter) error {
 //
 // Finding and cancelling many jobs takes seconds, and none of them may start during that time. CancelAll therefore pauses the filter's
 // subject and key first, and resumes them at the end.
-func CancelAll(ctx context.Context, db database.DB, actor string, f jobfilter.Filter, consumers []string, found func(int64)) (n int64, err error) {
+func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.Filter, consumers []string, found func(int64)) (n int64, err error) {
 	if err := checkCancellable(f); err != nil {
 		return 0, err
 	}
-	pause := subjectPause{actor: actor, pattern: cmp.Or(f.Subject, ">"), key: f.Key, holder: uuid.NewString()}
-	defer func() {
-		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
-		defer cancel()
-		if _, notResumed := pause.set(ending, db, 0); notResumed != nil && !database.IsForbidden(notResumed) {
-			err = errors.Join(err, fmt.Errorf("%d jobs were cancelled, but their subject may stay paused for up to five minutes: %w", n, notResumed))
+	err = subjectPause{actor: actor, pattern: cmp.Or(f.Subject, ">"), key: f.Key}.during(ctx, db, cancelPause, func(ctx context.Context) error {
+		matches, err := message.Unfinished(ctx, db, f)
+		if err != nil {
+			return err
 		}
-	}()
-	if _, err := pause.set(ctx, db, cancelPause); err != nil {
-		return 0, err
+		if found != nil {
+			found(int64(len(matches)))
+		}
+		if len(matches) > 0 {
+			n, err = cancelMatches(ctx, db, actor, f, matches, consumers)
+		}
+		return err
+	})
+	if err != nil && n > 0 {
+		err = fmt.Errorf("%d jobs were cancelled, but: %w", n, err)
 	}
-	matches, err := message.Unfinished(ctx, db, f)
-	if err != nil {
-		return 0, err
-	}
-	if found != nil {
-		found(int64(len(matches)))
-	}
-	if len(matches) == 0 {
-		return 0, nil
-	}
-	return cancelMatches(ctx, db, actor, f, matches, consumers)
+	return n, err
 }
 
 const (
@@ -79,39 +78,77 @@ UPDATE jetbox.running SET stop = true WHERE (message_id, consumer) IN (
 	cancelManySQL = `SELECT id, in_inbox FROM jetbox.cancel_many($1, $2, $3)`
 )
 
+// cancelMatches cancels matches. A job that was already running may finish first, and create further jobs. In that case
+// cancelMatches selects the jobs again, until it has cancelled every job that it has selected.
 func cancelMatches(ctx context.Context, db database.DB, actor string, f jobfilter.Filter, matches []message.Match, consumers []string) (int64, error) {
-	ids, subjects, subjectOf := make([]uuid.UUID, len(matches)), make([]string, len(matches)), make(map[uuid.UUID]string, len(matches))
-	for i, m := range matches {
-		ids[i], subjects[i], subjectOf[m.ID] = m.ID, m.Subject, m.Subject
-	}
 	// Stop the running handlers first, as Cancel does.
+	ids, _ := columnsOf(matches)
 	if err := database.Exec(ctx, db, "stop the running jobs", stopManySQL, ids); err != nil {
 		return 0, err
 	}
-	type result struct {
-		ID      uuid.UUID
-		InInbox bool
-	}
-	var cancelled []result
-	err := database.Transact(ctx, db, func(tx pgx.Tx) (err error) {
-		if cancelled, err = database.Collect[result](ctx, tx, "cancel jobs", cancelManySQL, ids, subjects, consumers); err != nil {
-			return err
-		}
-		var entries []audit.Entry
-		bySubject := map[string]int{}
-		for _, c := range cancelled {
-			bySubject[subjectOf[c.ID]]++
-			if !c.InInbox {
-				entries = append(entries, scheduledCancellation(actor, c.ID))
+	var c cancellation
+	err := database.Transact(ctx, db, func(tx pgx.Tx) error {
+		c = cancellation{actor: actor, consumers: consumers, bySubject: map[string]int{}}
+		escaped, err := c.cancel(ctx, tx, matches)
+		for round := 1; err == nil && len(escaped) > 0 && round < maxCancelRounds; round++ {
+			var more []message.Match
+			if more, err = message.Unfinished(ctx, tx, f, escaped...); err == nil {
+				escaped, err = c.cancel(ctx, tx, more)
 			}
 		}
-		details := audit.Details(map[string]any{"filter": f.ForAudit(), "messages": len(cancelled), "subjects": bySubject})
-		return audit.Record(ctx, tx, append(entries, audit.Entry{Actor: actor, Action: audit.Cancel, Details: details})...)
+		if err != nil {
+			return err
+		}
+		details := audit.Details(map[string]any{"filter": f.ForAudit(), "messages": c.total, "subjects": c.bySubject})
+		return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, Details: details})
 	})
 	if err != nil {
 		return 0, err
 	}
-	return int64(len(cancelled)), nil
+	return c.total, nil
+}
+
+// cancellation counts the jobs that a bulk cancellation has cancelled so far.
+type cancellation struct {
+	actor     string
+	consumers []string
+	total     int64
+	bySubject map[string]int
+}
+
+// cancel cancels matches, and returns the IDs of the jobs that have finished or got a new ID since they were selected.
+func (c *cancellation) cancel(ctx context.Context, tx pgx.Tx, matches []message.Match) (escaped []uuid.UUID, err error) {
+	type result struct {
+		ID      uuid.UUID
+		InInbox bool
+	}
+	ids, subjects := columnsOf(matches)
+	results, err := database.Collect[result](ctx, tx, "cancel jobs", cancelManySQL, ids, subjects, c.consumers)
+	if err != nil {
+		return nil, err
+	}
+	cancelled, entries := make(map[uuid.UUID]bool, len(results)), []audit.Entry{} // non-nil, so that it is not encoded as JSON null
+	for _, r := range results {
+		if cancelled[r.ID] = true; !r.InInbox {
+			entries = append(entries, scheduledCancellation(c.actor, r.ID))
+		}
+	}
+	for _, m := range matches {
+		if cancelled[m.ID] {
+			c.total++
+			c.bySubject[m.Subject]++
+		} else {
+			escaped = append(escaped, m.ID)
+		}
+	}
+	return escaped, audit.Record(ctx, tx, entries...)
+}
+
+func columnsOf(matches []message.Match) (ids []uuid.UUID, subjects []string) {
+	for _, m := range matches {
+		ids, subjects = append(ids, m.ID), append(subjects, m.Subject)
+	}
+	return ids, subjects
 }
 
 // retryBatch is how many jobs one transaction of RetryAll changes.

@@ -19,6 +19,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -34,11 +35,14 @@ var (
 // StateError is returned if a message's state does not allow the requested action.
 type StateError struct{ Status message.Status }
 
-func (e *StateError) Error() string { return "operator: message is " + e.Status.Status }
+func (e *StateError) Error() string { return "operator: message is " + e.Status.State }
 
-// Cancel cancels a message for all consumers that have not processed it. A scheduled message is deleted, and any other message is
-// skipped by the workers. Cancel affects every consumer that has an inbox in this database, and also the given consumers, whose
-// workers may not have started yet. It returns a StateError if the message is unknown, or is done or dead for all consumers.
+// Cancel cancels a message for all consumers that have not processed it. A scheduled message is deleted, an open batch is closed
+// without its final message, and any other message is skipped by the workers.
+//
+// Cancel affects every consumer that has an inbox in this database, and also the given consumers, whose
+// workers may not have started yet. It returns a StateError if the message is unknown, was published for other services, or is
+// done or dead for all consumers.
 // Cancelling a message twice is not an error.
 func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, consumers ...string) error {
 	s, err := message.ReadStatus(ctx, db, id)
@@ -51,14 +55,14 @@ func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, con
 		return err
 	}
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		err := cancelScheduled(ctx, tx, actor, id)
-		if !errors.Is(err, outbox.ErrNotScheduled) {
+		if err := cancelScheduled(ctx, tx, actor, id); !errors.Is(err, outbox.ErrNotScheduled) {
 			return err
 		}
-		if err := cancelSent(ctx, tx, id, consumers); err != nil {
+		cancelled, err := cancelUnscheduled(ctx, tx, id, consumers)
+		if err != nil {
 			return err
 		}
-		return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &id})
+		return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, MessageID: &cancelled})
 	})
 	if errors.Is(err, inbox.ErrSettled) {
 		// A worker or another operator has finished the message concurrently.
@@ -103,25 +107,28 @@ const openSQL = `
 SELECT jetbox.open_for($1, CASE WHEN $2 THEN ARRAY (SELECT consumer FROM jetbox.readers($3))
 	ELSE ARRAY (SELECT name FROM jetbox.consumer UNION SELECT unnest($4::text[])) END)`
 
-func cancelSent(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers []string) error {
+const withdrawBatchSQL = `SELECT jetbox.withdraw_batches(ARRAY[$1::uuid])`
+
+// cancelUnscheduled cancels a message that is not scheduled, and returns its current ID.
+func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers []string) (uuid.UUID, error) {
+	if withdrawn, err := tx.Exec(ctx, withdrawBatchSQL, id); err != nil || withdrawn.RowsAffected() > 0 {
+		return id, err
+	}
+	// The status is read again, because the message may have got a new ID when it left its schedule or its batch.
 	s, err := message.ReadStatus(ctx, tx, id)
 	if err != nil {
-		return err
+		return id, err
 	}
-	if s.Subject == nil || s.Status == message.Scheduled {
-		return &StateError{s}
+	if s.Subject == nil || s.State == jobfilter.Published {
+		return id, &StateError{s}
 	}
-	if err := tx.QueryRow(ctx, openSQL, id, s.Ended(), *s.Subject, consumers).Scan(&consumers); err != nil {
-		return fmt.Errorf("operator: list consumers: %w", err)
+	if err := tx.QueryRow(ctx, openSQL, s.ID, s.Ended(), *s.Subject, consumers).Scan(&consumers); err != nil {
+		return id, fmt.Errorf("operator: list consumers: %w", err)
 	}
 	if len(consumers) == 0 {
-		return &StateError{s}
+		return id, &StateError{s}
 	}
-	if err := inbox.Cancel(ctx, tx, id, *s.Subject, consumers...); err != nil || s.WaitsFor == nil || s.Status != message.Queued {
-		return err
-	}
-	// Release the message now, so that a worker receives and skips it. Otherwise it would block its key until it is due.
-	return database.Exec(ctx, tx, "operator: release the cancelled message", sendAgainSQL, id)
+	return s.ID, inbox.Cancel(ctx, tx, s.ID, *s.Subject, consumers...)
 }
 
 // UntilResumed is the duration of an indefinite pause. NATS requires every pause to have an end.

@@ -4,14 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wait"
+	"github.com/jetboxhq/jetbox/internal/words"
 )
 
 // ErrNotPaused reports an attempt to resume a subject for which there is no pause with the same pattern and key.
@@ -64,4 +70,47 @@ func (p subjectPause) set(ctx context.Context, db database.DB, d time.Duration) 
 		return false, fmt.Errorf("%s subject %s: %w", pauseAction(d), p.pattern, err)
 	}
 	return existed, nil
+}
+
+// during keeps the subject paused while do runs. It pauses the subject for the given length of time, and renews the pause when a
+// fifth of that time has passed. If a renewal fails, it cancels the context of do.
+//
+// Each renewal adds a pause with a holder of its own. Extending the first pause would update the parked messages, and so wait
+// for the locks that do holds on them.
+func (p subjectPause) during(ctx context.Context, db *pgxpool.Pool, length time.Duration, do func(context.Context) error) (err error) {
+	var pauses []subjectPause
+	renew := func(ctx context.Context) error {
+		p.holder = uuid.NewString()
+		pauses = append(pauses, p)
+		_, err := p.set(ctx, db, length)
+		return err
+	}
+	defer func() {
+		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+		defer cancel()
+		for _, p := range slices.Backward(pauses) {
+			if _, notResumed := p.set(ending, db, 0); notResumed != nil && !database.IsForbidden(notResumed) {
+				err = errors.Join(err, fmt.Errorf("the subject may stay paused for up to %s: %w", words.Span(length), notResumed))
+				return
+			}
+		}
+	}()
+	if err := renew(ctx); err != nil {
+		return err
+	}
+	g, paused := errgroup.WithContext(ctx)
+	working, done := context.WithCancel(paused)
+	g.Go(func() error {
+		defer done()
+		return do(paused)
+	})
+	g.Go(func() error {
+		for wait.Sleep(working, length/5) {
+			if err := renew(paused); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return g.Wait()
 }

@@ -1,0 +1,235 @@
+-- Where a job is, and why. This file is the only definition of a job's state: the commands, the API, the dashboard and
+-- jetboxtest all use it. ends.sql determines whether a job has finished, and status.sql presents the result.
+--
+-- A job can have several copies, such as its row in the outbox and a row in jetbox.waiting. The views held_job and
+-- outbox_job list all copies, current_copy chooses the one that counts, and states derives the job's state from it.
+-- To add a place in which jobs wait, add a branch to held_job. To add a reason for waiting, name it in that branch and
+-- describe it in waits_for.
+--
+-- Both views have these columns:
+--
+--   place       scheduled, batch, outbox, stream, waiting, postponed, awaited or dead_letter
+--   precedence  of several copies of a job, the one with the lowest precedence counts, and then the newest
+--   waits_for   time      its scheduled time, or the end of its debounce
+--               batch     the members of the batch whose final job it is
+--               relay     the relay, which has yet to publish it
+--               turn      ordering or a limit
+--               pause     the end of its subject's pause
+--               retry     the time of its next attempt
+--               worker    a worker that receives it from the stream, or finishes it
+--               answer    an answer from another system
+--               operator  a redrive or a discard
+--   since       when the copy was written
+--   until       when the wait ends, if that is known
+--   behind      the first job of its ordered key, if that is another job
+--
+-- The columns with a job's headers and payload are NULL unless the caller may read the payloads in the outbox.
+
+CREATE OR REPLACE FUNCTION jetbox.may_read_payloads() RETURNS boolean LANGUAGE sql STABLE PARALLEL SAFE AS $$
+	SELECT has_column_privilege('jetbox.outbox', 'payload', 'SELECT')
+$$;
+
+-- held_job lists the copies of jobs in all tables except the outbox.
+CREATE OR REPLACE VIEW jetbox.held_job AS
+SELECT h.message_id, h.subject, h.key, h.place, h.precedence, h.waits_for, h.since, h.until, h.behind,
+	jetbox.enqueued_at(h.message_id, h.since) AS enqueued_at, h.came_from,
+	0::bigint AS outbox_id, NULL::xid8 AS xid, true AS resend, NULL::text AS unique_key,
+	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN h.headers END AS headers,
+	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN h.payload END AS payload,
+	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN h.payload_bytes END AS payload_bytes, h.content_type
+FROM (
+	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, NULL::uuid AS came_from,
+		'dead_letter' AS place, 1 AS precedence, 'operator' AS waits_for, died_at AS since, NULL::timestamptz AS until, NULL::uuid AS behind
+	FROM jetbox.dead_letter
+	UNION ALL
+	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, NULL,
+		'scheduled', 2, 'time', created_at, run_at, NULL
+	FROM jetbox.scheduled
+	UNION ALL
+	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, came_from,
+		'batch', 3, 'batch', created_at, NULL, NULL
+	FROM jetbox.batch WHERE ended_at IS NULL
+	UNION ALL
+	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, NULL,
+		'awaited', 4, 'answer', since, until, NULL
+	FROM jetbox.awaited WHERE NOT early
+	UNION ALL
+	SELECT p.message_id, p.subject, p.key, p.headers, p.payload, p.payload_bytes, p.content_type, NULL,
+		'postponed', 5, CASE WHEN p.due_at IN (SELECT s.until FROM jetbox.subject_pause s WHERE s.until > now()) THEN 'pause' ELSE 'retry' END,
+		p.stored_at, p.due_at, NULL
+	FROM jetbox.postponed p
+	UNION ALL
+	-- turns.sql explains how due_at and turn_at encode the state of these rows.
+	SELECT w.message_id, w.subject, w.key, w.headers, w.payload, w.payload_bytes, w.content_type, NULL,
+		CASE WHEN w.turn_at IS NULL THEN 'waiting' ELSE 'stream' END,
+		CASE WHEN w.turn_at IS NULL THEN 6 ELSE 7 END,
+		CASE
+			WHEN w.turn_at IS NOT NULL THEN 'worker'
+			WHEN w.due_at IS NULL OR w.due_at <= now() THEN 'turn'
+			WHEN w.due_at IN (SELECT s.until FROM jetbox.subject_pause s) THEN 'pause'
+			WHEN EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id OFFSET 0) THEN 'retry'
+			ELSE 'time'
+		END,
+		coalesce(w.turn_at, w.arrived_at), CASE WHEN w.turn_at IS NULL AND w.due_at > now() THEN w.due_at END,
+		CASE WHEN w.line <> '' AND w.pattern IN (SELECT s.pattern FROM jetbox.subject s WHERE s.ordered) THEN (
+			SELECT f.message_id FROM jetbox.waiting f WHERE f.pattern = w.pattern AND f.line = w.line AND f.id < w.id ORDER BY f.id LIMIT 1) END
+	FROM jetbox.waiting w WHERE w.due_at IS DISTINCT FROM 'infinity' -- such a row only blocks the key of a dead letter
+) h;
+
+-- outbox_job lists the copies of jobs in the outbox. Each turn, replay and redrive adds a copy in which resend is set.
+CREATE OR REPLACE VIEW jetbox.outbox_job AS
+SELECT o.message_id, o.subject, o.key, o.place, 7 AS precedence, CASE o.place WHEN 'stream' THEN 'worker' ELSE 'relay' END AS waits_for,
+	o.created_at AS since, NULL::timestamptz AS until, NULL::uuid AS behind,
+	CASE WHEN o.resend THEN jetbox.enqueued_at(o.message_id, o.created_at) ELSE o.created_at END AS enqueued_at, o.came_from,
+	o.id AS outbox_id, o.xid, o.resend IS TRUE AS resend, o.unique_key,
+	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN o.headers END AS headers,
+	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN o.payload END AS payload,
+	CASE WHEN (SELECT jetbox.may_read_payloads()) THEN o.payload_bytes END AS payload_bytes, o.content_type
+FROM (
+	SELECT o.*, CASE WHEN EXISTS (
+		SELECT FROM jetbox.relay_position p WHERE o.subject ~ p.takes AND jetbox.covers(p.snap, p.prev_snap, p.pos_id, o.id, o.xid) OFFSET 0
+	) THEN 'stream' ELSE 'outbox' END AS place
+	FROM jetbox.outbox o
+) o;
+
+-- renamed_job lists the jobs that have got a new ID, because the inbox did not cover the timestamp in their first one:
+-- a job that was run long before its scheduled time, or the final job of a batch that took many days.
+CREATE OR REPLACE VIEW jetbox.renamed_job AS
+SELECT a.message_id, (a.details ->> 'runs_as')::uuid AS runs_as FROM jetbox.operator_action a WHERE a.details ? 'runs_as'
+UNION ALL
+SELECT b.message_id, b.sent_as FROM jetbox.batch b WHERE b.ended_at IS NOT NULL AND b.sent_as <> b.message_id;
+
+-- current_copy returns the copy that counts for each of ids, and so has the job's current payload. It ignores the rows
+-- of the outbox below from_id. Callers must disable sequential scans.
+--
+-- The outbox has only a BRIN index on message_id, for which a range of IDs costs as much as a single ID. So the IDs are
+-- grouped by the minute of their timestamp, and each group is read in one scan. The function has no SET clause, so that
+-- Postgres inlines it and skips the columns that the caller does not use.
+CREATE OR REPLACE FUNCTION jetbox.current_copy(ids uuid[], from_id bigint DEFAULT 0) RETURNS SETOF jetbox.held_job
+LANGUAGE sql STABLE AS $$
+	SELECT DISTINCT ON (c.message_id) c.* FROM (
+		SELECT h.* FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (SELECT * FROM jetbox.held_job h WHERE h.message_id = k.id OFFSET 0) h
+		UNION ALL
+		SELECT o.* FROM (
+			SELECT min(k.id::text COLLATE "C")::uuid AS low, max(k.id::text COLLATE "C")::uuid AS high FROM unnest(ids) AS k (id)
+			GROUP BY CASE WHEN substr(k.id::text, 15, 1) = '7' THEN left(k.id::text, 8) END
+		) g CROSS JOIN LATERAL (
+			SELECT * FROM jetbox.outbox_job o
+			WHERE o.message_id BETWEEN g.low AND g.high AND o.outbox_id >= from_id AND (o.message_id IN (SELECT unnest(ids))) IS TRUE OFFSET 0) o
+	) c ORDER BY c.message_id, c.precedence, c.since DESC, c.outbox_id DESC
+$$;
+
+-- is_for_others reports whether a published row of the outbox is now in the hands of other services: either its stream
+-- is not a work queue, or it has left a work queue on which a consumer outside this database receives its subject.
+CREATE OR REPLACE FUNCTION jetbox.is_for_others(subject text, outbox_id bigint, xid xid8) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+	RETURN EXISTS (SELECT FROM jetbox.relay_stream s WHERE subject ~ s.takes AND (NOT s.queue
+		OR EXISTS (SELECT FROM jetbox.outside_consumer c JOIN jetbox.relay_batch b ON b.stream = c.stream AND b.seq = s.settled
+			WHERE c.stream = s.name AND subject ~ c.takes AND jetbox.covers(b.snap, b.prev_snap, b.pos_id, outbox_id, xid))));
+END $$;
+
+-- states returns the state of each of ids. It returns no row for an ID that it does not know. The states are:
+--
+--   scheduled  its time has not come yet
+--   waiting    it has not been attempted
+--   running    its handler has been running for more than a second, or it is waiting for an answer
+--   retrying   an attempt has failed or was deferred, and it will run again
+--   published  it was published for other services, and no consumer of this database receives it
+--   done, dead, cancelled, merged, expired: see ends.sql, which also explains the argument consumers
+--
+-- For a job that has ended, only consumer and since are set. from_id is passed to current_copy.
+CREATE OR REPLACE FUNCTION jetbox.states(ids uuid[], from_id bigint DEFAULT 0, consumers text[] DEFAULT NULL)
+RETURNS TABLE (id uuid, state text, consumer text, since timestamptz, subject text, place text, waits_for text, until timestamptz)
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_column
+BEGIN
+	RETURN QUERY WITH ended AS MATERIALIZED (
+		SELECT DISTINCT ON (e.id) e.* FROM jetbox.ends(ids, consumers) e WHERE e.ended_as <> 'forgotten'
+	), open AS MATERIALIZED (
+		SELECT c.message_id, c.since, c.subject, c.place, c.waits_for, c.until, c.outbox_id, c.xid
+		FROM (SELECT ARRAY (SELECT unnest(ids) EXCEPT SELECT e.id FROM ended e) AS ids OFFSET 0) k
+		CROSS JOIN LATERAL jetbox.current_copy(k.ids, from_id) c WHERE k.ids <> '{}'
+	), unread AS MATERIALIZED ( -- subjects that only other services may be reading
+		SELECT s.subject FROM (SELECT DISTINCT o.subject FROM open o WHERE o.place = 'stream' OFFSET 0) s
+		WHERE NOT EXISTS (SELECT FROM jetbox.readers(s.subject))
+	)
+	SELECT e.id, e.ended_as, e.consumer, e.ended_at, NULL, NULL, NULL, NULL FROM ended e
+	UNION ALL
+	SELECT o.message_id, CASE
+		WHEN o.place = 'scheduled' THEN 'scheduled'
+		WHEN o.place = 'awaited' OR o.message_id IN (SELECT r.message_id FROM jetbox.at_work r) THEN 'running'
+		WHEN EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id OFFSET 0) THEN 'retrying'
+		WHEN o.place = 'stream' AND o.subject IN (TABLE unread) AND jetbox.is_for_others(o.subject, o.outbox_id, o.xid) THEN 'published'
+		ELSE 'waiting'
+	END, NULL, o.since, o.subject, o.place, o.waits_for, o.until FROM open o;
+END $$;
+
+-- waits_for describes what a job is waiting for in Postgres, and until when if that is known. Both are NULL for a job
+-- that is scheduled, in the outbox, in a stream or a dead letter.
+CREATE OR REPLACE FUNCTION jetbox.waits_for(wanted uuid, OUT what text, OUT until timestamptz)
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	SELECT CASE h.waits_for
+			WHEN 'time' THEN 'its time'
+			WHEN 'retry' THEN 'its time'
+			WHEN 'answer' THEN 'its answer'
+			WHEN 'turn' THEN jetbox.explain_turn(wanted, h.behind)
+			WHEN 'pause' THEN (SELECT 'subject ' || min(p.pattern) || ' to be resumed' FROM jetbox.subject_pause p WHERE p.until = h.until)
+			WHEN 'batch' THEN (SELECT format('%s of the %s messages of its batch', b.total - b.done - b.dead - b.cancelled - b.expired, b.total)
+				FROM jetbox.batch b WHERE b.message_id = wanted)
+		END,
+		CASE WHEN h.until < now() + interval '1 year' THEN h.until END -- a longer pause lasts until it is resumed
+	INTO what, until
+	FROM (SELECT * FROM jetbox.held_job h WHERE h.message_id = wanted ORDER BY h.precedence, h.since DESC LIMIT 1) h
+	WHERE h.place <> 'scheduled';
+END $$;
+
+-- explain_turn describes the order or the limit because of which a job in jetbox.waiting does not have its turn yet.
+CREATE OR REPLACE FUNCTION jetbox.explain_turn(wanted uuid, behind uuid) RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+	mine record;
+	rule jetbox.subject;
+	before int;
+BEGIN
+	SELECT w.id, w.pattern, w.line INTO mine FROM jetbox.waiting w WHERE w.message_id = wanted;
+	SELECT * INTO rule FROM jetbox.subject s WHERE s.pattern = mine.pattern;
+	IF behind IS NOT NULL THEN
+		SELECT count(*) INTO before FROM (
+			SELECT FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.id < mine.id LIMIT 1001) b;
+		RETURN CASE
+			WHEN EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = behind AND w.due_at = 'infinity')
+				THEN 'a dead letter with the same key: redrive or discard ' || behind
+			WHEN before = 1 THEN 'an earlier message with the same key'
+			WHEN before > 1000 THEN 'more than 1000 earlier messages with the same key'
+			ELSE format('%s earlier messages with the same key', before)
+		END;
+	END IF;
+	RETURN CASE
+		WHEN rule.at_once <= (SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.turn_at IS NOT NULL)
+			THEN format('the concurrency limit of %s on %s', rule.at_once, rule.pattern)
+		WHEN rule.fair AND rule.at_once_per_key IS NULL THEN 'its key''s next turn'
+		WHEN mine.line <> '' AND rule.at_once_per_key <= (
+			SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.turn_at IS NOT NULL)
+			THEN format('the per-key concurrency limit of %s on %s', rule.at_once_per_key, rule.pattern)
+		WHEN EXISTS (SELECT FROM jetbox.waiting_pace p WHERE p.pattern = mine.pattern AND p.line = mine.line
+			AND p.paid_until > now() - interval '1 second' / rule.per_second_per_key)
+			THEN format('the per-key rate limit of %s per second on %s', rule.per_second_per_key, rule.pattern)
+		WHEN rule.per_second IS NOT NULL THEN format('the rate limit of %s per second on %s', rule.per_second, rule.pattern)
+		ELSE 'its turn'
+	END;
+END $$;
+
+-- obstacle returns why a held job will not run soon without outside help, or NULL if it will.
+CREATE OR REPLACE FUNCTION jetbox.obstacle(place text, waits_for text, until timestamptz) RETURNS text LANGUAGE sql STABLE AS $$
+	SELECT CASE
+		WHEN waits_for = 'operator' OR waits_for = 'answer' AND until > now() THEN waits_for
+		WHEN waits_for IN ('pause', 'retry') AND (place = 'postponed' OR until > now() + interval '5 minutes') THEN waits_for
+	END
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.may_read_payloads(), jetbox.current_copy(uuid[], bigint), jetbox.is_for_others(text, bigint, xid8),
+	jetbox.states(uuid[], bigint, text[]), jetbox.waits_for(uuid), jetbox.explain_turn(uuid, uuid), jetbox.obstacle(text, text, timestamptz) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.may_read_payloads(), jetbox.current_copy(uuid[], bigint), jetbox.states(uuid[], bigint, text[]), jetbox.waits_for(uuid)
+	TO jetbox_api, jetbox_operator;
+GRANT SELECT ON jetbox.held_job, jetbox.outbox_job TO jetbox_api, jetbox_operator;
