@@ -15,6 +15,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/layout"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -32,9 +33,14 @@ type WorkerConfig struct {
 	APIPrefix string
 	// Consumer names the durable consumer. All workers of one name share its messages. Empty means worker.
 	Consumer string
-	// FilterSubjects are the subjects to consume. A message on one of them that no handler takes becomes a dead letter.
-	// Empty means the subjects of the handlers: other messages of a work queue then wait for another consumer.
+	// FilterSubjects are the subjects to consume. Empty means the subjects of the handlers.
 	FilterSubjects []string
+	// UnhandledTimeout is how long a message waits if no worker has a handler for its subject. It then becomes a dead letter.
+	// If FilterSubjects is set, messages of other subjects are left to other consumers. Zero means one hour.
+	UnhandledTimeout time.Duration
+	// Fallback marks a worker that has no configuration of its own, such as "jetbox up" without a jetbox.yaml. Its handlers never
+	// replace those that other workers have declared, even while these workers are stopped.
+	Fallback bool
 	// BatchSize is how many messages one transaction takes at most. An idle worker begins at once with what is there.
 	// While a batch runs, a message waits up to 5 ms for others, and longer for one of its key. Zero means 500.
 	BatchSize int
@@ -128,13 +134,14 @@ func (c WorkerConfig) withDefaults(handlers []Handler) WorkerConfig {
 	c.HandlerTimeout = cmp.Or(c.HandlerTimeout, 30*time.Second)
 	c.Retention = cmp.Or(c.Retention, 14*day)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, 25*time.Second)
+	c.UnhandledTimeout = cmp.Or(c.UnhandledTimeout, time.Hour)
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	if len(c.FilterSubjects) == 0 {
 		for _, h := range handlers {
 			c.FilterSubjects = append(c.FilterSubjects, h.spec.Subject)
 		}
 	}
-	c.FilterSubjects = broker.Widest(c.FilterSubjects)
+	c.FilterSubjects = layout.Widest(c.FilterSubjects)
 	return c
 }
 
@@ -160,6 +167,7 @@ func (c WorkerConfig) validate(handlers []Handler) error {
 	check(c.AckWait >= 100*time.Millisecond, "AckWait %v is less than 100ms", c.AckWait)
 	check(c.HandlerTimeout > 0 && c.HandlerTimeout <= day, "HandlerTimeout %v is not between 0 and 24h", c.HandlerTimeout)
 	check(c.DrainTimeout > 0, "DrainTimeout %v is negative", c.DrainTimeout)
+	check(c.UnhandledTimeout > 0, "UnhandledTimeout %v is negative", c.UnhandledTimeout)
 	check(c.Retention >= day, "Retention %v is less than 24h", c.Retention)
 	check(len(handlers) > 0, "at least one handler is required")
 	check(!slices.ContainsFunc(c.Middleware, func(m Middleware) bool { return m == nil }), "Middleware contains nil")
@@ -174,6 +182,7 @@ func (c WorkerConfig) validate(handlers []Handler) error {
 		check(h.Limits.GiveUpAfter >= 0 && h.Limits.GiveUpAfter <= c.Retention,
 			"handler for %s: GiveUpAfter %v is not between 0 and %v, which is how long the inbox remembers a message (Retention)", h.Subject, h.Limits.GiveUpAfter, c.Retention)
 		check(h.Limits.Timeout >= 0 && h.Limits.Timeout <= day, "handler for %s: Timeout %v is not between 0 and 24h", h.Subject, h.Limits.Timeout)
+		check(h.Limits.Grace >= 0 && h.Limits.Grace <= max(c.DrainTimeout, 0), "handler for %s: Grace %v is not between 0 and DrainTimeout", h.Subject, h.Limits.Grace)
 		check(h.Limits.AnswerWithin >= 0 && h.Limits.AnswerWithin <= c.Retention/2,
 			"handler for %s: AnswerWithin %v is not between 0 and %v, which is half of Retention", h.Subject, h.Limits.AnswerWithin, c.Retention/2)
 	}

@@ -97,6 +97,9 @@ type Limits struct {
 	AnswerWithin time.Duration
 	// KeepLog keeps what a call has written to Log even if it succeeds, for as long as the inbox remembers the message.
 	KeepLog bool
+	// Grace is how long a handler created with On needs to clean up after its context has been cancelled. During a shutdown, the
+	// context is cancelled that long before WorkerConfig.DrainTimeout ends.
+	Grace time.Duration
 }
 
 // Subject returns the subject or pattern that h handles.

@@ -28,16 +28,6 @@ func TestWorker_MakesADeadLetterOfWhatItCannotHandle(t *testing.T) {
 		reason []string
 		column string // of the letter that has the payload
 	}{
-		"subject without handler": {
-			func(e *env, id uuid.UUID) *nats.Msg { return wireMsg(e.subject("other"), id, `{}`) },
-			[]string{"no handler for subject"},
-			"payload",
-		},
-		"misspelt subject": {
-			func(e *env, id uuid.UUID) *nats.Msg { return wireMsg(e.subject("nn"), id, `{}`) },
-			[]string{"no handler for subject", "did you mean"},
-			"payload",
-		},
 		"not JSON": {
 			func(e *env, id uuid.UUID) *nats.Msg { return wireMsg(e.subject("n"), id, `{"secret`) },
 			[]string{"not JSON", "byte 8"},

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jetboxhq/jetbox/inbox/internal/broker"
+	"github.com/jetboxhq/jetbox/inbox/internal/layout"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
@@ -38,6 +38,7 @@ type queuePlan struct {
 	name     string
 	cfg      WorkerConfig // the worker's configuration, with the queue's own consumer, subjects and capacity
 	handlers []Handler
+	handled  []string // the part of cfg.FilterSubjects that the handlers match
 }
 
 // queueNames returns the names of all queues, beginning with the default queue.
@@ -69,6 +70,7 @@ func (c WorkerConfig) planQueues(handlers []Handler) (plans []queuePlan) {
 		}
 		p.cfg.Consumer = streams.QueueConsumer(c.Consumer, name)
 		p.cfg.FilterSubjects = queueFilters(c.FilterSubjects, own, others, name == DefaultQueue)
+		p.handled = layout.Intersect(p.cfg.FilterSubjects, own)
 		p.cfg.Calls, p.cfg.Concurrency = cmp.Or(capacity.Calls, c.Calls), cmp.Or(capacity.Concurrency, c.Concurrency)
 		p.cfg.BatchSize = cmp.Or(capacity.BatchSize, c.BatchSize)
 		if len(p.cfg.FilterSubjects) > 0 { // a consumer without filters would receive everything
@@ -87,15 +89,9 @@ func queueFilters(filters, own, others []string, isDefault bool) (share []string
 			share = append(share, filter)
 			continue
 		}
-		for _, subject := range own {
-			if streams.Covers(subject, filter) {
-				share = append(share, filter)
-			} else if streams.Overlap([]string{subject}, []string{filter}) {
-				share = append(share, subject)
-			}
-		}
+		share = append(share, layout.Intersect([]string{filter}, own)...)
 	}
-	return broker.Widest(share)
+	return layout.Widest(share)
 }
 
 var queueNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,39}$`)

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/cenkalti/backoff/v5"
-	"github.com/google/uuid"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
@@ -28,7 +27,6 @@ import (
 // queueWorker processes the messages of one queue, which has a durable consumer of its own.
 type queueWorker struct {
 	name      string
-	id        uuid.UUID
 	cfg       WorkerConfig
 	capacity  int // how many messages the worker holds at most
 	log       *slog.Logger
@@ -42,12 +40,14 @@ type queueWorker struct {
 	slots     slots
 	broker    *broker.Broker
 
+	declaration *store.Declaration
+
 	connection atomic.Pointer[broker.Connection] // nil while the worker is not connected
 	trouble    atomic.Pointer[error]             // why there is no connection
 }
 
-// newQueueWorker returns the worker for one queue. defaultConsumer is the consumer of the default queue.
-func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, defaultConsumer string) (*queueWorker, error) {
+// newQueueWorker returns the worker for one queue.
+func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *store.Declaration) (*queueWorker, error) {
 	db, cfg, handlers := parent.db, plan.cfg, plan.handlers
 	m, err := metrics.New(cfg.Metrics, cfg.Stream, cfg.Consumer)
 	if err != nil {
@@ -56,20 +56,20 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, defaultConsumer
 	log := cfg.Logger.With(slog.String("consumer", cfg.Consumer))
 	capacity, maxCapacity := cfg.capacity(handlers)
 	w := &queueWorker{
-		name: plan.name, id: uuid.New(), cfg: cfg, capacity: maxCapacity, log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
-		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log)},
+		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
+		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
 		postgres:  &transact.Postgres{Pool: db, Patience: cfg.AckWait, Log: log},
 	}
 	for _, h := range w.admission.Handlers {
-		h.Worker = defaultConsumer
+		h.Worker = declaration.Program
 	}
 	w.watchHandlers(parent.detector)
 	w.list = &running.List{Connection: parent.listing, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
 	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
 	w.broker = broker.New(broker.Config{
-		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, DefaultConsumer: defaultConsumer, FilterSubjects: cfg.FilterSubjects,
+		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, DefaultConsumer: declaration.Program, FilterSubjects: cfg.FilterSubjects,
 		AckWait: cfg.AckWait, Capacity: capacity, MaxCapacity: maxCapacity, OwnStream: cfg.OwnStream, Metrics: m, Log: log,
-		Registry: store.Consumers{DB: db, Stream: cfg.Stream},
+		Declare: w.declare, Registry: store.Consumers{DB: db, Stream: cfg.Stream},
 		Crowd: func(crowded bool) {
 			for _, h := range w.admission.Handlers {
 				h.Judge.SetSaturated(crowded)
@@ -110,9 +110,9 @@ func (w *queueWorker) run(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return nil
 	}
-	defer w.withdrawHandlers(ctx)
+	defer w.withdraw(ctx)
 	ctx, stop := context.WithCancel(ctx)
-	listing, unlist := context.WithCancel(work)
+	listing, unlist := context.WithCancel(context.WithoutCancel(work)) // a call stays listed until it has really stopped
 	var upkeep, begun sync.WaitGroup
 	defer upkeep.Wait()
 	defer unlist()
@@ -127,6 +127,7 @@ func (w *queueWorker) run(ctx context.Context) error {
 		switch {
 		case finish == nil:
 		case over || ctx.Err() != nil:
+			w.withdraw(ctx)
 			err = errors.Join(err, finish())
 		default:
 			begun.Go(func() { _ = finish() }) // the connection is broken, so a failed flush is expected
@@ -151,11 +152,19 @@ func (w *queueWorker) persist(ctx context.Context, what string, try func() (over
 		if ctx.Err() != nil {
 			break
 		}
+		if errors.Is(err, broker.ErrDisplaced) {
+			if !errors.Is(before, broker.ErrDisplaced) {
+				w.log.LogAttrs(ctx, slog.LevelWarn, "this queue is idle until the other workers stop, which is normal during a deployment", slog.Any("reason", err))
+			}
+			before = err
+			wait.Sleep(ctx, broker.RenewContested)
+			continue
+		}
 		if time.Since(start) > delays.MaxInterval { // the connection was healthy for a while, so reset the backoff
 			delays.Reset()
 		}
 		level := slog.LevelWarn
-		if wait.Alike(before, err) || errors.Is(err, broker.ErrClosed) {
+		if wait.Alike(before, err) || errors.Is(err, broker.ErrClosed) || errors.Is(err, broker.ErrChanged) {
 			level = slog.LevelDebug
 		}
 		before = err
@@ -173,6 +182,8 @@ func (w *queueWorker) persist(ctx context.Context, what string, try func() (over
 func (w *queueWorker) problem() error {
 	connection, trouble := w.connection.Load(), w.trouble.Load()
 	switch {
+	case connection == nil && trouble != nil && errors.Is(*trouble, broker.ErrDisplaced):
+		return nil // reporting a problem would take all old processes out of service as soon as one new process has started
 	case connection == nil && trouble != nil && *trouble != nil:
 		return fmt.Errorf("inbox: %w", *trouble)
 	case connection == nil:

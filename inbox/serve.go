@@ -16,14 +16,13 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/successors"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // errAllAbandoned stops a worker when the number of abandoned handlers reaches its concurrency limit.
 var errAllAbandoned = errors.New("inbox: too many handlers are still running after their context was cancelled: restart the worker")
 
 // interruptions are the errors after which the worker abandons its connection and reconnects.
-var interruptions = []error{broker.ErrSilent, broker.ErrTaken, broker.ErrStrays, broker.ErrClosed, broker.ErrLost, errAllAbandoned}
+var interruptions = []error{broker.ErrSilent, broker.ErrChanged, broker.ErrClosed, broker.ErrLost, errAllAbandoned}
 
 // slots are semaphores that limit concurrency across all of the worker's connections.
 type slots struct{ batches, calls chan struct{} }
@@ -51,10 +50,6 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	if err != nil {
 		return nil, err
 	}
-	if err := w.announce(ctx); err != nil {
-		c.Close()
-		return nil, err
-	}
 	s, err := w.openSession(ctx, c)
 	if err != nil {
 		w.closeSession(ctx, s, c)
@@ -64,10 +59,10 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	w.connection.Store(c)
 	defer w.connection.Store(nil)
 
-	ctx, stop := context.WithCancelCause(ctx)
 	open, halt := context.WithCancel(work)
-	batches := w.newProcessor(open, c, s, w.cfg.Concurrency, w.cfg.BatchSize)
-	calls := processor.NewCaller(w.newProcessor(open, c, s, w.cfg.Calls, 1), batches.Queue, w.cfg.Calls)
+	batches := w.newProcessor(ctx, open, c, s, w.cfg.Concurrency, w.cfg.BatchSize)
+	calls := processor.NewCaller(w.newProcessor(ctx, open, c, s, w.cfg.Calls, 1), batches.Queue, w.cfg.Calls)
+	ctx, stop := context.WithCancelCause(ctx)
 	var processors, keepers sync.WaitGroup
 	check := func() {
 		if w.calls.Stuck() >= w.cfg.Concurrency+w.cfg.Calls {
@@ -77,9 +72,11 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	batches.Outside = calls.Queue
 	runInSlots(open, &processors, w.slots.batches, func() { batches.Run(work, check) })
 	runInSlots(open, &processors, w.slots.calls, func() { calls.Run(work, check) })
-	keep, done := context.WithCancel(work)
+	keep, done := context.WithCancel(context.WithoutCancel(work)) // a message is not redelivered until its handler has really stopped
 	keepers.Go(func() { c.KeepAll(keep) })
-	keepers.Go(func() { stop(c.Watch(ctx)) })
+	var watchers sync.WaitGroup
+	watchers.Go(func() { stop(c.Watch(ctx, batches.Queue, calls.Queue)) })
+	watchers.Go(func() { stop(w.broker.Follow(ctx, c)) })
 	keepers.Go(func() {
 		if err := c.AwaitClose(open); err != nil { // the messages that are still queued will be redelivered
 			stop(err)
@@ -90,14 +87,11 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	accept := func(d *delivery.Delivery) { w.accept(ctx, c, s, d, batches.Queue, calls.Queue) }
 	keepers.Go(func() { c.ReadFrom(ctx, w.takePostponed, accept) })
 	err = c.Read(ctx, accept)
-	cause := context.Cause(ctx)
-	if errors.Is(cause, broker.ErrStrays) {
-		w.broker.DropStrays()
-	}
-	if err == nil && slices.ContainsFunc(interruptions, func(e error) bool { return errors.Is(cause, e) }) {
+	if cause := context.Cause(ctx); err == nil && slices.ContainsFunc(interruptions, func(e error) bool { return errors.Is(cause, e) }) {
 		err = cause
 	}
 	stop(nil)
+	watchers.Wait()
 	if err == nil {
 		// Finish the messages in flight to avoid redeliveries. Wait only briefly, because other workers could be
 		// running the messages that this worker has not started yet.
@@ -108,6 +102,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	}
 	halt()
 	c.GiveBack(work, append(batches.Queue.Empty(), calls.Queue.Empty()...), 0)
+	awaitCommits(batches.Queue)
 	w.closeSession(work, s, c)
 	return func() error {
 		defer c.Close()
@@ -118,17 +113,27 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	}, err
 }
 
+// awaitCommits gives the running transactions a moment to commit. Until then, their finished messages are neither in the inbox nor
+// listed as running, so another worker would run them again.
+func awaitCommits(batches *queue.Queue) {
+	for until := time.Now().Add(2 * successors.SlowBatch); !batches.IsIdle() && time.Now().Before(until); {
+		time.Sleep(5 * time.Millisecond)
+	}
+}
+
 // newProcessor returns a processor that runs n concurrent batches, each with at most size messages. It starts no more
 // batches once the context "open" is done.
-func (w *queueWorker) newProcessor(open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
-	inbox := store.Store{Consumer: w.cfg.Consumer, ChecksPauses: true}
+func (w *queueWorker) newProcessor(serving, open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
+	inbox := store.Store{Consumer: w.cfg.Consumer, Worker: &store.Worker{
+		Stream: w.cfg.Stream, UnhandledTimeout: w.cfg.UnhandledTimeout, Suggest: w.admission.Suggest, Log: w.log,
+	}}
 	return &processor.Processor{
 		Queue: queue.New(n, size), Broker: c, Postgres: w.postgres, Inbox: inbox, Calls: w.calls, Bounds: w.bounds,
 		Successors: &successors.Successors{
-			Inbox: inbox, Admission: w.admission, Stream: w.cfg.Stream, FilterSubjects: w.cfg.FilterSubjects,
+			Inbox: inbox, Admission: w.admission, Stream: w.cfg.Stream, FilterSubjects: w.declaration.Handled,
 			AckWait: w.cfg.AckWait, BatchSize: w.cfg.BatchSize,
 		},
-		Postpone: min(w.cfg.RetryDelay, verdict.MaxRetryDelay), Metrics: w.metrics, Log: w.log, Open: open,
+		Postpone: min(w.cfg.RetryDelay, verdict.MaxRetryDelay), Metrics: w.metrics, Log: w.log, Open: open, Serving: serving, Drain: w.cfg.DrainTimeout,
 		AfterFailure: w.cfg.report,
 		BeforeBatch: func(ctx context.Context) error {
 			if w.detector != nil {
@@ -148,7 +153,7 @@ func (w *queueWorker) takePostponed(ctx context.Context, most int) ([]*delivery.
 	if store.NonePostponed(ctx, w.postgres.Pool) {
 		return nil, 2 * pause
 	}
-	ds, err := store.Store{Consumer: w.cfg.Consumer}.TakePostponed(ctx, w.postgres.Pool, most)
+	ds, err := store.Store{Consumer: w.cfg.Consumer}.TakePostponed(ctx, w.postgres.Pool, w.declaration.Handled, most)
 	if err != nil && ctx.Err() == nil {
 		w.log.LogAttrs(ctx, slog.LevelWarn, "could not fetch postponed messages, will retry", slog.Any("error", err))
 	}
@@ -157,10 +162,6 @@ func (w *queueWorker) takePostponed(ctx context.Context, most int) ([]*delivery.
 
 // accept adds a received message to its handler's queue, or returns it to NATS.
 func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *session, d *delivery.Delivery, batches, calls *queue.Queue) {
-	if !streams.FiltersTake(w.cfg.FilterSubjects, d.Subject()) { // the message is meant for another worker of this consumer
-		c.ReturnStray(ctx, d, w.cfg.RetryDelay)
-		return
-	}
 	if w.admission.Days.Load().Lack(d.Day) {
 		w.postgres.NoteOutage(fmt.Errorf("%w: run jetbox doctor to find the cause", store.ErrNoWeek))
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, 10*time.Second)

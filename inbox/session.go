@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	// handoverTimeout is how long a worker waits for other workers to leave the previous server before it presumes that they
+	// handoverTimeout is how long a worker waits for other workers to leave the previous server or consumer before it presumes that they
 	// have crashed.
 	handoverTimeout = 3 * time.Second
 	handoverPoll    = 20 * time.Millisecond
 )
 
-// session represents a worker's connection to one embedded NATS server. After a failover, the new server does not know
-// which messages the previous server had delivered. Sessions make up for that, using the protocol in
-// migrations/functions/sessions.sql. With an external NATS, a session does nothing.
+// session represents a worker's connection to one consumer. After a failover of the embedded NATS server, or after the consumer has
+// been recreated, NATS does not know which messages it had delivered before. Sessions make up for that, using the protocol in
+// migrations/functions/sessions.sql.
 type session struct {
 	store.Session
 	opened bool
@@ -35,15 +35,22 @@ type session struct {
 }
 
 // openSession records the worker's session. It then waits until no other worker can start a call for a message from a
-// previous server.
+// previous server or consumer.
 func (w *queueWorker) openSession(ctx context.Context, c *broker.Connection) (_ *session, err error) {
-	s := &session{Session: store.Session{DB: w.postgres.Pool, Worker: w.id, Stream: w.cfg.Stream, Server: c.ServerID()}}
-	if s.opened, err = s.Open(ctx); err != nil || !s.opened {
+	s := &session{Session: store.Session{
+		DB: w.postgres.Pool, Worker: w.declaration.Worker, Stream: w.cfg.Stream, Server: c.ServerID(),
+		Consumer: w.cfg.Consumer, Incarnation: c.Incarnation(), Filters: c.Filters(),
+	}}
+	if err := s.Open(ctx); err != nil {
 		return s, err
 	}
+	s.opened = true
 	for began := time.Now(); ; wait.Sleep(ctx, handoverPoll) {
 		if c.Check() != nil {
 			return s, broker.ErrClosed // the other workers may already be on a newer server
+		}
+		if err := c.CheckConsumer(ctx); err != nil {
+			return s, err
 		}
 		if s.others, err = s.Others(ctx, time.Since(began), handoverTimeout); err != nil || !s.others.Open {
 			// Treat as many messages as one worker can hold as possible causes of a crash. That is enough, because a
@@ -100,17 +107,17 @@ func (s *session) noteSuspects(ctx context.Context) error {
 	return nil
 }
 
-// haltWhenSuperseded calls halt as soon as workers on a newer NATS server are waiting for this worker, unless ctx is
+// haltWhenSuperseded calls halt as soon as workers on a newer NATS server or consumer are waiting for this worker, unless ctx is
 // done first.
 func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {
-	for s.opened && wait.Sleep(ctx, handoverPoll) {
+	for wait.Sleep(ctx, handoverPoll) {
 		if others, err := s.Others(ctx, 0, handoverTimeout); err == nil && others.Open { // after an error, the next poll tries again
 			halt()
 		}
 	}
 }
 
-// closeSession unblocks the workers that are waiting to receive messages from the next server. The caller has already stopped
+// closeSession unblocks the workers that are waiting to receive messages from the next server or consumer. The caller has already stopped
 // starting calls.
 func (w *queueWorker) closeSession(ctx context.Context, s *session, c *broker.Connection) {
 	if !s.opened {

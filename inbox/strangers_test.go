@@ -134,10 +134,12 @@ func TestWorker_WaitsWhileTheOriginalOfItsDatabaseIsAtWork(t *testing.T) {
 	w, _ := e.startOn(testenv.AsOthers(t, e.db), e.dial, e.config(), e.effect("n"))
 	testenv.Eventually(t, "the reason", func() bool {
 		err := w.Ready(t.Context())
-		return err != nil && strings.Contains(err.Error(), "this database is a copy of database app, whose relay is still running")
+		return err != nil && strings.Contains(err.Error(), "this database is a copy of database app")
 	})
 	e.wantEffects(0)
-	nc.Close() // the original has stopped, and the copy replaces it
+	e.wantCount(1, "records of the original", `SELECT count(*) FROM jetbox.copy`)
+	nc.Close() // the original has stopped, and an operator confirms that the copy replaces it
+	e.exec(`DELETE FROM jetbox.copy`)
 	e.eventuallySettled()
 	e.wantEffects(1)
 }

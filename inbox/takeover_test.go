@@ -2,13 +2,11 @@ package inbox_test
 
 import (
 	"context"
-	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // called is the worker of another consumer.
@@ -68,26 +66,15 @@ func TestWorker_CommitsOnlyOnceWhileItsConsumerIsRenamed(t *testing.T) {
 	e.wantCount(1, "effects", `SELECT count(*) FROM effect`)
 }
 
-func TestWorker_GetsItsSubjectsOnceAnotherOneHasLeftThem(t *testing.T) {
+func TestWorker_TakesItsSubjectsFromAnotherProgramAndLeavesItTheRest(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	e.declare(true)
-	stop := e.start(e.config(), e.effect("quick"), e.effect("slow"))
-	e.publish("quick", "")
-	e.eventuallySettled()
-	w, _ := e.startOn(e.db, e.dial, called("slow", e.config()), e.effect("slow"))
-	testenv.Eventually(t, "the new worker to say what it waits for", func() bool {
-		err := w.Ready(t.Context())
-		return err != nil && strings.Contains(err.Error(), "consumer w has some of this worker's subjects") && strings.Contains(err.Error(), "worker: {subjects: [")
-	})
-	e.publish("slow", "")
-	e.eventuallySettled()
-	stop()
-	e.start(e.config(), e.effect("quick"))
-	testenv.Eventually(t, "the new worker to get its subject", func() bool { return w.Ready(t.Context()) == nil })
+	e.join(e.config(), e.effect("quick"), e.effect("slow"))
+	e.join(called("slow", e.config()), e.effect("slow"))
 	e.publish("slow", "")
 	e.publish("quick", "")
 	e.eventuallySettled()
-	e.wantCount(4, "effects", `SELECT count(*) FROM effect`)
+	e.wantCount(2, "effects", `SELECT count(*) FROM effect`)
 	e.wantCount(1, "messages of the new worker", `SELECT count(*) FROM jetbox.inbox WHERE consumer = 'slow' AND subject <> ''`)
 }

@@ -82,38 +82,13 @@ func (w *queueWorker) refreshDays(ctx context.Context) error {
 	return nil
 }
 
-// announce registers the worker's consumer and handlers in one transaction.
-func (w *queueWorker) announce(ctx context.Context) error {
-	return database.Transact(ctx, w.postgres.Pool, func(tx pgx.Tx) error {
-		if err := (store.Consumers{DB: tx, Stream: w.cfg.Stream}).Register(ctx, w.cfg.Consumer); err != nil {
-			return err
-		}
-		return store.Store{Consumer: w.cfg.Consumer}.AnnounceHandlers(ctx, tx, w.id, w.admission.Handlers)
-	})
-}
-
-func (w *queueWorker) withdrawHandlers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 500*time.Millisecond)
-	defer cancel()
-	if err := (store.Store{Consumer: w.cfg.Consumer}).WithdrawHandlers(ctx, w.postgres.Pool, w.id); err != nil {
-		w.log.LogAttrs(ctx, slog.LevelDebug, "could not unregister this worker's handlers; other workers may take up to 90 seconds to notice that it has stopped", slog.Any("error", err))
-	}
-}
-
-// keepInbox registers the consumer and the handlers every minute. This is needed because a Postgres failover may lose
-// the consumer's registration, and because the row that lists the handlers expires. Registration is skipped while the
-// worker is not connected to NATS, because the consumer may belong to another database. keepInbox also maintains the
-// inbox partitions every hour.
+// keepInbox maintains the inbox partitions every hour, and every minute while the one for today is missing.
 func (w *queueWorker) keepInbox(ctx context.Context) {
 	for minute := 1; wait.Sleep(ctx, time.Minute); minute++ {
-		var err error
-		if w.connection.Load() != nil {
-			err = w.announce(ctx)
+		if minute%60 != 0 && time.Now().Before(w.admission.Days.Load().End) {
+			continue
 		}
-		if err == nil && (minute%60 == 0 || time.Now().After(w.admission.Days.Load().End)) {
-			err = w.refreshDays(ctx)
-		}
-		if err != nil && ctx.Err() == nil {
+		if err := w.refreshDays(ctx); err != nil && ctx.Err() == nil {
 			w.log.LogAttrs(ctx, slog.LevelWarn, "inbox maintenance failed, will retry", slog.Any("error", database.Explain(err)))
 		}
 	}

@@ -83,7 +83,6 @@ func TestWorker_KeepsNoMessagesInHandThatNobodyHandles(t *testing.T) {
 			for range 3 {
 				e.publish("new", "")
 			}
-			testenv.Eventually(t, "the old worker to get the new messages", func() bool { return e.consumerInfo().NumAckPending == 3 })
 			if restarts {
 				stopOld()
 				e.start(cfg, e.effect("old"))
@@ -93,7 +92,7 @@ func TestWorker_KeepsNoMessagesInHandThatNobodyHandles(t *testing.T) {
 				return err == nil && info.CachedInfo().NumAckPending == 0 && info.CachedInfo().Config.FilterSubject+strings.Join(info.CachedInfo().Config.FilterSubjects, " ") == e.subject("old")
 			})
 			e.start(cfg, e.effect("old"), e.effect("new"))
-			e.eventuallySettled()
+			e.eventuallyCount(5, `SELECT count(*) FROM effect`)
 			e.wantEffects(5)
 			e.wantNoTrace()
 		})

@@ -30,6 +30,7 @@ type Worker struct {
 
 // NewWorker returns a worker that runs handlers. If several handlers match a subject, the first one is used.
 func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Handler) (*Worker, error) {
+	scope := cfg.FilterSubjects
 	cfg = cfg.withDefaults(handlers)
 	err := cfg.validate(handlers)
 	if db == nil {
@@ -42,9 +43,9 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 		return nil, fmt.Errorf("inbox: %w", err)
 	}
 	w := &Worker{db: db, detector: &isolation.Detector{DB: db, Log: cfg.Logger}, listing: &running.Connection{Pool: db}}
-	plans := cfg.planQueues(handlers)
+	plans, declared := cfg.planQueues(handlers), cfg.declaration(handlers, scope)
 	for _, plan := range plans {
-		q, err := newQueueWorker(w, dial, plan, cfg.Consumer)
+		q, err := newQueueWorker(w, dial, plan, plan.declaration(declared))
 		if err != nil {
 			return nil, err
 		}

@@ -41,6 +41,9 @@ type RelayConfig struct {
 	// Program is the name of the program that owns Repeat and Subjects. Different programs that share a database must
 	// have different names, but the same Streams and Subscriptions. Empty means "worker".
 	Program string
+	// Fallback marks a relay that has no configuration of its own, such as "jetbox up" without a jetbox.yaml. It removes no
+	// schedules and rules, and does not become the leader if another program has declared other streams or subscriptions.
+	Fallback bool
 	// Repeat lists the program's schedules, and replaces the program's previous list. Schedules of other programs and of
 	// jetbox.every are not affected.
 	Repeat []Repeat
@@ -97,6 +100,9 @@ func (c RelayConfig) withDefaults() RelayConfig {
 	}
 	c.Streams = c.withImports()
 	c.Program = cmp.Or(c.Program, "worker")
+	if c.Fallback {
+		c.Program = fallbackProgram
+	}
 	c.Retention = cmp.Or(c.Retention, 24*time.Hour)
 	c.Lease = cmp.Or(c.Lease, 4*time.Second)
 	c.FallbackPoll = cmp.Or(c.FallbackPoll, 30*time.Second)

@@ -75,6 +75,9 @@ func (l *leader) lead(ctx context.Context) error {
 	if err := database.Exec(ctx, conn, "mark the program as running", runningSQL, l.cfg.Program); err != nil {
 		return err
 	}
+	if err := l.program.mayLead(ctx, conn); err != nil {
+		return err
+	}
 	l.lease = &lease.Lease{Conn: conn, Owner: l.cfg.Owner, TTL: l.cfg.Lease}
 	if err := l.connectNATS(ctx); err != nil {
 		l.m.MeasureLag(ctx, conn, true) // it grows while no relay publishes
@@ -83,6 +86,9 @@ func (l *leader) lead(ctx context.Context) error {
 	err = l.acquire(ctx)
 	if l.lease.Epoch > 0 { // even after an error: the server may have stopped just as the lease was acquired
 		defer func() { _ = l.lease.Release() }() // if the release fails, the lease expires
+	}
+	if err == nil {
+		err = l.program.mayLead(ctx, conn) // a configuration may have been stored while this relay was waiting
 	}
 	if err != nil {
 		return err
@@ -192,17 +198,11 @@ func (l *leader) takeStock(ctx context.Context) error {
 		atRest:     l.atRest, uncovered: l.uncovered, waiting: l.waiting,
 	}
 	here := streams.OwnerOf(l.cfg.Streams[0])
-	lineage := repair.Lineage{
-		Streams: l.streams, Epoch: l.lease.Epoch, Log: l.cfg.Logger, Metrics: l.m,
-		Original: func(cluster string) string {
-			original := here.Original(l.nc, cluster)
-			if original != "" {
-				l.health.recoverAll() // a relay that waits is healthy, or a deployment would not stop the other one
-			}
-			return original
-		},
-		Restart: 3 * l.cfg.Lease,
+	// A relay that is waiting for the original counts as healthy. Otherwise a deployment would never stop the original's relay.
+	if err := repair.CheckCopy(ctx, conn, l.js, l.cfg.Streams, l.cfg.Logger, l.health.recoverAll); err != nil {
+		return err
 	}
+	lineage := repair.Lineage{Streams: l.streams, Epoch: l.lease.Epoch, Log: l.cfg.Logger, Metrics: l.m}
 	cluster, err := lineage.Check(ctx, conn)
 	if err != nil {
 		return err

@@ -238,7 +238,7 @@ func (l *lab) asCopyOf(original *lab) {
 }
 
 // A dump of production is restored in staging, which has the same NATS, or takes the place of production.
-func TestRelay_ReplacesTheOriginalOfItsDatabaseOnlyOnceThatHasNoRelay(t *testing.T) {
+func TestRelay_ReplacesTheOriginalOfItsDatabaseOnlyWhenAnOperatorSaysSo(t *testing.T) {
 	t.Parallel()
 	original := newLab(t)
 	stop := original.relay()
@@ -266,6 +266,14 @@ func TestRelay_ReplacesTheOriginalOfItsDatabaseOnlyOnceThatHasNoRelay(t *testing
 		t.Errorf("the stream has %v, want the messages of the original", got)
 	}
 	stop()
+	testenv.Eventually(t, "the copy to name the command", func() bool {
+		err := r.Ready(ctx)
+		return err != nil && strings.Contains(err.Error(), "jetbox stream take-over")
+	})
+	if got := original.bodies(); len(got) != 3 {
+		t.Errorf("the stream has %v after the original has stopped, want only its messages", got)
+	}
+	second.exec(`DELETE FROM jetbox.copy`)
 	testenv.Eventually(t, "the message of the copy", func() bool { return len(original.bodies()) > 3 })
 	cancel()
 	if err := g.Wait(); err != nil {

@@ -39,6 +39,27 @@ func newProgram(c RelayConfig) program {
 	return program{name: c.Program, rules: c.Subjects, schedules: c.Repeat, streams: strings.Join(streams, ", "), started: time.Now()}
 }
 
+// fallbackProgram is the program of all relays that have no configuration of their own.
+const fallbackProgram = "(no configuration)"
+
+const latestStreamsSQL = `SELECT coalesce((SELECT streams FROM jetbox.program WHERE name <> $1 ORDER BY started_at DESC LIMIT 1), $2)`
+
+// mayLead returns an error if p has no configuration of its own, and would remove streams or subscriptions by becoming the leader.
+func (p program) mayLead(ctx context.Context, conn *pgx.Conn) error {
+	if p.name != fallbackProgram {
+		return nil
+	}
+	var declared string
+	if err := conn.QueryRow(ctx, latestStreamsSQL, p.name, p.streams).Scan(&declared); err != nil {
+		return fmt.Errorf("look up the declared streams: %w", err)
+	}
+	if declared == p.streams {
+		return nil
+	}
+	return fmt.Errorf("this process has no jetbox.yaml, but the database was last used with a configuration that declares %s: "+
+		"pass that file with --config, or create an empty jetbox.yaml to return to the default stream", declared)
+}
+
 // storedRepeat is a schedule in jetbox.program. Its payload is a string, so that it is kept byte for byte.
 type storedRepeat struct {
 	Repeat
@@ -150,7 +171,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
 			"the leader. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		return true, nil
-	case name == s.name || superseded:
+	case name == s.name || superseded || s.name == fallbackProgram:
 		return true, nil
 	}
 	if streams != s.streams {

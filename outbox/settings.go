@@ -83,7 +83,15 @@ func (s *settings) writeRules(ctx context.Context) error {
 			"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey,
 		}))
 	}
-	return cmp.Or(append(errs, s.write(ctx, "remove the rules that are no longer configured", dropSubjectsSQL, patterns))...)
+	return cmp.Or(append(errs, s.remove(ctx, "remove the rules that are no longer configured", dropSubjectsSQL, patterns))...)
+}
+
+// remove runs a statement that deletes what is not in kept, unless the relay has no configuration of its own.
+func (s *settings) remove(ctx context.Context, what, sql string, kept []string) error {
+	if s.name == fallbackProgram {
+		return nil
+	}
+	return s.write(ctx, what, sql, kept)
 }
 
 const (
@@ -105,6 +113,6 @@ func (s *settings) writeSchedules(ctx context.Context) error {
 		}))
 	}
 	return cmp.Or(append(errs,
-		s.write(ctx, "remove the schedules that are no longer configured", dropRepeatsSQL, names),
+		s.remove(ctx, "remove the schedules that are no longer configured", dropRepeatsSQL, names),
 		s.write(ctx, "restart stopped schedules", retryRepeatsSQL))...)
 }

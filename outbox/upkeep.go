@@ -50,6 +50,7 @@ func (u *upkeep) duties() []*duty {
 		{name: "enable batch publishing", every: time.Minute, do: u.allowBatches, last: began.Add(lookEvery - time.Minute)},
 		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
 		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
+		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.noteUnhandled, last: began},
 		{name: "restore pauses", every: lookEvery, atRest: time.Minute, do: u.restorePauses, last: began},
 		{name: "delete undeclared streams", every: time.Minute, do: u.RemovePast, last: began},
 		{name: "delete unused payloads", every: time.Minute, do: u.sweepPayloads, last: began},
@@ -175,6 +176,14 @@ func (u *upkeep) endDropped(ctx context.Context) error {
 	var errs []error
 	for _, s := range u.streams {
 		errs = append(errs, repair.EndDropped(ctx, u.conn, u.js, s.Config.Name))
+	}
+	return errors.Join(errs...)
+}
+
+func (u *upkeep) noteUnhandled(ctx context.Context) error {
+	var errs []error
+	for _, s := range u.streams {
+		errs = append(errs, repair.NoteUnhandled(ctx, u.conn, u.js, s.Config.Name, u.cfg.Logger))
 	}
 	return errors.Join(errs...)
 }

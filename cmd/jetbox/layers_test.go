@@ -9,16 +9,17 @@ import (
 // layers lists, for each package below outbox and inbox, the sibling packages that it may import. Packages outbox and inbox may
 // import all of their internal packages. docs/design.md describes what each package does.
 var layers = map[string]string{
-	"inbox/internal/broker":     "delivery metrics verdict",
+	"inbox/internal/broker":     "delivery layout metrics verdict",
 	"inbox/internal/call":       "delivery verdict",
 	"inbox/internal/delivery":   "isolation verdict",
 	"inbox/internal/isolation":  "",
+	"inbox/internal/layout":     "",
 	"inbox/internal/metrics":    "delivery",
 	"inbox/internal/processor":  "call delivery metrics queue store successors transact verdict",
 	"inbox/internal/queue":      "delivery",
 	"inbox/internal/running":    "call delivery store",
 	"inbox/internal/sqltx":      "",
-	"inbox/internal/store":      "broker delivery verdict",
+	"inbox/internal/store":      "broker delivery layout verdict",
 	"inbox/internal/successors": "delivery store",
 	"inbox/internal/transact":   "call delivery isolation store verdict",
 	"inbox/internal/verdict":    "",

@@ -149,8 +149,13 @@ func notJSON(text []byte, wasTyped bool) error {
 func (c sendCommand) report(ctx context.Context, w console, conn *pgx.Conn, id uuid.UUID) (message.Status, error) {
 	deadline := time.Now().Add(c.Wait)
 	s, err := message.ReadStatus(ctx, conn, id)
+	warned := false
 	for err == nil && !s.Ended() && time.Now().Before(deadline) && wait.Sleep(ctx, 50*time.Millisecond) {
 		s, err = message.ReadStatus(ctx, conn, id)
+		if err == nil && !warned && s.WaitsFor != nil && strings.Contains(*s.WaitsFor, "no handler") {
+			warned = true
+			_, err = fmt.Fprintf(w.stderr, "the message is waiting for %s\n", harmless(*s.WaitsFor))
+		}
 	}
 	if err != nil {
 		return s, err
@@ -172,5 +177,9 @@ func (c sendCommand) judge(s message.Status) error {
 	case s.Ended():
 		return fmt.Errorf("message %s is %s; to see why: %s", s.ID, s.State, c.command("show "+s.ID.String()))
 	}
-	return fmt.Errorf("message %s was not processed within %s (it is %s); to check again: %s", s.ID, c.Wait, s.State, c.command("show "+s.ID.String()))
+	state := string(s.State)
+	if s.WaitsFor != nil {
+		state = "waiting for " + harmless(*s.WaitsFor)
+	}
+	return fmt.Errorf("message %s was not processed within %s (it is %s); to check again: %s", s.ID, c.Wait, state, c.command("show "+s.ID.String()))
 }

@@ -38,7 +38,7 @@ func (e environment) file(flag string) (config.File, error) {
 	path := e.or(flag, "JETBOX_CONFIG")
 	file, err := config.Load(cmp.Or(path, config.DefaultPath()))
 	if path == "" && errors.Is(err, fs.ErrNotExist) {
-		err = nil
+		return config.File{Missing: true}, nil
 	}
 	return file, err
 }

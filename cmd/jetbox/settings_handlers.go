@@ -54,11 +54,19 @@ func (s *settings) makeHandlers() {
 // worker's handler timeout.
 func (s *settings) limits(h config.Handler) inbox.Limits {
 	l := inbox.Limits{MaxAttempts: int(h.MaxAttempts), GiveUpAfter: time.Duration(h.GiveUpAfter), Timeout: time.Duration(h.Timeout), KeepLog: h.KeepLog}
+	if len(h.Exec) > 0 {
+		l.Grace = s.grace()
+	}
 	if h.Answers != "" {
 		l.AnswerWithin = cmp.Or(l.Timeout, 24*time.Hour)
 		l.Timeout = min(l.AnswerWithin, cmp.Or(s.worker.HandlerTimeout, 30*time.Second))
 	}
 	return l
+}
+
+// grace returns how long a command has between SIGTERM and SIGKILL. It is a part of the shutdown timeout.
+func (s *settings) grace() time.Duration {
+	return min(cmp.Or(s.worker.DrainTimeout, 25*time.Second)/5, 10*time.Second)
 }
 
 // makeHandler creates the handler for h. It returns a handler even with an error, so that later checks do not report the same
@@ -80,7 +88,7 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 		}
 		return inbox.Handle(h.Subject, endpoint.Call), errors.Join(err, missing)
 	case len(h.Exec) > 0:
-		cfg := handlers.ExecConfig{Command: h.Exec, Environ: s.environ, Pass: h.Env}
+		cfg := handlers.ExecConfig{Command: h.Exec, Environ: s.environ, Pass: h.Env, Grace: s.grace()}
 		if h.FinalCodes != nil {
 			cfg.Final = []int{}
 		}

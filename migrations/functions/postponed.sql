@@ -48,6 +48,17 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 	RETURNING p.*
 $$;
 
+-- With subjects, a regular expression, take_postponed first adopts the matching messages that other consumers of the same work
+-- queue have postponed. Their handler may have moved to this consumer since.
+CREATE OR REPLACE FUNCTION jetbox.take_postponed(consumer text, most int, subjects text) RETURNS SETOF jetbox.postponed
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	UPDATE jetbox.postponed SET consumer = $1 WHERE ctid = ANY (ARRAY (
+		SELECT o.ctid FROM jetbox.postponed o WHERE o.consumer = ANY (array_remove((SELECT jetbox.same_queue($1)), $1)) AND o.due_at <= clock_timestamp() AND o.subject ~ $3
+			AND NOT EXISTS (SELECT FROM jetbox.postponed twin WHERE twin.message_id = o.message_id AND twin.consumer <> o.consumer AND (twin.consumer = $1 OR twin.ctid < o.ctid))
+		LIMIT most FOR UPDATE SKIP LOCKED));
+	SELECT * FROM jetbox.take_postponed($1, $2)
+$$;
+
 -- wake makes a limited number of messages due, oldest first, if they were deferred for a long time because their
 -- handler was unavailable. It returns how many it found.
 CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int) RETURNS int
@@ -73,9 +84,9 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
-	jetbox.take_postponed(text, int) FROM PUBLIC;
+	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
-	jetbox.take_postponed(text, int) TO jetbox_worker;
+	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) TO jetbox_worker;
 
 -- next_look returns when give_turns should run next, or NULL if no message is waiting for a due time. There are few
 -- patterns and many lines, so it skips through the index from pattern to pattern.

@@ -1,18 +1,42 @@
--- How workers move from one embedded NATS server to the next.
+-- How workers move from one consumer to the next, after the embedded NATS server has changed or the consumer has been recreated
+-- with other subjects.
 --
--- The new server does not know which messages the old one had delivered. That matters for two reasons: a message whose external
+-- The new consumer does not know which messages the old one had delivered. That matters for two reasons: a message whose
 -- call is still running must not be started again, and a message that crashes its process must use up its attempts. Recording every
--- delivery in Postgres would be expensive, so a worker records only which server it is connected to:
+-- delivery in Postgres would be expensive, so a worker records only which server and consumer it is connected to:
 --
 -- 1. Before it receives messages, the worker opens a session.
--- 2. When it loses the server or stops, it starts no more calls, lists its running calls in jetbox.running, and closes the session.
--- 3. On the new server, workers wait until the sessions of other servers are closed. Then jetbox.running is complete.
+-- 2. When it loses the consumer or stops, it starts no more calls, lists its running calls in jetbox.running, and closes the session.
+-- 3. The workers of the new consumer wait until the sessions of other servers and of replaced consumers are closed. Then
+--    jetbox.running is complete.
+--
+-- After a change of the embedded server, sessions also reveal crashes:
+--
 -- 4. A session that stays open belongs to a worker that has crashed. Most crashes have nothing to do with a message, so the next
 --    workers run the backlog at full speed, and only record how far into it they have got.
 -- 5. If one of these workers crashes too, the messages that it had started and not finished are suspects. The next workers run each
 --    suspect alone, and record the attempt first.
 
--- open_session returns false and does nothing if NATS is external.
+-- open_session records a worker's session, and returns the server under which it is recorded: an external NATS has the empty name.
+CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text, consumer text, incarnation text, filters text[]) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+DECLARE
+	recorded CONSTANT text := CASE WHEN jetbox.nats_is_embedded() THEN server ELSE '' END;
+BEGIN
+	DELETE FROM jetbox.worker_session s WHERE s.worker = $1 OR s.stream = $2 AND s.crashed_before <> recorded;
+	INSERT INTO jetbox.worker_session (worker, stream, server, consumer, incarnation, filters) VALUES ($1, $2, recorded, $4, $5, $6);
+	RETURN recorded;
+END $$;
+
+-- rival_sessions returns the sessions on the same server that may receive the same messages as a worker's session through
+-- another consumer, or through another incarnation of its consumer. The caller compares their filters with its own.
+CREATE OR REPLACE FUNCTION jetbox.rival_sessions(worker uuid) RETURNS TABLE (rival uuid, filters text[])
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	SELECT s.worker, s.filters FROM jetbox.worker_session mine JOIN jetbox.worker_session s USING (stream, server)
+	WHERE mine.worker = $1 AND (s.consumer, s.incarnation) <> (mine.consumer, mine.incarnation) AND jetbox.shares_history(mine.consumer, s.consumer)
+$$;
+
+-- This form of open_session is for the workers of the previous release. It returns false and does nothing if NATS is external.
 CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
@@ -65,7 +89,9 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 	SELECT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND w.pattern = '')
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid, text, boolean),
+REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.open_session(uuid, text, text, text, text, text[]), jetbox.rival_sessions(uuid),
+	jetbox.close_session(uuid, text, boolean),
 	jetbox.other_sessions(text, text, interval, interval), jetbox.note_suspects(uuid, text, timestamptz), jetbox.is_postponed(uuid) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.close_session(uuid, text, boolean),
+GRANT EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.open_session(uuid, text, text, text, text, text[]), jetbox.rival_sessions(uuid),
+	jetbox.close_session(uuid, text, boolean),
 	jetbox.other_sessions(text, text, interval, interval), jetbox.note_suspects(uuid, text, timestamptz), jetbox.is_postponed(uuid) TO jetbox_worker;

@@ -15,6 +15,7 @@
 --               relay     the relay, which has yet to publish it
 --               turn      ordering or a limit
 --               pause     the end of its subject's pause
+--               handler   a handler for its subject (unhandled.sql)
 --               retry     the time of its next attempt
 --               worker    a worker that receives it from the stream, or finishes it
 --               answer    an answer from another system
@@ -55,7 +56,11 @@ FROM (
 	FROM jetbox.awaited WHERE NOT early
 	UNION ALL
 	SELECT p.message_id, p.subject, p.key, p.headers, p.payload, p.payload_bytes, p.content_type, NULL,
-		'postponed', 5, CASE WHEN p.due_at IN (SELECT s.until FROM jetbox.subject_pause s WHERE s.until > now()) THEN 'pause' ELSE 'retry' END,
+		'postponed', 5, CASE
+			WHEN p.due_at IN (SELECT s.until FROM jetbox.subject_pause s WHERE s.until > now()) THEN 'pause'
+			WHEN p.due_at IN (SELECT u.until FROM jetbox.unhandled u) THEN 'handler'
+			ELSE 'retry'
+		END,
 		p.stored_at, p.due_at, NULL
 	FROM jetbox.postponed p
 	UNION ALL
@@ -67,6 +72,7 @@ FROM (
 			WHEN w.turn_at IS NOT NULL THEN 'worker'
 			WHEN w.due_at IS NULL OR w.due_at <= now() THEN 'turn'
 			WHEN w.due_at IN (SELECT s.until FROM jetbox.subject_pause s) THEN 'pause'
+			WHEN w.due_at IN (SELECT u.until FROM jetbox.unhandled u) THEN 'handler'
 			WHEN EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id OFFSET 0) THEN 'retry'
 			ELSE 'time'
 		END,
@@ -174,12 +180,13 @@ BEGIN
 			WHEN 'time' THEN 'its time'
 			WHEN 'retry' THEN 'its time'
 			WHEN 'answer' THEN 'its answer'
+			WHEN 'handler' THEN jetbox.explain_unhandled(h.subject)
 			WHEN 'turn' THEN jetbox.explain_turn(wanted, h.behind)
 			WHEN 'pause' THEN (SELECT 'subject ' || min(p.pattern) || ' to be resumed' FROM jetbox.subject_pause p WHERE p.until = h.until)
 			WHEN 'batch' THEN (SELECT format('%s of the %s messages of its batch', b.total - b.done - b.dead - b.cancelled - b.expired, b.total)
 				FROM jetbox.batch b WHERE b.message_id = wanted)
 		END,
-		CASE WHEN h.until < now() + interval '1 year' THEN h.until END -- a longer pause lasts until it is resumed
+		CASE WHEN h.waits_for <> 'handler' AND h.until < now() + interval '1 year' THEN h.until END -- a longer pause lasts until it is resumed
 	INTO what, until
 	FROM (SELECT * FROM jetbox.held_job h WHERE h.message_id = wanted ORDER BY h.precedence, h.since DESC LIMIT 1) h
 	WHERE h.place <> 'scheduled';
@@ -223,7 +230,7 @@ END $$;
 -- obstacle returns why a held job will not run soon without outside help, or NULL if it will.
 CREATE OR REPLACE FUNCTION jetbox.obstacle(place text, waits_for text, until timestamptz) RETURNS text LANGUAGE sql STABLE AS $$
 	SELECT CASE
-		WHEN waits_for = 'operator' OR waits_for = 'answer' AND until > now() THEN waits_for
+		WHEN waits_for IN ('operator', 'handler') OR waits_for = 'answer' AND until > now() THEN waits_for
 		WHEN waits_for IN ('pause', 'retry') AND (place = 'postponed' OR until > now() + interval '5 minutes') THEN waits_for
 	END
 $$;

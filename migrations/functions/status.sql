@@ -28,7 +28,11 @@ BEGIN
 		s.subject, f.consumer, NULL, false, NULL, f.errors, CASE WHEN s.place NOT IN ('scheduled', 'batch') THEN coalesce(f.attempts, 0) END,
 		CASE WHEN s.place = 'scheduled' THEN s.until WHEN w.what IS NULL THEN f.retry_at ELSE w.until END, greatest(s.since, f.failed_at), s.place, w.what
 	FROM known s
-	LEFT JOIN LATERAL (SELECT * FROM jetbox.waits_for(s.id) WHERE s.place NOT IN ('scheduled', 'outbox', 'stream') OFFSET 0) w ON true
+	LEFT JOIN LATERAL (
+		SELECT * FROM jetbox.waits_for(s.id) WHERE s.place NOT IN ('scheduled', 'outbox', 'stream')
+		UNION ALL
+		SELECT jetbox.explain_unhandled(s.subject), NULL WHERE s.place = 'stream' AND s.subject IN (SELECT u.subject FROM jetbox.unhandled u WHERE u.consumer = '')
+		OFFSET 0) w ON true
 	CROSS JOIN LATERAL (
 		SELECT max(f.attempt) AS attempts, max(f.failed_at) AS failed_at, max(f.retry_at) AS retry_at, (array_agg(f.consumer ORDER BY f.failed_at DESC))[1] AS consumer,
 			jsonb_agg(jsonb_build_object('attempt', f.attempt, 'at', f.failed_at, 'error', f.error) ORDER BY f.attempt) AS errors

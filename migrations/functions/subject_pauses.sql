@@ -15,9 +15,17 @@ BEGIN
 		WHERE p.until > clock_timestamp() AND p.key IN ('', paused_until.key) AND paused_until.subject ~ p.expression);
 END $$;
 
--- park reschedules the messages in ids for the time at which their pause ends, or makes them due immediately if the
--- pause has already ended. The argument "consumer" names the consumer that postponed them, and is NULL if the caller is
--- the relay.
+-- parked_until returns when a message that a consumer has parked is due: at the end of its pause, when its subject is next checked
+-- for a handler (unhandled.sql), or else now.
+CREATE OR REPLACE FUNCTION jetbox.parked_until(subject text, key text, consumer text) RETURNS timestamptz
+LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
+BEGIN
+	RETURN coalesce(jetbox.paused_until(subject, key),
+		(SELECT max(u.until) FROM jetbox.unhandled u WHERE u.subject = $1 AND u.consumer = $3 AND u.until > clock_timestamp()), now());
+END $$;
+
+-- park reschedules the messages in ids for the time that parked_until returns. The argument "consumer" names the consumer that
+-- postponed them, and is NULL if the caller is the relay.
 --
 -- The table lock makes a concurrent set_subject_pause wait for this transaction, so that set_subject_pause sees the
 -- parked messages.
@@ -26,12 +34,13 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 BEGIN
 	LOCK TABLE jetbox.subject_pause IN ROW SHARE MODE;
 	WITH parked AS (
-		UPDATE jetbox.waiting w SET due_at = coalesce(jetbox.paused_until(w.subject, w.key), now())
+		UPDATE jetbox.waiting w SET due_at = jetbox.parked_until(w.subject, w.key, park.consumer)
 		WHERE w.message_id = ANY (ids) AND coalesce(w.turn_at IS NULL AND w.due_at < 'infinity', false)
 		RETURNING w.pattern, w.line, w.due_at)
 	INSERT INTO jetbox.waiting_line SELECT pattern, line, due_at FROM parked UNION SELECT pattern, line, now() FROM parked;
-	UPDATE jetbox.postponed p SET due_at = coalesce(jetbox.paused_until(p.subject, p.key), now())
+	UPDATE jetbox.postponed p SET due_at = jetbox.parked_until(p.subject, p.key, park.consumer)
 	WHERE p.message_id = ANY (ids) AND p.consumer = park.consumer;
+	PERFORM jetbox.announce() WHERE park.consumer IS NOT NULL;
 END $$;
 
 -- without_paused is given the IDs of messages that are about to get their turns. It parks the messages that are paused,
@@ -101,7 +110,7 @@ BEGIN
 		LIMIT most) parked);
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.park(uuid[], text), jetbox.without_paused(uuid[]), jetbox.reschedule_parked(timestamptz),
+REVOKE EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.parked_until(text, text, text), jetbox.park(uuid[], text), jetbox.without_paused(uuid[]), jetbox.reschedule_parked(timestamptz),
 	jetbox.set_subject_pause(text, text, text, text, interval, text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.park(uuid[], text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.set_subject_pause(text, text, text, text, interval, text) TO jetbox_api, jetbox_operator;

@@ -26,6 +26,8 @@ type File struct {
 	Subjects      []Subject      `yaml:"subjects"`
 	Worker        Worker         `yaml:"worker"`
 	Databases     []Database     `yaml:"databases"` // with them, the file has no streams, schedules and subjects of its own
+
+	Missing bool `yaml:"-"` // there is no file, which unlike an empty file declares nothing
 }
 
 // Relay is the section relay.
@@ -58,6 +60,8 @@ type Worker struct {
 	Retention      Duration  `yaml:"retention"`
 	DrainTimeout   Duration  `yaml:"drain_timeout"`
 	Handlers       []Handler `yaml:"handlers"`
+
+	UnhandledTimeout Duration `yaml:"unhandled_timeout"`
 
 	Queues map[string]Queue `yaml:"queues"`
 }

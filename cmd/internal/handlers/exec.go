@@ -26,6 +26,8 @@ type ExecConfig struct {
 	Pass     []string // names what the command gets beyond that
 	Declined []int    // exit statuses that say no: the message is done
 	Final    []int    // exit statuses that make a dead letter; nil means all that ask for no other attempt by convention
+
+	Grace time.Duration // how long a command that must stop may take between SIGTERM and SIGKILL
 }
 
 // Exec handles messages by running a command for each.
@@ -36,6 +38,7 @@ type Exec struct {
 	secrets  []string // the values of the environment variables that the configuration passes to the command
 	final    []int
 	declined []int
+	grace    time.Duration
 }
 
 // NewExec returns a handler, or every mistake in cfg.
@@ -48,7 +51,7 @@ func NewExec(cfg ExecConfig) (*Exec, error) {
 	if err := errors.Join(err, missing); err != nil {
 		return nil, err
 	}
-	e := &Exec{path: path, args: cfg.Command[1:], env: env, final: cfg.Final, declined: cfg.Declined}
+	e := &Exec{path: path, args: cfg.Command[1:], env: env, final: cfg.Final, declined: cfg.Declined, grace: cfg.Grace}
 	for _, line := range env {
 		if name, value, _ := strings.Cut(line, "="); slices.Contains(cfg.Pass, name) {
 			e.secrets = append(e.secrets, value)
@@ -84,7 +87,7 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	defer end()
 	out, log := window{size: maxResult + 1, tooMuch: end}, window{size: stderrWindow, slide: true}
 	tracing.Inject(ctx, msg.Headers)
-	cmd := exec.CommandContext(ctx, e.path, e.args...)
+	cmd := exec.Command(e.path, e.args...)
 	cmd.Env = slices.Concat(e.env, metadataOf(msg))
 	token := inbox.ResultToken(ctx)
 	if token != "" {
@@ -92,16 +95,12 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(msg.Payload), &out, io.MultiWriter(&log, inbox.Log(ctx))
 	cmd.SysProcAttr = childAttr()
-	cmd.Cancel = func() error { return killGroup(cmd) }
 	cmd.WaitDelay = time.Second // for its output: a process that it left behind may hold on to that
 	quiet, err := hearProgress(ctx, cmd)
 	if err != nil {
 		return nil, fmt.Errorf("exec %s: %w", e.path, err)
 	}
-	err = cmd.Run()
-	if cmd.Process != nil {
-		_ = killGroup(cmd) // mostly it has ended
-	}
+	err = e.run(ctx, cmd)
 	quiet()
 	if out.written > maxOutput {
 		return result(out.kept)
@@ -118,6 +117,29 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 		return nil, err
 	}
 	return result(out.kept)
+}
+
+// run runs cmd, and then kills whatever it has left behind. When ctx is done, the command's process group gets SIGTERM, and SIGKILL
+// after the grace period. A command that was told to stop has failed, whatever its exit status is.
+func (e *Exec) run(ctx context.Context, cmd *exec.Cmd) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	stopped := make(chan struct{})
+	undo := context.AfterFunc(ctx, func() {
+		defer close(stopped)
+		stopGroup(cmd, e.grace)
+	})
+	err := cmd.Wait()
+	if !undo() {
+		<-stopped
+		return ctx.Err()
+	}
+	stopGroup(cmd, 0)
+	return err
 }
 
 func metadataOf(msg inbox.Message[[]byte]) []string {

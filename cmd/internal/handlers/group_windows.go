@@ -1,6 +1,11 @@
 package handlers
 
-import "os/exec"
+import (
+	"os/exec"
+	"time"
+)
 
-// killGroup ends the command. What it has started goes on: on Windows no signal reaches a group of processes.
-func killGroup(cmd *exec.Cmd) error { return cmd.Process.Kill() }
+// stopGroup kills the command. The processes that it has started keep running, because Windows has no signal that reaches them.
+func stopGroup(cmd *exec.Cmd, _ time.Duration) {
+	_ = cmd.Process.Kill() // an error means that the command has already ended
+}

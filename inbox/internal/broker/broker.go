@@ -11,25 +11,22 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/inbox/internal/layout"
 	"github.com/jetboxhq/jetbox/inbox/internal/metrics"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // Broker opens connections to NATS for one durable consumer. A worker uses the same Broker for its whole lifetime.
 type Broker struct {
-	cfg    Config
-	joined bool // an earlier connection has already set up the consumer
-	// A stray is a message that this worker has no handler for, but another worker of the same consumer has. patience
-	// is the redelivery limit for strays. Once a stray has been delivered more often than that, this worker concludes
-	// that no worker with a handler for it is running.
-	patience uint64
-	strays   bool // a stray has exceeded the redelivery limit, so the next connection must remove the strays' subjects from the consumer
-	owner    streams.Owner
-	paused   *time.Time // when the inherited pause ends, if this consumer replaces a paused consumer
+	cfg       Config
+	joined    bool // an earlier connection has already set up the consumer
+	owner     streams.Owner
+	paused    *time.Time // when the inherited pause ends, if this consumer replaces a paused consumer
+	workQueue *bool      // nil until NATS has been asked for the stream's retention policy
 }
 
 // New returns a Broker for one worker.
-func New(cfg Config) *Broker { return &Broker{cfg: cfg, patience: 15} }
+func New(cfg Config) *Broker { return &Broker{cfg: cfg} }
 
 // Config selects the messages that the worker receives. All fields except APIPrefix and OwnStream are required.
 type Config struct {
@@ -37,7 +34,7 @@ type Config struct {
 	APIPrefix      string
 	Stream         string
 	Consumer       string
-	FilterSubjects []string
+	FilterSubjects []string // the subjects that this worker asks for; the consumer's subjects also depend on the other workers
 	AckWait        time.Duration
 	Capacity       int // the normal limit on messages in flight
 	MaxCapacity    int // a higher limit on messages in flight, which applies while the worker is processing them quickly
@@ -48,12 +45,24 @@ type Config struct {
 	// named queue.
 	DefaultConsumer string
 
+	// Declare stores this worker's declaration, and returns those of all workers.
+	Declare func(context.Context) (Declared, error)
+
 	Registry Registry
 	Metrics  *metrics.Metrics
 	Log      *slog.Logger
 	// Crowd is called with true while the number of messages that are waiting for a retry is so high that NATS may soon
 	// stop delivering new messages.
 	Crowd func(bool)
+}
+
+// Declared is what the workers of a stream have declared.
+type Declared struct {
+	All       []layout.Declaration
+	Overdue   []string // the subjects whose messages have waited too long for a handler
+	WorkQueue *bool    // nil if Postgres does not know the stream's retention policy
+	Contested bool     // another running worker has a conflicting configuration
+	Outdated  []string // the consumers that have running workers of the previous release, which declare no subjects
 }
 
 // DefaultAckWait is the AckWait of a worker that does not configure one.
@@ -63,11 +72,8 @@ const DefaultAckWait = 30 * time.Second
 type Registry interface {
 	// Owner returns the identity of the database.
 	Owner(ctx context.Context) (streams.Owner, error)
-	// CopiedFrom returns the Postgres cluster that this database was copied from. It does so only until a relay first
-	// becomes the leader in the copy.
-	CopiedFrom(ctx context.Context) (cluster string, err error)
-	// Register records that the consumer has a running worker.
-	Register(ctx context.Context, consumer string) error
+	// ReadCopy finds out whether the database is a copy of another one.
+	ReadCopy(ctx context.Context, o streams.Owner, nc *nats.Conn) (streams.Copy, error)
 	// Former returns the consumers of each stream that has been removed from jetbox.yaml.
 	Former(ctx context.Context) (map[string][]string, error)
 	// Unseen returns how long ago a worker last registered for a consumer, or nil if none ever has.
@@ -84,7 +90,8 @@ type Registry interface {
 	AdoptPause(ctx context.Context, consumer string, p Pause) error
 }
 
-// Connect returns a connection that receives messages from the consumer. It creates the consumer if necessary.
+// Connect returns a connection that receives messages from the consumer. It creates or changes the consumer if necessary.
+// It returns ErrDisplaced if other consumers have all of its subjects.
 func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 	conn, err := b.cfg.Dial()
 	if err != nil {
@@ -95,7 +102,7 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 		conn.Close()
 		return nil, fmt.Errorf("open JetStream: %w", err)
 	}
-	consumer, err := b.join(ctx, js)
+	consumer, p, err := b.join(ctx, js)
 	if err != nil {
 		conn.Close()
 		return nil, err
@@ -104,43 +111,48 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 	if narrow := streams.Narrow(allows); len(narrow) > 0 && !b.joined {
 		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "the consumer has limits in NATS that may slow the worker down", slog.Any("limits", narrow))
 	}
-	b.joined, b.strays = true, false
+	b.joined = true
 	return &Connection{
-		cfg: b.cfg, conn: conn, consumer: consumer, allows: allows, inflight: newInflight(b.cfg.Capacity, b.cfg.MaxCapacity), Since: time.Now(), patience: b.patience,
+		cfg: b.cfg, conn: conn, js: js, consumer: consumer, allows: allows, created: consumer.CachedInfo().Created, plan: p,
+		inflight: newInflight(b.cfg.Capacity, b.cfg.MaxCapacity), enough: make(chan struct{}, 1), Since: time.Now(),
 	}, nil
 }
 
-// DropStrays makes the next connection remove other workers' subjects from the consumer, as a starting worker does. If
-// another worker still needs those subjects, that worker adds them again. Each call doubles the redelivery limit for
-// strays, so that the two workers do not keep removing and adding the subjects in quick succession.
-func (b *Broker) DropStrays() { b.joined, b.strays, b.patience = false, true, 2*b.patience }
-
-func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
+func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (consumer jetstream.Consumer, p plan, err error) {
 	if !b.joined {
 		if err := b.checkWorkQueue(ctx, js); err != nil {
-			return nil, err
+			return nil, p, err
 		}
 		if err := b.claim(ctx, js); err != nil {
-			return nil, err
+			return nil, p, err
 		}
 	}
-	consumer, err := b.ensureConsumer(ctx, js)
 	// Try several times, because a worker that is starting at the same moment may create another overlapping consumer.
-	for attempt := 0; overlaps(err) && attempt < 10; attempt++ {
-		if err := b.makeRoom(ctx, js, err); err != nil {
-			return nil, err
+	for attempt := 0; ; attempt++ {
+		if p, err = b.readPlan(ctx, js); err != nil {
+			return nil, p, err
 		}
-		consumer, err = b.ensureConsumer(ctx, js)
+		if len(p.Filters) == 0 {
+			return nil, p, ErrDisplaced
+		}
+		if consumer, err = b.ensureConsumer(ctx, js, p); !overlaps(err) || attempt == 10 {
+			break
+		}
+		if err = b.makeRoom(ctx, js, p, err); err != nil {
+			break
+		}
 	}
 	if err != nil {
-		return nil, err
+		if consumer, err = b.useAsItIs(ctx, js, p, err); err != nil {
+			return nil, p, err
+		}
 	}
 	b.paused = nil
 	if err := b.syncPause(ctx, js, consumer.CachedInfo()); err != nil {
-		return nil, err
+		return nil, p, err
 	}
 	if info := consumer.CachedInfo(); info.TimeStamp.Sub(info.Created) <= time.Minute {
 		err = b.cfg.Registry.TakeOver(ctx, b.cfg.Consumer, info.AckFloor.Stream)
 	}
-	return consumer, err
+	return consumer, p, err
 }

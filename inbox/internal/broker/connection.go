@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -23,13 +25,23 @@ type Connection struct {
 
 	cfg      Config
 	conn     *nats.Conn
+	js       jetstream.JetStream
 	consumer jetstream.Consumer
+	created  time.Time                // when the consumer was created
+	plan     plan                     // what the declarations required when the connection was made
 	allows   jetstream.ConsumerConfig // the consumer's configuration when the connection was made
 	inflight *inflight
 	arrived  atomic.Int64 // the number of deliveries since Watch last checked
-	patience uint64       // the redelivery limit for strays; see Broker
-	strays   atomic.Bool  // a stray has exceeded the redelivery limit
+
+	backlogged atomic.Bool   // the worker holds messages that it cannot start soon
+	enough     chan struct{} // signaled when backlogged becomes true
 }
+
+// Incarnation distinguishes the consumer from earlier and later consumers of the same name.
+func (c *Connection) Incarnation() string { return strconv.FormatInt(c.created.UnixNano(), 10) }
+
+// Filters returns the consumer's subjects. They are empty if it receives all subjects.
+func (c *Connection) Filters() []string { return streams.Filters(c.allows) }
 
 // ServerID returns the ID of the NATS server, which is new each time the server starts.
 func (c *Connection) ServerID() string { return c.conn.ConnectedServerId() }
@@ -68,8 +80,15 @@ func (c *Connection) Read(ctx context.Context, accept func(*delivery.Delivery)) 
 		if n == 0 {
 			return nil
 		}
-		err := c.pull(ctx, n, accept)
-		if errors.Is(err, nats.ErrNoResponders) || errors.Is(err, jetstream.ErrConsumerDeleted) || errors.Is(err, jetstream.ErrServerShutdown) {
+		receive := c.pull
+		if c.backlogged.Load() {
+			receive = c.poll
+		}
+		err := receive(ctx, n, accept)
+		if errors.Is(err, jetstream.ErrConsumerDeleted) {
+			return ErrChanged
+		}
+		if errors.Is(err, nats.ErrNoResponders) || errors.Is(err, jetstream.ErrServerShutdown) {
 			err = c.awaitConsumer(ctx) // messages in flight keep running in the meantime
 		}
 		if err != nil && c.conn.IsClosed() && c.conn.LastError() == nil {
@@ -85,17 +104,15 @@ func (c *Connection) Read(ctx context.Context, accept func(*delivery.Delivery)) 
 // dial again, and may then reach another server.
 var ErrClosed = errors.New("the application has closed the connection to NATS")
 
-// awaitConsumer waits until the consumer is available again, for example after a leader election in NATS, or after a
-// worker with more subjects has recreated it. It returns an error if the consumer was deleted or the connection was
-// closed.
+// awaitConsumer waits until the consumer is available again, for example after a leader election in NATS. It returns an
+// error if the consumer was deleted or changed, or if the connection was closed.
 func (c *Connection) awaitConsumer(ctx context.Context) error {
 	patience := 250 * time.Millisecond // a short timeout, because requests are lost while the consumer's server is down
-	for began := time.Now(); wait.Sleep(ctx, 100*time.Millisecond); patience = min(2*patience, 5*time.Second) {
+	for ; wait.Sleep(ctx, 100*time.Millisecond); patience = min(2*patience, 5*time.Second) {
 		asking, cancel := context.WithTimeout(ctx, patience)
-		_, err := c.consumer.Info(asking)
+		_, err := c.info(asking)
 		cancel()
-		gone := errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound)
-		if err == nil || c.conn.IsClosed() || gone && time.Since(began) > time.Second {
+		if err == nil || c.conn.IsClosed() || errors.Is(err, ErrChanged) {
 			return err
 		}
 	}
@@ -122,6 +139,8 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 	closed := consuming.Closed()
 	select {
 	case <-closed:
+	case <-c.enough:
+		c.awaitLull()
 	case <-pulling.Done():
 		if ctx.Err() == nil {
 			err = context.Cause(pulling)
@@ -135,6 +154,27 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 	case <-time.After(5 * time.Second): // the connection is down, so no more messages will arrive
 	}
 	return err
+}
+
+// poll is like pull, but leaves no request waiting in NATS. A backlogged worker polls, so that it still receives the messages of
+// its other handlers, and so that a waiting request shows that some other worker has free capacity.
+func (c *Connection) poll(ctx context.Context, n int, accept func(*delivery.Delivery)) error {
+	n = atMost(min(n, 32), c.allows.MaxRequestBatch) // such a request cannot limit the number of bytes
+	batch, err := c.consumer.FetchNoWait(n)
+	if err != nil {
+		return err
+	}
+	for m := range batch.Messages() {
+		c.receive(ctx, m, accept)
+		n--
+	}
+	if n > 0 {
+		wait.Sleep(ctx, 100*time.Millisecond)
+	}
+	if breaks(batch.Error()) {
+		return batch.Error()
+	}
+	return nil
 }
 
 // atMost returns the smaller of n and limit. A limit of zero means unlimited.

@@ -22,15 +22,15 @@ var ErrConsumer = errors.New("inbox: consumer")
 // consumerConfig returns the configuration of a new consumer. It has no BackOff, which would alter the delays of
 // NakWithDelay. MaxDeliver is unlimited because a message that reaches it would stay in a work queue unnoticed; the
 // worker counts attempts itself.
-func (b *Broker) consumerConfig() jetstream.ConsumerConfig {
+func (b *Broker) consumerConfig(p plan) jetstream.ConsumerConfig {
 	return jetstream.ConsumerConfig{
 		Durable:        b.cfg.Consumer,
 		AckPolicy:      jetstream.AckExplicitPolicy,
 		DeliverPolicy:  jetstream.DeliverAllPolicy,
-		AckWait:        b.cfg.AckWait,
+		AckWait:        p.AckWait,
 		MaxDeliver:     -1,
 		MaxAckPending:  streams.MaxAckPending,
-		FilterSubjects: b.cfg.FilterSubjects,
+		FilterSubjects: p.Filters,
 		PauseUntil:     b.paused,
 		Metadata:       b.metadata(),
 	}
@@ -44,10 +44,7 @@ func madeByJetbox(c jetstream.ConsumerConfig) bool {
 
 // ensureConsumer creates the durable consumer, or updates it if jetbox created it and its configuration differs. If the
 // configuration already matches, nothing is written, so the worker needs no write permission.
-//
-// A starting worker replaces the consumer's subjects with its own. A reconnecting worker only adds its own, because a
-// newer worker may have started in the meantime, as happens during a deployment.
-func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
+func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream, p plan) (jetstream.Consumer, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	info, err := Check(ctx, js, b.cfg.Stream, b.cfg.Consumer)
@@ -55,7 +52,7 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 		return nil, err
 	}
 	if info == nil {
-		cfg, err := b.newConsumerConfig(ctx)
+		cfg, err := b.newConsumerConfig(ctx, p)
 		if err != nil {
 			return nil, err
 		}
@@ -71,50 +68,36 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream) (je
 	if err := b.checkOwner(info); err != nil {
 		return nil, err
 	}
-	want := info.Config
-	took, takes := streams.Filters(want), b.cfg.FilterSubjects
-	if !madeByJetbox(want) {
-		if b.serves(ctx, js, want) {
+	have := info.Config
+	if !madeByJetbox(have) {
+		if b.serves(ctx, js, have) {
 			return js.Consumer(ctx, b.cfg.Stream, b.cfg.Consumer)
 		}
-		want.MaxAckPending = streams.MaxAckPending
+		have.MaxAckPending = streams.MaxAckPending
 	}
-	if b.joined && len(took) == 0 {
-		takes = nil // the consumer already receives all subjects
-	} else if b.joined {
-		takes = Widest(append(took, takes...))
-	}
-	if want.AckWait == b.cfg.AckWait && slices.Equal(took, takes) && !b.strays {
+	return b.update(ctx, js, have, p)
+}
+
+// update changes the consumer from the configuration have to the one that p requires.
+//
+// On a work queue, a consumer whose subjects change must be recreated. An updated consumer would not deliver the messages of
+// an added subject that it has already skipped, and would keep the delivered messages of a removed subject. The workers hand
+// over their running calls first, as migrations/functions/sessions.sql describes. Other streams may drop messages when a
+// consumer is deleted, so there the relay detects and republishes the skipped messages instead.
+func (b *Broker) update(ctx context.Context, js jetstream.JetStream, have jetstream.ConsumerConfig, p plan) (jetstream.Consumer, error) {
+	took := streams.Filters(have)
+	want := have
+	want.AckWait, want.FilterSubject, want.FilterSubjects = p.AckWait, "", p.filtersFor(b.cfg.Consumer, took)
+	same := slices.Equal(took, want.FilterSubjects)
+	if same && have.AckWait == want.AckWait {
 		return js.Consumer(ctx, b.cfg.Stream, b.cfg.Consumer)
 	}
-	if streams.Gained(takes, took) {
-		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "some subjects were removed from the consumer and need another consumer. Until "+
-			"one exists, their messages are dropped if the stream has interest retention, and kept otherwise",
-			slog.String("stream", b.cfg.Stream), slog.Any("has", took), slog.Any("wants", takes))
+	// Update first in any case, so that the consumer is not deleted if NATS refuses the new configuration.
+	c, err := b.put(ctx, js, want, js.CreateOrUpdateConsumer)
+	if err == nil && !same {
+		b.cfg.Log.LogAttrs(ctx, slog.LevelInfo, "changing the consumer's subjects", slog.String("stream", b.cfg.Stream), slog.Any("from", took), slog.Any("to", want.FilterSubjects))
 	}
-	if b.strays { // the strays' subjects may have been removed from the consumer earlier, so do not rely on its current filters
-		took = nil
-	}
-	anew, err := hasMore(ctx, js, b.cfg.Stream, took, takes)
-	// Check the removed subjects too. Unless the consumer is recreated, their unacknowledged messages would be
-	// redelivered forever and count toward MaxAckPending.
-	if err == nil && !anew && info.NumAckPending > 0 {
-		anew, err = hasMore(ctx, js, b.cfg.Stream, takes, took)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("consumer: check for messages on the added or removed subjects: %w", err)
-	}
-	want.AckWait, want.FilterSubject, want.FilterSubjects = b.cfg.AckWait, "", takes
-	var c jetstream.Consumer
-	if anew {
-		c, err = b.recreate(ctx, js, want)
-	} else {
-		c, err = b.put(ctx, js, want, js.CreateOrUpdateConsumer)
-	}
-	// Repair the consumer only on a work queue, because other streams may drop messages when a consumer is deleted.
-	if hasLostDirectory(err) && isWorkQueue(ctx, js, b.cfg.Stream) {
-		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "NATS has lost the consumer's files and cannot update it, so the worker is recreating it",
-			slog.String("stream", b.cfg.Stream), slog.Any("error", err))
+	if (err == nil && !same || hasLostDirectory(err)) && b.isWorkQueue(ctx, js, p) {
 		return b.recreate(ctx, js, want)
 	}
 	return c, err
@@ -136,12 +119,6 @@ func hasLostDirectory(err error) bool {
 	e, ok := errors.AsType[*jetstream.APIError](err)
 	return ok && e.ErrorCode == jetstream.JSErrCodeConsumerCreate &&
 		(strings.Contains(e.Description, "no such file or directory") || strings.Contains(e.Description, "cannot find the path")) // Unix, Windows
-}
-
-// isWorkQueue reports whether the stream is a work queue. It returns false if the stream's info cannot be read.
-func isWorkQueue(ctx context.Context, js jetstream.JetStream, stream string) bool {
-	s, err := js.Stream(ctx, stream)
-	return err == nil && s.CachedInfo().Config.Retention == jetstream.WorkQueuePolicy
 }
 
 // serves reports whether the worker can use an existing consumer, created by another program, in its current
@@ -190,41 +167,6 @@ func (b *Broker) put(ctx context.Context, js jetstream.JetStream, want jetstream
 		c, err = js.CreateOrUpdateConsumer(ctx, b.cfg.Stream, want)
 	}
 	return c, b.refused(ctx, js, err)
-}
-
-// hasMore reports whether a work queue contains messages that match the filter list "now" but not the filter list
-// "before".
-//
-// If there are such messages, the consumer must be recreated rather than updated. An updated consumer would not deliver
-// the messages of an added subject, because it has already skipped them. It would also keep the messages of a removed
-// subject that it has already delivered. The drawback of recreating the consumer is that the messages that other
-// workers have in flight are delivered again.
-//
-// For a stream that is not a work queue, hasMore returns false. There, the relay detects and republishes the skipped
-// messages.
-func hasMore(ctx context.Context, js jetstream.JetStream, stream string, before, now []string) (bool, error) {
-	s, err := js.Stream(ctx, stream)
-	if err != nil || s.CachedInfo().Config.Retention != jetstream.WorkQueuePolicy {
-		return false, err
-	}
-	if len(now) == 0 {
-		now = []string{">"}
-	}
-	for _, filter := range now {
-		if streams.FiltersTake(before, filter) {
-			continue
-		}
-		info, err := s.Info(ctx, jetstream.WithSubjectFilter(filter))
-		if err != nil {
-			return false, err
-		}
-		for subject := range info.State.Subjects {
-			if !streams.FiltersTake(before, subject) {
-				return true, nil
-			}
-		}
-	}
-	return false, nil
 }
 
 // refused wraps err in ErrConsumer if retrying the request cannot succeed.
@@ -308,12 +250,4 @@ func Check(ctx context.Context, js jetstream.JetStream, stream, consumer string)
 		return info, fmt.Errorf("%w %s of stream %s already exists with %s: delete it, or use another consumer name", ErrConsumer, consumer, stream, strings.Join(wrong, ", "))
 	}
 	return info, nil
-}
-
-// Widest removes the subjects that another subject in the list covers, because NATS rejects overlapping filters.
-func Widest(subjects []string) []string {
-	subjects = slices.Compact(slices.Sorted(slices.Values(subjects)))
-	return slices.DeleteFunc(slices.Clone(subjects), func(s string) bool {
-		return slices.ContainsFunc(subjects, func(other string) bool { return other != s && streams.Covers(other, s) })
-	})
 }

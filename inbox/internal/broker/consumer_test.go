@@ -1,24 +1,15 @@
 package broker
 
 import (
-	"slices"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-func TestWidest_LeavesFiltersThatDoNotOverlap(t *testing.T) {
-	t.Parallel()
-	got := Widest([]string{"a.b", "a.>", "c", "c", "d.*", "d.e", "a.b.c"})
-	if want := []string{"a.>", "c", "d.*"}; !slices.Equal(got, want) {
-		t.Errorf("widest = %v, want %v", got, want)
-	}
-}
-
 func TestUnfit_NamesEveryFieldAndNothingElse(t *testing.T) {
 	t.Parallel()
-	fit := New(Config{}).consumerConfig()
+	fit := New(Config{}).consumerConfig(plan{})
 	if got := unfit(fit); len(got) != 0 {
 		t.Errorf("the worker's own consumer is unfit: %v", got)
 	}

@@ -94,6 +94,12 @@ func (f *inflight) wait(ctx context.Context, cond func() bool) {
 	}
 }
 
+func (f *inflight) len() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.all)
+}
+
 func (f *inflight) list() []*delivery.Delivery {
 	f.mu.Lock()
 	defer f.mu.Unlock()

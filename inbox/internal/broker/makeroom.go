@@ -5,16 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"time"
+	"slices"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
-
-// A work queue allows one consumer per subject. When a worker is renamed, or its subjects move to another worker, two
-// consumers need the same subjects. If the new consumer covers all subjects of the old consumer, it replaces the old
-// consumer immediately. Otherwise it waits until the old consumer has no running workers.
 
 // overlaps reports whether err means that another consumer of the work queue has some of the same subjects.
 func overlaps(err error) bool {
@@ -22,10 +18,12 @@ func overlaps(err error) bool {
 	return ok && (e.ErrorCode == 10099 || e.ErrorCode == 10100)
 }
 
-// makeRoom deletes the consumers that this worker's consumer replaces. If one of them was not created by a worker of
-// this database, makeRoom deletes nothing, because only that consumer's owner knows whether it is still needed. It then
-// returns the error that was passed as the argument refusal.
-func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, refusal error) error {
+// makeRoom deletes the other consumers that have subjects which p assigns to this worker's consumer, because a work queue allows
+// only one consumer per subject. Their workers create them again with their remaining subjects.
+//
+// If one of them was not created by a worker of this database, makeRoom deletes nothing, because only that consumer's owner knows
+// whether it is still needed. It then returns the error that was passed as the argument refusal.
+func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, refusal error) error {
 	all, list, err := consumersOf(ctx, js, b.cfg.Stream)
 	if err != nil {
 		return fmt.Errorf("consumer: list the stream's other consumers: %w", err)
@@ -36,16 +34,15 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, refusal e
 		if len(takes) == 0 {
 			takes = all
 		}
-		if other.Name == b.cfg.Consumer || !streams.Overlap(takes, b.cfg.FilterSubjects) {
+		if other.Name == b.cfg.Consumer || !streams.Overlap(takes, p.Filters) {
 			continue
 		}
-		// Wait for the other consumer's workers to stop in two cases. First, this worker is reconnecting, so the other
-		// workers may be newer. Second, the other consumer has subjects that this worker does not cover. The second
-		// case does not apply if the other consumer belongs to another queue of this worker, because that queue
-		// recreates its consumer with the remaining subjects.
-		patient := b.joined || streams.Gained(b.cfg.FilterSubjects, takes) && !b.isSibling(other)
-		if err := b.replaces(ctx, other, patient, refusal); err != nil {
+		if err := b.mayReplace(ctx, other, refusal); err != nil {
 			return fmt.Errorf("consumer: replace an overlapping consumer: %w", err)
+		}
+		if slices.Contains(p.Outdated, other.Name) && streams.Gained(p.Filters, takes) && !b.isSibling(other) {
+			return fmt.Errorf("consumer %s has some of this worker's subjects, and its workers run an older version of jetbox: "+
+				"this worker is waiting until they have been upgraded or stopped", other.Name)
 		}
 		replaced, b.paused = append(replaced, other.Name), later(b.paused, other.Config.PauseUntil)
 	}
@@ -58,19 +55,14 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, refusal e
 	return nil
 }
 
-// replaces returns nil if this worker may replace the consumer other. If patient is true, it returns an error while
-// that consumer has running workers.
-func (b *Broker) replaces(ctx context.Context, other *jetstream.ConsumerInfo, patient bool, refusal error) error {
+// mayReplace returns refusal unless a worker of this database has created the consumer other.
+func (b *Broker) mayReplace(ctx context.Context, other *jetstream.ConsumerInfo, refusal error) error {
 	unseen, err := b.cfg.Registry.Unseen(ctx, other.Name)
 	switch {
 	case err != nil:
 		return fmt.Errorf("consumer: %w", err)
 	case unseen == nil || !madeByJetbox(other.Config) || b.owner.Other(other.Config.Metadata) != "": // a custom program can register as a worker too, so check who created the consumer
 		return refusal
-	case patient && (other.NumWaiting > 0 || *unseen < 90*time.Second): // each worker registers every minute
-		return fmt.Errorf("consumer %s has some of this worker's subjects and is still in use, so this worker is waiting until that "+
-			"consumer's workers stop or switch to other subjects. To run both, list the subjects that the other workers should "+
-			"keep in their jetbox.yaml, such as worker: {subjects: [jobs.invoice]}, and restart them", other.Name)
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// claim registers the consumer, so that the relay compares the published messages with this worker's inbox. It fails if
+// claim checks that the worker may use its consumer. It fails if
 // the consumer belongs to another database, or if the stream belongs to another database and was not configured
 // explicitly. Without these checks, a worker could process the messages of another database.
 func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
@@ -21,11 +21,11 @@ func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 	if b.owner, err = b.cfg.Registry.Owner(ctx); err != nil {
 		return fmt.Errorf("consumer: %w", err)
 	}
-	if err := b.checkOriginal(ctx, js); err != nil {
-		return err
-	}
 	info, err := Check(ctx, js, b.cfg.Stream, b.cfg.Consumer)
 	if err != nil {
+		return err
+	}
+	if err := b.checkCopy(ctx, js, info); err != nil {
 		return err
 	}
 	// After a database is renamed, only the relay updates the owner that is stored in NATS metadata. Unless the
@@ -40,22 +40,31 @@ func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 		return err
 	}
 	if info == nil {
-		if b.paused, err = b.pausedBefore(ctx, js); err != nil {
-			return err
-		}
+		b.paused, err = b.pausedBefore(ctx, js)
 	}
-	return b.cfg.Registry.Register(ctx, b.cfg.Consumer)
+	return err
 }
 
-// checkOriginal returns an error if this database is a copy and the relay of the original database is still running. The
-// worker then waits for that relay to stop, as the copy's own relay does.
-func (b *Broker) checkOriginal(ctx context.Context, js jetstream.JetStream) error {
-	cluster, err := b.cfg.Registry.CopiedFrom(ctx)
-	if err != nil {
+// checkCopy returns an error if this database is a copy and the worker may be connected to the NATS of its original. info is nil if
+// the consumer does not exist. The worker keeps retrying, as the copy's relay does.
+func (b *Broker) checkCopy(ctx context.Context, js jetstream.JetStream, info *jetstream.ConsumerInfo) error {
+	c, err := b.cfg.Registry.ReadCopy(ctx, b.owner, js.Conn())
+	if err != nil || c.Original == "" {
 		return err
 	}
-	if original := b.owner.Original(js.Conn(), cluster); original != "" {
-		return fmt.Errorf("consumer: this database is a copy of %s, whose relay is still running: the worker is waiting until that relay stops", original)
+	if c.Unused { // the relay has not accepted this NATS yet
+		return c.Err()
+	}
+	var metadata map[string]string
+	if info != nil {
+		metadata = info.Config.Metadata
+	} else if s, err := js.Stream(ctx, b.cfg.Stream); err == nil {
+		metadata = s.CachedInfo().Config.Metadata
+	} else {
+		return fmt.Errorf("consumer: look up stream %s: %w", b.cfg.Stream, err)
+	}
+	if c.IsOriginals(metadata) {
+		return c.Err()
 	}
 	return nil
 }

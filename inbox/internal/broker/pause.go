@@ -33,8 +33,8 @@ func (b *Broker) recordedPause(ctx context.Context) (*Pause, error) {
 }
 
 // newConsumerConfig returns the configuration with which a missing consumer is created, including any recorded pause.
-func (b *Broker) newConsumerConfig(ctx context.Context) (jetstream.ConsumerConfig, error) {
-	cfg := b.consumerConfig()
+func (b *Broker) newConsumerConfig(ctx context.Context, want plan) (jetstream.ConsumerConfig, error) {
+	cfg := b.consumerConfig(want)
 	p, err := b.recordedPause(ctx)
 	if p != nil && p.Until.After(time.Now()) {
 		cfg.PauseUntil = later(cfg.PauseUntil, &p.Until)

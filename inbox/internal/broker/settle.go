@@ -25,15 +25,6 @@ func (c *Connection) Redeliver(ctx context.Context, d *delivery.Delivery, outcom
 	c.settle(ctx, d, outcome, func() error { return d.Msg.NakWithDelay(delay) })
 }
 
-// ReturnStray asks NATS to redeliver a message that only other workers of the consumer have a handler for. If the
-// message has been redelivered too often, Watch returns ErrStrays.
-func (c *Connection) ReturnStray(ctx context.Context, d *delivery.Delivery, delay time.Duration) {
-	if d.Meta.NumDelivered > c.patience {
-		c.strays.Store(true)
-	}
-	c.Redeliver(ctx, d, delivery.OutcomeReturned, delay)
-}
-
 // GiveBack asks NATS to redeliver ds after delay, without counting an attempt.
 func (c *Connection) GiveBack(ctx context.Context, ds []*delivery.Delivery, delay time.Duration) {
 	for _, d := range ds {

@@ -3,72 +3,112 @@ package broker
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// Errors returned by Watch. The worker must reconnect after any of them.
-var (
-	ErrSilent = errors.New("the consumer has pending messages but is not delivering any")
-	ErrTaken  = errors.New("another worker removed this worker's subjects from the shared consumer, so this worker is adding them again")
-	ErrStrays = errors.New("some messages keep being redelivered because no running worker has a handler for them, so this worker " +
-		"is removing their subjects from the shared consumer")
-)
+// ErrSilent means that the worker must reconnect, because it receives nothing although messages are pending.
+var ErrSilent = errors.New("the consumer has pending messages but is not delivering any")
 
-// Watch polls the consumer and updates the metrics until ctx is done. It can return ErrTaken or ErrStrays. It returns
-// ErrSilent if three consecutive polls find pending messages while this worker is idle and receives nothing.
-func (c *Connection) Watch(ctx context.Context) error {
-	for silent := 0; silent < 3; {
-		if !wait.Sleep(ctx, c.allows.AckWait/3) {
-			return nil
+// watchBusy is how often a worker that holds messages checks its consumer. An idle worker can check less often, because NATS
+// tells it when the consumer is deleted.
+const watchBusy = 500 * time.Millisecond
+
+// Backlog holds the deliveries that a worker has not started yet.
+type Backlog interface {
+	// Stuck returns the number of deliveries that the worker cannot start soon.
+	Stuck() int
+	// Release removes and returns about n of these deliveries.
+	Release(n int) []*delivery.Delivery
+}
+
+// Watch polls the consumer and updates the metrics until ctx is done. It returns ErrChanged if the consumer has been replaced or
+// changed. It returns ErrSilent if, for the duration AckWait, messages are pending while this worker is idle and receives nothing.
+func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
+	every := c.allows.AckWait / 3
+	checked, silent := time.Now(), 0
+	for wait.Sleep(ctx, min(every, watchBusy)) {
+		busy := c.arrived.Swap(0) > 0 || c.inflight.len() > 0
+		if !busy && !c.backlogged.Load() && time.Since(checked) < every {
+			continue
 		}
-		arrived := c.arrived.Swap(0)
-		pending, err := c.hasPending(ctx)
-		if err != nil {
+		info, err := c.info(ctx)
+		if errors.Is(err, ErrChanged) {
 			return err
 		}
-		if pending && arrived == 0 && len(c.inflight.list()) == 0 {
-			silent++
-		} else {
+		checked = time.Now()
+		pending := c.conn.IsConnected() // if the request has timed out although the connection is open
+		if err == nil {
+			pending = c.observe(info)
+			c.share(ctx, info, backlogs)
+		}
+		if silent++; busy || !pending {
 			silent = 0
 		}
+		if silent == 3 {
+			return ErrSilent
+		}
 	}
-	return ErrSilent
+	return nil
 }
 
-// hasPending reports whether the consumer has messages that NATS could deliver. It also returns true if the request
-// times out although the connection is open.
-func (c *Connection) hasPending(ctx context.Context) (bool, error) {
+// info returns the state of the consumer, or ErrChanged if it is no longer the consumer that c was opened for.
+func (c *Connection) info(ctx context.Context) (*jetstream.ConsumerInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	info, err := c.consumer.Info(ctx)
+	consumer, err := c.js.Consumer(ctx, c.cfg.Stream, c.cfg.Consumer)
+	if errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {
+		return nil, ErrChanged
+	}
 	if err != nil {
-		// A deleted consumer is not reported here, because Read detects it.
-		return c.conn.IsConnected() && !errors.Is(err, jetstream.ErrConsumerNotFound), nil
+		return nil, err
 	}
-	c.cfg.Metrics.Pending.Set(float64(info.NumPending))
-	c.cfg.Metrics.AckPending.Set(float64(info.NumAckPending))
-	crowded := info.NumAckPending > streams.MaxAckPending/2
-	c.cfg.Crowd(crowded)
-	if madeByJetbox(info.Config) && streams.Gained(streams.Filters(info.Config), c.cfg.FilterSubjects) {
-		return false, ErrTaken
+	info := consumer.CachedInfo()
+	if !info.Created.Equal(c.created) || info.Config.AckWait != c.allows.AckWait || !slices.Equal(streams.Filters(info.Config), c.Filters()) {
+		return nil, ErrChanged
 	}
-	if madeByJetbox(info.Config) && c.strays.Load() && (crowded || c.onQueue(ctx)) {
-		return false, ErrStrays
-	}
-	full := info.Config.MaxAckPending > 0 && info.NumAckPending >= info.Config.MaxAckPending
-	return info.NumPending > 0 && !full && !info.Paused, nil
+	return info, nil
 }
 
-// onQueue reports whether the stream is a work queue. This determines when the subjects of strays are removed from the
-// consumer. A work queue keeps messages that no consumer subscribes to. An interest stream drops them, even if another
-// worker needs them. On a stream that is not a work queue, the subjects are therefore removed only when the strays are
-// about to block all other messages.
-func (c *Connection) onQueue(ctx context.Context) bool {
-	js, err := streams.Open(c.conn, c.cfg.APIPrefix)
-	return err == nil && isWorkQueue(ctx, js, c.cfg.Stream)
+// CheckConsumer returns ErrChanged if the consumer has been replaced or changed since c was opened.
+func (c *Connection) CheckConsumer(ctx context.Context) error {
+	if _, err := c.info(ctx); errors.Is(err, ErrChanged) {
+		return err
+	}
+	return nil
+}
+
+// observe updates the metrics, and reports whether the consumer has messages that NATS could deliver.
+func (c *Connection) observe(info *jetstream.ConsumerInfo) (pending bool) {
+	c.cfg.Metrics.Pending.Set(float64(info.NumPending))
+	c.cfg.Metrics.AckPending.Set(float64(info.NumAckPending))
+	c.cfg.Crowd(info.NumAckPending > streams.MaxAckPending/2)
+	full := info.Config.MaxAckPending > 0 && info.NumAckPending >= info.Config.MaxAckPending
+	return info.NumPending > 0 && !full && !info.Paused
+}
+
+// share returns stuck deliveries to NATS: half of them if another worker is waiting for messages, and all of them if the consumer is
+// paused. Otherwise the worker keeps them. NATS would redeliver them before any other message, so returning them would only
+// block the messages of handlers that have free capacity.
+func (c *Connection) share(ctx context.Context, info *jetstream.ConsumerInfo, backlogs []Backlog) {
+	othersWait := c.backlogged.Load() && info.NumWaiting > 0 // a backlogged worker has no waiting request of its own
+	backlogged := false
+	for _, b := range backlogs {
+		n := b.Stuck()
+		backlogged = backlogged || n > 0
+		if n > 0 && info.Paused {
+			c.GiveBack(ctx, b.Release(n), 0)
+		} else if n > 0 && othersWait {
+			c.GiveBack(ctx, b.Release((n+1)/2), 0)
+		}
+	}
+	if was := c.backlogged.Swap(backlogged); backlogged && !was {
+		wait.Signal(c.enough)
+	}
 }

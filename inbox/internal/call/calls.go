@@ -31,12 +31,12 @@ type Calls struct {
 // Stuck returns the number of abandoned handlers that are still running.
 func (c *Calls) Stuck() int { return int(c.stuck.Load()) }
 
-// Expose marks the external calls that are currently running, so that Longer returns them regardless of their duration.
+// Expose marks the calls that are currently running, so that Longer returns them regardless of their duration.
 func (c *Calls) Expose() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for call := range c.all {
-		call.exposed = call.outside
+		call.exposed = true
 	}
 }
 
@@ -66,7 +66,6 @@ type Call struct {
 	Log      log
 
 	of        *Calls
-	outside   bool        // the handler runs outside of a transaction
 	exposed   bool        // set by Expose; guarded by of.mu
 	failed    atomic.Bool // the handler has failed, so the next attempt may start while this call is still listed
 	cancel    context.CancelFunc
@@ -85,7 +84,7 @@ type Progress struct {
 }
 
 func (c *Calls) begin(ds []*delivery.Delivery, tx pgx.Tx, cancel context.CancelFunc) *Call {
-	this := &Call{of: c, Messages: ds, Began: time.Now(), cancel: cancel, outside: tx == nil}
+	this := &Call{of: c, Messages: ds, Began: time.Now(), cancel: cancel}
 	if tx != nil && tx.Conn() != nil {
 		tx.Conn().PgConn().CustomData()[onConn] = this
 	}

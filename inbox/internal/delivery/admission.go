@@ -3,6 +3,7 @@ package delivery
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -18,6 +19,8 @@ import (
 // Admission assigns a handler to each message, and rejects messages that cannot be handled.
 type Admission struct {
 	Handlers []*Handler
+	Filters  []string             // the subjects that the worker may run, or nil for all
+	Known    []string             // the subjects of the handlers in all queues, for suggestions
 	Days     atomic.Pointer[Days] // the date range that the inbox covers, or nil if unknown
 }
 
@@ -25,7 +28,7 @@ type Admission struct {
 // come only from publishers other than jetbox.
 func (a *Admission) Admit(d *Delivery) {
 	for _, h := range a.Handlers {
-		if streams.Covers(h.Subject, d.Subject()) {
+		if streams.Covers(h.Subject, d.Subject()) && streams.FiltersTake(a.Filters, d.Subject()) {
 			d.Handler = h
 			break
 		}
@@ -53,16 +56,26 @@ func (a *Admission) objection(d *Delivery) error {
 	return why
 }
 
-// unhandled returns the error for a subject without a handler, suggesting a similar subject if there is one.
+// unhandled returns the error for a subject without a handler.
 func (a *Admission) unhandled(subject string) error {
-	var known []string
-	for _, h := range a.Handlers {
-		known = append(known, h.Subject)
-	}
-	if near := words.Nearest(subject, known); near != "" {
+	if near := a.Suggest(subject); near != "" {
 		return fmt.Errorf("no handler for subject %s; did you mean %s?", subject, near)
 	}
 	return fmt.Errorf("no handler for subject %s", subject)
+}
+
+// Suggest returns a subject that has a handler and is so similar to subject that it may have been meant, or "".
+func (a *Admission) Suggest(subject string) string {
+	known := slices.Clone(a.Known)
+	for _, h := range a.Handlers {
+		known = append(known, h.Subject)
+	}
+	return words.Nearest(subject, slices.DeleteFunc(known, func(s string) bool { return s == subject }))
+}
+
+// IsUnhandled reports whether d may wait for a handler, which this worker does not have.
+func (d *Delivery) IsUnhandled() bool {
+	return d.Handler == nil && wire.CheckSubject(d.Subject()) == nil
 }
 
 // Days is the date range that the inbox has partitions for, from First (inclusive) to End (exclusive).

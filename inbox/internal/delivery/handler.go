@@ -51,6 +51,7 @@ type Limits struct {
 	Timeout      time.Duration
 	AnswerWithin time.Duration
 	KeepLog      bool
+	Grace        time.Duration
 }
 
 // Ready returns a copy of h that is initialized for a worker. The handler's own Limits take precedence over the

@@ -31,7 +31,7 @@ const (
 	DeadLetter              // the message is a dead letter
 	Parked                  // the message is waiting in Postgres for its turn, its retry or its answer
 	NotNow                  // the message is running on another worker, or only another worker has a handler for it, or its retry is not due yet
-	OnHold                  // the message's subject is paused
+	OnHold                  // the message's subject is paused, or has no handler yet
 )
 
 // Special values in jetbox.failed_attempt.

@@ -31,7 +31,7 @@ const (
 	AlreadyDead      // the message was already a dead letter
 	Superseded       // the message is waiting in Postgres, so this copy is not needed
 	Returned         // this worker cannot run the message now, so NATS redelivers it after Delay
-	Paused           // the message waits in Postgres until its subject is resumed, and no attempt is counted
+	Paused           // the message waits in Postgres until its subject is resumed or has a handler, and no attempt is counted
 )
 
 const (

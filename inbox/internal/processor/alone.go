@@ -78,7 +78,8 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 	if d.IsLarge() && !d.Finished && d.State == delivery.New {
 		run = p.attemptLarge
 	}
-	err := run(ctx, d)
+	unlist, err := run(ctx, d)
+	defer unlist() // last, so that another worker cannot start the message while the interrupted attempt is still recorded
 	if d.Noted && (err != nil || d.State == delivery.Parked || d.State == delivery.OnHold) {
 		// The attempt was recorded before it started, but it must not count, so remove the record. In the cases that
 		// this condition excludes, the transaction has already deleted the record, or has stored the attempt's failure
@@ -127,28 +128,35 @@ func (p *Processor) keepCursor(ctx context.Context, d *delivery.Delivery) {
 	}
 }
 
-// attempt runs d and records the outcome.
-func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) error {
+// attempt runs d and records the outcome. The caller must call unlist, as for callOutside.
+func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) (unlist func(), err error) {
+	unlist = func() {}
 	if d.RunsOutside() {
-		unlist, err := p.callOutside(ctx, d)
-		defer unlist()
-		if err != nil {
-			return err
+		if unlist, err = p.callOutside(ctx, d); err != nil {
+			return unlist, err
 		}
 	}
-	return p.settleAlone(ctx, d)
+	return unlist, p.settleAlone(ctx, d)
 }
+
+var errInterrupted = errors.New("interrupted by shutdown")
 
 // callOutside calls the handler of d outside of a transaction. It returns an error if there is no outcome to record, because the
 // worker is stopping. The caller must call unlist after it has tried to commit the outcome.
 func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unlist func(), err error) {
+	if grace := d.Handler.Limits.Grace; grace > 0 {
+		var interrupt context.CancelFunc
+		ctx, interrupt = context.WithCancel(ctx)
+		defer interrupt()
+		defer context.AfterFunc(p.Serving, func() { time.AfterFunc(p.Drain-grace, interrupt) })()
+	}
 	unlist = p.Calls.RunOutside(ctx, p.Open, d)
 	if !d.Finished {
 		return unlist, transact.ErrHalt
 	}
 	if ctx.Err() != nil && d.Failure != nil {
 		p.keepCursor(ctx, d)
-		return unlist, fmt.Errorf("%w: %w", transact.ErrHalt, d.Failure)
+		return unlist, fmt.Errorf("%w: %w: %w", transact.ErrHalt, errInterrupted, d.Failure)
 	}
 	return unlist, nil
 }
@@ -184,7 +192,7 @@ const largestPayload = 64 << 20
 
 // attemptLarge is like attempt for a payload that is too large for NATS. It waits until enough memory is available, and
 // then reads the payload from Postgres.
-func (p *Processor) attemptLarge(ctx context.Context, d *delivery.Delivery) error {
+func (p *Processor) attemptLarge(ctx context.Context, d *delivery.Delivery) (unlist func(), err error) {
 	_, length, _ := strings.Cut(string(d.Msg.Data()), " ")
 	size, err := strconv.ParseInt(length, 10, 64)
 	if err != nil || size < 0 || size > largestPayload {
@@ -192,7 +200,7 @@ func (p *Processor) attemptLarge(ctx context.Context, d *delivery.Delivery) erro
 		return p.attempt(ctx, d)
 	}
 	if err := p.Bounds.memory.Acquire(p.Open, size); err != nil {
-		return transact.ErrHalt
+		return func() {}, transact.ErrHalt
 	}
 	defer p.Bounds.memory.Release(size)
 	defer func() { d.Whole = nil }()
@@ -201,7 +209,7 @@ func (p *Processor) attemptLarge(ctx context.Context, d *delivery.Delivery) erro
 		return verdict.AsOutage(err)
 	})
 	if err != nil {
-		return err
+		return func() {}, err
 	}
 	if d.Whole == nil {
 		d.Refuse(store.ErrNoPayload)

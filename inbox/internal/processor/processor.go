@@ -38,6 +38,8 @@ type Processor struct {
 	Metrics    *metrics.Metrics
 	Log        *slog.Logger
 	Open       context.Context // no new work starts once this context is done
+	Serving    context.Context // done when the worker begins to shut down
+	Drain      time.Duration   // how long the shutdown may take
 
 	// BeforeBatch is called before each batch. An error is treated as an outage of Postgres.
 	BeforeBatch func(context.Context) error
@@ -233,7 +235,7 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, err error) {
 	batch = delivery.Those(batch, func(d *delivery.Delivery) bool { return p.Outside == nil || !d.PassedOn })
 	if p.Open.Err() != nil {
-		if ctx.Err() != nil {
+		if ctx.Err() != nil || errors.Is(err, errInterrupted) {
 			p.Log.LogAttrs(ctx, slog.LevelWarn, "a handler was interrupted by shutdown, and its messages will be redelivered: "+
 				"increase drain_timeout to let it finish",
 				slog.String("subject", batch[0].Subject()), slog.Int("messages", len(batch)))

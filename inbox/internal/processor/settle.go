@@ -22,7 +22,7 @@ type settlement struct {
 	retried  []*delivery.Delivery // messages whose failed attempt is recorded, with the time of their next attempt
 	dead     []*delivery.Delivery // messages whose failed attempt is recorded, and that become dead letters
 	earlier  []*delivery.Delivery // messages that were already done or dead, whose leftover rows are removed
-	paused   []*delivery.Delivery // messages that wait in Postgres until their subject is resumed
+	paused   []*delivery.Delivery // messages that wait in Postgres until their subject is resumed or has a handler
 
 	// succeeded combines done and awaiting, and failed combines retried and dead.
 	succeeded, failed []*delivery.Delivery
@@ -53,6 +53,9 @@ func newSettlement(ds []*delivery.Delivery) *settlement {
 			s.ack = append(s.ack, d)
 		case delivery.Returned:
 			s.nak = append(s.nak, d)
+			if d.Postponed { // NATS cannot redeliver it
+				s.paused = append(s.paused, d)
+			}
 		case delivery.Paused:
 			s.paused, s.nak = append(s.paused, d), append(s.nak, d)
 		}

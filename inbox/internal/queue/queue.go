@@ -24,6 +24,7 @@ type Queue struct {
 
 	mu         sync.Mutex
 	idle, busy int               // the number of processors waiting for a batch, and the number of running batches
+	unfinished int               // the number of batches that have been dispatched and not finished
 	line       []*chain          // the chains that are ready to run, in order
 	waiting    int               // the number of messages in line
 	keys       map[string]*chain // the chain of each key that has waiting or running messages
@@ -122,7 +123,7 @@ func (q *Queue) ObserveOverhead(took time.Duration) { q.overhead.Learn(1, took) 
 func (q *Queue) Finish(batch []*delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.busy--
+	q.busy, q.unfinished = q.busy-1, q.unfinished-1
 	for _, d := range batch {
 		c := q.keys[keyOf(d)]
 		if c == nil || !c.running {
@@ -138,6 +139,13 @@ func (q *Queue) Finish(batch []*delivery.Delivery) {
 	q.begin()
 }
 
+// IsIdle reports whether no batch is running.
+func (q *Queue) IsIdle() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.unfinished == 0
+}
+
 // begin dispatches batches as long as a processor is idle and a batch is due.
 func (q *Queue) begin() {
 	for q.idle > 0 && q.waiting > 0 {
@@ -147,7 +155,7 @@ func (q *Queue) begin() {
 			q.late.Reset(joinWait - age)
 			return
 		}
-		q.idle, q.busy = q.idle-1, q.busy+1
+		q.idle, q.busy, q.unfinished = q.idle-1, q.busy+1, q.unfinished+1
 		q.batches <- q.fill()
 	}
 }
@@ -164,8 +172,8 @@ func (q *Queue) isWorthATransaction(h *delivery.Handler, n int) bool {
 
 // fill builds a batch. If only some messages of a key fit, the rest wait until the batch has finished.
 func (q *Queue) fill() (batch []*delivery.Delivery) {
-	bytes := 0
-	full := func() bool { return len(batch) >= q.limit || bytes >= 4<<20 }
+	bytes, work := 0, time.Duration(0)
+	full := func() bool { return len(batch) >= q.limit || bytes >= 4<<20 || work >= soon }
 	for len(q.line) > 0 && !full() {
 		var c *chain
 		c, q.line = shift(q.line)
@@ -173,7 +181,7 @@ func (q *Queue) fill() (batch []*delivery.Delivery) {
 		for c.running = true; len(c.ds) > 0 && !full(); {
 			var d *delivery.Delivery
 			d, c.ds = shift(c.ds)
-			batch, bytes = append(batch, d), bytes+len(d.Msg.Data())
+			batch, bytes, work = append(batch, d), bytes+len(d.Msg.Data()), work+duration(d)
 		}
 	}
 	return batch

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"log/slog"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -116,7 +117,7 @@ func TestQueue_WaitsForALargerBatchOnlyIfATransactionCostsMoreThanTheHandler(t *
 	t.Parallel()
 	for overhead, wantMessages := range map[time.Duration]int{0: 1, time.Millisecond: 1, 5 * time.Millisecond: 3} {
 		synctest.Test(t, func(t *testing.T) {
-			h := &delivery.Handler{Single: true, Speed: new(delivery.Speed)}
+			h := delivery.Handler{Single: true}.Ready(delivery.Limits{}, nil, slog.New(slog.DiscardHandler), nil)
 			h.Speed.Learn(1, 2*time.Millisecond)
 			q := New(2, 10)
 			q.ObserveOverhead(overhead)

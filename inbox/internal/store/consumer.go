@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -15,16 +16,6 @@ import (
 type Consumers struct {
 	DB     database.DB
 	Stream string
-}
-
-const seeSQL = `SELECT jetbox.see_consumer($1, $2)`
-
-// Register records that consumer has a running worker. The relay then compares the published messages with the
-// consumer's inbox.
-func (c Consumers) Register(ctx context.Context, consumer string) error {
-	return database.Transact(ctx, c.DB, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "register the consumer", seeSQL, c.Stream, consumer)
-	})
 }
 
 const ownerSQL = `SELECT installation, place FROM jetbox.owner()`
@@ -37,15 +28,9 @@ func (c Consumers) Owner(ctx context.Context) (o streams.Owner, err error) {
 	return o, nil
 }
 
-const copiedFromSQL = `SELECT jetbox.copied_from()`
-
-// CopiedFrom returns the Postgres cluster that this database was copied from. It does so only until a relay first
-// becomes the leader in the copy.
-func (c Consumers) CopiedFrom(ctx context.Context) (cluster string, err error) {
-	if err := c.DB.QueryRow(ctx, copiedFromSQL).Scan(&cluster); err != nil {
-		return "", fmt.Errorf("check whether the database is a copy: %w", err)
-	}
-	return cluster, nil
+// ReadCopy implements [broker.Registry].
+func (c Consumers) ReadCopy(ctx context.Context, o streams.Owner, nc *nats.Conn) (streams.Copy, error) {
+	return o.ReadCopy(ctx, c.DB, nc)
 }
 
 const formerSQL = `SELECT stream, consumer FROM jetbox.former_consumers()`

@@ -2,58 +2,80 @@ package store
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
+	"time"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/broker"
+	"github.com/jetboxhq/jetbox/inbox/internal/layout"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// A worker renews its row every minute, so an older row belongs to a worker that has crashed.
-const isCurrent = `seen_at BETWEEN now() - interval '90 seconds' AND now() + interval '90 seconds'`
-
-const announceSQL = `
-WITH crashed AS (
-	DELETE FROM jetbox.worker_handlers WHERE worker IN (
-		SELECT worker FROM jetbox.worker_handlers WHERE worker <> $1::text::uuid AND NOT ` + isCurrent + ` FOR UPDATE SKIP LOCKED))
-INSERT INTO jetbox.worker_handlers (worker, consumer, subjects) VALUES ($1::text::uuid, $2, $3)
-ON CONFLICT (worker) DO UPDATE SET seen_at = excluded.seen_at`
-
-// AnnounceHandlers tells the other workers of the consumer which subjects a worker has handlers for. It must be repeated
-// every minute.
-func (s Store) AnnounceHandlers(ctx context.Context, tx pgx.Tx, worker uuid.UUID, handlers []*delivery.Handler) error {
-	subjects := make([]string, len(handlers))
-	for i, h := range handlers {
-		subjects[i] = h.Subject
-	}
-	return database.Exec(ctx, tx, "register the worker's handlers", announceSQL, worker.String(), s.Consumer, streams.Pattern(subjects))
+// Declaration is the row of one queue of this process in jetbox.worker_handlers, whose columns explain the fields.
+type Declaration struct {
+	Worker    uuid.UUID  `json:"worker"`
+	Stream    string     `json:"stream"`
+	Consumer  string     `json:"consumer"`
+	Program   string     `json:"program"`
+	Filters   []string   `json:"filters"`
+	Handled   []string   `json:"handled"`
+	Subjects  string     `json:"subjects"`
+	AckWait   Interval   `json:"ack_wait"`
+	Consumers []string   `json:"consumers"`
+	Known     []string   `json:"known"`
+	Scope     []string   `json:"scope"`
+	Timeout   Interval   `json:"timeout"`
+	Fallback  bool       `json:"fallback"`
+	Config    string     `json:"config"`
+	Since     *time.Time `json:"since"` // nil until the declaration has been stored
 }
 
-const withdrawSQL = `DELETE FROM jetbox.worker_handlers WHERE worker = $1::text::uuid`
+// Interval is a duration whose text Postgres accepts as an interval.
+type Interval time.Duration
 
-// WithdrawHandlers undoes AnnounceHandlers.
-func (s Store) WithdrawHandlers(ctx context.Context, db database.DB, worker uuid.UUID) error {
-	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "unregister the worker's handlers", withdrawSQL, worker.String())
-	})
+// MarshalText implements [encoding.TextMarshaler].
+func (i Interval) MarshalText() ([]byte, error) {
+	return fmt.Appendf(nil, "%d microseconds", time.Duration(i).Microseconds()), nil
 }
 
-const handledElsewhereSQL = `
-SELECT id FROM unnest($2::uuid[], $3::text[]) AS m (id, subject)
-WHERE EXISTS (SELECT FROM jetbox.worker_handlers WHERE consumer = $1 AND m.subject ~ subjects AND ` + isCurrent + `)`
+const (
+	// seeSQL registers the consumer, so that the relay compares the published messages with its inbox.
+	seeSQL     = `SELECT jetbox.see_consumer($1, $2)`
+	declareSQL = `
+SELECT since, contested, jetbox.is_work_queue($2), jetbox.overdue_subjects($2),
+	ARRAY (SELECT d.consumer FROM jetbox.worker_handlers d WHERE d.stream IS NULL AND jetbox.is_live(d))
+FROM jetbox.declare_queue($1::text::jsonb)`
+	declarationsSQL = `
+SELECT consumer, program, filters, handled, scope, ack_wait, fallback, since, jetbox.is_live(d) AS live FROM jetbox.worker_handlers d WHERE stream = $1`
+)
 
-// findHandledElsewhere queues a query for the deliveries in ds that this worker cannot handle but another running worker can.
-func (s Store) findHandledElsewhere(b *pgx.Batch, ds []*delivery.Delivery) {
-	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Handler == nil }); len(ds) == 0 {
-		return
+// Declare stores or renews d, registers its consumer, and returns the declarations of all workers of its stream.
+func (d *Declaration) Declare(ctx context.Context, db database.DB) (all broker.Declared, err error) {
+	text, err := json.Marshal(d)
+	if err != nil {
+		return all, fmt.Errorf("encode the worker's declaration: %w", err)
 	}
-	subjects := delivery.Column(ds, func(d *delivery.Delivery) string { return deadletter.Text(d.Subject()) })
-	Ask(b, ds, func(d *delivery.Delivery) {
-		if d.State == delivery.New {
-			d.State = delivery.NotNow
+	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
+		if err := database.Exec(ctx, tx, "register the consumer", seeSQL, d.Stream, d.Consumer); err != nil {
+			return err
 		}
-	}, nil, handledElsewhereSQL, s.Consumer, delivery.IDs(ds), subjects)
+		if err := tx.QueryRow(ctx, declareSQL, string(text), d.Stream).Scan(&d.Since, &all.Contested, &all.WorkQueue, &all.Overdue, &all.Outdated); err != nil {
+			return fmt.Errorf("declare the worker's handlers: %w", err)
+		}
+		all.All, err = database.Collect[layout.Declaration](ctx, tx, "read the other workers' handlers", declarationsSQL, d.Stream)
+		return err
+	})
+	return all, err
+}
+
+const withdrawSQL = `SELECT jetbox.withdraw_queue($1::text::uuid)`
+
+// Withdraw records that the worker has stopped taking messages.
+func (d *Declaration) Withdraw(ctx context.Context, db database.DB) error {
+	return database.Transact(ctx, db, func(tx pgx.Tx) error {
+		return database.Exec(ctx, tx, "withdraw the worker's handlers", withdrawSQL, d.Worker.String())
+	})
 }

@@ -84,10 +84,11 @@ func NonePostponed(ctx context.Context, db database.DB) (none bool) {
 const takePostponedSQL = `
 SELECT message_id, subject, coalesce(key, '') AS key, headers::text, payload::text, payload_bytes, coalesce(content_type, '') AS content_type,
 	stream, stream_seq, stored_at
-FROM jetbox.take_postponed($1, $2)`
+FROM jetbox.take_postponed($1, $2, $3)`
 
-// TakePostponed returns a limited number of this consumer's postponed messages whose next attempt is due.
-func (s Store) TakePostponed(ctx context.Context, db database.DB, most int) (ds []*delivery.Delivery, err error) {
+// TakePostponed returns a limited number of this consumer's postponed messages whose next attempt is due. On a work queue, it
+// includes the messages of other consumers that match handled.
+func (s Store) TakePostponed(ctx context.Context, db database.DB, handled []string, most int) (ds []*delivery.Delivery, err error) {
 	type postponed struct {
 		delivery.Stored
 		Stream    string
@@ -96,7 +97,7 @@ func (s Store) TakePostponed(ctx context.Context, db database.DB, most int) (ds 
 	}
 	var found []postponed
 	err = database.Transact(ctx, db, func(tx pgx.Tx) (err error) {
-		found, err = database.Collect[postponed](ctx, tx, "fetch postponed messages", takePostponedSQL, s.Consumer, most)
+		found, err = database.Collect[postponed](ctx, tx, "fetch postponed messages", takePostponedSQL, s.Consumer, most, streams.Pattern(handled))
 		return err
 	})
 	for i := range found {
@@ -113,7 +114,7 @@ func (s Store) TakePostponed(ctx context.Context, db database.DB, most int) (ds 
 	return ds, err
 }
 
-const endPostponedSQL = `DELETE FROM jetbox.postponed WHERE consumer = $1 AND message_id = ANY ($2::uuid[])`
+const endPostponedSQL = `DELETE FROM jetbox.postponed WHERE message_id = ANY ($2::uuid[]) AND jetbox.shares_history($1, consumer)`
 
 // EndPostponed deletes the rows in jetbox.postponed of the finished messages ds.
 func (s Store) EndPostponed(b *pgx.Batch, ds []*delivery.Delivery) {

@@ -9,43 +9,67 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// Session records that a worker is receiving messages from one embedded NATS server. migrations/functions/sessions.sql
-// explains how sessions are used during a failover.
+// Session records that a worker is receiving messages from one consumer on one NATS server.
+// migrations/functions/sessions.sql explains how sessions are used when either of them is replaced.
 type Session struct {
-	DB             database.DB
-	Worker         uuid.UUID
-	Stream, Server string
+	DB                    database.DB
+	Worker                uuid.UUID
+	Stream, Server        string
+	Consumer, Incarnation string
+	Filters               []string
 }
 
-const openSessionSQL = `SELECT jetbox.open_session($1::text::uuid, $2, $3)`
+const openSessionSQL = `SELECT jetbox.open_session($1::text::uuid, $2, $3, $4, $5, $6)`
 
-// Open records the session. If NATS is external, it does nothing and returns false.
-func (s Session) Open(ctx context.Context) (opened bool, err error) {
-	err = database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, openSessionSQL, s.Worker.String(), s.Stream, s.Server).Scan(&opened)
+// Open records the session. If NATS is external, it clears Server, because all servers of a cluster have the same consumers.
+func (s *Session) Open(ctx context.Context) error {
+	err := database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
+		return tx.QueryRow(ctx, openSessionSQL, s.Worker.String(), s.Stream, s.Server, s.Consumer, s.Incarnation, s.Filters).Scan(&s.Server)
 	})
 	if err != nil {
-		return false, fmt.Errorf("open the worker's session: %w", err)
+		return fmt.Errorf("open the worker's session: %w", err)
 	}
-	return opened, nil
+	return nil
 }
 
-// OtherSessions describes the workers' sessions on other embedded NATS servers.
+// OtherSessions describes the sessions in which other workers may receive the same messages by another way.
 type OtherSessions struct {
-	Open          bool       // a worker is still connected to another server
+	Open          bool       // a worker is still connected to another embedded server, or to a consumer that overlaps with this one
 	Crashed       bool       // a worker crashed on the previous server
 	SuspectsUntil *time.Time // messages enqueued before this time may have caused the crash; nil if none is suspected
 }
 
-const otherSessionsSQL = `SELECT open, crashed, suspects_until FROM jetbox.other_sessions($1, $2, $3, $4)`
+const (
+	otherSessionsSQL = `SELECT open, crashed, suspects_until FROM jetbox.other_sessions($1, $2, $3, $4)`
+	rivalSessionsSQL = `SELECT rival::text AS worker, filters FROM jetbox.rival_sessions($1::text::uuid)`
+)
 
-// Others returns the state of the sessions on other servers. A worker that has not closed its session within timeout is
+type rival struct {
+	Worker  string
+	Filters []string
+}
+
+// Others returns the state of the other sessions. A worker that has not closed its session within timeout is
 // presumed to have crashed.
-func (s Session) Others(ctx context.Context, waited, timeout time.Duration) (o OtherSessions, err error) {
+func (s *Session) Others(ctx context.Context, waited, timeout time.Duration) (o OtherSessions, err error) {
 	err = database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, waited, timeout).Scan(&o.Open, &o.Crashed, &o.SuspectsUntil)
+		if err := tx.QueryRow(ctx, otherSessionsSQL, s.Stream, s.Server, waited, timeout).Scan(&o.Open, &o.Crashed, &o.SuspectsUntil); err != nil {
+			return err
+		}
+		rivals, err := database.Collect[rival](ctx, tx, "read the sessions of other consumers", rivalSessionsSQL, s.Worker.String())
+		for _, r := range rivals {
+			switch {
+			case err != nil, !streams.Overlap(r.Filters, s.Filters):
+			case waited < timeout:
+				o.Open = true
+			default:
+				err = database.Exec(ctx, tx, "close the session of a crashed worker", closeSessionSQL, r.Worker, s.Server, false)
+			}
+		}
+		return err
 	})
 	if err != nil {
 		return OtherSessions{}, fmt.Errorf("check the sessions of other workers: %w", err)
@@ -57,7 +81,7 @@ const noteSuspectsSQL = `SELECT jetbox.note_suspects($1::text::uuid, $2, $3)`
 
 // NoteSuspects records which messages become suspects if this worker crashes: the unfinished messages that were
 // enqueued before the given time.
-func (s Session) NoteSuspects(ctx context.Context, until time.Time) error {
+func (s *Session) NoteSuspects(ctx context.Context, until time.Time) error {
 	return database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
 		return database.Exec(ctx, tx, "record the progress of crash recovery", noteSuspectsSQL, s.Worker.String(), s.Server, until)
 	})
@@ -66,7 +90,7 @@ func (s Session) NoteSuspects(ctx context.Context, until time.Time) error {
 const closeSessionSQL = `SELECT jetbox.close_session($1::text::uuid, $2, $3)`
 
 // Close removes the session. If lost is true, the worker has lost its connection to the server.
-func (s Session) Close(ctx context.Context, lost bool) error {
+func (s *Session) Close(ctx context.Context, lost bool) error {
 	return database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
 		return database.Exec(ctx, tx, "close the worker's session", closeSessionSQL, s.Worker.String(), s.Server, lost)
 	})

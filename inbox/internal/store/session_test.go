@@ -28,10 +28,10 @@ func TestSession_IsPresumedCrashedOnlyAfterTheTimeout(t *testing.T) {
 			t.Parallel()
 			db := testenv.Database(t)
 			testenv.Exec(t, db, `INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1, 'leader', 'nats://leader', '')`)
-			open := func(server string) Session {
-				s := Session{DB: db, Worker: uuid.New(), Stream: "JOBS", Server: server}
-				if opened, err := s.Open(t.Context()); err != nil || !opened {
-					t.Fatalf("Open = %v, %v", opened, err)
+			open := func(server string) *Session {
+				s := &Session{DB: db, Worker: uuid.New(), Stream: "JOBS", Server: server}
+				if err := s.Open(t.Context()); err != nil || s.Server != server {
+					t.Fatalf("Open = %v, on server %q", err, s.Server)
 				}
 				return s
 			}

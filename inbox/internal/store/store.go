@@ -5,7 +5,9 @@ package store
 
 import (
 	"errors"
+	"log/slog"
 	"strings"
+	"time"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
@@ -17,8 +19,16 @@ import (
 
 // Store is the inbox of one consumer. Methods that take a pgx.Batch only queue their statements in it.
 type Store struct {
-	Consumer     string
-	ChecksPauses bool // false if the Store is used outside a worker; messages of paused subjects are then processed like any others
+	Consumer string
+	Worker   *Worker // nil if the Store is used outside a worker; messages then never wait for a pause to end, or for a handler
+}
+
+// Worker is the part of a worker's configuration that decides whether a message has to wait.
+type Worker struct {
+	Stream           string
+	UnhandledTimeout time.Duration
+	Suggest          func(subject string) string
+	Log              *slog.Logger
 }
 
 const (
@@ -34,7 +44,7 @@ func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
 	early := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly })
 	running := s.findRunning(b, early)
 	s.loadInbox(b, ds)
-	s.findHandledElsewhere(b, ds)
+	s.findHandlers(b, ds)
 	s.findEarly(b, early, running)
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) == 0 {
 		return

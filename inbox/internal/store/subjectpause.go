@@ -23,7 +23,7 @@ const subjectPausesSQL = `SELECT pattern, key FROM jetbox.subject_pause WHERE un
 // findPaused queues a query for the subject pauses, and marks the deliveries that must not start. A call that has already finished is
 // recorded as usual.
 func (s Store) findPaused(b *pgx.Batch, ds []*delivery.Delivery) {
-	if !s.ChecksPauses {
+	if s.Worker == nil {
 		return
 	}
 	b.Queue(subjectPausesSQL).Query(func(rows pgx.Rows) error {
@@ -32,7 +32,7 @@ func (s Store) findPaused(b *pgx.Batch, ds []*delivery.Delivery) {
 			return err
 		}
 		for _, d := range ds {
-			if d.State == delivery.New && !d.Finished && isPaused(pauses, d) {
+			if d.State == delivery.New && (!d.Finished || d.IsUnhandled()) && isPaused(pauses, d) {
 				d.State = delivery.OnHold
 			}
 		}
@@ -42,10 +42,11 @@ func (s Store) findPaused(b *pgx.Batch, ds []*delivery.Delivery) {
 
 const parkSQL = `SELECT jetbox.park($1, $2)`
 
-// Park moves paused deliveries to Postgres until their pause ends. Once b's results have been read, parked contains the
+// Park moves deliveries to Postgres until their pause ends or they have a handler. Once b's results have been read, parked contains the
 // deliveries that were moved. The caller must ask NATS to redeliver the rest.
 func (s Store) Park(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.Delivery]bool) {
 	if len(ds) > 0 {
+		s.noteUnhandled(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.State == delivery.OnHold }))
 		s.schedule(b, ds, 0, parked)
 		b.Queue(parkSQL, delivery.IDs(ds), s.Consumer)
 	}

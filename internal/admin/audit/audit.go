@@ -25,6 +25,7 @@ const (
 	TryNow  = "try now"
 
 	RecreateStreams = "recreate streams"
+	TakeOverStreams = "take over streams"
 	AcceptGap       = "accept gap"
 
 	CreateToken = "create token"

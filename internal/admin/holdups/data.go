@@ -92,6 +92,8 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))
 	b.Queue(pausesSQL).Query(into(&f.Pauses))
 	b.Queue(subjectPausesSQL, SubjectCap+1).Query(into(&f.SubjectPauses))
+	b.Queue(unhandledSQL, SubjectCap+1).Query(into(&f.Unhandled))
+	b.Queue(originalSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Original) })
 	b.Queue(minutesSQL).Query(into(&f.Minutes))
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return f, fmt.Errorf("read tables: %w", err)

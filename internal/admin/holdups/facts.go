@@ -38,6 +38,8 @@ type Facts struct {
 	Busy          []string           // consumers with messages that are running or have just failed
 	Pauses        []Pause
 	SubjectPauses []SubjectPause
+	Unhandled     []Unhandled
+	Original      string // set if the database is a copy that is waiting for its original's streams
 	Daemons       []daemon.Alive
 	Minutes       []Minute // the samples of the last hour, oldest first
 	Standby       bool     // the database is a standby

@@ -66,6 +66,7 @@ const (
 	SubscriptionStopped = "subscription_stopped"
 	RuleWithoutConsumer = "rule_without_consumer"
 	SubjectPaused       = "subject_paused"
+	Copy                = "copy"
 	SharedQueue         = "shared_queue"
 )
 
@@ -79,7 +80,10 @@ const (
 
 // Find returns the problems that f reveals, most severe first.
 func Find(f Facts) []Holdup {
-	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.subjectPauses(), f.untaken(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.backlogs(), f.growth(), f.behind(), f.standIns())
+	if f.Original != "" { // the streams and consumers belong to the original
+		return []Holdup{f.copyOfOriginal()}
+	}
+	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.subjectPauses(), f.untaken(), f.unhandled(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.backlogs(), f.growth(), f.behind(), f.standIns())
 	if f.Embedded {
 		for i, h := range list {
 			list[i] = forEmbedded(h)

@@ -63,14 +63,9 @@ func (f Facts) untaken() (list []Holdup) {
 			continue
 		}
 		for _, u := range s.Untaken {
-			h := Holdup{
-				Level: Stopped, Check: NoConsumer, Stream: s.Name, Subject: u.Subject, What: "No consumer receives " + u.Subject + ".",
-				Why:  words.Count(u.Messages, "message is waiting", "messages are waiting") + " in stream " + s.Name + ".",
-				Next: "Add a handler for " + u.Subject + " to jetbox.yaml or your Go program, and restart the worker", Messages: u.Messages,
-			}
-			if near := s.meant(u.Subject); near != "" {
-				h.Next = "Did you mean " + near + "? If so, cancel these messages with jetbox cancel --subject " + words.Quoted(u.Subject) + ". Otherwise add a handler for " +
-					u.Subject + " to jetbox.yaml or your Go program, and restart the worker"
+			h := noHandler(s.Name, u.Subject, s.meant(u.Subject), u.Messages)
+			if !f.isUnhandled(s.Name, u.Subject) { // the subject may be meant for a consumer that has not been created yet
+				h.What, h.Why = "No consumer receives "+u.Subject+".", waits(u.Messages, 0, "in stream "+s.Name)
 			}
 			h = f.orSelectQueue(h, u.Subject)
 			if !streams.AnyCovers(s.Subjects, u.Subject) {

@@ -51,3 +51,21 @@ func RecreateStreams(ctx context.Context, db database.DB, js jetstream.JetStream
 	})
 	return names, err
 }
+
+const forgetOriginalSQL = `DELETE FROM jetbox.copy`
+
+// TakeOverStreams confirms that this database replaces the database that it was copied from, so that its daemons may use the
+// original's streams. It returns false if the database is not known to be a copy.
+func TakeOverStreams(ctx context.Context, db database.DB, actor string) (wasCopy bool, err error) {
+	var original string
+	if err := db.QueryRow(ctx, `SELECT jetbox.original()`).Scan(&original); err != nil {
+		return false, fmt.Errorf("check whether the database is a copy: %w", err)
+	}
+	if original == "" {
+		return false, nil
+	}
+	did := audit.Entry{Actor: actor, Action: audit.TakeOverStreams, Details: audit.Details(map[string]any{"original": original})}
+	return true, audit.Do(ctx, db, did, func(tx pgx.Tx) error {
+		return database.Exec(ctx, tx, "clear the record of the original", forgetOriginalSQL)
+	})
+}

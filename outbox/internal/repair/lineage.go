@@ -5,12 +5,10 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
@@ -35,11 +33,6 @@ type Lineage struct {
 	Epoch   int64 // the epoch of the relay's lease
 	Log     *slog.Logger
 	Metrics *metrics.Relay
-	// Original returns the name of the database that this database was copied from, provided that the original has a
-	// running relay in the given Postgres cluster.
-	Original func(cluster string) string
-	// Restart is how long the original database may be without a leader during a failover between its relays.
-	Restart time.Duration
 }
 
 // Check detects that the database has been promoted, restored or copied, and repairs the ledger. The caller must hold
@@ -51,7 +44,7 @@ type Lineage struct {
 //
 // If a dump was restored into another cluster, transaction IDs have restarted, and the ledger's snapshots are
 // meaningless. The whole outbox is then republished. The same happens after pg_upgrade, which keeps the transaction IDs
-// but changes the cluster's identifier. As long as the original still has a relay, Check waits.
+// but changes the cluster's identifier.
 //
 // Check returns the identifier of the current cluster, or "" if Postgres does not reveal it.
 func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err error) {
@@ -70,11 +63,6 @@ func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err
 			"dump is restored into another cluster: GRANT EXECUTE ON FUNCTION pg_control_system() TO the owner of the schema jetbox")
 	}
 	moved := ahead || (cluster != "" && clusterBefore != "" && cluster != clusterBefore)
-	if moved {
-		if err := l.awaitOriginal(ctx, clusterBefore); err != nil {
-			return "", err
-		}
-	}
 	news := ""
 	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		err := ownership.Declare(ctx, tx, l.Streams, l.Epoch)
@@ -105,29 +93,6 @@ func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err
 		l.Log.LogAttrs(ctx, slog.LevelWarn, news, slog.String("was", before), slog.String("is", now))
 	}
 	return cluster, nil
-}
-
-// awaitOriginal waits until the original database has no relay. A copy that replaces the original, such as a restored
-// dump, may start while the original's relays are being stopped one by one. Any other copy waits for as long as the
-// original is running.
-func (l Lineage) awaitOriginal(ctx context.Context, cluster string) error {
-	var heard time.Time
-	for {
-		original := l.Original(cluster)
-		if original == "" && time.Since(heard) > l.Restart {
-			return nil
-		}
-		if original != "" {
-			if heard.IsZero() {
-				l.Log.LogAttrs(ctx, slog.LevelWarn, "this database is a copy and the original's relay is still running, so this "+
-					"relay is waiting: stop the original's relay if the copy replaces it, or give the copy its own NATS server", slog.String("original", original))
-			}
-			heard = time.Now()
-		}
-		if !wait.Sleep(ctx, time.Second) {
-			return ctx.Err()
-		}
-	}
 }
 
 const (

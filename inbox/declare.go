@@ -1,0 +1,63 @@
+package inbox
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/broker"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// declaration returns what all queues of a worker declare alike. Defaults must already have been applied to c. scope is the
+// value that FilterSubjects had before that.
+func (c WorkerConfig) declaration(handlers []Handler, scope []string) store.Declaration {
+	d := store.Declaration{
+		Stream: c.Stream, Program: c.Consumer, Scope: scope, Fallback: c.Fallback,
+		AckWait: store.Interval(c.AckWait), Timeout: store.Interval(c.UnhandledTimeout),
+	}
+	if len(scope) == 0 {
+		d.Scope = []string{">"}
+	}
+	for _, h := range handlers {
+		d.Known = append(d.Known, h.Subject())
+	}
+	c.OnlyQueues = nil // processes that run different queues of one configuration agree with each other
+	hash := sha256.Sum256(nil)
+	for _, p := range c.planQueues(handlers) {
+		d.Consumers = append(d.Consumers, p.cfg.Consumer)
+		hash = sha256.Sum256(fmt.Append(hash[:], p.cfg.Consumer, p.cfg.FilterSubjects, p.handled, c.AckWait, c.Fallback))
+	}
+	d.Config = fmt.Sprintf("%x", hash[:8])
+	return d
+}
+
+// declaration completes the worker's declaration for this queue.
+func (p queuePlan) declaration(d store.Declaration) *store.Declaration {
+	d.Worker, d.Consumer, d.Filters = uuid.New(), p.cfg.Consumer, p.cfg.FilterSubjects
+	d.Handled, d.Subjects = p.handled, streams.Pattern(p.handled)
+	return &d
+}
+
+// declare stores or renews the queue's declaration.
+func (w *queueWorker) declare(ctx context.Context) (broker.Declared, error) {
+	return w.declaration.Declare(ctx, w.postgres.Pool)
+}
+
+// withdraw lets the other workers take over the queue's subjects.
+func (w *queueWorker) withdraw(ctx context.Context) {
+	if w.declaration.Since == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	if err := w.declaration.Withdraw(ctx, w.postgres.Pool); err != nil {
+		w.log.LogAttrs(ctx, slog.LevelDebug, "could not withdraw this worker's handlers, so other workers will notice later that it has stopped", slog.Any("error", err))
+	}
+	w.declaration.Since = nil
+}

@@ -1,0 +1,73 @@
+package store
+
+import (
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
+)
+
+// migrations/functions/unhandled.sql explains what happens to a message without a handler.
+
+const findHandlersSQL = `SELECT subject, elsewhere, waited FROM jetbox.find_handlers($1, $2, $3)`
+
+// findHandlers queues a query for the deliveries in ds that this worker has no handler for. They are left to another running worker
+// that has one, and otherwise wait for a handler. A delivery stays refused only if it has waited for too long.
+func (s Store) findHandlers(b *pgx.Batch, ds []*delivery.Delivery) {
+	if ds = delivery.Those(ds, (*delivery.Delivery).IsUnhandled); len(ds) == 0 || s.Worker == nil {
+		return
+	}
+	b.Queue(findHandlersSQL, s.Worker.Stream, s.Consumer, delivery.Column(ds, (*delivery.Delivery).Subject)).Query(func(rows pgx.Rows) error {
+		var subject string
+		var elsewhere bool
+		var waited time.Duration
+		_, err := pgx.ForEachRow(rows, []any{&subject, &elsewhere, &waited}, func() error {
+			for _, d := range ds {
+				switch {
+				case d.State != delivery.New, d.Subject() != subject:
+				case elsewhere:
+					d.State = delivery.NotNow
+				case min(waited, age(d)) < s.Worker.UnhandledTimeout:
+					d.State = delivery.OnHold
+				}
+			}
+			return nil
+		})
+		return err
+	})
+}
+
+// age returns the time since d was enqueued. If its ID has no timestamp, the result is longer than any timeout.
+func age(d *delivery.Delivery) time.Duration {
+	enqueued, _ := uuidv7.Time(d.Env.ID)
+	return time.Since(enqueued)
+}
+
+const noteUnhandledSQL = `SELECT * FROM jetbox.note_unhandled($1, $2, $3, $4, $5)`
+
+// checksPerTimeout is how often a message without a handler comes back to a worker during the timeout.
+const checksPerTimeout = 6
+
+// noteUnhandled queues a statement that records the subjects of the deliveries in ds that have no handler.
+func (s Store) noteUnhandled(b *pgx.Batch, ds []*delivery.Delivery) {
+	if ds = delivery.Those(ds, (*delivery.Delivery).IsUnhandled); len(ds) == 0 {
+		return
+	}
+	subjects := slices.Compact(slices.Sorted(slices.Values(delivery.Column(ds, (*delivery.Delivery).Subject))))
+	similar := make([]string, len(subjects))
+	for i, subject := range subjects {
+		similar[i] = s.Worker.Suggest(subject)
+	}
+	checkAfter := max(s.Worker.UnhandledTimeout/checksPerTimeout, time.Second)
+	b.Queue(noteUnhandledSQL, s.Worker.Stream, s.Consumer, subjects, similar, checkAfter).Query(func(rows pgx.Rows) error {
+		first, err := pgx.CollectRows(rows, pgx.RowTo[string])
+		for _, subject := range first {
+			streams.LogUnhandled(s.Worker.Log, subject, s.Worker.Suggest(subject), s.Worker.UnhandledTimeout)
+		}
+		return err
+	})
+}

@@ -1,0 +1,77 @@
+package holdups
+
+import (
+	"strings"
+	"time"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/words"
+)
+
+// This file has the checks for problems that a deployment can cause.
+
+// Unhandled is a subject whose messages are waiting because no running worker has a handler for it.
+type Unhandled struct {
+	Stream, Subject string
+	Suggestion      string // a similar subject that has a handler, or ""
+	Since           time.Time
+	Parked          int64 // the messages that workers have moved to Postgres, capped at SubjectCap+1
+	Declared        bool  // a worker that is not running has a handler
+}
+
+const unhandledSQL = `
+SELECT u.stream, u.subject, coalesce(min(u.suggestion), '') AS suggestion, min(u.since) AS since, sum(jetbox.count_parked(u.until, $1))::bigint AS parked,
+	EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.stream = u.stream AND jetbox.matches(u.subject, d.known)) AS declared
+FROM jetbox.unhandled u WHERE jetbox.is_current(u) GROUP BY u.stream, u.subject ORDER BY u.stream, u.subject LIMIT 100`
+
+// unhandled reports the subjects whose messages are parked. Messages that are still in their stream are reported by untaken.
+func (f Facts) unhandled() (list []Holdup) {
+	for _, u := range f.Unhandled {
+		if u.Parked == 0 || len(list) == 5 {
+			continue
+		}
+		h := noHandler(u.Stream, u.Subject, u.Suggestion, u.Parked)
+		if u.Declared {
+			h.Check, h.What = NoWorker, "No running worker has a handler for "+u.Subject+"."
+			h.Why, h.Next = waits(u.Parked, 0, "in Postgres"), "Start the worker that has this handler"
+		}
+		list = append(list, f.orSelectQueue(h, u.Subject))
+	}
+	return list
+}
+
+// noHandler returns the problem of n messages whose subject has no handler. suggestion is a similar subject, or "".
+func noHandler(stream, subject, suggestion string, n int64) Holdup {
+	h := Holdup{
+		Level: Stopped, Check: NoConsumer, Stream: stream, Subject: subject, What: "No worker has a handler for " + subject + ".", Messages: n,
+		Why:  waits(n, 0, "for one") + " Messages without a handler become dead letters after worker.unhandled_timeout, which is one hour by default.",
+		Next: "Add a handler for " + subject + " to jetbox.yaml or your Go program, and restart the worker",
+	}
+	if suggestion != "" {
+		h.Next = "Did you mean " + suggestion + "? If so, cancel these messages with jetbox cancel --subject " + words.Quoted(subject) + ". Otherwise a" + h.Next[1:]
+	}
+	return h
+}
+
+// isUnhandled reports whether the relay has found that subject has no handler.
+func (f Facts) isUnhandled(stream, subject string) bool {
+	for _, u := range f.Unhandled {
+		if u.Stream == stream && u.Subject == subject {
+			return true
+		}
+	}
+	return false
+}
+
+// originalSQL returns the original of a copy in which no relay has been the leader yet. Later, the relay reports the problem itself.
+const originalSQL = `SELECT CASE WHEN jetbox.original() <> '' AND jetbox.copied_from() <> '' THEN jetbox.original() ELSE '' END`
+
+// copyOfOriginal returns the problem of a copy that is connected to the NATS of its original.
+func (f Facts) copyOfOriginal() Holdup {
+	name, _, _ := strings.Cut(f.Original, "@")
+	return Holdup{
+		Level: Stopped, Check: Copy, What: "This database is a copy of database " + name + ", and uses the same NATS.", Messages: f.Outbox.Pending,
+		Why:  f.pending("New messages will stay in the outbox.") + " Its daemons are waiting, so that they do not run the original's jobs.",
+		Next: "Give the copy a NATS server of its own. If the copy replaces the original, stop the original's daemons, and then run", Command: streams.TakeOverCommand,
+	}
+}

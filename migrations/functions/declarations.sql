@@ -1,0 +1,80 @@
+-- What the workers handle, and in which queues.
+--
+-- Each queue of each process keeps a declaration in jetbox.worker_handlers. A declaration is live while its process renews
+-- it. Package inbox/internal/layout derives the subjects of all consumers from the declarations, so every process arrives at
+-- the same result, whatever its own configuration says.
+--
+-- The last declaration of a program stays after its process has stopped, until the program starts with another configuration.
+-- That is how jetbox tells a worker that is merely not running from a subject that has no handler.
+
+-- matches reports whether one of the patterns, which may contain the wildcards * and >, matches subject.
+CREATE OR REPLACE FUNCTION jetbox.matches(subject text, patterns text[]) RETURNS boolean
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+	SELECT EXISTS (SELECT FROM unnest(patterns) p WHERE subject = p OR p ~ '[*>]' AND subject ~ (
+		'^' || replace(replace(regexp_replace(p, E'[][.^$+?(){}|\\\\]', E'\\\\\\&', 'g'), '*', '[^.]+'), '>', '.+') || '$'))
+$$;
+
+-- is_live reports whether the process that made a declaration is running. A declaration that expires far in the future was
+-- renewed before the clock was set back. Workers of the previous release renew only seen_at, once per minute.
+CREATE OR REPLACE FUNCTION jetbox.is_live(d jetbox.worker_handlers) RETURNS boolean
+LANGUAGE sql STABLE AS $$
+	SELECT coalesce(d.expires_at, d.seen_at + interval '90 seconds') BETWEEN now() AND now() + interval '3 minutes'
+$$;
+
+-- forget_declarations deletes the declarations of stopped processes that no longer describe their program: another
+-- configuration is running, or another process has the same queue. It skips rows that their owners are renewing.
+CREATE OR REPLACE FUNCTION jetbox.forget_declarations() RETURNS void
+LANGUAGE sql AS $$
+	DELETE FROM jetbox.worker_handlers WHERE worker IN (
+		SELECT old.worker FROM jetbox.worker_handlers old
+		WHERE NOT jetbox.is_live(old) AND (old.fallback IS NOT FALSE OR old.seen_at < now() - interval '14 days' OR EXISTS (
+			SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND NOT d.fallback AND (d.stream, d.program) = (old.stream, old.program)
+				AND (d.consumer = old.consumer OR old.consumer <> ALL (d.consumers))))
+		FOR UPDATE SKIP LOCKED);
+	DELETE FROM jetbox.worker_session WHERE worker IN (
+		SELECT s.worker FROM jetbox.worker_session s
+		WHERE s.server = '' AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.worker = s.worker) FOR UPDATE SKIP LOCKED)
+$$;
+
+-- declare_queue stores or renews a declaration, which is given as a JSON object with the columns of jetbox.worker_handlers. It also
+-- releases the messages that have been waiting for its handlers.
+--
+-- The result "contested" reports whether another live declaration disagrees with this one, as during a deployment. The
+-- declaration then expires after a few seconds, so that the other processes get their subjects back soon if this one is killed.
+-- A process that restarts with a configuration that is still running elsewhere does not make that configuration newer.
+CREATE OR REPLACE FUNCTION jetbox.declare_queue(declaration jsonb, OUT since timestamptz, OUT contested boolean)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+DECLARE
+	mine jetbox.worker_handlers := jsonb_populate_record(NULL::jetbox.worker_handlers, declaration);
+BEGIN
+	SELECT least(mine.since, min(d.since) FILTER (WHERE d.config = mine.config), clock_timestamp()),
+		coalesce(bool_or(d.config IS DISTINCT FROM mine.config AND (d.program = mine.program OR d.consumer = ANY (mine.consumers)
+			OR EXISTS (SELECT FROM unnest(d.handled) s WHERE jetbox.matches(s, mine.handled))
+			OR EXISTS (SELECT FROM unnest(mine.handled) s WHERE jetbox.matches(s, d.handled)))), false)
+	INTO since, contested
+	FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND coalesce(d.stream, mine.stream) = mine.stream;
+	mine.since := since;
+	mine.seen_at := clock_timestamp();
+	mine.expires_at := clock_timestamp() + CASE WHEN contested THEN interval '7 seconds' ELSE interval '90 seconds' END;
+	INSERT INTO jetbox.worker_handlers SELECT mine.*
+	ON CONFLICT (worker) DO UPDATE SET since = excluded.since, seen_at = excluded.seen_at, expires_at = excluded.expires_at;
+	PERFORM jetbox.forget_declarations();
+	PERFORM jetbox.release_unhandled(mine);
+END $$;
+
+-- withdraw_queue records that the process of a declaration has stopped taking messages.
+CREATE OR REPLACE FUNCTION jetbox.withdraw_queue(worker uuid) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	UPDATE jetbox.worker_handlers d SET expires_at = '-infinity' WHERE d.worker = $1;
+	SELECT jetbox.forget_declarations()
+$$;
+
+-- is_work_queue reports whether a stream is a work queue. The result is NULL if no relay of this database publishes to it.
+CREATE OR REPLACE FUNCTION jetbox.is_work_queue(stream text) RETURNS boolean
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+	SELECT s.queue FROM jetbox.relay_stream s WHERE s.name = $1
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.matches(text, text[]), jetbox.is_live(jetbox.worker_handlers) TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;

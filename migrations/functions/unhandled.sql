@@ -1,0 +1,83 @@
+-- Messages whose subject has no handler. They wait without using attempts, and become dead letters only after a timeout that
+-- outlasts a deployment.
+--
+-- A worker that receives such a message parks it in Postgres, like a paused message (subject_pauses.sql). If no consumer
+-- receives the subject, its messages stay in the work queue, where the relay notices them. Either way, the subject gets a row in
+-- jetbox.unhandled. Parked messages come back when a worker declares a handler for them, and otherwise several times per timeout.
+-- Once the timeout has passed for a subject that is still in the work queue, a worker's consumer receives that subject too, so that
+-- the worker can make the dead letters.
+
+-- note_unhandled records that subjects have messages but no handler, and returns those that had not been recorded before. Rows
+-- that were not renewed in time are deleted first, because their messages have finished or no worker has been running.
+CREATE OR REPLACE FUNCTION jetbox.note_unhandled(stream text, consumer text, subjects text[], suggestions text[], check_after interval) RETURNS SETOF text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+#variable_conflict use_column
+BEGIN
+	DELETE FROM jetbox.unhandled WHERE ctid = ANY (ARRAY (SELECT u.ctid FROM jetbox.unhandled u WHERE NOT jetbox.is_current(u) FOR UPDATE SKIP LOCKED));
+	RETURN QUERY WITH noted AS (
+		INSERT INTO jetbox.unhandled AS u (stream, subject, consumer, suggestion, until)
+		SELECT DISTINCT ON (s.subject) $1, s.subject, $2, nullif(s.suggestion, ''), clock_timestamp() + check_after
+		FROM unnest(subjects, suggestions) AS s (subject, suggestion) ORDER BY s.subject
+		ON CONFLICT ON CONSTRAINT unhandled_pkey DO UPDATE SET until = excluded.until, suggestion = excluded.suggestion WHERE u.until <= clock_timestamp()
+		RETURNING u.subject)
+	SELECT n.subject FROM noted n WHERE NOT EXISTS (SELECT FROM jetbox.unhandled u WHERE u.stream = $1 AND u.subject = n.subject);
+END $$;
+
+-- is_current reports whether a row of jetbox.unhandled still applies. It allows some time for parked messages to reach a worker again.
+CREATE OR REPLACE FUNCTION jetbox.is_current(u jetbox.unhandled) RETURNS boolean
+LANGUAGE sql STABLE AS $$
+	SELECT u.until > now() - interval '5 minutes'
+$$;
+
+-- unhandled_since returns since when a consumer has had no handler for a subject. It is NULL if the subject has not been recorded
+-- yet, or if a program that is not running at the moment has a handler for it.
+CREATE OR REPLACE FUNCTION jetbox.unhandled_since(stream text, consumer text, subject text) RETURNS timestamptz
+LANGUAGE sql STABLE AS $$
+	SELECT min(u.since) FROM jetbox.unhandled u
+	WHERE u.stream = $1 AND u.subject = $3 AND jetbox.is_current(u) AND (u.consumer = '' OR jetbox.shares_history($2, u.consumer))
+		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.stream = $1 AND jetbox.shares_history($2, d.consumer) AND jetbox.matches($3, d.known))
+$$;
+
+-- find_handlers tells a worker what to do with the messages of subjects that it has no handler for. The result "elsewhere" means
+-- that another running worker has a handler. waited is the time since the subject has had no handler, or zero.
+CREATE OR REPLACE FUNCTION jetbox.find_handlers(stream text, consumer text, subjects text[]) RETURNS TABLE (subject text, elsewhere boolean, waited interval)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+	SELECT s.subject,
+		EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND coalesce(d.stream, $1) = $1 AND s.subject ~ d.subjects AND jetbox.shares_history($2, d.consumer)),
+		coalesce(clock_timestamp() - jetbox.unhandled_since($1, $2, s.subject), '0')
+	FROM (SELECT DISTINCT unnest(subjects)) AS s (subject)
+$$;
+
+-- overdue_subjects returns the subjects that have been without a handler and without a consumer for longer than the timeout
+-- of every worker that is responsible for them.
+CREATE OR REPLACE FUNCTION jetbox.overdue_subjects(stream text) RETURNS text[]
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+	SELECT ARRAY (SELECT u.subject FROM jetbox.unhandled u WHERE u.stream = $1 AND u.consumer = '' AND (
+		SELECT bool_and(coalesce(jetbox.unhandled_since($1, d.consumer, u.subject) + d.timeout < now(), false))
+		FROM jetbox.worker_handlers d WHERE d.stream = $1 AND jetbox.is_live(d) AND jetbox.matches(u.subject, d.scope)))
+$$;
+
+-- explain_unhandled describes what a message on a subject without a handler is waiting for. It is NULL for other subjects.
+CREATE OR REPLACE FUNCTION jetbox.explain_unhandled(subject text) RETURNS text
+LANGUAGE sql STABLE SET enable_seqscan = on SET jit = off AS $$
+	SELECT 'a worker, because there is no handler for subject ' || u.subject || coalesce(' (did you mean ' || u.suggestion || '?)', '')
+	FROM jetbox.unhandled u WHERE u.subject = $1 AND jetbox.is_current(u) LIMIT 1
+$$;
+
+-- release_unhandled makes the messages due that have been waiting for the handlers of a declaration.
+CREATE OR REPLACE FUNCTION jetbox.release_unhandled(d jetbox.worker_handlers) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+	parked_until timestamptz;
+BEGIN
+	FOR parked_until IN DELETE FROM jetbox.unhandled u
+		WHERE u.stream = d.stream AND u.subject ~ d.subjects AND (u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)) RETURNING u.until
+	LOOP
+		PERFORM jetbox.reschedule_parked(parked_until), jetbox.announce();
+	END LOOP;
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.note_unhandled(text, text, text[], text[], interval), jetbox.unhandled_since(text, text, text), jetbox.find_handlers(text, text, text[]),
+	jetbox.overdue_subjects(text), jetbox.release_unhandled(jetbox.worker_handlers) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.note_unhandled(text, text, text[], text[], interval) TO jetbox_worker, jetbox_relay;
+GRANT EXECUTE ON FUNCTION jetbox.find_handlers(text, text, text[]), jetbox.overdue_subjects(text) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.is_current(jetbox.unhandled) TO jetbox_api, jetbox_operator;

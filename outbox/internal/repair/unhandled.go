@@ -1,0 +1,115 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/internal/words"
+)
+
+const (
+	// maxSubjects is the number of subjects in a stream above which it is too expensive to list them.
+	maxSubjects = 10_000
+	// maxUnhandled limits how many subjects are recorded at a time, because a consumer may have to receive all of them.
+	maxUnhandled = 100
+
+	programsSQL      = `SELECT program, consumers, known, scope, timeout, jetbox.is_live(d) AS live FROM jetbox.worker_handlers d WHERE stream = $1`
+	noteUnhandledSQL = `SELECT * FROM jetbox.note_unhandled($1, '', $2, $3, '10 seconds')`
+)
+
+// program is what a worker has declared about its whole configuration.
+type program struct {
+	Program                 string
+	Consumers, Known, Scope []string
+	Timeout                 time.Duration
+	Live                    bool
+}
+
+// NoteUnhandled records the subjects whose messages stay in a work queue because no worker has a handler for them.
+// migrations/functions/unhandled.sql explains what happens to these messages.
+func NoteUnhandled(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, stream string, log *slog.Logger) error {
+	asking, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	s, err := js.Stream(asking, stream)
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("look up stream %s: %w", stream, err)
+	}
+	if info := s.CachedInfo(); info.Config.Retention != jetstream.WorkQueuePolicy || info.State.Msgs == 0 || info.State.NumSubjects > maxSubjects {
+		return nil
+	}
+	programs, err := database.Collect[program](ctx, conn, "read the workers' handlers", programsSQL, stream)
+	if err != nil || len(programs) == 0 {
+		return err
+	}
+	subjects, err := withoutConsumer(asking, s, programs)
+	if err != nil {
+		return fmt.Errorf("find the subjects of stream %s that no consumer receives: %w", stream, err)
+	}
+	var known, scope []string
+	var timeout time.Duration
+	for _, p := range programs {
+		if known = append(known, p.Known...); p.Live {
+			scope, timeout = append(scope, p.Scope...), max(timeout, p.Timeout)
+		}
+	}
+	subjects = slices.DeleteFunc(subjects, func(s string) bool { return streams.AnyCovers(known, s) || !streams.AnyCovers(scope, s) })
+	if subjects = subjects[:min(len(subjects), maxUnhandled)]; len(subjects) == 0 {
+		return nil
+	}
+	suggestions := make([]string, len(subjects))
+	for i, subject := range subjects {
+		suggestions[i] = words.Nearest(subject, known)
+	}
+	rows, _ := conn.Query(ctx, noteUnhandledSQL, stream, subjects, suggestions) // CollectRows returns the query's error
+	first, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	for _, subject := range first {
+		streams.LogUnhandled(log, subject, words.Nearest(subject, known), timeout)
+	}
+	return err
+}
+
+// withoutConsumer returns the sorted subjects that have messages in s but no consumer. It ignores the consumers of queues that
+// their program has removed from its configuration.
+func withoutConsumer(ctx context.Context, s jetstream.Stream, programs []program) (subjects []string, err error) {
+	var taken []string
+	listed, list := 0, s.ListConsumers(ctx)
+	for c := range list.Info() {
+		listed++
+		ofProgram := func(p program) bool { return p.Program == c.Name || p.Program == c.Config.Metadata[streams.QueueOfKey] }
+		declared := func(p program) bool { return slices.Contains(p.Consumers, c.Name) }
+		if filters := streams.Filters(c.Config); len(filters) == 0 {
+			taken = append(taken, ">")
+		} else if !slices.ContainsFunc(programs, ofProgram) || slices.ContainsFunc(programs, declared) {
+			taken = append(taken, filters...)
+		}
+	}
+	isTaken := func(subject string) bool { return streams.AnyCovers(taken, subject) }
+	all := !slices.ContainsFunc(s.CachedInfo().Config.Subjects, func(pattern string) bool { return !isTaken(pattern) })
+	if list.Err() != nil || all || listed < s.CachedInfo().State.Consumers { // a consumer without a leader is not listed
+		return nil, list.Err()
+	}
+	info, err := s.Info(ctx, jetstream.WithSubjectFilter(">"))
+	if err != nil {
+		return nil, err
+	}
+	for subject := range info.State.Subjects {
+		if !isTaken(subject) && wire.CheckSubject(subject) == nil {
+			subjects = append(subjects, subject)
+		}
+	}
+	slices.Sort(subjects)
+	return subjects, nil
+}
