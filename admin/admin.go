@@ -24,6 +24,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
@@ -133,13 +134,12 @@ func (h *Handler) start(ctx context.Context, db *pgxpool.Pool) error {
 func (h *Handler) openPool(ctx context.Context, db *pgxpool.Pool, size int32) (*pgxpool.Pool, error) {
 	cfg := db.Config()
 	cfg.MaxConns, cfg.MinConns, cfg.MinIdleConns = size, 0, 0
-	database.OwnDriver(cfg.ConnConfig)
 	database.OwnSessions(&cfg.ConnConfig.Config)
-	pool, err := pgxpool.NewWithConfig(ctx, cfg)
+	opened, err := pool.New(ctx, cfg)
 	if err == nil {
-		h.pools = append(h.pools, pool)
+		h.pools = append(h.pools, opened)
 	}
-	return pool, err
+	return opened, err
 }
 
 // Close stops the background work and closes the Handler's connections.

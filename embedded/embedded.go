@@ -26,6 +26,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/node"
@@ -150,7 +151,7 @@ func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err
 	}
 	own := node.WorkerPool(a.db, cfg.Worker)
 	own.BeforeConnect, own.MinConns, own.MinIdleConns = a.beforeConnect, 0, 0
-	if a.pool, err = pgxpool.NewWithConfig(context.Background(), own); err != nil {
+	if a.pool, err = pool.New(context.Background(), own); err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
 	if a.worker, err = inbox.NewWorker(a.pool, a.nats.Dial("worker"), cfg.Worker, handlers...); err != nil {

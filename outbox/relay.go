@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
@@ -34,8 +35,8 @@ var (
 	ErrSubscription = errors.New("subscription")
 )
 
-// NewRelay returns a relay of the database that db describes, which must be the primary and reached without a pooler.
-// Several may run: one leads, the others stand by.
+// NewRelay returns a relay of the database that db describes, which must be the primary and reached directly or through a
+// pooler in session mode. Several may run: one leads, the others stand by.
 func NewRelay(db *pgx.ConnConfig, dial Dialer, cfg RelayConfig) (*Relay, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -56,8 +57,8 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 		err := l.lead(ctx)
 		r.connected = l.connected
 		healthy := r.Ready(ctx) == nil
-		// A wrong stream configuration is fatal at start. Later, an operator is probably changing it.
-		fatal := errors.Is(err, streams.ErrConfig) && !r.connected
+		// A wrong configuration is fatal at start. Later, an operator is probably changing it.
+		fatal := (errors.Is(err, streams.ErrConfig) || errors.Is(err, database.ErrPooler)) && !r.connected
 		if fatal || ctx.Err() != nil {
 			return wait.UnlessDone(ctx, fmt.Errorf("outbox: %w", err))
 		}

@@ -170,7 +170,7 @@ func report(w console, err error) int {
 // toCorrect are errors about what a person has written or made.
 var toCorrect = []error{
 	jobfilter.ErrInvalid, message.ErrPayloadsForbidden,
-	streams.ErrConfig, inbox.ErrConsumer, inbox.ErrFunction, database.ErrParameter, api.ErrTokenExists, api.ErrTokenRefused, api.ErrNoToken,
+	streams.ErrConfig, inbox.ErrConsumer, inbox.ErrFunction, database.ErrParameter, database.ErrPooler, api.ErrTokenExists, api.ErrTokenRefused, api.ErrNoToken,
 }
 
 func exitCode(err error) int {

@@ -67,6 +67,7 @@ type settings struct {
 	lastTraces func()               // sends them
 	api        *api.API             // nil: this daemon has none
 	pages      *dashboard.Dashboard
+	workerPool int32 // the size of the worker's pool
 	release    []func()
 }
 

@@ -18,9 +18,12 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/telemetry"
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
+	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/node"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -53,11 +56,11 @@ func (s *settings) close() {
 func (s *settings) pool(ctx context.Context, db *pgxpool.Config, conns int32) (*pgxpool.Pool, error) {
 	db = db.Copy()
 	db.MaxConns = conns
-	pool, err := pgxpool.NewWithConfig(ctx, db)
+	opened, err := pool.New(ctx, db)
 	if err == nil {
-		s.release = append(s.release, pool.Close)
+		s.release = append(s.release, opened.Close)
 	}
-	return pool, err
+	return opened, err
 }
 
 func (s *settings) checkRelay() {
@@ -102,13 +105,13 @@ func (s *settings) newRelay(db *pgx.ConnConfig) (*outbox.Relay, error) {
 }
 
 func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Worker, error) {
-	size := int32(s.worker.Connections())
+	s.workerPool = int32(s.worker.Connections())
 	if setsPoolSize(db) {
-		size = max(size, db.MaxConns)
+		s.workerPool = max(s.workerPool, db.MaxConns)
 	}
 	db = node.WorkerPool(db, s.worker)
 	db.ConnConfig.AfterConnect = nil // handlers get the database's default session settings
-	pool, err := s.pool(ctx, db, size)
+	pool, err := s.pool(ctx, db, s.workerPool)
 	if err != nil {
 		return nil, err
 	}
@@ -196,7 +199,14 @@ func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Hea
 		}
 		return nil
 	}
-	return s.beat(db, s.relay.Owner, "relay", trouble, func() daemon.Details { return daemon.Details{PerSecond: published()} })
+	own := 2          // for the lease and this heartbeat
+	if s.api != nil { // jetbox up also serves the API, and follows the leader's NATS server
+		own += api.MaxConns + dashboard.MaxConns + 1
+	}
+	asLeader := 3 + 2*max(len(s.relay.Streams), 1) + len(s.relay.Subscriptions)
+	return s.beat(db, s.relay.Owner, "relay", trouble, func() daemon.Details {
+		return daemon.Details{PerSecond: published(), Connections: own, AsLeader: asLeader}
+	})
 }
 
 func (s *settings) beat(db *pgx.ConnConfig, name, kind string, trouble func() error, details func() daemon.Details) daemon.Heartbeat {

@@ -54,15 +54,22 @@ func (s *settings) workerBeats(db *pgx.ConnConfig, worker *inbox.Worker) (beats 
 			unselected[h.Subject] = h.QueueName()
 		}
 	}
-	for _, queue := range s.queues {
+	conn := new(daemon.Conn)
+	for i, queue := range s.queues {
+		connections := 0
+		if i == 0 {
+			connections = int(s.workerPool) + 2 // for the list of running calls and the heartbeats
+		}
 		consumer, attempts := streams.QueueConsumer(s.worker.Consumer, queue), s.maxAttempts(queue)
 		processed := telemetry.RateOf(s.metrics, "inbox_processed_messages_total", prometheus.Labels{"consumer": consumer, "outcome": "committed"})
-		beats = append(beats, s.beat(db, processName(), "worker", worker.Trouble, func() daemon.Details {
+		beat := s.beat(db, processName(), "worker", worker.Trouble, func() daemon.Details {
 			return daemon.Details{
-				PerSecond: processed(), Attempts: attempts, Stream: s.worker.Stream, Consumer: consumer, Unselected: unselected,
+				PerSecond: processed(), Attempts: attempts, Stream: s.worker.Stream, Consumer: consumer, Unselected: unselected, Connections: connections,
 				InHand: int(telemetry.Sum(s.metrics, "inbox_in_flight_messages", prometheus.Labels{"consumer": consumer})),
 			}
-		}))
+		})
+		beat.Conn = conn
+		beats = append(beats, beat)
 	}
 	return beats
 }

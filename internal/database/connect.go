@@ -23,11 +23,43 @@ var ErrUnreachable = errors.New("unreachable")
 var ErrParameter = errors.New("the database URL has an unknown parameter or an invalid parameter value: correct it, and quote the " +
 	"password if it contains a space")
 
-// Open opens a connection with the options of OwnDriver. It does not change cfg.
+// This file and package pool open all of jetbox's connections, so that none of them changes a session that other clients share.
+
+// Open opens a connection for jetbox's own statements, which may go through any pooler. It does not change cfg.
 func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	cfg = cfg.Copy()
 	OwnDriver(cfg)
+	OwnSessions(&cfg.Config)
+	conn, err := connect(ctx, cfg)
+	if err != nil || cfg.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement {
+		return conn, err
+	}
+	shared, err := sharesSession(ctx, conn.PgConn(), &cfg.Config)
+	if err == nil && !shared {
+		return conn, nil
+	}
+	_ = conn.Close(ctx) // it has only read
+	if err != nil {
+		return nil, err
+	}
+	cfg.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe // a prepared statement would stay behind in the session
+	return connect(ctx, cfg)
+}
+
+// OpenSession opens a connection that has a session of its own, with the settings of LastingSessions, or returns
+// ErrPooler. It does not change cfg.
+func OpenSession(ctx context.Context, cfg *pgx.ConnConfig, settings map[string]string) (*pgx.Conn, error) {
+	cfg = cfg.Copy()
+	LastingDriver(cfg)
+	LastingSessions(&cfg.Config, settings)
+	return connect(ctx, cfg)
+}
+
+func connect(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	conn, err := pgx.ConnectConfig(ctx, cfg)
+	if errors.Is(err, ErrPooler) {
+		return nil, ErrPooler
+	}
 	_, connecting := errors.AsType[*pgconn.ConnectError](err)
 	if connecting && slices.Contains([]string{"42704", "22023"}, Code(err)) {
 		return nil, ErrParameter

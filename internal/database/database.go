@@ -160,8 +160,8 @@ var advices = []advice{
 	{"42P05", nil, throughPooler},
 }
 
-const throughPooler = "a connection pooler is losing prepared statements: point DATABASE_URL directly at Postgres, or add " +
-	"default_query_exec_mode=cache_describe to it"
+const throughPooler = "a connection pooler is losing prepared statements: connect directly to Postgres, or add " +
+	"default_query_exec_mode=cache_describe to the pool's URL"
 
 type explained struct {
 	error

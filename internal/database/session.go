@@ -15,7 +15,7 @@ import (
 // place that says what our own statements need instead:
 //
 //   - OwnSessions and LastingSessions are for connections on which nothing else runs: of the relay, the API, the commands
-//     and migrations.
+//     and migrations. They change a session only after they have checked that no other client shares it.
 //   - Transact is for a transaction of ours on any connection: of a pool that a Go program gave us, or through PgBouncer.
 //   - BeginShared, OursSQL and TheirsSQL are for the worker's transactions, in which handlers of the application run.
 //
@@ -40,28 +40,46 @@ var sessionNeeds = map[string]string{
 	"bytea_output":                        "hex",
 }
 
-// OwnSessions has each new session of cfg say what our statements need. A session through a connection pooler says
-// nothing: what it sets could stay behind for the pooler's other clients.
+// OwnSessions gives each new direct session of cfg the settings that our statements need. Sessions behind a connection
+// pooler are left as they are.
 func OwnSessions(cfg *pgconn.Config) {
-	// A pooler begins a connection with a process ID of its own making.
-	onConnect(cfg, func(conn *pgconn.PgConn) string {
-		return sessionSQL(nil) + fmt.Sprintf(" AND pg_backend_pid() = %d", conn.PID())
+	onConnect(cfg, func(ctx context.Context, conn *pgconn.PgConn) error { return setIfDirect(ctx, conn, nil) })
+}
+
+// LastingSessions is like OwnSessions, but for connections that hold locks or listen, and it adds the settings in more.
+// It also accepts a pooler in session mode. Connecting through any other pooler fails with ErrPooler.
+func LastingSessions(cfg *pgconn.Config, more map[string]string) {
+	onConnect(cfg, func(ctx context.Context, conn *pgconn.PgConn) error {
+		if err := setIfDirect(ctx, conn, more); err != nil || conn.CustomData()[directKey] != nil {
+			return err
+		}
+		if err := requireSession(ctx, conn, cfg); err != nil {
+			return err
+		}
+		return conn.Exec(ctx, sessionSQL(more)).Close()
 	})
 }
 
-// LastingSessions is OwnSessions with more settings, for those who hold locks or listen. They never use a pooler.
-func LastingSessions(cfg *pgconn.Config, more map[string]string) {
-	onConnect(cfg, func(*pgconn.PgConn) string { return sessionSQL(more) })
+// directKey is present in the CustomData of a connection that is known to have no pooler.
+const directKey = "jetbox.direct"
+
+// setIfDirect applies the settings only if the server process is the one that was announced when conn was opened.
+func setIfDirect(ctx context.Context, conn *pgconn.PgConn, more map[string]string) error {
+	results, err := conn.Exec(ctx, sessionSQL(more)+fmt.Sprintf(" AND pg_backend_pid() = %d", conn.PID())).ReadAll()
+	if err == nil && len(results[0].Rows) > 0 {
+		conn.CustomData()[directKey] = true
+	}
+	return err
 }
 
-// onConnect runs sql first in each new session of cfg. Of two calls, the last one counts.
-func onConnect(cfg *pgconn.Config, sql func(*pgconn.PgConn) string) {
+// onConnect calls setUp first in each new session of cfg. Of two calls, the last one counts.
+func onConnect(cfg *pgconn.Config, setUp func(context.Context, *pgconn.PgConn) error) {
 	const done = "jetbox.session"
 	before := cfg.AfterConnect
 	cfg.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
 		if conn.CustomData()[done] == nil {
 			conn.CustomData()[done] = true
-			if _, err := conn.Exec(ctx, sql(conn)).ReadAll(); err != nil {
+			if err := setUp(ctx, conn); err != nil {
 				return fmt.Errorf("set up the session: %w", err)
 			}
 		}

@@ -75,16 +75,6 @@ func TestOwnSessions_SayWhatOurStatementsNeedWhateverTheDatabaseSays(t *testing.
 	}
 }
 
-// What a session sets behind PgBouncer in transaction mode would meet other clients of it.
-func TestOwnSessions_LeaveThoseOfAPoolerAlone(t *testing.T) {
-	t.Parallel()
-	db := testenv.Pooled(strangeDatabase(t))
-	database.OwnSessions(&db.Config)
-	if got := setting(t, connect(t, db), "statement_timeout"); got != "7s" {
-		t.Errorf("statement_timeout is %s, want the database's 7s", got)
-	}
-}
-
 func TestLastingSessions_HaveSettingsOfTheirOwn(t *testing.T) {
 	t.Parallel()
 	db := strangeDatabase(t)

@@ -50,9 +50,7 @@ func (c Config) connect(ctx context.Context) (*pgx.Conn, error) {
 		return nil, err
 	}
 	cfg.RuntimeParams["application_name"] = "jetbox member query"
-	database.LastingDriver(cfg)
-	database.LastingSessions(&cfg.Config, nil)
-	conn, err := pgx.ConnectConfig(ctx, cfg)
+	conn, err := database.OpenSession(ctx, cfg, nil)
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres: %w", err)
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -62,7 +61,6 @@ func (n NATS) RelayConfig(db *pgx.ConnConfig, cfg outbox.RelayConfig) outbox.Rel
 // WorkerPool returns a copy of db that suits a worker with the configuration cfg.
 func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	db = db.Copy()
-	database.OwnDriver(db.ConnConfig)
 	db.ConnConfig.OnNotice = inbox.OnNotice
 	db.MaxConns = int32(cfg.Connections())
 	return db

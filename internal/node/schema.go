@@ -23,7 +23,7 @@ type Schema struct {
 }
 
 // Prepare waits for Postgres, and calls Migrate if the schema is out of date. A current schema therefore needs no DDL privileges.
-// If the server stops meanwhile, Prepare starts again.
+// If the server stops meanwhile, Prepare starts again. It refuses a pooler in transaction mode.
 //
 // Prepare returns the role that the pool's AfterConnect hook switches to, or an empty string if the hook does not switch roles.
 func (s Schema) Prepare(ctx context.Context) (role string, err error) {
@@ -56,6 +56,9 @@ func (s Schema) try(ctx context.Context) (role string, err error) {
 		}
 		_ = conn.Close(ctx) // the connection was only used for reading
 	}()
+	if err := database.RequireSession(ctx, conn); err != nil { // for the relay of this process
+		return "", err
+	}
 	if s.DB.AfterConnect != nil {
 		if err := s.DB.AfterConnect(ctx, conn); err != nil {
 			return "", fmt.Errorf("AfterConnect: %w", err)

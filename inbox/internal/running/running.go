@@ -141,9 +141,7 @@ func connectAs(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	database.OwnDriver(conn)
-	database.OwnSessions(&conn.Config)
-	return pgx.ConnectConfig(ctx, conn)
+	return database.Open(ctx, conn)
 }
 
 // write updates the rows to match the long-running calls in long, and stops the calls whose message was cancelled.

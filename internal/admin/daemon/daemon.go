@@ -13,7 +13,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/jetboxhq/jetbox/internal/admin/doctor"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/migrations"
@@ -82,7 +81,7 @@ func (w *WhenMigrated) Run(ctx context.Context) error {
 		if err == nil {
 			return w.Service.Run(ctx)
 		}
-		if errors.Is(err, migrations.ErrVersion) || errors.Is(err, database.ErrParameter) {
+		if errors.Is(err, migrations.ErrVersion) || errors.Is(err, database.ErrParameter) || errors.Is(err, database.ErrPooler) {
 			return err
 		}
 		if ctx.Err() == nil && !wait.Alike(err, logged) {
@@ -104,9 +103,10 @@ func (w *WhenMigrated) check(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = conn.Close(ctx) }() // the connection was only used for reading
-	pooler, err := doctor.Pooler(ctx, conn)
-	if err != nil {
-		return err
+	if w.Role == "jetbox_relay" {
+		if err := database.RequireSession(ctx, conn); err != nil {
+			return err
+		}
 	}
 	err = database.Explain(migrations.Check(ctx, conn))
 	if database.IsForbidden(err) {
@@ -116,14 +116,7 @@ func (w *WhenMigrated) check(ctx context.Context) error {
 		}
 		err = fmt.Errorf("%w: run GRANT %s TO %s", err, w.Role, pgx.Identifier{who}.Sanitize())
 	}
-	if pooler == nil {
-		return err
-	}
-	if err != nil {
-		return fmt.Errorf("%s: %s: %w", pooler.Found, pooler.Fix, err)
-	}
-	w.Logger.LogAttrs(ctx, slog.LevelError, pooler.Found, slog.String("fix", pooler.Fix))
-	return nil
+	return err
 }
 
 // Again restarts a service after a temporary error.

@@ -1,9 +1,12 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -21,6 +24,7 @@ const (
 // Heartbeat is a Service that maintains a daemon's row in jetbox.daemon, for the dashboard and jetbox status.
 type Heartbeat struct {
 	DB      *pgx.ConnConfig
+	Conn    *Conn  // shared with the other heartbeats of the process; nil means a connection of its own
 	Name    string // unique among all processes
 	Kind    string // relay or worker
 	Host    string
@@ -35,6 +39,11 @@ type Details struct {
 	Trouble   string  `json:"trouble,omitempty"` // the error that blocks the daemon, if any
 	Ended     bool    `json:"ended,omitempty"`   // the daemon has exited because of Trouble
 	PerSecond float64 `json:"per_second"`        // the rate of published or processed messages since the last heartbeat
+
+	// Connections is the most connections to Postgres that the daemon opens. Only one queue of a worker reports it.
+	Connections int `json:"connections,omitempty"`
+	// AsLeader is how many more connections a relay opens while it is the leader.
+	AsLeader int `json:"leader_connections,omitempty"`
 
 	// The remaining fields are set only by workers.
 	Stream   string         `json:"stream,omitempty"`
@@ -64,13 +73,15 @@ ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp(), details = excluded
 // Run writes heartbeats until ctx is done. It then deletes the row, or records the error if a service has failed. It does not
 // report an unreachable database, because the daemon's other services do.
 func (h Heartbeat) Run(ctx context.Context) error {
-	var conn *pgx.Conn
+	conn, written := cmp.Or(h.Conn, new(Conn)), false
+	conn.users.Add(1)
+	defer conn.leave(ctx)
 	for alive := true; alive; {
 		limited, cancel := context.WithTimeout(ctx, beatEvery)
 		details := h.Details()
 		details.Trouble = h.trouble()
-		var err error
-		conn, err = h.exec(limited, conn, beatSQL, h.Name, h.Kind, h.Host, h.Version, details)
+		connected, err := h.exec(limited, conn, beatSQL, h.Name, h.Kind, h.Host, h.Version, details)
+		written = written || connected
 		cancel()
 		if err != nil || details.Trouble != "" {
 			alive = wait.Sleep(ctx, beatAgain)
@@ -81,7 +92,7 @@ func (h Heartbeat) Run(ctx context.Context) error {
 		}
 	}
 	failed, isFailure := errors.AsType[failure](context.Cause(ctx))
-	if conn == nil && !isFailure {
+	if !written && !isFailure {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
@@ -89,14 +100,11 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	if isFailure {
 		details := h.Details()
 		details.Trouble, details.Ended = failed.Error(), true
-		conn, _ = h.exec(ctx, conn, failSQL, h.Name, h.Kind, h.Host, h.Version, details) // exec logs the error
+		_, _ = h.exec(ctx, conn, failSQL, h.Name, h.Kind, h.Host, h.Version, details) // exec logs the error
 	} else {
-		conn, _ = h.exec(ctx, conn, endSQL, h.Name)
+		_, _ = h.exec(ctx, conn, endSQL, h.Name)
 	}
-	if conn == nil {
-		return nil
-	}
-	return conn.Close(ctx)
+	return nil
 }
 
 func (h Heartbeat) trouble() string {
@@ -109,25 +117,43 @@ func (h Heartbeat) trouble() string {
 	return ""
 }
 
-// exec runs sql on conn, reconnecting first if conn is nil or broken. It returns the connection to use next time.
-func (h Heartbeat) exec(ctx context.Context, conn *pgx.Conn, sql string, args ...any) (_ *pgx.Conn, err error) {
+// Conn is a connection that several heartbeats share. The zero value is ready to use.
+type Conn struct {
+	users atomic.Int32
+	mu    sync.Mutex
+	conn  *pgx.Conn
+}
+
+// leave closes the connection when its last heartbeat has stopped.
+func (c *Conn) leave(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.users.Add(-1) == 0 && c.conn != nil {
+		_ = c.conn.Close(ctx) // the server notices a closed socket too
+	}
+}
+
+// exec runs sql on c, and reconnects if necessary. connected reports whether sql may have reached the server.
+func (h Heartbeat) exec(ctx context.Context, c *Conn, sql string, args ...any) (connected bool, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	defer func() {
 		if err != nil {
 			h.Logger.LogAttrs(ctx, slog.LevelDebug, "writing the heartbeat failed", slog.Any("error", err))
 		}
 	}()
-	if conn != nil {
-		if _, err = conn.Exec(ctx, sql, args...); !conn.IsClosed() {
-			return conn, err
+	if connected = c.conn != nil; connected {
+		if _, err = c.conn.Exec(ctx, sql, args...); !c.conn.IsClosed() {
+			return true, err
 		}
 	}
-	anew, err := pgx.ConnectConfig(ctx, h.DB)
-	if err != nil {
-		// Return the old connection, because a non-nil conn tells Run that there may be a row to delete.
-		return conn, err
+	if c.conn, err = database.Open(ctx, h.DB); err != nil {
+		return connected, err
 	}
-	_, err = anew.Exec(ctx, sql, args...)
-	return anew, err
+	_, err = c.conn.Exec(ctx, sql, args...)
+	return true, err
 }
 
 // Alive is a daemon's row in jetbox.daemon.

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
@@ -105,7 +106,7 @@ func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	if u.conn == nil {
-		if u.conn, err = pgx.ConnectConfig(ctx, u.DB); err != nil {
+		if u.conn, err = database.Open(ctx, u.DB); err != nil {
 			return l, err
 		}
 	}

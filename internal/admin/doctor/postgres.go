@@ -22,16 +22,15 @@ type look struct {
 	sql  string
 }
 
-// Examine checks the server, the session of conn and, if the schema version is right, jetbox's tables. If conn goes through a
-// connection pooler, Examine reports only the pooler, because the other results would be unreliable.
-func Examine(ctx context.Context, conn *pgx.Conn, cfg Config) (found []Finding, err error) {
-	pooler, err := Pooler(ctx, conn)
+// Examine checks the server, the session of conn and, if the schema version is right, jetbox's tables.
+func Examine(ctx context.Context, conn *pgx.Conn, cfg Config) ([]Finding, error) {
+	shared, err := database.SharesSession(ctx, conn)
 	if err != nil {
 		return nil, err
 	}
-	if pooler != nil {
-		return []Finding{*pooler}, nil
-	}
+	var found findings
+	found.note(shared, Note, "pooler", "DATABASE_URL leads through a connection pooler in transaction mode, which suits only workers, the API and commands",
+		"give jetbox relay, jetbox up and jetbox migrate a URL that leads directly to Postgres, or to a pooler in session mode")
 	schema := migrations.Check(ctx, conn)
 	// An error caused by row level security is skipped here, because a later check lists the affected tables.
 	if schema != nil && !database.IsRowSecurity(schema) {
@@ -85,27 +84,6 @@ func (f *findings) foreign(ctx context.Context, conn *pgx.Conn) error {
 			"ALTER "+name+" SET SCHEMA public; then run jetbox migrate up")
 	}
 	return err
-}
-
-const backendSQL = `SELECT pg_backend_pid()`
-
-// Pooler returns a finding if there is a connection pooler between this process and Postgres, and nil otherwise. Call it first,
-// because a pooler makes all other information about the session unreliable.
-func Pooler(ctx context.Context, conn *pgx.Conn) (*Finding, error) {
-	// Use the low-level connection, because pgx needs either prepared statements or standard_conforming_strings, and neither is
-	// known to work yet.
-	results, err := conn.PgConn().Exec(ctx, backendSQL).ReadAll()
-	if err != nil {
-		return nil, fmt.Errorf("check for a connection pooler: %w", err)
-	}
-	// A pooler reports a made-up process ID at connection time, so a matching ID means that the connection is direct.
-	if pid := string(results[0].Rows[0][0]); pid == fmt.Sprint(conn.PgConn().PID()) {
-		return nil, nil
-	}
-	return &Finding{
-		Error, "pooler", "a connection pooler, such as PgBouncer, is between jetbox and Postgres, which breaks locks, notifications and prepared statements",
-		"point DATABASE_URL directly at Postgres",
-	}, nil
 }
 
 // encryption checks the actual connection instead of its settings, because sslmode=prefer allows both TLS and plain text.

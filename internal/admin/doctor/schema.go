@@ -31,13 +31,33 @@ SELECT 'error', 'primary_key', format('jetbox.%I has no primary key, so duplicat
 FROM pg_class c WHERE relnamespace = 'jetbox'::regnamespace AND relname = ANY ('{scheduled,repeat,subject,batch,batch_member,inbox,large_payload}')
 	AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisprimary) ORDER BY relname`},
 
+	// Only the relays and workers of the binary report their limits. All other sessions are counted as they are now.
+	{"the number of connections", `
+SELECT 'warning', 'connections',
+	format('the running jetbox processes can open %s connections, and other clients have %s open, but the server accepts only %s', ours, others, allowed),
+	'run fewer processes, lower worker.concurrency or pool_max_conns, or raise max_connections'
+FROM (
+	SELECT coalesce(sum((details ->> 'connections')::int), 0) + coalesce(max((details ->> 'leader_connections')::int), 0) AS ours
+	FROM jetbox.daemon WHERE seen_at > now() - interval '90 seconds' AND details ->> 'ended' IS NULL
+) d, (
+	SELECT count(*) AS others FROM pg_stat_activity WHERE datname IS NOT NULL AND usesysid IS NOT NULL AND pid <> pg_backend_pid()
+		AND NOT (datname = current_database() AND application_name ~ '^jetbox (up|worker|relay|member)')
+) a, (
+	SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+		- coalesce(current_setting('reserved_connections', true)::int, 0) AS allowed
+) s WHERE ours > 0 AND ours + others > allowed`},
+
+	// This check avoids pg_publication_tables, which locks every published table since PostgreSQL 16. Publications of a
+	// schema are found through pg_depend, because PostgreSQL 14 does not have their catalog.
 	// Postgres rejects UPDATE and DELETE on a published table that has no replica identity.
 	{"publications", `
 SELECT DISTINCT 'error', 'publication', format('a publication includes %s, which has no replica identity, so Postgres rejects updates and deletes on it', c.oid::regclass),
 	format('ALTER TABLE %s REPLICA IDENTITY FULL, or exclude the jetbox schema from the publication', c.oid::regclass)
-FROM pg_publication p JOIN pg_publication_tables t USING (pubname)
-JOIN pg_class c ON c.relname = t.tablename AND c.relnamespace = 'jetbox'::regnamespace
-WHERE t.schemaname = 'jetbox' AND (p.pubupdate OR p.pubdelete) AND (c.relreplident = 'n' OR c.relreplident IN ('d', 'i') AND NOT EXISTS (
+FROM pg_publication p JOIN pg_class c ON c.relnamespace = 'jetbox'::regnamespace AND c.relkind = 'r' AND c.relpersistence = 'p'
+WHERE (p.puballtables OR EXISTS (SELECT FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid IN (c.oid, pg_partition_root(c.oid)))
+		OR EXISTS (SELECT FROM pg_depend a JOIN pg_depend b USING (classid, objid)
+			WHERE (a.refclassid, a.refobjid, b.refclassid, b.refobjid) = (p.tableoid, p.oid, 'pg_namespace'::regclass, c.relnamespace)))
+	AND (p.pubupdate OR p.pubdelete) AND (c.relreplident = 'n' OR c.relreplident IN ('d', 'i') AND NOT EXISTS (
 	SELECT FROM pg_index i WHERE i.indrelid = c.oid AND CASE c.relreplident WHEN 'd' THEN i.indisprimary ELSE i.indisreplident END))`},
 
 	{"foreign triggers", `

@@ -13,17 +13,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-func TestPostgres_FindsAPoolerInBetween(t *testing.T) {
-	t.Parallel()
-	db := testenv.Pooled(plain(t))
-	if got, err := doctor.Pooler(t.Context(), connect(t, db)); err != nil || got == nil || got.Check != "pooler" {
-		t.Errorf("found %v, %v, want the pooler", got, err)
-	}
-	if got, err := doctor.Pooler(t.Context(), connect(t, plain(t))); err != nil || got != nil {
-		t.Errorf("found %v, %v, want nothing without one", got, err)
-	}
-}
-
 // A server that starts with a standby.signal file is a standby. It accepts read-only queries even though it has no
 // primary.
 func TestPostgres_FindsAStandby(t *testing.T) {

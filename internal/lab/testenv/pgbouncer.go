@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -85,13 +86,15 @@ UNION ALL SELECT 'advisory lock ' || objid FROM pg_locks WHERE locktype = 'advis
 // occupies all of these connections at once.
 func (p PgBouncer) WantUnchanged(t testing.TB) {
 	t.Helper()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), time.Minute) // the test may be cleaning up
+	defer cancel()
 	for range p.size {
-		conn, err := pgconn.Connect(t.Context(), p.URL)
+		conn, err := pgconn.Connect(ctx, p.URL)
 		require(t, "connect to PgBouncer", err)
-		defer conn.Close(t.Context())
-		results, err := conn.Exec(t.Context(), "BEGIN; "+leftoversSQL).ReadAll()
+		defer conn.Close(ctx)
+		results, err := conn.Exec(ctx, "BEGIN; "+leftoversSQL).ReadAll()
 		require(t, "inspect a pooled connection", err)
-		defer func() { require(t, "release a pooled connection", conn.Exec(t.Context(), "ROLLBACK").Close()) }()
+		defer func() { require(t, "release a pooled connection", conn.Exec(ctx, "ROLLBACK").Close()) }()
 		for _, row := range results[1].Rows {
 			t.Errorf("a pooled connection was left with %s", row[0])
 		}

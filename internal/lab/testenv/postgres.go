@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgproto3"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/lab/failover"
@@ -254,28 +253,6 @@ func MovingPostgres(t testing.TB, with ...string) (*failover.Postgres, *pgxpool.
 	_, err = migrations.Up(t.Context(), pool.Config().ConnConfig)
 	require(t, "migrate", err)
 	return p, pool
-}
-
-// Pooled returns a copy of db whose connections appear to go through PgBouncer: like PgBouncer, it reports a made-up
-// process ID for each connection.
-func Pooled(db *pgx.ConnConfig) *pgx.ConnConfig {
-	db = db.Copy()
-	db.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend { return pgproto3.NewFrontend(pooler{r}, w) }
-	return db
-}
-
-type pooler struct{ io.Reader }
-
-const keyData = "K\x00\x00\x00\x0c"
-
-func (p pooler) Read(b []byte) (int, error) {
-	n, err := p.Reader.Read(b)
-	for i := 0; i+len(keyData) < n; i++ {
-		if string(b[i:i+len(keyData)]) == keyData {
-			b[i+len(keyData)+3] ^= 1
-		}
-	}
-	return n, err
 }
 
 // Releases returns the names of all releases, oldest first. The argument root is the path of the module's root directory.

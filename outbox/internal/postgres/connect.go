@@ -29,26 +29,20 @@ var LedgerSettings = map[string]string{"synchronous_commit": "off", "enable_seqs
 func Connect(ctx context.Context, db *pgx.ConnConfig, role string, settings map[string]string) (*pgx.Conn, error) {
 	cfg := db.Copy()
 	cfg.RuntimeParams["application_name"] = "jetbox relay " + role
-	maps.Copy(cfg.RuntimeParams, sessionParams)
 	cfg.ValidateConnect = onPrimary
-	// A relay that is frozen or whose machine has died may still hold locks. The timeout releases them for the next
-	// relay.
-	limits := map[string]string{"idle_in_transaction_session_timeout": "5s"}
-	maps.Copy(limits, settings)
-	database.LastingDriver(cfg)
-	database.LastingSessions(&cfg.Config, limits)
-	conn, err := pgx.ConnectConfig(ctx, cfg)
+	all := maps.Clone(sessionSettings)
+	maps.Copy(all, settings)
+	conn, err := database.OpenSession(ctx, cfg, all)
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres: %w", err)
 	}
 	return conn, nil
 }
 
-// sessionParams are sent as startup parameters. A connection pooler rejects them, which is intended, because the relay's
-// session locks would not work through a pooler. JIT is off because compiling one of the relay's statements takes longer
-// than running it.
-var sessionParams = map[string]string{
-	"jit": "off", "synchronous_commit": "on",
+// sessionSettings apply to all of the relay's connections. JIT is off because compiling one of the relay's statements takes
+// longer than running it. The timeouts release the locks of a relay that is frozen or whose machine has died.
+var sessionSettings = map[string]string{
+	"jit": "off", "synchronous_commit": "on", "idle_in_transaction_session_timeout": "5s",
 	"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "2", "tcp_keepalives_count": "3", "tcp_user_timeout": "10s",
 }
 

@@ -1,0 +1,39 @@
+// Package pool opens jetbox's connection pools. It is separate from package database so that producers do not link pgxpool.
+package pool
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// New returns a pool whose connections may go through any pooler. It does no I/O, and does not change cfg. The
+// sessions have the database's settings, unless the caller has applied database.OwnSessions to cfg.
+func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
+	cfg = cfg.Copy()
+	database.OwnDriver(cfg.ConnConfig)
+	hook := cfg.BeforeConnect
+	var mode atomic.Int32 // the query mode that database.Open has chosen, or zero before the first connection
+	cfg.BeforeConnect = func(ctx context.Context, next *pgx.ConnConfig) error {
+		if hook != nil {
+			if err := hook(ctx, next); err != nil {
+				return err
+			}
+		}
+		if mode.Load() == 0 {
+			conn, err := database.Open(ctx, next)
+			if err != nil {
+				return err
+			}
+			mode.Store(int32(conn.Config().DefaultQueryExecMode))
+			_ = conn.Close(ctx) // it has only read
+		}
+		next.DefaultQueryExecMode = pgx.QueryExecMode(mode.Load())
+		return nil
+	}
+	return pgxpool.NewWithConfig(ctx, cfg)
+}

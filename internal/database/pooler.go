@@ -1,0 +1,124 @@
+package database
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// ErrPooler means that a connection shares its session with other clients, although it needs one of its own.
+var ErrPooler = errors.New("the database URL leads through a connection pooler in transaction mode, such as PgBouncer, " +
+	"but the relay and migrations need a session of their own: use a URL that leads directly to Postgres, or to a pooler in session mode")
+
+const (
+	// witnesses is how many more connections a probe opens. If a load balancer spreads connections over up to this many
+	// poolers, two of the connections still reach the same one.
+	witnesses = 4
+	// probeTimeout is how long a probe waits for a connection, which a full pool in session mode never grants.
+	probeTimeout = 3 * time.Second
+	probeValid   = time.Minute
+)
+
+// probes caches the result of probing each pooler, by address, user and database.
+var probes sync.Map
+
+type probeResult struct {
+	shared bool
+	at     time.Time
+}
+
+// SharesSession reports whether conn goes through a pooler that hands its session to other clients between transactions.
+// It changes nothing in the session.
+func SharesSession(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	return sharesSession(ctx, conn.PgConn(), &conn.Config().Config)
+}
+
+// RequireSession returns ErrPooler unless conn has a session of its own.
+func RequireSession(ctx context.Context, conn *pgx.Conn) error {
+	return requireSession(ctx, conn.PgConn(), &conn.Config().Config)
+}
+
+func requireSession(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config) error {
+	shared, err := sharesSession(ctx, conn, cfg)
+	if shared {
+		return ErrPooler
+	}
+	return err
+}
+
+func sharesSession(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config) (bool, error) {
+	if conn.CustomData()[directKey] != nil {
+		return false, nil
+	}
+	pid, err := backend(ctx, conn)
+	if err != nil || pid == strconv.FormatUint(uint64(conn.PID()), 10) { // a pooler announces a made-up process ID
+		return false, err
+	}
+	key := [3]string{conn.Conn().RemoteAddr().String(), cfg.User, cfg.Database}
+	if known, ok := probes.Load(key); ok {
+		if r, _ := known.(probeResult); time.Since(r.at) < probeValid {
+			return r.shared, nil
+		}
+	}
+	shared, err := probe(ctx, conn, cfg, pid)
+	if err == nil {
+		probes.Store(key, probeResult{shared, time.Now()})
+	}
+	return shared, err
+}
+
+// probe finds out the mode of the pooler behind conn, whose last statement ran in the server process pid. In session
+// mode, each connection always reaches the same process, and no two connections reach the same one. In transaction mode,
+// a pooler that reuses its most recent server connection breaks the second rule, and any other pooler breaks the first.
+func probe(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config, pid string) (shared bool, err error) {
+	cfg = cfg.Copy()
+	cfg.AfterConnect = nil
+	owners := map[string]*pgconn.PgConn{pid: conn}
+	sample := func(ctx context.Context, c *pgconn.PgConn) error {
+		var previous string
+		if c == conn {
+			previous = pid
+		}
+		for range 3 {
+			now, err := backend(ctx, c)
+			if err != nil {
+				return err
+			}
+			shared = shared || previous != "" && now != previous || owners[now] != nil && owners[now] != c
+			owners[now], previous = c, now
+		}
+		return nil
+	}
+	for i := 0; i < witnesses && !shared && err == nil; i++ {
+		limited, cancel := context.WithTimeout(ctx, probeTimeout)
+		var witness *pgconn.PgConn
+		if witness, err = pgconn.ConnectConfig(limited, cfg); err == nil {
+			defer func() { _ = witness.Close(ctx) }() // it has only read
+			err = sample(limited, witness)
+		}
+		cancel()
+	}
+	if shared {
+		return true, nil
+	}
+	// If a witness has failed, the pool is full. conn then gets a prompt answer only if it has a session of its own.
+	limited, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	err = sample(limited, conn)
+	return shared, err
+}
+
+// backend returns the ID of the server process that runs the next statement of conn.
+func backend(ctx context.Context, conn *pgconn.PgConn) (string, error) {
+	results, err := conn.Exec(ctx, `SELECT pg_catalog.pg_backend_pid()`).ReadAll()
+	if err != nil {
+		return "", fmt.Errorf("check for a connection pooler: %w", err)
+	}
+	return string(results[0].Rows[0][0]), nil
+}

@@ -1,0 +1,89 @@
+package database_test
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strconv"
+	"sync/atomic"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+func parse(t *testing.T, url string) *pgx.ConnConfig {
+	t.Helper()
+	cfg, err := pgx.ParseConfig(url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return cfg
+}
+
+func TestOpenSession_RefusesOnlyAPoolerThatSharesSessions(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		mode    string
+		size    int
+		setting string
+		want    error
+	}{
+		"transaction mode":              {"transaction", 5, "", database.ErrPooler},
+		"transaction mode, round robin": {"transaction", 5, "server_round_robin = 1", database.ErrPooler},
+		"transaction mode, one session": {"transaction", 1, "", database.ErrPooler},
+		"session mode":                  {"session", 10, "", nil},
+		"session mode, full":            {"session", 1, "", nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			bouncer := testenv.StartPgBouncer(t, testenv.EmptyDatabase(t), tt.mode, tt.size, tt.setting)
+			bouncer.WantUnchanged(t) // fills the pool
+			conn, err := database.OpenSession(t.Context(), parse(t, bouncer.URL), nil)
+			if !errors.Is(err, tt.want) {
+				t.Fatalf("OpenSession = %v, want %v", err, tt.want)
+			}
+			if err == nil {
+				if got := setting(t, conn, "row_security"); got != "off" {
+					t.Errorf("row_security is %s, want off", got)
+				}
+				_ = conn.Close(t.Context())
+			}
+			bouncer.WantUnchanged(t)
+		})
+	}
+}
+
+func TestOpenSession_RefusesSeveralPoolersBehindALoadBalancer(t *testing.T) {
+	t.Parallel()
+	db := testenv.EmptyDatabase(t)
+	var poolers []*pgx.ConnConfig
+	for range 3 {
+		poolers = append(poolers, parse(t, testenv.StartPgBouncer(t, db, "transaction", 2).URL))
+	}
+	var turn atomic.Int32
+	cfg := poolers[0].Copy()
+	cfg.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
+		next := poolers[int(turn.Add(1))%len(poolers)]
+		return new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(next.Host, strconv.Itoa(int(next.Port))))
+	}
+	if _, err := database.OpenSession(t.Context(), cfg, nil); !errors.Is(err, database.ErrPooler) {
+		t.Errorf("OpenSession = %v, want ErrPooler", err)
+	}
+}
+
+func TestOpen_LeavesNeitherSettingsNorPreparedStatementsInASharedSession(t *testing.T) {
+	t.Parallel()
+	bouncer := testenv.StartPgBouncer(t, strangeDatabase(t), "transaction", 2)
+	conn, err := database.Open(t.Context(), parse(t, bouncer.URL))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+	if got := setting(t, conn, "statement_timeout"); got != "7s" {
+		t.Errorf("statement_timeout is %s, want the database's 7s", got)
+	}
+	bouncer.WantUnchanged(t)
+}
