@@ -11,25 +11,20 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// While a migration waits for the lock of a table, each INSERT into that table waits
-// behind it. So a try is short. Later tries are longer, for tables that are always in
-// use. The last is still shorter than Postgres' deadlock_timeout of a second, after which
-// Postgres could end an application's transaction instead of ours.
+// A step takes its table locks in advance (see lockTablesSQL). If it has to wait for any other lock, it fails at once, and
+// is retried.
 const (
-	firstTry = 50 * time.Millisecond
-	lastTry  = 16 * firstTry
-	pause    = time.Second // the INSERTs go on
+	pause    = 250 * time.Millisecond
 	patience = time.Minute
 )
 
 const deadlockDetected = "40P01"
 
-// change calls try, again and again while another transaction uses a table. It returns how
-// many files were applied. try waits for each lock no longer than it is told.
-func change(ctx context.Context, try func(timeout time.Duration) (int, error)) (int, error) {
+// change calls try, and calls it again if it fails because of a lock. It returns how many files were applied.
+func change(ctx context.Context, try func() (int, error)) (int, error) {
 	began, changed := time.Now(), 0
-	for timeout := firstTry; ; timeout = min(2*timeout, lastTry) {
-		n, err := try(timeout)
+	for {
+		n, err := try()
 		changed += n
 		switch {
 		case err == nil:

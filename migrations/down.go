@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -17,6 +16,13 @@ DECLARE
 	list text;
 	role text;
 BEGIN
+	-- Functions that take or return rows of a view depend on it.
+	SELECT string_agg(p.oid::regprocedure::text, ', ') INTO list FROM pg_proc p
+	WHERE p.pronamespace = 'jetbox'::regnamespace AND EXISTS (
+		SELECT FROM pg_type t JOIN pg_class c ON c.oid = t.typrelid AND c.relkind = 'v' WHERE t.oid = ANY (p.proargtypes || p.prorettype));
+	IF list IS NOT NULL THEN
+		EXECUTE 'DROP FUNCTION ' || list;
+	END IF;
 	SELECT string_agg(oid::regclass::text, ', ') INTO list FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND relkind = 'v';
 	IF list IS NOT NULL THEN
 		EXECUTE 'DROP VIEW ' || list;
@@ -68,13 +74,12 @@ func Down(ctx context.Context, db *pgx.ConnConfig, to int64) (int, error) {
 		return 0, fmt.Errorf("migrations: cannot downgrade to version %d, because its tables are incompatible; the only possible "+
 			"target is 0, which removes jetbox completely", to)
 	}
-	db = own(db)
 	list, err := Status(ctx, db)
 	if err != nil {
 		return 0, err
 	}
-	return change(ctx, func(timeout time.Duration) (int, error) {
-		if err := remove(ctx, db, timeout); err != nil {
+	return change(ctx, func() (int, error) {
+		if err := remove(ctx, db); err != nil {
 			return 0, err
 		}
 		return len(slices.DeleteFunc(list, func(m Migration) bool { return !m.Applied })), nil
@@ -84,8 +89,7 @@ func Down(ctx context.Context, db *pgx.ConnConfig, to int64) (int, error) {
 // secondRelease is the version of its schema. It could undo its last migration.
 const secondRelease = 25
 
-// remove waits for each lock no longer than timeout.
-func remove(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) error {
+func remove(ctx context.Context, db *pgx.ConnConfig) error {
 	return withConn(ctx, db, func(conn *pgx.Conn) error {
 		var have int64
 		if err := conn.QueryRow(ctx, versionSQL).Scan(&have); err != nil {
@@ -95,7 +99,7 @@ func remove(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) erro
 			return newer(have)
 		}
 		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-			if err := run(ctx, tx, fmt.Sprintf("SET LOCAL lock_timeout = %d;", timeout.Milliseconds())+defineSQL); err != nil {
+			if err := run(ctx, tx, defineSQL); err != nil {
 				return err
 			}
 			list, err := foreign(ctx, tx)
@@ -105,7 +109,7 @@ func remove(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) erro
 			case len(list) > 0:
 				return fmt.Errorf("nothing was removed: %s", leadOut(list))
 			}
-			return run(ctx, tx, removeSQL)
+			return run(ctx, tx, lockAllSQL+";"+removeSQL)
 		})
 	})
 }

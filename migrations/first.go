@@ -62,7 +62,7 @@ var errNoRelease = fmt.Errorf("%w: this schema was not created by any release of
 // Notice returns what an operator should know before Up, if Up will do more than add to the schema, or will install it without roles.
 // It is empty if there is nothing.
 func Notice(ctx context.Context, cfg *pgx.ConnConfig) (text string, err error) {
-	err = withConn(ctx, cfg, func(conn *pgx.Conn) error {
+	err = reading(ctx, cfg, func(conn *pgx.Conn) error {
 		from, err := findOrigin(ctx, conn)
 		if err != nil {
 			return err
@@ -89,8 +89,8 @@ func carryTime(batches int64) time.Duration {
 }
 
 // carryOver brings a database of the first release to the schema of today, in one transaction. It
-// returns the number of files, and 0 for any other database. Each lock is waited for no longer than timeout.
-func carryOver(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration) (n int, err error) {
+// returns the number of files, and 0 for any other database.
+func carryOver(ctx context.Context, cfg *pgx.ConnConfig) (n int, err error) {
 	err = withConn(ctx, cfg, func(conn *pgx.Conn) error {
 		from, err := findOrigin(ctx, conn)
 		switch {
@@ -100,7 +100,7 @@ func carryOver(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration) 
 			return errNoRelease
 		}
 		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-			if err := run(ctx, tx, fmt.Sprintf("SET LOCAL lock_timeout = %d;", timeout.Milliseconds())+defineSQL); err != nil {
+			if err := run(ctx, tx, defineSQL); err != nil {
 				return err
 			}
 			if from, err := findOrigin(ctx, tx); err != nil || from != ofFirst { // another one has just done it
@@ -133,7 +133,7 @@ func carryFirst(ctx context.Context, tx pgx.Tx) (int, error) {
 		}
 	}
 	steps := []string{
-		firstText("aside.sql"), tables, firstText("back.sql"), strings.Join(grants.FindAllString(tables, -1), "\n"), later,
+		lockAllSQL, firstText("aside.sql"), tables, firstText("back.sql"), strings.Join(grants.FindAllString(tables, -1), "\n"), later,
 		fmt.Sprintf(`DELETE FROM jetbox.migration; INSERT INTO jetbox.migration (version_id, is_applied) SELECT v, true FROM generate_series(0, %d) v`, Latest()),
 	}
 	for _, sql := range steps {
@@ -165,11 +165,22 @@ func inTheWay(err error) error {
 	return err
 }
 
+// withConn calls fn with a connection that may change the schema.
 func withConn(ctx context.Context, cfg *pgx.ConnConfig, fn func(*pgx.Conn) error) error {
-	conn, err := pgx.ConnectConfig(ctx, cfg)
+	conn, err := database.OpenSession(ctx, cfg, sessionSettings)
 	if err != nil {
 		return fmt.Errorf("connect to Postgres: %w", err)
 	}
 	defer func() { _ = conn.Close(ctx) }() // committed or not, that is settled by then
+	return fn(conn)
+}
+
+// reading calls fn with a connection that may go through any pooler.
+func reading(ctx context.Context, cfg *pgx.ConnConfig, fn func(*pgx.Conn) error) error {
+	conn, err := database.Open(ctx, cfg)
+	if err != nil {
+		return fmt.Errorf("connect to Postgres: %w", err)
+	}
+	defer func() { _ = conn.Close(ctx) }() // it has only read
 	return fn(conn)
 }

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -71,7 +70,7 @@ func lacking(s state) (list []string) {
 
 // defineSQL comes first. A function may use what a later file makes.
 const defineSQL = `
-SELECT pg_advisory_xact_lock(hashtext('jetbox.migrations'));
+SELECT pg_advisory_xact_lock(` + migratorLock + `);
 SET LOCAL check_function_bodies = off;
 SET LOCAL standard_conforming_strings = on`
 
@@ -81,15 +80,20 @@ CREATE OR REPLACE FUNCTION jetbox.schema_state() RETURNS json LANGUAGE sql IMMUT
 GRANT EXECUTE ON FUNCTION jetbox.schema_state() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;`
 
 // define replaces the functions, views, triggers and defaults whose file has changed, all at once. It returns
-// the number of files. Each lock is waited for no longer than timeout.
-func define(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration) (n int, err error) {
+// the number of files.
+func define(ctx context.Context, cfg *pgx.ConnConfig) (n int, err error) {
 	err = withConn(ctx, cfg, func(conn *pgx.Conn) error {
 		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-			if err := run(ctx, tx, fmt.Sprintf("SET LOCAL lock_timeout = %d;", timeout.Milliseconds())+defineSQL); err != nil {
+			if err := run(ctx, tx, defineSQL); err != nil {
 				return err
 			}
-			n, err = redefine(ctx, tx)
-			return err
+			if n, err = redefine(ctx, tx); err != nil {
+				return err
+			}
+			if err := grantRoles(ctx, tx); err != nil {
+				return err
+			}
+			return run(ctx, tx, database.RenewInboxSQL)
 		})
 	})
 	return n, err
@@ -109,6 +113,13 @@ func redefine(ctx context.Context, tx pgx.Tx) (int, error) {
 		return 0, err
 	}
 	ownerOnly := r.ownerOnly(Latest())
+	all := ""
+	for _, name := range list {
+		all += text(name)
+	}
+	if err := run(ctx, tx, lockFor(all)); err != nil {
+		return 0, err
+	}
 	for _, name := range list {
 		if err := run(ctx, tx, source(name, ownerOnly)); err != nil {
 			return 0, fmt.Errorf("%s: %w", name, err)

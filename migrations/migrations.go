@@ -18,12 +18,10 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
-	"github.com/pressly/goose/v3/lock"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 )
@@ -41,36 +39,37 @@ type Migration struct {
 	Applied bool   `json:"applied"`
 }
 
-// own is db for sessions with the settings that our statements need.
-func own(db *pgx.ConnConfig) *pgx.ConnConfig {
-	db = db.Copy()
-	database.OwnDriver(db)
-	database.OwnSessions(&db.Config)
-	return db
-}
+// sessionSettings limit how long a migrator waits for its turn.
+var sessionSettings = map[string]string{"lock_timeout": "5min"}
 
 // Up applies the missing migrations and returns the number of files applied. If none of jetbox's roles exists and the user may not
-// create roles, Up installs the schema without them, and only its owner can use it.
+// create roles, Up installs the schema without them, and only its owner can use it. A later call grants the roles their privileges
+// if they exist or can be created by then.
+//
+// Migrating needs a session of its own. Through a pooler in transaction mode, Up fails unless the schema is up to date.
 func Up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
-	db = own(db)
-	return change(ctx, func(timeout time.Duration) (int, error) {
-		if n, err := carryOver(ctx, db, timeout); n > 0 || err != nil {
+	n, err := change(ctx, func() (int, error) {
+		if n, err := carryOver(ctx, db); n > 0 || err != nil {
 			return n, err
 		}
-		n, have, err := upTables(ctx, db, timeout)
+		n, have, err := upTables(ctx, db)
 		if err != nil || have > Latest() {
 			return n, err
 		}
-		defined, err := define(ctx, db, timeout)
+		defined, err := define(ctx, db)
 		if err == nil {
 			err = setPath(ctx, db)
 		}
 		return n + defined, err
 	})
+	if errors.Is(err, database.ErrPooler) && reading(ctx, db, func(conn *pgx.Conn) error { return Check(ctx, conn) }) == nil {
+		return n, nil
+	}
+	return n, err
 }
 
 // upTables applies the numbered files. It returns how many, and the version that the database had before.
-func upTables(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) (n int, have int64, err error) {
+func upTables(ctx context.Context, db *pgx.ConnConfig) (n int, have int64, err error) {
 	var r roles
 	err = withConn(ctx, db, func(conn *pgx.Conn) error {
 		// The version is read first: once it is above zero, a concurrent installation has committed the roles.
@@ -83,11 +82,7 @@ func upTables(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) (n
 	if err != nil {
 		return 0, 0, err
 	}
-	var sources fs.FS = files
-	if r.ownerOnly(have) {
-		sources = ownerOnlyFS{}
-	}
-	p, done, err := open(ctx, db, timeout, sources)
+	p, done, err := open(ctx, db, gooseFS{r.ownerOnly(have)})
 	if err != nil {
 		return 0, 0, err
 	}
@@ -114,30 +109,22 @@ func upTables(ctx context.Context, db *pgx.ConnConfig, timeout time.Duration) (n
 	return len(results), have, err
 }
 
-// Status lists the files, in the order in which they are applied.
-func Status(ctx context.Context, db *pgx.ConnConfig) ([]Migration, error) {
-	db = own(db)
-	p, done, err := open(ctx, db, firstTry, files)
+// Status lists the files, in the order in which they are applied. It changes nothing.
+func Status(ctx context.Context, db *pgx.ConnConfig) (list []Migration, err error) {
+	var version int64
+	var have state
+	err = reading(ctx, db, func(conn *pgx.Conn) error {
+		if version, err = readVersion(ctx, conn); err == nil {
+			have, err = readState(ctx, conn)
+		}
+		return err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("migrations: %w", err)
 	}
-	defer done()
-	all, err := p.Status(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("migrations: %w", err)
-	}
-	list := make([]Migration, len(all))
-	for i, m := range all {
-		list[i] = Migration{m.Source.Version, m.Source.Path, m.State == goose.StateApplied}
-	}
-	conn, err := pgx.ConnectConfig(ctx, db)
-	if err != nil {
-		return nil, fmt.Errorf("migrations: %w", err)
-	}
-	defer func() { _ = conn.Close(ctx) }()
-	have, err := readState(ctx, conn)
-	if err != nil {
-		return nil, fmt.Errorf("migrations: %w", err)
+	for _, m := range numbered() {
+		m.Applied = m.Version <= max(version, have.Version)
+		list = append(list, m)
 	}
 	lacks := lacking(have)
 	names, _ := definitions()
@@ -147,17 +134,26 @@ func Status(ctx context.Context, db *pgx.ConnConfig) ([]Migration, error) {
 	return list, nil
 }
 
-// Latest is the version this binary needs.
-func Latest() int64 {
+// numbered returns the numbered files in order.
+func numbered() (list []Migration) {
 	names, err := fs.Glob(files, "*.sql")
 	if err != nil {
 		panic(err) // the pattern is a constant
 	}
-	v, err := goose.NumericComponent(names[len(names)-1])
-	if err != nil {
-		panic(err) // a file name in this folder is wrong: every test fails
+	for _, name := range names {
+		version, err := goose.NumericComponent(name)
+		if err != nil {
+			panic(err) // a file name in this folder is wrong: every test fails
+		}
+		list = append(list, Migration{Version: version, File: name})
 	}
-	return v
+	return list
+}
+
+// Latest is the version this binary needs.
+func Latest() int64 {
+	all := numbered()
+	return all[len(all)-1].Version
 }
 
 const versionSQL = `SELECT coalesce(max(version_id), 0) FROM jetbox.migration WHERE is_applied`
@@ -207,7 +203,7 @@ func newer(have int64) error {
 // may not create although it need not. If that table has been emptied, it gets its rows back.
 const schemaSQL = `
 DO $$ BEGIN
-	PERFORM pg_advisory_xact_lock(hashtext('jetbox.migrations'));
+	PERFORM pg_advisory_xact_lock(` + migratorLock + `);
 	IF to_regnamespace('jetbox') IS NULL THEN
 		CREATE SCHEMA jetbox;
 	ELSIF to_regclass('jetbox.migration') IS NOT NULL AND to_regprocedure('jetbox.schema_state()') IS NOT NULL THEN
@@ -217,12 +213,12 @@ DO $$ BEGIN
 	END IF;
 END $$`
 
-// open returns a provider whose statements wait for a lock no longer than timeout.
-func open(ctx context.Context, cfg *pgx.ConnConfig, timeout time.Duration, sources fs.FS) (*goose.Provider, func(), error) {
-	db := stdlib.OpenDB(*cfg, stdlib.OptionAfterConnect(func(ctx context.Context, conn *pgx.Conn) error {
-		_, err := conn.Exec(ctx, fmt.Sprintf("SET lock_timeout = %d", timeout.Milliseconds()))
-		return err
-	}))
+// open returns a goose provider for sources, and the function that closes it.
+func open(ctx context.Context, cfg *pgx.ConnConfig, sources fs.FS) (*goose.Provider, func(), error) {
+	cfg = cfg.Copy()
+	database.LastingDriver(cfg)
+	database.LastingSessions(&cfg.Config, sessionSettings)
+	db := stdlib.OpenDB(*cfg)
 	p, err := provider(ctx, db, sources)
 	if database.IsForbidden(err) && strings.Contains(err.Error(), "for database") {
 		err = fmt.Errorf("%w: ask an administrator to run GRANT CREATE ON DATABASE %s TO %s", err, pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize())
@@ -237,13 +233,29 @@ func provider(ctx context.Context, db *sql.DB, sources fs.FS) (*goose.Provider, 
 	if _, err := db.ExecContext(ctx, schemaSQL); err != nil {
 		return nil, fmt.Errorf("create schema: %w", err)
 	}
-	// Its default is to try every 5 seconds.
-	locker, err := lock.NewPostgresSessionLocker(lock.WithLockTimeout(1, 300))
-	if err != nil {
-		return nil, fmt.Errorf("create the migration lock: %w", err)
-	}
 	return goose.NewProvider(goose.DialectPostgres, db, sources,
 		goose.WithTableName("jetbox.migration"),
-		goose.WithSessionLocker(locker),
+		goose.WithSessionLocker(sessionLocker{}),
 		goose.WithDisableGlobalRegistry(true))
 }
+
+// gooseFS serves the numbered files to goose. Each file begins by taking its locks.
+type gooseFS struct{ ownerOnly bool }
+
+func (g gooseFS) Open(name string) (fs.File, error) {
+	file, err := files.Open(name)
+	if err != nil || !strings.HasSuffix(name, ".sql") {
+		return file, err
+	}
+	const up = "-- +goose Up\n"
+	sql := source(name, g.ownerOnly)
+	sql = strings.Replace(sql, up, up+"-- +goose StatementBegin\n"+lockFor(sql)+"-- +goose StatementEnd\n", 1)
+	return adaptedFile{file, strings.NewReader(sql)}, nil
+}
+
+type adaptedFile struct {
+	fs.File
+	content *strings.Reader
+}
+
+func (f adaptedFile) Read(p []byte) (int, error) { return f.content.Read(p) }

@@ -3,9 +3,11 @@ package migrations
 import (
 	"context"
 	"fmt"
-	"io/fs"
 	"regexp"
+	"slices"
 	"strings"
+
+	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 )
@@ -23,24 +25,28 @@ type roles struct {
 	user      string
 	mayCreate bool
 	missing   []string
+	granted   bool // at least one of them may use the schema
 }
 
 const rolesSQL = `
-SELECT current_user, rolsuper OR rolcreaterole, ARRAY(SELECT name FROM unnest($1::text[]) AS name WHERE to_regrole(name) IS NULL ORDER BY name)
+SELECT current_user, rolsuper OR rolcreaterole, ARRAY(SELECT name FROM unnest($1::text[]) AS name WHERE to_regrole(name) IS NULL ORDER BY name),
+	EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl), unnest($1::text[]) AS name WHERE nspname = 'jetbox' AND grantee = to_regrole(name))
 FROM pg_roles WHERE rolname = current_user`
 
 func readRoles(ctx context.Context, db database.DB) (r roles, err error) {
-	if err := db.QueryRow(ctx, rolesSQL, roleNames).Scan(&r.user, &r.mayCreate, &r.missing); err != nil {
+	if err := db.QueryRow(ctx, rolesSQL, roleNames).Scan(&r.user, &r.mayCreate, &r.missing, &r.granted); err != nil {
 		return roles{}, fmt.Errorf("check which roles exist: %w", err)
 	}
 	return r, nil
 }
 
-// ownerOnly reports whether a schema of the given version has to be migrated without the roles of jetbox. This is the
-// case if none of the roles exists and the migration will not create them. They are created only during a new
-// installation, by a user who may create roles.
+// ownerOnly reports whether a schema of the given version has to be migrated without the roles of jetbox. An existing
+// installation is migrated as it was installed. A new one has no roles if none exists and the user may not create them.
 func (r roles) ownerOnly(version int64) bool {
-	return len(r.missing) == len(roleNames) && (version > 0 || !r.mayCreate)
+	if version > 0 {
+		return !r.granted
+	}
+	return len(r.missing) == len(roleNames) && !r.mayCreate
 }
 
 // checkInstall returns an error if only some of the roles exist and the user may not create the rest. The error names every
@@ -80,28 +86,38 @@ func adapt(sql string, ownerOnly bool) string {
 	return roleGrant.ReplaceAllString(sql, "")
 }
 
-// source returns the SQL of an embedded file for one kind of installation.
+// source returns the SQL that an embedded file applies in one kind of installation.
 func source(name string, ownerOnly bool) string {
 	if ownerOnly && name == rolesFile {
 		return "-- +goose Up\n"
 	}
-	return adapt(text(name), ownerOnly)
+	up, _, _ := strings.Cut(text(name), "-- +goose Down")
+	return adapt(up, ownerOnly)
 }
 
-// ownerOnlyFS serves the embedded files to goose for an owner-only installation.
-type ownerOnlyFS struct{}
-
-func (ownerOnlyFS) Open(name string) (fs.File, error) {
-	file, err := files.Open(name)
-	if err != nil || !strings.HasSuffix(name, ".sql") {
-		return file, err
+// grantRoles gives an up-to-date owner-only installation its roles, if they all exist or the user may create them. It
+// repeats the grants of all files in order, and skips those for objects that a later file has dropped.
+func grantRoles(ctx context.Context, tx pgx.Tx) error {
+	r, err := readRoles(ctx, tx)
+	if err != nil || r.granted || len(r.missing) > 0 && !r.mayCreate {
+		return err
 	}
-	return adaptedFile{file, strings.NewReader(source(name, true))}, nil
+	if err := run(ctx, tx, source(rolesFile, false)); err != nil {
+		return fmt.Errorf("create jetbox's roles: %w", err)
+	}
+	all := ""
+	for _, m := range numbered() {
+		all += source(m.File, false)
+	}
+	functions, _ := definitions()
+	for _, name := range functions {
+		all += source(name, false)
+	}
+	for _, grant := range roleGrant.FindAllString(all+saveStateSQL, -1) {
+		err := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { return run(ctx, tx, grant) })
+		if err != nil && !slices.Contains([]string{"42P01", "42703", "42883"}, database.Code(err)) { // no such table, column or function
+			return fmt.Errorf("grant privileges to jetbox's roles: %w", err)
+		}
+	}
+	return nil
 }
-
-type adaptedFile struct {
-	fs.File
-	content *strings.Reader
-}
-
-func (f adaptedFile) Read(p []byte) (int, error) { return f.content.Read(p) }

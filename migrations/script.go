@@ -2,15 +2,11 @@ package migrations
 
 import (
 	"fmt"
-	"io/fs"
 	"maps"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/pressly/goose/v3"
-	"github.com/pressly/goose/v3/lock"
 )
 
 // oldestScriptVersion is the oldest schema that a script can upgrade. Older schemas need the checks and conversions of Up.
@@ -52,10 +48,8 @@ func Script(opts ScriptOptions) (string, error) {
 		"{latest}", fmt.Sprint(Latest()),
 		"{create schema}", strings.TrimSpace(schemaSQL),
 		"{version}", versionSQL,
-		"{goose lock}", fmt.Sprint(lock.DefaultLockID),
+		"{await old migrator}", awaitOldMigrator("pg_try_advisory_xact_lock"),
 		"{check roles}", rolesCheck,
-		"{first try}", fmt.Sprint(firstTry.Milliseconds()),
-		"{last try}", fmt.Sprint(lastTry.Milliseconds()),
 		"{pause}", fmt.Sprint(pause.Seconds()),
 		"{timeout}", fmt.Sprint(patience.Seconds()),
 		"{steps}", steps,
@@ -73,7 +67,6 @@ DECLARE
 	installed bigint;
 	checksums json;
 	has_foreign_objects boolean;
-	timeout_ms int := {first try};
 	deadline timestamptz;
 	saved_settings json := (SELECT json_object_agg(name, setting) FROM pg_settings
 		WHERE name IN ('lock_timeout', 'check_function_bodies', 'standard_conforming_strings', 'client_min_messages'));
@@ -84,7 +77,6 @@ SET LOCAL check_function_bodies = off;
 SET LOCAL standard_conforming_strings = on;
 
 -- Wait for any other migration of jetbox.
-PERFORM pg_advisory_xact_lock({goose lock});
 {create schema};
 IF to_regclass('jetbox.migration') IS NULL THEN
 	CREATE TABLE jetbox.migration (
@@ -95,6 +87,7 @@ IF to_regclass('jetbox.migration') IS NULL THEN
 	);
 	INSERT INTO jetbox.migration (version_id, is_applied) VALUES (0, true);
 END IF;
+{await old migrator};
 installed := ({version});
 IF to_regprocedure('jetbox.schema_state()') IS NOT NULL THEN
 	checksums := jetbox.schema_state() -> 'files';
@@ -112,12 +105,10 @@ ELSIF installed / 1000 > {latest} / 1000 THEN
 END IF;
 {check roles}
 
--- The application's INSERTs queue behind a migration that is waiting for a lock. So each attempt waits only briefly,
--- and releases its locks before the next attempt. A schema that is newer than this script is left unchanged.
+-- An attempt that cannot get a lock releases all of its locks. A schema that is newer than this script is left unchanged.
 deadline := clock_timestamp() + interval '{timeout} seconds';
 WHILE installed <= {latest} LOOP
 BEGIN
-PERFORM set_config('lock_timeout', timeout_ms::text, true);
 {steps}
 EXIT;
 EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
@@ -125,7 +116,6 @@ EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
 		RAISE EXCEPTION 'jetbox was not migrated: other transactions kept a table locked for {timeout} seconds'
 			USING ERRCODE = 'lock_not_available', HINT = 'End the transactions that jetbox doctor names, or stop the workers, and migrate again.';
 	END IF;
-	timeout_ms := least(2 * timeout_ms, {last try});
 	PERFORM pg_sleep({pause});
 END;
 END LOOP;
@@ -151,23 +141,20 @@ END IF;`
 // scriptSteps returns the PL/pgSQL that applies the numbered files and the files of functions/, in the same order as Up.
 func scriptSteps(opts ScriptOptions) (string, error) {
 	var b strings.Builder
-	numbered, err := fs.Glob(files, "*.sql")
-	if err != nil {
-		return "", err
+	var locks []string
+	step := func(name, needed, after string) {
+		sql := source(name, opts.OwnerOnly)
+		locks = append(locks, neededLocks(sql, needed)...)
+		fmt.Fprintf(&b, "\n-- %s\nIF %s THEN\n%s;\n%sEND IF;\n", name, needed, executeSQL(sql), after)
 	}
-	for _, name := range numbered {
-		version, err := goose.NumericComponent(name)
-		if err != nil {
-			return "", err
-		}
-		if version > opts.From {
-			fmt.Fprintf(&b, "\n-- %s\nIF installed < %d THEN\n%s;\nINSERT INTO jetbox.migration (version_id, is_applied) VALUES (%[2]d, true);\nEND IF;\n",
-				name, version, executeSQL(source(name, opts.OwnerOnly)))
+	for _, m := range numbered() {
+		if m.Version > opts.From {
+			step(m.File, fmt.Sprint("installed < ", m.Version), fmt.Sprintf("INSERT INTO jetbox.migration (version_id, is_applied) VALUES (%d, true);\n", m.Version))
 		}
 	}
 	names, sums := definitions()
 	for _, name := range names {
-		fmt.Fprintf(&b, "\n-- %s\nIF checksums ->> '%[1]s' IS DISTINCT FROM '%s' THEN\n%s;\nEND IF;\n", name, sums[name], executeSQL(source(name, opts.OwnerOnly)))
+		step(name, fmt.Sprintf("checksums ->> '%s' IS DISTINCT FROM '%s'", name, sums[name]), "")
 	}
 	save, err := saveState(opts.OwnerOnly)
 	if err != nil {
@@ -184,7 +171,7 @@ func scriptSteps(opts ScriptOptions) (string, error) {
 	fmt.Fprintf(&b, "\n-- Keep the tables of a user named jetbox out of the schema jetbox, unless it already has tables there.\n"+
 		"%s INTO has_foreign_objects USING '{%s}'::text[], '{%s}'::int[];\nIF NOT has_foreign_objects THEN%s;\nEND IF;\n",
 		executeSQL("SELECT EXISTS ("+foreignSQL+")"), strings.Join(known, ","), strings.Join(counts, ","), pathSQL)
-	return b.String(), nil
+	return lockBlock(locks) + ";\n" + b.String(), nil
 }
 
 var annotation = regexp.MustCompile(`(?m)^-- \+goose .*\n?`)
@@ -192,6 +179,5 @@ var annotation = regexp.MustCompile(`(?m)^-- \+goose .*\n?`)
 // executeSQL returns a PL/pgSQL statement that runs a file. The file's goose annotations are removed, because goose would
 // read them as annotations of the script.
 func executeSQL(sql string) string {
-	up, _, _ := strings.Cut(sql, "-- +goose Down")
-	return "EXECUTE $jetbox_file$\n" + strings.TrimSpace(annotation.ReplaceAllString(up, "")) + "\n$jetbox_file$"
+	return "EXECUTE $jetbox_file$\n" + strings.TrimSpace(annotation.ReplaceAllString(sql, "")) + "\n$jetbox_file$"
 }

@@ -53,8 +53,8 @@ func applyWithPsql(t *testing.T, db *pgx.ConnConfig, sql string) error {
 	return err
 }
 
-// applyWithGoose applies sql with goose's session lock enabled, as an application might. The script takes the same
-// advisory lock, and must not block on it.
+// applyWithGoose applies sql with goose's session lock enabled, as an application might. The script must not block
+// on that lock.
 func applyWithGoose(t *testing.T, cfg *pgx.ConnConfig, sql string) error {
 	t.Helper()
 	db := stdlib.OpenDB(*cfg)

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -71,7 +72,7 @@ func TestHandlersPage_HasSQLThatRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = tx.Rollback(t.Context()) }()
-	for _, sql := range append(blocks(t, "docs/handlers.md", "sql"), `SET LOCAL ROLE app_worker`) {
+	for _, sql := range slices.Concat([]string{`CREATE ROLE jetbox_app`}, blocks(t, "docs/handlers.md", "sql"), []string{`SET LOCAL ROLE app_worker`}) {
 		if _, err := tx.Exec(t.Context(), sql); err != nil {
 			t.Fatalf("%s: %v", sql, err)
 		}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
@@ -96,6 +97,24 @@ func TestManagedPostgres_RunsTheDocumentedSetupWithoutASuperuser(t *testing.T) {
 	m.wantUpToRunAJob(t, "jetbox_app", "shop")
 }
 
+func TestManagedPostgres_RunsAHandlerInTheDocumentedRole(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, "CREATEROLE")
+	admin := m.login(t, "admin")
+	execute(t, admin, blocks(t, "docs/postgres.md", "sql")[0])
+	v := vars{
+		"DATABASE_URL": m.url("jetbox_app"), "JETBOX_DATA_DIR": t.TempDir(),
+		"JETBOX_CONFIG": yaml(t, "worker:\n  handlers:\n    - {subject: jobs.order.placed, sql: app.book, role: app_worker}\n"),
+	}
+	succeed(t, v, "migrate", "up")
+	for _, sql := range blocks(t, "docs/handlers.md", "sql") {
+		execute(t, admin, sql)
+	}
+	launch(t, v, "up")
+	execute(t, admin, placeOrderSQL)
+	waitForOrder(t, admin)
+}
+
 func TestManagedPostgres_RunsWithTheOwnerAsItsOnlyRole(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, "")
@@ -105,14 +124,7 @@ func TestManagedPostgres_RunsWithTheOwnerAsItsOnlyRole(t *testing.T) {
 	}
 	m.wantUpToRunAJob(t, "admin", "admin")
 
-	// An upgrade must also skip the grants, even if the owner has gained the privilege to create roles by then. Removing the
-	// stored checksums makes the upgrade reapply every file in functions/.
-	superuser, err := pgxpool.New(t.Context(), dsn(m.superuser))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer superuser.Close()
-	execute(t, superuser, `ALTER ROLE admin CREATEROLE`)
+	// An upgrade must also skip the grants. Removing the stored checksums makes it reapply every file in functions/.
 	admin := m.login(t, "admin")
 	execute(t, admin, `CREATE OR REPLACE FUNCTION jetbox.schema_state() RETURNS json LANGUAGE sql AS $$ SELECT '{}'::json $$`)
 	if code, _, stderr := invoke(t, v, "migrate", "up"); code != exitOK || !strings.Contains(stderr, "applied functions/") {
@@ -120,6 +132,40 @@ func TestManagedPostgres_RunsWithTheOwnerAsItsOnlyRole(t *testing.T) {
 	}
 	execute(t, admin, `DROP SCHEMA app CASCADE`)
 	succeed(t, v, "migrate", "down", "--to", "0", "--yes")
+}
+
+// privilegesSQL lists every privilege that a role of jetbox has in the schema.
+const privilegesSQL = `
+SELECT array_agg(concat_ws(' ', name, grantee::regrole, privilege_type) ORDER BY name, grantee, privilege_type) FROM (
+	SELECT oid::regclass::text, relacl FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace
+	UNION ALL SELECT attrelid::regclass || '.' || attname, attacl FROM pg_attribute WHERE NOT attisdropped
+	UNION ALL SELECT oid::regprocedure::text, proacl FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace
+	UNION ALL SELECT nspname::text, nspacl FROM pg_namespace
+) AS objects (name, acl), aclexplode(acl) WHERE grantee::regrole::text LIKE 'jetbox%'`
+
+func TestManagedPostgres_GrantsTheRolesLaterAndKeepsTheMessages(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, "")
+	v, admin := vars{"DATABASE_URL": m.url("admin")}, m.login(t, "admin")
+	succeed(t, v, "migrate", "up")
+	execute(t, admin, placeOrderSQL)
+	superuser, err := pgxpool.New(t.Context(), dsn(m.superuser))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer superuser.Close()
+	succeed(t, vars{"DATABASE_URL": dsn(m.superuser)}, "migrate", "up") // creates the roles, for another database
+
+	succeed(t, v, "migrate", "up")
+	got, want := one[[]string](t, admin, privilegesSQL), one[[]string](t, superuser, privilegesSQL)
+	for _, p := range slices.Concat(got, want) {
+		if slices.Contains(got, p) != slices.Contains(want, p) {
+			t.Errorf("privilege %s: granted is %t, unlike in a new installation", p, slices.Contains(got, p))
+		}
+	}
+	if n := one[int](t, admin, `SELECT count(*) FROM jetbox.outbox`); n != 1 || len(want) == 0 {
+		t.Errorf("the outbox has %d messages, want 1; %d privileges were compared", n, len(want))
+	}
 }
 
 func TestManagedPostgres_AcceptsTheOwnerOnlyScript(t *testing.T) {

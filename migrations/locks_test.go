@@ -1,0 +1,140 @@
+package migrations_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/pressly/goose/v3/lock"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/migrations"
+)
+
+// migrators are the two ways to upgrade a database from schema version 96.
+var migrators = map[string]func(context.Context, *pgx.ConnConfig) error{
+	"up": func(ctx context.Context, db *pgx.ConnConfig) error {
+		_, err := migrations.Up(ctx, db)
+		return err
+	},
+	"script": func(ctx context.Context, db *pgx.ConnConfig) error {
+		sql, err := migrations.Script(migrations.ScriptOptions{From: 96})
+		if err != nil {
+			return err
+		}
+		db = db.Copy()
+		db.RuntimeParams["statement_timeout"] = "0"
+		conn, err := pgx.ConnectConfig(ctx, db)
+		if err != nil {
+			return err
+		}
+		defer conn.Close(ctx)
+		_, err = conn.Exec(ctx, sql)
+		return err
+	},
+}
+
+// withEachMigrator runs test on a database at version 96. The function migrate starts the upgrade in the background.
+func withEachMigrator(t *testing.T, test func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error)) {
+	for name, migrator := range migrators {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db := testenv.Stored(t, "..", release96)
+			db.RuntimeParams["idle_session_timeout"] = "0"
+			test(t, db, func() <-chan error {
+				done := make(chan error, 1)
+				go func() { done <- migrator(t.Context(), db) }()
+				return done
+			})
+		})
+	}
+}
+
+const pausedSQL = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'`
+
+// Two transactions each hold a table that the migration needs, and each then uses all the others. Whichever table the
+// migration has locked by then, one of them forms a cycle with it.
+func TestMigration_YieldsToTransactionsThatLockTablesInAnyOrder(t *testing.T) {
+	t.Parallel()
+	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
+		first, second, observer := connect(t, db), connect(t, db), connect(t, db)
+		change(t, first, `BEGIN; SELECT jetbox.schedule('jobs.a', '1', now() + '1 hour')`)
+		change(t, second, `BEGIN; SELECT jetbox.every('report', '@daily', 'jobs.a', '1')`)
+		done := migrate()
+		for _, conn := range []*pgx.Conn{first, second} {
+			testenv.Eventually(t, "the migration to wait for a table", func() bool {
+				return count(t, observer, `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'`) > 0
+			})
+			change(t, conn, `SELECT jetbox.enqueue('jobs.a', '1'); SELECT FROM jetbox.outbox_status, jetbox.at_work; COMMIT`)
+		}
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// A lock that is not taken in advance is awaited only briefly, so a busy table would keep the migration from ever
+// finishing. An event trigger therefore checks that no statement takes a lock that blocks writers to an existing table.
+func TestMigration_TakesAllTableLocksInAdvance(t *testing.T) {
+	t.Parallel()
+	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
+		conn := connect(t, db)
+		change(t, conn, `
+CREATE TABLE public.existing AS SELECT oid FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND relkind IN ('r', 'p', 'v');
+CREATE FUNCTION public.check_locks() RETURNS event_trigger LANGUAGE plpgsql AS $$
+DECLARE
+	held CONSTANT text[] := ARRAY(SELECT DISTINCT relation::regclass || CASE WHEN mode = 'AccessExclusiveLock' THEN ' exclusively' ELSE '' END
+		FROM pg_locks JOIN public.existing ON oid = relation
+		WHERE pid = pg_backend_pid() AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'));
+	late text;
+BEGIN
+	IF tg_event = 'ddl_command_start' THEN
+		PERFORM set_config('test.held', held::text, true);
+	ELSIF current_setting('lock_timeout') = '10ms' THEN
+		SELECT min(l) INTO late FROM unnest(held) l WHERE NOT ARRAY[l, l || ' exclusively'] && current_setting('test.held')::text[];
+		ASSERT late IS NULL, format('%s locks %s', tg_tag, late);
+	END IF;
+END $$;
+CREATE EVENT TRIGGER before_ddl ON ddl_command_start EXECUTE FUNCTION public.check_locks();
+CREATE EVENT TRIGGER after_ddl ON ddl_command_end EXECUTE FUNCTION public.check_locks()`)
+		if err := <-migrate(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+var takeGooseLockSQL = fmt.Sprintf(`SELECT pg_advisory_lock(%d)`, lock.DefaultLockID)
+
+func TestMigration_RunsWhileTheApplicationHoldsGoosesLock(t *testing.T) {
+	t.Parallel()
+	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
+		change(t, connect(t, db), takeGooseLockSQL)
+		if err := <-migrate(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// The old migrator holds goose's lock and applies the next file, which the new one would fail to apply again.
+func TestMigration_WaitsForAMigratorOfAnOlderRelease(t *testing.T) {
+	t.Parallel()
+	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
+		old, observer := connect(t, db), connect(t, db)
+		next, err := os.ReadFile("00100_pauses_and_sessions.sql")
+		if err != nil {
+			t.Fatal(err)
+		}
+		change(t, old, takeGooseLockSQL)
+		change(t, old, "BEGIN;"+string(next)+"INSERT INTO jetbox.migration (version_id, is_applied) VALUES (100, true)")
+		done := migrate()
+		testenv.Eventually(t, "the migration to wait for longer than it would for an application", func() bool {
+			return count(t, observer, pausedSQL+` AND query_start < now() - interval '2.5 seconds'`) > 0
+		})
+		change(t, old, "COMMIT; SELECT pg_advisory_unlock_all()")
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+}
