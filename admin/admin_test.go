@@ -28,6 +28,11 @@ type site struct {
 	url string
 }
 
+// wrapped is the writer of a typical middleware. It can flush, but has no Unwrap method and so no deadlines.
+type wrapped struct{ http.ResponseWriter }
+
+func (w wrapped) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() }
+
 func newSite(t *testing.T, strip string, readOnly bool) site {
 	t.Helper()
 	db, log := testenv.Database(t), slog.New(slog.DiscardHandler)
@@ -42,7 +47,7 @@ func newSite(t *testing.T, strip string, readOnly bool) site {
 		t.Fatal(err)
 	}
 	t.Cleanup(h.Close)
-	server := httptest.NewServer(http.StripPrefix(strip, h))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { http.StripPrefix(strip, h).ServeHTTP(wrapped{w}, r) }))
 	t.Cleanup(server.Close)
 	return site{t, db, server.URL + "/admin/jobs"}
 }
@@ -129,5 +134,13 @@ func TestHandler_KeepsItsAddressesUnderThePrefix(t *testing.T) {
 		if at, err := r.Location(); err != nil || !strings.HasPrefix(at.Path, "/admin/jobs/jobs/") {
 			t.Errorf("the new job is at %v (%v), want it under the prefix: %s", at, err, text)
 		}
+	}
+}
+
+func TestHandler_StreamsEventsBehindAMiddleware(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "/admin/jobs", false)
+	if _, body := s.do("viewer", http.MethodGet, "/jobs/"+s.deadLetter()+"/events", ""); !strings.Contains(body, "event: status") {
+		t.Errorf("the event stream is %q, want the job's status", body)
 	}
 }

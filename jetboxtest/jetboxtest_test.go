@@ -227,3 +227,18 @@ func TestRun_FailsTheTestOnADeadLetter(t *testing.T) {
 		t.Errorf("errors = %q, want one about the payload", inner.errors)
 	}
 }
+
+func TestRun_WorksInADatabaseThatNoDaemonHasUsedForWeeks(t *testing.T) {
+	t.Parallel()
+	tx := begin(t)
+	_, err := tx.Exec(t.Context(), `DO $$ DECLARE week date; BEGIN
+		FOREACH week IN ARRAY ARRAY(SELECT * FROM jetbox.inbox_weeks() w WHERE w + 14 > current_date) LOOP
+			EXECUTE format('DROP TABLE jetbox.inbox_%s', to_char(week, 'YYYYMMDD'));
+		END LOOP;
+	END $$`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	enqueue(t, tx, first.Message(1))
+	want(t, jetboxtest.Run(t, tx, jetboxtest.Options{}, inbox.OnTx(first, double)), "jobs.first done 1 2")
+}

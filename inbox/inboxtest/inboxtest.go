@@ -46,6 +46,9 @@ func Run(t testing.TB, tx pgx.Tx, handler inbox.Handler, m Message) inbox.Outcom
 	if m.Consumer == "" {
 		m.Consumer = "worker"
 	}
+	if _, err := tx.Exec(t.Context(), database.RenewInboxSQL); err != nil {
+		t.Fatalf("inboxtest: create inbox partitions: %v", err)
+	}
 	o, err := inbox.Try(t.Context(), native(t, tx), m.Consumer, handler, m.wire(t), max(m.Attempt, 1))
 	if err != nil {
 		t.Fatalf("inboxtest: %v", err)

@@ -349,3 +349,11 @@ func TestLoad_AcceptsTheExample(t *testing.T) {
 		t.Errorf("stream = %+v, want the default as its comment says: %+v", got, want)
 	}
 }
+
+func TestLoad_AcceptsAScheduleWithoutAPayload(t *testing.T) {
+	t.Parallel()
+	file, err := Load(write(t, "schedules: [{name: tick, cron: '@daily', subject: jobs.echo}]"))
+	if err != nil || len(file.Repeat()) != 1 || len(file.Repeat()[0].Payload) != 0 {
+		t.Errorf("Load = %v, %v, want one schedule with the default payload", file.Repeat(), err)
+	}
+}

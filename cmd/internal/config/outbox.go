@@ -136,7 +136,7 @@ type Schedule struct {
 	Cron     string            `yaml:"cron"`
 	TimeZone string            `yaml:"time_zone"`
 	Subject  string            `yaml:"subject"`
-	Payload  string            `yaml:"payload"` // JSON in a YAML string
+	Payload  string            `yaml:"payload"` // JSON in a YAML string; empty means {}
 	Key      string            `yaml:"key"`
 	Headers  map[string]string `yaml:"headers"`
 	Overlap  string            `yaml:"overlap" words:"skip queue"`
@@ -149,7 +149,7 @@ func (s Schedule) check(wrong note) {
 	_, err := cron.Parse(s.Cron, s.zone())
 	wrong(err != nil, "%w", err)
 	wrong(wire.CheckSubject(s.Subject) != nil, "subject %q is not a valid subject, such as jobs.report", s.Subject)
-	wrong(!json.Valid([]byte(s.Payload)), `payload is not JSON: write it in quotes, such as '{"days": 1}'`)
+	wrong(s.Payload != "" && !json.Valid([]byte(s.Payload)), `payload is not JSON: write it in quotes, such as '{"days": 1}'`)
 }
 
 func (s Schedule) zone() string { return cmp.Or(s.TimeZone, "UTC") }

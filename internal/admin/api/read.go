@@ -174,9 +174,7 @@ func (a *API) stream(ctx context.Context, w http.ResponseWriter, id uuid.UUID, s
 		if now := string(text); now != last {
 			event, last = fmt.Sprintf("id: %s\nevent: status\ndata: %s\n\n", s.Status, text), now
 		}
-		if out.SetWriteDeadline(time.Now().Add(10*time.Second)) != nil {
-			return
-		}
+		_ = out.SetWriteDeadline(time.Now().Add(10 * time.Second)) // not every ResponseWriter supports deadlines
 		if _, err := w.Write([]byte(event)); err != nil || out.Flush() != nil || s.Ended() || a.watcher.hasStopped() {
 			return
 		}
