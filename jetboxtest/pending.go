@@ -42,8 +42,7 @@ FROM message m, LATERAL (
 	SELECT m.payload, m.payload_bytes, m.content_type WHERE m.content_type IS DISTINCT FROM '` + wire.LargeType + `'
 	UNION ALL
 	SELECT l.payload, l.payload_bytes, l.content_type FROM jetbox.payload(convert_from(m.payload_bytes, 'UTF8')) l WHERE m.content_type = '` + wire.LargeType + `') p
-WHERE message_id NOT IN (SELECT e.id FROM jetbox.ends(ARRAY (SELECT message_id FROM message), $1) e)
-	AND message_id NOT IN (SELECT a.message_id FROM jetbox.awaited a)
+WHERE message_id IN (SELECT s.id FROM jetbox.states(ARRAY (SELECT message_id FROM message), 0, $1) s WHERE s.place <> 'awaited')
 ORDER BY run_at NULLS FIRST, m.id`
 
 // readPending returns the messages that none of the given consumers has finished. A nil list means all consumers.
@@ -78,7 +77,7 @@ type group []row
 func byUniqueKey(rows []row) (groups []group) {
 	for _, r := range rows {
 		i := -1
-		if r.UniqueKey != "" && r.RunAt == nil {
+		if r.UniqueKey != "" {
 			i = slices.IndexFunc(groups, func(g group) bool { return g[0].Subject == r.Subject && g[0].UniqueKey == r.UniqueKey })
 		}
 		if i < 0 {
@@ -131,10 +130,16 @@ SELECT CASE WHEN run_at > now() + interval '7 days' THEN jetbox.uuidv7() ELSE me
 FROM due RETURNING message_id`
 
 func release(ctx context.Context, db DB, g group) error {
-	if g[0].RunAt == nil {
-		return nil
+	for i := range g {
+		if g[i].RunAt == nil {
+			continue
+		}
+		err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return tx.QueryRow(ctx, releaseSQL, g[i].ID).Scan(&g[i].ID) })
+		if err != nil {
+			return err
+		}
 	}
-	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return tx.QueryRow(ctx, releaseSQL, g[0].ID).Scan(&g[0].ID) })
+	return nil
 }
 
 const endWaitsSQL = `

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -67,27 +69,35 @@ func (i *Interest) ofKnown(ctx context.Context) (filters []string) {
 	return filters
 }
 
-// ofAll lists the subjects of all consumers. In a cluster the list leaves out those whose server does not answer.
-func (i *Interest) ofAll(ctx context.Context) (filters []string, err error) {
-	info, err := i.stream.Info(ctx)
-	if err != nil || info.State.Consumers == 0 {
+// ofAll lists the subjects of all consumers.
+func (i *Interest) ofAll(ctx context.Context) ([]string, error) {
+	if _, err := i.stream.Info(ctx); err != nil {
 		return nil, err
 	}
-	n := 0
-	list := i.stream.ListConsumers(ctx)
+	consumers, err := ConsumerSubjects(ctx, i.stream)
+	return slices.Concat(slices.Collect(maps.Values(consumers))...), err
+}
+
+// ConsumerSubjects returns the subjects of each consumer of stream, by the consumer's name. It returns an error if there are
+// fewer consumers than the stream's cached info says, because a cluster leaves out those whose server does not respond.
+func ConsumerSubjects(ctx context.Context, stream jetstream.Stream) (map[string][]string, error) {
+	info, consumers := stream.CachedInfo(), map[string][]string{}
+	if info.State.Consumers == 0 {
+		return consumers, nil
+	}
+	list := stream.ListConsumers(ctx)
 	for c := range list.Info() {
-		filters = append(filters, taken(c)...)
-		n++
+		consumers[c.Name] = taken(c)
 	}
 	switch {
 	case errors.Is(list.Err(), context.DeadlineExceeded):
 		return nil, fmt.Errorf("its consumers cannot be listed; the relay needs permission to publish to $JS.API.CONSUMER.LIST.%s: %w", info.Config.Name, list.Err())
 	case list.Err() != nil:
 		return nil, fmt.Errorf("its consumers cannot be listed: %w", list.Err())
-	case n < info.State.Consumers:
-		return nil, fmt.Errorf("only %d of its %d consumers responded", n, info.State.Consumers)
+	case len(consumers) < info.State.Consumers:
+		return nil, fmt.Errorf("only %d of its %d consumers responded", len(consumers), info.State.Consumers)
 	}
-	return filters, nil
+	return consumers, nil
 }
 
 func taken(c *jetstream.ConsumerInfo) []string {

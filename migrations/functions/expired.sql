@@ -133,4 +133,4 @@ END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.end_dropped(text, interval, bigint, bigint[]), jetbox.end_missing(text, interval), jetbox.expire(uuid[], text[], interval),
 	jetbox.published(text, bigint) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.end_dropped(text, interval, bigint, bigint[]) TO jetbox_relay;
+GRANT EXECUTE ON FUNCTION jetbox.end_dropped(text, interval, bigint, bigint[]), jetbox.published(text, bigint) TO jetbox_relay;

@@ -23,6 +23,9 @@ END $$;
 -- and the first that has none. It never makes a partition again that was
 -- dropped: an older duplicate must be refused, not taken for new.
 --
+-- The inbox keeps the record of a finished message for as long as the outbox has that message, even beyond the retention.
+-- The relay may still publish it again, as it does after a long stop, and it must then be recognized as a duplicate.
+--
 -- It also deletes what has no partition to be dropped with: foreign IDs, and attempts at
 -- messages that never came back.
 CREATE OR REPLACE FUNCTION jetbox.maintain_inbox(retention interval, ahead interval)
@@ -47,7 +50,9 @@ BEGIN
 	-- If the clock has jumped ahead, now() would delete too much: keep what is as young as the oldest partition.
 	DELETE FROM jetbox.failed_attempt WHERE failed_at < least(now() - retention, first_day);
 	DELETE FROM jetbox.run_log WHERE written_at < least(now() - retention, first_day);
-	DELETE FROM jetbox.inbox WHERE day = '-infinity' AND processed_at < least(now() - retention, first_day);
+	DELETE FROM jetbox.inbox WHERE day = '-infinity' AND processed_at < least(now() - retention, first_day, (
+		SELECT min(o.created_at) FROM generate_series(0::bigint, 7) AS p (n) -- the first row of each partition of the outbox
+		CROSS JOIN LATERAL (SELECT o.created_at FROM jetbox.outbox o WHERE ((o.id >> 24) & 7) = p.n LIMIT 1) o));
 	DELETE FROM jetbox.postponed WHERE due_at < least(now() - retention, first_day); -- nobody works for its consumer
 	DELETE FROM jetbox.kept_cursor WHERE kept_at < least(now() - retention, first_day);
 	DELETE FROM jetbox.running WHERE expires_at < now();
@@ -60,7 +65,7 @@ BEGIN
 	END LOOP;
 	-- One week a call: a clock that jumps ahead for an hour is to take no more.
 	SELECT min(w) INTO old FROM jetbox.inbox_weeks() w WHERE w + 7 <= today - retention;
-	IF old IS NOT NULL THEN
+	IF old IS NOT NULL AND NOT jetbox.outbox_has_finished(old) THEN
 		-- Every worker queues behind us while we wait for the lock. Where workers are
 		-- busy all the time there is no other way, so after a day we wait longer.
 		PERFORM set_config('lock_timeout', CASE WHEN old + 8 <= today - retention THEN '2s' ELSE '50ms' END, true);
@@ -72,6 +77,17 @@ BEGIN
 		END;
 	END IF;
 	RETURN NEXT;
+END $$;
+
+-- outbox_has_finished reports whether the outbox has a message that is recorded in the inbox's partition for the given week.
+CREATE OR REPLACE FUNCTION jetbox.outbox_has_finished(week date) RETURNS boolean
+LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+	low CONSTANT uuid := rpad(lpad(to_hex((week - date '1970-01-01') * 86400000::bigint), 12, '0'), 32, '0');
+	high CONSTANT uuid := rpad(lpad(to_hex((week + 7 - date '1970-01-01') * 86400000::bigint), 12, '0'), 32, '0');
+BEGIN
+	RETURN EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id >= low AND o.message_id < high
+		AND EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) OFFSET 0));
 END $$;
 
 -- keep_inbox is the same, as it was last asked for.
@@ -344,7 +360,7 @@ BEGIN
 	ON CONFLICT ON CONSTRAINT dead_letter_pkey DO NOTHING;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.keep_inbox(),
+REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.outbox_has_finished(date), jetbox.keep_inbox(),
 	jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),
 	jetbox.fail(text, text, text, text, bytea, json, int, interval) FROM PUBLIC;
 GRANT SELECT (name) ON jetbox.consumer TO jetbox_worker;

@@ -52,6 +52,9 @@ END $$;
 -- move_due moves messages whose time has come from jetbox.scheduled to the outbox, in their order. It
 -- returns whether there may be more. It leaves alone what an application is about to cancel.
 --
+-- A message with a unique_key takes along the messages with the same key that were scheduled while it was waiting, so
+-- that the relay merges them into it. It leaves those whose IDs lie too far ahead for the inbox to record the merge.
+--
 -- A message that the outbox refuses becomes a dead letter. Otherwise it would be in the way of all that
 -- are due later. Such a message breaks a rule, because a restore without triggers has let it in, or a
 -- trigger of the application refuses it. After any other error that one message has, such as a trigger that
@@ -63,6 +66,16 @@ DECLARE
 	rule text;
 	code text;
 BEGIN
+	UPDATE jetbox.scheduled s SET run_at = later.due_at FROM (
+		SELECT t.id, d.run_at AS due_at FROM (
+			SELECT DISTINCT ON (d.subject, d.unique_key) d.* FROM (
+				SELECT id, subject, unique_key, run_at FROM jetbox.scheduled WHERE run_at <= now() ORDER BY run_at, id LIMIT at_most FOR UPDATE SKIP LOCKED) d
+			WHERE d.unique_key IS NOT NULL ORDER BY d.subject, d.unique_key, d.id) d
+		CROSS JOIN LATERAL (
+			SELECT t.id FROM jetbox.scheduled t
+			WHERE t.subject = d.subject AND t.unique_key = d.unique_key AND t.id > d.id AND t.run_at > d.run_at AND jetbox.inbox_covers(jetbox.inbox_day(t.message_id))
+			FOR UPDATE SKIP LOCKED) t) later
+	WHERE s.id = later.id;
 	BEGIN
 		WITH taken AS (
 			DELETE FROM jetbox.scheduled WHERE id = ANY (ARRAY (

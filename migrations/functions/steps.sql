@@ -96,6 +96,9 @@ $$;
 -- On a work queue, a message has one next step, even if its consumer is renamed. A message that dies again does not
 -- send its step a second time.
 --
+-- A message that is too old for the inbox may have succeeded long ago. Its on_dead step is sent only if a failed
+-- attempt is on record.
+--
 -- A step cannot be corrected, because the message that caused it has ended. So a step that the outbox rejects, or that
 -- is part of a cycle, becomes a dead letter and does not block the other steps.
 CREATE OR REPLACE FUNCTION jetbox.take_steps(consumer text, ids uuid[], on_dead boolean[], subjects text[], keys text[], headers text[], payloads text[]) RETURNS void
@@ -117,12 +120,15 @@ BEGIN
 			END IF; -- one step was rejected, so insert them one at a time
 		END;
 	END IF;
-	UPDATE jetbox.dead_letter d SET followed = true FROM unnest(ids, on_dead) AS s (id, on_dead)
-	WHERE s.on_dead AND d.message_id = s.id AND d.consumer = take_steps.consumer;
 	FOR step IN SELECT s.*, jetbox.half_lives(s.id) AS half_lives
 		FROM unnest(ids, on_dead, subjects, keys, headers, payloads) WITH ORDINALITY AS s (id, on_dead, subject, key, headers, payload, n) ORDER BY s.n
 	LOOP
-		CONTINUE WHEN step.on_dead AND jetbox.had_step(step.id, name, step.half_lives);
+		IF step.on_dead THEN
+			CONTINUE WHEN NOT jetbox.inbox_covers(jetbox.inbox_day(step.id))
+				AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = step.id AND d.attempts > 0);
+			UPDATE jetbox.dead_letter d SET followed = true WHERE d.message_id = step.id AND d.consumer = take_steps.consumer;
+			CONTINUE WHEN jetbox.had_step(step.id, name, step.half_lives);
+		END IF;
 		PERFORM jetbox.enqueue_or_bury(jetbox.step_id(step.id, name, step.on_dead, step.half_lives), step.subject, step.key, step.headers::json, step.payload::json, step.id,
 			jetbox.circle(step.id, step.on_dead, step.subject));
 	END LOOP;

@@ -49,7 +49,7 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 		return err
 	}
 	if newest.Matches(info) {
-		return noteSettled(ctx, db, info)
+		return l.settle(ctx, db, info)
 	}
 	has := records.State{Created: streams.Incarnation(info), LastSeq: info.State.LastSeq}
 	recreated := !streams.IsOf(info, newest.Created)
@@ -115,19 +115,4 @@ func (l Losses) takeOver(ctx context.Context, db database.DB, name string) (seq 
 	}
 	l.Log.LogAttrs(ctx, slog.LevelInfo, "the stream has moved to this process, so unfinished messages are being republished", slog.String("stream", name))
 	return seq, nil
-}
-
-const noteSettledSQL = `
-UPDATE jetbox.relay_stream s SET settled = b.seq
-FROM (SELECT seq FROM jetbox.relay_batch WHERE stream = $1 AND stream_created = $2 AND stream_seq < $3
-	AND seq > coalesce((SELECT settled FROM jetbox.relay_stream WHERE name = $1), 0) ORDER BY seq DESC LIMIT 1) b
-WHERE s.name = $1`
-
-// noteSettled records the last batch whose messages have all left a work queue. Messages are acknowledged in any order,
-// so that batch is determined by the lowest sequence number that remains in the stream.
-func noteSettled(ctx context.Context, db database.DB, info *jetstream.StreamInfo) error {
-	if info.Config.Retention != jetstream.WorkQueuePolicy {
-		return nil
-	}
-	return database.Exec(ctx, db, "record the last acknowledged batch", noteSettledSQL, info.Config.Name, streams.Incarnation(info).UnixNano(), int64(info.State.FirstSeq))
 }

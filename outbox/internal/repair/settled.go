@@ -1,0 +1,165 @@
+package repair
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// A batch of a work queue is settled once all of its messages have left the stream. That alone does not mean that they are
+// finished, because the stream may have been purged. Each of them is accounted for in one of three ways:
+//
+//   - A local consumer receives its subject, so Comparison looks for it in that consumer's inbox.
+//   - A consumer outside this database has been seen with its subject, so it counts as finished.
+//   - No consumer can have received it, so it is enqueued again before its batch counts as settled.
+
+// settlingSQL returns the last settled batch, and the last batch whose messages have all left the stream. Messages are
+// acknowledged in any order, so that batch is determined by the lowest sequence number that remains in the stream.
+const settlingSQL = `
+SELECT coalesce(s.settled, 0), coalesce((
+	SELECT b.seq FROM jetbox.relay_batch b WHERE b.stream = $1 AND b.stream_created = $2 AND b.stream_seq < $3 AND b.seq > coalesce(s.settled, 0)
+	ORDER BY b.seq DESC LIMIT 1), s.settled, 0)
+FROM (SELECT) one LEFT JOIN jetbox.relay_stream s ON s.name = $1`
+
+// settle advances the last settled batch of a work queue.
+func (l Losses) settle(ctx context.Context, db database.DB, info *jetstream.StreamInfo) error {
+	if info.Config.Retention != jetstream.WorkQueuePolicy {
+		return nil
+	}
+	var from, to int64
+	err := db.QueryRow(ctx, settlingSQL, info.Config.Name, streams.Incarnation(info).UnixNano(), int64(info.State.FirstSeq)).Scan(&from, &to)
+	if err != nil {
+		return fmt.Errorf("find the last acknowledged batch: %w", err)
+	}
+	received := []string{">"} // no other program can purge or read the embedded server
+	if !l.OwnBroker {
+		consumers, err := l.listConsumers(ctx, info)
+		if err != nil { // this is no reason to stop publishing
+			l.Log.LogAttrs(ctx, slog.LevelWarn, "could not check a stream for purged messages, will retry", slog.String("stream", info.Config.Name), slog.Any("error", err))
+			return nil
+		}
+		if received, err = recordConsumers(ctx, db, info.Config.Name, consumers, from); err != nil {
+			return err
+		}
+	}
+	if to == from {
+		return nil
+	}
+	return l.resendUnreceived(ctx, db, info.Config, received, from, to)
+}
+
+// listConsumers returns the subjects of each consumer of a stream.
+func (l Losses) listConsumers(ctx context.Context, info *jetstream.StreamInfo) (map[string][]string, error) {
+	if info.State.Consumers == 0 {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	stream, err := l.JS.Stream(ctx, info.Config.Name)
+	if err != nil {
+		return nil, err
+	}
+	return streams.ConsumerSubjects(ctx, stream)
+}
+
+const (
+	comparedSQL = `SELECT name, filters, confirmed FROM jetbox.consumer WHERE stream = $1`
+	// outsideSQL also removes the consumers that have turned out to be local. A worker creates its consumer in NATS before it
+	// registers it.
+	outsideSQL = `
+WITH local AS (DELETE FROM jetbox.outside_consumer o USING jetbox.consumer c WHERE c.stream = $1 AND o.stream = $1 AND o.name = c.name)
+INSERT INTO jetbox.outside_consumer (stream, name, takes, digest)
+SELECT $1, name, takes, sha256(convert_to(takes, 'UTF8')) FROM unnest($2::text[], $3::text[]) AS c (name, takes) ON CONFLICT DO NOTHING`
+)
+
+// recordConsumers records the consumers that have no inbox in this database. It returns the subjects whose messages after the
+// batch "from" are compared with the inbox of a local consumer.
+func recordConsumers(ctx context.Context, db database.DB, stream string, consumers map[string][]string, from int64) (compared []string, err error) {
+	type local struct {
+		Name      string
+		Filters   []string // nil until the first comparison
+		Confirmed *int64
+	}
+	locals, err := database.Collect[local](ctx, db, "list the local consumers", comparedSQL, stream)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range locals {
+		switch {
+		case c.Confirmed == nil:
+		case len(c.Filters) > 0:
+			compared = append(compared, c.Filters...)
+		case c.Filters != nil || *c.Confirmed <= from:
+			compared = append(compared, consumers[c.Name]...)
+		}
+		delete(consumers, c.Name)
+	}
+	var names, takes []string
+	for name, subjects := range consumers {
+		names, takes = append(names, name), append(takes, streams.Pattern(subjects))
+	}
+	return compared, database.Exec(ctx, db, "record the consumers outside this database", outsideSQL, stream, names, takes)
+}
+
+const (
+	// advanceSQL changes no row if another connection of the relay has settled these batches first.
+	advanceSQL = `UPDATE jetbox.relay_stream SET settled = $3 WHERE name = $1 AND coalesce(settled, 0) = $2`
+	// unreceivedSQL skips the batches before the latest rewind, whose messages have been published again or were checked under an
+	// earlier configuration. It also skips a batch whose predecessor has been pruned, because its rows cannot be determined.
+	unreceivedSQL = `
+WITH unreceived AS MATERIALIZED (
+	SELECT p.id, p.message_id FROM jetbox.relay_batch b JOIN jetbox.relay_stream s ON s.name = b.stream CROSS JOIN LATERAL jetbox.published(b.stream, b.seq) p
+	WHERE b.stream = @stream AND b.seq <= @to AND b.first_id IS NOT NULL
+		AND b.seq > greatest(@from, (SELECT max(r.seq) FROM jetbox.relay_batch r WHERE r.stream = @stream AND r.rewound_to IS NOT NULL))
+		AND (b.seq = 1 OR b.seq > (SELECT min(f.seq) FROM jetbox.relay_batch f WHERE f.stream = @stream))
+		AND (@max_age::interval = '0' OR b.published_at > now() - @max_age::interval + interval '1 second')
+		AND p.subject !~ @received AND p.subject ~ s.takes AND p.subject !~ ALL (ARRAY (SELECT c.takes FROM jetbox.outside_consumer c WHERE c.stream = @stream))
+), ended AS MATERIALIZED (
+	SELECT jetbox.ended(ARRAY (SELECT message_id FROM unreceived)) AS id
+)
+INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
+SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, greatest(clock_timestamp(), created_at)
+FROM jetbox.outbox o
+WHERE EXISTS (TABLE unreceived) AND o.id BETWEEN (SELECT min(id) FROM unreceived) AND (SELECT max(id) FROM unreceived)
+	AND (o.id IN (SELECT id FROM unreceived)) IS TRUE AND o.message_id NOT IN (TABLE ended)
+	AND NOT EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = o.message_id OFFSET 0) AND ` + currentSQL + `
+ORDER BY id`
+)
+
+// resendUnreceived settles the batches after "from" up to "to". It enqueues their unfinished messages again, except for those whose
+// subjects are in received or belong to a consumer outside this database.
+func (l Losses) resendUnreceived(ctx context.Context, db database.DB, stream jetstream.StreamConfig, received []string, from, to int64) error {
+	var resent int64
+	err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+		advanced, err := tx.Exec(ctx, advanceSQL, stream.Name, from, to)
+		isUnreceived := func(subject string) bool { return !streams.AnyCovers(received, subject) }
+		if err != nil || advanced.RowsAffected() == 0 || !slices.ContainsFunc(streams.Carried(stream), isUnreceived) {
+			return err
+		}
+		if _, err := tx.Exec(ctx, database.ByIndexSQL); err != nil {
+			return err
+		}
+		inserted, err := tx.Exec(ctx, unreceivedSQL, pgx.StrictNamedArgs{
+			"stream": stream.Name, "from": from, "to": to, "max_age": stream.MaxAge, "received": streams.Pattern(received), "consumer": "", "any": true,
+		})
+		resent = inserted.RowsAffected()
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("record the last acknowledged batch: %w", err)
+	}
+	if resent > 0 {
+		l.Metrics.Resent.Add(float64(resent))
+		l.Log.LogAttrs(ctx, slog.LevelError, "published messages are gone from the stream although no consumer has received them, so they are being republished",
+			slog.String("stream", stream.Name), slog.Int64("messages", resent))
+	}
+	return nil
+}
