@@ -11,7 +11,7 @@
 CREATE OR REPLACE FUNCTION jetbox.matches(subject text, patterns text[]) RETURNS boolean
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 	SELECT EXISTS (SELECT FROM unnest(patterns) p WHERE subject = p OR p ~ '[*>]' AND subject ~ (
-		'^' || replace(replace(regexp_replace(p, E'[][.^$+?(){}|\\\\]', E'\\\\\\&', 'g'), '*', '[^.]+'), '>', '.+') || '$'))
+		'^' || replace(replace(regexp_replace(p, E'[].^$+?(){}|[\\\\]', E'\\\\\\&', 'g'), '*', '[^.]+'), '>', '.+') || '$'))
 $$;
 
 -- is_live reports whether the process that made a declaration is running. A declaration that expires far in the future was
