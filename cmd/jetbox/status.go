@@ -30,6 +30,7 @@ type statusCommand struct {
 
 // statusReport is the contract of status --json.
 type statusReport struct {
+	Jobs      holdups.Activity        `json:"jobs"` // the same figures as on the dashboard
 	Outbox    outboxReport            `json:"outbox"`
 	Inbox     []consumerReport        `json:"inbox"`
 	Capped    bool                    `json:"inbox_capped"` // there are more processed messages than were counted
@@ -117,7 +118,9 @@ func readStatus(ctx context.Context, conn *pgx.Conn, f holdups.Facts) (statusRep
 		HoldUps: append([]holdups.Holdup{}, holdups.Find(f)...), Subjects: append([]holdups.SubjectStatus{}, f.Subjects...),
 		Subscriptions: append([]outbox.SubscriptionStatus{}, f.Subscriptions...),
 	}
-	var errs [5]error
+	var errs [6]error
+	errs[5] = f.ReadActivity(ctx, conn)
+	r.Jobs = f.Jobs()
 	r.Repairs, errs[0] = operator.ReadRepairs(ctx, conn)
 	r.Schedules, errs[1] = operator.ListRepeating(ctx, conn, "", most)
 	r.AtWork, errs[2] = message.ListAtWork(ctx, conn, most)
@@ -141,6 +144,8 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 	}
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, line := range [][2]string{
+		{"jobs", fmt.Sprintf("%s waiting, %s running, %s retrying, %s dead, %s done per second",
+			words.Number(r.Jobs.Waiting), words.Number(r.Jobs.Running), words.Number(r.Jobs.Retrying), words.Number(r.Jobs.Dead), words.Rate(r.Jobs.PerSecond))},
 		{"pending", count(o.Pending, o.Estimated)},
 		{"oldest pending", oldest},
 		{"scheduled", count(o.Scheduled, o.Scheduled >= outbox.PendingCap)},
@@ -156,7 +161,7 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 	writeRows(table, "\nQUEUE\tCONSUMER\tWORKERS", r.Queues, func(q queueReport) string {
 		return q.Queue + "\t" + q.Consumer + "\t" + q.workers()
 	})
-	writeRows(table, "\nCONSUMER\tPROCESSED\tPER SECOND\tRETRYING\tNEXT ATTEMPT\tDEAD LETTERS", r.Inbox, func(c consumerReport) string {
+	writeRows(table, "\nCONSUMER\tPROCESSED\tPER SECOND (LAST MINUTE)\tRETRYING\tNEXT ATTEMPT\tDEAD LETTERS", r.Inbox, func(c consumerReport) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%d", c.Consumer, count(c.Processed, r.Capped), words.Rate(c.ProcessedPerSecond), c.Retrying, clock(c.NextAttemptAt), c.DeadLetters)
 	})
 	writeRows(table, "\n"+subscriptionsHeader, r.Subscriptions, subscriptionRow)
@@ -166,7 +171,7 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 	writeRows(table, "\nAWAITING AN ANSWER\tSUBJECT\tSINCE\tUNTIL", r.Awaited, func(a message.Awaited) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%s", a.ID, a.Subject, clock(&a.Since), clock(&a.Until))
 	})
-	writeRows(table, "\nSUBJECT\tRULES\tWAITING\tRUNNING", r.Subjects, func(s holdups.SubjectStatus) string {
+	writeRows(table, "\nSUBJECT\tRULES\tWITHOUT A TURN\tWITH A TURN", r.Subjects, func(s holdups.SubjectStatus) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%s", cmp.Or(s.Pattern, "others"), s.Rules(), words.Capped(s.Waiting, holdups.SubjectCap), words.Capped(s.AtWork, holdups.SubjectCap))
 	})
 	writeRows(table, "\nSCHEDULE\tNEXT RUN\tLAST RUN\tSTATE", r.Schedules, func(s operator.Repeating) string {

@@ -71,7 +71,7 @@ func (p flowPage) Rate() *chart {
 		before, now := p.Minutes[i-1], p.Minutes[i]
 		c.add(now.Minute, max(0, float64(now.Done-before.Done)/now.Minute.Sub(before.Minute).Seconds()))
 	}
-	return c.end(p.DonePerSecond)
+	return c.end(p.Jobs().PerSecond)
 }
 
 // Most returns the highest value in the chart.

@@ -46,7 +46,6 @@ type Dashboard struct {
 	cfg          Config
 	log          *slog.Logger
 	found        shared[message.Found]
-	activity     shared[[]message.Activity]
 	letterGroups shared[[]deadletter.Group]
 	large        shared[payload]
 	keys         keyring

@@ -37,7 +37,7 @@ const (
 func (d *Dashboard) flow(v *visit, f holdups.Facts) (answer, error) {
 	working, err := d.atWork(v.ctx(), flowAtWork)
 	newest, wrongFilter := d.list(v, f, newestRows)
-	return answer{name: "flow", title: "Flow", data: flowPage{f, working, d.queueTable(v.ctx(), f), newest}}, cmp.Or(wrongFilter, err)
+	return answer{name: "flow", title: "Flow", data: flowPage{f, working, newQueueTable(f), newest}}, cmp.Or(wrongFilter, err)
 }
 
 func (p flowPage) Workers() (n int64) {

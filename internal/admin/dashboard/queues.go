@@ -2,7 +2,6 @@ package dashboard
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"net/http"
 	"net/url"
@@ -10,10 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgxpool"
-
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
-	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
@@ -36,7 +32,7 @@ type queue struct {
 
 // activityRow is a row of the table.
 type activityRow struct {
-	message.Activity
+	holdups.Activity
 	ID     string // an HTML id that is unique on the page
 	Name   string
 	Paused bool
@@ -48,25 +44,17 @@ func (r activityRow) Link(status string) string {
 	return "messages?" + r.filter.Encode() + "&state=" + status
 }
 
-func (d *Dashboard) queueTable(ctx context.Context, f holdups.Facts) queueTable {
-	subjects, err := d.activity.get(ctx, "", func(ctx context.Context) (list []message.Activity, err error) {
-		err = d.db.AcquireFunc(ctx, func(c *pgxpool.Conn) error {
-			list, err = message.ReadActivity(ctx, c.Conn(), f)
-			return err
-		})
-		return list, err
-	})
-	if err != nil {
-		d.log.WarnContext(ctx, "could not count the jobs of each subject", "error", err)
+func newQueueTable(f holdups.Facts) queueTable {
+	if f.Activity == nil {
 		return queueTable{Failed: true}
 	}
 	var table queueTable
 	consumers := f.Consumers()
 	for _, c := range consumers {
 		row := activityRow{Name: "Queue " + c.Queue + " (consumer " + c.Name + ")", Paused: c.Paused, filter: url.Values{"queue": {queueID(c)}}}
-		table.Queues = append(table.Queues, newQueue(f, row, subjects, takenBy(f, c)))
+		table.Queues = append(table.Queues, newQueue(f, row, takenBy(f, c)))
 	}
-	rest := newQueue(f, activityRow{Name: "No queue"}, subjects, func(subject string) bool {
+	rest := newQueue(f, activityRow{Name: "No queue"}, func(subject string) bool {
 		return !slices.ContainsFunc(consumers, func(c holdups.Consumer) bool { return takenBy(f, c)(subject) })
 	})
 	if len(rest.Subjects) > 0 {
@@ -83,10 +71,10 @@ func takenBy(f holdups.Facts, c holdups.Consumer) func(subject string) bool {
 }
 
 // newQueue returns a queue with total as its summary row. It includes each subject for which has(subject) is true.
-func newQueue(f holdups.Facts, total activityRow, subjects []message.Activity, has func(string) bool) queue {
+func newQueue(f holdups.Facts, total activityRow, has func(string) bool) queue {
 	q := queue{activityRow: total}
 	q.ID = checksum(total.Name + total.filter.Encode())
-	for _, a := range subjects {
+	for _, a := range f.Activity {
 		if has(a.Subject) {
 			q.Add(a)
 			q.Subjects = append(q.Subjects, activityRow{

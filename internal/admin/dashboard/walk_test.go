@@ -29,6 +29,7 @@ func TestDashboard_InABrowser(t *testing.T) {
 			"works without JavaScript":                           withoutJavaScript,
 			"fits a phone":                                       onAPhone,
 			"pauses a subject and cancels its jobs by keyboard":  pauseAndCancelByKeyboard,
+			"shows the same figures everywhere under load":       compareFiguresUnderLoad,
 			"works by keyboard alone":                            byKeyboard,
 			"keeps a list still while somebody points at it":     pointAtAList,
 			"is accessible, in the light and in the dark":        accessible,

@@ -48,7 +48,11 @@ type Facts struct {
 	Done          int64    // the rows inserted into the inbox since the statistics were reset
 
 	// These rates are set only by a Watcher.
-	EnqueuedPerSecond, PublishedPerSecond, DonePerSecond float64
+	EnqueuedPerSecond, PublishedPerSecond float64
+
+	// Activity has the subjects with unfinished jobs, dead letters or recently finished jobs, sorted by subject. It is nil unless
+	// ReadActivity has succeeded.
+	Activity []Activity
 
 	// Embedded is set if the database is served by jetbox up or package embedded.
 	Embedded bool
@@ -148,15 +152,6 @@ func (c Consumer) Takes(subject string) bool {
 func (s Stream) Waiting() (n int64) {
 	for _, c := range s.Consumers {
 		n += c.Waiting
-	}
-	return n
-}
-
-// Undelivered is like Waiting, but includes the messages that no consumer receives.
-func (s Stream) Undelivered() int64 {
-	n := s.Waiting()
-	for _, u := range s.Untaken {
-		n += u.Messages
 	}
 	return n
 }

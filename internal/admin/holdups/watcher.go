@@ -8,12 +8,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
@@ -30,6 +28,7 @@ type Watcher struct {
 	once   sync.Once
 	wanted chan struct{} // signals that a caller is waiting for facts
 	forgot chan struct{} // signals that Forget was called
+	took   time.Duration // the duration of the previous poll
 	kept   time.Time     // the last minute for which a sample was stored
 
 	mu      sync.Mutex
@@ -119,7 +118,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 
 // look reads the facts, and returns how long to wait before the next poll. The wait grows with the load that the poll
 // has caused. Time spent waiting for an unreachable NATS does not count as load, so that a recovery of NATS is noticed
-// soon.
+// soon. A single slow poll does not count either, such as the first one on a new connection.
 func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause time.Duration) {
 	var f Facts
 	start := time.Now()
@@ -132,10 +131,8 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 		if f, err = Read(ctx, c.Conn(), js, away, w.Streams); err != nil {
 			return err
 		}
-		if !w.hasBaseline(f) {
-			if err := f.estimateRates(ctx, c.Conn()); err != nil {
-				return err
-			}
+		if err := f.ReadActivity(ctx, c.Conn()); err != nil {
+			w.Logger.LogAttrs(ctx, slog.LevelWarn, "could not count the jobs of each subject", slog.Any("error", err))
 		}
 		if !minute.After(w.kept) {
 			return nil
@@ -147,7 +144,8 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 		w.kept = minute
 		return nil
 	})
-	pause = min(max(lookEvery, effort*(time.Since(start)-f.waited)), longestPause)
+	took := time.Since(start) - f.waited
+	pause, w.took = min(max(lookEvery, effort*min(took, w.took)), longestPause), took
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.changed.After(start) {
@@ -170,20 +168,12 @@ func (w *Watcher) hasBaseline(f Facts) bool {
 	return len(w.pace) > 0 && f.At.Sub(w.pace[len(w.pace)-1].Minute) <= time.Minute
 }
 
-// estimateRates sets the rates in f to the averages of the last minute, as jetbox status shows them.
-func (f *Facts) estimateRates(ctx context.Context, conn *pgx.Conn) error {
-	status, err := inbox.ReadStatus(ctx, conn)
-	for _, c := range status.Consumers {
-		f.DonePerSecond += c.PerSecond
-	}
-	f.EnqueuedPerSecond, f.PublishedPerSecond = f.Outbox.PublishedPerSecond, f.Outbox.PublishedPerSecond
-	return err
-}
-
-// measure sets the rates in f to their averages over the last ten seconds. Without an earlier poll, it leaves the estimates in place.
+// measure sets the rates in f to their averages over the last ten seconds. Without an earlier poll, it uses the relay's
+// average over the last minute.
 func (w *Watcher) measure(f *Facts) {
 	if !w.hasBaseline(*f) {
 		w.pace = nil
+		f.EnqueuedPerSecond, f.PublishedPerSecond = f.Outbox.PublishedPerSecond, f.Outbox.PublishedPerSecond
 	}
 	for len(w.pace) > 1 && f.At.Sub(w.pace[1].Minute) >= paceOver {
 		w.pace = w.pace[1:]
@@ -196,13 +186,12 @@ func (w *Watcher) measure(f *Facts) {
 		// The rate cannot be derived from IDs across a partition switch, because the relay may have skipped the remaining IDs
 		// of the old partition.
 		w.pace, since = nil, Minute{}
-		f.EnqueuedPerSecond, f.PublishedPerSecond, f.DonePerSecond = w.facts.EnqueuedPerSecond, w.facts.PublishedPerSecond, w.facts.DonePerSecond
+		f.EnqueuedPerSecond, f.PublishedPerSecond = w.facts.EnqueuedPerSecond, w.facts.PublishedPerSecond
 	}
-	w.pace = append(w.pace, Minute{Minute: f.At, Enqueued: f.Enqueued, Pending: f.Outbox.Pending, Done: f.Done})
+	w.pace = append(w.pace, Minute{Minute: f.At, Enqueued: f.Enqueued, Pending: f.Outbox.Pending})
 	if seconds := f.At.Sub(since.Minute).Seconds(); !since.Minute.IsZero() && seconds > 0 {
 		enqueued, pending := f.Enqueued-since.Enqueued, f.Outbox.Pending-since.Pending
 		f.EnqueuedPerSecond = max(0, float64(enqueued)/seconds)
 		f.PublishedPerSecond = max(0, float64(enqueued-pending)/seconds)
-		f.DonePerSecond = max(0, float64(f.Done-since.Done)/seconds)
 	}
 }

@@ -6,7 +6,6 @@
 //   - story.go: a message's history
 //   - kin.go: related messages
 //   - list.go: the state of many messages, which filter.go selects and search.go pages through
-//   - activity.go: the number of messages in each state
 //   - tail.go: following all messages live
 //
 // The package only reads. Package operator makes changes.

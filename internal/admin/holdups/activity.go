@@ -1,0 +1,195 @@
+package holdups
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// Activity counts the jobs of a subject or a queue by their state.
+type Activity struct {
+	Subject   string     `json:"-"`
+	Waiting   int64      `json:"waiting"`
+	Running   int64      `json:"running"`
+	Retrying  int64      `json:"retrying"`
+	Dead      int64      `json:"dead"`
+	PerSecond float64    `json:"done_per_second"`
+	Oldest    *time.Time `json:"-"` // when the oldest unfinished job was enqueued; nil if none was found
+}
+
+// Jobs returns the totals of f.Activity.
+func (f Facts) Jobs() (total Activity) {
+	for _, a := range f.Activity {
+		total.Add(a)
+	}
+	return total
+}
+
+// JobsOf returns the totals of f.Activity for the subjects of a stream.
+func (f Facts) JobsOf(s Stream) (total Activity) {
+	for _, a := range f.Activity {
+		if streams.AnyCovers(s.Subjects, a.Subject) {
+			total.Add(a)
+		}
+	}
+	return total
+}
+
+// Add adds the jobs of b to a.
+func (a *Activity) Add(b Activity) {
+	a.Waiting, a.Running, a.Retrying, a.Dead = a.Waiting+b.Waiting, a.Running+b.Running, a.Retrying+b.Retrying, a.Dead+b.Dead
+	a.PerSecond += b.PerSecond
+	if b.Oldest != nil && (a.Oldest == nil || b.Oldest.Before(*a.Oldest)) {
+		a.Oldest = b.Oldest
+	}
+}
+
+const (
+	sampleRows  = 2000    // the number of rows in each sample of the outbox
+	countedRows = 500_000 // the maximum number of rows that are counted in each of the other tables
+)
+
+// activitySQL counts jobs by subject. Scanning the whole outbox would take too long, so it examines only the newest rows, and the rows
+// just after each consumer's position, where that consumer's oldest jobs are. Unless those are all rows that matter, NATS counts the
+// rest. There may be too many held jobs for jetbox.states, so they are counted by place.
+//
+// The row with an empty subject says whether the samples leave gaps: its column sampled is zero if they do not.
+const activitySQL = `
+WITH start AS MATERIALIZED (
+	SELECT coalesce((SELECT b.last_id FROM jetbox.relay_batch b WHERE b.stream = c.stream AND b.stream_seq <= c.floor AND b.last_id IS NOT NULL ORDER BY b.seq DESC LIMIT 1),
+		(SELECT b.first_id - 1 FROM jetbox.relay_batch b WHERE b.stream = c.stream AND b.first_id IS NOT NULL ORDER BY b.seq LIMIT 1), 0) AS id
+	FROM unnest(@streams::text[], @floors::bigint[]) AS c (stream, floor)
+	UNION SELECT last_value - @sample FROM jetbox.outbox_id_seq
+), sample AS MATERIALIZED (
+	SELECT s.* FROM (
+		SELECT array_agg(DISTINCT o.message_id) AS ids, coalesce(min(o.id), (SELECT min(id) FROM start)) AS from_id FROM (
+			SELECT o.* FROM start s CROSS JOIN LATERAL (SELECT id, message_id FROM jetbox.outbox WHERE id > s.id AND id <= s.id + @sample OFFSET 0) o
+			UNION ALL (SELECT NULL, message_id FROM jetbox.held_job WHERE place = 'stream' LIMIT @sample)) o
+		WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) OFFSET 0)
+	) found, jetbox.states(found.ids, found.from_id) s
+	WHERE s.place IN ('outbox', 'stream') AND s.state <> 'published'
+), held AS MATERIALIZED (
+	SELECT h.* FROM unnest('{batch,waiting,postponed,awaited,stream,dead_letter}'::text[]) AS p (place) CROSS JOIN LATERAL (
+		SELECT message_id, subject, place, enqueued_at FROM jetbox.held_job h WHERE h.place = p.place LIMIT @most) h
+), retrying AS (
+	SELECT message_id, subject FROM held
+	WHERE place NOT IN ('awaited', 'dead_letter') AND (message_id IN (SELECT unnest(ARRAY (SELECT message_id FROM jetbox.failed_attempt LIMIT @most)))) IS TRUE
+	UNION SELECT id, subject FROM sample WHERE state = 'retrying'
+	EXCEPT SELECT message_id, subject FROM jetbox.at_work
+	EXCEPT SELECT message_id, subject FROM held WHERE place = 'awaited'
+), running AS (
+	SELECT subject, max(n) AS n FROM (
+		SELECT subject, count(DISTINCT message_id) FROM jetbox.at_work GROUP BY subject
+		UNION ALL
+		SELECT c.key, sum(c.value::bigint) FROM jetbox.running_count r, jsonb_each_text(r.by_subject) c WHERE r.expires_at > now() GROUP BY c.key
+	) AS r (subject, n) GROUP BY subject
+)
+SELECT subject, sum(sampled)::bigint AS sampled, sum(held)::bigint AS held, sum(running)::bigint AS running, sum(retrying)::bigint AS retrying,
+	sum(dead)::bigint AS dead, min(oldest) AS oldest
+FROM (
+	SELECT subject, count(*), 0, 0, 0, 0, min(since) FROM sample GROUP BY subject
+	UNION ALL SELECT subject, 0, count(*) FILTER (WHERE place <> 'stream'), count(*) FILTER (WHERE place = 'awaited'), 0, 0, min(enqueued_at)
+		FROM held WHERE place <> 'dead_letter' GROUP BY subject
+	UNION ALL SELECT subject, 0, 0, n, 0, 0, NULL FROM running
+	UNION ALL SELECT subject, 0, 0, 0, count(*), 0, NULL FROM retrying GROUP BY subject
+	UNION ALL SELECT subject, 0, 0, 0, 0, count(*), NULL FROM held WHERE place = 'dead_letter' GROUP BY subject
+	UNION ALL SELECT '', count(*), 0, 0, 0, 0, NULL FROM start WHERE id < (SELECT last_value - 2 * @sample FROM jetbox.outbox_id_seq)
+) AS c (subject, sampled, held, running, retrying, dead, oldest)
+GROUP BY subject`
+
+// subjectCounts is a row of activitySQL.
+type subjectCounts struct {
+	Subject                 string
+	Sampled                 int64 // unfinished jobs in the examined parts of the outbox that are not held
+	Held                    int64 // unfinished jobs that are in Postgres and not in a stream
+	Running, Retrying, Dead int64
+	Oldest                  *time.Time
+}
+
+// ReadActivity sets f.Activity. With a large backlog, its figures are estimates, because they combine samples from Postgres and NATS.
+func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
+	counts, err := countJobs(ctx, conn, *f)
+	if err != nil {
+		return err
+	}
+	rates, err := ratesBySubject(ctx, conn)
+	if err != nil {
+		return err
+	}
+	inStreams := map[string]int64{}
+	for _, s := range f.Streams {
+		for subject, n := range s.BySubject {
+			if counts[""].Sampled > 0 { // NATS also counts cancelled jobs, so the samples are preferred if they are complete
+				inStreams[subject] += n
+				counts[subject] = cmp.Or(counts[subject], &subjectCounts{})
+			}
+		}
+	}
+	delete(counts, "")
+	for subject := range rates {
+		counts[subject] = cmp.Or(counts[subject], &subjectCounts{})
+	}
+	f.Activity = []Activity{}
+	for subject, c := range counts {
+		notRetrying := max(0, c.Held+max(c.Sampled, inStreams[subject])-c.Retrying)
+		running := min(c.Running, notRetrying) // the workers' counts may be a few seconds old
+		f.Activity = append(f.Activity, Activity{
+			Subject: subject, Waiting: notRetrying - running, Running: running, Retrying: c.Retrying, Dead: c.Dead, PerSecond: rates[subject], Oldest: c.Oldest,
+		})
+	}
+	slices.SortFunc(f.Activity, func(a, b Activity) int { return strings.Compare(a.Subject, b.Subject) })
+	return nil
+}
+
+func countJobs(ctx context.Context, conn *pgx.Conn, f Facts) (map[string]*subjectCounts, error) {
+	var streams []string
+	var floors []int64
+	for _, s := range f.Streams {
+		if len(s.BySubject) > 0 {
+			streams, floors = append(streams, s.Name), append(floors, s.Floor)
+		}
+		for _, c := range s.Consumers {
+			if c.Waiting+c.InHand > 0 {
+				streams, floors = append(streams, s.Name), append(floors, max(c.Floor, s.Floor))
+			}
+		}
+	}
+	counts := map[string]*subjectCounts{}
+	return counts, database.ReadByIndex(ctx, conn, func(tx pgx.Tx) error {
+		rows, err := database.Collect[subjectCounts](ctx, tx, "count jobs by subject", activitySQL,
+			pgx.StrictNamedArgs{"streams": streams, "floors": floors, "sample": sampleRows, "most": countedRows})
+		for _, r := range rows {
+			counts[r.Subject] = &r
+		}
+		return err
+	})
+}
+
+// ratesBySubject returns the recent throughput of each subject that has finished a job in the last hour.
+func ratesBySubject(ctx context.Context, conn *pgx.Conn) (map[string]float64, error) {
+	now, err := database.Clock(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	recent, err := inbox.ReadRecent(ctx, conn, now.Add(-time.Hour), sampleRows)
+	period := paceOver
+	if len(recent) == sampleRows {
+		period = max(time.Millisecond, min(period, now.Sub(recent[sampleRows-1].ProcessedAt)))
+	}
+	rates := map[string]float64{}
+	for _, r := range recent {
+		rates[r.Subject] += 0
+		if !r.Cancelled && now.Sub(r.ProcessedAt) <= period {
+			rates[r.Subject] += 1 / period.Seconds()
+		}
+	}
+	return rates, err
+}
