@@ -41,6 +41,11 @@ func (c WorkerConfig) declaration(handlers []Handler, scope []string) store.Decl
 func (p queuePlan) declaration(d store.Declaration) *store.Declaration {
 	d.Worker, d.Consumer, d.Filters = uuid.New(), p.cfg.Consumer, p.cfg.FilterSubjects
 	d.Handled, d.Subjects = p.handled, streams.Pattern(p.handled)
+	for _, h := range p.handlers {
+		if h.spec.Outside && h.spec.Then+h.spec.OnDeclined != "" {
+			d.Chained = append(d.Chained, h.Subject())
+		}
+	}
 	return &d
 }
 

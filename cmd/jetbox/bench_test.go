@@ -28,6 +28,7 @@ type figures struct {
 	SingleRate float64   `json:"single_rate"`
 	FreeRate   float64   `json:"free_rate"`
 	HandleRate float64   `json:"handle_rate"`
+	TableRate  float64   `json:"table_rate"`
 	ApartRate  float64   `json:"apart_rate"`
 	MemoryRate float64   `json:"memory_rate"`
 	Keys       int       `json:"keys"`
@@ -136,6 +137,8 @@ func checkWorker(t *testing.T, v vars) {
 		}
 		if f.Kind == "handle" || f.Kind == "http" {
 			yardstick = f.HandleRate
+		} else if f.Kind == "own_table" || f.Kind == "answer" {
+			yardstick = f.TableRate
 		} else if i >= 4 { // rules of a subject
 			yardstick = f.FreeRate
 			f.Kind = fmt.Sprintf("%s/%d", f.Kind, f.Keys)
@@ -146,7 +149,7 @@ func checkWorker(t *testing.T, v vars) {
 			t.Errorf("worker = %+v, want %d effects and every figure", f, want)
 		}
 	}
-	want := "single tx batch sql handle http free/1000 ordered/1000 ordered/10 ordered/1 fair/1000 at_once/1000 per_second/1000 unique_key/1000"
+	want := "single tx batch sql handle http own_table answer free/1000 ordered/1000 ordered/10 ordered/1 fair/1000 at_once/1000 per_second/1000 unique_key/1000"
 	if got := strings.Join(kinds, " "); got != want {
 		t.Errorf("kinds = %s, want %s", got, want)
 	}

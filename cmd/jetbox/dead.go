@@ -60,20 +60,20 @@ func (c deadListCommand) Run(ctx context.Context, w console) error {
 			if err != nil {
 				return err
 			}
-			return show(c.outputFlags, w, "ID\tCONSUMER\tSUBJECT\tFAILED\tATTEMPTS\tREASON", list, func(l deadletter.Summary) string {
-				return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%s", l.MessageID, l.Consumer, l.Subject, clock(&l.DiedAt), l.Attempts, harmless(l.Reason))
+			return show(c.outputFlags, w, "ID\tCONSUMER\tSUBJECT\tFAILED\tATTEMPTS\tREASON\tRESPONSE", list, func(l deadletter.Summary) string {
+				return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%s\t%s", l.MessageID, l.Consumer, l.Subject, clock(&l.DiedAt), l.Attempts, harmless(l.Reason), harmless(l.Response))
 			})
 		}
 		groups, err := deadletter.Groups(ctx, conn, f, 0)
 		if err != nil {
 			return err
 		}
-		return show(c.outputFlags, w, "LETTERS\tCONSUMER\tSUBJECT\tLAST\tEXAMPLE\tREASON", groups, func(g deadletter.Group) string {
+		return show(c.outputFlags, w, "LETTERS\tCONSUMER\tSUBJECT\tLAST\tEXAMPLE\tREASON\tRESPONSE", groups, func(g deadletter.Group) string {
 			reason := g.Reason
 			if g.Alike { // --reason takes it for all of them
 				reason = g.Newest
 			}
-			return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s", g.Letters, g.Consumer, g.Subject, clock(&g.Last), g.Example, harmless(reason))
+			return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s\t%s", g.Letters, g.Consumer, g.Subject, clock(&g.Last), g.Example, harmless(reason), harmless(g.Response))
 		})
 	})
 }

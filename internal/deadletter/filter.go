@@ -109,7 +109,8 @@ type Summary struct {
 	Reason    string    `json:"reason"`
 	Attempts  int       `json:"attempts"`
 	DiedAt    time.Time `json:"died_at"`
-	Followed  bool      `json:"followed"` // on_dead has sent a message, whose effects stay if this one is redriven
+	Followed  bool      `json:"followed"`           // on_dead has sent a message, whose effects stay if this one is redriven
+	Response  string    `json:"response,omitempty"` // see ResponseSQL
 }
 
 // Place is where a page of a list ended; the next one begins after it.
@@ -146,8 +147,17 @@ func ParsePlace(text string) (*Place, error) {
 	return &p, err
 }
 
+// ResponseSQL and ResponseEnd enclose an SQL expression for the error of an attempt. The result is what an HTTP endpoint has said
+// about its failure, or empty for any other error. The handler has redacted that text and put it below the error's first line, so
+// that errors with the same cause form one group.
+const (
+	ResponseSQL  = `coalesce(left(regexp_replace(substring(`
+	ResponseEnd  = ` FROM '^http \S+: answered [^\n]*\n(.*)$'), '\s+', ' ', 'g'), 200), '')`
+	lastResponse = ResponseSQL + `d.errors -> -1 ->> 'error'` + ResponseEnd
+)
+
 const summaryColumns = `d.message_id, d.consumer, d.subject, coalesce(d.key, '') AS key, d.reason, d.attempts, d.died_at,
-	coalesce(d.followed, jetbox.has_followed(d.message_id, d.consumer)) AS followed`
+	coalesce(d.followed, jetbox.has_followed(d.message_id, d.consumer)) AS followed, ` + lastResponse + ` AS response`
 
 const listSQL = `SELECT ` + summaryColumns + ` FROM jetbox.dead_letter d
 WHERE` + filterSQL + `
@@ -186,8 +196,9 @@ type Group struct {
 	First    time.Time `json:"first"`
 	Last     time.Time `json:"last"`
 	Example  uuid.UUID `json:"example"`
-	Newest   string    `json:"newest"` // the reason of the last letter, as it is
-	Alike    bool      `json:"-"`      // all letters have that one
+	Newest   string    `json:"newest"`             // the reason of the last letter, as it is
+	Response string    `json:"response,omitempty"` // of the last letter; see ResponseSQL
+	Alike    bool      `json:"-"`                  // all letters have that one
 }
 
 // groupSQL first groups by the exact reason, so that the slow regular expressions run once per distinct reason.
@@ -198,12 +209,13 @@ WITH exact AS MATERIALIZED (
 	FROM (SELECT * FROM jetbox.dead_letter ORDER BY died_at DESC LIMIT nullif(@among, 0)) d
 	WHERE` + filterSQL + `
 	GROUP BY consumer, subject, reason)
+SELECT g.*, (SELECT ` + lastResponse + ` FROM jetbox.dead_letter d WHERE d.message_id = g.example AND d.consumer = g.consumer) AS response FROM (
 SELECT consumer, subject, plain AS reason, (array_agg(real ORDER BY last DESC))[1] AS newest, min(real) = max(real) AS alike,
 	sum(letters)::bigint AS letters, min(first) AS first, max(last) AS last, (array_agg(example ORDER BY last DESC))[1] AS example
 FROM exact
 GROUP BY 1, 2, 3
 ORDER BY letters DESC, last DESC
-LIMIT 1000`
+LIMIT 1000) g ORDER BY letters DESC, last DESC`
 
 // Groups counts letters by consumer, subject and reason, the most first. Only the latest count, if among is not zero.
 func Groups(ctx context.Context, db database.Querier, f Filter, among int) ([]Group, error) {

@@ -1,8 +1,33 @@
--- Messages that are waiting for an answer from another system. Their table is defined in 00037_answers.sql.
+-- Answers: results that an application commits in its own transaction. Their table is defined in 00037_answers.sql.
+--
+-- An answer either finishes a message that is waiting for it, or is stored as an early answer because the handler has not
+-- returned yet. The worker then finishes the message with the early answer, whatever the handler returns. Nothing else
+-- may end such a message, so a dead letter or a cancellation calls lock_answers first, and then looks for an answer.
+
+-- lock_answers waits for the open transactions that have answered one of ids, and makes later answers wait for the
+-- caller's transaction. Every early answer inserts a row without a consumer, and so conflicts with the rows that are
+-- inserted and deleted here. Advisory locks would not do, because a cancellation may need millions of them.
+CREATE OR REPLACE FUNCTION jetbox.lock_answers(ids uuid[]) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
+DECLARE
+	locks tid[];
+BEGIN
+	WITH inserted AS (
+		INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early)
+		SELECT k.id, '', '', -1, now(), true FROM unnest(ids) AS k (id) ORDER BY k.id ON CONFLICT DO NOTHING RETURNING ctid)
+	SELECT array_agg(i.ctid) INTO locks FROM inserted i;
+	DELETE FROM jetbox.awaited a WHERE a.ctid = ANY (locks);
+END $$;
+
+-- answered locks the answers of ids, and returns the messages that have been answered with a result.
+CREATE OR REPLACE FUNCTION jetbox.answered(ids uuid[]) RETURNS SETOF uuid
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+	PERFORM jetbox.lock_answers(ids);
+	RETURN QUERY SELECT DISTINCT a.message_id FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.early AND a.error IS NULL;
+END $$;
 
 -- adopt_answers reassigns early answers to a consumer. These are answers that were stored for another consumer of its
--- work queue, which may be its former name, and answers that were stored without a consumer because the subject had no
--- known reader yet.
+-- work queue, which may be its former name, and answers that were stored without a consumer.
 --
 -- subjects has the subject of each message, if the caller knows it. The subject identifies a work queue even if
 -- jetbox.consumer has no row for one of the consumers, as after a restore to a time before a rename.
@@ -30,6 +55,7 @@ DECLARE
 	n int;
 	this jetbox.awaited;
 BEGIN
+	PERFORM jetbox.lock_answers(ids);
 	PERFORM jetbox.adopt_answers(consumer, ids, subjects);
 	INSERT INTO jetbox.awaited AS a (message_id, consumer, subject, key, headers, payload, payload_bytes, content_type, attempt, since, until, retry_after,
 		next_subject, next_headers, declined_subject)
@@ -86,14 +112,14 @@ BEGIN
 	RETURN ended;
 END $$;
 
--- answer finishes a message that is waiting for its answer. The result may be wrapped in jetbox.declined. The message
--- is done when the caller's transaction commits, atomically with the caller's own changes.
+-- answer finishes a message with a result, which may be wrapped in jetbox.declined. The result is final when the caller's
+-- transaction commits, atomically with the caller's own changes.
 --
--- It returns false if the handler has not finished yet: the answer is then stored, and the handler's transaction
--- finishes the message. It raises an error if the message has already ended, so that the caller rolls back instead of
--- applying its changes twice. If several consumers are waiting for an answer, the argument consumer selects one.
+-- It returns false if the handler has not returned yet: the answer is then stored, and the worker finishes the message.
+-- It raises an error if the message has already ended or been answered, so that the caller rolls back instead of
+-- applying its changes twice. If several consumers receive the message, the argument consumer selects one.
 CREATE OR REPLACE FUNCTION jetbox.answer(message_id uuid, result json DEFAULT NULL, consumer text DEFAULT NULL) RETURNS boolean
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
 	this jetbox.awaited;
 	ended boolean := false;
@@ -104,6 +130,9 @@ BEGIN
 	IF NOT jetbox.inbox_covers(jetbox.inbox_day(message_id)) THEN
 		RAISE EXCEPTION 'message % is older than the inbox''s retention, so it can no longer be answered', message_id USING ERRCODE = 'JB002';
 	END IF;
+	IF jetbox.answer_first_attempt(message_id, result) THEN
+		RETURN false;
+	END IF;
 	LOOP
 		FOR this IN SELECT a.* FROM jetbox.awaited a
 			WHERE a.message_id = answer.message_id AND jetbox.shares_history(coalesce(answer.consumer, a.consumer), a.consumer) AND NOT a.early AND a.error IS NULL LOOP
@@ -113,9 +142,66 @@ BEGIN
 			RETURN true;
 		END IF;
 		IF jetbox.answer_early(message_id, consumer, result, NULL) THEN
+			-- The attempt may have timed out already, and the message need not wait for the next one.
+			PERFORM jetbox.send_again(w.message_id), jetbox.announce() FROM jetbox.waiting w
+			WHERE w.message_id = answer.message_id AND EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id AND f.retry_at > now());
 			RETURN false;
 		END IF;
 	END LOOP;
+END $$;
+
+-- answer_first_attempt is the fast path of answer_early for the usual case: a message of a work queue about which nothing
+-- has been recorded yet. It returns false in all other cases.
+--
+-- The outbox has no B-tree on message_id. Without a backlog the message is among its newest rows, and otherwise the BRIN
+-- index covers it.
+CREATE OR REPLACE FUNCTION jetbox.answer_first_attempt(id uuid, result json) RETURNS boolean LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+DECLARE
+	day CONSTANT date := jetbox.inbox_day(id);
+	subject text;
+BEGIN
+	SELECT w.subject INTO subject FROM jetbox.waiting w WHERE w.message_id = id;
+	IF NOT FOUND THEN
+		SELECT o.subject INTO subject FROM (SELECT o.message_id, o.subject FROM jetbox.outbox o ORDER BY o.xid DESC LIMIT 100) o WHERE o.message_id = id LIMIT 1;
+	END IF;
+	IF NOT FOUND THEN
+		SELECT o.subject INTO subject FROM jetbox.outbox o WHERE o.message_id = id LIMIT 1;
+	END IF;
+	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result)
+	SELECT id, '', '', 0, now() + interval '7 days', true, result
+	WHERE EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.queue AND subject ~ s.takes) AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id)
+	ON CONFLICT DO NOTHING;
+	IF NOT FOUND THEN
+		RETURN false;
+	END IF;
+	-- This needs a statement of its own, because the INSERT may have waited for a transaction that ends the message.
+	IF EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = id AND i.day = day
+		UNION ALL SELECT FROM jetbox.dead_letter d WHERE d.message_id = id
+		UNION ALL SELECT FROM jetbox.failed_attempt f WHERE f.message_id = id
+		UNION ALL SELECT FROM jetbox.operator_action a WHERE a.message_id = id
+		UNION ALL SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer <> '')
+	THEN
+		DELETE FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = '';
+		RETURN false;
+	END IF;
+	IF current_setting('transaction_isolation') <> 'read committed' THEN
+		PERFORM jetbox.check_snapshot(id, ARRAY (SELECT DISTINCT c.name FROM jetbox.consumer c));
+	END IF;
+	RETURN true;
+END $$;
+
+-- check_snapshot raises a serialization failure if a message has ended or been answered for one of the consumers since
+-- the snapshot of a REPEATABLE READ or SERIALIZABLE transaction was taken. A query would not see that, but an INSERT with
+-- ON CONFLICT does. The rows are rolled back.
+CREATE OR REPLACE FUNCTION jetbox.check_snapshot(id uuid, consumers text[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+	INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT id, c, jetbox.inbox_day(id), '' FROM unnest(consumers) c ORDER BY c ON CONFLICT DO NOTHING;
+	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until) SELECT id, c, '', 0, now() FROM unnest(consumers) c ON CONFLICT DO NOTHING;
+	INSERT INTO jetbox.dead_letter (message_id, consumer, subject, reason) SELECT id, c, '', '' FROM unnest(consumers) c ON CONFLICT DO NOTHING;
+	RAISE SQLSTATE 'JB999';
+EXCEPTION WHEN SQLSTATE 'JB999' THEN
+	NULL;
 END $$;
 
 -- answer_failed reports that the work that the handler started has failed. This counts as a failed attempt, so the
@@ -151,6 +237,7 @@ DECLARE
 	open text[];
 	n int;
 BEGIN
+	PERFORM jetbox.lock_answers(ARRAY[id]);
 	SELECT s.status, s.subject, s.changed_at INTO was FROM jetbox.message_status(id) s;
 	IF consumer_name IS NULL THEN -- otherwise the caller has named the consumer
 		names := ARRAY (SELECT DISTINCT r.consumer FROM jetbox.readers(was.subject) r ORDER BY 1);
@@ -167,8 +254,12 @@ BEGIN
 		RETURN true; -- that attempt has already failed, and the next one has not started
 	END IF;
 	PERFORM jetbox.adopt_answers(name, ARRAY[id]) FROM unnest(open) name;
-	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result, error)
-	SELECT id, name, '', 0, now() + interval '7 days', true, answer_early.result, answer_early.error FROM unnest(open) name ORDER BY name
+	IF current_setting('transaction_isolation') <> 'read committed' THEN
+		PERFORM jetbox.check_snapshot(id, open);
+	END IF;
+	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result, error, ambiguous)
+	SELECT id, name, '', 0, now() + interval '7 days', true, answer_early.result, answer_early.error, cardinality(names) > 1 AND NOT jetbox.is_queue(was.subject)
+	FROM unnest(open) name ORDER BY name
 	ON CONFLICT DO NOTHING;
 	GET DIAGNOSTICS n = ROW_COUNT;
 	IF jetbox.open_for(id, open) = '{}' THEN -- the INSERT may have waited for the transaction that ends the message
@@ -198,25 +289,41 @@ LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET e
 BEGIN
 	RETURN QUERY SELECT a.message_id, CASE WHEN a.early THEN 'answered' ELSE 'awaited' END, 0, coalesce(a.error, '')
 	FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (SELECT * FROM jetbox.awaited a WHERE a.message_id = k.id OFFSET 0) a
-	WHERE jetbox.shares_history(consumer_name, a.consumer) OR NOT a.early AND jetbox.is_queue(a.subject);
+	WHERE a.consumer = '' OR jetbox.shares_history(consumer_name, a.consumer) OR NOT a.early AND jetbox.is_queue(a.subject);
 END $$;
 
 -- answered_early returns the messages among ids whose answer arrived before their handler finished. error is empty if
 -- the work succeeded, and otherwise a final failure. Other failures are left out, because they only confirm that the
--- attempt failed. A worker calls this before recording a failed attempt, because the answer takes precedence. Inserting
--- and deleting each ID makes later answers block until the worker's transaction ends.
+-- attempt failed. A worker calls this before recording a failed attempt, because the answer takes precedence.
 CREATE OR REPLACE FUNCTION jetbox.answered_early(consumer_name text, ids uuid[]) RETURNS TABLE (id uuid, error text)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
+	PERFORM jetbox.lock_answers(ids);
 	PERFORM jetbox.adopt_answers(consumer_name, ids);
-	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early)
-	SELECT k.id, consumer_name, '', -1, now(), true FROM unnest(ids) AS k (id) ORDER BY k.id ON CONFLICT DO NOTHING;
-	DELETE FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = consumer_name AND a.attempt = -1;
 	RETURN QUERY WITH no AS (
 		DELETE FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = consumer_name AND a.early AND a.error IS NOT NULL RETURNING a.message_id, a.error)
 	SELECT no.message_id, no.error FROM no WHERE no.error LIKE 'the answer is final: %'
 	UNION ALL
 	SELECT a.message_id, '' FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = consumer_name AND a.early AND a.error IS NULL;
+END $$;
+
+-- early_results returns the results with which the messages ids have been answered, for a worker whose handler does not wait
+-- for an answer. The worker records these results instead of the handler's, and calls forget_answers. If must_lock is true,
+-- the worker is about to give up on the messages.
+CREATE OR REPLACE FUNCTION jetbox.early_results(consumer_name text, ids uuid[], must_lock boolean) RETURNS TABLE (id uuid, result text, declined boolean)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	IF must_lock THEN
+		PERFORM jetbox.lock_answers(ids);
+	END IF;
+	RETURN QUERY SELECT a.message_id, r.result::text, r.is_no FROM jetbox.awaited a, jetbox.read_declined(a.result) r
+	WHERE a.message_id = ANY (ids) AND a.early AND a.error IS NULL AND NOT a.ambiguous AND (a.consumer = '' OR jetbox.shares_history(consumer_name, a.consumer));
+END $$;
+
+CREATE OR REPLACE FUNCTION jetbox.forget_answers(consumer_name text, ids uuid[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	DELETE FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.early AND (a.consumer = '' OR jetbox.shares_history(consumer_name, a.consumer));
 END $$;
 
 -- end_waits fails the attempts whose answer timed out or reported a failure, and returns their number. The messages are
@@ -228,8 +335,13 @@ DECLARE
 	n int := 0;
 BEGIN
 	FOR this IN SELECT * FROM jetbox.awaited a WHERE a.until <= now() ORDER BY a.until LIMIT 1000 FOR UPDATE SKIP LOCKED LOOP
+		IF this.early AND this.error IS NULL AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[this.message_id]))
+			AND EXISTS (SELECT FROM jetbox.states(ARRAY[this.message_id])) THEN -- no worker has recorded the result yet
+			UPDATE jetbox.awaited a SET until = now() + interval '7 days' WHERE a.message_id = this.message_id AND a.consumer = this.consumer;
+			CONTINUE;
+		END IF;
 		DELETE FROM jetbox.awaited a WHERE a.message_id = this.message_id AND a.consumer = this.consumer;
-		CONTINUE WHEN this.early; -- its handler never waited for an answer
+		CONTINUE WHEN this.early;
 		INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at)
 		VALUES (this.message_id, this.consumer, this.attempt, coalesce(this.error, format('no answer arrived within %s', this.until - this.since)),
 			now() + this.retry_after)
@@ -246,7 +358,10 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
+REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.answered(uuid[]), jetbox.answer_first_attempt(uuid, json), jetbox.check_snapshot(uuid, text[]),
+	jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[]), jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text)

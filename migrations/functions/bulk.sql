@@ -66,7 +66,7 @@ END $$;
 
 -- cancel_many cancels the messages in ids. It does so for all known consumers, and for any others that are named in the
 -- argument "consumers". The argument "subjects" holds the subject of each message. The function returns the messages
--- that it cancelled, and omits those that have finished or got a new ID in the meantime.
+-- that it cancelled, and omits those that have finished, been answered or got a new ID in the meantime.
 --
 -- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message, and the
 -- final job of an open batch, is returned with in_inbox set to false, and the caller must record its cancellation in
@@ -77,6 +77,7 @@ DECLARE
 	names CONSTANT text[] := ARRAY (SELECT c.name FROM jetbox.consumer c UNION SELECT unnest(consumers));
 	days CONSTANT date[] := ARRAY (SELECT d.day FROM (SELECT DISTINCT jetbox.inbox_day(k.id) AS day FROM unnest(ids) AS k (id) OFFSET 0) d WHERE jetbox.inbox_covers(d.day));
 	withdrawn CONSTANT uuid[] := ARRAY (SELECT jetbox.withdraw_batches(ids));
+	answered CONSTANT uuid[] := ARRAY (SELECT jetbox.answered(ids));
 	cancelled_ids uuid[];
 BEGIN
 	RETURN QUERY WITH unscheduled AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) RETURNING s.message_id)
@@ -89,7 +90,7 @@ BEGIN
 		SELECT k.id, n.name, k.day, k.subject, 'cancelled', true
 		FROM (SELECT m.id, m.subject, jetbox.inbox_day(m.id) AS day FROM unnest(ids, subjects) AS m (id, subject) OFFSET 0) k, unnest(names) AS n (name)
 		WHERE k.day = ANY (days) AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id OFFSET 0)
-			AND k.id NOT IN (SELECT unnest(withdrawn) UNION ALL SELECT r.message_id FROM jetbox.renamed_job r WHERE r.message_id = ANY (ids))
+			AND k.id NOT IN (SELECT unnest(withdrawn || answered) UNION ALL SELECT r.message_id FROM jetbox.renamed_job r WHERE r.message_id = ANY (ids))
 		ORDER BY k.id, n.name
 		ON CONFLICT DO NOTHING RETURNING i.message_id)
 	SELECT coalesce(array_agg(w.message_id), '{}') INTO cancelled_ids

@@ -236,6 +236,11 @@ BEGIN
 		RAISE EXCEPTION 'message % is dated %, which is outside the range that the inbox covers, so it is unknown whether the message was processed', this, born
 			USING ERRCODE = 'invalid_parameter_value', HINT = 'Call jetbox.fail to make the message a dead letter.';
 	END IF;
+	IF EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.chained IS NOT NULL AND claim.consumer IN (d.consumer, d.program)
+		AND CASE WHEN jetbox.is_live(d) THEN jetbox.matches(claim.subject, d.chained) AND jetbox.matches(claim.subject, d.handled) END) THEN
+		RAISE EXCEPTION 'the handler of consumer % for subject % has a next step, which jetbox.claim would not send', claim.consumer, claim.subject
+			USING ERRCODE = 'invalid_parameter_value', HINT = 'In a handler, call jetbox.answer(id, result) instead of jetbox.claim.';
+	END IF;
 	-- Most messages have no turn: to ask for this one's row is cheaper than to take a turn.
 	waits := turn IS NOT NULL OR EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = this);
 	IF waits THEN

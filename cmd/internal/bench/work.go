@@ -141,14 +141,14 @@ func (l *lab) runWorker(ctx context.Context, s jetstream.Stream, handlers ...inb
 	return worker.Run(ctx)
 }
 
-func (l *lab) atWork(ctx context.Context, f func(context.Context) error) error {
+func (l *lab) atWork(ctx context.Context, f func(context.Context) error, more ...inbox.Handler) error {
 	relay, err := l.startRelay(ctx)
 	if err != nil {
 		return err
 	}
 	work := inbox.SQLFunction(subject(l.jobs, "work.>"), "public.handle")
 	tell := inbox.SQLFunction(subject(l.jobs, "tell"), "public.tell")
-	worker := func(ctx context.Context) error { return l.runWorker(ctx, l.jobs, work, tell) }
+	worker := func(ctx context.Context) error { return l.runWorker(ctx, l.jobs, append(more, work, tell)...) }
 	err = while(ctx, worker, func(ctx context.Context) error {
 		// Wait until the first message has passed through the relay.
 		if _, err := l.until(ctx, 1, effectsSQL, 1); err != nil {

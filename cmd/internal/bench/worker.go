@@ -26,6 +26,7 @@ type WorkerResult struct {
 	SingleRate float64   `json:"single_rate,omitempty"` // the yardstick of a kind of handler
 	FreeRate   float64   `json:"free_rate,omitempty"`   // the yardstick of a rule
 	HandleRate float64   `json:"handle_rate,omitempty"` // the baseline of an external call
+	TableRate  float64   `json:"table_rate,omitempty"`  // the baseline of an endpoint that answers
 
 	name string // for people
 	came []Point
@@ -37,9 +38,11 @@ func (r WorkerResult) String() string {
 		yardstick = "the rate without a rule"
 	} else if r.HandleRate > 0 {
 		yardstick = "inbox.On"
+	} else if r.TableRate > 0 {
+		yardstick = "its own table"
 	}
 	return fmt.Sprintf("worker, %s: %s effects/s, %.2f × %s (%s/s); rounds %s; %s effects, %d duplicated",
-		r.name, count(r.Rate), r.Ratio, yardstick, count(r.SingleRate+r.FreeRate+r.HandleRate), list(r.Ratios), count(float64(r.Effects)), r.Doubled)
+		r.name, count(r.Rate), r.Ratio, yardstick, count(r.SingleRate+r.FreeRate+r.HandleRate+r.TableRate), list(r.Ratios), count(float64(r.Effects)), r.Doubled)
 }
 
 // worker measures how long a full stream takes, for each kind of handler. Then it measures what rules cost.
@@ -61,6 +64,9 @@ func (l *lab) worker(ctx context.Context, r *Report) error {
 		r.Series = append(r.Series, rates(k.Kind, k.came))
 	}
 	if err := l.calls(ctx, r); err != nil {
+		return err
+	}
+	if err := l.answers(ctx, r); err != nil {
 		return err
 	}
 	return l.rules(ctx, r)

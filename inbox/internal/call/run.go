@@ -113,7 +113,11 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 		d.Declined = o.err == nil && copies[i].Declined
 	}
 	if o.err != nil && errors.Is(context.Cause(ctx), verdict.ErrTimeout) {
-		o.err = fmt.Errorf("%w after %v: %w", verdict.ErrTimeout, limit, o.err)
+		which := ""
+		if h.Limits.AnswerWithin > limit {
+			which = " (the call itself is limited by the worker's handler_timeout; the handler's timeout limits only the wait for its answer)"
+		}
+		o.err = fmt.Errorf("%w after %v%s: %w", verdict.ErrTimeout, limit, which, o.err)
 	}
 	return call, o.results, o.err
 }

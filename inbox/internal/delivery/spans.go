@@ -4,12 +4,10 @@ import (
 	"context"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/tracing"
 )
 
@@ -60,11 +58,4 @@ func (d *Delivery) EndSpan(ctx context.Context, outcome string) {
 	}
 	d.span.SetAttributes(tracing.Outcome(outcome))
 	d.span.End()
-}
-
-// TraceHeaders returns the JSON-encoded headers that propagate d's trace to follow-up messages.
-func (d *Delivery) TraceHeaders() *string {
-	headers := nats.Header{}
-	tracing.Inject(d.begin(context.Background()), headers)
-	return deadletter.HeaderText(headers)
 }

@@ -77,6 +77,9 @@ func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
 	if err != nil {
 		return false
 	}
+	if d.Answered && d.RunsOutside() && !d.AnswersLater() && c.readResults(ctx, []*delivery.Delivery{d}) != nil {
+		return false
+	}
 	d.Screen()
 	return d.RunsOutside()
 }
@@ -111,8 +114,11 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 	}
 }
 
-// record commits the results of successful calls in one round trip, and acknowledges their messages.
+// record commits the results of successful calls in one transaction, and acknowledges their messages.
 func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
+	if err := c.readResults(ctx, ds); err != nil {
+		return err
+	}
 	s, start := newSettlement(ds), time.Now()
 	err := transact.Pipeline(ctx, c.Postgres.Pool, func(b *pgx.Batch) {
 		b.Queue(lockTimeoutSQL)
@@ -125,4 +131,11 @@ func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
 	}
 	c.settle(ctx, s, time.Since(start))
 	return nil
+}
+
+// readResults finishes the deliveries that have been answered with the results of their answers.
+func (c *Caller) readResults(ctx context.Context, ds []*delivery.Delivery) error {
+	var b pgx.Batch
+	c.Inbox.EarlyResults(&b, ds, false)
+	return c.Postgres.Pool.SendBatch(ctx, &b).Close()
 }

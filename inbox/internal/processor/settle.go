@@ -102,32 +102,6 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	p.Inbox.Park(b, s.paused, s.parked)
 }
 
-// applyEarlyAnswers handles deliveries whose handler has failed although their external answer has already arrived. The
-// answer shows that the handler did start the work, so the answer determines the outcome instead of the handler's
-// error. There is one exception: after a successful answer, a transactional handler is still retried if the message has
-// an attempt left, because the handler's own effects were rolled back.
-func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transaction) error {
-	failed := delivery.Those(t.Finished, func(d *delivery.Delivery) bool {
-		return d.State == delivery.New && d.Failure != nil && d.AnswersLater()
-	})
-	if len(failed) == 0 {
-		return nil
-	}
-	var b pgx.Batch
-	b.Queue(database.OursSQL)
-	p.Inbox.EarlyAnswers(&b, failed, func(d *delivery.Delivery, failure error) {
-		if failure != nil {
-			d.Failure = failure
-		} else if d.Handler.Outside || d.IsLastAttempt() {
-			d.Finish(nil, nil)
-		}
-	})
-	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
-		return fmt.Errorf("check for early answers: %w", err)
-	}
-	return nil
-}
-
 // recordFailures writes the failed attempts and then the dead letters, which contain copies of these attempts. It
 // returns the number of attempts in each dead letter.
 func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction, s *settlement) (map[*delivery.Delivery]int, error) {
@@ -153,11 +127,12 @@ func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
 	p.Inbox.Await(b, s.awaiting)
 }
 
-// updateLeftovers queues the writes that save or remove the state kept between attempts: failed attempts, logs, cursors and
-// postponed copies. These statements are independent of each other.
+// updateLeftovers queues the writes that save or remove the state kept between attempts: failed attempts, answers, logs,
+// cursors and postponed copies. These statements are independent of each other.
 func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
 	ended := slices.Concat(s.earlier, s.done, s.dead)
 	p.Inbox.Forget(b, ended)
+	p.Inbox.ForgetAnswers(b, s.done)
 	p.Inbox.KeepLogs(b, s.succeeded, s.failed)
 	p.Inbox.EndPostponed(b, append(ended, s.awaiting...))
 	p.Inbox.KeepCursors(b, s.failed, func(d *delivery.Delivery) *string { return d.StoppedAt })

@@ -27,7 +27,7 @@ func (s Store) Await(b *pgx.Batch, ds []*delivery.Delivery) {
 	for i, d := range ds {
 		within[i], delays[i] = d.Handler.Limits.AnswerWithin, d.Outcome.Delay
 		if next[i], declined[i] = d.Handler.Then, d.Handler.OnDeclined; next[i]+declined[i] != "" {
-			traces[i] = d.TraceHeaders()
+			traces[i] = d.StepHeaders()
 		}
 		if d.Noted {
 			s.RemoveAttempt(b, d)
@@ -51,4 +51,27 @@ func (s Store) EarlyAnswers(b *pgx.Batch, ds []*delivery.Delivery, answered func
 		}
 		answered(d, failure)
 	}, []any{&text}, answeredEarlySQL, s.Consumer, delivery.IDs(ds))
+}
+
+const earlyResultsSQL = `SELECT id, result, declined FROM jetbox.early_results($1, $2, $3)`
+
+// EarlyResults queues a query for the deliveries in ds whose handler has committed a result with jetbox.answer, and finishes
+// them with that result, whatever the handler has returned. If mustLock is true, later answers are blocked until this
+// transaction has ended.
+func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool) {
+	var result *string
+	var declined bool
+	Ask(b, ds, func(d *delivery.Delivery) {
+		d.Finish(result, nil)
+		d.Declined, d.Answered = declined, true
+	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds), mustLock)
+}
+
+const forgetAnswersSQL = `SELECT jetbox.forget_answers($1, $2)`
+
+// ForgetAnswers removes the early answers of ds, which must be finished messages.
+func (s Store) ForgetAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
+	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Answered }); len(ds) > 0 {
+		b.Queue(forgetAnswersSQL, s.Consumer, delivery.IDs(ds))
+	}
 }

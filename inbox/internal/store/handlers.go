@@ -22,6 +22,7 @@ type Declaration struct {
 	Program   string     `json:"program"`
 	Filters   []string   `json:"filters"`
 	Handled   []string   `json:"handled"`
+	Chained   []string   `json:"chained"`
 	Subjects  string     `json:"subjects"`
 	AckWait   Interval   `json:"ack_wait"`
 	Consumers []string   `json:"consumers"`

@@ -40,7 +40,7 @@ func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts
 		if key := d.Env.Key; key != "" && wire.CheckKeys(key, "") == nil && delivery.CheckText("key", key) == nil {
 			keys[i] = &key
 		}
-		headers[i] = d.TraceHeaders()
+		headers[i] = d.StepHeaders()
 	}
 	b.Queue(stepsSQL, s.Consumer, from, onDead, subjects, keys, headers, payloads)
 }

@@ -37,6 +37,9 @@ var places = map[string]string{
 	"internal/deadletter/deadletter.go": "dead",
 
 	// The following entries wait for messages to finish.
+	"answer_first_attempt":                 "answer",
+	"check_snapshot":                       "answer",
+	"end_waits":                            "answer",
 	"await_answers":                        "answer",
 	"count_batches":                        "batch",
 	"end_batch":                            "batch",
@@ -73,6 +76,8 @@ var places = map[string]string{
 	"known":                                  "",
 	"maintain_inbox":                         "",
 	"job_status":                             "",
+	"outbox_has_finished":                    "",
+	"outbox/internal/repair/settled.go":      "", // tested in package outbox
 	"held_job":                               "",
 	"states":                                 "",
 	"outbox_status":                          "",
@@ -81,7 +86,7 @@ var places = map[string]string{
 	"internal/admin/holdups/data.go":         "",
 	"internal/admin/holdups/failing.go":      "",
 	"internal/admin/holdups/letters.go":      "",
-	"internal/admin/message/activity.go":     "",
+	"internal/admin/holdups/activity.go":     "",
 	"internal/admin/message/filter.go":       "",
 	"internal/admin/message/status.go":       "",
 	"internal/admin/operator/retry.go":       "",

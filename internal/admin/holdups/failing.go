@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -18,6 +19,7 @@ type Failing struct {
 	Subjects []string
 	Error    string    // the error's first line without variable numbers, or the name of the service
 	Newest   string    // the most recent error, verbatim
+	Response string    // what the endpoint said in the most recent attempt
 	Since    time.Time // the time of the first recorded failure
 	Last     time.Time
 	Messages int64
@@ -48,7 +50,7 @@ WITH recent AS (
 	FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
 	ORDER BY failed_at DESC LIMIT 2000
 ), latest AS (
-	SELECT DISTINCT ON (message_id, reader) message_id, consumer, left(split_part(error, E'\n', 1), 200) AS error, retry_at, attempt, failed_at,
+	SELECT DISTINCT ON (message_id, reader) message_id, consumer, left(split_part(error, E'\n', 1), 200) AS error, error AS whole, retry_at, attempt, failed_at,
 		min(failed_at) OVER (PARTITION BY message_id, reader) AS first_at
 	FROM recent r
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
@@ -56,14 +58,14 @@ WITH recent AS (
 	ORDER BY message_id, reader, failed_at DESC
 ), grouped AS (
 	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason,
-		(array_agg(error ORDER BY failed_at DESC))[1] AS newest, min(first_at) AS since, max(failed_at) AS last,
+		(array_agg(error ORDER BY failed_at DESC))[1] AS newest, (array_agg(whole ORDER BY failed_at DESC))[1] AS whole, min(first_at) AS since, max(failed_at) AS last,
 		count(*) AS messages, max(retry_at) AS until, bool_and(attempt = 0) AS waits, (array_agg(message_id ORDER BY right(message_id::text, 12)))[:8] AS examples
 	FROM latest GROUP BY 1, 2
 )
 SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.consumer,
 	ARRAY (SELECT DISTINCT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL ORDER BY 1) AS subjects,
 	g.reason, g.newest, least(g.since, (SELECT min(f.failed_at) FROM jetbox.failed_attempt f WHERE f.message_id = ANY (g.examples) AND f.consumer = g.consumer)),
-	g.last, g.messages, g.until, g.waits, g.examples[1]
+	g.last, g.messages, g.until, g.waits, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
 FROM (SELECT * FROM grouped ORDER BY messages DESC LIMIT 3) g`
 
 // PlainError is an SQL expression that normalizes the error column by replacing the numbers, timestamps and IDs that vary between
@@ -72,7 +74,7 @@ const PlainError = `regexp_replace(error, '[0-9a-f]{8}-[0-9a-f-]{27}|[0-9]{4}-[0
 
 func (f *Facts) scanFailing(rows pgx.Rows) error {
 	var g Failing
-	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Example}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Example, &g.Response}, func() error {
 		f.Failing = append(f.Failing, g)
 		return nil
 	})
@@ -162,6 +164,7 @@ func (f Facts) failure(g Failing) Holdup {
 		h.What = what
 		h.Why = messages + " on " + subjects + choose(g.Messages == 1, " is waiting", " are waiting") + " for it (for up to " + words.Span(f.At.Sub(g.Since)) + ")" + again + ". Error: " + g.Newest + "."
 	}
+	h.Why += responded(g.Response)
 	if g.Waits {
 		h.Check, h.What = HandlerWaits, subjects+choose(len(g.Subjects) > 1, " are waiting for a busy handler.", " is waiting for a busy handler.")
 		h.Why += " This does not count as an attempt."

@@ -23,7 +23,8 @@ const heldKeysSQL = `
 WITH letter AS (
 	SELECT id, message_id, pattern, line FROM jetbox.waiting WHERE due_at = 'infinity' LIMIT 101
 ), held AS (
-	SELECT l.*, b.n, (SELECT regexp_replace(split_part(d.reason, E'\n', 1), '^attempt [0-9]+ of [0-9]+ failed: ', '') FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS reason
+	SELECT l.*, b.n, (SELECT regexp_replace(split_part(d.reason, E'\n', 1), '^attempt [0-9]+ of [0-9]+ failed: ', '') FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS reason,
+		(SELECT ` + deadletter.ResponseSQL + `d.errors -> -1 ->> 'error'` + deadletter.ResponseEnd + ` FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS response
 	FROM letter l CROSS JOIN LATERAL (SELECT count(*) AS n FROM (
 		SELECT FROM jetbox.waiting w WHERE w.pattern = l.pattern AND w.line = l.line AND w.id > l.id
 			AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = w.message_id OFFSET 0)
@@ -32,7 +33,7 @@ WITH letter AS (
 )
 SELECT pattern, count(*) AS keys, sum(n)::bigint AS messages,
 	(array_agg(line ORDER BY n DESC, id))[1] AS key, (array_agg(message_id ORDER BY n DESC, id))[1] AS letter,
-	CASE WHEN min(reason) = max(reason) THEN min(reason) ELSE '' END AS reason
+	CASE WHEN min(reason) = max(reason) THEN min(reason) ELSE '' END AS reason, coalesce((array_agg(response ORDER BY n DESC, id))[1], '') AS response
 FROM held GROUP BY pattern ORDER BY messages DESC LIMIT 3`
 
 // HeldKeys summarizes the keys of an ordered subject that are blocked by dead letters.
@@ -43,6 +44,7 @@ type HeldKeys struct {
 	Key      string    // the key with the most blocked messages
 	Letter   uuid.UUID // the dead letter that blocks Key
 	Reason   string    // the reason that all these letters share, or "" if their reasons differ
+	Response string    // what the endpoint said about Letter
 }
 
 // keys reports dead letters that block later messages with the same key.
@@ -66,6 +68,7 @@ func (f Facts) keys() (list []Holdup) {
 				h.Next, h.Command = remedy(k.Reason)+", then redrive them", "jetbox dead redrive --all"+choose(strings.ContainsAny(k.Pattern, "*>"), "", " --subject "+k.Pattern)
 			}
 		}
+		h.Why += responded(k.Response)
 		list = append(list, unlessHopeless(h, k.Reason, k.Letter))
 	}
 	return list
@@ -111,15 +114,20 @@ func (f Facts) died() (list []Holdup) {
 		}
 		h := Holdup{
 			Level: Stopped, Check: DeadLetters, Consumer: g.Consumer, Subject: g.Subject, Messages: g.Letters, Error: g.Reason,
-			What: "A message on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + ".",
+			What: "A message on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response),
 			Next: remedy(g.Newest) + ", then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
 		}
 		if g.Letters > 1 {
 			h.What = choose(read == amongDied, "At least ", "") + words.Number(g.Letters) + " messages on " + g.Subject + " are dead letters."
-			h.Why = "They failed with “" + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "."
+			h.Why = "They failed with “" + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response)
 			h.Next, h.Command = remedy(g.Newest)+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
 		}
 		list = append(list, unlessHopeless(h, g.Newest, g.Example))
 	}
 	return list
+}
+
+// responded returns a sentence that quotes what an endpoint has said about its failure, or "" if it has said nothing.
+func responded(response string) string {
+	return choose(response == "", "", " The endpoint said: “"+response+"”.")
 }

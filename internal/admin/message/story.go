@@ -284,7 +284,10 @@ func died(p past, consumer string) (list []Moment) {
 }
 
 func failure(e deadletter.Attempt, consumer string) Moment {
-	first, _, _ := strings.Cut(e.Error, "\n")
+	first, rest, _ := strings.Cut(e.Error, "\n")
+	if rest != "" && strings.HasPrefix(first, "http ") { // the rest is what the endpoint said
+		first += ": " + strings.Join(strings.Fields(rest), " ")
+	}
 	m := Moment{At: e.At, What: failed, Attempt: e.Attempt, Text: "by " + consumer + ": " + first, consumer: consumer}
 	if e.Attempt == 0 { // attempt 0 means that the handler was busy
 		m.What = busy

@@ -88,11 +88,13 @@ func cancelMatches(ctx context.Context, db database.DB, actor string, f jobfilte
 	}
 	var c cancellation
 	err := database.Transact(ctx, db, func(tx pgx.Tx) error {
-		c = cancellation{actor: actor, consumers: consumers, bySubject: map[string]int{}}
+		c = cancellation{actor: actor, consumers: consumers, bySubject: map[string]int{}, escaped: map[uuid.UUID]bool{}}
 		escaped, err := c.cancel(ctx, tx, matches)
 		for round := 1; err == nil && len(escaped) > 0 && round < maxCancelRounds; round++ {
 			var more []message.Match
 			if more, err = message.Unfinished(ctx, tx, f, escaped...); err == nil {
+				// A job that has been answered looks unfinished until its worker has recorded the answer.
+				more = slices.DeleteFunc(more, func(m message.Match) bool { return c.escaped[m.ID] })
 				escaped, err = c.cancel(ctx, tx, more)
 			}
 		}
@@ -114,6 +116,7 @@ type cancellation struct {
 	consumers []string
 	total     int64
 	bySubject map[string]int
+	escaped   map[uuid.UUID]bool // the jobs that were selected but could not be cancelled
 }
 
 // cancel cancels matches, and returns the IDs of the jobs that have finished or got a new ID since they were selected.
@@ -138,7 +141,7 @@ func (c *cancellation) cancel(ctx context.Context, tx pgx.Tx, matches []message.
 			c.total++
 			c.bySubject[m.Subject]++
 		} else {
-			escaped = append(escaped, m.ID)
+			escaped, c.escaped[m.ID] = append(escaped, m.ID), true
 		}
 	}
 	return escaped, audit.Record(ctx, tx, entries...)

@@ -107,17 +107,28 @@ const openSQL = `
 SELECT jetbox.open_for($1, CASE WHEN $2 THEN ARRAY (SELECT consumer FROM jetbox.readers($3))
 	ELSE ARRAY (SELECT name FROM jetbox.consumer UNION SELECT unnest($4::text[])) END)`
 
-const withdrawBatchSQL = `SELECT jetbox.withdraw_batches(ARRAY[$1::uuid])`
+const (
+	withdrawBatchSQL = `SELECT jetbox.withdraw_batches(ARRAY[$1::uuid])`
+	answeredSQL      = `SELECT jetbox.answered(ARRAY[$1::uuid])`
+)
 
 // cancelUnscheduled cancels a message that is not scheduled, and returns its current ID.
 func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers []string) (uuid.UUID, error) {
 	if withdrawn, err := tx.Exec(ctx, withdrawBatchSQL, id); err != nil || withdrawn.RowsAffected() > 0 {
 		return id, err
 	}
+	answered, err := tx.Exec(ctx, answeredSQL, id)
+	if err != nil {
+		return id, fmt.Errorf("operator: check for an answer: %w", err)
+	}
 	// The status is read again, because the message may have got a new ID when it left its schedule or its batch.
 	s, err := message.ReadStatus(ctx, tx, id)
 	if err != nil {
 		return id, err
+	}
+	if answered.RowsAffected() > 0 && !s.Ended() { // the answer is final, although the worker has yet to record it
+		s.State, s.Status = jobfilter.Done, message.Done
+		return id, &StateError{s}
 	}
 	if s.Subject == nil || s.State == jobfilter.Published {
 		return id, &StateError{s}

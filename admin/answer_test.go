@@ -1,0 +1,189 @@
+package admin_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/admin"
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/outbox"
+)
+
+const paidSQL = `SELECT jetbox.answer($1, '"paid"')`
+
+// startShop runs a relay, and a worker with one attempt at each payment, whose handler does not wait for an answer. The handlers
+// of the next steps return their payloads.
+func startShop(t *testing.T, ordered bool, pay func(l *lab, ctx context.Context, id uuid.UUID) (any, error)) (*lab, uuid.UUID) {
+	t.Helper()
+	l := newLab(t, jetstream.WorkQueuePolicy)
+	if ordered {
+		l.startRelay(outbox.Rule{Pattern: l.subject("pay"), Ordered: true})
+	} else {
+		l.startRelay()
+	}
+	worker, err := inbox.NewWorker(l.as("jetbox_worker"), l.dial,
+		inbox.WorkerConfig{Stream: l.stream.Name, MaxAttempts: 1, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))},
+		inbox.Handle(l.subject("pay"), func(ctx context.Context, m inbox.Message[any]) (any, error) { return pay(l, ctx, m.ID) }).
+			Then(l.subject("ship")).OnDeclined(l.subject("ask")).OnDead(l.subject("refund")),
+		inbox.Handle(l.subject("*"), func(_ context.Context, m inbox.Message[any]) (any, error) { return m.Payload, nil }))
+	l.must(err)
+	testenv.Start(t, worker.Run)
+	return l, testenv.Value[uuid.UUID](t, l.db, `SELECT jetbox.enqueue($1, '1', key => 'k', headers => '{"Tenant": "acme", "Content-Encoding": "gzip"}')`, l.subject("pay"))
+}
+
+// answerIn answers a job as an application does, and leaves its transaction open.
+func (l *lab) answerIn(ctx context.Context, level pgx.TxIsoLevel, sql string, id uuid.UUID) (pgx.Tx, error) {
+	tx, err := l.db.BeginTx(ctx, pgx.TxOptions{IsoLevel: level})
+	if err != nil {
+		return nil, err
+	}
+	if _, err = tx.Exec(ctx, `SET LOCAL ROLE jetbox_producer`); err == nil {
+		_, err = tx.Exec(ctx, sql, id)
+	}
+	if err != nil {
+		return nil, errors.Join(err, tx.Rollback(ctx))
+	}
+	return tx, nil
+}
+
+func (l *lab) answer(ctx context.Context, sql string, id uuid.UUID) error {
+	tx, err := l.answerIn(ctx, pgx.ReadCommitted, sql, id)
+	if err != nil {
+		return err
+	}
+	return tx.Commit(ctx)
+}
+
+// wantStep waits for the job's next step, and checks the job's state, the step and the step's headers.
+func (l *lab) wantStep(id uuid.UUID, state, step string) {
+	l.t.Helper()
+	l.awaitCount(1, `jetbox.outbox o JOIN jetbox.inbox USING (message_id) WHERE o.came_from = $1`, id)
+	got := testenv.Value[string](l.t, l.db, `SELECT string_agg(subject || ' ' || CASE WHEN subject ~ 'refund' THEN '' ELSE payload::text END || headers::text, ', ')
+		FROM jetbox.outbox WHERE came_from = $1`, id)
+	if s, want := l.status(id), l.subject(step)+`{"Tenant":"acme"}`; s.State != state || got != want {
+		l.t.Errorf("the job is %s and led to %s, want %s and %s", s.State, got, state, want)
+	}
+	if n := l.count(`jetbox.awaited`) + l.count(`jetbox.waiting WHERE due_at < 'infinity'`); n > 0 {
+		l.t.Errorf("%d answers or turns are left", n)
+	}
+}
+
+func TestAnswer_DecidesTheOutcomeWhateverTheHandlerReturns(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		sql         string
+		reply       error
+		state, step string
+	}{
+		"another result":    {paidSQL, nil, "done", `ship "paid"`},
+		"a failure":         {paidSQL, errors.New("the reply was lost"), "done", `ship "paid"`},
+		"a declined answer": {`SELECT jetbox.answer($1, jetbox.declined('"no"'))`, nil, "done", `ask "no"`},
+		"no answer":         {`SELECT $1::uuid`, errors.New("broken"), "dead", "refund "},
+	} {
+		for kind, ordered := range map[string]bool{"plain": false, "ordered": true} {
+			t.Run(name+"/"+kind, func(t *testing.T) {
+				t.Parallel()
+				l, id := startShop(t, ordered, func(l *lab, ctx context.Context, id uuid.UUID) (any, error) {
+					return "reply", errors.Join(l.answer(ctx, tt.sql, id), tt.reply)
+				})
+				l.wantStep(id, tt.state, tt.step)
+				if err := l.answer(t.Context(), paidSQL, id); database.Code(err) != "JB002" {
+					t.Errorf("an answer after the job has ended = %v, want JB002", err)
+				}
+			})
+		}
+	}
+}
+
+func TestAnswer_CountsIfItCommitsAfterTheLastAttemptHasFailed(t *testing.T) {
+	t.Parallel()
+	open := make(chan pgx.Tx, 1)
+	l, id := startShop(t, false, func(l *lab, ctx context.Context, id uuid.UUID) (any, error) {
+		tx, err := l.answerIn(context.WithoutCancel(ctx), pgx.ReadCommitted, paidSQL, id)
+		open <- tx
+		return nil, errors.Join(err, errors.New("timed out"))
+	})
+	tx := <-open
+	l.awaitCount(1, `pg_stat_activity WHERE datname = current_database() AND wait_event = 'transactionid'`)
+	l.must(tx.Commit(t.Context()))
+	l.wantStep(id, "done", `ship "paid"`)
+}
+
+func TestAnswer_IsNotOverriddenByACancellation(t *testing.T) {
+	t.Parallel()
+	answered, release := make(chan error, 1), make(chan struct{})
+	l, id := startShop(t, false, func(l *lab, ctx context.Context, id uuid.UUID) (any, error) {
+		answered <- l.answer(ctx, paidSQL, id)
+		<-release
+		return nil, nil
+	})
+	l.must(<-answered)
+	err := operator.Cancel(t.Context(), l.DB, "ada", id)
+	if _, refused := errors.AsType[*operator.StateError](err); !refused {
+		t.Errorf("Cancel by ID = %v, want a refusal", err)
+	}
+	if n, err := l.Cancel(t.Context(), admin.Filter{Key: "k"}); n != 0 || err != nil {
+		t.Errorf("Cancel by filter = %d, %v, want 0", n, err)
+	}
+	if err := l.answer(t.Context(), paidSQL, id); database.Code(err) != "JB002" {
+		t.Errorf("a second answer = %v, want JB002", err)
+	}
+	close(release)
+	l.wantStep(id, "done", `ship "paid"`)
+}
+
+func TestAnswer_FailsIfTheJobHasEndedSinceTheTransactionsSnapshot(t *testing.T) {
+	t.Parallel()
+	for _, end := range []string{"done", "dead"} {
+		t.Run(end, func(t *testing.T) {
+			t.Parallel()
+			l, id := place{rows: []string{"outbox", "work queue", "reader"}}.store(t)
+			tx, err := l.answerIn(t.Context(), pgx.RepeatableRead, `SELECT $1::uuid`, id)
+			l.must(err)
+			defer func() { l.must(tx.Rollback(context.Background())) }()
+			l.exec(`WITH j AS (SELECT $1::uuid AS id, 'jobs.a' AS subject, 'k' AS key, '1'::json AS payload) `+rowSQL[end], id)
+			if _, err := tx.Exec(t.Context(), paidSQL, id); database.Code(err) != "40001" {
+				t.Errorf("answer = %v, want a serialization failure", err)
+			}
+		})
+	}
+}
+
+func TestClaim_IsRefusedInAHandlerThatHasANextStep(t *testing.T) {
+	t.Parallel()
+	l, id := startShop(t, false, func(l *lab, ctx context.Context, id uuid.UUID) (any, error) {
+		_, err := l.db.Exec(ctx, `SELECT jetbox.claim('worker', $1, $2)`, id.String(), l.subject("pay"))
+		return nil, err
+	})
+	l.wantStep(id, "dead", "refund ")
+	if reason := *l.status(id).Reason; !strings.Contains(reason, "has a next step") {
+		t.Errorf("the reason is %q, want the refusal of jetbox.claim", reason)
+	}
+}
+
+func TestEnqueued_ShowsAProducerOnlyTheJobsOfItsOwnTransaction(t *testing.T) {
+	t.Parallel()
+	l, _ := place{rows: []string{"outbox", "scheduled"}}.store(t)
+	tx, err := l.answerIn(t.Context(), pgx.ReadCommitted, `SELECT jetbox.enqueue('jobs.mine', '1', message_id => $1)`, outbox.NewID(time.Now()))
+	l.must(err)
+	defer func() { l.must(tx.Rollback(context.Background())) }()
+	l.exec(`SELECT jetbox.enqueue('jobs.other', '2'), jetbox.schedule('jobs.other', '3', now() + interval '1 hour')`)
+	_, err = tx.Exec(t.Context(), `SAVEPOINT s; SELECT jetbox.schedule('jobs.later', '4', now() + interval '1 hour'), jetbox.enqueue('jobs.large', to_json(repeat('x', 1000000)))`)
+	l.must(err)
+	var got string
+	l.must(tx.QueryRow(t.Context(), `SELECT string_agg(subject || ' ' || left(payload::text, 2), ', ') FROM jetbox.enqueued()`).Scan(&got))
+	if want := `jobs.mine 1, jobs.large "x, jobs.later 4`; got != want {
+		t.Errorf("enqueued = %s, want %s", got, want)
+	}
+}

@@ -1,0 +1,76 @@
+package bench
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"path"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// guards maps each kind of endpoint to the statement with which it makes its effect happen only once.
+var guards = map[string]string{"own_table": claimSQL, "answer": `SELECT jetbox.answer($1, '{}')`}
+
+// answers compares an HTTP endpoint that calls jetbox.answer with one that keeps a table of the IDs that it has handled.
+func (l *lab) answers(ctx context.Context, r *Report) error {
+	db, err := l.pool(ctx, 8)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if err := commitOnce(req, db); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+		}
+	}))
+	defer endpoint.Close()
+	handler, err := l.HTTPHandler(subject(l.jobs, "call.*"), endpoint.URL)
+	if err != nil {
+		return err
+	}
+	kinds := []*WorkerResult{
+		{Kind: "own_table", name: "http with its own table of IDs", Messages: l.Messages / 5},
+		{Kind: "answer", name: "http with jetbox.answer", Messages: l.Messages / 5},
+	}
+	measure := func(ctx context.Context, r *WorkerResult) error {
+		before, err := l.number(ctx, `SELECT count(*) FROM jetbox.inbox`)
+		if err != nil {
+			return err
+		}
+		r.came, err = l.atOnce(ctx, r.Messages, func(tx pgx.Tx) error {
+			_, err := tx.Exec(ctx, enqueueSQL, subject(l.jobs, "call."+r.Kind), l.payload(), r.Messages)
+			return err
+		}, effectsSQL, r.Messages)
+		if err == nil { // the next round must not share the machine with the rest of this one
+			_, err = l.until(ctx, before+r.Messages, `SELECT count(*) FROM jetbox.inbox`)
+		}
+		return err
+	}
+	err = l.atWork(ctx, func(ctx context.Context) error { return l.compare(ctx, kinds, measure) }, handler)
+	for _, k := range kinds {
+		k.TableRate = kinds[0].Rate
+		r.Results = append(r.Results, k)
+	}
+	return err
+}
+
+// commitOnce handles a request in one transaction.
+func commitOnce(req *http.Request, db *pgxpool.Pool) error {
+	body, err := io.ReadAll(req.Body)
+	if err != nil {
+		return err
+	}
+	ctx, id := req.Context(), req.Header.Get("Jetbox-Message-Id")
+	guard := guards[path.Ext(req.Header.Get("Jetbox-Subject"))[1:]]
+	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+		first, err := tx.Exec(ctx, guard, id)
+		if err != nil || first.RowsAffected() == 0 {
+			return err
+		}
+		_, err = tx.Exec(ctx, insertSQL, id, string(body))
+		return err
+	})
+}

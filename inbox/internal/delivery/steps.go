@@ -1,0 +1,42 @@
+package delivery
+
+import (
+	"context"
+	"regexp"
+	"slices"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/tracing"
+)
+
+// notInherited matches the headers that describe one message or its body, and those that the outbox reserves.
+var notInherited = regexp.MustCompile(`(?i)^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at|trace(parent|state)|status|description)$`)
+
+// These are the outbox's rules for a header.
+var (
+	validName    = regexp.MustCompile("^[A-Za-z0-9!#$%&'*+.^_`|~-]+$")
+	invalidValue = regexp.MustCompile(`[\x00-\x08\x0a-\x1f\x7f]`)
+)
+
+// maxHeaders is the outbox's limit for the JSON text of a message's headers.
+const maxHeaders = 8192
+
+// StepHeaders returns the JSON-encoded headers of d's next step: the application's headers, and those that continue d's trace.
+// It leaves out what the outbox would reject, which only another publisher can have sent. If the headers are too large, it
+// drops the trace first, because a step that runs without its tenant is worse than a step without a trace.
+func (d *Delivery) StepHeaders() *string {
+	headers := nats.Header{}
+	for name, values := range d.Env.Headers {
+		if !notInherited.MatchString(name) && validName.MatchString(name) && !slices.ContainsFunc(values, invalidValue.MatchString) {
+			headers[name] = values
+		}
+	}
+	untraced := deadletter.HeaderText(headers)
+	tracing.Inject(d.begin(context.Background()), headers)
+	if traced := deadletter.HeaderText(headers); traced == nil || len(*traced) <= maxHeaders {
+		return traced
+	}
+	return untraced
+}

@@ -1,0 +1,7 @@
+-- +goose Up
+-- The answer named no consumer, although several consumers receive its message. It then counts only for handlers that
+-- wait for an answer, because it may have come from the handler of another consumer.
+ALTER TABLE jetbox.awaited ADD COLUMN ambiguous boolean NOT NULL DEFAULT false;
+
+-- The subjects of a worker's external handlers that have a next step. jetbox.claim would finish their jobs without it.
+ALTER TABLE jetbox.worker_handlers ADD COLUMN chained text[];
