@@ -180,7 +180,7 @@ func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *sessi
 	w.admission.Admit(d)
 	// If the handler's circuit breaker is open, the message will probably be deferred. It then goes into a batch, so
 	// that one transaction can defer many messages.
-	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked() {
+	if d.Handler != nil && d.Handler.Outside && !d.Handler.Judge.IsBlocked(d.Env.Key) {
 		calls.Put(d)
 	} else {
 		batches.Put(d)

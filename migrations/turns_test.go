@@ -322,8 +322,8 @@ func TestTurns_DoNotPileUpWhileNoWorkerTakesThem(t *testing.T) {
 				must(t, db, `UPDATE jetbox.waiting_pace SET paid_until = paid_until - interval '1 second'`)
 				must(t, db, `UPDATE jetbox.waiting_line SET look_at = look_at - interval '1 second'`)
 			}
-			if n := count(t, db, hasTurnSQL); n != 50 {
-				t.Errorf("%d messages have their turn, want those of ten seconds", n)
+			if n := count(t, db, hasTurnSQL); n != 5 {
+				t.Errorf("%d messages have their turn, want those of one second", n)
 			}
 		})
 	}

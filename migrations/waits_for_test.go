@@ -16,8 +16,8 @@ func wait(t *testing.T, db *pgxpool.Pool, pattern, line string, more ...string) 
 	for i := 0; i < len(more); i += 2 {
 		columns, values = columns+", "+more[i], values+", "+more[i+1]
 	}
-	if err := db.QueryRow(t.Context(), `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload`+columns+`)
-		VALUES (nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), $1, $2, 'jobs.a', '1'`+values+`) RETURNING message_id`, pattern, line).Scan(&id); err != nil {
+	if err := db.QueryRow(t.Context(), `INSERT INTO jetbox.waiting (id, message_id, pattern, line, key, subject, payload`+columns+`)
+		VALUES (nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), $1, $2::text, nullif($2, ''), 'jobs.a', '1'`+values+`) RETURNING message_id`, pattern, line).Scan(&id); err != nil {
 		t.Fatal(err)
 	}
 	return id

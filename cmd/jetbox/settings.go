@@ -131,6 +131,7 @@ func (s *settings) relayConfig(f daemonFlags, file config.File) outbox.RelayConf
 		APIPrefix:     s.nats.APIPrefix(),
 		Subscriptions: s.subscriptions(file),
 		Program:       file.ConsumerName(),
+		Fallback:      file.Missing,
 		Repeat:        file.Repeat(),
 		Subjects:      file.Rules(),
 		Retention:     s.duration(f.OutboxRetention, "OUTBOX_RETENTION", file.Relay.Retention, 24*time.Hour),
@@ -171,6 +172,9 @@ func (s *settings) workerConfig(f daemonFlags, file config.File) inbox.WorkerCon
 		Retention:      s.duration(f.InboxRetention, "INBOX_RETENTION", w.Retention, 14*24*time.Hour),
 		DrainTimeout:   s.duration(f.ShutdownTimeout, "SHUTDOWN_TIMEOUT", w.DrainTimeout, 0),
 		Logger:         s.log,
+
+		UnhandledTimeout: time.Duration(w.UnhandledTimeout),
+		Fallback:         file.Missing,
 	}
 }
 

@@ -147,8 +147,8 @@ var controls = map[string]control{
 	},
 	"believes-every-turn": {
 		bug: "after a failover, a revoked turn is still honored",
-		sql: `CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[]) RETURNS TABLE (id uuid, may boolean)
-			LANGUAGE sql AS $$ SELECT k, true FROM unnest(ids) k $$`,
+		sql: `CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[]) RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
+			LANGUAGE sql AS $$ SELECT k, true, NULL, NULL::bigint FROM unnest(ids) k $$`,
 		moves: asynchronous,
 	},
 	"keeps-its-broker-to-itself": {

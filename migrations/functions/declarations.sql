@@ -37,7 +37,7 @@ LANGUAGE sql AS $$
 $$;
 
 -- declare_queue stores or renews a declaration, which is given as a JSON object with the columns of jetbox.worker_handlers. It also
--- releases the messages that have been waiting for its handlers.
+-- registers the consumer, and releases the messages that have been waiting for its handlers.
 --
 -- The result "contested" reports whether another live declaration disagrees with this one, as during a deployment. The
 -- declaration then expires after a few seconds, so that the other processes get their subjects back soon if this one is killed.
@@ -46,7 +46,12 @@ CREATE OR REPLACE FUNCTION jetbox.declare_queue(declaration jsonb, OUT since tim
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 DECLARE
 	mine jetbox.worker_handlers := jsonb_populate_record(NULL::jetbox.worker_handlers, declaration);
+	is_new CONSTANT boolean := NOT EXISTS (SELECT FROM jetbox.consumer c WHERE (c.stream, c.name) = (mine.stream, mine.consumer));
 BEGIN
+	PERFORM jetbox.see_consumer(mine.stream, mine.consumer);
+	UPDATE jetbox.consumer c SET has_handled = ARRAY (
+		SELECT DISTINCT unnest(mine.handled || CASE WHEN is_new AND c.has_handled = '{>}' THEN '{}' ELSE c.has_handled END))
+	WHERE (c.stream, c.name) = (mine.stream, mine.consumer) AND NOT c.has_handled @> mine.handled;
 	SELECT least(mine.since, min(d.since) FILTER (WHERE d.config = mine.config), clock_timestamp()),
 		coalesce(bool_or(d.config IS DISTINCT FROM mine.config AND (d.program = mine.program OR d.consumer = ANY (mine.consumers)
 			OR EXISTS (SELECT FROM unnest(d.handled) s WHERE jetbox.matches(s, mine.handled))

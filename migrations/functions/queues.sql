@@ -50,6 +50,19 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	ORDER BY k.id, n.name
 $$;
 
+-- With subjects, record_for_others skips the consumers that have never had a handler for a message, and so cannot be running it.
+CREATE OR REPLACE FUNCTION jetbox.record_for_others(consumer_name text, ids uuid[], days date[], subjects text[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+DECLARE
+	others CONSTANT text[] := array_remove(jetbox.same_queue(consumer_name), consumer_name);
+BEGIN
+	WITH rival AS MATERIALIZED (
+		SELECT DISTINCT s.subject, c.name FROM (SELECT DISTINCT unnest(subjects)) AS s (subject), jetbox.consumer c
+		WHERE c.name = ANY (others) AND jetbox.matches(s.subject, c.has_handled))
+	INSERT INTO jetbox.inbox (message_id, consumer, day, subject)
+	SELECT k.id, r.name, k.day, '' FROM unnest(ids, days, subjects) AS k (id, day, subject) JOIN rival r USING (subject) ORDER BY k.id, r.name;
+END $$;
+
 -- take_over notes that a consumer has got its subjects a moment ago.
 CREATE OR REPLACE FUNCTION jetbox.take_over(stream text, name text) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
@@ -81,6 +94,6 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shared(text, uuid[]), jetbox.record_for_others(text, uuid[], date[]),
-	jetbox.take_over(text, text), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() FROM PUBLIC;
+	jetbox.record_for_others(text, uuid[], date[], text[]), jetbox.take_over(text, text), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shares_history(text, text), jetbox.shared(text, uuid[]), jetbox.record_for_others(text, uuid[], date[]),
-	jetbox.take_over(text, text), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() TO jetbox_worker;
+	jetbox.record_for_others(text, uuid[], date[], text[]), jetbox.take_over(text, text), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() TO jetbox_worker;

@@ -86,7 +86,7 @@ $$;
 -- is_postponed reports whether a message is waiting in Postgres for its next attempt, and will be published again from there.
 CREATE OR REPLACE FUNCTION jetbox.is_postponed(message_id uuid) RETURNS boolean
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
-	SELECT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND w.pattern = '')
+	SELECT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND (w.pattern = '' OR w.turn_at IS NULL))
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.open_session(uuid, text, text, text, text, text[]), jetbox.rival_sessions(uuid),

@@ -21,11 +21,11 @@ CREATE OR REPLACE FUNCTION jetbox.parked_until(subject text, key text, consumer 
 LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
 BEGIN
 	RETURN coalesce(jetbox.paused_until(subject, key),
-		(SELECT max(u.until) FROM jetbox.unhandled u WHERE u.subject = $1 AND u.consumer = $3 AND u.until > clock_timestamp()), now());
+		(SELECT max(u.until) FROM jetbox.unhandled u WHERE u.subject = $1 AND u.consumer = coalesce($3, u.consumer) AND u.until > clock_timestamp()), now());
 END $$;
 
 -- park reschedules the messages in ids for the time that parked_until returns. The argument "consumer" names the consumer that
--- postponed them, and is NULL if the caller is the relay.
+-- postponed them, and is NULL if the caller is the relay. A consumer also parks the messages whose rule has changed (rules.sql).
 --
 -- The table lock makes a concurrent set_subject_pause wait for this transaction, so that set_subject_pause sees the
 -- parked messages.
@@ -33,6 +33,7 @@ CREATE OR REPLACE FUNCTION jetbox.park(ids uuid[], consumer text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
 	LOCK TABLE jetbox.subject_pause IN ROW SHARE MODE;
+	PERFORM jetbox.refile(ids) WHERE park.consumer IS NOT NULL;
 	WITH parked AS (
 		UPDATE jetbox.waiting w SET due_at = jetbox.parked_until(w.subject, w.key, park.consumer)
 		WHERE w.message_id = ANY (ids) AND coalesce(w.turn_at IS NULL AND w.due_at < 'infinity', false)
@@ -41,25 +42,6 @@ BEGIN
 	UPDATE jetbox.postponed p SET due_at = jetbox.parked_until(p.subject, p.key, park.consumer)
 	WHERE p.message_id = ANY (ids) AND p.consumer = park.consumer;
 	PERFORM jetbox.announce() WHERE park.consumer IS NOT NULL;
-END $$;
-
--- without_paused is given the IDs of messages that are about to get their turns. It parks the messages that are paused,
--- and returns the IDs of the rest. A paused message that has been cancelled is not parked, because it is only removed
--- from jetbox.waiting when it gets its turn.
-CREATE OR REPLACE FUNCTION jetbox.without_paused(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql AS $$
-DECLARE
-	paused uuid[];
-BEGIN
-	IF NOT EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > now()) THEN
-		RETURN ids;
-	END IF;
-	paused := ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND jetbox.paused_until(w.subject, w.key) IS NOT NULL);
-	IF paused = '{}' THEN
-		RETURN ids;
-	END IF;
-	paused := ARRAY (SELECT unnest(paused) EXCEPT SELECT jetbox.ended(paused));
-	PERFORM jetbox.park(paused, NULL);
-	RETURN ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(paused));
 END $$;
 
 -- reschedule_parked updates the messages that were parked until old_end, after that pause has been changed or removed.
@@ -110,7 +92,7 @@ BEGIN
 		LIMIT most) parked);
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.parked_until(text, text, text), jetbox.park(uuid[], text), jetbox.without_paused(uuid[]), jetbox.reschedule_parked(timestamptz),
+REVOKE EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.parked_until(text, text, text), jetbox.park(uuid[], text), jetbox.reschedule_parked(timestamptz),
 	jetbox.set_subject_pause(text, text, text, text, interval, text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.park(uuid[], text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.set_subject_pause(text, text, text, text, interval, text) TO jetbox_api, jetbox_operator;

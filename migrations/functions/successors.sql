@@ -14,7 +14,7 @@ BEGIN
 		SELECT h.message_id, bool_or(CASE WHEN h.is_first THEN EXISTS ( -- once for each line
 			SELECT FROM jetbox.waiting w WHERE w.pattern = h.pattern AND w.line = h.line AND w.turn_at IS NULL AND w.due_at <= now() OFFSET 0) END)
 			OVER (PARTITION BY h.pattern, h.line) AS leads FROM heads h) h
-	WHERE h.leads;
+	WHERE h.leads AND NOT EXISTS (SELECT FROM jetbox.rule_change); -- otherwise a successor may belong to another rule
 END $$;
 
 -- take_along prefetches the successors of ids, up to most in total, for a worker that runs them in the same transaction
@@ -89,9 +89,9 @@ DECLARE
 	this record;
 	next uuid;
 BEGIN
-	SELECT w.pattern, w.line, s.ordered AND w.line <> '' AS ordered INTO this
+	SELECT w.pattern, w.line, s.version, s.ordered AND w.line <> '' AS ordered INTO this
 	FROM jetbox.waiting w JOIN jetbox.subject s ON s.pattern = w.pattern AND num_nonnulls(s.per_second, s.per_second_per_key) = 0 AND (young OR NOT s.fair)
-	WHERE w.message_id = ends AND coalesce(w.turn_at IS NOT NULL, false);
+	WHERE w.message_id = ends AND coalesce(w.turn_at IS NOT NULL, false) AND w.rule_version = s.version AND NOT EXISTS (SELECT FROM jetbox.rule_change);
 	PERFORM jetbox.end_turns(ARRAY[ends]);
 	IF this.ordered THEN
 		SELECT w.message_id INTO next FROM (
@@ -102,7 +102,7 @@ BEGIN
 		WHERE w.pattern = this.pattern AND w.line = this.line AND w.turn_at IS NULL AND w.due_at <= now()
 		ORDER BY w.due_at, w.id LIMIT 1 FOR UPDATE SKIP LOCKED;
 	END IF;
-	RETURN QUERY UPDATE jetbox.waiting w SET turn_at = now(), carrier = pass_turn.carrier, carried_until = now() + at_most
+	RETURN QUERY UPDATE jetbox.waiting w SET turn_at = now(), rule_version = this.version, unstarted = false, carrier = pass_turn.carrier, carried_until = now() + at_most
 	WHERE w.message_id = next AND coalesce(w.turn_at IS NULL AND w.unique_key IS NULL AND NOT w.alone AND w.subject ~ takes AND w.subject ~ subjects, false)
 		AND NOT EXISTS (SELECT FROM jetbox.ended(ARRAY[next])) AND jetbox.paused_until(w.subject, w.key) IS NULL
 		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = next OFFSET 0)

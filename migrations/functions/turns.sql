@@ -14,44 +14,46 @@
 -- jetbox.waiting_line says which lines the relay has to look at, and when. Every change after which another message of a line may be
 -- published inserts a row there. So the relay's work depends on the number of changes, and not on how many lines or messages wait.
 
--- A rate limit is a token bucket that holds one second's worth of tokens, or one token if the rate is lower than one per second. Its state
--- is a single timestamp, paid_until: the time at which the bucket was empty, if it has been refilling ever since.
-DROP FUNCTION IF EXISTS jetbox.affordable(float8, timestamptz), jetbox.pay(float8, timestamptz, int), jetbox.unused(float8, timestamptz);
-
--- bucket_empty_at returns paid_until, moved forward so that the bucket does not overflow. A time far in the future is ignored, because
--- it was written before the clock was set back.
-CREATE OR REPLACE FUNCTION jetbox.bucket_empty_at(per_second float8, paid_until timestamptz) RETURNS timestamptz
-LANGUAGE sql STABLE AS $$
-	SELECT greatest(CASE WHEN paid_until < now() + greatest(1, 1 / per_second) * interval '1 second' THEN paid_until END,
-		now() - greatest(1, 1 / per_second) * interval '1 second')
-$$;
-
--- bucket_tokens returns the number of available tokens, or NULL if there is no rate limit.
-CREATE OR REPLACE FUNCTION jetbox.bucket_tokens(per_second float8, paid_until timestamptz) RETURNS int
-LANGUAGE sql STABLE AS $$
-	SELECT floor(greatest(0, extract(epoch FROM now() - jetbox.bucket_empty_at(per_second, paid_until))) * per_second + 0.001)::int -- an interval is rounded
-$$;
-
--- bucket_consume returns the new value of paid_until after n tokens have been consumed.
-CREATE OR REPLACE FUNCTION jetbox.bucket_consume(per_second float8, paid_until timestamptz, n int) RETURNS timestamptz
-LANGUAGE sql STABLE AS $$
-	SELECT coalesce(jetbox.bucket_empty_at(per_second, paid_until) + n / per_second * interval '1 second', paid_until)
-$$;
+-- rules.sql decides which rule applies to a message, and rates.sql has the token buckets of the rate limits.
+DROP FUNCTION IF EXISTS jetbox.subject_budget(jetbox.subject, int), jetbox.next_turns(text, int, timestamptz, boolean), jetbox.without_paused(uuid[]);
 
 -- subject_budget returns how many messages the rate limit and the concurrency limit of the rule s allow to start now. The result
--- does not exceed the argument most.
-CREATE OR REPLACE FUNCTION jetbox.subject_budget(s jetbox.subject, most int) RETURNS int LANGUAGE plpgsql AS $$
+-- does not exceed the argument most. Turns on the subjects in unhandled do not count, because no worker can start them.
+CREATE OR REPLACE FUNCTION jetbox.subject_budget(s jetbox.subject, most int, unhandled text[]) RETURNS int LANGUAGE plpgsql AS $$
 DECLARE
-	tokens CONSTANT int := jetbox.bucket_tokens(s.per_second, s.paid_until);
-	-- While no worker is running, at most ten seconds' worth of rate-limited messages accumulate in the stream.
-	concurrency CONSTANT int := least(s.at_once, ceil(10 * s.per_second));
+	tokens CONSTANT int := CASE WHEN s.per_second IS NOT NULL THEN jetbox.bucket_tokens(s.per_second, jetbox.bucket_reserve(s.per_second, s.paid_until, s.unstarted)) END;
 BEGIN
 	IF tokens < ceil(s.per_second / 20) THEN -- wait for 50 ms worth of tokens, because giving ten turns costs little more than giving one
 		RETURN 0;
-	ELSIF concurrency IS NULL THEN
-		RETURN most;
+	ELSIF s.at_once IS NULL THEN
+		RETURN least(most, tokens);
 	END IF;
-	RETURN least(most, tokens, concurrency - (SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL));
+	RETURN least(most, tokens, s.at_once - (
+		SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL AND w.subject <> ALL (unhandled)));
+END $$;
+
+-- cannot_start reports whether a message would only waste its turn, because it is paused, has no handler or has been cancelled.
+CREATE OR REPLACE FUNCTION jetbox.cannot_start(id uuid, subject text, key text) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+	RETURN jetbox.parked_until(subject, key, NULL) > now() OR jetbox.is_withdrawn(id, subject);
+END $$;
+
+-- is_withdrawn reports whether a message of a work queue has been cancelled. On other streams, further consumers may still need it.
+CREATE OR REPLACE FUNCTION jetbox.is_withdrawn(id uuid, subject text) RETURNS boolean LANGUAGE sql STABLE AS $$
+	SELECT CASE WHEN EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = id AND i.day = jetbox.inbox_day(id) AND i.cancelled OFFSET 0)
+		THEN jetbox.is_queue(subject) ELSE false END
+$$;
+
+-- set_aside removes or parks the messages that cannot start, among the next messages of the given lines. It checks many more messages
+-- than a limit would let through, so that the messages behind them get their turns soon.
+CREATE OR REPLACE FUNCTION jetbox.set_aside(wanted text, lines text[], idle uuid[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+	ids CONSTANT uuid[] := idle || ARRAY (SELECT w.message_id FROM unnest(lines) AS l (line) CROSS JOIN LATERAL (
+		SELECT w.message_id FROM jetbox.waiting w WHERE w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at <= now()
+		ORDER BY w.due_at, w.id LIMIT 2000 / cardinality(lines) FOR UPDATE SKIP LOCKED) w);
+BEGIN
+	PERFORM jetbox.end_turns(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND jetbox.is_withdrawn(w.message_id, w.subject)));
+	PERFORM jetbox.park(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND jetbox.parked_until(w.subject, w.key, NULL) > now()), NULL);
 END $$;
 
 -- next_turns chooses up to most messages of a pattern that may be published now. give_turns calls it, and locks jetbox.subject before: two
@@ -64,67 +66,86 @@ END $$;
 -- 2. lines: the tokens in each line's bucket.
 -- 3. candidates: the next messages of each line. An ordered line has one candidate, the message with the lowest id, if it is due and no
 --    message of the line has its turn. Any other line has as many as its concurrency limit and its tokens allow. may is false for a
---    debounced message that could still be merged.
+--    debounced message that could still be merged, and for an idle message, which cannot start and is set aside afterwards.
 -- 4. chosen, consumed: count the messages that start in each line, and take their tokens.
 -- 5. unfinished, not_due: add new entries for the lines that have more messages. Without an entry, the rest of such a line would wait
 --    until another message arrives.
 --
 -- A message with a unique_key has to wait for all messages that were committed before it was due, because they may have to be merged with
 -- it. The relay has read everything that was committed before read_until, and merged says that merge_waiting has looked at all of it.
-CREATE OR REPLACE FUNCTION jetbox.next_turns(wanted text, most int, read_until timestamptz, merged boolean, OUT ids uuid[], OUT looked int)
+CREATE OR REPLACE FUNCTION jetbox.next_turns(wanted text, most int, read_until timestamptz, merged boolean, unhandled text[], OUT ids uuid[], OUT looked int)
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
 	s jetbox.subject;
+	check_idle boolean;
+	entries tid[];
+	idle_ids uuid[];
+	idle_lines text[];
 BEGIN
 	ids := '{}';
 	looked := 0;
 	SELECT * INTO s FROM jetbox.subject WHERE pattern = wanted;
-	s.at_once_per_key := least(s.at_once_per_key, ceil(10 * s.per_second_per_key)); -- as in subject_budget
+	IF s.ordered AND EXISTS (SELECT FROM jetbox.rule_change c WHERE c.pattern = wanted) THEN
+		RETURN; -- earlier messages of a key may still be in the line of another rule
+	END IF;
 	IF s.fair THEN -- Messages without a key share one turn.
 		s.at_once_per_key := coalesce(s.at_once_per_key, 1);
 	END IF;
-	most := jetbox.subject_budget(s, most);
+	most := jetbox.subject_budget(s, most, unhandled);
 	IF most <= 0 THEN
 		RETURN;
 	END IF;
+	entries := ARRAY (SELECT l.ctid FROM jetbox.waiting_line l WHERE l.pattern = wanted AND l.look_at <= now() ORDER BY l.look_at LIMIT greatest(most, 100));
+	IF entries = '{}' THEN
+		RETURN;
+	END IF;
+	IF s.per_second_per_key IS NOT NULL THEN
+		PERFORM jetbox.note_key_starts(s, ARRAY (SELECT l.line FROM jetbox.waiting_line l WHERE l.ctid = ANY (entries)), unhandled);
+	END IF;
+	-- Under other rules, a cancelled message wastes its turn only for a moment, so the check would cost more than it saves.
+	check_idle := num_nonnulls(s.per_second, s.per_second_per_key) > 0 OR unhandled <> '{}' AND wanted <> ''
+		OR EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > now());
 	WITH changed AS (
-		DELETE FROM jetbox.waiting_line WHERE ctid = ANY (ARRAY (
-			SELECT l.ctid FROM jetbox.waiting_line l WHERE l.pattern = wanted AND l.look_at <= now() ORDER BY l.look_at LIMIT greatest(most, 100)))
-		RETURNING line, look_at
+		DELETE FROM jetbox.waiting_line WHERE ctid = ANY (entries) RETURNING line, look_at
 	), lines AS MATERIALIZED (
-		SELECT l.line, min(l.look_at) AS since,
-			CASE WHEN l.line <> '' THEN jetbox.bucket_tokens(s.per_second_per_key, coalesce(min(p.paid_until), '-infinity')) END AS tokens
-		FROM changed l LEFT JOIN jetbox.waiting_pace p ON p.pattern = wanted AND p.line = l.line
-		GROUP BY l.line ORDER BY since
+		SELECT l.*, CASE WHEN l.empty_at IS NOT NULL THEN jetbox.bucket_tokens(s.per_second_per_key, l.empty_at) END AS tokens FROM (
+			SELECT l.line, min(l.look_at) AS since, coalesce(min(p.unstarted), 0) AS unstarted, CASE WHEN l.line <> '' AND s.per_second_per_key IS NOT NULL
+				THEN jetbox.bucket_reserve(s.per_second_per_key, coalesce(min(p.paid_until), '-infinity'), coalesce(min(p.unstarted), 0)) END AS empty_at
+			FROM changed l LEFT JOIN jetbox.waiting_pace p ON p.pattern = wanted AND p.line = l.line GROUP BY l.line) l
+		ORDER BY l.since
 	), candidates AS MATERIALIZED (
-		SELECT w.message_id, l.line, w.unique_key IS NULL OR w.due_at <= read_until AND (merged OR NOT EXISTS (SELECT FROM jetbox.waiting n
-			WHERE n.subject = w.subject AND n.unique_key = w.unique_key AND n.due_at IS NULL AND n.arrived_at <= read_until OFFSET 0)) AS may
+		SELECT w.message_id, l.line, i.idle, NOT i.idle AND (w.unique_key IS NULL OR w.due_at <= read_until AND (merged OR NOT EXISTS (SELECT FROM jetbox.waiting n
+			WHERE n.subject = w.subject AND n.unique_key = w.unique_key AND n.due_at IS NULL AND n.arrived_at <= read_until OFFSET 0))) AS may
 		FROM lines l CROSS JOIN LATERAL (
 			-- The first one may have been committed after a later one got its turn.
-			(SELECT w.message_id, w.subject, w.unique_key, w.due_at, w.due_at <= now() AND NOT EXISTS (SELECT FROM jetbox.waiting a
+			(SELECT w.message_id, w.subject, w.key, w.unique_key, w.due_at, w.due_at <= now() AND NOT EXISTS (SELECT FROM jetbox.waiting a
 				WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL) AS is_next FROM jetbox.waiting w
 			WHERE s.ordered AND l.line <> '' AND w.pattern = wanted AND w.line = l.line AND NOT (s.skip_dead AND w.due_at IS NOT DISTINCT FROM 'infinity')
 			ORDER BY w.id LIMIT least(1, l.tokens))
 			UNION ALL
-			SELECT free.*, true FROM (SELECT w.message_id, w.subject, w.unique_key, w.due_at FROM jetbox.waiting w
+			SELECT free.*, true FROM (SELECT w.message_id, w.subject, w.key, w.unique_key, w.due_at FROM jetbox.waiting w
 			WHERE NOT coalesce(s.ordered AND l.line <> '', false) AND w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at <= now()
 			ORDER BY w.due_at, w.id
 			LIMIT CASE WHEN l.line = '' AND NOT s.fair THEN most ELSE greatest(0, least(most, l.tokens, s.at_once_per_key
-				- (SELECT count(*) FROM jetbox.waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL))) END
+				- (SELECT count(*) FROM jetbox.waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL AND a.subject <> ALL (unhandled)))) END
 			FOR UPDATE SKIP LOCKED) free) w -- a worker has locked what it takes along
+		CROSS JOIN LATERAL (SELECT CASE WHEN check_idle AND w.is_next THEN jetbox.cannot_start(w.message_id, w.subject, w.key) ELSE false END AS idle OFFSET 0) i
 		WHERE w.is_next
 		LIMIT most
 	), chosen AS MATERIALIZED (
 		SELECT d.line, count(*) FILTER (WHERE d.may)::int AS n, bool_and(d.may) AS complete FROM candidates d GROUP BY d.line
 	), consumed AS (
-		INSERT INTO jetbox.waiting_pace AS p (pattern, line, paid_until)
-		SELECT wanted, v.line, jetbox.bucket_consume(s.per_second_per_key, '-infinity', v.n) FROM chosen v
+		INSERT INTO jetbox.waiting_pace (pattern, line, paid_until, unstarted)
+		SELECT wanted, v.line, jetbox.bucket_consume(s.per_second_per_key, l.empty_at, v.n), l.unstarted + v.n FROM chosen v JOIN lines l USING (line)
 		WHERE s.per_second_per_key IS NOT NULL AND v.line <> ''
-		ON CONFLICT ON CONSTRAINT waiting_pace_pkey DO UPDATE
-		SET paid_until = excluded.paid_until + greatest(jetbox.bucket_empty_at(s.per_second_per_key, p.paid_until) - jetbox.bucket_empty_at(s.per_second_per_key, '-infinity'), '0')
+		ON CONFLICT ON CONSTRAINT waiting_pace_pkey DO UPDATE SET paid_until = excluded.paid_until, unstarted = excluded.unstarted
 	), unfinished AS ( -- the rate limit or the budget has left messages behind, or they could still be merged
 		INSERT INTO jetbox.waiting_line (pattern, line, look_at)
-		SELECT wanted, l.line, CASE WHEN l.tokens <= coalesce(v.n, 0) THEN now() + interval '1 second' / s.per_second_per_key
+		SELECT wanted, l.line, CASE
+			-- The bucket refills only after a turn has started. take_turns reports that, but only when its transaction commits.
+			WHEN l.tokens <= coalesce(v.n, 0) AND l.unstarted + coalesce(v.n, 0) + 1 > greatest(1, s.per_second_per_key)
+				THEN now() + CASE WHEN v.n > 0 THEN interval '100 milliseconds' ELSE interval '5 seconds' END
+			WHEN l.tokens <= coalesce(v.n, 0) THEN l.empty_at + (coalesce(v.n, 0) + 1) * interval '1 second' / s.per_second_per_key
 			WHEN v.n IS NULL THEN l.since WHEN NOT v.complete THEN now() + interval '10 milliseconds' ELSE now() END
 		FROM lines l LEFT JOIN chosen v ON v.line = l.line
 		WHERE l.tokens <= coalesce(v.n, 0) OR NOT v.complete OR (SELECT count(*) FROM candidates) = most
@@ -136,9 +157,17 @@ BEGIN
 		WHERE w.due_at < 'infinity' AND NOT EXISTS (
 			SELECT FROM jetbox.waiting_line have WHERE have.pattern = wanted AND have.look_at = w.due_at AND have.line = l.line OFFSET 0)
 	)
-	SELECT coalesce(array_agg(d.message_id) FILTER (WHERE d.may), '{}'), (SELECT count(*) FROM changed) INTO ids, looked FROM candidates d;
-	UPDATE jetbox.subject SET paid_until = jetbox.bucket_consume(per_second, paid_until, cardinality(ids))
-	WHERE pattern = wanted AND per_second IS NOT NULL AND ids <> '{}';
+	SELECT coalesce(array_agg(d.message_id) FILTER (WHERE d.may), '{}'), (SELECT count(*) FROM changed),
+		array_agg(d.message_id) FILTER (WHERE d.idle), array_agg(DISTINCT d.line) FILTER (WHERE d.idle)
+	INTO ids, looked, idle_ids, idle_lines FROM candidates d;
+	IF s.per_second IS NOT NULL AND ids <> '{}' THEN
+		UPDATE jetbox.subject SET unstarted = unstarted + cardinality(ids),
+			paid_until = jetbox.bucket_consume(per_second, jetbox.bucket_reserve(per_second, paid_until, unstarted), cardinality(ids))
+		WHERE pattern = wanted;
+	END IF;
+	IF idle_ids IS NOT NULL THEN
+		PERFORM jetbox.set_aside(wanted, idle_lines, idle_ids);
+	END IF;
 END $$;
 
 -- give_turns has the relay publish the messages whose turn has come. The table lock lets one
@@ -154,21 +183,27 @@ DECLARE
 	here text COLLATE "C" := '';
 	chosen uuid[] := '{}';
 	these record;
+	unhandled text[];
+	merged boolean;
 BEGIN
 	LOCK TABLE jetbox.subject IN SHARE ROW EXCLUSIVE MODE;
-	more := jetbox.merge_waiting();
+	unhandled := ARRAY (SELECT u.subject FROM jetbox.unhandled u WHERE jetbox.is_current(u));
+	PERFORM jetbox.note_starts(unhandled);
+	merged := NOT jetbox.merge_waiting();
+	more := jetbox.refile_changed() OR NOT merged;
 	LOOP
 		SELECT l.pattern INTO here FROM jetbox.waiting_line l WHERE l.pattern >= here ORDER BY l.pattern LIMIT 1;
 		EXIT WHEN NOT FOUND;
-		SELECT * INTO these FROM jetbox.next_turns(here, most, read_until, NOT more);
+		SELECT * INTO these FROM jetbox.next_turns(here, most, read_until, merged, unhandled);
 		chosen := chosen || these.ids;
 		more := more OR these.looked > 0;
 		here := here || chr(1);
 	END LOOP;
 	IF chosen <> '{}' THEN
-		chosen := jetbox.without_paused(chosen);
 		WITH mine AS (
-			UPDATE jetbox.waiting w SET turn_at = now()
+			UPDATE jetbox.waiting w SET turn_at = now(), (rule_version, unstarted) = (
+				SELECT coalesce(min(s.version), 0), coalesce(bool_or(s.per_second IS NOT NULL OR s.per_second_per_key IS NOT NULL AND w.line <> ''), false)
+				FROM jetbox.subject s WHERE s.pattern = w.pattern COLLATE "default")
 			WHERE w.message_id = ANY (chosen) AND coalesce(w.turn_at IS NULL AND w.due_at <= now(), false) -- it may be dead by now
 			RETURNING id, message_id, subject, key, headers, payload, payload_bytes, content_type)
 		INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
@@ -198,7 +233,9 @@ END $$;
 -- cannot judge the turns of others.
 -- A message that has expired has left its turn to the next one. If it comes again, as after a restore, it does not run any more.
 -- From here on the messages are at work, and another one with the same unique_key may wait.
-CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[]) RETURNS TABLE (id uuid, may boolean)
+-- rule and version identify the rule under which a message got its turn. They are NULL if this database does not know the turn.
+DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]);
+CREATE FUNCTION jetbox.take_turns(ids uuid[], givers text[]) RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
 	IF EXISTS (SELECT FROM jetbox.relay_dropped) THEN -- a stream has a max_age
@@ -207,10 +244,17 @@ BEGIN
 	IF EXISTS (SELECT FROM jetbox.waiting w WHERE w.unique_key IS NOT NULL AND w.due_at IS NOT NULL) THEN -- as waiting_unique_key has it
 		UPDATE jetbox.waiting w SET unique_key = NULL WHERE w.message_id = ANY (ids) AND coalesce(w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL, false);
 	END IF;
+	IF EXISTS (SELECT FROM jetbox.waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted) THEN
+		WITH started AS (
+			UPDATE jetbox.waiting w SET unstarted = false WHERE w.message_id = ANY (ids) AND coalesce(w.turn_at IS NOT NULL AND w.unstarted, false)
+			RETURNING w.pattern, w.line)
+		INSERT INTO jetbox.waiting_line SELECT DISTINCT s.pattern, s.line, now() FROM started s WHERE s.line <> '';
+	END IF;
 	RETURN QUERY SELECT k.id, CASE WHEN w.id IS NOT NULL THEN w.turn_at IS NOT NULL OR w.due_at IS NOT DISTINCT FROM 'infinity' -- another consumer's dead letter
-		ELSE k.giver <> (SELECT l.installation::text FROM jetbox.relay_lease l) OR EXISTS (SELECT FROM jetbox.ends(ARRAY[k.id]) e WHERE e.ended_as NOT IN ('expired', 'forgotten')) END
+		ELSE k.giver <> (SELECT l.installation::text FROM jetbox.relay_lease l) OR EXISTS (SELECT FROM jetbox.ends(ARRAY[k.id]) e WHERE e.ended_as NOT IN ('expired', 'forgotten')) END,
+		CASE WHEN w.turn_at IS NOT NULL THEN w.pattern COLLATE "default" END, w.rule_version
 	FROM unnest(ids, givers) AS k (id, giver) LEFT JOIN LATERAL (
-		SELECT w.id, w.turn_at, w.due_at FROM jetbox.waiting w WHERE w.message_id = k.id LIMIT 1) w ON true;
+		SELECT w.id, w.turn_at, w.due_at, w.pattern, w.rule_version FROM jetbox.waiting w WHERE w.message_id = k.id LIMIT 1) w ON true;
 END $$;
 
 -- end_turns removes messages that are done. A dead letter stays that holds up its key. If one of ids comes again
@@ -269,32 +313,9 @@ BEGIN
 	RETURN NULL;
 END $$;
 
--- follow_rule has give_turns look at all that waits under a rule that was changed or removed. Dead
--- letters that it no longer lets hold up their keys make room.
-CREATE OR REPLACE FUNCTION jetbox.follow_rule() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
-BEGIN
-	DELETE FROM jetbox.waiting w WHERE w.pattern = OLD.pattern AND w.due_at = 'infinity'
-		AND NOT EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = w.pattern AND s.ordered AND NOT s.skip_dead);
-	INSERT INTO jetbox.waiting_line SELECT DISTINCT w.pattern, w.line, now() FROM jetbox.waiting w WHERE w.pattern = OLD.pattern;
-	RETURN NULL;
-END $$;
-
--- subject_rules lists the patterns, and with "key" those that have a rule for each key. The
--- pattern that counts comes first. It returns NULL while someone locks the table: the caller
--- must renew the relay's lease.
-CREATE OR REPLACE FUNCTION jetbox.subject_rules() RETURNS text[]
-LANGUAGE plpgsql STABLE SET lock_timeout = '50ms' AS $$
-BEGIN
-	RETURN (SELECT coalesce(array_agg(pattern || CASE WHEN ordered OR fair OR num_nonnulls(at_once_per_key, per_second_per_key) > 0 THEN ' key' ELSE '' END
-		ORDER BY length(pattern) DESC, pattern), '{}') FROM jetbox.subject);
-EXCEPTION WHEN lock_not_available THEN
-	RETURN NULL;
-END $$;
-
-REVOKE EXECUTE ON FUNCTION jetbox.bucket_empty_at(float8, timestamptz), jetbox.bucket_tokens(float8, timestamptz), jetbox.bucket_consume(float8, timestamptz, int), jetbox.subject_budget(jetbox.subject, int),
-	jetbox.next_turns(text, int, timestamptz, boolean), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[]),
-	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.follow_rule(), jetbox.analyze_waiting() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.subject_rules(), jetbox.analyze_waiting() TO jetbox_relay;
+REVOKE EXECUTE ON FUNCTION jetbox.subject_budget(jetbox.subject, int, text[]), jetbox.cannot_start(uuid, text, text), jetbox.is_withdrawn(uuid, text), jetbox.set_aside(text, text[], uuid[]),
+	jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[]),
+	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.analyze_waiting() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.end_turns(uuid[]) TO jetbox_api, jetbox_operator;

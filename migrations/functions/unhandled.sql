@@ -67,12 +67,14 @@ $$;
 -- release_unhandled makes the messages due that have been waiting for the handlers of a declaration.
 CREATE OR REPLACE FUNCTION jetbox.release_unhandled(d jetbox.worker_handlers) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-	parked_until timestamptz;
+	handled jetbox.unhandled;
 BEGIN
-	FOR parked_until IN DELETE FROM jetbox.unhandled u
-		WHERE u.stream = d.stream AND u.subject ~ d.subjects AND (u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)) RETURNING u.until
+	FOR handled IN DELETE FROM jetbox.unhandled u
+		WHERE u.stream = d.stream AND u.subject ~ d.subjects AND (u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)) RETURNING u.*
 	LOOP
-		PERFORM jetbox.reschedule_parked(parked_until), jetbox.announce();
+		PERFORM jetbox.reschedule_parked(handled.until), jetbox.announce();
+		-- The turns that are still in the stream have not counted toward their limits, so the worker must exchange them for new ones.
+		UPDATE jetbox.waiting w SET rule_version = -1 WHERE handled.consumer = '' AND w.turn_at IS NOT NULL AND w.subject = handled.subject;
 	END LOOP;
 END $$;
 

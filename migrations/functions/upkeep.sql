@@ -81,7 +81,8 @@ $$;
 CREATE OR REPLACE FUNCTION jetbox.forget_paces() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	DELETE FROM jetbox.waiting_pace p WHERE NOT EXISTS (
-		SELECT FROM jetbox.subject s WHERE s.pattern = p.pattern AND p.paid_until > jetbox.bucket_empty_at(s.per_second_per_key, '-infinity'))
+		SELECT FROM jetbox.subject s WHERE s.pattern = p.pattern AND s.per_second_per_key IS NOT NULL
+			AND (p.unstarted > 0 OR p.paid_until > jetbox.bucket_empty_at(s.per_second_per_key, '-infinity')))
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.look_again(int, text, text), jetbox.end_known_turns(), jetbox.renew_waiting(), jetbox.has_old_snapshots(),

@@ -44,7 +44,7 @@ func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unl
 	case errors.Is(err, errNotStarted):
 	case err != nil:
 		call.failed.Store(true)
-		d.Finish(nil, d.Blame(d.Handler.Judge.Interpret(err, d.HasFailedBefore())))
+		d.Finish(nil, d.Blame(d.Handler.Judge.Interpret(err, d.HasFailedBefore(), d.Env.Key)))
 	default:
 		d.Finish(results[0], nil)
 	}

@@ -77,7 +77,15 @@ func (h *Handler) Blocks(ds ...*Delivery) error {
 	if slices.ContainsFunc(ds, func(d *Delivery) bool { return h.Limits.expired(d.FailingFor) }) {
 		return nil
 	}
-	return h.Judge.Blocks(func() []string { return Column(ds, func(d *Delivery) string { return d.LastError }) })
+	return h.Judge.Blocks(KeyOf(ds), func() []string { return Column(ds, func(d *Delivery) string { return d.LastError }) })
+}
+
+// KeyOf returns the key that all of ds have, or "" if their keys differ.
+func KeyOf(ds []*Delivery) string {
+	if slices.ContainsFunc(ds, func(d *Delivery) bool { return d.Env.Key != ds[0].Env.Key }) {
+		return ""
+	}
+	return ds[0].Env.Key
 }
 
 // needsOwnTransaction reports whether each message must run in a transaction of its own. A Go batch handler that changes

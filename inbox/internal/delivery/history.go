@@ -19,6 +19,14 @@ type History struct {
 	Answered      bool // a successful external answer arrived before the handler finished
 	Shared        bool // another consumer of the work queue may be running the message
 	HasSuccessors bool // other messages are waiting behind this message, and can run in its transaction
+
+	Rule *Rule // the rule under which the message got its turn, or nil if this database does not know of a turn
+}
+
+// Rule identifies one version of a rule in jetbox.subject. The zero value stands for no rule.
+type Rule struct {
+	Pattern string
+	Version int64
 }
 
 // State says whether a message has to run.
@@ -31,7 +39,7 @@ const (
 	DeadLetter              // the message is a dead letter
 	Parked                  // the message is waiting in Postgres for its turn, its retry or its answer
 	NotNow                  // the message is running on another worker, or only another worker has a handler for it, or its retry is not due yet
-	OnHold                  // the message's subject is paused, or has no handler yet
+	OnHold                  // the message's subject is paused, has no handler yet, or has got another rule
 )
 
 // Special values in jetbox.failed_attempt.

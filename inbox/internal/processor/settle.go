@@ -156,7 +156,7 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 	p.Postgres.NoteOutage(nil)
 	p.Metrics.Committed(s.succeeded, took)
 	for _, d := range s.succeeded {
-		d.Handler.Judge.Done()
+		d.Handler.Judge.Done(d.Env.Key)
 	}
 	for _, d := range slices.Concat(s.ack, s.nak) {
 		if d.Handler != nil {

@@ -20,7 +20,7 @@ const (
 // it processes many messages in one call.
 func duration(d *delivery.Delivery) time.Duration {
 	h := d.Handler
-	if h == nil || h.Outside || !h.Single && h.LookUp == nil || h.Skips.Prevail() || h.Judge.IsBlocked() {
+	if h == nil || h.Outside || !h.Single && h.LookUp == nil || h.Skips.Prevail() || h.Judge.IsBlocked(d.Env.Key) {
 		return 0
 	}
 	if known := h.Speed.Of(1); known > 0 {

@@ -43,8 +43,6 @@ func (i Interval) MarshalText() ([]byte, error) {
 }
 
 const (
-	// seeSQL registers the consumer, so that the relay compares the published messages with its inbox.
-	seeSQL     = `SELECT jetbox.see_consumer($1, $2)`
 	declareSQL = `
 SELECT since, contested, jetbox.is_work_queue($2), jetbox.overdue_subjects($2),
 	ARRAY (SELECT d.consumer FROM jetbox.worker_handlers d WHERE d.stream IS NULL AND jetbox.is_live(d))
@@ -60,9 +58,6 @@ func (d *Declaration) Declare(ctx context.Context, db database.DB) (all broker.D
 		return all, fmt.Errorf("encode the worker's declaration: %w", err)
 	}
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		if err := database.Exec(ctx, tx, "register the consumer", seeSQL, d.Stream, d.Consumer); err != nil {
-			return err
-		}
 		if err := tx.QueryRow(ctx, declareSQL, string(text), d.Stream).Scan(&d.Since, &all.Contested, &all.WorkQueue, &all.Overdue, &all.Outdated); err != nil {
 			return fmt.Errorf("declare the worker's handlers: %w", err)
 		}

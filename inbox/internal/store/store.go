@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
@@ -33,14 +34,14 @@ type Worker struct {
 
 const (
 	historySQL   = `SELECT id, kind, attempt, error, cursor, failing_for, failure_span FROM jetbox.inbox_state($1, $2, $3)`
-	lostTurnsSQL = `SELECT id FROM jetbox.take_turns($1, $2) WHERE NOT may`
+	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2)`
 	leadsSQL     = `SELECT * FROM jetbox.leads($1)`
 )
 
 // Load queues the queries for the History of each delivery: its inbox state, whether it still has its turn, and whether
 // successors are waiting. The histories are complete once b's results have been read.
 func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
-	defer s.findPaused(b, ds) // this runs last, because every other state takes precedence over a pause
+	defer s.findHeld(b, ds) // this runs last, because every other state takes precedence
 	early := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly })
 	running := s.findRunning(b, early)
 	s.loadInbox(b, ds)
@@ -49,14 +50,20 @@ func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) == 0 {
 		return
 	}
-	// A message has lost its turn if a Postgres failover has undone the turn, or if this delivery is a late duplicate.
-	lost := func(d *delivery.Delivery) {
-		if d.State == delivery.New {
+	var may bool
+	var rule pgtype.Text
+	var version pgtype.Int8
+	take := func(d *delivery.Delivery) {
+		// A message has lost its turn if a Postgres failover has undone the turn, or if this delivery is a late duplicate.
+		if !may && d.State == delivery.New {
 			d.State = delivery.Parked
+		}
+		if rule.Valid {
+			d.Rule = &delivery.Rule{Pattern: rule.String, Version: version.Int64}
 		}
 	}
 	turns := delivery.Column(ds, func(d *delivery.Delivery) string { return d.Env.Turn })
-	Ask(b, ds, lost, nil, lostTurnsSQL, delivery.IDs(ds), turns)
+	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns)
 	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
 }
 
@@ -109,7 +116,7 @@ func (s Store) findEarly(b *pgx.Batch, ds []*delivery.Delivery, running map[*del
 // LoadSuccessors is like Load for messages that are prefetched from Postgres, and so have no turn of their own.
 func (s Store) LoadSuccessors(b *pgx.Batch, ds []*delivery.Delivery) {
 	s.loadInbox(b, ds)
-	s.findPaused(b, ds)
+	s.findHeld(b, ds)
 }
 
 // loadInbox queues a query for the inbox state of each delivery.
@@ -138,13 +145,13 @@ var declined = "declined"
 // sharedSQL records messages as processed on behalf of other consumers of the work queue. Another consumer may still be
 // running such a message if the message's subject belonged to that consumer until recently. With this record, only one
 // of the two consumers' workers can commit the message.
-const sharedSQL = `SELECT jetbox.record_for_others($1, $2, $3)`
+const sharedSQL = `SELECT jetbox.record_for_others($1, $2, $3, $4)`
 
 // Record inserts the IDs and results of processed messages. It fails if another transaction has already recorded one of
 // them.
 func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery) {
 	if shared := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Shared }); len(shared) > 0 {
-		b.Queue(sharedSQL, s.Consumer, delivery.IDs(shared), delivery.Dates(shared))
+		b.Queue(sharedSQL, s.Consumer, delivery.IDs(shared), delivery.Dates(shared), delivery.Column(shared, (*delivery.Delivery).Subject))
 	}
 	results := delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Result })
 	ends := delivery.Column(ds, func(d *delivery.Delivery) *string {

@@ -99,7 +99,7 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	if known {
 		i = culprit.Index
 	}
-	err = h.Judge.Interpret(err, ds[i].HasFailedBefore())
+	err = h.Judge.Interpret(err, ds[i].HasFailedBefore(), delivery.KeyOf(ds))
 	if t.Mode == Together || !t.holds(err) {
 		return nil, err
 	}

@@ -21,6 +21,7 @@ import (
 // recovered.
 type breaker struct {
 	log       *slog.Logger
+	forKey    bool         // the breaker blocks the messages of only one key
 	successes atomic.Int64 // the number of successful calls since the breaker last tripped
 
 	mu       sync.Mutex
@@ -82,7 +83,9 @@ func (b *breaker) trip(err error) {
 	}
 	b.why, b.closesAt = err, time.Now().Add(b.pause)
 	what := "the handler is busy, so its messages are being deferred"
-	if e.alike {
+	if b.forKey {
+		what = "the handler is busy for one key, so the messages of that key are being deferred"
+	} else if e.alike {
 		what = "the handler is failing with the same error for all messages, so they are being deferred: processing resumes automatically once the handler is fixed"
 	}
 	b.log.Log(context.Background(), level, what, slog.Duration("pause", b.pause), slog.Any("error", err))
@@ -109,7 +112,7 @@ func (b *breaker) isDown() bool {
 func (b *breaker) wait() time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.trips > 1 {
+	if b.trips > 1 && !b.forKey { // Judge.Wake cannot tell when one key has recovered
 		if b.probes--; b.probes < 0 {
 			return longestSleep/2 + rand.N(longestSleep/2)
 		}

@@ -51,6 +51,7 @@ type BusyError struct {
 	After  time.Duration // the time until the handler accepts messages again, or zero if unknown
 	closed bool          // the handler accepts no messages at all, so its earlier throughput is irrelevant
 	alike  bool          // the handler is failing with the same error for all messages
+	key    *breaker      // the breaker of the message's key, if the handler is busy only for that key
 }
 
 // Busy wraps err to indicate that the handler cannot accept messages for the duration d. err may be nil.

@@ -2,6 +2,7 @@ package verdict
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync/atomic"
@@ -14,7 +15,8 @@ import (
 type Judge struct {
 	retryDelay RetryDelay
 	breaker    breaker // open while the service that the handler calls is busy
-	streak     streak  // counts consecutive messages that failed with the same kind of error
+	keys       keyBreakers
+	streak     streak // counts consecutive messages that failed with the same kind of error
 
 	asleep atomic.Bool // some messages may have been deferred for a long time
 	works  atomic.Bool // a message has succeeded since the handler was last busy
@@ -29,10 +31,17 @@ func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 }
 
 // Interpret returns the error of a failed call, wrapped in a BusyError if a database object that the handler needs is
-// missing. Any BusyError trips the circuit breaker. metBefore reports whether the message has failed or been deferred
-// before.
-func (j *Judge) Interpret(err error, metBefore bool) error {
+// missing. Any BusyError trips a circuit breaker. metBefore reports whether the message has failed or been deferred
+// before. key is the key of the message, or empty if it has none or the call had several messages.
+func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 	err = j.blameNobody(err, metBefore)
+	if busy, ok := errors.AsType[*BusyError](err); ok && !busy.closed && key != "" {
+		if b := j.keys.refuse(key, &j.breaker); b != nil {
+			err = &BusyError{error: fmt.Errorf("%w (only messages with the same key are deferred)", err), After: busy.After, key: b}
+			b.trip(err)
+			return err
+		}
+	}
 	j.breaker.trip(err)
 	j.noteBusy(err)
 	return err
@@ -75,8 +84,9 @@ func (j *Judge) noteBusy(err error) {
 // GiveUpAfter, which is measured from the first failed attempt.
 func (j *Judge) CountFirst() { j.streak.countFirst = true }
 
-// Done records that the handler has processed a message successfully.
-func (j *Judge) Done() {
+// Done records that the handler has processed a message with the given key successfully.
+func (j *Judge) Done(key string) {
+	j.keys.done(key)
 	j.breaker.successes.Add(1)
 	j.streak.done()
 	j.works.Store(true)
@@ -86,7 +96,8 @@ func (j *Judge) Done() {
 // handler, the first call of Wake asks the callback to resume only a small number of messages. Each further call
 // doubles that number, until the callback finds fewer messages than requested. Wake must not be called concurrently.
 func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
-	if !j.works.Load() || j.IsBlocked() {
+	j.keys.forget()
+	if !j.works.Load() || j.IsBlocked("") {
 		j.woken = 0
 		return nil
 	}
@@ -105,15 +116,27 @@ func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
 // NATS may soon deliver no other messages.
 func (j *Judge) SetSaturated(saturated bool) { j.streak.saturated.Store(saturated) }
 
-// IsBlocked reports whether either of the two circuit breakers is open. The breaker for a busy service blocks all calls.
+// IsBlocked reports whether a circuit breaker is open for the messages of key. The breakers for a busy service block all calls.
 // The breaker for a broken handler blocks only messages that have already failed with the same kind of error.
-func (j *Judge) IsBlocked() bool { return j.breaker.cause() != nil || j.streak.breaker.cause() != nil }
+func (j *Judge) IsBlocked(key string) bool {
+	return j.busy(key) != nil || j.streak.breaker.cause() != nil
+}
+
+// busy returns the error for which the service counts as busy for the messages of key, or nil.
+func (j *Judge) busy(key string) error {
+	if b := j.keys.of(key); b != nil {
+		if why := b.cause(); why != nil {
+			return why
+		}
+	}
+	return j.breaker.cause()
+}
 
 // Blocks returns the error of the circuit breaker that blocks a call, or nil. The callback lastErrors returns the last
 // error of each message in the call, with an empty string for a message that has not failed. A handler that is
 // considered broken is still called for messages that have not yet failed with the error that tripped its breaker.
-func (j *Judge) Blocks(lastErrors func() []string) error {
-	if why := j.breaker.cause(); why != nil {
+func (j *Judge) Blocks(key string, lastErrors func() []string) error {
+	if why := j.busy(key); why != nil {
 		return why
 	}
 	why := j.streak.breaker.cause()

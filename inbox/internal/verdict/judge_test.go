@@ -33,17 +33,17 @@ func TestJudge_BlamesTheHandlerOnlyWhenItFailsForAllAlike(t *testing.T) {
 		if !Is[*BusyError](err) {
 			t.Fatalf("after %d failures alike the message is still to blame: %v", manyAlike, err)
 		}
-		if j.Blocks(failedWith("no route to order 99999")) == nil {
+		if j.Blocks("", failedWith("no route to order 99999")) == nil {
 			t.Error("a message that has failed alike runs at once")
 		}
-		if err := j.Blocks(failedWith("")); err != nil {
+		if err := j.Blocks("", failedWith("")); err != nil {
 			t.Errorf("a new message has to wait: %v", err)
 		}
 		if d := j.RetryDelay(1, err); d < FirstPause || d > 2*FirstPause {
 			t.Errorf("the message waits %v, want about %v", d, FirstPause)
 		}
-		j.Done()
-		if err := j.Blocks(failedWith("no route to order 99999")); err != nil {
+		j.Done("")
+		if err := j.Blocks("", failedWith("no route to order 99999")); err != nil {
 			t.Errorf("messages wait although the handler works again: %v", err)
 		}
 		if err := fail(0); Is[*BusyError](err) {
@@ -56,8 +56,8 @@ func TestJudge_HasMessagesComeBackTogetherIfItIsNotKnownHowMuchTheHandlerTakes(t
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		j := newJudge()
-		j.Done()
-		err := j.Interpret(Busy(5*time.Second, nil), false)
+		j.Done("")
+		err := j.Interpret(Busy(5*time.Second, nil), false, "")
 		for i := range 100 {
 			if d := j.RetryDelay(1, err); d < 5*time.Second || d > 6*time.Second {
 				t.Fatalf("message %d waits %v, want little more than the 5 s that the handler asked for", i, d)
@@ -81,11 +81,11 @@ func TestJudge_BlamesNoMessageForAMissingTable(t *testing.T) {
 	t.Parallel()
 	missing := &pgconn.PgError{Code: "42P01"}
 	j := newJudge()
-	if err := j.Interpret(missing, false); !Is[*BusyError](err) || j.Blocks(failedWith("")) == nil {
+	if err := j.Interpret(missing, false, ""); !Is[*BusyError](err) || j.Blocks("", failedWith("")) == nil {
 		t.Errorf("%v ends an attempt, or other messages go on", err)
 	}
-	j.Done() // a message that does not need the missing table
-	if err := j.Interpret(missing, true); Is[*BusyError](err) {
+	j.Done("") // a message that does not need the missing table
+	if err := j.Interpret(missing, true, ""); Is[*BusyError](err) {
 		t.Errorf("a message is not to blame that fails again while others are done: %v", err)
 	}
 }
@@ -103,9 +103,9 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 					continue
 				}
 				came++
-				err := j.Blocks(failedWith(""))
+				err := j.Blocks("", failedWith(""))
 				if err == nil {
-					err = j.Interpret(Busy(2*time.Second, errors.New("away")), false)
+					err = j.Interpret(Busy(2*time.Second, errors.New("away")), false, "")
 				}
 				due[i] = time.Now().Add(j.RetryDelay(1, err))
 			}
@@ -123,7 +123,7 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 				t.Fatal(err)
 			}
 			time.Sleep(2 * time.Second)
-			j.Done()
+			j.Done("")
 		}
 		if !slices.Equal(asked, []int{1000, 2000, 4000}) {
 			t.Errorf("it woke %v messages, want 1000, 2000 and, as these are not all there, 4000", asked)
@@ -138,14 +138,14 @@ func TestJudge_WakesMessagesThatAnotherWorkerHadSleep(t *testing.T) {
 		j := newJudge()
 		woken := 0
 		works := func() {
-			j.Done()
+			j.Done("")
 			if err := j.Wake(func(int) (int, error) { woken++; return 0, nil }); err != nil {
 				t.Fatal(err)
 			}
 		}
 		works()
 		for range 2 {
-			delay := j.RetryDelay(1, j.Interpret(Busy(time.Second, errors.New("away")), false))
+			delay := j.RetryDelay(1, j.Interpret(Busy(time.Second, errors.New("away")), false, ""))
 			if delay > time.Minute {
 				t.Fatalf("the only message of this worker sleeps for %s", delay)
 			}
@@ -171,6 +171,37 @@ func TestRetryDelay_IsWhatTheHandlerAskedForOrElseTheWorkers(t *testing.T) {
 	} {
 		if got := newJudge().RetryDelay(1, tt.err); got != tt.want {
 			t.Errorf("after %v the pause is %v, want %v", tt.err, got, tt.want)
+		}
+	}
+}
+
+func TestJudge_BlocksOnlyTheKeysThatWereRefusedWhileOthersSucceed(t *testing.T) {
+	t.Parallel()
+	j := NewJudge(slog.New(slog.DiscardHandler), nil)
+	for _, key := range []string{"a", "b", "c", "d"} {
+		for range 5 {
+			if delay := j.RetryDelay(1, j.Interpret(Busy(time.Hour, nil), false, key)); delay < 59*time.Minute {
+				t.Errorf("a message of key %s is deferred for %v, want an hour", key, delay)
+			}
+		}
+		if !j.IsBlocked(key) || j.IsBlocked("other") || j.IsBlocked("") {
+			t.Fatalf("after the refusal of key %s, it is blocked: %v, and another key: %v", key, j.IsBlocked(key), j.IsBlocked("other"))
+		}
+		j.Done("other")
+	}
+}
+
+func TestJudge_BlocksAllKeysIfTheRefusalsDoNotDependOnTheKey(t *testing.T) {
+	t.Parallel()
+	for _, keys := range [][]string{{"a", "b", "c"}, {""}} {
+		j := NewJudge(slog.New(slog.DiscardHandler), nil)
+		for _, key := range keys {
+			if err := j.Interpret(Busy(time.Hour, nil), false, key); !Is[*BusyError](err) {
+				t.Fatalf("Interpret = %v, want a BusyError", err)
+			}
+		}
+		if j.Blocks("other", failedWith("")) == nil {
+			t.Errorf("another key is not blocked after the refusals of %q", keys)
 		}
 	}
 }

@@ -44,6 +44,8 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	switch {
 	case isBusy && busy.alike:
 		return max(j.await(&j.streak.breaker), asked)
+	case isBusy && busy.key != nil:
+		return busy.key.wait()
 	case isBusy:
 		return j.await(&j.breaker)
 	case ok:

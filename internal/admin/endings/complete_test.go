@@ -55,7 +55,7 @@ var places = map[string]string{
 	"sweep_payloads":                       "large payload",
 	"take_along":                           "ordered key",
 	"take_steps":                           "next step",
-	"without_paused":                       "paused",
+	"is_withdrawn":                         "paused",
 	"take_turns":                           "ordered key",
 	"inbox/internal/running/running.go":    "stopped",
 	"outbox/internal/repair/compare.go":    "comparison",

@@ -1,0 +1,74 @@
+package store
+
+import (
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wire"
+)
+
+// startCheck is a row of the view jetbox.start_check: a paused subject, or a rule. migrations/functions/subject_pauses.sql and
+// rules.sql explain how they are enforced.
+type startCheck struct {
+	Kind, Pattern, Key string
+	Version            int64
+	WorkQueues         []string
+}
+
+const startChecksSQL = `SELECT kind, pattern, key, version, work_queues FROM jetbox.start_check ORDER BY precedence`
+
+// findHeld queues a query for the pauses and rules, and marks the deliveries that must not start. A call that has already finished is
+// recorded as usual.
+func (s Store) findHeld(b *pgx.Batch, ds []*delivery.Delivery) {
+	if s.Worker == nil {
+		return
+	}
+	b.Queue(startChecksSQL).Query(func(rows pgx.Rows) error {
+		checks, err := pgx.CollectRows(rows, pgx.RowToStructByPos[startCheck])
+		for _, d := range ds {
+			switch {
+			case d.State != delivery.New, d.Finished && !d.IsUnhandled():
+			case isPaused(checks, d), !d.Finished && s.needsTurn(checks, d):
+				d.State = delivery.OnHold
+			}
+		}
+		return err
+	})
+}
+
+func isPaused(checks []startCheck, d *delivery.Delivery) bool {
+	return slices.ContainsFunc(checks, func(c startCheck) bool {
+		return c.Kind == "pause" && (c.Key == "" || c.Key == d.Env.Key) && streams.Covers(c.Pattern, d.Subject())
+	})
+}
+
+// needsTurn reports whether d must wait for a turn, because the rule of its subject is not the one under which it was published.
+func (s Store) needsTurn(checks []startCheck, d *delivery.Delivery) bool {
+	var rule startCheck
+	if i := slices.IndexFunc(checks, func(c startCheck) bool { return c.Kind == "rule" && streams.Covers(c.Pattern, d.Subject()) }); i >= 0 {
+		rule = checks[i]
+	}
+	switch {
+	case d.Head != nil, d.Postponed:
+		return false
+	case d.HasTurn():
+		return d.Rule != nil && *d.Rule != delivery.Rule{Pattern: rule.Pattern, Version: rule.Version}
+	}
+	// Rules do not apply to the messages of other publishers, which the outbox may refuse.
+	return slices.Contains(rule.WorkQueues, s.Worker.Stream) && d.Msg.Headers().Get(wire.MessageIDHeader) != ""
+}
+
+const parkSQL = `SELECT jetbox.park($1, $2)`
+
+// Park moves deliveries to Postgres until their pause ends, they have a handler, or their rule gives them a turn. Once b's results have been read, parked contains the
+// deliveries that were moved. The caller must ask NATS to redeliver the rest.
+func (s Store) Park(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.Delivery]bool) {
+	if len(ds) > 0 {
+		s.noteUnhandled(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.State == delivery.OnHold }))
+		s.schedule(b, ds, 0, parked)
+		b.Queue(parkSQL, delivery.IDs(ds), s.Consumer)
+	}
+}

@@ -1,0 +1,78 @@
+-- A rate limit is a token bucket that holds one second's worth of tokens, or one token if the rate is lower than one per second. Its state
+-- is a single timestamp, paid_until: the time at which the bucket was empty, if it has been refilling ever since.
+--
+-- A message takes its token when it gets its turn, but it may start much later, for example if no worker is running. Such an unstarted
+-- turn keeps its room in the bucket, so the bucket refills only as messages start. Tokens and unstarted turns together never exceed one
+-- second's worth, and so neither does a burst. take_turns marks a turn as started, and the relay counts the rest.
+DROP FUNCTION IF EXISTS jetbox.affordable(float8, timestamptz), jetbox.pay(float8, timestamptz, int), jetbox.unused(float8, timestamptz);
+
+-- bucket_empty_at returns paid_until, moved forward so that the bucket does not overflow. A time far in the future is ignored, because
+-- it was written before the clock was set back.
+CREATE OR REPLACE FUNCTION jetbox.bucket_empty_at(per_second float8, paid_until timestamptz) RETURNS timestamptz
+LANGUAGE sql STABLE AS $$
+	SELECT greatest(CASE WHEN paid_until < now() + greatest(1, 1 / per_second) * interval '1 second' THEN paid_until END,
+		now() - greatest(1, 1 / per_second) * interval '1 second')
+$$;
+
+-- bucket_tokens returns the number of available tokens, or NULL if there is no rate limit.
+CREATE OR REPLACE FUNCTION jetbox.bucket_tokens(per_second float8, paid_until timestamptz) RETURNS int
+LANGUAGE sql STABLE AS $$
+	SELECT floor(greatest(0, extract(epoch FROM now() - jetbox.bucket_empty_at(per_second, paid_until))) * per_second + 0.001)::int -- an interval is rounded
+$$;
+
+-- bucket_consume returns the new value of paid_until after n tokens have been consumed.
+CREATE OR REPLACE FUNCTION jetbox.bucket_consume(per_second float8, paid_until timestamptz, n int) RETURNS timestamptz
+LANGUAGE sql STABLE AS $$
+	SELECT coalesce(jetbox.bucket_empty_at(per_second, paid_until) + n / per_second * interval '1 second', paid_until)
+$$;
+
+-- bucket_reserve returns paid_until, moved forward so that the bucket has room for a number of unstarted turns.
+CREATE OR REPLACE FUNCTION jetbox.bucket_reserve(per_second float8, paid_until timestamptz, unstarted int) RETURNS timestamptz
+LANGUAGE sql STABLE AS $$
+	SELECT greatest(jetbox.bucket_empty_at(per_second, paid_until), now() - greatest(0, greatest(1, per_second) - unstarted) / per_second * interval '1 second')
+$$;
+
+-- count_unstarted counts the unstarted turns of a pattern, or of one of its lines if line is not NULL. Messages on the subjects in
+-- unhandled cannot start, so they do not count.
+--
+-- A locked row belongs to a message that has started in a transaction which is still open. Finding such rows is expensive, and
+-- matters only under a low limit, so they count as unstarted if there are many turns.
+CREATE OR REPLACE FUNCTION jetbox.count_unstarted(pattern text, line text, unhandled text[]) RETURNS int LANGUAGE plpgsql AS $$
+DECLARE
+	found_rows tid[];
+BEGIN
+	IF line IS NULL THEN
+		found_rows := ARRAY (SELECT w.ctid FROM jetbox.waiting w WHERE w.pattern = $1 AND w.turn_at IS NOT NULL AND w.unstarted AND w.subject <> ALL (unhandled));
+	ELSE
+		found_rows := ARRAY (SELECT w.ctid FROM jetbox.waiting w
+			WHERE w.pattern = $1 AND w.line = $2 AND w.turn_at IS NOT NULL AND w.unstarted AND w.subject <> ALL (unhandled));
+	END IF;
+	IF cardinality(found_rows) NOT BETWEEN 1 AND 200 THEN
+		RETURN cardinality(found_rows);
+	END IF;
+	RETURN (SELECT count(*) FROM (SELECT FROM jetbox.waiting w WHERE w.ctid = ANY (found_rows) FOR SHARE SKIP LOCKED) w);
+END $$;
+
+-- note_starts lets the buckets of whole subjects refill for the turns that have started since it last counted them. It counts
+-- only when the turns take up a noticeable part of the bucket.
+CREATE OR REPLACE FUNCTION jetbox.note_starts(unhandled text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+	s record;
+BEGIN
+	FOR s IN SELECT r.pattern, r.unstarted FROM jetbox.subject r WHERE r.unstarted > coalesce(r.per_second, 0) / 10 LOOP
+		UPDATE jetbox.subject r SET paid_until = coalesce(jetbox.bucket_reserve(r.per_second, r.paid_until, r.unstarted), r.paid_until), unstarted = c.n
+		FROM jetbox.count_unstarted(s.pattern, NULL, unhandled) AS c (n) WHERE r.pattern = s.pattern AND c.n <> s.unstarted;
+	END LOOP;
+END $$;
+
+-- note_key_starts does the same for the buckets of the given lines of the rule s.
+CREATE OR REPLACE FUNCTION jetbox.note_key_starts(s jetbox.subject, lines text[], unhandled text[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+	UPDATE jetbox.waiting_pace p SET paid_until = jetbox.bucket_reserve(s.per_second_per_key, p.paid_until, p.unstarted),
+		unstarted = jetbox.count_unstarted(s.pattern, p.line, unhandled)
+	WHERE p.pattern = s.pattern AND p.line = ANY (lines) AND p.unstarted > 0;
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.bucket_empty_at(float8, timestamptz), jetbox.bucket_tokens(float8, timestamptz), jetbox.bucket_consume(float8, timestamptz, int),
+	jetbox.bucket_reserve(float8, timestamptz, int), jetbox.count_unstarted(text, text, text[]), jetbox.note_starts(text[]),
+	jetbox.note_key_starts(jetbox.subject, text[], text[]) FROM PUBLIC;

@@ -1,0 +1,102 @@
+-- Which rule applies to a message, and what happens when the rules change. turns.sql enforces the rules.
+--
+-- A rule applies to every message that has not started, wherever that message is:
+--
+--   - The relay checks the rules when it reads a message from the outbox.
+--   - refile_changed moves the messages in jetbox.waiting to the lines of their new rules.
+--   - A worker checks the rules just before it starts a message. If the message needs a turn and has none, or got its turn under
+--     another version of the rule, the worker parks it in jetbox.waiting, from where it gets a new turn.
+
+-- rule lists the rules. Of those that match a subject, the one with the lowest precedence applies. per_key means that each key has a line of its own.
+CREATE OR REPLACE VIEW jetbox.rule AS
+SELECT s.pattern, s.version, row_number() OVER (ORDER BY length(s.pattern) DESC, s.pattern) AS precedence,
+	s.ordered OR s.fair OR num_nonnulls(s.at_once_per_key, s.per_second_per_key) > 0 AS per_key, s.ordered AND NOT s.skip_dead AS blocks_on_dead
+FROM jetbox.subject s;
+
+-- start_check lists what a worker has to check before it starts a message: the paused subjects, and the rules in the order of their
+-- precedence. work_queues are the streams on which a message without a turn can be given one, by publishing it again.
+CREATE OR REPLACE VIEW jetbox.start_check AS
+SELECT 'pause' AS kind, p.pattern, p.key, 0::bigint AS version, 0::bigint AS precedence, NULL::text[] AS work_queues
+FROM jetbox.subject_pause p WHERE p.until > clock_timestamp()
+UNION ALL
+SELECT 'rule', r.pattern, '', r.version, r.precedence, ARRAY (SELECT s.name FROM jetbox.relay_stream s WHERE s.queue) FROM jetbox.rule r;
+
+-- refile moves the messages in ids to the lines of the rules that apply to them now. A dead letter is removed if its new rule does not
+-- let it block its key. Locked rows are skipped, because they are running, or a worker checks them before they start.
+CREATE OR REPLACE FUNCTION jetbox.refile(ids uuid[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+	WITH message AS MATERIALIZED (
+		SELECT w.* FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
+			SELECT w.message_id, w.subject, w.key, w.pattern, w.line FROM jetbox.waiting w WHERE w.message_id = k.id OFFSET 0) w
+	), applies AS MATERIALIZED (
+		SELECT s.subject, coalesce(r.pattern, '') AS pattern, r.per_key, r.blocks_on_dead
+		FROM (SELECT DISTINCT m.subject FROM message m) s LEFT JOIN LATERAL (
+			SELECT * FROM jetbox.rule r WHERE jetbox.matches(s.subject, ARRAY[r.pattern]) ORDER BY r.precedence LIMIT 1) r ON true
+	), misfiled AS MATERIALIZED (
+		SELECT m.message_id, m.pattern AS old_pattern, m.line AS old_line, a.pattern, l.line, a.blocks_on_dead IS NOT TRUE AND w.due_at = 'infinity' AS obsolete
+		FROM message m JOIN applies a USING (subject) CROSS JOIN LATERAL (SELECT CASE WHEN a.per_key THEN coalesce(m.key, '') ELSE '' END AS line) l
+		CROSS JOIN LATERAL (SELECT w.due_at FROM jetbox.waiting w
+			WHERE w.message_id = m.message_id AND (m.pattern, m.line) <> (a.pattern COLLATE "C", l.line COLLATE "C") FOR UPDATE SKIP LOCKED) w
+	), removed AS (
+		DELETE FROM jetbox.waiting w USING misfiled m WHERE w.message_id = m.message_id AND m.obsolete
+	), moved AS (
+		UPDATE jetbox.waiting w SET pattern = m.pattern, line = m.line FROM misfiled m WHERE w.message_id = m.message_id AND m.obsolete IS NOT TRUE
+		RETURNING w.pattern, w.line
+	)
+	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM moved UNION SELECT old_pattern, old_line, now() FROM misfiled;
+END $$;
+
+-- refile_changed applies the changes in jetbox.rule_change to the next rows of jetbox.waiting, and returns whether there are more.
+-- give_turns calls it, so that changing a rule takes no time however many messages are waiting.
+CREATE OR REPLACE FUNCTION jetbox.refile_changed() RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+	most CONSTANT int := 2000;
+	at record;
+	ids uuid[];
+BEGIN
+	SELECT c.at_pattern, c.at_line, c.at_id INTO at FROM jetbox.rule_change c ORDER BY c.id DESC LIMIT 1;
+	IF NOT FOUND THEN
+		RETURN false;
+	END IF;
+	ids := ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE (w.pattern, w.line, w.id) > (at.at_pattern, at.at_line, at.at_id)
+		ORDER BY w.pattern, w.line, w.id LIMIT most);
+	IF cardinality(ids) < most THEN
+		DELETE FROM jetbox.rule_change;
+	ELSE
+		UPDATE jetbox.rule_change SET at_pattern = w.pattern, at_line = w.line, at_id = w.id FROM jetbox.waiting w WHERE w.message_id = ids[most];
+	END IF;
+	PERFORM jetbox.refile(ids);
+	RETURN cardinality(ids) = most;
+END $$;
+
+-- follow_rule records that a rule has been added, changed or removed, and makes give_turns check its lines again. Dead letters that
+-- no longer block their keys are removed.
+CREATE OR REPLACE FUNCTION jetbox.follow_rule() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+	UPDATE jetbox.subject s SET version = pg_current_xact_id()::text::bigint WHERE s.pattern = NEW.pattern;
+	IF EXISTS (SELECT FROM jetbox.waiting) THEN
+		INSERT INTO jetbox.rule_change (pattern) VALUES (coalesce(NEW.pattern, OLD.pattern));
+		INSERT INTO jetbox.waiting_line VALUES ('', '', now());
+	END IF;
+	DELETE FROM jetbox.waiting w WHERE w.pattern = OLD.pattern AND w.due_at = 'infinity'
+		AND NOT EXISTS (SELECT FROM jetbox.rule r WHERE r.blocks_on_dead AND jetbox.matches(w.subject, ARRAY[r.pattern]));
+	INSERT INTO jetbox.waiting_line SELECT DISTINCT w.pattern, w.line, now() FROM jetbox.waiting w WHERE w.pattern = OLD.pattern;
+	RETURN NULL;
+END $$;
+
+-- subject_rules lists the patterns, and with "key" those that have a rule for each key. The
+-- pattern that counts comes first. It returns NULL while someone locks the table: the caller
+-- must renew the relay's lease.
+CREATE OR REPLACE FUNCTION jetbox.subject_rules() RETURNS text[]
+LANGUAGE plpgsql STABLE SET lock_timeout = '50ms' AS $$
+BEGIN
+	RETURN (SELECT coalesce(array_agg(pattern || CASE WHEN per_key THEN ' key' ELSE '' END ORDER BY precedence), '{}') FROM jetbox.rule);
+EXCEPTION WHEN lock_not_available THEN
+	RETURN NULL;
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.refile(uuid[]), jetbox.refile_changed(), jetbox.follow_rule() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.subject_rules() TO jetbox_relay;
+GRANT SELECT ON jetbox.rule TO jetbox_relay;
+GRANT SELECT ON jetbox.start_check TO jetbox_worker;

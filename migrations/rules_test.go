@@ -1,0 +1,98 @@
+package migrations_test
+
+import (
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+const (
+	giveTurnsSQL = `SELECT more FROM jetbox.give_turns('infinity')`
+	startAllSQL  = `SELECT jetbox.take_turns(array_agg(message_id), array_agg(''::text)) FROM jetbox.waiting WHERE turn_at IS NOT NULL`
+)
+
+// backlog adds n messages with the given key to a line of jetbox.waiting.
+func backlog(t *testing.T, db *pgxpool.Pool, n int, pattern, line, key string) {
+	t.Helper()
+	must(t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, payload, due_at)
+		SELECT nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), $1, $2, 'jobs.a', $3, '1', now() FROM generate_series(1, $4::int)`, pattern, line, key, n)
+	must(t, db, `INSERT INTO jetbox.waiting_line VALUES ($1, $2, now())`, pattern, line)
+}
+
+func TestRateLimit_RefillsAsMessagesStartHoweverLongTheyRun(t *testing.T) {
+	t.Parallel()
+	for column, line := range map[string]string{"per_second": "", "per_second_per_key": "key"} {
+		t.Run(column, func(t *testing.T) {
+			t.Parallel()
+			db := testenv.Database(t)
+			must(t, db, `INSERT INTO jetbox.subject (pattern, `+column+`) VALUES ('jobs.a', 0.001)`)
+			backlog(t, db, 30, "jobs.a", line, "key")
+			pass := func() {
+				must(t, db, `UPDATE jetbox.subject SET paid_until = paid_until - interval '1000 seconds';
+					UPDATE jetbox.waiting_pace SET paid_until = paid_until - interval '1000 seconds';
+					UPDATE jetbox.waiting_line SET look_at = look_at - interval '1000 seconds'`)
+			}
+			for want := int64(1); want <= 15; want++ {
+				must(t, db, giveTurnsSQL)
+				pass() // the message does not start for a long time, which must not earn a token
+				must(t, db, startAllSQL)
+				must(t, db, giveTurnsSQL)
+				if n := count(t, db, hasTurnSQL); n != want {
+					t.Fatalf("%d messages have their turn, want %d", n, want)
+				}
+				pass()
+			}
+		})
+	}
+}
+
+func TestRateLimit_IsNotUsedUpByMessagesThatCannotStart(t *testing.T) {
+	t.Parallel()
+	for name, hold := range map[string]string{
+		"paused":    `SELECT jetbox.set_subject_pause('jobs.a', 'noisy', '', '^jobs[.]a$', '1 hour', 'test')`,
+		"unhandled": `UPDATE jetbox.waiting SET subject = 'jobs.typo'; SELECT jetbox.note_unhandled('JOBS', 'worker', '{jobs.typo}', '{""}', '10 minutes')`,
+		"cancelled": `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '^jobs', true);
+			INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as, cancelled)
+			SELECT message_id, 'worker', jetbox.inbox_day(message_id), subject, 'cancelled', true FROM jetbox.waiting`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db := testenv.Database(t)
+			must(t, db, `INSERT INTO jetbox.subject (pattern, per_second) VALUES ('jobs.*', 0.001)`)
+			backlog(t, db, 3000, "jobs.*", "", "noisy")
+			must(t, db, hold)
+			backlog(t, db, 1, "jobs.*", "", "quiet")
+			for range 3 {
+				must(t, db, giveTurnsSQL)
+			}
+			if got := ask[string](t, db, `SELECT coalesce(string_agg(key, ' '), '') FROM jetbox.waiting WHERE turn_at IS NOT NULL`); got != "quiet" {
+				t.Errorf("the keys with a turn are %q, want only the one that can start", got)
+			}
+		})
+	}
+}
+
+func TestRules_ApplyToTheMessagesThatAreAlreadyWaiting(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct{ change, want string }{
+		"a more specific pattern": {`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 3)`, "jobs.a/"},
+		"a rule for each key":     {`UPDATE jetbox.subject SET fair = true`, "*.*/key"},
+		"a less specific pattern": {`UPDATE jetbox.subject SET pattern = '*.>', ordered = true`, "*.>/key"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db := testenv.Database(t)
+			must(t, db, `INSERT INTO jetbox.subject (pattern, at_once) VALUES ('*.*', 1)`)
+			backlog(t, db, 4500, "*.*", "", "key")
+			must(t, db, tt.change)
+			for more := true; more; {
+				more = ask[bool](t, db, giveTurnsSQL) && count(t, db, `SELECT FROM jetbox.rule_change`) > 0
+			}
+			if got := ask[string](t, db, `SELECT string_agg(DISTINCT pattern || '/' || line, ' ') FROM jetbox.waiting`); got != tt.want {
+				t.Errorf("the messages are in the lines %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
