@@ -26,6 +26,8 @@ var migrators = map[string]func(context.Context, *pgx.ConnConfig) error{
 		}
 		db = db.Copy()
 		db.RuntimeParams["statement_timeout"] = "0"
+		// At a stricter level, the script cannot see what another migrator has applied while it waited, and fails.
+		db.RuntimeParams["default_transaction_isolation"] = "read committed"
 		conn, err := pgx.ConnectConfig(ctx, db)
 		if err != nil {
 			return err
@@ -52,7 +54,7 @@ func withEachMigrator(t *testing.T, test func(t *testing.T, db *pgx.ConnConfig, 
 	}
 }
 
-const pausedSQL = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'`
+const pausedSQL = `SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'`
 
 // Two transactions each hold a table that the migration needs, and each then uses all the others. Whichever table the
 // migration has locked by then, one of them forms a cycle with it.
@@ -65,7 +67,7 @@ func TestMigration_YieldsToTransactionsThatLockTablesInAnyOrder(t *testing.T) {
 		done := migrate()
 		for _, conn := range []*pgx.Conn{first, second} {
 			testenv.Eventually(t, "the migration to wait for a table", func() bool {
-				return count(t, observer, `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'`) > 0
+				return count(t, observer, `SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'`) > 0
 			})
 			change(t, conn, `SELECT jetbox.enqueue('jobs.a', '1'); SELECT FROM jetbox.outbox_status, jetbox.at_work; COMMIT`)
 		}

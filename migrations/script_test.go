@@ -186,7 +186,7 @@ func TestScript_RetriesWhileATableIsLocked(t *testing.T) {
 		done <- err
 	}()
 	testenv.Eventually(t, "a pause between two attempts, without locks on tables that the script changes", func() bool {
-		return count(t, observer, `SELECT count(*) FROM pg_stat_activity a WHERE pid = $1 AND wait_event = 'PgSleep'
+		return count(t, observer, `SELECT FROM pg_stat_activity a WHERE pid = $1 AND wait_event = 'PgSleep'
 			AND NOT EXISTS (SELECT FROM pg_locks l WHERE l.pid = a.pid AND mode = 'AccessExclusiveLock')`, pid) == 1
 	})
 	change(t, blocker, "COMMIT")
