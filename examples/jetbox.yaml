@@ -26,7 +26,7 @@ streams:
 #
 # subscriptions:
 #   - stream: ORDERS # it must have retention: limits
-#     subjects: [orders.>]
+#     subjects: [orders.placed, orders.paid] # events on other subjects are ignored
 #     start: beginning # or now, or a time such as 2026-11-22T10:00:00Z
 #     nats: shared # the stream is on the server in SHARED_NATS_URL; the default is the server in NATS_URL
 

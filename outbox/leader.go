@@ -186,9 +186,17 @@ func (l *leader) takeStock(ctx context.Context) error {
 		return err
 	}
 	l.bell = doorbell.New(bell, l.cfg.FallbackPoll, l.m.Wakeup, l.lease.Wake)
+	if err := l.cfg.recordImports(ctx, conn); err != nil {
+		return err
+	}
+	if !l.cfg.VerifyStreams {
+		if l.cfg.Streams, err = withFormerImports(ctx, conn, l.cfg.Streams); err != nil {
+			return err
+		}
+	}
 	l.streams = declared.New(l.cfg.Streams)
 	l.owner = &ownership.Owner{NC: l.nc, JS: l.js, Streams: l.streams, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Busy: l.health.fail}
-	l.giver = &turns.Giver{Conn: turnsConn, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger}
+	l.giver = &turns.Giver{Conn: turnsConn, JS: l.js, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger}
 	l.upkeep = &upkeep{
 		conn: conn, js: l.js, cfg: l.cfg, m: l.m, streams: l.streams, owner: l.owner,
 		settings:   &settings{program: l.program, leader: l.cfg.Owner, conn: conn, log: l.cfg.Logger},

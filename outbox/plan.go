@@ -21,7 +21,10 @@ func PlanStreams(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, decl
 		return nil, fmt.Errorf("outbox: plan streams: %w", err)
 	}
 	cfg := RelayConfig{Streams: declared}.withDefaults()
-	want, err := ownership.Mark(ctx, db, cfg.Streams)
+	want, err := withFormerImports(ctx, db, cfg.Streams)
+	if err == nil {
+		want, err = ownership.Mark(ctx, db, want)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("outbox: plan streams: %w", err)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -48,6 +49,9 @@ func (l *leader) publishTo(ctx, work context.Context, s *declared.Stream) error 
 			unstored = 0
 		} else if l.health.works(s.Config.Name) { // the stream was healthy until this error
 			unstored = 1
+		}
+		if last := l.nc.LastError(); err != nil && errors.Is(last, nats.ErrPermissionViolation) { // a denied request only times out
+			err = fmt.Errorf("%w, after NATS reported: %w", err, last)
 		}
 		switch {
 		case ctx.Err() != nil:

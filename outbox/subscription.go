@@ -9,11 +9,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wait"
-	"github.com/jetboxhq/jetbox/outbox/internal/postgres"
 	"github.com/jetboxhq/jetbox/outbox/internal/subscription"
 )
 
@@ -25,7 +25,8 @@ import (
 type Subscription struct {
 	// Stream is the stream to read. Its retention policy must be "limits" (jetstream.LimitsPolicy).
 	Stream string
-	// Subjects are the subjects to import, such as orders.>. A change applies to the events that have not been read yet.
+	// Subjects are the subjects to import, such as orders.paid. Events on other subjects are ignored. A change applies to
+	// the events that have not been read yet.
 	Subjects []string
 	// StartAt is the time of the first event to import. The zero value means the beginning of the stream. StartNow means
 	// the time at which the subscription is first declared. StartAt and StartNow are ignored once the subscription has a
@@ -90,52 +91,65 @@ func (c RelayConfig) subscribedStreams() (names []string) {
 	return names
 }
 
-// subscribe runs s until ctx is done, and restarts it after every error.
+// subscribe runs s until ctx is done.
 func (l *leader) subscribe(ctx context.Context, s Subscription) {
-	im := subscription.Importer{
+	r := subscription.Runner{
 		Config: subscription.Config{
 			Stream: s.Stream, Subjects: s.Subjects, StartAt: s.StartAt, StartNow: s.StartNow, Dial: s.Dial, APIPrefix: s.APIPrefix,
 		},
 		Log: l.cfg.Logger.With(slog.String("subscription", s.Stream)), Metrics: l.m.Subscription(s.Stream),
+		Connect: func(ctx context.Context) (*pgx.Conn, error) {
+			return l.connect(ctx, "subscription", map[string]string{"lock_timeout": "5s"}) // turns a blocked import into an error
+		},
+		Report: func(err error) {
+			if err == nil {
+				l.health.subscriptions.Delete(s.Stream)
+			} else {
+				l.health.subscriptions.Store(s.Stream, fmt.Errorf("%w to stream %s: %w", ErrSubscription, s.Stream, err))
+			}
+		},
 	}
 	if s.Dial == nil {
-		im.Dial, im.APIPrefix = l.dial, cmp.Or(s.APIPrefix, l.cfg.APIPrefix)
+		r.Dial, r.APIPrefix = l.dial, cmp.Or(s.APIPrefix, l.cfg.APIPrefix)
 	}
-	pause, problem := newPause(), error(nil)
-	im.Reading = func() {
-		if problem != nil {
-			im.Log.LogAttrs(ctx, slog.LevelInfo, "the subscription has resumed")
-			l.health.subscriptions.Delete(s.Stream)
-		}
-		problem = nil
-		pause.Reset()
-	}
-	defer im.Metrics.Remove()
-	defer l.health.subscriptions.Delete(s.Stream)
-	for ; ctx.Err() == nil; wait.Sleep(ctx, pause.NextBackOff()) {
-		err := l.runImporter(ctx, im)
-		if ctx.Err() != nil || errors.Is(err, subscription.ErrInterrupted) {
-			continue
-		}
-		level := slog.LevelWarn
-		_, wasGap := errors.AsType[*streams.Gap](problem)
-		_, isGap := errors.AsType[*streams.Gap](err)
-		// A gap keeps growing while the stream is empty, so two gaps count as the same error even if their texts differ.
-		if wasGap && isGap || wait.Alike(problem, err) {
-			level = slog.LevelDebug
-		} else if isGap {
-			level = slog.LevelError
-		}
-		im.Log.LogAttrs(ctx, level, "the subscription has stopped, and will be retried", slog.Any("error", err))
-		problem = err
-		l.health.subscriptions.Store(s.Stream, fmt.Errorf("%w to stream %s: %w", ErrSubscription, s.Stream, err))
-	}
+	defer r.Report(nil)
+	r.Run(ctx)
 }
 
-func (l *leader) runImporter(ctx context.Context, im subscription.Importer) (err error) {
-	if im.Conn, err = l.connect(ctx, "subscription", nil); err != nil {
-		return err
+// recordImportsSQL records the subjects that are imported now, and forgets those that were removed so long ago that all of
+// their messages have finished.
+const recordImportsSQL = `
+WITH expired AS (DELETE FROM jetbox.imported_subject WHERE removed_at < jetbox.inbox_horizon() AND subject <> ALL ($1)),
+	removed AS (UPDATE jetbox.imported_subject SET removed_at = now() WHERE removed_at IS NULL AND subject <> ALL ($1))
+INSERT INTO jetbox.imported_subject (subject, stream) SELECT DISTINCT ON (subject) * FROM unnest($1::text[], $2::text[]) AS i (subject, stream)
+ON CONFLICT (subject) DO UPDATE SET stream = excluded.stream, removed_at = NULL`
+
+func (c RelayConfig) recordImports(ctx context.Context, db database.DB) error {
+	subjects, targets := []string{}, []string{}
+	for _, s := range c.Subscriptions {
+		for _, subject := range s.Subjects {
+			subjects, targets = append(subjects, subject), append(targets, s.Into)
+		}
 	}
-	defer postgres.Close(im.Conn)
-	return im.Run(ctx)
+	return database.Exec(ctx, db, "record the imported subjects", recordImportsSQL, subjects, targets)
+}
+
+// withFormerImports returns the declared streams, extended by the subjects of subscriptions that were removed recently, so
+// that the events that they have imported can finish. A subject that now conflicts with a declared one is left out.
+func withFormerImports(ctx context.Context, db database.DB, declared []jetstream.StreamConfig) ([]jetstream.StreamConfig, error) {
+	imports, err := database.Collect[struct{ Subject, Stream string }](ctx, db, "read the imported subjects",
+		`SELECT subject, stream FROM jetbox.imported_subject ORDER BY subject`)
+	declared = slices.Clone(declared)
+	for _, former := range imports {
+		target := max(0, Subscription{Into: former.Stream}.target(declared))
+		conflicts := slices.ContainsFunc(declared, func(c jetstream.StreamConfig) bool {
+			return slices.ContainsFunc(streams.Carried(c), func(have string) bool {
+				return streams.Overlap([]string{have}, []string{former.Subject}) && (c.Name != declared[target].Name || !streams.Covers(former.Subject, have))
+			})
+		})
+		if !conflicts && declared[target].Retention == jetstream.WorkQueuePolicy {
+			declared[target] = streams.Importing(declared[target], []string{former.Subject})
+		}
+	}
+	return declared, err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -27,13 +28,16 @@ type SubscriptionStatus struct {
 	GapUntil *time.Time `json:"gap_until"`
 }
 
-// State returns "reading", "gap", "stopped", or "not running" if no relay has checked the subscription recently.
+// State returns "reading", "gap", "stopped" after an error, "stalled" if the subscription makes no progress without a
+// lasting error, or "not running" if no relay has checked the subscription recently.
 func (s SubscriptionStatus) State() string {
 	switch {
 	case s.GapUntil != nil:
 		return "gap"
 	case s.CheckedAt == nil || time.Since(*s.CheckedAt) > 90*time.Second:
 		return "not running"
+	case strings.HasPrefix(s.Problem, subscription.Stalled):
+		return "stalled"
 	case s.Problem != "":
 		return "stopped"
 	}
@@ -47,7 +51,7 @@ SELECT stream, sequence, lag AS lag_messages, checked_at, coalesce(problem, '') 
 	CASE WHEN gap_until IS NOT NULL THEN complete_until END AS gap_from, gap_until,
 	greatest(0, extract(epoch FROM now() - CASE
 		WHEN incarnation = 0 THEN created_at
-		WHEN lag > 0 THEN coalesce(stored_at, complete_until)
+		WHEN lag > 0 THEN greatest(stored_at, complete_until)
 		WHEN problem IS NOT NULL OR checked_at < now() - interval '90 seconds' THEN complete_until END))::float8 AS lag_seconds
 FROM jetbox.subscription WHERE declared ORDER BY stream`
 
@@ -78,5 +82,5 @@ func AcceptGap(ctx context.Context, tx pgx.Tx, stream string) (from, until time.
 // Check returns the reason why s cannot read its stream in js, or nil.
 func (s Subscription) Check(ctx context.Context, js jetstream.JetStream) error {
 	_, err := subscription.Open(ctx, js, s.Stream, s.Subjects)
-	return err
+	return subscription.Explain(js.Conn(), err)
 }

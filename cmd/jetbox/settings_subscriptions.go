@@ -21,6 +21,9 @@ import (
 // subscriptions returns the subscriptions of file. Their events go to the worker's stream.
 func (s *settings) subscriptions(file config.File) (list []outbox.Subscription) {
 	for _, entry := range file.Subscriptions {
+		if len(entry.Subjects) == 0 {
+			continue
+		}
 		c, _ := entry.Config() // any error was already reported when the file was loaded
 		if slices.ContainsFunc(file.StreamConfigs(), func(c jetstream.StreamConfig) bool { return c.Name == file.Worker.Stream }) {
 			c.Into = file.Worker.Stream

@@ -4,6 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -32,5 +35,36 @@ func TestSubscription_ShowsAGapAndAcceptsItOnlyWhenConfirmed(t *testing.T) {
 		if accepted != tt.accepted {
 			t.Errorf("after jetbox %s, the gap is accepted and audited: %v, want %v", tt.line, accepted, tt.accepted)
 		}
+	}
+}
+
+func TestUp_FinishesTheEventsOfASubscriptionThatWasStopped(t *testing.T) {
+	t.Parallel()
+	db, broker := testenv.Database(t), testenv.OwnNATS(t).URL()
+	js, err := jetstream.New(testenv.Dial(t, broker))
+	if err == nil {
+		_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
+	}
+	for i := 0; i < 3 && err == nil; i++ {
+		_, err = js.PublishMsg(t.Context(), &nats.Msg{Subject: "orders.paid", Data: []byte("1"), Header: nats.Header{"Jetbox-Key": {"k"}}})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	execute(t, db, `CREATE FUNCTION public.book(m jetbox.message) RETURNS void LANGUAGE sql AS ''`)
+	start := func(command, subjects string) *process {
+		return launch(t, vars{"DATABASE_URL": dsn(db.Config().ConnConfig), "NATS_URL": broker, "JETBOX_DATA_DIR": t.TempDir(), "JETBOX_CONFIG": yaml(t,
+			"subscriptions: [{stream: ORDERS, subjects: "+subjects+"}]\nsubjects: [{subject: orders.>, ordered: true}]\n"+
+				"worker: {handlers: [{subject: orders.>, sql: public.book}]}\n")}, command)
+	}
+	relay := start("relay", "[orders.>]")
+	testenv.Eventually(t, "the import", func() bool { return one[int](t, db, `SELECT count(*) FROM jetbox.waiting`) == 3 })
+	relay.stop()
+	start("up", "[]")
+	testenv.Eventually(t, "the events", func() bool {
+		return one[int](t, db, `SELECT count(*) FROM jetbox.inbox WHERE subject = 'orders.paid'`) == 3
+	})
+	if one[bool](t, db, `SELECT declared FROM jetbox.subscription`) {
+		t.Error("the subscription is still running")
 	}
 }

@@ -40,6 +40,15 @@ groups:
           description: Run jetbox status. It shows the missing period, and the commands to replay it from the publisher (jetbox replay) or to skip it (jetbox subscription accept-gap).
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
+      - alert: JetboxSubscriptionStalled
+        expr: outbox_subscription_stalled > 0 unless outbox_subscription_gap > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "The subscription to {{ $labels.stream }} is making no progress."
+          description: Run jetbox status. It shows the subscription's last error.
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
+
       - alert: JetboxSubscriptionBehind
         expr: outbox_subscription_lag_seconds > 600
         for: 5m

@@ -3,12 +3,26 @@
 -- keep_payload stores a payload, and returns the reference that the message carries instead: an ID and the size in
 -- bytes. The reference is deliberately not valid JSON, so that a program that does not know about large payloads
 -- rejects the message instead of mistaking the reference for the payload.
+--
+-- Only consumers in this database can read the payload, so an event that has no such consumer is refused.
 CREATE OR REPLACE FUNCTION jetbox.keep_payload(message_id uuid, subject text, payload json, payload_bytes bytea, content_type text) RETURNS bytea
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+DECLARE
+	reference bytea;
+BEGIN
+	IF EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.events AND keep_payload.subject ~ s.takes)
+		AND NOT EXISTS (SELECT FROM jetbox.readers(keep_payload.subject))
+	THEN
+		RAISE EXCEPTION 'the payload of an event on % is larger than 900000 bytes, so it cannot reach subscribers', keep_payload.subject
+			USING ERRCODE = 'check_violation', SCHEMA = 'jetbox', TABLE = 'outbox', HINT = 'Send a reference instead, such as the URL of an object.',
+			CONSTRAINT = CASE WHEN keep_payload.payload IS NULL THEN 'payload_bytes_is_at_most_900000_bytes' ELSE 'payload_is_at_most_900000_bytes' END;
+	END IF;
 	INSERT INTO jetbox.large_payload AS p (message_id, subject, payload, payload_bytes, content_type)
 	VALUES (keep_payload.message_id, keep_payload.subject, keep_payload.payload, keep_payload.payload_bytes, keep_payload.content_type)
 	RETURNING convert_to(format('%s %s', p.id, coalesce(octet_length(keep_payload.payload::text), octet_length(keep_payload.payload_bytes))), 'UTF8')
-$$;
+	INTO reference;
+	RETURN reference;
+END $$;
 
 -- payload returns the large payload that a message refers to. Pass the body of a message whose Content-Type is
 -- application/vnd.jetbox.payload. No row is returned if the message has ended or was enqueued in another database.

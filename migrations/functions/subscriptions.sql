@@ -1,4 +1,4 @@
--- Functions that the relay calls when it imports the events of a subscription.
+-- Functions that the relay calls for subscriptions, in the subscriber's database and in the publisher's.
 
 -- inbox_horizon returns the earliest timestamp that a message ID can safely have. The inbox has partitions for IDs from
 -- this time on, and is not about to drop them.
@@ -8,5 +8,23 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 		now() - coalesce((SELECT r.retention FROM jetbox.inbox_retention r), '14 days'))
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.inbox_horizon() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.inbox_horizon() TO jetbox_relay;
+-- unread_turns lists the messages on the subjects of takes that have their turn, but no consumer in this database.
+CREATE OR REPLACE FUNCTION jetbox.unread_turns(takes text) RETURNS SETOF uuid
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	SELECT unnest(turns.ids) FROM (
+		SELECT w.subject, array_agg(w.message_id) AS ids FROM jetbox.waiting w WHERE w.turn_at IS NOT NULL GROUP BY w.subject OFFSET 0) turns
+	WHERE turns.subject ~ takes AND NOT EXISTS (SELECT FROM jetbox.readers(turns.subject))
+$$;
+
+-- end_unread_turns ends these turns, and reports whether there were any. See outbox/internal/turns/subscribed.go.
+CREATE OR REPLACE FUNCTION jetbox.end_unread_turns(takes text) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+DECLARE
+	ids CONSTANT uuid[] := ARRAY (SELECT jetbox.unread_turns(takes));
+BEGIN
+	PERFORM jetbox.end_turns(ids) WHERE ids <> '{}';
+	RETURN ids <> '{}';
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.inbox_horizon(), jetbox.unread_turns(text), jetbox.end_unread_turns(text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.inbox_horizon(), jetbox.unread_turns(text), jetbox.end_unread_turns(text) TO jetbox_relay;

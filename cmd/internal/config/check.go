@@ -80,7 +80,8 @@ func (f File) checkWorkerSubjects(m *mistakes, file string) {
 	held := func(at, what, subject string) {
 		if i >= 0 && len(f.Databases) == 0 {
 			name, carried := declared[i].Name, streams.Carried(declared[i])
-			m.of(at, what)(!streams.Overlap(carried, []string{subject}), "stream %s accepts only %s: change this subject or the stream's subjects", name, strings.Join(carried, ", "))
+			m.of(at, what)(!streams.Overlap(carried, []string{subject}), "stream %s accepts only %s: change this subject or the stream's subjects. "+
+				"To let a handler finish the events of a removed subscription, keep that subscription with subjects: []", name, strings.Join(carried, ", "))
 		}
 	}
 	for _, h := range f.Worker.Handlers {

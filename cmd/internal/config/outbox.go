@@ -65,7 +65,22 @@ func (f File) StreamConfigs() []jetstream.StreamConfig {
 		i := max(0, slices.IndexFunc(list, func(c jetstream.StreamConfig) bool { return c.Name == f.Worker.Stream }))
 		list[i] = streams.Importing(list[i], s.Subjects)
 	}
+	if slices.ContainsFunc(f.Subscriptions, func(s Subscription) bool { return s.Subjects != nil && len(s.Subjects) == 0 }) {
+		f.keepHandled(list)
+	}
 	return list
+}
+
+// keepHandled makes the worker's stream carry the handlers' subjects that no stream has, so that these handlers can finish
+// the events of a subscription that has been stopped.
+func (f File) keepHandled(list []jetstream.StreamConfig) {
+	i := max(0, slices.IndexFunc(list, func(c jetstream.StreamConfig) bool { return c.Name == f.Worker.Stream }))
+	for _, h := range f.Worker.Handlers {
+		subject := []string{h.Subject}
+		if !slices.ContainsFunc(list, func(c jetstream.StreamConfig) bool { return streams.Overlap(streams.Carried(c), subject) }) {
+			list[i] = streams.Importing(list[i], subject)
+		}
+	}
 }
 
 // Stream is an entry of the streams section. For omitted settings, a new stream gets the defaults of the stream JOBS, and an

@@ -13,14 +13,14 @@ import (
 type Subscription struct {
 	place
 	Stream   string   `yaml:"stream"`
-	Subjects []string `yaml:"subjects"`
-	Start    string   `yaml:"start"` // "beginning", "now" or a timestamp
-	NATS     string   `yaml:"nats"`  // the prefix of the environment variables that configure another NATS server
+	Subjects []string `yaml:"subjects"` // an empty list stops the subscription, but lets the handlers finish its events
+	Start    string   `yaml:"start"`    // "beginning", "now" or a timestamp
+	NATS     string   `yaml:"nats"`     // the prefix of the environment variables that configure another NATS server
 }
 
 func (s Subscription) check(wrong note) {
 	wrong(!streamName.MatchString(s.Stream), "stream %q must be 1 to 100 letters, digits, dashes and underscores", s.Stream)
-	wrong(len(s.Subjects) == 0, "subjects: at least one subject is required, such as orders.>")
+	wrong(s.Subjects == nil, "subjects: at least one subject is required, such as orders.>")
 	for _, subject := range s.Subjects {
 		wrong(!streamSubject.MatchString(subject), "subjects: %q is not a valid subject, such as orders.changed or orders.>", subject)
 	}

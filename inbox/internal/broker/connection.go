@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -124,10 +123,10 @@ func (c *Connection) awaitConsumer(ctx context.Context) error {
 func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Delivery)) error {
 	pulling, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	expiry := atMost(10*time.Second, c.allows.MaxRequestExpires) // Consume repeats its request after this long without a message
+	size := streams.PullWithin(c.allows, c.conn.MaxPayload(), n, 10*time.Second) // Consume repeats its request after this long without a message
 	consuming, err := c.consumer.Consume(func(m jetstream.Msg) { c.receive(ctx, m, accept) },
-		jetstream.StopAfter(n), jetstream.PullExpiry(expiry),
-		jetstream.PullMaxMessagesWithBytesLimit(atMost(n, c.allows.MaxRequestBatch), atMost(pullBytes(c.conn.MaxPayload()), c.allows.MaxRequestMaxBytes)),
+		jetstream.StopAfter(n), jetstream.PullExpiry(size.Expires),
+		jetstream.PullMaxMessagesWithBytesLimit(size.Batch, size.MaxBytes),
 		jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) {
 			if breaks(err) {
 				end(err)
@@ -159,7 +158,7 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 // poll is like pull, but leaves no request waiting in NATS. A backlogged worker polls, so that it still receives the messages of
 // its other handlers, and so that a waiting request shows that some other worker has free capacity.
 func (c *Connection) poll(ctx context.Context, n int, accept func(*delivery.Delivery)) error {
-	n = atMost(min(n, 32), c.allows.MaxRequestBatch) // such a request cannot limit the number of bytes
+	n = streams.PullWithin(c.allows, 0, min(n, 32), 0).Batch // such a request cannot limit the number of bytes
 	batch, err := c.consumer.FetchNoWait(n)
 	if err != nil {
 		return err
@@ -176,9 +175,6 @@ func (c *Connection) poll(ctx context.Context, n int, accept func(*delivery.Deli
 	}
 	return nil
 }
-
-// atMost returns the smaller of n and limit. A limit of zero means unlimited.
-func atMost[N int | time.Duration](n, limit N) N { return min(n, cmp.Or(max(limit, 0), n)) }
 
 // awaitLull waits until NATS has sent nothing for 20 ms, and gives up after 200 ms. Unsubscribing without this wait
 // would cause the messages in transit to be redelivered.

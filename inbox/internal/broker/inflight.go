@@ -27,10 +27,6 @@ type inflight struct {
 	settled recentCount
 }
 
-// pullBytes returns the byte limit of one pull request. It must exceed the server's largest message, including headers,
-// because a larger message would block the consumer.
-func pullBytes(maxPayload int64) int { return max(8<<20, 2*int(maxPayload)) }
-
 // newInflight returns an inflight that is limited to 32 MB of payloads. While a handler runs, the worker holds up to
 // four copies of a payload: in the NATS client, the handler, the statement and the Postgres write buffer. Garbage
 // collection can double that.

@@ -17,7 +17,7 @@ func (f Facts) subscriptions() (list []Holdup) {
 				Why:  "The events published " + gap.Period() + " are missing from the stream.",
 				Next: "If the publisher's outbox still has them, run `" + gap.ReplayCommand() + "` in its database. To continue without them, run", Command: gap.AcceptCommand(),
 			})
-		case "stopped":
+		case "stopped", "stalled":
 			list = append(list, Holdup{
 				Level: Stopped, Check: SubscriptionStopped, Stream: s.Stream, What: what,
 				Why: "The relay reports: " + strings.ReplaceAll(s.Problem, "\n", "; ") + ".", Next: "Fix the cause. The subscription then resumes automatically",
@@ -33,7 +33,7 @@ type Unconsumed struct {
 }
 
 // unconsumedSQL finds rules whose published messages have no consumer, by sampling one message per rule. It skips work
-// queues, because the checks for missing workers cover them.
+// queues, because the checks for missing workers cover them. The relay releases such messages once it sees a subscriber.
 const unconsumedSQL = `
 SELECT s.pattern, w.subject FROM jetbox.subject s CROSS JOIN LATERAL (
 	SELECT w.subject FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at < now() - $1::interval LIMIT 1) w
@@ -45,7 +45,7 @@ func (f Facts) unconsumed() (list []Holdup) {
 		list = append(list, Holdup{
 			Level: Stopped, Check: RuleWithoutConsumer, Subject: u.Subject, What: "The rule for " + u.Pattern + " is blocking messages.",
 			Why:  "The rule releases a message only after earlier ones have been processed in this database, but no worker of this database consumes " + u.Subject + ".",
-			Next: "Start a worker for that subject, or move the rule to the jetbox.yaml of the services that subscribe to it",
+			Next: "Start a worker or a subscriber for that subject, or move the rule to the jetbox.yaml of the services that subscribe to it",
 		})
 	}
 	return list

@@ -21,6 +21,7 @@ type Stream struct {
 	Generation atomic.Int64           // the generation of the stream's ledger position; negative before the first pipeline starts
 	Incomplete atomic.Bool            // other streams may still hold messages of this stream's subjects
 	Behind     atomic.Bool            // the outbox may have unpublished messages for this stream
+	Unread     atomic.Bool            // the stream has subscribers, but no consumer in this database
 	Progress   Progress               // how far the stream's messages have been read
 	Backlog    atomic.Pointer[string] // during a backlog, the snapshot up to which messages with a turn have been published
 	Turned     chan []records.Row     // messages that have their turn and skip ahead of the backlog

@@ -74,7 +74,7 @@ func (m *Relay) Register(reg prometheus.Registerer) error {
 	}
 	for _, c := range []prometheus.Collector{
 		m.Active, m.Published, m.Dead, m.Failures, m.Duration, m.Size, m.polls, m.wakeups, m.Rewinds, m.Resent, m.pending, m.oldest, m.Waiting,
-		m.subscriptions.imported, m.subscriptions.lag, m.subscriptions.lagAge, m.subscriptions.hasGap,
+		m.subscriptions.imported, m.subscriptions.lag, m.subscriptions.lagAge, m.subscriptions.hasGap, m.subscriptions.stalled,
 	} {
 		if err := reg.Register(c); err != nil {
 			return fmt.Errorf("outbox: register metrics: %w", err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wire"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 	"github.com/jetboxhq/jetbox/outbox/internal/turns"
 )
@@ -33,6 +34,9 @@ func (p *Publisher) Encode(b *records.Batch) error {
 				return unknown
 			}
 			m = r.Message(p.cfg.Generation, headers)
+			if r.Turn != "" && p.cfg.Stream.Unread.Load() {
+				m.Header.Del(wire.TurnHeader) // the relay ends the turn, so a worker that is added later would skip the message
+			}
 			if m.Subject = address; address == "" { // putOff may have reloaded the stream's subjects
 				m.Subject = streams.Address(p.stream, r.Subject)
 			}

@@ -35,7 +35,10 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 	info, next := stream.CachedInfo(), im.at
 	next.Incarnation, next.StoredAt = streams.Incarnation(info).UnixNano(), nil
 	log := im.Log.With(slog.Time("complete_until", im.at.CompleteUntil))
+	next.HolesUntil, next.Expected = 0, 0
 	switch replay := im.coveringReplay(info, b); {
+	case !b.replaced && !im.at.GapAccepted && im.at.follows(b.resumeAfter+1): // the hole is older than the subscription
+		next.Sequence, next.HolesUntil, next.Expected = b.resumeAfter, im.at.HolesUntil, im.at.Expected
 	case replay != nil:
 		next.Sequence = replay.Sequence - 1
 		log.LogAttrs(ctx, slog.LevelInfo, "the stream has lost messages, so the subscription is continuing from the publisher's replay")
@@ -43,7 +46,11 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 		if err := next.addCutoff(ctx, stream, b.until, nil); err != nil {
 			return err
 		}
-		next.Sequence = b.resumeAfter
+		if next.Sequence = b.resumeAfter; !b.replaced && next.Sequence < im.at.HolesUntil {
+			if err := next.noteHoles(ctx, stream); err != nil {
+				return err
+			}
+		}
 		// If the stream has messages, leave the gap marked as accepted, because more of them may expire before the subscription
 		// reads the first one.
 		next.GapAccepted = info.State.Msgs > 0
@@ -76,13 +83,19 @@ func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err err
 	case next.CompleteUntil.IsZero():
 		// There is no start time, so start with the oldest message that the stream has when reading begins.
 		next.CompleteUntil, next.GapAccepted = info.Created, state.LastSeq > 0
-	case state.FirstSeq > 1 && next.CompleteUntil.Before(firstTime(info)) && !im.StartNow:
+		if state.NumDeleted > 0 {
+			err = next.noteHoles(ctx, stream)
+		}
+	case state.FirstSeq > 1 && next.CompleteUntil.Before(firstTime(info)) && !im.StartNow && info.Config.MaxMsgsPerSubject <= 0:
 		// The stream no longer has the messages from the start time. Leave the position at 0, so that findBreak reports
 		// the gap.
 	default:
-		if next.Sequence, err = sequenceBefore(ctx, stream, next.CompleteUntil); err != nil {
-			return err
+		if next.Sequence, err = sequenceBefore(ctx, stream, next.CompleteUntil); err == nil && !im.StartNow {
+			err = next.noteHoles(ctx, stream)
 		}
+	}
+	if err != nil {
+		return err
 	}
 	return im.move(ctx, next)
 }
@@ -134,7 +147,7 @@ func (im *Importer) findBreak(ctx context.Context, stream jetstream.Stream) (*di
 	} else if !errors.Is(err, jetstream.ErrMsgNotFound) {
 		return nil, fmt.Errorf("read the next message: %w", err)
 	}
-	if !b.replaced && b.resumeAfter == im.at.Sequence {
+	if !b.replaced && b.resumeAfter == im.at.Sequence && im.at.follows(b.resumeAfter+1) {
 		return nil, nil
 	}
 	if rewound || replaced && b.until.Before(info.Created) {

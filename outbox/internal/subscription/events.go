@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/enqueue"
@@ -30,13 +30,13 @@ type event struct {
 	generation int64 // the publisher's generation; see generationOf
 }
 
-func newEvent(m jetstream.Msg, meta *jetstream.MsgMetadata, at position) event {
+func newEvent(m *nats.Msg, meta *nats.MsgMetadata, at position) event {
 	place := wire.PlaceID(meta.Stream, meta.Sequence.Stream, meta.Timestamp)
-	e := event{Envelope: wire.Decode(m.Headers(), place), subject: m.Subject(), body: m.Data(), at: at}
-	e.replayed, e.generation = strings.Contains(m.Headers().Get(wire.BrokerIDHeader), "#r"), generationOf(m.Headers())
+	e := event{Envelope: wire.Decode(m.Header, place), subject: m.Subject, body: m.Data, at: at}
+	e.replayed, e.generation = strings.Contains(m.Header.Get(wire.BrokerIDHeader), "#r"), generationOf(m.Header)
 	// An ID that is not a UUID is qualified with the stream's name, because two publishers may both use an ID such as
 	// "42".
-	if id := wire.ID(m.Headers(), place); id != place && id != e.ID.String() {
+	if id := wire.ID(m.Header, place); id != place && id != e.ID.String() {
 		e.ID = wire.NameID(meta.Stream + "/" + id)
 	}
 	for name, values := range e.Headers {
@@ -132,21 +132,26 @@ func (im *Importer) save(ctx context.Context, next position, events []event) err
 	return im.insert(ctx, next, nil)
 }
 
+// errLarge refuses an event that only refers to its payload. No worker could run it, and it would block its key.
+var errLarge = errors.New("its payload is larger than 900,000 bytes, and exists only in the publisher's database")
+
 // isRefusal reports whether err is about the content of a message.
 func isRefusal(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	// The codes are a check violation, a data exception and an exceeded program limit.
-	return ok && (e.Code == "23514" || slices.Contains([]string{"22", "54"}, e.Code[:2]))
+	return errors.Is(err, errLarge) || ok && (e.Code == "23514" || slices.Contains([]string{"22", "54"}, e.Code[:2]))
 }
 
 func (im *Importer) insert(ctx context.Context, next position, events []event) error {
 	var b pgx.Batch // the statements of a batch run in one implicit transaction
 	next.GapAccepted, next.gapUntil = false, time.Time{}
-	im.queueMove(&b, next)
 	if len(events) > 0 {
 		var columns enqueue.Columns
 		sql := insertSQL
 		for i := range events {
+			if events[i].ContentType == wire.LargeType {
+				return errLarge
+			}
 			columns.AddRow(events[i].row())
 			if events[i].replayed {
 				sql = insertUnseenSQL
@@ -154,12 +159,13 @@ func (im *Importer) insert(ctx context.Context, next position, events []event) e
 		}
 		b.Queue(sql, columns.Args()...)
 	}
+	im.queueMove(&b, next) // last, so that a blocked INSERT does not keep the problem from being recorded in the same row
 	if err := im.Conn.SendBatch(ctx, &b).Close(); err != nil {
 		return fmt.Errorf("import events: %w", explain(err))
 	}
 	im.at = next
-	im.Metrics.Imported(len(events), next.Lag, next.StoredAt)
-	im.Reading()
+	im.Metrics.Imported(len(events))
+	im.Reading(next)
 	return nil
 }
 
@@ -168,6 +174,8 @@ func (im *Importer) reject(ctx context.Context, e event, refusal error) error {
 	reason := "the outbox refuses this event of stream " + im.Stream
 	if pg, ok := errors.AsType[*pgconn.PgError](refusal); ok && pg.ConstraintName != "" {
 		reason += ", because it violates the constraint " + pg.ConstraintName
+	} else if errors.Is(refusal, errLarge) {
+		reason += ", because " + errLarge.Error()
 	} else {
 		// The error's text is not stored, because it may quote the event.
 		reason += ", because its subject, key or headers are not valid text"
@@ -189,6 +197,7 @@ func (im *Importer) reject(ctx context.Context, e event, refusal error) error {
 	}
 	im.at = e.at
 	im.Metrics.Rejected()
+	im.Reading(im.at)
 	im.Log.LogAttrs(ctx, slog.LevelError, "an event became a dead letter", slog.String("message_id", e.ID.String()), slog.String("reason", reason))
 	return nil
 }

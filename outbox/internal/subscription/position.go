@@ -1,18 +1,15 @@
 package subscription
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // position is a row of jetbox.subscription. The migration that creates the table documents the fields.
@@ -22,6 +19,7 @@ type position struct {
 	StoredAt                  *time.Time
 	CompleteUntil, NewestIDAt time.Time
 	Lag                       uint64
+	HolesUntil, Expected      uint64
 	GapAccepted               bool
 	Subjects                  []string
 	Cutoffs                   []cutoff
@@ -32,11 +30,25 @@ type position struct {
 // advance moves p to the message that meta describes. CompleteUntil advances only if that message is the last one in
 // the stream. Until then, the unread messages may include replayed events, which were first published earlier than
 // their timestamps in the stream suggest.
-func (p *position) advance(meta *jetstream.MsgMetadata) {
+func (p *position) advance(meta *nats.MsgMetadata) {
 	p.Sequence, p.StoredAt, p.Lag = meta.Sequence.Stream, &meta.Timestamp, meta.NumPending
 	if p.Lag == 0 {
 		p.CompleteUntil = meta.Timestamp
 	}
+	if p.Expected > 0 {
+		p.Expected--
+	}
+}
+
+// readUntil returns the time up to which the stream has been read.
+func (p *position) readUntil() time.Time {
+	switch {
+	case p.Incarnation == 0: // the subscription has never found its stream
+		return p.createdAt
+	case p.StoredAt != nil && p.StoredAt.After(p.CompleteUntil):
+		return *p.StoredAt
+	}
+	return p.CompleteUntil
 }
 
 const declareSQL = `
@@ -49,14 +61,15 @@ func Declare(ctx context.Context, db database.DB, streams []string) error {
 }
 
 const loadSQL = `
-SELECT incarnation, sequence, stored_at, complete_until, newest_id_at, lag, gap_accepted, created_at, gap_until, subjects, cutoffs
+SELECT incarnation, sequence, stored_at, complete_until, newest_id_at, lag, gap_accepted, created_at, gap_until, subjects, cutoffs, holes_until, expected
 FROM jetbox.subscription WHERE stream = $1`
 
 func (im *Importer) load(ctx context.Context) error {
 	p := &im.at
 	var gapUntil *time.Time
 	err := im.Conn.QueryRow(ctx, loadSQL, im.Stream).
-		Scan(&p.Incarnation, &p.Sequence, &p.StoredAt, &p.CompleteUntil, &p.NewestIDAt, &p.Lag, &p.GapAccepted, &p.createdAt, &gapUntil, &p.Subjects, &p.Cutoffs)
+		Scan(&p.Incarnation, &p.Sequence, &p.StoredAt, &p.CompleteUntil, &p.NewestIDAt, &p.Lag, &p.GapAccepted, &p.createdAt, &gapUntil, &p.Subjects, &p.Cutoffs,
+			&p.HolesUntil, &p.Expected)
 	if errors.Is(err, pgx.ErrNoRows) { // the tables were emptied
 		return errors.Join(database.Exec(ctx, im.Conn, "declare the subscription", `INSERT INTO jetbox.subscription (stream) VALUES ($1)`, im.Stream), errMoved)
 	}
@@ -75,7 +88,7 @@ const moveSQL = `
 WITH moved AS (
 	UPDATE jetbox.subscription
 	SET incarnation = $4, sequence = $5, stored_at = $6, complete_until = $7, newest_id_at = $8, lag = $9, gap_accepted = $10,
-		checked_at = clock_timestamp(), problem = NULL, gap_until = NULL
+		holes_until = $11, expected = $12, checked_at = clock_timestamp(), problem = NULL, gap_until = NULL
 	WHERE stream = $1 AND incarnation = $2 AND sequence = $3 RETURNING 1)
 SELECT 1 / count(*) FROM moved`
 
@@ -85,7 +98,7 @@ var errMoved = fmt.Errorf("%w: the subscription's position in the database has c
 // position differs from the importer's current position.
 func (im *Importer) queueMove(b *pgx.Batch, next position) {
 	b.Queue(moveSQL, im.Stream, im.at.Incarnation, im.at.Sequence,
-		next.Incarnation, next.Sequence, next.StoredAt, next.CompleteUntil, next.NewestIDAt, next.Lag, next.GapAccepted)
+		next.Incarnation, next.Sequence, next.StoredAt, next.CompleteUntil, next.NewestIDAt, next.Lag, next.GapAccepted, next.HolesUntil, next.Expected)
 }
 
 // explain converts the failure of moveSQL's compare-and-swap to errMoved.
@@ -108,19 +121,4 @@ func (im *Importer) move(ctx context.Context, next position) error {
 	}
 	im.at = next
 	return nil
-}
-
-const problemSQL = `UPDATE jetbox.subscription SET checked_at = clock_timestamp(), problem = $2, gap_until = coalesce($3, gap_until), lag = $4 WHERE stream = $1`
-
-func (im *Importer) saveProblem(ctx context.Context, problem error) error {
-	var until *time.Time
-	if gap, ok := errors.AsType[*streams.Gap](problem); ok {
-		until = &gap.Until
-	}
-	since := im.at.CompleteUntil
-	if im.at.Incarnation == 0 { // the subscription has never found its stream
-		since = cmp.Or(im.at.createdAt, time.Now())
-	}
-	im.Metrics.Stopped(until != nil, im.at.Lag, since)
-	return database.Exec(ctx, im.Conn, "record the subscription's error", problemSQL, im.Stream, deadletter.Text(problem.Error()), until, im.at.Lag)
 }

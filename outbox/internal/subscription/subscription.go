@@ -4,7 +4,8 @@
 // for a subscriber, so after a restore of the database the subscription simply continues from the restored position.
 //
 // An Importer reads every message of the stream, including subjects that it does not import. Sequence numbers must
-// therefore be consecutive, and any jump is a gap. The code in continuity.go handles gaps.
+// therefore be consecutive, and any jump is a gap. The code in continuity.go handles gaps, and holes.go has the one
+// exception.
 package subscription
 
 import (
@@ -35,13 +36,16 @@ type Config struct {
 	APIPrefix string
 }
 
-// Importer runs one subscription.
+// Importer imports the events of one subscription until an error occurs.
 type Importer struct {
 	Config
 	Conn    *pgx.Conn
 	Log     *slog.Logger
 	Metrics metrics.Subscription
-	Reading func() // called each time the importer has saved its progress
+	Reading func(position) // called when the importer has advanced, or has found itself at the end of the stream
+	Behind  func(position) // called when the importer has measured its lag without advancing
+	// Troubled reports whether a problem has been recorded, which only saving the position clears.
+	Troubled func() bool
 
 	at position
 }
@@ -60,27 +64,18 @@ const (
 // ErrInterrupted means that the sequence of messages was interrupted. The next call of Run determines the cause.
 var ErrInterrupted = errors.New("the stream's sequence numbers are not consecutive")
 
-// Run imports events until ctx is done or an error occurs. It records the error for jetbox status before it returns it.
-func (im *Importer) Run(ctx context.Context) error {
-	err := im.connectAndRead(ctx)
-	if ctx.Err() != nil {
-		return nil
-	}
-	if errors.Is(err, ErrInterrupted) || im.Conn.IsClosed() {
-		return err
-	}
-	return errors.Join(err, im.saveProblem(ctx, err))
-}
-
-func (im *Importer) connectAndRead(ctx context.Context) error {
+// Run imports events until ctx is done or an error occurs.
+func (im *Importer) Run(ctx context.Context) (err error) {
 	if err := im.load(ctx); err != nil {
 		return err
 	}
+	im.Behind(im.at)
 	nc, err := im.Dial()
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
+	defer func() { err = Explain(nc, err) }()
 	js, err := streams.Open(nc, im.APIPrefix)
 	if err != nil {
 		return err
@@ -89,10 +84,27 @@ func (im *Importer) connectAndRead(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	im.measure(stream.CachedInfo())
 	if err := im.locate(ctx, stream); err != nil {
+		im.Behind(im.at)
 		return err
 	}
 	return im.read(ctx, js, stream)
+}
+
+// Explain adds the server's last complaint to a timeout. NATS does not answer a request that a user lacks the permission
+// for, and reports the violation separately.
+func Explain(nc *nats.Conn, err error) error {
+	if last := nc.LastError(); last != nil && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errSilent)) {
+		return fmt.Errorf("%w, after NATS reported: %w", err, last)
+	}
+	return err
+}
+
+// measure reports how many messages the stream has beyond the position.
+func (im *Importer) measure(info *jetstream.StreamInfo) {
+	im.at.Lag = min(info.State.Msgs, info.State.LastSeq-min(info.State.LastSeq, im.at.Sequence))
+	im.Behind(im.at)
 }
 
 // Open returns the stream if it is suitable for a subscription.
@@ -125,7 +137,7 @@ func Open(ctx context.Context, js jetstream.JetStream, name string, subjects []s
 func (im *Importer) read(ctx context.Context, js jetstream.JetStream, stream jetstream.Stream) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	messages, release, err := receive(ctx, stop, js, stream, im.at.Sequence+1)
+	messages, release, err := im.receive(ctx, stop, js.Conn(), stream, im.at.Sequence+1)
 	if err != nil {
 		return err
 	}
@@ -152,29 +164,30 @@ func (im *Importer) read(ctx context.Context, js jetstream.JetStream, stream jet
 }
 
 // importBatch imports the given message together with any messages that have arrived after it.
-func (im *Importer) importBatch(ctx context.Context, first jetstream.Msg, more <-chan jetstream.Msg) error {
+func (im *Importer) importBatch(ctx context.Context, first *nats.Msg, more <-chan *nats.Msg) error {
 	var events []event
-	next, bytes := im.at, 0
-	for m := first; m != nil; m = nextIf(more, next.Sequence-im.at.Sequence < batchMessages && bytes < batchBytes) {
+	next, count, bytes := im.at, 0, 0
+	for m := first; m != nil; m = nextIf(more, count < batchMessages && bytes < batchBytes) {
+		count++
 		meta, err := m.Metadata()
 		if err != nil {
 			return err
 		}
-		if meta.Sequence.Stream != next.Sequence+1 {
+		if !next.follows(meta.Sequence.Stream) {
 			if next.Sequence == im.at.Sequence {
 				return ErrInterrupted
 			}
-			return errors.Join(im.save(ctx, next, events), ErrInterrupted)
+			return cmp.Or(im.save(ctx, next, events), ErrInterrupted)
 		}
 		next.advance(meta)
-		if streams.AnyCovers(im.Subjects, m.Subject()) {
-			events, bytes = append(events, newEvent(m, meta, next)), bytes+len(m.Data())
+		if streams.AnyCovers(im.Subjects, m.Subject) {
+			events, bytes = append(events, newEvent(m, meta, next)), bytes+len(m.Data)
 		}
 	}
 	return im.save(ctx, next, events)
 }
 
-func nextIf(messages <-chan jetstream.Msg, wanted bool) jetstream.Msg {
+func nextIf(messages <-chan *nats.Msg, wanted bool) *nats.Msg {
 	if !wanted || len(messages) == 0 {
 		return nil
 	}
@@ -188,11 +201,16 @@ func (im *Importer) check(ctx context.Context, js jetstream.JetStream, starting 
 	if err != nil {
 		return err
 	}
+	im.measure(info)
 	justArrived := info.State.LastSeq > im.at.Sequence && (starting || info.TimeStamp.Sub(info.State.LastTime) < checkEvery)
-	if streams.Incarnation(info).UnixNano() != im.at.Incarnation || info.State.LastSeq != im.at.Sequence && !justArrived {
+	if streams.Incarnation(info).UnixNano() != im.at.Incarnation || (info.State.LastSeq != im.at.Sequence || im.at.Expected > 0) && !justArrived {
 		return ErrInterrupted
 	}
-	if justArrived || !starting && info.TimeStamp.Sub(im.at.CompleteUntil) < saveEvery {
+	if justArrived {
+		return nil
+	}
+	if !starting && !im.Troubled() && info.TimeStamp.Sub(im.at.CompleteUntil) < saveEvery {
+		im.Reading(im.at)
 		return nil
 	}
 	next := im.at

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/wait"
@@ -29,10 +30,13 @@ const (
 // Giver gives messages their turn.
 type Giver struct {
 	Conn    *pgx.Conn
+	JS      jetstream.JetStream
 	Streams []*declared.Stream
 	Standby string          // the standby that must have flushed a row before it is published; empty means none
 	Waiting <-chan struct{} // signaled when new messages are waiting for their turn
 	Log     *slog.Logger
+
+	subscribed map[string]bool // the subject patterns of the streams that have subscribers; see findSubscribed
 }
 
 // Run releases the messages whose turn has come, until ctx is done. It polls frequently while messages are running,
@@ -43,6 +47,7 @@ func (g *Giver) Run(ctx context.Context) error {
 	// signals when a message becomes due.
 	const atRest = 10 * time.Second
 	pause := soon
+	g.subscribed = map[string]bool{}
 	var mended time.Time
 	var pattern, line *string
 	for {
@@ -59,6 +64,14 @@ func (g *Giver) Run(ctx context.Context) error {
 			if err == nil {
 				_, err = g.Conn.Exec(ctx, renewSQL)
 			}
+			if err == nil && atWork {
+				err = g.findSubscribed(ctx)
+			}
+		}
+		if err == nil && atWork {
+			var ended bool
+			ended, err = g.endSubscribed(ctx)
+			more = more || ended
 		}
 		switch {
 		case g.Conn.IsClosed():
