@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"log"
 	"os"
 	"slices"
 	"strings"
@@ -21,41 +22,55 @@ var (
 	firstSeed  = flag.Uint64("seed", 0, "run this seed instead of the default seeds")
 	seedCount  = flag.Uint64("seeds", 1, "with -seed, how many consecutive seeds to run")
 	stepLimit  = flag.Duration("step-timeout", 3*time.Minute, "how long one step of a scenario may take")
+	// The default is limited by how many connections the test's Postgres accepts. It is independent of the -parallel flag,
+	// because a scenario spends most of its time waiting.
+	concurrency = flag.Int("scenarios", 4, "how many scenarios run concurrently")
 )
 
 // defaultSeeds together cover every situation, workload and way to lose the broker.
 var defaultSeeds = []uint64{35, 48, 3, 27, 14, 73, 49}
 
-// concurrentSeeds is the number of scenarios that run concurrently. It is limited by how many connections the test's Postgres
-// accepts. It is independent of the -parallel flag, because a scenario spends most of its time waiting.
-const concurrentSeeds = 4
-
-func TestMain(m *testing.M) { testenv.Main(m) }
+func TestMain(m *testing.M) {
+	if len(os.Args) != 4 || os.Args[1] != goProgram {
+		testenv.Main(m)
+	} else if err := runProgram(os.Args[2], os.Args[3]); err != nil {
+		log.Fatal(err)
+	}
+}
 
 func TestUp_LosingTheBrokerChangesNothingThatUsersObserve(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("starts and stops many jetbox processes")
+	testenv.Slow(t)
+	binary := binaryUnderTest(t)
+	concurrently(requestedSeeds(defaultSeeds), func(seed uint64) {
+		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { runScenario(t, binary, newScenario(seed)) })
+	})
+}
+
+func binaryUnderTest(t *testing.T) string {
+	if *binaryFlag != "" {
+		return *binaryFlag
 	}
-	binary := *binaryFlag
-	if binary == "" {
-		binary = testenv.Jetbox(t)
-	}
-	slots := make(chan struct{}, concurrentSeeds)
+	return testenv.Jetbox(t)
+}
+
+// concurrently calls do for each entry, and returns when all calls have returned.
+func concurrently[T any](list []T, do func(T)) {
+	slots := make(chan struct{}, *concurrency)
 	var running sync.WaitGroup
-	for _, seed := range requestedSeeds() {
+	for _, entry := range list {
 		slots <- struct{}{}
 		running.Go(func() {
 			defer func() { <-slots }()
-			t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { runScenario(t, binary, newScenario(seed)) })
+			do(entry)
 		})
 	}
 	running.Wait()
 }
 
-func requestedSeeds() []uint64 {
+func requestedSeeds(defaults []uint64) []uint64 {
 	if *firstSeed == 0 {
-		return defaultSeeds
+		return defaults
 	}
 	var seeds []uint64
 	for i := range *seedCount {
@@ -77,7 +92,10 @@ func runScenario(t *testing.T, binary string, s scenario) {
 			t.Error(err)
 		}
 	})
-	p := pair{undisturbed: newInstallation(t, binary, dir, false), disturbed: newInstallation(t, binary, dir, true)}
+	p := pair{
+		undisturbed: newInstallation(t, binary, dir, testenv.EmptyDatabase(t), false),
+		disturbed:   newInstallation(t, binary, dir, testenv.EmptyDatabase(t), true),
+	}
 	for i, step := range s.steps {
 		began := time.Now()
 		ctx, cancel := context.WithTimeoutCause(t.Context(), *stepLimit, fmt.Errorf("timed out after %v", *stepLimit))
@@ -119,7 +137,7 @@ func TestDefaultSeeds_CoverEverySituationWorkloadAndLoss(t *testing.T) {
 			covered = append(covered, names(r.workloads)...)
 		}
 	}
-	for _, name := range slices.Concat(names(situations), names(workloads), names(losses)) {
+	for _, name := range slices.Concat(names(situations), names(comparableWorkloads()), names(losses)) {
 		if !slices.Contains(covered, name) {
 			t.Errorf("no default seed covers %q: add a seed that does to defaultSeeds", name)
 		}

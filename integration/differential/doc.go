@@ -1,5 +1,6 @@
-// Package differential tests that losing the NATS server inside jetbox up changes nothing that a user can observe.
+// Package differential runs seeded random scenarios with real jetbox processes.
 //
-// The test runs a seeded random scenario in two installations. One keeps its broker, and the other loses it at random
-// points. README.md explains how to run and extend the test.
+// The model test checks each scenario's history against eight rules. The differential test runs a scenario in two
+// installations, one of which loses its broker at random points, and compares them. README.md explains how to run and
+// extend both.
 package differential

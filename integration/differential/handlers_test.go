@@ -1,30 +1,123 @@
 package differential
 
 import (
-	"encoding/json"
-	"errors"
+	"cmp"
 	"fmt"
-	"net/http"
-	"os"
-	"strconv"
-	"sync"
-	"testing"
+	"strings"
 	"time"
-
-	"github.com/jetboxhq/jetbox/internal/wait"
 )
+
+// handler describes an entry of worker.handlers in jetbox.yaml.
+type handler struct {
+	subject  string // see fullSubject
+	via      kind
+	does     behavior      // the default is succeeds
+	takes    time.Duration // the duration of a request or a command; the default depends on the kind
+	later    bool          // a job waits for an answer
+	queue    string
+	settings string // further keys, in YAML
+}
+
+// kind is a kind of handler.
+type kind string
+
+const (
+	viaSQL     kind = "sql"
+	viaHTTP    kind = "http"
+	viaCommand kind = "command"
+)
+
+// behavior is what a handler does with a job.
+type behavior string
+
+const (
+	succeeds      behavior = "succeeds"
+	flaky         behavior = "fails-twice"
+	fails         behavior = "fails"
+	failsFirstJob behavior = "fails-first-job"
+	declines      behavior = "declines"
+	enqueuesPages behavior = "enqueues-pages" // SQL only
+	savesCursor   behavior = "saves-cursor"   // commands only; also fails twice
+	answers       behavior = "answers"        // not SQL; commits an answer, and then reports a failure
+	claims        behavior = "claims"         // not SQL; calls jetbox.claim
+)
+
+var sqlFunctions = map[behavior]string{
+	succeeds: "app.handle", flaky: "app.flaky", fails: "app.fail", failsFirstJob: "app.fail_first", declines: "app.decline", enqueuesPages: "app.page",
+}
+
+// Commands and requests run long enough that some are in flight when the broker is lost. By default they run for less than
+// a second, so that the worker does not list them in jetbox.running, as it does with longer calls.
+var defaultDurations = map[kind]time.Duration{viaCommand: 400 * time.Millisecond, viaHTTP: 800 * time.Millisecond}
+
+// path returns the endpoint's path for the handler's calls from the given process.
+func (h handler) path(process string) string {
+	return fmt.Sprintf("/%s/%s/%s/%v", process, h.via, cmp.Or(h.does, succeeds), cmp.Or(h.takes, defaultDurations[h.via]))
+}
+
+// yaml returns the handler's entry in the file of the given process.
+func (h handler) yaml(in *installation, process string) string {
+	path := h.path(process)
+	keys := []string{fmt.Sprintf("subject: %q", fullSubject(h.subject))}
+	switch h.via {
+	case viaSQL:
+		keys = append(keys, "sql: "+sqlFunctions[cmp.Or(h.does, succeeds)])
+	case viaHTTP:
+		keys = append(keys, fmt.Sprintf("http: %q", "http://"+in.endpointAddress+path))
+	case viaCommand:
+		keys = append(keys, fmt.Sprintf("exec: [bash, %q, %q, %q, %q], declined_codes: [3], final_codes: [65]",
+			in.path("command"), strings.Replace(in.endpointAddress, ":", "/", 1), path, process))
+	}
+	if h.later {
+		keys = append(keys, "answers: later")
+	}
+	if h.queue != "" {
+		keys = append(keys, "queue: "+h.queue)
+	}
+	if h.settings != "" {
+		keys = append(keys, h.settings)
+	}
+	return "{" + strings.Join(keys, ", ") + "}"
+}
+
+// commandScript passes a command's call on to the endpoint, which thereby sees when the command starts and when it is killed.
+const commandScript = `
+address=$1 path=$2 process=$3 payload=$(cat)
+post() {
+	exec 4<>"/dev/tcp/$address" || exit 75
+	printf '%s\r\n' "POST $1 HTTP/1.0" "Content-Length: ${#2}" "Jetbox-Message-Id: $JETBOX_MESSAGE_ID" "Jetbox-Subject: $JETBOX_SUBJECT" \
+		"Jetbox-Key: $JETBOX_KEY" "Jetbox-Attempt: $JETBOX_ATTEMPT" "Jetbox-Cursor: $JETBOX_CURSOR" "" >&4
+	printf %s "$2" >&4
+	read -r _ status _ <&4
+}
+trap 'post "/terminated?$process" ""; exit 143' TERM
+[[ $path != *saves-cursor* ]] || echo "cursor=after-$JETBOX_ATTEMPT" >&3
+post "$path" "$payload"
+while read -r line <&4 && [ "$line" != $'\r' ]; do :; done
+read -r body <&4
+case $status in
+200) echo "$body" ;;
+402) echo "$body"; exit 3 ;;
+400) echo "$body" >&2; exit 65 ;;
+*) echo "$body" >&2; exit 75 ;;
+esac
+`
 
 // applicationSQL creates the application's tables and SQL handlers. Message IDs differ between the installations, so every
 // payload has a name, which app.sent maps to the ID. app.effect has no unique constraint, which would hide duplicates.
 const applicationSQL = `
 CREATE SCHEMA app;
-CREATE TABLE app.sent (id uuid PRIMARY KEY, name text NOT NULL UNIQUE, want text NOT NULL);
-CREATE TABLE app.effect (seq bigserial, subject text NOT NULL, key text, name text NOT NULL, detail text NOT NULL);
+CREATE TABLE app.sent (id uuid PRIMARY KEY, name text NOT NULL UNIQUE, want text NOT NULL,
+	subject text NOT NULL, key text, at timestamptz NOT NULL DEFAULT clock_timestamp());
+CREATE TABLE app.effect (seq bigserial, subject text NOT NULL, key text, name text NOT NULL, detail text NOT NULL,
+	id uuid NOT NULL, attempt int NOT NULL, has_tenant boolean NOT NULL, at timestamptz NOT NULL DEFAULT clock_timestamp());
+CREATE TABLE app.answer (id uuid NOT NULL, failure boolean NOT NULL, at timestamptz NOT NULL DEFAULT clock_timestamp());
 
 CREATE FUNCTION app.handle(m jetbox.message) RETURNS json LANGUAGE sql AS $$
-	INSERT INTO app.effect (subject, key, name, detail)
-	VALUES (m.subject, m.key, coalesce(m.payload->>'name', m.payload#>>'{payload,name}'), -- on_dead wraps the payload
-		concat(md5(m.payload->>'padding'), (m.payload->'batch')::jsonb - 'id'))
+	INSERT INTO app.effect (subject, key, name, detail, id, attempt, has_tenant)
+	VALUES (m.subject, m.key, coalesce(m.payload->>'name', m.payload#>>'{payload,name}', -- on_dead wraps the payload, or omits it if it is large
+			(SELECT name FROM app.sent WHERE id = (m.payload->>'id')::uuid), 'unknown'),
+		concat(md5(m.payload->>'padding'), (m.payload->'batch')::jsonb - 'id'), m.message_id, m.attempt, coalesce(m.headers::jsonb ? 'Tenant', false))
 	RETURNING json_build_object('name', name)
 $$;
 
@@ -47,125 +140,30 @@ CREATE FUNCTION app.fail_first(m jetbox.message) RETURNS json LANGUAGE sql AS $$
 	SELECT CASE WHEN m.payload->>'name' LIKE '%/001' THEN app.fail(m) ELSE app.handle(m) END
 $$;
 
-CREATE FUNCTION app.decline(m jetbox.message) RETURNS json LANGUAGE sql AS $$ SELECT jetbox.declined(app.handle(m)) $$`
+CREATE FUNCTION app.decline(m jetbox.message) RETURNS json LANGUAGE sql AS $$ SELECT jetbox.declined(app.handle(m)) $$;
 
-// callLog is the file in which the command and the endpoint record their calls, one per line: subject, key and payload.
-const callLog = "calls.txt"
+-- Each page enqueues the next one, whose name has one more plus sign.
+CREATE FUNCTION app.page(m jetbox.message) RETURNS json LANGUAGE plpgsql AS $$
+DECLARE
+	result CONSTANT json := app.handle(m);
+	next CONSTANT text := (m.payload->>'name') || '+';
+BEGIN
+	PERFORM pg_sleep(0.3);
+	IF next NOT LIKE '%' || repeat('+', 15) THEN
+		INSERT INTO app.sent VALUES (jetbox.enqueue(m.subject, json_build_object('name', next), key => m.key, headers => '{"Tenant": "acme"}'),
+			next, 'done', m.subject, m.key);
+	END IF;
+	RETURN result;
+END $$`
 
+// These statements finish the job with the ID $1 from outside the worker, and record that in the same transaction.
 const (
-	// Commands and requests run long enough that some are in flight when the broker is lost. They run for less than a
-	// second, so that the worker does not list them in jetbox.running, as it does with longer calls.
-	commandDuration = 400 * time.Millisecond
-	requestDuration = 800 * time.Millisecond
-	// slowRequestDuration is long enough for the worker to list the call in jetbox.running.
-	slowRequestDuration = 4 * time.Second
+	recordAnswerSQL = `INSERT INTO app.answer SELECT id, %t FROM app.sent WHERE id = $1 AND %s`
+	resultSQL       = `json_build_object('name', name)`
 )
 
-// commandHandler returns the YAML for a command that records its call and returns its payload.
-func commandHandler(log string) string {
-	return fmt.Sprintf(`[sh, -c, 'p=$(cat); echo "$JETBOX_SUBJECT ${JETBOX_KEY:--} $p" >>"$0"; sleep %g; echo "$p"', %q]`, commandDuration.Seconds(), log)
-}
-
-// endpoint is the service that HTTP handlers call. The path selects its behavior.
-type endpoint struct {
-	log string
-
-	mu      sync.Mutex
-	running map[string]int  // calls in flight, by subject
-	broken  map[string]bool // the subjects for which the endpoint is currently broken
-}
-
-// concurrencyLimit is the concurrency limit (at_once) of the subject whose handler calls /limited.
-const concurrencyLimit = 2
-
-func (e *endpoint) routes(t *testing.T) http.Handler {
-	mux := http.NewServeMux()
-	handle := func(path string, status func(http.Header, call) int) {
-		mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
-			c, err := e.begin(r)
-			if errors.Is(err, errIncomplete) {
-				return
-			} else if err != nil {
-				t.Error(err)
-			}
-			duration := requestDuration
-			if path == "/slow" {
-				duration = slowRequestDuration
-			}
-			wait.Sleep(r.Context(), duration)
-			e.end(c)
-			w.WriteHeader(status(w.Header(), c))
-			_, _ = w.Write(c.payload) // the caller may have been killed
-		})
-	}
-	handle("/ok", func(http.Header, call) int { return http.StatusOK })
-	handle("/slow", func(http.Header, call) int { return http.StatusOK })
-	handle("/limited", func(http.Header, call) int { return http.StatusOK })
-	handle("/flaky", func(_ http.Header, c call) int { return failIf(c.attempt <= 2, http.StatusInternalServerError) })
-	handle("/rejects-while-broken", func(_ http.Header, c call) int { return failIf(c.broken, http.StatusBadRequest) })
-	handle("/postpones-while-broken", func(h http.Header, c call) int {
-		h.Set("Retry-After", "300")
-		return failIf(c.broken, http.StatusInternalServerError)
-	})
-	return mux
-}
-
-func failIf(fails bool, status int) int {
-	if fails {
-		return status
-	}
-	return http.StatusOK
-}
-
-// call is one request to the endpoint.
-type call struct {
-	subject string
-	attempt int
-	payload json.RawMessage
-	broken  bool // whether the endpoint was broken for the subject when the call began
-}
-
-var errIncomplete = errors.New("the caller was killed before it had sent the whole request")
-
-// begin records a call in the call log. A call that exceeds the concurrency limit is recorded with an additional line, which
-// makes the comparison fail.
-func (e *endpoint) begin(r *http.Request) (call, error) {
-	c := call{subject: r.Header.Get("Jetbox-Subject")}
-	if json.NewDecoder(r.Body).Decode(&c.payload) != nil {
-		return c, errIncomplete
-	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.running[c.subject]++
-	c.broken = e.broken[c.subject]
-	var err error
-	if c.attempt, err = strconv.Atoi(r.Header.Get("Jetbox-Attempt")); err != nil {
-		return c, err
-	}
-	lines := fmt.Sprintf("%s - %s\n", c.subject, c.payload)
-	if r.URL.Path == "/limited" && e.running[c.subject] > concurrencyLimit {
-		lines += fmt.Sprintf("%s - %s\n", overLimit, c.payload)
-	}
-	file, err := os.OpenFile(e.log, os.O_APPEND|os.O_WRONLY, 0)
-	if err != nil {
-		return c, err
-	}
-	_, err = file.WriteString(lines)
-	return c, errors.Join(err, file.Close())
-}
-
-// overLimit marks a line of the call log that reports a call beyond the concurrency limit. It takes the place of the
-// subject in that line.
-const overLimit = "over-the-concurrency-limit"
-
-func (e *endpoint) end(c call) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.running[c.subject]--
-}
-
-func (e *endpoint) setBroken(subject string, broken bool) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.broken[subject] = broken
-}
+var (
+	answerSQL       = fmt.Sprintf(recordAnswerSQL, false, `jetbox.answer(id, `+resultSQL+`) IS NOT NULL`)
+	finalFailureSQL = fmt.Sprintf(recordAnswerSQL, true, `jetbox.answer_failed(id, '`+explanation+`', final => true) IS NOT NULL`)
+	claimSQL        = fmt.Sprintf(recordAnswerSQL, false, `jetbox.claim('worker', id::text, subject, `+resultSQL+`)`)
+)

@@ -15,32 +15,36 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // installation is a database, its jetbox processes, and the services that their handlers call.
 type installation struct {
-	name        string
-	disturbed   bool
-	binary, dir string
-	databaseURL string
-	db          *pgxpool.Pool
-	endpoint    *endpoint
-	endpointURL string
+	name            string
+	disturbed       bool
+	binary, dir     string
+	databaseURL     string
+	db              *pgxpool.Pool
+	endpoint        *endpoint
+	endpointAddress string
+	jetStream       jetstream.JetStream // the server outside jetbox, if the scenario needs one
+	variables       []string            // further environment variables, which say how jetbox uses that server
+	config          config              // the configuration of the next process
 
-	leader, standby *up // nil if there is no such process
-	processes       int // the number of processes started so far
+	running   []*up // oldest first
+	processes int   // the number of processes started so far
 
 	round   int
 	crashed map[int]bool // for each round, whether a process was killed in either installation
 	days    int          // the number of simulated days that have passed
 }
 
-// newInstallation creates an empty database and a subdirectory of dir. It does not start jetbox; the action install does.
-func newInstallation(t *testing.T, binary, dir string, disturbed bool) *installation {
+// newInstallation creates a subdirectory of dir, and an installation on the empty database db. It does not start jetbox.
+func newInstallation(t *testing.T, binary, dir string, db *pgx.ConnConfig, disturbed bool) *installation {
 	t.Helper()
 	in := &installation{name: "undisturbed", disturbed: disturbed, binary: binary, crashed: map[int]bool{}}
 	if disturbed {
@@ -50,22 +54,21 @@ func newInstallation(t *testing.T, binary, dir string, disturbed bool) *installa
 	if err := os.Mkdir(in.dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	db := testenv.EmptyDatabase(t) // the binary under test creates its own version of the schema
 	in.databaseURL = (&url.URL{
 		Scheme: "postgres", User: url.UserPassword(db.User, db.Password),
 		Host: net.JoinHostPort(db.Host, strconv.Itoa(int(db.Port))), Path: db.Database, RawQuery: "sslmode=disable",
 	}).String()
 	// The test's own sessions override the database's strict settings, because the machine may be busy.
-	const settings = "&pool_max_conns=1&statement_timeout=0&idle_session_timeout=0&default_transaction_isolation=read%20committed"
+	const settings = "&pool_max_conns=4&statement_timeout=0&idle_session_timeout=0&default_transaction_isolation=read%20committed"
 	var err error
 	if in.db, err = pgxpool.New(t.Context(), in.databaseURL+settings); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(in.db.Close)
-	in.endpoint = &endpoint{log: in.path(callLog), running: map[string]int{}, broken: map[string]bool{}}
-	server := httptest.NewServer(in.endpoint.routes(t))
+	in.endpoint = &endpoint{db: in.db, hurried: make(chan struct{}), trouble: map[[2]string]outcome{}}
+	server := httptest.NewServer(in.endpoint.routes())
 	t.Cleanup(server.Close)
-	in.endpointURL = server.URL
+	in.endpointAddress = server.Listener.Addr().String()
 	t.Cleanup(func() {
 		if err := stop(context.Background(), in); err != nil {
 			t.Error(err)
@@ -74,68 +77,62 @@ func newInstallation(t *testing.T, binary, dir string, disturbed bool) *installa
 	return in
 }
 
-// install creates the schema, the application and jetbox.yaml, and starts jetbox.
+// install creates the schema and the application. The binary under test creates its own version of the schema.
 func install(ctx context.Context, in *installation) error {
-	if err := in.configure(workloadSubjects); err != nil {
+	if err := os.WriteFile(in.path("command"), []byte(commandScript), 0o600); err != nil {
 		return err
 	}
-	if err := os.WriteFile(in.path(callLog), nil, 0o600); err != nil {
-		return err
-	}
-	if err := in.run(ctx, "migrate", "up"); err != nil {
-		return err
-	}
-	return inOrder(execute(applicationSQL), start, send(messages{subject: "sql", count: 1, want: done}), awaitEnds)(ctx, in)
+	return inOrder(invoke("migrate", "up"), execute(applicationSQL))(ctx, in)
 }
 
-// The subjects that the worker can be configured to consume.
-const (
-	workloadSubjects = "jobs.run.>, jobs.bulk"
-	otherSubjects    = "jobs.other"
-)
+// config is the part of jetbox.yaml that differs between the tests and between deployments.
+type config struct {
+	sections string // further top-level keys, in YAML
+	worker   string // further keys of the worker, in YAML
+	rules    []rule
+	handlers []handler
+}
 
-// configYAML shortens the delays that follow a crash. It allows many attempts, because a crash can use up one attempt
-// of every message in flight.
+// configYAML shortens the delays that follow a crash.
 const configYAML = `
 relay: {lease: 2s, confirm_grace: 1s, fallback_poll: 2s}
 subjects: [%s]
-worker:
-  subjects: [%s]
-  queues: {bulk: {calls: 3}}
-  concurrency: 4
-  calls: 100
-  ack_wait: 5s
-  retry_delay: 100ms
-  max_attempts: 20
-  handlers:
-    - %s
+%s
+worker: {
+  concurrency: 4, ack_wait: 5s, retry_delay: 100ms, %s,
+  handlers: [
+    %s
+  ]
+}
 `
 
-// configure writes jetbox.yaml with the rules of all workloads, and a worker for the given subjects.
-func (in *installation) configure(subjects string) error {
-	handlers, rules := []string{poisonHandler}, []string(nil)
-	for _, w := range workloads {
-		handlers, rules = append(handlers, w.handlers...), append(rules, w.rules...)
+// configure returns an action that sets the configuration for commands, and for the processes that start from now on.
+func configure(c config) action {
+	return func(_ context.Context, in *installation) error {
+		in.config = c
+		return in.writeConfig("jetbox")
 	}
-	handlers = append(handlers, `{subject: "jobs.run.>", sql: app.handle}`)
-	if subjects != workloadSubjects {
-		// A worker rejects handlers for subjects that it does not consume.
-		handlers = []string{`{subject: "jobs.>", sql: app.handle}`}
+}
+
+// writeConfig writes the file of one process. Each process has its own, so that the endpoint can tell who is calling.
+func (in *installation) writeConfig(process string) error {
+	var rules, handlers []string
+	for _, r := range in.config.rules {
+		rules = append(rules, r.yaml())
 	}
-	text := fmt.Sprintf(configYAML, strings.Join(rules, ", "), subjects, strings.Join(handlers, "\n    - "))
-	text = strings.NewReplacer("ENDPOINT", in.endpointURL, "COMMAND", commandHandler(in.path(callLog))).Replace(text)
-	return os.WriteFile(in.path("jetbox.yaml"), []byte(text), 0o600)
+	for _, h := range in.config.handlers {
+		handlers = append(handlers, h.yaml(in, process))
+	}
+	text := fmt.Sprintf(configYAML, strings.Join(rules, ", "), in.config.sections, in.config.worker, strings.Join(handlers, ",\n    "))
+	return os.WriteFile(in.path(process+".yaml"), []byte(text), 0o600)
 }
 
 func (in *installation) path(name string) string { return filepath.Join(in.dir, name) }
 
-// environment returns the environment variables for jetbox. It omits NATS_URL, so jetbox up starts its own broker, and commands
-// find that broker through the database.
+// environment returns the environment variables for jetbox. Unless in.variables has NATS_URL, jetbox up starts its own broker,
+// and commands find that broker through the database.
 func (in *installation) environment() []string {
-	return []string{
-		"PATH=" + os.Getenv("PATH"), "DATABASE_URL=" + in.databaseURL,
-		"JETBOX_CONFIG=" + in.path("jetbox.yaml"), "JETBOX_DATA_DIR=" + in.path("operator"),
-	}
+	return append([]string{"PATH=" + os.Getenv("PATH"), "DATABASE_URL=" + in.databaseURL, "JETBOX_DATA_DIR=" + in.path("operator")}, in.variables...)
 }
 
 // run runs a jetbox command.
@@ -148,7 +145,7 @@ func (in *installation) run(ctx context.Context, args ...string) error {
 func (in *installation) output(ctx context.Context, args ...string) ([]byte, error) {
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, in.binary, args...)
-	cmd.Env, cmd.Stderr = in.environment(), &stderr
+	cmd.Env, cmd.Stderr = append(in.environment(), "JETBOX_CONFIG="+in.path("jetbox.yaml")), &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("jetbox %s: %w: %s", strings.Join(args, " "), err, &stderr)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go"
 )
 
 // The final statuses that a workload can expect for its messages.
@@ -22,18 +23,35 @@ const (
 
 // messages describes a group of messages that are sent in one transaction.
 type messages struct {
-	subject   string // prefixed with "jobs.run.", unless it already starts with "jobs."
+	subject   string // see fullSubject
 	label     string // identifies the group within its round; the default is the subject
 	count     int
 	want      string
-	keys      int  // how many keys the messages use in rotation; zero means no key
-	batch     bool // send the group as a batch, whose final message has the subject jobs.run.last
+	keys      int      // how many keys the messages use in rotation; zero means no key
+	keyNames  []string // the keys, if other groups use them too; this overrides keys
+	batch     bool     // send the group as a batch, whose final message has the subject jobs.run.last
 	uniqueKey bool
+	periodic  bool // a schedule sends one message, whose ID is unknown
 	debounce  time.Duration
+	longest   time.Duration // the longest wait of a debounced message
 	delay     time.Duration
 	spacing   time.Duration // added to the delay for each message
 	age       time.Duration // how far the timestamps in the message IDs are backdated
 	padding   int           // bytes added to each payload
+}
+
+// The subjects of the events that a subscription imports, and of those that are published for other services.
+const (
+	importedSubject  = "orders.changed"
+	publishedSubject = "events.shipped"
+)
+
+// fullSubject adds the prefix "jobs.run." to a subject, unless it already starts with the name of a stream's subjects.
+func fullSubject(subject string) string {
+	if strings.HasPrefix(subject, "jobs.") || subject == importedSubject || subject == publishedSubject {
+		return subject
+	}
+	return "jobs.run." + subject
 }
 
 // prefix returns the name prefix of the current round's messages that have this label.
@@ -49,48 +67,78 @@ const idsSQL = `SELECT id FROM app.sent WHERE starts_with(name, $1)`
 // simulated creation time.
 const sendSQL = `
 WITH m AS MATERIALIZED (
-	SELECT i, @prefix || lpad(i::text, 3, '0') AS name, @prefix || 'key' || i % nullif(@keys::int, 0) AS key,
+	SELECT i, @prefix || lpad(i::text, 3, '0') AS name,
+		coalesce((@key_names::text[])[1 + i % nullif(cardinality(@key_names::text[]), 0)], @prefix || 'key' || i % nullif(@keys::int, 0)) AS key,
 		overlay(replace(jetbox.uuidv7()::text, '-', '') PLACING
 			lpad(to_hex((extract(epoch FROM now() + @delay::interval + i * @spacing::interval - @age::interval) * 1000)::bigint), 12, '0') FROM 1)::uuid AS id
 	FROM generate_series(1, @count::int) i
 ), sent AS (
-	INSERT INTO app.sent SELECT id, name, @want FROM m
+	INSERT INTO app.sent SELECT id, name, @want, @subject::text, key FROM m
 ), message AS (
 	SELECT i, id, @subject::text AS subject, key, json_strip_nulls(json_build_object('name', name, 'padding', nullif(repeat('x', @padding::int), ''))) AS payload,
-		CASE WHEN @unique THEN @prefix END AS unique_key, nullif(@debounce::interval, '0') AS wait
+		CASE WHEN @unique THEN concat(split_part(@prefix, '/', 1), key) END AS unique_key, nullif(@debounce::interval, '0') AS wait,
+		nullif(@longest::interval, '0') AS longest_wait, json_build_object('Tenant', 'acme') AS headers
 	FROM m
 )`
 
 const (
-	insertSQL = `
-INSERT INTO jetbox.outbox (message_id, subject, key, payload, unique_key, wait)
-SELECT id, subject, key, payload, unique_key, wait FROM message ORDER BY i`
+	columnsSQL = `subject, key, payload, headers, unique_key, wait, longest_wait`
+	insertSQL  = `
+INSERT INTO jetbox.outbox (message_id, ` + columnsSQL + `) SELECT id, ` + columnsSQL + ` FROM message ORDER BY i`
 	enqueueSQL = sendSQL + insertSQL
-	batchSQL   = sendSQL + `, member AS (` + insertSQL + ` RETURNING message_id)
+	batchSQL   = sendSQL + `, member AS (` + insertSQL + ` RETURNING message_id, key)
 INSERT INTO app.sent
-SELECT jetbox.after(array_agg(message_id), 'jobs.run.last', json_build_object('name', @prefix || 'last')), @prefix || 'last', 'done' FROM member`
+SELECT jetbox.after(array_agg(message_id), 'jobs.run.last', json_build_object('name', @prefix || 'last'), min(key)), @prefix || 'last', 'done', 'jobs.run.last', min(key)
+FROM member`
 	scheduleSQL = sendSQL + `
-SELECT jetbox.schedule(subject, payload, now() + @delay::interval + i * @spacing::interval, key, message_id => id) FROM message ORDER BY i`
+INSERT INTO jetbox.scheduled (message_id, run_at, ` + columnsSQL + `)
+SELECT id, now() + @delay::interval + i * @spacing::interval, ` + columnsSQL + ` FROM message ORDER BY i`
+	eventsSQL = sendSQL + `
+SELECT id::text, coalesce(key, ''), payload::text FROM message ORDER BY i`
+	// everySQL creates a schedule that fires only on leap days. The test makes it due manually, so it runs exactly once.
+	everySQL = `SELECT jetbox.every('leap-day', '0 0 29 2 *', $2, json_build_object('name', $1 || 'run'), headers => '{"Tenant": "acme"}', overlap => 'queue')`
+	dueSQL   = `UPDATE jetbox.repeat SET next_at = now(); SELECT jetbox.announce()`
 )
 
 // send returns an action that sends the messages.
 func send(m messages) action {
-	sql, subject := enqueueSQL, m.subject
-	switch {
-	case m.batch:
-		sql = batchSQL
-	case m.delay > 0 || m.spacing > 0:
-		sql = scheduleSQL
-	}
-	if !strings.HasPrefix(subject, "jobs.") {
-		subject = "jobs.run." + subject
-	}
 	return func(ctx context.Context, in *installation) error {
-		return in.exec(ctx, sql, pgx.StrictNamedArgs{
-			"prefix": in.prefix(cmp.Or(m.label, m.subject)), "subject": subject, "count": m.count, "want": m.want, "keys": m.keys,
-			"unique": m.uniqueKey, "debounce": m.debounce, "delay": m.delay, "spacing": m.spacing, "age": m.age, "padding": m.padding,
-		})
+		prefix, subject := in.prefix(cmp.Or(m.label, m.subject)), fullSubject(m.subject)
+		args := pgx.StrictNamedArgs{
+			"prefix": prefix, "subject": subject, "count": m.count, "want": m.want, "keys": m.keys, "key_names": m.keyNames, "unique": m.uniqueKey,
+			"debounce": m.debounce, "longest": m.longest, "delay": m.delay, "spacing": m.spacing, "age": m.age, "padding": m.padding,
+		}
+		switch {
+		case subject == importedSubject:
+			return in.publishEvents(ctx, args)
+		case m.periodic:
+			return inOrder(execute(everySQL, prefix, subject), execute(dueSQL))(ctx, in)
+		case m.batch:
+			return in.exec(ctx, batchSQL, args)
+		case m.delay > 0 || m.spacing > 0:
+			return in.exec(ctx, scheduleSQL, args)
+		}
+		return in.exec(ctx, enqueueSQL, args)
 	}
+}
+
+// publishEvents publishes the messages to the stream of another service.
+func (in *installation) publishEvents(ctx context.Context, args pgx.StrictNamedArgs) error {
+	rows, err := in.db.Query(ctx, eventsSQL, args)
+	if err != nil {
+		return err
+	}
+	events, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct{ ID, Key, Payload string }])
+	if err != nil {
+		return err
+	}
+	for _, e := range events {
+		header := nats.Header{"Nats-Msg-Id": {e.ID}, "Jetbox-Key": {e.Key}, "Tenant": {"acme"}}
+		if _, err := in.jetStream.PublishMsg(ctx, &nats.Msg{Subject: importedSubject, Header: header, Data: []byte(e.Payload)}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // withPrefix returns an action that calls build with the name prefix for label in the current round, and runs the result.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
 	"path"
 	"slices"
 	"strings"
@@ -48,26 +47,19 @@ func (in *installation) roundsWithCrashes() []string {
 // call to be repeated. For a round with crashes, observeCalls therefore reports only which messages had calls, not how
 // many. It also ignores consecutive calls for the same message when it reports the order.
 func observeCalls(_ context.Context, in *installation) ([]string, error) {
-	text, err := os.ReadFile(in.path(callLog))
-	if err != nil {
-		return nil, err
-	}
 	var lines []string
 	order, crashes := map[string][]string{}, in.roundsWithCrashes()
-	for entry := range strings.Lines(string(text)) {
-		fields := strings.SplitN(entry, " ", 3)
-		var payload struct{ Name string }
-		if len(fields) < 3 || json.Unmarshal([]byte(fields[2]), &payload) != nil {
-			continue // the line is still being written, or the worker was killed before it wrote the payload to the command
-		}
-		subject, key, name := fields[0], fields[1], payload.Name
-		line := fmt.Sprintf("call %s %s", subject, name)
-		crashed := slices.ContainsFunc(crashes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
-		if !crashed || subject != overLimit && !slices.Contains(lines, line) {
+	for _, c := range in.endpoint.recorded() {
+		line := fmt.Sprintf("call %s %s", c.subject, c.name)
+		crashed := slices.ContainsFunc(crashes, func(prefix string) bool { return strings.HasPrefix(c.name, prefix) })
+		if !crashed || !slices.Contains(lines, line) {
 			lines = append(lines, line)
 		}
-		if strings.HasPrefix(subject, "jobs.run.ordered.") {
-			order[key] = append(order[key], path.Base(name))
+		if !crashed && c.subject == fullSubject(concurrencyLimit.subject) && c.concurrent > concurrencyLimit.atOnce {
+			lines = append(lines, "over the concurrency limit: "+line)
+		}
+		if strings.HasPrefix(c.subject, "jobs.run.ordered.") {
+			order[c.key] = append(order[c.key], path.Base(c.name))
 		}
 	}
 	for key, numbers := range order {

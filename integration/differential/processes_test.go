@@ -1,9 +1,12 @@
 package differential
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"slices"
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/process"
@@ -27,23 +30,28 @@ var losses = []loss{
 
 // loseBroker replaces the leader with a process that has an empty data directory.
 func (in *installation) loseBroker(ctx context.Context, l loss) error {
-	if l.failsOver && in.standby == nil {
+	if l.failsOver && len(in.running) == 1 {
 		if err := startStandby(ctx, in); err != nil {
 			return err
 		}
 	}
-	end := in.leader.Stop
-	if l.kills {
-		end = in.leader.Kill
-	}
-	if err := end(); err != nil {
+	if err := in.end(0, l.kills); err != nil {
 		return err
 	}
-	if in.standby == nil {
+	if len(in.running) == 0 {
 		return start(ctx, in)
 	}
-	in.leader, in.standby = in.standby, nil
 	return in.awaitLeader(ctx)
+}
+
+// end stops or kills the process with the given index in in.running. After a stop, an exit code other than 0 is an error.
+func (in *installation) end(i int, kill bool) error {
+	p := in.running[i]
+	in.running = slices.Delete(in.running, i, i+1)
+	if kill {
+		return p.Kill()
+	}
+	return p.Stop()
 }
 
 // start starts jetbox, and waits until it is the leader.
@@ -54,24 +62,20 @@ func start(ctx context.Context, in *installation) error {
 	return in.awaitLeader(ctx)
 }
 
-// stop shuts jetbox down gracefully. An exit code other than 0 is an error.
-func stop(_ context.Context, in *installation) error {
-	var errs []error
-	for _, p := range []*up{in.standby, in.leader} {
-		if p != nil {
-			errs = append(errs, p.Stop())
-		}
+// stop shuts jetbox down gracefully, beginning with the newest process.
+func stop(_ context.Context, in *installation) (err error) {
+	for len(in.running) > 0 {
+		err = errors.Join(err, in.end(len(in.running)-1, false))
 	}
-	in.leader, in.standby = nil, nil
-	return errors.Join(errs...)
+	return err
 }
 
 // startStandby starts a second process, and waits until it has registered itself.
-func startStandby(ctx context.Context, in *installation) (err error) {
-	if in.standby, err = in.newProcess(ctx); err != nil {
+func startStandby(ctx context.Context, in *installation) error {
+	if err := in.startProcess(ctx); err != nil {
 		return err
 	}
-	return await("the standby to start", `SELECT EXISTS (SELECT FROM jetbox.daemon WHERE started_at > $1)`, in.standby.started)(ctx, in)
+	return await("the standby to start", `SELECT EXISTS (SELECT FROM jetbox.daemon WHERE started_at > $1)`, in.running[1].started)(ctx, in)
 }
 
 // leadsSQL checks that the newest process is running and provides the broker. If the relay is paused, it is enough that the
@@ -81,51 +85,62 @@ SELECT EXISTS (SELECT FROM jetbox.daemon d WHERE d.started_at > $1 AND (
 	d.name IN (SELECT owner FROM jetbox.broker) OR (SELECT paused_until > now() FROM jetbox.relay_lease)))`
 
 func (in *installation) awaitLeader(ctx context.Context) error {
-	return await("the new process to become the leader", leadsSQL, in.leader.started)(ctx, in)
+	return await("the new process to become the leader", leadsSQL, in.running[0].started)(ctx, in)
 }
 
-// up is a jetbox up process.
+// up is a jetbox process.
 type up struct {
 	*process.Process
+	data    string    // the name of its data directory
 	started time.Time // the start time, according to the database's clock
 }
 
-// startProcess starts the next leader without waiting for it.
+// startProcess starts jetbox up without waiting for it. In the disturbed installation every process gets an empty data
+// directory, whereas the undisturbed installation keeps using the same one.
 func (in *installation) startProcess(ctx context.Context) error {
-	p, err := in.newProcess(ctx)
-	if err == nil {
-		in.leader = p
+	l := launch{command: "up", data: "data"}
+	if in.disturbed {
+		l.data = ""
 	}
-	return err
+	return in.launch(ctx, l)
 }
 
-// newProcess starts jetbox up. In the disturbed installation every process gets an empty data directory, whereas the
-// undisturbed installation keeps using the same one.
-func (in *installation) newProcess(ctx context.Context) (*up, error) {
+// launch says how to start a process.
+type launch struct {
+	command     string // up, relay or goProgram
+	data        string // the name of the data directory; by default the process gets an empty one
+	withoutFile bool
+}
+
+// launch starts a process and appends it to in.running.
+func (in *installation) launch(ctx context.Context, l launch) error {
 	in.processes++
-	name, data := fmt.Sprint("up-", in.processes), "data"
-	if in.disturbed {
-		data = name
+	name := fmt.Sprint(l.command, "-", in.processes)
+	p := &up{data: cmp.Or(l.data, name), Process: &process.Process{Name: name, Executable: in.binary, Env: in.environment(), Log: in.path(name + ".log")}}
+	var err error
+	switch p.Args = []string{l.command, "--http-addr", "127.0.0.1:0"}; l.command {
+	case "up":
+		p.Args = append(p.Args, "--data-dir", in.path(p.data))
+	case goProgram:
+		p.Executable = os.Args[0]
+		p.Args, err = in.programArguments(name, in.path(p.data))
 	}
-	p := &up{Process: &process.Process{
-		Name: name, Executable: in.binary, Env: in.environment(), Log: in.path(name + ".log"),
-		Args: []string{"up", "--data-dir", in.path(data), "--http-addr", "127.0.0.1:0"},
-	}}
-	if err := in.db.QueryRow(ctx, `SELECT clock_timestamp()`).Scan(&p.started); err != nil {
-		return nil, err
+	if !l.withoutFile {
+		p.Env = append(p.Env, "JETBOX_CONFIG="+in.path(name+".yaml"))
+	}
+	if err := errors.Join(err, in.writeConfig(name), in.db.QueryRow(ctx, `SELECT clock_timestamp()`).Scan(&p.started)); err != nil {
+		return err
 	}
 	if err := p.Start(); err != nil {
-		return nil, err
+		return err
 	}
-	return p, nil
+	in.running = append(in.running, p)
+	return nil
 }
 
 // checkProcesses returns an error if a process has exited unexpectedly.
 func (in *installation) checkProcesses() error {
-	for _, p := range []*up{in.leader, in.standby} {
-		if p == nil {
-			continue
-		}
+	for _, p := range in.running {
 		select {
 		case <-p.Ended():
 			return errors.Join(fmt.Errorf("jetbox exited unexpectedly:\n%s", p.Tail()), p.Err())

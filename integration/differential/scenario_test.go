@@ -43,7 +43,8 @@ type scenario struct {
 const roundsPerScenario = 2
 
 func newScenario(seed uint64) scenario {
-	s := scenario{seed: seed, steps: []step{inBoth("install and start jetbox", install)}}
+	s := scenario{seed: seed, steps: []step{inBoth("install and start jetbox",
+		inOrder(configure(allWorkloads()), install, start, send(messages{subject: "sql", count: 1, want: done}), awaitEnds))}}
 	for number := 1; number <= roundsPerScenario; number++ {
 		r := newRound(seed, number)
 		s.rounds = append(s.rounds, r)
@@ -80,7 +81,7 @@ type round struct {
 func newRound(seed uint64, number int) *round {
 	r := &round{seed: seed, number: number}
 	r.situation, r.loss = pick(r, situations), pick(r, losses)
-	for _, w := range workloads {
+	for _, w := range comparableWorkloads() {
 		if r.hash(w.name)%3 > 0 {
 			r.workloads = append(r.workloads, w)
 		}
@@ -106,7 +107,7 @@ func (r *round) steps() []step {
 
 // startWorkloads returns the steps in which the workloads send their messages.
 func (r *round) startWorkloads() []step {
-	return r.phase("start", func(w workload) action { return w.start })
+	return r.phase("start", func(w workload) action { return w.begin() })
 }
 
 func (r *round) phase(name string, of func(workload) action) (steps []step) {

@@ -35,8 +35,8 @@ var situations = []situation{
 			forEachConsumer("resume"))
 	}},
 	{name: "no consumer until after the retention", steps: func(r *round) []step {
-		return slices.Concat([]step{deploy("a worker for other subjects", otherSubjects)}, r.startWorkloads(), passRetentions(),
-			r.maybeLoseBroker(), []step{compare(whileWaiting), deploy("a worker for the workloads' subjects", workloadSubjects)})
+		return slices.Concat([]step{deploy("a worker for other subjects", otherSubjects())}, r.startWorkloads(), passRetentions(),
+			r.maybeLoseBroker(), []step{compare(whileWaiting), deploy("a worker for the workloads' subjects", allWorkloads())})
 	}},
 	{name: "paused relay", steps: func(r *round) []step {
 		return slices.Concat(command("pause", "relay"), r.startWorkloads(), r.loseBroker(), command("resume", "relay"), r.maybeLoseBroker())
@@ -63,18 +63,31 @@ func forEachConsumer(verb string) []step {
 	return slices.Concat(command(verb, "consumer"), command(verb, "consumer", "worker-bulk"))
 }
 
-// deploy returns a step that restarts jetbox with a worker for the given subjects.
-func deploy(what, subjects string) step {
-	return inBoth("deploy "+what+withEmptyDirectory, func(ctx context.Context, in *installation) error {
-		if err := in.configure(subjects); err != nil {
-			return err
-		}
-		return inOrder(stop, start)(ctx, in)
-	})
+// deploy returns a step that restarts jetbox with another configuration.
+func deploy(what string, c config) step {
+	return inBoth("deploy "+what+withEmptyDirectory, inOrder(configure(c), stop, start))
+}
+
+// workerYAML allows many attempts, because a crash can use up one attempt of every message in flight.
+const workerYAML = `queues: {bulk: {calls: 3}}, calls: 100, max_attempts: 20, subjects: `
+
+// allWorkloads returns the configuration with the handlers and rules of all workloads.
+func allWorkloads() config {
+	c := config{worker: workerYAML + "[jobs.run.>, jobs.bulk]", handlers: []handler{poisonHandler}}
+	for _, w := range comparableWorkloads() {
+		c.handlers, c.rules = append(c.handlers, w.handlers...), append(c.rules, w.rules...)
+	}
+	c.handlers = append(c.handlers, handler{subject: ">", via: viaSQL})
+	return c
+}
+
+// otherSubjects returns a configuration whose worker consumes none of the workloads' subjects.
+func otherSubjects() config {
+	return config{worker: workerYAML + "[jobs.other]", rules: allWorkloads().rules, handlers: []handler{{subject: "jobs.>", via: viaSQL}}}
 }
 
 // poisonHandler kills the process that runs it. The delay gives a NATS server time to write its delivery count to disk.
-const poisonHandler = `{subject: jobs.run.poison, exec: [sh, -c, 'sleep 0.5; kill -9 $PPID'], max_attempts: 2}`
+var poisonHandler = handler{subject: "poison", settings: `exec: [sh, -c, 'sleep 0.5; kill -9 $PPID'], max_attempts: 2`}
 
 // maxCrashes is the maximum number of crashes that the poison message may cause. It is well above the message's limit
 // of two attempts, because crashes count as attempts only after the worker has begun to suspect this message of causing
@@ -90,8 +103,8 @@ func survivePoison(ctx context.Context, in *installation) error {
 	crashes := 0
 	return poll(ctx, "the message to become a dead letter", func() (bool, error) {
 		select {
-		case <-in.leader.Ended():
-			in.leader = nil
+		case <-in.running[0].Ended():
+			in.running = nil
 			if crashes++; crashes > maxCrashes {
 				return false, fmt.Errorf("a message with max_attempts 2 has killed %d processes and is still not a dead letter", crashes)
 			}

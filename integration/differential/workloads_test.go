@@ -3,22 +3,63 @@ package differential
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 )
 
-// workload exercises one feature. Its outcome must not depend on timing, and crashes may cost its messages some attempts.
+// workload exercises one feature. The differential test runs it as a whole, so its outcome must not depend on timing, and
+// crashes may cost its messages some attempts. The model test combines its handlers, rules and jobs with those of others.
 type workload struct {
-	name string
-	// handlers and rules are entries of jetbox.yaml. ENDPOINT is replaced with the URL of the endpoint, and COMMAND with a
-	// command that records its calls. A subject without a handler here is handled by the SQL function app.handle.
-	handlers, rules []string
+	name     string
+	handlers []handler // a subject without a handler here has a SQL handler that succeeds
+	rules    []rule
+	jobs     []messages // sent during the situation, after start
+	// modelOnly marks a workload whose outcome depends on timing, or that needs further streams.
+	modelOnly bool
 
-	prepare action // optional; runs before the installation is put into the situation under test
+	// Only the differential test performs these optional actions.
+	prepare action // runs before the installation is put into the situation under test
 	start   action // runs during the situation, so it must not wait for a relay or a worker
-	finish  action // optional; runs when messages are being processed again
+	finish  action // runs when messages are being processed again
 }
 
 func (w workload) String() string { return w.name }
+
+// begin returns the action that the workload performs during the situation.
+func (w workload) begin() action {
+	var actions []action
+	if w.start != nil {
+		actions = append(actions, w.start)
+	}
+	for _, m := range w.jobs {
+		actions = append(actions, send(m))
+	}
+	return inOrder(actions...)
+}
+
+func comparableWorkloads() []workload {
+	return slices.DeleteFunc(slices.Clone(workloads), func(w workload) bool { return w.modelOnly })
+}
+
+// rule is a rule for order or limits. A limit of zero means no limit.
+type rule struct {
+	subject           string // see fullSubject
+	ordered, fair     bool
+	atOnce, perSecond int
+}
+
+func (r rule) yaml() string {
+	text := fmt.Sprintf("{subject: %q, ordered: %t, fair: %t", fullSubject(r.subject), r.ordered, r.fair)
+	if r.atOnce > 0 {
+		text += fmt.Sprint(", at_once: ", r.atOnce)
+	}
+	if r.perSecond > 0 {
+		text += fmt.Sprint(", per_second: ", r.perSecond)
+	}
+	return text + "}"
+}
+
+var concurrencyLimit = rule{subject: "limited", atOnce: 2}
 
 var workloads = []workload{
 	{
@@ -26,47 +67,42 @@ var workloads = []workload{
 		prepare: send(messages{subject: "jobs.unclaimed", label: "unclaimed-early", count: 1, want: never}),
 		start:   send(messages{subject: "jobs.unclaimed", label: "unclaimed", count: 2, want: never}),
 	},
+	{name: "SQL handler", jobs: []messages{{subject: "sql", count: 30, want: done}}},
 	{
-		name:  "SQL handler",
-		start: send(messages{subject: "sql", count: 30, want: done}),
-	},
-	{
-		name: "retries",
-		handlers: []string{
-			`{subject: jobs.run.flaky-sql, sql: app.flaky}`,
-			`{subject: jobs.run.flaky-http, http: "ENDPOINT/flaky"}`,
-		},
-		start: inOrder(send(messages{subject: "flaky-sql", count: 3, want: done}), send(messages{subject: "flaky-http", count: 3, want: done})),
+		name:     "retries",
+		handlers: []handler{{subject: "flaky-sql", via: viaSQL, does: flaky}, {subject: "flaky-http", via: viaHTTP, does: flaky}},
+		jobs:     []messages{{subject: "flaky-sql", count: 3, want: done}, {subject: "flaky-http", count: 3, want: done}},
 	},
 	{
 		name:     "a retry that waits in Postgres",
-		handlers: []string{`{subject: jobs.run.postponed, http: "ENDPOINT/postpones-while-broken"}`},
-		start:    inOrder(setBroken("postponed", true), send(messages{subject: "postponed", count: 2, want: done})),
+		handlers: []handler{{subject: "postponed", via: viaHTTP}},
+		start:    setTrouble("postponed", postponed),
+		jobs:     []messages{{subject: "postponed", count: 2, want: done}},
 		finish: inOrder(awaitAll("postponed", "s.status = 'queued' AND s.run_at > now() + interval '1 minute'"),
-			setBroken("postponed", false), commandOn("postponed", "retry")),
+			setTrouble("postponed", ""), commandOn("postponed", "retry")),
 	},
 	{
 		name:     "dead letters and on_dead",
-		handlers: []string{`{subject: jobs.run.doomed, sql: app.fail, max_attempts: 3, on_dead: jobs.run.compensate}`},
-		start:    send(messages{subject: "doomed", count: 3, want: dead}),
+		handlers: []handler{{subject: "doomed", via: viaSQL, does: fails, settings: "max_attempts: 3, on_dead: jobs.run.compensate"}},
+		jobs:     []messages{{subject: "doomed", count: 3, want: dead}},
 		finish:   awaitEffects("compensate", "doomed", 3),
 	},
 	{
 		name:     "redrive",
-		handlers: []string{`{subject: jobs.run.redriven, http: "ENDPOINT/rejects-while-broken"}`},
-		prepare: inOrder(setBroken("redriven", true), send(messages{subject: "redriven", count: 5, want: done}),
+		handlers: []handler{{subject: "redriven", via: viaHTTP}},
+		prepare: inOrder(setTrouble("redriven", rejected), send(messages{subject: "redriven", count: 5, want: done}),
 			awaitAll("redriven", "s.status = 'dead'")),
-		start: inOrder(setBroken("redriven", false), commandOn("redriven", "dead", "redrive")),
+		start: inOrder(setTrouble("redriven", ""), commandOn("redriven", "dead", "redrive")),
 	},
 	{
 		name:     "discard",
-		handlers: []string{`{subject: jobs.run.discarded, sql: app.fail, max_attempts: 1}`},
+		handlers: []handler{{subject: "discarded", via: viaSQL, does: fails, settings: "max_attempts: 1"}},
 		prepare:  inOrder(send(messages{subject: "discarded", count: 2, want: cancelled}), awaitAll("discarded", "s.status = 'dead'")),
 		start:    commandOn("discarded", "dead", "discard", "--yes"),
 	},
 	{
 		name:     "cancel",
-		handlers: []string{`{subject: jobs.run.cancelled, sql: app.fail, give_up_after: 7d}`},
+		handlers: []handler{{subject: "cancelled", via: viaSQL, does: fails, settings: "give_up_after: 7d"}},
 		start: inOrder(
 			send(messages{subject: "cancelled", count: 2, want: cancelled}), commandOn("cancelled", "cancel"),
 			send(messages{subject: "sql", label: "cancelled-delayed", count: 1, delay: time.Hour, want: cancelled}),
@@ -75,7 +111,7 @@ var workloads = []workload{
 	},
 	{
 		name:     "cancel by filter",
-		handlers: []string{`{subject: "jobs.run.filtered.*", sql: app.fail, give_up_after: 7d}`},
+		handlers: []handler{{subject: "filtered.*", via: viaSQL, does: fails, settings: "give_up_after: 7d"}},
 		start: inOrder(
 			send(messages{subject: "filtered.early", count: 20, want: cancelled}),
 			send(messages{subject: "filtered.early", label: "filtered-delayed", count: 2, delay: time.Hour, want: cancelled}),
@@ -92,103 +128,93 @@ var workloads = []workload{
 	},
 	{
 		name:     "a named queue",
-		handlers: []string{`{subject: jobs.bulk, http: "ENDPOINT/ok", queue: bulk}`},
-		start:    send(messages{subject: "jobs.bulk", label: "bulk", count: 9, want: done}),
+		handlers: []handler{{subject: "jobs.bulk", via: viaHTTP, queue: "bulk"}},
+		jobs:     []messages{{subject: "jobs.bulk", label: "bulk", count: 9, want: done}},
 	},
 	{
 		name: "unique keys and debounce",
-		start: inOrder(
-			send(messages{subject: "unique", count: 3, uniqueKey: true, want: anyEnd}),
-			send(messages{subject: "debounced", count: 3, uniqueKey: true, debounce: time.Second, want: anyEnd})),
+		jobs: []messages{
+			{subject: "unique", count: 3, uniqueKey: true, want: anyEnd},
+			{subject: "debounced", count: 3, uniqueKey: true, debounce: time.Second, want: anyEnd},
+		},
 	},
-	{
-		name:  "delayed messages",
-		start: send(messages{subject: "delayed", count: 3, delay: 2 * time.Second, want: done}),
-	},
+	{name: "delayed messages", jobs: []messages{{subject: "delayed", count: 3, delay: 2 * time.Second, want: done}}},
 	{
 		name:     "batch",
-		handlers: []string{`{subject: jobs.run.member, sql: app.fail_first, max_attempts: 6}`},
-		start:    send(messages{subject: "member", count: 5, batch: true, want: anyEnd}),
+		handlers: []handler{{subject: "member", via: viaSQL, does: failsFirstJob, settings: "max_attempts: 6"}},
+		jobs:     []messages{{subject: "member", count: 5, batch: true, want: anyEnd}},
 	},
 	{
 		name: "next steps and declined results",
-		handlers: []string{
-			`{subject: jobs.run.first, exec: COMMAND, then: jobs.run.second}`,
-			`{subject: jobs.run.second, sql: app.decline, then: jobs.run.unreachable, on_declined: jobs.run.third}`,
+		handlers: []handler{
+			{subject: "first", via: viaCommand, settings: "then: jobs.run.second"},
+			{subject: "second", via: viaSQL, does: declines, settings: "then: jobs.run.unreachable, on_declined: jobs.run.third"},
 		},
-		start:  send(messages{subject: "first", count: 3, want: done}),
+		jobs:   []messages{{subject: "first", count: 3, want: done}},
 		finish: awaitEffects("third", "first", 3),
 	},
 	{
 		name:     "answers",
-		handlers: []string{`{subject: jobs.run.asks, http: "ENDPOINT/ok", answers: later, then: jobs.run.answered}`},
-		start:    send(messages{subject: "asks", count: 3, want: done}),
+		handlers: []handler{{subject: "asks", via: viaHTTP, later: true, settings: "then: jobs.run.answered"}},
+		jobs:     []messages{{subject: "asks", count: 3, want: done}},
 		finish: inOrder(awaitAll("asks", "s.waits_for = 'its answer'"),
-			withPrefix("asks", func(prefix string) action { return execute(answerSQL, prefix) }), awaitEffects("answered", "asks", 3)),
+			withPrefix("asks", func(prefix string) action { return execute(answerAllSQL, prefix) }), awaitEffects("answered", "asks", 3)),
 	},
+	{name: "large payloads", jobs: []messages{{subject: "large", count: 2, padding: 1_200_000, want: done}}},
 	{
-		name:  "large payloads",
-		start: send(messages{subject: "large", count: 2, padding: 1_200_000, want: done}),
-	},
-	{
-		name: "schedule",
-		prepare: withPrefix("schedule", func(prefix string) action {
-			return inOrder(execute(everySQL, prefix), await("the relay to plan the next run", `SELECT next_at IS NOT NULL FROM jetbox.repeat`))
-		}),
-		start:  execute(`UPDATE jetbox.repeat SET next_at = now(); SELECT jetbox.announce()`),
+		name:   "schedule",
+		jobs:   []messages{{subject: "periodic", label: "schedule", periodic: true}},
 		finish: awaitEffects("periodic", "schedule", 1),
 	},
+	{name: "a message near the end of the inbox's retention", jobs: []messages{{subject: "old", count: 2, age: 10 * 24 * time.Hour, want: anyEnd}}},
 	{
-		name:  "a message near the end of the inbox's retention",
-		start: send(messages{subject: "old", count: 2, age: 10 * 24 * time.Hour, want: anyEnd}),
+		name:     "concurrency and rate limits",
+		rules:    []rule{concurrencyLimit, {subject: "paced", perSecond: 5, fair: true}},
+		handlers: []handler{{subject: "limited", via: viaHTTP}},
+		jobs:     []messages{{subject: "limited", count: 8, want: done}, {subject: "paced", count: 10, keys: 2, want: done}},
 	},
 	{
-		name: "concurrency and rate limits",
-		rules: []string{
-			fmt.Sprintf(`{subject: jobs.run.limited, at_once: %d}`, concurrencyLimit),
-			`{subject: jobs.run.paced, per_second: 5, fair: true}`,
+		name:     "ordered keys",
+		rules:    []rule{{subject: "ordered.>", ordered: true}},
+		handlers: []handler{{subject: "ordered.flaky", via: viaSQL, does: flaky}, {subject: "ordered.command", via: viaCommand, settings: "timeout: 1h"}},
+		jobs: []messages{
+			{subject: "ordered.sql", count: 30, keys: 3, want: done},
+			{subject: "ordered.flaky", count: 4, keys: 2, want: done},
+			{subject: "ordered.command", count: 16, keys: 2, want: done},
 		},
-		handlers: []string{`{subject: jobs.run.limited, http: "ENDPOINT/limited"}`},
-		start:    inOrder(send(messages{subject: "limited", count: 8, want: done}), send(messages{subject: "paced", count: 10, keys: 2, want: done})),
 	},
 	{
-		name:  "ordered keys",
-		rules: []string{`{subject: "jobs.run.ordered.>", ordered: true}`},
-		handlers: []string{
-			`{subject: jobs.run.ordered.flaky, sql: app.flaky}`,
-			`{subject: jobs.run.ordered.command, exec: COMMAND, timeout: 1h}`,
-		},
-		start: inOrder(
-			send(messages{subject: "ordered.sql", count: 30, keys: 3, want: done}),
-			send(messages{subject: "ordered.flaky", count: 4, keys: 2, want: done}),
-			send(messages{subject: "ordered.command", count: 16, keys: 2, want: done})),
-	},
-	{
-		name:     "HTTP handler",
-		handlers: []string{`{subject: jobs.run.http, http: "ENDPOINT/ok"}`, `{subject: jobs.run.slow, http: "ENDPOINT/slow"}`},
-		start: inOrder(
-			send(messages{subject: "slow", count: 2, want: done}),
-			send(messages{subject: "http", count: 10, want: done}),
+		name: "HTTP handler",
+		// The slow calls are long enough for the worker to list them in jetbox.running.
+		handlers: []handler{{subject: "http", via: viaHTTP}, {subject: "slow", via: viaHTTP, takes: 4 * time.Second}},
+		jobs: []messages{
+			{subject: "slow", count: 2, want: done},
+			{subject: "http", count: 10, want: done},
 			// A steady flow keeps calls in flight without occupying all of the worker's slots.
-			send(messages{subject: "http", label: "http-flow", count: 100, spacing: 50 * time.Millisecond, want: done})),
+			{subject: "http", label: "http-flow", count: 100, spacing: 50 * time.Millisecond, want: done},
+		},
 	},
 	{
 		name:     "command handler",
-		handlers: []string{`{subject: jobs.run.command, exec: COMMAND}`},
-		start:    send(messages{subject: "command", count: 20, want: done}),
+		handlers: []handler{{subject: "command", via: viaCommand}},
+		jobs:     []messages{{subject: "command", count: 20, want: done}},
 	},
+	{name: "a cursor", modelOnly: true, handlers: []handler{{subject: "export", via: viaCommand, does: savesCursor}}},
+	{name: "a job that enqueues the next one", modelOnly: true, handlers: []handler{{subject: "page", via: viaSQL, does: enqueuesPages}}},
+	{
+		name: "handlers that finish their job in their own transaction", modelOnly: true,
+		handlers: []handler{{subject: "pay", via: viaHTTP, does: answers}, {subject: "claim", via: viaHTTP, does: claims}},
+	},
+	{name: "a subscription", modelOnly: true, handlers: []handler{{subject: importedSubject, via: viaSQL}}},
+	{name: "events for other services", modelOnly: true, jobs: []messages{{subject: publishedSubject, count: 3}}},
 }
 
-const (
-	answerSQL = `SELECT jetbox.answer(id, json_build_object('name', name)) FROM app.sent WHERE starts_with(name, $1)`
-	// everySQL creates a schedule that fires only on leap days. The workload makes it due manually, so it runs exactly once.
-	everySQL = `SELECT jetbox.every('leap-day', '0 0 29 2 *', 'jobs.run.periodic', json_build_object('name', $1 || 'run'))`
-)
+const answerAllSQL = `SELECT jetbox.answer(id, json_build_object('name', name)) FROM app.sent WHERE starts_with(name, $1)`
 
-// setBroken returns an action that breaks or fixes the endpoint for a subject.
-func setBroken(subject string, broken bool) action {
+// setTrouble returns an action that makes the calls for a subject end with the given outcome.
+func setTrouble(subject string, result outcome) action {
 	return func(_ context.Context, in *installation) error {
-		in.endpoint.setBroken("jobs.run."+subject, broken)
+		in.endpoint.setTrouble(fullSubject(subject), "", result)
 		return nil
 	}
 }

@@ -1,0 +1,190 @@
+package differential
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+func second(n float64) moment { return moment(n * float64(time.Second)) }
+
+func during(from, to float64) span { return span{second(from), second(to)} }
+
+func runOf(from, to float64, result outcome) run {
+	s := during(from, to)
+	return run{span: s, call: call{process: "up-1", attempt: 1, outcome: result, began: time.Unix(0, int64(s.from)), ended: time.Unix(0, int64(s.to))}}
+}
+
+// addJob adds a job that is sent at second 20, runs once, and is done.
+func (h *history) addJob(from, to float64) *job {
+	name := fmt.Sprint("job-", len(h.jobs))
+	j := &job{
+		id: name, name: name, subject: "jobs.a", key: "x", handler: handler{via: viaHTTP}, sent: second(20), due: second(20), origin: second(20),
+		runs: []run{runOf(from, to, succeeded)}, seen: []sighting{{at: second(60), changed: second(to), status: done}},
+		steps: []call{{subject: thenSubject, hasTenant: true}},
+	}
+	h.jobs = append(h.jobs, j)
+	return j
+}
+
+func (h *history) addEvent(v verb, at float64, r rule) {
+	h.events = append(h.events, event{span: during(at, at), verb: v, filter: filter{subject: "jobs.a"}, rule: r})
+}
+
+// correctHistory has one process, one job that runs from second 25 to second 26, and one look at second 60.
+func correctHistory() (*history, *job) {
+	h := &history{lives: []life{{span: span{0, forever}, name: "up-1", queues: map[string]string{"jobs.a": "default"}}}}
+	j := h.addJob(25, 26)
+	listed := map[string]string{j.id: done}
+	h.looks = []look{{span: during(60, 61), before: listed, after: listed, views: []jobViews{{job: j, sql: done, apiStatus: done, show: "ID is done"}}}}
+	return h, j
+}
+
+// diesWith makes the job a dead letter after one call.
+func diesWith(j *job, result outcome) {
+	j.runs[0].outcome, j.seen[0].status, j.steps[0].subject = result, dead, onDeadSubject
+}
+
+// startsAt delays the job's call.
+func startsAt(j *job, at float64) {
+	j.runs[0], j.seen[0].changed = runOf(at, at+1, succeeded), second(at+1)
+}
+
+func waitsUntilTheEnd(h *history, j *job) {
+	j.runs, j.steps, j.seen, h.looks[0].before[j.id] = nil, nil, []sighting{{at: second(70), status: "sent"}}, "waiting"
+}
+
+// controls maps each kind of violation to a change that makes the correct history show it.
+var controls = map[string]func(*history, *job){
+	"rule 1: a job does not end":     waitsUntilTheEnd,
+	"rule 1: an ending is not final": func(_ *history, j *job) { j.seen = append(j.seen, sighting{at: second(70), status: dead}) },
+	"rule 1: an effect is duplicated": func(_ *history, j *job) {
+		j.handler.via, j.runs = viaSQL, append(j.runs, runOf(27, 27, succeeded))
+	},
+	"rule 1: a job is done although its handler did not finish it": func(_ *history, j *job) { j.runs[0].outcome = failed },
+	"rule 1: a job is cancelled although nobody selected it":       func(_ *history, j *job) { j.seen[0].status = cancelled },
+	"rule 1: a committed answer does not finish its job":           func(_ *history, j *job) { diesWith(j, rejected); j.answers = []answer{{at: second(25)}} },
+	"rule 1: a job runs again after its final answer":              func(_ *history, j *job) { j.answers = []answer{{at: second(21), failure: true}} },
+	"rule 1: the work of a merged job is lost":                     func(_ *history, j *job) { j.runs, j.seen[0].status = nil, merged },
+	"rule 1: a next step is missing":                               func(_ *history, j *job) { j.steps = nil },
+	"rule 1: a next step runs twice":                               func(_ *history, j *job) { j.steps = append(j.steps, j.steps[0]) },
+	"rule 1: a next step does not match the ending":                func(_ *history, j *job) { j.steps = append(j.steps, call{subject: onDeadSubject}) },
+	"rule 1: a next step loses the job's headers":                  func(_ *history, j *job) { j.steps[0].hasTenant = false },
+
+	"rule 2: a job becomes a dead letter without failing": func(_ *history, j *job) { diesWith(j, interrupted) },
+	"rule 2: a job loses an attempt without failing":      func(_ *history, j *job) { j.runs[0].attempt = 2 },
+	"rule 2: a job's failed attempts are forgotten":       func(_ *history, j *job) { j.runs = []run{runOf(21, 22, failed), j.runs[0]} },
+	"rule 2: a job's cursor is lost": func(_ *history, j *job) {
+		j.runs[0].attempt = 2
+		j.handler.does, j.runs = savesCursor, []run{runOf(21, 22, failed), j.runs[0]}
+	},
+
+	"rule 3: a job runs twice at the same time": func(_ *history, j *job) { j.runs = []run{runOf(21, 30, interrupted), j.runs[0]} },
+	"rule 3: a finished call is repeated":       func(_ *history, j *job) { j.runs = append(j.runs, runOf(30, 31, succeeded)) },
+	"rule 3: a command is killed without SIGTERM": func(_ *history, j *job) {
+		j.handler.via, j.runs = viaCommand, []run{runOf(21, 24, interrupted), j.runs[0]}
+	},
+
+	"rule 4: a cancelled job starts":        func(h *history, _ *job) { h.addEvent(cancel, 21, rule{}) },
+	"rule 4: a job starts during its pause": func(h *history, _ *job) { h.addEvent(pause, 21, rule{}) },
+
+	"rule 5: a concurrency limit is exceeded": func(h *history, _ *job) { h.addEvent(setRule, 1, rule{atOnce: 1}); h.addJob(25.5, 26) },
+	"rule 5: an ordered job is overtaken":     func(h *history, _ *job) { h.addEvent(setRule, 1, rule{ordered: true}); h.addJob(23, 24) },
+	"rule 5: a rate limit is exceeded": func(h *history, _ *job) {
+		h.addEvent(setRule, 1, rule{perSecond: 2})
+		for range 6 {
+			h.addJob(25.1, 26)
+		}
+	},
+	"rule 5: a job is not merged into its waiting twin": func(h *history, j *job) { j.messages.uniqueKey, h.addJob(27, 28).messages.uniqueKey = true, true },
+
+	"rule 6: a job that may run does not start": func(_ *history, j *job) { startsAt(j, 32) },
+	"rule 6: a job waits for a saturated process while another one is idle": func(h *history, j *job) {
+		saturate(h, j)
+		h.lives = append(h.lives, life{span: span{0, forever}, name: "up-2", queues: h.lives[0].queues})
+	},
+
+	"rule 7: list omits an unfinished job":                              func(h *history, j *job) { delete(h.looks[0].before, j.id); h.looks[0].views[0].sql = "queued" },
+	"rule 7: SQL does not know a listed job":                            func(h *history, _ *job) { h.looks[0].views[0].sql = "unknown" },
+	"rule 7: list and SQL disagree":                                     func(h *history, _ *job) { h.looks[0].views[0].sql = dead },
+	"rule 7: list and the API disagree":                                 func(h *history, _ *job) { h.looks[0].views[0].apiState = "waiting" },
+	"rule 7: list and show disagree":                                    func(h *history, _ *job) { h.looks[0].views[0].show = "ID is sent" },
+	"rule 7: status and list count different numbers of scheduled jobs": func(h *history, _ *job) { h.looks[0].status.Outbox.Scheduled = 1 },
+	"rule 7: status and list count different numbers of dead letters":   func(h *history, j *job) { h.looks[0].before[j.id] = dead },
+
+	"rule 8: status reports a problem although no job is stuck": func(h *history, _ *job) { h.looks[0].status.Problems = []problem{{}} },
+	"rule 8: status is silent about a dead letter":              func(h *history, j *job) { h.looks[0].before[j.id] = dead },
+	"rule 8: status is silent about a stalled job":              waitsUntilTheEnd,
+	"rule 8: status is silent about a paused job":               func(h *history, j *job) { waitsUntilTheEnd(h, j); h.addEvent(pause, 1, rule{}) },
+	"rule 8: status is silent about a job without a handler":    func(h *history, j *job) { waitsUntilTheEnd(h, j); h.lives[0].queues = nil },
+}
+
+// saturate makes the job wait while other jobs use the whole capacity of the process.
+func saturate(h *history, j *job) {
+	startsAt(j, 40)
+	for range capacity {
+		h.addJob(20, 40).key = ""
+	}
+}
+
+func TestRules_ReportEachKindOfViolation(t *testing.T) {
+	t.Parallel()
+	for kind, corrupt := range controls {
+		h, j := correctHistory()
+		if corrupt(h, j); !shows(check(h), kind) {
+			t.Errorf("the control for %q shows only %q", kind, check(h))
+		}
+	}
+}
+
+func TestRules_AcceptWhatTheSpecificationAllows(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*history, *job){
+		"an undisturbed job": func(*history, *job) {},
+		"a call that is repeated after a kill": func(h *history, j *job) {
+			h.addEvent(kill, 26, rule{})
+			j.runs = append(j.runs, runOf(30, 31, succeeded))
+		},
+		"a wait during a pause": func(h *history, j *job) {
+			h.addEvent(pause, 1, rule{})
+			h.addEvent(resume, 39, rule{})
+			startsAt(j, 40)
+		},
+		"a wait during a failover": func(h *history, j *job) { h.addEvent(kill, 21, rule{}); startsAt(j, 35) },
+		"a wait for capacity":      saturate,
+		"a wait for a concurrency limit": func(h *history, j *job) {
+			h.addEvent(setRule, 1, rule{atOnce: 1})
+			h.addJob(20, 39).key = ""
+			startsAt(j, 40)
+		},
+	} {
+		h, j := correctHistory()
+		if change(h, j); len(check(h)) > 0 {
+			t.Errorf("%s violates %q", name, check(h))
+		}
+	}
+}
+
+// An instruction with the argument secretly is left out of the history, so its consequences look like faults of jetbox. This
+// shows that what the test records from real processes is enough to find them.
+func TestModel_NoticesWhatHappensBehindItsBack(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	const sabotage = `handler subject=a via=http; handler subject=b via=http; handler subject=c via=sql; handler subject=d via=sql;
+		send name=g1 subject=a count=1 delay=1h; cancel subject=a secretly=true;
+		pause subject=b; resume subject=b secretly=true;
+		rule subject=c per-second=2; rule subject=c secretly=true;
+		pause subject=d secretly=true; send name=g2 subject=d count=1;
+		wait seconds=5; send name=g3 subject=b count=1; send name=g4 subject=c count=90; wait seconds=11; resume subject=d secretly=true`
+	found, dir := play(t, binaryUnderTest(t), parseScript(sabotage))
+	for _, want := range []string{"although nobody selected it", "during its pause", "rate limit is exceeded", "does not start"} {
+		if !slices.ContainsFunc(found, func(v violation) bool { return strings.Contains(v.kind, want) }) {
+			t.Fatalf("no violation says %q: %q\nThe logs are in %s", want, found, dir)
+		}
+	}
+	removeLogs(t, dir)
+}

@@ -1,0 +1,93 @@
+package differential
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"os/exec"
+	"slices"
+	"time"
+)
+
+// finish gives stalls the time to show, removes every obstacle, and waits for the jobs to end.
+func (p *performance) finish(ctx context.Context) error {
+	if err := errors.Join(p.awaitEnds(ctx, stallLimit+3*slack, nil), p.look(ctx)); err != nil {
+		return err
+	}
+	p.endpoint.recover()
+	for _, i := range p.remedies() {
+		if err := p.perform(ctx, i); err != nil {
+			return err
+		}
+	}
+	// A command fails if there is no broker yet, so the remedies are repeated until they have all worked.
+	help := func() error {
+		for _, i := range p.remedies() {
+			if err := p.perform(ctx, i); err != nil {
+				return err
+			}
+		}
+		if slices.ContainsFunc(p.endpoint.recorded(), func(c call) bool {
+			return retryAfter[c.outcome] > 0 && p.byID[c.id] != nil && !final(p.byID[c.id].ending())
+		}) {
+			if err := p.run(ctx, "retry", "--all", "--yes"); err != nil && !errors.As(err, new(*exec.ExitError)) {
+				return err
+			}
+		}
+		return p.answer(ctx, false)
+	}
+	if err := errors.Join(p.awaitEnds(ctx, 45*time.Second, help), p.look(ctx)); err != nil {
+		return err
+	}
+	// A graceful shutdown lets any duplicate that is still running finish.
+	return errors.Join(stop(ctx, p.installation), p.sight(ctx))
+}
+
+// remedies returns the instructions that end all pauses and rules, and that leave one kind of process with all handlers.
+func (p *performance) remedies() (s script) {
+	for _, h := range p.handlers {
+		if _, ok := p.queues[fullSubject(h.subject)]; !ok {
+			s = append(s, instruct(editFile, "subject", h.subject, "queue", "default"))
+		}
+	}
+	live := where(p.lives, func(l life) bool { return l.to == forever })
+	if len(s) > 0 || len(live) == 0 || slices.ContainsFunc(live, func(l life) bool { return !maps.Equal(l.queues, p.queues) }) {
+		s = append(append(s, slices.Repeat(script{instruct(stopProcess)}, len(live))...), instruct(startProcess))
+	}
+	for _, verbs := range [][2]verb{{pauseRelay, resumeRelay}, {pauseConsumer, resumeConsumer}, {pause, resume}, {setRule, setRule}} {
+		for _, open := range p.periods(verbs[0], verbs[1]) {
+			if open.possibly.to == forever && (open.verb != setRule || open.rule != rule{}) {
+				s = append(s, instruct(verbs[1], "subject", open.filter.subject, "key", open.filter.key))
+			}
+		}
+	}
+	return s
+}
+
+// awaitEnds waits until every job and every next step has ended, or until the limit. If help is not nil, it is called meanwhile.
+func (p *performance) awaitEnds(ctx context.Context, limit time.Duration, help func() error) error {
+	for end := p.clock.now() + limit; p.clock.now() < end; {
+		if err := errors.Join(p.clock.sleep(ctx, time.Second), p.checkProcesses(), p.sight(ctx)); err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(p.jobs, func(j *job) bool {
+			return !final(j.ending()) && !j.forgotten && (j.subject != publishedSubject || help == nil)
+		}) {
+			if idle, err := p.holds(ctx, stepsEndedSQL, stepSubjects); idle || err != nil {
+				return err
+			}
+		}
+		if help != nil {
+			if err := help(); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// stepsEndedSQL checks that no job on the subjects $1 is unfinished, and that no schedule is due.
+const stepsEndedSQL = `
+SELECT NOT EXISTS (SELECT FROM jetbox.outbox o, jetbox.message_status(o.message_id) s
+		WHERE o.subject = ANY ($1) AND NOT EXISTS (SELECT FROM app.effect e WHERE e.id = o.message_id) AND s.status IN ('queued', 'sent'))
+	AND NOT EXISTS (SELECT FROM jetbox.repeat WHERE next_at <= now())`

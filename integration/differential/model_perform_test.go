@@ -1,0 +1,301 @@
+package differential
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// performance is one run of a script in an installation.
+type performance struct {
+	*installation
+	clock           *clock
+	restartDatabase func(context.Context) error
+	handlers        []handler           // as first declared
+	groups          map[string]messages // by label
+	queues          map[string]string   // the queue of each subject in the file that is being deployed
+	lastData        string              // the data directory of the process that ended last
+	history
+	byID map[string]*job
+}
+
+// perform carries out one instruction, and records it in the history.
+func (p *performance) perform(ctx context.Context, i instruction) error {
+	if err := p.checkProcesses(); err != nil {
+		return err
+	}
+	switch i.verb() {
+	case useNATS, declare:
+		return nil
+	case waitAWhile:
+		return p.clock.sleep(ctx, time.Duration(i.number("seconds"))*time.Second)
+	case takeLook:
+		return p.look(ctx)
+	case sendJobs:
+		return p.send(ctx, i)
+	case answerJobs:
+		return p.answer(ctx, i.has("failure"))
+	case setEndpoint:
+		p.endpoint.setTrouble(fullSubject(i.text("subject")), i.text("key"), outcome(i.text("is")))
+		return nil
+	case editFile:
+		if p.queues[fullSubject(i.text("subject"))] = i.text("queue"); i.text("queue") == "none" {
+			delete(p.queues, fullSubject(i.text("subject")))
+		}
+		return p.writeFile(ctx)
+	}
+	if err := p.sight(ctx); err != nil {
+		return err
+	}
+	e := event{verb: i.verb(), began: time.Now(), filter: filter{key: i.text("key")}}
+	if i.has("subject") {
+		e.filter.subject = fullSubject(i.text("subject"))
+	}
+	if i.has("job") {
+		e.filter.job = jobPrefix + i.text("job")
+	}
+	if i.has("payload") {
+		e.filter.payload = jobPrefix + i.text("payload")
+	}
+	e.from = p.clock.now()
+	err := p.act(ctx, i, &e)
+	e.to = p.clock.now() + tickInterval // the clock is up to one tick behind
+	if !i.has("secretly") {
+		p.events = append(p.events, e)
+	}
+	return err
+}
+
+// jobPrefix begins the name of every job, because the model test has only one round.
+const jobPrefix = "round0/"
+
+// act performs an instruction of an operator, of a deployment or of the world.
+func (p *performance) act(ctx context.Context, i instruction, e *event) error {
+	switch e.verb {
+	case setRule:
+		e.rule = rule{ordered: i.has("ordered"), fair: i.has("fair"), atOnce: i.number("at-once"), perSecond: i.number("per-second")}
+		if e.rule == (rule{}) {
+			return p.exec(ctx, `DELETE FROM jetbox.subject WHERE pattern = $1`, e.filter.subject)
+		}
+		return p.exec(ctx, ruleSQL, e.filter.subject, e.rule.ordered, e.rule.fair, e.rule.atOnce, e.rule.perSecond)
+	case startProcess:
+		return p.start(ctx, i)
+	case stopProcess, kill:
+		return p.endProcess(i.has("newest"), e.verb == kill)
+	case restartPostgres:
+		return p.restartDatabase(ctx)
+	case purge:
+		return p.purge(ctx)
+	case passDays:
+		return p.passDays(ctx)
+	}
+	args, err := p.commandLine(*e)
+	if err != nil {
+		return err
+	}
+	// A command may fail because its job has ended, or because no broker is running. The rules allow for that.
+	if err = p.run(ctx, args...); errors.As(err, new(*exec.ExitError)) && ctx.Err() == nil {
+		e.failed, err = true, nil
+	}
+	return err
+}
+
+const ruleSQL = `
+INSERT INTO jetbox.subject (pattern, ordered, fair, at_once, per_second) VALUES ($1, $2, $3, nullif($4::int, 0), nullif($5::int, 0))
+ON CONFLICT (pattern) DO UPDATE SET ordered = excluded.ordered, fair = excluded.fair, at_once = excluded.at_once, per_second = excluded.per_second`
+
+// commandLine returns the arguments of the jetbox command for an operator's event.
+func (p *performance) commandLine(e event) ([]string, error) {
+	f := e.filter
+	var key []string
+	if f.key != "" {
+		key = []string{"--key", f.key}
+	}
+	switch e.verb {
+	case pauseConsumer, resumeConsumer, pauseRelay, resumeRelay:
+		return strings.Split(string(e.verb), "-"), nil
+	case pause, resume:
+		return append([]string{string(e.verb), "subject", f.subject}, key...), nil
+	}
+	args, ok := map[verb][]string{cancel: {"cancel", "--yes"}, retry: {"retry", "--yes"}, redrive: {"dead", "redrive"}, discard: {"dead", "discard", "--yes"}}[e.verb]
+	switch {
+	case !ok:
+		return nil, fmt.Errorf("unknown instruction %q", e.verb)
+	case f.job != "":
+		j, ok := find(p.jobs, f.selects)
+		if !ok {
+			j = &job{id: "00000000-0000-7000-8000-000000000000"} // it has not been sent yet
+		}
+		return append(args, j.id), nil
+	case f.payload != "":
+		args = append(args, "--payload", "name="+f.payload)
+	case f.subject != "":
+		args = append(args, "--subject", f.subject)
+	}
+	if f == (filter{}) || args[0] == "dead" {
+		args = append(args, "--all")
+	}
+	return append(args, key...), nil
+}
+
+func (p *performance) send(ctx context.Context, i instruction) error {
+	m := messages{
+		label: i.text("name"), subject: i.text("subject"), count: i.number("count"), want: anyEnd, batch: i.has("batch"), uniqueKey: i.has("unique"),
+		periodic: i.has("periodic"), delay: i.duration("delay"), debounce: i.duration("debounce"), longest: i.duration("longest"),
+		age: i.duration("age"), padding: i.number("padding"), keyNames: strings.FieldsFunc(i.text("keys"), func(r rune) bool { return r == ',' }),
+	}
+	if m.periodic {
+		m = messages{label: m.label, subject: m.subject, periodic: true}
+	}
+	p.groups[m.label] = m
+	return send(m)(ctx, p.installation)
+}
+
+// answer answers each job that waits for an answer to its latest call, as the service that received the call would.
+func (p *performance) answer(ctx context.Context, failure bool) error {
+	if err := p.sight(ctx); err != nil {
+		return err
+	}
+	sql := map[bool]string{false: answerSQL, true: finalFailureSQL}[failure]
+	for _, c := range p.endpoint.recorded() {
+		if j := p.byID[c.id]; j == nil || !j.handler.later || final(j.ending()) || c.outcome != succeeded && c.outcome != "" {
+			continue
+		}
+		err := p.exec(ctx, sql+` AND NOT EXISTS (SELECT FROM app.answer WHERE id = $1 AND at > $2)`, c.id, c.began)
+		if refusal, ok := errors.AsType[interface {
+			error
+			SQLState() string
+		}](err); err != nil && (!ok || refusal.SQLState() != "JB002") { // JB002: the job has just ended
+			return err
+		}
+	}
+	return nil
+}
+
+// writeFile writes the configuration for the next processes. Every handler has the same next steps.
+func (p *performance) writeFile(ctx context.Context) error {
+	c := config{sections: p.config.sections}
+	var queues []string
+	for _, h := range p.handlers {
+		queue, ok := p.queues[fullSubject(h.subject)]
+		if !ok {
+			continue
+		}
+		if h.queue = strings.TrimPrefix(queue, "default"); h.queue != "" && !slices.Contains(queues, h.queue+": {}") {
+			queues = append(queues, h.queue+": {}")
+		}
+		if !slices.Contains(stepSubjects, h.subject) {
+			h.settings = fmt.Sprintf("then: %s, on_declined: %s, on_dead: %s", thenSubject, onDeclinedSubject, onDeadSubject)
+		}
+		c.handlers = append(c.handlers, h)
+	}
+	c.worker = fmt.Sprintf("calls: %d, max_attempts: %d, drain_timeout: %v, queues: {%s}", capacity, maxAttempts, drainTimeout, strings.Join(queues, ", "))
+	return configure(c)(ctx, p.installation)
+}
+
+// stepSubjects are the subjects of the jobs that jetbox sends itself.
+var stepSubjects = []string{thenSubject, onDeclinedSubject, onDeadSubject, "jobs.run.last"}
+
+var httpAddress = regexp.MustCompile(`"http_addr":"([^"]+)"`)
+
+// address returns the process's HTTP address, or "" if it has not logged one yet.
+func (u *up) address() (string, error) {
+	log, err := os.ReadFile(u.Log)
+	if match := httpAddress.FindSubmatch(log); match != nil {
+		return string(match[1]), nil
+	}
+	return "", err
+}
+
+// start starts a process, and waits until it serves HTTP. By default it reuses the directory of the process that ended last.
+func (p *performance) start(ctx context.Context, i instruction) error {
+	l := launch{command: "up", withoutFile: i.has("without-file")}
+	if p.external() {
+		l.command = cmp.Or(i.text("only"), "up")
+	}
+	// The program is built from this source, and declares neither streams nor subscriptions.
+	if i.has("go") && *binaryFlag == "" && p.config.sections == "" {
+		l.command = goProgram
+	}
+	if !i.has("empty-directory") {
+		l.data, p.lastData = p.lastData, ""
+	}
+	if err := p.launch(ctx, l); err != nil {
+		return err
+	}
+	u := p.running[len(p.running)-1]
+	err := p.poll(ctx, u.Name+" to start", func() (bool, error) {
+		address, err := u.address()
+		return address != "", err
+	})
+	life := life{span: span{p.clock.now(), forever}, name: u.Name}
+	if !l.withoutFile {
+		life.queues = map[string]string{}
+		if l.command != "relay" {
+			maps.Copy(life.queues, p.queues)
+		}
+	}
+	p.lives = append(p.lives, life)
+	return err
+}
+
+func (p *performance) external() bool {
+	return slices.ContainsFunc(p.variables, func(v string) bool { return strings.HasPrefix(v, "NATS_URL=") })
+}
+
+// endProcess stops or kills the oldest or the newest process, if there is one.
+func (p *performance) endProcess(newest, kill bool) error {
+	if len(p.running) == 0 {
+		return nil
+	}
+	i := 0
+	if newest {
+		i = len(p.running) - 1
+	}
+	p.lives[slices.IndexFunc(p.lives, func(l life) bool { return l.name == p.running[i].Name })].to = p.clock.now()
+	p.lastData = p.running[i].data
+	return p.end(i, kill)
+}
+
+// purge deletes the messages of the work queue on an external server.
+func (p *performance) purge(ctx context.Context) error {
+	if !p.external() {
+		return nil
+	}
+	stream, err := p.jetStream.Stream(ctx, "JOBS")
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return stream.Purge(ctx)
+}
+
+// passDays stops jetbox until the inbox has forgotten the jobs with old IDs, and then starts one process.
+func (p *performance) passDays(ctx context.Context) error {
+	for len(p.running) > 0 {
+		if err := p.endProcess(true, false); err != nil {
+			return err
+		}
+	}
+	if err := p.sight(ctx); err != nil {
+		return err
+	}
+	for _, j := range p.jobs {
+		j.forgotten = j.messages.age > 0
+	}
+	if err := inOrder(ageLedger, ageInbox)(ctx, p.installation); err != nil {
+		return err
+	}
+	return p.start(ctx, instruct(startProcess))
+}

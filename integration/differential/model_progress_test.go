@@ -1,0 +1,226 @@
+package differential
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// stallLimit is how long a job that may run may have to wait.
+const stallLimit = 10 * time.Second
+
+// runsWhenItMay is rule 6.
+func runsWhenItMay(h *history, report reporter) {
+	for _, j := range h.jobs {
+		for t := j.due; j.unfinishedAt(t + stallLimit); t += time.Second {
+			if w := (span{t, t + stallLimit}); stalled(h, j, w) {
+				what := "a job that may run does not start"
+				if slices.ContainsFunc(h.lives, func(l life) bool { return saturated(h, l, w) }) {
+					what = "a job waits for a saturated process while another one is idle"
+				}
+				report(what, j, w)
+				break
+			}
+		}
+	}
+}
+
+// stalled reports whether the job could have run throughout w, and did not.
+func stalled(h *history, j *job, w span) bool {
+	return j.due <= w.from && j.unfinishedAt(w.to) && !j.ranDuring(w) && h.calm(w) && !h.happened(w, j, cancel, redrive, retry) &&
+		!paused(h, j, w) && !waitsForItself(h, j, w) && !waitsForOtherJobs(h, j, w) && !waitsForItsRule(h, j, w) && hasWorker(h, j, w)
+}
+
+// calm reports whether no failover and no recovery overlaps w.
+func (h *history) calm(w span) bool {
+	return !h.crashed(w) && !h.happened(w.widened(slack, 0), nil, startProcess, stopProcess, passDays)
+}
+
+func paused(h *history, j *job, w span) bool {
+	return slices.ContainsFunc(h.periods(pause, resume), func(p period) bool { return p.filter.selects(j) && p.possibly.overlaps(w) }) ||
+		slices.ContainsFunc(slices.Concat(h.periods(pauseConsumer, resumeConsumer), h.periods(pauseRelay, resumeRelay)),
+			func(p period) bool { return p.possibly.widened(0, slack).overlaps(w) })
+}
+
+// waitsForItself reports whether the outcome of the job's last call holds it back.
+func waitsForItself(h *history, j *job, w span) bool {
+	earlier := where(j.runs, func(r run) bool { return r.to < w.from })
+	if len(earlier) == 0 {
+		return false
+	}
+	last := earlier[len(earlier)-1]
+	if last.outcome == postponed {
+		return !slices.ContainsFunc(h.events, func(e event) bool {
+			return e.verb == retry && !e.failed && e.filter.selects(j) && e.from > last.to+slack && e.to < w.from
+		})
+	}
+	_, died := j.sighted(dead)
+	return j.handler.later && (last.outcome == succeeded || last.outcome == declined) && (!died || !h.happened(span{last.to, w.from}, j, redrive))
+}
+
+// waitsForOtherJobs reports whether the job waits for its batch, for its twins, for its key, or for a circuit breaker.
+func waitsForOtherJobs(h *history, j *job, w span) bool {
+	const batchCheck = 10 * time.Second // the manual's limit
+	if slices.ContainsFunc(j.members, func(m *job) bool { return m.mayBeUnfinishedAt(w.from - batchCheck) }) {
+		return true
+	}
+	for _, o := range h.twins(j) {
+		if o != j && o.sent < w.to && (o.due > w.from || o.sent < j.sent && o.mayBeUnfinishedAt(w.from)) {
+			return true
+		}
+	}
+	// A worker runs the jobs of one key one after another.
+	if j.key != "" && slices.ContainsFunc(h.jobs, func(o *job) bool { return o.key == j.key && o.ranDuring(w) }) {
+		return true
+	}
+	busyKeys := map[string]bool{}
+	for _, r := range h.runsOf(j.subject) {
+		if r.outcome == busy && r.widened(0, 2*retryAfter[busy]).overlaps(w) {
+			busyKeys[r.key] = true
+		}
+	}
+	return busyKeys[j.key] || busyKeys[""] || len(busyKeys) > 1 || h.breakerMayOpen(j.subject)
+}
+
+// waitsForItsRule reports whether another job used the rate, the place or the turn that the job needs.
+func waitsForItsRule(h *history, j *job, w span) bool {
+	for _, p := range h.periods(setRule, setRule) {
+		if r := p.rule; p.filter.selects(j) && p.possibly.widened(0, 2*time.Second).overlaps(w) {
+			for _, o := range h.jobs {
+				if o == j || o.subject != j.subject || o.sent > w.to || !o.mayBeUnfinishedAt(w.from) && !o.ranDuring(w) {
+					continue
+				}
+				_, died := o.sighted(dead)
+				started, sameKey := o.ranDuring(w) || o.failsUnseen(), o.key == j.key
+				// A job keeps its place while it waits for a retry or for its answer.
+				holds := started || !died && o.ranDuring(span{0, w.to})
+				if r.perSecond > 0 && started || (r.atOnce > 0 || r.fair && sameKey) && holds || r.ordered && sameKey && (o.sent <= j.due || holds || died) {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// hasWorker reports whether a process with a handler for the job had free capacity throughout w.
+func hasWorker(h *history, j *job, w span) bool {
+	live := where(h.lives, func(l life) bool { return l.overlaps(w) })
+	able := where(live, func(l life) bool { _, ok := l.queues[j.subject]; return ok && l.covers(w) })
+	idle := where(able, func(l life) bool { return !saturated(h, l, w) })
+	if j.subject == importedSubject && slices.ContainsFunc(live, func(l life) bool { return l.queues == nil }) {
+		return false // a leader without the file does not know the subscription
+	}
+	// An idle process must take over calls from a saturated one, if both have the same configuration.
+	same := !slices.ContainsFunc(live, func(l life) bool { return len(l.queues) > 0 && len(able) > 0 && !maps.Equal(l.queues, able[0].queues) })
+	return len(idle) > 0 && (same && j.handler.via != viaSQL || !slices.ContainsFunc(live, func(l life) bool { return saturated(h, l, w) }))
+}
+
+// saturated reports whether a process made as many concurrent calls as it can at some time during w.
+func saturated(h *history, l life, w span) bool {
+	var runs []run
+	for _, j := range h.jobs {
+		runs = append(runs, where(j.runs, func(r run) bool { return r.process == l.name && r.overlaps(w) })...)
+	}
+	// On a slow machine, short calls may never all be visible at once.
+	return len(runs) >= 2*capacity || slices.ContainsFunc(runs, func(r run) bool {
+		return len(where(runs, func(o run) bool { return o.widened(0, tickInterval).covers(span{r.from, r.from}) })) >= capacity
+	})
+}
+
+// viewsAgree is rule 7.
+func viewsAgree(h *history, report reporter) {
+	for _, l := range h.looks {
+		for _, v := range l.views {
+			if what := disagreement(h, l, v); what != "" {
+				report(what, v.job, "at", l.from, "list:", l.before[v.job.id], "SQL:", v.sql, "API:", v.apiStatus, v.apiState, "show:", v.show)
+			}
+		}
+		states, deadLetters := slices.Collect(maps.Values(l.before)), 0
+		for _, consumer := range l.status.Inbox {
+			deadLetters += consumer.DeadLetters
+		}
+		if listed := len(where(states, func(s string) bool { return s == dead })); maps.Equal(l.before, l.after) && listed != deadLetters {
+			report("status and list count different numbers of dead letters", nil, deadLetters, listed, "at", l.from)
+		}
+		if listed := len(where(states, func(s string) bool { return s == "scheduled" })); maps.Equal(l.before, l.after) && listed != l.status.Outbox.Scheduled {
+			report("status and list count different numbers of scheduled jobs", nil, l.status.Outbox.Scheduled, listed, "at", l.from)
+		}
+	}
+}
+
+// disagreement compares the views of one job, unless its state may have changed while they were read.
+func disagreement(h *history, l look, v jobViews) string {
+	j, state, recently := v.job, l.before[v.job.id], l.widened(slack, slack)
+	inCall := slices.ContainsFunc(j.runs, func(r run) bool { return r.covers(l.widened(2*slack, slack)) })
+	if state != l.after[j.id] || j.origin > l.from || j.ranDuring(recently) && !inCall || !final(v.sql) && (j.failsUnseen() || !h.calm(l.span)) {
+		return ""
+	}
+	word := strings.Fields(v.show + " - - -")[2]
+	switch {
+	case state == "" && (!final(v.sql) || v.sql == dead):
+		return "list omits an unfinished job"
+	case state == "":
+		return "" // list need not find a job that has ended
+	case v.sql == "unknown":
+		return "SQL does not know a listed job"
+	case j.subject == publishedSubject:
+		if before := (span{l.from - stallLimit, l.from}); state == "waiting" && j.due < before.from && h.calm(before) && !paused(h, j, before) && len(where(h.lives, func(l life) bool { return l.covers(before) })) > 0 {
+			return "an event that was published for other services is listed as waiting"
+		}
+	case (final(state) || final(v.sql)) && state != v.sql:
+		return "list and SQL disagree"
+	case v.apiStatus != "" && (final(state) || final(v.apiStatus)) && v.apiStatus != state, v.apiState != "" && v.apiState != state:
+		return "list and the API disagree"
+	case inCall && !final(state) && state != "running" && !h.crashed(span{j.sent, l.to}):
+		return "a running job is not listed as running"
+	case v.show != "" && strings.TrimRight(word, ".,:") != state:
+		return "list and show disagree"
+	case v.show != "" && state == dead && j.count(rejected) > 0 && j.runs[len(j.runs)-1].outcome == rejected && len(j.answers) == 0 && !strings.Contains(v.show, explanation):
+		return "show omits the handler's explanation"
+	}
+	return ""
+}
+
+// statusReportsStuckJobs is rule 8.
+func statusReportsStuckJobs(h *history, report reporter) {
+	for _, l := range h.looks {
+		before := span{l.from - stallLimit - slack, l.to}
+		if len(l.status.Problems) > 0 {
+			if allWell(h, l) {
+				report("status reports a problem although no job is stuck", nil, l.status.Problems, "at", l.from)
+			}
+			continue
+		}
+		for _, j := range h.jobs {
+			waited := j.subject != publishedSubject && j.due < before.from && j.origin < before.from && j.unfinishedAt(l.to) && !j.ranDuring(before) && h.calm(before)
+			switch {
+			case l.before[j.id] == dead && l.after[j.id] == dead:
+				report("status is silent about a dead letter", j, "at", l.from)
+			case !waited:
+			case slices.ContainsFunc(h.periods(pause, resume), func(p period) bool { return p.filter.selects(j) && p.certainly.covers(before) }):
+				report("status is silent about a paused job", j, "at", l.from)
+			case len(j.runs) == 0 && j.members == nil && !slices.ContainsFunc(h.lives, func(l life) bool { _, ok := l.queues[j.subject]; return ok && l.overlaps(before) }):
+				report("status is silent about a job without a handler", j, "at", l.from)
+			case stalled(h, j, before):
+				report("status is silent about a stalled job", j, "at", l.from)
+			}
+		}
+	}
+}
+
+// allWell reports whether nothing could justify a problem: every job has ended well, nothing is paused, and every process
+// has been running with the same handlers for a while.
+func allWell(h *history, l look) bool {
+	before := span{l.from - stallLimit, l.to}
+	for _, state := range slices.Concat(slices.Collect(maps.Values(l.before)), slices.Collect(maps.Values(l.after))) {
+		if state == dead || !final(state) && state != "published" {
+			return false
+		}
+	}
+	pauses := slices.Concat(h.periods(pause, resume), h.periods(pauseConsumer, resumeConsumer), h.periods(pauseRelay, resumeRelay))
+	live := where(h.lives, func(l life) bool { return l.overlaps(before) })
+	return h.calm(before) && !slices.ContainsFunc(pauses, func(p period) bool { return p.possibly.overlaps(before) }) &&
+		len(live) > 0 && len(live[0].queues) > 0 && !slices.ContainsFunc(live, func(l life) bool { return !maps.Equal(l.queues, live[0].queues) })
+}

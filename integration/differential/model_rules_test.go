@@ -1,0 +1,288 @@
+package differential
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	// slack is how long an operator's action may take to reach a handler, and how late the endpoint may notice a call's end.
+	slack = 2 * time.Second
+	// recovery is how long after a crash jetbox may still be electing a leader and waiting for ack_wait.
+	recovery = 6 * time.Second
+	// The model test's jetbox.yaml has these settings.
+	maxAttempts  = 3
+	capacity     = 4 // concurrent calls per process and queue
+	drainTimeout = 3 * time.Second
+)
+
+// violation is a way in which a history breaks the specification.
+type violation struct {
+	kind    string // the rule's number, and a fixed description
+	example string
+}
+
+// reporter records a violation of a rule. The job may be nil.
+type reporter func(what string, j *job, details ...any)
+
+// specification lists the rules. README.md states them in prose.
+var specification = []func(*history, reporter){
+	endsOnceAndFinally, failsOnlyThroughItsHandler, neverRunsTwice, staysCancelledOrPaused,
+	obeysOrderAndLimits, runsWhenItMay, viewsAgree, statusReportsStuckJobs,
+}
+
+// check returns one violation of each kind that the history has.
+func check(h *history) (found []violation) {
+	for i, rule := range specification {
+		rule(h, func(what string, j *job, details ...any) {
+			v := violation{kind: fmt.Sprintf("rule %d: %s", i+1, what), example: fmt.Sprint(details)}
+			if !shows(found, v.kind) && (j == nil || !j.expired()) {
+				if j != nil {
+					v.example += "\n" + j.describe()
+				}
+				found = append(found, v)
+			}
+		})
+	}
+	return found
+}
+
+// endsOnceAndFinally is rule 1.
+func endsOnceAndFinally(h *history, report reporter) {
+	for _, j := range h.jobs {
+		if j.subject == publishedSubject {
+			continue
+		}
+		for i := 1; i < len(j.seen); i++ {
+			was, is := j.seen[i-1], j.seen[i]
+			if final(was.status) && is.status != was.status && (was.status != dead || !h.happened(span{was.at, is.at}.widened(slack, 0), j, redrive, discard, cancel)) {
+				report("an ending is not final", j, was.status, "became", is.status)
+			}
+		}
+		if what := wrongEnding(h, j); what != "" {
+			report(what, j)
+		} else if what := wrongNextStep(h, j); what != "" {
+			report(what, j)
+		}
+	}
+}
+
+// wrongEnding compares a job's ending with what its handler, the application and the operator did.
+func wrongEnding(h *history, j *job) string {
+	ending, life := j.ending(), span{j.origin, forever}
+	completed := j.count(succeeded, declined) > 0 && !j.handler.later
+	answered := slices.ContainsFunc(j.answers, func(a answer) bool { return !a.failure })
+	switch {
+	case !final(ending):
+		return "a job does not end"
+	case answered && ending != done && !j.answers[0].failure:
+		return "a committed answer does not finish its job"
+	case j.handler.via == viaSQL && j.count(succeeded, declined) > 1:
+		return "an effect is duplicated"
+	case j.handler.via == viaSQL && completed && ending != done:
+		return "a job whose effect is committed is not done"
+	case ending == done && !completed && !answered:
+		return "a job is done although its handler did not finish it"
+	case ending == cancelled && !slices.ContainsFunc(h.twins(j), func(o *job) bool { return h.happened(span{min(o.sent, life.from), forever}, o, cancel, discard) }):
+		return "a job is cancelled although nobody selected it"
+	case ending == merged && workIsLost(h, j):
+		return "the work of a merged job is lost"
+	}
+	for _, a := range j.answers {
+		if again, ok := find(j.runs, func(r run) bool { return r.from > a.at+slack }); ok && !h.happened(span{a.at, again.from}, j, redrive) && !h.crashed(span{j.sent, again.from}) {
+			return "a job runs again after its final answer"
+		}
+	}
+	return ""
+}
+
+// workIsLost reports whether nothing ran in the place of a merged job, although nobody cancelled that work.
+func workIsLost(h *history, j *job) bool {
+	twins := h.twins(j)
+	if j != twins[len(twins)-1] {
+		return false // the run that covers the newest job covers the older ones too
+	}
+	for _, o := range twins {
+		replaced := o != j && j.messages.longest > 0 && o.messages.longest > 0
+		for _, e := range h.events {
+			if e.verb == cancel && e.filter.selects(o) && (e.filter.payload == "" || !replaced || e.from < j.sent+slack) {
+				return false
+			}
+		}
+		if _, died := o.sighted(dead); died || o.failsUnseen() || len(o.answers) > 0 || o.ranDuring(span{j.sent - slack, forever}) {
+			return false
+		}
+	}
+	return true
+}
+
+// The subjects of the next steps of every handler.
+const (
+	thenSubject       = "jobs.run.then"
+	onDeclinedSubject = "jobs.run.on-declined"
+	onDeadSubject     = "jobs.run.on-dead"
+)
+
+// wrongNextStep compares the next steps that ran with the job's ending.
+func wrongNextStep(h *history, j *job) string {
+	if j.members != nil || slices.ContainsFunc(h.twins(j), func(o *job) bool { return o.messages.longest > 0 }) {
+		return "" // a batch's final job has no steps, and a debounced job passes on the name of another job
+	}
+	_, died := j.sighted(dead)
+	wasDeclined := j.handler.does == declines && len(j.answers) == 0
+	life := span{j.sent, forever}
+	for subject, want := range map[string]bool{thenSubject: j.ending() == done && !wasDeclined, onDeclinedSubject: j.ending() == done && wasDeclined, onDeadSubject: died} {
+		steps := where(j.steps, func(c call) bool { return c.subject == subject })
+		switch {
+		case len(steps) > 1:
+			return "a next step runs twice"
+		case len(steps) == 1 && !want && (subject != onDeadSubject || !h.happened(life, j, redrive, discard, cancel) || j.count(failed, postponed, rejected) == 0 && !j.failsUnseen()):
+			return "a next step does not match the ending"
+		case len(steps) == 0 && want && !h.happened(life, &job{subject: subject, key: j.key, name: j.name}, cancel) && (subject != onDeadSubject || diedOfItsOwn(j)):
+			return "a next step is missing"
+		}
+	}
+	if slices.ContainsFunc(j.steps, func(c call) bool { return !c.hasTenant }) {
+		return "a next step loses the job's headers"
+	}
+	return ""
+}
+
+// diedOfItsOwn reports whether the job's own failures justify a dead letter.
+func diedOfItsOwn(j *job) bool {
+	return j.count(rejected) > 0 || j.count(failed, postponed) >= maxAttempts || j.failsUnseen() && j.handler.does != flaky ||
+		slices.ContainsFunc(j.answers, func(a answer) bool { return a.failure })
+}
+
+// failsOnlyThroughItsHandler is rule 2.
+func failsOnlyThroughItsHandler(h *history, report reporter) {
+	for _, j := range h.jobs {
+		if s, died := j.sighted(dead); died && !diedOfItsOwn(j) && !h.crashed(span{j.sent, s.changed}) {
+			report("a job becomes a dead letter without failing", j, s.reason)
+		}
+		// A failure may go uncounted if its process was stopping, or if a circuit breaker was open.
+		failures, counted := 0, 0
+		for _, r := range j.runs {
+			if life := (span{j.sent, r.from}); j.failsUnseen() || len(j.answers) > 0 || h.crashed(life) || h.happened(life, j, redrive) {
+				break
+			}
+			switch {
+			case r.attempt > failures+1:
+				report("a job loses an attempt without failing", j)
+			case r.attempt < counted+1 && !h.breakerMayOpen(j.subject):
+				report("a job's failed attempts are forgotten", j)
+			case counted > 0 && j.handler.does == savesCursor && r.cursor == "":
+				report("a job's cursor is lost", j)
+			}
+			if r.outcome == failed || r.outcome == postponed || r.outcome == rejected {
+				if failures++; !h.happened(r.span, nil, stopProcess, passDays) {
+					counted++
+				}
+			}
+		}
+	}
+}
+
+// neverRunsTwice is rule 3.
+func neverRunsTwice(h *history, report reporter) {
+	for _, j := range h.jobs {
+		for i, r := range j.runs {
+			if r.outcome == interrupted && j.handler.via == viaCommand && !strings.HasPrefix(r.process, goProgram) && !r.terminated && r.to-r.from > slack && !h.crashed(r.span) {
+				report("a command is killed without SIGTERM", j)
+			}
+			if i+1 == len(j.runs) || h.crashed(span{r.from, j.runs[i+1].from}) {
+				continue
+			}
+			next := j.runs[i+1]
+			// A worker whose drain timeout expires may no longer read a response that has just been sent.
+			abandoned := slices.ContainsFunc(h.events, func(e event) bool {
+				return (e.verb == stopProcess || e.verb == passDays) && e.overlaps(span{r.to, r.to}) && r.ended.Sub(e.began) > drainTimeout/3
+			})
+			switch {
+			case next.from < r.to-slack/4:
+				report("a job runs twice at the same time", j)
+			case (r.outcome == succeeded || r.outcome == declined) && !abandoned && !h.happened(span{r.from, next.from}, j, redrive):
+				report("a finished call is repeated", j)
+			}
+		}
+	}
+}
+
+// staysCancelledOrPaused is rule 4.
+func staysCancelledOrPaused(h *history, report reporter) {
+	for _, j := range h.jobs {
+		for _, r := range j.runs {
+			for _, e := range h.events {
+				// Rule 1 checks a cancellation by the payload of a job that may be merged.
+				if e.verb == cancel && !e.failed && e.filter.selects(j) && (e.filter.payload == "" || !j.messages.uniqueKey) &&
+					j.origin < e.from && r.from > e.to+slack && !h.happened(span{e.from, r.from}, nil, redrive) {
+					report("a cancelled job starts", j, "cancelled at", e.to)
+				}
+			}
+			for _, p := range h.periods(pause, resume) {
+				if p.filter.selects(j) && p.certainly.widened(-slack, -tickInterval).covers(span{r.from, r.from}) {
+					report("a job starts during its pause", j, "paused at", p.to)
+				}
+			}
+		}
+	}
+}
+
+// obeysOrderAndLimits is rule 5.
+func obeysOrderAndLimits(h *history, report reporter) {
+	for _, p := range h.periods(setRule, setRule) {
+		inForce := p.certainly.widened(-2*time.Second-slack, -tickInterval) // a rule takes effect within two seconds
+		runs := where(h.runsOf(p.filter.subject), func(r run) bool { return inForce.covers(span{r.from, r.from}) })
+		for i, r := range runs {
+			running := where(runs[:i+1], func(o run) bool { return o.outcome != interrupted && o.ended.After(r.began) && !h.crashed(o.span) })
+			if p.rule.atOnce > 0 && len(running) > p.rule.atOnce && !h.happened(r.widened(r.from-running[0].from+slack, 0), nil, cancel) && !h.answeredDuring(running) {
+				report("a concurrency limit is exceeded", nil, len(running), "calls at", r.from)
+			}
+			for n, later := range runs[i:] {
+				// A window may have its share, plus one second's worth. The calls may reach the endpoint late and bunched.
+				window := later.began.Sub(r.began) + time.Second + slack/2 + r.lag
+				if p.rule.perSecond > 0 && float64(n) > float64(p.rule.perSecond)*window.Seconds() {
+					report("a rate limit is exceeded", nil, n+1, "calls from", r.from, "to", later.from)
+				}
+			}
+		}
+		if j := overtaken(h, p.filter.subject, inForce); p.rule.ordered && j != nil {
+			report("an ordered job is overtaken", j)
+		}
+	}
+	for _, j := range h.jobs {
+		twins := h.twins(j)
+		for _, o := range twins[:slices.Index(twins, j)] {
+			if len(j.runs) > 0 && len(o.runs) > 0 && o.messages.delay == j.messages.delay && !o.failsUnseen() &&
+				min(o.runs[0].from, j.runs[0].from) > j.sent+slack && !h.crashed(span{o.sent, j.runs[0].from}) && !h.happened(span{o.sent, forever}, nil, redrive) {
+				report("a job is not merged into its waiting twin", j, o.name)
+			}
+		}
+	}
+}
+
+// answeredDuring reports whether an answer ended the job of one of the calls, which frees its place while the call continues.
+func (h *history) answeredDuring(runs []run) bool {
+	return slices.ContainsFunc(h.jobs, func(j *job) bool {
+		return len(j.answers) > 0 && slices.ContainsFunc(runs, func(r run) bool { return r.id == j.id })
+	})
+}
+
+// overtaken returns a job that was sent during s, and that started after a later job of its key.
+func overtaken(h *history, subject string, s span) *job {
+	jobs := where(h.jobs, func(j *job) bool {
+		return j.subject == subject && j.key != "" && j.sent > s.from && j.due == j.sent && !j.messages.uniqueKey && len(j.runs) > 0
+	})
+	for i, j := range jobs {
+		last := j.runs[len(j.runs)-1]
+		for _, later := range jobs[i+1:] {
+			if both := (span{later.runs[0].from, last.from}); later.key == j.key && later.runs[0].began.Before(last.began) && last.from < s.to &&
+				!h.crashed(both) && !h.happened(both.widened(slack, 0), j, cancel) {
+				return j
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,105 @@
+package differential
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// script is a scenario of the model test. Every instruction is valid in every state, so any of them can be left out.
+type script []instruction
+
+// instruction is a verb, followed by arguments of the form name=value.
+type instruction string
+
+type verb string
+
+const (
+	useNATS     verb = "use-external-nats"
+	declare     verb = "handler" // part of the first configuration, wherever it appears
+	sendJobs    verb = "send"
+	waitAWhile  verb = "wait"
+	takeLook    verb = "look"
+	setEndpoint verb = "endpoint"
+	answerJobs  verb = "answer"
+
+	cancel         verb = "cancel"
+	retry          verb = "retry"
+	redrive        verb = "redrive"
+	discard        verb = "discard"
+	pause          verb = "pause"
+	resume         verb = "resume"
+	pauseConsumer  verb = "pause-consumer"
+	resumeConsumer verb = "resume-consumer"
+	pauseRelay     verb = "pause-relay"
+	resumeRelay    verb = "resume-relay"
+	setRule        verb = "rule"
+
+	editFile     verb = "configure" // applies to the processes that start later
+	startProcess verb = "start"
+	stopProcess  verb = "stop"
+
+	kill            verb = "kill"
+	restartPostgres verb = "restart-postgres"
+	purge           verb = "purge-stream"
+	passDays        verb = "days-pass"
+	freeze          verb = "freeze" // not an instruction: the clock reports it
+)
+
+// instruct builds an instruction from a verb and pairs of names and values. It leaves out zero values.
+func instruct(v verb, pairs ...any) instruction {
+	text := string(v)
+	for pair := range slices.Chunk(pairs, 2) {
+		if value := fmt.Sprint(pair[1]); !slices.Contains([]string{"", "0", "0s", "false"}, value) {
+			text += fmt.Sprintf(" %s=%s", pair[0], value)
+		}
+	}
+	return instruction(text)
+}
+
+func (i instruction) verb() verb {
+	word, _, _ := strings.Cut(string(i), " ")
+	return verb(word)
+}
+
+func (i instruction) text(name string) string {
+	_, rest, _ := strings.Cut(string(i), " "+name+"=")
+	value, _, _ := strings.Cut(rest, " ")
+	return value
+}
+
+func (i instruction) has(name string) bool { return i.text(name) != "" }
+
+// number and duration return zero for a missing argument.
+func (i instruction) number(name string) int {
+	n, _ := strconv.Atoi(i.text(name))
+	return n
+}
+
+func (i instruction) duration(name string) time.Duration {
+	d, _ := time.ParseDuration(i.text(name))
+	return d
+}
+
+func (s script) String() string { return s.join("; ") }
+
+func (s script) join(separator string) string {
+	var texts []string
+	for _, i := range s {
+		texts = append(texts, string(i))
+	}
+	return strings.Join(texts, separator)
+}
+
+func parseScript(text string) (s script) {
+	for part := range strings.SplitSeq(text, ";") {
+		s = append(s, instruction(strings.TrimSpace(part)))
+	}
+	return s
+}
+
+func (s script) with(v verb) script {
+	return where(s, func(i instruction) bool { return i.verb() == v })
+}

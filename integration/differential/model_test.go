@@ -1,0 +1,261 @@
+package differential
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+var (
+	replayFlag  = flag.String("replay", "", "run this script of the model test instead of a seed")
+	shrinkLimit = flag.Duration("shrink", 4*time.Minute, "how long the model test may try to shorten a failing script")
+	shrinkKind  = flag.String("violation", "", "shrink for the violation that contains this text, instead of the first one")
+)
+
+// modelSeeds run by default. They were chosen because they are short, and together use nearly every instruction and feature.
+var modelSeeds = []uint64{1030, 1045, 1074, 1081, 1084, 1108, 1109, 1156}
+
+// knownViolations lists the faults of jetbox that the default seeds are known to show. The test fails on any other violation,
+// and also when a listed one no longer occurs.
+var knownViolations = map[uint64][]string{}
+
+func TestModel_HistoriesObeyTheRules(t *testing.T) {
+	testenv.Slow(t)
+	binary := binaryUnderTest(t)
+	if *replayFlag != "" {
+		judge(t, binary, parseScript(*replayFlag), nil)
+		return
+	}
+	concurrently(requestedSeeds(modelSeeds), func(seed uint64) {
+		var known []string
+		if *binaryFlag == "" {
+			known = knownViolations[seed]
+		}
+		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { judge(t, binary, generate(seed), known) })
+	})
+}
+
+// judge runs a script, and fails the test unless it shows exactly the known violations.
+func judge(t *testing.T, binary string, s script, known []string) {
+	found, dir := play(t, binary, s)
+	for _, kind := range known {
+		if !shows(found, kind) {
+			t.Errorf("%q no longer occurs: remove it from knownViolations", kind)
+		}
+	}
+	found = where(found, func(v violation) bool { return !slices.Contains(known, v.kind) })
+	if len(found) == 0 {
+		removeLogs(t, dir)
+		return
+	}
+	for _, v := range found {
+		t.Errorf("%s violates %s\n%s", t.Name(), v.kind, v.example)
+	}
+	t.Logf("The logs and the timeline are in %s. The script was:\n  %s", dir, s.join("\n  "))
+	target, _ := find(found, func(v violation) bool { return strings.Contains(v.kind, *shrinkKind) })
+	deadline := time.Now().Add(*shrinkLimit)
+	s = shrink(s, func(candidate script) bool {
+		if target.kind == "" || time.Now().After(deadline) {
+			return false
+		}
+		var again []violation
+		t.Run("shrink", func(t *testing.T) {
+			var dir string
+			again, dir = play(t, binary, candidate)
+			removeLogs(t, dir)
+		})
+		return shows(again, target.kind)
+	})
+	t.Logf("To repeat %q, run:\ngo test ./integration/differential -run TestModel_Histories -jetbox='%s' -shrink 0 -replay '%s'", target.kind, *binaryFlag, s)
+}
+
+func shows(found []violation, kind string) bool {
+	return slices.ContainsFunc(found, func(v violation) bool { return v.kind == kind })
+}
+
+func removeLogs(t *testing.T, dir string) {
+	if err := os.RemoveAll(dir); err != nil {
+		t.Error(err)
+	}
+}
+
+// shrink returns a part of s that still fails. It tries to leave out ever smaller pieces, several at a time because each
+// trial mostly waits.
+func shrink(s script, fails func(script) bool) script {
+	without := func(starts []int, size int) (rest script) {
+		for i, instruction := range s {
+			if !slices.Contains(starts, i/size*size) {
+				rest = append(rest, instruction)
+			}
+		}
+		return rest
+	}
+	for size := max(1, len(s)/6); ; {
+		var starts, needless []int
+		for i := 0; i < len(s); i += size {
+			starts = append(starts, i)
+		}
+		var mu sync.Mutex
+		concurrently(starts, func(start int) {
+			if fails(without([]int{start}, size)) {
+				mu.Lock()
+				defer mu.Unlock()
+				needless = append(needless, start)
+			}
+		})
+		slices.Sort(needless)
+		// Two pieces may each be needless only because of the other.
+		all := len(needless)
+		for len(needless) > 1 && !fails(without(needless, size)) {
+			needless = needless[:len(needless)/2]
+		}
+		if s = without(needless, size); size == 1 && len(needless) == all {
+			return s
+		}
+		size = max(1, size/2)
+	}
+}
+
+// play runs a script in a new installation, and checks its history. It also returns the directory with the logs.
+func play(t *testing.T, binary string, s script) ([]violation, string) {
+	dir, err := os.MkdirTemp("", "jetbox-model-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := newPerformance(t, binary, dir, s)
+	ctx, cancel := context.WithCancel(t.Context())
+	var ticking sync.WaitGroup
+	defer func() { cancel(); ticking.Wait() }()
+	ticking.Go(func() { p.clock.run(ctx, func(ctx context.Context) error { return p.exec(ctx, probeSQL) }) })
+
+	var timeline strings.Builder
+	limited := func(name string, do func(context.Context) error) error {
+		ctx, cancel := context.WithTimeoutCause(ctx, 3**stepLimit, fmt.Errorf("timed out after %v", 3**stepLimit))
+		defer cancel()
+		fmt.Fprintf(&timeline, "%s %5.1fs %s\n", time.Now().UTC().Format("15:04:05.000"), p.clock.now().Seconds(), name)
+		if err := do(ctx); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		return nil
+	}
+	err = limited("install", func(ctx context.Context) error { return p.install(ctx, s) })
+	for _, i := range s {
+		if err == nil {
+			err = limited(string(i), func(ctx context.Context) error { return p.perform(ctx, i) })
+		}
+	}
+	if err == nil {
+		err = limited("finish", p.finish)
+	}
+	var h *history
+	if err == nil {
+		h, err = p.complete(ctx)
+	}
+	for _, e := range p.events {
+		fmt.Fprintf(&timeline, "%v %s %v failed: %t\n", e.span, e.verb, e.filter, e.failed)
+	}
+	for _, j := range p.jobs {
+		fmt.Fprintln(&timeline, j.describe())
+	}
+	if err = errors.Join(err, stop(ctx, p.installation), os.WriteFile(p.path("timeline.txt"), []byte(timeline.String()), 0o600)); err != nil {
+		return []violation{{"a step fails", err.Error()}}, dir
+	}
+	return check(h), dir
+}
+
+// newPerformance creates an installation with the servers that the script needs.
+func newPerformance(t *testing.T, binary, dir string, s script) *performance {
+	p := &performance{clock: newClock(), groups: map[string]messages{}, queues: map[string]string{}, byID: map[string]*job{}}
+	if len(s.with(restartPostgres)) == 0 {
+		p.installation = newInstallation(t, binary, dir, testenv.EmptyDatabase(t), false)
+	} else {
+		data := t.TempDir()
+		server := testenv.OwnPostgres(t, data)
+		db, err := pgx.ParseConfig(server.URL())
+		if err != nil {
+			t.Fatal(err)
+		}
+		p.installation = newInstallation(t, binary, dir, db, false)
+		p.restartDatabase = func(ctx context.Context) error {
+			if err := server.Stop(); err != nil {
+				return err
+			}
+			server = testenv.OwnPostgres(t, data) // it keeps its port
+			p.db.Reset()
+			return nil
+		}
+	}
+	if external := len(s.with(useNATS)) > 0; external || strings.Contains(s.String(), importedSubject) {
+		url := testenv.OwnNATS(t).URL()
+		var err error
+		if p.jetStream, err = jetstream.New(testenv.Dial(t, url)); err != nil {
+			t.Fatal(err)
+		}
+		if p.variables = []string{"SHARED_NATS_URL=" + url}; external {
+			p.variables = append(p.variables, "NATS_URL="+url)
+		}
+	}
+	return p
+}
+
+// install creates the schema, the application and the first configuration.
+func (p *performance) install(ctx context.Context, s script) error {
+	for _, i := range s.with(declare) {
+		p.handlers = append(p.handlers, handler{
+			subject: i.text("subject"), via: kind(i.text("via")), does: behavior(i.text("does")), takes: i.duration("takes"), later: i.has("later"), queue: i.text("queue"),
+		})
+	}
+	for _, subject := range stepSubjects {
+		p.handlers = append(p.handlers, handler{subject: subject, via: viaSQL})
+	}
+	for _, h := range p.handlers {
+		p.queues[fullSubject(h.subject)] = cmp.Or(h.queue, "default")
+	}
+	if strings.Contains(s.String(), publishedSubject) {
+		p.config.sections += "streams: [{name: JOBS, subjects: [jobs.>]}, {name: EVENTS, subjects: [events.>], retention: limits}]\n"
+	}
+	if strings.Contains(s.String(), importedSubject) {
+		p.config.sections += "subscriptions: [{stream: ORDERS, subjects: [orders.>], nats: shared}]\n"
+		if _, err := p.jetStream.CreateStream(ctx, jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}}); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(p.writeFile(ctx), install(ctx, p.installation)); err != nil || p.external() {
+		return err
+	}
+	// Until jetbox up has served the database, commands would look for NATS at its default address.
+	if err := p.perform(ctx, instruct(startProcess)); err != nil {
+		return err
+	}
+	return p.awaitLeader(ctx)
+}
+
+func TestShrink_KeepsOnlyTheInstructionsThatMatter(t *testing.T) {
+	t.Parallel()
+	fails := func(s script) bool {
+		return slices.Contains(s, "b") && slices.Contains(s, "k") && (slices.Contains(s, "e") || slices.Contains(s, "m"))
+	}
+	if got := shrink(parseScript("a; b; c; d; e; f; g; h; i; j; k; l; m; n"), fails); len(got) != 3 || !fails(got) {
+		t.Errorf("the shrunk script is %q, want b, k, and one of e and m", got)
+	}
+}
+
+func TestScript_DependsOnlyOnItsSeedAndCanBeReplayed(t *testing.T) {
+	t.Parallel()
+	if first := generate(1); !slices.Equal(parseScript(generate(1).String()), first) || slices.Equal(generate(2), first) {
+		t.Errorf("seed 1 gives %q and then %q, and seed 2 gives %q", first, generate(1), generate(2))
+	}
+}
