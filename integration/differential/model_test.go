@@ -65,10 +65,14 @@ func judge(t *testing.T, binary string, s script, known []string) {
 		t.Errorf("%s violates %s\n%s", t.Name(), v.kind, v.example)
 	}
 	t.Logf("The logs and the timeline are in %s. The script was:\n  %s", dir, s.join("\n  "))
-	target, _ := find(found, func(v violation) bool { return strings.Contains(v.kind, *shrinkKind) })
+	target, ok := find(found, func(v violation) bool { return strings.Contains(v.kind, *shrinkKind) })
+	if !ok {
+		t.Logf("No violation contains %q, so the script was not shrunk.", *shrinkKind)
+		return
+	}
 	deadline := time.Now().Add(*shrinkLimit)
 	s = shrink(s, func(candidate script) bool {
-		if target.kind == "" || time.Now().After(deadline) {
+		if time.Now().After(deadline) {
 			return false
 		}
 		var again []violation
@@ -136,6 +140,7 @@ func play(t *testing.T, binary string, s script) ([]violation, string) {
 		t.Fatal(err)
 	}
 	p := newPerformance(t, binary, dir, s)
+	p.clock = newClock() // only now, because the time that the servers took to start would count as a freeze
 	ctx, cancel := context.WithCancel(t.Context())
 	var ticking sync.WaitGroup
 	defer func() { cancel(); ticking.Wait() }()
@@ -178,7 +183,7 @@ func play(t *testing.T, binary string, s script) ([]violation, string) {
 
 // newPerformance creates an installation with the servers that the script needs.
 func newPerformance(t *testing.T, binary, dir string, s script) *performance {
-	p := &performance{clock: newClock(), groups: map[string]messages{}, queues: map[string]string{}, byID: map[string]*job{}}
+	p := &performance{groups: map[string]messages{}, queues: map[string]string{}, byID: map[string]*job{}}
 	if len(s.with(restartPostgres)) == 0 {
 		p.installation = newInstallation(t, binary, dir, testenv.EmptyDatabase(t), false)
 	} else {
