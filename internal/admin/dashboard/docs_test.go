@@ -32,7 +32,7 @@ func TestDocs_HaveExamplesThatWork(t *testing.T) {
 		t.Fatalf("the page has %d examples, want one for each of %d operations", len(examples), n)
 	}
 	for _, e := range examples {
-		id := i.enqueue("jobs.later", `{}`) // becomes a dead letter, because the subject has no handler
+		id := i.enqueue("jobs.report", `"x"`) // fails permanently
 		i.until(id, "dead")
 		answers := strings.Contains(e[1], "RESULT_TOKEN")
 		if strings.Contains(e[1], "DELETE") || strings.Contains(e[1], "progress") || answers {

@@ -144,7 +144,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.must(err)
 			l.start(w.Run)
 			l.enqueue("jobs.gift", 1)
-		}, holdups.DeadLetters, []string{"A message on jobs.gift is a dead letter.", "no handler for subject jobs.gift", "restart the worker", "jetbox dead redrive "}},
+		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.gift.", "1 message is waiting", "restart the worker"}},
 		"a session has a lock on the inbox": {func(l *lab) {
 			l.relay()
 			l.worker(free)
