@@ -18,27 +18,6 @@ type startCheck struct {
 	WorkQueues         []string
 }
 
-const startChecksSQL = `SELECT kind, pattern, key, version, work_queues FROM jetbox.start_check ORDER BY precedence`
-
-// findHeld queues a query for the pauses and rules, and marks the deliveries that must not start. A call that has already finished is
-// recorded as usual.
-func (s Store) findHeld(b *pgx.Batch, ds []*delivery.Delivery) {
-	if s.Worker == nil {
-		return
-	}
-	b.Queue(startChecksSQL).Query(func(rows pgx.Rows) error {
-		checks, err := pgx.CollectRows(rows, pgx.RowToStructByPos[startCheck])
-		for _, d := range ds {
-			switch {
-			case d.State != delivery.New, d.Finished && !d.IsUnhandled():
-			case isPaused(checks, d), !d.Finished && s.needsTurn(checks, d):
-				d.State = delivery.OnHold
-			}
-		}
-		return err
-	})
-}
-
 func isPaused(checks []startCheck, d *delivery.Delivery) bool {
 	return slices.ContainsFunc(checks, func(c startCheck) bool {
 		return c.Kind == "pause" && (c.Key == "" || c.Key == d.Env.Key) && streams.Covers(c.Pattern, d.Subject())

@@ -12,7 +12,6 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
@@ -30,103 +29,6 @@ type Worker struct {
 	UnhandledTimeout time.Duration
 	Suggest          func(subject string) string
 	Log              *slog.Logger
-}
-
-const (
-	historySQL   = `SELECT id, kind, attempt, error, cursor, failing_for, failure_span FROM jetbox.inbox_state($1, $2, $3)`
-	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2)`
-	leadsSQL     = `SELECT * FROM jetbox.leads($1)`
-)
-
-// Load queues the queries for the History of each delivery: its inbox state, whether it still has its turn, and whether
-// successors are waiting. The histories are complete once b's results have been read.
-func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) {
-	defer s.findHeld(b, ds) // this runs last, because every other state takes precedence
-	early := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly })
-	running := s.findRunning(b, early)
-	s.loadInbox(b, ds)
-	s.findHandlers(b, ds)
-	s.findEarly(b, early, running)
-	if ds = delivery.Those(ds, (*delivery.Delivery).HasTurn); len(ds) == 0 {
-		return
-	}
-	var may bool
-	var rule pgtype.Text
-	var version pgtype.Int8
-	take := func(d *delivery.Delivery) {
-		// A message has lost its turn if a Postgres failover has undone the turn, or if this delivery is a late duplicate.
-		if !may && d.State == delivery.New {
-			d.State = delivery.Parked
-		}
-		if rule.Valid {
-			d.Rule = &delivery.Rule{Pattern: rule.String, Version: version.Int64}
-		}
-	}
-	turns := delivery.Column(ds, func(d *delivery.Delivery) string { return d.Env.Turn })
-	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns)
-	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
-}
-
-// runningSQL finds the messages that a worker is running. An attempt whose failure is recorded has ended, even if it is
-// still listed. An attempt that was only recorded in advance has not.
-const runningSQL = `
-SELECT r.message_id FROM jetbox.running r
-WHERE r.message_id = ANY ($2) AND jetbox.shares_history($1, r.consumer) AND r.worker <> '' AND r.expires_at > clock_timestamp()
-	AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f
-		WHERE f.message_id = r.message_id AND f.consumer = r.consumer AND f.attempt >= r.attempt AND f.error <> $3 OFFSET 0)`
-
-// findRunning queues a query for the deliveries whose message another worker is running. It must come before the query
-// for the inbox. A worker records a call's outcome before it stops listing the call, so the opposite order could miss both.
-func (s Store) findRunning(b *pgx.Batch, ds []*delivery.Delivery) (running map[*delivery.Delivery]bool) {
-	if len(ds) == 0 {
-		return nil
-	}
-	running = map[*delivery.Delivery]bool{}
-	Ask(b, ds, func(d *delivery.Delivery) { running[d] = true }, nil, runningSQL, s.Consumer, delivery.IDs(ds), delivery.Unfinished)
-	return running
-}
-
-// notDueSQL finds the messages whose next attempt is not due yet. A message waits in NATS if its retry delay is at most
-// $3, and in Postgres if it is longer.
-const notDueSQL = `
-SELECT k.id, coalesce(f.retry_at <= clock_timestamp() + $3::interval, false), f.retry_at IS NOT NULL AND jetbox.is_postponed(k.id)
-FROM unnest($2::uuid[]) AS k (id) CROSS JOIN LATERAL (
-	SELECT min(retry_at) AS retry_at FROM jetbox.failed_attempt
-	WHERE message_id = k.id AND jetbox.shares_history($1, consumer) AND retry_at > clock_timestamp()) f`
-
-// findEarly queues a query for the deliveries that have arrived too early, as they do after a NATS failover or when
-// their consumer has been replaced. A delivery is early if another worker is still running the message, or if the retry
-// delay of its last attempt has not passed. running is the result of findRunning.
-func (s Store) findEarly(b *pgx.Batch, ds []*delivery.Delivery, running map[*delivery.Delivery]bool) {
-	if len(ds) == 0 {
-		return
-	}
-	var delayed, postponed bool
-	Ask(b, ds, func(d *delivery.Delivery) {
-		switch {
-		case d.State != delivery.New:
-		case postponed && !d.HasTurn() && !d.Postponed:
-			d.State = delivery.Parked
-		case running[d], delayed && !d.HasTurn() && !d.Postponed:
-			d.State = delivery.NotNow
-		}
-	}, []any{&delayed, &postponed}, notDueSQL, s.Consumer, delivery.IDs(ds), longRetry)
-}
-
-// LoadSuccessors is like Load for messages that are prefetched from Postgres, and so have no turn of their own.
-func (s Store) LoadSuccessors(b *pgx.Batch, ds []*delivery.Delivery) {
-	s.loadInbox(b, ds)
-	s.findHeld(b, ds)
-}
-
-// loadInbox queues a query for the inbox state of each delivery.
-func (s Store) loadInbox(b *pgx.Batch, ds []*delivery.Delivery) {
-	for _, d := range ds {
-		d.ResetHistory()
-	}
-	var f delivery.Fact
-	columns := []any{&f.Kind, &f.Attempt, &f.Error, &f.Cursor, &f.FailingFor, &f.FailureSpan}
-	Ask(b, ds, func(d *delivery.Delivery) { d.Learn(f) }, columns, historySQL, s.Consumer, delivery.IDs(ds), delivery.Dates(ds))
 }
 
 // recordSQL marks messages as processed, in the transaction of their effects. IDs are inserted in order to avoid

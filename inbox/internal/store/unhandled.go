@@ -15,24 +15,25 @@ import (
 
 const findHandlersSQL = `SELECT subject, elsewhere, waited FROM jetbox.find_handlers($1, $2, $3)`
 
-// findHandlers queues a query for the deliveries in ds that this worker has no handler for. They are left to another running worker
+// findHandlers queues a query for the deliveries that this worker has no handler for. They are left to another running worker
 // that has one, and otherwise wait for a handler. A delivery stays refused only if it has waited for too long.
-func (s Store) findHandlers(b *pgx.Batch, ds []*delivery.Delivery) {
-	if ds = delivery.Those(ds, (*delivery.Delivery).IsUnhandled); len(ds) == 0 || s.Worker == nil {
+func (l *load) findHandlers(b *pgx.Batch) {
+	ds := delivery.Those(l.ds, (*delivery.Delivery).IsUnhandled)
+	if len(ds) == 0 || l.Worker == nil {
 		return
 	}
-	b.Queue(findHandlersSQL, s.Worker.Stream, s.Consumer, delivery.Column(ds, (*delivery.Delivery).Subject)).Query(func(rows pgx.Rows) error {
+	b.Queue(findHandlersSQL, l.Worker.Stream, l.Consumer, delivery.Column(ds, (*delivery.Delivery).Subject)).Query(func(rows pgx.Rows) error {
 		var subject string
 		var elsewhere bool
 		var waited time.Duration
 		_, err := pgx.ForEachRow(rows, []any{&subject, &elsewhere, &waited}, func() error {
 			for _, d := range ds {
 				switch {
-				case d.State != delivery.New, d.Subject() != subject:
+				case d.Subject() != subject, l.waits[d] == delivery.Parked:
 				case elsewhere:
-					d.State = delivery.NotNow
-				case min(waited, age(d)) < s.Worker.UnhandledTimeout:
-					d.State = delivery.OnHold
+					l.waits[d] = delivery.NotNow
+				case min(waited, age(d)) < l.Worker.UnhandledTimeout:
+					l.waits[d] = delivery.OnHold
 				}
 			}
 			return nil

@@ -55,10 +55,6 @@ type Transaction struct {
 	fresh      bool // nothing has happened since the last savepoint
 }
 
-// theirsForOneSQL restores the application's session settings before the handler runs, in a transaction that has a
-// single message. It also records that message as the cause of every message that the handler enqueues.
-var theirsForOneSQL = database.TheirsSQL + ` UNION ALL SELECT set_config('jetbox.message', $1, true)`
-
 // Begin starts a transaction for ds, and loads their inbox state in the same round trip.
 func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
 	conn, err := db.Acquire(ctx)
@@ -68,13 +64,16 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 	teachUUID(conn.Conn())
 	var b pgx.Batch
 	b.BeginTx(database.BeginShared)
-	b.Queue(database.OursSQL)
 	rememberRole(&b, conn.Conn().PgConn())
-	inbox.Load(&b, ds)
-	if len(ds) == 1 && !ds[0].HasTurn() {
-		// A single message without a turn has no successors, so no other handler will run in this transaction.
-		b.Queue(theirsForOneSQL, ds[0].Env.ID.String())
+	var only *delivery.Delivery
+	if len(ds) == 1 && !ds[0].HasTurn() { // such a message has no successors, so no other handler will run in this transaction
+		only = ds[0]
+	}
+	if store.IsPlain(ds) {
+		inbox.LoadFor(&b, ds, only)
 	} else {
+		b.Queue(database.OursSQL)
+		inbox.LoadFor(&b, ds, only)
 		b.Queue(database.TheirsSQL)
 	}
 	if mode > Together {

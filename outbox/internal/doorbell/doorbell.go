@@ -13,14 +13,21 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// Doorbell lets idle readers sleep until a writer rings. While they sleep, the doorbell holds the advisory lock
-// exclusively: a writer that cannot share it notifies. If the doorbell cannot get the lock, a writer is in flight and
-// will not notify: the readers stay awake. So no wake-up is missed, and under load no writer notifies.
+// Doorbell lets readers sleep until a writer rings. While they sleep, the doorbell holds the advisory lock exclusively, and
+// a writer that cannot share the lock sends a notification. If the doorbell cannot get the lock, a writer is in flight and
+// will not notify, so the readers stay awake and no wake-up is missed.
+//
+// A notification costs one poll, which is cheaper than staying awake. But Postgres serializes the commits that notify, so the
+// doorbell releases the lock when they become frequent. The readers then poll, and writers do not notify.
 type Doorbell struct {
 	conn         *pgx.Conn
 	fallback     time.Duration
 	woken        func(rung bool)
 	beforeUnlock func(context.Context) error
+
+	// CommitTime returns how long a commit takes. If it is nil, commits are assumed to be fast.
+	CommitTime func() time.Duration
+	paidUntil  time.Time // the state of a leaky bucket that limits the rate of notifications
 
 	refusals int          // of the lock, one after another
 	linger   atomic.Int64 // a time.Duration: see minLinger
@@ -28,6 +35,8 @@ type Doorbell struct {
 	rung atomic.Pointer[chan struct{}]      // closed when all readers are to poll
 	busy atomic.Pointer[time.Time]          // when a reader last found rows
 	wake atomic.Pointer[context.CancelFunc] // set while asleep
+
+	notified atomic.Pointer[time.Time] // when the last notification arrived
 }
 
 // New returns a doorbell that has conn for itself. It has the readers poll every fallback, too, and calls woken each
@@ -36,19 +45,30 @@ func New(conn *pgx.Conn, fallback time.Duration, woken func(rung bool), beforeUn
 	d := &Doorbell{conn: conn, fallback: fallback, woken: woken, beforeUnlock: beforeUnlock}
 	d.rung.Store(new(make(chan struct{})))
 	d.busy.Store(new(time.Now()))
+	d.notified.Store(new(time.Time{}))
 	d.linger.Store(int64(minLinger))
 	return d
 }
 
 // Readers stay awake for a while after one has found rows: if they slept in each gap between commits, many writers would
 // notify, and such commits wait for each other. On a busy machine a gap may be long: a writer, or the reader itself, waits for the
-// disk or a processor. So if a sleep is over in less than minLinger, the readers stay awake twice as long before the next one. Unless
+// disk or a processor. So if a sleep is over in less than shortSleep, the readers stay awake twice as long before the next one. Unless
 // readers find many rows, they poll only every breath: a poll, a batch and a record cost as much for one message as for many.
 const (
 	minLinger = 10 * time.Millisecond
 	maxLinger = 32 * minLinger
 	breath    = time.Millisecond
 	many      = 64 // rows
+
+	shortSleep = 2 * burst
+)
+
+// The readers sleep as long as notifications are on average at least minGap apart, and commits that notify occupy at most a quarter of
+// the time. Writers may exceed that rate by the duration burst. While the readers poll, the doorbell measures the rate again every retryEvery.
+const (
+	minGap     = 8 * time.Millisecond
+	burst      = 100 * time.Millisecond
+	retryEvery = 5 * time.Second
 )
 
 // NextRing returns a channel that is closed when readers are to poll. A reader takes it before it polls.
@@ -64,7 +84,7 @@ func (d *Doorbell) Wait(ctx context.Context, rung <-chan struct{}, n int) {
 	}
 	switch {
 	case n >= many:
-	case d.awakeFor() > 0:
+	case d.wake.Load() == nil && d.awakeFor() > 0:
 		wait.Sleep(ctx, breath)
 	default:
 		select {
@@ -74,13 +94,15 @@ func (d *Doorbell) Wait(ctx context.Context, rung <-chan struct{}, n int) {
 	}
 }
 
-// found keeps the readers awake, or wakes them.
+// found keeps the readers awake. If they are asleep, it wakes them only if no notification explains the rows.
 func (d *Doorbell) found() {
-	if last := d.busy.Swap(new(time.Now())); time.Since(*last) >= time.Duration(d.linger.Load()) {
-		d.Ring()
-	}
-	if wake := d.wake.Load(); wake != nil {
+	last := d.busy.Swap(new(time.Now()))
+	wake := d.wake.Load()
+	switch {
+	case wake != nil && time.Since(*d.notified.Load()) > burst:
 		(*wake)()
+	case wake == nil && time.Since(*last) >= time.Duration(d.linger.Load()):
+		d.Ring()
 	}
 }
 
@@ -92,7 +114,7 @@ func (d *Doorbell) awakeFor() time.Duration {
 // learn adapts how long the readers stay awake to how long they have slept.
 func (d *Doorbell) learn(slept time.Duration) {
 	linger := minLinger
-	if slept < minLinger {
+	if slept < shortSleep {
 		linger = min(2*time.Duration(d.linger.Load()), maxLinger)
 	}
 	d.linger.Store(int64(linger))
@@ -114,11 +136,11 @@ const (
 )
 
 // Run takes the lock while the readers are idle, and has them poll when a writer notifies. If they are never idle, it
-// tries for the lock all the same now and then, because Postgres ends a session that is silent for five minutes.
+// tries for the lock all the same now and then, because the rate may have dropped, and because Postgres ends a silent session.
 func (d *Doorbell) Run(ctx context.Context) error {
 	err := database.Exec(ctx, d.conn, "listen", listenSQL)
 	for last := time.Now(); err == nil && wait.Sleep(ctx, max(d.awakeFor(), 0)); {
-		if d.awakeFor() <= 0 || time.Since(last) > 2*d.fallback { // at most two minutes
+		if d.awakeFor() <= 0 || time.Since(last) > min(2*d.fallback, retryEvery) {
 			err = d.tryLock(ctx)
 			last = time.Now()
 		}
@@ -144,7 +166,7 @@ func (d *Doorbell) tryLock(ctx context.Context) error {
 	return err
 }
 
-// sleep gives the lock back once a writer has rung, or a reader has found rows of a writer who may not ring.
+// sleep releases the lock once writers ring too often, or a reader has found the rows of a writer that does not ring.
 func (d *Doorbell) sleep(ctx context.Context) error {
 	asleep, wake := context.WithCancel(ctx)
 	defer wake()
@@ -157,7 +179,12 @@ func (d *Doorbell) sleep(ctx context.Context) error {
 		}
 		d.woken(rung)
 		if rung {
-			d.found() // ends the sleep
+			now := time.Now()
+			d.notified.Store(&now)
+			d.busy.Store(&now)
+			if d.Ring(); d.isTooFrequent(now) {
+				break
+			}
 			continue
 		}
 		d.Ring()
@@ -169,11 +196,28 @@ func (d *Doorbell) sleep(ctx context.Context) error {
 		}
 	}
 	d.wake.Store(nil)
+	d.Ring() // the readers are waiting for a ring, and must now poll by themselves
 	d.learn(time.Since(began))
 	if err := d.beforeUnlock(ctx); err != nil {
 		return err
 	}
 	return database.Exec(ctx, d.conn, "unlock the doorbell", unlockSQL)
+}
+
+// isTooFrequent counts a notification that has arrived at the time now, and reports whether the allowed rate is exceeded.
+func (d *Doorbell) isTooFrequent(now time.Time) bool {
+	gap := minGap
+	if d.CommitTime != nil {
+		gap = max(gap, 4*d.CommitTime())
+	}
+	if d.paidUntil.Before(now) {
+		d.paidUntil = now
+	}
+	if d.paidUntil.Sub(now) > burst {
+		return true
+	}
+	d.paidUntil = d.paidUntil.Add(gap)
+	return false
 }
 
 // dropNotifications drops the old ones: the readers poll anyway. They come without end while a relay that is gone has the lock.

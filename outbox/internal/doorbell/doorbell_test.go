@@ -64,3 +64,24 @@ func TestDoorbell_SleepsSeldomWhileItIsWokenAtOnce(t *testing.T) {
 		t.Errorf("after a long sleep the readers stay awake for %v, want %v", bell.awakeFor(), minLinger)
 	}
 }
+
+func TestDoorbell_KeepsRingingOnlyWhileNotificationsCostLittle(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		gap, commit time.Duration
+		tooFrequent bool
+	}{
+		"50 per second":                      {gap: 20 * time.Millisecond, commit: time.Millisecond},
+		"500 per second":                     {gap: 2 * time.Millisecond, commit: 100 * time.Microsecond, tooFrequent: true},
+		"50 per second, with a slow standby": {gap: 20 * time.Millisecond, commit: 20 * time.Millisecond, tooFrequent: true},
+	} {
+		bell, now, got := New(nil, time.Minute, nil, nil), time.Now(), false
+		bell.CommitTime = func() time.Duration { return tt.commit }
+		for i := range 20 {
+			got = got || bell.isTooFrequent(now.Add(time.Duration(i)*tt.gap))
+		}
+		if got != tt.tooFrequent {
+			t.Errorf("%s: too frequent = %v, want %v", name, got, tt.tooFrequent)
+		}
+	}
+}

@@ -31,7 +31,12 @@ type Lease struct {
 	Epoch int64
 	until atomic.Pointer[time.Time] // the time after which this relay must not publish
 	Rules atomic.Pointer[[]string]  // the contents of jetbox.subject at the last renewal
+	took  atomic.Int64              // see CommitTime
 }
+
+// CommitTime estimates how long a commit takes, from the recent renewals. It follows a faster renewal immediately and a slower one
+// gradually, because a single renewal can be slow for many other reasons.
+func (l *Lease) CommitTime() time.Duration { return time.Duration(l.took.Load()) }
 
 // Valid reports whether the relay may still publish. It is false after the process has been frozen for longer than the
 // lease.
@@ -176,6 +181,7 @@ func (l *Lease) Renew(ctx context.Context, rest time.Duration) (due time.Duratio
 	case err != nil:
 		return 0, false, fmt.Errorf("renew the lease: %w", err)
 	}
+	l.took.Store(int64(min(time.Since(asked), l.CommitTime()*3/2+time.Millisecond)))
 	if l.rests = rest > 0; !l.rests {
 		l.Extend(asked)
 	}

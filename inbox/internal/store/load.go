@@ -1,0 +1,138 @@
+package store
+
+import (
+	"slices"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+)
+
+// Load queues the queries for the History of each delivery: its inbox state, whether it has to wait, whether it still has its turn,
+// and whether successors are waiting. The histories are complete once b's results have been read.
+func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) { s.LoadFor(b, ds, nil) }
+
+// LoadFor is like Load. If cause is not nil, it also records that message as the cause of all messages that the transaction enqueues.
+func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.Delivery) {
+	l := s.newLoad(ds)
+	l.takeTurns(b)
+	l.findHandlers(b)
+	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
+}
+
+// LoadSuccessors is like Load for messages that are prefetched from Postgres, and so have no turn of their own.
+func (s Store) LoadSuccessors(b *pgx.Batch, ds []*delivery.Delivery) { s.newLoad(ds).read(b, nil, nil) }
+
+// IsPlain reports whether Load needs only one statement for ds. That statement does not depend on the transaction's settings.
+func IsPlain(ds []*delivery.Delivery) bool {
+	return !slices.ContainsFunc(ds, func(d *delivery.Delivery) bool { return d.HasTurn() || d.Handler == nil })
+}
+
+// load collects the results of the queries of one Load.
+type load struct {
+	Store
+	ds []*delivery.Delivery
+	// waits has the state of each delivery that must not start. It applies only if the inbox does not know a better reason.
+	waits  map[*delivery.Delivery]delivery.State
+	checks []startCheck
+}
+
+func (s Store) newLoad(ds []*delivery.Delivery) *load {
+	for _, d := range ds {
+		d.ResetHistory()
+	}
+	return &load{Store: s, ds: ds, waits: map[*delivery.Delivery]delivery.State{}}
+}
+
+const (
+	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2)`
+	leadsSQL     = `SELECT * FROM jetbox.leads($1)`
+)
+
+func (l *load) takeTurns(b *pgx.Batch) {
+	ds := delivery.Those(l.ds, (*delivery.Delivery).HasTurn)
+	if len(ds) == 0 {
+		return
+	}
+	var may bool
+	var rule pgtype.Text
+	var version pgtype.Int8
+	take := func(d *delivery.Delivery) {
+		if !may { // a Postgres failover has undone the turn, or this delivery is a late duplicate
+			l.waits[d] = delivery.Parked
+		}
+		if rule.Valid {
+			d.Rule = &delivery.Rule{Pattern: rule.String, Version: version.Int64}
+		}
+	}
+	turns := delivery.Column(ds, func(d *delivery.Delivery) string { return d.Env.Turn })
+	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns)
+	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
+}
+
+const loadSQL = `
+SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, $3, $4, $5, $6, $7)`
+
+// read queues the last query of a Load, and then decides the state of each delivery. early lists the deliveries that may have arrived
+// too early, as they do after a NATS failover or when their consumer has been replaced.
+func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.Delivery) {
+	var causeID pgtype.UUID
+	if cause != nil {
+		causeID = cause.ID()
+	}
+	b.Queue(loadSQL, l.Consumer, delivery.IDs(l.ds), delivery.Dates(l.ds), delivery.IDs(early), longRetry, delivery.Unfinished, causeID).Query(func(rows pgx.Rows) error {
+		byID := make(map[uuid.UUID]*delivery.Delivery, len(l.ds))
+		for _, d := range l.ds {
+			byID[d.Env.ID] = d
+		}
+		var id pgtype.UUID
+		var f delivery.Fact
+		var c startCheck
+		columns := []any{&id, &f.Kind, &f.Attempt, &f.Error, &f.Cursor, &f.FailingFor, &f.FailureSpan, &c.Pattern, &c.Key, &c.Version, &c.WorkQueues}
+		_, err := pgx.ForEachRow(rows, columns, func() error {
+			if id.Valid {
+				l.learn(byID[id.Bytes], f)
+			} else {
+				c.Kind = f.Kind
+				l.checks = append(l.checks, c)
+			}
+			return nil
+		})
+		for _, d := range l.ds {
+			if d.State == delivery.New {
+				d.State = l.stateOf(d)
+			}
+		}
+		return err
+	})
+}
+
+// learn applies a row of jetbox.load_messages to d.
+func (l *load) learn(d *delivery.Delivery, f delivery.Fact) {
+	fromStream := !d.HasTurn() && !d.Postponed // otherwise Postgres has released the message, so it is due
+	switch {
+	case f.Kind == "postponed" && fromStream:
+		l.waits[d] = delivery.Parked
+	case f.Kind == "running", f.Kind == "delayed" && fromStream:
+		if l.waits[d] != delivery.Parked {
+			l.waits[d] = delivery.NotNow
+		}
+	default:
+		d.Learn(f)
+	}
+}
+
+// stateOf returns the state of a delivery that has not ended. A call that has already finished is recorded even during a pause.
+func (l *load) stateOf(d *delivery.Delivery) delivery.State {
+	if state, waits := l.waits[d]; waits {
+		return state
+	}
+	switch {
+	case l.Worker == nil, d.Finished && !d.IsUnhandled():
+	case isPaused(l.checks, d), !d.Finished && l.needsTurn(l.checks, d):
+		return delivery.OnHold
+	}
+	return delivery.New
+}

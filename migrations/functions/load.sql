@@ -1,0 +1,44 @@
+-- load_messages returns everything that a worker checks before it starts the messages ids, in one statement. It has the rows of
+-- inbox_state and those of start_check, whose id is NULL. For the messages in early, which may have been delivered too early, it adds
+-- these kinds of row:
+--
+--   running    a worker is running the message
+--   delayed    its next attempt is not due, and is at most long_delay away, so the message waits in NATS
+--   postponed  its next attempt is not due, and the message is waiting in Postgres
+--
+-- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance,
+-- with the error text unfinished, has not. A worker records a call's outcome before it stops listing the call, so the running calls are read
+-- first. In the opposite order, both could be missed.
+--
+-- The function has its own settings, so that the worker need not change those of its transaction. If cause is not NULL, it is recorded as
+-- the cause of the messages that the transaction enqueues.
+CREATE OR REPLACE FUNCTION jetbox.load_messages(consumer_name text, ids uuid[], days date[], early uuid[], long_delay interval, unfinished text, cause uuid)
+RETURNS TABLE (id uuid, kind text, attempt int, error text, cursor text, failing_for interval, failure_span interval, pattern text, key text, version bigint, work_queues text[])
+LANGUAGE plpgsql SET row_security = off SET lock_timeout = 0 SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	IF cause IS NOT NULL THEN
+		PERFORM set_config('jetbox.message', cause::text, true);
+	END IF;
+	IF early <> '{}' THEN
+		RETURN QUERY SELECT e.id, e.kind, 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
+		FROM jetbox.early_messages(consumer_name, early, long_delay, unfinished) e;
+	END IF;
+	RETURN QUERY SELECT s.*, '', '', 0::bigint, NULL::text[] FROM jetbox.inbox_state(consumer_name, ids, days) s;
+	RETURN QUERY SELECT NULL::uuid, c.kind, 0, '', '', interval '0', interval '0', c.pattern, c.key, c.version, c.work_queues
+	FROM jetbox.start_check c ORDER BY c.precedence;
+END $$;
+
+-- early_messages is the part of load_messages for the messages that may have been delivered too early.
+CREATE OR REPLACE FUNCTION jetbox.early_messages(consumer_name text, ids uuid[], long_delay interval, unfinished text) RETURNS TABLE (id uuid, kind text)
+LANGUAGE plpgsql STABLE SET enable_seqscan = off AS $$
+BEGIN
+	RETURN QUERY SELECT r.message_id, 'running' FROM jetbox.running r
+	WHERE r.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, r.consumer) AND r.worker <> '' AND r.expires_at > clock_timestamp()
+		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f
+			WHERE f.message_id = r.message_id AND f.consumer = r.consumer AND f.attempt >= r.attempt AND f.error <> unfinished OFFSET 0)
+	UNION ALL
+	SELECT f.message_id, CASE WHEN jetbox.is_postponed(f.message_id) THEN 'postponed' WHEN f.retry_at <= clock_timestamp() + long_delay THEN 'delayed' ELSE '' END
+	FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, f.consumer) AND f.retry_at > clock_timestamp();
+END $$;
+
+GRANT EXECUTE ON FUNCTION jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;
