@@ -44,10 +44,12 @@ const hasRuleSQL = `EXISTS (SELECT FROM jetbox.subject r
 // historySQL goes by last_id: it looks at few more batches than were published while the row's transaction was open.
 //
 // A message that a worker has taken along behind another one has no row for its turn. Once it has ended, only its rule tells that it has waited.
+// A message without a rule or a unique key was not held back. It is in jetbox.waiting, or has a turn, only because of a long retry delay.
 const historySQL = `
 SELECT o.id, o.subject, o.key, o.created_at, b.seq AS batch, b.published_at, s.name AS stream, b.stream_seq,
 	o.turn IS NOT NULL AS turn,
-	o.turn IS NULL AND (coalesce(lead(o.turn IS NOT NULL) OVER (ORDER BY o.id), EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1)
+	o.turn IS NULL AND (o.unique_key IS NOT NULL OR ` + hasRuleSQL + ` OR EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND w.id = o.id))
+		AND (coalesce(lead(o.turn IS NOT NULL) OVER (ORDER BY o.id), EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1)
 			OR EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = $1 AND i.consumer = '$relay' AND i.result ->> 'merged_into' IS NOT NULL))
 		OR ` + hasRuleSQL + ` AND EXISTS (SELECT FROM jetbox.ended(ARRAY[$1::uuid]))) AS held
 FROM jetbox.outbox o

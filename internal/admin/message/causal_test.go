@@ -13,6 +13,7 @@ func TestCausal_PutsTheWorkersPartBehindThePublishing(t *testing.T) {
 		"inserted failed done published":                          "inserted published failed done",
 		"inserted published done published":                       "inserted published done published",
 		"inserted published dead redrive inserted done published": "inserted published dead redrive inserted published done",
+		"inserted held failed turn published done":                "inserted held failed turn published done",
 		"inserted done":                                           "inserted done",
 	} {
 		var story []Moment

@@ -147,3 +147,28 @@ func TestStatus_IsDoneWhereOneConsumerHasDoneItAndAnotherOnesLetterIsDiscarded(t
 		t.Errorf("status = %+v, %v, want done by worker", s, err)
 	}
 }
+
+func TestReadStory_ShowsThatAMessageWasPublishedBeforeItsLongRetry(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := enqueue(t, db)
+	testenv.Exec(t, db, `WITH s AS (INSERT INTO jetbox.relay_stream VALUES ('JOBS', ''))
+		INSERT INTO jetbox.relay_batch (stream, seq, epoch, snap, n, first_id, last_id) SELECT 'JOBS', 1, 1, pg_current_snapshot(), 1, id, id FROM jetbox.outbox`)
+	testenv.Exec(t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES ($1, 'worker', 1, E'http shop: answered 500 Oops\nthe till\nis closed')`, id)
+	testenv.Exec(t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, due_at) VALUES (nextval('jetbox.outbox_id_seq'), $1, '', '', 'jobs.a', now() + '1 hour')`, id)
+	var events []string
+	var last message.Moment
+	err := db.AcquireFunc(t.Context(), func(c *pgxpool.Conn) error {
+		story, err := message.ReadStory(t.Context(), c.Conn(), id)
+		for _, last = range story {
+			events = append(events, last.What)
+		}
+		return err
+	})
+	if got := strings.Join(events, " "); err != nil || got != "inserted published failed" {
+		t.Errorf("story = %s, %v, want inserted published failed", got, err)
+	}
+	if !strings.HasSuffix(last.Text, "500 Oops: the till is closed") {
+		t.Errorf("the failure is %q, want it to include what the endpoint said", last.Text)
+	}
+}

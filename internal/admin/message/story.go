@@ -162,7 +162,8 @@ func causal(story []Moment) []Moment {
 			out = true
 		case Done, failed:
 			later := slices.IndexFunc(story[i:], func(m Moment) bool { return m.What == published })
-			if !out && later > 0 {
+			isNewRow := func(m Moment) bool { return m.What == inserted || m.What == turn }
+			if !out && later > 0 && !slices.ContainsFunc(story[i:i+later], isNewRow) {
 				m = story[i+later]
 				copy(story[i+1:], story[i:i+later])
 				story[i], out = m, true
