@@ -186,6 +186,7 @@ func (l *leader) takeStock(ctx context.Context) error {
 		return err
 	}
 	l.bell = doorbell.New(bell, l.cfg.FallbackPoll, l.m.Wakeup, l.lease.Wake)
+	l.bell.CommitTime = l.lease.CommitTime
 	if err := l.cfg.recordImports(ctx, conn); err != nil {
 		return err
 	}
