@@ -77,7 +77,7 @@ func TestRelayAndWorker_CarryARowToItsResult(t *testing.T) {
 
 func TestWorker_MakesADeadLetterOfWhatNoHandlerOfAWorkQueueWants(t *testing.T) {
 	t.Parallel()
-	i := install(t, strings.Replace(shoutYAML, "worker:\n", "worker:\n  unhandled_timeout: 1s\n", 1))
+	i := install(t, shoutYAML+"  unhandled_timeout: 1s\n")
 	execute(t, i.db, shoutSQL)
 	launch(t, i.with(nil), "relay")
 	launch(t, i.with(nil), "worker")

@@ -45,7 +45,8 @@ CREATE OR REPLACE FUNCTION jetbox.is_withdrawn(id uuid, subject text) RETURNS bo
 $$;
 
 -- set_aside removes or parks the messages that cannot start, among the next messages of the given lines. It checks many more messages
--- than a limit would let through, so that the messages behind them get their turns soon.
+-- than a limit would let through, so that the messages behind them get their turns soon. idle lists the messages that are already known
+-- not to start. Ordered lines are not passed in lines, because their first message blocks the rest anyway.
 CREATE OR REPLACE FUNCTION jetbox.set_aside(wanted text, lines text[], idle uuid[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	ids CONSTANT uuid[] := idle || ARRAY (SELECT w.message_id FROM unnest(lines) AS l (line) CROSS JOIN LATERAL (
@@ -158,7 +159,7 @@ BEGIN
 			SELECT FROM jetbox.waiting_line have WHERE have.pattern = wanted AND have.look_at = w.due_at AND have.line = l.line OFFSET 0)
 	)
 	SELECT coalesce(array_agg(d.message_id) FILTER (WHERE d.may), '{}'), (SELECT count(*) FROM changed),
-		array_agg(d.message_id) FILTER (WHERE d.idle), array_agg(DISTINCT d.line) FILTER (WHERE d.idle)
+		array_agg(d.message_id) FILTER (WHERE d.idle), array_agg(DISTINCT d.line) FILTER (WHERE d.idle AND NOT coalesce(s.ordered AND d.line <> '', false))
 	INTO ids, looked, idle_ids, idle_lines FROM candidates d;
 	IF s.per_second IS NOT NULL AND ids <> '{}' THEN
 		UPDATE jetbox.subject SET unstarted = unstarted + cardinality(ids),
