@@ -102,6 +102,7 @@ worker:
   ack_wait: 30s # how long NATS waits for an unresponsive worker before it redelivers a message (ACK_WAIT)
   max_attempts: 5 # attempts before a message becomes a dead letter, unless its handler sets give_up_after
   retry_delay: 1s # the delay before the first retry; it doubles with each further retry
+  unhandled_timeout: 1h # how long a job waits for a worker that handles its subject before it becomes a dead letter
   # How long the inbox keeps finished messages. An older message becomes a dead letter, even
   # if it never ran. This must be longer than the relay's retention (INBOX_RETENTION).
   retention: 336h
