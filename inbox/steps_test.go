@@ -48,7 +48,7 @@ func TestHandler_HandsEachResultOverOnce(t *testing.T) {
 			e.wantCount(30, "those as they should be", `
 				SELECT count(*) FROM jetbox.outbox o JOIN jetbox.inbox i ON i.message_id = o.came_from
 				WHERE o.subject = 'jobs.ship' AND o.key = 'ada' AND o.payload::text = i.result::text AND o.payload #>> '{}' LIKE 'paid %'
-					AND o.headers ->> 'traceparent' LIKE '00-4bf92f3577b34da6a3ce929d0e0e4736-%' AND o.headers ->> 'tenant' IS NULL AND jetbox.inbox_covers(jetbox.inbox_day(o.message_id))`)
+					AND o.headers ->> 'traceparent' LIKE '00-4bf92f3577b34da6a3ce929d0e0e4736-%' AND o.headers ->> 'tenant' = '7' AND jetbox.inbox_covers(jetbox.inbox_day(o.message_id))`)
 			if !query[bool](e, `SELECT array_agg(came_from ORDER BY id) = $1 FROM jetbox.outbox`, ids) {
 				t.Error("the next messages of the key are in another order")
 			}

@@ -91,7 +91,7 @@ func (p PgBouncer) WantUnchanged(t testing.TB) {
 	for range p.size {
 		conn, err := pgconn.Connect(ctx, p.URL)
 		require(t, "connect to PgBouncer", err)
-		defer conn.Close(ctx)
+		defer func() { _ = conn.Close(ctx) }()
 		results, err := conn.Exec(ctx, "BEGIN; "+leftoversSQL).ReadAll()
 		require(t, "inspect a pooled connection", err)
 		defer func() { require(t, "release a pooled connection", conn.Exec(ctx, "ROLLBACK").Close()) }()
