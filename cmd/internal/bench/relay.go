@@ -48,9 +48,12 @@ func (r RelayResult) String() string {
 // ratio can exceed 1: the relay's batches need fewer acknowledgements than a bare publisher's messages.
 func (l *lab) relay(ctx context.Context, r *Report) error {
 	result, published, err := l.drains(ctx, "relay")
+	if err != nil {
+		return err
+	}
 	r.Results = append(r.Results, result)
 	r.Series = append(r.Series, rates("published", published))
-	return err
+	return nil
 }
 
 const (

@@ -50,6 +50,7 @@ var places = map[string]string{
 	"is_under_way":                         "schedule",
 	"left_to_do":                           "worker until empty",
 	"open_for":                             "answer",
+	"load_messages":                        "ordered key",
 	"pass_turn":                            "ordered key",
 	"progress":                             "stopped",
 	"sweep_payloads":                       "large payload",

@@ -40,8 +40,8 @@ var ways = map[string]way{
 	"declined later":           {status: message.Done, step: "no", limits: later, during: (*lab).declineOnceAwaited},
 	"dead":                     {status: message.Dead, step: "dead", attempt: giveUp},
 	"exhausted":                {status: message.Dead, step: "dead", limits: inbox.Limits{MaxAttempts: 2}, attempt: fail},
-	"outdated":                 {status: message.Dead, step: "dead"}, // the message's ID is older than the inbox retention
-	"untaken":                  {status: message.Dead},               // no stream accepts the message's subject
+	"outdated":                 {status: message.Dead}, // older than the inbox retention: it may have succeeded, so on_dead is not sent
+	"untaken":                  {status: message.Dead}, // no stream accepts the message's subject
 	"discarded":                {status: message.Cancelled, step: "dead", attempt: giveUp, during: (*lab).discard},
 	"redriven":                 {status: message.Done, step: "dead then", attempt: giveUpUntilRedriven, during: (*lab).redrive},
 	"cancelled":                {status: message.Cancelled, before: (*lab).cancel},
