@@ -189,7 +189,7 @@ GRANT SELECT (at) ON jetbox.operator_action TO jetbox_relay;
 GRANT INSERT (created_at) ON jetbox.outbox TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.owner() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.covers(pg_snapshot, pg_snapshot, bigint, bigint, xid8) TO jetbox_relay, jetbox_api, jetbox_operator;
-GRANT EXECUTE ON FUNCTION jetbox.copied_from() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.copied_from() TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.lineage(), jetbox.adopt_outbox(), jetbox.summarize_outbox(int, bigint), jetbox.set_up_lease(),
 	jetbox.remove_letters(bigint, bigint, uuid[]) TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.see_consumer(text, text) TO jetbox_worker, jetbox_consumer;
