@@ -30,7 +30,8 @@ CREATE OR REPLACE FUNCTION jetbox.may_read_payloads() RETURNS boolean LANGUAGE s
 	SELECT has_column_privilege('jetbox.outbox', 'payload', 'SELECT')
 $$;
 
--- held_job lists the copies of jobs in all tables except the outbox.
+-- held_job lists the copies of jobs in all tables except the outbox. Its constants have names in every branch, so that
+-- the definition is the same after a dump and restore.
 CREATE OR REPLACE VIEW jetbox.held_job AS
 SELECT h.message_id, h.subject, h.key, h.place, h.precedence, h.waits_for, h.since, h.until, h.behind,
 	jetbox.enqueued_at(h.message_id, h.since) AS enqueued_at, h.came_from,
@@ -43,29 +44,29 @@ FROM (
 		'dead_letter' AS place, 1 AS precedence, 'operator' AS waits_for, died_at AS since, NULL::timestamptz AS until, NULL::uuid AS behind
 	FROM jetbox.dead_letter
 	UNION ALL
-	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, NULL,
-		'scheduled', 2, 'time', created_at, run_at, NULL
+	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, NULL AS came_from,
+		'scheduled' AS place, 2, 'time' AS waits_for, created_at, run_at, NULL AS behind
 	FROM jetbox.scheduled
 	UNION ALL
 	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, came_from,
-		'batch', 3, 'batch', created_at, NULL, NULL
+		'batch' AS place, 3, 'batch' AS waits_for, created_at, NULL AS until, NULL AS behind
 	FROM jetbox.batch WHERE ended_at IS NULL
 	UNION ALL
-	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, NULL,
-		'awaited', 4, 'answer', since, until, NULL
+	SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, NULL AS came_from,
+		'awaited' AS place, 4, 'answer' AS waits_for, since, until, NULL AS behind
 	FROM jetbox.awaited WHERE NOT early
 	UNION ALL
-	SELECT p.message_id, p.subject, p.key, p.headers, p.payload, p.payload_bytes, p.content_type, NULL,
-		'postponed', 5, CASE
+	SELECT p.message_id, p.subject, p.key, p.headers, p.payload, p.payload_bytes, p.content_type, NULL AS came_from,
+		'postponed' AS place, 5, CASE
 			WHEN p.due_at IN (SELECT s.until FROM jetbox.subject_pause s WHERE s.until > now()) THEN 'pause'
 			WHEN p.due_at IN (SELECT u.until FROM jetbox.unhandled u) THEN 'handler'
 			ELSE 'retry'
 		END,
-		p.stored_at, p.due_at, NULL
+		p.stored_at, p.due_at, NULL AS behind
 	FROM jetbox.postponed p
 	UNION ALL
 	-- turns.sql explains how due_at and turn_at encode the state of these rows.
-	SELECT w.message_id, w.subject, w.key, w.headers, w.payload, w.payload_bytes, w.content_type, NULL,
+	SELECT w.message_id, w.subject, w.key, w.headers, w.payload, w.payload_bytes, w.content_type, NULL AS came_from,
 		CASE WHEN w.turn_at IS NULL THEN 'waiting' ELSE 'stream' END,
 		CASE WHEN w.turn_at IS NULL THEN 6 ELSE 7 END,
 		CASE
