@@ -109,6 +109,20 @@ func (l *lab) drains(ctx context.Context, name string) (r RelayResult, published
 	return r, published, err
 }
 
+const purgerSQL = `INSERT INTO jetbox.outside_consumer (stream, name, takes, digest) VALUES ($1, 'bench', '', sha256('')) ON CONFLICT DO NOTHING`
+
+// purge empties the stream of jobs. It first registers the benchmark as a consumer of all subjects, because the relay
+// republishes purged messages that no consumer can have received.
+func (l *lab) purge(ctx context.Context) error {
+	if err := l.exec(ctx, "register as a consumer", purgerSQL, l.jobs.CachedInfo().Config.Name); err != nil {
+		return err
+	}
+	if err := l.jobs.Purge(ctx); err != nil {
+		return fmt.Errorf("purge: %w", err)
+	}
+	return nil
+}
+
 type drained struct {
 	published []Point
 	wal       int           // bytes
@@ -116,8 +130,8 @@ type drained struct {
 }
 
 func (l *lab) drain(ctx context.Context) (d drained, err error) {
-	if err := l.jobs.Purge(ctx); err != nil {
-		return d, fmt.Errorf("purge: %w", err)
+	if err := l.purge(ctx); err != nil {
+		return d, err
 	}
 	relay, err := l.startRelay(ctx)
 	if err != nil {
