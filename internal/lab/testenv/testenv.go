@@ -41,11 +41,11 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// Slow marks a test that takes long. It is skipped with -short, so "make test" leaves it to "make test-slow".
+// Slow marks a test that takes long. It is skipped with -short.
 func Slow(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("slow: make test-slow runs it")
+		t.Skip("slow: run it without -short")
 	}
 }
 
