@@ -37,9 +37,10 @@ type Declaration struct {
 // Interval is a duration whose text Postgres accepts as an interval.
 type Interval time.Duration
 
-// MarshalText implements [encoding.TextMarshaler].
+// MarshalText implements [encoding.TextMarshaler]. It uses two units, because PostgreSQL 14 limits each number to 32 bits.
 func (i Interval) MarshalText() ([]byte, error) {
-	return fmt.Appendf(nil, "%d microseconds", time.Duration(i).Microseconds()), nil
+	d := time.Duration(i)
+	return fmt.Appendf(nil, "%d minutes %d microseconds", d/time.Minute, (d % time.Minute).Microseconds()), nil
 }
 
 const (
