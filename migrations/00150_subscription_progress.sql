@@ -3,7 +3,7 @@
 -- messages up to there. See outbox/internal/subscription/holes.go.
 ALTER TABLE jetbox.subscription ADD COLUMN holes_until bigint NOT NULL DEFAULT 0, ADD COLUMN expected bigint NOT NULL DEFAULT 0;
 
--- Whether the stream has retention "limits", which allows other services to subscribe to it.
+-- Whether the stream carries events for other services. See outbox/internal/ownership/events.go.
 ALTER TABLE jetbox.relay_stream ADD COLUMN events boolean NOT NULL DEFAULT false;
 GRANT UPDATE (events) ON jetbox.relay_stream TO jetbox_relay;
 

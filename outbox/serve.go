@@ -130,6 +130,9 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 	if err := ownership.NoteKind(ctx, ledgerConn, to.CachedInfo().Config); err != nil {
 		return nil, err
 	}
+	if err := l.owner.NoteEvents(ctx, ledgerConn, s); err != nil {
+		return nil, err
+	}
 	if !l.cfg.VerifyStreams {
 		if err := l.owner.Fetch(ctx, led, s, to); err != nil {
 			return nil, err

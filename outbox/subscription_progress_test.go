@@ -284,10 +284,34 @@ func TestSubscription_ReceivesEventsThatThePublisherOrders(t *testing.T) {
 	}
 }
 
+const largeSQL = `SELECT jetbox.enqueue('orders.changed', to_json(repeat('x', 1000000)), key => 'k')`
+
+func (s *services) awaitEventsMark(want bool) {
+	s.t.Helper()
+	testenv.Eventually(s.t, "the relay to look for subscribers", func() bool {
+		return testenv.Value[bool](s.t, s.orders, `SELECT events FROM jetbox.relay_stream WHERE name = 'ORDERS'`) == want
+	})
+}
+
+func TestEnqueue_AcceptsALargePayloadForALocalConsumerThatIsNotRegistered(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	s := newServices(t)
+	s.startOrders()
+	s.emit(1)
+	testenv.Exec(t, s.orders, largeSQL) // for a worker that has not started yet
+	s.startBilling()
+	s.awaitEventsMark(true)
+	_, err := s.js.CreateConsumer(t.Context(), "ORDERS", jetstream.ConsumerConfig{Durable: "calls-jetbox-payload"})
+	s.must(err)
+	s.awaitEventsMark(false)
+	testenv.Exec(t, s.orders, largeSQL)
+}
+
 func TestEnqueue_RefusesALargeEventUnlessAConsumerOfThisDatabaseReceivesIt(t *testing.T) {
 	t.Parallel()
 	s, _ := afterTwoEvents(t)
-	const largeSQL = `SELECT jetbox.enqueue('orders.changed', to_json(repeat('x', 1000000)), key => 'k')`
+	s.awaitEventsMark(true)
 	_, err := s.orders.Exec(context.Background(), largeSQL)
 	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.ConstraintName != "payload_is_at_most_900000_bytes" {
 		t.Fatalf("enqueue = %v, want it to be refused", err)

@@ -51,6 +51,7 @@ func (u *upkeep) duties() []*duty {
 		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
 		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
 		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.noteUnhandled, last: began},
+		{name: "look for subscribers", every: lookEvery, atRest: time.Minute, do: u.noteEvents, last: began},
 		{name: "restore pauses", every: lookEvery, atRest: time.Minute, do: u.restorePauses, last: began},
 		{name: "delete undeclared streams", every: time.Minute, do: u.RemovePast, last: began},
 		{name: "delete unused payloads", every: time.Minute, do: u.sweepPayloads, last: began},
@@ -184,6 +185,14 @@ func (u *upkeep) noteUnhandled(ctx context.Context) error {
 	var errs []error
 	for _, s := range u.streams {
 		errs = append(errs, repair.NoteUnhandled(ctx, u.conn, u.js, s.Config.Name, u.cfg.Logger))
+	}
+	return errors.Join(errs...)
+}
+
+func (u *upkeep) noteEvents(ctx context.Context) error {
+	var errs []error
+	for _, s := range u.streams {
+		errs = append(errs, u.owner.NoteEvents(ctx, u.conn, s))
 	}
 	return errors.Join(errs...)
 }

@@ -1,8 +1,10 @@
 package streams
 
 import (
+	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 )
@@ -63,4 +65,23 @@ func transformFlags(c jetstream.StreamConfig) string {
 		return "--no-transform"
 	}
 	return "--transform-source='" + c.SubjectTransform.Source + "' --transform-destination='" + c.SubjectTransform.Destination + "'"
+}
+
+// Readers reports whether a subscription is reading the stream, and lists the stream's other consumers.
+func Readers(ctx context.Context, js jetstream.JetStream, name string) (subscribed bool, others []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	stream, err := js.Stream(ctx, name)
+	if err != nil || stream.CachedInfo().State.Consumers == 0 {
+		return false, nil, err
+	}
+	list := stream.ListConsumers(ctx)
+	for c := range list.Info() {
+		if c.Config.Metadata[SubscriberKey] != "" {
+			subscribed = true
+		} else {
+			others = append(others, c.Name)
+		}
+	}
+	return subscribed, others, list.Err()
 }

@@ -10,7 +10,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 DECLARE
 	reference bytea;
 BEGIN
-	IF EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.events AND keep_payload.subject ~ s.takes)
+	IF EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.events AND NOT s.queue AND keep_payload.subject ~ s.takes)
 		AND NOT EXISTS (SELECT FROM jetbox.readers(keep_payload.subject))
 	THEN
 		RAISE EXCEPTION 'the payload of an event on % is larger than 900000 bytes, so it cannot reach subscribers', keep_payload.subject

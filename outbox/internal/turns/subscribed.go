@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -39,36 +38,17 @@ func (g *Giver) findSubscribed(ctx context.Context) error {
 		if !unread && !s.Unread.Load() {
 			continue
 		}
-		subscribers, others, err := g.countConsumers(ctx, s.Config.Name, registered)
+		subscribed, others, err := streams.Readers(ctx, g.JS, s.Config.Name)
 		if err != nil { // jetbox status reports the events that remain blocked
 			g.Log.LogAttrs(ctx, slog.LevelDebug, "could not look for subscribers, will retry", slog.Any("error", err))
-		} else if others > 0 {
+		} else if slices.ContainsFunc(others, func(name string) bool { return !slices.Contains(registered, name) }) {
 			delete(g.subscribed, s.Takes)
-		} else if subscribers > 0 {
+		} else if subscribed {
 			g.subscribed[s.Takes] = true
 		}
 		s.Unread.Store(g.subscribed[s.Takes] && len(registered) == 0)
 	}
 	return nil
-}
-
-// countConsumers counts the consumers of subscriptions, and all other consumers that are not in registered.
-func (g *Giver) countConsumers(ctx context.Context, name string, registered []string) (subscribers, others int, err error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	stream, err := g.JS.Stream(ctx, name)
-	if err != nil {
-		return 0, 0, err
-	}
-	list := stream.ListConsumers(ctx)
-	for c := range list.Info() {
-		if c.Config.Metadata[streams.SubscriberKey] != "" {
-			subscribers++
-		} else if !slices.Contains(registered, c.Name) {
-			others++
-		}
-	}
-	return subscribers, others, list.Err()
 }
 
 // endSubscribed finishes the released events that only subscribers receive, and reports whether there were any.
