@@ -78,7 +78,8 @@ type WorkerConfig struct {
 	// with each other and delay other messages, so they should return quickly. If the worker crashes just after the commit,
 	// the hook is not called.
 	OnFailure func(context.Context, Failure)
-	// OnDeadLetter is called once for each message that this worker turns into a dead letter, after OnFailure.
+	// OnDeadLetter is called once for each message that this worker turns into a dead letter, after OnFailure. Each
+	// dead letter that the relay creates is passed to the OnDeadLetter of one worker, within a few seconds.
 	OnDeadLetter func(context.Context, Failure)
 	// Logger receives what an operator should see, such as dead letters. Nil means slog.Default().
 	Logger *slog.Logger

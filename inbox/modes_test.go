@@ -85,6 +85,23 @@ func (e *env) allAcked(consumers []string, n uint64) bool {
 }
 
 // Tools that write their names in quotes make such functions.
+func TestSQLFunction_FailsPermanentlyWithJB003(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE FUNCTION public.handle(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+		INSERT INTO effect (message_id) VALUES (m.message_id);
+		IF m.payload::text = '2' THEN RAISE 'unknown account' USING ERRCODE = 'JB003'; END IF;
+	END $$`)
+	e.publish("n", `1`)
+	failed := e.publish("n", `2`)
+	e.publish("n", `3`)
+	e.start(e.config(), inbox.SQLFunction(e.subject("n"), "public.handle"))
+	e.eventuallySettled()
+	e.wantEffects(2)
+	contains(t, "reason", e.letter(failed).Reason, "unknown account")
+	e.wantCount(1, "attempts", `SELECT attempts FROM jetbox.dead_letter`)
+}
+
 func TestSQLFunction_MayHaveCapitalsInItsName(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

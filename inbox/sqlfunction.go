@@ -23,7 +23,7 @@ var ErrFunction = errors.New("SQL function")
 
 // SQLFunction calls function(m jetbox.message) in the database for each message whose subject matches, a whole batch in
 // one statement. Its effects happen exactly once; what it returns is the result. The worker does not start unless it
-// may call it.
+// may call it. An error with the SQLSTATE JB003 is permanent, and any other error is retried.
 func SQLFunction(subject, function string) Handler {
 	return SQLFunctionAs("", subject, function)
 }
@@ -133,6 +133,9 @@ const (
 	leaveSQL = ` UNION ALL SELECT NULL WHERE set_config('jetbox.message', '', true) IS NULL`
 )
 
+// permanentCode is the SQLSTATE that a function raises for a failure that retrying cannot fix.
+const permanentCode = "JB003"
+
 var errNoJSON = errors.New("the message has a binary payload in payload_bytes, but the function reads only the payload field, which is NULL: send JSON in payload, or read m.payload_bytes in the function")
 
 // run calls the function for all of ds in one statement. It also takes the role's rights, and gives them back. An error
@@ -152,6 +155,9 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 			results = append(results, result)
 			return nil
 		})
+		if database.Code(err) == permanentCode {
+			err = Permanent(err)
+		}
 		if err != nil && len(results) < len(ds) {
 			err = verdict.BlameOne(len(results), err)
 		}

@@ -72,6 +72,12 @@ func (w *Worker) Run(ctx context.Context) error {
 	for _, q := range w.queues {
 		g.Go(func() error { return q.explain(q.run(ctx)) })
 	}
+	if cfg := w.queues[0].cfg; cfg.OnDeadLetter != nil {
+		g.Go(func() error {
+			cfg.reportRelayLetters(ctx, w.db)
+			return nil
+		})
+	}
 	return g.Wait()
 }
 

@@ -104,7 +104,7 @@ func TestWorker_RunsHandlersInSQLAndOverHTTPAndAsCommands(t *testing.T) {
 		(ARRAY['.sql', '"a"']), (ARRAY['.http', '"busy"']), (ARRAY['.http', '"bad"']), (ARRAY['.http', '"fine"']),
 		(ARRAY['.exec', '"done"']), (ARRAY['.exec', '"bad"']), (ARRAY['.exec', '"later"']), (ARRAY['.slow', '1'])) AS v (line)`, i.prefix)
 	want := strings.Join([]string{
-		`exec="bad">1 exec /bin/sh: exit status 1: no`, `exec="done">"done"`, `exec="later">"done"`,
+		`exec="bad">1 exec /bin/sh: exit status 1: no (to retry such failures, exit with 75 or set final_codes: [])`, `exec="done">"done"`, `exec="later">"done"`,
 		`http="bad">1 http ` + endpoint.Listener.Addr().String() + `: answered 422 Unprocessable Entity`,
 		`http="busy">"busy"`, `http="fine">"fine"`, `slow=1>2 attempt 2 of 2 failed: handler timeout after 200ms: exec /bin/sh: handler timeout: soon`, `sql="a">"jetbox_producer A"`,
 	}, " ")

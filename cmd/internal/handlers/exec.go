@@ -171,11 +171,19 @@ func (e *Exec) judge(ctx context.Context, err error, log string) error {
 	if ctx.Err() != nil {
 		err, exited = context.Cause(ctx), false
 	}
+	final := exited && exit.Exited() && e.isFinal(exit.ExitCode())
 	err = fmt.Errorf("exec %s: %w", e.path, err)
+	first, rest, more := strings.Cut(log, "\n")
 	if log != "" {
-		err = fmt.Errorf("%w: %s", err, log)
+		err = fmt.Errorf("%w: %s", err, first)
 	}
-	if exited && exit.Exited() && e.isFinal(exit.ExitCode()) {
+	if final && e.final == nil { // a dead letter's reason is the first line of the error
+		err = fmt.Errorf("%w (to retry such failures, exit with 75 or set final_codes: [])", err)
+	}
+	if more {
+		err = fmt.Errorf("%w\n%s", err, rest)
+	}
+	if final {
 		return inbox.Permanent(err)
 	}
 	return err

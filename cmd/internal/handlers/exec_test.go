@@ -36,7 +36,7 @@ func TestExec_TakesItsVerdictFromTheExitStatus(t *testing.T) {
 		"echo charged":             {"done", `"charged"`, ""},
 		"exit 0 <&-":               {"done", "", ""},
 		"echo away >&2; exit 75":   {"retry", "", "exit status 75: away"},
-		"echo wrong >&2; exit 1":   {"permanent", "", "exit status 1: wrong"},
+		"echo wrong >&2; exit 1":   {"permanent", "", "exit status 1: wrong (to retry such failures, exit with 75 or set final_codes: [])"},
 		"exit 65":                  {"permanent", "", "exit status 65"},
 		"sh -c 'kill -9 $$'; exit": {"retry", "", "exit status 137"}, // the shell says what ended its program
 		"exit 129":                 {"retry", "", "exit status 129"},
