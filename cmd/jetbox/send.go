@@ -90,6 +90,9 @@ func (c sendCommand) enqueue(ctx context.Context, conn *pgx.Conn, payload json.R
 	if rule := outbox.BrokenRule(err); rule != "" {
 		return m.ID, mistakes{fmt.Errorf("the outbox rejected the message: %s", rule)}
 	}
+	if errors.Is(err, database.ErrUnknownOutcome) {
+		err = fmt.Errorf("%w; before you send the message again, check with: %s", err, c.command("show "+m.ID.String()))
+	}
 	return m.ID, err
 }
 

@@ -2,6 +2,7 @@ package database
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -110,14 +111,27 @@ func joined(settings map[string]string, format string) string {
 	return strings.Join(list, ", ")
 }
 
+// ErrUnknownOutcome reports that Postgres did not reply to a COMMIT.
+var ErrUnknownOutcome = errors.New("the reply to COMMIT was lost, so the change may or may not have been made")
+
 // Transact runs do in a transaction, or a savepoint of one, with the settings that our statements need.
 func Transact(ctx context.Context, db DB, do func(pgx.Tx) error) error {
-	if pool, ok := db.(interface {
+	pool, ok := db.(interface {
 		BeginTx(context.Context, pgx.TxOptions) (pgx.Tx, error)
-	}); ok {
-		return pgx.BeginTxFunc(ctx, pool, pgx.TxOptions{BeginQuery: beginSQL}, do)
+	})
+	if !ok {
+		return pgx.BeginFunc(ctx, db, do)
 	}
-	return pgx.BeginFunc(ctx, db, do)
+	committing := false
+	err := pgx.BeginTxFunc(ctx, pool, pgx.TxOptions{BeginQuery: beginSQL}, func(tx pgx.Tx) error {
+		err := do(tx)
+		committing = err == nil
+		return err
+	})
+	if err != nil && committing && Code(err) == "" && !errors.Is(err, pgx.ErrTxCommitRollback) {
+		return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
+	}
+	return err
 }
 
 // beginSQL is one round trip: pgx sends statements without arguments together.

@@ -2,6 +2,7 @@ package database_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -124,5 +125,23 @@ func TestBeginShared_GivesHandlersTheSettingsOfTheirSession(t *testing.T) {
 	})
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestTransact_SaysThatTheOutcomeIsUnknownOnlyIfTheCommitGotNoReply(t *testing.T) {
+	t.Parallel()
+	db := testenv.EmptyDatabase(t)
+	for _, inCommit := range []bool{false, true} {
+		conn := connect(t, db)
+		err := database.Transact(t.Context(), conn, func(tx pgx.Tx) error {
+			if err := conn.PgConn().Conn().Close(); err != nil || inCommit {
+				return err
+			}
+			_, err := tx.Exec(t.Context(), `SELECT 1`)
+			return err
+		})
+		if err == nil || errors.Is(err, database.ErrUnknownOutcome) != inCommit {
+			t.Errorf("connection lost in COMMIT: %t; got %v", inCommit, err)
+		}
 	}
 }

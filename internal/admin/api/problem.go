@@ -121,7 +121,7 @@ func (a *API) fail(ctx context.Context, err error) *Problem {
 		a.log.LogAttrs(ctx, slog.LevelError, "request failed", slog.Any("error", err))
 	}
 	return problem(http.StatusServiceUnavailable, DatabaseUnavailable,
-		"the database request failed or timed out: retry the request, with the same Idempotency-Key if it has one")
+		"the database request failed or timed out, but may have taken effect: retry the request, with the same Idempotency-Key if it has one")
 }
 
 // refusal returns a Problem that names the table constraint that a job violates. It does not use the message from
