@@ -162,6 +162,22 @@ func TestCancel_EndsAJobThatIsScheduledBeyondTheInbox(t *testing.T) {
 	}
 }
 
+func TestCancel_OfWaitingJobsSparesTheJobsThatHaveJustStarted(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newLab(t, jetstream.WorkQueuePolicy)
+	l.startRelay()
+	l.startWorker(700 * time.Millisecond)
+	l.send("a", "", 1, 1000)
+	l.awaitCalls("a", "", 1)
+	n, err := l.Cancel(t.Context(), admin.Filter{Subject: l.subject("a"), Status: "waiting"})
+	l.must(err)
+	l.awaitCount(1000, `jetbox.inbox`)
+	if called := len(l.called("a", "")); n == 0 || int(n)+called != 1000 {
+		t.Errorf("%d jobs were cancelled and %d were called, want each of 1000 jobs to be one or the other", n, called)
+	}
+}
+
 func TestCancel_LetsNoJobStartWhileItIsRunning(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, jetstream.WorkQueuePolicy)

@@ -16,6 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 const (
@@ -24,6 +25,9 @@ const (
 	// maxCancelRounds limits how often a bulk cancellation selects its jobs. Two rounds are usually enough, but consumers
 	// that ignore pauses can keep finishing jobs.
 	maxCancelRounds = 10
+	// listingDelay is how long a worker takes to list a job as running. Until then, the job still has its previous state, so a
+	// cancellation that is meant to spare running jobs has to wait.
+	listingDelay = 1500 * time.Millisecond
 )
 
 // CountCancellable returns the number of jobs that CancelAll would cancel.
@@ -53,6 +57,9 @@ func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.
 		return 0, err
 	}
 	err = subjectPause{actor: actor, pattern: cmp.Or(f.Subject, ">"), key: f.Key}.during(ctx, db, cancelPause, func(ctx context.Context) error {
+		if (f.Status == jobfilter.Waiting || f.Status == jobfilter.Retrying) && !wait.Sleep(ctx, listingDelay) {
+			return ctx.Err()
+		}
 		matches, err := message.Unfinished(ctx, db, f)
 		if err != nil {
 			return err
