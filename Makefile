@@ -18,18 +18,22 @@ services: build ## run three example services, two of which subscribe to the eve
 # test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
 GOTEST := go tool gotestsum --format pkgname-and-test-fails
 
-# The tests spend most of their time waiting, so four packages run concurrently, starting with the slowest.
-test: ## run the quick tests against real servers (about 12 minutes on two cores)
-	$(GOTEST) --packages="$$(go list ./outbox ./cmd/jetbox ./inbox ./... | grep -v -e '/integration$$' -e /nemesis -e /differential | tr '\n' ' ')" \
-		-- -count=1 -timeout 30m -p 4
-	cd deploy/check && go test -count=1 .
-	cd examples && go test -count=1 ./...
+# The tests spend most of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
+ALL = $(shell go list ./cmd/jetbox ./outbox ./inbox ./... | grep -v /integration)
+CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -e /internal/lab/ -e /internal/admin/ -e /internal/localenv)
+# The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
+SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')
+
+test: ## run the quick tests against real servers (about four minutes on two cores)
+	@$(GOTEST) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- -short -count=1 -timeout 15m -p 3 -parallel 4
 
 .PHONY: test-slow
-test-slow: ## run the load tests, and the core packages with the race detector (about 20 minutes)
-	$(GOTEST) --packages=./integration -- -count=1 -timeout 35m
-	$(GOTEST) --packages=./integration/differential -- -count=1 -timeout 20m
-	$(GOTEST) --packages="$$(go list ./inbox/... ./outbox/... ./internal/... | grep -v -e /internal/lab/ -e /internal/admin/ -e /internal/localenv | tr '\n' ' ')" -- -count=1 -timeout 35m -race
+test-slow: ## run all tests, with the race detector for the relay and the worker (about 35 minutes)
+	@$(GOTEST) --packages="$(filter-out $(CORE),$(ALL))" -- -count=1 -timeout 35m -p 4
+	@$(GOTEST) --packages="$(CORE)" -- -count=1 -timeout 35m -p 3 -race
+	$(GOTEST) --packages="./integration ./integration/differential" -- -count=1 -timeout 45m -p 1
+	cd deploy/check && go test -count=1 .
+	cd examples && go test -count=1 ./...
 
 .PHONY: test-nemesis
 test-nemesis: ## test each fault on its own, random faults, and injected bugs (about 20 minutes)

@@ -80,6 +80,7 @@ func (l *lab) wantStep(id uuid.UUID, state, step string) {
 }
 
 func TestAnswer_DecidesTheOutcomeWhateverTheHandlerReturns(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		sql         string

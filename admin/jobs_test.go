@@ -93,6 +93,7 @@ func randomFilter(r *rand.Rand, now time.Time) (f admin.Filter, matches func(sto
 }
 
 func TestFilter_SelectsTheSameJobsForListingAndCancelling(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l, r, now := newLab(t, jetstream.WorkQueuePolicy), rand.New(rand.NewPCG(1, 2)), time.Now()
 	l.DB = l.db
@@ -179,6 +180,7 @@ func TestCancel_OfWaitingJobsSparesTheJobsThatHaveJustStarted(t *testing.T) {
 }
 
 func TestCancel_LetsNoJobStartWhileItIsRunning(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t, jetstream.WorkQueuePolicy)
 	l.startRelay()
@@ -210,6 +212,7 @@ func TestCancel_LetsNoJobStartWhileItIsRunning(t *testing.T) {
 }
 
 func TestCancel_FreesTheRateLimitForOtherJobs(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t, jetstream.WorkQueuePolicy)
 	l.startRelay(outbox.Rule{Pattern: l.subject("a"), PerSecond: 1})
@@ -259,6 +262,7 @@ func TestOperator_ExplainsWhatItRefuses(t *testing.T) {
 }
 
 func TestCancel_LeavesABacklogThatWorkersSkipInBatches(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t, jetstream.WorkQueuePolicy)
 	l.startRelay()

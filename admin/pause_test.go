@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -40,6 +41,7 @@ func TestPause_HoldsMessagesThatAreInTheStreamWithoutUsingAttempts(t *testing.T)
 }
 
 func TestPause_KeepsTheOrderOfAKeyAndLeavesOtherKeysRunning(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for _, name := range []string{"a.call", "a.tx"} {
 		t.Run(name, func(t *testing.T) {
@@ -66,6 +68,7 @@ func TestPause_KeepsTheOrderOfAKeyAndLeavesOtherKeysRunning(t *testing.T) {
 }
 
 func TestPause_EndsByItselfAndOnlyWhenNoOtherPauseApplies(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t, jetstream.WorkQueuePolicy)
 	l.startRelay()
@@ -101,6 +104,7 @@ func TestPause_LetsMessagesWithAUniqueKeyMerge(t *testing.T) {
 }
 
 func TestResume_StrandsNoMessageThatIsBeingParked(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t, jetstream.WorkQueuePolicy)
 	l.startRelay()

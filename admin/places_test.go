@@ -156,6 +156,7 @@ func (p place) checkCancelled(l *lab, id uuid.UUID) {
 }
 
 func TestPlaces_AllViewsAndCommandsFindTheJob(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, p := range places {
 		t.Run(name, func(t *testing.T) {

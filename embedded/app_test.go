@@ -48,6 +48,7 @@ func await(t *testing.T, db *pgxpool.Pool, want, sql string) {
 }
 
 func TestNew_RejectsInvalidSchedulesAndRules(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	_, err := embedded.New(testenv.Database(t), embedded.Config{Relay: outbox.RelayConfig{
 		Repeat: []outbox.Repeat{
@@ -120,6 +121,7 @@ func TestApp_ConnectsWithThePoolsHooks(t *testing.T) {
 }
 
 func TestApp_ChangesOnlyTheSchedulesAndRulesOfItsOwnProgram(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.Database(t)
 	program := func(consumer string, names ...string) (stop func()) {

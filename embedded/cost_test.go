@@ -44,6 +44,7 @@ func (*statementCounter) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQuer
 func (*statementCounter) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData) {}
 
 func TestRun_NeedsFewStatementsPerJobAtLowRates(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	const jobs, perSecond, most = 30, 5, 13
 	db, counter := testenv.Database(t), &statementCounter{}

@@ -56,6 +56,7 @@ func TestRun_ProcessesEachMessageOnceInTwoPrograms(t *testing.T) {
 
 // Postgres may not be accepting connections yet if it is started at the same time as the program.
 func TestRun_WaitsForAPostgresThatIsNotThereYet(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	cfg := testenv.Database(t).Config()
 	there, dial := time.Now().Add(2*time.Second), cfg.ConnConfig.DialFunc

@@ -72,6 +72,7 @@ func record(subject string) inbox.Handler {
 }
 
 func TestRun_PublishesMessagesOlderThanTheRetentionAgainInOrder(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	d := newDeployment(t)
 	kept := embedded.Config{Dir: t.TempDir()}
@@ -103,6 +104,7 @@ func TestRun_PublishesMessagesOlderThanTheRetentionAgainInOrder(t *testing.T) {
 }
 
 func TestRun_LosesNothingWhenADeployMovesASubjectToANewStream(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	d := newDeployment(t)
 	queue := func(name string, subjects ...string) jetstream.StreamConfig {
@@ -120,6 +122,7 @@ func TestRun_LosesNothingWhenADeployMovesASubjectToANewStream(t *testing.T) {
 }
 
 func TestRun_DoesNotReviveAMessageThatOutlivedItsMaxAgeWhileNothingRan(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	d := newDeployment(t)
 	var cfg embedded.Config
@@ -141,6 +144,7 @@ func TestRun_DoesNotReviveAMessageThatOutlivedItsMaxAgeWhileNothingRan(t *testin
 }
 
 func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	d := newDeployment(t)
 	const pauseSQL = `SELECT jetbox.set_pause('JOBS', $1, now() + $2::interval, '{jobs.a}')`
@@ -216,6 +220,7 @@ func TestRun_DoesNotRepeatACallThatIsRunningDuringAHandover(t *testing.T) {
 
 // The test simulates a crash with an open row in jetbox.worker_session, which is what a killed process leaves behind.
 func TestRun_RecordsAnAttemptInAdvanceOnlyAfterASecondCrash(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	const crashSQL = `INSERT INTO jetbox.worker_session (worker, stream, server, suspects_until) VALUES (gen_random_uuid(), 'JOBS', 'gone', `
 	// The handler encodes two facts in the number that it stores. It counts the attempts that were recorded in advance,
@@ -248,6 +253,7 @@ func TestRun_RecordsAnAttemptInAdvanceOnlyAfterASecondCrash(t *testing.T) {
 }
 
 func TestRun_FreesATurnThatACrashedWorkerHadPassedOn(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	d := newDeployment(t)
 	stop := d.start(embedded.Config{}, record("jobs.a"))

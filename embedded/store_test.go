@@ -93,6 +93,7 @@ func breakDisk(t *testing.T, dir string) (repair func()) {
 }
 
 func TestRun_RepublishesWhatADamagedStoreHeld(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for _, pattern := range []string{"obs/*/o.dat", "meta.inf", "msgs/*", "../../../../../nats.*"} {
 		t.Run(strings.TrimLeft(pattern, "./"), func(t *testing.T) {
@@ -116,6 +117,7 @@ func TestRun_RepublishesWhatADamagedStoreHeld(t *testing.T) {
 }
 
 func TestRun_RunsNoMessageOfTheDatabaseThatUsedItsDirectoryBefore(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, copied := range map[string]bool{"another database": false, "a copy with the same installation": true} {
 		t.Run(name, func(t *testing.T) {
@@ -142,6 +144,7 @@ func TestRun_RunsNoMessageOfTheDatabaseThatUsedItsDirectoryBefore(t *testing.T) 
 const problemSQL = `SELECT EXISTS (SELECT FROM jetbox.daemon WHERE kind = 'nats' AND details ->> 'trouble' LIKE '%not a directory%')`
 
 func TestRun_ReportsABrokenDiskAndContinuesWhenItWorksAgain(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	a, dir := newApp(t), filepath.Join(t.TempDir(), "data")
 	a.start("only", dir)
@@ -158,6 +161,7 @@ func TestRun_ReportsABrokenDiskAndContinuesWhenItWorksAgain(t *testing.T) {
 }
 
 func TestRun_LeavesTheElectionWhileItsDiskIsBroken(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	a, dir := newApp(t), filepath.Join(t.TempDir(), "data")
 	const candidatesSQL = `SELECT count(*) = $1 FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'jetbox member'`

@@ -167,6 +167,7 @@ func TestAnswer_OfAMessageThatNobodyKnowsIsRefused(t *testing.T) {
 
 // The handler runs outside of the transaction, so the work that it started is not rolled back.
 func TestAnswer_CountsAlthoughTheHandlerThenFails(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		sql         string

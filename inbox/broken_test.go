@@ -14,6 +14,7 @@ import (
 )
 
 func TestWorker_LetsMessagesWaitWhileItsHandlerFailsForAll(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, kind := range map[string]func(e *env, broken *atomic.Bool) inbox.Handler{
 		"outside": func(e *env, broken *atomic.Bool) inbox.Handler {
@@ -66,6 +67,7 @@ func TestWorker_LetsMessagesWaitWhileItsHandlerFailsForAll(t *testing.T) {
 }
 
 func TestWorker_GivesUpAfterTheTimeAlsoWhereAHandlerFailsForAll(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	const messages = 150
@@ -83,6 +85,7 @@ func TestWorker_GivesUpAfterTheTimeAlsoWhereAHandlerFailsForAll(t *testing.T) {
 
 // Many messages fail with the same error, but other messages succeed in between.
 func TestWorker_GivesUpBadMessagesHoweverManyFailAlike(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	const bad = 150

@@ -43,6 +43,7 @@ func (m *meter) call() error {
 }
 
 func TestBusy_IsNoAttemptAndSparesTheOtherSide(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, kind := range map[string]func(subject string, m *meter) inbox.Handler{
 		"outside": func(subject string, m *meter) inbox.Handler {

@@ -38,6 +38,7 @@ func (e *env) heldCalls(n int) (ids []uuid.UUID, calls *atomic.Int64, release fu
 }
 
 func TestHandle_RecordsManyResultsInOneTransaction(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	const n = 1000
@@ -92,6 +93,7 @@ func TestHandle_RecordsTheOtherResultsWhileOneMessageIsLocked(t *testing.T) {
 }
 
 func TestRun_RecordsEveryFinishedCallBeforeItReturns(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	const n = 2000

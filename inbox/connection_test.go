@@ -15,6 +15,7 @@ import (
 // When a worker loses its connection, NATS redelivers the messages that it is still running, to the same worker or to
 // another.
 func TestWorker_LeavesAloneWhatIsStillAtWork(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, sameWorker := range map[string]bool{"in this process": true, "in another one": false} {
 		t.Run(name, func(t *testing.T) {
@@ -75,6 +76,7 @@ func TestWorker_LeavesAloneWhatIsStillAtWork(t *testing.T) {
 // A long-running call keeps its row in jetbox.running for a moment after it has failed. That leftover row must not
 // delay the next attempt.
 func TestWorker_TriesAgainAtOnceAfterALongCallHasFailed(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	e.exec(keepAttemptsSQL)

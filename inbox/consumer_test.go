@@ -34,6 +34,7 @@ func newEnvAt(t *testing.T, url string, cfg jetstream.StreamConfig) *env {
 }
 
 func TestWorker_UsesWhatTheServerAndTheStreamAllow(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		tune   func(*server.Options)
@@ -101,6 +102,7 @@ func TestWorker_SharesTheConsumerOfAnotherProgramAsItIs(t *testing.T) {
 }
 
 func TestWorkers_ThatStartTogetherAgreeOnOneConsumer(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	// Each connects before any has made the consumer.

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // runs counts how often each message was handed to a handler.
@@ -92,6 +93,7 @@ func failInSQL(e *env) inbox.Handler {
 // Whoever fails is tried again, and nobody else is; what a failure undid has its
 // effect once.
 func TestWorker_RetriesExactlyTheMessagesThatFail(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, handler := range map[string]func(*env, *runs) inbox.Handler{
 		"one by one": failOneByOne, "as a set": failAsASet, "in SQL": failAfterEffect,
@@ -158,6 +160,7 @@ func TestSQLFunction_IsolatesAResultThatIsTooLarge(t *testing.T) {
 
 // What breaks the connection, or leaves it unusable, is one message's doing too.
 func TestWorker_BlamesTheMessageThatSpoilsItsTransaction(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, spoil := range map[string]func(context.Context, pgx.Tx, inbox.Message[[]byte]) error{
 		"arguments that do not fit": func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) error {

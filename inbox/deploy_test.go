@@ -22,6 +22,7 @@ func (e *env) join(cfg inbox.WorkerConfig, handlers ...inbox.Handler) (stop func
 }
 
 func TestWorker_LeavesAMessageToARunningWorkerThatHasItsHandler(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	cfg := e.withQueues()
@@ -56,6 +57,7 @@ func TestWorker_LetsAMessageWaitUntilItsHandlerIsDeployed(t *testing.T) {
 }
 
 func TestWorker_MakesADeadLetterOnlyOfAMessageThatHasWaitedTooLongForAHandler(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	cfg := e.withQueues()
@@ -80,6 +82,7 @@ func TestWorker_MakesADeadLetterOnlyOfAMessageThatHasWaitedTooLongForAHandler(t 
 }
 
 func TestQueues_GoBackToTheOldWorkerWhenADeploymentIsAborted(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	e.join(e.withQueues(), e.effect("mail"), e.effect("export"))
@@ -95,6 +98,7 @@ func TestQueues_GoBackToTheOldWorkerWhenADeploymentIsAborted(t *testing.T) {
 }
 
 func TestQueues_DoNotRepeatARunningCallWhenItsHandlerMoves(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	var calls atomic.Int32
@@ -120,6 +124,7 @@ func TestQueues_DoNotRepeatARunningCallWhenItsHandlerMoves(t *testing.T) {
 }
 
 func TestWorker_SharesItsPrefetchedMessagesWithAnIdleWorker(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, handler := range map[string]func(subject string, work func()) inbox.Handler{
 		"calls": func(subject string, work func()) inbox.Handler {
@@ -148,6 +153,7 @@ func TestWorker_SharesItsPrefetchedMessagesWithAnIdleWorker(t *testing.T) {
 }
 
 func TestWorker_RunsTransactionsWhileItsCallsAreBacklogged(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	cfg := e.config()

@@ -10,11 +10,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // What the stopped worker held would show up after AckWait at the earliest, and
 // what it gave back, or the broker was still sending to it, would be a redelivery.
 func TestRun_StopsOneOfTwoWorkersWithoutARedelivery(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ messages, batch int }{
 		"with far more in hand than a batch": {300, 10},

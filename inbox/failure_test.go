@@ -100,6 +100,7 @@ var waysToFail = map[string]wayToFail{
 }
 
 func TestWorker_IsolatesTheMessageThatFails(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, c := range waysToFail {
 		t.Run(name, func(t *testing.T) {
@@ -175,6 +176,7 @@ func TestHandleTx_AllowsSavepoints(t *testing.T) {
 }
 
 func TestWorker_NamesTheTimerThatEndedAHandler(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	id := e.publish("n", "bad")
@@ -191,6 +193,7 @@ func TestWorker_NamesTheTimerThatEndedAHandler(t *testing.T) {
 
 // Each look costs the handler's whole time, and everyone in the batch waits.
 func TestWorker_FindsASlowMessageOfASetInFewSteps(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	for i := range 256 {
@@ -222,6 +225,7 @@ func TestWorker_FindsASlowMessageOfASetInFewSteps(t *testing.T) {
 }
 
 func TestWorker_LeavesAHandlerThatIgnoresItsContext(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	id := e.publish("n", "bad")
@@ -281,6 +285,7 @@ func TestWorker_AsksForARetryPolicyOfTheUsersOwn(t *testing.T) {
 
 // Go cannot stop such a handler. Only the end of the process does.
 func TestRun_EndsWhenTooManyHandlersIgnoreTheirContext(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	for range 3 {

@@ -46,6 +46,7 @@ func TestWorker_GivesUpAfterTheTimeAlsoWhereTheLastAttemptDidNotEnd(t *testing.T
 }
 
 func TestWorker_GivesUpAfterTheTimeOnAHandlerThatStaysBusy(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	const limit = 1500 * time.Millisecond

@@ -10,6 +10,7 @@ import (
 )
 
 func TestQueues_KeepTheAttemptsAndTheCursorOfAMessageWhoseHandlerMoves(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	seen := make(chan inbox.Message[[]byte], 10)

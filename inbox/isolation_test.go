@@ -110,6 +110,7 @@ func observeSessions(t *testing.T, seed uint64, batch int) []string {
 }
 
 func TestWorker_GivesHandlersTheSameSessionInABatchAsAlone(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

@@ -14,10 +14,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 func TestWorker_MakesADeadLetterOfWhatItCannotHandle(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	old := uuid.MustParse("01000000-0000-7000-8000-000000000001")
 	future := uuid.MustParse("7fffffff-0000-7000-8000-000000000001")
@@ -104,6 +106,7 @@ func TestWorker_MakesADeadLetterOfWhatItCannotHandle(t *testing.T) {
 // Other publishers need not write UTF-8, and Postgres refuses a set for one such
 // text without saying whose it is.
 func TestWorker_MakesADeadLetterOfWhatIsNotTextAndBlamesNoNeighbour(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	cases := map[string]struct {
 		change  func(*nats.Msg)
@@ -249,6 +252,7 @@ func (e *env) status() (inbox.Status, error) {
 
 // A program that says nothing about logs sees its dead letters.
 func TestWorker_LogsDeadLettersByDefault(t *testing.T) { // not parallel: the default logger is everyone's
+	testenv.Slow(t)
 	var log records
 	before := slog.Default()
 	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))

@@ -21,6 +21,7 @@ import (
 )
 
 func TestWorker_GivesBackAtOnceWhatHasNotBegun(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	cfg := e.config()
@@ -97,6 +98,7 @@ func TestWorker_ComesBackAfterItsConsumerWasDeleted(t *testing.T) {
 
 // A consumer has no leader for a moment when its server restarts.
 func TestWorker_GoesOnBesideALongCallWhenTheBrokerIsBack(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	own := e.ownBroker()

@@ -17,6 +17,7 @@ BEGIN
 END $$`
 
 func TestWorker_WaitsWhileTheDatabaseLacksWhatItsHandlerNeeds(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, sql := range map[string][2]string{
 		"its function": {`DROP FUNCTION book`, bookSQL},
@@ -45,6 +46,7 @@ func TestWorker_WaitsWhileTheDatabaseLacksWhatItsHandlerNeeds(t *testing.T) {
 
 // The table is missing for one message alone: it must not hold up the others for ever.
 func TestWorker_GivesUpAMessageThatAloneNeedsWhatIsMissing(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	e.exec(bookSQL)

@@ -54,6 +54,7 @@ type sly struct{ text *string }
 func (s *sly) Error() string { return *s.text }
 
 func TestWorker_SurvivesErrorsThatSayNothing(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		err    error

@@ -14,6 +14,7 @@ import (
 // Each consumer has a ledger of its own, whatever the stream keeps and where: a
 // message has one effect for each of them, however often it is delivered.
 func TestWorker_HasOneEffectPerConsumerInEveryMode(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	consumers := map[jetstream.RetentionPolicy][]string{
 		jetstream.WorkQueuePolicy: {"w"},

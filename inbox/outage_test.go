@@ -20,6 +20,7 @@ import (
 )
 
 func TestWorker_CommitsOnceWhenACommitsOutcomeIsUnknown(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	cases := map[string]func(n *network){
 		"the reply is lost":              func(n *network) { n.afterCommit.Store(2) },
@@ -84,6 +85,7 @@ func TestWorker_AcknowledgesOnlyAfterTheCommit(t *testing.T) {
 }
 
 func TestWorker_DoesNotBlameMessagesForAnOutage(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	n, db := newNetwork(t, e.db)
@@ -114,6 +116,7 @@ func TestWorker_DoesNotBlameMessagesForAnOutage(t *testing.T) {
 // longer than a message has attempts. Its connections to that server then last:
 // only new ones lead to the primary.
 func TestWorker_WaitsWhileTheDatabaseIsReadOnly(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	n, db := newNetwork(t, e.db)
@@ -155,6 +158,7 @@ func (e *env) setReadOnly(n *network, on bool) {
 }
 
 func TestWorker_BlamesAMessageThatBreaksEveryConnection(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	bad := e.publishAround()
@@ -176,6 +180,7 @@ func TestWorker_BlamesAMessageThatBreaksEveryConnection(t *testing.T) {
 
 // An error that passes may come more often than a broken connection is forgiven.
 func TestWorker_RetriesWhatPostgresSaysWillPassAtNoCost(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for what, code := range map[string]string{
 		"deadlock": "40P01", "serialization failure": "40001", "read-only": "25006", "disk full": "53100",
@@ -204,6 +209,7 @@ func TestWorker_RetriesWhatPostgresSaysWillPassAtNoCost(t *testing.T) {
 
 // It may be that a function cannot reach another server for this message.
 func TestWorker_BlamesAMessageForWhatOnlyItMeetsEachTime(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for what, code := range map[string]string{"no connection to another server": "08001", "too many locks": "53200"} {
 		t.Run(what, func(t *testing.T) {
@@ -268,6 +274,7 @@ func (e *env) crash() (died bool) {
 }
 
 func TestWorker_MakesADeadLetterOfAMessageThatKillsItsProcess(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	bad := e.publishAround()
@@ -289,6 +296,7 @@ func TestWorker_MakesADeadLetterOfAMessageThatKillsItsProcess(t *testing.T) {
 
 // A message that waits for its turns comes as a new one for each attempt.
 func TestWorker_CountsTheProcessesThatAMessageWithTurnsKills(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	bad := e.publish("n", "bad", func(m *wire.Envelope) { m.Turn = "another installation" })

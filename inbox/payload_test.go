@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -51,6 +52,7 @@ func TestLargePayload_IsWholeForEachKindOfHandlerAndGoneAfterwards(t *testing.T)
 }
 
 func TestLargePayload_FewAreInMemoryAtOnce(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	var now, most atomic.Int64

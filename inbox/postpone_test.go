@@ -50,6 +50,7 @@ func TestWorker_LeavesALongWaitToTheBrokerWhereNoRelayPublishesToItsStream(t *te
 // Another service reads the same stream. It must not receive a copy of the message for each attempt, and the retry must
 // work even if the stream drops the message.
 func TestWorker_HasALongWaitRestInPostgresForItsConsumerAloneWhereOthersReadTheStream(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnvOn(t, jetstream.StreamConfig{Retention: jetstream.InterestPolicy})
 	var runs, others atomic.Int64
@@ -125,6 +126,7 @@ func TestWorker_TakesPostponedMessagesThatRowLevelSecurityHides(t *testing.T) {
 }
 
 func TestWorker_TakesAPostponedMessageSoonThoughItsAckWaitIsLong(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	e.exec(`INSERT INTO jetbox.postponed (message_id, consumer, due_at, stream, stream_seq, stored_at, subject, payload)

@@ -83,6 +83,7 @@ func TestQueues_RunOnlyWhereTheyAreSelected(t *testing.T) {
 }
 
 func TestQueues_TakeTheirBacklogAlongInRollingDeploys(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	slow := func(name, queue string) inbox.Handler {

@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // processSQL records n messages that were processed some seconds ago, with IDs
@@ -47,6 +48,7 @@ func TestReadRecent_FindsWhatWasJustProcessed(t *testing.T) {
 
 // Where a burst fills more pages than are read, the rate is that of what they cover.
 func TestReadStatus_TellsTheRateOfABurst(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	e.exec(processSQL, 200_000, false, 0, 10)

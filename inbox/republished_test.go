@@ -21,6 +21,7 @@ INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_a
 // The NATS server that was counting down the retry delay has been lost, and the new server delivers the message
 // immediately.
 func TestWorker_KeepsTheRetryDelayOfAMessageThatIsPublishedAgain(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	id := uuid.Must(uuid.NewV7())

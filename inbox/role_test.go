@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // cast is an env whose worker logs in with a worker's rights and no more, and
@@ -141,6 +142,7 @@ func TestSQLFunctionAs_IsRefusedAtStartWithTheMissingGrant(t *testing.T) {
 }
 
 func TestHandler_HasLimitsOfItsOwn(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	wait := func(ctx context.Context, _ inbox.Message[[]byte]) (none, error) {

@@ -33,6 +33,7 @@ func inserts(free chan struct{}) func(context.Context, pgx.Tx, inbox.Message[str
 }
 
 func TestWorker_ListsWhatIsAtWorkForLong(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	free := make(chan struct{})
@@ -57,6 +58,7 @@ func TestWorker_ListsWhatIsAtWorkForLong(t *testing.T) {
 // All kinds of handlers end when their message is cancelled, and what they wrote is undone. The others of their
 // batch commit.
 func TestWorker_StopsTheHandlerOfACancelledMessage(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	const slowSQL = `CREATE FUNCTION slow(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
 		INSERT INTO effect (message_id, note) VALUES (m.message_id, m.payload #>> '{}');
@@ -126,6 +128,7 @@ func TestWorker_StopsTheHandlerOfACancelledMessage(t *testing.T) {
 
 // A consumer that has just got its subjects may share its messages with another one.
 func TestWorker_LetsAHandlerGoOnWhoseMessageAnotherConsumerMayHave(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	e.declare(true)

@@ -11,6 +11,7 @@ import (
 
 // 32 MiB in hand, and 8 MiB that the broker sends ahead.
 func TestWorker_HoldsFortyMegabytesOfPayloadsAtMost(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	const messages, size = 100, 890_000

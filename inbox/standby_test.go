@@ -67,6 +67,7 @@ func (r *replicated) waiting() bool {
 // A COMMIT that stops waiting is visible on the primary alone. After a failover it has never
 // been, and its message must still be there.
 func TestWorker_AcknowledgesADuplicateOnlyOnceTheStandbyHasIt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	r := newReplicated(t)
 	r.start(r.config(), r.effect("n"))
@@ -99,6 +100,7 @@ func TestWorker_AcknowledgesADuplicateOnlyOnceTheStandbyHasIt(t *testing.T) {
 }
 
 func TestRun_LeavesToTheServerWhatWaitsForAStandby(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	r := newReplicated(t)
 	cfg := r.config()

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -21,6 +22,7 @@ func withTrace(e *wire.Envelope) {
 }
 
 func TestHandler_HandsEachResultOverOnce(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	pay := func(_ context.Context, m inbox.Message[string]) (string, error) { return "paid " + m.Payload, nil }
 	for name, handler := range map[string]func(e *env) inbox.Handler{

@@ -58,6 +58,7 @@ func (e *env) inAnotherDatabase() *env {
 }
 
 func TestWorker_RunsNoMessagesOfAnotherDatabase(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	stop := e.start(e.config(), e.effect("n"))
@@ -76,6 +77,7 @@ func TestWorker_RunsNoMessagesOfAnotherDatabase(t *testing.T) {
 
 // The first team's relay is running, but its worker has not started yet.
 func TestWorker_LeavesTheStreamOfAnotherDatabaseUnlessSomebodyAsksForIt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	first := streams.Owner{Installation: "1", Place: "app@7"}
 	e := newEnvOn(t, jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy, Metadata: first.Mark(nil)})

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // called is the worker of another consumer.
@@ -22,6 +23,7 @@ func (e *env) declare(queue bool) {
 }
 
 func TestWorker_KnowsWhatAnotherConsumerOfAWorkQueueHasDone(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, queue := range map[string]bool{"on a work queue once": true, "elsewhere each consumer gets it": false} {
 		t.Run(name, func(t *testing.T) {
@@ -46,6 +48,7 @@ func TestWorker_KnowsWhatAnotherConsumerOfAWorkQueueHasDone(t *testing.T) {
 
 // A worker of the old name has a message in hand while one of the new name gets it.
 func TestWorker_CommitsOnlyOnceWhileItsConsumerIsRenamed(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	e.declare(true)
@@ -67,6 +70,7 @@ func TestWorker_CommitsOnlyOnceWhileItsConsumerIsRenamed(t *testing.T) {
 }
 
 func TestWorker_TakesItsSubjectsFromAnotherProgramAndLeavesItTheRest(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	e.declare(true)

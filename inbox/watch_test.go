@@ -66,6 +66,7 @@ func TestWorker_GetsTheOlderMessagesOfANewHandler(t *testing.T) {
 
 // A deployment that adds a handler is taken back, and leaves messages that no worker has a handler for.
 func TestWorker_KeepsNoMessagesInHandThatNobodyHandles(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, restarts := range map[string]bool{"the old worker runs on": false, "the old worker starts again": true} {
 		t.Run(name, func(t *testing.T) {
@@ -100,6 +101,7 @@ func TestWorker_KeepsNoMessagesInHandThatNobodyHandles(t *testing.T) {
 }
 
 func TestWorker_ConnectsAgainWhenItsConsumerDeliversNothing(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnvOfItsOwn(t, "test", muteUsers)
 	for range 3 {
@@ -156,6 +158,7 @@ func metric(t *testing.T, reg *prometheus.Registry, name string) float64 {
 
 // As in a deployment that adds a handler: old and new workers share the consumer.
 func TestWorkers_ThatShareAConsumerEachGetTheirOwnSubjects(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	for _, subject := range []string{"a", "b"} {

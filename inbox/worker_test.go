@@ -138,6 +138,7 @@ func TestWorker_KeepsOrderPerKey(t *testing.T) {
 }
 
 func TestWorker_KeepsASlowMessageToItself(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	e.publish("slow", "")

@@ -31,6 +31,7 @@ const (
 const checkViolation = "23514"
 
 func TestOutbox_RefusesABadSubject(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.Database(t)
 	for name, tt := range map[string]struct{ subject, constraint string }{

@@ -14,6 +14,7 @@ import (
 // Messages arrive, get their turns and finish in random order. Three keys, including the empty key, always have a
 // backlog.
 func TestFair_ANewMessageWaitsForOneTurnOfEachOtherKeyAtMost(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for rule, most := range map[string]int{
 		`fair) VALUES ('jobs.a', true)`:                            1,

@@ -46,6 +46,7 @@ func kept(t *testing.T, conn *pgx.Conn) (text string) {
 }
 
 func TestUp_KeepsWhatEachReleaseHasStored(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	fresh := shape(t, connect(t, testenv.Database(t).Config().ConnConfig))
 	for _, release := range testenv.Releases(t, "..") {
@@ -89,6 +90,7 @@ func TestUp_KeepsWhatEachReleaseHasStored(t *testing.T) {
 
 // What an application has made may depend on what has another shape today.
 func TestUp_ChangesNothingIfItCannotCarryAllOver(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		change string
@@ -115,6 +117,7 @@ func TestUp_ChangesNothingIfItCannotCarryAllOver(t *testing.T) {
 
 // The steps are those of docs/upgrade.md.
 func TestDocs_KeepWhatASchemaOfNoReleaseHolds(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	copyAll, err := os.ReadFile("../deploy/copy-old-schema.sql")
 	if err != nil {

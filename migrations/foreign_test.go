@@ -27,6 +27,7 @@ func loginCalledJetbox(t *testing.T) *pgx.ConnConfig {
 }
 
 func TestUp_KeepsTheTablesOfALoginCalledJetboxOutOfItsSchema(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := loginCalledJetbox(t)
 	up(t, db)
@@ -48,6 +49,7 @@ func TestUp_KeepsTheTablesOfALoginCalledJetboxOutOfItsSchema(t *testing.T) {
 
 // The application must still find the tables that it created in the schema jetbox.
 func TestUp_LeavesAnOlderDatabaseOfALoginCalledJetboxAsItIs(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := loginCalledJetbox(t)
 	conn := connect(t, db)

@@ -59,6 +59,7 @@ const pausedSQL = `SELECT FROM pg_stat_activity WHERE datname = current_database
 // Two transactions each hold a table that the migration needs, and each then uses all the others. Whichever table the
 // migration has locked by then, one of them forms a cycle with it.
 func TestMigration_YieldsToTransactionsThatLockTablesInAnyOrder(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
 		first, second, observer := connect(t, db), connect(t, db), connect(t, db)
@@ -80,6 +81,7 @@ func TestMigration_YieldsToTransactionsThatLockTablesInAnyOrder(t *testing.T) {
 // A lock that is not taken in advance is awaited only briefly, so a busy table would keep the migration from ever
 // finishing. An event trigger therefore checks that no statement takes a lock that blocks writers to an existing table.
 func TestMigration_TakesAllTableLocksInAdvance(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
 		conn := connect(t, db)
@@ -110,6 +112,7 @@ CREATE EVENT TRIGGER after_ddl ON ddl_command_end EXECUTE FUNCTION public.check_
 var takeGooseLockSQL = fmt.Sprintf(`SELECT pg_advisory_lock(%d)`, lock.DefaultLockID)
 
 func TestMigration_RunsWhileTheApplicationHoldsGoosesLock(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
 		change(t, connect(t, db), takeGooseLockSQL)
@@ -121,6 +124,7 @@ func TestMigration_RunsWhileTheApplicationHoldsGoosesLock(t *testing.T) {
 
 // The old migrator holds goose's lock and applies the next file, which the new one would fail to apply again.
 func TestMigration_WaitsForAMigratorOfAnOlderRelease(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
 		old, observer := connect(t, db), connect(t, db)

@@ -42,6 +42,7 @@ func TestUp_CanBeTakenBackAndRepeated(t *testing.T) {
 }
 
 func TestUp_TakesTurns(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	var g errgroup.Group
@@ -61,6 +62,7 @@ func TestUp_TakesTurns(t *testing.T) {
 }
 
 func TestStatus_ShowsWhatIsApplied(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	for _, applied := range []bool{false, true} {
@@ -80,6 +82,7 @@ func TestStatus_ShowsWhatIsApplied(t *testing.T) {
 }
 
 func TestCheck_NamesAnOlderSchemaAndTheFix(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	conn := connect(t, db)
@@ -99,6 +102,7 @@ func change(t *testing.T, conn *pgx.Conn, sql string) {
 }
 
 func TestUp_ReplacesFunctionsThatAreNotThoseOfThisBinary(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	conn := connect(t, db)
@@ -122,6 +126,7 @@ func TestUp_ReplacesFunctionsThatAreNotThoseOfThisBinary(t *testing.T) {
 
 // A test suite empties all tables that it finds, and a dump without data has none of their rows.
 func TestSchema_WorksAfterAllItsTablesWereEmptied(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	conn := connect(t, db)
@@ -146,6 +151,7 @@ func TestSchema_WorksAfterAllItsTablesWereEmptied(t *testing.T) {
 
 // An older jetbox works with this schema, so there is no reason to go back to its own.
 func TestDown_UndoesNothingForAnOlderJetbox(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	up(t, db)
@@ -166,6 +172,7 @@ func TestDown_UndoesNothingForAnOlderJetbox(t *testing.T) {
 }
 
 func TestCheck_TakesANewerSchemaOfTheSameThousand(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	conn := connect(t, db)
@@ -278,6 +285,7 @@ func catalog(t *testing.T, conn *pgx.Conn) []string {
 
 // An owner that may not create roles needs none created.
 func TestUp_TakesRolesThatAnAdministratorHasMade(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	testenv.Database(t) // the roles exist from here on
 	cfg := testenv.EmptyDatabase(t)

@@ -9,6 +9,7 @@ import (
 // An INSERT implicitly converts jsonb to json, and a number to text. The SQL functions of jetbox must accept arguments
 // of the same types as an INSERT does.
 func TestFunctions_TakeTheTypesThatAnInsertTakes(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.Database(t)
 	must(t, db, `CREATE TABLE customer AS SELECT 7::bigint AS id, 'Ada'::varchar(20) AS name, '01890a5d-ac96-474b-bcce-b302099a8057'::uuid AS uid`)

@@ -26,6 +26,7 @@ END $$`
 
 // What Postgres takes, the relay must be able to compute. What it refuses must be wrong.
 func TestEvery_RefusesTheSameExpressionsAsTheRelay(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.Database(t)
 	if _, err := db.Exec(t.Context(), mistakeSQL); err != nil {

@@ -15,6 +15,7 @@ import (
 // A restore sets the outbox's id sequence only after it has loaded the rows. A message that is inserted before the
 // sequence is set gets an id that duplicates the id of a restored row, or is lower than it.
 func TestAdoptOutbox_GivesMessagesOfTheTimeOfARestoreTheirPlace(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, ids := range map[string]string{
 		"the same ids":          `(1, 1, 5), (2, 2, 4), (1, 3, 3), (2, 4, 2), (3, 5, 1)`,

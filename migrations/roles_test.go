@@ -11,6 +11,7 @@ import (
 )
 
 func TestUp_NamesAllRolesThatAnAdministratorHasToMake(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	server := testenv.OwnPostgres(t, t.TempDir())
 	admin, err := pgx.Connect(t.Context(), server.URL())

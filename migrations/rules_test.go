@@ -49,6 +49,7 @@ func TestRateLimit_RefillsAsMessagesStartHoweverLongTheyRun(t *testing.T) {
 }
 
 func TestRateLimit_IsNotUsedUpByMessagesThatCannotStart(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, hold := range map[string]string{
 		"paused":    `SELECT jetbox.set_subject_pause('jobs.a', 'noisy', '', '^jobs[.]a$', '1 hour', 'test')`,

@@ -99,6 +99,7 @@ func wantSameDump(t *testing.T, got, want []string) {
 }
 
 func TestScript_CreatesTheSameSchemaAsUp(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	stored := func(t testing.TB) *pgx.ConnConfig { t.Helper(); return testenv.Stored(t, "..", release96) }
 	for name, tt := range map[string]struct {
@@ -136,6 +137,7 @@ func TestScript_CreatesTheSameSchemaAsUp(t *testing.T) {
 }
 
 func TestScript_ChangesNeitherACurrentSchemaNorTheSettingsOfItsTransaction(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.Database(t).Config().ConnConfig
 	before, conn := dump(t, db), connect(t, db)
@@ -150,6 +152,7 @@ func TestScript_ChangesNeitherACurrentSchemaNorTheSettingsOfItsTransaction(t *te
 }
 
 func TestScript_RefusesASchemaThatItCannotMigrate(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		release string

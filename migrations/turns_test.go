@@ -184,6 +184,7 @@ func TestTurns_AreGivenToAKeyThatWasMissed(t *testing.T) {
 }
 
 func TestTurns_OfABurstAreOneForEachUniqueKey(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, columns := range map[string]string{"unique": "NULL, NULL", "debounced": "'1 s', '10 s'"} {
 		t.Run(name, func(t *testing.T) {
@@ -223,6 +224,7 @@ func readsOf(t *testing.T, db *pgxpool.Pool, sql string) int {
 }
 
 func TestTurns_CostNoMoreAfterManyMessagesWhileATransactionIsOpen(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.Database(t)
 	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
@@ -265,6 +267,7 @@ func leaveDeadRows(t *testing.T, db *pgxpool.Pool) {
 
 // pg_dump takes its snapshot before its locks, and with --snapshot long before.
 func TestRenewWaiting_LeavesTheMessagesToADumpThatHasBegun(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.Database(t)
 	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)

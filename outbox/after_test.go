@@ -78,6 +78,7 @@ func TestBatch_SendsItsLastMessageOnceWhenAllHaveEndedHoweverTheyDid(t *testing.
 }
 
 func TestBatch_DoesNotWaitForMembersThatTheirStreamHasDropped(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.stream.MaxAge = time.Hour
@@ -129,6 +130,7 @@ func TestBatch_EndsAlthoughPostgresClockWentBack(t *testing.T) {
 }
 
 func TestBatch_CountsAMemberThatIsRedrivenAsItEndsInTheEnd(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	members := []outbox.Message{{Subject: l.prefix + ".x", Payload: 1}, {Subject: l.prefix + ".x", Payload: 2}, {Subject: l.prefix + ".x", Payload: 3}}

@@ -14,6 +14,7 @@ import (
 // Nothing but the relay makes the BRIN cover what is inserted, and what it does
 // not cover is read whole.
 func TestRelay_KeepsTheLookUpOfAMessageSmall(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay()

@@ -14,6 +14,7 @@ import (
 // A NATS server with the wrong encryption key reports the stream as missing, and deletes the stream's files if the
 // stream is recreated on disk.
 func TestRelay_PublishesWithoutTheFilesThatNATSCannotDecrypt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	dir, port := t.TempDir(), testenv.FreePort(t)
 	start := func(key string) (stop func()) {

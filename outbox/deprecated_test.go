@@ -12,6 +12,7 @@ import (
 
 // A program of an earlier release knows one ledger for all streams.
 func TestDeprecatedNames_MeanTheOnlyStream(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay(func(c *outbox.RelayConfig) { c.ConfirmConsumer, c.ConfirmStream = "w", "S" })

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -17,6 +18,7 @@ import (
 // waits until its messages are through, so no later commit can make up for it,
 // and starts again at a random moment of the relay's falling asleep.
 func TestDoorbell_WakesTheRelayForEveryCommit(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay(func(c *outbox.RelayConfig) { c.FallbackPoll = time.Minute })

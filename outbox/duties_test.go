@@ -12,6 +12,7 @@ import (
 
 // A failing task keeps failing every few seconds until an operator fixes the cause.
 func TestDuty_LogsEachErrorOnce(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	conn, err := testenv.Database(t).Acquire(t.Context())
 	if err != nil {

@@ -85,6 +85,7 @@ func copyDir(t *testing.T, from, to string) {
 }
 
 func TestRelay_PublishesAgainWhatADeletedStreamHeld(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, recreate := range map[string]bool{"and nobody made it again": false, "and it was made again": true} {
 		t.Run(name, func(t *testing.T) {
@@ -108,6 +109,7 @@ func TestRelay_PublishesAgainWhatADeletedStreamHeld(t *testing.T) {
 
 // What no stream took is in one now.
 func TestReplay_TakesBackTheLettersOfWhatItPublishes(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	narrow := l.stream
@@ -139,6 +141,7 @@ func (l *lab) replay(r outbox.Replay) {
 
 // A poll of more rows than a batch holds leaves an open window in the ledger.
 func TestRelay_ReplaysFromTheMiddleOfAWindowAllThatCameLater(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay()
@@ -156,6 +159,7 @@ func TestRelay_ReplaysFromTheMiddleOfAWindowAllThatCameLater(t *testing.T) {
 }
 
 func TestRelay_ReplaysPastTheDuplicateWindowAndOnlyOnce(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay()
@@ -223,6 +227,7 @@ func TestPlanReplay_TakesATimeOrAnID(t *testing.T) {
 }
 
 func TestRelay_ConfirmsWithTheInboxWhatTheStreamDropped(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, lose := range map[string]func(*lab, jetstream.Stream) error{
 		"deleted": (*lab).deleteAll,
@@ -276,6 +281,7 @@ func (l *lab) processFour() (jetstream.Consumer, jetstream.Stream) {
 
 // A consumer under load is never idle: what lies below its ack floor is compared.
 func TestRelay_ConfirmsWhileTheConsumerHasMuchLeft(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay(func(c *outbox.RelayConfig) { c.ConfirmGrace = time.Second })
@@ -327,6 +333,7 @@ func (l *lab) process(c jetstream.Consumer, n int) {
 
 // Postgres went back to a copy from before a worker's consumer was renamed, and NATS did not: the new consumer has had all.
 func TestRelay_PublishesAgainWhatARenamedConsumerHadDoneInALostTime(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.stream.Retention = jetstream.WorkQueuePolicy

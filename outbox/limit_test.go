@@ -14,6 +14,7 @@ import (
 
 // The server announces its new max_payload only to clients that connect afterwards.
 func TestRelay_NoticesThatTheServerTakesLargerMessages(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "nats.conf")

@@ -17,6 +17,7 @@ func (l *lab) publishFirst() {
 
 // As a dump is restored into a cluster that had counted less, and passes its ledger.
 func TestRelay_PublishesAllAgainInAnotherClusterThanItsLedger(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.publishFirst()
@@ -49,6 +50,7 @@ func TestRelay_PublishesNothingAgainOnceItMayAskForItsCluster(t *testing.T) {
 // The broker remembers a message that the new primary never had. The application sends
 // it once more.
 func TestRelay_PublishesUnderNewIDsOnANewTimeline(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.publishFirst()

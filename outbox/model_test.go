@@ -10,6 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
@@ -240,6 +241,7 @@ func (w *world) live(t *rapid.T) {
 // publisher, ledger, healer and lease through thousands of histories. A failure
 // prints the shortest one that fails.
 func TestModel_LosesInventsAndInvertsNothing(t *testing.T) {
+	testenv.Slow(t)
 	m := metrics.New()
 	synctest.Test(t, func(t *testing.T) {
 		for range 30 { // of 100 histories

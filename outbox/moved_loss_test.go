@@ -117,6 +117,7 @@ func (c *change) moveAndProcessFour(m subjectMove) (consumer jetstream.Consumer,
 }
 
 func TestRelay_DeliversEachMovedMessageOnceWhicheverStreamLosesIt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	losses := map[string]func(*change, subjectMove){
 		"nothing is lost": func(c *change, m subjectMove) {
@@ -168,6 +169,7 @@ func TestRelay_DeliversEachMovedMessageOnceWhicheverStreamLosesIt(t *testing.T) 
 
 // The subject moves to an idle stream. While the relay is running, it records an idle stream's position only every 10 seconds.
 func TestRelay_DoesNotAlsoRepublishMovedMessagesAfterAGracefulStop(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := &change{lab: newLab(t)}
 	m := subjectMoves["to an existing stream"](c)

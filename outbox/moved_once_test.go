@@ -36,6 +36,7 @@ func (c *change) has(name string) int {
 // A deploy, a rollback and another deploy happen within minutes. The recreated stream reuses the old stream's sequence
 // numbers, and NATS still remembers the earlier message IDs.
 func TestRelay_MovesMessagesThereAndBackAndThere(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newChange(t, true)
 	renamed := c.queue("-NEW", ">")
@@ -54,6 +55,7 @@ func TestRelay_MovesMessagesThereAndBackAndThere(t *testing.T) {
 }
 
 func TestRelay_MovesEachMessageOnceFromAStreamThatKeepsIt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, keep := range map[string]func(*jetstream.StreamConfig){
 		"sealed":                 func(s *jetstream.StreamConfig) { s.Sealed = true },
@@ -129,6 +131,7 @@ func TestRelay_LeavesOnlyTheMessageThatTheNewStreamRefuses(t *testing.T) {
 }
 
 func TestRelay_MovesMessagesWhileTheLeaderOfTheirStreamChanges(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	servers := testenv.Cluster(t)
 	c := &change{newLabOn(t, servers[0].ClientURL())}

@@ -107,6 +107,7 @@ func TestRelay_MovesMessagesToAStreamWithAnotherName(t *testing.T) {
 
 // An operator has removed the stream, as its name is not in jetbox.yaml any more.
 func TestRelay_PublishesAgainWhatARemovedStreamHadAndNoInbox(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newChange(t, false)
 	c.exec(`INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT message_id, 'w', (now() AT TIME ZONE 'UTC')::date, subject FROM jetbox.outbox WHERE subject = $1`, c.prefix+".a")
@@ -140,6 +141,7 @@ func TestRelay_LeavesAStreamAloneThatOthersMayHaveMade(t *testing.T) {
 
 // The new stream's own batches begin after the change.
 func TestPlanReplay_CountsWhatAnotherStreamHadBefore(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newChange(t, false)
 	first := ask[int64](c.lab, `SELECT min(id) FROM jetbox.outbox`)
@@ -157,6 +159,7 @@ func TestPlanReplay_CountsWhatAnotherStreamHadBefore(t *testing.T) {
 
 // A restored dump, or a standby that was behind, is from before the relay made the stream.
 func TestRelay_KnowsItsStreamThoughTheDatabaseHasForgottenIt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := newChange(t, true)
 	for _, table := range []string{"relay_batch", "relay_stream", "former_stream", "outbox"} {
@@ -195,6 +198,7 @@ func (l *lab) beside() *lab {
 
 // The second team has a database of its own.
 func TestRelay_LeavesTheStreamOfAnotherDatabaseAlone(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	first := newLab(t)
 	stop := first.relay()
@@ -239,6 +243,7 @@ func (l *lab) asCopyOf(original *lab) {
 
 // A dump of production is restored in staging, which has the same NATS, or takes the place of production.
 func TestRelay_ReplacesTheOriginalOfItsDatabaseOnlyWhenAnOperatorSaysSo(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	original := newLab(t)
 	stop := original.relay()
@@ -283,6 +288,7 @@ func TestRelay_ReplacesTheOriginalOfItsDatabaseOnlyWhenAnOperatorSaysSo(t *testi
 
 // Postgres went back to a copy from before jetbox.yaml gave a subject to another stream, whose worker has done all since.
 func TestRelay_PublishesAgainWhatItHadMovedInALostTime(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, had := range map[string]bool{"to a new stream": false, "to one that was there": true} {
 		t.Run(name, func(t *testing.T) {

@@ -71,6 +71,7 @@ func (l *lab) wantOrder() {
 }
 
 func TestRelay_KeepsTheOrderWhenItsConnectionIsCut(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	link := l.behindProxy()
@@ -108,6 +109,7 @@ func (l *lab) behindProxy() *proxy.Proxy {
 }
 
 func TestRelay_KeepsTheOrderWhenTheServerIsKilled(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	own := testenv.OwnNATS(t)
 	l := newLabOn(t, own.URL())
@@ -124,6 +126,7 @@ func TestRelay_KeepsTheOrderWhenTheServerIsKilled(t *testing.T) {
 }
 
 func TestRelay_KeepsTheOrderWhenTheLeaderStepsDown(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	servers := testenv.Cluster(t)
 	l := newLabOn(t, servers[0].ClientURL())

@@ -9,6 +9,7 @@ import (
 )
 
 func TestRelay_RepublishesPurgedJobsUnlessAnOutsideConsumerCouldHaveReceivedThem(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.stream.Retention = jetstream.WorkQueuePolicy
@@ -40,6 +41,7 @@ func TestRelay_RepublishesPurgedJobsUnlessAnOutsideConsumerCouldHaveReceivedThem
 }
 
 func TestRelay_MergesScheduledJobsWithTheSameUniqueKey(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.exec(`INSERT INTO jetbox.scheduled (subject, payload, unique_key, run_at) VALUES

@@ -3,9 +3,12 @@ package outbox_test
 import (
 	"testing"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 func TestRelay_RecordsSmallBatchesTogether(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay()

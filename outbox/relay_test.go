@@ -44,6 +44,7 @@ func TestEnqueue_IsPublishedIfAndOnlyIfItsTransactionCommits(t *testing.T) {
 }
 
 func TestEnqueue_NamesTheRuleThatAMessageBreaks(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	for rule, m := range map[string]outbox.Message{
@@ -98,6 +99,7 @@ func TestRelay_CarriesBodyAndHeadersVerbatim(t *testing.T) {
 }
 
 func TestRelay_WalksABacklogOfOneTransactionInOrder(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	const n = 30_000 // several polls' worth: opens a window
@@ -113,6 +115,7 @@ func TestRelay_WalksABacklogOfOneTransactionInOrder(t *testing.T) {
 }
 
 func TestRelay_ResumesABacklogWhereTheLedgerStands(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	const n = 60_000
@@ -193,6 +196,7 @@ func TestRelay_PublishesByThePlainRouteToAStreamWithoutBatches(t *testing.T) {
 }
 
 func TestRelay_WaitsWhileTheStreamIsFull(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.stream.MaxMsgs = 10
@@ -220,6 +224,7 @@ func TestRelay_WaitsWhileTheStreamIsFull(t *testing.T) {
 }
 
 func TestRelay_SurvivesTheBrokersAbsence(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	own := testenv.OwnNATS(t)
 	l := newLabOn(t, own.URL())
@@ -240,6 +245,7 @@ func TestRelay_SurvivesTheBrokersAbsence(t *testing.T) {
 }
 
 func TestRelay_SurvivesTerminatedBackends(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay()

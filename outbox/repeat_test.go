@@ -43,6 +43,7 @@ func TestRepeat_RunsOnceForAllTimesOfAnOutage(t *testing.T) {
 
 // People deploy each day, and each deployment defines all schedules again.
 func TestRepeat_KeepsItsNextTimeWhenItIsDefinedAgain(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	weekly := outbox.Repeat{Name: "weekly", Cron: "0 3 * * mon", TimeZone: "Europe/Berlin", Subject: l.prefix + ".x", Payload: []byte(`1`)}
@@ -136,6 +137,7 @@ func TestRepeat_ShowsItsErrorAndHoldsUpNoOther(t *testing.T) {
 
 // Each transaction waits for the disk, and all messages that become due meanwhile wait for it, too.
 func TestRepeat_RunsThousandsInFewTransactions(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.exec(`CREATE FUNCTION public.no() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM public.missing(); END $$`)
@@ -180,6 +182,7 @@ func TestRepeat_OpenTransactionHoldsUpNoOtherWork(t *testing.T) {
 }
 
 func TestRepeat_WaitsForNoConsumerOfOtherSubjects(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay()
@@ -190,6 +193,7 @@ func TestRepeat_WaitsForNoConsumerOfOtherSubjects(t *testing.T) {
 }
 
 func TestRepeat_LeavesOutATimeWhileTheLastRunIsNotDone(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay()

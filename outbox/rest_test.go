@@ -34,6 +34,7 @@ func (q *queries) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndDat
 // lease, polls, pings and looks for losses; the other one asks for the lease. In a pause, each asks for the lease and
 // measures the lag.
 func TestRelay_HardlyAsksPostgresWhenThereIsNothingToDo(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, paused := range map[string]bool{"at rest": false, "paused": true} {
 		t.Run(name, func(t *testing.T) {
@@ -72,6 +73,7 @@ func TestRelay_HardlyAsksPostgresWhenThereIsNothingToDo(t *testing.T) {
 
 // The next poll is a minute away: only the doorbell can tell the relay.
 func TestRelay_AtRestIsWokenByAllThatConcernsIt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.relay(func(c *outbox.RelayConfig) { c.FallbackPoll = time.Minute })

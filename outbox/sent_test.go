@@ -4,10 +4,12 @@ import (
 	"maps"
 	"testing"
 
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
 func TestReadSent_TellsEachMessageOnceAndWhatItLeavesOut(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	conn := l.operator()

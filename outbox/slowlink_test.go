@@ -36,6 +36,7 @@ func (l *lab) slowly(delay time.Duration) *pgx.ConnConfig {
 // Found by the nemesis: what a session prepares over a slow link takes longer
 // than its lease lasts.
 func TestRelay_LeadsOverALinkSlowerThanItsLease(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	r, err := outbox.NewRelay(l.slowly(40*time.Millisecond), l.dial, outbox.RelayConfig{

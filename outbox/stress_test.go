@@ -11,6 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // keys is how many ordering keys the writers compete for.
@@ -119,6 +121,7 @@ func (w *writer) twoPhase(ctx context.Context, conn *pgx.Conn, gid string) error
 }
 
 func TestRelay_MissesDoublesAndInvertsNothingUnderStress(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	l.exec(`CREATE TABLE acct (k int PRIMARY KEY, v int NOT NULL DEFAULT 0)`)

@@ -55,6 +55,7 @@ func newServicesApart(t *testing.T, tune func(*server.Options)) (s *services, pu
 }
 
 func TestSubscription_AdaptsToEachLimitOrNamesIt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		server  func(*server.Options)
@@ -186,6 +187,7 @@ func TestSubscription_IsReportedAsStalledWhateverBlocksIt(t *testing.T) {
 }
 
 func TestSubscription_ImportsAnEmptyEventThatLooksLikeAControlMessage(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s := newServices(t)
 	s.foreignStream()
@@ -237,6 +239,7 @@ func withHoles(t *testing.T) *services {
 }
 
 func TestSubscription_TakesOnlyLaterHolesForGaps(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s := withHoles(t)
 	stop := s.startBilling()
@@ -253,6 +256,7 @@ func TestSubscription_TakesOnlyLaterHolesForGaps(t *testing.T) {
 }
 
 func TestSubscription_ReportsAGapIfAMessageBetweenOldHolesIsRemovedLater(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s := withHoles(t)
 	testenv.Exec(t, s.billing, `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'not yet'; END $$;
@@ -309,6 +313,7 @@ func TestEnqueue_AcceptsALargePayloadForALocalConsumerThatIsNotRegistered(t *tes
 }
 
 func TestEnqueue_RefusesALargeEventUnlessAConsumerOfThisDatabaseReceivesIt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s, _ := afterTwoEvents(t)
 	s.awaitEventsMark(true)
@@ -326,6 +331,7 @@ func TestEnqueue_RefusesALargeEventUnlessAConsumerOfThisDatabaseReceivesIt(t *te
 }
 
 func TestSubscription_LetsImportedEventsFinishAfterItWasRemoved(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s, stop := afterTwoEvents(t)
 	stop()

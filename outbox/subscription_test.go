@@ -225,6 +225,7 @@ func TestSubscription_DeliversAnEventUnchangedToTheOwnWorkQueueOnly(t *testing.T
 }
 
 func TestSubscription_StartsWhereItIsConfiguredTo(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for start, want := range map[string]string{"beginning": "2 3 4", "time": "3 4", "now": "4"} {
 		t.Run(start, func(t *testing.T) {
@@ -247,6 +248,7 @@ func TestSubscription_StartsWhereItIsConfiguredTo(t *testing.T) {
 }
 
 func TestSubscription_ContinuesWithTheReplayAfterNATSHasLostTheStream(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s, stop := afterTwoEvents(t)
 	stop()
@@ -258,6 +260,7 @@ func TestSubscription_ContinuesWithTheReplayAfterNATSHasLostTheStream(t *testing
 }
 
 func TestSubscription_StopsAtAGapUntilItIsAccepted(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		lose func(s *services) // makes the stream lose event 3, which the subscriber has not read
@@ -292,6 +295,7 @@ func TestSubscription_StopsAtAGapUntilItIsAccepted(t *testing.T) {
 }
 
 func TestSubscription_ReportsAGapAfterThePublisherHasDeclaredAnotherStream(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s := newServices(t)
 	stopOrders, stopBilling := s.startOrders(), s.startBilling()
@@ -309,6 +313,7 @@ func TestSubscription_ReportsAGapAfterThePublisherHasDeclaredAnotherStream(t *te
 }
 
 func TestSubscription_FillsAGapInOrderFromThePublishersReplay(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s, stop := afterTwoEvents(t)
 	stop()
@@ -322,6 +327,7 @@ func TestSubscription_FillsAGapInOrderFromThePublishersReplay(t *testing.T) {
 }
 
 func TestSubscription_DoesNotImportSkippedEventsFromALaterReplay(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, skip := range map[string]func(s *services){ // each function skips events 1 and 2
 		"a start time": func(s *services) {
@@ -382,6 +388,7 @@ func (s *services) awaitReplay(since time.Time) {
 }
 
 func TestSubscription_DoesNotMistakeALateCommitForAReplayedEvent(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, start := range map[string]func(s *services){
 		"start now": func(s *services) {
@@ -420,6 +427,7 @@ func TestSubscription_DoesNotMistakeALateCommitForAReplayedEvent(t *testing.T) {
 }
 
 func TestSubscription_KeepsTheOrderIfItSkipsAGapAfterAReplayThatWasTooShort(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for _, joinsLate := range []bool{false, true} {
 		t.Run(fmt.Sprint("joins late: ", joinsLate), func(t *testing.T) {
@@ -454,6 +462,7 @@ func TestSubscription_KeepsTheOrderIfItSkipsAGapAfterAReplayThatWasTooShort(t *t
 }
 
 func TestSubscription_ReportsAGapIfAnotherProgramsStreamIsReplacedWhileItReads(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s := newServices(t)
 	s.foreignStream()

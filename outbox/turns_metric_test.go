@@ -10,6 +10,7 @@ import (
 )
 
 func TestRelay_CountsWhatWaitsForItsTurn(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	reg := prometheus.NewRegistry()

@@ -16,6 +16,7 @@ import (
 )
 
 func TestRelay_HoldsOnlyTheMessagesThatAnotherProgramsStreamDoesNotTake(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	l := newLab(t)
 	theirs := jetstream.StreamConfig{Name: l.stream.Name, Subjects: []string{l.prefix + ".x"}}
@@ -51,6 +52,7 @@ func TestRelay_HoldsOnlyTheMessagesThatAnotherProgramsStreamDoesNotTake(t *testi
 
 // An interest stream acknowledges a message that no consumer takes, and drops it.
 func TestRelay_KeepsAMessageWhileItMayNotLookWhetherAConsumerTakesIt(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	own := testenv.OwnNATS(t, func(o *server.Options) {
 		o.Users = []*server.User{{Username: "all", Password: "x"}, {Username: "relay", Password: "x", Permissions: &server.Permissions{
@@ -103,6 +105,7 @@ func TestRelay_KeepsAMessageWhileItMayNotLookWhetherAConsumerTakesIt(t *testing.
 
 // JOBS stands in for an emptied jetbox.yaml. It goes on from the oldest position, that of a stream without messages.
 func TestRelay_MakesNoDeadLetterOfWhatAnEarlierStreamHas(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	c := &change{lab: newLab(t)}
 	orders := c.queue("-ORDERS", "orders")

@@ -100,6 +100,7 @@ func TestAPI_RefusesOthersWithoutTokens(t *testing.T) {
 // The API is killed in the middle of requests. Whoever repeats a request with
 // its key gets the same job, whatever the first attempt came to.
 func TestAPI_KilledInAPostMakesNoSecondJob(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	rounds := 8
@@ -179,6 +180,7 @@ $$`
 
 // The worker meets a cancelled job, acknowledges it and does not run it.
 func TestAPI_CancelledJobIsNotRun(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, shoutYAML)
 	execute(t, i.db, countSQL)

@@ -30,6 +30,7 @@ func secretly(t *testing.T) (installation, *natsserver.Server) {
 
 // Everything works, and breaks, and works again, before the logs are searched.
 func TestVerbs_NeverShowASecretThatWorks(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i, nats := secretly(t)
 	var running []*process

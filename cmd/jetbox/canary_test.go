@@ -70,6 +70,7 @@ func tells(t *testing.T, v vars, line string) string {
 func holdsCanary(text string) bool { return strings.Contains(text, canary) }
 
 func TestVerbs_NeverShowASecretThatDoesNotWork(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := *urlOf(t, dsn(testenv.Database(t).Config().ConnConfig))
 	db.User = url.UserPassword("nobody_at_all", canary)

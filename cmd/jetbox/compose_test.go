@@ -55,6 +55,7 @@ func TestCompose_RestartsEachServerThatCrashesAndIsForThisMachineAlone(t *testin
 
 // The commands and the login are those of the file. The servers are this machine's, so no Docker is needed.
 func TestCompose_RunsTheExampleOfTheReadme(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	services := readCompose(t).Services
 	server, err := pgx.ParseConfig(testenv.OwnPostgres(t, t.TempDir()).URL())

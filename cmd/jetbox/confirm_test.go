@@ -19,6 +19,7 @@ worker:
 `
 
 func TestRelay_HealsAPurge(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, confirmedYAML)
 	execute(t, i.db, shoutSQL)
@@ -62,6 +63,7 @@ func purge(t *testing.T, nc *nats.Conn, stream string, n uint64) {
 
 // Its worker is held back meanwhile, as by jetbox pause.
 func TestUp_HealsAPurgeByItself(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	broker := testenv.OwnNATS(t).URL()

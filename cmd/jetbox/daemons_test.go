@@ -153,6 +153,7 @@ func TestDaemons_WarnOfAVariableThatIsProbablyMisspelt(t *testing.T) {
 }
 
 func TestUp_RunsEveryBuiltinHandler(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	p := launch(t, vars{"DATABASE_URL": dsn(db), "NATS_URL": testenv.OwnNATS(t).URL()}, "up")
@@ -208,6 +209,7 @@ END $$;
 CREATE EVENT TRIGGER end_once ON ddl_command_end WHEN TAG IN ('CREATE TABLE') EXECUTE FUNCTION public.end_once()`
 
 func TestUp_BeginsAgainWhenPostgresEndsWhileItMigrates(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db := testenv.EmptyDatabase(t)
 	conn, err := pgx.ConnectConfig(t.Context(), db)

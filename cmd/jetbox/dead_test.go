@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 func TestDead_DryRunCountsWhatWouldChange(t *testing.T) {
@@ -114,6 +116,7 @@ func TestDead_CountsAMessageOnceThoughTwoConsumersHaveItsLetter(t *testing.T) {
 }
 
 func TestDead_TakesAPatternForASubject(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	for _, subject := range []string{"jobs.a", "jobs.a.b", "jobsXa", "other"} {

@@ -52,6 +52,7 @@ func TestAPI_AnswersAllWhoWaitWhenItStops(t *testing.T) {
 
 // The manifest in deploy/kubernetes limits the pod's memory, and Kubernetes kills a pod that exceeds the limit.
 func TestAPI_TakesLargeJobsWithinTheMemoryOfItsPod(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	manifest, err := os.ReadFile("../../deploy/kubernetes/api.yaml")
 	if err != nil {

@@ -48,6 +48,7 @@ func TestDoctor_TellsWarningsFromErrors(t *testing.T) {
 }
 
 func TestDoctor_NamesAFunctionThatAWorkerWouldNotFind(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, slowYAML)
 	code, stdout, _ := invoke(t, i.with(nil), "doctor")
@@ -61,6 +62,7 @@ func TestDoctor_NamesAFunctionThatAWorkerWouldNotFind(t *testing.T) {
 }
 
 func TestDoctor_NamesAStreamThatHasTheSubjectsBeforeTheFirstRelayStarts(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	if _, found := diagnose(t, i.with(nil)); found["streams"] != "" {
@@ -108,6 +110,7 @@ func TestDoctor_ExaminesTheDaemonsSettings(t *testing.T) {
 }
 
 func TestDoctor_NamesEachOfTwoRepairs(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	execute(t, i.db, `INSERT INTO jetbox.consumer (stream, name, resent, resent_at) VALUES ('S', 'billing', 3, now()), ('S', 'mail', 4, now())`)

@@ -8,6 +8,7 @@ import (
 
 // Users often give jetbox the same URL as their application, including its driver options.
 func TestDaemons_WorkWithAnyDriverOptionsInTheURL(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for _, options := range []string{
 		"default_query_exec_mode=exec",

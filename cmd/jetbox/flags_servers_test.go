@@ -5,6 +5,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // The host is this machine, where nobody listens on port 1. The password begins with hun, ends with ter2, and has in
@@ -35,6 +37,7 @@ var brokenURLs = []string{
 }
 
 func TestRun_ShowsNoPasswordHoweverTheURLIsBroken(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for i, url := range brokenURLs {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {

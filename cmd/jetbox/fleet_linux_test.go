@@ -11,6 +11,7 @@ import (
 
 // A file size limit makes every write fail, which simulates a full disk.
 func TestUp_ExplainsAFullDiskAndContinuesWhenItHasRoom(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	f := newUps(t)
 	up := f.start("a")

@@ -106,6 +106,7 @@ func (f *ups) leader() (leader string) {
 
 // The processes are restarted one at a time, with or without NATS_URL, while messages keep arriving.
 func TestUp_MovesToANATSApartAndBackUnderLoad(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	f := newUps(t)
 	db := f.db
@@ -146,6 +147,7 @@ const overtakenSQL = `SELECT count(*) FROM (SELECT n < lag(n) OVER (PARTITION BY
 
 // Each process has its own NATS server, so killing the leader also destroys its streams.
 func TestUp_GoesOnWithOrderLimitsBatchesAnswersAndSchedulesAfterATakeover(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	f := newUps(t)
 	db := f.db
@@ -199,6 +201,7 @@ func TestUp_GoesOnWithOrderLimitsBatchesAnswersAndSchedulesAfterATakeover(t *tes
 
 // The stream is in memory, so all unfinished messages disappear from NATS when the only process stops.
 func TestUp_SendsAgainWhatItsStreamInMemoryHasForgotten(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	f := newUps(t)
 	if err := os.WriteFile(f.file, []byte("streams: [{name: JOBS, subjects: [jobs.>], storage: memory}]"+fleetYAML), 0o600); err != nil {
@@ -242,6 +245,7 @@ func TestUp_SendsAgainWhatItsStreamInMemoryHasForgotten(t *testing.T) {
 
 // This tests a deployment in which jetbox api runs next to a Go program that embeds jetbox but has no HTTP port.
 func TestAPI_ReachesTheNATSInsideAnotherProcess(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	f := newUps(t)
 	f.start("a")
@@ -254,6 +258,7 @@ func TestAPI_ReachesTheNATSInsideAnotherProcess(t *testing.T) {
 }
 
 func TestUp_LeavesALeaderWhoseDiskIsLost(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	f := newUps(t)
 	f.start("a")
@@ -278,6 +283,7 @@ func TestUp_LeavesALeaderWhoseDiskIsLost(t *testing.T) {
 
 // The systemd unit in the manual uses a data directory that the user's commands do not know about.
 func TestCommands_FindTheNATSOfAJetboxUpInItsDatabase(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	f := newUps(t)
 	f.start("a")
@@ -289,6 +295,7 @@ func TestCommands_FindTheNATSOfAJetboxUpInItsDatabase(t *testing.T) {
 }
 
 func TestCommands_ReachTheEmbeddedNATSWithTheOperatorsRoleAlone(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	f := newUps(t)
 	f.start("a")

@@ -189,6 +189,7 @@ func child(t *testing.T, v vars) *daemonprocess.Process {
 // The first call of each kind is under way when the worker is killed. It is
 // made again under the same key, and there is one result.
 func TestWorker_CallsAgainUnderTheSameKeyAfterAKill(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	killed := make(chan struct{})
 	endpoint := newHook(t, func(w http.ResponseWriter, r *http.Request, _ string, call int) {

@@ -9,6 +9,7 @@ import (
 )
 
 func TestHealth_TellsReadyFromNotReady(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	ready := strings.TrimPrefix(launch(t, i.with(nil), "relay").address(t), "http://")

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 func parser(t *testing.T) *kong.Kong {
@@ -33,6 +35,7 @@ func split(line string) []string {
 }
 
 func TestHelp_OfEachVerbHasAnExampleThatParses(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	verbs := parser(t).Model.Leaves(true)
 	if len(verbs) < 25 {
@@ -64,6 +67,7 @@ func TestHelp_IsACommandToo(t *testing.T) {
 }
 
 func TestCompletion_KnowsVerbsFlagsAndWords(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for line, want := range map[string]string{
 		"jetbox re":             "relay retry replay resume",

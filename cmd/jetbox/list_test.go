@@ -79,6 +79,7 @@ func TestCancel_ChangesNothingUntilItIsConfirmed(t *testing.T) {
 }
 
 func TestCancel_StopsAndEndsItsPauseWhenItIsInterrupted(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
 		t.Run(sig.String(), func(t *testing.T) {
@@ -155,6 +156,7 @@ func TestStatus_DoesNotPresentAnOperatorsPauseAsThatOfACancellation(t *testing.T
 }
 
 func TestDead_TakesTheSameFilter(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := withOrders(t)
 	execute(t, i.db, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, key, payload, reason)

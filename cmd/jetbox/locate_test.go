@@ -34,6 +34,7 @@ func servedByUp(t *testing.T) (i installation, up *process) {
 }
 
 func TestCommands_UseTheLeadersNATSAndNotAStaleEnvFile(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i, _ := servedByUp(t)
 	v := i.with(vars{"JETBOX_DATA_DIR": staleDataDir(t, testenv.OwnNATS(t).URL())})
@@ -47,6 +48,7 @@ func TestCommands_UseTheLeadersNATSAndNotAStaleEnvFile(t *testing.T) {
 }
 
 func TestPause_WhileJetboxUpIsStoppedTakesEffectAtItsNextStart(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i, up := servedByUp(t)
 	up.stop()
@@ -68,6 +70,7 @@ func TestPause_WhileJetboxUpIsStoppedTakesEffectAtItsNextStart(t *testing.T) {
 }
 
 func TestCommands_AdviseJetboxUpWhenItHasStopped(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i, up := servedByUp(t)
 	up.stop()

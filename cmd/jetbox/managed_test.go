@@ -88,6 +88,7 @@ func (m managed) wantUpToRunAJob(t *testing.T, user, producer string) {
 }
 
 func TestManagedPostgres_RunsTheDocumentedSetupWithoutASuperuser(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	m := newManaged(t, "CREATEROLE CREATEDB")
 	admin, setup := m.login(t, "admin"), blocks(t, "docs/postgres.md", "sql")
@@ -98,6 +99,7 @@ func TestManagedPostgres_RunsTheDocumentedSetupWithoutASuperuser(t *testing.T) {
 }
 
 func TestManagedPostgres_RunsAHandlerInTheDocumentedRole(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	m := newManaged(t, "CREATEROLE")
 	admin := m.login(t, "admin")
@@ -116,6 +118,7 @@ func TestManagedPostgres_RunsAHandlerInTheDocumentedRole(t *testing.T) {
 }
 
 func TestManagedPostgres_RunsWithTheOwnerAsItsOnlyRole(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	m := newManaged(t, "")
 	v := vars{"DATABASE_URL": m.url("admin")}
@@ -144,6 +147,7 @@ SELECT array_agg(concat_ws(' ', name, grantee::regrole, privilege_type) ORDER BY
 ) AS objects (name, acl), aclexplode(acl) WHERE grantee::regrole::text LIKE 'jetbox%'`
 
 func TestManagedPostgres_GrantsTheRolesLaterAndKeepsTheMessages(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	m := newManaged(t, "")
 	v, admin := vars{"DATABASE_URL": m.url("admin")}, m.login(t, "admin")
@@ -169,6 +173,7 @@ func TestManagedPostgres_GrantsTheRolesLaterAndKeepsTheMessages(t *testing.T) {
 }
 
 func TestManagedPostgres_AcceptsTheOwnerOnlyScript(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	m := newManaged(t, "")
 	admin := m.login(t, "admin")
@@ -198,11 +203,13 @@ func withoutDDL(t *testing.T, roles string) managed {
 }
 
 func TestManagedPostgres_RunsUpWithoutDDLPrivileges(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	withoutDDL(t, "jetbox_relay, jetbox_worker, jetbox_api").wantUpToRunAJob(t, "program", "admin")
 }
 
 func TestManagedPostgres_RunsPackageEmbeddedWithoutDDLPrivileges(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	m := withoutDDL(t, "jetbox_relay, jetbox_worker, jetbox_producer")
 	admin, program := m.login(t, "admin"), m.login(t, "program")

@@ -10,6 +10,7 @@ import (
 )
 
 func TestUp_UsesFewConnectionsForManyQueuesAndLocksNoOtherTable(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	const queues = 20
 	db := testenv.Database(t)

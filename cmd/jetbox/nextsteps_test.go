@@ -12,6 +12,7 @@ import (
 )
 
 func TestUp_PrintsCommandsThatWork(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	own := filepath.Join(t.TempDir(), "jetbox's data")
 	url := dsn(testenv.EmptyDatabase(t))
@@ -64,6 +65,7 @@ func TestUp_PrintsCommandsThatWork(t *testing.T) {
 
 // A hint is a command at the end of what a command says.
 func TestHints_WorkWhenPasted(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	url := launch(t, i.with(nil), "relay").address(t)

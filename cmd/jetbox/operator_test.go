@@ -46,6 +46,7 @@ func succeed(t *testing.T, v vars, args ...string) string {
 // A message fails twice, is a dead letter, is redriven and done: show tells
 // that story in order.
 func TestShow_TellsTheWholeLifeOfAMessage(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, brokenYAML)
 	v := i.with(nil)
@@ -184,6 +185,7 @@ func TestReplay_PublishesAgainWhatItCounted(t *testing.T) {
 }
 
 func TestPause_HoldsMessagesBackUntilResume(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, shoutYAML)
 	execute(t, i.db, shoutSQL)
@@ -207,6 +209,7 @@ func TestPause_HoldsMessagesBackUntilResume(t *testing.T) {
 }
 
 func TestPause_HoldsTheRelayBackUntilResume(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	succeed(t, i.with(nil), "pause", "relay", "--for", "1h")
@@ -227,6 +230,7 @@ func TestPause_HoldsTheRelayBackUntilResume(t *testing.T) {
 }
 
 func TestPause_ReturnsOnceTheRelayHasPaused(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	if got := succeed(t, i.with(nil), "pause", "relay"); !strings.Contains(got, "no relay is running") {
@@ -336,6 +340,7 @@ func TestSchedule_RunsPausesAndCancelsWhatRepeats(t *testing.T) {
 }
 
 func TestVerbs_SayInJSONWhatTheyHaveDone(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	execute(t, i.db, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, reason)

@@ -18,6 +18,7 @@ var pasted = regexp.MustCompile("(?ms)^```(sql|sh)\n(.*?)^```")
 // The test acts like a reader of each page. It starts jetbox up, with the page's jetbox.yaml if the page needs handlers, and
 // pastes the code blocks in order.
 func TestPages_PrintCommandsThatWork(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for page, handlers := range map[string]bool{
 		"README.md": true, "docs/handlers.md": true, "docs/steps.md": true,
@@ -39,6 +40,7 @@ func TestPages_PrintCommandsThatWork(t *testing.T) {
 
 // The tutorial gives the expected result of each query in an SQL comment, which this test compares with the actual result.
 func TestTutorial_HasTheResultsThatItDescribes(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	const page = "docs/tutorial.md"
 	const unfinishedSQL = `SELECT count(*) FROM jetbox.outbox o, jetbox.message_status(o.message_id) s WHERE s.status NOT IN ('done', 'dead')`

@@ -98,6 +98,7 @@ func (g *guarded) run(daemon func(context.Context) error) (stop func()) {
 }
 
 func TestPermissions_RelayAndWorkerDoTheirWholeJob(t *testing.T) {
+	testenv.Slow(t)
 	g := newGuarded(t)
 	db := testenv.Database(t)
 	if err := streams.Ensure(t.Context(), g.jetStream("setup", "setup"), []jetstream.StreamConfig{streams.Default()}, false); err != nil {

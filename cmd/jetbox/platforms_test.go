@@ -13,12 +13,15 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // Compiling for each platform takes minutes. This reads our code with the files
 // that each platform takes, and their dependencies without the functions' bodies.
 // Linux is what every other test compiles for.
 func TestRelease_CompilesOnEveryPlatform(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for _, platform := range []string{"darwin/arm64", "windows/amd64"} {
 		t.Run(platform, func(t *testing.T) {

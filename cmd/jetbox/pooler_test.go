@@ -118,6 +118,7 @@ func (p pooled) mount(t *testing.T) string {
 }
 
 func TestPgBouncer_RunsSeparateDaemonsAndEveryCommand(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for mode, size := range map[string]int{"transaction": 3, "session": 30} {
 		t.Run(mode, func(t *testing.T) {
@@ -138,6 +139,7 @@ func TestPgBouncer_RunsSeparateDaemonsAndEveryCommand(t *testing.T) {
 }
 
 func TestPgBouncer_InSessionModeMigratesAndRunsEverythingInOneProcess(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	p := newPooled(t, "session", 30)
 	delete(p.vars, "NATS_URL")

@@ -26,6 +26,7 @@ $$`
 // since then, and need not take it from all files alike. The test puts old copies
 // of the files back while messages come in, and then counts effects.
 func TestPowerCut_LosesNothingThoughNATSSyncsEveryTwoMinutes(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, parts := range map[string][]string{
 		"everything since the last sync is gone": {"."},

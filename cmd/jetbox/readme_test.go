@@ -31,6 +31,7 @@ func TestReadme_HasAnExampleThatRuns(t *testing.T) {
 }
 
 func TestReadme_HasAGoExampleThatCompiles(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	const header = `package example
 
@@ -55,6 +56,7 @@ import (
 }
 
 func TestHTTPPage_WalksFromAPostToItsResultWithCurlAlone(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("no curl")

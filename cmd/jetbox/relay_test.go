@@ -24,6 +24,7 @@ func databasesYAML(t *testing.T, prefix string, names ...string) string {
 }
 
 func TestRelay_ServesTheOtherDatabasesWhileSomeAreUnusable(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	prefix, shop, late := testenv.Subject(t), testenv.Database(t), testenv.EmptyDatabase(t)
 	v := vars{

@@ -8,9 +8,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 func TestSend_ReadsThePayloadFromAFileOrStdin(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "mail.json")
 	if err := os.WriteFile(file, []byte(`{"to": "ada"}`), 0o600); err != nil {
@@ -50,6 +53,7 @@ func TestSend_ReadsFilesAsPeopleSaveThem(t *testing.T) {
 
 // An application's login may insert into the outbox, and look at nothing.
 func TestSend_WorksWithAnApplicationsLogin(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	role := "jetbox_test_" + i.prefix

@@ -26,6 +26,7 @@ func yaml(t *testing.T, text string) string { return writeFile(t, "jetbox.yaml",
 const somewhere = "postgres://u@127.0.0.1:1/app"
 
 func TestRun_NamesEachMistake(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		args []string
@@ -218,6 +219,7 @@ func TestReplay_TakesTimesAsTheyArePrinted(t *testing.T) {
 }
 
 func TestRun_AnswersWithTheExitCodeForTheReason(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	empty := dsn(testenv.EmptyDatabase(t))
 	ahead := testenv.Database(t)
@@ -260,6 +262,7 @@ func TestRun_AnswersWithTheExitCodeForTheReason(t *testing.T) {
 }
 
 func TestMigrate_GoesUpAndDownAndSaysWhere(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	v := vars{"DATABASE_URL": dsn(testenv.EmptyDatabase(t))}
 	steps := []struct {

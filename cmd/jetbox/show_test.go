@@ -48,6 +48,7 @@ func TestStatusAndDoctor_SayWhatHoldsThingsUp(t *testing.T) {
 }
 
 func TestStatusAndShow_TellOfOrderLimitsAndSchedules(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "subjects: [{subject: PREFIX.a, ordered: true, at_once: 2}]\n")
 	execute(t, i.db, `SELECT jetbox.every('nightly', '@yearly', 'jobs.a', '1')`)

@@ -26,6 +26,7 @@ SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wai
 
 // As journald does when it is restarted, and logrotate when it asks for a new file.
 func TestDaemons_OutliveTheReaderOfTheirLogAndAHangUp(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, shoutYAML+"  unhandled_timeout: 1ms\n")
 	execute(t, i.db, shoutSQL)

@@ -79,6 +79,7 @@ func (r *replacedNATS) waitForStream(storage jetstream.StorageType) {
 }
 
 func TestRelay_CreatesStreamsAsDeclaredIfServerOrDatabaseIsAnotherOne(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	t.Run("another address", func(t *testing.T) {
 		t.Parallel()
@@ -107,6 +108,7 @@ func TestRelay_CreatesStreamsAsDeclaredIfServerOrDatabaseIsAnotherOne(t *testing
 }
 
 func TestStreamRecreate_MovesAStandInToDiskAsStatusAdvises(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	r := loseNATS(t, "one")
 	r.replace(0, serverName("one"))
@@ -125,6 +127,7 @@ func TestStreamRecreate_MovesAStandInToDiskAsStatusAdvises(t *testing.T) {
 }
 
 func TestStreamRecreate_HelpsWhereNATSRefusesAStandIn(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	r := loseNATS(t, "one")
 	r.replace(0, serverName("one"), func(o *server.Options) {

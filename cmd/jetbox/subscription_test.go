@@ -11,6 +11,7 @@ import (
 )
 
 func TestSubscription_ShowsAGapAndAcceptsItOnlyWhenConfirmed(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, "")
 	testenv.Exec(t, i.db, `INSERT INTO jetbox.subscription (stream, incarnation, complete_until, gap_until)
@@ -39,6 +40,7 @@ func TestSubscription_ShowsAGapAndAcceptsItOnlyWhenConfirmed(t *testing.T) {
 }
 
 func TestUp_FinishesTheEventsOfASubscriptionThatWasStopped(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	db, broker := testenv.Database(t), testenv.OwnNATS(t).URL()
 	js, err := jetstream.New(testenv.Dial(t, broker))

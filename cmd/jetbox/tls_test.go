@@ -106,6 +106,7 @@ func (s tlsServer) refuses(host, ca, reason string) {
 }
 
 func TestDatabase_ChecksTheServersCertificate(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	s, ours := startTLSServer(t), testenv.NewAuthority(t)
 	if code, stderr := s.migrate("127.0.0.1", ours.File, "0s"); code != exitUnreachable || !strings.Contains(stderr, "server refused TLS connection") {

@@ -35,6 +35,7 @@ END $$`
 
 // What handlers enqueue, what is tried again and what waits for its turn counts, too.
 func TestWorker_EndsWhenNoMessageIsLeft(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, chainYAML)
 	execute(t, i.db, chainSQL)
@@ -57,6 +58,7 @@ func TestWorker_EndsWhenNoMessageIsLeft(t *testing.T) {
 // A dead letter holds up its key until a person has seen to it. A message of another service waits for that one's worker, and the last message
 // of a batch follows when the others have ended.
 func TestWorker_EndsWhenOnlyAPersonCanHelpWhatIsLeft(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, `
 subjects:
@@ -85,6 +87,7 @@ worker:
 
 // The worker would run for days.
 func TestWorker_EndsWhenTheNextAttemptIsFarAway(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	i := install(t, `
 subjects:
@@ -119,6 +122,7 @@ worker:
 }
 
 func TestWorker_EndsWhenSomebodyHasPausedWhatIsLeft(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for _, what := range []string{"relay", "consumer"} {
 		t.Run(what, func(t *testing.T) {
@@ -145,6 +149,7 @@ func TestWorker_EndsWhenSomebodyHasPausedWhatIsLeft(t *testing.T) {
 
 // The worker's server has a JetStream of its own, in which nothing is.
 func TestWorker_EndsWhenNoMessageIsLeftInAnotherDomain(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	port := testenv.FreePort(t)
 	testenv.OwnNATS(t, func(o *server.Options) {

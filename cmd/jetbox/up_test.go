@@ -139,6 +139,7 @@ func TestUp_WaitsForAFunctionThatIsCreatedAfterItsStart(t *testing.T) {
 }
 
 func TestUp_EndsWithTheErrorAloneIfItsWorkerOrRelayRefusesToStart(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	for want, text := range map[string]string{
 		"jetbox: inbox: prepare the worker: SQL function public.shout(jetbox.message) does not exist": "worker: {handlers: [{subject: jobs.a, sql: public.shout}]}",

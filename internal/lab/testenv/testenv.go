@@ -41,11 +41,11 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// Slow marks a test that takes long. It is skipped with -short.
+// Slow marks a test that takes more than about a second. It is skipped with -short, which make test passes.
 func Slow(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("slow: run it without -short")
+		t.Skip("slow: make test-slow runs it")
 	}
 }
 
