@@ -5,9 +5,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/jetboxhq/jetbox/embedded"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/outbox"
 )
 
 // A Go program receives only the subjects of its handlers, so only the relay can notice another subject.
@@ -31,4 +34,32 @@ func TestRun_ExplainsAndThenEndsAJobWhoseSubjectNoConsumerReceives(t *testing.T)
 	testenv.Eventually(t, "the dead letter", func() bool {
 		return testenv.Value[bool](t, d.db, `SELECT EXISTS (SELECT FROM jetbox.dead_letter WHERE reason LIKE 'no handler for subject jobs.exports%')`)
 	})
+}
+
+func TestRun_KeepsAJobUntilTheLeaderHasAStreamForItsHandler(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newDeployment(t)
+	stopOld := start(t, d.db, embedded.Config{}, record("jobs.a"))
+	wider := []jetstream.StreamConfig{{Name: "JOBS", Subjects: []string{"jobs.>", "mail.>"}, Retention: jetstream.WorkQueuePolicy}}
+	start(t, d.db, embedded.Config{Relay: outbox.RelayConfig{Streams: wider}}, record("jobs.a"), record("mail.send"))
+	d.send("mail.send", 1)
+	d.send("mail.typo", 2)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting WHERE due_at > now()`)
+	await(t, d.db, "mail.typo", `SELECT string_agg(subject, ' ') FROM jetbox.dead_letter`)
+	stopOld()
+	d.awaitHandled("1")
+}
+
+func TestRun_GivesAnOldProcessTheRestOfAPatternThatANewQueueHasSplit(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{}, record("jobs.>"))
+	start(t, d.db, embedded.Config{Worker: inbox.WorkerConfig{Queues: map[string]inbox.Queue{"bulk": {}}}}, record("jobs.a").InQueue("bulk"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	await(t, d.db, "{jobs.a}", `SELECT filters FROM jetbox.worker_session WHERE consumer LIKE '%bulk'`)
+	d.send("jobs.b", 2)
+	d.awaitHandled("1 2")
 }

@@ -156,8 +156,13 @@ func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 			if err := p.ledger.Append(ctx, b); err != nil {
 				return err
 			}
-			if len(b.Held) > 0 {
+			if len(b.Held)+len(b.Returned) > 0 {
 				wait.Signal(p.waiting)
+			}
+			if len(b.Returned) > 0 {
+				p.log.LogAttrs(ctx, slog.LevelWarn, "messages are waiting, because a worker has a handler for them but the leader has no stream for them. "+
+					"This is normal during a deployment. Otherwise add their subject to a stream in jetbox.yaml",
+					slog.Int("messages", len(b.Returned)), slog.String("first_subject", b.Returned[0].Subject))
 			}
 			if !b.After.Open() && b.Polled > 0 {
 				p.stream.Progress.Until.Store(b.Polled)
@@ -165,7 +170,7 @@ func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 			last = time.Now()
 			p.recorded.Add(int64(len(b.Rows) + b.Over))
 			p.bell.Ring() // make the reader poll once more, so that it notices when the stream has caught up
-			p.m.Published.Add(float64(len(b.Rows) - len(b.Dead) - len(b.Held) - len(b.PutOff)))
+			p.m.Published.Add(float64(len(b.Rows) - len(b.Dead) - len(b.Held) - len(b.PutOff) - len(b.Returned)))
 			p.reportDead(ctx, b.Dead)
 			p.health.recover(p.stream.Config.Name)
 			if unseen += len(b.Rows); unseen >= partitions.CoverEvery {

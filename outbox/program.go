@@ -167,8 +167,8 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		return false, nil
 	case err != nil:
 		return false, fmt.Errorf("look up the leader's program: %w", err)
-	case name == s.name && differs:
-		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
+	case name == s.name && (differs || streams != s.streams):
+		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
 			"the leader. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		return true, nil
 	case name == s.name || superseded || s.name == fallbackProgram:

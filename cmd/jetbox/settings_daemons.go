@@ -117,6 +117,9 @@ func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Wo
 	}
 	cfg := s.worker
 	cfg.Metrics, cfg.Traces = s.metrics, s.traces
+	if cfg.Fallback {
+		s.withholdBuiltins(ctx, pool)
+	}
 	return inbox.NewWorker(pool, s.dialFor(db.ConnConfig, "worker"), cfg, s.handlers...)
 }
 

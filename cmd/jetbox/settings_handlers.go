@@ -2,13 +2,17 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net/http"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/cmd/internal/handlers"
@@ -46,6 +50,26 @@ func (s *settings) makeHandlers() {
 			s.note(fmt.Errorf("%s: handler for %s: %w", h.At(), h.Subject, err))
 		}
 		s.handlers = append(s.handlers, made.Limit(s.limits(h)).Then(h.Then).OnDeclined(h.OnDeclined).OnDead(h.OnDead).InQueue(h.Queue))
+	}
+}
+
+// ownHandlersSQL returns the subjects of the handlers that other processes have declared, unless these are the built-in handlers.
+const ownHandlersSQL = `SELECT ARRAY (SELECT unnest(known) FROM jetbox.worker_handlers WHERE NOT known @> $1)`
+
+// withholdBuiltins removes the built-in handlers whose subjects have a handler of the user's, so that a process that lacks its
+// jetbox.yaml does not complete the user's jobs.
+func (s *settings) withholdBuiltins(ctx context.Context, db *pgxpool.Pool) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	var builtin, own []string
+	for _, h := range s.handlers {
+		builtin = append(builtin, h.Subject())
+	}
+	if err := db.QueryRow(ctx, ownHandlersSQL, builtin).Scan(&own); err != nil { // the worker reports problems with Postgres
+		s.log.LogAttrs(ctx, slog.LevelDebug, "could not look up the handlers of other processes", slog.Any("error", err))
+	}
+	if rest := slices.DeleteFunc(slices.Clone(s.handlers), func(h inbox.Handler) bool { return slices.Contains(own, h.Subject()) }); len(rest) > 0 {
+		s.handlers = rest
 	}
 }
 

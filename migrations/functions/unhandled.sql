@@ -78,8 +78,20 @@ BEGIN
 	END LOOP;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.note_unhandled(text, text, text[], text[], interval), jetbox.unhandled_since(text, text, text), jetbox.find_handlers(text, text, text[]),
+-- assign_subjects adds subjects to the live declarations that have a handler for them. The relay calls it for subjects that no
+-- consumer receives although they have a handler. That happens during a deployment, if the handler's pattern overlaps with a pattern of
+-- another consumer, because NATS cannot exclude one pattern from another.
+CREATE OR REPLACE FUNCTION jetbox.assign_subjects(stream text, subjects text[]) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+	UPDATE jetbox.worker_handlers d SET handled = d.handled || ARRAY (SELECT s FROM unnest($2) s WHERE s ~ d.subjects AND s <> ALL (d.handled))
+	WHERE d.worker IN (SELECT o.worker FROM jetbox.worker_handlers o
+		WHERE o.stream = $1 AND jetbox.is_live(o) AND cardinality(o.handled) < 500 AND EXISTS (SELECT FROM unnest($2) s WHERE s ~ o.subjects AND s <> ALL (o.handled))
+		FOR UPDATE SKIP LOCKED)
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.note_unhandled(text, text, text[], text[], interval), jetbox.unhandled_since(text, text, text), jetbox.find_handlers(text, text, text[]),
 	jetbox.overdue_subjects(text), jetbox.release_unhandled(jetbox.worker_handlers) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.note_unhandled(text, text, text[], text[], interval) TO jetbox_worker, jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.find_handlers(text, text, text[]), jetbox.overdue_subjects(text) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.give_back(uuid[], interval[]) TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.is_current(jetbox.unhandled) TO jetbox_api, jetbox_operator;

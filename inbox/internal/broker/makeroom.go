@@ -44,6 +44,10 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 			return fmt.Errorf("consumer %s has some of this worker's subjects, and its workers run an older version of jetbox: "+
 				"this worker is waiting until they have been upgraded or stopped", other.Name)
 		}
+		if slices.Contains(p.Outdated, other.Name) {
+			b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "workers of an older version of jetbox use a consumer whose subjects are changing, and may repeat calls or "+
+				"delay jobs: finish the upgrade soon", slog.String("consumer", other.Name))
+		}
 		replaced, b.paused = append(replaced, other.Name), later(b.paused, other.Config.PauseUntil)
 	}
 	for _, name := range replaced {

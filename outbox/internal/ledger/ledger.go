@@ -81,7 +81,7 @@ func (l *Ledger) Append(ctx context.Context, b *records.Batch) error {
 			return err
 		}
 	}
-	if len(b.Dead)+len(b.Held)+len(b.PutOff) == 0 {
+	if len(b.Dead)+len(b.Held)+len(b.PutOff)+len(b.Returned) == 0 {
 		return l.insert(ctx, l.Conn, b)
 	}
 	return pgx.BeginFunc(ctx, l.Conn, func(tx pgx.Tx) error {
@@ -89,6 +89,9 @@ func (l *Ledger) Append(ctx context.Context, b *records.Batch) error {
 			return err
 		}
 		if err := turns.Hold(ctx, tx, b.Held, b.Polled); err != nil {
+			return err
+		}
+		if err := returnTurns(ctx, tx, b.Returned); err != nil {
 			return err
 		}
 		if err := putOffRows(ctx, tx, b.PutOff); err != nil {

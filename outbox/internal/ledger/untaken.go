@@ -8,6 +8,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
@@ -21,8 +22,18 @@ UNION
 SELECT u.id FROM unnest($1::bigint[], $4::uuid[]) AS u (id, message_id)
 WHERE u.message_id IN (SELECT jetbox.ended_for_all($4, $5))`
 
+// expectedSQL selects the subjects for which a worker has a handler, or had one recently. A handler whose pattern begins with a
+// wildcard does not show that its process has a stream for the subject.
+const expectedSQL = `
+SELECT ARRAY (SELECT s.subject FROM (SELECT DISTINCT unnest($1::text[])) AS s (subject) WHERE EXISTS (
+	SELECT FROM jetbox.worker_handlers d WHERE NOT d.fallback AND (jetbox.is_live(d) OR d.seen_at > now() - d.timeout)
+		AND jetbox.matches(s.subject, ARRAY (SELECT k FROM unnest(d.known) k WHERE k !~ '^[*>]'))))`
+
 // judgeUntaken turns the messages that match no stream into dead letters. It skips messages that were already published
 // or have finished. The relay reads such messages again after a change to jetbox.yaml or during a replay.
+//
+// A message that has a handler waits in jetbox.waiting instead. During a deployment, the process with that handler may declare a
+// stream that the current leader does not know.
 func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 	if len(b.Untaken) == 0 {
 		return nil
@@ -40,12 +51,39 @@ func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 	for _, id := range list {
 		settled[id] = true
 	}
+	var expected []string
+	if err := l.Conn.QueryRow(ctx, expectedSQL, subjects).Scan(&expected); err != nil {
+		return fmt.Errorf("check which subjects have a handler: %w", err)
+	}
+	waits := map[int64]bool{}
 	for _, d := range b.Untaken {
-		if !settled[d.OutboxID] {
+		if waits[d.OutboxID] = slices.Contains(expected, d.Subject); !waits[d.OutboxID] && !settled[d.OutboxID] {
 			b.Dead = append(b.Dead, d)
 		}
 	}
 	b.Untaken = nil
 	b.LeaveOut(func(r *records.Row) bool { return settled[r.ID] })
+	for _, r := range b.Rows {
+		if waits[r.ID] && r.Turn == "" {
+			b.Held = append(b.Held, r)
+		} else if waits[r.ID] {
+			b.Returned = append(b.Returned, r)
+		}
+	}
 	return nil
+}
+
+// returnTurnsSQL keeps the messages in jetbox.waiting, and so in their order, until their next turn.
+const returnTurnsSQL = `SELECT jetbox.give_back($1, array_fill(interval '10 seconds', ARRAY[cardinality($1::uuid[])]))`
+
+// returnTurns ends the turns of rows, and gives them new turns later.
+func returnTurns(ctx context.Context, tx pgx.Tx, rows []records.Row) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	ids := make([]uuid.UUID, len(rows))
+	for i, r := range rows {
+		ids[i] = r.MessageID
+	}
+	return database.Exec(ctx, tx, "defer messages until a stream accepts them", returnTurnsSQL, ids)
 }

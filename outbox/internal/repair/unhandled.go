@@ -25,6 +25,7 @@ const (
 
 	programsSQL      = `SELECT program, consumers, known, scope, timeout, jetbox.is_live(d) AS live FROM jetbox.worker_handlers d WHERE stream = $1`
 	noteUnhandledSQL = `SELECT * FROM jetbox.note_unhandled($1, '', $2, $3, '10 seconds')`
+	assignSQL        = `SELECT jetbox.assign_subjects($1, $2)`
 )
 
 // program is what a worker has declared about its whole configuration.
@@ -63,6 +64,11 @@ func NoteUnhandled(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, 
 	for _, p := range programs {
 		if known = append(known, p.Known...); p.Live {
 			scope, timeout = append(scope, p.Scope...), max(timeout, p.Timeout)
+		}
+	}
+	if handled := slices.DeleteFunc(slices.Clone(subjects), func(s string) bool { return !streams.AnyCovers(known, s) }); len(handled) > 0 {
+		if err := database.Exec(ctx, conn, "assign subjects to the workers that handle them", assignSQL, stream, handled[:min(len(handled), maxUnhandled)]); err != nil {
+			return err
 		}
 	}
 	subjects = slices.DeleteFunc(subjects, func(s string) bool { return streams.AnyCovers(known, s) || !streams.AnyCovers(scope, s) })
