@@ -119,7 +119,7 @@ func TestHandlersPage_HasAScriptThatEndsAsItSays(t *testing.T) {
 var (
 	described = regexp.MustCompile(`fqName: "(\w+)".*constLabels: \{(.*)\}, variableLabels: \{(.*)\}\}`)
 	value     = regexp.MustCompile(`="[^"]*",?`)
-	tabled    = regexp.MustCompile("(?m)^\\| `(\\w+)` \\|")
+	tabled    = regexp.MustCompile("(?m)^\\| `(\\w+)` \\|(.*?)\\|(.*?)\\|")
 )
 
 // registered returns our metrics in the registry of jetbox up, which has every
@@ -157,19 +157,54 @@ func registered(t *testing.T) map[string]string {
 	return names
 }
 
-func TestDocs_NameOnlyMetricsThatExist(t *testing.T) {
+// section returns the text under a heading of a page, up to the next heading.
+func section(t *testing.T, page, heading string) string {
+	t.Helper()
+	_, text, _ := strings.Cut(readPage(t, page), "\n## "+heading+"\n")
+	text, _, _ = strings.Cut(text, "\n#")
+	return text
+}
+
+func TestDocs_ListExactlyTheMetricsThatExist(t *testing.T) {
 	t.Parallel()
-	const page = "docs/operations.md"
-	_, section, _ := strings.Cut(readPage(t, page), "\n## Metrics\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	names, rows := registered(t), tabled.FindAllStringSubmatch(section, -1)
-	for _, m := range rows {
-		if _, ok := names[m[1]]; !ok {
-			t.Errorf("%s has %s, which no part registers", page, m[1])
+	listed := map[string]string{}
+	for _, m := range tabled.FindAllStringSubmatch(section(t, "docs/operations.md", "Metrics"), -1) {
+		listed[m[1]] = m[2]
+	}
+	for name, labels := range registered(t) {
+		documented, ok := listed[name]
+		if strings.HasPrefix(name, "inbox_") || strings.HasPrefix(name, "jetstream_") {
+			documented += "`consumer` `stream`"
+		}
+		for label := range strings.SplitSeq(labels, ",") {
+			ok = ok && (label == "" || strings.Contains(documented, "`"+label+"`"))
+		}
+		if delete(listed, name); !ok {
+			t.Errorf("docs/operations.md does not list %s with the labels %q", name, labels)
 		}
 	}
+	for name := range listed {
+		t.Errorf("docs/operations.md lists %s, which no part registers", name)
+	}
+}
+
+func TestDocs_ListOnlyColumnsThatAnOperatorMayQuery(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	rows := tabled.FindAllStringSubmatch(section(t, "docs/reference.md", "Tables and views"), -1)
+	for _, m := range rows {
+		testenv.Exec(t, db, "SET LOCAL ROLE jetbox_operator; SELECT "+strings.ReplaceAll(m[3], "`", "")+" FROM jetbox."+m[1])
+	}
 	if len(rows) == 0 {
-		t.Errorf("%s has no table of metrics", page)
+		t.Error("docs/reference.md lists no tables")
+	}
+}
+
+func TestDocs_GuaranteeTheRulesOfTheModelTest(t *testing.T) {
+	t.Parallel()
+	rules := regexp.MustCompile(`(?s)\n1\. .*?\n\n`).FindString(section(t, "integration/differential/README.md", "The model test"))
+	if rules == "" || !strings.Contains(section(t, "docs/reliability.md", "Guarantees"), rules) {
+		t.Errorf("docs/reliability.md does not have these rules:%s", rules)
 	}
 }
 
