@@ -163,3 +163,6 @@ type Rule struct {
 	PerSecond       float64 `json:"per_second,omitempty"`
 	PerSecondPerKey float64 `json:"per_second_per_key,omitempty"`
 }
+
+// fallbackProgram is the program of all relays that have no configuration of their own.
+const fallbackProgram = "(no configuration)"

@@ -55,13 +55,6 @@ type leader struct {
 	waiting   chan struct{} // messages were recorded that wait for their turn
 }
 
-func newLeader(r *Relay) *leader {
-	return &leader{
-		cfg: r.cfg, program: r.program, db: r.db, dial: r.dial, m: r.m, health: r.health, connected: r.connected,
-		uncovered: make(chan struct{}, 1), waiting: make(chan struct{}, 1),
-	}
-}
-
 // lead connects, waits for the lease, and publishes until ctx is done or something breaks that concerns all streams.
 func (l *leader) lead(ctx context.Context) error {
 	defer func() {

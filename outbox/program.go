@@ -39,9 +39,6 @@ func newProgram(c RelayConfig) program {
 	return program{name: c.Program, rules: c.Subjects, schedules: c.Repeat, streams: strings.Join(streams, ", "), started: time.Now()}
 }
 
-// fallbackProgram is the program of all relays that have no configuration of their own.
-const fallbackProgram = "(no configuration)"
-
 const latestStreamsSQL = `SELECT coalesce((SELECT streams FROM jetbox.program WHERE name <> $1 ORDER BY started_at DESC LIMIT 1), $2)`
 
 // mayLead returns an error if p has no configuration of its own, and would remove streams or subscriptions by becoming the leader.

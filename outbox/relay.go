@@ -73,3 +73,10 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 func (r *Relay) Ready(context.Context) error {
 	return cmp.Or(r.health.err(), joinErrors(&r.health.subscriptions))
 }
+
+func newLeader(r *Relay) *leader {
+	return &leader{
+		cfg: r.cfg, program: r.program, db: r.db, dial: r.dial, m: r.m, health: r.health, connected: r.connected,
+		uncovered: make(chan struct{}, 1), waiting: make(chan struct{}, 1),
+	}
+}

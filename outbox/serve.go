@@ -25,6 +25,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 	"github.com/jetboxhq/jetbox/outbox/internal/repair"
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
+	"github.com/jetboxhq/jetbox/outbox/internal/subscription"
 )
 
 // patience is how many consecutive pipelines may fail because NATS reports that a message ID is still being processed.
@@ -189,4 +190,29 @@ func (l *leader) wayBack(ctx context.Context, led *ledger.Ledger, at records.Pos
 		back.Conn, err = l.connect(ctx, "replay", postgres.LedgerSettings)
 	}
 	return back, err
+}
+
+// subscribe runs s until ctx is done.
+func (l *leader) subscribe(ctx context.Context, s Subscription) {
+	r := subscription.Runner{
+		Config: subscription.Config{
+			Stream: s.Stream, Subjects: s.Subjects, StartAt: s.StartAt, StartNow: s.StartNow, Dial: s.Dial, APIPrefix: s.APIPrefix,
+		},
+		Log: l.cfg.Logger.With(slog.String("subscription", s.Stream)), Metrics: l.m.Subscription(s.Stream),
+		Connect: func(ctx context.Context) (*pgx.Conn, error) {
+			return l.connect(ctx, "subscription", map[string]string{"lock_timeout": "5s"}) // turns a blocked import into an error
+		},
+		Report: func(err error) {
+			if err == nil {
+				l.health.subscriptions.Delete(s.Stream)
+			} else {
+				l.health.subscriptions.Store(s.Stream, fmt.Errorf("%w to stream %s: %w", ErrSubscription, s.Stream, err))
+			}
+		},
+	}
+	if s.Dial == nil {
+		r.Dial, r.APIPrefix = l.dial, cmp.Or(s.APIPrefix, l.cfg.APIPrefix)
+	}
+	defer r.Report(nil)
+	r.Run(ctx)
 }

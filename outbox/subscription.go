@@ -5,16 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/outbox/internal/subscription"
 )
 
 // Subscription imports the events of another service's stream into this database's outbox. An imported event is an ordinary
@@ -89,31 +86,6 @@ func (c RelayConfig) subscribedStreams() (names []string) {
 		names = append(names, s.Stream)
 	}
 	return names
-}
-
-// subscribe runs s until ctx is done.
-func (l *leader) subscribe(ctx context.Context, s Subscription) {
-	r := subscription.Runner{
-		Config: subscription.Config{
-			Stream: s.Stream, Subjects: s.Subjects, StartAt: s.StartAt, StartNow: s.StartNow, Dial: s.Dial, APIPrefix: s.APIPrefix,
-		},
-		Log: l.cfg.Logger.With(slog.String("subscription", s.Stream)), Metrics: l.m.Subscription(s.Stream),
-		Connect: func(ctx context.Context) (*pgx.Conn, error) {
-			return l.connect(ctx, "subscription", map[string]string{"lock_timeout": "5s"}) // turns a blocked import into an error
-		},
-		Report: func(err error) {
-			if err == nil {
-				l.health.subscriptions.Delete(s.Stream)
-			} else {
-				l.health.subscriptions.Store(s.Stream, fmt.Errorf("%w to stream %s: %w", ErrSubscription, s.Stream, err))
-			}
-		},
-	}
-	if s.Dial == nil {
-		r.Dial, r.APIPrefix = l.dial, cmp.Or(s.APIPrefix, l.cfg.APIPrefix)
-	}
-	defer r.Report(nil)
-	r.Run(ctx)
 }
 
 // recordImportsSQL records the subjects that are imported now, and forgets those that were removed so long ago that all of

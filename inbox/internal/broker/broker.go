@@ -4,12 +4,10 @@ package broker
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/layout"
 	"github.com/jetboxhq/jetbox/inbox/internal/metrics"
@@ -90,69 +88,9 @@ type Registry interface {
 	AdoptPause(ctx context.Context, consumer string, p Pause) error
 }
 
-// Connect returns a connection that receives messages from the consumer. It creates or changes the consumer if necessary.
-// It returns ErrDisplaced if other consumers have all of its subjects.
-func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
-	conn, err := b.cfg.Dial()
-	if err != nil {
-		return nil, fmt.Errorf("connect to NATS: %w", err)
-	}
-	js, err := streams.Open(conn, b.cfg.APIPrefix)
-	if err != nil {
-		conn.Close()
-		return nil, fmt.Errorf("open JetStream: %w", err)
-	}
-	consumer, p, err := b.join(ctx, js)
-	if err != nil {
-		conn.Close()
-		return nil, err
-	}
-	allows := consumer.CachedInfo().Config
-	if narrow := streams.Narrow(allows); len(narrow) > 0 && !b.joined {
-		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "the consumer has limits in NATS that may slow the worker down", slog.Any("limits", narrow))
-	}
-	b.joined = true
-	return &Connection{
-		cfg: b.cfg, conn: conn, js: js, consumer: consumer, allows: allows, created: consumer.CachedInfo().Created, plan: p,
-		inflight: newInflight(b.cfg.Capacity, b.cfg.MaxCapacity), enough: make(chan struct{}, 1), Since: time.Now(),
-	}, nil
-}
-
-func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (consumer jetstream.Consumer, p plan, err error) {
-	if !b.joined {
-		if err := b.checkWorkQueue(ctx, js); err != nil {
-			return nil, p, err
-		}
-		if err := b.claim(ctx, js); err != nil {
-			return nil, p, err
-		}
-	}
-	// Try several times, because a worker that is starting at the same moment may create another overlapping consumer.
-	for attempt := 0; ; attempt++ {
-		if p, err = b.readPlan(ctx, js); err != nil {
-			return nil, p, err
-		}
-		if len(p.Filters) == 0 {
-			return nil, p, ErrDisplaced
-		}
-		if consumer, err = b.ensureConsumer(ctx, js, p); !overlaps(err) || attempt == 10 {
-			break
-		}
-		if err = b.makeRoom(ctx, js, p, err); err != nil {
-			break
-		}
-	}
-	if err != nil {
-		if consumer, err = b.useAsItIs(ctx, js, p, err); err != nil {
-			return nil, p, err
-		}
-	}
-	b.paused = nil
-	if err := b.syncPause(ctx, js, consumer.CachedInfo()); err != nil {
-		return nil, p, err
-	}
-	if info := consumer.CachedInfo(); info.TimeStamp.Sub(info.Created) <= time.Minute {
-		err = b.cfg.Registry.TakeOver(ctx, b.cfg.Consumer, info.AckFloor.Stream)
-	}
-	return consumer, p, err
+// Pause is a pause of a consumer as Postgres has recorded it.
+type Pause struct {
+	Own     bool     // the pause belongs to the worker's own consumer, rather than to a consumer that it may be replacing
+	Filters []string // the subjects of the paused consumer
+	Until   time.Time
 }

@@ -10,13 +10,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// Pause is a pause of a consumer as Postgres has recorded it.
-type Pause struct {
-	Own     bool     // the pause belongs to the worker's own consumer, rather than to a consumer that it may be replacing
-	Filters []string // the subjects of the paused consumer
-	Until   time.Time
-}
-
 // recordedPause returns the pause to apply when the consumer is created: its own pause, or else the pause of the
 // consumer whose subjects it takes over. It returns nil if there is none.
 func (b *Broker) recordedPause(ctx context.Context) (*Pause, error) {

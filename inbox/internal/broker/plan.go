@@ -3,16 +3,12 @@ package broker
 import (
 	"context"
 	"errors"
-	"fmt"
-	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/layout"
-	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 var (
@@ -68,28 +64,6 @@ func (b *Broker) isWorkQueue(ctx context.Context, js jetstream.JetStream, p plan
 	return *b.workQueue
 }
 
-// Follow renews the worker's declaration until ctx is done. It returns ErrChanged as soon as the declarations require another
-// configuration of the consumer than when c was opened.
-func (b *Broker) Follow(ctx context.Context, c *Connection) error {
-	for p := c.plan; wait.Sleep(ctx, p.renewAfter()); {
-		if c.Check() != nil {
-			p.Contested = true // a worker that cannot receive messages must not keep subjects from other workers, so check again soon
-			continue
-		}
-		next, err := b.readPlan(ctx, c.js)
-		switch {
-		case err == nil && !next.Equal(c.plan.Consumer):
-			return ErrChanged
-		case err == nil:
-			p = next
-		case ctx.Err() == nil:
-			b.cfg.Log.LogAttrs(ctx, slog.LevelDebug, "could not renew the worker's declaration, will retry", slog.Any("error", err))
-			p.Contested = true
-		}
-	}
-	return nil
-}
-
 func (p plan) renewAfter() time.Duration {
 	if p.Contested {
 		return RenewContested
@@ -105,26 +79,4 @@ func (p plan) filtersFor(consumer string, have []string) []string {
 	}
 	outdated := layout.Declaration{Consumer: consumer, Filters: have, Live: true}
 	return layout.Derive(consumer, append(slices.Clone(p.All), outdated), p.Overdue, p.WorkQueue != nil && *p.WorkQueue).Filters
-}
-
-// useAsItIs is called when the consumer could not be changed because of cause. If NATS has refused the change or ignored it
-// for lack of permission, and this worker does not need the change, useAsItIs returns the existing consumer. A mistake in another
-// worker's configuration then does not stop this worker. In all other cases it returns cause.
-func (b *Broker) useAsItIs(ctx context.Context, js jetstream.JetStream, p plan, cause error) (jetstream.Consumer, error) {
-	if !errors.Is(cause, ErrConsumer) && !errors.Is(cause, context.DeadlineExceeded) {
-		return nil, cause
-	}
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
-	c, err := js.Consumer(ctx, b.cfg.Stream, b.cfg.Consumer)
-	if err != nil {
-		return nil, cause
-	}
-	info := c.CachedInfo()
-	if len(unfit(info.Config)) > 0 || b.checkOwner(info) != nil || streams.Gained(streams.Filters(info.Config), layout.Intersect(p.Filters, b.cfg.FilterSubjects)) {
-		return nil, cause
-	}
-	b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "could not adapt the consumer to the other workers, so this worker is using it unchanged",
-		slog.Any("error", fmt.Errorf("set the subjects %v: %w", p.Filters, cause)))
-	return c, nil
 }
