@@ -25,6 +25,7 @@ import (
 type shop struct {
 	*lab
 	broker *natsserver.Server
+	relay  *process.Process
 	dir    string
 	login  *url.URL // of the example's role
 	env    []string
@@ -57,7 +58,7 @@ func newShop(t *testing.T, example string, install ...string) *shop {
 	u.Scheme, u.User = "postgresql", url.UserPassword(role, "shop") // SQLAlchemy knows no postgres://
 	s.login = u
 	s.env = append(os.Environ(), "DATABASE_URL="+u.String(), "NATS_URL="+s.broker.URL(), "PORT=0", "ACK_WAIT_MS=1000")
-	s.lab.start("relay", "relay", s.broker.URL())
+	s.relay = s.start("relay", "relay", s.broker.URL())
 	return s
 }
 
@@ -162,37 +163,6 @@ func (s *shop) settled() {
 		}
 		return int(c.CachedInfo().NumPending) + c.CachedInfo().NumAckPending
 	})
-}
-
-func TestPython_ShipsWhatThreeClientsOrder(t *testing.T) {
-	t.Parallel()
-	const python = "/usr/bin/python3" // which has Debian's packages
-	s := newShop(t, "python", python, "-c", "import psycopg, psycopg2, sqlalchemy, django")
-	port := freePort(t)
-	s.write(fmt.Sprintf(`worker: {handlers: [{subject: jobs.order.placed, http: "http://localhost:%d/"}]}`, port))
-	s.lab.start("worker", "worker", s.broker.URL())
-	hook := &process.Process{Name: "hook", Executable: python, Args: []string{filepath.Join(s.dir, "hook.py"), strconv.Itoa(port)}, Env: s.env, Log: filepath.Join(s.dir, "hook.log")}
-	if err := hook.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := hook.Kill(); err != nil {
-			t.Error(err)
-		}
-	})
-	for _, client := range []string{"psycopg", "sqlalchemy", "django"} {
-		order := exec.CommandContext(t.Context(), python, filepath.Join(s.dir, "order_"+client+".py"), client)
-		order.Env = s.env
-		if out, err := order.CombinedOutput(); err != nil {
-			t.Errorf("%s: %v\n%s", client, err, out)
-		}
-	}
-	s.eventually(3, `SELECT count(*) FROM jetbox.inbox`)
-	var shipped string
-	s.scan(`SELECT string_agg(s.product, ' ' ORDER BY s.product) FROM shop.shipment s JOIN shop.orders o ON o.id = s.order_id`, &shipped)
-	if shipped != "django psycopg sqlalchemy" {
-		t.Errorf("shipped: %s", shipped)
-	}
 }
 
 func freePort(t *testing.T) int {

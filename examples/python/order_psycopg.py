@@ -1,6 +1,6 @@
-"""An order and its message in one transaction, with psycopg.
+"""An order and its job in one transaction, with psycopg.
 
-DATABASE_URL=postgres://shop:shop@localhost/shop python3 order_psycopg.py tea
+DATABASE_URL=postgres://shop:shop@localhost/shop python3 order_psycopg.py ada
 """
 import os
 import sys
@@ -8,10 +8,8 @@ import sys
 import psycopg
 from psycopg.types.json import Json
 
+customer = sys.argv[1]
 with psycopg.connect(os.environ["DATABASE_URL"]) as db:  # commits at the end, or rolls back
-    [order_id] = db.execute("INSERT INTO shop.orders (product) VALUES (%s) RETURNING id", [sys.argv[1]]).fetchone()
-    [message_id] = db.execute(
-        "INSERT INTO jetbox.outbox (subject, key, payload) VALUES (%s, %s, %s) RETURNING message_id",
-        ["jobs.order.placed", str(order_id), Json({"id": order_id, "product": sys.argv[1]})],
-    ).fetchone()
-print(message_id)
+    [(order_id,)] = db.execute("INSERT INTO shop.orders (customer) VALUES (%s) RETURNING id", [customer])
+    [(job_id,)] = db.execute("SELECT jetbox.enqueue('jobs.pay', %s, %s)", [Json({"id": order_id}), customer])
+print(job_id)

@@ -1,8 +1,8 @@
--- The application's own tables, and its role.
+-- The application's own tables, and its role. No constraint prevents a second payment or shipment: jetbox.answer does.
 CREATE SCHEMA shop;
-CREATE TABLE shop.orders (id bigserial PRIMARY KEY, product text NOT NULL);
-CREATE TABLE shop.handled (key text PRIMARY KEY);
-CREATE TABLE shop.shipment (order_id bigint NOT NULL, product text NOT NULL);
+CREATE TABLE shop.orders (id bigserial PRIMARY KEY, customer text NOT NULL);
+CREATE TABLE shop.payment (id bigserial PRIMARY KEY, order_id bigint NOT NULL);
+CREATE TABLE shop.shipment (id bigserial PRIMARY KEY, order_id bigint NOT NULL);
 
 CREATE ROLE shop LOGIN PASSWORD 'shop' IN ROLE jetbox_producer;
 GRANT USAGE ON SCHEMA shop TO shop;
