@@ -3,11 +3,13 @@ package migrations_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -212,14 +214,17 @@ func TestTurns_OfABurstAreOneForEachUniqueKey(t *testing.T) {
 }
 
 // readsOf is how many pages a statement reads, by Postgres' own count.
-func readsOf(t *testing.T, db *pgxpool.Pool, sql string) int {
+func readsOf(t *testing.T, db database.DB, sql string) int {
 	t.Helper()
-	plan := ask[[]struct {
+	var plan []struct {
 		Plan struct {
 			Hit  int `json:"Shared Hit Blocks"`
 			Read int `json:"Shared Read Blocks"`
 		}
-	}](t, db, `EXPLAIN (ANALYZE, BUFFERS, FORMAT json) `+sql)
+	}
+	if err := db.QueryRow(t.Context(), `EXPLAIN (ANALYZE, BUFFERS, FORMAT json) `+sql).Scan(&plan); err != nil {
+		t.Fatal(err)
+	}
 	return plan[0].Plan.Hit + plan[0].Plan.Read
 }
 
@@ -286,6 +291,46 @@ func TestRenewWaiting_LeavesTheMessagesToADumpThatHasBegun(t *testing.T) {
 	}
 	if !ask[bool](t, db, `SELECT jetbox.renew_waiting()`) {
 		t.Error("the tables stay full of dead rows after the dump")
+	}
+}
+
+func TestTurns_CostNoMoreAfterManyMessagesWhileADumpIsRunning(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
+	first := arrive(t, db, "jobs.a", "other", "due_at", "now()")
+	dump := open(t, db, pgx.RepeatableRead, `SELECT count(*) FROM jetbox.waiting, jetbox.waiting_line`)
+	leaveDeadRows(t, db)
+	must(t, db, `INSERT INTO jetbox.waiting_line SELECT 'jobs.a', 'key', now() FROM generate_series(1, 60000); DELETE FROM jetbox.waiting_line`)
+	head := arrive(t, db, "jobs.a", "key", "due_at", "now()")
+	must(t, db, `SELECT jetbox.renew_waiting()`)
+	arrive(t, db, "jobs.a", "key", "due_at", "now()")
+	inOneSession, err := db.Acquire(t.Context()) // the first call in a session also reads the catalog
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer inOneSession.Release()
+	for _, call := range []string{
+		`give_turns('infinity')`, `look_again(10, NULL, NULL)`, `end_known_turns()`, `leads('{HEAD}')`,
+		`take_along('{HEAD}', '{true}', 'JOBS', '', 10, 10)`,
+	} {
+		sql := `SELECT jetbox.` + strings.ReplaceAll(call, "HEAD", head)
+		readsOf(t, inOneSession, sql)
+		must(t, db, `INSERT INTO jetbox.waiting_line VALUES ('jobs.a', 'key', now())`)
+		if reads := readsOf(t, inOneSession, sql); reads > 200 {
+			t.Errorf("%s reads %d pages for two messages", call, reads)
+		}
+	}
+	if got := ask[string](t, db, `SELECT string_agg(message_id::text, ' ') FROM jetbox.waiting WHERE turn_at IS NOT NULL`); got != head {
+		t.Errorf("%s has its turn, want only %v", got, head)
+	}
+	var dumped string
+	if err := dump.QueryRow(t.Context(), `SELECT string_agg(message_id::text, ' ') FROM jetbox.live_waiting`).Scan(&dumped); err != nil || dumped != first {
+		t.Errorf("the dump has the messages %q, %v, want %v", dumped, err, first)
+	}
+	// No scan would find a row of a past era.
+	if _, err := dump.Exec(t.Context(), `INSERT INTO jetbox.waiting_line VALUES ('jobs.a', 'key', now())`); database.Code(err) != "40001" {
+		t.Errorf("an INSERT with the old snapshot returned %v, want a serialization failure", err)
 	}
 }
 

@@ -93,11 +93,11 @@ GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uu
 CREATE OR REPLACE FUNCTION jetbox.next_look() RETURNS timestamptz
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 	WITH RECURSIVE p (pattern) AS (
-		SELECT min(l.pattern) FROM jetbox.waiting_line l
+		SELECT min(l.pattern) FROM jetbox.live_waiting_line l
 		UNION ALL
-		SELECT (SELECT min(l.pattern) FROM jetbox.waiting_line l WHERE l.pattern > p.pattern) FROM p WHERE p.pattern IS NOT NULL)
+		SELECT (SELECT min(l.pattern) FROM jetbox.live_waiting_line l WHERE l.pattern > p.pattern) FROM p WHERE p.pattern IS NOT NULL)
 	SELECT min(f.look_at) FROM p CROSS JOIN LATERAL (
-		SELECT l.look_at FROM jetbox.waiting_line l WHERE l.pattern = p.pattern ORDER BY l.look_at LIMIT 1) f
+		SELECT l.look_at FROM jetbox.live_waiting_line l WHERE l.pattern = p.pattern ORDER BY l.look_at LIMIT 1) f
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.next_look() FROM PUBLIC;

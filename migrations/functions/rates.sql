@@ -42,9 +42,9 @@ DECLARE
 	found_rows tid[];
 BEGIN
 	IF line IS NULL THEN
-		found_rows := ARRAY (SELECT w.ctid FROM jetbox.waiting w WHERE w.pattern = $1 AND w.turn_at IS NOT NULL AND w.unstarted AND w.subject <> ALL (unhandled));
+		found_rows := ARRAY (SELECT w.ctid FROM jetbox.live_waiting w WHERE w.pattern = $1 AND w.turn_at IS NOT NULL AND w.unstarted AND w.subject <> ALL (unhandled));
 	ELSE
-		found_rows := ARRAY (SELECT w.ctid FROM jetbox.waiting w
+		found_rows := ARRAY (SELECT w.ctid FROM jetbox.live_waiting w
 			WHERE w.pattern = $1 AND w.line = $2 AND w.turn_at IS NOT NULL AND w.unstarted AND w.subject <> ALL (unhandled));
 	END IF;
 	IF cardinality(found_rows) NOT BETWEEN 1 AND 200 THEN

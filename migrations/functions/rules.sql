@@ -58,7 +58,7 @@ BEGIN
 	IF NOT FOUND THEN
 		RETURN false;
 	END IF;
-	ids := ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE (w.pattern, w.line, w.id) > (at.at_pattern, at.at_line, at.at_id)
+	ids := ARRAY (SELECT w.message_id FROM jetbox.live_waiting w WHERE (w.pattern, w.line, w.id) > (at.at_pattern, at.at_line, at.at_id)
 		ORDER BY w.pattern, w.line, w.id LIMIT most);
 	IF cardinality(ids) < most THEN
 		DELETE FROM jetbox.rule_change;
@@ -81,7 +81,7 @@ BEGIN
 	END IF;
 	DELETE FROM jetbox.waiting w WHERE w.pattern = OLD.pattern AND w.due_at = 'infinity'
 		AND NOT EXISTS (SELECT FROM jetbox.rule r WHERE r.blocks_on_dead AND jetbox.matches(w.subject, ARRAY[r.pattern]));
-	INSERT INTO jetbox.waiting_line SELECT DISTINCT w.pattern, w.line, now() FROM jetbox.waiting w WHERE w.pattern = OLD.pattern;
+	INSERT INTO jetbox.waiting_line SELECT DISTINCT w.pattern, w.line, now() FROM jetbox.live_waiting w WHERE w.pattern = OLD.pattern;
 	RETURN NULL;
 END $$;
 

@@ -79,7 +79,7 @@ FROM (
 		END,
 		coalesce(w.turn_at, w.arrived_at), CASE WHEN w.turn_at IS NULL AND w.due_at > now() THEN w.due_at END,
 		CASE WHEN w.line <> '' AND w.pattern IN (SELECT s.pattern FROM jetbox.subject s WHERE s.ordered) THEN (
-			SELECT f.message_id FROM jetbox.waiting f WHERE f.pattern = w.pattern AND f.line = w.line AND f.id < w.id ORDER BY f.id LIMIT 1) END
+			SELECT f.message_id FROM jetbox.live_waiting f WHERE f.pattern = w.pattern AND f.line = w.line AND f.id < w.id ORDER BY f.id LIMIT 1) END
 	FROM jetbox.waiting w WHERE w.due_at IS DISTINCT FROM 'infinity' -- such a row only blocks the key of a dead letter
 ) h;
 
@@ -204,7 +204,7 @@ BEGIN
 	SELECT * INTO rule FROM jetbox.subject s WHERE s.pattern = mine.pattern;
 	IF behind IS NOT NULL THEN
 		SELECT count(*) INTO before FROM (
-			SELECT FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.id < mine.id LIMIT 1001) b;
+			SELECT FROM jetbox.live_waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.id < mine.id LIMIT 1001) b;
 		RETURN CASE
 			WHEN EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = behind AND w.due_at = 'infinity')
 				THEN 'a dead letter with the same key: redrive or discard ' || behind
@@ -214,11 +214,11 @@ BEGIN
 		END;
 	END IF;
 	RETURN CASE
-		WHEN rule.at_once <= (SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.turn_at IS NOT NULL)
+		WHEN rule.at_once <= (SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = mine.pattern AND w.turn_at IS NOT NULL)
 			THEN format('the concurrency limit of %s on %s', rule.at_once, rule.pattern)
 		WHEN rule.fair AND rule.at_once_per_key IS NULL THEN 'its key''s next turn'
 		WHEN mine.line <> '' AND rule.at_once_per_key <= (
-			SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.turn_at IS NOT NULL)
+			SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.turn_at IS NOT NULL)
 			THEN format('the per-key concurrency limit of %s on %s', rule.at_once_per_key, rule.pattern)
 		WHEN EXISTS (SELECT FROM jetbox.waiting_pace p WHERE p.pattern = mine.pattern AND p.line = mine.line
 			AND p.paid_until > now() - interval '1 second' / rule.per_second_per_key)

@@ -86,8 +86,8 @@ CREATE OR REPLACE FUNCTION jetbox.count_parked(until timestamptz, most int) RETU
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
 	RETURN (SELECT count(*) FROM (
-		SELECT FROM (SELECT DISTINCT l.pattern, l.line FROM (SELECT * FROM jetbox.waiting_line l WHERE l.look_at = until LIMIT 10 * most) l) l CROSS JOIN LATERAL (
-			SELECT FROM jetbox.waiting w WHERE w.pattern = l.pattern AND w.line = l.line AND w.turn_at IS NULL AND w.due_at = until OFFSET 0) w
+		SELECT FROM (SELECT DISTINCT l.pattern, l.line FROM (SELECT * FROM jetbox.live_waiting_line l WHERE l.look_at = until LIMIT 10 * most) l) l CROSS JOIN LATERAL (
+			SELECT FROM jetbox.live_waiting w WHERE w.pattern = l.pattern AND w.line = l.line AND w.turn_at IS NULL AND w.due_at = until OFFSET 0) w
 		UNION ALL SELECT FROM jetbox.postponed p WHERE p.due_at = until
 		LIMIT most) parked);
 END $$;

@@ -12,7 +12,7 @@ $$;
 CREATE OR REPLACE FUNCTION jetbox.unread_turns(takes text) RETURNS SETOF uuid
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 	SELECT unnest(turns.ids) FROM (
-		SELECT w.subject, array_agg(w.message_id) AS ids FROM jetbox.waiting w WHERE w.turn_at IS NOT NULL GROUP BY w.subject OFFSET 0) turns
+		SELECT w.subject, array_agg(w.message_id) AS ids FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL GROUP BY w.subject OFFSET 0) turns
 	WHERE turns.subject ~ takes AND NOT EXISTS (SELECT FROM jetbox.readers(turns.subject))
 $$;
 

@@ -12,7 +12,7 @@ BEGIN
 	)
 	SELECT h.message_id FROM (
 		SELECT h.message_id, bool_or(CASE WHEN h.is_first THEN EXISTS ( -- once for each line
-			SELECT FROM jetbox.waiting w WHERE w.pattern = h.pattern AND w.line = h.line AND w.turn_at IS NULL AND w.due_at <= now() OFFSET 0) END)
+			SELECT FROM jetbox.live_waiting w WHERE w.pattern = h.pattern AND w.line = h.line AND w.turn_at IS NULL AND w.due_at <= now() OFFSET 0) END)
 			OVER (PARTITION BY h.pattern, h.line) AS leads FROM heads h) h
 	WHERE h.leads AND NOT EXISTS (SELECT FROM jetbox.rule_change); -- otherwise a successor may belong to another rule
 END $$;
@@ -42,6 +42,7 @@ DECLARE
 	may_expire CONSTANT boolean := EXISTS (SELECT FROM jetbox.relay_dropped); -- some stream has a max_age
 	bytes CONSTANT int := 8000000 / cardinality(ids) + 100000;
 BEGIN
+	PERFORM jetbox.current_era() WHERE EXISTS (SELECT FROM jetbox.subject s WHERE NOT s.ordered); -- the successors under such a rule are locked below
 	RETURN QUERY WITH heads AS MATERIALIZED (
 		SELECT h.pattern, h.line, (array_agg(h.message_id))[1] AS message_id, min(h.subject) AS subject,
 			min(h.subject) ~ takes AND min(h.subject) ~ subjects AS taken, s.ordered AND h.line <> '' AS ordered,
@@ -59,7 +60,7 @@ BEGIN
 					WHERE i.message_id = w.message_id AND i.day = jetbox.inbox_day(w.message_id) AND i.ended_as = 'expired' OFFSET 0) ELSE true END
 				AND CASE w.subject WHEN h.subject THEN h.taken ELSE w.subject ~ takes AND w.subject ~ subjects END) OVER o
 			AND sum(coalesce(octet_length(w.payload::text), 0) + coalesce(octet_length(w.payload_bytes), 0)) OVER o < bytes AS fits
-		FROM (SELECT w.* FROM jetbox.waiting w WHERE h.ordered AND w.pattern = h.pattern AND w.line = h.line ORDER BY w.id LIMIT 1 + h.most) w
+		FROM (SELECT w.* FROM jetbox.live_waiting w WHERE h.ordered AND w.pattern = h.pattern AND w.line = h.line ORDER BY w.id LIMIT 1 + h.most) w
 		WHERE w.message_id <> h.message_id
 		WINDOW o AS (ORDER BY w.id)) f
 	WHERE f.fits
@@ -67,7 +68,7 @@ BEGIN
 	SELECT f.id, h.message_id, f.message_id, f.subject, f.key, f.headers::text, f.payload::text, f.payload_bytes, f.content_type
 	FROM heads h CROSS JOIN LATERAL (
 		SELECT w.*, sum(coalesce(octet_length(w.payload::text), 0) + coalesce(octet_length(w.payload_bytes), 0)) OVER (ORDER BY w.due_at, w.id) < bytes AS fits
-		FROM (SELECT w.* FROM jetbox.waiting w
+		FROM (SELECT w.* FROM jetbox.live_waiting w
 			WHERE NOT h.ordered AND w.pattern = h.pattern AND w.line = h.line AND w.turn_at IS NULL AND w.due_at <= now()
 			ORDER BY w.due_at, w.id LIMIT h.most FOR UPDATE SKIP LOCKED) w -- another worker has prefetched the locked rows
 		WHERE w.unique_key IS NULL AND NOT w.alone
@@ -95,10 +96,10 @@ BEGIN
 	PERFORM jetbox.end_turns(ARRAY[ends]);
 	IF this.ordered THEN
 		SELECT w.message_id INTO next FROM (
-			SELECT w.* FROM jetbox.waiting w WHERE w.pattern = this.pattern AND w.line = this.line ORDER BY w.id LIMIT 1) w
+			SELECT w.* FROM jetbox.live_waiting w WHERE w.pattern = this.pattern AND w.line = this.line ORDER BY w.id LIMIT 1) w
 		WHERE w.due_at <= now() AND w.turn_at IS NULL;
 	ELSIF this.ordered IS NOT NULL THEN
-		SELECT w.message_id INTO next FROM jetbox.waiting w
+		SELECT w.message_id INTO next FROM jetbox.live_waiting w
 		WHERE w.pattern = this.pattern AND w.line = this.line AND w.turn_at IS NULL AND w.due_at <= now()
 		ORDER BY w.due_at, w.id LIMIT 1 FOR UPDATE SKIP LOCKED;
 	END IF;
@@ -128,7 +129,7 @@ BEGIN
 		SELECT f.message_id FROM unnest(ids) AS k (id)
 		CROSS JOIN LATERAL (SELECT w.pattern, w.line FROM jetbox.waiting w WHERE w.message_id = k.id LIMIT 1) h
 		CROSS JOIN LATERAL (
-			SELECT f.message_id FROM jetbox.waiting f WHERE f.pattern = h.pattern AND f.line = h.line ORDER BY f.id LIMIT most FOR UPDATE SKIP LOCKED) f
+			SELECT f.message_id FROM jetbox.live_waiting f WHERE f.pattern = h.pattern AND f.line = h.line ORDER BY f.id LIMIT most FOR UPDATE SKIP LOCKED) f
 		WHERE h.pattern <> '')) AND NOT w.alone;
 END $$;
 

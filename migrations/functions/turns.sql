@@ -13,6 +13,8 @@
 --
 -- jetbox.waiting_line says which lines the relay has to look at, and when. Every change after which another message of a line may be
 -- published inserts a row there. So the relay's work depends on the number of changes, and not on how many lines or messages wait.
+--
+-- Scans by pattern or line use the views live_waiting and live_waiting_line, which eras.sql explains.
 
 -- rules.sql decides which rule applies to a message, and rates.sql has the token buckets of the rate limits.
 DROP FUNCTION IF EXISTS jetbox.subject_budget(jetbox.subject, int), jetbox.next_turns(text, int, timestamptz, boolean), jetbox.without_paused(uuid[]);
@@ -29,7 +31,7 @@ BEGIN
 		RETURN least(most, tokens);
 	END IF;
 	RETURN least(most, tokens, s.at_once - (
-		SELECT count(*) FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL AND w.subject <> ALL (unhandled)));
+		SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL AND w.subject <> ALL (unhandled)));
 END $$;
 
 -- cannot_start reports whether a message would only waste its turn, because it is paused, has no handler or has been cancelled.
@@ -50,7 +52,7 @@ $$;
 CREATE OR REPLACE FUNCTION jetbox.set_aside(wanted text, lines text[], idle uuid[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	ids CONSTANT uuid[] := idle || ARRAY (SELECT w.message_id FROM unnest(lines) AS l (line) CROSS JOIN LATERAL (
-		SELECT w.message_id FROM jetbox.waiting w WHERE w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at <= now()
+		SELECT w.message_id FROM jetbox.live_waiting w WHERE w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at <= now()
 		ORDER BY w.due_at, w.id LIMIT 2000 / cardinality(lines) FOR UPDATE SKIP LOCKED) w);
 BEGIN
 	PERFORM jetbox.end_turns(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND jetbox.is_withdrawn(w.message_id, w.subject)));
@@ -96,7 +98,7 @@ BEGIN
 	IF most <= 0 THEN
 		RETURN;
 	END IF;
-	entries := ARRAY (SELECT l.ctid FROM jetbox.waiting_line l WHERE l.pattern = wanted AND l.look_at <= now() ORDER BY l.look_at LIMIT greatest(most, 100));
+	entries := ARRAY (SELECT l.ctid FROM jetbox.live_waiting_line l WHERE l.pattern = wanted AND l.look_at <= now() ORDER BY l.look_at LIMIT greatest(most, 100));
 	IF entries = '{}' THEN
 		RETURN;
 	END IF;
@@ -119,16 +121,16 @@ BEGIN
 			WHERE n.subject = w.subject AND n.unique_key = w.unique_key AND n.due_at IS NULL AND n.arrived_at <= read_until OFFSET 0))) AS may
 		FROM lines l CROSS JOIN LATERAL (
 			-- The first one may have been committed after a later one got its turn.
-			(SELECT w.message_id, w.subject, w.key, w.unique_key, w.due_at, w.due_at <= now() AND NOT EXISTS (SELECT FROM jetbox.waiting a
-				WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL) AS is_next FROM jetbox.waiting w
+			(SELECT w.message_id, w.subject, w.key, w.unique_key, w.due_at, w.due_at <= now() AND NOT EXISTS (SELECT FROM jetbox.live_waiting a
+				WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL) AS is_next FROM jetbox.live_waiting w
 			WHERE s.ordered AND l.line <> '' AND w.pattern = wanted AND w.line = l.line AND NOT (s.skip_dead AND w.due_at IS NOT DISTINCT FROM 'infinity')
 			ORDER BY w.id LIMIT least(1, l.tokens))
 			UNION ALL
-			SELECT free.*, true FROM (SELECT w.message_id, w.subject, w.key, w.unique_key, w.due_at FROM jetbox.waiting w
+			SELECT free.*, true FROM (SELECT w.message_id, w.subject, w.key, w.unique_key, w.due_at FROM jetbox.live_waiting w
 			WHERE NOT coalesce(s.ordered AND l.line <> '', false) AND w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at <= now()
 			ORDER BY w.due_at, w.id
 			LIMIT CASE WHEN l.line = '' AND NOT s.fair THEN most ELSE greatest(0, least(most, l.tokens, s.at_once_per_key
-				- (SELECT count(*) FROM jetbox.waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL AND a.subject <> ALL (unhandled)))) END
+				- (SELECT count(*) FROM jetbox.live_waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL AND a.subject <> ALL (unhandled)))) END
 			FOR UPDATE SKIP LOCKED) free) w -- a worker has locked what it takes along
 		CROSS JOIN LATERAL (SELECT CASE WHEN check_idle AND w.is_next THEN jetbox.cannot_start(w.message_id, w.subject, w.key) ELSE false END AS idle OFFSET 0) i
 		WHERE w.is_next
@@ -141,8 +143,8 @@ BEGIN
 		WHERE s.per_second_per_key IS NOT NULL AND v.line <> ''
 		ON CONFLICT ON CONSTRAINT waiting_pace_pkey DO UPDATE SET paid_until = excluded.paid_until, unstarted = excluded.unstarted
 	), unfinished AS ( -- the rate limit or the budget has left messages behind, or they could still be merged
-		INSERT INTO jetbox.waiting_line (pattern, line, look_at)
-		SELECT wanted, l.line, CASE
+		INSERT INTO jetbox.waiting_line (era, pattern, line, look_at)
+		SELECT (SELECT jetbox.current_era()), wanted, l.line, CASE
 			-- The bucket refills only after a turn has started. take_turns reports that, but only when its transaction commits.
 			WHEN l.tokens <= coalesce(v.n, 0) AND l.unstarted + coalesce(v.n, 0) + 1 > greatest(1, s.per_second_per_key)
 				THEN now() + CASE WHEN v.n > 0 THEN interval '100 milliseconds' ELSE interval '5 seconds' END
@@ -153,10 +155,10 @@ BEGIN
 	), not_due AS ( -- A message that is not due yet normally has an entry for its due time, but the clock may have been set back after that entry was removed.
 		INSERT INTO jetbox.waiting_line (pattern, line, look_at)
 		SELECT wanted, l.line, w.due_at FROM lines l CROSS JOIN LATERAL (
-			SELECT w.due_at FROM jetbox.waiting w WHERE w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at > now()
+			SELECT w.due_at FROM jetbox.live_waiting w WHERE w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at > now()
 			ORDER BY w.due_at LIMIT 1) w
 		WHERE w.due_at < 'infinity' AND NOT EXISTS (
-			SELECT FROM jetbox.waiting_line have WHERE have.pattern = wanted AND have.look_at = w.due_at AND have.line = l.line OFFSET 0)
+			SELECT FROM jetbox.live_waiting_line have WHERE have.pattern = wanted AND have.look_at = w.due_at AND have.line = l.line OFFSET 0)
 	)
 	SELECT coalesce(array_agg(d.message_id) FILTER (WHERE d.may), '{}'), (SELECT count(*) FROM changed),
 		array_agg(d.message_id) FILTER (WHERE d.idle), array_agg(DISTINCT d.line) FILTER (WHERE d.idle AND NOT coalesce(s.ordered AND d.line <> '', false))
@@ -193,7 +195,7 @@ BEGIN
 	merged := NOT jetbox.merge_waiting();
 	more := jetbox.refile_changed() OR NOT merged;
 	LOOP
-		SELECT l.pattern INTO here FROM jetbox.waiting_line l WHERE l.pattern >= here ORDER BY l.pattern LIMIT 1;
+		SELECT l.pattern INTO here FROM jetbox.live_waiting_line l WHERE l.pattern >= here ORDER BY l.pattern LIMIT 1;
 		EXIT WHEN NOT FOUND;
 		SELECT * INTO these FROM jetbox.next_turns(here, most, read_until, merged, unhandled);
 		chosen := chosen || these.ids;
@@ -211,8 +213,8 @@ BEGIN
 		SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, l.installation, now()
 		FROM mine CROSS JOIN jetbox.relay_lease l ORDER BY id;
 	END IF;
-	at_work := EXISTS (SELECT FROM jetbox.waiting w WHERE w.turn_at IS NOT NULL);
-	waiting := at_work OR EXISTS (SELECT FROM jetbox.waiting);
+	at_work := EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL);
+	waiting := at_work OR EXISTS (SELECT FROM jetbox.live_waiting);
 END $$;
 
 -- analyze_waiting updates the statistics of jetbox.waiting if they say that it is nearly empty, and it is not. That is normal at the start
@@ -222,8 +224,8 @@ CREATE OR REPLACE FUNCTION jetbox.analyze_waiting() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
 	IF (SELECT c.reltuples BETWEEN 0 AND 100 FROM pg_catalog.pg_class c WHERE c.oid = 'jetbox.waiting'::regclass) THEN
-		IF EXISTS (SELECT FROM jetbox.waiting OFFSET 500) THEN
-			ANALYZE (SKIP_LOCKED) jetbox.waiting (message_id, pattern, line, turn_at);
+		IF EXISTS (SELECT FROM jetbox.live_waiting OFFSET 500) THEN
+			ANALYZE (SKIP_LOCKED) jetbox.waiting (message_id, era, pattern, line, turn_at);
 		END IF;
 	END IF;
 END $$;
@@ -245,7 +247,7 @@ BEGIN
 	IF EXISTS (SELECT FROM jetbox.waiting w WHERE w.unique_key IS NOT NULL AND w.due_at IS NOT NULL) THEN -- as waiting_unique_key has it
 		UPDATE jetbox.waiting w SET unique_key = NULL WHERE w.message_id = ANY (ids) AND coalesce(w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL, false);
 	END IF;
-	IF EXISTS (SELECT FROM jetbox.waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted) THEN
+	IF EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted) THEN
 		WITH started AS (
 			UPDATE jetbox.waiting w SET unstarted = false WHERE w.message_id = ANY (ids) AND coalesce(w.turn_at IS NOT NULL AND w.unstarted, false)
 			RETURNING w.pattern, w.line)
@@ -262,11 +264,13 @@ END $$;
 -- although a worker had passed its turn on, that worker is dead: the message that had the turn gets another one.
 CREATE OR REPLACE FUNCTION jetbox.end_turns(ids uuid[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+	this_era CONSTANT bigint := jetbox.current_era();
 BEGIN
 	WITH ended AS (
 		DELETE FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND w.due_at <> 'infinity'
 		RETURNING w.pattern, w.line)
-	INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, now() FROM ended;
+	INSERT INTO jetbox.waiting_line (pattern, line, look_at, era) SELECT DISTINCT pattern, line, now(), this_era FROM ended;
 	WITH freed AS (
 		UPDATE jetbox.waiting w SET turn_at = NULL, carrier = NULL WHERE w.carrier = ANY (ids) RETURNING w.pattern, w.line)
 	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM freed;

@@ -6,7 +6,7 @@
 CREATE OR REPLACE FUNCTION jetbox.end_known_turns() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
-	ended CONSTANT uuid[] := ARRAY (SELECT jetbox.ended(ARRAY (SELECT o.message_id FROM jetbox.waiting o WHERE o.turn_at IS NOT NULL ORDER BY o.turn_at LIMIT 2000)));
+	ended CONSTANT uuid[] := ARRAY (SELECT jetbox.ended(ARRAY (SELECT o.message_id FROM jetbox.live_waiting o WHERE o.turn_at IS NOT NULL ORDER BY o.turn_at LIMIT 2000)));
 BEGIN
 	PERFORM jetbox.end_turns(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ended) FOR UPDATE SKIP LOCKED)) WHERE ended <> '{}';
 	-- A turn that a worker passed on is freed when its carrier is redelivered. If the stream has been lost since, that will not happen.
@@ -28,7 +28,7 @@ DECLARE
 	after_id bigint := CASE WHEN after_pattern IS NULL THEN 0 ELSE 9223372036854775807 END;
 BEGIN
 	FOR i IN 1..most LOOP
-		SELECT w.pattern, w.line INTO after_pattern, after_line FROM jetbox.waiting w
+		SELECT w.pattern, w.line INTO after_pattern, after_line FROM jetbox.live_waiting w
 		WHERE (w.pattern, w.line, w.id) > (coalesce(after_pattern, ''), coalesce(after_line, ''), after_id)
 		ORDER BY w.pattern, w.line, w.id LIMIT 1;
 		EXIT WHEN NOT FOUND;
@@ -41,8 +41,8 @@ END $$;
 -- dead. VACUUM cannot remove such rows while an old transaction is open, and every query would keep scanning them.
 --
 -- TRUNCATE is not MVCC-safe: a transaction with an older snapshot sees an empty table. Such a transaction may be a
--- dump, so the function does nothing while one is open. READ COMMITTED transactions are safe, because they keep a
--- snapshot only during a statement, which already holds its table lock.
+-- dump, so while one is open the function calls begin_era instead, which frees no space. READ COMMITTED transactions
+-- are safe, because they keep a snapshot only during a statement, which already holds its table lock.
 CREATE OR REPLACE FUNCTION jetbox.renew_waiting() RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off SET lock_timeout = '100ms' AS $$
 DECLARE
@@ -50,8 +50,12 @@ DECLARE
 	messages jetbox.waiting[];
 	lines jetbox.waiting_line[];
 BEGIN
-	IF size < 8000000 OR jetbox.has_old_snapshots()
-		OR (SELECT count(*) > 50000 OR 20 * sum(pg_column_size(w)) > least(size, 300000000) FROM (SELECT w FROM jetbox.waiting w LIMIT 50001) w) THEN
+	IF size < 8000000 THEN
+		RETURN false;
+	ELSIF jetbox.has_old_snapshots() THEN
+		PERFORM jetbox.begin_era(size);
+		RETURN false;
+	ELSIF NOT jetbox.has_few_waiting(size / 20) THEN
 		RETURN false;
 	END IF;
 	LOCK TABLE jetbox.subject IN SHARE ROW EXCLUSIVE MODE; -- lock in the same order as give_turns

@@ -50,6 +50,8 @@ ALTER TABLE jetbox.outbox
 	-- Who runs a handler sets it for the transaction.
 	ALTER came_from SET DEFAULT nullif(current_setting('jetbox.message', true), '')::uuid;
 ALTER TABLE jetbox.relay_lease ALTER installation SET DEFAULT jetbox.uuidv7();
+ALTER TABLE jetbox.waiting ALTER era SET DEFAULT jetbox.current_era();
+ALTER TABLE jetbox.waiting_line ALTER era SET DEFAULT jetbox.current_era();
 
 -- A plain message has an ID, a payload that is JSON and cannot nest too deeply, perhaps a key, and nothing else. It keeps all rules
 -- of check_message. Each condition costs each INSERT a microsecond or two.

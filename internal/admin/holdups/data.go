@@ -216,12 +216,12 @@ WITH subject AS (
 		coalesce(per_second, 0) AS per_second, coalesce(per_second_per_key, 0) AS per_second_per_key, from_file
 	FROM jetbox.subject
 	UNION ALL
-	SELECT '', false, false, false, 0, 0, 0, 0, false WHERE EXISTS (SELECT FROM jetbox.waiting WHERE pattern = '')
+	SELECT '', false, false, false, 0, 0, 0, 0, false WHERE EXISTS (SELECT FROM jetbox.live_waiting WHERE pattern = '')
 )
 SELECT s.*, w.waiting,
 	(SELECT count(*) FILTER (WHERE a.counts) FROM (SELECT s.pattern <> '' OR w.unique_key IS NOT NULL AS counts
-		FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) a) AS at_work,
-	(SELECT count(*) FROM (SELECT w.message_id FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) w
+		FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) a) AS at_work,
+	(SELECT count(*) FROM (SELECT w.message_id FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) w
 		WHERE EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id AND NOT a.early OFFSET 0)) AS unanswered,
 	coalesce(now() - w.oldest, '0') AS limited_for, coalesce(now() - w.missed, '0') AS missed_for
 FROM subject s CROSS JOIN LATERAL (SELECT s.at_once + s.at_once_per_key + s.per_second + s.per_second_per_key > 0 AS has) lim
@@ -229,9 +229,9 @@ CROSS JOIN LATERAL (
 	SELECT count(*) FILTER (WHERE counts) AS waiting, min(due_at) FILTER (WHERE lim.has AND due_at <= now() AND NOT EXISTS (
 		SELECT FROM jetbox.waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.due_at = 'infinity')) AS oldest,
 		min(due_at) FILTER (WHERE s.ordered AND NOT lim.has AND due_at <= now()
-			AND NOT EXISTS (SELECT FROM jetbox.waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.id < w.id)
-			AND NOT EXISTS (SELECT FROM jetbox.waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.turn_at IS NOT NULL)) AS missed
-	FROM (SELECT w.id, w.line, w.due_at, s.pattern <> '' OR w.unique_key IS NOT NULL AS counts FROM jetbox.waiting w
+			AND NOT EXISTS (SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.id < w.id)
+			AND NOT EXISTS (SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.turn_at IS NOT NULL)) AS missed
+	FROM (SELECT w.id, w.line, w.due_at, s.pattern <> '' OR w.unique_key IS NOT NULL AS counts FROM jetbox.live_waiting w
 		WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND w.due_at IS DISTINCT FROM 'infinity' LIMIT @cap + 1) w) w
 ORDER BY s.pattern = '', s.pattern LIMIT 100`
 

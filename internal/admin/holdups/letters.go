@@ -26,7 +26,7 @@ WITH letter AS (
 	SELECT l.*, b.n, (SELECT regexp_replace(split_part(d.reason, E'\n', 1), '^attempt [0-9]+ of [0-9]+ failed: ', '') FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS reason,
 		(SELECT ` + deadletter.ResponseSQL + `d.errors -> -1 ->> 'error'` + deadletter.ResponseEnd + ` FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS response
 	FROM letter l CROSS JOIN LATERAL (SELECT count(*) AS n FROM (
-		SELECT FROM jetbox.waiting w WHERE w.pattern = l.pattern AND w.line = l.line AND w.id > l.id
+		SELECT FROM jetbox.live_waiting w WHERE w.pattern = l.pattern AND w.line = l.line AND w.id > l.id
 			AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = w.message_id OFFSET 0)
 		LIMIT (SELECT 20000 / count(*) FROM letter)) w) b
 	WHERE b.n > 0

@@ -36,7 +36,7 @@ type Unconsumed struct {
 // queues, because the checks for missing workers cover them. The relay releases such messages once it sees a subscriber.
 const unconsumedSQL = `
 SELECT s.pattern, w.subject FROM jetbox.subject s CROSS JOIN LATERAL (
-	SELECT w.subject FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at < now() - $1::interval LIMIT 1) w
+	SELECT w.subject FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at < now() - $1::interval LIMIT 1) w
 WHERE EXISTS (SELECT FROM jetbox.relay_stream r WHERE NOT r.queue AND w.subject ~ r.takes) AND NOT EXISTS (SELECT FROM jetbox.readers(w.subject))
 LIMIT 5`
 

@@ -66,7 +66,7 @@ func (m *Relay) MeasureLag(ctx context.Context, conn *pgx.Conn, pending bool) {
 // empty pattern.
 const waitingSQL = `
 SELECT s.pattern, (SELECT count(*) FROM (
-	SELECT FROM jetbox.waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND coalesce(w.due_at, '-infinity') <= now() LIMIT $1) w)
+	SELECT FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND coalesce(w.due_at, '-infinity') <= now() LIMIT $1) w)
 FROM (SELECT pattern FROM jetbox.subject UNION ALL SELECT '') s`
 
 // MeasureWaiting updates the gauge for messages that are waiting for their turn. It keeps the previous values if the

@@ -43,22 +43,22 @@ func RuleFor(rules []string, subject string) string {
 const holdSQL = `
 WITH held AS (
 	INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, headers, payload, payload_bytes, content_type,
-		unique_key, wait, longest_wait, due_at, arrived_at)
+		unique_key, wait, longest_wait, due_at, arrived_at, era)
 	SELECT id, message_id, pattern, line, subject, key, headers::json, payload::json, bytes, content_type,
 		unique_key, wait, longest_wait, CASE WHEN unique_key IS NULL THEN least(now(), arrived_at)
 			WHEN single AND NOT EXISTS (SELECT FROM jetbox.waiting o WHERE o.subject = w.subject AND o.unique_key = w.unique_key AND o.due_at IS NOT NULL OFFSET 0)
 				AND NOT EXISTS (SELECT FROM jetbox.waiting o WHERE o.subject = w.subject AND o.unique_key = w.unique_key AND o.due_at IS NULL OFFSET 0)
 				AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = w.message_id AND i.day = jetbox.inbox_day(w.message_id) OFFSET 0)
-			THEN arrived_at + coalesce(wait, '0') END, arrived_at
+			THEN arrived_at + coalesce(wait, '0') END, arrived_at, (SELECT jetbox.current_era())
 	FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::bytea[], $7::text[], $8::text[], $9::interval[], $10::interval[],
 		$11::bigint[], $12::text[], $13::text[], $15::boolean[])
 		AS w (message_id, subject, key, headers, payload, bytes, content_type, unique_key, wait, longest_wait, id, pattern, line, single)
 	CROSS JOIN (SELECT coalesce('epoch'::timestamptz + nullif($14::bigint, 0) * interval '1 microsecond', clock_timestamp()) AS arrived_at) a
 	WHERE NOT EXISTS (SELECT FROM jetbox.waiting have WHERE have.message_id = w.message_id OFFSET 0)
 	ORDER BY id
-	RETURNING pattern, line, due_at
+	RETURNING pattern, line, due_at, era
 )
-INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, due_at FROM held WHERE due_at IS NOT NULL`
+INSERT INTO jetbox.waiting_line (pattern, line, look_at, era) SELECT DISTINCT pattern, line, due_at, era FROM held WHERE due_at IS NOT NULL`
 
 // analyzeEvery is the average number of held rows between two checks of the planner's statistics.
 const analyzeEvery = 500
