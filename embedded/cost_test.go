@@ -46,7 +46,6 @@ func (*statementCounter) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatc
 func TestRun_NeedsFewStatementsPerJobAtLowRates(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
-	const jobs, perSecond, most = 30, 5, 13
 	db, counter := testenv.Database(t), &statementCounter{}
 	testenv.Exec(t, db, `CREATE FUNCTION work(m jetbox.message) RETURNS int LANGUAGE sql AS 'SELECT 1'`)
 	cfg := db.Config()
@@ -61,19 +60,24 @@ func TestRun_NeedsFewStatementsPerJobAtLowRates(t *testing.T) {
 		t.Fatal(err)
 	}
 	testenv.Start(t, app.Run)
-	run := func(n int) {
-		done := testenv.Value[int](t, db, `SELECT count(*) FROM jetbox.inbox`) + n
+	run := func(n, perSecond int) (perJob float64) {
+		done, before := testenv.Value[int](t, db, `SELECT count(*) FROM jetbox.inbox`)+n, counter.n.Load()
+		pace := time.NewTicker(time.Second / time.Duration(perSecond))
+		defer pace.Stop()
 		for range n {
+			<-pace.C
 			testenv.Exec(t, traced, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.a', '1')`)
-			time.Sleep(time.Second / perSecond)
 		}
 		testenv.Eventually(t, fmt.Sprint(done, " jobs"), func() bool { return testenv.Value[int](t, db, `SELECT count(*) FROM jetbox.inbox`) == done })
+		return float64(counter.n.Load()-before) / float64(n)
 	}
-	run(2) // the statements of the start do not count
-	before := counter.n.Load()
-	run(jobs)
-	perJob := float64(counter.n.Load()-before) / jobs
-	if t.Logf("%.1f statements per job", perJob); perJob > most {
-		t.Errorf("%.1f statements per job, want at most %d", perJob, most)
+	run(2, 5) // the statements of the start do not count
+	for _, tt := range []struct{ perSecond, most int }{{5, 12}, {50, 9}} {
+		// While commits are slow, as they can be on a busy machine, the relay polls by design. One undisturbed run is therefore enough.
+		testenv.Eventually(t, fmt.Sprintf("at most %d statements per job at %d jobs per second", tt.most, tt.perSecond), func() bool {
+			perJob := run(3*tt.perSecond, tt.perSecond)
+			t.Logf("%.1f statements per job at %d jobs per second", perJob, tt.perSecond)
+			return perJob <= float64(tt.most)
+		})
 	}
 }

@@ -29,6 +29,9 @@ type Doorbell struct {
 	CommitTime func() time.Duration
 	paidUntil  time.Time // the state of a leaky bucket that limits the rate of notifications
 
+	rows      atomic.Int64 // how many rows the readers have found since countedAt
+	countedAt time.Time
+
 	refusals int          // of the lock, one after another
 	linger   atomic.Int64 // a time.Duration: see minLinger
 
@@ -42,7 +45,7 @@ type Doorbell struct {
 // New returns a doorbell that has conn for itself. It has the readers poll every fallback, too, and calls woken each
 // time. It calls beforeUnlock while it has the lock: without it, another relay may take a lease that has run out.
 func New(conn *pgx.Conn, fallback time.Duration, woken func(rung bool), beforeUnlock func(context.Context) error) *Doorbell {
-	d := &Doorbell{conn: conn, fallback: fallback, woken: woken, beforeUnlock: beforeUnlock}
+	d := &Doorbell{conn: conn, fallback: fallback, woken: woken, beforeUnlock: beforeUnlock, countedAt: time.Now()}
 	d.rung.Store(new(make(chan struct{})))
 	d.busy.Store(new(time.Now()))
 	d.notified.Store(new(time.Time{}))
@@ -64,7 +67,8 @@ const (
 )
 
 // The readers sleep as long as notifications are on average at least minGap apart, and commits that notify occupy at most a quarter of
-// the time. Writers may exceed that rate by the duration burst. While the readers poll, the doorbell measures the rate again every retryEvery.
+// the time. Writers may exceed that rate by the duration burst. While the readers poll, they sleep again as soon as the rows that they find
+// are rare enough. Many rows may come from few commits, so the doorbell also measures the rate of notifications again every retryEvery.
 const (
 	minGap     = 8 * time.Millisecond
 	burst      = 100 * time.Millisecond
@@ -80,6 +84,7 @@ func (d *Doorbell) Ring() { close(*d.rung.Swap(new(make(chan struct{})))) }
 // Wait returns when it is time for a reader's next poll. Its last one found n rows.
 func (d *Doorbell) Wait(ctx context.Context, rung <-chan struct{}, n int) {
 	if n > 0 {
+		d.rows.Add(int64(n))
 		d.found()
 	}
 	switch {
@@ -136,11 +141,11 @@ const (
 )
 
 // Run takes the lock while the readers are idle, and has them poll when a writer notifies. If they are never idle, it
-// tries for the lock all the same now and then, because the rate may have dropped, and because Postgres ends a silent session.
+// tries for the lock all the same when the rate has dropped, and now and then because Postgres ends a silent session.
 func (d *Doorbell) Run(ctx context.Context) error {
 	err := database.Exec(ctx, d.conn, "listen", listenSQL)
 	for last := time.Now(); err == nil && wait.Sleep(ctx, max(d.awakeFor(), 0)); {
-		if d.awakeFor() <= 0 || time.Since(last) > min(2*d.fallback, retryEvery) {
+		if d.awakeFor() <= 0 || d.hasSlowedDown(time.Now()) || time.Since(last) > min(2*d.fallback, retryEvery) {
 			err = d.tryLock(ctx)
 			last = time.Now()
 		}
@@ -198,6 +203,8 @@ func (d *Doorbell) sleep(ctx context.Context) error {
 	d.wake.Store(nil)
 	d.Ring() // the readers are waiting for a ring, and must now poll by themselves
 	d.learn(time.Since(began))
+	d.rows.Store(0)
+	d.countedAt = time.Now()
 	if err := d.beforeUnlock(ctx); err != nil {
 		return err
 	}
@@ -206,18 +213,33 @@ func (d *Doorbell) sleep(ctx context.Context) error {
 
 // isTooFrequent counts a notification that has arrived at the time now, and reports whether the allowed rate is exceeded.
 func (d *Doorbell) isTooFrequent(now time.Time) bool {
-	gap := minGap
-	if d.CommitTime != nil {
-		gap = max(gap, 4*d.CommitTime())
-	}
 	if d.paidUntil.Before(now) {
 		d.paidUntil = now
 	}
 	if d.paidUntil.Sub(now) > burst {
 		return true
 	}
-	d.paidUntil = d.paidUntil.Add(gap)
+	d.paidUntil = d.paidUntil.Add(d.gap())
 	return false
+}
+
+// hasSlowedDown reports whether the recent rows would have used at most three quarters of the allowed rate, even if each had its own
+// notification. It counts over at least maxLinger, so that a gap in a heavy load is not mistaken for a low rate.
+func (d *Doorbell) hasSlowedDown(now time.Time) bool {
+	elapsed := now.Sub(d.countedAt)
+	if elapsed < maxLinger {
+		return false
+	}
+	d.countedAt = now
+	return time.Duration(d.rows.Swap(0))*d.gap() <= elapsed*3/4
+}
+
+// gap is the shortest average time between notifications that is allowed.
+func (d *Doorbell) gap() time.Duration {
+	if d.CommitTime == nil {
+		return minGap
+	}
+	return max(minGap, 4*d.CommitTime())
 }
 
 // dropNotifications drops the old ones: the readers poll anyway. They come without end while a relay that is gone has the lock.

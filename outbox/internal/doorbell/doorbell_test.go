@@ -36,6 +36,7 @@ func TestDoorbell_LivesLongerThanPostgresLetsASessionBeSilent(t *testing.T) {
 			g, ctx := errgroup.WithContext(ctx)
 			g.Go(func() error { return bell.Run(ctx) })
 			for awake && wait.Sleep(ctx, time.Millisecond) {
+				bell.rows.Add(1)
 				bell.found()
 			}
 			if err := g.Wait(); err != nil {
@@ -82,6 +83,11 @@ func TestDoorbell_KeepsRingingOnlyWhileNotificationsCostLittle(t *testing.T) {
 		}
 		if got != tt.tooFrequent {
 			t.Errorf("%s: too frequent = %v, want %v", name, got, tt.tooFrequent)
+		}
+		// Readers that poll after a burst go back to sleep at the same rates.
+		bell.rows.Store(int64(time.Second / tt.gap))
+		if got := bell.hasSlowedDown(bell.countedAt.Add(time.Second)); got == tt.tooFrequent {
+			t.Errorf("%s: slowed down = %v, want %v", name, got, !tt.tooFrequent)
 		}
 	}
 }
