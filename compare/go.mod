@@ -7,7 +7,6 @@ replace github.com/jetboxhq/jetbox => ../
 require (
 	github.com/jackc/pgx/v5 v5.12.0
 	github.com/jetboxhq/jetbox v0.0.0-00010101000000-000000000000
-	github.com/prometheus/procfs v0.22.0
 	github.com/riverqueue/river v0.51.3
 	github.com/riverqueue/river/riverdriver/riverpgxv5 v0.51.3
 	golang.org/x/sync v0.24.0
@@ -38,6 +37,7 @@ require (
 	github.com/prometheus/client_golang v1.25.0 // indirect
 	github.com/prometheus/client_model v0.6.3 // indirect
 	github.com/prometheus/common v0.72.0 // indirect
+	github.com/prometheus/procfs v0.22.0 // indirect
 	github.com/riverqueue/river/riverdriver v0.51.3 // indirect
 	github.com/riverqueue/river/rivershared v0.51.3 // indirect
 	github.com/riverqueue/river/rivertype v0.51.3 // indirect

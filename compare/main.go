@@ -15,32 +15,46 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/jetboxhq/jetbox/internal/lab/usage"
 	"github.com/jetboxhq/jetbox/internal/localenv"
 )
 
 type options struct {
 	rounds   int
 	backlog  int
-	rate     int
+	rates    []int
 	duration time.Duration
 	systems  []system
 }
 
+func (o *options) setRates(list string) error {
+	o.rates = nil
+	for text := range strings.SplitSeq(list, ",") {
+		rate, err := strconv.Atoi(text)
+		if err != nil {
+			return err
+		}
+		o.rates = append(o.rates, rate)
+	}
+	return nil
+}
+
 func main() {
-	var o options
+	o := options{rates: []int{5, 50, 500, 800}}
 	flag.IntVar(&o.rounds, "rounds", 3, "number of times to repeat each measurement")
-	flag.IntVar(&o.backlog, "backlog", 50_000, "number of jobs in the throughput measurement")
-	flag.IntVar(&o.rate, "rate", 800, "jobs per second during the latency and CPU measurement")
-	flag.DurationVar(&o.duration, "duration", 10*time.Second, "how long to measure latency and CPU")
+	flag.IntVar(&o.backlog, "backlog", 50_000, "number of jobs in the throughput measurement, or 0 to skip it")
+	flag.Func("rate", "jobs per second at which to measure latency and cost, separated by commas (default 5,50,500,800)", o.setRates)
+	flag.DurationVar(&o.duration, "duration", 10*time.Second, "how long to measure at each rate")
 	flag.Parse()
-	if o.rounds < 1 || o.backlog < 1 || int(o.duration.Seconds()*float64(o.rate)) < 1 {
-		log.Fatal("-rounds, -backlog, -rate and -duration must be positive")
+	if o.rounds < 1 || o.backlog < 0 || int(o.duration.Seconds()*float64(slices.Min(o.rates))) < 1 {
+		log.Fatal("-rounds, -rate and -duration must be positive, and -backlog must not be negative")
 	}
 	o.systems = []system{riverSystem, handleSystem, handleTxSystem}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -61,7 +75,7 @@ func run(ctx context.Context, o options) (_ map[string][]result, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	postgres, err := localenv.StartPostgres(ctx, dir, "shared_buffers=512MB", "max_wal_size=4GB", "checkpoint_timeout=30min")
+	postgres, err := localenv.StartPostgres(ctx, dir, "shared_buffers=512MB", "max_wal_size=4GB", "checkpoint_timeout=30min", usage.CountStatements)
 	if err != nil {
 		return nil, err
 	}
@@ -85,25 +99,39 @@ func run(ctx context.Context, o options) (_ map[string][]result, err error) {
 	return results, nil
 }
 
+// row is a line of the report.
+type row struct {
+	name, format string
+	of           func(result) float64
+}
+
+func rows(o options) (all []row) {
+	if o.backlog > 0 {
+		all = []row{
+			{"jobs per second, 32 workers", "%.0f", func(r result) float64 { return r.Rate32 }},
+			{"jobs per second, 128 workers", "%.0f", func(r result) float64 { return r.Rate128 }},
+		}
+	}
+	for i, rate := range o.rates {
+		all = append(all, []row{
+			{fmt.Sprintf("at %d per second: INSERT to start, p50", rate), "%.2f ms", func(r result) float64 { return 1000 * r.Steady[i].P50.Seconds() }},
+			{"  p99", "%.2f ms", func(r result) float64 { return 1000 * r.Steady[i].P99.Seconds() }},
+			{"  statements per job", "%.1f", func(r result) float64 { return r.Steady[i].Statements }},
+			{"  CPU of Postgres per job", "%.2f ms", func(r result) float64 { return 1000 * r.Steady[i].PostgresCPU }},
+			{"  CPU of this process per job", "%.2f ms", func(r result) float64 { return 1000 * r.Steady[i].OwnCPU }},
+			{"  WAL per job", "%.0f B", func(r result) float64 { return r.Steady[i].WAL }},
+		}...)
+	}
+	return all
+}
+
 // report prints the median of each figure, and its ratio to the median of the first system.
 func report(o options, results map[string][]result) error {
-	rows := []struct {
-		name, format string
-		of           func(result) float64
-	}{
-		{"jobs per second, 32 workers", "%.0f", func(r result) float64 { return r.Rate32 }},
-		{"jobs per second, 128 workers", "%.0f", func(r result) float64 { return r.Rate128 }},
-		{fmt.Sprintf("at %d per second: INSERT to start, p50", o.rate), "%.2f ms", func(r result) float64 { return 1000 * r.P50.Seconds() }},
-		{"  p99", "%.2f ms", func(r result) float64 { return 1000 * r.P99.Seconds() }},
-		{"  CPU of Postgres", "%.0f %%", func(r result) float64 { return 100 * r.PostgresCPU }},
-		{"  CPU of this process", "%.0f %%", func(r result) float64 { return 100 * r.OwnCPU }},
-		{"  WAL per job", "%.0f B", func(r result) float64 { return r.WAL }},
-	}
 	var table strings.Builder
 	for _, s := range o.systems {
 		table.WriteString("\t" + s.name)
 	}
-	for _, row := range rows {
+	for _, row := range rows(o) {
 		table.WriteString("\n" + row.name)
 		baseline := median(results[o.systems[0].name], row.of)
 		for _, s := range o.systems {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -13,19 +14,42 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/internal/lab/tempdb"
+	"github.com/jetboxhq/jetbox/internal/lab/usage"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // result holds the measurements of one system in one round.
 type result struct {
-	Rate32, Rate128     float64 // jobs per second with 32 and 128 workers
-	P50, P99            time.Duration
-	PostgresCPU, OwnCPU float64 // CPU usage, in cores
-	WAL                 float64 // bytes per job
+	Rate32, Rate128 float64        // jobs per second with 32 and 128 workers
+	Steady          []steadyResult // one for each rate
+}
+
+// steadyResult holds the latency and the cost per job at a constant rate.
+type steadyResult struct {
+	P50, P99 time.Duration
+	cost
+}
+
+// cost is a reading of the resource counters, or their increase per job.
+type cost struct {
+	Statements          float64
+	PostgresCPU, OwnCPU float64 // seconds
+	WAL                 float64 // bytes
+}
+
+func readCost(ctx context.Context, db *pgxpool.Pool) (c cost, err error) {
+	walErr := db.QueryRow(ctx, `SELECT (pg_current_wal_lsn() - '0/0')::float8`).Scan(&c.WAL)
+	postgres, cpuErr := usage.PostgresCPU(ctx, db)
+	c.PostgresCPU, c.OwnCPU = postgres.Seconds(), usage.CPU(os.Getpid()).Seconds()
+	c.Statements, err = usage.Statements(ctx, db)
+	return c, errors.Join(walErr, cpuErr, err)
 }
 
 func measure(ctx context.Context, server *pgxpool.Config, s system, o options) (r result, err error) {
 	for workers, rate := range map[int]*float64{32: &r.Rate32, 128: &r.Rate128} {
+		if o.backlog == 0 {
+			break
+		}
 		err = withTrial(ctx, server, s, workers, func(ctx context.Context, t *trial) (err error) {
 			*rate, err = t.throughput(ctx, o.backlog)
 			return err
@@ -34,7 +58,16 @@ func measure(ctx context.Context, server *pgxpool.Config, s system, o options) (
 			return r, err
 		}
 	}
-	err = withTrial(ctx, server, s, 32, func(ctx context.Context, t *trial) error { return t.steady(ctx, o.rate, o.duration, &r) })
+	err = withTrial(ctx, server, s, 32, func(ctx context.Context, t *trial) error {
+		for _, rate := range o.rates {
+			steady, err := t.steady(ctx, rate, o.duration)
+			if err != nil {
+				return fmt.Errorf("%d jobs per second: %w", rate, err)
+			}
+			r.Steady = append(r.Steady, steady)
+		}
+		return nil
+	})
 	return r, err
 }
 
@@ -98,7 +131,7 @@ func (t *trial) produce(ctx context.Context, rate, n int) error {
 	start := time.Now()
 	for first := range producers {
 		g.Go(func() error {
-			for i := first; i < n && wait.Sleep(ctx, time.Until(start.Add(time.Duration(i)*time.Second/time.Duration(rate)))); i += producers {
+			for i := first; i < n && wait.Sleep(ctx, time.Until(start.Add(time.Duration(i+1)*time.Second/time.Duration(rate)))); i += producers {
 				if err := t.insert(ctx, newJob()); err != nil {
 					return err
 				}
@@ -143,25 +176,35 @@ func (t *trial) throughput(ctx context.Context, n int) (float64, error) {
 	return float64(n) / time.Since(start).Seconds(), err
 }
 
-// steady measures latency and cost at a constant rate. The cost includes the INSERTs.
-func (t *trial) steady(ctx context.Context, rate int, duration time.Duration, r *result) error {
+// steady measures latency and cost at a constant rate. The cost includes the INSERTs. The first jobs are not measured, so that the
+// system can adapt to the rate.
+func (t *trial) steady(ctx context.Context, rate int, duration time.Duration) (r steadyResult, err error) {
 	n := int(duration.Seconds() * float64(rate))
-	before, err := readUsage(ctx, t.db)
+	t.mu.Lock()
+	first := len(t.latencies) + n/10 + 1
+	t.mu.Unlock()
+	if err := t.produce(ctx, rate, n/10+1); err != nil {
+		return r, err
+	}
+	before, err := readCost(ctx, t.db)
 	if err != nil {
-		return err
+		return r, err
 	}
 	if err := t.produce(ctx, rate, n); err != nil {
-		return err
+		return r, err
 	}
-	after, err := readUsage(ctx, t.db)
-	if err = errors.Join(err, t.await(ctx, warmUp+n)); err != nil {
-		return err
+	after, err := readCost(ctx, t.db) // before await, whose queries would count
+	if err = errors.Join(err, t.await(ctx, first+n)); err != nil {
+		return r, err
 	}
-	seconds := after.at.Sub(before.at).Seconds()
-	r.PostgresCPU, r.OwnCPU, r.WAL = (after.postgres-before.postgres)/seconds, (after.own-before.own)/seconds, (after.wal-before.wal)/float64(n)
+	jobs := float64(n)
+	r.cost = cost{
+		(after.Statements - before.Statements) / jobs, (after.PostgresCPU - before.PostgresCPU) / jobs,
+		(after.OwnCPU - before.OwnCPU) / jobs, (after.WAL - before.WAL) / jobs,
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	latencies := slices.Sorted(slices.Values(t.latencies[warmUp:]))
+	latencies := slices.Sorted(slices.Values(t.latencies[first:]))
 	r.P50, r.P99 = latencies[n/2], latencies[n*99/100]
-	return nil
+	return r, nil
 }

@@ -21,6 +21,7 @@ type benchCommand struct {
 	E2E          benchE2E    `cmd:"" name:"e2e" help:"Measure end-to-end throughput, and latency at a fixed rate, from the INSERT to the handler's commit." example:"jetbox bench e2e"`
 	Subscription benchE2E    `cmd:"" help:"Measure the throughput and latency of events from another database, compared with local messages." example:"jetbox bench subscription"`
 	Up           benchLoad   `cmd:"" help:"Measure jetbox up with its embedded NATS server, compared with an external server and with an in-memory stream." example:"jetbox bench up"`
+	Cost         benchCost   `cmd:"" help:"Measure the statements and CPU time per job at 5, 50 and 500 jobs per second, with jetbox up and a SQL handler." example:"jetbox bench cost"`
 	Insert       benchInsert `cmd:"" help:"Measure INSERTs into the outbox, compared with a plain table." example:"jetbox bench insert"`
 	Grow         benchGrow   `cmd:"" help:"Measure the relay's throughput with millions of old rows, and during a long transaction." example:"jetbox bench grow"`
 	Pages        benchPages  `cmd:"" help:"Measure the dashboard's response times and overhead, with millions of rows and under load." example:"jetbox bench pages"`
@@ -54,6 +55,15 @@ type benchE2E struct {
 
 func (c benchE2E) Run(ctx context.Context, w console, verb *kong.Context) error {
 	return c.run(ctx, w, verb.Selected().Name, bench.Config{Messages: c.Messages, Size: c.Size, Duration: c.Duration, Rate: c.Rate})
+}
+
+type benchCost struct {
+	benchFlags
+	Duration time.Duration `default:"10s" help:"Duration of each round. The rounds are repeated for each rate."`
+}
+
+func (c benchCost) Run(ctx context.Context, w console) error {
+	return c.run(ctx, w, "cost", bench.Config{Duration: c.Duration})
 }
 
 type benchInsert struct {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -55,6 +56,9 @@ type figures struct {
 	} `json:"pages"`
 	Clients []clientFigures `json:"clients"`
 	Others  []clientFigures `json:"others"`
+
+	Statements float64 `json:"statements_per_job"`
+	OwnCPU     float64 `json:"jetbox_cpu_ms_per_job"`
 }
 
 type clientFigures struct {
@@ -98,9 +102,25 @@ func TestBench_MeasuresAndCleansUp(t *testing.T) {
 		t.Run("insert", func(t *testing.T) { t.Parallel(); checkInsert(t, on()) })
 		t.Run("pages", func(t *testing.T) { t.Parallel(); checkPages(t, on()) })
 		t.Run("grow", func(t *testing.T) { t.Parallel(); checkGrow(t, on()) })
+		t.Run("cost", func(t *testing.T) { t.Parallel(); checkCost(t, vars{}) }) // its own server loads pg_stat_statements
 		t.Run("up", func(t *testing.T) { t.Parallel(); checkUp(t, on()) })
 	})
 	wantNothingLeft(t, db)
+}
+
+func checkCost(t *testing.T, v vars) {
+	all := measured(t, v, "cost", "--json", "--rounds", "1", "--duration", "500ms")
+	if len(all) != 3 {
+		t.Fatalf("%d lines, want one for each rate", len(all))
+	}
+	for i, rate := range []float64{5, 50, 500} {
+		if f := all[i]; f.Rate != rate || f.Statements < 1 || f.Effects < int(rate/2) || f.Doubled == nil || *f.Doubled != 0 {
+			t.Errorf("cost = %+v, want statements at the rate %v, and each effect once", f, rate)
+		}
+	}
+	if runtime.GOOS == "linux" && all[2].OwnCPU <= 0 {
+		t.Errorf("cost = %+v, want the CPU time of jetbox up", all[2])
+	}
 }
 
 func checkRelay(t *testing.T, v vars) {

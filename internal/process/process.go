@@ -53,6 +53,9 @@ func (p *Process) Ended() <-chan struct{} { return p.ended }
 // Err is how the process ended, once Ended is closed.
 func (p *Process) Err() error { return p.err }
 
+// PID is the ID of the running process.
+func (p *Process) PID() int { return p.cmd.Process.Pid }
+
 // Signal sends sig, such as SIGSTOP and SIGCONT.
 func (p *Process) Signal(sig os.Signal) error {
 	if err := p.cmd.Process.Signal(sig); err != nil {

@@ -2,13 +2,17 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"path"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/lab/usage"
 )
 
 // guards maps each kind of endpoint to the statement with which it makes its effect happen only once.
@@ -35,26 +39,44 @@ func (l *lab) answers(ctx context.Context, r *Report) error {
 		{Kind: "own_table", name: "http with its own table of IDs", Messages: l.Messages / 5},
 		{Kind: "answer", name: "http with jetbox.answer", Messages: l.Messages / 5},
 	}
+	cpu := map[*WorkerResult][]float64{}
 	measure := func(ctx context.Context, r *WorkerResult) error {
-		before, err := l.number(ctx, `SELECT count(*) FROM jetbox.inbox`)
-		if err != nil {
-			return err
-		}
-		r.came, err = l.atOnce(ctx, r.Messages, func(tx pgx.Tx) error {
-			_, err := tx.Exec(ctx, enqueueSQL, subject(l.jobs, "call."+r.Kind), l.payload(), r.Messages)
-			return err
-		}, effectsSQL, r.Messages)
-		if err == nil { // the next round must not share the machine with the rest of this one
-			_, err = l.until(ctx, before+r.Messages, `SELECT count(*) FROM jetbox.inbox`)
-		}
+		ms, err := l.answer(ctx, r)
+		cpu[r] = append(cpu[r], ms)
 		return err
 	}
-	err = l.atWork(ctx, func(ctx context.Context) error { return l.compare(ctx, kinds, measure) }, handler)
+	if err := l.atWork(ctx, func(ctx context.Context) error { return l.compare(ctx, kinds, measure) }, handler); err != nil {
+		return err
+	}
 	for _, k := range kinds {
 		k.TableRate = kinds[0].Rate
+		if slices.Min(cpu[kinds[0]]) > 0 {
+			k.PostgresCPU, k.PostgresCPURatio = median(cpu[k]), median(ratios(cpu[k], cpu[kinds[0]]))
+		}
 		r.Results = append(r.Results, k)
 	}
-	return err
+	return nil
+}
+
+// answer runs one round of r, and returns the milliseconds of CPU time that Postgres has used per job.
+func (l *lab) answer(ctx context.Context, r *WorkerResult) (float64, error) {
+	done, countErr := l.number(ctx, `SELECT count(*) FROM jetbox.inbox`)
+	before, err := usage.PostgresCPU(ctx, l.db)
+	if err := errors.Join(countErr, err); err != nil {
+		return 0, err
+	}
+	r.came, err = l.atOnce(ctx, r.Messages, func(tx pgx.Tx) error {
+		_, err := tx.Exec(ctx, enqueueSQL, subject(l.jobs, "call."+r.Kind), l.payload(), r.Messages)
+		return err
+	}, effectsSQL, r.Messages)
+	if err == nil { // the worker records a job after its effect
+		_, err = l.until(ctx, done+r.Messages, `SELECT count(*) FROM jetbox.inbox`)
+	}
+	if err != nil {
+		return 0, err
+	}
+	after, err := usage.PostgresCPU(ctx, l.db)
+	return 1000 * (after - before).Seconds() / float64(r.Messages), err
 }
 
 // commitOnce handles a request in one transaction.

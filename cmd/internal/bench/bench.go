@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/usage"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 )
 
@@ -89,6 +90,7 @@ type Report struct {
 var benchmarks = map[string]func(*lab, context.Context, *Report) error{
 	"relay": (*lab).relay, "worker": (*lab).worker, "e2e": (*lab).endToEnd,
 	"insert": (*lab).insert, "grow": (*lab).grow, "pages": (*lab).pages, "up": (*lab).up, "subscription": (*lab).subscription,
+	"cost": (*lab).cost,
 }
 
 // Run runs the benchmark of that name in a lab that it opens and closes.
@@ -96,7 +98,11 @@ func Run(ctx context.Context, name string, cfg Config) (r Report, err error) {
 	if err := cfg.Validate(); err != nil {
 		return r, fmt.Errorf("bench %s: %w", name, err)
 	}
-	l, err := openLab(ctx, cfg.withDefaults())
+	settings := postgresSettings
+	if name == "cost" { // counting statements would slow the other benchmarks down
+		settings = append(slices.Clip(settings), usage.CountStatements)
+	}
+	l, err := openLab(ctx, cfg.withDefaults(), settings)
 	if err == nil {
 		r.Machine, err = l.machine(ctx)
 	}

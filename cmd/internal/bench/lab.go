@@ -50,14 +50,14 @@ type lab struct {
 }
 
 // openLab returns a lab to close even when it returns an error.
-func openLab(ctx context.Context, cfg Config) (*lab, error) {
+func openLab(ctx context.Context, cfg Config, settings []string) (*lab, error) {
 	l := &lab{Config: cfg, name: "jetbox_bench_" + strings.ToLower(rand.Text()[:8])}
 	var err error
 	if l.dir, err = os.MkdirTemp("", "jetbox-bench-"); err != nil {
 		return l, fmt.Errorf("temporary directory: %w", err)
 	}
 	l.later(func(context.Context) error { return os.RemoveAll(l.dir) })
-	if err := l.openDatabase(ctx); err != nil {
+	if err := l.openDatabase(ctx, settings); err != nil {
 		return l, err
 	}
 	l.origin = origin{l.database.Config, l.name + "."}
@@ -76,9 +76,9 @@ func (l *lab) close() error {
 
 func (l *lab) later(undo func(context.Context) error) { l.undo = append(l.undo, undo) }
 
-func (l *lab) openDatabase(ctx context.Context) (err error) {
+func (l *lab) openDatabase(ctx context.Context, settings []string) (err error) {
 	l.Say("creating a database")
-	if l.database, err = tempdb.Create(ctx, l.Database, l.dir, l.name, postgresSettings...); err != nil {
+	if l.database, err = tempdb.Create(ctx, l.Database, l.dir, l.name, settings...); err != nil {
 		return err
 	}
 	l.later(l.database.Drop)

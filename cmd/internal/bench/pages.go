@@ -9,8 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/procfs"
-
+	"github.com/jetboxhq/jetbox/internal/lab/usage"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -124,10 +123,7 @@ func (l *lab) sessionsCPU(ctx context.Context) (seconds float64, err error) {
 		return 0, fmt.Errorf("sessions: %w", err)
 	}
 	for _, pid := range pids {
-		if p, err := procfs.NewProc(pid); err == nil {
-			stat, _ := p.Stat() // ended meanwhile: nothing
-			seconds += stat.CPUTime()
-		}
+		seconds += usage.CPU(pid).Seconds()
 	}
 	return seconds, nil
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+
+	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 // UpResult compares three setups of jetbox up: the embedded NATS server, an external server, and an in-memory stream. All
@@ -58,23 +60,34 @@ func (l *lab) up(ctx context.Context, report *Report) error {
 	return nil
 }
 
-// runUp starts jetbox up, waits until it has processed one message, and then measures its throughput.
-func (l *lab) runUp(ctx context.Context, r *UpResult, s *setup) (rate float64, err error) {
+// startUp starts jetbox up with a SQL handler, and waits until it has processed one message.
+func (l *lab) startUp(ctx context.Context, storage string, environ ...string) (*process.Process, error) {
+	if err := l.exec(ctx, "enqueue first message", enqueueSQL, subject(l.jobs, "work.first"), l.payload(), 1); err != nil {
+		return nil, err
+	}
 	handlers := fmt.Sprintf("worker: {handlers: [{subject: %q, sql: public.handle}]}\n", subject(l.jobs, "work.>"))
-	up, err := l.startWith([]string{"up", "--data-dir", l.path("up-" + s.storage)}, s.storage, handlers, s.environ...)
+	up, err := l.startWith([]string{"up", "--data-dir", l.path("up-" + storage)}, storage, handlers, environ...)
+	if err != nil {
+		return nil, err
+	}
+	if _, err = l.until(ctx, 1, effectsSQL, 1); err != nil {
+		err = fmt.Errorf("the first message was not processed: %w\n%s", err, up.Tail())
+	} else {
+		err = l.exec(ctx, "clear", clearSQL)
+	}
+	if err != nil {
+		return nil, errors.Join(err, stop(up))
+	}
+	return up, nil
+}
+
+// runUp measures the throughput of a new jetbox up process.
+func (l *lab) runUp(ctx context.Context, r *UpResult, s *setup) (rate float64, err error) {
+	up, err := l.startUp(ctx, s.storage, s.environ...)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, stop(up)) }()
-	if err := l.exec(ctx, "enqueue first message", enqueueSQL, subject(l.jobs, "work.first"), l.payload(), 1); err != nil {
-		return 0, err
-	}
-	if _, err := l.until(ctx, 1, effectsSQL, 1); err != nil {
-		return 0, fmt.Errorf("the first message was not processed: %w\n%s", err, up.Tail())
-	}
-	if err := l.exec(ctx, "clear", clearSQL); err != nil {
-		return 0, err
-	}
 	db, err := l.pool(ctx, 4)
 	if err != nil {
 		return 0, err

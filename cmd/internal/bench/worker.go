@@ -28,6 +28,10 @@ type WorkerResult struct {
 	HandleRate float64   `json:"handle_rate,omitempty"` // the baseline of an external call
 	TableRate  float64   `json:"table_rate,omitempty"`  // the baseline of an endpoint that answers
 
+	// For an endpoint that commits its own effect: the CPU time of Postgres from INSERT to inbox, and its ratio to that with a table of IDs.
+	PostgresCPU      float64 `json:"postgres_cpu_ms_per_job,omitempty"`
+	PostgresCPURatio float64 `json:"postgres_cpu_ratio,omitempty"`
+
 	name string // for people
 	came []Point
 }
@@ -41,8 +45,12 @@ func (r WorkerResult) String() string {
 	} else if r.TableRate > 0 {
 		yardstick = "its own table"
 	}
-	return fmt.Sprintf("worker, %s: %s effects/s, %.2f × %s (%s/s); rounds %s; %s effects, %d duplicated",
+	text := fmt.Sprintf("worker, %s: %s effects/s, %.2f × %s (%s/s); rounds %s; %s effects, %d duplicated",
 		r.name, count(r.Rate), r.Ratio, yardstick, count(r.SingleRate+r.FreeRate+r.HandleRate+r.TableRate), list(r.Ratios), count(float64(r.Effects)), r.Doubled)
+	if r.PostgresCPU > 0 {
+		text += fmt.Sprintf("; %s per job in Postgres, %.2f × %s", cpuText(r.PostgresCPU), r.PostgresCPURatio, yardstick)
+	}
+	return text
 }
 
 // worker measures how long a full stream takes, for each kind of handler. Then it measures what rules cost.
