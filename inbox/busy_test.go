@@ -14,6 +14,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 var errFull = errors.New("answered 429")
@@ -97,8 +98,11 @@ func TestBusy_HoldsUpNoOtherHandlerAndSaysWhyItWaits(t *testing.T) {
 	}
 	testenv.Eventually(t, "effects of the other handler", func() bool { return query[int](e, `SELECT count(*) FROM effect`) == 20 })
 	testenv.Eventually(t, "records of what waits", func() bool {
-		return query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND error = 'answered 429' AND retry_at > failed_at`) == 20
+		return query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND error LIKE '%answered 429' AND retry_at > failed_at`) == 20
 	})
+	if n := query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE error NOT LIKE 'deferred without a call%'`); n > int(calls.Load()) {
+		t.Errorf("%d messages are recorded as refused after %d calls", n, calls.Load())
+	}
 	free.Store(true)
 	e.eventuallySettled()
 	e.wantCount(40, "messages done", `SELECT count(*) FROM jetbox.inbox`)
@@ -132,4 +136,31 @@ func TestWorker_RunsAMessageWithoutAnIDOnce(t *testing.T) {
 	testenv.Eventually(t, "the effect of the last message", done(4))
 	e.wantEffects(4)
 	e.wantNoTrace()
+}
+
+func TestBusy_EndsForAllMessagesWhenARequestedRetrySucceeds(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{"", "acme"} {
+		e := newEnvOn(t, jetstream.StreamConfig{Retention: jetstream.LimitsPolicy})
+		cfg := e.config()
+		cfg.AckWait = 200 * time.Millisecond // the interval at which postponed messages are polled
+		var free atomic.Bool
+		e.start(cfg, inbox.Handle(e.subject("n"), func(context.Context, inbox.Message[[]byte]) (none, error) {
+			if free.Load() {
+				return none{}, nil
+			}
+			return none{}, inbox.Busy(10*time.Minute, errFull)
+		}))
+		var last uuid.UUID
+		for range 5 {
+			last = e.publish("n", `1`, func(m *wire.Envelope) { m.Key = key })
+		}
+		e.eventuallyCount(5, `SELECT count(*) FROM jetbox.postponed`)
+		e.wantCount(5, "deferrals with the key", `SELECT count(*) FROM jetbox.failed_attempt WHERE coalesce(busy_key, '') = $1`, key)
+		// The usual wake-up after a success applies only to deferrals of more than five minutes.
+		e.exec(`UPDATE jetbox.failed_attempt SET retry_at = failed_at + '200 seconds'`)
+		free.Store(true)
+		e.exec(`SELECT jetbox.send_again($1)`, last)
+		e.eventuallyCount(5, `SELECT count(*) FROM jetbox.inbox`)
+	}
 }

@@ -100,8 +100,8 @@ func (w *queueWorker) wakeMessages(ctx context.Context) {
 	for wait.Sleep(ctx, time.Second) {
 		var errs []error
 		for _, h := range w.admission.Handlers {
-			errs = append(errs, h.Judge.Wake(func(most int) (int, error) {
-				return store.Store{Consumer: w.cfg.Consumer}.Wake(ctx, w.postgres.Pool, h.Subject, most)
+			errs = append(errs, h.Judge.Wake(func(most int, keys []string) (int, error) {
+				return store.Store{Consumer: w.cfg.Consumer}.Wake(ctx, w.postgres.Pool, h.Subject, most, keys)
 			}))
 		}
 		err := errors.Join(errs...)

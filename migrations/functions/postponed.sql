@@ -59,21 +59,26 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 	SELECT * FROM jetbox.take_postponed($1, $2)
 $$;
 
--- wake makes a limited number of messages due, oldest first, if they were deferred for a long time because their
--- handler was unavailable. It returns how many it found.
-CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int) RETURNS int
+-- wake makes a limited number of deferred messages due, oldest first, and returns how many it found.
+--
+-- If keys is NULL, it selects the messages that were deferred for a long time. Otherwise it selects those that were deferred for one of
+-- these keys, where '' stands for the whole handler. They count as requested retries, because other workers' circuit breakers may
+-- still be open.
+CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int, keys text[]) RETURNS int
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_column
 DECLARE
 	names CONSTANT text[] := jetbox.same_queue(wake.consumer);
 	found CONSTANT uuid[] := ARRAY (
 		SELECT f.message_id FROM jetbox.failed_attempt f
-		WHERE f.consumer = ANY (names) AND f.attempt = 0 AND f.retry_at > now() AND f.retry_at > f.failed_at + interval '5 minutes'
+		WHERE f.consumer = ANY (names) AND f.attempt = 0 AND f.retry_at > now()
+			AND CASE WHEN keys IS NULL THEN f.retry_at > f.failed_at + interval '5 minutes' ELSE coalesce(f.busy_key, '') = ANY (keys) END
 			AND (EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = f.message_id AND w.subject ~ subjects OFFSET 0)
 				OR EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = f.message_id AND p.consumer = wake.consumer AND p.subject ~ subjects OFFSET 0))
 		ORDER BY f.message_id LIMIT most FOR UPDATE SKIP LOCKED); -- another worker is waking the locked rows
 BEGIN
-	UPDATE jetbox.failed_attempt f SET retry_at = now() WHERE f.message_id = ANY (found) AND f.consumer = ANY (names) AND f.attempt = 0;
+	UPDATE jetbox.failed_attempt f SET retry_at = now(), retried_at = CASE WHEN keys IS NOT NULL THEN clock_timestamp() END
+	WHERE f.message_id = ANY (found) AND f.consumer = ANY (names) AND f.attempt = 0;
 	UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = ANY (found) AND p.consumer = wake.consumer;
 	WITH woken AS (
 		UPDATE jetbox.waiting w SET due_at = now() WHERE w.message_id = ANY (found) AND w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity'
@@ -83,9 +88,16 @@ BEGIN
 	RETURN cardinality(found);
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
+-- The workers of the previous release call wake without keys.
+CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int) RETURNS int LANGUAGE sql AS $$
+	SELECT jetbox.wake($1, $2, $3, NULL)
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]),
+	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
+GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]),
+	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) TO jetbox_worker;
 
 -- next_look returns when give_turns should run next, or NULL if no message is waiting for a due time. There are few

@@ -166,7 +166,7 @@ $$;
 CREATE OR REPLACE FUNCTION jetbox.send_again(wanted uuid) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
-	UPDATE jetbox.failed_attempt f SET retry_at = now() WHERE f.message_id = wanted AND f.retry_at > now();
+	UPDATE jetbox.failed_attempt f SET retry_at = now(), retried_at = clock_timestamp() WHERE f.message_id = wanted AND f.retry_at > now();
 	WITH freed AS (
 		UPDATE jetbox.waiting w SET due_at = least(w.due_at, now()) WHERE w.message_id = wanted AND w.due_at <> 'infinity' RETURNING w.pattern, w.line)
 	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM freed;

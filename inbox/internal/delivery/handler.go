@@ -77,7 +77,8 @@ func (h *Handler) Blocks(ds ...*Delivery) error {
 	if slices.ContainsFunc(ds, func(d *Delivery) bool { return h.Limits.expired(d.FailingFor) }) {
 		return nil
 	}
-	return h.Judge.Blocks(KeyOf(ds), func() []string { return Column(ds, func(d *Delivery) string { return d.LastError }) })
+	c := verdict.Candidate{ID: ds[0].Env.ID, Key: KeyOf(ds), RetriedAt: ds[0].RetriedAt}
+	return h.Judge.Blocks(c, func() []string { return Column(ds, func(d *Delivery) string { return d.LastError }) })
 }
 
 // KeyOf returns the key that all of ds have, or "" if their keys differ.

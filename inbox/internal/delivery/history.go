@@ -15,6 +15,7 @@ type History struct {
 	FailingFor  time.Duration // the time since the message first failed or was deferred
 	FailureSpan time.Duration // the time from the first failure or deferral to the latest failed attempt
 	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
+	RetriedAt   time.Time     // when an immediate retry was requested, or zero if none was since the last failure or deferral
 
 	Answered      bool // a successful external answer arrived before the handler finished
 	Shared        bool // another consumer of the work queue may be running the message
@@ -66,7 +67,7 @@ type Fact struct {
 func (d *Delivery) ResetHistory() {
 	h := History{Attempt: 1}
 	if d.Noted {
-		h = History{Attempt: d.Attempt, LastError: d.LastError, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred}
+		h = History{Attempt: d.Attempt, LastError: d.LastError, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt}
 	}
 	d.History = h
 }
@@ -86,6 +87,8 @@ func (d *Delivery) Learn(f Fact) {
 		d.LastError = f.Error
 	case f.Kind == "cursor":
 		d.Cursor = f.Cursor
+	case f.Kind == "retried":
+		d.RetriedAt = time.Now().Add(-f.FailingFor)
 	case f.Kind == "shared":
 		d.Shared = true
 	case f.Kind == "tried" && !d.Noted:

@@ -2,11 +2,13 @@ package store
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
@@ -14,17 +16,17 @@ import (
 // attemptsSQL records attempts. It preserves the time of a message's first deferral, because GiveUpAfter is counted from
 // that time.
 const attemptsSQL = `
-INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at)
-SELECT id, $1, attempt, error, clock_timestamp() + delay
-FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[]) AS k (id, attempt, error, delay) ORDER BY id
+INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key)
+SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, '')
+FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[], $6::text[]) AS k (id, attempt, error, delay, key) ORDER BY id
 ON CONFLICT (message_id, consumer, attempt) DO UPDATE
-SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at,
+SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at, busy_key = excluded.busy_key,
 	deferred_since = CASE f.attempt WHEN 0 THEN coalesce(f.deferred_since, f.failed_at) END`
 
 // RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays.
 func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Delivery) error {
 	ids := delivery.IDs([]*delivery.Delivery{d})
-	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{delivery.Unfinished}, []*time.Duration{nil})
+	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{delivery.Unfinished}, []*time.Duration{nil}, []string{""})
 }
 
 // RecordFailures records the error of each of ds, and the time of its next attempt.
@@ -33,8 +35,15 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 		return
 	}
 	attempts, errs, delays := make([]int, len(ds)), make([]string, len(ds)), make([]time.Duration, len(ds))
+	keys := make([]string, len(ds))
 	for i, d := range ds {
 		text := d.Failure.Error()
+		if busy, ok := errors.AsType[*verdict.BusyError](d.Failure); ok {
+			keys[i] = deadletter.Text(busy.Key)
+			if busy.NotCalled {
+				text = deadletter.NotCalled + text
+			}
+		}
 		attempts[i], errs[i], delays[i] = d.Attempt, deadletter.Text(text[:min(len(text), 8192)]), d.Outcome.Delay
 		if d.Outcome.Kind == delivery.Deferred {
 			attempts[i] = delivery.WhileBusy
@@ -43,7 +52,7 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 			}
 		}
 	}
-	b.Queue(attemptsSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays)
+	b.Queue(attemptsSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays, keys)
 }
 
 const removeAttemptSQL = `

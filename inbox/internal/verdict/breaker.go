@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/google/uuid"
 )
 
 // breaker is a circuit breaker that blocks the calls of a handler while the service that the handler calls is busy. It
@@ -15,25 +17,46 @@ import (
 // accepted before it became busy. The rate then grows, because the earlier rate may have been limited by demand rather
 // than by the service. If the rate gets too high, the breaker trips again.
 //
+// If no call has succeeded since the previous trip, the breaker is half-open after its pause: it admits one message as
+// a probe, and blocks the others until that call has ended.
+//
 // If the breaker trips repeatedly without a success in between, the service is considered down. Some messages are then
-// retried early as probes, and the number of probes shrinks with each trip. The other messages are deferred for a long
-// time, because each redelivery has a cost. Judge.Wake makes the deferred messages due early once the service has
-// recovered.
+// redelivered early as candidates for the probe, and their number shrinks with each trip. The other messages are
+// deferred for a long time, because each redelivery has a cost. Judge.Wake makes the deferred messages due early once
+// the service has recovered.
 type breaker struct {
 	log       *slog.Logger
-	forKey    bool         // the breaker blocks the messages of only one key
+	scope     scope
 	successes atomic.Int64 // the number of successful calls since the breaker last tripped
+	probing   atomic.Bool  // the breaker is half-open once closesAt has passed
 
-	mu       sync.Mutex
-	why      error
-	closesAt time.Time     // calls are blocked until this time
-	pause    time.Duration // for how long the last trip blocked calls
-	next     time.Time     // the time at which the most recently deferred message will be redelivered
-	window   time.Duration // how long the breaker was last closed (counted up to the length of pause), plus the pause that followed
-	rate     int64         // the redeliveries per window: starts at the successes per window before the trip, and grows by one for each deferred message
-	trips    int           // consecutive trips without a success
-	probes   int           // how many more messages are redelivered early to probe the failing service
+	mu        sync.Mutex
+	why       error
+	trippedAt time.Time
+	closesAt  time.Time     // calls are blocked until this time
+	pause     time.Duration // for how long the last trip blocked calls
+	next      time.Time     // the time at which the most recently deferred message will be redelivered
+	window    time.Duration // how long the breaker was last closed (counted up to the length of pause), plus the pause that followed
+	rate      int64         // the redeliveries per window: starts at the successes per window before the trip, and grows by one for each deferred message
+	trips     int           // consecutive trips without a success
+	probes    int           // how many more messages are redelivered early to probe the failing service
+	probe     uuid.UUID     // the message that was admitted while the breaker is half-open
+	probedAt  time.Time     // when probe was admitted, or zero if no probe is in flight
+	retried   bool          // a requested retry has ended the pause, so the deferred messages are not due yet
 }
+
+// scope is the set of messages that a breaker blocks.
+type scope int
+
+const (
+	allMessages scope = iota
+	oneKey
+	refusedKeys // the messages of all keys that the service is refusing
+	otherKeys   // the messages of all other keys, and those without a key
+)
+
+// isKeyed reports whether the messages are blocked because their own key has been refused.
+func (s scope) isKeyed() bool { return s == oneKey || s == refusedKeys }
 
 const (
 	// FirstPause is how long the breaker initially blocks calls if a BusyError specifies no delay.
@@ -41,15 +64,18 @@ const (
 	longestPause = time.Minute
 	longestSleep = time.Hour
 	firstProbes  = 1000 // the number of messages that are retried early while the service's capacity is unknown
+	// probeTimeout is the time after which a running probe counts as accepted. A service refuses a call quickly, whereas
+	// the call that it accepts may take hours.
+	probeTimeout = 10 * time.Second
 )
 
-// trip opens the breaker if err, the result of a call, is a BusyError.
+// trip opens the breaker after a call has failed with err, which must be a BusyError.
 func (b *breaker) trip(err error) {
-	e, busy := errors.AsType[*BusyError](err)
+	e, _ := errors.AsType[*BusyError](err)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	closedFor := time.Since(b.closesAt)
-	if !busy || closedFor < 0 { // a call that started before the breaker opened does not trip it again
+	if closedFor < 0 { // a call that started before the breaker opened does not trip it again
 		return
 	}
 	level := slog.LevelDebug
@@ -59,21 +85,15 @@ func (b *breaker) trip(err error) {
 	}
 	b.probes = max(firstProbes>>b.trips, 10)
 	b.trips++
+	// A missing database object may affect only some messages, and such a message must not be the only one that runs.
+	b.probing.Store(successes == 0 && !e.closed)
+	b.trippedAt, b.probedAt, b.retried = time.Now(), time.Time{}, false
 	if closedFor > longestPause {
 		// The breaker has been closed for a long time. The average rate of successes over such a period says nothing
 		// about the service's capacity, so discard the count and the previous pause.
 		level, successes, b.pause = slog.LevelWarn, 0, 0
 	}
-	switch {
-	case e.After > 0:
-		b.pause = e.After
-	case successes > 0:
-		b.pause = FirstPause
-	case e.alike: // the handler itself is broken, so keep the pause short: there is no overloaded service to protect
-		b.pause = min(max(2*b.pause, FirstPause), 10*time.Second)
-	default:
-		b.pause = min(max(2*b.pause, FirstPause), longestPause)
-	}
+	b.pause = b.nextPause(e, successes)
 	// The redelivery rate grows once per window. Cap the window, so that the rate still grows quickly after a long quiet
 	// period.
 	b.window = min(closedFor, b.pause) + b.pause
@@ -83,12 +103,80 @@ func (b *breaker) trip(err error) {
 	}
 	b.why, b.closesAt = err, time.Now().Add(b.pause)
 	what := "the handler is busy, so its messages are being deferred"
-	if b.forKey {
+	if b.scope == oneKey {
 		what = "the handler is busy for one key, so the messages of that key are being deferred"
 	} else if e.alike {
 		what = "the handler is failing with the same error for all messages, so they are being deferred: processing resumes automatically once the handler is fixed"
 	}
 	b.log.Log(context.Background(), level, what, slog.Duration("pause", b.pause), slog.Any("error", err))
+}
+
+// nextPause returns for how long the refusal e blocks calls.
+func (b *breaker) nextPause(e *BusyError, successes int64) time.Duration {
+	backoff := min(max(2*b.pause, FirstPause), longestPause)
+	switch {
+	case e.After > 0 && (b.scope == allMessages || b.scope == oneKey): // a delay for one key says nothing about other keys
+		return e.After
+	case successes > 0:
+		return FirstPause
+	case e.alike: // the handler itself is broken, so keep the pause short: there is no overloaded service to protect
+		return min(backoff, 10*time.Second)
+	case b.scope == otherKeys: // these keys may be healthy, but that gets less likely with each refused probe
+		return min(backoff, max(3*time.Second, time.Duration(b.trips)*time.Second/3))
+	}
+	return backoff
+}
+
+// admit returns nil if the message of c may be called, and otherwise the reason for deferring it. It may be called
+// repeatedly for the same message. A retry that was requested after the last trip ends the pause, and becomes the probe.
+func (b *breaker) admit(c Candidate) *BusyError {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.why == nil {
+		return nil
+	}
+	now := time.Now()
+	if c.RetriedAt.After(b.trippedAt) && now.Before(b.closesAt) {
+		b.closesAt, b.next, b.retried = now, now, true
+		b.probing.Store(true)
+	}
+	switch {
+	case now.Before(b.closesAt):
+		return &BusyError{error: b.why, NotCalled: true, by: b}
+	case !b.probing.Load():
+	case b.probedAt.IsZero():
+		b.probe, b.probedAt = c.ID, now
+	case b.probe != c.ID && now.Sub(b.probedAt) < probeTimeout:
+		return &BusyError{error: b.why, NotCalled: true, behindProbe: true}
+	}
+	return nil
+}
+
+// vacate lets another message be the probe, because another breaker has deferred this one or was tripped by it.
+func (b *breaker) vacate() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.probedAt = time.Time{}
+}
+
+// accept ends the half-open state after a call that the service has not refused. It reports whether deferred messages
+// are still waiting for the end of a pause that a requested retry has cut short.
+func (b *breaker) accept() (early bool) {
+	if !b.probing.Load() {
+		return false
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.probing.Store(false)
+	early, b.retried = b.retried, false
+	return early
+}
+
+// lacksProbe reports whether the breaker has been half-open for a while without being offered a message.
+func (b *breaker) lacksProbe() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.probing.Load() && min(time.Since(b.probedAt), time.Since(b.closesAt)) > probeTimeout
 }
 
 // cause returns the error that tripped the breaker while it is open, and nil otherwise.
@@ -108,11 +196,11 @@ func (b *breaker) isDown() bool {
 	return b.trips > 1
 }
 
-// wait returns the delay for the next deferred message.
-func (b *breaker) wait() time.Duration {
+// wait returns the delay for the next deferred message. refused is true if the service has refused that very message.
+func (b *breaker) wait(refused bool) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.trips > 1 && !b.forKey { // Judge.Wake cannot tell when one key has recovered
+	if b.trips > 1 && !b.scope.isKeyed() { // Judge.Wake cannot tell when a key has recovered
 		if b.probes--; b.probes < 0 {
 			return longestSleep/2 + rand.N(longestSleep/2)
 		}
@@ -126,6 +214,10 @@ func (b *breaker) wait() time.Duration {
 	behind := b.next.Sub(now) - pause
 	if behind > MaxRetryDelay {
 		behind = MaxRetryDelay/2 + rand.N(MaxRetryDelay/2)
+	}
+	if refused && b.trips > 1 && b.probing.Load() {
+		// Let another message be the next probe, or one that is always refused would block all others.
+		behind += min(b.pause, FirstPause)
 	}
 	return pause + behind
 }

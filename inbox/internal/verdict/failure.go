@@ -51,7 +51,11 @@ type BusyError struct {
 	After  time.Duration // the time until the handler accepts messages again, or zero if unknown
 	closed bool          // the handler accepts no messages at all, so its earlier throughput is irrelevant
 	alike  bool          // the handler is failing with the same error for all messages
-	key    *breaker      // the breaker of the message's key, if the handler is busy only for that key
+
+	Key         string   // the message's key, if the handler is busy for that key rather than for all messages
+	NotCalled   bool     // a circuit breaker has deferred the message, and the error is that of an earlier call
+	by          *breaker // the breaker that chooses the delay; nil means the handler's own
+	behindProbe bool     // the message is waiting only for the result of a probe
 }
 
 // Busy wraps err to indicate that the handler cannot accept messages for the duration d. err may be nil.

@@ -2,12 +2,13 @@ package verdict
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -21,11 +22,16 @@ type Judge struct {
 	asleep atomic.Bool // some messages may have been deferred for a long time
 	works  atomic.Bool // a message has succeeded since the handler was last busy
 	woken  int         // how many messages the last Wake requested
+
+	recovered sync.Map // the keys for which a requested retry has closed a breaker; "" stands for the whole handler
 }
 
 // NewJudge returns a Judge for one handler. It logs when the handler's messages are deferred and when they resume.
 func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 	j := &Judge{retryDelay: retryDelay, breaker: breaker{log: log}, streak: streak{breaker: breaker{log: log}}}
+	j.keys.all = map[string]*breaker{}
+	j.keys.others.log, j.keys.others.scope = log, otherKeys
+	j.keys.refused.log, j.keys.refused.scope = slog.New(slog.DiscardHandler), refusedKeys
 	j.asleep.Store(true) // another worker may have deferred messages before this one started
 	return j
 }
@@ -35,16 +41,45 @@ func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 // before. key is the key of the message, or empty if it has none or the call had several messages.
 func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 	err = j.blameNobody(err, metBefore)
-	if busy, ok := errors.AsType[*BusyError](err); ok && !busy.closed && key != "" {
-		if b := j.keys.refuse(key, &j.breaker); b != nil {
-			err = &BusyError{error: fmt.Errorf("%w (only messages with the same key are deferred)", err), After: busy.After, key: b}
-			b.trip(err)
-			return err
+	busy, ok := errors.AsType[*BusyError](err)
+	if !ok {
+		j.accept(key)
+		return err
+	}
+	if !busy.closed && key != "" {
+		if own := j.keys.refuse(key, err); own != nil {
+			j.vacate()
+			return &BusyError{error: err, After: busy.After, Key: key, by: own}
 		}
 	}
 	j.breaker.trip(err)
+	j.vacate()
 	j.noteBusy(err)
 	return err
+}
+
+// vacate ends the probes that a refused call may have been, in the breakers that it has not tripped.
+func (j *Judge) vacate() {
+	for _, b := range j.shared() {
+		b.vacate()
+	}
+}
+
+// shared returns the breakers for a busy service that apply to more than one key.
+func (j *Judge) shared() [3]*breaker {
+	return [...]*breaker{&j.breaker, &j.keys.others, &j.keys.refused}
+}
+
+// accept notes that the service has not refused a call for key.
+func (j *Judge) accept(key string) {
+	if own, _ := j.keys.of(key); own != nil && own.accept() {
+		j.recovered.Store(key, nil)
+	}
+	for _, b := range j.shared() {
+		if b.accept() {
+			j.recovered.Store("", nil)
+		}
+	}
 }
 
 // missing lists the SQLSTATEs for a function, table, column, type, role or schema that does not exist. A missing
@@ -75,7 +110,7 @@ func (j *Judge) Blame(attempt int, err error) error {
 }
 
 func (j *Judge) noteBusy(err error) {
-	if Is[*BusyError](err) {
+	if busy, ok := errors.AsType[*BusyError](err); ok && busy.Key == "" {
 		j.works.Store(false)
 	}
 }
@@ -86,18 +121,58 @@ func (j *Judge) CountFirst() { j.streak.countFirst = true }
 
 // Done records that the handler has processed a message with the given key successfully.
 func (j *Judge) Done(key string) {
-	j.keys.done(key)
-	j.breaker.successes.Add(1)
+	j.accept(key)
+	if own, _ := j.keys.of(key); own != nil {
+		own.successes.Add(1)
+	}
+	for _, b := range j.shared() {
+		b.successes.Add(1)
+	}
+	if j.keys.inARow.Load() > 0 {
+		j.keys.inARow.Store(0)
+	}
 	j.streak.done()
 	j.works.Store(true)
 }
 
-// Wake resumes deferred messages once the handler has recovered, by calling the callback wake. To avoid flooding the
-// handler, the first call of Wake asks the callback to resume only a small number of messages. Each further call
-// doubles that number, until the callback finds fewer messages than requested. Wake must not be called concurrently.
-func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
+// Waker makes a limited number of deferred messages due, and returns how many it found. If keys is nil, it selects the
+// messages that were deferred for a long time. Otherwise it selects those whose BusyError had one of these keys.
+type Waker func(most int, keys []string) (found int, err error)
+
+// Wake resumes deferred messages once the handler has recovered, or if none is left to probe it. To avoid flooding the
+// handler, the first call of Wake resumes only a small number of messages. Each further call doubles that number, until
+// wake finds fewer messages than requested. Wake must not be called concurrently.
+func (j *Judge) Wake(wake Waker) error {
 	j.keys.forget()
-	if !j.works.Load() || j.IsBlocked("") {
+	return errors.Join(j.wakeRecovered(wake), j.wakeSleepers(wake))
+}
+
+// wakeRecovered resumes the messages that are waiting for the end of a pause, which a successful retry has made needless.
+func (j *Judge) wakeRecovered(wake Waker) error {
+	var keys []string
+	for key := range j.recovered.Range {
+		j.recovered.Delete(key)
+		if key, ok := key.(string); ok && !j.IsBlocked(key) {
+			keys = append(keys, key)
+		}
+	}
+	if len(keys) == 0 {
+		return nil
+	}
+	const most = 10 * firstProbes
+	found, err := wake(most, keys)
+	if err != nil || found == most {
+		for _, key := range keys {
+			j.recovered.Store(key, nil)
+		}
+	}
+	return err
+}
+
+func (j *Judge) wakeSleepers(wake Waker) error {
+	lacksProbe := j.breaker.lacksProbe() || j.keys.others.lacksProbe()
+	works := j.works.Load() && !j.keys.others.probing.Load()
+	if !works && !lacksProbe || j.IsBlocked("") {
 		j.woken = 0
 		return nil
 	}
@@ -105,7 +180,7 @@ func (j *Judge) Wake(wake func(most int) (found int, err error)) error {
 		return nil
 	}
 	j.woken = max(2*j.woken, firstProbes)
-	found, err := wake(j.woken)
+	found, err := wake(j.woken, nil)
 	if err != nil || found == j.woken {
 		j.asleep.Store(true)
 	}
@@ -119,29 +194,42 @@ func (j *Judge) SetSaturated(saturated bool) { j.streak.saturated.Store(saturate
 // IsBlocked reports whether a circuit breaker is open for the messages of key. The breakers for a busy service block all calls.
 // The breaker for a broken handler blocks only messages that have already failed with the same kind of error.
 func (j *Judge) IsBlocked(key string) bool {
-	return j.busy(key) != nil || j.streak.breaker.cause() != nil
+	own, shared := j.keys.of(key)
+	return own != nil && own.cause() != nil || shared.cause() != nil || j.breaker.cause() != nil || j.streak.breaker.cause() != nil
 }
 
-// busy returns the error for which the service counts as busy for the messages of key, or nil.
-func (j *Judge) busy(key string) error {
-	if b := j.keys.of(key); b != nil {
-		if why := b.cause(); why != nil {
-			return why
-		}
-	}
-	return j.breaker.cause()
+// Candidate describes a call that is about to start.
+type Candidate struct {
+	ID        uuid.UUID // identifies the call if it becomes a probe
+	Key       string    // as for Interpret
+	RetriedAt time.Time // when an immediate retry was requested, or zero
 }
 
 // Blocks returns the error of the circuit breaker that blocks a call, or nil. The callback lastErrors returns the last
 // error of each message in the call, with an empty string for a message that has not failed. A handler that is
-// considered broken is still called for messages that have not yet failed with the error that tripped its breaker.
-func (j *Judge) Blocks(key string, lastErrors func() []string) error {
-	if why := j.busy(key); why != nil {
+// considered broken is still called for messages that have not yet failed with the error that tripped its breaker, and
+// for requested retries.
+func (j *Judge) Blocks(c Candidate, lastErrors func() []string) error {
+	if why := j.streak.breaker.cause(); why != nil && j.streak.met(lastErrors()) && c.RetriedAt.IsZero() {
 		return why
 	}
-	why := j.streak.breaker.cause()
-	if why == nil || !j.streak.met(lastErrors()) {
-		return nil
+	own, shared := j.keys.of(c.Key)
+	breakers := []*breaker{own, shared, &j.breaker}
+	if own == nil {
+		breakers = breakers[1:]
 	}
-	return why
+	for i, b := range breakers {
+		busy := b.admit(c)
+		if busy == nil {
+			continue
+		}
+		for _, passed := range breakers[:i] {
+			passed.vacate()
+		}
+		if b.scope.isKeyed() {
+			busy.Key = c.Key
+		}
+		return busy
+	}
+	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -33,17 +34,17 @@ func TestJudge_BlamesTheHandlerOnlyWhenItFailsForAllAlike(t *testing.T) {
 		if !Is[*BusyError](err) {
 			t.Fatalf("after %d failures alike the message is still to blame: %v", manyAlike, err)
 		}
-		if j.Blocks("", failedWith("no route to order 99999")) == nil {
+		if j.Blocks(Candidate{ID: uuid.New()}, failedWith("no route to order 99999")) == nil {
 			t.Error("a message that has failed alike runs at once")
 		}
-		if err := j.Blocks("", failedWith("")); err != nil {
+		if err := j.Blocks(Candidate{ID: uuid.New()}, failedWith("")); err != nil {
 			t.Errorf("a new message has to wait: %v", err)
 		}
 		if d := j.RetryDelay(1, err); d < FirstPause || d > 2*FirstPause {
 			t.Errorf("the message waits %v, want about %v", d, FirstPause)
 		}
 		j.Done("")
-		if err := j.Blocks("", failedWith("no route to order 99999")); err != nil {
+		if err := j.Blocks(Candidate{ID: uuid.New()}, failedWith("no route to order 99999")); err != nil {
 			t.Errorf("messages wait although the handler works again: %v", err)
 		}
 		if err := fail(0); Is[*BusyError](err) {
@@ -81,7 +82,7 @@ func TestJudge_BlamesNoMessageForAMissingTable(t *testing.T) {
 	t.Parallel()
 	missing := &pgconn.PgError{Code: "42P01"}
 	j := newJudge()
-	if err := j.Interpret(missing, false, ""); !Is[*BusyError](err) || j.Blocks("", failedWith("")) == nil {
+	if err := j.Interpret(missing, false, ""); !Is[*BusyError](err) || j.Blocks(Candidate{ID: uuid.New()}, failedWith("")) == nil {
 		t.Errorf("%v ends an attempt, or other messages go on", err)
 	}
 	j.Done("") // a message that does not need the missing table
@@ -103,7 +104,7 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 					continue
 				}
 				came++
-				err := j.Blocks("", failedWith(""))
+				err := j.Blocks(Candidate{ID: uuid.New()}, failedWith(""))
 				if err == nil {
 					err = j.Interpret(Busy(2*time.Second, errors.New("away")), false, "")
 				}
@@ -117,7 +118,7 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 			t.Error("no message comes soon to find out whether the handler works again")
 		}
 		var asked []int
-		wake := func(most int) (int, error) { asked = append(asked, most); return min(most, 2500), nil }
+		wake := func(most int, _ []string) (int, error) { asked = append(asked, most); return min(most, 2500), nil }
 		for range 5 {
 			if err := j.Wake(wake); err != nil {
 				t.Fatal(err)
@@ -139,7 +140,7 @@ func TestJudge_WakesMessagesThatAnotherWorkerHadSleep(t *testing.T) {
 		woken := 0
 		works := func() {
 			j.Done("")
-			if err := j.Wake(func(int) (int, error) { woken++; return 0, nil }); err != nil {
+			if err := j.Wake(func(int, []string) (int, error) { woken++; return 0, nil }); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -200,7 +201,7 @@ func TestJudge_BlocksAllKeysIfTheRefusalsDoNotDependOnTheKey(t *testing.T) {
 				t.Fatalf("Interpret = %v, want a BusyError", err)
 			}
 		}
-		if j.Blocks("other", failedWith("")) == nil {
+		if j.Blocks(Candidate{Key: "other"}, failedWith("")) == nil {
 			t.Errorf("another key is not blocked after the refusals of %q", keys)
 		}
 	}

@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"cmp"
 	"errors"
 	"math/rand/v2"
 	"time"
@@ -42,12 +43,12 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	}
 	busy, isBusy := errors.AsType[*BusyError](err)
 	switch {
+	case isBusy && busy.behindProbe:
+		return FirstPause + rand.N(FirstPause)
 	case isBusy && busy.alike:
-		return max(j.await(&j.streak.breaker), asked)
-	case isBusy && busy.key != nil:
-		return busy.key.wait()
+		return max(j.await(&j.streak.breaker, busy), asked)
 	case isBusy:
-		return j.await(&j.breaker)
+		return j.await(cmp.Or(busy.by, &j.breaker), busy)
 	case ok:
 		return asked
 	}
@@ -57,9 +58,9 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 // await returns the delay that the breaker g assigns to a deferred message. If the handler is down, await also arranges
 // for Wake to resume deferred messages once the handler has recovered. Every worker does this, because the worker that
 // gave a message a long delay may have exited by then.
-func (j *Judge) await(g *breaker) time.Duration {
-	if g.isDown() {
+func (j *Judge) await(g *breaker, busy *BusyError) time.Duration {
+	if g.isDown() && !g.scope.isKeyed() {
 		j.asleep.Store(true)
 	}
-	return g.wait()
+	return g.wait(!busy.NotCalled)
 }

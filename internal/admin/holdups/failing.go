@@ -25,6 +25,8 @@ type Failing struct {
 	Messages int64
 	Until    *time.Time // the latest retry time in the group, if known
 	Waits    bool       // whether the handler has responded that it is busy, which does not count as an attempt
+	Keys     []string   // the keys for which the handler is busy, if it is not busy for all messages
+	OnlyKeys bool       // every message of the group has one of Keys
 	Example  uuid.UUID
 	Done     succeeded // the messages on the same subjects that have succeeded since Last
 }
@@ -46,11 +48,12 @@ type succeeded struct {
 // It examines the newest 2,000 attempts, which takes 0.1 s. With 20,000 it took a second, and callers timed out on a busy machine.
 const failingSQL = `
 WITH recent AS (
-	SELECT *, CASE WHEN consumer IN (SELECT c.name FROM jetbox.consumer c WHERE c.queue) THEN '' ELSE consumer END AS reader
+	SELECT message_id, consumer, attempt, failed_at, retry_at, busy_key, ` + CallError + ` AS error,
+		CASE WHEN consumer IN (SELECT c.name FROM jetbox.consumer c WHERE c.queue) THEN '' ELSE consumer END AS reader
 	FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
 	ORDER BY failed_at DESC LIMIT 2000
 ), latest AS (
-	SELECT DISTINCT ON (message_id, reader) message_id, consumer, left(split_part(error, E'\n', 1), 200) AS error, error AS whole, retry_at, attempt, failed_at,
+	SELECT DISTINCT ON (message_id, reader) message_id, consumer, left(split_part(error, E'\n', 1), 200) AS error, error AS whole, retry_at, attempt, failed_at, busy_key,
 		min(failed_at) OVER (PARTITION BY message_id, reader) AS first_at
 	FROM recent r
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
@@ -59,14 +62,18 @@ WITH recent AS (
 ), grouped AS (
 	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason,
 		(array_agg(error ORDER BY failed_at DESC))[1] AS newest, (array_agg(whole ORDER BY failed_at DESC))[1] AS whole, min(first_at) AS since, max(failed_at) AS last,
-		count(*) AS messages, max(retry_at) AS until, bool_and(attempt = 0) AS waits, (array_agg(message_id ORDER BY right(message_id::text, 12)))[:8] AS examples
+		count(*) AS messages, max(retry_at) AS until, bool_and(attempt = 0) AS waits, (array_agg(message_id ORDER BY right(message_id::text, 12)))[:8] AS examples,
+		array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys
 	FROM latest GROUP BY 1, 2
 )
 SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.consumer,
 	ARRAY (SELECT DISTINCT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL ORDER BY 1) AS subjects,
 	g.reason, g.newest, least(g.since, (SELECT min(f.failed_at) FROM jetbox.failed_attempt f WHERE f.message_id = ANY (g.examples) AND f.consumer = g.consumer)),
-	g.last, g.messages, g.until, g.waits, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
+	g.last, g.messages, g.until, g.waits, g.keys, g.only_keys, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
 FROM (SELECT * FROM grouped ORDER BY messages DESC LIMIT 3) g`
+
+// CallError is an SQL expression for the error column without the note that the message was deferred without a call.
+const CallError = `regexp_replace(error, '^` + deadletter.NotCalled + `', '')`
 
 // PlainError is an SQL expression that normalizes the error column by replacing the numbers, timestamps and IDs that vary between
 // messages. It preserves SQLSTATE codes.
@@ -74,7 +81,7 @@ const PlainError = `regexp_replace(error, '[0-9a-f]{8}-[0-9a-f-]{27}|[0-9]{4}-[0
 
 func (f *Facts) scanFailing(rows pgx.Rows) error {
 	var g Failing
-	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Example, &g.Response}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Keys, &g.OnlyKeys, &g.Example, &g.Response}, func() error {
 		f.Failing = append(f.Failing, g)
 		return nil
 	})
@@ -122,7 +129,7 @@ func (f Facts) failures() (list []Holdup) {
 			continue
 		}
 		h := f.failure(g)
-		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 {
+		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 && len(g.Keys) == 0 && !f.isPaused(g) { // the successes may be those of other keys
 			h = f.recovery(g)
 		}
 		h.Level, h.Consumer, h.Messages, h.Error, h.Example = Slow, g.Consumer, g.Messages, g.Error, g.Example.String()
@@ -147,6 +154,8 @@ func (f Facts) lasts(g Failing) time.Duration {
 func (f Facts) failure(g Failing) Holdup {
 	again := " and will be retried"
 	switch {
+	case f.isPaused(g):
+		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject"
 	case g.Until == nil || !g.Until.After(f.At):
 	case g.Waits && g.Messages > 1 && g.Until.Sub(f.At) > LongWait:
 		again += " as soon as one of them succeeds"
@@ -158,7 +167,10 @@ func (f Facts) failure(g Failing) Holdup {
 	h := Holdup{
 		Check: OneError, What: subjects + choose(len(g.Subjects) > 1, " are failing", " is failing") + " with the same error.",
 		Why:  messages + " failed with “" + g.Newest + "”" + again + ".",
-		Next: remedy(g.Newest) + choose(g.Messages == 1, ". The retry is automatic. Inspect the message", ". Retries are automatic. Inspect an example"), Command: "jetbox show " + g.Example.String(),
+		Next: f.remedyFor(g) + choose(g.Messages == 1, ". The retry is automatic. Inspect the message", ". Retries are automatic. Inspect an example"), Command: "jetbox show " + g.Example.String(),
+	}
+	if g.Waits {
+		h.Why = messages + choose(g.Messages == 1, " was", " were") + " deferred because of “" + g.Newest + "”" + again + "."
 	}
 	if what := service(g.Newest); what != "" {
 		h.What = what
@@ -168,10 +180,19 @@ func (f Facts) failure(g Failing) Holdup {
 	if g.Waits {
 		h.Check, h.What = HandlerWaits, subjects+choose(len(g.Subjects) > 1, " are waiting for a busy handler.", " is waiting for a busy handler.")
 		h.Why += " This does not count as an attempt."
-	} else if g.Done.Messages > 0 {
+	}
+	if g.isThrottled() {
+		h.What = "The handler of " + subjects + " is busy for " + nameKeys(g.Keys) + "."
+	}
+	if g.Done.Messages > 0 {
 		h.Why += " Other messages on " + subjects + " have succeeded since then."
 	}
 	return h
+}
+
+// isPaused reports whether all subjects of g are paused.
+func (f Facts) isPaused(g Failing) bool {
+	return len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, func(subject string) bool { return f.PauseOf(subject, "") == nil })
 }
 
 // recovery reports that the cause of a group's failures is gone, and estimates when its messages will be processed.

@@ -133,7 +133,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 12)
 			return func() { free.Store(true) }
-		}, "jobs.a is waiting for a busy handler. 12 messages failed with “billing is away”"},
+		}, "jobs.a is waiting for a busy handler. 12 messages were deferred because of “billing is away”"},
 		holdups.HeldKey: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
@@ -281,7 +281,7 @@ func TestFind_NamesWhatFailsNowBesideManyThatWaitForLong(t *testing.T) {
 	l.enqueue("jobs.a", 12)
 	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'worker', 1, 'no paper', now() + interval '1 hour' FROM jetbox.outbox`)
 	got := l.holdups()
-	for _, want := range []string{"At least 1,988 messages failed with “billing is away”", "jobs.a is failing with the same error. At least 12 messages"} {
+	for _, want := range []string{"At least 1,988 messages were deferred because of “billing is away”", "jobs.a is failing with the same error. At least 12 messages"} {
 		if !slices.ContainsFunc(got, func(h holdups.Holdup) bool { return strings.Contains(h.What+" "+h.Why, want) }) {
 			t.Errorf("found %+v, want %s", got, want)
 		}

@@ -15,7 +15,7 @@ func (f Facts) limits() (list []Holdup) {
 		return nil
 	}
 	for _, s := range f.Subjects {
-		if s.LimitedFor < 5*time.Second {
+		if s.LimitedFor < 5*time.Second || f.waitsForHandler(s) {
 			continue
 		}
 		h := Holdup{

@@ -48,7 +48,7 @@ var remedies = []struct {
 	{regexp.MustCompile(call + `answered 40[13] `), "Renew the credentials that the worker sends to $1"},
 	{regexp.MustCompile(call + `answered 30\d .* which is on (\S+)`), "Change the URL in jetbox.yaml to the new address on $2, and restart the worker"},
 	{regexp.MustCompile(call + `answered 404 `), "Check that the path in jetbox.yaml still exists on $1"},
-	{regexp.MustCompile(call + `answered 429 `), "If $1 cannot handle this rate, set per_second for the subject in jetbox.yaml"},
+	{regexp.MustCompile(call + `answered 429 `), "Check the state of $1 and your quota. If it accepts some calls but not this rate, set per_second for the subject in jetbox.yaml"},
 	{regexp.MustCompile(call + `.*certificate has expired`), "Renew the certificate of $1"},
 	{regexp.MustCompile(isAway), "Restore the service"},
 	{regexp.MustCompile(`standby (\S+) is not connected`), "Start standby $1, or start the relay without --publish-after-standby"},

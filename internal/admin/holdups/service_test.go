@@ -42,3 +42,28 @@ func TestFind_TellsARefusedLoginFromANATSThatIsAway(t *testing.T) {
 		t.Errorf("%+v, want what gives a login", got)
 	}
 }
+
+func TestFind_NamesTheCauseOfARefusal(t *testing.T) {
+	t.Parallel()
+	const refusal = "http billing.example: answered 429 Too Many Requests"
+	for want, change := range map[string]func(*holdups.Facts, *holdups.Failing){
+		"despite the subject's rate limit":     func(*holdups.Facts, *holdups.Failing) {},
+		"80 messages were deferred because of": func(*holdups.Facts, *holdups.Failing) {},
+		"busy for key “acme”.":                 func(_ *holdups.Facts, g *holdups.Failing) { g.Keys, g.Done.Messages = []string{"acme"}, 10 },
+		"retried after the pause of their subject": func(f *holdups.Facts, _ *holdups.Failing) {
+			f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.>"}}
+		},
+	} {
+		f := holdups.Facts{At: time.Now(), Subjects: []holdups.SubjectStatus{{Waiting: 80, LimitedFor: time.Minute}}}
+		f.Outbox.Leader, f.Subjects[0].Pattern, f.Subjects[0].PerSecond = "somebody", "jobs.*", 5
+		f.Failing = []holdups.Failing{{Subjects: []string{"jobs.a"}, Error: refusal, Newest: refusal, Messages: 80, Waits: true}}
+		change(&f, &f.Failing[0])
+		var got string
+		for _, h := range holdups.Find(f) {
+			got += h.What + " " + h.Why + " " + h.Next + "\n"
+		}
+		if !strings.Contains(got, want) || strings.Contains(got, "Raise the limit") || strings.Contains(got, "set per_second") {
+			t.Errorf("got %q, want %q and no advice to raise or set a limit", got, want)
+		}
+	}
+}

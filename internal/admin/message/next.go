@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
@@ -29,7 +30,7 @@ func (n Next) String() string {
 // Await uses the facts f to determine what the message is waiting for. The result is empty if the message is running, or
 // has finished in any way other than as a dead letter.
 func (s Status) Await(f holdups.Facts) Next {
-	switch {
+	switch pause := f.PauseOf(value(s.Subject), value(s.HeldKey)); {
 	case s.Running != nil, s.State == jobfilter.Published:
 		return Next{}
 	case s.answersLater():
@@ -46,6 +47,8 @@ func (s Status) Await(f holdups.Facts) Next {
 			}
 		}
 		return Next{"its scheduled time", s.RunAt}
+	case s.State == jobfilter.Retrying && pause != nil && (s.RunAt == nil || pause.Until.After(*s.RunAt)):
+		return Next{pause.Name() + " to be resumed", ending(f, pause.Until)}
 	case s.Status == Queued:
 		return s.publishing(f)
 	case s.Status == Sent:
@@ -136,7 +139,7 @@ func (s Status) busy() string {
 	if n == 0 || s.Errors[0].Attempt != 0 || s.Errors[0].At.Before(s.Errors[n-1].At) {
 		return ""
 	}
-	why, _, _ := strings.Cut(s.Errors[0].Error, "\n")
+	why, _, _ := strings.Cut(strings.TrimPrefix(s.Errors[0].Error, deadletter.NotCalled), "\n")
 	return "its handler, which is busy (" + why + ")"
 }
 

@@ -57,7 +57,13 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 		"attempt 3 of 5":                              {message.Status{Status: "queued", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(2), WaitsFor: new("its turn")}, nil},
 		"its handler, which is busy (full), in 1 min": {message.Status{Status: "sent", Subject: new("jobs.a"), RunAt: &soon, Errors: full}, nil},
 		"its handler, which is busy (full)":           {message.Status{Status: "queued", WaitsFor: new("its time"), RunAt: &late, Errors: full}, nil},
-		"attempt 2":                                   {message.Status{Status: "sent", Subject: new("jobs.email"), Attempts: new(1)}, nil},
+		"subject jobs.a with key k to be resumed": {
+			message.Status{State: "retrying", Status: "queued", Subject: new("jobs.a"), HeldKey: new("k"), WaitsFor: new("its time"), RunAt: &soon, Errors: full},
+			func(f *holdups.Facts) {
+				f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.a", Key: "k", Until: never}}
+			},
+		},
+		"attempt 2": {message.Status{Status: "sent", Subject: new("jobs.email"), Attempts: new(1)}, nil},
 	} {
 		f := healthy()
 		if tt.change != nil {

@@ -58,6 +58,7 @@ type Status struct {
 	ChangedAt *time.Time           `json:"changed_at,omitempty"`
 	WaitsFor  *string              `json:"-"` // not encoded, because Next reports the same information
 	Running   *Running             `json:"running,omitempty" doc:"The worker that is running the job, if the attempt has taken more than a second"`
+	HeldKey   *string              `json:"-"` // the key of a message that is waiting in Postgres for a retry
 	InBatch   bool                 `json:"-"` // whether the message belongs to a batch; Kin has the details
 	Kin
 	// Next is not filled in by ReadStatus, because it depends on the overall state of Postgres and NATS. Callers set it to the
@@ -126,7 +127,8 @@ const statusSQL = `
 SELECT s.id, s.state, s.status, s.subject, s.consumer, s.result, s.declined, s.reason, s.errors, s.attempts, s.run_at, s.changed_at, s.waits_for,
 	(SELECT json_build_object('consumer', r.consumer, 'worker', r.worker, 'attempt', r.attempt, 'since', r.started_at, 'percent', r.percent, 'note', r.note)
 		FROM jetbox.at_work r WHERE s.state = 'running' AND r.message_id = s.id ORDER BY r.started_at LIMIT 1) AS running,
-	EXISTS (SELECT FROM jetbox.batch b WHERE b.message_id = s.id OFFSET 0) OR EXISTS (SELECT FROM jetbox.batch_member m WHERE m.message_id = s.id OFFSET 0) AS in_batch
+	EXISTS (SELECT FROM jetbox.batch b WHERE b.message_id = s.id OFFSET 0) OR EXISTS (SELECT FROM jetbox.batch_member m WHERE m.message_id = s.id OFFSET 0) AS in_batch,
+	(SELECT h.key FROM jetbox.held_job h WHERE s.state = 'retrying' AND h.message_id = s.id LIMIT 1) AS held_key
 FROM jetbox.job_status`
 
 // ReadStatus returns the status of a message. The ID in the result differs from id if operator.RunNow has given the message a new

@@ -1,0 +1,151 @@
+package verdict
+
+import (
+	"slices"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/uuid"
+)
+
+// admitted offers n messages of key to j at the same time, and returns how many may be called.
+func admitted(j *Judge, key string, n int, retriedAt time.Time) (calls int) {
+	for range n {
+		if j.Blocks(Candidate{ID: uuid.New(), Key: key, RetriedAt: retriedAt}, failedWith("")) == nil {
+			calls++
+		}
+	}
+	return calls
+}
+
+// refuse records a busy answer for key, and returns the delay of the refused message.
+func refuse(j *Judge, key string, after time.Duration) time.Duration {
+	return j.RetryDelay(1, j.Interpret(Busy(after, nil), false, key))
+}
+
+func TestJudge_AdmitsOneProbeAtATimeUntilACallSucceeds(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{"", "a"} {
+		synctest.Test(t, func(t *testing.T) {
+			j := newJudge()
+			for range 3 {
+				time.Sleep(refuse(j, key, time.Minute))
+				if n := admitted(j, key, 32, time.Time{}); n != 1 {
+					t.Fatalf("key %q: %d calls after the pause, want 1", key, n)
+				}
+			}
+			if d := j.RetryDelay(1, j.Blocks(Candidate{Key: key}, failedWith(""))); d < FirstPause || d > 2*FirstPause {
+				t.Errorf("key %q: a message waits %v for the probe, want 1 to 2 s", key, d)
+			}
+			j.Done(key)
+			if n := admitted(j, key, 32, time.Time{}); n != 32 {
+				t.Errorf("key %q: %d calls after a success, want 32", key, n)
+			}
+		})
+	}
+}
+
+func TestJudge_DoesNotWaitForTheEndOfALongProbe(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j := newJudge()
+		time.Sleep(refuse(j, "", 0))
+		admitted(j, "", 1, time.Time{})
+		time.Sleep(probeTimeout)
+		if n := admitted(j, "", 32, time.Time{}); n != 32 {
+			t.Errorf("%d calls while the probe is running, want 32", n)
+		}
+	})
+}
+
+func TestJudge_ProbesWithAnotherMessageThanTheOneThatWasRefused(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j := newJudge()
+		time.Sleep(refuse(j, "", 0))
+		refused := refuse(j, "", 0)
+		if other := j.RetryDelay(1, j.Blocks(Candidate{}, failedWith(""))); other >= refused {
+			t.Errorf("the refused message returns after %v, and the next one after %v", refused, other)
+		}
+	})
+}
+
+func TestJudge_LetsARequestedRetryThroughAndThenWakesTheOtherMessages(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{"", "a"} {
+		synctest.Test(t, func(t *testing.T) {
+			j := newJudge()
+			refuse(j, key, 200*time.Second)
+			time.Sleep(time.Second)
+			requested := time.Now()
+			if n := admitted(j, key, 5, requested); n != 1 {
+				t.Fatalf("key %q: %d calls for five retries, want 1", key, n)
+			}
+			refuse(j, key, 200*time.Second)
+			time.Sleep(time.Second)
+			if old, fresh := admitted(j, key, 5, requested), admitted(j, key, 5, time.Now()); old != 0 || fresh != 1 {
+				t.Fatalf("key %q: %d calls for retries from before the refusal, and %d for new ones, want 0 and 1", key, old, fresh)
+			}
+			j.Done(key)
+			var woken []string
+			err := j.Wake(func(_ int, keys []string) (int, error) { woken = append(woken, keys...); return 0, nil })
+			if err != nil || j.IsBlocked(key) || !slices.Equal(woken, []string{key}) {
+				t.Errorf("key %q: error %v, blocked %t, woke %q", key, err, j.IsBlocked(key), woken)
+			}
+		})
+	}
+}
+
+func TestJudge_ProbesAHealthyKeySoonAfterSeveralKeysWereRefused(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j := newJudge()
+		for i := range 8 {
+			refuse(j, strconv.Itoa(i), 100*time.Second)
+			if i < severalKeys-1 {
+				continue
+			}
+			delay := j.RetryDelay(1, j.Blocks(Candidate{Key: "good"}, failedWith("")))
+			if delay > 4*time.Second {
+				t.Fatalf("a healthy key waits %v", delay)
+			}
+			time.Sleep(delay)
+		}
+		if n := admitted(j, "good", 5, time.Time{}); n != 1 {
+			t.Fatalf("%d probes, want 1", n)
+		}
+		j.Done("good")
+		if good, bad := admitted(j, "other", 5, time.Time{}), admitted(j, "7", 5, time.Time{}); good != 5 || bad != 0 {
+			t.Errorf("%d calls for a healthy key and %d for a refused one, want 5 and 0", good, bad)
+		}
+	})
+}
+
+func TestJudge_MakesFewCallsWhileEveryKeyIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, keys := range []int{10, 200} {
+		synctest.Test(t, func(t *testing.T) {
+			j, calls := newJudge(), 0
+			due := make([]time.Time, 200)
+			for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+				for i, at := range due {
+					if time.Now().Before(at) {
+						continue
+					}
+					key := strconv.Itoa(i % keys)
+					err := j.Blocks(Candidate{ID: uuid.New(), Key: key}, failedWith(""))
+					if err == nil {
+						calls++
+						err = j.Interpret(Busy(0, nil), false, key)
+					}
+					due[i] = time.Now().Add(j.RetryDelay(1, err))
+				}
+			}
+			if calls > 60 {
+				t.Errorf("%d keys: %d calls in five minutes", keys, calls)
+			}
+		})
+	}
+}

@@ -1,0 +1,46 @@
+package holdups
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/words"
+)
+
+// isThrottled reports whether the handler is busy for particular keys rather than for all messages.
+func (g Failing) isThrottled() bool { return len(g.Keys) > 0 && (g.OnlyKeys || g.Done.Messages > 0) }
+
+// isUnder reports whether the rule s applies to a subject of g.
+func (g Failing) isUnder(s SubjectStatus) bool {
+	return s.Pattern != "" && slices.ContainsFunc(g.Subjects, func(subject string) bool { return streams.Covers(s.Pattern, subject) })
+}
+
+// nameKeys names the first three keys, and counts the others.
+func nameKeys(keys []string) string {
+	text := choose(len(keys) == 1, "key “", "keys “") + strings.Join(keys[:min(len(keys), 3)], "”, “") + "”"
+	if len(keys) > 3 {
+		text += " and " + words.Number(int64(len(keys)-3)) + " more"
+	}
+	return text
+}
+
+// remedyFor returns the advice for a group of failing messages.
+func (f Facts) remedyFor(g Failing) string {
+	host := called(g.Newest)
+	switch {
+	case host == "" || !strings.Contains(g.Newest, ": answered 429 "):
+	case g.isThrottled():
+		return "Check the quota that " + host + " applies to " + choose(len(g.Keys) == 1, "this key", "these keys")
+	case slices.ContainsFunc(f.Subjects, func(s SubjectStatus) bool { return s.PerSecond > 0 && g.isUnder(s) }):
+		return host + " is refusing calls despite the subject's rate limit. Check its state and your quota, and lower per_second if it accepts some calls"
+	}
+	return remedy(g.Newest)
+}
+
+// waitsForHandler reports whether a busy handler, rather than a limit, explains the backlog of s.
+func (f Facts) waitsForHandler(s SubjectStatus) bool {
+	return slices.ContainsFunc(f.Failing, func(g Failing) bool {
+		return g.Waits && g.isUnder(s) && (g.Done.Messages == 0 && !g.OnlyKeys || 2*g.Messages >= s.Waiting)
+	})
+}
