@@ -39,6 +39,7 @@ var places = map[string]place{
 	"with its turn":      {"waiting", []string{"waiting", "turn"}, "waiting", "sent", ""},
 	"debounced":          {"waiting", []string{"old payload", "work queue", "waiting"}, "waiting", "queued", "for_turn"},
 	"paused":             {"waiting", []string{"waiting", "pause"}, "waiting", "queued", "paused"},
+	"without a handler":  {"waiting", []string{"waiting", "unhandled"}, "waiting", "queued", "for_handler"},
 	"retrying later":     {"waiting", []string{"waiting", "failed"}, "retrying", "queued", "for_attempt"},
 	"postponed":          {"postponed", []string{"postponed", "failed"}, "retrying", "sent", "for_attempt"},
 	"postponed, paused":  {"postponed", []string{"postponed", "pause"}, "waiting", "sent", "paused"},
@@ -58,6 +59,8 @@ var placeSQL = map[string]string{
 	"patient":      `UPDATE jetbox.awaited SET until = now() + '1 hour'`,
 	"batch": `, m AS (INSERT INTO jetbox.batch_member SELECT id, jetbox.uuidv7(), 'jobs.member', jetbox.uuidv7(), false FROM j)
 		INSERT INTO jetbox.batch (message_id, subject, key, payload, total) SELECT id, subject, key, payload, 1 FROM j`,
+	"unhandled": `, w AS (UPDATE jetbox.waiting SET due_at = now() + '2 hours')
+		INSERT INTO jetbox.unhandled (stream, subject, consumer, until) VALUES ('S', 'jobs.a', 'worker', now() + '2 hours')`,
 	"pause": `, w AS (UPDATE jetbox.waiting SET due_at = now() + '2 hours'), p AS (UPDATE jetbox.postponed SET due_at = now() + '2 hours')
 		INSERT INTO jetbox.subject_pause VALUES ('jobs.a', '', '', '^jobs[.]a$', now() + '2 hours', 'ada')`,
 }
@@ -129,7 +132,7 @@ func (p place) checkViews(l *lab, id uuid.UUID) {
 			t.Errorf("status counts %d jobs as %s, want %d", n, state, want)
 		}
 	}
-	for _, column := range []string{"in_outbox", "for_turn", "for_answer", "for_attempt", "paused"} {
+	for _, column := range []string{"in_outbox", "for_turn", "for_answer", "for_attempt", "paused", "for_handler"} {
 		if n := testenv.Value[int](t, l.db, `SELECT `+column+` FROM jetbox.left_to_do()`); n != oneIf(column == p.left) {
 			t.Errorf("--until-empty counts %d jobs in %s, want the job only in %q", n, column, p.left)
 		}

@@ -43,7 +43,7 @@ WITH tail AS (%s), span AS (
 	SELECT least(60, extract(epoch FROM clock_timestamp() - max(first)))::float8 AS seconds
 	FROM (SELECT min(processed_at) AS first FROM tail WHERE cut GROUP BY part) AS parts)
 SELECT consumer, coalesce(i.n, 0) AS processed, coalesce(f.n, 0) AS retrying, coalesce(r.rate, 0) AS per_second, coalesce(d.n, 0) AS dead, f.next_attempt
-FROM (SELECT consumer, count(*) AS n FROM (SELECT consumer FROM jetbox.inbox WHERE subject <> '' AND cancelled IS NOT TRUE LIMIT $1) i GROUP BY consumer) i
+FROM (SELECT consumer, count(*) AS n FROM (SELECT consumer FROM jetbox.inbox WHERE subject <> '' AND consumer <> '$relay' AND cancelled IS NOT TRUE LIMIT $1) i GROUP BY consumer) i
 FULL JOIN (SELECT consumer, count(*) AS n, min(retry_at) FILTER (WHERE retry_at > clock_timestamp()) AS next_attempt FROM (
 		SELECT DISTINCT ON (message_id, reader) message_id, consumer, reader, retry_at FROM (
 			SELECT message_id, consumer, failed_at, retry_at, CASE WHEN consumer IN (SELECT name FROM jetbox.consumer WHERE queue) THEN '' ELSE consumer END AS reader
@@ -55,7 +55,7 @@ FULL JOIN (SELECT consumer, count(*) AS n, min(retry_at) FILTER (WHERE retry_at 
 FULL JOIN (SELECT consumer, count(*) AS n FROM jetbox.dead_letter GROUP BY consumer) d USING (consumer)
 FULL JOIN (
 	SELECT consumer, count(*) / seconds AS rate FROM tail, span
-	WHERE processed_at > clock_timestamp() - seconds * interval '1 second' AND cancelled IS NOT TRUE GROUP BY consumer, seconds) r USING (consumer)
+	WHERE processed_at > clock_timestamp() - seconds * interval '1 second' AND consumer <> '$relay' AND cancelled IS NOT TRUE GROUP BY consumer, seconds) r USING (consumer)
 ORDER BY coalesce(i.consumer, f.consumer), consumer`
 
 // ReadStatus counts what each consumer has processed, is retrying and gave up.

@@ -72,7 +72,7 @@ func (c resumeSubjectCommand) set(ctx context.Context, w console, d time.Duratio
 		case err != nil:
 			return err
 		case failure == nil && d > 0:
-			return errors.Join(report(p, current), warnAboutSubscribers(ctx, w, conn, p.Pattern, "pause"))
+			return errors.Join(report(p, current), warnIfUnaccepted(ctx, w, conn, p.Pattern), warnAboutSubscribers(ctx, w, conn, p.Pattern, "pause"))
 		case failure == nil:
 			return report(p, current)
 		}
@@ -82,4 +82,20 @@ func (c resumeSubjectCommand) set(ctx context.Context, w console, d time.Duratio
 		}
 		return found(errs...)
 	})
+}
+
+// warnIfUnaccepted prints a warning if no stream accepts a subject that matches pattern, which is then probably misspelled. It prints
+// nothing before a relay has recorded the streams.
+func warnIfUnaccepted(ctx context.Context, w console, conn *pgx.Conn, pattern string) error {
+	var takes, accepted []string
+	if err := conn.QueryRow(ctx, `SELECT ARRAY (SELECT takes FROM jetbox.relay_stream)`).Scan(&takes); err != nil {
+		return fmt.Errorf("check whether a stream accepts the subject: %w", err)
+	}
+	for _, t := range takes {
+		accepted = append(accepted, streams.FromPattern(t)...)
+	}
+	if !streams.Overlap(accepted, []string{pattern}) {
+		_, _ = fmt.Fprintf(w.stderr, "warning: no stream accepts %s, so this pause affects no messages: check the spelling\n", pattern)
+	}
+	return nil
 }

@@ -90,7 +90,7 @@ CROSS JOIN LATERAL (SELECT CASE
 -- mark, no job was enqueued or published between them.
 DROP FUNCTION IF EXISTS jetbox.left_to_do(), jetbox.left_to_do(text); -- early releases had other columns
 CREATE FUNCTION jetbox.left_to_do(subjects text DEFAULT '', OUT in_outbox bigint, OUT for_turn bigint, OUT mark text,
-	OUT behind_dead_letters bigint, OUT for_answer bigint, OUT for_attempt bigint, OUT paused bigint)
+	OUT behind_dead_letters bigint, OUT for_answer bigint, OUT for_attempt bigint, OUT paused bigint, OUT for_handler bigint)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
 	in_outbox := jetbox.count_unpublished(100000);
@@ -106,8 +106,8 @@ BEGIN
 	)
 	SELECT coalesce(sum(j.n) FILTER (WHERE j.obstacle = 'none'), 0), coalesce(sum(j.n) FILTER (WHERE j.obstacle = 'operator'), 0),
 		coalesce(sum(j.n) FILTER (WHERE j.obstacle = 'answer'), 0), coalesce(sum(j.n) FILTER (WHERE j.obstacle = 'retry'), 0),
-		coalesce(sum(j.n) FILTER (WHERE j.obstacle NOT IN ('none', 'operator', 'answer', 'retry')), 0)
-	INTO for_turn, behind_dead_letters, for_answer, for_attempt, paused FROM judged j;
+		coalesce(sum(j.n) FILTER (WHERE j.obstacle NOT IN ('none', 'operator', 'answer', 'retry', 'handler')), 0), coalesce(sum(j.n) FILTER (WHERE j.obstacle = 'handler'), 0)
+	INTO for_turn, behind_dead_letters, for_answer, for_attempt, paused, for_handler FROM judged j;
 	IF in_outbox + for_turn = 0 THEN -- the final job of a batch follows soon once all of its members have ended
 		for_turn := (SELECT count(*) FROM jetbox.held_job b WHERE b.place = 'batch' AND b.subject ~ subjects AND NOT EXISTS (
 			SELECT FROM (SELECT array_agg(m.runs_as) AS ids FROM (

@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// UntilEmpty stops a worker when it has no work left. It does not wait for messages that are paused, blocked by a dead letter or
+// UntilEmpty stops a worker when it has no work left. It does not wait for messages that are paused, unhandled, blocked by a dead letter or
 // awaiting an external answer, nor for retries that are more than five minutes away.
 type UntilEmpty struct {
 	DB        *pgx.ConnConfig
@@ -33,6 +33,7 @@ type UntilEmpty struct {
 type rest struct {
 	inOutbox, forTurn, inStream, begun int64
 	behindDead, forAnswer, paused      int64  // messages that need outside intervention
+	forHandler                         int64  // messages on subjects without a handler
 	forAttempt                         int64  // messages whose next attempt is more than five minutes away
 	mark                               string // a value that changes whenever a message is enqueued or published
 }
@@ -70,7 +71,7 @@ func (u *UntilEmpty) Run(ctx context.Context) error {
 
 // say logs which messages remain when the worker stops.
 func (u *UntilEmpty) say(ctx context.Context, l rest) {
-	if l.behindDead+l.forAnswer+l.forAttempt+l.paused == 0 {
+	if l.behindDead+l.forAnswer+l.forAttempt+l.paused+l.forHandler == 0 {
 		u.Logger.LogAttrs(ctx, slog.LevelInfo, "no messages are left")
 		return
 	}
@@ -78,13 +79,15 @@ func (u *UntilEmpty) say(ctx context.Context, l rest) {
 	switch {
 	case l.paused > 0:
 		text = "the only messages left are paused: see jetbox resume"
+	case l.forHandler > 0:
+		text = "the only messages left have no handler: add one for their subject, or cancel them (see jetbox status)"
 	case l.behindDead > 0:
 		text = "the only messages left are blocked by a dead letter with the same key: redrive or discard it (see jetbox dead list)"
 	case l.forAttempt > 0:
 		text = "the only messages left have failed, and their next attempt is more than five minutes away"
 	}
 	u.Logger.LogAttrs(ctx, slog.LevelWarn, text, slog.Int64("behind_dead_letters", l.behindDead), slog.Int64("for_an_answer", l.forAnswer),
-		slog.Int64("for_their_next_attempt", l.forAttempt), slog.Int64("paused", l.paused))
+		slog.Int64("for_their_next_attempt", l.forAttempt), slog.Int64("paused", l.paused), slog.Int64("without_a_handler", l.forHandler))
 }
 
 func (u *UntilEmpty) close() {
@@ -99,7 +102,7 @@ func (u *UntilEmpty) close() {
 // implements an indefinite pause as one that is much longer than this.
 const Forever = 365 * 24 * time.Hour
 
-const leftSQL = `SELECT in_outbox, for_turn, mark, behind_dead_letters, for_answer, for_attempt, paused FROM jetbox.left_to_do($1)`
+const leftSQL = `SELECT in_outbox, for_turn, mark, behind_dead_letters, for_answer, for_attempt, paused, for_handler FROM jetbox.left_to_do($1)`
 
 // look counts the remaining messages. It queries Postgres before NATS, so that a message that is published in between is not missed.
 func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
@@ -115,7 +118,7 @@ func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 			return l, fmt.Errorf("connect to NATS: %w", err)
 		}
 	}
-	if err := u.conn.QueryRow(ctx, leftSQL, u.takes).Scan(&l.inOutbox, &l.forTurn, &l.mark, &l.behindDead, &l.forAnswer, &l.forAttempt, &l.paused); err != nil {
+	if err := u.conn.QueryRow(ctx, leftSQL, u.takes).Scan(&l.inOutbox, &l.forTurn, &l.mark, &l.behindDead, &l.forAnswer, &l.forAttempt, &l.paused, &l.forHandler); err != nil {
 		return l, fmt.Errorf("query Postgres: %w", err)
 	}
 	js, err := streams.Open(u.nats, u.APIPrefix)
