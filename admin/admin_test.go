@@ -28,7 +28,7 @@ type site struct {
 	url string
 }
 
-// wrapped is the writer of a typical middleware. It can flush, but has no Unwrap method and so no deadlines.
+// wrapped is the writer of a typical middleware. It can flush, but has no Unwrap method, so it does not support deadlines.
 type wrapped struct{ http.ResponseWriter }
 
 func (w wrapped) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() }

@@ -71,7 +71,7 @@ func TestRun_NeedsFewStatementsPerJobAtLowRates(t *testing.T) {
 		testenv.Eventually(t, fmt.Sprint(done, " jobs"), func() bool { return testenv.Value[int](t, db, `SELECT count(*) FROM jetbox.inbox`) == done })
 		return float64(counter.n.Load()-before) / float64(n)
 	}
-	run(2, 5) // the statements of the start do not count
+	run(2, 5) // warm up, so that the statements during startup are not counted
 	for _, tt := range []struct{ perSecond, most int }{{5, 12}, {50, 9}} {
 		// While commits are slow, as they can be on a busy machine, the relay polls by design. One undisturbed run is therefore enough.
 		testenv.Eventually(t, fmt.Sprintf("at most %d statements per job at %d jobs per second", tt.most, tt.perSecond), func() bool {

@@ -104,7 +104,7 @@ func isSubject(s string) bool {
 }
 
 // Connections returns the number of connections that the worker's pool should have: one for each concurrent batch, and
-// two for maintenance and health checks. The queues share their connections, so together they need at most 16, or twice
+// two for maintenance and health checks. The queues share their connections, so all batches together need at most 16, or twice
 // the largest Concurrency if that is more. A larger pool allows more batches to run concurrently.
 func (c WorkerConfig) Connections() int {
 	sum, largest := 0, defaultConcurrency

@@ -14,8 +14,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// declaration returns what all queues of a worker declare alike. Defaults must already have been applied to c. scope is the
-// value that FilterSubjects had before that.
+// declaration returns the part of the declaration that is common to all queues of a worker. Defaults must already have been applied to
+// c. scope is the value that FilterSubjects had before that.
 func (c WorkerConfig) declaration(handlers []Handler, scope []string) store.Declaration {
 	d := store.Declaration{
 		Stream: c.Stream, Program: c.Consumer, Scope: scope, Fallback: c.Fallback,

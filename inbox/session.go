@@ -21,7 +21,7 @@ const (
 )
 
 // session represents a worker's connection to one consumer. After a failover of the embedded NATS server, or after the consumer has
-// been recreated, NATS does not know which messages it had delivered before. Sessions make up for that, using the protocol in
+// been recreated, NATS does not know which messages it had delivered before. Sessions compensate for that, using the protocol in
 // migrations/functions/sessions.sql.
 type session struct {
 	store.Session

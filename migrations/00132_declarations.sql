@@ -13,7 +13,7 @@ ALTER TABLE jetbox.worker_handlers
 	ADD COLUMN timeout    interval,    -- how long a message may wait for a handler
 	ADD COLUMN fallback   boolean,     -- the process has no configuration of its own
 	ADD COLUMN config     text,        -- a hash of the configuration
-	ADD COLUMN since      timestamptz, -- since when processes have been running this configuration
+	ADD COLUMN since      timestamptz, -- when processes began to run this configuration
 	ADD COLUMN expires_at timestamptz; -- when the process counts as stopped, unless it renews the row
 
 -- Sessions also exist on an external NATS, where their server is empty.

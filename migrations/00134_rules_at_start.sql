@@ -1,5 +1,5 @@
 -- +goose Up
--- The state that makes a rule hold at the moment when a message starts. functions/rules.sql and functions/rates.sql explain it.
+-- The state that is needed to enforce a rule at the moment when a message starts. functions/rules.sql and functions/rates.sql explain it.
 ALTER TABLE jetbox.subject
 	ADD COLUMN version   bigint NOT NULL DEFAULT 0, -- changes whenever the rule does
 	ADD COLUMN unstarted int    NOT NULL DEFAULT 0; -- the rate-limited turns that had not started when the relay last counted them

@@ -5,7 +5,7 @@ CREATE TABLE jetbox.outside_consumer (
 	stream text NOT NULL,
 	name   text NOT NULL, -- the first consumer that was seen with these subjects
 	takes  text NOT NULL, -- a regular expression for its subjects
-	digest bytea NOT NULL, -- of takes, which may be too long for an index
+	digest bytea NOT NULL, -- a hash of the column "takes", which may be too long for an index
 	PRIMARY KEY (stream, digest)
 );
 GRANT SELECT, INSERT, DELETE ON jetbox.outside_consumer TO jetbox_relay;

@@ -1,6 +1,6 @@
 -- +goose Up
--- The holes that a stream had when the subscription began end at holes_until, and expected is the number of unread
--- messages up to there. See outbox/internal/subscription/holes.go.
+-- The holes that a stream had when the subscription began end at holes_until, and the column "expected" is the number of unread
+-- messages up to that sequence number. See outbox/internal/subscription/holes.go.
 ALTER TABLE jetbox.subscription ADD COLUMN holes_until bigint NOT NULL DEFAULT 0, ADD COLUMN expected bigint NOT NULL DEFAULT 0;
 
 -- Whether the stream carries events for other services. See outbox/internal/ownership/events.go.

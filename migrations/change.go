@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// A step takes its table locks in advance (see lockTablesSQL). If it has to wait for any other lock, it fails at once, and
+// A step takes its table locks in advance (see lockTablesSQL). If it has to wait for any other lock, it fails immediately, and
 // is retried.
 const (
 	pause    = 250 * time.Millisecond

@@ -181,6 +181,6 @@ func reading(ctx context.Context, cfg *pgx.ConnConfig, fn func(*pgx.Conn) error)
 	if err != nil {
 		return fmt.Errorf("connect to Postgres: %w", err)
 	}
-	defer func() { _ = conn.Close(ctx) }() // it has only read
+	defer func() { _ = conn.Close(ctx) }() // nothing was written, so the error does not matter
 	return fn(conn)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // lockTablesSQL is a PL/pgSQL block that takes all the table locks of a migration step before the step changes anything.
-// Its parameter is a query for the names of the relations, and for whether readers have to be excluded too.
+// Its parameter is a query for the names of the relations, and for whether each lock must also block readers.
 //
 // The application queues behind a migration that holds or awaits a lock, so all locks of an attempt share one deadline.
 // A waiting session checks for a deadlock once, after deadlock_timeout, and aborts its own transaction if it finds one.
@@ -63,14 +63,14 @@ BEGIN
 	SET LOCAL lock_timeout = '10ms'; -- for any other lock; the whole step is then retried
 END`
 
-// lockingStatement matches the start of a statement that locks existing relations. The first group has the names of
-// relations that it locks exclusively, and the second has the name of a table that can still be read. Statements must begin
-// in the first column, which excludes the bodies of functions.
+// lockingStatement matches the start of a statement that locks existing relations. The first group captures the names of relations that
+// it locks exclusively, and the second captures the name of a table that can still be read. Statements must begin in the first column,
+// which excludes the bodies of functions.
 var lockingStatement = regexp.MustCompile(`(?m)^(?:(?:ALTER|DROP|LOCK|TRUNCATE|CREATE OR REPLACE) (?:TABLE |VIEW |INDEX )?(?:IF EXISTS )?(?:ONLY )?|` +
 	`DROP TRIGGER [^;]*? ON )(jetbox\.\w+(?:,\s+jetbox\.\w+)*)|` +
 	`(?:^CREATE (?:OR REPLACE |UNIQUE )?(?:CONSTRAINT )?(?:INDEX|TRIGGER) [^;]*?\sON (?:ONLY )?|\bREFERENCES )(jetbox\.\w+)`)
 
-// neededLocks returns a VALUES row for each relation that the statements in sql lock. The row's last column is needed,
+// neededLocks returns a VALUES row for each relation that the statements in sql lock. The row's last column is the argument "needed",
 // an SQL condition that says whether these statements will run.
 func neededLocks(sql, needed string) (rows []string) {
 	for _, m := range lockingStatement.FindAllStringSubmatch(sql, -1) {
@@ -96,7 +96,7 @@ func lockFor(sql string) string {
 var lockAllSQL = "DO $locks$ " + fmt.Sprintf(lockTablesSQL,
 	"SELECT oid::regclass::text, true FROM pg_class WHERE relnamespace = to_regnamespace('jetbox')") + " $locks$"
 
-// migratorLock is the ID of the advisory lock that makes migrators take turns.
+// migratorLock is the ID of the advisory lock that serializes migrators.
 const migratorLock = `hashtext('jetbox.migrations')`
 
 // awaitOldMigratorSQL is a PL/pgSQL block for a session that holds migratorLock. Its parameters are the function that

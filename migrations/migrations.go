@@ -39,7 +39,7 @@ type Migration struct {
 	Applied bool   `json:"applied"`
 }
 
-// sessionSettings limit how long a migrator waits for its turn.
+// sessionSettings limit how long a migrator waits for another migrator.
 var sessionSettings = map[string]string{"lock_timeout": "5min"}
 
 // Up applies the missing migrations and returns the number of files applied. If none of jetbox's roles exists and the user may not

@@ -91,7 +91,7 @@ func TestDoorbell_StaysSilentUnderLoad(t *testing.T) {
 	}
 	n := int(commits.Load())
 	t.Logf("%d notifications for %d commits", rings, n)
-	const allowed = 300 // on a slow machine, the commits are rare enough to notify, which the doorbell allows 125 times per second
+	const allowed = 300 // on a slow machine, commits are so infrequent that they notify, and the doorbell allows 125 notifications per second
 	if rings > max(n/4, allowed) {
 		t.Errorf("%d notifications for %d commits, want next to none", rings, n)
 	}

@@ -200,7 +200,8 @@ func (l *leader) takeStock(ctx context.Context) error {
 		atRest:     l.atRest, uncovered: l.uncovered, waiting: l.waiting,
 	}
 	here := streams.OwnerOf(l.cfg.Streams[0])
-	// A relay that is waiting for the original counts as healthy. Otherwise a deployment would never stop the original's relay.
+	// The relay of a copied database counts as healthy while it waits for the original's relay to stop. Otherwise a deployment would
+	// never stop the original's relay.
 	if err := repair.CheckCopy(ctx, conn, l.js, l.cfg.Streams, l.cfg.Logger, l.health.recoverAll); err != nil {
 		return err
 	}

@@ -35,8 +35,8 @@ var (
 	ErrSubscription = errors.New("subscription")
 )
 
-// NewRelay returns a relay of the database that db describes, which must be the primary and reached directly or through a
-// pooler in session mode. Several may run: one leads, the others stand by.
+// NewRelay returns a relay for the database that db describes. db must point to the primary, either directly or through a pooler in
+// session mode. If several relays are running, one is elected leader and the others are standbys.
 func NewRelay(db *pgx.ConnConfig, dial Dialer, cfg RelayConfig) (*Relay, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -57,7 +57,7 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 		err := l.lead(ctx)
 		r.connected = l.connected
 		healthy := r.Ready(ctx) == nil
-		// A wrong configuration is fatal at start. Later, an operator is probably changing it.
+		// A configuration error is fatal only at startup. If it appears later, an operator is probably in the middle of a change.
 		fatal := (errors.Is(err, streams.ErrConfig) || errors.Is(err, database.ErrPooler)) && !r.connected
 		if fatal || ctx.Err() != nil {
 			return wait.UnlessDone(ctx, fmt.Errorf("outbox: %w", err))

@@ -22,7 +22,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
-// publishNumbers publishes the events 1 to n, and returns their payloads as imported lists them.
+// publishNumbers publishes the events 1 to n, and returns their payloads in the format of the function imported.
 func (s *services) publishNumbers(n int) string {
 	var all []string
 	for i := 1; i <= n; i++ {

@@ -28,8 +28,8 @@ type SubscriptionStatus struct {
 	GapUntil *time.Time `json:"gap_until"`
 }
 
-// State returns "reading", "gap", "stopped" after an error, "stalled" if the subscription makes no progress without a
-// lasting error, or "not running" if no relay has checked the subscription recently.
+// State returns "reading", "gap", "stopped" after an error, "stalled" if the subscription makes no progress without a persistent error,
+// or "not running" if no relay has checked the subscription recently.
 func (s SubscriptionStatus) State() string {
 	switch {
 	case s.GapUntil != nil:

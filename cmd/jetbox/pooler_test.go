@@ -29,7 +29,7 @@ import (
 
 const billSQL = `CREATE FUNCTION public.bill(m jetbox.message) RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', 'a', false) $$`
 
-// pooled is an installation whose URL leads through PgBouncer. Its handler changes its session.
+// pooled is an installation that connects through PgBouncer. Its handler changes its session.
 type pooled struct {
 	installation
 	bouncer testenv.PgBouncer

@@ -53,10 +53,10 @@ func (s *settings) makeHandlers() {
 	}
 }
 
-// ownHandlersSQL returns the subjects of the handlers that other processes have declared, unless these are the built-in handlers.
+// ownHandlersSQL returns the subjects of the handlers that other processes have declared, excluding the built-in handlers.
 const ownHandlersSQL = `SELECT ARRAY (SELECT unnest(known) FROM jetbox.worker_handlers WHERE NOT known @> $1)`
 
-// withholdBuiltins removes the built-in handlers whose subjects have a handler of the user's, so that a process that lacks its
+// withholdBuiltins removes the built-in handlers whose subjects have a user-defined handler, so that a process that lacks its
 // jetbox.yaml does not complete the user's jobs.
 func (s *settings) withholdBuiltins(ctx context.Context, db *pgxpool.Pool) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)

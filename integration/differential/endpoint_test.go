@@ -110,7 +110,7 @@ func (e *endpoint) serve(w http.ResponseWriter, r *http.Request) {
 	respond(w, result, payload.Name)
 }
 
-// begin records the start of a call. It returns the call's outcome if the endpoint is in trouble, and otherwise "".
+// begin records the start of a call. It returns the outcome that setTrouble has injected for the call, or "".
 func (e *endpoint) begin(c *call) outcome {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -135,7 +135,8 @@ func (e *endpoint) perform(r *http.Request, b behavior, c *call) outcome {
 	case b == declines:
 		return declined
 	case b == answers || b == claims:
-		// An error means that jetbox has refused, or that the job has ended. The table app.answer has what was committed.
+		// An error means that jetbox has refused the statement, or that the job has ended. The table app.answer records the committed
+		// answers.
 		_, err := e.db.Exec(r.Context(), map[behavior]string{answers: answerSQL, claims: claimSQL}[b], c.id)
 		if err != nil || b == answers && c.attempt == 1 {
 			return rejected // the reply must not matter once the answer is committed
@@ -163,14 +164,14 @@ func respond(w http.ResponseWriter, result outcome, name string) {
 	_, _ = w.Write([]byte(body)) // the caller may have been killed
 }
 
-// setTrouble makes the calls for a subject and a key end with the given outcome. An empty outcome ends the trouble.
+// setTrouble makes the calls for a subject and a key end with the given outcome. An empty outcome removes the injected failure.
 func (e *endpoint) setTrouble(subject, key string, result outcome) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.trouble[[2]string{subject, key}] = result
 }
 
-// recover ends all trouble, and makes calls fast. It may be called only once.
+// recover removes all injected failures and delays. It may be called only once.
 func (e *endpoint) recover() {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -46,7 +46,7 @@ const (
 	publishedSubject = "events.shipped"
 )
 
-// fullSubject adds the prefix "jobs.run." to a subject, unless it already starts with the name of a stream's subjects.
+// fullSubject adds the prefix "jobs.run." to a subject, unless it already starts with the prefix of one of the streams.
 func fullSubject(subject string) string {
 	if strings.HasPrefix(subject, "jobs.") || subject == importedSubject || subject == publishedSubject {
 		return subject

@@ -35,7 +35,7 @@ func (h *history) addEvent(v verb, at float64, r rule) {
 	h.events = append(h.events, event{span: during(at, at), verb: v, filter: filter{subject: "jobs.a"}, rule: r})
 }
 
-// correctHistory has one process, one job that runs from second 25 to second 26, and one look at second 60.
+// correctHistory has one process, one job that runs from second 25 to second 26, and one reading of all views at second 60.
 func correctHistory() (*history, *job) {
 	h := &history{lives: []life{{span: span{0, forever}, name: "up-1", queues: map[string]string{"jobs.a": "default"}}}}
 	j := h.addJob(25, 26)
@@ -58,7 +58,7 @@ func waitsUntilTheEnd(h *history, j *job) {
 	j.runs, j.steps, j.seen, h.looks[0].before[j.id] = nil, nil, []sighting{{at: second(70), status: "sent"}}, "waiting"
 }
 
-// controls maps each kind of violation to a change that makes the correct history show it.
+// controls maps each kind of violation to a change that introduces it into the correct history.
 var controls = map[string]func(*history, *job){
 	"rule 1: a job does not end":     waitsUntilTheEnd,
 	"rule 1: an ending is not final": func(_ *history, j *job) { j.seen = append(j.seen, sighting{at: second(70), status: dead}) },
@@ -169,7 +169,7 @@ func TestRules_AcceptWhatTheSpecificationAllows(t *testing.T) {
 	}
 }
 
-// An instruction with the argument secretly is left out of the history, so its consequences look like faults of jetbox. This
+// An instruction with the argument "secretly" is left out of the history, so its consequences look like faults of jetbox. This
 // shows that what the test records from real processes is enough to find them.
 func TestModel_NoticesWhatHappensBehindItsBack(t *testing.T) {
 	testenv.Slow(t)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// finish gives stalls the time to show, removes every obstacle, and waits for the jobs to end.
+// finish waits long enough for any stall to become visible, removes every obstacle, and waits for the jobs to end.
 func (p *performance) finish(ctx context.Context) error {
 	if err := errors.Join(p.awaitEnds(ctx, stallLimit+3*slack, nil), p.look(ctx)); err != nil {
 		return err

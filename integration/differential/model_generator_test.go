@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// generator draws a script. Each script uses only a few handlers, kinds of job and activities, so that those meet often.
+// generator draws a script. Each script uses only a few handlers, kinds of job and activities, so that they interact often.
 // This is known as swarm testing.
 type generator struct {
 	*rand.Rand
@@ -17,7 +17,7 @@ type generator struct {
 	shapes   []messages
 	rules    []rule
 	groups   int
-	names    []string // of some jobs that the script sends
+	names    []string // the names of some jobs that the script sends
 }
 
 func oneOf[T any](g *generator, options ...T) T { return options[g.IntN(len(options))] }
@@ -60,7 +60,7 @@ func generate(seed uint64) script {
 	return s
 }
 
-// withJobs lets an activity meet some jobs, by sending them just before one of its instructions.
+// withJobs sends some jobs just before one of an activity's instructions, so that the activity affects them.
 func (g *generator) withJobs(s script) script {
 	return slices.Insert(slices.Clone(s), g.IntN(len(s)), g.send())
 }
@@ -103,7 +103,7 @@ func (g *generator) send() instruction {
 	if h.does != enqueuesPages && h.takes == 0 && g.chance(50) {
 		m.count = oneOf(g, 20, 20, 90) // a backlog
 		if h.does == fails {
-			m.count = 6 // a backlog would open the circuit breaker for good
+			m.count = 6 // a backlog would open the circuit breaker permanently
 		}
 	}
 	for _, shape := range g.shapes {

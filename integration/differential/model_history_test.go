@@ -36,10 +36,10 @@ type job struct {
 	id, name, subject, key string
 	handler                handler
 	messages               messages // the group in which it was sent
-	members                []*job   // if it is the final job of a batch
+	members                []*job   // set only for the final job of a batch
 	sent, due              moment
-	// origin is the time from which a filter must select the job. For a job that another job has enqueued, it is when the first
-	// one was sent. For an event, it is when the event was first seen in the database.
+	// origin is the time from which a filter must select the job. For a job that another job has enqueued, it is when the original job
+	// was sent. For an event, it is when the event was first seen in the database.
 	origin    moment
 	forgotten bool // it is older than the inbox's retention
 
@@ -68,7 +68,7 @@ type answer struct {
 	failure bool
 }
 
-// event is a step that was performed, by an operator or by the world.
+// event is a step that was performed, such as an operator's command or an injected fault.
 type event struct {
 	span
 	began  time.Time
@@ -86,7 +86,7 @@ func (f filter) selects(j *job) bool {
 	return matches(f.subject, j.subject) && matches(f.key, j.key) && matches(f.job, j.name) && matches(f.payload, j.name)
 }
 
-// life is the time in which a process was running and had not been asked to stop.
+// life is the period in which a process was running and had not been asked to stop.
 type life struct {
 	span
 	name   string
@@ -101,7 +101,7 @@ type look struct {
 	status        status
 }
 
-// jobViews is what each view said about one job.
+// jobViews is what each view reported about one job.
 type jobViews struct {
 	job                 *job
 	sql                 string
@@ -141,7 +141,7 @@ func (j *job) mayBeUnfinishedAt(t moment) bool {
 	})
 }
 
-// expired reports whether the job was unfinished or a dead letter when the inbox forgot it. No rule applies to such a job.
+// expired reports whether the job was unfinished or a dead letter when the inbox's retention expired. No rule applies to such a job.
 func (j *job) expired() bool {
 	return j.forgotten && !slices.ContainsFunc(j.seen, func(s sighting) bool { return final(s.status) && s.status != dead })
 }
@@ -246,7 +246,7 @@ func where[T any](list []T, matches func(T) bool) (entries []T) {
 	return entries
 }
 
-// describe returns the job's story for a failure report.
+// describe returns the job's timeline for a failure report.
 func (j *job) describe() string {
 	text := fmt.Sprintf("job %s (%s) on %s with key %q was sent at %v", j.name, j.id, j.subject, j.key, j.sent.Round(time.Millisecond))
 	for _, r := range j.runs {

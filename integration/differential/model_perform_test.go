@@ -79,7 +79,7 @@ func (p *performance) perform(ctx context.Context, i instruction) error {
 // jobPrefix begins the name of every job, because the model test has only one round.
 const jobPrefix = "round0/"
 
-// act performs an instruction of an operator, of a deployment or of the world.
+// act performs an operator's command, a deployment step or an injected fault.
 func (p *performance) act(ctx context.Context, i instruction, e *event) error {
 	switch e.verb {
 	case setRule:
@@ -281,7 +281,7 @@ func (p *performance) purge(ctx context.Context) error {
 	return stream.Purge(ctx)
 }
 
-// passDays stops jetbox until the inbox has forgotten the jobs with old IDs, and then starts one process.
+// passDays stops jetbox until the inbox's retention has expired for the jobs with old IDs, and then starts one process.
 func (p *performance) passDays(ctx context.Context) error {
 	for len(p.running) > 0 {
 		if err := p.endProcess(true, false); err != nil {

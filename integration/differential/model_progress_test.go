@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// stallLimit is how long a job that may run may have to wait.
+// stallLimit is the longest time that a runnable job is allowed to wait.
 const stallLimit = 10 * time.Second
 
-// runsWhenItMay is rule 6.
+// runsWhenItMay checks rule 6.
 func runsWhenItMay(h *history, report reporter) {
 	for _, j := range h.jobs {
 		for t := j.due; j.unfinishedAt(t + stallLimit); t += time.Second {
@@ -59,7 +59,7 @@ func waitsForItself(h *history, j *job, w span) bool {
 	return j.handler.later && (last.outcome == succeeded || last.outcome == declined) && (!died || !h.happened(span{last.to, w.from}, j, redrive))
 }
 
-// waitsForOtherJobs reports whether the job waits for its batch, for its twins, for its key, or for a circuit breaker.
+// waitsForOtherJobs reports whether the job waits for its batch, for jobs with the same unique key, for its key, or for a circuit breaker.
 func waitsForOtherJobs(h *history, j *job, w span) bool {
 	const batchCheck = 10 * time.Second // the manual's limit
 	if slices.ContainsFunc(j.members, func(m *job) bool { return m.mayBeUnfinishedAt(w.from - batchCheck) }) {
@@ -83,7 +83,7 @@ func waitsForOtherJobs(h *history, j *job, w span) bool {
 	return busyKeys[j.key] || busyKeys[""] || len(busyKeys) > 1 || h.breakerMayOpen(j.subject)
 }
 
-// waitsForItsRule reports whether another job used the rate, the place or the turn that the job needs.
+// waitsForItsRule reports whether another job used the rate limit's token, the concurrency slot or the turn that the job needs.
 func waitsForItsRule(h *history, j *job, w span) bool {
 	for _, p := range h.periods(setRule, setRule) {
 		if r := p.rule; p.filter.selects(j) && p.possibly.widened(0, 2*time.Second).overlaps(w) {
@@ -93,7 +93,7 @@ func waitsForItsRule(h *history, j *job, w span) bool {
 				}
 				_, died := o.sighted(dead)
 				started, sameKey := o.ranDuring(w) || o.failsUnseen(), o.key == j.key
-				// A job keeps its place while it waits for a retry or for its answer.
+				// A job keeps its concurrency slot while it waits for a retry or for its answer.
 				holds := started || !died && o.ranDuring(span{0, w.to})
 				if r.perSecond > 0 && started || (r.atOnce > 0 || r.fair && sameKey) && holds || r.ordered && sameKey && (o.sent <= j.due || holds || died) {
 					return true
@@ -129,7 +129,7 @@ func saturated(h *history, l life, w span) bool {
 	})
 }
 
-// viewsAgree is rule 7.
+// viewsAgree checks rule 7.
 func viewsAgree(h *history, report reporter) {
 	for _, l := range h.looks {
 		for _, v := range l.views {
@@ -183,7 +183,7 @@ func disagreement(h *history, l look, v jobViews) string {
 	return ""
 }
 
-// statusReportsStuckJobs is rule 8.
+// statusReportsStuckJobs checks rule 8.
 func statusReportsStuckJobs(h *history, report reporter) {
 	for _, l := range h.looks {
 		before := span{l.from - stallLimit - slack, l.to}
@@ -210,7 +210,7 @@ func statusReportsStuckJobs(h *history, report reporter) {
 	}
 }
 
-// allWell reports whether nothing could justify a problem: every job has ended well, nothing is paused, and every process
+// allWell reports whether nothing could justify a problem: every job has ended without a failure, nothing is paused, and every process
 // has been running with the same handlers for a while.
 func allWell(h *history, l look) bool {
 	before := span{l.from - stallLimit, l.to}

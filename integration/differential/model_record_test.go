@@ -49,7 +49,7 @@ func (p *performance) sight(ctx context.Context) error {
 		if j.origin == forever && s.status != "unknown" {
 			j.origin = p.clock.now() + tickInterval
 		}
-		// Once the inbox has forgotten a job, it may report anything but a failure.
+		// Once a job is older than the inbox's retention, any status other than a failure is acceptable.
 		if s.at, s.changed = at, p.clock.at(changed); !j.forgotten || s.status == dead {
 			j.seen = append(j.seen, s)
 		}
@@ -79,7 +79,7 @@ func (p *performance) add(found job, sent time.Time) *job {
 	return j
 }
 
-// look reads all views. It asks show and the API about one job in each state, because each question costs a process.
+// look reads all views. It queries jetbox show and the API for only one job in each state, because each query starts a process.
 func (p *performance) look(ctx context.Context) (err error) {
 	l := look{span: span{from: p.clock.now()}}
 	if l.before, err = p.list(ctx); err != nil {

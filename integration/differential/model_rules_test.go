@@ -49,7 +49,7 @@ func check(h *history) (found []violation) {
 	return found
 }
 
-// endsOnceAndFinally is rule 1.
+// endsOnceAndFinally checks rule 1.
 func endsOnceAndFinally(h *history, report reporter) {
 	for _, j := range h.jobs {
 		if j.subject == publishedSubject {
@@ -156,7 +156,7 @@ func diedOfItsOwn(j *job) bool {
 		slices.ContainsFunc(j.answers, func(a answer) bool { return a.failure })
 }
 
-// failsOnlyThroughItsHandler is rule 2.
+// failsOnlyThroughItsHandler checks rule 2.
 func failsOnlyThroughItsHandler(h *history, report reporter) {
 	for _, j := range h.jobs {
 		if s, died := j.sighted(dead); died && !diedOfItsOwn(j) && !h.crashed(span{j.sent, s.changed}) {
@@ -185,7 +185,7 @@ func failsOnlyThroughItsHandler(h *history, report reporter) {
 	}
 }
 
-// neverRunsTwice is rule 3.
+// neverRunsTwice checks rule 3.
 func neverRunsTwice(h *history, report reporter) {
 	for _, j := range h.jobs {
 		for i, r := range j.runs {
@@ -210,12 +210,12 @@ func neverRunsTwice(h *history, report reporter) {
 	}
 }
 
-// staysCancelledOrPaused is rule 4.
+// staysCancelledOrPaused checks rule 4.
 func staysCancelledOrPaused(h *history, report reporter) {
 	for _, j := range h.jobs {
 		for _, r := range j.runs {
 			for _, e := range h.events {
-				// Rule 1 checks a cancellation by the payload of a job that may be merged.
+				// If a job that may be merged is cancelled with a filter on its payload, rule 1 checks the cancellation instead.
 				if e.verb == cancel && !e.failed && e.filter.selects(j) && (e.filter.payload == "" || !j.messages.uniqueKey) &&
 					j.origin < e.from && r.from > e.to+slack && !h.happened(span{e.from, r.from}, nil, redrive) {
 					report("a cancelled job starts", j, "cancelled at", e.to)
@@ -230,7 +230,7 @@ func staysCancelledOrPaused(h *history, report reporter) {
 	}
 }
 
-// obeysOrderAndLimits is rule 5.
+// obeysOrderAndLimits checks rule 5.
 func obeysOrderAndLimits(h *history, report reporter) {
 	for _, p := range h.periods(setRule, setRule) {
 		inForce := p.certainly.widened(-2*time.Second-slack, -tickInterval) // a rule takes effect within two seconds
@@ -241,7 +241,8 @@ func obeysOrderAndLimits(h *history, report reporter) {
 				report("a concurrency limit is exceeded", nil, len(running), "calls at", r.from)
 			}
 			for n, later := range runs[i:] {
-				// A window may have its share, plus one second's worth. The calls may reach the endpoint late and bunched.
+				// A window may contain as many calls as the rate allows, plus a burst of one second's worth. The calls may reach the
+				// endpoint late and in bursts.
 				window := later.began.Sub(r.began) + time.Second + slack/2 + r.lag
 				if p.rule.perSecond > 0 && float64(n) > float64(p.rule.perSecond)*window.Seconds() {
 					report("a rate limit is exceeded", nil, n+1, "calls from", r.from, "to", later.from)
@@ -263,7 +264,7 @@ func obeysOrderAndLimits(h *history, report reporter) {
 	}
 }
 
-// answeredDuring reports whether an answer ended the job of one of the calls, which frees its place while the call continues.
+// answeredDuring reports whether an answer ended the job of one of the calls, which frees its concurrency slot while the call continues.
 func (h *history) answeredDuring(runs []run) bool {
 	return slices.ContainsFunc(h.jobs, func(j *job) bool {
 		return len(j.answers) > 0 && slices.ContainsFunc(runs, func(r run) bool { return r.id == j.id })

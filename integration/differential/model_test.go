@@ -96,8 +96,8 @@ func removeLogs(t *testing.T, dir string) {
 	}
 }
 
-// shrink returns a part of s that still fails. It tries to leave out ever smaller pieces, several at a time because each
-// trial mostly waits.
+// shrink returns a part of s that still fails. It tries to remove progressively smaller pieces, and runs several trials concurrently
+// because they spend most of their time waiting.
 func shrink(s script, fails func(script) bool) script {
 	without := func(starts []int, size int) (rest script) {
 		for i, instruction := range s {
@@ -121,7 +121,7 @@ func shrink(s script, fails func(script) bool) script {
 			}
 		})
 		slices.Sort(needless)
-		// Two pieces may each be needless only because of the other.
+		// Two pieces may each be removable, but not both together.
 		all := len(needless)
 		for len(needless) > 1 && !fails(without(needless, size)) {
 			needless = needless[:len(needless)/2]
@@ -140,7 +140,7 @@ func play(t *testing.T, binary string, s script) ([]violation, string) {
 		t.Fatal(err)
 	}
 	p := newPerformance(t, binary, dir, s)
-	p.clock = newClock() // only now, because the time that the servers took to start would count as a freeze
+	p.clock = newClock() // start the clock only now, or the servers' startup time would count as a freeze
 	ctx, cancel := context.WithCancel(t.Context())
 	var ticking sync.WaitGroup
 	defer func() { cancel(); ticking.Wait() }()

@@ -38,7 +38,7 @@ func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	if err == nil && !shared {
 		return conn, nil
 	}
-	_ = conn.Close(ctx) // it has only read
+	_ = conn.Close(ctx) // nothing was written, so the error does not matter
 	if err != nil {
 		return nil, err
 	}

@@ -13,14 +13,14 @@ import (
 )
 
 // ErrPooler means that a connection shares its session with other clients, although it needs one of its own.
-var ErrPooler = errors.New("the database URL leads through a connection pooler in transaction mode, such as PgBouncer, " +
-	"but the relay and migrations need a session of their own: use a URL that leads directly to Postgres, or to a pooler in session mode")
+var ErrPooler = errors.New("the database URL points to a connection pooler in transaction mode, such as PgBouncer, " +
+	"but the relay and migrations need a session of their own: use a URL that points directly to Postgres, or to a pooler in session mode")
 
 const (
-	// witnesses is how many more connections a probe opens. If a load balancer spreads connections over up to this many
+	// witnesses is the number of additional connections that a probe opens. If a load balancer spreads connections over up to this many
 	// poolers, two of the connections still reach the same one.
 	witnesses = 4
-	// probeTimeout is how long a probe waits for a connection, which a full pool in session mode never grants.
+	// probeTimeout is how long a probe waits for a connection. In session mode, a full pool would keep it waiting indefinitely.
 	probeTimeout = 3 * time.Second
 	probeValid   = time.Minute
 )
@@ -99,7 +99,7 @@ func probe(ctx context.Context, conn *pgconn.PgConn, cfg *pgconn.Config, pid str
 		limited, cancel := context.WithTimeout(ctx, probeTimeout)
 		var witness *pgconn.PgConn
 		if witness, err = pgconn.ConnectConfig(limited, cfg); err == nil {
-			defer func() { _ = witness.Close(ctx) }() // it has only read
+			defer func() { _ = witness.Close(ctx) }() // nothing was written, so the error does not matter
 			err = sample(limited, witness)
 		}
 		cancel()

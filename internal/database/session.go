@@ -73,7 +73,7 @@ func setIfDirect(ctx context.Context, conn *pgconn.PgConn, more map[string]strin
 	return err
 }
 
-// onConnect calls setUp first in each new session of cfg. Of two calls, the last one counts.
+// onConnect calls setUp first in each new session of cfg. If onConnect is called twice for cfg, only the later setUp runs.
 func onConnect(cfg *pgconn.Config, setUp func(context.Context, *pgconn.PgConn) error) {
 	const done = "jetbox.session"
 	before := cfg.AfterConnect
@@ -144,7 +144,8 @@ var (
 	// OursSQL gives the transaction the settings of our statements, and keeps those that it had.
 	OursSQL = fmt.Sprintf(`SELECT set_config('jetbox.' || name, current_setting(name), true), set_config(name, value, true)
 FROM (VALUES %s) AS s (name, value)`, values(needs))
-	// OursForGoodSQL is OursSQL for a transaction that runs no more handlers. It is a select list, which callers may extend.
+	// OursForGoodSQL is like OursSQL, but does not save the previous settings, because no more handlers will run in the transaction.
+	// Callers may extend its select list.
 	OursForGoodSQL = `SELECT ` + joined(needs, "pg_catalog.set_config('%s', '%s', true)")
 	// TheirsSQL gives back what OursSQL has kept.
 	TheirsSQL = fmt.Sprintf(`SELECT set_config(name, current_setting('jetbox.' || name), true) FROM (VALUES %s) AS s (name, value)`, values(needs))

@@ -109,7 +109,7 @@ type Summary struct {
 	Reason    string    `json:"reason"`
 	Attempts  int       `json:"attempts"`
 	DiedAt    time.Time `json:"died_at"`
-	Followed  bool      `json:"followed"`           // on_dead has sent a message, whose effects stay if this one is redriven
+	Followed  bool      `json:"followed"`           // an on_dead message has been sent, and a redrive does not undo its effects
 	Response  string    `json:"response,omitempty"` // see ResponseSQL
 }
 
@@ -147,9 +147,9 @@ func ParsePlace(text string) (*Place, error) {
 	return &p, err
 }
 
-// ResponseSQL and ResponseEnd enclose an SQL expression for the error of an attempt. The result is what an HTTP endpoint has said
-// about its failure, or empty for any other error. The handler has redacted that text and put it below the error's first line, so
-// that errors with the same cause form one group.
+// ResponseSQL and ResponseEnd enclose an SQL expression for the error of an attempt. The result is the error response of an HTTP
+// endpoint, or empty for any other error. The handler has redacted that text and put it below the error's first line, so that errors
+// with the same cause form one group.
 const (
 	ResponseSQL  = `coalesce(left(regexp_replace(substring(`
 	ResponseEnd  = ` FROM '^http \S+: answered [^\n]*\n(.*)$'), '\s+', ' ', 'g'), 200), '')`
@@ -197,7 +197,7 @@ type Group struct {
 	Last     time.Time `json:"last"`
 	Example  uuid.UUID `json:"example"`
 	Newest   string    `json:"newest"`             // the reason of the last letter, as it is
-	Response string    `json:"response,omitempty"` // of the last letter; see ResponseSQL
+	Response string    `json:"response,omitempty"` // the endpoint's response for the last letter; see ResponseSQL
 	Alike    bool      `json:"-"`                  // all letters have that one
 }
 

@@ -15,7 +15,7 @@ import (
 // A copy of a database, such as a restored dump, has the same installation ID as the original, so it would use the same
 // streams and consumers. That is correct if it replaces the original. If the original is still running, each would
 // process the other's messages. The copy cannot tell the two cases apart by itself, so its daemons ask over NATS
-// whether the original still has a leader. A database that has once had an answer remembers that it is a copy, and uses the
+// whether the original still has a leader. Once the original has replied, the database remembers that it is a copy, and uses the
 // original's streams and consumers only after an operator has run TakeOverCommand.
 
 // copiesAsk returns the subject on which a copy of a database asks whether the original still has a leader. A relay's
@@ -41,7 +41,7 @@ const TakeOverCommand = "jetbox stream take-over"
 
 // Copy is what a database knows about its original.
 type Copy struct {
-	Original string // the place of the original, or "" if this database is not known to be a copy
+	Original string // the original's cluster and database, or "" if this database is not known to be a copy
 	Answers  bool   // the original's relay is running
 	Unused   bool   // no relay has been the leader in this database since it was copied
 }
@@ -51,7 +51,7 @@ const (
 	noteOriginalSQL = `SELECT jetbox.note_original($1)`
 )
 
-// ReadCopy finds out whether the database db is a copy, and records it there if the original's relay answers over nc.
+// ReadCopy finds out whether the database db is a copy, and records that fact in db if the original's relay replies over nc.
 func (o Owner) ReadCopy(ctx context.Context, db database.DB, nc *nats.Conn) (c Copy, err error) {
 	var cluster string
 	if err := db.QueryRow(ctx, copySQL).Scan(&cluster, &c.Original); err != nil {
@@ -61,7 +61,7 @@ func (o Owner) ReadCopy(ctx context.Context, db database.DB, nc *nats.Conn) (c C
 		return c, nil
 	}
 	answer, err := nc.Request(o.copiesAsk(cluster), nil, 2*time.Second)
-	if err != nil || string(answer.Data) == o.Place { // an error means that nobody has answered
+	if err != nil || string(answer.Data) == o.Place { // an error means that no relay has replied
 		return c, nil
 	}
 	c.Original, c.Answers = string(answer.Data), true

@@ -29,7 +29,7 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 $$;
 
 -- withdraw_batches closes the open batches among ids without sending their final jobs, and returns their IDs. The caller
--- must record each cancellation in jetbox.operator_action. The inbox is no place for it, because a batch can outlast the
+-- must record each cancellation in jetbox.operator_action. It cannot be recorded in the inbox, because a batch can outlast the
 -- inbox's retention.
 CREATE OR REPLACE FUNCTION jetbox.withdraw_batches(ids uuid[]) RETURNS SETOF uuid
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
@@ -66,7 +66,7 @@ END $$;
 
 -- cancel_many cancels the messages in ids. It does so for all known consumers, and for any others that are named in the
 -- argument "consumers". The argument "subjects" holds the subject of each message. The function returns the messages
--- that it cancelled, and omits those that have finished, been answered or got a new ID in the meantime.
+-- that it cancelled, and omits those that have finished, been answered or received a new ID in the meantime.
 --
 -- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message, and the
 -- final job of an open batch, is returned with in_inbox set to false, and the caller must record its cancellation in

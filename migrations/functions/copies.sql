@@ -1,14 +1,14 @@
 -- A copy of a database, such as a staging environment, must not run the jobs of its original. internal/streams/copies.go explains how
 -- the daemons find out that their database is a copy.
 
--- original returns the place of the database that this database is a copy of, or '' if none is known.
+-- original returns the cluster and database that this database was copied from, or '' if it is not known to be a copy.
 CREATE OR REPLACE FUNCTION jetbox.original() RETURNS text
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
 	RETURN coalesce((SELECT c.original FROM jetbox.copy c WHERE c.place = (jetbox.owner()).place), '');
 END $$;
 
--- note_original records that this database is a copy of the database in the given place.
+-- note_original records that this database is a copy of the given cluster and database.
 CREATE OR REPLACE FUNCTION jetbox.note_original(original text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN

@@ -1,11 +1,11 @@
--- What the workers handle, and in which queues.
+-- Declarations record which subjects the workers handle, and in which queues.
 --
 -- Each queue of each process keeps a declaration in jetbox.worker_handlers. A declaration is live while its process renews
 -- it. Package inbox/internal/layout derives the subjects of all consumers from the declarations, so every process arrives at
 -- the same result, whatever its own configuration says.
 --
 -- The last declaration of a program stays after its process has stopped, until the program starts with another configuration.
--- That is how jetbox tells a worker that is merely not running from a subject that has no handler.
+-- This lets jetbox distinguish a subject whose worker is stopped from a subject that has no handler at all.
 
 -- matches reports whether one of the patterns, which may contain the wildcards * and >, matches subject.
 CREATE OR REPLACE FUNCTION jetbox.matches(subject text, patterns text[]) RETURNS boolean

@@ -1,4 +1,4 @@
--- For the tests of applications.
+-- A function that applications can use in their tests.
 
 -- enqueued returns the jobs that the current transaction has enqueued or scheduled, in order. run_at is NULL unless the job
 -- is scheduled. It shows no job of any other transaction, so the role jetbox_producer may call it.

@@ -1,14 +1,14 @@
--- load_messages returns everything that a worker checks before it starts the messages ids, in one statement. It has the rows of
--- inbox_state and those of start_check, whose id is NULL. For the messages in early, which may have been delivered too early, it adds
--- these kinds of row:
+-- load_messages returns everything that a worker checks before it starts the messages in ids, in one statement. The result contains the
+-- rows of inbox_state, and the rows of start_check, whose id is NULL. For the messages in early, which may have been delivered too
+-- early, it adds these kinds of row:
 --
 --   running    a worker is running the message
 --   delayed    its next attempt is not due, and is at most long_delay away, so the message waits in NATS
 --   postponed  its next attempt is not due, and the message is waiting in Postgres
 --
 -- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance,
--- with the error text unfinished, has not. A worker records a call's outcome before it stops listing the call, so the running calls are read
--- first. In the opposite order, both could be missed.
+-- with the error text in the argument "unfinished", has not ended. A worker records a call's outcome before it stops listing the call,
+-- so the running calls are read first. In the opposite order, both could be missed.
 --
 -- The function has its own settings, so that the worker need not change those of its transaction. If cause is not NULL, it is recorded as
 -- the cause of the messages that the transaction enqueues.

@@ -22,7 +22,7 @@ BEGIN
 		UNION ALL SELECT consumer_name) names);
 END $$;
 
--- shares_history reports whether the attempts, cursors and calls that the consumer other has recorded for a message also count for
+-- shares_history reports whether the attempts, cursors and calls that the consumer "other" has recorded for a message also count for
 -- consumer_name. Postgres inlines it, so the common case of equal names costs nothing.
 CREATE OR REPLACE FUNCTION jetbox.shares_history(consumer_name text, other text) RETURNS boolean
 LANGUAGE sql STABLE AS $$
@@ -50,7 +50,8 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	ORDER BY k.id, n.name
 $$;
 
--- With subjects, record_for_others skips the consumers that have never had a handler for a message, and so cannot be running it.
+-- If the argument "subjects" is given, record_for_others skips the consumers that have never had a handler for a message, and so cannot
+-- be running it.
 CREATE OR REPLACE FUNCTION jetbox.record_for_others(consumer_name text, ids uuid[], days date[], subjects text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 DECLARE

@@ -2,8 +2,8 @@
 -- is a single timestamp, paid_until: the time at which the bucket was empty, if it has been refilling ever since.
 --
 -- A message takes its token when it gets its turn, but it may start much later, for example if no worker is running. Such an unstarted
--- turn keeps its room in the bucket, so the bucket refills only as messages start. Tokens and unstarted turns together never exceed one
--- second's worth, and so neither does a burst. take_turns marks a turn as started, and the relay counts the rest.
+-- turn still occupies space in the bucket, so the bucket refills only as messages start. Tokens and unstarted turns together never
+-- exceed one second's worth, and so neither does a burst. take_turns marks a turn as started, and the relay counts the rest.
 DROP FUNCTION IF EXISTS jetbox.affordable(float8, timestamptz), jetbox.pay(float8, timestamptz, int), jetbox.unused(float8, timestamptz);
 
 -- bucket_empty_at returns paid_until, moved forward so that the bucket does not overflow. A time far in the future is ignored, because

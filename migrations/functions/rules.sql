@@ -7,7 +7,8 @@
 --   - A worker checks the rules just before it starts a message. If the message needs a turn and has none, or got its turn under
 --     another version of the rule, the worker parks it in jetbox.waiting, from where it gets a new turn.
 
--- rule lists the rules. Of those that match a subject, the one with the lowest precedence applies. per_key means that each key has a line of its own.
+-- rule lists the rules. If several rules match a subject, the rule with the lowest precedence applies. per_key means that each key has
+-- a line of its own.
 CREATE OR REPLACE VIEW jetbox.rule AS
 SELECT s.pattern, s.version, row_number() OVER (ORDER BY length(s.pattern) DESC, s.pattern) AS precedence,
 	s.ordered OR s.fair OR num_nonnulls(s.at_once_per_key, s.per_second_per_key) > 0 AS per_key, s.ordered AND NOT s.skip_dead AS blocks_on_dead
@@ -22,7 +23,8 @@ UNION ALL
 SELECT 'rule', r.pattern, '', r.version, r.precedence, ARRAY (SELECT s.name FROM jetbox.relay_stream s WHERE s.queue) FROM jetbox.rule r;
 
 -- refile moves the messages in ids to the lines of the rules that apply to them now. A dead letter is removed if its new rule does not
--- let it block its key. Locked rows are skipped, because they are running, or a worker checks them before they start.
+-- let it block its key. Locked rows are skipped, because their messages are either running or will be checked by a worker before they
+-- start.
 CREATE OR REPLACE FUNCTION jetbox.refile(ids uuid[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
 	WITH message AS MATERIALIZED (
@@ -47,7 +49,7 @@ BEGIN
 END $$;
 
 -- refile_changed applies the changes in jetbox.rule_change to the next rows of jetbox.waiting, and returns whether there are more.
--- give_turns calls it, so that changing a rule takes no time however many messages are waiting.
+-- give_turns calls it, so that changing a rule is fast however many messages are waiting.
 CREATE OR REPLACE FUNCTION jetbox.refile_changed() RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
 	most CONSTANT int := 2000;

@@ -52,8 +52,9 @@ END $$;
 -- move_due moves messages whose time has come from jetbox.scheduled to the outbox, in their order. It
 -- returns whether there may be more. It leaves alone what an application is about to cancel.
 --
--- A message with a unique_key takes along the messages with the same key that were scheduled while it was waiting, so
--- that the relay merges them into it. It leaves those whose IDs lie too far ahead for the inbox to record the merge.
+-- When a message with a unique_key is due, the messages with the same key that were scheduled while it was waiting are released too, so
+-- that the relay merges them into it. A message stays scheduled if the timestamp in its ID is too far in the future for the inbox to
+-- record the merge.
 --
 -- A message that the outbox refuses becomes a dead letter. Otherwise it would be in the way of all that
 -- are due later. Such a message breaks a rule, because a restore without triggers has let it in, or a

@@ -17,7 +17,7 @@
 -- 5. If one of these workers crashes too, the messages that it had started and not finished are suspects. The next workers run each
 --    suspect alone, and record the attempt first.
 
--- open_session records a worker's session, and returns the server under which it is recorded: an external NATS has the empty name.
+-- open_session records a worker's session, and returns the server under which it is recorded. That name is empty for an external NATS.
 CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text, consumer text, incarnation text, filters text[]) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 DECLARE

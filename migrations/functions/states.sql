@@ -2,7 +2,7 @@
 -- jetboxtest all use it. ends.sql determines whether a job has finished, and status.sql presents the result.
 --
 -- A job can have several copies, such as its row in the outbox and a row in jetbox.waiting. The views held_job and
--- outbox_job list all copies, current_copy chooses the one that counts, and states derives the job's state from it.
+-- outbox_job list all copies, current_copy chooses the authoritative copy, and states derives the job's state from it.
 -- To add a place in which jobs wait, add a branch to held_job. To add a reason for waiting, name it in that branch and
 -- describe it in waits_for.
 --
@@ -99,14 +99,14 @@ FROM (
 	FROM jetbox.outbox o
 ) o;
 
--- renamed_job lists the jobs that have got a new ID, because the inbox did not cover the timestamp in their first one:
+-- renamed_job lists the jobs that have received a new ID, because the inbox did not cover the timestamp in their first one:
 -- a job that was run long before its scheduled time, or the final job of a batch that took many days.
 CREATE OR REPLACE VIEW jetbox.renamed_job AS
 SELECT a.message_id, (a.details ->> 'runs_as')::uuid AS runs_as FROM jetbox.operator_action a WHERE a.details ? 'runs_as'
 UNION ALL
 SELECT b.message_id, b.sent_as FROM jetbox.batch b WHERE b.ended_at IS NOT NULL AND b.sent_as <> b.message_id;
 
--- current_copy returns the copy that counts for each of ids, and so has the job's current payload. It ignores the rows
+-- current_copy returns the authoritative copy of each job in ids, which has the job's current payload. It ignores the rows
 -- of the outbox below from_id. Callers must disable sequential scans.
 --
 -- The outbox has only a BRIN index on message_id, for which a range of IDs costs as much as a single ID. So the IDs are
@@ -193,7 +193,7 @@ BEGIN
 	WHERE h.place <> 'scheduled';
 END $$;
 
--- explain_turn describes the order or the limit because of which a job in jetbox.waiting does not have its turn yet.
+-- explain_turn describes the ordering rule or the limit that keeps a job in jetbox.waiting from getting its turn.
 CREATE OR REPLACE FUNCTION jetbox.explain_turn(wanted uuid, behind uuid) RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
 	mine record;

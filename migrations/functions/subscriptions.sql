@@ -8,7 +8,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 		now() - coalesce((SELECT r.retention FROM jetbox.inbox_retention r), '14 days'))
 $$;
 
--- unread_turns lists the messages on the subjects of takes that have their turn, but no consumer in this database.
+-- unread_turns lists the messages that match the regular expression "takes" and have their turn, but have no consumer in this database.
 CREATE OR REPLACE FUNCTION jetbox.unread_turns(takes text) RETURNS SETOF uuid
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 	SELECT unnest(turns.ids) FROM (

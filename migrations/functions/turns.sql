@@ -40,7 +40,7 @@ BEGIN
 	RETURN jetbox.parked_until(subject, key, NULL) > now() OR jetbox.is_withdrawn(id, subject);
 END $$;
 
--- is_withdrawn reports whether a message of a work queue has been cancelled. On other streams, further consumers may still need it.
+-- is_withdrawn reports whether a message of a work queue has been cancelled. On other streams, another consumer may still need the message.
 CREATE OR REPLACE FUNCTION jetbox.is_withdrawn(id uuid, subject text) RETURNS boolean LANGUAGE sql STABLE AS $$
 	SELECT CASE WHEN EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = id AND i.day = jetbox.inbox_day(id) AND i.cancelled OFFSET 0)
 		THEN jetbox.is_queue(subject) ELSE false END
@@ -48,7 +48,7 @@ $$;
 
 -- set_aside removes or parks the messages that cannot start, among the next messages of the given lines. It checks many more messages
 -- than a limit would let through, so that the messages behind them get their turns soon. idle lists the messages that are already known
--- not to start. Ordered lines are not passed in lines, because their first message blocks the rest anyway.
+-- not to start. The caller does not pass ordered lines, because their first message blocks the rest anyway.
 CREATE OR REPLACE FUNCTION jetbox.set_aside(wanted text, lines text[], idle uuid[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	ids CONSTANT uuid[] := idle || ARRAY (SELECT w.message_id FROM unnest(lines) AS l (line) CROSS JOIN LATERAL (

@@ -3,9 +3,9 @@
 --
 -- A worker that receives such a message parks it in Postgres, like a paused message (subject_pauses.sql). If no consumer
 -- receives the subject, its messages stay in the work queue, where the relay notices them. Either way, the subject gets a row in
--- jetbox.unhandled. Parked messages come back when a worker declares a handler for them, and otherwise several times per timeout.
+-- jetbox.unhandled. Parked messages are redelivered when a worker declares a handler for them, and otherwise several times per timeout.
 -- Once the timeout has passed for a subject that is still in the work queue, a worker's consumer receives that subject too, so that
--- the worker can make the dead letters.
+-- the worker can create the dead letters.
 
 -- note_unhandled records that subjects have messages but no handler, and returns those that had not been recorded before. Rows
 -- that were not renewed in time are deleted first, because their messages have finished or no worker has been running.
@@ -29,7 +29,7 @@ LANGUAGE sql STABLE AS $$
 	SELECT u.until > now() - interval '5 minutes'
 $$;
 
--- unhandled_since returns since when a consumer has had no handler for a subject. It is NULL if the subject has not been recorded
+-- unhandled_since returns the time since which a consumer has had no handler for a subject. It is NULL if the subject has not been recorded
 -- yet, or if a program that is not running at the moment has a handler for it.
 CREATE OR REPLACE FUNCTION jetbox.unhandled_since(stream text, consumer text, subject text) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$
@@ -39,7 +39,7 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- find_handlers tells a worker what to do with the messages of subjects that it has no handler for. The result "elsewhere" means
--- that another running worker has a handler. waited is the time since the subject has had no handler, or zero.
+-- that another running worker has a handler. The result "waited" is how long the subject has been without a handler, or zero.
 CREATE OR REPLACE FUNCTION jetbox.find_handlers(stream text, consumer text, subjects text[]) RETURNS TABLE (subject text, elsewhere boolean, waited interval)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	SELECT s.subject,
@@ -64,7 +64,7 @@ LANGUAGE sql STABLE SET enable_seqscan = on SET jit = off AS $$
 	FROM jetbox.unhandled u WHERE u.subject = $1 AND jetbox.is_current(u) LIMIT 1
 $$;
 
--- release_unhandled makes the messages due that have been waiting for the handlers of a declaration.
+-- release_unhandled releases the parked messages that have been waiting for the handlers of a declaration.
 CREATE OR REPLACE FUNCTION jetbox.release_unhandled(d jetbox.worker_handlers) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	handled jetbox.unhandled;

@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/usage"
 )
 
-// guards maps each kind of endpoint to the statement with which it makes its effect happen only once.
+// guards maps each kind of endpoint to the statement that protects it against duplicate requests.
 var guards = map[string]string{"own_table": claimSQL, "answer": `SELECT jetbox.answer($1, '{}')`}
 
 // answers compares an HTTP endpoint that calls jetbox.answer with one that keeps a table of the IDs that it has handled.

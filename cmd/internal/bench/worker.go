@@ -26,7 +26,7 @@ type WorkerResult struct {
 	SingleRate float64   `json:"single_rate,omitempty"` // the yardstick of a kind of handler
 	FreeRate   float64   `json:"free_rate,omitempty"`   // the yardstick of a rule
 	HandleRate float64   `json:"handle_rate,omitempty"` // the baseline of an external call
-	TableRate  float64   `json:"table_rate,omitempty"`  // the baseline of an endpoint that answers
+	TableRate  float64   `json:"table_rate,omitempty"`  // the baseline for an endpoint that calls jetbox.answer
 
 	// For an endpoint that commits its own effect: the CPU time of Postgres from INSERT to inbox, and its ratio to that with a table of IDs.
 	PostgresCPU      float64 `json:"postgres_cpu_ms_per_job,omitempty"`

@@ -27,7 +27,7 @@ type File struct {
 	Worker        Worker         `yaml:"worker"`
 	Databases     []Database     `yaml:"databases"` // with them, the file has no streams, schedules and subjects of its own
 
-	Missing bool `yaml:"-"` // there is no file, which unlike an empty file declares nothing
+	Missing bool `yaml:"-"` // the file does not exist; unlike an empty file, this leaves earlier declarations in place
 }
 
 // Relay is the section relay.

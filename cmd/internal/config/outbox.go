@@ -71,8 +71,8 @@ func (f File) StreamConfigs() []jetstream.StreamConfig {
 	return list
 }
 
-// keepHandled makes the worker's stream carry the handlers' subjects that no stream has, so that these handlers can finish
-// the events of a subscription that has been stopped.
+// keepHandled adds a handler's subject to the worker's stream if no stream accepts it, so that the handler can finish the events of a
+// stopped subscription.
 func (f File) keepHandled(list []jetstream.StreamConfig) {
 	i := max(0, slices.IndexFunc(list, func(c jetstream.StreamConfig) bool { return c.Name == f.Worker.Stream }))
 	for _, h := range f.Worker.Handlers {

@@ -27,7 +27,7 @@ type ExecConfig struct {
 	Declined []int    // exit statuses that say no: the message is done
 	Final    []int    // exit statuses that make a dead letter; nil means all that ask for no other attempt by convention
 
-	Grace time.Duration // how long a command that must stop may take between SIGTERM and SIGKILL
+	Grace time.Duration // the time between SIGTERM and SIGKILL when a command is stopped
 }
 
 // Exec handles messages by running a command for each.
@@ -119,8 +119,8 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	return result(out.kept)
 }
 
-// run runs cmd, and then kills whatever it has left behind. When ctx is done, the command's process group gets SIGTERM, and SIGKILL
-// after the grace period. A command that was told to stop has failed, whatever its exit status is.
+// run runs cmd, and then kills any processes that it has left running. When ctx is done, the command's process group gets SIGTERM, and
+// SIGKILL after the grace period. A command that was told to stop has failed, whatever its exit status is.
 func (e *Exec) run(ctx context.Context, cmd *exec.Cmd) error {
 	if err := ctx.Err(); err != nil {
 		return err

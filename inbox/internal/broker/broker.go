@@ -43,7 +43,7 @@ type Config struct {
 	// named queue.
 	DefaultConsumer string
 
-	// Declare stores this worker's declaration, and returns those of all workers.
+	// Declare stores this worker's declaration, and returns the declarations of all workers.
 	Declare func(context.Context) (Declared, error)
 
 	Registry Registry

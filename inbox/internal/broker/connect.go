@@ -103,8 +103,8 @@ func (b *Broker) useAsItIs(ctx context.Context, js jetstream.JetStream, p plan, 
 	return c, nil
 }
 
-// Follow renews the worker's declaration until ctx is done. It returns ErrChanged as soon as the declarations require another
-// configuration of the consumer than when c was opened.
+// Follow renews the worker's declaration until ctx is done. It returns ErrChanged as soon as the declarations require a consumer
+// configuration that differs from the one that c was opened with.
 func (b *Broker) Follow(ctx context.Context, c *Connection) error {
 	for p := c.plan; wait.Sleep(ctx, p.renewAfter()); {
 		if c.Check() != nil {

@@ -78,7 +78,7 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream, p p
 	return b.update(ctx, js, have, p)
 }
 
-// update changes the consumer from the configuration have to the one that p requires.
+// update applies the configuration that p requires to the consumer. The argument "have" is its current configuration.
 //
 // On a work queue, a consumer whose subjects change must be recreated. An updated consumer would not deliver the messages of
 // an added subject that it has already skipped, and would keep the delivered messages of a removed subject. The workers hand

@@ -18,7 +18,7 @@ func overlaps(err error) bool {
 	return ok && (e.ErrorCode == 10099 || e.ErrorCode == 10100)
 }
 
-// makeRoom deletes the other consumers that have subjects which p assigns to this worker's consumer, because a work queue allows
+// makeRoom deletes the other consumers whose subjects overlap with the subjects in p, because a work queue allows
 // only one consumer per subject. Their workers create them again with their remaining subjects.
 //
 // If one of them was not created by a worker of this database, makeRoom deletes nothing, because only that consumer's owner knows
@@ -59,7 +59,7 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 	return nil
 }
 
-// mayReplace returns refusal unless a worker of this database has created the consumer other.
+// mayReplace returns the error in refusal unless the other consumer was created by a worker of this database.
 func (b *Broker) mayReplace(ctx context.Context, other *jetstream.ConsumerInfo, refusal error) error {
 	unseen, err := b.cfg.Registry.Unseen(ctx, other.Name)
 	switch {

@@ -71,7 +71,7 @@ func (p plan) renewAfter() time.Duration {
 	return renewSettled
 }
 
-// filtersFor returns the subjects that a consumer must have, given those that it has now. Workers of the previous release
+// filtersFor returns the subjects that a consumer must have, given its current subjects. Workers of the previous release
 // declare no subjects, so the consumer keeps its subjects while they use it, unless another consumer needs them.
 func (p plan) filtersFor(consumer string, have []string) []string {
 	if !slices.Contains(p.Outdated, consumer) {

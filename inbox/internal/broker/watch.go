@@ -29,7 +29,7 @@ type Backlog interface {
 }
 
 // Watch polls the consumer and updates the metrics until ctx is done. It returns ErrChanged if the consumer has been replaced or
-// changed. It returns ErrSilent if, for the duration AckWait, messages are pending while this worker is idle and receives nothing.
+// changed. It returns ErrSilent if this worker has been idle and has received nothing for AckWait, although messages are pending.
 func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 	every := c.allows.AckWait / 3
 	checked, silent := time.Now(), 0
@@ -43,7 +43,7 @@ func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 			return err
 		}
 		checked = time.Now()
-		pending := c.conn.IsConnected() // if the request has timed out although the connection is open
+		pending := c.conn.IsConnected() // assume that messages are pending if the request timed out on an open connection
 		if err == nil {
 			pending = c.observe(info)
 			c.share(ctx, info, backlogs)

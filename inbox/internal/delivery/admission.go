@@ -73,7 +73,7 @@ func (a *Admission) Suggest(subject string) string {
 	return words.Nearest(subject, slices.DeleteFunc(known, func(s string) bool { return s == subject }))
 }
 
-// IsUnhandled reports whether d may wait for a handler, which this worker does not have.
+// IsUnhandled reports whether this worker has no handler for d, and d is allowed to wait for one.
 func (d *Delivery) IsUnhandled() bool {
 	return d.Handler == nil && wire.CheckSubject(d.Subject()) == nil
 }

@@ -24,7 +24,7 @@ var (
 const maxHeaders = 8192
 
 // StepHeaders returns the JSON-encoded headers of d's next step: the application's headers, and those that continue d's trace.
-// It leaves out what the outbox would reject, which only another publisher can have sent. If the headers are too large, it
+// It omits headers that the outbox would reject, which can only come from another publisher. If the headers are too large, it
 // drops the trace first, because a step that runs without its tenant is worse than a step without a trace.
 func (d *Delivery) StepHeaders() *string {
 	headers := nats.Header{}

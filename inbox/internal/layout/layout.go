@@ -20,11 +20,11 @@ type Declaration struct {
 	Scope    []string // the subjects for which the process is responsible, even without a handler
 	AckWait  time.Duration
 	Fallback bool      // the process has no configuration of its own
-	Since    time.Time // since when processes have been running this configuration
+	Since    time.Time // when processes began to run this configuration
 	Live     bool      // the process is running
 }
 
-// Consumer is how a consumer must be configured.
+// Consumer is the required configuration of a consumer.
 type Consumer struct {
 	Filters []string // empty if other consumers have all of its subjects
 	AckWait time.Duration
@@ -35,7 +35,7 @@ func (c Consumer) Equal(other Consumer) bool {
 	return c.AckWait == other.AckWait && slices.Equal(c.Filters, other.Filters)
 }
 
-// Derive returns the configuration of the consumer name.
+// Derive returns the configuration of the named consumer.
 //
 // A work queue allows only one consumer per subject, so if exclusive is true, subjects are assigned in this order:
 //
@@ -76,7 +76,7 @@ func Derive(name string, declarations []Declaration, overdue []string, exclusive
 	return c
 }
 
-// byPrecedence orders declarations by their right to a subject that several of them want.
+// byPrecedence sorts declarations by their priority for a subject that several of them ask for.
 func byPrecedence(a, b Declaration) int {
 	last := func(is bool) int {
 		if is {
@@ -97,7 +97,7 @@ func yields(d Declaration, subject string, live []Declaration) bool {
 	})
 }
 
-// assignment has the subjects of each consumer.
+// assignment maps each consumer to its subjects.
 type assignment map[string][]string
 
 // add gives subject to consumer, unless it overlaps with a subject of another consumer.

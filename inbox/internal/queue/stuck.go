@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// soon is how long a message may wait in a queue before other workers can have it. It also limits the estimated work in a
-	// batch, because other workers cannot have the messages of a batch that has begun.
+	// soon is how long a message may wait in a queue before it is offered to other workers. It also limits the estimated work in a
+	// batch, because messages cannot be passed to another worker once their batch has started.
 	soon = time.Second
 	// slow is the shortest duration of a transactional handler whose messages are worth passing to another worker. A redelivered
 	// message needs a transaction of its own, which would cost more than waiting for a faster handler.

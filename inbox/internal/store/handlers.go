@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Declaration is the row of one queue of this process in jetbox.worker_handlers, whose columns explain the fields.
+// Declaration is the row of one queue of this process in jetbox.worker_handlers. The migrations document its columns.
 type Declaration struct {
 	Worker    uuid.UUID  `json:"worker"`
 	Stream    string     `json:"stream"`

@@ -34,7 +34,7 @@ func IsPlain(ds []*delivery.Delivery) bool {
 type load struct {
 	Store
 	ds []*delivery.Delivery
-	// waits has the state of each delivery that must not start. It applies only if the inbox does not know a better reason.
+	// waits holds the state of each delivery that must not start. A state that is recorded in the inbox takes precedence.
 	waits  map[*delivery.Delivery]delivery.State
 	checks []startCheck
 }

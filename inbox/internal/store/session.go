@@ -35,7 +35,7 @@ func (s *Session) Open(ctx context.Context) error {
 	return nil
 }
 
-// OtherSessions describes the sessions in which other workers may receive the same messages by another way.
+// OtherSessions describes the sessions in which other workers may receive the same messages through another server or consumer.
 type OtherSessions struct {
 	Open          bool       // a worker is still connected to another embedded server, or to a consumer that overlaps with this one
 	Crashed       bool       // a worker crashed on the previous server

@@ -16,7 +16,7 @@ import (
 const findHandlersSQL = `SELECT subject, elsewhere, waited FROM jetbox.find_handlers($1, $2, $3)`
 
 // findHandlers queues a query for the deliveries that this worker has no handler for. They are left to another running worker
-// that has one, and otherwise wait for a handler. A delivery stays refused only if it has waited for too long.
+// that has one, and otherwise wait for a handler. A delivery is rejected only after it has waited for UnhandledTimeout.
 func (l *load) findHandlers(b *pgx.Batch) {
 	ds := delivery.Those(l.ds, (*delivery.Delivery).IsUnhandled)
 	if len(ds) == 0 || l.Worker == nil {
@@ -50,7 +50,7 @@ func age(d *delivery.Delivery) time.Duration {
 
 const noteUnhandledSQL = `SELECT * FROM jetbox.note_unhandled($1, $2, $3, $4, $5)`
 
-// checksPerTimeout is how often a message without a handler comes back to a worker during the timeout.
+// checksPerTimeout is how many times a message without a handler is redelivered during the timeout.
 const checksPerTimeout = 6
 
 // noteUnhandled queues a statement that records the subjects of the deliveries in ds that have no handler.

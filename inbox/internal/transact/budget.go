@@ -12,7 +12,7 @@ const Spare = 2
 
 // Budget divides the connections on which handlers run among the queues of one worker.
 //
-// A handler can hold its connection for hours, so taking turns would not prevent starvation. Instead, one connection is
+// A handler can hold its connection for hours, so round-robin scheduling would not prevent starvation. Instead, one connection is
 // reserved for each queue that holds none, up to half of the budget. A free connection goes to the waiting queue that
 // holds the fewest.
 type Budget struct {

@@ -40,7 +40,7 @@ type Details struct {
 	Ended     bool    `json:"ended,omitempty"`   // the daemon has exited because of Trouble
 	PerSecond float64 `json:"per_second"`        // the rate of published or processed messages since the last heartbeat
 
-	// Connections is the most connections to Postgres that the daemon opens. Only one queue of a worker reports it.
+	// Connections is the maximum number of connections to Postgres that the daemon opens. Only one queue of a worker reports it.
 	Connections int `json:"connections,omitempty"`
 	// AsLeader is how many more connections a relay opens while it is the leader.
 	AsLeader int `json:"leader_connections,omitempty"`

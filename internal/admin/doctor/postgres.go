@@ -29,8 +29,8 @@ func Examine(ctx context.Context, conn *pgx.Conn, cfg Config) ([]Finding, error)
 		return nil, err
 	}
 	var found findings
-	found.note(shared, Note, "pooler", "DATABASE_URL leads through a connection pooler in transaction mode, which suits only workers, the API and commands",
-		"give jetbox relay, jetbox up and jetbox migrate a URL that leads directly to Postgres, or to a pooler in session mode")
+	found.note(shared, Note, "pooler", "DATABASE_URL points to a connection pooler in transaction mode, which works only for workers, the API and commands",
+		"give jetbox relay, jetbox up and jetbox migrate a URL that points directly to Postgres, or to a pooler in session mode")
 	schema := migrations.Check(ctx, conn)
 	// An error caused by row level security is skipped here, because a later check lists the affected tables.
 	if schema != nil && !database.IsRowSecurity(schema) {

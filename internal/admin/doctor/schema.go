@@ -31,7 +31,7 @@ SELECT 'error', 'primary_key', format('jetbox.%I has no primary key, so duplicat
 FROM pg_class c WHERE relnamespace = 'jetbox'::regnamespace AND relname = ANY ('{scheduled,repeat,subject,batch,batch_member,inbox,large_payload}')
 	AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisprimary) ORDER BY relname`},
 
-	// Only the relays and workers of the binary report their limits. All other sessions are counted as they are now.
+	// Only relays and workers of the jetbox binary report their connection limits. For all other clients, the open sessions are counted.
 	{"the number of connections", `
 SELECT 'warning', 'connections',
 	format('the running jetbox processes can open %s connections, and other clients have %s open, but the server accepts only %s', ours, others, allowed),

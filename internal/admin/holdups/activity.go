@@ -58,10 +58,10 @@ const (
 )
 
 // activitySQL counts jobs by subject. Scanning the whole outbox would take too long, so it examines only the newest rows, and the rows
-// just after each consumer's position, where that consumer's oldest jobs are. Unless those are all rows that matter, NATS counts the
-// rest. There may be too many held jobs for jetbox.states, so they are counted by place.
+// just after each consumer's position, where that consumer's oldest jobs are. If these samples do not cover all unfinished jobs, the
+// remaining counts come from NATS. There may be too many held jobs for jetbox.states, so they are counted per table.
 //
-// The row with an empty subject says whether the samples leave gaps: its column sampled is zero if they do not.
+// In the row with an empty subject, the column "sampled" is zero if the samples are complete.
 const activitySQL = `
 WITH start AS MATERIALIZED (
 	SELECT coalesce((SELECT b.last_id FROM jetbox.relay_batch b WHERE b.stream = c.stream AND b.stream_seq <= c.floor AND b.last_id IS NOT NULL ORDER BY b.seq DESC LIMIT 1),

@@ -16,7 +16,7 @@ type Unhandled struct {
 	Suggestion      string // a similar subject that has a handler, or ""
 	Since           time.Time
 	Parked          int64 // the messages that workers have moved to Postgres, capped at SubjectCap+1
-	Declared        bool  // a worker that is not running has a handler
+	Declared        bool  // a stopped worker has a handler for the subject
 }
 
 const unhandledSQL = `
@@ -40,11 +40,11 @@ func (f Facts) unhandled() (list []Holdup) {
 	return list
 }
 
-// noHandler returns the problem of n messages whose subject has no handler. suggestion is a similar subject, or "".
+// noHandler describes the problem that n messages are waiting on a subject without a handler. suggestion is a similar subject, or "".
 func noHandler(stream, subject, suggestion string, n int64) Holdup {
 	h := Holdup{
 		Level: Stopped, Check: NoConsumer, Stream: stream, Subject: subject, What: "No worker has a handler for " + subject + ".", Messages: n,
-		Why:  waits(n, 0, "for one") + " Messages without a handler become dead letters after worker.unhandled_timeout, which is one hour by default.",
+		Why:  waits(n, 0, "for a handler") + " Messages without a handler become dead letters after worker.unhandled_timeout, which is one hour by default.",
 		Next: "Add a handler for " + subject + " to jetbox.yaml or your Go program, and restart the worker",
 	}
 	if suggestion != "" {
@@ -63,10 +63,11 @@ func (f Facts) isUnhandled(stream, subject string) bool {
 	return false
 }
 
-// originalSQL returns the original of a copy in which no relay has been the leader yet. Later, the relay reports the problem itself.
+// originalSQL returns the database that this database was copied from, until a relay has become the leader here. After that, the relay
+// reports the problem itself.
 const originalSQL = `SELECT CASE WHEN jetbox.original() <> '' AND jetbox.copied_from() <> '' THEN jetbox.original() ELSE '' END`
 
-// copyOfOriginal returns the problem of a copy that is connected to the NATS of its original.
+// copyOfOriginal describes the problem that a copied database is connected to the original's NATS server.
 func (f Facts) copyOfOriginal() Holdup {
 	name, _, _ := strings.Cut(f.Original, "@")
 	return Holdup{

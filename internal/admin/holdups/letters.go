@@ -44,7 +44,7 @@ type HeldKeys struct {
 	Key      string    // the key with the most blocked messages
 	Letter   uuid.UUID // the dead letter that blocks Key
 	Reason   string    // the reason that all these letters share, or "" if their reasons differ
-	Response string    // what the endpoint said about Letter
+	Response string    // the endpoint's response to the last attempt of Letter
 }
 
 // keys reports dead letters that block later messages with the same key.
@@ -127,7 +127,7 @@ func (f Facts) died() (list []Holdup) {
 	return list
 }
 
-// responded returns a sentence that quotes what an endpoint has said about its failure, or "" if it has said nothing.
+// responded returns a sentence that quotes an endpoint's error response, or "" if the response was empty.
 func responded(response string) string {
 	return choose(response == "", "", " The endpoint said: “"+response+"”.")
 }

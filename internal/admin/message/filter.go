@@ -69,7 +69,7 @@ const latestError = `(SELECT left(split_part(f.error, E'\n', 1), 200) FROM jetbo
 const (
 	errorSQL = `(EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id AND ` + deadletter.ReasonSQL + ` OFFSET 0)
 	OR EXISTS (SELECT FROM (SELECT ` + latestError + ` AS error OFFSET 0) f WHERE strpos(error, @reason) > 0 OR strpos(` + holdups.PlainError + `, @reason) > 0))`
-	// notDoneSQL quickly rules out most of the jobs that are done. It is only an optimization, because jetbox.states decides.
+	// notDoneSQL quickly rules out most of the jobs that are done. It is only an optimization: jetbox.states determines the actual state.
 	notDoneSQL = `NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id)
 	AND i.ended_as IS NULL AND i.cancelled IS NOT TRUE AND i.consumer <> '$relay' OFFSET 0)`
 	consumerSQL = `EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id AND f.consumer = @consumer
@@ -163,7 +163,7 @@ type Match struct {
 // Unfinished returns all jobs that match f and may still run. It also returns the unfinished jobs that were created by one of
 // the jobs in parents, if they match the subject, key and payload of f.
 //
-// It uses a single snapshot, so if a job finishes at the same time, the result has either that job or its next step.
+// It uses a single snapshot, so if a job finishes at the same time, the result contains either that job or its next step.
 func Unfinished(ctx context.Context, db database.DB, f jobfilter.Filter, parents ...uuid.UUID) (matches []Match, err error) {
 	q := query{Filter: f}
 	sql := `WITH open AS MATERIALIZED (` + q.jobsSQL(`NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id)`) + `),

@@ -59,7 +59,7 @@ const candidateColumns = `outbox_id, message_id AS id, subject, coalesce(key, ''
 	CASE WHEN came_from IS NULL AND jetbox.enqueued_at(message_id, enqueued_at) < enqueued_at - interval '1 second'
 		THEN jetbox.enqueued_at(message_id, enqueued_at) ELSE enqueued_at END AS enqueued_at`
 
-// describe returns the status of the first candidates that match, at most limit of them.
+// describe returns the status of the first matching candidates, up to the given limit.
 func (q query) describe(ctx context.Context, tx pgx.Tx, candidates []candidate, limit int) (map[uuid.UUID]Status, error) {
 	if len(candidates) == 0 {
 		return nil, nil

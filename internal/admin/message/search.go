@@ -220,7 +220,8 @@ func (q query) candidatesSQL() string {
 }
 
 // unlistedSQL returns a query for the IDs of the jobs that the first phase cannot find. EXCEPT reads the outbox once, whereas a join
-// might search it for each job. The first phase also misses a debounced job whose payload matches only since it was replaced.
+// might search it for each job. The first phase also misses a debounced job whose current payload matches but whose original payload
+// does not.
 func (q query) unlistedSQL() string {
 	listed := isListedRow + ` AND ` + jobfilter.RowSQL
 	if len(q.Payload) > 0 {

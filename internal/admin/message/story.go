@@ -286,7 +286,7 @@ func died(p past, consumer string) (list []Moment) {
 
 func failure(e deadletter.Attempt, consumer string) Moment {
 	first, rest, _ := strings.Cut(e.Error, "\n")
-	if rest != "" && strings.HasPrefix(first, "http ") { // the rest is what the endpoint said
+	if rest != "" && strings.HasPrefix(first, "http ") { // the remaining lines are the endpoint's response
 		first += ": " + strings.Join(strings.Fields(rest), " ")
 	}
 	m := Moment{At: e.At, What: failed, Attempt: e.Attempt, Text: "by " + consumer + ": " + first, consumer: consumer}

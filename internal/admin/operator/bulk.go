@@ -126,7 +126,7 @@ type cancellation struct {
 	escaped   map[uuid.UUID]bool // the jobs that were selected but could not be cancelled
 }
 
-// cancel cancels matches, and returns the IDs of the jobs that have finished or got a new ID since they were selected.
+// cancel cancels matches, and returns the IDs of the jobs that have finished or received a new ID since they were selected.
 func (c *cancellation) cancel(ctx context.Context, tx pgx.Tx, matches []message.Match) (escaped []uuid.UUID, err error) {
 	type result struct {
 		ID      uuid.UUID

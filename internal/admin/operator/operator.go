@@ -121,7 +121,7 @@ func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers [
 	if err != nil {
 		return id, fmt.Errorf("operator: check for an answer: %w", err)
 	}
-	// The status is read again, because the message may have got a new ID when it left its schedule or its batch.
+	// The status is read again, because the message may have received a new ID when it left its schedule or its batch.
 	s, err := message.ReadStatus(ctx, tx, id)
 	if err != nil {
 		return id, err

@@ -72,11 +72,11 @@ func (p subjectPause) set(ctx context.Context, db database.DB, d time.Duration) 
 	return existed, nil
 }
 
-// during keeps the subject paused while do runs. It pauses the subject for the given length of time, and renews the pause when a
-// fifth of that time has passed. If a renewal fails, it cancels the context of do.
+// during keeps the subject paused while the function "do" runs. It pauses the subject for the given length of time, and renews the
+// pause when a fifth of that time has passed. If a renewal fails, it cancels that function's context.
 //
 // Each renewal adds a pause with a holder of its own. Extending the first pause would update the parked messages, and so wait
-// for the locks that do holds on them.
+// for the locks that the function holds on them.
 func (p subjectPause) during(ctx context.Context, db *pgxpool.Pool, length time.Duration, do func(context.Context) error) (err error) {
 	var pauses []subjectPause
 	renew := func(ctx context.Context) error {

@@ -30,7 +30,7 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 				return err
 			}
 			mode.Store(int32(conn.Config().DefaultQueryExecMode))
-			_ = conn.Close(ctx) // it has only read
+			_ = conn.Close(ctx) // nothing was written, so the error does not matter
 		}
 		next.DefaultQueryExecMode = pgx.QueryExecMode(mode.Load())
 		return nil

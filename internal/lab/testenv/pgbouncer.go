@@ -19,7 +19,7 @@ import (
 
 // PgBouncer is a real PgBouncer in front of one test database.
 type PgBouncer struct {
-	URL  string // leads through PgBouncer, and has no parameters other than sslmode
+	URL  string // points to PgBouncer, and has no parameters other than sslmode
 	size int
 }
 
@@ -83,7 +83,7 @@ UNION ALL SELECT 'temporary table ' || relname FROM pg_class WHERE relnamespace 
 UNION ALL SELECT 'advisory lock ' || objid FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()`
 
 // WantUnchanged fails the test if a client has left session state on any of PgBouncer's connections to Postgres. It
-// occupies all of these connections at once.
+// occupies all of these connections at the same time.
 func (p PgBouncer) WantUnchanged(t testing.TB) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), time.Minute) // the test may be cleaning up

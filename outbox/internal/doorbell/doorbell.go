@@ -67,8 +67,9 @@ const (
 )
 
 // The readers sleep as long as notifications are on average at least minGap apart, and commits that notify occupy at most a quarter of
-// the time. Writers may exceed that rate by the duration burst. While the readers poll, they sleep again as soon as the rows that they find
-// are rare enough. Many rows may come from few commits, so the doorbell also measures the rate of notifications again every retryEvery.
+// the time. The constant "burst" is how far writers may get ahead of that rate. While the readers poll, they sleep again as soon as the
+// rows that they find are rare enough. Many rows may come from few commits, so the doorbell also measures the rate of notifications
+// again every retryEvery.
 const (
 	minGap     = 8 * time.Millisecond
 	burst      = 100 * time.Millisecond
@@ -99,7 +100,8 @@ func (d *Doorbell) Wait(ctx context.Context, rung <-chan struct{}, n int) {
 	}
 }
 
-// found keeps the readers awake. If they are asleep, it wakes them only if no notification explains the rows.
+// found keeps the readers awake after one of them has found rows. If they are asleep, it wakes them only if the rows were not announced
+// by a notification.
 func (d *Doorbell) found() {
 	last := d.busy.Swap(new(time.Now()))
 	wake := d.wake.Load()

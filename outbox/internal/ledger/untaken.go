@@ -73,7 +73,7 @@ func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 	return nil
 }
 
-// returnTurnsSQL keeps the messages in jetbox.waiting, and so in their order, until their next turn.
+// returnTurnsSQL keeps the messages in jetbox.waiting, until their next turn, which preserves their order.
 const returnTurnsSQL = `SELECT jetbox.give_back($1, array_fill(interval '10 seconds', ARRAY[cardinality($1::uuid[])]))`
 
 // returnTurns ends the turns of rows, and gives them new turns later.

@@ -12,14 +12,14 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 )
 
-// noteEventsSQL keeps the mark while the subscribers are stopped. It removes the mark if the stream has a consumer that is not
+// noteEventsSQL leaves the flag "events" set while the subscribers are stopped. It clears the flag if the stream has a consumer that is not
 // registered in this database, because that consumer may be calling jetbox.payload.
 const noteEventsSQL = `
 UPDATE jetbox.relay_stream SET events = NOT events
 WHERE name = $1 AND events <> ((events OR $2) AND coalesce($3::text[], '{}') <@ ARRAY (SELECT c.name FROM jetbox.consumer c WHERE c.stream = $1))`
 
 // NoteEvents records whether a stream carries events for other services, in which case jetbox.keep_payload refuses
-// payloads that they could not read. A stream with retention "limits" does so if it has had a subscriber, or if the
+// payloads that they could not read. A stream with retention "limits" counts as carrying events if it has had a subscriber, or if the
 // relay has a work queue for the jobs of this database.
 func (o *Owner) NoteEvents(ctx context.Context, db database.DB, s *declared.Stream) error {
 	if s.Config.Retention != jetstream.LimitsPolicy {

@@ -39,7 +39,7 @@ type Batch struct {
 	Untaken []deadletter.Letter // dead letters for subjects that match no stream
 	Held    []Row
 	PutOff  []Row
-	// Returned has the rows that have their turn and a handler, but match no stream. The ledger sets it.
+	// Returned lists the rows that have their turn and a handler, but match no stream. The ledger sets it.
 	Returned []Row
 
 	Sampled []Sampled // the messages that belong to sampled traces

@@ -42,7 +42,7 @@ func (l Losses) settle(ctx context.Context, db database.DB, info *jetstream.Stre
 	received := []string{">"} // no other program can purge or read the embedded server
 	if !l.OwnBroker {
 		consumers, err := l.listConsumers(ctx, info)
-		if err != nil { // this is no reason to stop publishing
+		if err != nil { // publishing can continue despite this error
 			l.Log.LogAttrs(ctx, slog.LevelWarn, "could not check a stream for purged messages, will retry", slog.String("stream", info.Config.Name), slog.Any("error", err))
 			return nil
 		}

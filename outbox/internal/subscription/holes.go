@@ -8,7 +8,7 @@ import (
 )
 
 // A stream may already have holes when a subscription begins, for example because it keeps only the last message of each
-// subject. These holes are not gaps. They can be too many to store, so the position records where they end, and how many
+// subject. These holes are not gaps. There can be too many of them to store, so the position records where they end, and how many
 // messages lie before that point. If fewer messages arrive, one of them was removed later, which is a gap.
 
 // follows reports whether the message with the given sequence may be the next one after p.

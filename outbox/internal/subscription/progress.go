@@ -22,7 +22,7 @@ import (
 // stallAfter is how long a subscription may go without either advancing or finding itself at the end of its stream.
 const stallAfter = 10 * time.Second
 
-// Stalled begins the recorded problem of a subscription that makes no progress although it has no lasting error.
+// Stalled is the prefix of the problem that is recorded when a subscription makes no progress but has no persistent error.
 const Stalled = "stalled: no progress for at least 10 seconds"
 
 // Runner runs a subscription, restarts it after errors, and measures its progress independently of these errors.
@@ -37,8 +37,8 @@ type Runner struct {
 	progressed time.Time // when the subscription last advanced, or was at the end of its stream
 	readUntil  time.Time // the events before this time have been read
 	lag        uint64
-	lastErr    error // the last error since then
-	problem    error // what has been reported since then
+	lastErr    error // the last error since the subscription made progress
+	problem    error // the problem that has been reported since the subscription made progress
 }
 
 // Run imports events until ctx is done.
@@ -107,7 +107,7 @@ func (r *Runner) noteProgress(ctx context.Context, at position) {
 	r.measure()
 }
 
-// noteError logs err, and reports whether it is a problem. An interruption becomes one only if the subscription stalls.
+// noteError logs err, and reports whether it is a problem. An interruption counts as a problem only if the subscription stalls.
 func (r *Runner) noteError(ctx context.Context, err error) (isProblem bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

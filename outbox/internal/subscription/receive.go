@@ -21,7 +21,7 @@ const (
 	pullFor = 4 * time.Second // how long a request waits for messages
 	// silenceLimit is how long NATS may send nothing at all. It answers every request by the time that the request expires.
 	silenceLimit = pullFor + 3*time.Second
-	// noTier is the error of an account that has no limits for the requested number of replicas.
+	// noTier is the error that NATS returns if the account has no resource tier for the requested number of replicas.
 	noTier = 10120
 )
 

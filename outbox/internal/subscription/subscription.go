@@ -92,8 +92,8 @@ func (im *Importer) Run(ctx context.Context) (err error) {
 	return im.read(ctx, js, stream)
 }
 
-// Explain adds the server's last complaint to a timeout. NATS does not answer a request that a user lacks the permission
-// for, and reports the violation separately.
+// Explain adds the server's last error to a timeout. If a user lacks the permission for a request, NATS does not reply to it, and
+// reports the violation separately.
 func Explain(nc *nats.Conn, err error) error {
 	if last := nc.LastError(); last != nil && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errSilent)) {
 		return fmt.Errorf("%w, after NATS reported: %w", err, last)

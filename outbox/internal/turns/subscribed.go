@@ -12,7 +12,7 @@ import (
 )
 
 // A message normally keeps its turn until a consumer in this database has finished it. Subscribers have databases of their
-// own, so an event that only they receive would keep its turn for ever. Such an event is finished as soon as it has been
+// own, so an event that only they receive would keep its turn forever. Such an event is finished as soon as it has been
 // released for publishing. Its successor enters the outbox later, so the stream has them in order.
 
 const (
