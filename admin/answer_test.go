@@ -26,6 +26,12 @@ const paidSQL = `SELECT jetbox.answer($1, '"paid"')`
 // of the next steps return their payloads.
 func startShop(t *testing.T, ordered bool, pay func(l *lab, ctx context.Context, id uuid.UUID) (any, error)) (*lab, uuid.UUID) {
 	t.Helper()
+	return startShopWith(t, 1, ordered, pay)
+}
+
+// startShopWith is like startShop, but allows several attempts, which are an hour apart.
+func startShopWith(t *testing.T, attempts int, ordered bool, pay func(l *lab, ctx context.Context, id uuid.UUID) (any, error)) (*lab, uuid.UUID) {
+	t.Helper()
 	l := newLab(t, jetstream.WorkQueuePolicy)
 	if ordered {
 		l.startRelay(outbox.Rule{Pattern: l.subject("pay"), Ordered: true})
@@ -33,7 +39,7 @@ func startShop(t *testing.T, ordered bool, pay func(l *lab, ctx context.Context,
 		l.startRelay()
 	}
 	worker, err := inbox.NewWorker(l.as("jetbox_worker"), l.dial,
-		inbox.WorkerConfig{Stream: l.stream.Name, MaxAttempts: 1, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))},
+		inbox.WorkerConfig{Stream: l.stream.Name, MaxAttempts: attempts, RetryDelay: time.Hour, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))},
 		inbox.Handle(l.subject("pay"), func(ctx context.Context, m inbox.Message[any]) (any, error) { return pay(l, ctx, m.ID) }).
 			Then(l.subject("ship")).OnDeclined(l.subject("ask")).OnDead(l.subject("refund")),
 		inbox.Handle(l.subject("*"), func(_ context.Context, m inbox.Message[any]) (any, error) { return m.Payload, nil }))
@@ -107,18 +113,41 @@ func TestAnswer_DecidesTheOutcomeWhateverTheHandlerReturns(t *testing.T) {
 	}
 }
 
-func TestAnswer_CountsIfItCommitsAfterTheLastAttemptHasFailed(t *testing.T) {
+func TestAnswer_CountsIfItCommitsAfterTheCallHasFailed(t *testing.T) {
 	t.Parallel()
-	open := make(chan pgx.Tx, 1)
-	l, id := startShop(t, false, func(l *lab, ctx context.Context, id uuid.UUID) (any, error) {
-		tx, err := l.answerIn(context.WithoutCancel(ctx), pgx.ReadCommitted, paidSQL, id)
-		open <- tx
-		return nil, errors.Join(err, errors.New("timed out"))
-	})
-	tx := <-open
-	l.awaitCount(1, `pg_stat_activity WHERE datname = current_database() AND wait_event = 'transactionid'`)
-	l.must(tx.Commit(t.Context()))
-	l.wantStep(id, "done", `ship "paid"`)
+	for name, attempts := range map[string]int{"last attempt": 1, "earlier attempt": 2} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			open := make(chan pgx.Tx, 1)
+			l, id := startShopWith(t, attempts, false, func(l *lab, ctx context.Context, id uuid.UUID) (any, error) {
+				tx, err := l.answerIn(context.WithoutCancel(ctx), pgx.ReadCommitted, paidSQL, id)
+				open <- tx
+				return nil, errors.Join(err, errors.New("timed out"))
+			})
+			tx := <-open
+			l.awaitCount(1, `(SELECT FROM pg_stat_activity WHERE datname = current_database() AND state = 'idle'
+				AND query LIKE 'SELECT jetbox.is_being_answered%' LIMIT 1) waiting_without_a_connection`)
+			if n := l.count(`jetbox.failed_attempt`); n > 0 {
+				t.Error("the failure was recorded while the answer's transaction was open")
+			}
+			l.must(tx.Commit(t.Context()))
+			l.wantStep(id, "done", `ship "paid"`)
+		})
+	}
+}
+
+func TestAnswer_ReleasesTheKeyOfAJobThatIsWaitingForARetry(t *testing.T) {
+	t.Parallel()
+	l, first := startShopWith(t, 2, true, func(*lab, context.Context, uuid.UUID) (any, error) { return nil, errors.New("broken") })
+	second := testenv.Value[uuid.UUID](t, l.db, `SELECT jetbox.enqueue($1, '2', key => 'k')`, l.subject("pay"))
+	l.awaitCount(1, `jetbox.failed_attempt`)
+	l.awaitCount(2, `jetbox.waiting`)
+	l.must(l.answer(t.Context(), paidSQL, first))
+	l.awaitCount(1, `jetbox.inbox WHERE message_id = $1`, first)
+	if n := l.count(`jetbox.waiting WHERE carrier IS NOT NULL`); n > 0 {
+		t.Error("the turn was passed to a job that no worker is running")
+	}
+	l.awaitCount(1, `jetbox.failed_attempt WHERE message_id = $1`, second)
 }
 
 func TestAnswer_IsNotOverriddenByACancellation(t *testing.T) {

@@ -41,4 +41,16 @@ BEGIN
 	FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, f.consumer) AND f.retry_at > clock_timestamp();
 END $$;
 
-GRANT EXECUTE ON FUNCTION jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;
+-- is_being_answered reports whether an open transaction has answered a message. A worker checks this after a failed call.
+CREATE OR REPLACE FUNCTION jetbox.is_being_answered(id uuid) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '1ms' SET jit = off AS $$
+BEGIN
+	PERFORM jetbox.lock_answers(ARRAY[id]);
+	RAISE SQLSTATE 'JB999'; -- releases the lock
+EXCEPTION
+	WHEN SQLSTATE 'JB999' THEN RETURN false;
+	WHEN lock_not_available THEN RETURN true;
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.is_being_answered(uuid) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.is_being_answered(uuid), jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;

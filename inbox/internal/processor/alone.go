@@ -158,6 +158,9 @@ func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unli
 		p.keepCursor(ctx, d)
 		return unlist, fmt.Errorf("%w: %w: %w", transact.ErrHalt, errInterrupted, d.Failure)
 	}
+	if hasFailed(d) {
+		return unlist, p.awaitOpenAnswer(ctx, d)
+	}
 	return unlist, nil
 }
 

@@ -4,12 +4,16 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // applyEarlyAnswers lets the answers that have arrived before their handlers returned determine the outcomes.
@@ -26,7 +30,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 			if d.Failure != nil {
 				failedToStart = append(failedToStart, d)
 			}
-		case d.Handler.Outside && (d.Answered || givesUp(d)):
+		case d.Handler.Outside && (d.Answered || hasFailed(d)):
 			mayHaveResult = append(mayHaveResult, d)
 		}
 	}
@@ -36,7 +40,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 	var b pgx.Batch
 	b.Queue(database.OursSQL)
 	if len(mayHaveResult) > 0 {
-		p.Inbox.EarlyResults(&b, mayHaveResult, slices.ContainsFunc(mayHaveResult, givesUp))
+		p.Inbox.EarlyResults(&b, mayHaveResult, slices.ContainsFunc(mayHaveResult, hasFailed))
 	}
 	if len(failedToStart) > 0 {
 		p.Inbox.EarlyAnswers(&b, failedToStart, func(d *delivery.Delivery, failure error) {
@@ -53,5 +57,20 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 	return nil
 }
 
-// givesUp reports whether d is about to become a dead letter.
-func givesUp(d *delivery.Delivery) bool { return d.Failure != nil && d.IsLastAttempt() }
+// hasFailed reports whether d is about to be recorded as a failed attempt or a dead letter.
+func hasFailed(d *delivery.Delivery) bool {
+	return d.Failure != nil && (d.IsLastAttempt() || !verdict.Is[*verdict.BusyError](d.Failure))
+}
+
+// awaitOpenAnswer waits while an open transaction has answered d, whose call has failed. Whether that transaction commits decides
+// the outcome. It polls instead of waiting for the lock, so that a slow application cannot tie up the worker's connections.
+func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) error {
+	for pause := 10 * time.Millisecond; ; pause = min(2*pause, time.Second) {
+		if open, err := store.IsBeingAnswered(ctx, p.Postgres.Pool, d); err != nil || !open {
+			return nil // the transaction that records the outcome repeats the check, and handles errors
+		}
+		if !wait.Sleep(ctx, pause) {
+			return fmt.Errorf("%w: %w: %w", transact.ErrHalt, errInterrupted, d.Failure)
+		}
+	}
+}

@@ -29,6 +29,7 @@ type settlement struct {
 
 	ack, nak, term []*delivery.Delivery
 	parked         map[*delivery.Delivery]bool // messages that now wait in Postgres, and so are acknowledged instead of redelivered
+	inChain        bool                        // the caller is runChain, which runs the message that the turn is passed to
 }
 
 // newSettlement decides the outcome of each of ds.
@@ -81,6 +82,7 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settl
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
+	s.inChain = t.Mode == transact.Alone
 	p.queueWrites(&b, s, attempts)
 	defer p.Queue.Committing()() // another batch may begin while this one commits
 	return s, t.Commit(ctx, &b)
@@ -145,7 +147,7 @@ func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
 func (p *Processor) releaseTurns(b *pgx.Batch, s *settlement) {
 	p.Successors.ShowTurns(b, s.succeeded) // this must come first, because it reads rows that the following statements delete
 	single := len(s.ack)+len(s.nak)+len(s.term) == 1
-	if single && len(s.done) == 1 && p.Open.Err() == nil && p.Successors.PassTurn(b, s.done[0]) {
+	if s.inChain && single && len(s.done) == 1 && p.Open.Err() == nil && p.Successors.PassTurn(b, s.done[0]) {
 		return
 	}
 	p.Inbox.EndTurns(b, slices.Concat(s.earlier, s.done))

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 const awaitSQL = `SELECT jetbox.await_answers($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)`
@@ -65,6 +67,14 @@ func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool
 		d.Finish(result, nil)
 		d.Declined, d.Answered = declined, true
 	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds), mustLock)
+}
+
+const beingAnsweredSQL = `SELECT jetbox.is_being_answered($1)`
+
+// IsBeingAnswered reports whether a transaction that is still open has answered d.
+func IsBeingAnswered(ctx context.Context, db database.DB, d *delivery.Delivery) (open bool, err error) {
+	err = db.QueryRow(ctx, beingAnsweredSQL, d.ID()).Scan(&open)
+	return open, err
 }
 
 const forgetAnswersSQL = `SELECT jetbox.forget_answers($1, $2)`
