@@ -1,13 +1,17 @@
 package handlers
 
 import (
+	"bytes"
 	"encoding/json"
+	"fmt"
 	"html"
 	"maps"
 	"net/http"
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf16"
+	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
 )
@@ -42,10 +46,16 @@ func redact(text string, configured []string, msg inbox.Message[[]byte]) string 
 		secrets = append(secrets, strings.Fields(v)...) // such as Bearer and a token
 	}
 	var payload any
-	if json.Unmarshal(msg.Payload, &payload) != nil {
+	decoder := json.NewDecoder(bytes.NewReader(msg.Payload))
+	if decoder.UseNumber(); !json.Valid(msg.Payload) || decoder.Decode(&payload) != nil {
 		payload = string(msg.Payload)
 	}
 	secrets = appendTexts(secrets, payload)
+	for _, s := range secrets {
+		if len(s) <= len(text) {
+			secrets = append(secrets, escaped(s)...)
+		}
+	}
 	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) }) // one may be a part of another
 	for _, s := range secrets {
 		if len(s) >= 4 { // shorter ones are in many words
@@ -54,6 +64,25 @@ func redact(text string, configured []string, msg inbox.Message[[]byte]) string 
 	}
 	return text
 }
+
+// escaped returns the forms in which common JSON encoders write s.
+func escaped(s string) []string {
+	quoted, _ := json.Marshal(s) // every string can be encoded
+	forHTML := string(quoted[1 : len(quoted)-1])
+	plain := strings.NewReplacer(`\u003c`, "<", `\u003e`, ">", `\u0026`, "&").Replace(forHTML)
+	var lower, upper []byte
+	for _, unit := range utf16.Encode([]rune(plain)) {
+		if unit < utf8.RuneSelf {
+			lower, upper = append(lower, byte(unit)), append(upper, byte(unit))
+		} else {
+			lower, upper = fmt.Appendf(lower, `\u%04x`, unit), fmt.Appendf(upper, `\u%04X`, unit)
+		}
+	}
+	return []string{forHTML, plain, string(lower), string(upper), strings.ReplaceAll(string(lower), "/", `\/`)}
+}
+
+// shortNumber is the length up to which a number is taken for an amount, and not for a card or account number.
+const shortNumber = 8
 
 var (
 	// ordinary are single words such as expired or CARD_DECLINED, which an error needs to be understood.
@@ -68,6 +97,10 @@ func appendTexts(list []string, value any) []string {
 	case string:
 		if !ordinary.MatchString(v) {
 			list = append(list, v)
+		}
+	case json.Number:
+		if len(v) > shortNumber {
+			list = append(list, string(v))
 		}
 	case []any:
 		for _, one := range v {

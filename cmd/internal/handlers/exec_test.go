@@ -77,6 +77,16 @@ func TestExec_RemovesSecretsAndPayloadValuesFromItsError(t *testing.T) {
 	}
 }
 
+func TestRedact_RemovesLongNumbersAndEscapedValues(t *testing.T) {
+	t.Parallel()
+	msg := message()
+	msg.Payload = []byte(`{"card": 4111111111111111, "total": 1999, "name": "Zoë \"Z\" <Müller>", "path": "a/b/ü"}`)
+	echo := `4111111111111111 1999 "Zo\u00eb \"Z\" <M\u00fcller>" "Zoë \"Z\" \u003cMüller\u003e" "a\/b\/\u00fc" "a/b/\u00FC"`
+	if got, want := redact(echo, nil, msg), `… 1999 "…" "…" "…" "…"`; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
 func TestExec_GivesUpAfterTheFinalCodesAloneIfThereAreAny(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
