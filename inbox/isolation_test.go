@@ -186,6 +186,25 @@ func (e *env) open(cfg *pgxpool.Config) *pgxpool.Pool {
 
 // PgBouncer has one connection, and another client is always waiting for it. That client therefore sees the session
 // immediately after each of the worker's transactions.
+func TestWorker_LeavesNoSessionInAPoolerThatHasLostItsSettings(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE FUNCTION public.bill(m jetbox.message) RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', 'a', false) $$`)
+	bouncer := testenv.StartPgBouncer(t, e.db.Config().ConnConfig, "transaction", 1)
+	pool, err := pgxpool.ParseConfig(bouncer.URL + "&default_query_exec_mode=cache_describe")
+	if err != nil {
+		t.Fatal(err)
+	}
+	application := e.open(pool.Copy())
+	before := testenv.Value[int](t, application, `SELECT pg_backend_pid()`)
+	e.publish("bill", "1")
+	e.startOn(e.open(pool), e.dial, e.config(), inbox.SQLFunction(e.subject("bill"), "public.bill"))
+	e.eventuallySettled()
+	if testenv.Value[int](t, application, `SELECT pg_backend_pid()`) == before {
+		t.Error("the application got the session that the worker has reset")
+	}
+}
+
 func TestWorker_ResetsASessionBeforePgBouncerPassesItOn(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -182,6 +182,9 @@ func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 		isolation.QueueReset(last, t.pool, conn, &reusable)
 	}
 	err := sendWithCommit(ctx, conn, last)
+	if reusable && t.changed == isolation.Session {
+		rollBack(ctx, conn)
+	}
 	if *committed && !reusable {
 		_ = conn.Close(ctx) // the connection is unusable afterwards even if this fails
 	}
