@@ -5,3 +5,7 @@ ALTER TABLE jetbox.awaited ADD COLUMN ambiguous boolean NOT NULL DEFAULT false;
 
 -- The subjects of a worker's external handlers that have a next step. jetbox.claim would finish their jobs without it.
 ALTER TABLE jetbox.worker_handlers ADD COLUMN chained text[];
+
+-- Where in the outbox the most recently answered message is: 8 times its page, plus its partition. It is a sequence, so that concurrent
+-- transactions can set it without a lock. Any value is correct, because it only says where answered_subject searches first.
+CREATE SEQUENCE jetbox.answer_hint MINVALUE 0;

@@ -121,16 +121,17 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.answer(message_id uuid, result json DEFAULT NULL, consumer text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
+	day CONSTANT date := jetbox.inbox_day(message_id); -- with a variable as its argument, inbox_covers is inlined instead of planned for each call
 	this jetbox.awaited;
 	ended boolean := false;
 BEGIN
 	IF octet_length(result::text) > 900000 THEN
 		RAISE EXCEPTION 'the result is larger than 900000 bytes: store it elsewhere and answer with a reference to it' USING ERRCODE = 'invalid_parameter_value';
 	END IF;
-	IF NOT jetbox.inbox_covers(jetbox.inbox_day(message_id)) THEN
+	IF NOT jetbox.inbox_covers(day) THEN
 		RAISE EXCEPTION 'message % is older than the inbox''s retention, so it can no longer be answered', message_id USING ERRCODE = 'JB002';
 	END IF;
-	IF jetbox.answer_first_attempt(message_id, result) THEN
+	IF jetbox.answer_first_attempt(message_id, day, result) THEN
 		RETURN false;
 	END IF;
 	LOOP
@@ -150,23 +151,44 @@ BEGIN
 	END LOOP;
 END $$;
 
+-- answered_subject returns the subject of a message in the outbox, or NULL. The outbox has no B-tree on message_id, and its BRIN
+-- index costs more than the rest of an answer. But messages are answered roughly in the order of their rows, so the function first
+-- searches the pages around the previous answer's row, and then the newest rows.
+CREATE OR REPLACE FUNCTION jetbox.answered_subject(wanted uuid) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+	hint CONSTANT bigint := coalesce(pg_sequence_last_value('jetbox.answer_hint'), 0);
+	first_row CONSTANT tid := format('(%s,0)', greatest(0, (hint >> 3) - 3));
+	last_row CONSTANT tid := format('(%s,0)', (hint >> 3) + 5);
+	hit record;
+	place bigint;
+BEGIN
+	SELECT o.id, o.ctid, o.subject INTO hit FROM jetbox.outbox o
+	WHERE ((o.id >> 24) & 7) = (hint & 7) AND o.ctid > first_row AND o.ctid < last_row AND uuid_cmp(o.message_id, wanted) = 0 LIMIT 1; -- = would use the BRIN index
+	IF NOT FOUND THEN
+		SELECT o.id, o.ctid, o.subject INTO hit FROM (
+			SELECT o.id, o.ctid, o.message_id, o.subject FROM jetbox.outbox o WHERE ((o.id >> 24) & 7) = (hint & 7) ORDER BY o.xid DESC LIMIT 100) o
+		WHERE o.message_id = wanted LIMIT 1;
+	END IF;
+	IF NOT FOUND THEN
+		SELECT o.id, o.ctid, o.subject INTO hit FROM jetbox.outbox o WHERE o.message_id = wanted LIMIT 1;
+	END IF;
+	place := (((hit.ctid::text::point)[0])::bigint << 3) | ((hit.id >> 24) & 7);
+	IF place <> hint THEN
+		place := setval('jetbox.answer_hint', place);
+	END IF;
+	RETURN hit.subject;
+END $$;
+
 -- answer_first_attempt is the fast path of answer_early for the usual case: a message of a work queue about which nothing
 -- has been recorded yet. It returns false in all other cases.
---
--- The outbox has no B-tree on message_id. Without a backlog the message is among its newest rows, and otherwise the BRIN
--- index covers it.
-CREATE OR REPLACE FUNCTION jetbox.answer_first_attempt(id uuid, result json) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION jetbox.answer_first_attempt(id uuid, day date, result json) RETURNS boolean LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 DECLARE
-	day CONSTANT date := jetbox.inbox_day(id);
 	subject text;
 BEGIN
 	SELECT w.subject INTO subject FROM jetbox.waiting w WHERE w.message_id = id;
 	IF NOT FOUND THEN
-		SELECT o.subject INTO subject FROM (SELECT o.message_id, o.subject FROM jetbox.outbox o ORDER BY o.xid DESC LIMIT 100) o WHERE o.message_id = id LIMIT 1;
-	END IF;
-	IF NOT FOUND THEN
-		SELECT o.subject INTO subject FROM jetbox.outbox o WHERE o.message_id = id LIMIT 1;
+		subject := jetbox.answered_subject(id);
 	END IF;
 	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result)
 	SELECT id, '', '', 0, now() + interval '7 days', true, result
@@ -358,7 +380,7 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.answered(uuid[]), jetbox.answer_first_attempt(uuid, json), jetbox.check_snapshot(uuid, text[]),
+REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.answered(uuid[]), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
 	jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[]), jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;

@@ -136,7 +136,7 @@ BEGIN
 			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
 			UNION ALL SELECT d.message_id FROM jetbox.dead_letter d WHERE d.message_id = ANY (ids)) AS ended,
 		EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids)) AS attempts,
-		EXISTS (SELECT FROM jetbox.awaited) AS answers,
+		EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = ANY (ids)) AS answers,
 		EXISTS (SELECT FROM jetbox.kept_cursor) AS cursors,
 		EXISTS (SELECT FROM jetbox.consumer c WHERE c.name <> consumer_name) AS other_consumers
 	INTO exist;
