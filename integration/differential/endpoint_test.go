@@ -1,6 +1,7 @@
 package differential
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -134,6 +135,10 @@ func (e *endpoint) perform(r *http.Request, b behavior, c *call) outcome {
 		return failed
 	case b == declines:
 		return declined
+	case b == answers && c.attempt == 1 && strings.HasSuffix(c.name, "/001"):
+		// The answer arrives while the job is waiting for its retry. It is refused if the job has ended in the meantime.
+		time.AfterFunc(time.Second, func() { _, _ = e.db.Exec(context.WithoutCancel(r.Context()), answerSQL, c.id) })
+		return postponed
 	case b == answers || b == claims:
 		// An error means that jetbox has refused the statement, or that the job has ended. The table app.answer records the committed
 		// answers.

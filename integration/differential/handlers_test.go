@@ -38,7 +38,7 @@ const (
 	declines      behavior = "declines"
 	enqueuesPages behavior = "enqueues-pages" // SQL only
 	savesCursor   behavior = "saves-cursor"   // commands only; also fails twice
-	answers       behavior = "answers"        // not SQL; commits an answer, and then reports a failure
+	answers       behavior = "answers"        // not SQL; reports a failure, and commits an answer before or just after that
 	claims        behavior = "claims"         // not SQL; calls jetbox.claim
 )
 

@@ -28,35 +28,21 @@ var (
 // modelSeeds run by default. They were chosen because they are short, and together use nearly every instruction and feature.
 var modelSeeds = []uint64{1030, 1045, 1074, 1081, 1084, 1108, 1109, 1156}
 
-// knownViolations lists the faults of jetbox that the default seeds are known to show. The test fails on any other violation,
-// and also when a listed one no longer occurs.
-var knownViolations = map[uint64][]string{}
-
 func TestModel_HistoriesObeyTheRules(t *testing.T) {
 	testenv.Slow(t)
 	binary := binaryUnderTest(t)
 	if *replayFlag != "" {
-		judge(t, binary, parseScript(*replayFlag), nil)
+		judge(t, binary, parseScript(*replayFlag))
 		return
 	}
 	concurrently(requestedSeeds(modelSeeds), func(seed uint64) {
-		var known []string
-		if *binaryFlag == "" {
-			known = knownViolations[seed]
-		}
-		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { judge(t, binary, generate(seed), known) })
+		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { judge(t, binary, generate(seed)) })
 	})
 }
 
-// judge runs a script, and fails the test unless it shows exactly the known violations.
-func judge(t *testing.T, binary string, s script, known []string) {
+// judge runs a script, and fails the test if it shows a violation.
+func judge(t *testing.T, binary string, s script) {
 	found, dir := play(t, binary, s)
-	for _, kind := range known {
-		if !shows(found, kind) {
-			t.Errorf("%q no longer occurs: remove it from knownViolations", kind)
-		}
-	}
-	found = where(found, func(v violation) bool { return !slices.Contains(known, v.kind) })
 	if len(found) == 0 {
 		removeLogs(t, dir)
 		return
