@@ -176,6 +176,8 @@ func TestPgBouncer_InTransactionModeIsRefusedByWhatNeedsASession(t *testing.T) {
 	wantRefused(v, "relay")
 	wantRefused(v, "migrate", "down", "--to", "0", "--yes")
 	delete(v, "NATS_URL")
+	wantRefused(v, "demo")
+	wantRefused(v, "bench", "insert")
 	wantRefused(v, "up")
 	db := p.pool(t)
 	if err := embedded.Run(t.Context(), db, embedded.Config{Dir: t.TempDir()}, inbox.SQLFunction("jobs.a", "public.bill")); !errors.Is(err, database.ErrPooler) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -176,6 +177,9 @@ func Explain(err error) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if _, done := errors.AsType[*explained](err); !ok || done {
 		return err
+	}
+	if e.Code == "08P01" && strings.Contains(e.Message, "statement pooling") { // PgBouncer uses this code for all of its errors
+		return &explained{err, "jetbox needs transactions: use a URL that points directly to Postgres, or to a pooler in session or transaction mode"}
 	}
 	for _, a := range advices {
 		if e.Code == a.code && (len(a.routines) == 0 || slices.Contains(a.routines, e.Routine)) {

@@ -75,6 +75,9 @@ func createOn(ctx context.Context, server *pgxpool.Config, name string) (*Databa
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres: %w", err)
 	}
+	if err := database.RequireSession(ctx, admin); err != nil { // create takes a session-level lock
+		return nil, errors.Join(err, admin.Close(ctx))
+	}
 	d := &Database{Config: cfg, name: name, admin: admin}
 	d.Server = "PostgreSQL " + admin.PgConn().ParameterStatus("server_version") + " on " + cfg.ConnConfig.Host
 	d.Config.ConnConfig.Database = name
