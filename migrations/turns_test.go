@@ -412,6 +412,23 @@ func TestTurns_AreGivenWhileACancelledMessageIsAtWork(t *testing.T) {
 	must(t, db, `DO $$ BEGIN SET LOCAL lock_timeout = '100ms'; PERFORM jetbox.end_known_turns(); END $$`)
 }
 
+func TestTurns_StayWithACancelledMessageUntilItsHandlerHasStopped(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `SELECT jetbox.maintain_inbox('14 days', '14 days')`)
+	id := wait(t, db, "", "", "due_at", "now()", "turn_at", "now()")
+	must(t, db, `INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as, cancelled, processed_at)
+		SELECT $1::uuid, 'w', jetbox.inbox_day($1::uuid), 'jobs.a', 'cancelled', true, now() - interval '1 minute'`, id)
+	must(t, db, `INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at) VALUES ($1, 'w', 'jobs.a', 'a', 1, now() + interval '1 hour')`, id)
+	for _, running := range []bool{true, false} {
+		must(t, db, `SELECT jetbox.end_known_turns()`)
+		if kept := ask[bool](t, db, `SELECT EXISTS (SELECT FROM jetbox.waiting)`); kept != running {
+			t.Errorf("the handler is running: %t; the turn is kept: %t", running, kept)
+		}
+		must(t, db, `DELETE FROM jetbox.running`)
+	}
+}
+
 func TestTurns_HoldForEachConsumerOfAMessage(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -3,10 +3,16 @@
 -- end_known_turns removes messages that still have a turn although they have ended. A worker normally does this when it
 -- receives such a message, but the stream may have lost it, and finished messages are not republished. The function
 -- checks the oldest turns, and skips rows that a worker has locked.
+--
+-- A cancelled message keeps its turn while its handler is still stopping. A worker lists a call only after a second, so a
+-- recent cancellation is skipped too.
 CREATE OR REPLACE FUNCTION jetbox.end_known_turns() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
-	ended CONSTANT uuid[] := ARRAY (SELECT jetbox.ended(ARRAY (SELECT o.message_id FROM jetbox.live_waiting o WHERE o.turn_at IS NOT NULL ORDER BY o.turn_at LIMIT 2000)));
+	ended CONSTANT uuid[] := ARRAY (
+		SELECT e.id FROM jetbox.ends(ARRAY (SELECT o.message_id FROM jetbox.live_waiting o WHERE o.turn_at IS NOT NULL ORDER BY o.turn_at LIMIT 2000)) e
+		WHERE e.ended_as <> 'forgotten' AND NOT (e.ended_as = 'cancelled' AND (e.ended_at BETWEEN now() - interval '2 seconds' AND clock_timestamp()
+			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = e.id AND r.expires_at > now()))));
 BEGIN
 	PERFORM jetbox.end_turns(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ended) FOR UPDATE SKIP LOCKED)) WHERE ended <> '{}';
 	-- A turn that a worker passed on is freed when its carrier is redelivered. If the stream has been lost since, that will not happen.
