@@ -22,7 +22,7 @@ import (
 
 const paidSQL = `SELECT jetbox.answer($1, '"paid"')`
 
-// startShop runs a relay, and a worker with one attempt at each payment, whose handler does not wait for an answer. The handlers
+// startShop runs a relay, and a worker that attempts each payment once. Its handler does not wait for an answer. The handlers
 // of the next steps return their payloads.
 func startShop(t *testing.T, ordered bool, pay func(l *lab, ctx context.Context, id uuid.UUID) (any, error)) (*lab, uuid.UUID) {
 	t.Helper()

@@ -6,6 +6,7 @@ ALTER TABLE jetbox.awaited ADD COLUMN ambiguous boolean NOT NULL DEFAULT false;
 -- The subjects of a worker's external handlers that have a next step. jetbox.claim would finish their jobs without it.
 ALTER TABLE jetbox.worker_handlers ADD COLUMN chained text[];
 
--- Where in the outbox the most recently answered message is: 8 times its page, plus its partition. It is a sequence, so that concurrent
--- transactions can set it without a lock. Any value is correct, because it only says where answered_subject searches first.
+-- The location of the most recently answered message in the outbox: 8 times its page number, plus its partition number. It is a
+-- sequence, so that concurrent transactions can set it without a lock. Any value is correct, because it is only a hint for where
+-- answered_subject should search first.
 CREATE SEQUENCE jetbox.answer_hint MINVALUE 0;

@@ -1,9 +1,9 @@
 -- +goose Up
--- The indexes in which messages queue begin with an era, so that scans can skip dead rows that VACUUM may not remove yet.
+-- The indexes that order waiting messages begin with an era, so that scans can skip dead rows that VACUUM cannot remove yet.
 -- See functions/eras.sql.
 CREATE TABLE jetbox.waiting_era (
 	era        bigint PRIMARY KEY, -- the table has one row
-	size_start bigint NOT NULL     -- the bytes of jetbox.waiting and jetbox.waiting_line when the era began
+	size_start bigint NOT NULL     -- the size in bytes of jetbox.waiting and jetbox.waiting_line when the era began
 );
 INSERT INTO jetbox.waiting_era VALUES (0, 0);
 

@@ -1,4 +1,4 @@
--- The application's own tables, and its role. No constraint prevents a second payment or shipment: jetbox.answer does.
+-- The application's own tables, and its role. jetbox.answer prevents a second payment or shipment, so no constraint is needed.
 CREATE SCHEMA shop;
 CREATE TABLE shop.orders (id bigserial PRIMARY KEY, customer text NOT NULL);
 CREATE TABLE shop.payment (id bigserial PRIMARY KEY, order_id bigint NOT NULL);

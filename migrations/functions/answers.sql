@@ -6,7 +6,7 @@
 
 -- lock_answers waits for the open transactions that have answered one of ids, and makes later answers wait for the
 -- caller's transaction. Every early answer inserts a row without a consumer, and so conflicts with the rows that are
--- inserted and deleted here. Advisory locks would not do, because a cancellation may need millions of them.
+-- inserted and deleted here. Advisory locks are not suitable, because a cancellation may need millions of them.
 CREATE OR REPLACE FUNCTION jetbox.lock_answers(ids uuid[]) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
 	locks tid[];
@@ -163,7 +163,7 @@ DECLARE
 	place bigint;
 BEGIN
 	SELECT o.id, o.ctid, o.subject INTO hit FROM jetbox.outbox o
-	WHERE ((o.id >> 24) & 7) = (hint & 7) AND o.ctid > first_row AND o.ctid < last_row AND uuid_cmp(o.message_id, wanted) = 0 LIMIT 1; -- = would use the BRIN index
+	WHERE ((o.id >> 24) & 7) = (hint & 7) AND o.ctid > first_row AND o.ctid < last_row AND uuid_cmp(o.message_id, wanted) = 0 LIMIT 1; -- the operator = would use the BRIN index
 	IF NOT FOUND THEN
 		SELECT o.id, o.ctid, o.subject INTO hit FROM (
 			SELECT o.id, o.ctid, o.message_id, o.subject FROM jetbox.outbox o WHERE ((o.id >> 24) & 7) = (hint & 7) ORDER BY o.xid DESC LIMIT 100) o

@@ -30,8 +30,9 @@ BEGIN
 	RETURN (SELECT e.era FROM jetbox.waiting_era e ORDER BY e.era DESC LIMIT 1);
 END $$;
 
--- begin_era moves all live rows to a new era if the tables, which now take size bytes, have grown by much more than those rows need. That
--- condition keeps the cost at a fraction of the work that left the dead rows. It is an ordinary UPDATE, so older snapshots are unaffected.
+-- begin_era moves all live rows to a new era if the tables have grown by much more than those rows need. The argument "size" is their
+-- current size in bytes. That condition keeps the cost at a fraction of the work that left the dead rows. It is an ordinary UPDATE, so
+-- older snapshots are unaffected.
 CREATE OR REPLACE FUNCTION jetbox.begin_era(size bigint) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET lock_timeout = '250ms' AS $$
 DECLARE
 	growth CONSTANT bigint := size - (SELECT e.size_start FROM jetbox.waiting_era e);
@@ -50,7 +51,8 @@ BEGIN
 	UPDATE jetbox.waiting_line SET era = past + 1 WHERE era = past;
 END $$;
 
--- has_few_waiting reports whether the waiting messages take at most the given bytes, and are few enough to be rewritten under a lock.
+-- has_few_waiting reports whether the waiting messages occupy at most the given number of bytes, and are few enough to be rewritten
+-- under a lock.
 CREATE OR REPLACE FUNCTION jetbox.has_few_waiting(bytes bigint) RETURNS boolean LANGUAGE sql AS $$
 	SELECT count(*) <= 50000 AND coalesce(sum(pg_column_size(w)), 0) <= least(bytes, 15000000) FROM (SELECT w FROM jetbox.live_waiting w LIMIT 50001) w
 $$;

@@ -48,7 +48,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 	RETURNING p.*
 $$;
 
--- With subjects, a regular expression, take_postponed first adopts the matching messages that other consumers of the same work
+-- If the regular expression "subjects" is given, take_postponed first adopts the matching messages that other consumers of the same work
 -- queue have postponed. Their handler may have moved to this consumer since.
 CREATE OR REPLACE FUNCTION jetbox.take_postponed(consumer text, most int, subjects text) RETURNS SETOF jetbox.postponed
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$

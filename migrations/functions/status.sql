@@ -1,9 +1,9 @@
--- The states that states.sql defines, in the forms that people and programs ask for.
+-- Functions and views that report the job states defined in states.sql.
 
--- job_status describes each of ids. state is defined by jetbox.states, or is unknown. status is the same in the
+-- job_status describes each of ids. The column "state" comes from jetbox.states, or is 'unknown'. The column "status" uses the
 -- vocabulary of message_status, which has queued or sent instead of waiting, running, retrying and published.
 --
--- A job that has got a new ID is reported under that ID. A merged job names the job that replaces it in its result, as
+-- A job that has received a new ID is reported under that ID. A merged job names the job that replaces it in its result, as
 -- merged_into. from_id is passed to jetbox.current_copy.
 CREATE OR REPLACE FUNCTION jetbox.job_status(ids uuid[], from_id bigint DEFAULT 0)
 RETURNS TABLE (id uuid, state text, status text, subject text, consumer text, result json, declined boolean, reason text, errors jsonb,
@@ -44,8 +44,8 @@ BEGIN
 	SELECT m.id, 'unknown', 'unknown', NULL, NULL, NULL, false, NULL, NULL, NULL, NULL, NULL, NULL, NULL FROM missing m WHERE m.runs_as IS NULL;
 END $$;
 
--- message_status is job_status for one job, without the columns that it was released without. Daemons of earlier
--- releases reject any other column.
+-- message_status is like job_status for a single job, but has fewer columns. Do not add columns, because daemons of earlier releases
+-- would reject them.
 CREATE OR REPLACE FUNCTION jetbox.message_status(wanted uuid)
 RETURNS TABLE (id uuid, status text, subject text, consumer text, result json, reason text, errors jsonb,
 	attempts int, run_at timestamptz, changed_at timestamptz, waits_for text)
@@ -122,8 +122,8 @@ BEGIN
 	SELECT concat_ws(' ', s.last_value, s.is_called, (SELECT sum(p.seq) FROM jetbox.relay_position p)) INTO mark FROM jetbox.outbox_id_seq s;
 END $$;
 
--- count_unpublished counts the rows of the outbox that the relay has yet to publish, up to most. It uses the index on
--- xid to read only the transactions that the relay's positions do not cover.
+-- count_unpublished counts the rows of the outbox that the relay has yet to publish, up to the limit in the argument "most". It uses
+-- the index on xid to read only the transactions that the relay's positions do not cover.
 CREATE OR REPLACE FUNCTION jetbox.count_unpublished(most int) RETURNS bigint LANGUAGE sql STABLE AS $$
 	WITH position AS (
 		SELECT p.takes, coalesce(p.prev_snap, p.snap, '1:1:') AS since, p.snap, p.prev_snap, p.pos_id FROM jetbox.relay_position p

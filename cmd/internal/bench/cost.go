@@ -68,7 +68,7 @@ func (l *lab) spent(ctx context.Context, up *process.Process) (spent, error) {
 }
 
 // costRound returns what a job costs at r.Rate. It begins with some jobs that are not measured, so that the relay can adapt to the
-// rate, and so that the jobs in flight at the start make up for those in flight at the end.
+// rate, and so that the jobs in flight at the start compensate for the jobs in flight at the end.
 func (l *lab) costRound(ctx context.Context, up *process.Process, r *CostResult) (spent, error) {
 	n := max(int(l.Duration.Seconds()*float64(r.Rate)), 1)
 	warmUp := n/10 + 1

@@ -28,7 +28,8 @@ type WorkerResult struct {
 	HandleRate float64   `json:"handle_rate,omitempty"` // the baseline of an external call
 	TableRate  float64   `json:"table_rate,omitempty"`  // the baseline for an endpoint that calls jetbox.answer
 
-	// For an endpoint that commits its own effect: the CPU time of Postgres from INSERT to inbox, and its ratio to that with a table of IDs.
+	// These fields apply to an endpoint that commits its own effect. They hold the CPU time that Postgres uses from the INSERT to the
+	// inbox, and its ratio to the time for an endpoint that keeps a table of IDs.
 	PostgresCPU      float64 `json:"postgres_cpu_ms_per_job,omitempty"`
 	PostgresCPURatio float64 `json:"postgres_cpu_ratio,omitempty"`
 

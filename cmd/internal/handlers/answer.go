@@ -81,7 +81,7 @@ func escaped(s string) []string {
 	return []string{forHTML, plain, string(lower), string(upper), strings.ReplaceAll(string(lower), "/", `\/`)}
 }
 
-// shortNumber is the length up to which a number is taken for an amount, and not for a card or account number.
+// shortNumber is the maximum length of a number that is treated as an amount rather than as a card or account number.
 const shortNumber = 8
 
 var (

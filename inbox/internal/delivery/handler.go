@@ -81,7 +81,7 @@ func (h *Handler) Blocks(ds ...*Delivery) error {
 	return h.Judge.Blocks(c, func() []string { return Column(ds, func(d *Delivery) string { return d.LastError }) })
 }
 
-// KeyOf returns the key that all of ds have, or "" if their keys differ.
+// KeyOf returns the key that all deliveries in ds share, or "" if their keys differ.
 func KeyOf(ds []*Delivery) string {
 	if slices.ContainsFunc(ds, func(d *Delivery) bool { return d.Env.Key != ds[0].Env.Key }) {
 		return ""

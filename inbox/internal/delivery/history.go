@@ -15,7 +15,7 @@ type History struct {
 	FailingFor  time.Duration // the time since the message first failed or was deferred
 	FailureSpan time.Duration // the time from the first failure or deferral to the latest failed attempt
 	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
-	RetriedAt   time.Time     // when an immediate retry was requested, or zero if none was since the last failure or deferral
+	RetriedAt   time.Time     // when an immediate retry was requested, or zero if none has been requested since the last failure or deferral
 
 	Answered      bool // a successful external answer arrived before the handler finished
 	Shared        bool // another consumer of the work queue may be running the message
@@ -40,7 +40,7 @@ const (
 	DeadLetter              // the message is a dead letter
 	Parked                  // the message is waiting in Postgres for its turn, its retry or its answer
 	NotNow                  // the message is running on another worker, or only another worker has a handler for it, or its retry is not due yet
-	OnHold                  // the message's subject is paused, has no handler yet, or has got another rule
+	OnHold                  // the message's subject is paused, has no handler yet, or its rule has changed
 )
 
 // Special values in jetbox.failed_attempt.

@@ -79,7 +79,7 @@ func IsBeingAnswered(ctx context.Context, db database.DB, d *delivery.Delivery) 
 
 const forgetAnswersSQL = `SELECT jetbox.forget_answers($1, $2)`
 
-// ForgetAnswers removes the early answers of ds, which must be finished messages.
+// ForgetAnswers removes the early answers of ds. All of these messages must have finished.
 func (s Store) ForgetAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Answered }); len(ds) > 0 {
 		b.Queue(forgetAnswersSQL, s.Consumer, delivery.IDs(ds))

@@ -125,8 +125,8 @@ func (s Store) EndPostponed(b *pgx.Batch, ds []*delivery.Delivery) {
 
 const wakeSQL = `SELECT jetbox.wake($1, $2, $3, $4)`
 
-// Wake makes a limited number of a subject's messages due immediately. It affects only deferred messages, which keys
-// selects as for verdict.Waker, and returns how many it found.
+// Wake makes a limited number of a subject's messages due immediately. It affects only deferred messages, and returns how many it
+// found. verdict.Waker explains the argument keys.
 func (s Store) Wake(ctx context.Context, db database.DB, subject string, most int, keys []string) (found int, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, wakeSQL, s.Consumer, streams.Pattern([]string{subject}), most, keys).Scan(&found)

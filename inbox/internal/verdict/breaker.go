@@ -34,7 +34,7 @@ type breaker struct {
 	why       error
 	trippedAt time.Time
 	closesAt  time.Time     // calls are blocked until this time
-	pause     time.Duration // for how long the last trip blocked calls
+	pause     time.Duration // how long the last trip blocked calls
 	next      time.Time     // the time at which the most recently deferred message will be redelivered
 	window    time.Duration // how long the breaker was last closed (counted up to the length of pause), plus the pause that followed
 	rate      int64         // the redeliveries per window: starts at the successes per window before the trip, and grows by one for each deferred message
@@ -85,7 +85,7 @@ func (b *breaker) trip(err error) {
 	}
 	b.probes = max(firstProbes>>b.trips, 10)
 	b.trips++
-	// A missing database object may affect only some messages, and such a message must not be the only one that runs.
+	// A missing database object may affect only some messages, so a single probe must not block all other messages.
 	b.probing.Store(successes == 0 && !e.closed)
 	b.trippedAt, b.probedAt, b.retried = time.Now(), time.Time{}, false
 	if closedFor > longestPause {
@@ -111,7 +111,7 @@ func (b *breaker) trip(err error) {
 	b.log.Log(context.Background(), level, what, slog.Duration("pause", b.pause), slog.Any("error", err))
 }
 
-// nextPause returns for how long the refusal e blocks calls.
+// nextPause returns how long calls are blocked after the refusal e.
 func (b *breaker) nextPause(e *BusyError, successes int64) time.Duration {
 	backoff := min(max(2*b.pause, FirstPause), longestPause)
 	switch {
@@ -152,7 +152,8 @@ func (b *breaker) admit(c Candidate) *BusyError {
 	return nil
 }
 
-// vacate lets another message be the probe, because another breaker has deferred this one or was tripped by it.
+// vacate allows another message to become the probe. It is called when another breaker has deferred the current probe, or was tripped
+// by it.
 func (b *breaker) vacate() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -216,7 +217,7 @@ func (b *breaker) wait(refused bool) time.Duration {
 		behind = MaxRetryDelay/2 + rand.N(MaxRetryDelay/2)
 	}
 	if refused && b.trips > 1 && b.probing.Load() {
-		// Let another message be the next probe, or one that is always refused would block all others.
+		// Let another message be the next probe. Otherwise a message that is always refused would block all other messages.
 		behind += min(b.pause, FirstPause)
 	}
 	return pause + behind

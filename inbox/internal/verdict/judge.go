@@ -58,7 +58,8 @@ func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 	return err
 }
 
-// vacate ends the probes that a refused call may have been, in the breakers that it has not tripped.
+// vacate clears the probe of each shared breaker after a call has been refused. That call may have been the probe of a breaker that it
+// did not trip.
 func (j *Judge) vacate() {
 	for _, b := range j.shared() {
 		b.vacate()
@@ -136,10 +137,10 @@ func (j *Judge) Done(key string) {
 }
 
 // Waker makes a limited number of deferred messages due, and returns how many it found. If keys is nil, it selects the
-// messages that were deferred for a long time. Otherwise it selects those whose BusyError had one of these keys.
+// messages that were deferred for a long time. Otherwise it selects the messages whose BusyError had one of these keys.
 type Waker func(most int, keys []string) (found int, err error)
 
-// Wake resumes deferred messages once the handler has recovered, or if none is left to probe it. To avoid flooding the
+// Wake resumes deferred messages once the handler has recovered, or if no message is left to serve as a probe. To avoid flooding the
 // handler, the first call of Wake resumes only a small number of messages. Each further call doubles that number, until
 // wake finds fewer messages than requested. Wake must not be called concurrently.
 func (j *Judge) Wake(wake Waker) error {
@@ -147,7 +148,7 @@ func (j *Judge) Wake(wake Waker) error {
 	return errors.Join(j.wakeRecovered(wake), j.wakeSleepers(wake))
 }
 
-// wakeRecovered resumes the messages that are waiting for the end of a pause, which a successful retry has made needless.
+// wakeRecovered resumes the messages that are still waiting for the end of a pause, although a requested retry has succeeded.
 func (j *Judge) wakeRecovered(wake Waker) error {
 	var keys []string
 	for key := range j.recovered.Range {
@@ -201,7 +202,7 @@ func (j *Judge) IsBlocked(key string) bool {
 // Candidate describes a call that is about to start.
 type Candidate struct {
 	ID        uuid.UUID // identifies the call if it becomes a probe
-	Key       string    // as for Interpret
+	Key       string    // the message's key; see Interpret
 	RetriedAt time.Time // when an immediate retry was requested, or zero
 }
 

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// A service often refuses only one customer, who has exceeded a quota. A busy answer for a message with a key therefore trips a
+// A service often refuses only one customer, who has exceeded a quota. A busy response for a message with a key therefore trips a
 // circuit breaker for that key alone. If several keys are refused in a row, the service may be down, or those keys may all be over
 // their quotas. Two shared breakers then limit the calls: one for the keys that have been refused, and one with a short pause for
 // all other messages, so that a healthy key is not delayed for long.
@@ -43,7 +43,8 @@ func (k *keyBreakers) of(key string) (own, shared *breaker) {
 	return own, &k.others
 }
 
-// refuse trips the breakers for a refusal of key, and returns the key's own breaker. It returns nil if too many keys have one.
+// refuse trips the breakers for a refusal of key, and returns the key's own breaker. It returns nil if too many keys already have a
+// breaker.
 func (k *keyBreakers) refuse(key string, err error) *breaker {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -20,7 +20,7 @@ func admitted(j *Judge, key string, n int, retriedAt time.Time) (calls int) {
 	return calls
 }
 
-// refuse records a busy answer for key, and returns the delay of the refused message.
+// refuse records a busy response for key, and returns the delay of the refused message.
 func refuse(j *Judge, key string, after time.Duration) time.Duration {
 	return j.RetryDelay(1, j.Interpret(Busy(after, nil), false, key))
 }

@@ -19,7 +19,7 @@ type Failing struct {
 	Subjects []string
 	Error    string    // the error's first line without variable numbers, or the name of the service
 	Newest   string    // the most recent error, verbatim
-	Response string    // what the endpoint said in the most recent attempt
+	Response string    // the endpoint's response in the most recent attempt
 	Since    time.Time // the time of the first recorded failure
 	Last     time.Time
 	Messages int64
@@ -72,7 +72,7 @@ SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.co
 	g.last, g.messages, g.until, g.waits, g.keys, g.only_keys, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
 FROM (SELECT * FROM grouped ORDER BY messages DESC LIMIT 3) g`
 
-// CallError is an SQL expression for the error column without the note that the message was deferred without a call.
+// CallError is an SQL expression that returns the error column with the prefix deadletter.NotCalled removed.
 const CallError = `regexp_replace(error, '^` + deadletter.NotCalled + `', '')`
 
 // PlainError is an SQL expression that normalizes the error column by replacing the numbers, timestamps and IDs that vary between

@@ -143,7 +143,7 @@ const (
 )
 
 // Run takes the lock while the readers are idle, and has them poll when a writer notifies. If they are never idle, it
-// tries for the lock all the same when the rate has dropped, and now and then because Postgres ends a silent session.
+// still tries to take the lock when the rate has dropped, and also periodically, because Postgres closes an idle session.
 func (d *Doorbell) Run(ctx context.Context) error {
 	err := database.Exec(ctx, d.conn, "listen", listenSQL)
 	for last := time.Now(); err == nil && wait.Sleep(ctx, max(d.awakeFor(), 0)); {
