@@ -2,6 +2,7 @@ package inbox_test
 
 import (
 	"context"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -43,6 +44,26 @@ func TestWorker_DropsTheCopyOfAMessageThatIsWaitingInPostgresForItsNextAttempt(t
 	e.eventuallySettled()
 	e.wantEffects(0)
 	e.wantCount(1, "waiting messages", `SELECT count(*) FROM jetbox.waiting`)
+}
+
+func TestWorker_DropsARedeliveredCopyOfAnEarlierTurn(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	id, giver := uuid.Must(uuid.NewV7()), uuid.NewString()
+	e.exec(`INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, due_at, turn_at) VALUES (1, $1, '', '', $2, now(), now())`, id, e.subject("n"))
+	e.exec(`INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at) VALUES ($1, 'w', $2, 'other', 1, now() + interval '1 hour')`, id, e.subject("n"))
+	publishTurn := func() {
+		row := query[int64](e, `INSERT INTO jetbox.outbox (message_id, subject, payload, resend, turn) VALUES ($1, $2, '1', true, $3) RETURNING id`, id, e.subject("n"), giver)
+		e.publish("n", "1", withID(id), func(m *wire.Envelope) { m.Turn, m.Resend = giver, "."+strconv.FormatInt(row, 10) })
+	}
+	publishTurn()
+	e.startReady(e.db, e.config(), e.effect("n"))
+	testenv.Eventually(t, "a redelivery", func() bool { return e.consumerInfo().NumRedelivered > 0 })
+	publishTurn()
+	testenv.Eventually(t, "the earlier copy to be dropped", func() bool { return e.stored() == 1 })
+	e.exec(`DELETE FROM jetbox.running`)
+	e.eventuallySettled()
+	e.wantEffects(1)
 }
 
 func TestWorker_AddsNoDeadLetterForAMessageThatTheRelayFoundTooOld(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"strconv"
 	"strings"
 	"time"
 
@@ -61,6 +62,15 @@ func Encode(e Envelope) nats.Header {
 		h[ContentTypeHeader] = []string{e.ContentType}
 	}
 	return h
+}
+
+// OutboxRow returns the ID of the outbox row that a copy of a message was published from. It returns 0 if the headers do not
+// say, which is the case for the message's first row.
+func OutboxRow(h nats.Header) int64 {
+	_, resend, _ := strings.Cut(h.Get(BrokerIDHeader), "#r")
+	_, row, _ := strings.Cut(resend, ".")
+	id, _ := strconv.ParseInt(row, 10, 64) // 0 if there is no number
+	return id
 }
 
 // foreign is the namespace of IDs that are not UUIDs.

@@ -41,6 +41,15 @@ BEGIN
 	FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, f.consumer) AND f.retry_at > clock_timestamp();
 END $$;
 
+-- earlier_turns returns the messages among ids that have a turn in a later row of the outbox than the one given in outbox_ids.
+CREATE OR REPLACE FUNCTION jetbox.earlier_turns(ids uuid[], outbox_ids bigint[]) RETURNS SETOF uuid
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	RETURN QUERY SELECT k.id FROM unnest(ids, outbox_ids) AS k (id, outbox_id)
+	WHERE EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = k.id OFFSET 0) -- otherwise the turn may be that of another database
+		AND EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id = k.id AND o.id > k.outbox_id AND o.turn IS NOT NULL OFFSET 0);
+END $$;
+
 -- is_being_answered reports whether an open transaction has answered a message. A worker checks this after a failed call.
 CREATE OR REPLACE FUNCTION jetbox.is_being_answered(id uuid) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '1ms' SET jit = off AS $$
@@ -52,5 +61,5 @@ EXCEPTION
 	WHEN lock_not_available THEN RETURN true;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.is_being_answered(uuid) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.is_being_answered(uuid), jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;
+REVOKE EXECUTE ON FUNCTION jetbox.earlier_turns(uuid[], bigint[]), jetbox.is_being_answered(uuid) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.earlier_turns(uuid[], bigint[]), jetbox.is_being_answered(uuid), jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;

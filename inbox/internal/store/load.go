@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // Load queues the queries for the History of each delivery: its inbox state, whether it has to wait, whether it still has its turn,
@@ -18,6 +19,7 @@ func (s Store) Load(b *pgx.Batch, ds []*delivery.Delivery) { s.LoadFor(b, ds, ni
 func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.Delivery) {
 	l := s.newLoad(ds)
 	l.takeTurns(b)
+	l.dropEarlierTurns(b)
 	l.findHandlers(b)
 	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
 }
@@ -70,6 +72,20 @@ func (l *load) takeTurns(b *pgx.Batch) {
 	turns := delivery.Column(ds, func(d *delivery.Delivery) string { return d.Env.Turn })
 	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns)
 	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
+}
+
+const earlierTurnsSQL = `SELECT * FROM jetbox.earlier_turns($1, $2)`
+
+// dropEarlierTurns finds the copies of messages that have got another turn since, and so have a newer copy. After a failover, a
+// copy is redelivered for as long as another worker is running its message. It must not then start the next attempt too.
+func (l *load) dropEarlierTurns(b *pgx.Batch) {
+	row := func(d *delivery.Delivery) int64 { return wire.OutboxRow(d.Msg.Headers()) }
+	ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool {
+		return d.HasTurn() && d.Redelivered() && d.Head == nil && !d.Finished && !d.Noted && row(d) > 0
+	})
+	if len(ds) > 0 {
+		Ask(b, ds, func(d *delivery.Delivery) { l.waits[d] = delivery.Parked }, nil, earlierTurnsSQL, delivery.IDs(ds), delivery.Column(ds, row))
+	}
 }
 
 const loadSQL = `
