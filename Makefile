@@ -24,7 +24,7 @@ CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
 SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')
 
-test: ## run the quick tests against real servers (about four minutes on two cores)
+test: ## run the quick tests against real servers (about three minutes on two cores)
 	@$(GOTEST) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- -short -count=1 -timeout 15m -p 3 -parallel 4
 
 .PHONY: test-slow

@@ -9,4 +9,4 @@ ALTER TABLE jetbox.worker_handlers ADD COLUMN chained text[];
 -- The location of the most recently answered message in the outbox: 8 times its page number, plus its partition number. It is a
 -- sequence, so that concurrent transactions can set it without a lock. Any value is correct, because it is only a hint for where
 -- answered_subject should search first.
-CREATE SEQUENCE jetbox.answer_hint MINVALUE 0;
+CREATE SEQUENCE jetbox.answer_hint MINVALUE 0 OWNED BY jetbox.awaited.message_id;

@@ -33,7 +33,7 @@ var verbs = []string{
 }
 
 // benches measure for long where they get to a server.
-var benches = []string{"bench relay", "bench worker", "bench e2e", "bench insert", "bench grow", "bench pages", "bench up", "bench subscription"}
+var benches = []string{"bench relay", "bench worker", "bench e2e", "bench insert", "bench grow", "bench pages", "bench up", "bench subscription", "bench cost"}
 
 func TestCanary_KnowsEveryVerb(t *testing.T) {
 	t.Parallel()
