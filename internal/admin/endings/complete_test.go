@@ -94,6 +94,7 @@ var places = map[string]string{
 	"cmd/jetbox/nextsteps.go":                "",
 	"inbox/status.go":                        "",
 	"internal/deadletter/filter.go":          "",
+	"internal/deadletter/unreported.go":      "",
 	"outbox/internal/subscription/events.go": "", // only an optimization: the worker would skip these duplicates
 	"outbox/history.go":                      "",
 	"enqueue_or_bury":                        "", // the outbox rejects a follow-up message
