@@ -51,7 +51,7 @@ func (u *upkeep) duties() []*duty {
 		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
 		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
 		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.noteUnhandled, last: began},
-		{name: "look for subscribers", every: lookEvery, atRest: time.Minute, do: u.noteEvents, last: began},
+		{name: "look for subscribers", every: lookEvery, do: u.noteEvents, last: began},
 		{name: "restore pauses", every: lookEvery, atRest: time.Minute, do: u.restorePauses, last: began},
 		{name: "delete undeclared streams", every: time.Minute, do: u.RemovePast, last: began},
 		{name: "delete unused payloads", every: time.Minute, do: u.sweepPayloads, last: began},

@@ -2,6 +2,7 @@ package ownership
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
 
@@ -31,5 +32,14 @@ func (o *Owner) NoteEvents(ctx context.Context, db database.DB, s *declared.Stre
 		return nil
 	}
 	hasQueue := slices.ContainsFunc(o.Streams, func(s *declared.Stream) bool { return s.Config.Retention == jetstream.WorkQueuePolicy })
-	return database.Exec(ctx, db, "record the subscribers of stream "+s.Config.Name, noteEventsSQL, s.Config.Name, subscribed || hasQueue, others)
+	slices.Sort(others)
+	seen := fmt.Sprint(subscribed, others)
+	if s.Readers.Load() == seen { // an idle relay must not query Postgres
+		return nil
+	}
+	if err := database.Exec(ctx, db, "record the subscribers of stream "+s.Config.Name, noteEventsSQL, s.Config.Name, subscribed || hasQueue, others); err != nil {
+		return err
+	}
+	s.Readers.Store(seen)
+	return nil
 }
