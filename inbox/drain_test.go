@@ -33,13 +33,18 @@ func stopOneOfTwo(t *testing.T, messages, batch int) {
 	e := newEnv(t)
 	e.publishAsync(messages, func(int, uuid.UUID) string { return "" })
 	began := make(chan struct{}, 1)
-	handler := inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (none, error) {
+	// On a slow machine, the messages of a handler for single messages would rightly be passed to the idle worker.
+	handler := inbox.HandleBatch(e.subject("n"), func(ctx context.Context, tx pgx.Tx, ms []inbox.Message[[]byte]) ([]none, error) {
 		select {
 		case began <- struct{}{}:
 		default:
 		}
-		_, err := tx.Exec(ctx, effectSQL, m.ID, "")
-		return none{}, err
+		for _, m := range ms {
+			if _, err := tx.Exec(ctx, effectSQL, m.ID, ""); err != nil {
+				return nil, err
+			}
+		}
+		return make([]none, len(ms)), nil
 	})
 	var seen []*prometheus.Registry
 	start := func() (stop func()) {
