@@ -191,8 +191,8 @@ func checkE2E(t *testing.T, v vars) {
 		t.Fatalf("%d lines, want two of saturation and one of latency", len(all))
 	}
 	for i, want := range []int{2 * 1000, 2 * 200, 2 * 100} {
-		if f := all[i]; f.Effects != want || f.Doubled == nil || *f.Doubled != 0 || f.Rate <= 0 {
-			t.Errorf("e2e %s = %+v, want %d effects, each once", f.Phase, f, want)
+		if f := all[i]; f.Effects != want || f.Doubled == nil || *f.Doubled != 0 || f.Rate <= 0 || f.Ratio <= 0 {
+			t.Errorf("e2e %s = %+v, want %d effects, each once, and a ratio", f.Phase, f, want)
 		}
 	}
 	if f := all[2]; f.Phase != "latency" || f.P50 < f.Floor/2 || f.P99 < f.P50 || f.P50 <= 0 || f.Floor <= 0 {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -28,15 +29,19 @@ type SaturationResult struct {
 	Connections    int     `json:"connections"`
 	Messages       int     `json:"messages"`
 	Rate           float64 `json:"rate"`
+	Ratio          float64 `json:"ratio"` // relative to the same transactions on a plain table that nothing reads
 	tally
 }
 
 func (r SaturationResult) String() string {
-	return fmt.Sprintf("e2e, %d INSERTs per transaction on %d connections: %s effects/s; %s effects, %d duplicated",
-		r.PerTransaction, r.Connections, count(r.Rate), count(float64(r.Effects)), r.Doubled)
+	return fmt.Sprintf("e2e, %d INSERTs per transaction on %d connections: %s effects/s, %.2f × INSERTs into a plain table; %s effects, %d duplicated",
+		r.PerTransaction, r.Connections, count(r.Rate), r.Ratio, count(float64(r.Effects)), r.Doubled)
 }
 
 func (l *lab) endToEnd(ctx context.Context, r *Report) error {
+	if err := l.exec(ctx, "create tables", classicSQL); err != nil {
+		return err
+	}
 	return l.atWork(ctx, func(ctx context.Context) error {
 		for _, load := range []SaturationResult{
 			{PerTransaction: 100, Connections: 4, Messages: max(l.Messages-l.Messages%100, 100)},
@@ -62,7 +67,13 @@ func (l *lab) saturate(ctx context.Context, report *Report, r SaturationResult) 
 	}
 	defer db.Close()
 	var came []Point
+	var plain []float64
 	for range l.Rounds {
+		start := time.Now()
+		if err := l.producePlain(ctx, db, r); err != nil {
+			return err
+		}
+		plain = append(plain, float64(r.Messages)/time.Since(start).Seconds())
 		came, err = l.during(ctx, func(ctx context.Context) error { return l.produce(ctx, db, r) }, r.Messages, effectsSQL, r.Messages)
 		if err == nil {
 			err = r.addRound(ctx, l, "e2e, "+name, r.Messages, came)
@@ -71,7 +82,7 @@ func (l *lab) saturate(ctx context.Context, report *Report, r SaturationResult) 
 			return err
 		}
 	}
-	r.Rate = median(r.Rates)
+	r.Rate, r.Ratio = median(r.Rates), median(ratios(r.Rates, plain))
 	report.Results = append(report.Results, r)
 	report.Series = append(report.Series, rates(name, came))
 	return nil
@@ -82,11 +93,25 @@ func (l *lab) produce(ctx context.Context, db *pgxpool.Pool, load SaturationResu
 	for i := range msgs {
 		msgs[i] = outbox.Message{Subject: l.origin.prefix + "work.fast", Payload: json.RawMessage(l.payload())}
 	}
+	return load.run(ctx, db, func(tx pgx.Tx) error { return outbox.Enqueue(ctx, tx, msgs...) })
+}
+
+// producePlain is like produce, but inserts the rows into a plain table.
+func (l *lab) producePlain(ctx context.Context, db *pgxpool.Pool, load SaturationResult) error {
+	sql := `INSERT INTO public.classic_outbox (subject, payload) VALUES ($1, $2)` + strings.Repeat(`, ($1, $2)`, load.PerTransaction-1)
+	payload := l.payload()
+	return load.run(ctx, db, func(tx pgx.Tx) error {
+		_, err := tx.Exec(ctx, sql, "bench.work", payload)
+		return err
+	})
+}
+
+// run calls insert in concurrent transactions, until all of the load's messages have been inserted.
+func (r SaturationResult) run(ctx context.Context, db *pgxpool.Pool, insert func(pgx.Tx) error) error {
 	var begun atomic.Int64
-	return together(ctx, load.Connections, func(ctx context.Context, _ int) error {
-		for begun.Add(int64(load.PerTransaction)) <= int64(load.Messages) {
-			err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return outbox.Enqueue(ctx, tx, msgs...) })
-			if err != nil {
+	return together(ctx, r.Connections, func(ctx context.Context, _ int) error {
+		for begun.Add(int64(r.PerTransaction)) <= int64(r.Messages) {
+			if err := pgx.BeginFunc(ctx, db, insert); err != nil {
 				return fmt.Errorf("produce: %w", err)
 			}
 		}
