@@ -18,7 +18,6 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
-	"github.com/jetboxhq/jetbox/internal/uuidv7"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -125,22 +124,6 @@ func Payload(ctx context.Context, tx pgx.Tx, msg jetstream.Msg) (body []byte, co
 		return nil, "", fmt.Errorf("inbox: %w", store.ErrNoPayload)
 	}
 	return p.Body, p.ContentType, nil
-}
-
-const oldestSQL = `SELECT min(w) FROM jetbox.inbox_weeks() AS w`
-
-// Oldest returns the lowest UUIDv7 that the inbox remembers. Workers refuse lower ones: they may have been processed.
-//
-// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
-func Oldest(ctx context.Context, db database.DB) (uuid.UUID, error) {
-	var week *time.Time
-	if err := db.QueryRow(ctx, oldestSQL).Scan(&week); err != nil {
-		return uuid.Nil, fmt.Errorf("inbox: find the oldest partition: %w", err)
-	}
-	if week == nil {
-		return uuid.Nil, nil
-	}
-	return uuidv7.At(*week, uuid.Nil), nil
 }
 
 // cancelSQL writes the message's ID into the inbox, as if it had been processed. A worker that runs it now cannot

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // Package internal/verdict decides how these errors affect a message and its retry delay.
@@ -29,3 +30,6 @@ var (
 	// is a duplicate. Workers reject such messages.
 	ErrForgotten = verdict.ErrForgotten
 )
+
+// ErrConsumer means that an existing durable consumer is unsuitable for the worker, or that NATS refuses to create it.
+var ErrConsumer = streams.ErrConsumer

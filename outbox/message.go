@@ -10,8 +10,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox"
-	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -75,22 +73,6 @@ func NewID(at time.Time) uuid.UUID { return jetbox.NewID(at) }
 // Deprecated: use [jetbox.BrokenRule].
 func BrokenRule(err error) string { return jetbox.BrokenRule(err) }
 
-const enqueueAgainSQL = `INSERT INTO jetbox.outbox (` + enqueue.Names + `, resend) SELECT *, true ` + enqueue.From
-
-// EnqueueAgain is Enqueue for messages that were published before, such as dead letters: the broker does not take them
-// for repeats. It needs the rights of jetbox_operator.
-//
-// Deprecated: this exists for the command "jetbox dead redrive". It keeps working, but new programs should use the command.
-func EnqueueAgain(ctx context.Context, tx pgx.Tx, msgs ...Message) error {
-	var c enqueue.Columns
-	for i, m := range msgs {
-		if err := c.Add(enqueue.Message(m)); err != nil {
-			return fmt.Errorf("outbox: enqueue message %d again: %w", i, err)
-		}
-	}
-	return database.Exec(ctx, tx, "outbox: enqueue again", enqueueAgainSQL, c.Args()...)
-}
-
 const enqueuedSQL = `
 SELECT message_id, subject, coalesce(key, ''), headers, coalesce(l.payload, o.payload),
 	CASE WHEN l.payload IS NULL THEN coalesce(l.payload_bytes, o.payload_bytes) END, coalesce(CASE WHEN l.whole THEN l.content_type ELSE o.content_type END, ''),
@@ -118,25 +100,4 @@ func scanMessage(row pgx.CollectableRow) (m Message, err error) {
 		m.Payload = payload
 	}
 	return m, err
-}
-
-// Scheduled is a message that waits for its time.
-//
-// Deprecated: this exists for the command "jetbox schedule list". It keeps working, but new programs should use the command.
-type Scheduled struct {
-	ID      uuid.UUID `json:"id" db:"message_id"`
-	RunAt   time.Time `json:"run_at"`
-	Subject string    `json:"subject"`
-	Key     *string   `json:"key,omitempty"`
-}
-
-const listScheduledSQL = `
-SELECT message_id, run_at, subject, key FROM jetbox.scheduled
-WHERE $1 IN ('', subject) ORDER BY run_at, id LIMIT $2`
-
-// ListScheduled returns what is scheduled, the next first. An empty subject means all.
-//
-// Deprecated: this exists for the command "jetbox schedule list". It keeps working, but new programs should use the command.
-func ListScheduled(ctx context.Context, db *pgx.Conn, subject string, limit int) ([]Scheduled, error) {
-	return database.Collect[Scheduled](ctx, db, "outbox: list scheduled messages", listScheduledSQL, subject, limit)
 }

@@ -10,8 +10,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
-	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
@@ -120,7 +120,7 @@ func (w *world) replay(t *rapid.T) {
 			target = b.seq - 1
 		}
 	}
-	err := ledger.Rewind(context.Background(), w.db, "JOBS", target, "")
+	err := control.Rewind(context.Background(), w.db, "JOBS", target, "")
 	if err != nil && !errors.Is(err, errReplyLost) {
 		t.Fatal(err)
 	}

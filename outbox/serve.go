@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/tracing"
 	"github.com/jetboxhq/jetbox/internal/wait"
@@ -97,7 +98,7 @@ func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuc
 	}
 	defer postgres.Close(ledgerConn)
 	if stuck {
-		return cmp.Or(ledger.Rewind(ctx, ledgerConn, s.Config.Name, ledger.Newest, "the stream lost messages, and then rejected them as duplicates when they were republished"), ledger.ErrRewound)
+		return cmp.Or(control.Rewind(ctx, ledgerConn, s.Config.Name, control.Newest, "the stream lost messages, and then rejected them as duplicates when they were republished"), ledger.ErrRewound)
 	}
 	p, err := l.newPipeline(ctx, s, readConn, ledgerConn)
 	if err != nil {

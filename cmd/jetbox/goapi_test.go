@@ -40,13 +40,29 @@ func goAPI(t *testing.T) (lines []string) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		aliases := internalAliases(pkg)
 		for _, name := range pkg.Scope().Names() {
 			if o := pkg.Scope().Lookup(name); o.Exported() {
-				lines = append(lines, symbol(pkg.Name(), o)...)
+				for _, line := range symbol(pkg.Name(), o) {
+					lines = append(lines, aliases.Replace(line))
+				}
 			}
 		}
 	}
 	return lines
+}
+
+// internalAliases replaces the types of package inspect with their aliases in pkg, which are the names that programs use.
+func internalAliases(pkg *types.Package) *strings.Replacer {
+	var pairs []string
+	for _, name := range pkg.Scope().Names() {
+		if alias, ok := pkg.Scope().Lookup(name).Type().(*types.Alias); ok {
+			if target := typeText(alias.Rhs()); strings.HasPrefix(target, "inspect.") {
+				pairs = append(pairs, target, pkg.Name()+"."+name)
+			}
+		}
+	}
+	return strings.NewReplacer(pairs...)
 }
 
 func symbol(pkg string, o types.Object) (lines []string) {

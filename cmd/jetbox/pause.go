@@ -13,8 +13,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/wait"
-	"github.com/jetboxhq/jetbox/outbox"
 )
 
 type pauseCommand struct {
@@ -65,7 +65,7 @@ type pauseRelayCommand struct {
 // Run returns once nothing is published any more.
 func (c pauseRelayCommand) Run(ctx context.Context, w console) error {
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
-		before, err := outbox.ReadStatus(ctx, conn)
+		before, err := inspect.ReadOutboxStatus(ctx, conn)
 		if err != nil {
 			return err
 		}
@@ -92,9 +92,9 @@ func (c pauseRelayCommand) Run(ctx context.Context, w console) error {
 
 // waitUntilPaused waits for the relay to give up the epoch in which it has published.
 func (c pauseRelayCommand) waitUntilPaused(ctx context.Context, conn *pgx.Conn, epoch int64) error {
-	var s outbox.Status // the relay finishes what is on its way to NATS
+	var s inspect.OutboxStatus // the relay finishes what is on its way to NATS
 	err := wait.Until(ctx, 30*time.Second, func() (_ bool, err error) {
-		s, err = outbox.ReadStatus(ctx, conn)
+		s, err = inspect.ReadOutboxStatus(ctx, conn)
 		return s.Epoch > epoch || s.Leader == "", err
 	})
 	if errors.Is(err, wait.ErrLate) || ctx.Err() != nil {

@@ -10,8 +10,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
+	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/outbox"
 )
 
 type replayCommand struct {
@@ -33,7 +33,7 @@ func (c replayCommand) Run(ctx context.Context, w console) error {
 	}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
 		r, err := c.replay(ctx, conn, from)
-		if errors.Is(err, outbox.ErrReplayFrom) {
+		if errors.Is(err, control.ErrReplayFrom) {
 			return mistakes{errors.New("specify exactly one of --since and --from-id")}
 		}
 		if err != nil {
@@ -47,8 +47,8 @@ func (c replayCommand) Run(ctx context.Context, w console) error {
 	})
 }
 
-func (c replayCommand) from(now time.Time) (outbox.ReplayFrom, error) {
-	from := outbox.ReplayFrom{FromID: c.FromID, Batch: c.Batch}
+func (c replayCommand) from(now time.Time) (control.ReplayFrom, error) {
+	from := control.ReplayFrom{FromID: c.FromID, Batch: c.Batch}
 	if c.Since == "" {
 		return from, nil
 	}
@@ -63,19 +63,19 @@ func (c replayCommand) from(now time.Time) (outbox.ReplayFrom, error) {
 	return from, nil
 }
 
-func (c replayCommand) replay(ctx context.Context, conn *pgx.Conn, from outbox.ReplayFrom) (r outbox.Replay, err error) {
+func (c replayCommand) replay(ctx context.Context, conn *pgx.Conn, from control.ReplayFrom) (r control.Replay, err error) {
 	if c.DryRun {
-		return outbox.PlanReplay(ctx, conn, from)
+		return control.PlanReplay(ctx, conn, from)
 	}
-	for err = outbox.ErrReplayRaced; errors.Is(err, outbox.ErrReplayRaced); {
+	for err = control.ErrReplayRaced; errors.Is(err, control.ErrReplayRaced); {
 		err = database.Transact(ctx, conn, func(tx pgx.Tx) error {
-			if r, err = outbox.PlanReplay(ctx, tx, from); err != nil {
+			if r, err = control.PlanReplay(ctx, tx, from); err != nil {
 				return err
 			}
 			if err := audit.Record(ctx, tx, audit.Entry{Actor: actor(), Action: audit.Replay, Details: audit.Details(r)}); err != nil {
 				return err
 			}
-			return outbox.StartReplay(ctx, tx, r) // last: from then on the relay cannot record a batch until the commit
+			return control.StartReplay(ctx, tx, r) // last: from then on the relay cannot record a batch until the commit
 		})
 	}
 	return r, err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -34,7 +35,7 @@ func (c scheduleListCommand) Run(ctx context.Context, w console) error {
 		if err != nil {
 			return err
 		}
-		later, err := outbox.ListScheduled(ctx, conn, c.Subject, int(c.Limit))
+		later, err := inspect.ListScheduled(ctx, conn, c.Subject, int(c.Limit))
 		if err != nil {
 			return err
 		}
@@ -50,7 +51,7 @@ func (c scheduleListCommand) Run(ctx context.Context, w console) error {
 }
 
 func scheduleLine(of any) string {
-	if s, ok := of.(outbox.Scheduled); ok {
+	if s, ok := of.(inspect.Scheduled); ok {
 		return fmt.Sprintf("%s\t%s\t%s", clock(&s.RunAt), s.ID, s.Subject)
 	}
 	r := of.(operator.Repeating)

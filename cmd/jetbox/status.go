@@ -13,10 +13,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/words"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -50,7 +50,7 @@ type statusReport struct {
 const most = 20
 
 type outboxReport struct {
-	outbox.Status
+	inspect.OutboxStatus
 	OldestPendingSeconds float64 `json:"oldest_pending_seconds"`
 }
 
@@ -125,7 +125,7 @@ func readStatus(ctx context.Context, conn *pgx.Conn, f holdups.Facts) (statusRep
 	r.Schedules, errs[1] = operator.ListRepeating(ctx, conn, "", most)
 	r.AtWork, errs[2] = message.ListAtWork(ctx, conn, most)
 	r.Awaited, errs[3] = message.ListAwaited(ctx, conn, most)
-	in, err := inbox.ReadStatus(ctx, conn)
+	in, err := inspect.ReadInboxStatus(ctx, conn)
 	r.Capped, errs[4] = in.Capped, err
 	for _, c := range in.Consumers {
 		r.Inbox = append(r.Inbox, consumerReport{c.Consumer, c.Processed, c.PerSecond, c.Retrying, c.Dead, c.NextAttempt})
@@ -148,10 +148,10 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 			words.Number(r.Jobs.Waiting), words.Number(r.Jobs.Running), words.Number(r.Jobs.Retrying), words.Number(r.Jobs.Dead), words.Rate(r.Jobs.PerSecond))},
 		{"pending", count(o.Pending, o.Estimated)},
 		{"oldest pending", oldest},
-		{"scheduled", count(o.Scheduled, o.Scheduled >= outbox.PendingCap)},
+		{"scheduled", count(o.Scheduled, o.Scheduled >= inspect.CountedAtMost)},
 		{"published", fmt.Sprintf("%s, %s/s in the last minute", words.Number(o.Published), words.Rate(o.PublishedPerSecond))},
 		{"last batch", last},
-		{"relay", relayState(o.Status, f.command("resume relay"))},
+		{"relay", relayState(o.OutboxStatus, f.command("resume relay"))},
 	} {
 		_, _ = fmt.Fprintln(table, line[0]+"\t"+line[1]) // Flush returns the error
 	}
@@ -200,7 +200,7 @@ func count(n int64, more bool) string {
 	return words.Number(n)
 }
 
-func relayState(s outbox.Status, resume string) string {
+func relayState(s inspect.OutboxStatus, resume string) string {
 	switch {
 	case s.PausedUntil != nil:
 		until := ""

@@ -85,7 +85,7 @@ func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (consumer jet
 // for lack of permission, and this worker does not need the change, useAsItIs returns the existing consumer. A mistake in another
 // worker's configuration then does not stop this worker. In all other cases it returns cause.
 func (b *Broker) useAsItIs(ctx context.Context, js jetstream.JetStream, p plan, cause error) (jetstream.Consumer, error) {
-	if !errors.Is(cause, ErrConsumer) && !errors.Is(cause, context.DeadlineExceeded) {
+	if !errors.Is(cause, streams.ErrConsumer) && !errors.Is(cause, context.DeadlineExceeded) {
 		return nil, cause
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -95,7 +95,7 @@ func (b *Broker) useAsItIs(ctx context.Context, js jetstream.JetStream, p plan, 
 		return nil, cause
 	}
 	info := c.CachedInfo()
-	if len(unfit(info.Config)) > 0 || b.checkOwner(info) != nil || streams.Gained(streams.Filters(info.Config), layout.Intersect(p.Filters, b.cfg.FilterSubjects)) {
+	if len(streams.Unfit(info.Config)) > 0 || b.checkOwner(info) != nil || streams.Gained(streams.Filters(info.Config), layout.Intersect(p.Filters, b.cfg.FilterSubjects)) {
 		return nil, cause
 	}
 	b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "could not adapt the consumer to the other workers, so this worker is using it unchanged",

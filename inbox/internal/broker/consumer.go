@@ -16,9 +16,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// ErrConsumer means that an existing durable consumer is unsuitable for the worker, or that NATS refuses to create it.
-var ErrConsumer = errors.New("inbox: consumer")
-
 // consumerConfig returns the configuration of a new consumer. It has no BackOff, which would alter the delays of
 // NakWithDelay. MaxDeliver is unlimited because a message that reaches it would stay in a work queue unnoticed; the
 // worker counts attempts itself.
@@ -47,7 +44,7 @@ func madeByJetbox(c jetstream.ConsumerConfig) bool {
 func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream, p plan) (jetstream.Consumer, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	info, err := Check(ctx, js, b.cfg.Stream, b.cfg.Consumer)
+	info, err := streams.CheckConsumer(ctx, js, b.cfg.Stream, b.cfg.Consumer)
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +58,7 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream, p p
 			return c, err
 		}
 		// Another worker created the consumer first.
-		if info, err = Check(ctx, js, b.cfg.Stream, b.cfg.Consumer); err != nil || info == nil {
+		if info, err = streams.CheckConsumer(ctx, js, b.cfg.Stream, b.cfg.Consumer); err != nil || info == nil {
 			return nil, cmp.Or(err, errors.New("another process created and then deleted the consumer while this worker was creating it"))
 		}
 	}
@@ -160,7 +157,7 @@ func (b *Broker) put(ctx context.Context, js jetstream.JetStream, want jetstream
 	if errors.Is(err, jetstream.ErrConsumerMultipleFilterSubjectsNotSupported) { // the server has ignored the filters
 		if len(want.FilterSubjects) > 1 {
 			return nil, errors.Join(fmt.Errorf("%w %s needs the subjects %s, but NATS %s supports only one subject per consumer. "+
-				"Use NATS 2.10 or newer, or give the worker a single subject (FilterSubjects, or worker.subjects in jetbox.yaml)", ErrConsumer, b.cfg.Consumer, strings.Join(want.FilterSubjects, ", "), js.Conn().ConnectedServerVersion()),
+				"Use NATS 2.10 or newer, or give the worker a single subject (FilterSubjects, or worker.subjects in jetbox.yaml)", streams.ErrConsumer, b.cfg.Consumer, strings.Join(want.FilterSubjects, ", "), js.Conn().ConnectedServerVersion()),
 				js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer)) // a consumer without filters would conflict with all other consumers
 		}
 		want.FilterSubject, want.FilterSubjects = want.FilterSubjects[0], nil
@@ -169,7 +166,7 @@ func (b *Broker) put(ctx context.Context, js jetstream.JetStream, want jetstream
 	return c, b.refused(ctx, js, err)
 }
 
-// refused wraps err in ErrConsumer if retrying the request cannot succeed.
+// refused wraps err in streams.ErrConsumer if retrying the request cannot succeed.
 func (b *Broker) refused(ctx context.Context, js jetstream.JetStream, err error) error {
 	if err == nil || errors.Is(err, jetstream.ErrConsumerExists) {
 		return err
@@ -178,13 +175,13 @@ func (b *Broker) refused(ctx context.Context, js jetstream.JetStream, err error)
 		return fmt.Errorf("%w %s overlaps with another consumer on the subjects %s, but a work queue allows only one consumer per "+
 			"subject. %s. Give this worker subjects that no other consumer has (FilterSubjects, or worker.subjects in jetbox.yaml), "+
 			"or use the other consumer's name to share its messages (Consumer, or worker.consumer): %w",
-			ErrConsumer, b.cfg.Consumer, strings.Join(b.cfg.FilterSubjects, ", "), others(ctx, js, b.cfg.Stream), err)
+			streams.ErrConsumer, b.cfg.Consumer, strings.Join(b.cfg.FilterSubjects, ", "), others(ctx, js, b.cfg.Stream), err)
 	}
 	e, ok := errors.AsType[*jetstream.APIError](err)
 	// Another worker may have just deleted the consumer. In that case, the next connection recreates it.
 	removed := errors.Is(err, jetstream.ErrConsumerDoesNotExist)
 	if ok && !removed && (e.Code == 400 && e.ErrorCode != streams.NoPeers || e.ErrorCode == jetstream.JSErrCodeOverlappingFilterSubjects) {
-		return fmt.Errorf("%w: %w", ErrConsumer, err)
+		return fmt.Errorf("%w: %w", streams.ErrConsumer, err)
 	}
 	return fmt.Errorf("consumer: %w", err)
 }
@@ -212,42 +209,4 @@ func consumersOf(ctx context.Context, js jetstream.JetStream, stream string) ([]
 		list = append(list, c)
 	}
 	return s.CachedInfo().Config.Subjects, list, lister.Err()
-}
-
-// unfit lists the settings of an existing consumer that would break the worker's guarantees. The worker does not change
-// these settings, because an operator has chosen them.
-func unfit(have jetstream.ConsumerConfig) []string {
-	var wrong []string
-	check := func(ok bool, field string, got, want any) {
-		if !ok {
-			wrong = append(wrong, fmt.Sprintf("%s %v (want %v)", field, got, want))
-		}
-	}
-	check(have.AckPolicy == jetstream.AckExplicitPolicy, "AckPolicy", have.AckPolicy, "explicit")
-	check(have.DeliverPolicy == jetstream.DeliverAllPolicy, "DeliverPolicy", have.DeliverPolicy, "all")
-	check(have.ReplayPolicy == jetstream.ReplayInstantPolicy, "ReplayPolicy", have.ReplayPolicy, "instant")
-	check(have.MaxDeliver == -1, "MaxDeliver", have.MaxDeliver, -1)
-	check(len(have.BackOff) == 0, "BackOff", have.BackOff, "none")
-	check(have.DeliverSubject == "", "DeliverSubject", have.DeliverSubject, "none")
-	check(!have.HeadersOnly, "HeadersOnly", have.HeadersOnly, false)
-	check(len(have.PriorityGroups) == 0, "PriorityGroups", have.PriorityGroups, "none")
-	check(have.MaxRequestExpires == 0 || have.MaxRequestExpires >= time.Second, "MaxRequestExpires", have.MaxRequestExpires, "at least 1s")
-	return wrong
-}
-
-// Check returns an error that wraps ErrConsumer if the consumer exists and a worker would reject it. A missing consumer
-// is not an error, because the worker creates it.
-func Check(ctx context.Context, js jetstream.JetStream, stream, consumer string) (*jetstream.ConsumerInfo, error) {
-	c, err := js.Consumer(ctx, stream, consumer)
-	if errors.Is(err, jetstream.ErrConsumerNotFound) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("inbox: look up consumer: %w", err)
-	}
-	info := c.CachedInfo()
-	if wrong := unfit(info.Config); len(wrong) > 0 {
-		return info, fmt.Errorf("%w %s of stream %s already exists with %s: delete it, or use another consumer name", ErrConsumer, consumer, stream, strings.Join(wrong, ", "))
-	}
-	return info, nil
 }

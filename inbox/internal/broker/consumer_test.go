@@ -5,15 +5,17 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 func TestUnfit_NamesEveryFieldAndNothingElse(t *testing.T) {
 	t.Parallel()
 	fit := New(Config{}).consumerConfig(plan{})
-	if got := unfit(fit); len(got) != 0 {
+	if got := streams.Unfit(fit); len(got) != 0 {
 		t.Errorf("the worker's own consumer is unfit: %v", got)
 	}
-	wrong := unfit(jetstream.ConsumerConfig{
+	wrong := streams.Unfit(jetstream.ConsumerConfig{
 		AckPolicy: jetstream.AckAllPolicy, DeliverPolicy: jetstream.DeliverNewPolicy,
 		ReplayPolicy: jetstream.ReplayOriginalPolicy, MaxDeliver: 5, BackOff: []time.Duration{time.Second}, DeliverSubject: "x",
 		HeadersOnly: true, PriorityGroups: []string{"g"}, MaxRequestExpires: time.Millisecond,

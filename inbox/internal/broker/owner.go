@@ -21,7 +21,7 @@ func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 	if b.owner, err = b.cfg.Registry.Owner(ctx); err != nil {
 		return fmt.Errorf("consumer: %w", err)
 	}
-	info, err := Check(ctx, js, b.cfg.Stream, b.cfg.Consumer)
+	info, err := streams.CheckConsumer(ctx, js, b.cfg.Stream, b.cfg.Consumer)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func (b *Broker) checkOwner(info *jetstream.ConsumerInfo) error {
 	return fmt.Errorf("%w %s of stream %s belongs to the workers of %s, so this worker would run their messages in the wrong "+
 		"database. Configure the stream of this worker's own database (Stream, or worker.stream in jetbox.yaml), or another "+
 		"consumer name (Consumer, or worker.consumer). If the other database no longer exists, delete its consumer: nats consumer "+
-		"rm %s %s", ErrConsumer, b.cfg.Consumer, b.cfg.Stream, other, b.cfg.Stream, b.cfg.Consumer)
+		"rm %s %s", streams.ErrConsumer, b.cfg.Consumer, b.cfg.Stream, other, b.cfg.Stream, b.cfg.Consumer)
 }
 
 // checkStream returns an error if the stream belongs to another database. The check is skipped if the worker's consumer
@@ -108,7 +108,7 @@ func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error 
 	return fmt.Errorf("%w: stream %s belongs to the outbox of %s, so this worker would run its messages in the wrong database. "+
 		"Configure the stream of this worker's own database. If you do want the other database's messages, set worker.stream to %s "+
 		"and do not list it under streams",
-		ErrConsumer, b.cfg.Stream, other, b.cfg.Stream)
+		streams.ErrConsumer, b.cfg.Stream, other, b.cfg.Stream)
 }
 
 // pausedBefore looks for paused consumers that this consumer replaces: consumers with overlapping subjects, on streams

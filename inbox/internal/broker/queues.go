@@ -38,7 +38,7 @@ func (b *Broker) checkWorkQueue(ctx context.Context, js jetstream.JetStream) err
 	}
 	if s.CachedInfo().Config.Retention != jetstream.WorkQueuePolicy {
 		return fmt.Errorf("%w %s: named queues need a stream with retention workqueue, but stream %s has a different retention policy: declare it as a work queue (in Go, Retention: jetstream.WorkQueuePolicy), or remove the queues",
-			ErrConsumer, b.cfg.Consumer, b.cfg.Stream)
+			streams.ErrConsumer, b.cfg.Consumer, b.cfg.Stream)
 	}
 	return nil
 }

@@ -17,10 +17,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
-	"github.com/jetboxhq/jetbox/outbox"
 )
 
 // ask is an action on a message or a schedule, together with its confirmation dialog.
@@ -58,7 +58,7 @@ func (f frame) Asks(of any) []ask {
 		return list
 	case working:
 		return f.asks(message.Status{ID: of.ID, Subject: &of.Subject, Status: message.Sent}, of.Key, "messages/")
-	case outbox.Scheduled:
+	case inspect.Scheduled:
 		key := ""
 		if of.Key != nil {
 			key = *of.Key

@@ -15,8 +15,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
-	"github.com/jetboxhq/jetbox/outbox"
 )
 
 // flowPage is the data for the home page.
@@ -52,7 +52,7 @@ func (p flowPage) Workers() (n int64) {
 // schedulesPage is the data for the Schedules page.
 type schedulesPage struct {
 	Repeating []operator.Repeating
-	Due       []outbox.Scheduled
+	Due       []inspect.Scheduled
 	Limit     int // the maximum length of each list
 }
 
@@ -62,7 +62,7 @@ func (d *Dashboard) schedules(v *visit) (answer, error) {
 		if p.Repeating, err = operator.ListRepeating(v.ctx(), c.Conn(), "", p.Limit); err != nil {
 			return err
 		}
-		p.Due, err = outbox.ListScheduled(v.ctx(), c.Conn(), "", p.Limit)
+		p.Due, err = inspect.ListScheduled(v.ctx(), c.Conn(), "", p.Limit)
 		return err
 	})
 	return answer{name: "schedules", title: "Schedules", data: p}, err

@@ -119,7 +119,7 @@ func (f *findings) habits(info *jetstream.StreamInfo) {
 }
 
 func (f *findings) consumer(ctx context.Context, js jetstream.JetStream, cfg Config) error {
-	info, err := inbox.CheckConsumer(ctx, js, cfg.Stream, cfg.Consumer)
+	info, err := streams.CheckConsumer(ctx, js, cfg.Stream, cfg.Consumer)
 	remove := fmt.Sprintf("nats consumer rm %s %s (the worker recreates it)", cfg.Stream, cfg.Consumer)
 	switch {
 	case errors.Is(err, inbox.ErrConsumer):

@@ -92,11 +92,11 @@ var places = map[string]string{
 	"internal/admin/message/status.go":       "",
 	"internal/admin/operator/retry.go":       "",
 	"cmd/jetbox/nextsteps.go":                "",
-	"inbox/status.go":                        "",
+	"internal/inspect/inbox.go":              "",
 	"internal/deadletter/filter.go":          "",
 	"internal/deadletter/unreported.go":      "",
 	"outbox/internal/subscription/events.go": "", // only an optimization: the worker would skip these duplicates
-	"outbox/history.go":                      "",
+	"internal/inspect/history.go":            "",
 	"enqueue_or_bury":                        "", // the outbox rejects a follow-up message
 	"move_due":                               "", // the outbox rejects a scheduled message
 	"remove_letters":                         "",

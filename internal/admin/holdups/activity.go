@@ -9,8 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -179,7 +179,7 @@ func ratesBySubject(ctx context.Context, conn *pgx.Conn) (map[string]float64, er
 	if err != nil {
 		return nil, err
 	}
-	recent, err := inbox.ReadRecent(ctx, conn, now.Add(-time.Hour), sampleRows)
+	recent, err := inspect.ReadRecent(ctx, conn, now.Add(-time.Hour), sampleRows)
 	period := paceOver
 	if len(recent) == sampleRows {
 		period = max(time.Millisecond, min(period, now.Sub(recent[sampleRows-1].ProcessedAt)))

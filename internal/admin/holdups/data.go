@@ -12,6 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -67,7 +68,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	if f.Embedded, err = locate.IsEmbedded(ctx, conn); err != nil {
 		return f, err
 	}
-	if f.Outbox, err = outbox.ReadStatus(ctx, conn); err != nil {
+	if f.Outbox, err = inspect.ReadOutboxStatus(ctx, conn); err != nil {
 		return f, err
 	}
 	if f.Daemons, err = daemon.List(ctx, conn); err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/doctor"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -22,7 +23,7 @@ import (
 // Facts is a snapshot of the state of Postgres and NATS.
 type Facts struct {
 	At            time.Time // according to the database's clock
-	Outbox        outbox.Status
+	Outbox        inspect.OutboxStatus
 	Retrying      int64 // messages that will be retried
 	MoreRetrying  bool  // Retrying is only a lower bound
 	Dead          int64 // the number of dead letters; only a lower bound if it exceeds DeadCap

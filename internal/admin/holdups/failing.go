@@ -8,8 +8,8 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -110,7 +110,7 @@ func (f *Facts) readSucceeded(ctx context.Context, conn *pgx.Conn) error {
 	if since.Equal(f.At) {
 		return nil
 	}
-	done, err := inbox.ReadRecent(ctx, conn, since, sample)
+	done, err := inspect.ReadRecent(ctx, conn, since, sample)
 	for i, g := range f.Failing {
 		for _, d := range done {
 			if quiet(g) && d.Consumer == g.Consumer && slices.Contains(g.Subjects, d.Subject) && d.ProcessedAt.After(g.Last) && !d.ProcessedAt.After(f.At) && !d.Cancelled {

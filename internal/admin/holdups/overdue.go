@@ -8,7 +8,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -37,7 +37,7 @@ func (f *Facts) readUsual(ctx context.Context, conn *pgx.Conn) error {
 	if len(f.Overdue) == 0 {
 		return nil
 	}
-	done, err := inbox.ReadRecent(ctx, conn, f.At.Add(-unseenEvery-f.Overdue[0].Age), sample)
+	done, err := inspect.ReadRecent(ctx, conn, f.At.Add(-unseenEvery-f.Overdue[0].Age), sample)
 	for i, o := range f.Overdue {
 		var took []time.Duration
 		since := false

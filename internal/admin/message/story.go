@@ -11,10 +11,10 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -233,7 +233,7 @@ func fromOutbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment,
 }
 
 func fromInbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, err error) {
-	runs, err := inbox.ReadHistory(ctx, db, id)
+	runs, err := inspect.ReadInboxEvents(ctx, db, id)
 	for _, r := range runs {
 		switch {
 		case r.Error != "":

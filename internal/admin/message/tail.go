@@ -10,12 +10,11 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
-	"github.com/jetboxhq/jetbox/outbox"
 )
 
 // Skipped is the value of Passing.What for an entry that stands for omitted events, when there are too many to show.
@@ -36,7 +35,7 @@ type Passing struct {
 type Tail struct {
 	conn    *pgx.Conn
 	subject string // a subject pattern; empty matches all subjects
-	place   outbox.Place
+	place   inspect.Place
 	since   time.Time
 	seen    map[end]time.Time
 }
@@ -60,7 +59,7 @@ func NewTail(ctx context.Context, conn *pgx.Conn, subject string) (*Tail, error)
 	if err != nil {
 		return nil, err
 	}
-	place, err := outbox.LastBatches(ctx, conn)
+	place, err := inspect.LastBatches(ctx, conn)
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +87,7 @@ func (t *Tail) Next(ctx context.Context) ([]Passing, error) {
 }
 
 func (t *Tail) sent(ctx context.Context) (list []Passing, err error) {
-	rows, last, skipped, err := outbox.ReadSent(ctx, t.conn, t.place)
+	rows, last, skipped, err := inspect.ReadSent(ctx, t.conn, t.place)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +109,7 @@ func (t *Tail) sent(ctx context.Context) (list []Passing, err error) {
 // may be committed after rows with later timestamps.
 func (t *Tail) ended(ctx context.Context) ([]Passing, error) {
 	after := t.since.Add(-late)
-	done, err := inbox.ReadRecent(ctx, t.conn, after, tailRows)
+	done, err := inspect.ReadRecent(ctx, t.conn, after, tailRows)
 	if err != nil {
 		return nil, err
 	}

@@ -13,8 +13,11 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
+	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/enqueue"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -77,7 +80,7 @@ func Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 
 // Redrivable narrows f to the dead letters whose IDs are recent enough for Redrive.
 func Redrivable(ctx context.Context, db database.DB, f deadletter.Filter) (deadletter.Filter, error) {
-	oldest, err := inbox.Oldest(ctx, db)
+	oldest, err := inspect.Oldest(ctx, db)
 	if err != nil {
 		return f, fmt.Errorf("operator: redrive: %w", err)
 	}
@@ -91,7 +94,7 @@ const tooOld = "its ID is older than the inbox retention: enqueue the payload as
 func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	return change(ctx, db, actor, audit.Redrive, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
 		for _, l := range once(letters) {
-			m := outbox.Message{ID: l.MessageID, Subject: l.Subject, Key: l.Key, ContentType: l.ContentType, Bytes: l.PayloadBytes}
+			m := enqueue.Message{ID: l.MessageID, Subject: l.Subject, Key: l.Key, ContentType: l.ContentType, Bytes: l.PayloadBytes}
 			if l.Payload != nil {
 				m.Payload = l.Payload
 			}
@@ -100,7 +103,7 @@ func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 					return fmt.Errorf("headers: %w", err)
 				}
 			}
-			if err := outbox.EnqueueAgain(ctx, tx, m); err != nil {
+			if err := control.EnqueueAgain(ctx, tx, m); err != nil {
 				return err
 			}
 		}

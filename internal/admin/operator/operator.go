@@ -18,6 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -148,7 +149,7 @@ const UntilResumed = 10 * 365 * 24 * time.Hour
 // PauseRelay stops all relays from publishing for d, or resumes them if d is zero.
 func PauseRelay(ctx context.Context, db database.DB, actor string, d time.Duration) error {
 	did := audit.Entry{Actor: actor, Action: pauseAction(d), Details: audit.Details(map[string]any{"what": "relay"})}
-	return audit.Do(ctx, db, did, func(tx pgx.Tx) error { return outbox.Pause(ctx, tx, d) })
+	return audit.Do(ctx, db, did, func(tx pgx.Tx) error { return control.Pause(ctx, tx, d) })
 }
 
 const setPauseSQL = `SELECT jetbox.set_pause($1, $2, $3, $4)`

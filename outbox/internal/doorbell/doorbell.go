@@ -132,9 +132,6 @@ func (d *Doorbell) Idle(longer time.Duration) bool {
 	return d.wake.Load() != nil && time.Since(*d.busy.Load()) > longer
 }
 
-// RingSQL wakes a relay that sleeps.
-const RingSQL = `SELECT pg_notify('jetbox_outbox', '')`
-
 // These name what jetbox.announce uses: the lock is 'jetbox' in ASCII.
 const (
 	listenSQL = `LISTEN jetbox_outbox`

@@ -12,9 +12,6 @@ const (
 	// by seven gigabytes per day.
 	RecordEvery = 50 * time.Millisecond
 	recordRows  = 256
-
-	// RowsAtMost is the maximum number of messages that one ledger row covers.
-	RowsAtMost = records.BatchRows + recordRows
 )
 
 // Gather merges into b the batches that arrive within the given time. If a batch cannot be merged, it is returned as

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
@@ -63,7 +64,7 @@ func (l *Ledger) RecordMove(ctx context.Context, copied bool, state func() (reco
 // batch instead. If messages were moved to the stream after the batch, it returns a snapshot that is old enough to
 // exclude the transactions that enqueued them.
 const snapshotSQL = `
-WITH RECURSIVE back (seq) AS (SELECT @batch::bigint` + FurtherBackSQL + `
+WITH RECURSIVE back (seq) AS (SELECT @batch::bigint` + control.FurtherBackSQL + `
 ), batch AS (
 	SELECT seq, coalesce(prev_snap, snap) AS snap FROM jetbox.relay_batch WHERE stream = @stream AND seq = (SELECT min(seq) FROM back)
 )

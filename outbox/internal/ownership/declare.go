@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
@@ -31,7 +32,7 @@ const (
 	declareSQL = `
 WITH forgotten AS (DELETE FROM jetbox.relay_stream)
 INSERT INTO jetbox.relay_batch (stream, seq, epoch, generation, rewound_to, reason, snap, n, stream_created, stream_seq, moved_xid)
-SELECT d.name, coalesce(p.seq, 0) + 1, $2, coalesce(p.generation, 0), coalesce(back.seq, 0), '` + ledger.DeclaredAnew + `', oldest.snap, 0,
+SELECT d.name, coalesce(p.seq, 0) + 1, $2, coalesce(p.generation, 0), coalesce(back.seq, 0), '` + control.DeclaredAnew + `', oldest.snap, 0,
 	CASE WHEN s.name IS NOT NULL THEN p.stream_created END, CASE WHEN s.name IS NOT NULL THEN p.stream_seq END,
 	(SELECT pg_snapshot_xmin(q.snap) FROM unnest($4::text[], $5::text[]::pg_snapshot[]) AS q (name, snap) WHERE q.name <> d.name ORDER BY 1 LIMIT 1)
 FROM unnest($1::text[], $3::text[]) AS d (name, takes)

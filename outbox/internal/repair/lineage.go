@@ -8,9 +8,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
-	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 	"github.com/jetboxhq/jetbox/outbox/internal/ownership"
 )
@@ -76,7 +76,7 @@ func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err
 		case timeline != timelineBefore:
 			news = "this database was promoted or restored: the relay is comparing the published messages with the inboxes, and " +
 				"will republish the missing ones"
-			err = l.sendAllBack(ctx, tx, ledger.Newest, "the database switched to timeline "+timeline)
+			err = l.sendAllBack(ctx, tx, control.Newest, "the database switched to timeline "+timeline)
 		}
 		if err != nil {
 			return err
@@ -116,11 +116,11 @@ func (l Lineage) adoptRows(ctx context.Context, tx pgx.Tx) error {
 	return database.Exec(ctx, tx, "clear the ledger", clearLedgerSQL)
 }
 
-// sendAllBack rewinds every stream to target under a new generation. With ledger.Newest, each stream keeps its
+// sendAllBack rewinds every stream to target under a new generation. With control.Newest, each stream keeps its
 // position.
 func (l Lineage) sendAllBack(ctx context.Context, tx pgx.Tx, target int64, reason string) error {
 	for _, s := range l.Streams {
-		if err := ledger.Rewind(ctx, tx, s.Config.Name, target, reason); err != nil {
+		if err := control.Rewind(ctx, tx, s.Config.Name, target, reason); err != nil {
 			return err
 		}
 	}

@@ -5,8 +5,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 )
 
 // In resendMovedSQL, the CTE "change" has a row only if the relay has not seen the lost stream since the configuration
@@ -37,5 +37,5 @@ ORDER BY id`
 // enqueues the unfinished messages of those subjects again.
 func resendMoved(ctx context.Context, db database.DB, stream string) error {
 	return database.Exec(ctx, db, "re-enqueue lost messages whose subjects have moved to another stream", resendMovedSQL,
-		pgx.StrictNamedArgs{"stream": stream, "declared": ledger.DeclaredAnew, "consumer": "", "any": true})
+		pgx.StrictNamedArgs{"stream": stream, "declared": control.DeclaredAnew, "consumer": "", "any": true})
 }

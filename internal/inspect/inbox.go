@@ -1,4 +1,4 @@
-package inbox
+package inspect
 
 import (
 	"context"
@@ -10,19 +10,16 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
 )
 
-// Status counts the messages of each consumer, as the database has them.
-//
-// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
-type Status struct {
+// InboxStatus counts the messages of each consumer, as the database has them.
+type InboxStatus struct {
 	Consumers []ConsumerStatus
 	Capped    bool // the inbox holds more rows than were counted
 }
 
-// ConsumerStatus is one durable consumer's part of a Status.
-//
-// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
+// ConsumerStatus is one durable consumer's part of an InboxStatus.
 type ConsumerStatus struct {
 	Consumer  string
 	Processed int64   // messages in the inbox, excluding cancelled messages; the count may be capped
@@ -33,12 +30,12 @@ type ConsumerStatus struct {
 	NextAttempt *time.Time // the first one that is to come; nil if none has a time
 }
 
-// countCap bounds what ReadStatus counts: about 50 ms of work.
+// countCap bounds what ReadInboxStatus counts: about 50 ms of work.
 const countCap = 250_000
 
-// statusSQL divides by a minute for the rate, or by the time that the pages cover if that is less. On a work queue, another consumer
+// inboxStatusSQL divides by a minute for the rate, or by the time that the pages cover if that is less. On a work queue, another consumer
 // may have gone on with a message, as after worker.consumer was changed: the last one that has tried it counts.
-const statusSQL = `
+const inboxStatusSQL = `
 WITH tail AS (%s), span AS (
 	SELECT least(60, extract(epoch FROM clock_timestamp() - max(first)))::float8 AS seconds
 	FROM (SELECT min(processed_at) AS first FROM tail WHERE cut GROUP BY part) AS parts)
@@ -58,22 +55,18 @@ FULL JOIN (
 	WHERE processed_at > clock_timestamp() - seconds * interval '1 second' AND consumer <> '$relay' AND cancelled IS NOT TRUE GROUP BY consumer, seconds) r USING (consumer)
 ORDER BY coalesce(i.consumer, f.consumer), consumer`
 
-// ReadStatus counts what each consumer has processed, is retrying and gave up.
-//
-// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
-func ReadStatus(ctx context.Context, db *pgx.Conn) (Status, error) {
-	consumers, err := collect[ConsumerStatus](ctx, db, "inbox: read the status", statusSQL, countCap)
+// ReadInboxStatus counts what each consumer has processed, is retrying and gave up.
+func ReadInboxStatus(ctx context.Context, db *pgx.Conn) (InboxStatus, error) {
+	consumers, err := collect[ConsumerStatus](ctx, db, "inbox: read the status", inboxStatusSQL, countCap)
 	var counted int64
 	for _, c := range consumers {
 		counted += c.Processed
 	}
-	return Status{Consumers: consumers, Capped: counted >= countCap}, err
+	return InboxStatus{Consumers: consumers, Capped: counted >= countCap}, err
 }
 
-// History is one event of a message in the inbox: a consumer has processed it, or an attempt has failed.
-//
-// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
-type History struct {
+// InboxEvent is one event of a message in the inbox: a consumer has processed it, or an attempt has failed.
+type InboxEvent struct {
 	Consumer  string          `json:"consumer"`
 	At        time.Time       `json:"at"`
 	Attempt   int             `json:"attempt,omitempty"` // zero: it is processed
@@ -88,11 +81,9 @@ UNION ALL
 SELECT consumer, failed_at, attempt, error, NULL, false FROM jetbox.failed_attempt WHERE message_id = $1
 ORDER BY at`
 
-// ReadHistory returns the events of a message in the inbox, oldest first.
-//
-// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
-func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]History, error) {
-	return database.Collect[History](ctx, db, "inbox: read the message's history", eventsSQL, id)
+// ReadInboxEvents returns the events of a message in the inbox, oldest first.
+func ReadInboxEvents(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]InboxEvent, error) {
+	return database.Collect[InboxEvent](ctx, db, "inbox: read the message's history", eventsSQL, id)
 }
 
 // endSQL makes a query that reads the last pages of the newest partitions. No index says when a row was processed: each
@@ -124,8 +115,6 @@ func collect[T any](ctx context.Context, db *pgx.Conn, step, sql string, args ..
 }
 
 // Processed is a message that a consumer has done, or that was cancelled for it.
-//
-// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 type Processed struct {
 	MessageID   uuid.UUID       `json:"id"`
 	Consumer    string          `json:"consumer"`
@@ -141,8 +130,20 @@ WHERE processed_at > $1 ORDER BY processed_at DESC LIMIT $2`
 
 // ReadRecent returns the last rows of the inbox that were processed after a time, the latest first: at most limit.
 // After a burst it may miss the earlier ones.
-//
-// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 func ReadRecent(ctx context.Context, db *pgx.Conn, after time.Time, limit int) ([]Processed, error) {
 	return collect[Processed](ctx, db, "inbox: read recent messages", recentSQL, after, limit)
+}
+
+const oldestSQL = `SELECT min(w) FROM jetbox.inbox_weeks() AS w`
+
+// Oldest returns the lowest UUIDv7 that the inbox remembers. Workers refuse lower ones: they may have been processed.
+func Oldest(ctx context.Context, db database.DB) (uuid.UUID, error) {
+	var week *time.Time
+	if err := db.QueryRow(ctx, oldestSQL).Scan(&week); err != nil {
+		return uuid.Nil, fmt.Errorf("inbox: find the oldest partition: %w", err)
+	}
+	if week == nil {
+		return uuid.Nil, nil
+	}
+	return uuidv7.At(*week, uuid.Nil), nil
 }

@@ -1,4 +1,4 @@
-package outbox
+package control
 
 import (
 	"context"
@@ -17,8 +17,6 @@ SELECT pg_notify('jetbox_outbox', ''), pg_notify('jetbox_lease', '') FROM paused
 // Pause stops all relays of a database from publishing for the duration d, once tx has committed. Zero ends the pause.
 // The leader first finishes the batches in flight, which takes about a second. Applications can still enqueue messages,
 // which wait in the outbox. Scheduled messages wait too.
-//
-// Deprecated: this exists for the command "jetbox pause". It keeps working, but new programs should use the command.
 func Pause(ctx context.Context, tx pgx.Tx, d time.Duration) error {
 	return database.Exec(ctx, tx, "outbox: pause", pauseSQL, d)
 }

@@ -1,4 +1,4 @@
-package outbox
+package control
 
 import (
 	"context"
@@ -9,13 +9,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/outbox/internal/doorbell"
-	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 )
 
 // ReplayFrom says from where messages are published again. Exactly one field is set.
-//
-// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 type ReplayFrom struct {
 	Since  time.Time // batches recorded from then on
 	FromID int64     // the batch that holds this outbox id, and later ones
@@ -24,15 +21,11 @@ type ReplayFrom struct {
 }
 
 // ErrReplayFrom reports a ReplayFrom that is not exactly one place.
-//
-// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 var ErrReplayFrom = errors.New("outbox: replay: specify either a time or an id, but not both")
 
 // Replay says which messages are published again.
-//
-// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 type Replay struct {
-	After Place `json:"after"` // the batch of each stream that the relay goes back to; 0 is the beginning
+	After inspect.Place `json:"after"` // the batch of each stream that the relay goes back to; 0 is the beginning
 	// Deprecated: use After. AfterBatch is the place of the only stream, and 0 if there are several. It counts where
 	// After is nil.
 	AfterBatch int64 `json:"after_batch"`
@@ -48,8 +41,8 @@ WITH RECURSIVE back (seq) AS (
 	WHERE stream = @stream AND seq < coalesce((
 		SELECT min(seq) FROM jetbox.relay_batch
 		WHERE stream = @stream AND (n > 0 AND (published_at >= @since OR last_id >= @id OR seq >= @batch)
-			OR reason = '` + ledger.DeclaredAnew + `' AND (published_at >= @since OR pg_visible_in_snapshot((SELECT o.xid FROM jetbox.outbox o
-				WHERE o.id BETWEEN @id AND @id + 20000 ORDER BY o.id LIMIT 1), coalesce(prev_snap, snap))))), 9223372036854775807)` + ledger.FurtherBackSQL + `
+			OR reason = '` + DeclaredAnew + `' AND (published_at >= @since OR pg_visible_in_snapshot((SELECT o.xid FROM jetbox.outbox o
+				WHERE o.id BETWEEN @id AND @id + 20000 ORDER BY o.id LIMIT 1), coalesce(prev_snap, snap))))), 9223372036854775807)` + FurtherBackSQL + `
 ), t AS (
 	SELECT target.seq, coalesce(b.prev_snap, b.snap) AS snap
 	FROM (SELECT min(seq) AS seq FROM back) target LEFT JOIN jetbox.relay_batch b ON b.stream = @stream AND b.seq = target.seq
@@ -62,8 +55,6 @@ WHERE p.stream = @stream AND o.subject ~ p.takes
 	AND pg_visible_in_snapshot(o.xid, p.snap)`
 
 // PlanReplay returns what StartReplay takes.
-//
-// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 func PlanReplay(ctx context.Context, db database.DB, from ReplayFrom) (r Replay, err error) {
 	args := pgx.StrictNamedArgs{"since": database.Nullable(from.Since), "id": database.Nullable(from.FromID), "batch": database.Nullable(from.Batch)}
 	given := 0
@@ -98,7 +89,7 @@ func (r Replay) withAfter(ctx context.Context, db database.DB) (Replay, error) {
 	if r.After != nil {
 		return r, nil
 	}
-	after, err := LastBatches(ctx, db)
+	after, err := inspect.LastBatches(ctx, db)
 	if err != nil {
 		return r, err
 	}
@@ -113,22 +104,18 @@ func (r Replay) withAfter(ctx context.Context, db database.DB) (Replay, error) {
 }
 
 // ErrReplayRaced reports that the relay has recorded a batch at the same moment. The transaction is to be repeated.
-//
-// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 var ErrReplayRaced = errors.New("outbox: replay: the relay recorded a batch concurrently: retry the transaction")
 
 // StartReplay sends the relay back to where r begins once tx has committed, which it notices at its next batch or
 // within seconds. All that the outbox still holds from there on is published again, under IDs that pass the broker's
 // duplicate window. Inboxes ignore what they know; other consumers see it again.
-//
-// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 func StartReplay(ctx context.Context, tx pgx.Tx, r Replay) error {
 	r, err := r.withAfter(ctx, tx)
 	if err != nil {
 		return err
 	}
 	for stream, after := range r.After {
-		err := ledger.Rewind(ctx, tx, stream, after, "an operator asked for a replay")
+		err := Rewind(ctx, tx, stream, after, "an operator asked for a replay")
 		if database.Code(err) == "23505" {
 			return ErrReplayRaced
 		}
@@ -136,5 +123,5 @@ func StartReplay(ctx context.Context, tx pgx.Tx, r Replay) error {
 			return fmt.Errorf("outbox: replay: %w", err)
 		}
 	}
-	return database.Exec(ctx, tx, "outbox: replay: wake the relay", doorbell.RingSQL)
+	return database.Exec(ctx, tx, "outbox: replay: wake the relay", `SELECT pg_notify('jetbox_outbox', '')`)
 }

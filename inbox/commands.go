@@ -1,0 +1,72 @@
+package inbox
+
+import (
+	"context"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/inspect"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// Earlier releases exported these declarations for the jetbox command, which now uses the internal packages directly.
+
+// Status counts the messages of each consumer.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
+type Status = inspect.InboxStatus
+
+// ConsumerStatus is one durable consumer's part of a Status.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
+type ConsumerStatus = inspect.ConsumerStatus
+
+// ReadStatus counts the processed messages, retries and dead letters of each consumer.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
+func ReadStatus(ctx context.Context, db *pgx.Conn) (Status, error) {
+	return inspect.ReadInboxStatus(ctx, db)
+}
+
+// Oldest returns the lowest UUIDv7 that the inbox remembers. Workers refuse lower ones, which may have been processed.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
+func Oldest(ctx context.Context, db database.DB) (uuid.UUID, error) {
+	return inspect.Oldest(ctx, db)
+}
+
+// History is one event of a message in the inbox: a consumer has processed it, or an attempt has failed.
+//
+// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
+type History = inspect.InboxEvent
+
+// ReadHistory returns the events of a message in the inbox, oldest first.
+//
+// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
+func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]History, error) {
+	return inspect.ReadInboxEvents(ctx, db, id)
+}
+
+// Processed is a message that a consumer has finished, or that was cancelled for it.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
+type Processed = inspect.Processed
+
+// ReadRecent returns up to limit messages that were processed after a time, newest first. After a burst, it may miss the
+// earlier ones.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
+func ReadRecent(ctx context.Context, db *pgx.Conn, after time.Time, limit int) ([]Processed, error) {
+	return inspect.ReadRecent(ctx, db, after, limit)
+}
+
+// CheckConsumer returns an error that wraps ErrConsumer if the consumer exists and a worker would reject it.
+//
+// Deprecated: this exists for the command "jetbox doctor". It keeps working, but new programs should use the command.
+func CheckConsumer(ctx context.Context, js jetstream.JetStream, stream, consumer string) (*jetstream.ConsumerInfo, error) {
+	return streams.CheckConsumer(ctx, js, stream, consumer)
+}

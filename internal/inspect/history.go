@@ -1,0 +1,67 @@
+package inspect
+
+import (
+	"context"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// OutboxRow is one row of a message in the outbox, and the batch that published it. A message may have several.
+type OutboxRow struct {
+	OutboxID    int64      `json:"outbox_id" db:"id"`
+	Subject     string     `json:"subject"`
+	Key         *string    `json:"key,omitempty"`
+	CreatedAt   time.Time  `json:"created_at"`
+	Batch       *int64     `json:"batch,omitempty"`
+	PublishedAt *time.Time `json:"published_at,omitempty"`
+	Stream      *string    `json:"stream,omitempty"`     // where the message goes
+	StreamSeq   *int64     `json:"stream_seq,omitempty"` // the stream's last sequence after the batch
+	// Deprecated: use Stream and StreamSeq. Only outbox.ReadHistory sets this field.
+	Streams map[string]StreamState `json:"streams,omitempty" db:"-"`
+	Turn    bool                   `json:"turn,omitempty"` // the relay has made this row when the message's turn had come
+	Held    bool                   `json:"held,omitempty"` // not published: the message waits, or has waited, for its turn
+}
+
+// StreamState is what a stream had acknowledged when a batch was recorded.
+type StreamState struct {
+	Created time.Time `json:"created,omitzero"`
+	LastSeq uint64    `json:"last_seq"`
+}
+
+// hasRuleSQL says that the subject of row o has a rule.
+const hasRuleSQL = `EXISTS (SELECT FROM jetbox.subject r
+		WHERE o.subject ~ ('^' || replace(replace(replace(r.pattern, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$'))`
+
+// historySQL goes by last_id: it looks at few more batches than were published while the row's transaction was open.
+//
+// A message that a worker has taken along behind another one has no row for its turn. Once it has ended, only its rule tells that it has waited.
+// A message without a rule or a unique key was not held back. It is in jetbox.waiting, or has a turn, only because of a long retry delay.
+const historySQL = `
+SELECT o.id, o.subject, o.key, o.created_at, b.seq AS batch, b.published_at, s.name AS stream, b.stream_seq,
+	o.turn IS NOT NULL AS turn,
+	o.turn IS NULL AND (o.unique_key IS NOT NULL OR ` + hasRuleSQL + ` OR EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND w.id = o.id))
+		AND (coalesce(lead(o.turn IS NOT NULL) OVER (ORDER BY o.id), EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1)
+			OR EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = $1 AND i.consumer = '$relay' AND i.result ->> 'merged_into' IS NOT NULL))
+		OR ` + hasRuleSQL + ` AND EXISTS (SELECT FROM jetbox.ended(ARRAY[$1::uuid]))) AS held
+FROM jetbox.outbox o
+LEFT JOIN jetbox.relay_stream s ON o.subject ~ s.takes
+LEFT JOIN LATERAL (
+	SELECT l.seq, greatest(o.created_at, l.published_at) AS published_at, l.stream_seq FROM jetbox.relay_batch l
+	LEFT JOIN jetbox.relay_batch p ON p.stream = l.stream AND p.seq = l.seq - 1
+	WHERE l.stream = s.name AND l.last_id >= o.id AND l.first_id <= o.id` + byBatchSQL + `
+	ORDER BY l.last_id LIMIT 1) b ON true
+WHERE o.message_id = $1
+ORDER BY o.id`
+
+// ReadOutboxRows returns what the outbox and its ledger still know of a message, oldest first.
+func ReadOutboxRows(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []OutboxRow, err error) {
+	err = database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
+		list, err = database.Collect[OutboxRow](ctx, tx, "outbox: read the message's history", historySQL, id)
+		return err
+	})
+	return list, err
+}

@@ -1,0 +1,95 @@
+package inspect
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// Sent is a message as a batch of the ledger published it.
+type Sent struct {
+	Stream      string    `json:"stream"`
+	Batch       int64     `json:"batch"`
+	OutboxID    int64     `json:"outbox_id"`
+	MessageID   uuid.UUID `json:"id"`
+	Subject     string    `json:"subject"`
+	Key         *string   `json:"key,omitempty"`
+	PublishedAt time.Time `json:"published_at"`
+}
+
+// Place is how far a reader of ReadSent has come: a batch of each stream.
+type Place map[string]int64
+
+const lastBatchesSQL = `SELECT coalesce(json_object_agg(stream, coalesce(seq, 0)), '{}') FROM jetbox.relay_position`
+
+// LastBatches returns the newest batch of each stream, from where ReadSent goes on.
+func LastBatches(ctx context.Context, db database.DB) (place Place, err error) {
+	if err := db.QueryRow(ctx, lastBatchesSQL).Scan(&place); err != nil {
+		return nil, fmt.Errorf("outbox: read the latest batches: %w", err)
+	}
+	return place, nil
+}
+
+// sentAtMost limits the messages that ReadSent returns for one stream. One ledger row covers fewer messages than that.
+const sentAtMost = 9000
+
+// newSQL looks at the batches of stream $3 after batch $1. It returns the newest one, the batch after which at most $2
+// messages follow, and the number of messages up to that batch.
+const newSQL = `
+SELECT coalesce(max(seq), $1), coalesce(max(seq) FILTER (WHERE so_far > $2), $1),
+	coalesce(sum(n) FILTER (WHERE so_far > $2), 0)
+FROM (SELECT seq, n, sum(n) OVER (ORDER BY seq DESC) AS so_far FROM jetbox.relay_batch WHERE stream = $3 AND seq > $1) l`
+
+// byBatchSQL says that batch l published message o: l covers o, p before it does not, and o is no dead letter.
+const byBatchSQL = `
+	AND jetbox.covers(l.snap, l.prev_snap, l.pos_id, o.id, o.xid)
+	AND jetbox.covers(p.snap, p.prev_snap, p.pos_id, o.id, o.xid) IS NOT TRUE
+	AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id AND d.consumer = '$relay' AND d.outbox_id = o.id)`
+
+// sentSQL leaves out rows whose messages wait for their turn: they get another row for it.
+const sentSQL = `
+SELECT l.stream, l.seq AS batch, o.id AS outbox_id, o.message_id, o.subject, o.key,
+	greatest(o.created_at, l.published_at) AS published_at
+FROM jetbox.relay_batch l
+JOIN jetbox.relay_stream s ON s.name = l.stream
+LEFT JOIN jetbox.relay_batch p ON p.stream = l.stream AND p.seq = l.seq - 1
+JOIN jetbox.outbox o ON o.id BETWEEN l.first_id AND l.last_id AND o.subject ~ s.takes
+WHERE l.stream = $3 AND l.seq > $1 AND l.seq <= $2
+	AND (o.turn IS NOT NULL OR o.unique_key IS NULL AND NOT ` + hasRuleSQL + `)` + byBatchSQL + `
+ORDER BY l.seq, o.id`
+
+// ReadSent returns the messages of the batches after a place, and the place to go on from. If they are too many at
+// once, it leaves out the older ones and says how many.
+func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last Place, skipped int64, err error) {
+	err = database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
+		if last, err = LastBatches(ctx, tx); err != nil {
+			return err
+		}
+		for stream, newest := range last {
+			if newest <= after[stream] {
+				continue
+			}
+			var from, left int64
+			if err := tx.QueryRow(ctx, newSQL, after[stream], sentAtMost, stream).Scan(&newest, &from, &left); err != nil {
+				return err
+			}
+			sent, err := database.Collect[Sent](ctx, tx, "outbox: read published messages", sentSQL, from, newest, stream)
+			if err != nil {
+				return err
+			}
+			list, skipped = append(list, sent...), skipped+left
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, after, 0, fmt.Errorf("outbox: read published messages: %w", err)
+	}
+	slices.SortStableFunc(list, func(a, b Sent) int { return a.PublishedAt.Compare(b.PublishedAt) })
+	return list, last, skipped, nil
+}

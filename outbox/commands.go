@@ -1,0 +1,144 @@
+package outbox
+
+import (
+	"context"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/control"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/enqueue"
+	"github.com/jetboxhq/jetbox/internal/inspect"
+)
+
+// Earlier releases exported these declarations for the jetbox command, which now uses the internal packages directly.
+
+// Status summarizes the outbox and its relay.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
+type Status = inspect.OutboxStatus
+
+// PendingCap limits the rows that ReadStatus counts.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
+const PendingCap = inspect.CountedAtMost
+
+// ReadStatus reads the outbox's status.
+//
+// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
+func ReadStatus(ctx context.Context, db *pgx.Conn) (Status, error) {
+	return inspect.ReadOutboxStatus(ctx, db)
+}
+
+// History is one row of a message in the outbox, and the batch that published it.
+//
+// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
+type History = inspect.OutboxRow
+
+type streamState = inspect.StreamState
+
+// ReadHistory returns the rows of a message that the outbox still has, oldest first.
+//
+// Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
+func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]History, error) {
+	list, err := inspect.ReadOutboxRows(ctx, db, id)
+	for i, row := range list {
+		if row.Stream != nil && row.StreamSeq != nil {
+			list[i].Streams = map[string]streamState{*row.Stream: {LastSeq: uint64(*row.StreamSeq)}}
+		}
+	}
+	return list, err
+}
+
+// Sent is a published message, and the batch that contained it.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
+type Sent = inspect.Sent
+
+// Place is the position of a reader of ReadSent: a batch number for each stream.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
+type Place = inspect.Place
+
+// LastBatches returns the newest batch of each stream.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
+func LastBatches(ctx context.Context, db database.DB) (Place, error) {
+	return inspect.LastBatches(ctx, db)
+}
+
+// ReadSent returns the messages that were published after a place, and the place for the next call. If there are too many,
+// it skips the older ones and returns their number.
+//
+// Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
+func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last Place, skipped int64, err error) {
+	return inspect.ReadSent(ctx, db, after)
+}
+
+// Scheduled is a message that is not due yet.
+//
+// Deprecated: this exists for the command "jetbox schedule list". It keeps working, but new programs should use the command.
+type Scheduled = inspect.Scheduled
+
+// ListScheduled returns the scheduled messages, earliest first. An empty subject matches all.
+//
+// Deprecated: this exists for the command "jetbox schedule list". It keeps working, but new programs should use the command.
+func ListScheduled(ctx context.Context, db *pgx.Conn, subject string, limit int) ([]Scheduled, error) {
+	return inspect.ListScheduled(ctx, db, subject, limit)
+}
+
+// ReplayFrom says where a replay starts. Exactly one field must be set.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
+type ReplayFrom = control.ReplayFrom
+
+// Replay says which messages are published again.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
+type Replay = control.Replay
+
+// ErrReplayFrom means that a ReplayFrom does not have exactly one field set.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
+var ErrReplayFrom = control.ErrReplayFrom
+
+// ErrReplayRaced means that the relay recorded a batch at the same moment. Retry the transaction.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
+var ErrReplayRaced = control.ErrReplayRaced
+
+// PlanReplay returns the argument for StartReplay.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
+func PlanReplay(ctx context.Context, db database.DB, from ReplayFrom) (Replay, error) {
+	return control.PlanReplay(ctx, db, from)
+}
+
+// StartReplay makes the relay publish the messages of r again, once tx has committed. Inboxes ignore the messages that they
+// have processed; other consumers receive them again.
+//
+// Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
+func StartReplay(ctx context.Context, tx pgx.Tx, r Replay) error {
+	return control.StartReplay(ctx, tx, r)
+}
+
+// Pause stops all relays of a database from publishing for the duration d, once tx has committed. Zero ends the pause.
+//
+// Deprecated: this exists for the command "jetbox pause". It keeps working, but new programs should use the command.
+func Pause(ctx context.Context, tx pgx.Tx, d time.Duration) error {
+	return control.Pause(ctx, tx, d)
+}
+
+// EnqueueAgain is Enqueue for messages that were published before, such as dead letters. It needs the privileges of
+// jetbox_operator.
+//
+// Deprecated: this exists for the command "jetbox dead redrive". It keeps working, but new programs should use the command.
+func EnqueueAgain(ctx context.Context, tx pgx.Tx, msgs ...Message) error {
+	converted := make([]enqueue.Message, len(msgs))
+	for i, m := range msgs {
+		converted[i] = enqueue.Message(m)
+	}
+	return control.EnqueueAgain(ctx, tx, converted...)
+}
