@@ -13,14 +13,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// Earlier releases exported these declarations for the jetbox command, which now uses the internal packages directly.
+// The declarations in this file are deprecated wrappers around internal packages. They are kept for backward compatibility.
 
-// Status counts the messages of each consumer.
+// Status contains the message counts of each consumer.
 //
 // Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 type Status = inspect.InboxStatus
 
-// ConsumerStatus is one durable consumer's part of a Status.
+// ConsumerStatus contains the message counts of one durable consumer.
 //
 // Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 type ConsumerStatus = inspect.ConsumerStatus
@@ -32,32 +32,33 @@ func ReadStatus(ctx context.Context, db *pgx.Conn) (Status, error) {
 	return inspect.ReadInboxStatus(ctx, db)
 }
 
-// Oldest returns the lowest UUIDv7 that the inbox remembers. Workers refuse lower ones, which may have been processed.
+// Oldest returns the lowest UUIDv7 that the inbox's partitions cover, or uuid.Nil if there are no weekly partitions. Workers
+// reject messages with lower IDs, because they cannot tell whether those messages have already been processed.
 //
-// Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
+// Deprecated: this exists for the command "jetbox dead redrive". It keeps working, but new programs should use the command.
 func Oldest(ctx context.Context, db database.DB) (uuid.UUID, error) {
 	return inspect.Oldest(ctx, db)
 }
 
-// History is one event of a message in the inbox: a consumer has processed it, or an attempt has failed.
+// History is an entry in a message's history: either a consumer processed the message, or an attempt failed.
 //
 // Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 type History = inspect.InboxEvent
 
-// ReadHistory returns the events of a message in the inbox, oldest first.
+// ReadHistory returns a message's inbox entries and failed attempts, oldest first.
 //
 // Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]History, error) {
 	return inspect.ReadInboxEvents(ctx, db, id)
 }
 
-// Processed is a message that a consumer has finished, or that was cancelled for it.
+// Processed is a message that a consumer has finished, or that was cancelled for that consumer.
 //
 // Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 type Processed = inspect.Processed
 
-// ReadRecent returns up to limit messages that were processed after a time, newest first. After a burst, it may miss the
-// earlier ones.
+// ReadRecent returns up to limit messages that were processed after the given time, newest first. It may miss the earlier
+// messages of a burst.
 //
 // Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 func ReadRecent(ctx context.Context, db *pgx.Conn, after time.Time, limit int) ([]Processed, error) {

@@ -33,7 +33,8 @@ func stopOneOfTwo(t *testing.T, messages, batch int) {
 	e := newEnv(t)
 	e.publishAsync(messages, func(int, uuid.UUID) string { return "" })
 	began := make(chan struct{}, 1)
-	// On a slow machine, the messages of a handler for single messages would rightly be passed to the idle worker.
+	// This test uses a batch handler. With a single-message handler on a slow machine, the busy worker would correctly hand
+	// prefetched messages over to the idle worker, which would count as redeliveries.
 	handler := inbox.HandleBatch(e.subject("n"), func(ctx context.Context, tx pgx.Tx, ms []inbox.Message[[]byte]) ([]none, error) {
 		select {
 		case began <- struct{}{}:

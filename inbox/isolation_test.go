@@ -184,8 +184,6 @@ func (e *env) open(cfg *pgxpool.Config) *pgxpool.Pool {
 	return db
 }
 
-// PgBouncer has one connection, and another client is always waiting for it. That client therefore sees the session
-// immediately after each of the worker's transactions.
 func TestWorker_LeavesNoSessionInAPoolerThatHasLostItsSettings(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
@@ -205,6 +203,8 @@ func TestWorker_LeavesNoSessionInAPoolerThatHasLostItsSettings(t *testing.T) {
 	}
 }
 
+// PgBouncer has one connection, and another client is always waiting for it. That client therefore sees the session
+// immediately after each of the worker's transactions.
 func TestWorker_ResetsASessionBeforePgBouncerPassesItOn(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -6,7 +6,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// The outbox has no B-tree on message_id, so each answer could otherwise scan all of these rows.
+// The outbox has no B-tree on message_id, so without jetbox.answer_hint each answer could scan the whole backlog.
 func TestAnswer_FindsTheJobsOfABacklogInAFewPages(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -423,7 +423,7 @@ func TestTurns_StayWithACancelledMessageUntilItsHandlerHasStopped(t *testing.T) 
 	for _, running := range []bool{true, false} {
 		must(t, db, `SELECT jetbox.end_known_turns()`)
 		if kept := ask[bool](t, db, `SELECT EXISTS (SELECT FROM jetbox.waiting)`); kept != running {
-			t.Errorf("the handler is running: %t; the turn is kept: %t", running, kept)
+			t.Errorf("turn kept = %t, want %t: it must be kept only while the handler is running", kept, running)
 		}
 		must(t, db, `DELETE FROM jetbox.running`)
 	}

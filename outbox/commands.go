@@ -13,14 +13,14 @@ import (
 	"github.com/jetboxhq/jetbox/internal/inspect"
 )
 
-// Earlier releases exported these declarations for the jetbox command, which now uses the internal packages directly.
+// The declarations in this file are deprecated wrappers around internal packages. They are kept for backward compatibility.
 
 // Status summarizes the outbox and its relay.
 //
 // Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 type Status = inspect.OutboxStatus
 
-// PendingCap limits the rows that ReadStatus counts.
+// PendingCap limits the number of rows that ReadStatus counts.
 //
 // Deprecated: this exists for the command "jetbox status". It keeps working, but new programs should use the command.
 const PendingCap = inspect.CountedAtMost
@@ -32,14 +32,14 @@ func ReadStatus(ctx context.Context, db *pgx.Conn) (Status, error) {
 	return inspect.ReadOutboxStatus(ctx, db)
 }
 
-// History is one row of a message in the outbox, and the batch that published it.
+// History describes a message's row in the outbox, and the batch that published it.
 //
 // Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 type History = inspect.OutboxRow
 
 type streamState = inspect.StreamState
 
-// ReadHistory returns the rows of a message that the outbox still has, oldest first.
+// ReadHistory returns the rows of a message that are still in the outbox, oldest first.
 //
 // Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]History, error) {
@@ -57,20 +57,20 @@ func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]History, er
 // Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 type Sent = inspect.Sent
 
-// Place is the position of a reader of ReadSent: a batch number for each stream.
+// Place is a cursor for ReadSent. It maps the name of each stream to the number of the last batch that was read.
 //
 // Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 type Place = inspect.Place
 
-// LastBatches returns the newest batch of each stream.
+// LastBatches returns the number of the newest batch of each stream.
 //
 // Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 func LastBatches(ctx context.Context, db database.DB) (Place, error) {
 	return inspect.LastBatches(ctx, db)
 }
 
-// ReadSent returns the messages that were published after a place, and the place for the next call. If there are too many,
-// it skips the older ones and returns their number.
+// ReadSent returns the messages that were published after the given position, and the position to pass to the next call. If a
+// stream has too many new messages, ReadSent skips the older ones and returns their number in skipped.
 //
 // Deprecated: this exists for the command "jetbox tail". It keeps working, but new programs should use the command.
 func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last Place, skipped int64, err error) {
@@ -82,19 +82,19 @@ func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last
 // Deprecated: this exists for the command "jetbox schedule list". It keeps working, but new programs should use the command.
 type Scheduled = inspect.Scheduled
 
-// ListScheduled returns the scheduled messages, earliest first. An empty subject matches all.
+// ListScheduled returns up to limit scheduled messages, earliest first. An empty subject matches all subjects.
 //
 // Deprecated: this exists for the command "jetbox schedule list". It keeps working, but new programs should use the command.
 func ListScheduled(ctx context.Context, db *pgx.Conn, subject string, limit int) ([]Scheduled, error) {
 	return inspect.ListScheduled(ctx, db, subject, limit)
 }
 
-// ReplayFrom says where a replay starts. Exactly one field must be set.
+// ReplayFrom specifies where a replay starts. Exactly one field must be set.
 //
 // Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 type ReplayFrom = control.ReplayFrom
 
-// Replay says which messages are published again.
+// Replay describes the messages that a replay publishes again.
 //
 // Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 type Replay = control.Replay
@@ -109,15 +109,16 @@ var ErrReplayFrom = control.ErrReplayFrom
 // Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 var ErrReplayRaced = control.ErrReplayRaced
 
-// PlanReplay returns the argument for StartReplay.
+// PlanReplay finds the batch that each stream must be rewound to, and counts the messages that would be published again. It
+// changes nothing. Pass the result to StartReplay to start the replay.
 //
 // Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 func PlanReplay(ctx context.Context, db database.DB, from ReplayFrom) (Replay, error) {
 	return control.PlanReplay(ctx, db, from)
 }
 
-// StartReplay makes the relay publish the messages of r again, once tx has committed. Inboxes ignore the messages that they
-// have processed; other consumers receive them again.
+// StartReplay rewinds the relay, which republishes the messages of r once tx has committed. Consumers with an inbox skip the
+// messages that they have already processed, and other consumers receive them again.
 //
 // Deprecated: this exists for the command "jetbox replay". It keeps working, but new programs should use the command.
 func StartReplay(ctx context.Context, tx pgx.Tx, r Replay) error {
@@ -131,8 +132,8 @@ func Pause(ctx context.Context, tx pgx.Tx, d time.Duration) error {
 	return control.Pause(ctx, tx, d)
 }
 
-// EnqueueAgain is Enqueue for messages that were published before, such as dead letters. It needs the privileges of
-// jetbox_operator.
+// EnqueueAgain enqueues messages that were published before, such as dead letters, so that NATS does not discard them as
+// duplicates. It needs the privileges of jetbox_operator.
 //
 // Deprecated: this exists for the command "jetbox dead redrive". It keeps working, but new programs should use the command.
 func EnqueueAgain(ctx context.Context, tx pgx.Tx, msgs ...Message) error {

@@ -92,7 +92,7 @@ func (c pauseRelayCommand) Run(ctx context.Context, w console) error {
 
 // waitUntilPaused waits for the relay to give up the epoch in which it has published.
 func (c pauseRelayCommand) waitUntilPaused(ctx context.Context, conn *pgx.Conn, epoch int64) error {
-	var s inspect.OutboxStatus // the relay finishes what is on its way to NATS
+	var s inspect.OutboxStatus // the relay first finishes the batches that are in flight
 	err := wait.Until(ctx, 30*time.Second, func() (_ bool, err error) {
 		s, err = inspect.ReadOutboxStatus(ctx, conn)
 		return s.Epoch > epoch || s.Leader == "", err

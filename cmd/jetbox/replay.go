@@ -75,7 +75,7 @@ func (c replayCommand) replay(ctx context.Context, conn *pgx.Conn, from control.
 			if err := audit.Record(ctx, tx, audit.Entry{Actor: actor(), Action: audit.Replay, Details: audit.Details(r)}); err != nil {
 				return err
 			}
-			return control.StartReplay(ctx, tx, r) // last: from then on the relay cannot record a batch until the commit
+			return control.StartReplay(ctx, tx, r) // this comes last, because it blocks the relay from recording batches until the commit
 		})
 	}
 	return r, err

@@ -12,28 +12,29 @@ import (
 	"github.com/jetboxhq/jetbox/internal/inspect"
 )
 
-// ReplayFrom says from where messages are published again. Exactly one field is set.
+// ReplayFrom specifies where a replay starts. Exactly one field must be set.
 type ReplayFrom struct {
-	Since  time.Time // batches recorded from then on
-	FromID int64     // the batch that holds this outbox id, and later ones
-	// Deprecated: use Since. Batch is a batch of the only stream, from where it goes on.
+	Since  time.Time // replay the batches that were recorded at or after this time
+	FromID int64     // replay the batch that contains this outbox ID, and all later batches
+	// Deprecated: use Since. Batch is the first batch to replay. It is valid only if there is a single stream.
 	Batch int64
 }
 
-// ErrReplayFrom reports a ReplayFrom that is not exactly one place.
+// ErrReplayFrom means that a ReplayFrom does not have exactly one field set.
 var ErrReplayFrom = errors.New("outbox: replay: specify either a time or an id, but not both")
 
-// Replay says which messages are published again.
+// Replay describes the messages that a replay publishes again.
 type Replay struct {
-	After inspect.Place `json:"after"` // the batch of each stream that the relay goes back to; 0 is the beginning
-	// Deprecated: use After. AfterBatch is the place of the only stream, and 0 if there are several. It counts where
-	// After is nil.
+	After inspect.Place `json:"after"` // for each stream, the batch that the relay rewinds to, or 0 for the beginning
+	// Deprecated: use After. AfterBatch is the batch to rewind to if there is a single stream, and 0 if there are several.
+	// It is used only if After is nil.
 	AfterBatch int64 `json:"after_batch"`
-	Messages   int64 `json:"messages"` // rows of the outbox that are published again
+	Messages   int64 `json:"messages"` // the number of outbox rows to publish again
 }
 
-// replaySQL finds the last batch before the given place, and counts what that one does not cover and the newest does.
-// The row that notes new subjects of the stream counts, too: other streams' batches have what was before.
+// replaySQL finds the last batch before the requested starting point, and counts the outbox rows that the relay has published
+// since that batch. A ledger row that records a change to the stream's subjects can also be the starting point, because earlier
+// messages on those subjects were published in the batches of other streams.
 const replaySQL = `
 WITH RECURSIVE back (seq) AS (
 	SELECT coalesce(max(seq), 0)
@@ -54,7 +55,8 @@ WHERE p.stream = @stream AND o.subject ~ p.takes
 		OR o.xid = ANY (ARRAY (SELECT pg_snapshot_xip(snap) FROM t)))
 	AND pg_visible_in_snapshot(o.xid, p.snap)`
 
-// PlanReplay returns what StartReplay takes.
+// PlanReplay finds the batch that each stream must be rewound to, and counts the messages that would be published again. It
+// changes nothing. Pass the result to StartReplay to start the replay.
 func PlanReplay(ctx context.Context, db database.DB, from ReplayFrom) (r Replay, err error) {
 	args := pgx.StrictNamedArgs{"since": database.Nullable(from.Since), "id": database.Nullable(from.FromID), "batch": database.Nullable(from.Batch)}
 	given := 0
@@ -69,7 +71,7 @@ func PlanReplay(ctx context.Context, db database.DB, from ReplayFrom) (r Replay,
 	if r, err = (Replay{AfterBatch: from.Batch}).withAfter(ctx, db); err != nil {
 		return r, err
 	}
-	r.AfterBatch = 0 // if there are several streams
+	r.AfterBatch = 0 // stays 0 if there are several streams
 	for stream := range r.After {
 		args["stream"] = stream
 		var target, n int64
@@ -84,7 +86,7 @@ func PlanReplay(ctx context.Context, db database.DB, from ReplayFrom) (r Replay,
 	return r, nil
 }
 
-// withAfter returns r with the place that AfterBatch means.
+// withAfter returns a copy of r in which After is set. If After is nil, it is derived from the deprecated field AfterBatch.
 func (r Replay) withAfter(ctx context.Context, db database.DB) (Replay, error) {
 	if r.After != nil {
 		return r, nil
@@ -103,12 +105,13 @@ func (r Replay) withAfter(ctx context.Context, db database.DB) (Replay, error) {
 	return r, nil
 }
 
-// ErrReplayRaced reports that the relay has recorded a batch at the same moment. The transaction is to be repeated.
+// ErrReplayRaced means that the relay recorded a batch concurrently. The caller should retry the transaction.
 var ErrReplayRaced = errors.New("outbox: replay: the relay recorded a batch concurrently: retry the transaction")
 
-// StartReplay sends the relay back to where r begins once tx has committed, which it notices at its next batch or
-// within seconds. All that the outbox still holds from there on is published again, under IDs that pass the broker's
-// duplicate window. Inboxes ignore what they know; other consumers see it again.
+// StartReplay rewinds the relay to the start of r. After tx has committed, the relay notices the rewind when it records its next
+// batch, or within seconds if it is idle. It then republishes all later messages that are still in the outbox, with new
+// Nats-Msg-Id headers so that NATS does not discard them as duplicates. Consumers with an inbox skip the messages that they have
+// already processed, and other consumers receive them again.
 func StartReplay(ctx context.Context, tx pgx.Tx, r Replay) error {
 	r, err := r.withAfter(ctx, tx)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package control contains the statements that direct the relay from outside: pausing it, rewinding it, and handing it
-// messages to publish again. The relay also uses Rewind itself, to recover from a loss.
+// Package control contains the SQL statements that control the relay from outside: they pause it, rewind it, or enqueue messages
+// for republishing. The relay also uses this package to rewind itself, for example after a stream has lost messages.
 package control
 
 import (
@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// DeclaredAnew is the reason in a ledger row that was written because the streams' subjects changed.
+// DeclaredAnew is the value of the column "reason" in a ledger row that records a change to the streams' subjects.
 const DeclaredAnew = "the declared streams have changed"
 
 // Newest is a rewind target that keeps the current position and only starts a new generation.
@@ -24,10 +24,11 @@ const FurtherBackSQL = `
 	UNION
 	SELECT r.rewound_to FROM back JOIN jetbox.relay_batch r ON r.stream = @stream AND r.seq > back.seq AND r.rewound_to < back.seq`
 
-// rewindSQL appends the position of an older row under a higher generation. The generation is at least the current Unix
-// time, so it exceeds any generation that was lost in a restore. If a rewind after a loss goes back past a move from another
-// stream, the relay restarts at the beginning of the outbox, because the moved messages can be older than any of this
-// stream's batches.
+// rewindSQL appends a ledger row that has the position of an older row and a higher generation. The generation is at least the
+// current Unix time, so it exceeds any generation that was lost in a restore.
+//
+// If the stream has lost messages, and subjects were moved to it from another stream after the target row, the relay restarts at
+// the beginning of the outbox, because the moved messages can be older than any of this stream's batches.
 const rewindSQL = `
 WITH RECURSIVE newest AS (
 	SELECT coalesce(max(seq), 0) AS seq FROM jetbox.relay_batch WHERE stream = @stream

@@ -10,7 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// OutboxRow is one row of a message in the outbox, and the batch that published it. A message may have several.
+// OutboxRow describes a message's row in the outbox, and the batch that published it. A message can have several rows.
 type OutboxRow struct {
 	OutboxID    int64      `json:"outbox_id" db:"id"`
 	Subject     string     `json:"subject"`
@@ -18,28 +18,31 @@ type OutboxRow struct {
 	CreatedAt   time.Time  `json:"created_at"`
 	Batch       *int64     `json:"batch,omitempty"`
 	PublishedAt *time.Time `json:"published_at,omitempty"`
-	Stream      *string    `json:"stream,omitempty"`     // where the message goes
-	StreamSeq   *int64     `json:"stream_seq,omitempty"` // the stream's last sequence after the batch
+	Stream      *string    `json:"stream,omitempty"`     // the stream that the message is routed to
+	StreamSeq   *int64     `json:"stream_seq,omitempty"` // the stream's last sequence number after the batch
 	// Deprecated: use Stream and StreamSeq. Only outbox.ReadHistory sets this field.
 	Streams map[string]StreamState `json:"streams,omitempty" db:"-"`
-	Turn    bool                   `json:"turn,omitempty"` // the relay has made this row when the message's turn had come
-	Held    bool                   `json:"held,omitempty"` // not published: the message waits, or has waited, for its turn
+	Turn    bool                   `json:"turn,omitempty"` // the relay inserted this row when the message got its turn
+	Held    bool                   `json:"held,omitempty"` // the row was not published, because the message had to wait for its turn
 }
 
-// StreamState is what a stream had acknowledged when a batch was recorded.
+// StreamState is the state of a NATS stream at the time that a batch was recorded.
 type StreamState struct {
 	Created time.Time `json:"created,omitzero"`
 	LastSeq uint64    `json:"last_seq"`
 }
 
-// hasRuleSQL says that the subject of row o has a rule.
+// hasRuleSQL is a condition that is true if a rule applies to the subject of outbox row o.
 const hasRuleSQL = `EXISTS (SELECT FROM jetbox.subject r
 		WHERE o.subject ~ ('^' || replace(replace(replace(r.pattern, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$'))`
 
-// historySQL goes by last_id: it looks at few more batches than were published while the row's transaction was open.
+// historySQL selects the outbox rows of a message. It searches for each row's batch in the order of last_id, so it reads little
+// more than the batches that were published while the row's transaction was open.
 //
-// A message that a worker has taken along behind another one has no row for its turn. Once it has ended, only its rule tells that it has waited.
-// A message without a rule or a unique key was not held back. It is in jetbox.waiting, or has a turn, only because of a long retry delay.
+// The column "held" has two special cases. If a worker prefetched the message as the successor of another message, there is no
+// outbox row for its turn. Once such a message has finished, the rule for its subject is the only evidence that it was held back.
+// Conversely, a long retry delay moves a message to jetbox.waiting, and later gives it a turn, even if it has no rule or unique
+// key. That does not count as being held back.
 const historySQL = `
 SELECT o.id, o.subject, o.key, o.created_at, b.seq AS batch, b.published_at, s.name AS stream, b.stream_seq,
 	o.turn IS NOT NULL AS turn,
@@ -57,7 +60,7 @@ LEFT JOIN LATERAL (
 WHERE o.message_id = $1
 ORDER BY o.id`
 
-// ReadOutboxRows returns what the outbox and its ledger still know of a message, oldest first.
+// ReadOutboxRows returns the rows of a message that are still in the outbox, oldest first, each with its batch from the ledger.
 func ReadOutboxRows(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []OutboxRow, err error) {
 	err = database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
 		list, err = database.Collect[OutboxRow](ctx, tx, "outbox: read the message's history", historySQL, id)

@@ -13,28 +13,29 @@ import (
 	"github.com/jetboxhq/jetbox/internal/uuidv7"
 )
 
-// InboxStatus counts the messages of each consumer, as the database has them.
+// InboxStatus contains the message counts of each consumer, as recorded in the database.
 type InboxStatus struct {
 	Consumers []ConsumerStatus
-	Capped    bool // the inbox holds more rows than were counted
+	Capped    bool // counting stopped at a limit, so the inbox may contain more messages
 }
 
-// ConsumerStatus is one durable consumer's part of an InboxStatus.
+// ConsumerStatus contains the message counts of one durable consumer.
 type ConsumerStatus struct {
 	Consumer  string
 	Processed int64   // messages in the inbox, excluding cancelled messages; the count may be capped
-	Retrying  int64   // messages with a failed attempt that are neither done nor dead
-	PerSecond float64 // processed in the last minute, as its mean
-	Dead      int64   // dead letters; the relay's own are under deadletter.Relay
+	Retrying  int64   // messages that have failed an attempt, and are not yet finished or dead letters
+	PerSecond float64 // messages processed per second, averaged over the last minute
+	Dead      int64   // dead letters; those created by the relay are listed under the consumer deadletter.Relay
 
-	NextAttempt *time.Time // the first one that is to come; nil if none has a time
+	NextAttempt *time.Time // the time of the next retry, or nil if no retry is scheduled in the future
 }
 
-// countCap bounds what ReadInboxStatus counts: about 50 ms of work.
+// countCap limits the number of rows that ReadInboxStatus counts. Counting this many takes about 50 ms.
 const countCap = 250_000
 
-// inboxStatusSQL divides by a minute for the rate, or by the time that the pages cover if that is less. On a work queue, another consumer
-// may have gone on with a message, as after worker.consumer was changed: the last one that has tried it counts.
+// inboxStatusSQL averages the rate over the last minute, or over the period that the scanned pages cover if that is shorter.
+// On a work queue, one consumer can take over a message from another, for example after worker.consumer was changed. A message
+// that is being retried is therefore counted for the consumer that attempted it last.
 const inboxStatusSQL = `
 WITH tail AS (%s), span AS (
 	SELECT least(60, extract(epoch FROM clock_timestamp() - max(first)))::float8 AS seconds
@@ -55,7 +56,7 @@ FULL JOIN (
 	WHERE processed_at > clock_timestamp() - seconds * interval '1 second' AND consumer <> '$relay' AND cancelled IS NOT TRUE GROUP BY consumer, seconds) r USING (consumer)
 ORDER BY coalesce(i.consumer, f.consumer), consumer`
 
-// ReadInboxStatus counts what each consumer has processed, is retrying and gave up.
+// ReadInboxStatus counts the processed messages, pending retries and dead letters of each consumer.
 func ReadInboxStatus(ctx context.Context, db *pgx.Conn) (InboxStatus, error) {
 	consumers, err := collect[ConsumerStatus](ctx, db, "inbox: read the status", inboxStatusSQL, countCap)
 	var counted int64
@@ -65,14 +66,14 @@ func ReadInboxStatus(ctx context.Context, db *pgx.Conn) (InboxStatus, error) {
 	return InboxStatus{Consumers: consumers, Capped: counted >= countCap}, err
 }
 
-// InboxEvent is one event of a message in the inbox: a consumer has processed it, or an attempt has failed.
+// InboxEvent is an entry in a message's history: either a consumer processed the message, or an attempt failed.
 type InboxEvent struct {
 	Consumer  string          `json:"consumer"`
 	At        time.Time       `json:"at"`
-	Attempt   int             `json:"attempt,omitempty"` // zero: it is processed
+	Attempt   int             `json:"attempt,omitempty"` // the number of the failed attempt, or 0 if the message was processed
 	Error     string          `json:"error,omitempty"`
 	Result    json.RawMessage `json:"result,omitempty"`
-	Cancelled bool            `json:"cancelled,omitempty"` // by a person, so the consumer skips it
+	Cancelled bool            `json:"cancelled,omitempty"` // the message was cancelled, so the consumer skips it
 }
 
 const eventsSQL = `
@@ -81,15 +82,17 @@ UNION ALL
 SELECT consumer, failed_at, attempt, error, NULL, false FROM jetbox.failed_attempt WHERE message_id = $1
 ORDER BY at`
 
-// ReadInboxEvents returns the events of a message in the inbox, oldest first.
+// ReadInboxEvents returns a message's inbox entries and failed attempts, oldest first.
 func ReadInboxEvents(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]InboxEvent, error) {
 	return database.Collect[InboxEvent](ctx, db, "inbox: read the message's history", eventsSQL, id)
 }
 
-// endSQL makes a query that reads the last pages of the newest partitions. No index says when a row was processed: each
-// INSERT would pay for it. But a week's partition only grows, so new rows are in its last pages. inbox_foreign is
-// pruned, and new rows fill the gaps: if it has more pages than are read, some are missed. cut says that there are
-// earlier pages.
+// endSQL builds a query that finds recently processed messages by reading the last $1 pages of up to $2 partitions: inbox_foreign
+// and the newest weekly ones. There is no index on processed_at, because it would slow down every INSERT. But a weekly partition
+// is append-only, so its newest rows are in its last pages.
+//
+// Old rows are deleted from inbox_foreign, and new rows reuse their space, so the query can miss recent rows if that partition has
+// more than $1 pages. The column "cut" is true if the partition has earlier pages that were not read.
 const endSQL = `
 SELECT string_agg(format('SELECT message_id, consumer, subject, result, processed_at, cancelled, %1$L AS part, %3$s > 0 AS cut
 	FROM jetbox.inbox WHERE day >= %1$L AND day < %2$L AND ctid >= ''(%3$s,0)'' AND subject <> ''''', first, after, page), ' UNION ALL ')
@@ -105,38 +108,39 @@ FROM (
 	ORDER BY first = '-infinity' DESC, first DESC
 	LIMIT $2) AS newest`
 
-// collect returns the rows of a query that reads the last pages of these partitions, where it has %s.
+// collect replaces the %s in sql with the subquery that endSQL builds, runs the query and returns its rows.
 func collect[T any](ctx context.Context, db *pgx.Conn, step, sql string, args ...any) ([]T, error) {
-	var pages string // of inbox_foreign and four weeks
+	var pages string // the subquery, which reads inbox_foreign and four weekly partitions
 	if err := db.QueryRow(ctx, endSQL, 1024, 5).Scan(&pages); err != nil {
 		return nil, fmt.Errorf("%s: list the partitions: %w", step, err)
 	}
 	return database.Collect[T](ctx, db, step, fmt.Sprintf(sql, pages), args...)
 }
 
-// Processed is a message that a consumer has done, or that was cancelled for it.
+// Processed is a message that a consumer has finished, or that was cancelled for that consumer.
 type Processed struct {
 	MessageID   uuid.UUID       `json:"id"`
 	Consumer    string          `json:"consumer"`
 	Subject     string          `json:"subject"`
 	Result      json.RawMessage `json:"result,omitempty"`
 	ProcessedAt time.Time       `json:"processed_at"`
-	Cancelled   bool            `json:"cancelled,omitempty"` // by a person, so the consumer skips it
+	Cancelled   bool            `json:"cancelled,omitempty"` // the message was cancelled, so the consumer skips it
 }
 
 const recentSQL = `
 SELECT message_id, consumer, subject, result, processed_at, cancelled IS TRUE AS cancelled FROM (%s) AS t
 WHERE processed_at > $1 ORDER BY processed_at DESC LIMIT $2`
 
-// ReadRecent returns the last rows of the inbox that were processed after a time, the latest first: at most limit.
-// After a burst it may miss the earlier ones.
+// ReadRecent returns up to limit messages that were processed after the given time, newest first. It reads only the last pages
+// of the inbox, so it may miss the earlier messages of a burst.
 func ReadRecent(ctx context.Context, db *pgx.Conn, after time.Time, limit int) ([]Processed, error) {
 	return collect[Processed](ctx, db, "inbox: read recent messages", recentSQL, after, limit)
 }
 
 const oldestSQL = `SELECT min(w) FROM jetbox.inbox_weeks() AS w`
 
-// Oldest returns the lowest UUIDv7 that the inbox remembers. Workers refuse lower ones: they may have been processed.
+// Oldest returns the lowest UUIDv7 that the inbox's partitions cover, or uuid.Nil if there are no weekly partitions. Workers
+// reject messages with lower IDs, because they cannot tell whether those messages have already been processed.
 func Oldest(ctx context.Context, db database.DB) (uuid.UUID, error) {
 	var week *time.Time
 	if err := db.QueryRow(ctx, oldestSQL).Scan(&week); err != nil {

@@ -1,5 +1,5 @@
-// Package inspect reads the outbox, the relay's ledger and the inbox for commands such as status, show and tail. It changes
-// nothing. Its errors start with "outbox:" or "inbox:", because deprecated functions in those packages return them.
+// Package inspect reads the outbox, the relay's ledger and the inbox for commands such as status, show and tail. It is
+// read-only. Its errors start with "outbox:" or "inbox:", because deprecated functions in those packages return them.
 package inspect
 
 import (
@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// CountedAtMost limits the rows that a count reads, so that it stays cheap however large the backlog or the history is.
+// CountedAtMost limits the number of rows that a count reads, so that counting stays cheap with a large backlog or history.
 const CountedAtMost = 100_000
 
 // unsentSQL uses the xid index to find the pending outbox rows. A row is pending if the newest ledger row of its stream
@@ -47,7 +47,7 @@ WITH position AS (
 		SELECT n, published_at FROM jetbox.relay_batch WHERE stream = s.name ORDER BY seq DESC LIMIT @cap) b
 )`
 
-// ask runs sql with the limit CountedAtMost, and scans its single row into dest.
+// ask runs sql with the parameter @cap set to CountedAtMost, and scans its single row into dest.
 func ask(ctx context.Context, db *pgx.Conn, sql string, dest ...any) error {
 	return database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
 		return tx.QueryRow(ctx, sql, pgx.StrictNamedArgs{"cap": CountedAtMost}).Scan(dest...)
@@ -63,19 +63,20 @@ func Lag(ctx context.Context, db *pgx.Conn) (n int64, age time.Duration, err err
 // OutboxStatus summarizes the outbox and its relay.
 type OutboxStatus struct {
 	Pending            int64         `json:"pending"`              // committed messages that are not yet published
-	Estimated          bool          `json:"pending_estimated"`    // Pending is CountedAtMost, or an upper bound for a backlog
-	OldestPending      *time.Time    `json:"oldest_pending"`       // when the oldest of them was inserted; nil: there is none
-	OldestPendingAge   time.Duration `json:"-"`                    // by the database's clock
-	Published          int64         `json:"published"`            // messages of the newest CountedAtMost batches of each stream
-	LastBatchAt        *time.Time    `json:"last_batch_at"`        // when the newest batch was recorded; nil: there is none
-	Scheduled          int64         `json:"scheduled"`            // messages for later, up to CountedAtMost
-	Leader             string        `json:"leader"`               // the owner of the lease; empty: nobody holds it
-	Epoch              int64         `json:"epoch"`                // how often the lease changed hands
-	PausedUntil        *time.Time    `json:"paused_until"`         // set while an operator keeps the relay from publishing
-	PublishedPerSecond float64       `json:"published_per_second"` // the mean of the last minute
+	Estimated          bool          `json:"pending_estimated"`    // Pending is inexact: counting stopped at CountedAtMost, or it is an upper bound for a backlog
+	OldestPending      *time.Time    `json:"oldest_pending"`       // when the oldest pending message was inserted, or nil if there is none
+	OldestPendingAge   time.Duration `json:"-"`                    // the age of that message, measured with the database's clock
+	Published          int64         `json:"published"`            // messages in the newest CountedAtMost batches of each stream
+	LastBatchAt        *time.Time    `json:"last_batch_at"`        // when the newest batch was recorded, or nil if there is none
+	Scheduled          int64         `json:"scheduled"`            // scheduled messages, counted up to CountedAtMost
+	Leader             string        `json:"leader"`               // the relay that holds the lease, or empty if there is no leader
+	Epoch              int64         `json:"epoch"`                // the number of times that the lease has changed hands
+	PausedUntil        *time.Time    `json:"paused_until"`         // when the relay's pause ends, or nil if it is not paused
+	PublishedPerSecond float64       `json:"published_per_second"` // averaged over the last minute
 }
 
-// outboxStatusSQL compares the lease with the statement's start, because on a busy machine it can expire before it is read.
+// outboxStatusSQL compares the lease's expiry with the start time of the statement instead of the current time, because on a busy
+// machine the lease in the statement's snapshot can expire before the statement reads it.
 const outboxStatusSQL = unsentSQL + `
 SELECT lag.*,
 	(SELECT coalesce(sum(n), 0) FROM newest),
@@ -87,7 +88,7 @@ SELECT lag.*,
 	(SELECT coalesce(sum(n), 0) / 60.0 FROM newest WHERE published_at > clock_timestamp() - interval '1 minute')::float8
 FROM lag`
 
-// ReadOutboxStatus reads the outbox's status. It is fast with any backlog and history.
+// ReadOutboxStatus returns the status of the outbox. It stays fast regardless of the size of the backlog or the history.
 func ReadOutboxStatus(ctx context.Context, db *pgx.Conn) (s OutboxStatus, err error) {
 	err = ask(ctx, db, outboxStatusSQL, &s.Pending, &s.Estimated, &s.OldestPending, &s.OldestPendingAge, &s.Published, &s.LastBatchAt,
 		&s.Scheduled, &s.Leader, &s.Epoch, &s.PausedUntil, &s.PublishedPerSecond)
@@ -97,7 +98,7 @@ func ReadOutboxStatus(ctx context.Context, db *pgx.Conn) (s OutboxStatus, err er
 	return s, nil
 }
 
-// Scheduled is a message that waits for its time.
+// Scheduled is a message that is scheduled to be published later.
 type Scheduled struct {
 	ID      uuid.UUID `json:"id" db:"message_id"`
 	RunAt   time.Time `json:"run_at"`
@@ -109,7 +110,7 @@ const listScheduledSQL = `
 SELECT message_id, run_at, subject, key FROM jetbox.scheduled
 WHERE $1 IN ('', subject) ORDER BY run_at, id LIMIT $2`
 
-// ListScheduled returns what is scheduled, the next first. An empty subject means all.
+// ListScheduled returns up to limit scheduled messages, earliest first. An empty subject matches all subjects.
 func ListScheduled(ctx context.Context, db *pgx.Conn, subject string, limit int) ([]Scheduled, error) {
 	return database.Collect[Scheduled](ctx, db, "outbox: list scheduled messages", listScheduledSQL, subject, limit)
 }

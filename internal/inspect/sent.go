@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// Sent is a message as a batch of the ledger published it.
+// Sent describes a published message and the batch that contained it.
 type Sent struct {
 	Stream      string    `json:"stream"`
 	Batch       int64     `json:"batch"`
@@ -23,12 +23,12 @@ type Sent struct {
 	PublishedAt time.Time `json:"published_at"`
 }
 
-// Place is how far a reader of ReadSent has come: a batch of each stream.
+// Place is a cursor for ReadSent. It maps the name of each stream to the number of the last batch that was read.
 type Place map[string]int64
 
 const lastBatchesSQL = `SELECT coalesce(json_object_agg(stream, coalesce(seq, 0)), '{}') FROM jetbox.relay_position`
 
-// LastBatches returns the newest batch of each stream, from where ReadSent goes on.
+// LastBatches returns the number of the newest batch of each stream. Pass the result to ReadSent to read only later batches.
 func LastBatches(ctx context.Context, db database.DB) (place Place, err error) {
 	if err := db.QueryRow(ctx, lastBatchesSQL).Scan(&place); err != nil {
 		return nil, fmt.Errorf("outbox: read the latest batches: %w", err)
@@ -39,20 +39,21 @@ func LastBatches(ctx context.Context, db database.DB) (place Place, err error) {
 // sentAtMost limits the messages that ReadSent returns for one stream. One ledger row covers fewer messages than that.
 const sentAtMost = 9000
 
-// newSQL looks at the batches of stream $3 after batch $1. It returns the newest one, the batch after which at most $2
-// messages follow, and the number of messages up to that batch.
+// newSQL examines the batches of stream $3 that follow batch $1. It returns the newest batch, the last batch that must be skipped
+// so that at most $2 messages remain ($1 if none is skipped), and the number of skipped messages.
 const newSQL = `
 SELECT coalesce(max(seq), $1), coalesce(max(seq) FILTER (WHERE so_far > $2), $1),
 	coalesce(sum(n) FILTER (WHERE so_far > $2), 0)
 FROM (SELECT seq, n, sum(n) OVER (ORDER BY seq DESC) AS so_far FROM jetbox.relay_batch WHERE stream = $3 AND seq > $1) l`
 
-// byBatchSQL says that batch l published message o: l covers o, p before it does not, and o is no dead letter.
+// byBatchSQL is a condition that is true if batch l published outbox row o: l covers the row, the previous batch p does not, and
+// the relay has not made the row a dead letter.
 const byBatchSQL = `
 	AND jetbox.covers(l.snap, l.prev_snap, l.pos_id, o.id, o.xid)
 	AND jetbox.covers(p.snap, p.prev_snap, p.pos_id, o.id, o.xid) IS NOT TRUE
 	AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id AND d.consumer = '$relay' AND d.outbox_id = o.id)`
 
-// sentSQL leaves out rows whose messages wait for their turn: they get another row for it.
+// sentSQL excludes rows that were held back to wait for a turn, because those messages are published from a new row.
 const sentSQL = `
 SELECT l.stream, l.seq AS batch, o.id AS outbox_id, o.message_id, o.subject, o.key,
 	greatest(o.created_at, l.published_at) AS published_at
@@ -64,8 +65,8 @@ WHERE l.stream = $3 AND l.seq > $1 AND l.seq <= $2
 	AND (o.turn IS NOT NULL OR o.unique_key IS NULL AND NOT ` + hasRuleSQL + `)` + byBatchSQL + `
 ORDER BY l.seq, o.id`
 
-// ReadSent returns the messages of the batches after a place, and the place to go on from. If they are too many at
-// once, it leaves out the older ones and says how many.
+// ReadSent returns the messages that were published after the given position, and the position to pass to the next call. If a
+// stream has too many new messages, ReadSent skips the older ones and returns their number in skipped.
 func ReadSent(ctx context.Context, db *pgx.Conn, after Place) (list []Sent, last Place, skipped int64, err error) {
 	err = database.ReadSnapshot(ctx, db, func(tx pgx.Tx) error {
 		if last, err = LastBatches(ctx, tx); err != nil {

@@ -65,7 +65,7 @@ func Encode(e Envelope) nats.Header {
 }
 
 // OutboxRow returns the ID of the outbox row that a copy of a message was published from. It returns 0 if the headers do not
-// say, which is the case for the message's first row.
+// contain that ID, which is the case for the message's first row.
 func OutboxRow(h nats.Header) int64 {
 	_, resend, _ := strings.Cut(h.Get(BrokerIDHeader), "#r")
 	_, row, _ := strings.Cut(resend, ".")

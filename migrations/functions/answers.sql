@@ -121,7 +121,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.answer(message_id uuid, result json DEFAULT NULL, consumer text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
-	day CONSTANT date := jetbox.inbox_day(message_id); -- with a variable as its argument, inbox_covers is inlined instead of planned for each call
+	day CONSTANT date := jetbox.inbox_day(message_id); -- passing a variable lets Postgres inline inbox_covers instead of planning it for each call
 	this jetbox.awaited;
 	ended boolean := false;
 BEGIN
@@ -151,9 +151,10 @@ BEGIN
 	END LOOP;
 END $$;
 
--- answered_subject returns the subject of a message in the outbox, or NULL. The outbox has no B-tree on message_id, and its BRIN
--- index costs more than the rest of an answer. But messages are answered roughly in the order of their rows, so the function first
--- searches the pages around the previous answer's row, and then the newest rows.
+-- answered_subject returns the subject of a message, or NULL if the message is not in the outbox. The outbox has no B-tree on
+-- message_id, and a lookup in its BRIN index takes longer than all the other work of an answer. Messages are answered roughly in
+-- the order of their rows, so the function first searches the pages around the previously answered row, then the newest rows,
+-- and only then uses the BRIN index.
 CREATE OR REPLACE FUNCTION jetbox.answered_subject(wanted uuid) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
 	hint CONSTANT bigint := coalesce(pg_sequence_last_value('jetbox.answer_hint'), 0);

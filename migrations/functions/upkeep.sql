@@ -4,8 +4,8 @@
 -- receives such a message, but the stream may have lost it, and finished messages are not republished. The function
 -- checks the oldest turns, and skips rows that a worker has locked.
 --
--- A cancelled message keeps its turn while its handler is still stopping. A worker lists a call only after a second, so a
--- recent cancellation is skipped too.
+-- A cancelled message keeps its turn until its handler has stopped. A call appears in jetbox.running only after it has run for a
+-- second, so the function also skips messages that were cancelled in the last two seconds.
 CREATE OR REPLACE FUNCTION jetbox.end_known_turns() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE

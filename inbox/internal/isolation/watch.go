@@ -108,8 +108,9 @@ func (t watchedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns [
 // A reset also undoes the pool's AfterConnect hook, and the startup parameters that a pooler has applied. The batch sets
 // reusable to true if it has succeeded and neither of these applies. Otherwise the caller must close conn.
 //
-// The batch ends by opening a transaction, which the caller rolls back if conn is reusable. If the caller closes conn instead, a
-// pooler discards the session, so that no other client gets it without the settings of the pooler's connect_query.
+// The batch leaves a transaction open, which the caller rolls back if conn is reusable. If the caller closes conn instead, the open
+// transaction makes a pooler discard the session. Otherwise another client could get a session that has lost the settings from
+// the pooler's connect_query.
 func QueueReset(b *pgx.Batch, pool *pgxpool.Pool, conn *pgx.Conn, reusable *bool) {
 	for _, sql := range []string{`BEGIN`, `RESET SESSION AUTHORIZATION`, `RESET ROLE`, `RESET ALL`, `CLOSE ALL`, `DISCARD TEMP`, `COMMIT AND CHAIN`} {
 		b.Queue(sql)

@@ -62,8 +62,9 @@ func hasFailed(d *delivery.Delivery) bool {
 	return d.Failure != nil && (d.IsLastAttempt() || !verdict.Is[*verdict.BusyError](d.Failure))
 }
 
-// awaitOpenAnswer waits while an open transaction has answered d, whose call has failed. Whether that transaction commits decides
-// the outcome. It polls instead of waiting for the lock, so that a slow application cannot tie up the worker's connections.
+// awaitOpenAnswer is called after d's handler has failed. If an open transaction has answered d, it waits for that transaction to
+// end, because the answer overrides the failure if it commits. It polls instead of waiting for the lock, so that a slow application
+// cannot tie up the worker's connections.
 func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) error {
 	for pause := 10 * time.Millisecond; ; pause = min(2*pause, time.Second) {
 		if open, err := store.IsBeingAnswered(ctx, p.Postgres.Pool, d); err != nil || !open {

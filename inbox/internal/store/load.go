@@ -76,8 +76,9 @@ func (l *load) takeTurns(b *pgx.Batch) {
 
 const earlierTurnsSQL = `SELECT * FROM jetbox.earlier_turns($1, $2)`
 
-// dropEarlierTurns finds the copies of messages that have got another turn since, and so have a newer copy. After a failover, a
-// copy is redelivered for as long as another worker is running its message. It must not then start the next attempt too.
+// dropEarlierTurns marks a redelivered copy of a message as parked if the message has since been given a new turn, and so has a
+// newer copy. After a failover, NATS keeps redelivering the old copy while another worker is still running the message. If that
+// attempt fails, only the newer copy may start the next attempt.
 func (l *load) dropEarlierTurns(b *pgx.Batch) {
 	row := func(d *delivery.Delivery) int64 { return wire.OutboxRow(d.Msg.Headers()) }
 	ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool {

@@ -22,7 +22,7 @@ type Stream struct {
 	Incomplete atomic.Bool            // other streams may still hold messages of this stream's subjects
 	Behind     atomic.Bool            // the outbox may have unpublished messages for this stream
 	Unread     atomic.Bool            // the stream has subscribers, but no consumer in this database
-	Readers    atomic.Value           // a description of the consumers that ownership.NoteEvents has last recorded
+	Readers    atomic.Value           // a string that describes the stream's consumers when ownership.NoteEvents last recorded them
 	Progress   Progress               // how far the stream's messages have been read
 	Backlog    atomic.Pointer[string] // during a backlog, the snapshot up to which messages with a turn have been published
 	Turned     chan []records.Row     // messages that have their turn and skip ahead of the backlog

@@ -34,7 +34,7 @@ func (o *Owner) NoteEvents(ctx context.Context, db database.DB, s *declared.Stre
 	hasQueue := slices.ContainsFunc(o.Streams, func(s *declared.Stream) bool { return s.Config.Retention == jetstream.WorkQueuePolicy })
 	slices.Sort(others)
 	seen := fmt.Sprint(subscribed, others)
-	if s.Readers.Load() == seen { // an idle relay must not query Postgres
+	if s.Readers.Load() == seen { // nothing has changed, and an idle relay must not query Postgres
 		return nil
 	}
 	if err := database.Exec(ctx, db, "record the subscribers of stream "+s.Config.Name, noteEventsSQL, s.Config.Name, subscribed || hasQueue, others); err != nil {
