@@ -97,6 +97,7 @@ var places = map[string]string{
 	"internal/deadletter/unreported.go":      "",
 	"outbox/internal/subscription/events.go": "", // only an optimization: the worker would skip these duplicates
 	"internal/inspect/history.go":            "",
+	"internal/inspect/sent.go":               "",
 	"enqueue_or_bury":                        "", // the outbox rejects a follow-up message
 	"move_due":                               "", // the outbox rejects a scheduled message
 	"remove_letters":                         "",

@@ -197,13 +197,18 @@ func (l *lab) passMaxAge() {
 		WHERE subject LIKE $1`, like)
 }
 
-// drive applies step to the first message of each cell, until it has succeeded for all of them.
+// drive applies step to the first message of each cell, until it has succeeded for all of them. It gives up after a minute
+// without progress; on a busy machine, a single pass over the cells can take longer than that.
 func (l *lab) drive(cells []*cell, step func(way) func(*lab, uuid.UUID) bool) {
 	l.t.Helper()
 	left := slices.Clone(cells)
 	for deadline := time.Now().Add(time.Minute); len(left) > 0; time.Sleep(50 * time.Millisecond) {
+		before := len(left)
 		left = slices.DeleteFunc(left, func(c *cell) bool { do := step(ways[c.way]); return do == nil || do(l, c.first) })
 		l.answerOthers(cells)
+		if len(left) < before {
+			deadline = time.Now().Add(time.Minute)
+		}
 		if time.Now().After(deadline) {
 			var subjects []string
 			for _, c := range left {
