@@ -37,8 +37,6 @@ func ReadStatus(ctx context.Context, db *pgx.Conn) (Status, error) {
 // Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
 type History = inspect.OutboxRow
 
-type streamState = inspect.StreamState
-
 // ReadHistory returns the rows of a message that are still in the outbox, oldest first.
 //
 // Deprecated: this exists for the command "jetbox show". It keeps working, but new programs should use the command.
@@ -46,7 +44,7 @@ func ReadHistory(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]History, er
 	list, err := inspect.ReadOutboxRows(ctx, db, id)
 	for i, row := range list {
 		if row.Stream != nil && row.StreamSeq != nil {
-			list[i].Streams = map[string]streamState{*row.Stream: {LastSeq: uint64(*row.StreamSeq)}}
+			list[i].Streams = map[string]inspect.StreamState{*row.Stream: {LastSeq: uint64(*row.StreamSeq)}}
 		}
 	}
 	return list, err

@@ -40,29 +40,13 @@ func goAPI(t *testing.T) (lines []string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		aliases := internalAliases(pkg)
 		for _, name := range pkg.Scope().Names() {
 			if o := pkg.Scope().Lookup(name); o.Exported() {
-				for _, line := range symbol(pkg.Name(), o) {
-					lines = append(lines, aliases.Replace(line))
-				}
+				lines = append(lines, symbol(pkg.Name(), o)...)
 			}
 		}
 	}
 	return lines
-}
-
-// internalAliases replaces the types of package inspect with their aliases in pkg, which are the names that programs use.
-func internalAliases(pkg *types.Package) *strings.Replacer {
-	var pairs []string
-	for _, name := range pkg.Scope().Names() {
-		if alias, ok := pkg.Scope().Lookup(name).Type().(*types.Alias); ok {
-			if target := typeText(alias.Rhs()); strings.HasPrefix(target, "inspect.") {
-				pairs = append(pairs, target, pkg.Name()+"."+name)
-			}
-		}
-	}
-	return strings.NewReplacer(pairs...)
 }
 
 func symbol(pkg string, o types.Object) (lines []string) {
@@ -93,8 +77,12 @@ func typeText(t types.Type) string {
 	if s, ok := t.(*types.Signature); ok {
 		t = types.NewSignatureType(nil, nil, nil, unnamed(s.Params()), unnamed(s.Results()), s.Variadic())
 	}
-	return types.TypeString(t, (*types.Package).Name)
+	return releasedNames.Replace(types.TypeString(t, (*types.Package).Name))
 }
+
+// releasedNames maps the internal types that appear in fields of public types to the names under which they were released.
+var releasedNames = strings.NewReplacer(
+	"inspect.Place", "outbox.Place", "inspect.StreamState", "outbox.streamState", "inspect.ConsumerStatus", "inbox.ConsumerStatus")
 
 func unnamed(list *types.Tuple) *types.Tuple {
 	var vars []*types.Var
