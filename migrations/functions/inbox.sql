@@ -106,6 +106,18 @@ BEGIN
 	WHERE i.inhparent = 'jetbox.inbox'::pg_catalog.regclass AND c.relname ~ '^inbox_[0-9]{8}$';
 END $$;
 
+-- inbox_facts finds out cheaply which kinds of fact inbox_state may find. Postgres inlines it into the caller's statement.
+CREATE OR REPLACE FUNCTION jetbox.inbox_facts(consumer_name text, ids uuid[], days date[])
+RETURNS TABLE (ended uuid[], attempts boolean, answers boolean, cursors boolean, other_consumers boolean) LANGUAGE sql STABLE AS $$
+	SELECT ARRAY (SELECT k.id FROM unnest(ids, days) AS k (id, day)
+			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
+			UNION ALL SELECT d.message_id FROM jetbox.dead_letter d WHERE d.message_id = ANY (ids)) AS ended,
+		EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids)) AS attempts,
+		EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = ANY (ids)) AS answers,
+		EXISTS (SELECT FROM jetbox.kept_cursor) AS cursors,
+		EXISTS (SELECT FROM jetbox.consumer c WHERE c.name <> consumer_name) AS other_consumers
+$$;
+
 -- inbox_state returns what the inbox knows about the messages ids, whose partition keys are in days. A new message has no row. Other
 -- messages have one row for each kind of fact that applies:
 --
@@ -121,8 +133,7 @@ END $$;
 --
 -- On a work queue, these facts belong to the message, whichever consumer has recorded them.
 --
--- Every batch of a worker calls this, and most messages are new. So one statement first finds out which kinds of fact exist, and the
--- others run only if they can find something. OFFSET 0 and LIMIT 1 force one index lookup per ID. Otherwise Postgres might scan a partition
+-- A statement runs only if inbox_facts shows that it can find something. OFFSET 0 and LIMIT 1 force one index lookup per ID. Otherwise Postgres might scan a partition
 -- that was empty when it was analyzed. The plans are made once per session, because planning takes ten times as long as running them.
 CREATE OR REPLACE FUNCTION jetbox.inbox_state(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (id uuid, kind text, attempt int, error text, cursor text, failing_for interval, failure_span interval)
@@ -132,14 +143,7 @@ DECLARE
 	exist record;
 	names text[] := ARRAY[consumer_name];
 BEGIN
-	SELECT ARRAY (SELECT k.id FROM unnest(ids, days) AS k (id, day)
-			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
-			UNION ALL SELECT d.message_id FROM jetbox.dead_letter d WHERE d.message_id = ANY (ids)) AS ended,
-		EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids)) AS attempts,
-		EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = ANY (ids)) AS answers,
-		EXISTS (SELECT FROM jetbox.kept_cursor) AS cursors,
-		EXISTS (SELECT FROM jetbox.consumer c WHERE c.name <> consumer_name) AS other_consumers
-	INTO exist;
+	SELECT * INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days);
 	IF exist.other_consumers THEN
 		names := jetbox.same_queue(consumer_name);
 	END IF;

@@ -10,22 +10,35 @@
 -- with the error text in the argument "unfinished", has not ended. A worker records a call's outcome before it stops listing the call,
 -- so the running calls are read first. In the opposite order, both could be missed.
 --
+-- Most messages are new, so one statement first checks which parts can return anything.
+--
 -- The function has its own settings, so that the worker need not change those of its transaction. If cause is not NULL, it is recorded as
 -- the cause of the messages that the transaction enqueues.
 CREATE OR REPLACE FUNCTION jetbox.load_messages(consumer_name text, ids uuid[], days date[], early uuid[], long_delay interval, unfinished text, cause uuid)
 RETURNS TABLE (id uuid, kind text, attempt int, error text, cursor text, failing_for interval, failure_span interval, pattern text, key text, version bigint, work_queues text[])
-LANGUAGE plpgsql SET row_security = off SET lock_timeout = 0 SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SET row_security = off SET lock_timeout = 0 SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan
+SET max_parallel_workers_per_gather = 0 AS $$ -- without enable_seqscan, the scans of start_check look expensive enough for parallel workers
+DECLARE
+	exist record;
 BEGIN
 	IF cause IS NOT NULL THEN
 		PERFORM set_config('jetbox.message', cause::text, true);
 	END IF;
-	IF early <> '{}' THEN
+	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
+			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
+		EXISTS (SELECT FROM jetbox.start_check) AS checks
+	INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days) f;
+	IF exist.history AND early <> '{}' THEN
 		RETURN QUERY SELECT e.id, e.kind, 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
 		FROM jetbox.early_messages(consumer_name, early, long_delay, unfinished) e;
 	END IF;
-	RETURN QUERY SELECT s.*, '', '', 0::bigint, NULL::text[] FROM jetbox.inbox_state(consumer_name, ids, days) s;
-	RETURN QUERY SELECT NULL::uuid, c.kind, 0, '', '', interval '0', interval '0', c.pattern, c.key, c.version, c.work_queues
-	FROM jetbox.start_check c ORDER BY c.precedence;
+	IF exist.history THEN
+		RETURN QUERY SELECT s.*, '', '', 0::bigint, NULL::text[] FROM jetbox.inbox_state(consumer_name, ids, days) s;
+	END IF;
+	IF exist.checks THEN
+		RETURN QUERY SELECT NULL::uuid, c.kind, 0, '', '', interval '0', interval '0', c.pattern, c.key, c.version, c.work_queues
+		FROM jetbox.start_check c ORDER BY c.precedence;
+	END IF;
 END $$;
 
 -- early_messages is the part of load_messages for the messages that may have been delivered too early.

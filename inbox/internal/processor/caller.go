@@ -72,7 +72,7 @@ func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
 		return false
 	}
 	err := c.checks.do(d, true, func(ds []*delivery.Delivery) error {
-		return transact.Pipeline(ctx, c.Postgres.Pool, func(b *pgx.Batch) { c.Inbox.Load(b, ds) })
+		return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
 	})
 	if err != nil {
 		return false

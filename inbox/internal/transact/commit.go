@@ -10,11 +10,22 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // Pipeline calls queue to fill a batch, and runs the batch in its own transaction, in a single round trip.
 func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) error {
+	return pipeline(ctx, db, true, queue)
+}
+
+// Load loads the History of each delivery, in a transaction of its own.
+func Load(ctx context.Context, db *pgxpool.Pool, inbox store.Store, ds []*delivery.Delivery) error {
+	return pipeline(ctx, db, !store.IsPlain(ds), func(b *pgx.Batch) { inbox.Load(b, ds) })
+}
+
+func pipeline(ctx context.Context, db *pgxpool.Pool, needsSettings bool, queue func(*pgx.Batch)) error {
 	conn, err := db.Acquire(ctx)
 	if err != nil {
 		return fmt.Errorf("connect to Postgres: %w", err)
@@ -22,7 +33,9 @@ func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) err
 	defer conn.Release()
 	var b pgx.Batch
 	b.Queue(`BEGIN ISOLATION LEVEL READ COMMITTED`)
-	b.Queue(database.OursSQL)
+	if needsSettings {
+		b.Queue(database.OursSQL)
+	}
 	queue(&b)
 	queueCommit(&b)
 	if err = sendWithCommit(ctx, conn.Conn(), &b); err != nil {

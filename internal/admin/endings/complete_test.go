@@ -72,6 +72,7 @@ var places = map[string]string{
 	"ended_for_all":                          "",
 	"ends":                                   "",
 	"how_ended":                              "",
+	"inbox_facts":                            "",
 	"inbox_state":                            "",
 	"kin":                                    "",
 	"known":                                  "",

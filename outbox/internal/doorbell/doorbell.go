@@ -31,6 +31,7 @@ type Doorbell struct {
 
 	rows      atomic.Int64 // how many rows the readers have found since countedAt
 	countedAt time.Time
+	rate      atomic.Int64 // rows per second at the last count
 
 	refusals int          // of the lock, one after another
 	linger   atomic.Int64 // a time.Duration: see minLinger
@@ -55,16 +56,29 @@ func New(conn *pgx.Conn, fallback time.Duration, woken func(rung bool), beforeUn
 
 // Readers stay awake for a while after one has found rows: if they slept in each gap between commits, many writers would
 // notify, and such commits wait for each other. On a busy machine a gap may be long: a writer, or the reader itself, waits for the
-// disk or a processor. So if a sleep is over in less than shortSleep, the readers stay awake twice as long before the next one. Unless
-// readers find many rows, they poll only every breath: a poll, a batch and a record cost as much for one message as for many.
+// disk or a processor. So if a sleep is over in less than shortSleep, the readers stay awake twice as long before the next one.
 const (
 	minLinger = 10 * time.Millisecond
 	maxLinger = 32 * minLinger
-	breath    = time.Millisecond
-	many      = 64 // rows
 
 	shortSleep = 2 * burst
 )
+
+// A poll, and the batch that it causes in the relay and in a worker, cost about the same for one row as for many. So unless a poll has
+// found many rows, the readers pause before the next one. Above busyRate, the pause grows by a millisecond for every rateStep, because the
+// CPU time that larger batches save then matters more than a few milliseconds of latency.
+const (
+	many     = 64 // rows
+	minPause = time.Millisecond
+	maxPause = 5 * time.Millisecond
+	busyRate = 1000 // rows per second
+	rateStep = 300
+)
+
+// pauseAt returns the pause between two polls at a rate of rows per second.
+func pauseAt(rate int64) time.Duration {
+	return min(minPause+time.Duration(max(rate-busyRate, 0))*time.Millisecond/rateStep, maxPause)
+}
 
 // The readers sleep as long as notifications are on average at least minGap apart, and commits that notify occupy at most a quarter of
 // the time. The constant "burst" is how far writers may get ahead of that rate. While the readers poll, they sleep again as soon as the
@@ -91,7 +105,7 @@ func (d *Doorbell) Wait(ctx context.Context, rung <-chan struct{}, n int) {
 	switch {
 	case n >= many:
 	case d.wake.Load() == nil && d.awakeFor() > 0:
-		wait.Sleep(ctx, breath)
+		wait.Sleep(ctx, pauseAt(d.rate.Load()))
 	default:
 		select {
 		case <-rung:
@@ -203,6 +217,7 @@ func (d *Doorbell) sleep(ctx context.Context) error {
 	d.Ring() // the readers are waiting for a ring, and must now poll by themselves
 	d.learn(time.Since(began))
 	d.rows.Store(0)
+	d.rate.Store(0)
 	d.countedAt = time.Now()
 	if err := d.beforeUnlock(ctx); err != nil {
 		return err
@@ -230,7 +245,9 @@ func (d *Doorbell) hasSlowedDown(now time.Time) bool {
 		return false
 	}
 	d.countedAt = now
-	return time.Duration(d.rows.Swap(0))*d.gap() <= elapsed*3/4
+	rows := d.rows.Swap(0)
+	d.rate.Store(int64(float64(rows) / elapsed.Seconds()))
+	return time.Duration(rows)*d.gap() <= elapsed*3/4
 }
 
 // gap is the shortest average time between notifications that is allowed.
