@@ -11,9 +11,11 @@ CREATE OR REPLACE FUNCTION jetbox.postpone(consumer text, ids uuid[], subjects t
 	streams text[], seqs bigint[], stored timestamptz[], delays interval[], own_after interval DEFAULT '5 minutes') RETURNS SETOF uuid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_column
+DECLARE
+	began CONSTANT timestamptz := clock_timestamp();
 BEGIN
 	RETURN QUERY WITH m AS MATERIALIZED (
-		SELECT m.*, clock_timestamp() + m.delay AS due_at, EXISTS (
+		SELECT m.*, began + m.delay AS due_at, EXISTS (
 			SELECT FROM jetbox.relay_stream s WHERE s.queue AND s.name = m.stream AND m.subject ~ s.takes
 				AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.renewed_at > now() - interval '2 minutes')) AS by_relay -- without a running relay, the message would never be republished
 		FROM unnest(ids, subjects, keys, headers, payloads, bytes, content_types, streams, seqs, stored, delays)
@@ -25,7 +27,7 @@ BEGIN
 		ON CONFLICT (message_id) DO NOTHING
 		RETURNING message_id, due_at
 	), looks AS (
-		INSERT INTO jetbox.waiting_line SELECT '', '', due_at FROM kept
+		INSERT INTO jetbox.waiting_line SELECT DISTINCT '', '', due_at FROM kept
 	), own AS (
 		INSERT INTO jetbox.postponed AS p (message_id, consumer, due_at, stream, stream_seq, stored_at, subject, key, headers, payload, payload_bytes, content_type)
 		SELECT m.id, postpone.consumer, m.due_at, m.stream, m.seq, m.stored_at, m.subject, nullif(m.key, ''), m.header::json, m.payload::json, m.body, nullif(m.content_type, '')

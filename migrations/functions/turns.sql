@@ -80,7 +80,8 @@ CREATE OR REPLACE FUNCTION jetbox.next_turns(wanted text, most int, read_until t
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
 	s jetbox.subject;
-	check_idle boolean;
+	check_parked boolean;
+	check_cancelled boolean;
 	entries tid[];
 	idle_ids uuid[];
 	idle_lines text[];
@@ -106,8 +107,8 @@ BEGIN
 		PERFORM jetbox.note_key_starts(s, ARRAY (SELECT l.line FROM jetbox.waiting_line l WHERE l.ctid = ANY (entries)), unhandled);
 	END IF;
 	-- Under other rules, a cancelled message wastes its turn only for a moment, so the check would cost more than it saves.
-	check_idle := num_nonnulls(s.per_second, s.per_second_per_key) > 0 OR unhandled <> '{}' AND wanted <> ''
-		OR EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > now());
+	check_cancelled := num_nonnulls(s.per_second, s.per_second_per_key) > 0;
+	check_parked := unhandled <> '{}' AND wanted <> '' OR EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > now());
 	WITH changed AS (
 		DELETE FROM jetbox.waiting_line WHERE ctid = ANY (entries) RETURNING line, look_at
 	), lines AS MATERIALIZED (
@@ -132,7 +133,9 @@ BEGIN
 			LIMIT CASE WHEN l.line = '' AND NOT s.fair THEN most ELSE greatest(0, least(most, l.tokens, s.at_once_per_key
 				- (SELECT count(*) FROM jetbox.live_waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL AND a.subject <> ALL (unhandled)))) END
 			FOR UPDATE SKIP LOCKED) free) w -- a worker has locked what it takes along
-		CROSS JOIN LATERAL (SELECT CASE WHEN check_idle AND w.is_next THEN jetbox.cannot_start(w.message_id, w.subject, w.key) ELSE false END AS idle OFFSET 0) i
+		CROSS JOIN LATERAL (SELECT CASE WHEN w.is_next AND (check_parked OR check_cancelled AND EXISTS (
+				SELECT FROM jetbox.inbox e WHERE e.message_id = w.message_id AND e.day = jetbox.inbox_day(w.message_id) OFFSET 0))
+			THEN jetbox.cannot_start(w.message_id, w.subject, w.key) ELSE false END AS idle OFFSET 0) i
 		WHERE w.is_next
 		LIMIT most
 	), chosen AS MATERIALIZED (
@@ -237,8 +240,9 @@ END $$;
 -- A message that has expired has left its turn to the next one. If it comes again, as after a restore, it does not run any more.
 -- From here on the messages are at work, and another one with the same unique_key may wait.
 -- rule and version identify the rule under which a message got its turn. They are NULL if this database does not know the turn.
+-- ends_here says that the turns end in the caller's transaction. Locking their rows is then enough to mark them as started (rates.sql).
 DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]);
-CREATE FUNCTION jetbox.take_turns(ids uuid[], givers text[]) RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
+CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false) RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
 	IF EXISTS (SELECT FROM jetbox.relay_dropped) THEN -- a stream has a max_age
@@ -247,7 +251,11 @@ BEGIN
 	IF EXISTS (SELECT FROM jetbox.waiting w WHERE w.unique_key IS NOT NULL AND w.due_at IS NOT NULL) THEN -- as waiting_unique_key has it
 		UPDATE jetbox.waiting w SET unique_key = NULL WHERE w.message_id = ANY (ids) AND coalesce(w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL, false);
 	END IF;
-	IF EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted) THEN
+	IF NOT EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted) THEN
+		NULL; -- no rate limit is in use
+	ELSIF ends_here THEN
+		PERFORM FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND coalesce(w.turn_at IS NOT NULL AND w.unstarted, false) FOR NO KEY UPDATE;
+	ELSE
 		WITH started AS (
 			UPDATE jetbox.waiting w SET unstarted = false WHERE w.message_id = ANY (ids) AND coalesce(w.turn_at IS NOT NULL AND w.unstarted, false)
 			RETURNING w.pattern, w.line)
@@ -319,8 +327,8 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.subject_budget(jetbox.subject, int, text[]), jetbox.cannot_start(uuid, text, text), jetbox.is_withdrawn(uuid, text), jetbox.set_aside(text, text[], uuid[]),
-	jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[]),
+	jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean),
 	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.analyze_waiting() TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.end_turns(uuid[]) TO jetbox_api, jetbox_operator;

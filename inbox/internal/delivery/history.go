@@ -21,6 +21,8 @@ type History struct {
 	Shared        bool // another consumer of the work queue may be running the message
 	HasSuccessors bool // other messages are waiting behind this message, and can run in its transaction
 
+	BeingCancelled bool // the message is on hold because a bulk cancellation has paused its subject
+
 	Rule *Rule // the rule under which the message got its turn, or nil if this database does not know of a turn
 }
 

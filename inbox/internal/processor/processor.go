@@ -22,6 +22,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/successors"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // Processor runs the batches of one queue. Run may be called concurrently. All fields are required.
@@ -71,6 +72,15 @@ func (p *Processor) Run(ctx context.Context, after func()) {
 	for batch := p.Queue.Take(p.Open.Done()); batch != nil; batch = p.Queue.Take(p.Open.Done()) {
 		p.finish(ctx, batch, p.process(ctx, batch))
 		after()
+		p.yieldToCancellation(batch)
+	}
+}
+
+// yieldToCancellation slows the worker down while a bulk cancellation has paused the messages of batch. Moving a whole backlog to
+// Postgres would compete with the cancellation, and the messages can be skipped much faster once it has committed.
+func (p *Processor) yieldToCancellation(batch []*delivery.Delivery) {
+	if n := len(delivery.Those(batch, func(d *delivery.Delivery) bool { return !d.PassedOn && d.BeingCancelled })); n > 0 {
+		wait.Sleep(p.Serving, min(time.Duration(n)*5*time.Millisecond, 2*time.Second))
 	}
 }
 

@@ -18,9 +18,10 @@ type startCheck struct {
 	WorkQueues         []string
 }
 
-func isPaused(checks []startCheck, d *delivery.Delivery) bool {
+// isPaused reports whether a pause of the given kind applies to d.
+func isPaused(checks []startCheck, kind string, d *delivery.Delivery) bool {
 	return slices.ContainsFunc(checks, func(c startCheck) bool {
-		return c.Kind == "pause" && (c.Key == "" || c.Key == d.Env.Key) && streams.Covers(c.Pattern, d.Subject())
+		return c.Kind == kind && (c.Key == "" || c.Key == d.Env.Key) && streams.Covers(c.Pattern, d.Subject())
 	})
 }
 

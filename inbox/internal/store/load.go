@@ -49,7 +49,7 @@ func (s Store) newLoad(ds []*delivery.Delivery) *load {
 }
 
 const (
-	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2)`
+	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2, $3)`
 	leadsSQL     = `SELECT * FROM jetbox.leads($1)`
 )
 
@@ -70,7 +70,8 @@ func (l *load) takeTurns(b *pgx.Batch) {
 		}
 	}
 	turns := delivery.Column(ds, func(d *delivery.Delivery) string { return d.Env.Turn })
-	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns)
+	endsLater := slices.ContainsFunc(ds, func(d *delivery.Delivery) bool { return d.Handler == nil || d.Handler.Outside || d.AnswersLater() })
+	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns, !endsLater)
 	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
 }
 
@@ -148,7 +149,10 @@ func (l *load) stateOf(d *delivery.Delivery) delivery.State {
 	}
 	switch {
 	case l.Worker == nil, d.Finished && !d.IsUnhandled():
-	case isPaused(l.checks, d), !d.Finished && l.needsTurn(l.checks, d):
+	case isPaused(l.checks, "cancellation", d):
+		d.BeingCancelled = true
+		return delivery.OnHold
+	case isPaused(l.checks, "pause", d), !d.Finished && l.needsTurn(l.checks, d):
 		return delivery.OnHold
 	}
 	return delivery.New
