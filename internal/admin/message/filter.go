@@ -160,6 +160,11 @@ type Match struct {
 	Subject string
 }
 
+// simpleSubjectsSQL lists the subjects for which jetbox.ends is enough to tell whether a job is unfinished, which is several times
+// faster than jetbox.states. That is the case if a local consumer receives the subject, and the filter does not ask for more.
+const simpleSubjectsSQL = `SELECT s.subject FROM (SELECT DISTINCT subject FROM wanted WHERE NOT @checks_state::boolean OFFSET 0) s
+	WHERE EXISTS (SELECT FROM jetbox.readers(s.subject))`
+
 // Unfinished returns all jobs that match f and may still run. It also returns the unfinished jobs that were created by one of
 // the jobs in parents, if they match the subject, key and payload of f.
 //
@@ -168,7 +173,12 @@ func Unfinished(ctx context.Context, db database.DB, f jobfilter.Filter, parents
 	q := query{Filter: f}
 	sql := `WITH open AS MATERIALIZED (` + q.jobsSQL(`NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id)`) + `),
 		child AS MATERIALIZED (SELECT unnest(array_agg(message_id)) FROM open WHERE came_from = ANY (@parents::uuid[])),
-		found AS MATERIALIZED (SELECT array_agg(message_id) AS ids, min(outbox_id) AS from_id FROM open o WHERE message_id IN (TABLE child) OR ` + q.jobSQL() + `)
+		wanted AS MATERIALIZED (SELECT message_id, outbox_id, subject FROM open o WHERE message_id IN (TABLE child) OR ` + q.jobSQL() + `),
+		simple AS MATERIALIZED (` + simpleSubjectsSQL + `),
+		found AS MATERIALIZED (SELECT array_agg(message_id) AS ids, min(outbox_id) AS from_id FROM wanted WHERE subject NOT IN (TABLE simple))
+		SELECT message_id AS id, subject FROM wanted WHERE subject IN (TABLE simple) AND message_id NOT IN (
+			SELECT id FROM jetbox.ends(ARRAY (SELECT message_id FROM wanted WHERE subject IN (TABLE simple))) WHERE ended_as <> 'forgotten')
+		UNION ALL
 		SELECT s.id, s.subject FROM found, jetbox.states(found.ids, found.from_id) s
 		WHERE s.state = ANY (@unfinished) AND (s.id IN (TABLE child) OR ` + q.stateSQL() + `) AND ` + q.currentPayloadSQL()
 	err = q.read(ctx, db, func(tx pgx.Tx) error {
@@ -176,7 +186,8 @@ func Unfinished(ctx context.Context, db database.DB, f jobfilter.Filter, parents
 		if _, err := tx.Exec(ctx, `SET LOCAL enable_seqscan = on`); err != nil {
 			return err
 		}
-		matches, err = database.Collect[Match](ctx, tx, "select unfinished jobs", sql, q.args(pgx.NamedArgs{"parents": parents, "unfinished": jobfilter.Unfinished}))
+		args := pgx.NamedArgs{"parents": parents, "unfinished": jobfilter.Unfinished, "checks_state": q.checksState()}
+		matches, err = database.Collect[Match](ctx, tx, "select unfinished jobs", sql, q.args(args))
 		return err
 	})
 	return matches, err
