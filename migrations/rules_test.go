@@ -1,6 +1,7 @@
 package migrations_test
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -45,6 +46,27 @@ func TestRateLimit_RefillsAsMessagesStartHoweverLongTheyRun(t *testing.T) {
 				pass()
 			}
 		})
+	}
+}
+
+func TestRateLimit_CountsATurnAsStartedWhileItsTransactionIsOpen(t *testing.T) {
+	t.Parallel()
+	const unstartedSQL = `SELECT jetbox.count_unstarted('jobs.a', NULL, '{}')`
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, per_second) VALUES ('jobs.a', 0.001)`)
+	backlog(t, db, 2, "jobs.a", "", "key")
+	must(t, db, giveTurnsSQL)
+	tx, err := db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = tx.Exec(t.Context(), `SELECT jetbox.take_turns(array_agg(message_id), array_agg(''::text), ends_here => true) FROM jetbox.waiting WHERE turn_at IS NOT NULL`)
+	during := ask[int](t, db, unstartedSQL)
+	if err := errors.Join(err, tx.Rollback(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	if after := ask[int](t, db, unstartedSQL); during != 0 || after != 1 {
+		t.Errorf("%d turns are unstarted during the transaction and %d after its rollback, want 0 and 1", during, after)
 	}
 }
 

@@ -91,3 +91,15 @@ func TestDoorbell_KeepsRingingOnlyWhileNotificationsCostLittle(t *testing.T) {
 		}
 	}
 }
+
+func TestDoorbell_PausesLongerBetweenPollsOnlyAtHighRates(t *testing.T) {
+	t.Parallel()
+	for rows, want := range map[int64]time.Duration{0: minPause, 800: minPause, 1600: 3 * time.Millisecond, 100_000: maxPause} {
+		bell := New(nil, time.Minute, nil, nil)
+		bell.rows.Store(rows)
+		bell.hasSlowedDown(bell.countedAt.Add(time.Second))
+		if got := pauseAt(bell.rate.Load()); got != want {
+			t.Errorf("the pause at %d rows per second is %s, want %s", rows, got, want)
+		}
+	}
+}
