@@ -278,7 +278,7 @@ func TestRun_EndsWhenTheDatabaseLacksWhatItNeeds(t *testing.T) {
 	}
 	t.Cleanup(empty.Close)
 	older := testenv.Database(t)
-	if _, err := older.Exec(t.Context(), `DROP FUNCTION jetbox.inbox_state`); err != nil {
+	if _, err := older.Exec(t.Context(), `DROP FUNCTION jetbox.load_messages`); err != nil {
 		t.Fatal(err)
 	}
 	cases := map[string]struct {

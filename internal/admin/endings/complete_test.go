@@ -51,6 +51,7 @@ var places = map[string]string{
 	"left_to_do":                           "worker until empty",
 	"open_for":                             "answer",
 	"load_messages":                        "ordered key",
+	"next_turns":                           "per second",
 	"pass_turn":                            "ordered key",
 	"progress":                             "stopped",
 	"sweep_payloads":                       "large payload",
