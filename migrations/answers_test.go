@@ -12,7 +12,7 @@ func TestAnswer_FindsTheJobsOfABacklogInAFewPages(t *testing.T) {
 	db := testenv.Database(t)
 	must(t, db, `INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.' || n, to_json(repeat('x', 100)) FROM generate_series(1, 5000) n`)
 	ids := ask[[]string](t, db, `SELECT array_agg(message_id::text ORDER BY id) FROM jetbox.outbox`)
-	session, err := db.Acquire(t.Context()) // the first call in a session also reads the catalog
+	session, err := db.Acquire(t.Context()) // a session remembers where it found the previous job
 	if err != nil {
 		t.Fatal(err)
 	}

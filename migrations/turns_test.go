@@ -213,19 +213,24 @@ func TestTurns_OfABurstAreOneForEachUniqueKey(t *testing.T) {
 	}
 }
 
-// readsOf is how many pages a statement reads, by Postgres' own count.
+// readsOf returns how many pages of jetbox's tables and indexes a statement reads. It leaves out the catalog, which a session reads again
+// whenever the schema changes of other tests make it drop its caches.
 func readsOf(t *testing.T, db database.DB, sql string) int {
 	t.Helper()
-	var plan []struct {
-		Plan struct {
-			Hit  int `json:"Shared Hit Blocks"`
-			Read int `json:"Shared Read Blocks"`
+	const fetchedSQL = `SELECT sum(pg_stat_get_xact_blocks_fetched(oid)) FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace`
+	var before, after int
+	if err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {
+		if err := tx.QueryRow(t.Context(), fetchedSQL).Scan(&before); err != nil {
+			return err
 		}
-	}
-	if err := db.QueryRow(t.Context(), `EXPLAIN (ANALYZE, BUFFERS, FORMAT json) `+sql).Scan(&plan); err != nil {
+		if _, err := tx.Exec(t.Context(), sql); err != nil {
+			return err
+		}
+		return tx.QueryRow(t.Context(), fetchedSQL).Scan(&after)
+	}); err != nil {
 		t.Fatal(err)
 	}
-	return plan[0].Plan.Hit + plan[0].Plan.Read
+	return after - before
 }
 
 func TestTurns_CostNoMoreAfterManyMessagesWhileATransactionIsOpen(t *testing.T) {
@@ -265,8 +270,10 @@ func open(t *testing.T, db *pgxpool.Pool, level pgx.TxIsoLevel, sql string) pgx.
 
 func leaveDeadRows(t *testing.T, db *pgxpool.Pool) {
 	t.Helper()
+	// renew_waiting would give way to autovacuum's lock.
+	must(t, db, `ALTER TABLE jetbox.waiting SET (autovacuum_enabled = off); ALTER TABLE jetbox.waiting_line SET (autovacuum_enabled = off)`)
 	must(t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, payload, due_at)
-		SELECT n, jetbox.uuidv7(), 'jobs.a', 'key', 'jobs.a', 'key', '1', now() FROM generate_series(1, 60000) n`)
+		SELECT nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), 'jobs.a', 'key', 'jobs.a', 'key', '1', now() FROM generate_series(1, 60000)`)
 	must(t, db, `DELETE FROM jetbox.waiting`)
 }
 
@@ -305,19 +312,14 @@ func TestTurns_CostNoMoreAfterManyMessagesWhileADumpIsRunning(t *testing.T) {
 	head := arrive(t, db, "jobs.a", "key", "due_at", "now()")
 	must(t, db, `SELECT jetbox.renew_waiting()`)
 	arrive(t, db, "jobs.a", "key", "due_at", "now()")
-	inOneSession, err := db.Acquire(t.Context()) // the first call in a session also reads the catalog
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer inOneSession.Release()
 	for _, call := range []string{
 		`give_turns('infinity')`, `look_again(10, NULL, NULL)`, `end_known_turns()`, `leads('{HEAD}')`,
 		`take_along('{HEAD}', '{true}', 'JOBS', '', 10, 10)`,
 	} {
 		sql := `SELECT jetbox.` + strings.ReplaceAll(call, "HEAD", head)
-		readsOf(t, inOneSession, sql)
+		must(t, db, sql)
 		must(t, db, `INSERT INTO jetbox.waiting_line VALUES ('jobs.a', 'key', now())`)
-		if reads := readsOf(t, inOneSession, sql); reads > 200 {
+		if reads := readsOf(t, db, sql); reads > 200 {
 			t.Errorf("%s reads %d pages for two messages", call, reads)
 		}
 	}
