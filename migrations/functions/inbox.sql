@@ -377,7 +377,8 @@ REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.out
 	jetbox.fail(text, text, text, text, bytea, json, int, interval) FROM PUBLIC;
 GRANT SELECT (name) ON jetbox.consumer TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.keep_inbox() TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.inbox_state(text, uuid[], date[]), jetbox.known(text, uuid[], date[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.inbox_facts(text, uuid[], date[]), jetbox.inbox_state(text, uuid[], date[]),
+	jetbox.known(text, uuid[], date[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_weeks() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator, jetbox_producer;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_covers(date), jetbox.inbox_day(uuid) TO jetbox_relay, jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),
