@@ -20,7 +20,7 @@ GOTEST := go tool gotestsum --format pkgname-and-test-fails
 
 # The tests spend most of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
 ALL = $(shell go list ./cmd/jetbox ./outbox ./inbox ./... | grep -v /integration)
-# The race detector leaves out the packages with long property tests, which it would slow down tenfold.
+# Packages with long property tests are not run with the race detector, because it would slow them down tenfold.
 CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -E '/internal/(lab/|admin/|localenv|cron|streams|verdict|partitions)')
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
 SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')

@@ -1,4 +1,4 @@
-# The search for insecure code in .ci/run. It leaves out the code that runs only in tests.
+# Configuration for the security scan in .ci/run. Code that runs only in tests is excluded.
 version: "2"
 run:
   tests: false

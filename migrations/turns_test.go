@@ -213,8 +213,8 @@ func TestTurns_OfABurstAreOneForEachUniqueKey(t *testing.T) {
 	}
 }
 
-// readsOf returns how many pages of jetbox's tables and indexes a statement reads. It leaves out the catalog, which a session reads again
-// whenever the schema changes of other tests make it drop its caches.
+// readsOf returns how many pages of jetbox's tables and indexes a statement reads. It excludes the catalog, which a session rereads
+// whenever schema changes in other tests invalidate its caches.
 func readsOf(t *testing.T, db database.DB, sql string) int {
 	t.Helper()
 	const fetchedSQL = `SELECT sum(pg_stat_get_xact_blocks_fetched(oid)) FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace`
@@ -270,7 +270,7 @@ func open(t *testing.T, db *pgxpool.Pool, level pgx.TxIsoLevel, sql string) pgx.
 
 func leaveDeadRows(t *testing.T, db *pgxpool.Pool) {
 	t.Helper()
-	// renew_waiting would give way to autovacuum's lock.
+	// Disable autovacuum, because renew_waiting skips its work while autovacuum holds a lock on these tables.
 	must(t, db, `ALTER TABLE jetbox.waiting SET (autovacuum_enabled = off); ALTER TABLE jetbox.waiting_line SET (autovacuum_enabled = off)`)
 	must(t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, payload, due_at)
 		SELECT nextval('jetbox.outbox_id_seq'), jetbox.uuidv7(), 'jobs.a', 'key', 'jobs.a', 'key', '1', now() FROM generate_series(1, 60000)`)

@@ -106,7 +106,7 @@ BEGIN
 	WHERE i.inhparent = 'jetbox.inbox'::pg_catalog.regclass AND c.relname ~ '^inbox_[0-9]{8}$';
 END $$;
 
--- inbox_facts finds out cheaply which kinds of fact inbox_state may find. Postgres inlines it into the caller's statement.
+-- inbox_facts is a cheap check of which kinds of fact inbox_state might return. Postgres inlines it into the caller's statement.
 CREATE OR REPLACE FUNCTION jetbox.inbox_facts(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (ended uuid[], attempts boolean, answers boolean, cursors boolean, other_consumers boolean) LANGUAGE sql STABLE AS $$
 	SELECT ARRAY (SELECT k.id FROM unnest(ids, days) AS k (id, day)
@@ -133,7 +133,8 @@ $$;
 --
 -- On a work queue, these facts belong to the message, whichever consumer has recorded them.
 --
--- A statement runs only if inbox_facts shows that it can find something. OFFSET 0 and LIMIT 1 force one index lookup per ID. Otherwise Postgres might scan a partition
+-- Each query is skipped unless inbox_facts shows that it might return rows.
+-- OFFSET 0 and LIMIT 1 force one index lookup per ID. Otherwise Postgres might scan a partition
 -- that was empty when it was analyzed. The plans are made once per session, because planning takes ten times as long as running them.
 CREATE OR REPLACE FUNCTION jetbox.inbox_state(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (id uuid, kind text, attempt int, error text, cursor text, failing_for interval, failure_span interval)

@@ -10,14 +10,14 @@
 -- with the error text in the argument "unfinished", has not ended. A worker records a call's outcome before it stops listing the call,
 -- so the running calls are read first. In the opposite order, both could be missed.
 --
--- Most messages are new, so one statement first checks which parts can return anything.
+-- Most messages are new, so the function first checks, in a single statement, which of its queries might return rows.
 --
 -- The function has its own settings, so that the worker need not change those of its transaction. If cause is not NULL, it is recorded as
 -- the cause of the messages that the transaction enqueues.
 CREATE OR REPLACE FUNCTION jetbox.load_messages(consumer_name text, ids uuid[], days date[], early uuid[], long_delay interval, unfinished text, cause uuid)
 RETURNS TABLE (id uuid, kind text, attempt int, error text, cursor text, failing_for interval, failure_span interval, pattern text, key text, version bigint, work_queues text[])
 LANGUAGE plpgsql SET row_security = off SET lock_timeout = 0 SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan
-SET max_parallel_workers_per_gather = 0 AS $$ -- without enable_seqscan, the scans of start_check look expensive enough for parallel workers
+SET max_parallel_workers_per_gather = 0 AS $$ -- with enable_seqscan off, the scans of start_check look expensive enough for parallel workers
 DECLARE
 	exist record;
 BEGIN

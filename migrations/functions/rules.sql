@@ -15,8 +15,8 @@ SELECT s.pattern, s.version, row_number() OVER (ORDER BY length(s.pattern) DESC,
 FROM jetbox.subject s;
 
 -- start_check lists what a worker has to check before it starts a message: the paused subjects, and the rules in the order of their
--- precedence. work_queues are the streams on which a message without a turn can be given one, by publishing it again. The kind
--- 'cancellation' is the pause that a bulk cancellation holds while it runs.
+-- precedence. work_queues are the streams on which a message without a turn can be given one, by publishing it again. A row of kind
+-- 'cancellation' is a subject that is paused while a bulk cancellation is running.
 CREATE OR REPLACE VIEW jetbox.start_check AS
 SELECT CASE p.holder WHEN '' THEN 'pause' ELSE 'cancellation' END AS kind, p.pattern, p.key, 0::bigint AS version, 0::bigint AS precedence, NULL::text[] AS work_queues
 FROM jetbox.subject_pause p WHERE p.until > clock_timestamp()

@@ -240,7 +240,7 @@ END $$;
 -- A message that has expired has left its turn to the next one. If it comes again, as after a restore, it does not run any more.
 -- From here on the messages are at work, and another one with the same unique_key may wait.
 -- rule and version identify the rule under which a message got its turn. They are NULL if this database does not know the turn.
--- ends_here says that the turns end in the caller's transaction. Locking their rows is then enough to mark them as started (rates.sql).
+-- If ends_here is true, the turns end in the caller's transaction, so locking their rows is enough to mark them as started (see rates.sql).
 DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]);
 CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false) RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$

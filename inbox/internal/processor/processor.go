@@ -77,7 +77,7 @@ func (p *Processor) Run(ctx context.Context, after func()) {
 }
 
 // yieldToCancellation slows the worker down while a bulk cancellation has paused the messages of batch. Moving a whole backlog to
-// Postgres would compete with the cancellation, and the messages can be skipped much faster once it has committed.
+// Postgres would compete with the cancellation, and the messages can be skipped much faster once the cancellation has committed.
 func (p *Processor) yieldToCancellation(batch []*delivery.Delivery) {
 	if n := len(delivery.Those(batch, func(d *delivery.Delivery) bool { return !d.PassedOn && d.BeingCancelled })); n > 0 {
 		wait.Sleep(p.Serving, min(time.Duration(n)*5*time.Millisecond, 2*time.Second))

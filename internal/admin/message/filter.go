@@ -160,8 +160,8 @@ type Match struct {
 	Subject string
 }
 
-// simpleSubjectsSQL lists the subjects for which jetbox.ends is enough to tell whether a job is unfinished, which is several times
-// faster than jetbox.states. That is the case if a local consumer receives the subject, and the filter does not ask for more.
+// simpleSubjectsSQL lists the subjects for which jetbox.ends, which is several times faster than jetbox.states, is enough to tell whether
+// a job is unfinished. A subject qualifies if a local consumer receives it and the filter has no condition on status, error or payload.
 const simpleSubjectsSQL = `SELECT s.subject FROM (SELECT DISTINCT subject FROM wanted WHERE NOT @checks_state::boolean OFFSET 0) s
 	WHERE EXISTS (SELECT FROM jetbox.readers(s.subject))`
 

@@ -64,9 +64,9 @@ const (
 	shortSleep = 2 * burst
 )
 
-// A poll, and the batch that it causes in the relay and in a worker, cost about the same for one row as for many. So unless a poll has
-// found many rows, the readers pause before the next one. Above busyRate, the pause grows by a millisecond for every rateStep, because the
-// CPU time that larger batches save then matters more than a few milliseconds of latency.
+// A poll and the resulting batches in the relay and in a worker cost about the same for one row as for many. So unless a poll has found
+// many rows, the readers pause before the next poll. Above busyRate, the pause grows by a millisecond for every additional rateStep rows
+// per second, because at such rates the CPU time saved by larger batches matters more than a few milliseconds of latency.
 const (
 	many     = 64 // rows
 	minPause = time.Millisecond
@@ -75,7 +75,7 @@ const (
 	rateStep = 300
 )
 
-// pauseAt returns the pause between two polls at a rate of rows per second.
+// pauseAt returns the pause between two polls for the given rate, in rows per second.
 func pauseAt(rate int64) time.Duration {
 	return min(minPause+time.Duration(max(rate-busyRate, 0))*time.Millisecond/rateStep, maxPause)
 }
