@@ -97,6 +97,10 @@ var waysToFail = map[string]wayToFail{
 		_, err := tx.Exec(ctx, `INSERT INTO strict VALUES (1), (1)`)
 		return err
 	}, 3, []string{"commit", "23505"}},
+	"deferred trigger without a privilege": {func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) error {
+		_, err := tx.Exec(ctx, `INSERT INTO strict VALUES (-1)`)
+		return err
+	}, 3, []string{"commit", "42501"}},
 }
 
 func TestWorker_IsolatesTheMessageThatFails(t *testing.T) {
@@ -106,7 +110,9 @@ func TestWorker_IsolatesTheMessageThatFails(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			e := newEnv(t)
-			e.exec(`CREATE TABLE strict (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)`)
+			e.exec(`CREATE TABLE strict (n int UNIQUE DEFERRABLE INITIALLY DEFERRED);
+				CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE insufficient_privilege; END';
+				CREATE CONSTRAINT TRIGGER refuse AFTER INSERT ON strict INITIALLY DEFERRED FOR EACH ROW WHEN (NEW.n < 0) EXECUTE FUNCTION refuse()`)
 			bad := e.publishAround()
 			cfg := e.config()
 			cfg.MaxAttempts, cfg.Concurrency = 3, 1

@@ -136,6 +136,25 @@ func TestWorker_NoticesThatAFunctionHasStartedToChangeItsSession(t *testing.T) {
 	})
 }
 
+func TestWorker_RunsDeferredTriggersWithTheSettingsOfTheHandler(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE TABLE public.seen (state text);
+		CREATE FUNCTION public.see() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+			INSERT INTO public.seen VALUES (current_setting('row_security') || ' ' || current_setting('lock_timeout')); RETURN NULL; END $$;
+		CREATE CONSTRAINT TRIGGER early AFTER INSERT ON effect FOR EACH ROW EXECUTE FUNCTION public.see();
+		CREATE CONSTRAINT TRIGGER late AFTER INSERT ON effect INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION public.see()`)
+	e.publishAsync(30, func(int, uuid.UUID) string { return "" })
+	pool := e.db.Config()
+	pool.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
+		_, err := conn.Exec(ctx, `SET row_security = on; SET lock_timeout = '77s'`)
+		return err
+	}
+	e.startOn(e.open(pool), e.dial, e.config(), e.effect("n"))
+	e.eventuallySettled()
+	e.wantCount(60, "triggers that saw the pool's settings", `SELECT count(*) FROM public.seen WHERE state = 'on 77s'`)
+}
+
 func TestHandler_SharesNoTransactionIfItAsksForItsOwn(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

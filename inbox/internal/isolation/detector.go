@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -31,6 +32,7 @@ type catalog struct {
 	changes    map[string]Change // keyed by the names that tokens.references reports
 	statements sync.Map          // a cache of the results of Detector.Change
 	cached     atomic.Int32      // the number of entries in statements
+	defers     bool              // a trigger may be deferred until the COMMIT
 }
 
 const (
@@ -74,10 +76,10 @@ SELECT lower(p.proname) || '(' AS name,
 		LEFT JOIN pg_catalog.pg_proc f ON d.refclassid = f.tableoid AND d.refobjid = f.oid
 		LEFT JOIN pg_catalog.pg_class c ON d.refclassid = c.tableoid AND d.refobjid = c.oid
 		WHERE d.classid = p.tableoid AND d.objid = p.oid) END AS source,
-	CASE WHEN p.prosqlbody::text LIKE '%:funcid 2078 %' THEN p.prosqlbody::text ELSE '' END AS tree
+	CASE WHEN p.prosqlbody::text LIKE '%:funcid 2078 %' THEN p.prosqlbody::text ELSE '' END AS tree, false AS defers
 FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE p.oid >= 16384 AND n.nspname <> 'jetbox'
 UNION ALL
-SELECT lower(c.relname), p.proname || '()', ''
+SELECT lower(c.relname), p.proname || '()', '', t.tgdeferrable
 FROM pg_catalog.pg_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
 JOIN pg_catalog.pg_class c ON c.oid IN (t.tgrelid, pg_partition_root(t.tgrelid)) WHERE NOT t.tgisinternal`
 )
@@ -87,6 +89,7 @@ JOIN pg_catalog.pg_class c ON c.oid IN (t.tgrelid, pg_partition_root(t.tgrelid))
 type definition struct {
 	Name, Source string
 	Tree         string // the parse tree of a BEGIN ATOMIC body that calls set_config
+	Defers       bool   // the trigger is deferrable
 }
 
 // treeParts matches an escaped character, a call of set_config, the constant true, or a bracket in a parse tree.
@@ -153,7 +156,7 @@ func newCatalog(definitions []definition) *catalog {
 			direct[def.Name] = Change{change.Scope, change.Cause + " in " + def.Name + ")"}
 		}
 	}
-	c := &catalog{changes: map[string]Change{}}
+	c := &catalog{changes: map[string]Change{}, defers: slices.ContainsFunc(definitions, func(def definition) bool { return def.Defers })}
 	var spread func(string, Change)
 	spread = func(name string, change Change) {
 		if change.Scope > c.changes[name].Scope {

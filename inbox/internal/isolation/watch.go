@@ -32,6 +32,9 @@ func (w *Watcher) Scope() Scope {
 	return Scope(w.seen.Load())
 }
 
+// MayDefer reports whether the database has a trigger that the handler could leave for the COMMIT to run.
+func (w *Watcher) MayDefer() bool { return w != nil && w.Detector.catalog.Load().defers }
+
 func (w *Watcher) inspect(sql string) Scope {
 	change := w.Detector.Change(sql)
 	for seen := w.seen.Load(); seen < int64(change.Scope); seen = w.seen.Load() {

@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
@@ -47,12 +47,16 @@ func pipeline(ctx context.Context, db *pgxpool.Pool, needsSettings bool, queue f
 // queueCommit adds a COMMIT to b. After b has been sent, the result tells whether the COMMIT has succeeded.
 func queueCommit(b *pgx.Batch) (committed *bool) {
 	committed = new(bool)
-	b.Queue(`COMMIT`).Exec(func(done pgconn.CommandTag) error {
+	b.Queue(`COMMIT`).Fn = func(results pgx.BatchResults) error {
+		done, err := results.Exec()
+		if err != nil {
+			return verdict.CommitError{Err: err}
+		}
 		if *committed = done.String() != "ROLLBACK"; !*committed {
 			return pgx.ErrTxCommitRollback
 		}
 		return nil
-	})
+	}
 	return committed
 }
 

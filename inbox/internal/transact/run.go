@@ -78,7 +78,7 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 			return nil, err
 		}
 	}
-	t.fresh, t.called = false, true
+	t.fresh, t.called, t.mayDefer = false, true, t.mayDefer || h.Isolation.MayDefer()
 	began := time.Now()
 	results, err := t.calls.Run(ctx, h.Isolation.Watch(t.Tx), ds)
 	if err == nil {

@@ -47,6 +47,8 @@ type Transaction struct {
 	failed     []*delivery.Delivery
 	progressed bool            // at least one message that had to run has finished
 	called     bool            // a handler has been called in Tx
+	mayDefer   bool            // a handler may have left triggers for the COMMIT to run
+	theirs     []string        // the result of theirsSQL, if mayDefer is true
 	changed    isolation.Scope // how long the handlers' changes to the session last
 	pool       *pgxpool.Pool
 	conn       *pgxpool.Conn
@@ -157,6 +159,13 @@ func rememberRole(b *pgx.Batch, conn *pgconn.PgConn) {
 // reclaimSQL restores the worker's role and the settings of its statements, for the rest of the transaction.
 var reclaimSQL = database.OursForGoodSQL + `, pg_catalog.set_config('role', $1, true)`
 
+// The application's deferred triggers run during the COMMIT, so they get back the settings that reclaimSQL has replaced. A
+// statement_timeout does not apply to them.
+const (
+	theirsSQL   = `SELECT ARRAY[pg_catalog.current_setting('row_security'), pg_catalog.current_setting('lock_timeout')]`
+	giveBackSQL = `SELECT pg_catalog.set_config('row_security', $1, true), pg_catalog.set_config('lock_timeout', $2, true)`
+)
+
 // Reclaim restores the worker's own role and settings after handlers have run. The argument "last" is the batch that
 // will be passed to Commit, and must still be empty.
 //
@@ -165,6 +174,11 @@ var reclaimSQL = database.OursForGoodSQL + `, pg_catalog.set_config('role', $1, 
 // In mode Alone, the role is always restored in a separate round trip, because the worker falls back to that mode when
 // preparing a statement has failed.
 func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
+	if t.mayDefer {
+		if err := t.Tx.QueryRow(ctx, theirsSQL).Scan(&t.theirs); err != nil {
+			return fmt.Errorf("read the handlers' settings: %w", err)
+		}
+	}
 	role := t.Tx.Conn().PgConn().CustomData()[roleKey]
 	// Failures are recorded before the final batch is sent, and recording them needs the worker's role.
 	if !t.called || t.Mode < Alone && t.changed == isolation.None && len(t.failed) == 0 {
@@ -177,6 +191,9 @@ func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
 // Commit sends the statements in the batch "last" together with the COMMIT, in one round trip.
 func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 	conn, reusable := t.Tx.Conn(), t.changed != isolation.Session
+	if t.mayDefer {
+		last.Queue(giveBackSQL, t.theirs[0], t.theirs[1])
+	}
 	committed := queueCommit(last)
 	if !reusable {
 		isolation.QueueReset(last, t.pool, conn, &reusable)

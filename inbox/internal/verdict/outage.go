@@ -43,6 +43,13 @@ func BreaksTransaction(err error) bool {
 // ErrRecord wraps errors from the statements that record the outcome after the handlers have run.
 var ErrRecord = errors.New("record the outcome and commit")
 
+// CommitError is an error of the COMMIT statement itself. The inbox has no deferred triggers or constraints, so an error from
+// one of those belongs to a handler.
+type CommitError struct{ Err error }
+
+func (e CommitError) Error() string { return e.Err.Error() }
+func (e CommitError) Unwrap() error { return e.Err }
+
 // transient reports whether a transaction that failed with err may succeed if it is retried later.
 func transient(err error) bool {
 	code := database.Code(err)
@@ -71,8 +78,11 @@ func passes(err error) bool {
 // missing or unwritable table, or a cancelled statement. After such an error, messages wait until an operator has fixed
 // the cause.
 func ours(err error) bool {
-	code := database.Code(err)
-	return errors.Is(err, ErrRecord) && code != "" && slices.Contains([]string{"0A", "3F", "42", "55", "57"}, code[:2])
+	code, classes := database.Code(err), []string{"0A", "3F", "42", "55", "57"}
+	if Is[CommitError](err) {
+		classes = []string{"57"}
+	}
+	return errors.Is(err, ErrRecord) && code != "" && slices.Contains(classes, code[:2])
 }
 
 // readOnly is the SQLSTATE for a write on a standby, such as a former primary after a failover.
