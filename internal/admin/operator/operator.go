@@ -137,8 +137,8 @@ func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers [
 	if err := tx.QueryRow(ctx, openSQL, s.ID, s.Ended(), *s.Subject, consumers).Scan(&consumers); err != nil {
 		return id, fmt.Errorf("operator: list consumers: %w", err)
 	}
-	if len(consumers) == 0 {
-		return id, &StateError{s}
+	if len(consumers) == 0 { // the message may have ended since its status was read
+		return id, inbox.ErrSettled
 	}
 	return s.ID, inbox.Cancel(ctx, tx, s.ID, *s.Subject, consumers...)
 }
