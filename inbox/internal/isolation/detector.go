@@ -32,7 +32,7 @@ type catalog struct {
 	changes    map[string]Change // keyed by the names that tokens.references reports
 	statements sync.Map          // a cache of the results of Detector.Change
 	cached     atomic.Int32      // the number of entries in statements
-	defers     bool              // a trigger may be deferred until the COMMIT
+	defers     bool              // the database has at least one deferrable trigger
 }
 
 const (

@@ -32,7 +32,7 @@ func (w *Watcher) Scope() Scope {
 	return Scope(w.seen.Load())
 }
 
-// MayDefer reports whether the database has a trigger that the handler could leave for the COMMIT to run.
+// MayDefer reports whether the database has a deferrable trigger, which may run during the COMMIT instead of during the handler.
 func (w *Watcher) MayDefer() bool { return w != nil && w.Detector.catalog.Load().defers }
 
 func (w *Watcher) inspect(sql string) Scope {

@@ -47,8 +47,8 @@ type Transaction struct {
 	failed     []*delivery.Delivery
 	progressed bool            // at least one message that had to run has finished
 	called     bool            // a handler has been called in Tx
-	mayDefer   bool            // a handler may have left triggers for the COMMIT to run
-	theirs     []string        // the result of theirsSQL, if mayDefer is true
+	mayDefer   bool            // a handler may have fired deferred triggers, which run during the COMMIT
+	theirs     []string        // the handlers' row_security and lock_timeout, saved only if mayDefer is true
 	changed    isolation.Scope // how long the handlers' changes to the session last
 	pool       *pgxpool.Pool
 	conn       *pgxpool.Conn
@@ -159,8 +159,9 @@ func rememberRole(b *pgx.Batch, conn *pgconn.PgConn) {
 // reclaimSQL restores the worker's role and the settings of its statements, for the rest of the transaction.
 var reclaimSQL = database.OursForGoodSQL + `, pg_catalog.set_config('role', $1, true)`
 
-// The application's deferred triggers run during the COMMIT, so they get back the settings that reclaimSQL has replaced. A
-// statement_timeout does not apply to them.
+// The application's deferred triggers run during the COMMIT, after reclaimSQL has replaced the handlers' settings. theirsSQL
+// reads those settings beforehand, and giveBackSQL restores them just before the COMMIT. statement_timeout is not restored,
+// because it does not apply to deferred triggers.
 const (
 	theirsSQL   = `SELECT ARRAY[pg_catalog.current_setting('row_security'), pg_catalog.current_setting('lock_timeout')]`
 	giveBackSQL = `SELECT pg_catalog.set_config('row_security', $1, true), pg_catalog.set_config('lock_timeout', $2, true)`

@@ -43,8 +43,8 @@ func BreaksTransaction(err error) bool {
 // ErrRecord wraps errors from the statements that record the outcome after the handlers have run.
 var ErrRecord = errors.New("record the outcome and commit")
 
-// CommitError is an error of the COMMIT statement itself. The inbox has no deferred triggers or constraints, so an error from
-// one of those belongs to a handler.
+// CommitError wraps an error returned by the COMMIT statement itself. The inbox's tables have no deferred triggers or
+// constraints, so if a deferred trigger or constraint fails, a handler has caused the failure.
 type CommitError struct{ Err error }
 
 func (e CommitError) Error() string { return e.Err.Error() }

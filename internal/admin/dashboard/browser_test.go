@@ -77,7 +77,7 @@ func open(t *testing.T, chromium context.Context) *browser {
 
 func run[T any](b *browser, a chromedp.Action[T]) T {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.ctx, 2*time.Minute) // one run of axe-core checks every dialog of a page
+	ctx, cancel := context.WithTimeout(b.ctx, 2*time.Minute) // axe-core checks all of a page's dialogs in a single step
 	defer cancel()
 	v, err := chromedp.Run(ctx, a)
 	if err != nil {
