@@ -2,6 +2,7 @@ package differential
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -98,6 +99,38 @@ func parseScript(text string) (s script) {
 		s = append(s, instruction(strings.TrimSpace(part)))
 	}
 	return s
+}
+
+// arguments returns the names of the arguments.
+func (i instruction) arguments() (names []string) {
+	for _, pair := range strings.Split(string(i), " ")[1:] {
+		name, _, _ := strings.Cut(pair, "=")
+		names = append(names, name)
+	}
+	return names
+}
+
+// checkSpelling returns an error if s has a verb or an argument that the generator never uses, because a misspelled argument would
+// be ignored.
+func (s script) checkSpelling() error {
+	known := map[verb][]string{}
+	for seed := range uint64(1000) {
+		for _, i := range generate(seed) {
+			known[i.verb()] = slices.Compact(slices.Sorted(slices.Values(append(i.arguments(), known[i.verb()]...))))
+		}
+	}
+	for _, i := range s {
+		names, ok := known[i.verb()]
+		if !ok {
+			return fmt.Errorf("the instruction %q has an unknown verb: use one of %s", i, slices.Sorted(maps.Keys(known)))
+		}
+		for _, name := range i.arguments() {
+			if !slices.Contains(names, name) {
+				return fmt.Errorf("the instruction %q has the unknown argument %q: use any of %s", i, name, names)
+			}
+		}
+	}
+	return nil
 }
 
 func (s script) with(v verb) script {

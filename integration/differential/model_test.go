@@ -32,7 +32,11 @@ func TestModel_HistoriesObeyTheRules(t *testing.T) {
 	testenv.Slow(t)
 	binary := binaryUnderTest(t)
 	if *replayFlag != "" {
-		judge(t, binary, parseScript(*replayFlag))
+		s := parseScript(*replayFlag)
+		if err := s.checkSpelling(); err != nil {
+			t.Fatal(err)
+		}
+		judge(t, binary, s)
 		return
 	}
 	concurrently(requestedSeeds(modelSeeds), func(seed uint64) {
@@ -248,5 +252,21 @@ func TestScript_DependsOnlyOnItsSeedAndCanBeReplayed(t *testing.T) {
 	t.Parallel()
 	if first := generate(1); !slices.Equal(parseScript(generate(1).String()), first) || slices.Equal(generate(2), first) {
 		t.Errorf("seed 1 gives %q and then %q, and seed 2 gives %q", first, generate(1), generate(2))
+	}
+}
+
+func TestScript_IsRefusedIfItIsMisspelled(t *testing.T) {
+	t.Parallel()
+	for _, text := range []string{"sned subject=a", "send subject=a cuont=1"} {
+		if parseScript(text).checkSpelling() == nil {
+			t.Errorf("%q is accepted", text)
+		}
+	}
+	var generated script
+	for seed := range uint64(3000) {
+		generated = append(generated, generate(5000+seed)...)
+	}
+	if err := generated.checkSpelling(); err != nil {
+		t.Error(err)
 	}
 }
