@@ -17,11 +17,15 @@
 -- Scans by pattern or line use the views live_waiting and live_waiting_line, which eras.sql explains.
 
 -- rules.sql decides which rule applies to a message, and rates.sql has the token buckets of the rate limits.
-DROP FUNCTION IF EXISTS jetbox.subject_budget(jetbox.subject, int), jetbox.next_turns(text, int, timestamptz, boolean), jetbox.without_paused(uuid[]);
+
+-- A call of give_turns that began before an upgrade from schema 130 finishes with its old body, which calls the new functions.
+-- It needs without_paused, and the defaults of the argument unhandled. next_turns has already left out the paused messages.
+DROP FUNCTION IF EXISTS jetbox.subject_budget(jetbox.subject, int), jetbox.next_turns(text, int, timestamptz, boolean);
+CREATE OR REPLACE FUNCTION jetbox.without_paused(ids uuid[]) RETURNS uuid[] LANGUAGE sql AS $$ SELECT ids $$;
 
 -- subject_budget returns how many messages the rate limit and the concurrency limit of the rule s allow to start now. The result
 -- does not exceed the argument most. Turns on the subjects in unhandled do not count, because no worker can start them.
-CREATE OR REPLACE FUNCTION jetbox.subject_budget(s jetbox.subject, most int, unhandled text[]) RETURNS int LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION jetbox.subject_budget(s jetbox.subject, most int, unhandled text[] DEFAULT '{}') RETURNS int LANGUAGE plpgsql AS $$
 DECLARE
 	tokens CONSTANT int := CASE WHEN s.per_second IS NOT NULL THEN jetbox.bucket_tokens(s.per_second, jetbox.bucket_reserve(s.per_second, s.paid_until, s.unstarted)) END;
 BEGIN
@@ -76,7 +80,8 @@ END $$;
 --
 -- A message with a unique_key has to wait for all messages that were committed before it was due, because they may have to be merged with
 -- it. The relay has read everything that was committed before read_until, and merged says that merge_waiting has looked at all of it.
-CREATE OR REPLACE FUNCTION jetbox.next_turns(wanted text, most int, read_until timestamptz, merged boolean, unhandled text[], OUT ids uuid[], OUT looked int)
+CREATE OR REPLACE FUNCTION jetbox.next_turns(wanted text, most int, read_until timestamptz, merged boolean, unhandled text[] DEFAULT '{}',
+	OUT ids uuid[], OUT looked int)
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
 	s jetbox.subject;
@@ -327,7 +332,7 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.subject_budget(jetbox.subject, int, text[]), jetbox.cannot_start(uuid, text, text), jetbox.is_withdrawn(uuid, text), jetbox.set_aside(text, text[], uuid[]),
-	jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean),
+	jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean),
 	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.analyze_waiting() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
