@@ -136,3 +136,23 @@ func TestWorker_TakesAPostponedMessageSoonThoughItsAckWaitIsLong(t *testing.T) {
 	e.start(cfg, e.effect("n"))
 	testenv.Eventually(t, "the effect", func() bool { return query[int](e, `SELECT count(*) FROM effect`) == 1 })
 }
+
+// While jetbox.postponed is empty, a worker polls it only once a minute. A resumed message must not wait for that poll.
+func TestWorker_StartsAResumedMessageSoonOnAStreamThatIsNoWorkQueue(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnvOn(t, jetstream.StreamConfig{Retention: jetstream.InterestPolicy})
+	cfg := e.config()
+	cfg.AckWait = time.Hour
+	e.exec(`SELECT jetbox.set_subject_pause('>', '', '', '.', '1 hour', 'test')`)
+	e.start(cfg, e.effect("n"))
+	testenv.Eventually(t, "the consumer", func() bool { _, err := e.js.Consumer(t.Context(), e.stream, "w"); return err == nil })
+	e.publish("n", "1")
+	testenv.Eventually(t, "the message in Postgres", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.postponed`) == 1 })
+	e.exec(`SELECT jetbox.set_subject_pause('>', '', '', '.', '0', 'test')`)
+	resumed := time.Now()
+	testenv.Eventually(t, "the effect", func() bool { return query[int](e, `SELECT count(*) FROM effect`) == 1 })
+	if took := time.Since(resumed); took > 45*time.Second {
+		t.Errorf("the message started %v after it was resumed", took)
+	}
+}

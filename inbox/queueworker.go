@@ -44,6 +44,7 @@ type queueWorker struct {
 
 	connection atomic.Pointer[broker.Connection] // nil while the worker is not connected
 	trouble    atomic.Pointer[error]             // why there is no connection
+	hasParked  atomic.Bool                       // paused messages have been moved to Postgres since the last poll for postponed messages
 }
 
 // newQueueWorker returns the worker for one queue.

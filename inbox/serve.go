@@ -85,7 +85,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	})
 
 	accept := func(d *delivery.Delivery) { w.accept(ctx, c, s, d, batches.Queue, calls.Queue) }
-	keepers.Go(func() { c.ReadFrom(ctx, w.takePostponed, accept) })
+	keepers.Go(func() { c.ReadFrom(ctx, w.postponedSource(), accept) })
 	err = c.Read(ctx, accept)
 	if cause := context.Cause(ctx); err == nil && slices.ContainsFunc(interruptions, func(e error) bool { return errors.Is(cause, e) }) {
 		err = cause
@@ -134,7 +134,7 @@ func (w *queueWorker) newProcessor(serving, open context.Context, c *broker.Conn
 			AckWait: w.cfg.AckWait, BatchSize: w.cfg.BatchSize,
 		},
 		Postpone: min(w.cfg.RetryDelay, verdict.MaxRetryDelay), Metrics: w.metrics, Log: w.log, Open: open, Serving: serving, Drain: w.cfg.DrainTimeout,
-		AfterFailure: w.cfg.report,
+		AfterFailure: w.cfg.report, HasParked: &w.hasParked,
 		BeforeBatch: func(ctx context.Context) error {
 			if w.detector != nil {
 				if err := w.detector.Refresh(ctx); err != nil {
@@ -146,18 +146,27 @@ func (w *queueWorker) newProcessor(serving, open context.Context, c *broker.Conn
 	}
 }
 
-// takePostponed returns this consumer's postponed messages that are due, and the time until the next poll. If the table
-// is empty, the next poll can wait longer, because a newly postponed message is not due for at least five minutes.
-func (w *queueWorker) takePostponed(ctx context.Context, most int) ([]*delivery.Delivery, time.Duration) {
-	pause := min(w.cfg.AckWait, 30*time.Second)
-	if store.NonePostponed(ctx, w.postgres.Pool) {
-		return nil, 2 * pause
+// postponedSource returns the source of this consumer's postponed messages. It polls rarely while the table is empty, because
+// a newly postponed retry is not due for at least five minutes. A paused message, however, can be resumed at any time.
+func (w *queueWorker) postponedSource() broker.Source {
+	pause := min(w.cfg.AckWait, 5*time.Second)
+	var emptyUntil time.Time
+	return func(ctx context.Context, most int) ([]*delivery.Delivery, time.Duration) {
+		if !w.hasParked.Swap(false) && time.Now().Before(emptyUntil) {
+			return nil, pause
+		}
+		if store.NonePostponed(ctx, w.postgres.Pool) {
+			emptyUntil = time.Now().Add(min(2*w.cfg.AckWait, time.Minute))
+			return nil, pause
+		}
+		emptyUntil = time.Time{}
+		ds, err := store.Store{Consumer: w.cfg.Consumer}.TakePostponed(ctx, w.postgres.Pool, w.declaration.Handled, most)
+		if err != nil && ctx.Err() == nil {
+			w.log.LogAttrs(ctx, slog.LevelWarn, "could not fetch postponed messages, will retry", slog.Any("error", err))
+			return nil, min(w.cfg.AckWait, 30*time.Second)
+		}
+		return ds, pause
 	}
-	ds, err := store.Store{Consumer: w.cfg.Consumer}.TakePostponed(ctx, w.postgres.Pool, w.declaration.Handled, most)
-	if err != nil && ctx.Err() == nil {
-		w.log.LogAttrs(ctx, slog.LevelWarn, "could not fetch postponed messages, will retry", slog.Any("error", err))
-	}
-	return ds, pause
 }
 
 // accept adds a received message to its handler's queue, or returns it to NATS.

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -41,6 +42,7 @@ type Processor struct {
 	Open       context.Context // no new work starts once this context is done
 	Serving    context.Context // done when the worker begins to shut down
 	Drain      time.Duration   // how long the shutdown may take
+	HasParked  *atomic.Bool    // set after paused messages have been moved to Postgres
 
 	// BeforeBatch is called before each batch. An error is treated as an outage of Postgres.
 	BeforeBatch func(context.Context) error

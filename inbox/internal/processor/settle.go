@@ -177,6 +177,9 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 		}
 		p.Log.LogAttrs(ctx, level, "handler failed, will retry", d.Attrs(d.Failure)...)
 	}
+	if len(s.paused) > 0 {
+		p.HasParked.Store(true)
+	}
 	for _, d := range s.nak {
 		if s.parked[d] {
 			p.Broker.Ack(ctx, d, d.Outcome.Kind.Label())
