@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,7 @@ type breaker struct {
 
 	mu        sync.Mutex
 	why       error
+	kind      string // if not empty, only messages that have already failed with this kind of error are blocked
 	trippedAt time.Time
 	closesAt  time.Time     // calls are blocked until this time
 	pause     time.Duration // how long the last trip blocked calls
@@ -85,7 +87,7 @@ func (b *breaker) trip(err error) {
 	}
 	b.probes = max(firstProbes>>b.trips, 10)
 	b.trips++
-	// A missing database object may affect only some messages, so a single probe must not block all other messages.
+	// A broken handler or a missing database object may affect only some messages, so a probe must not block the others.
 	b.probing.Store(successes == 0 && !e.closed)
 	b.trippedAt, b.probedAt, b.retried = time.Now(), time.Time{}, false
 	if closedFor > longestPause {
@@ -101,7 +103,10 @@ func (b *breaker) trip(err error) {
 	if successes == 0 || e.closed { // the service's capacity is unknown
 		b.window, b.rate = b.pause, firstProbes
 	}
-	b.why, b.closesAt = err, time.Now().Add(b.pause)
+	b.why, b.kind, b.closesAt = err, "", time.Now().Add(b.pause)
+	if e.closed {
+		b.kind = kindOf(err.Error())
+	}
 	what := "the handler is busy, so its messages are being deferred"
 	if b.scope == oneKey {
 		what = "the handler is busy for one key, so the messages of that key are being deferred"
@@ -152,6 +157,13 @@ func (b *breaker) admit(c Candidate) *BusyError {
 	return nil
 }
 
+// spares reports whether the breaker is open for an error that may be specific to some messages, and one of lastErrors differs from it.
+func (b *breaker) spares(lastErrors func() []string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.kind != "" && time.Now().Before(b.closesAt) && slices.ContainsFunc(lastErrors(), func(text string) bool { return kindOf(text) != b.kind })
+}
+
 // vacate allows another message to become the probe. It is called when another breaker has deferred the current probe, or was tripped
 // by it.
 func (b *breaker) vacate() {
@@ -173,11 +185,13 @@ func (b *breaker) accept() (early bool) {
 	return early
 }
 
-// lacksProbe reports whether the breaker has been half-open for a while without being offered a message.
+// lacksProbe reports whether the breaker's pause ended a while ago, and no message has tested the service since. That happens if the
+// candidates for the probe have been cancelled, or were deferred for a long time after a requested retry.
 func (b *breaker) lacksProbe() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.probing.Load() && min(time.Since(b.probedAt), time.Since(b.closesAt)) > probeTimeout
+	down := b.trips > 1 && b.successes.Load() == 0
+	return (down || b.probing.Load()) && min(time.Since(b.probedAt), time.Since(b.closesAt)) > probeTimeout
 }
 
 // cause returns the error that tripped the breaker while it is open, and nil otherwise.

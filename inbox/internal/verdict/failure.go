@@ -49,7 +49,7 @@ func (e *RetryError) Unwrap() error { return e.error }
 type BusyError struct {
 	error
 	After  time.Duration // the time until the handler accepts messages again, or zero if unknown
-	closed bool          // the handler accepts no messages at all, so its earlier throughput is irrelevant
+	closed bool          // the handler is broken or lacks a database object, so its earlier throughput is irrelevant
 	alike  bool          // the handler is failing with the same error for all messages
 
 	Key         string   // the message's key, if the handler is busy for that key rather than for all messages

@@ -171,7 +171,7 @@ func (j *Judge) wakeRecovered(wake Waker) error {
 }
 
 func (j *Judge) wakeSleepers(wake Waker) error {
-	lacksProbe := j.breaker.lacksProbe() || j.keys.others.lacksProbe()
+	lacksProbe := j.breaker.lacksProbe() || j.streak.breaker.lacksProbe() || j.keys.others.lacksProbe()
 	works := j.works.Load() && !j.keys.others.probing.Load()
 	if !works && !lacksProbe || j.IsBlocked("") {
 		j.woken = 0
@@ -193,7 +193,7 @@ func (j *Judge) wakeSleepers(wake Waker) error {
 func (j *Judge) SetSaturated(saturated bool) { j.streak.saturated.Store(saturated) }
 
 // IsBlocked reports whether a circuit breaker is open for the messages of key. The breakers for a busy service block all calls.
-// The breaker for a broken handler blocks only messages that have already failed with the same kind of error.
+// A breaker for a broken handler or a missing database object blocks only messages that have already failed with the same kind of error.
 func (j *Judge) IsBlocked(key string) bool {
 	own, shared := j.keys.of(key)
 	return own != nil && own.cause() != nil || shared.cause() != nil || j.breaker.cause() != nil || j.streak.breaker.cause() != nil
@@ -208,16 +208,19 @@ type Candidate struct {
 
 // Blocks returns the error of the circuit breaker that blocks a call, or nil. The callback lastErrors returns the last
 // error of each message in the call, with an empty string for a message that has not failed. A handler that is
-// considered broken is still called for messages that have not yet failed with the error that tripped its breaker, and
+// considered broken, or that lacks a database object, is still called for messages that have not yet failed with that error, and
 // for requested retries.
 func (j *Judge) Blocks(c Candidate, lastErrors func() []string) error {
-	if why := j.streak.breaker.cause(); why != nil && j.streak.met(lastErrors()) && c.RetriedAt.IsZero() {
+	if why := j.streak.breaker.cause(); why != nil && !j.streak.breaker.spares(lastErrors) && c.RetriedAt.IsZero() {
 		return why
 	}
 	own, shared := j.keys.of(c.Key)
 	breakers := []*breaker{own, shared, &j.breaker}
 	if own == nil {
 		breakers = breakers[1:]
+	}
+	if j.breaker.spares(lastErrors) {
+		breakers = breakers[:len(breakers)-1]
 	}
 	for i, b := range breakers {
 		busy := b.admit(c)

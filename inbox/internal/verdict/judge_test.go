@@ -82,8 +82,11 @@ func TestJudge_BlamesNoMessageForAMissingTable(t *testing.T) {
 	t.Parallel()
 	missing := &pgconn.PgError{Code: "42P01"}
 	j := newJudge()
-	if err := j.Interpret(missing, false, ""); !Is[*BusyError](err) || j.Blocks(Candidate{ID: uuid.New()}, failedWith("")) == nil {
-		t.Errorf("%v ends an attempt, or other messages go on", err)
+	if err := j.Interpret(missing, false, ""); !Is[*BusyError](err) || j.Blocks(Candidate{ID: uuid.New()}, failedWith(err.Error())) == nil {
+		t.Errorf("%v ends an attempt, or the message is called again at once", err)
+	}
+	if err := j.Blocks(Candidate{ID: uuid.New()}, failedWith("")); err != nil {
+		t.Errorf("a message that may not need the table is deferred: %v", err)
 	}
 	j.Done("") // a message that does not need the missing table
 	if err := j.Interpret(missing, true, ""); Is[*BusyError](err) {

@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"errors"
 	"slices"
 	"strconv"
 	"testing"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // admitted offers n messages of key to j at the same time, and returns how many may be called.
@@ -145,6 +147,30 @@ func TestJudge_MakesFewCallsWhileEveryKeyIsRefused(t *testing.T) {
 			}
 			if calls > 60 {
 				t.Errorf("%d keys: %d calls in five minutes", keys, calls)
+			}
+		})
+	}
+}
+
+func TestJudge_WakesMessagesIfNoProbeIsLeftForABrokenHandler(t *testing.T) {
+	t.Parallel()
+	for name, fail := range map[string]func(*Judge) error{
+		"the same error":  func(j *Judge) error { return j.Blame(1, errors.New("broken")) },
+		"a missing table": func(j *Judge) error { return j.Interpret(&pgconn.PgError{Code: "42P01"}, false, "") },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			j := newJudge()
+			for range 2 * manyAlike {
+				time.Sleep(time.Second)
+				j.RetryDelay(1, fail(j))
+			}
+			for j.RetryDelay(1, fail(j)) <= MaxRetryDelay { // requested retries use up the probes
+				continue
+			}
+			time.Sleep(3 * probeTimeout)
+			woken := false
+			if err := j.Wake(func(int, []string) (int, error) { woken = true; return 0, nil }); err != nil || !woken {
+				t.Errorf("%s: error %v, woke messages: %t", name, err, woken)
 			}
 		})
 	}

@@ -2,7 +2,6 @@ package verdict
 
 import (
 	"regexp"
-	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -69,11 +68,4 @@ func (s *streak) done() {
 		s.breaker.closesAt, s.breaker.pause, s.breaker.window, s.breaker.next, s.breaker.trips = time.Now(), 0, 0, time.Time{}, 0
 		s.breaker.log.Info("the handler has recovered")
 	}
-}
-
-// met reports whether every error in lastErrors is of the same kind as the streak's error.
-func (s *streak) met(lastErrors []string) bool {
-	s.breaker.mu.Lock()
-	defer s.breaker.mu.Unlock()
-	return !slices.ContainsFunc(lastErrors, func(text string) bool { return text == "" || kindOf(text) != s.kind })
 }
