@@ -35,6 +35,7 @@ type Delivery struct {
 	AfterCrash bool // the message is suspected of having crashed a worker on the previous embedded server
 	Noted      bool // this attempt has been recorded in Postgres as unfinished
 	PassedOn   bool // the delivery has moved from the queue of batches to the queue of external calls
+	Blocked    bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
 	broken     int  // how many consecutive transactions lost their Postgres connection while running this delivery
 }
 

@@ -125,6 +125,12 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 		if err := p.runFrom(ctx, transact.Together, first); err != nil {
 			return err
 		}
+		for _, d := range delivery.Those(batch, func(d *delivery.Delivery) bool { return !d.PassedOn && d.Blocked }) {
+			d.Blocked = false
+			if err := p.runFrom(ctx, transact.Alone, []*delivery.Delivery{d}); err != nil {
+				return err
+			}
+		}
 		batch = copies
 	}
 	return nil
@@ -140,7 +146,8 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 // fails at the COMMIT. The error then does not identify the message.
 // 3. Alone: one transaction per message, so that a failure affects no other message.
 //
-// A handler may therefore be called up to three times for a message, but only the effects of one call are committed.
+// A handler may therefore be called several times for a message, but only the effects of one call are committed. Messages
+// that become Blocked are left to the caller.
 func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) error {
 	for len(ds) > 0 {
 		if p.Open.Err() != nil {
@@ -160,7 +167,7 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 			return err
 		case err != nil:
 			p.Metrics.Rollbacks.Inc()
-			err = p.runFrom(ctx, t.Mode+1, t.Undone)
+			err = p.runFrom(ctx, t.Mode+1, delivery.Those(t.Undone, func(d *delivery.Delivery) bool { return !d.Blocked }))
 		default:
 			err = p.runFrom(ctx, transact.Alone, p.passOn(t.SetAside))
 		}

@@ -1,6 +1,7 @@
 package transact
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -48,11 +49,11 @@ func (t *Transaction) hasRoomFor(h *delivery.Handler) bool {
 	return t.savepoints < maxSavepoints && t.changed == isolation.None && (!t.called || h.Isolation.Scope() == isolation.None)
 }
 
-// notBehind returns ds without the prefetched successors of messages that have failed.
+// notBehind returns ds without the prefetched successors of messages that have failed or are blocked.
 func (t *Transaction) notBehind(ds []*delivery.Delivery) []*delivery.Delivery {
 	return delivery.Those(ds, func(d *delivery.Delivery) bool {
-		return d.Head == nil || d.Env.Key == "" || !slices.ContainsFunc(t.failed, func(f *delivery.Delivery) bool {
-			return f.Env.Key == d.Env.Key && f.Position < d.Position
+		return d.Head == nil || !slices.ContainsFunc(t.failed, func(f *delivery.Delivery) bool {
+			return f.Position < d.Position && (d.Env.Key != "" && f.Env.Key == d.Env.Key || f.Blocked && cmp.Or(f.Head, f) == d.Head)
 		})
 	})
 }
@@ -80,7 +81,7 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	}
 	t.fresh, t.called, t.mayDefer = false, true, t.mayDefer || h.Isolation.MayDefer()
 	began := time.Now()
-	results, err := t.calls.Run(ctx, h.Isolation.Watch(t.Tx), ds)
+	results, err := t.runHandler(ctx, ds)
 	if err == nil {
 		h.Speed.Learn(len(ds), time.Since(began))
 		err = intact(t.Tx)
@@ -99,7 +100,12 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	if known {
 		i = culprit.Index
 	}
-	err = h.Judge.Interpret(err, ds[i].HasFailedBefore(), delivery.KeyOf(ds))
+	blocked := errors.Is(err, errBlocked)
+	if blocked {
+		ds[i].Blocked = known || len(ds) == 1
+	} else {
+		err = h.Judge.Interpret(err, ds[i].HasFailedBefore(), delivery.KeyOf(ds))
+	}
 	if t.Mode == Together || !t.holds(err) {
 		return nil, err
 	}
@@ -110,9 +116,27 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	if !known && len(ds) > 1 {
 		return slices.Collect(slices.Chunk(ds, 1)), nil
 	}
-	ds[i].Failure = ds[i].Blame(err)
-	t.finish(ds[i])
+	if blocked {
+		t.failed = append(t.failed, ds[i]) // its successors must not run
+	} else {
+		ds[i].Failure = ds[i].Blame(err)
+		t.finish(ds[i])
+	}
 	return slices.DeleteFunc([][]*delivery.Delivery{ds[:i], ds[i+1:]}, func(ds []*delivery.Delivery) bool { return len(ds) == 0 }), nil
+}
+
+// runHandler calls the handler of ds. It fails with errBlocked if the call was cancelled because it waited for a lock.
+func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) ([]*string, error) {
+	tx := ds[0].Handler.Isolation.Watch(t.Tx)
+	if t.backend == 0 {
+		return t.calls.Run(ctx, tx, ds)
+	}
+	stop := t.watchLocks(ctx)
+	results, err := t.calls.Run(ctx, tx, ds)
+	if stop() {
+		return nil, errors.Join(errBlocked, err)
+	}
+	return results, err
 }
 
 // holds reports whether the transaction can continue from its last savepoint after err.

@@ -1,0 +1,74 @@
+package transact
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// A call that waits for a lock in a shared transaction delays the other messages, and keeps their locks. That can cause
+// a deadlock with an application that none of the messages would cause alone. Such a call is therefore cancelled, and its
+// message waits in a transaction of its own. A lock_timeout would be simpler, but EXCEPTION WHEN OTHERS in a handler would
+// catch its error, whereas it does not catch a cancellation.
+
+// lockPatience is how often a running call is checked. It is well below the default deadlock_timeout.
+const lockPatience = 250 * time.Millisecond
+
+var errBlocked = errors.New("a handler was waiting for a lock in a shared transaction")
+
+// directKey is set in the CustomData of a connection that does not go through a pooler, and so keeps its backend.
+const directKey = "jetbox.direct"
+
+// findBackend stores the process ID of the transaction's backend in pid, once b has run.
+func findBackend(b *pgx.Batch, conn *pgconn.PgConn, pid *uint32) {
+	if conn.CustomData()[directKey] != nil {
+		*pid = conn.PID()
+		return
+	}
+	b.Queue(`SELECT pg_catalog.pg_backend_pid()`).QueryRow(func(row pgx.Row) error {
+		err := row.Scan(pid)
+		if *pid == conn.PID() {
+			conn.CustomData()[directKey] = true
+		}
+		return err
+	})
+}
+
+// watchLocks cancels the running statement of t if it waits for a lock. Once stop has returned, nothing more is cancelled. stop
+// reports whether a statement may have been cancelled.
+func (t *Transaction) watchLocks(ctx context.Context) (stop func() (cancelled bool)) {
+	conn := t.Tx.Conn().PgConn()
+	var mu sync.Mutex // guards the variables below, and is held while the cancellation is sent
+	var timer *time.Timer
+	var stopped, cancelled bool
+	mu.Lock()
+	defer mu.Unlock()
+	timer = time.AfterFunc(lockPatience, func() {
+		ctx, cancel := context.WithTimeout(ctx, 4*lockPatience)
+		defer cancel()
+		var blocked bool
+		err := t.pool.QueryRow(ctx, `SELECT pg_catalog.pg_blocking_pids($1) <> '{}'`, t.backend).Scan(&blocked)
+		mu.Lock()
+		defer mu.Unlock()
+		if stopped {
+			return
+		}
+		// If the check or the cancellation fails, the call keeps waiting, and the next check tries again.
+		if err == nil && blocked {
+			cancelled = true
+			_ = conn.CancelRequest(ctx)
+		}
+		timer.Reset(lockPatience)
+	})
+	return func() bool {
+		mu.Lock()
+		defer mu.Unlock()
+		stopped = true
+		timer.Stop()
+		return cancelled
+	}
+}

@@ -1,0 +1,68 @@
+package inbox_test
+
+import (
+	"context"
+	"strconv"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+// accountsSQL creates a handler that locks one row, and that would swallow the error of a lock_timeout.
+const accountsSQL = `
+CREATE TABLE account (id int PRIMARY KEY, credits int NOT NULL DEFAULT 0);
+INSERT INTO account SELECT generate_series(1, 21);
+CREATE FUNCTION credit(account_id int) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+	UPDATE account SET credits = credits + 1 WHERE id = account_id;
+EXCEPTION WHEN OTHERS THEN NULL;
+END $$;
+CREATE FUNCTION credit(m jetbox.message) RETURNS void LANGUAGE sql AS $$ SELECT credit(m.payload::text::int) $$`
+
+func TestWorker_CommitsTheRestOfABatchWhileOneMessageWaitsForALock(t *testing.T) {
+	t.Parallel()
+	for name, handler := range map[string]func(subject string) inbox.Handler{
+		"SQL": func(subject string) inbox.Handler { return inbox.SQLFunction(subject, "credit") },
+		"Go": func(subject string) inbox.Handler {
+			return inbox.HandleTx(subject, func(ctx context.Context, tx pgx.Tx, m inbox.Message[int]) (any, error) {
+				if _, err := tx.Exec(ctx, `SELECT credit($1::int)`, m.Payload); err != nil {
+					return nil, inbox.Permanent(err)
+				}
+				return "credited", nil
+			})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.exec(accountsSQL)
+			application, err := e.db.Begin(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer func() { _ = application.Rollback(context.Background()) }() // fails after the commit below
+			if _, err := application.Exec(t.Context(), `SELECT FROM account WHERE id = 3 FOR UPDATE`); err != nil {
+				t.Fatal(err)
+			}
+			for id := 1; id <= 21; id++ {
+				e.publish("n", strconv.Itoa(id))
+			}
+			cfg := e.config()
+			cfg.MaxAttempts = 1
+			e.start(cfg, handler(e.subject("n")))
+			testenv.Eventually(t, "the other messages", func() bool { return query[int](e, `SELECT sum(credits) FROM account`) == 20 })
+			if _, err := application.Exec(t.Context(), `SELECT FROM account FOR UPDATE NOWAIT`); err != nil {
+				t.Errorf("the waiting message holds the locks of other messages: %v", err)
+			}
+			if err := application.Commit(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			e.eventuallySettled()
+			e.wantCount(21, "accounts with one credit", `SELECT count(*) FROM account WHERE credits = 1`)
+			e.wantNoTrace()
+		})
+	}
+}
