@@ -107,7 +107,24 @@ func (p *performance) act(ctx context.Context, i instruction, e *event) error {
 	if err = p.run(ctx, args...); errors.As(err, new(*exec.ExitError)) && ctx.Err() == nil {
 		e.failed, err = true, nil
 	}
+	if e.verb == resumeConsumer && err == nil {
+		return p.resumeQueues(ctx)
+	}
 	return err
+}
+
+// resumeQueues resumes the queues that were created during a pause of the default queue, and have inherited that pause.
+func (p *performance) resumeQueues(ctx context.Context) error {
+	for _, queue := range []string{"bulk", "urgent"} {
+		if !slices.ContainsFunc(p.lives, func(l life) bool { return slices.Contains(slices.Collect(maps.Values(l.queues)), queue) }) {
+			continue
+		}
+		err := p.run(ctx, "resume", "consumer", "worker-"+queue)
+		if err != nil && !errors.As(err, new(*exec.ExitError)) { // the command fails if the queue no longer exists
+			return err
+		}
+	}
+	return nil
 }
 
 const ruleSQL = `

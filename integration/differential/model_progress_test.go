@@ -62,8 +62,11 @@ func waitsForItself(h *history, j *job, w span) bool {
 // waitsForOtherJobs reports whether the job waits for its batch, for jobs with the same unique key, for its key, or for a circuit breaker.
 func waitsForOtherJobs(h *history, j *job, w span) bool {
 	const batchCheck = 10 * time.Second // the manual's limit
-	if slices.ContainsFunc(j.members, func(m *job) bool { return m.mayBeUnfinishedAt(w.from - batchCheck) }) {
-		return true
+	// A merged member finishes together with its twin.
+	for _, m := range j.members {
+		if slices.ContainsFunc(h.twins(m), func(o *job) bool { return o.sent <= m.sent && o.mayBeUnfinishedAt(w.from-batchCheck) }) {
+			return true
+		}
 	}
 	for _, o := range h.twins(j) {
 		if o != j && o.sent < w.to && (o.due > w.from || o.sent < j.sent && o.mayBeUnfinishedAt(w.from)) {
