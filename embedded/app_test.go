@@ -228,3 +228,16 @@ func TestApp_CallsMiddlewareForEveryHandlerAndEachHookOnce(t *testing.T) {
 		t.Errorf("calls of hooks:\n%s\nwant:\n%s", strings.Join(calls, "\n"), strings.Join(want, "\n"))
 	}
 }
+
+func TestApp_AppliesTheRuleOfANewHandlerBeforeItsProcessIsTheLeader(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	d.start(embedded.Config{}, record("jobs.old"))
+	d.send("jobs.old", 1)
+	d.awaitHandled("1")
+	var next embedded.Config
+	next.Relay.Subjects = []outbox.Rule{{Pattern: "jobs.old", Ordered: true}, {Pattern: "jobs.new", Ordered: true}}
+	d.start(next, record("jobs.old"), record("jobs.new"))
+	await(t, d.db, "jobs.new", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
+}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -62,10 +63,19 @@ WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FR
 	WHERE old.from_file AND old.by_hand IS NOT NULL AND old.pattern NOT IN (TABLE kept) AND s.pattern = old.pattern)
 DELETE FROM jetbox.subject WHERE from_file AND by_hand IS NULL AND pattern NOT IN (TABLE kept)`
 
-const writeSubjectSQL = `
+const insertSubjectSQL = `
 INSERT INTO jetbox.subject AS s (pattern, ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, from_file)
-VALUES (@pattern, @ordered, @skip_dead, @fair, nullif(@at_once::int, 0), nullif(@at_once_per_key::int, 0),
-	nullif(@per_second::float8, 0), nullif(@per_second_per_key::float8, 0), true)
+SELECT @pattern::text, @ordered, @skip_dead, @fair, nullif(@at_once::int, 0), nullif(@at_once_per_key::int, 0),
+	nullif(@per_second::float8, 0), nullif(@per_second_per_key::float8, 0), true`
+
+// addSubjectSQL adds a rule unless a worker that started before this process has a handler for one of its subjects.
+const addSubjectSQL = insertSubjectSQL + `
+WHERE NOT EXISTS (SELECT FROM jetbox.worker_handlers d
+	WHERE jetbox.is_live(d) AND coalesce(d.since < clock_timestamp() - @age::interval, true)
+		AND (@pattern ~ d.subjects OR EXISTS (SELECT FROM unnest(d.handled) h WHERE jetbox.matches(h, ARRAY[@pattern]))))
+ON CONFLICT (pattern) DO NOTHING`
+
+const writeSubjectSQL = insertSubjectSQL + `
 ON CONFLICT (pattern) DO UPDATE SET
 	ordered = excluded.ordered, skip_dead = excluded.skip_dead, fair = excluded.fair, at_once = excluded.at_once, at_once_per_key = excluded.at_once_per_key,
 	per_second = excluded.per_second, per_second_per_key = excluded.per_second_per_key, from_file = true,
@@ -78,12 +88,28 @@ func (s *settings) writeRules(ctx context.Context) error {
 	patterns, errs := []string{}, []error{s.claim(ctx)}
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
-		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, pgx.StrictNamedArgs{
-			"pattern": r.Pattern, "ordered": r.Ordered, "skip_dead": r.SkipDead, "fair": r.Fair, "at_once": r.AtOnce, "at_once_per_key": r.AtOncePerKey,
-			"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey,
-		}))
+		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r)))
 	}
 	return cmp.Or(append(errs, s.remove(ctx, "remove the rules that are no longer configured", dropSubjectsSQL, patterns))...)
+}
+
+// addRules writes the rules for subjects that no older worker handles. A new handler starts working before its process becomes the
+// leader, and must not run without its rule. If the deployment is aborted, these rules affect no other handler.
+func (s *settings) addRules(ctx context.Context) error {
+	var errs []error
+	for _, r := range s.rules {
+		args := ruleArgs(r)
+		args["age"] = time.Since(s.started)
+		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, addSubjectSQL, args))
+	}
+	return cmp.Or(errs...)
+}
+
+func ruleArgs(r Rule) pgx.StrictNamedArgs {
+	return pgx.StrictNamedArgs{
+		"pattern": r.Pattern, "ordered": r.Ordered, "skip_dead": r.SkipDead, "fair": r.Fair, "at_once": r.AtOnce, "at_once_per_key": r.AtOncePerKey,
+		"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey,
+	}
 }
 
 // remove runs a statement that deletes what is not in kept, unless the relay has no configuration of its own.
