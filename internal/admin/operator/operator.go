@@ -181,7 +181,8 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 		_, notReverted := record(reverting, previous)
 		return errors.Join(refused(err), notReverted)
 	}
-	return audit.Record(ctx, db, audit.Entry{Actor: actor, Action: pauseAction(d), Consumer: &consumer})
+	return errors.Join(audit.Record(ctx, db, audit.Entry{Actor: actor, Action: pauseAction(d), Consumer: &consumer}),
+		pauseReplaced(ctx, db, js, c.CachedInfo(), until))
 }
 
 const recordPauseSQL = `SELECT jetbox.set_pause(stream, name, $3, NULL) FROM jetbox.consumer WHERE stream = $1 AND name = $2`

@@ -1,0 +1,47 @@
+package operator_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+func TestPauseConsumer_AlsoResumesTheConsumerThatItHasReplaced(t *testing.T) {
+	t.Parallel()
+	db, prefix := testenv.Database(t), testenv.Subject(t)
+	stream := testenv.Stream(t, jetstream.StreamConfig{Subjects: []string{prefix + ".>"}, Retention: jetstream.WorkQueuePolicy}).Name
+	js, err := jetstream.New(testenv.NATS(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	create := func(name, subject string) {
+		t.Helper()
+		testenv.Exec(t, db, `INSERT INTO jetbox.consumer (stream, name, queue) VALUES ($1, $2, true)`, stream, name)
+		cfg := jetstream.ConsumerConfig{Durable: name, FilterSubject: prefix + subject, AckPolicy: jetstream.AckExplicitPolicy}
+		if _, err := js.CreateConsumer(t.Context(), stream, cfg); err != nil {
+			t.Fatal(err)
+		}
+	}
+	pause := func(name string, d time.Duration) {
+		t.Helper()
+		if err := operator.PauseConsumer(t.Context(), db, js, someone, stream, name, d); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, subject := range map[string]string{"old": ".a", "unrelated": ".b"} {
+		create(name, subject)
+		pause(name, time.Hour)
+		if err := js.DeleteConsumer(t.Context(), stream, name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	create("new", ".a")
+	pause("new", 0)
+	if got := testenv.Value[string](t, db, `SELECT string_agg(name, ' ') FROM jetbox.consumer WHERE paused_until > now()`); got != "unrelated" {
+		t.Errorf("paused consumers: %s, want only unrelated", got)
+	}
+}
