@@ -83,7 +83,7 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 	if err != nil || conn == nil && !broker.IsNamed() { // only Postgres knows which server to use
 		return found // an earlier finding reports the cause
 	}
-	nc, js, away := consumerPlace{broker: broker, nearUp: hasEnvFile(c.DataDir, s.env)}.open(ctx, conn)
+	nc, js, away := (&consumerPlace{broker: broker, nearUp: hasEnvFile(c.DataDir, s.env)}).open(ctx, conn)
 	defer func() { nc.Close() }() // does nothing if there is none
 	if err = away; err == nil {
 		var more []doctor.Finding

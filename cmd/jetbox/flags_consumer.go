@@ -36,6 +36,8 @@ type consumerPlace struct {
 	declared     []jetstream.StreamConfig // the relay's streams
 	queues       map[string]string        // maps the name of each queue in jetbox.yaml to its consumer
 	nearUp       bool                     // the data directory contains the jetbox.env that jetbox up writes
+	noFile       bool                     // there is no jetbox.yaml, so the streams are those that Postgres has recorded
+	streamFlag   string
 }
 
 func (f consumerFlags) place(w console, db upDatabaseFlags) (consumerPlace, error) {
@@ -48,7 +50,7 @@ func (f consumerFlags) place(w console, db upDatabaseFlags) (consumerPlace, erro
 	for _, queue := range file.QueueNames() {
 		p.queues[queue] = streams.QueueConsumer(file.ConsumerName(), queue)
 	}
-	p.nearUp = hasEnvFile(db.DataDir, env)
+	p.nearUp, p.noFile, p.streamFlag = hasEnvFile(db.DataDir, env), file.Missing, f.Stream
 	p.stream = cmp.Or(f.Stream, file.Worker.Stream, p.declared[0].Name)
 	return p, found(unread, unknown, err)
 }
@@ -60,7 +62,12 @@ func hasEnvFile(dir string, env environment) bool {
 
 // open connects to the NATS server that has the streams of db. The caller must close the connection, which is safe even if it
 // is nil. db may be nil if Postgres is unreachable and a NATS server is configured.
-func (p consumerPlace) open(ctx context.Context, db *pgx.Conn) (*nats.Conn, jetstream.JetStream, error) {
+func (p *consumerPlace) open(ctx context.Context, db *pgx.Conn) (*nats.Conn, jetstream.JetStream, error) {
+	if p.noFile && db != nil {
+		if err := p.useRecordedStreams(ctx, db); err != nil {
+			return nil, nil, err
+		}
+	}
 	nc, err := p.dial(ctx, db)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", database.ErrUnreachable, err)
@@ -69,9 +76,24 @@ func (p consumerPlace) open(ctx context.Context, db *pgx.Conn) (*nats.Conn, jets
 	return nc, js, err
 }
 
+const recordedStreamsSQL = `SELECT name, takes FROM jetbox.relay_stream ORDER BY queue IS FALSE, name <> 'JOBS', name`
+
+// useRecordedStreams replaces the default stream with the streams that the last relay declared, if any relay has run.
+func (p *consumerPlace) useRecordedStreams(ctx context.Context, db *pgx.Conn) error {
+	recorded, err := database.Collect[struct{ Name, Takes string }](ctx, db, "read the declared streams", recordedStreamsSQL)
+	if err != nil || len(recorded) == 0 {
+		return err
+	}
+	p.declared, p.stream = nil, cmp.Or(p.streamFlag, recorded[0].Name)
+	for _, s := range recorded {
+		p.declared = append(p.declared, jetstream.StreamConfig{Name: s.Name, Subjects: streams.FromPattern(s.Takes)})
+	}
+	return nil
+}
+
 const neverLedSQL = `SELECT epoch = 0 FROM jetbox.relay_lease`
 
-func (p consumerPlace) dial(ctx context.Context, db *pgx.Conn) (*nats.Conn, error) {
+func (p *consumerPlace) dial(ctx context.Context, db *pgx.Conn) (*nats.Conn, error) {
 	const name, inboxPrefix = "jetbox operator", "_INBOX_operator"
 	if db == nil {
 		return p.broker.Dial(name, inboxPrefix)
@@ -88,7 +110,7 @@ func (p consumerPlace) dial(ctx context.Context, db *pgx.Conn) (*nats.Conn, erro
 }
 
 // missing converts an error from looking up the consumer to a message for the user, for example if the consumer does not exist.
-func (p consumerPlace) missing(err error) error {
+func (p *consumerPlace) missing(err error) error {
 	if errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {
 		if consumer, isQueue := p.queues[p.name]; isQueue && consumer != p.name {
 			return mistakes{fmt.Errorf("there is no consumer %s on stream %s: for the queue %s, specify the consumer %s", p.name, p.stream, p.name, consumer)}
@@ -118,7 +140,7 @@ type brokerReport struct {
 
 // report returns the consumer's state in NATS. It records errors in the result instead of failing, because the state in
 // Postgres is worth showing even if NATS is unreachable. If js is nil, away is the connection error.
-func (p consumerPlace) report(ctx context.Context, js jetstream.JetStream, away error) brokerReport {
+func (p *consumerPlace) report(ctx context.Context, js jetstream.JetStream, away error) brokerReport {
 	r := brokerReport{Stream: p.stream, Consumer: p.name}
 	if away != nil {
 		r.Error = away.Error()
@@ -143,7 +165,7 @@ type queueReport struct {
 }
 
 // reportQueues returns the state of each queue in jetbox.yaml, sorted by name.
-func (p consumerPlace) reportQueues(ctx context.Context, js jetstream.JetStream, away error) (reports []queueReport) {
+func (p *consumerPlace) reportQueues(ctx context.Context, js jetstream.JetStream, away error) (reports []queueReport) {
 	for _, queue := range slices.Sorted(maps.Keys(p.queues)) {
 		p.name = p.queues[queue]
 		reports = append(reports, queueReport{queue, p.report(ctx, js, away)})

@@ -223,3 +223,15 @@ func TestStatus_DoesNotListTheRelayAsAConsumerOfMergedJobs(t *testing.T) {
 		t.Errorf("status = %q, want no consumer $relay", got)
 	}
 }
+
+func TestStatus_UsesTheRecordedStreamsWithoutAFile(t *testing.T) {
+	t.Parallel()
+	i := install(t, "")
+	launch(t, i.with(vars{"HTTP_ADDR": "127.0.0.1:0"}), "relay")
+	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, '1')`, i.prefix+".a")
+	noFile := vars{"DATABASE_URL": i.vars["DATABASE_URL"], "NATS_URL": i.vars["NATS_URL"]}
+	testenv.Eventually(t, "status to report the message in the declared stream", func() bool {
+		_, got, _ := invoke(t, noFile, "status")
+		return strings.Contains(got, "No worker is processing stream "+strings.ToUpper(i.prefix)) && !strings.Contains(got, "JOBS")
+	})
+}

@@ -140,7 +140,7 @@ func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Durati
 }
 
 // pause applies the pause in NATS and Postgres, or only in Postgres if the embedded server is not running.
-func (p consumerPlace) pause(ctx context.Context, conn *pgx.Conn, d time.Duration) error {
+func (p *consumerPlace) pause(ctx context.Context, conn *pgx.Conn, d time.Duration) error {
 	nc, js, err := p.open(ctx, conn)
 	if errors.Is(err, locate.ErrNoLeader) {
 		return operator.RecordPause(ctx, conn, actor(), p.stream, p.name, d)

@@ -59,3 +59,51 @@ func TestFind_NamesTheQueueOfAConsumerThatHasLostItsWorkers(t *testing.T) {
 		t.Errorf("problems = %+v, want advice to run the queue slow", found)
 	}
 }
+
+func TestFind_TellsAStoppedHandlerFromAMissingOne(t *testing.T) {
+	t.Parallel()
+	found := holdups.Find(holdups.Facts{
+		KnownHandlers: []holdups.KnownHandler{{Stream: "JOBS", Pattern: "jobs.mail.*"}},
+		Streams: []holdups.Stream{{
+			Name: "JOBS", Subjects: []string{"jobs.>"}, Untaken: []holdups.Untaken{{Subject: "jobs.mail.a", Messages: 1}, {Subject: "jobs.typo", Messages: 1}},
+			Consumers: []holdups.Consumer{{Name: "worker", Asks: true, Subjects: []string{"jobs.e"}}},
+		}},
+	})
+	for subject, want := range map[string]bool{"jobs.mail.a": true, "jobs.typo": false} {
+		got := slices.ContainsFunc(found, func(h holdups.Holdup) bool {
+			return h.Subject == subject && h.Next == "Start the worker that has this handler"
+		})
+		if got != want {
+			t.Errorf("%s: problems = %+v", subject, found)
+		}
+	}
+}
+
+func TestFind_ReportsWorkersThatDisagreeAboutAQueue(t *testing.T) {
+	t.Parallel()
+	found := holdups.Find(holdups.Facts{
+		Daemons: []daemon.Alive{{Kind: "worker", Details: daemon.Details{Unselected: map[string]string{"jobs.x": "bulk"}}}},
+		Streams: []holdups.Stream{{
+			Name: "JOBS", Subjects: []string{"jobs.>"}, Untaken: []holdups.Untaken{{Subject: "jobs.x", Messages: 1}},
+			Consumers: []holdups.Consumer{{Name: "worker-bulk", Queue: "bulk", Asks: true, Subjects: []string{"jobs.e"}}},
+		}},
+	})
+	if !slices.ContainsFunc(found, func(h holdups.Holdup) bool { return strings.Contains(h.Next, "workers disagree") }) {
+		t.Errorf("problems = %+v, want advice to use one jetbox.yaml", found)
+	}
+}
+
+func TestFind_DoesNotReportAWorkerThatIsPassingOnATurnAsCrashed(t *testing.T) {
+	t.Parallel()
+	for unacknowledged, want := range map[time.Duration]bool{9 * time.Second: false, 20 * time.Second: true} {
+		found := holdups.Find(holdups.Facts{
+			Subjects: []holdups.SubjectStatus{{AtWork: 1}},
+			Streams: []holdups.Stream{{
+				Name: "JOBS", Consumers: []holdups.Consumer{{Name: "worker", Asks: true, InHand: 1, Oldest: unacknowledged, Stands: unacknowledged}},
+			}},
+		})
+		if slices.ContainsFunc(found, func(h holdups.Holdup) bool { return h.Check == holdups.WorkerStuck }) != want {
+			t.Errorf("after %v: problems = %+v", unacknowledged, found)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package holdups
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -16,12 +17,10 @@ type Unhandled struct {
 	Suggestion      string // a similar subject that has a handler, or ""
 	Since           time.Time
 	Parked          int64 // the messages that workers have moved to Postgres, capped at SubjectCap+1
-	Declared        bool  // a stopped worker has a handler for the subject
 }
 
 const unhandledSQL = `
-SELECT u.stream, u.subject, coalesce(min(u.suggestion), '') AS suggestion, min(u.since) AS since, sum(jetbox.count_parked(u.until, $1))::bigint AS parked,
-	EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.stream = u.stream AND jetbox.matches(u.subject, d.known)) AS declared
+SELECT u.stream, u.subject, coalesce(min(u.suggestion), '') AS suggestion, min(u.since) AS since, sum(jetbox.count_parked(u.until, $1))::bigint AS parked
 FROM jetbox.unhandled u WHERE jetbox.is_current(u) GROUP BY u.stream, u.subject ORDER BY u.stream, u.subject LIMIT 100`
 
 // unhandled reports the subjects whose messages are parked. Messages that are still in their stream are reported by untaken.
@@ -31,13 +30,23 @@ func (f Facts) unhandled() (list []Holdup) {
 			continue
 		}
 		h := noHandler(u.Stream, u.Subject, u.Suggestion, u.Parked)
-		if u.Declared {
-			h.Check, h.What = NoWorker, "No running worker has a handler for "+u.Subject+"."
-			h.Why, h.Next = waits(u.Parked, 0, "in Postgres"), "Start the worker that has this handler"
-		}
-		list = append(list, f.orSelectQueue(h, u.Subject))
+		list = append(list, f.orSelectQueue(f.orStopped(h, "in Postgres"), u.Subject))
 	}
 	return list
+}
+
+// KnownHandler is a handler of a worker that is running or was the last one of its program.
+type KnownHandler struct{ Stream, Pattern string }
+
+const knownHandlersSQL = `SELECT DISTINCT d.stream, pattern FROM jetbox.worker_handlers d, unnest(d.known) pattern`
+
+// orStopped replaces h, which reports a subject without a handler, if a stopped worker has one. where is the place in which the messages wait.
+func (f Facts) orStopped(h Holdup, where string) Holdup {
+	if slices.ContainsFunc(f.KnownHandlers, func(k KnownHandler) bool { return k.Stream == h.Stream && streams.Covers(k.Pattern, h.Subject) }) {
+		h.Check, h.What = NoWorker, "No running worker has a handler for "+h.Subject+"."
+		h.Why, h.Next = waits(h.Messages, 0, where), "Start the worker that has this handler"
+	}
+	return h
 }
 
 // noHandler describes the problem that n messages are waiting on a subject without a handler. suggestion is a similar subject, or "".

@@ -40,6 +40,7 @@ type Facts struct {
 	Pauses        []Pause
 	SubjectPauses []SubjectPause
 	Unhandled     []Unhandled
+	KnownHandlers []KnownHandler
 	Original      string // set if the database is a copy that is waiting for its original's streams
 	Daemons       []daemon.Alive
 	Minutes       []Minute // the samples of the last hour, oldest first
