@@ -2,10 +2,13 @@ package migrations
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // removeSQL drops what the schema holds, and the roles that nobody else needs. foreign has found nothing there that is of the
@@ -109,7 +112,12 @@ func remove(ctx context.Context, db *pgx.ConnConfig) error {
 			case len(list) > 0:
 				return fmt.Errorf("nothing was removed: %s", leadOut(list))
 			}
-			return run(ctx, tx, lockAllSQL+";"+removeSQL)
+			err = run(ctx, tx, lockAllSQL+";"+removeSQL)
+			if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "2BP01" { // dependent_objects_still_exist
+				return fmt.Errorf("nothing was removed, because some of the application's objects depend on jetbox: %s. Drop them, and try again",
+					strings.ReplaceAll(e.Detail, "\n", ", "))
+			}
+			return err
 		})
 	})
 }

@@ -163,7 +163,7 @@ func TestDown_UndoesNothingForAnOlderJetbox(t *testing.T) {
 	}
 	conn := connect(t, db)
 	change(t, conn, `CREATE FUNCTION handle(m jetbox.message) RETURNS json LANGUAGE sql AS 'SELECT m.payload'`)
-	if _, err := migrations.Down(t.Context(), db, 0); err == nil || !strings.Contains(err.Error(), "depend") {
+	if _, err := migrations.Down(t.Context(), db, 0); err == nil || !strings.Contains(err.Error(), "depends on type jetbox.message") {
 		t.Errorf("Down with a handler = %v, want an error that says that it depends on the schema", err)
 	}
 	if err := migrations.Check(t.Context(), conn); err != nil {

@@ -78,6 +78,9 @@ func ownerOnlyNotice(ctx context.Context, db database.DB) (string, error) {
 // roleGrant matches a GRANT or REVOKE that starts a line and names a role of jetbox. It does not match a REVOKE from PUBLIC.
 var roleGrant = regexp.MustCompile(`(?m)^(?:GRANT|REVOKE) [^;]*\b(?:` + strings.Join(roleNames, "|") + `)\b[^;]*;`)
 
+// anyGrant matches every GRANT or REVOKE that starts a line.
+var anyGrant = regexp.MustCompile(`(?m)^(?:GRANT|REVOKE) [^;]*;`)
+
 // adapt returns sql unchanged, or without its grants to the roles of jetbox if ownerOnly is true.
 func adapt(sql string, ownerOnly bool) string {
 	if !ownerOnly {
@@ -96,7 +99,8 @@ func source(name string, ownerOnly bool) string {
 }
 
 // grantRoles gives an up-to-date owner-only installation its roles, if they all exist or the user may create them. It
-// repeats the grants of all files in order, and skips those for objects that a later file has dropped.
+// repeats the GRANT and REVOKE statements of all files in order, and skips those for objects that a later file has dropped. This also
+// repairs a database that was restored without privileges, in which PUBLIC may call every function.
 func grantRoles(ctx context.Context, tx pgx.Tx) error {
 	r, err := readRoles(ctx, tx)
 	if err != nil || r.granted || len(r.missing) > 0 && !r.mayCreate {
@@ -113,7 +117,7 @@ func grantRoles(ctx context.Context, tx pgx.Tx) error {
 	for _, name := range functions {
 		all += source(name, false)
 	}
-	for _, grant := range roleGrant.FindAllString(all+saveStateSQL, -1) {
+	for _, grant := range anyGrant.FindAllString(all+saveStateSQL, -1) {
 		err := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { return run(ctx, tx, grant) })
 		if err != nil && !slices.Contains([]string{"42P01", "42703", "42883"}, database.Code(err)) { // no such table, column or function
 			return fmt.Errorf("grant privileges to jetbox's roles: %w", err)

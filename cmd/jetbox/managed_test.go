@@ -137,14 +137,15 @@ func TestManagedPostgres_RunsWithTheOwnerAsItsOnlyRole(t *testing.T) {
 	succeed(t, v, "migrate", "down", "--to", "0", "--yes")
 }
 
-// privilegesSQL lists every privilege that a role of jetbox has in the schema.
+// privilegesSQL lists every privilege that a role of jetbox has in the schema, and the functions that PUBLIC may call.
 const privilegesSQL = `
 SELECT array_agg(concat_ws(' ', name, grantee::regrole, privilege_type) ORDER BY name, grantee, privilege_type) FROM (
 	SELECT oid::regclass::text, relacl FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace
 	UNION ALL SELECT attrelid::regclass || '.' || attname, attacl FROM pg_attribute WHERE NOT attisdropped
 	UNION ALL SELECT oid::regprocedure::text, proacl FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace
 	UNION ALL SELECT nspname::text, nspacl FROM pg_namespace
-) AS objects (name, acl), aclexplode(acl) WHERE grantee::regrole::text LIKE 'jetbox%'`
+) AS objects (name, acl), aclexplode(acl) WHERE grantee::regrole::text LIKE 'jetbox%'
+	OR grantee = 0 AND privilege_type = 'EXECUTE'`
 
 func TestManagedPostgres_GrantsTheRolesLaterAndKeepsTheMessages(t *testing.T) {
 	testenv.Slow(t)
@@ -160,6 +161,7 @@ func TestManagedPostgres_GrantsTheRolesLaterAndKeepsTheMessages(t *testing.T) {
 	defer superuser.Close()
 	succeed(t, vars{"DATABASE_URL": dsn(m.superuser)}, "migrate", "up") // creates the roles, for another database
 
+	execute(t, admin, `GRANT EXECUTE ON FUNCTION jetbox.end_turns TO PUBLIC`) // as after pg_restore --no-acl
 	succeed(t, v, "migrate", "up")
 	got, want := one[[]string](t, admin, privilegesSQL), one[[]string](t, superuser, privilegesSQL)
 	for _, p := range slices.Concat(got, want) {

@@ -70,12 +70,20 @@ DECLARE
 	handled jetbox.unhandled;
 BEGIN
 	FOR handled IN DELETE FROM jetbox.unhandled u
-		WHERE u.stream = d.stream AND u.subject ~ d.subjects AND (u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)) RETURNING u.*
+		WHERE u.stream = coalesce(d.stream, u.stream) AND u.subject ~ d.subjects AND (u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)) RETURNING u.*
 	LOOP
 		PERFORM jetbox.reschedule_parked(handled.until), jetbox.announce();
 		-- The turns that are still in the stream have not counted toward their limits, so the worker must exchange them for new ones.
 		UPDATE jetbox.waiting w SET rule_version = -1 WHERE handled.consumer = '' AND w.turn_at IS NOT NULL AND w.subject = handled.subject;
 	END LOOP;
+END $$;
+
+-- Workers of schema 130 write to jetbox.worker_handlers directly. After a rollback, their handlers must release the messages too.
+CREATE OR REPLACE FUNCTION jetbox.release_for_old_worker() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+BEGIN
+	PERFORM jetbox.release_unhandled(NEW);
+	RETURN NULL;
 END $$;
 
 -- assign_subjects adds subjects to the live declarations that have a handler for them. The relay calls it for subjects that no
@@ -90,7 +98,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.note_unhandled(text, text, text[], text[], interval), jetbox.unhandled_since(text, text, text), jetbox.find_handlers(text, text, text[]),
-	jetbox.overdue_subjects(text), jetbox.release_unhandled(jetbox.worker_handlers) FROM PUBLIC;
+	jetbox.overdue_subjects(text), jetbox.release_unhandled(jetbox.worker_handlers), jetbox.release_for_old_worker() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.note_unhandled(text, text, text[], text[], interval) TO jetbox_worker, jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.find_handlers(text, text, text[]), jetbox.overdue_subjects(text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.give_back(uuid[], interval[]) TO jetbox_relay;
