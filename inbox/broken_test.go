@@ -141,3 +141,31 @@ func TestWorker_LetsMessagesWaitThoughItStartsAgain(t *testing.T) {
 		t.Errorf("%d dead letters, want none", n)
 	}
 }
+
+// After the restart, no message is on its first attempt, and none is due.
+func TestWorker_ContinuesToDeferAndProbeAfterARestart(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	handler := inbox.HandleTx(e.subject("n"), func(context.Context, pgx.Tx, inbox.Message[[]byte]) (none, error) {
+		return none{}, errTest
+	})
+	const messages = 150
+	for range messages {
+		e.publish("n", `1`)
+	}
+	cfg := e.config()
+	cfg.MaxAttempts, cfg.RetryDelay = 3, time.Second
+	stop := e.start(cfg, handler)
+	testenv.Eventually(t, "all messages to be deferred for a long time", func() bool {
+		return query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND retry_at > now() + interval '10 minutes'`) >= messages/2
+	})
+	stop()
+	const countedSQL = `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt > 0`
+	counted, restarted := query[int](e, countedSQL), query[time.Time](e, `SELECT now()`)
+	e.start(cfg, handler)
+	testenv.Eventually(t, "the sleeping messages to be deferred again", func() bool {
+		return query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND failed_at > $1`, restarted) >= messages/2
+	})
+	e.wantCount(counted, "attempts", countedSQL)
+}

@@ -76,17 +76,18 @@ func (p *consumerPlace) open(ctx context.Context, db *pgx.Conn) (*nats.Conn, jet
 	return nc, js, err
 }
 
-const recordedStreamsSQL = `SELECT name, takes FROM jetbox.relay_stream ORDER BY queue IS FALSE, name <> 'JOBS', name`
+// recordedStreamsSQL lists the first declared stream first. It takes all subjects that the others do not, so its pattern is special.
+const recordedStreamsSQL = `SELECT name FROM jetbox.relay_stream ORDER BY takes <> '' AND takes NOT LIKE '^(?!%', name`
 
 // useRecordedStreams replaces the default stream with the streams that the last relay declared, if any relay has run.
 func (p *consumerPlace) useRecordedStreams(ctx context.Context, db *pgx.Conn) error {
-	recorded, err := database.Collect[struct{ Name, Takes string }](ctx, db, "read the declared streams", recordedStreamsSQL)
+	recorded, err := database.Collect[struct{ Name string }](ctx, db, "read the declared streams", recordedStreamsSQL)
 	if err != nil || len(recorded) == 0 {
 		return err
 	}
 	p.declared, p.stream = nil, cmp.Or(p.streamFlag, recorded[0].Name)
 	for _, s := range recorded {
-		p.declared = append(p.declared, jetstream.StreamConfig{Name: s.Name, Subjects: streams.FromPattern(s.Takes)})
+		p.declared = append(p.declared, jetstream.StreamConfig{Name: s.Name})
 	}
 	return nil
 }

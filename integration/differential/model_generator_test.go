@@ -17,6 +17,7 @@ type generator struct {
 	shapes   []messages
 	rules    []rule
 	groups   int
+	failing  int      // how many jobs fail their first two attempts
 	names    []string // the names of some jobs that the script sends
 }
 
@@ -105,6 +106,12 @@ func (g *generator) send() instruction {
 		if h.does == fails {
 			m.count = 6 // a backlog would open the circuit breaker permanently
 		}
+	}
+	if h.does == flaky || h.does == savesCursor { // while a breaker is open, the attempt number stays the same
+		if g.failing+m.count > 95 {
+			m.count = 1
+		}
+		g.failing += m.count
 	}
 	for _, shape := range g.shapes {
 		if h.subject == importedSubject || g.chance(35) {

@@ -126,6 +126,7 @@ $$;
 --   tried     an attempt has failed or was deferred. attempt and error describe the latest one. failing_for is the time since the first
 --             failure or deferral, and failure_span the time from then to the latest failure.
 --   retried   an immediate retry has been requested since then. failing_for is the age of that request.
+--   deferred  the message has been deferred since its last failed attempt. error is the reason, and failing_for the age of the deferral.
 --   awaited   the message is waiting for an answer from outside
 --   answered  its answer arrived before the handler finished. error is empty if the work succeeded.
 --   cursor    an earlier attempt has saved a cursor, which is in the column cursor
@@ -165,6 +166,11 @@ BEGIN
 			WHERE f.message_id = k.id AND f.consumer = ANY (names)) AS first;
 		RETURN QUERY SELECT f.message_id, 'retried', 0, '', '', clock_timestamp() - max(f.retried_at), interval '0' FROM jetbox.failed_attempt f
 		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) GROUP BY f.message_id HAVING max(f.retried_at) > max(f.failed_at);
+		RETURN QUERY SELECT k.id, 'deferred', 0, last.error, '', clock_timestamp() - last.failed_at, interval '0'
+		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
+			SELECT f.attempt, f.error, f.failed_at FROM jetbox.failed_attempt f
+			WHERE f.message_id = k.id AND f.consumer = ANY (names) ORDER BY f.failed_at DESC LIMIT 1) AS last
+		WHERE last.attempt = 0;
 	END IF;
 	IF exist.answers THEN
 		RETURN QUERY SELECT a.*, '', interval '0', interval '0' FROM jetbox.known_answers(consumer_name, ids) a;
@@ -185,7 +191,7 @@ CREATE FUNCTION jetbox.known(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (id uuid, state text, attempt int, error text, trying interval, tried interval) LANGUAGE plpgsql STABLE AS $$
 BEGIN
 	RETURN QUERY SELECT s.id, s.kind, s.attempt, s.error || s.cursor, CASE s.attempt WHEN 0 THEN '0' ELSE s.failing_for END, s.failure_span
-	FROM jetbox.inbox_state(consumer_name, ids, days) s WHERE s.kind <> 'retried';
+	FROM jetbox.inbox_state(consumer_name, ids, days) s WHERE s.kind NOT IN ('retried', 'deferred');
 END $$;
 
 -- message_uuid is the ID in a Jetbox-Message-Id or Nats-Msg-Id header. The relay adds "#…"

@@ -69,8 +69,8 @@ func (d *Delivery) Screen() {
 	d.MayBeEarly = false // checking again later would mistake this worker's own run for that of another worker
 	switch {
 	case d.Finished:
-	case d.Answered && d.AnswersLater() && (d.Handler.Outside && (d.HasFailedBefore() || d.Redelivered()) || d.HadLastAttempt()):
-		d.Finish(nil, nil) // an earlier attempt has already started the work, and its answer has arrived
+	case d.Answered && d.AnswersLater() && (d.Handler.Outside || d.HadLastAttempt()):
+		d.Finish(nil, nil) // the answer is final, and an earlier call may have started the work, even on another NATS server
 	case d.hasFinalAnswer():
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
@@ -146,7 +146,7 @@ func (d *Delivery) Blame(err error) error {
 	if d.Handler.Limits.expired(d.FailingFor) {
 		return err
 	}
-	return d.Handler.Judge.Blame(d.Attempt, err)
+	return d.Handler.Judge.Blame(d.Attempt, err, d.Deferral)
 }
 
 // AsReceived returns a copy of d with the payload that NATS delivered. For a large message, that payload is only a

@@ -78,7 +78,9 @@ func (h *Handler) Blocks(ds ...*Delivery) error {
 		return nil
 	}
 	c := verdict.Candidate{ID: ds[0].Env.ID, Key: KeyOf(ds), RetriedAt: ds[0].RetriedAt}
-	return h.Judge.Blocks(c, func() []string { return Column(ds, func(d *Delivery) string { return d.LastError }) })
+	return h.Judge.Blocks(c, func() []string {
+		return Column(ds, func(d *Delivery) string { return cmp.Or(d.Deferral.Error, d.LastError) })
+	})
 }
 
 // KeyOf returns the key that all deliveries in ds share, or "" if their keys differ.

@@ -3,6 +3,9 @@ package delivery
 import (
 	"strings"
 	"time"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
 // History is the state of a message as recorded in the inbox.
@@ -16,6 +19,8 @@ type History struct {
 	FailureSpan time.Duration // the time from the first failure or deferral to the latest failed attempt
 	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
 	RetriedAt   time.Time     // when an immediate retry was requested, or zero if none has been requested since the last failure or deferral
+
+	Deferral verdict.Deferral
 
 	Answered      bool // a successful external answer arrived before the handler finished
 	Shared        bool // another consumer of the work queue may be running the message
@@ -69,7 +74,7 @@ type Fact struct {
 func (d *Delivery) ResetHistory() {
 	h := History{Attempt: 1}
 	if d.Noted {
-		h = History{Attempt: d.Attempt, LastError: d.LastError, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt}
+		h = History{Attempt: d.Attempt, LastError: d.LastError, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt, Deferral: d.Deferral}
 	}
 	d.History = h
 }
@@ -91,6 +96,8 @@ func (d *Delivery) Learn(f Fact) {
 		d.Cursor = f.Cursor
 	case f.Kind == "retried":
 		d.RetriedAt = time.Now().Add(-f.FailingFor)
+	case f.Kind == "deferred":
+		d.Deferral = verdict.Deferral{At: time.Now().Add(-f.FailingFor), Error: strings.TrimPrefix(f.Error, deadletter.NotCalled)}
 	case f.Kind == "shared":
 		d.Shared = true
 	case f.Kind == "tried" && !d.Noted:

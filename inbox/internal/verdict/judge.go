@@ -20,7 +20,7 @@ type Judge struct {
 	streak     streak // counts consecutive messages that failed with the same kind of error
 
 	asleep atomic.Bool // some messages may have been deferred for a long time
-	works  atomic.Bool // a message has succeeded since the handler was last busy
+	works  atomic.Bool // the handler has never been busy, or a message has succeeded since it last was
 	woken  int         // how many messages the last Wake requested
 
 	recovered sync.Map // the keys for which a requested retry has closed a breaker; "" stands for the whole handler
@@ -32,7 +32,9 @@ func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 	j.keys.all = map[string]*breaker{}
 	j.keys.others.log, j.keys.others.scope = log, otherKeys
 	j.keys.refused.log, j.keys.refused.scope = slog.New(slog.DiscardHandler), refusedKeys
-	j.asleep.Store(true) // another worker may have deferred messages before this one started
+	// Another worker may have deferred messages before this one started, and may have left none of them as a probe.
+	j.asleep.Store(true)
+	j.works.Store(true)
 	return j
 }
 
@@ -104,8 +106,8 @@ func (j *Judge) blameNobody(err error, metBefore bool) error {
 
 // Blame returns the error of a failed attempt, wrapped in a BusyError if the handler is failing with the same error for
 // all messages.
-func (j *Judge) Blame(attempt int, err error) error {
-	err = j.streak.blame(attempt, err)
+func (j *Judge) Blame(attempt int, err error, last Deferral) error {
+	err = j.streak.blame(attempt, err, last)
 	j.noteBusy(err)
 	return err
 }

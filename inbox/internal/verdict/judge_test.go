@@ -24,7 +24,7 @@ func TestJudge_BlamesTheHandlerOnlyWhenItFailsForAllAlike(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		j := newJudge()
-		fail := func(i int) error { return j.Blame(1, fmt.Errorf("no route to order %d", 10_000+i)) }
+		fail := func(i int) error { return j.Blame(1, fmt.Errorf("no route to order %d", 10_000+i), Deferral{}) }
 		for i := range manyAlike {
 			if err := fail(i); Is[*BusyError](err) {
 				t.Fatalf("failure %d counts as none", i+1)
@@ -72,7 +72,7 @@ func TestJudge_CountsAttemptsWhileTooManyMessagesWait(t *testing.T) {
 	j := newJudge()
 	j.SetSaturated(true)
 	for range 2 * manyAlike {
-		if err := j.Blame(1, errors.New("down")); Is[*BusyError](err) {
+		if err := j.Blame(1, errors.New("down"), Deferral{}); Is[*BusyError](err) {
 			t.Fatal("a failure counts as none")
 		}
 	}

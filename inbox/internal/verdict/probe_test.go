@@ -155,7 +155,7 @@ func TestJudge_MakesFewCallsWhileEveryKeyIsRefused(t *testing.T) {
 func TestJudge_WakesMessagesIfNoProbeIsLeftForABrokenHandler(t *testing.T) {
 	t.Parallel()
 	for name, fail := range map[string]func(*Judge) error{
-		"the same error":  func(j *Judge) error { return j.Blame(1, errors.New("broken")) },
+		"the same error":  func(j *Judge) error { return j.Blame(1, errors.New("broken"), Deferral{}) },
 		"a missing table": func(j *Judge) error { return j.Interpret(&pgconn.PgError{Code: "42P01"}, false, "") },
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -174,4 +174,26 @@ func TestJudge_WakesMessagesIfNoProbeIsLeftForABrokenHandler(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestJudge_ContinuesAStreakThatAnotherWorkerHasCounted(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j := newJudge()
+		j.Done("")
+		time.Sleep(time.Second)
+		counts := func(failure, deferredFor string) bool {
+			return !Is[*BusyError](j.Blame(3, errors.New(failure), Deferral{time.Now(), deferredFor}))
+		}
+		if !counts("500", "429") {
+			t.Error("a failure after a busy response does not count")
+		}
+		if counts("500", "500") || counts("502", "500") {
+			t.Error("a failure counts although nothing has succeeded since the message was deferred")
+		}
+		j.Done("")
+		if !counts("502", "502") {
+			t.Error("a failure does not count although a message has succeeded")
+		}
+	})
 }

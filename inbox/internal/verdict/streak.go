@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"math"
 	"regexp"
 	"sync/atomic"
 	"time"
@@ -22,8 +23,16 @@ type streak struct {
 	countFirst bool
 	saturated  atomic.Bool // attempts count again, because so many retries are pending that NATS may soon deliver nothing else
 
+	succeededAt atomic.Int64 // the time of the last success, in Unix nanoseconds
+
 	kind  string // the kind of error that the messages failed with; breaker.mu guards kind and limit
 	limit int64
+}
+
+// Deferral is the last time that a message was deferred, by any worker. It is zero if an attempt has failed since then.
+type Deferral struct {
+	At    time.Time
+	Error string
 }
 
 // changing matches the parts of an error that differ from message to message, such as IDs.
@@ -32,17 +41,22 @@ var changing = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}|\b[0-9]{4,}\b`)
 func kindOf(text string) string { return changing.ReplaceAllString(Line(text, 200), "N") }
 
 // blame returns the error of a failed attempt, wrapped in a BusyError if the handler is considered broken.
-func (s *streak) blame(attempt int, err error) error {
+func (s *streak) blame(attempt int, err error, last Deferral) error {
 	if Is[*PermanentError](err) || Is[*BusyError](err) || Is[Refusal](err) { // the error is already classified
 		return err
 	}
 	s.breaker.mu.Lock()
 	kind := kindOf(err.Error())
-	if attempt == 1 { // count each message only once
-		if kind != s.kind {
-			s.kind, s.limit = kind, manyAlike
-			s.n.Store(0)
-		}
+	// If a message was deferred and nothing has succeeded since, the handler is still broken. That also holds if the streak was counted
+	// by another worker or before a restart, or if the error has changed while the breaker was open.
+	continues := last.At.After(time.Unix(0, s.succeededAt.Load())) && (kindOf(last.Error) == kind || s.breaker.trips > 0)
+	if (attempt == 1 || continues) && kind != s.kind {
+		s.kind, s.limit = kind, manyAlike
+		s.n.Store(0)
+	}
+	if continues {
+		s.n.Store(max(s.n.Load(), s.limit+1))
+	} else if attempt == 1 { // count each message only once
 		s.n.Add(1)
 	}
 	broken := kind == s.kind && s.n.Load() > s.limit
@@ -58,13 +72,14 @@ func (s *streak) blame(attempt int, err error) error {
 // done ends the streak after a success. If the streak had tripped the breaker, the success suggests that the error was
 // specific to certain messages, so the threshold for the next streak is raised.
 func (s *streak) done() {
+	s.succeededAt.Store(time.Now().UnixNano())
 	if s.n.Load() == 0 {
 		return
 	}
 	s.breaker.mu.Lock()
 	defer s.breaker.mu.Unlock()
 	if s.n.Swap(0) > s.limit {
-		s.limit *= 10
+		s.limit = min(10*s.limit, math.MaxInt32)
 		s.breaker.closesAt, s.breaker.pause, s.breaker.window, s.breaker.next, s.breaker.trips = time.Now(), 0, 0, time.Time{}, 0
 		s.breaker.log.Info("the handler has recovered")
 	}

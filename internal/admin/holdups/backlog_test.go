@@ -107,3 +107,17 @@ func TestFind_DoesNotReportAWorkerThatIsPassingOnATurnAsCrashed(t *testing.T) {
 		}
 	}
 }
+
+func TestFind_DoesNotAdviseToRaiseALimitWhileTheHandlerIsFailing(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{Subjects: []holdups.SubjectStatus{{Waiting: 100, LimitedFor: time.Minute}}}
+	f.Subjects[0].Pattern, f.Subjects[0].PerSecond = "jobs.a", 5
+	advises := func() bool {
+		return slices.ContainsFunc(holdups.Find(f), func(h holdups.Holdup) bool { return strings.HasPrefix(h.Next, "Raise the limit") })
+	}
+	healthy := advises()
+	f.Failing = []holdups.Failing{{Subjects: []string{"jobs.a"}, Messages: 55, Newest: "http a.example: answered 503 Service Unavailable"}}
+	if failing := advises(); !healthy || failing {
+		t.Errorf("advice for a healthy handler: %t, for a failing one: %t", healthy, failing)
+	}
+}

@@ -20,6 +20,9 @@ func readStreams(ctx context.Context, js jetstream.JetStream, declared []jetstre
 		if err != nil {
 			return nil, fmt.Errorf("stream %s: %w", want.Name, errors.Join(err, context.Cause(ctx)))
 		}
+		if len(want.Subjects) == 0 { // without a jetbox.yaml, only the names of the streams are known
+			s.Subjects = streams.Carried(jetstream.StreamConfig{Name: s.Name, Subjects: s.has})
+		}
 		list = append(list, s)
 	}
 	return list, nil

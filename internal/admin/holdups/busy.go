@@ -38,9 +38,9 @@ func (f Facts) remedyFor(g Failing) string {
 	return remedy(g.Newest)
 }
 
-// waitsForHandler reports whether a busy handler, rather than a limit, explains the backlog of s.
+// waitsForHandler reports whether a busy or failing handler, rather than a limit, explains the backlog of s.
 func (f Facts) waitsForHandler(s SubjectStatus) bool {
 	return slices.ContainsFunc(f.Failing, func(g Failing) bool {
-		return g.Waits && g.isUnder(s) && (g.Done.Messages == 0 && !g.OnlyKeys || 2*g.Messages >= s.Waiting)
+		return (g.Waits || g.Messages >= many) && g.isUnder(s) && (g.Done.Messages == 0 && !g.OnlyKeys || 2*g.Messages >= s.Waiting)
 	})
 }

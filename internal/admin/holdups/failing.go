@@ -10,6 +10,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/inspect"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -207,6 +208,9 @@ func (f Facts) recovery(g Failing) Holdup {
 	}
 	if g.Waits {
 		h.Check = HandlerWaits
+	}
+	if slices.ContainsFunc(f.SubjectPauses, func(p SubjectPause) bool { return streams.Overlap([]string{p.Pattern}, g.Subjects) }) {
+		h.Next = "Messages of a paused key also wait for the end of the pause. To retry the others now"
 	}
 	if g.Messages > 1 {
 		h.Why = choose(f.MoreRetrying, "At least "+words.Number(g.Messages)+" remaining", "The remaining "+words.Number(g.Messages)) + " messages will be processed"
