@@ -33,7 +33,8 @@ CREATE FUNCTION public.inner_helper() RETURNS text LANGUAGE sql AS $$ SELECT set
 CREATE FUNCTION public.helper() RETURNS text LANGUAGE sql BEGIN ATOMIC SELECT public.inner_helper(); END;
 CREATE FUNCTION public.stamp() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN SET LOCAL app.tenant = 'trigger'; RETURN NEW; END $$;
 CREATE TRIGGER stamp BEFORE INSERT ON public.stamped FOR EACH ROW EXECUTE FUNCTION public.stamp();
-GRANT ALL ON public.seen, public.parent, public.child, public.stamped TO PUBLIC`
+CREATE VIEW public."Stamped View" AS SELECT n FROM public.stamped;
+GRANT ALL ON public.seen, public.parent, public.child, public.stamped, public."Stamped View" TO PUBLIC`
 
 // sessionChanges are statements that change the session, and that are valid both in SQL and in PL/pgSQL.
 var sessionChanges = []string{
@@ -50,7 +51,7 @@ var sessionChanges = []string{
 	`CREATE TEMP TABLE IF NOT EXISTS staging (n int)`,
 	`DO $do$ BEGIN EXECUTE 'DECLARE page CURSOR FOR SELECT 1'; END $do$`,
 	`DO $do$ BEGIN PERFORM public.helper(); END $do$`,
-	`INSERT INTO public.stamped VALUES (1)`,
+	`INSERT INTO public."Stamped View" VALUES (1)`,
 }
 
 // randomHandlers returns six handlers, in Go and in SQL, most of which change their session. Each one records the session
@@ -283,4 +284,22 @@ func TestWorker_ReadsAtomicFunctionsWithoutLockingTheirTables(t *testing.T) {
 	if !log.has("runs in its own transaction", "set_config in brief()") || !log.has("the session is reset", "other than true in lasting()") {
 		t.Error("the worker did not tell a local setting from a setting for the session")
 	}
+}
+
+func TestWorker_RecordsAMessageWhoseHandlerMakesItsTransactionReadOnly(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE FUNCTION report(jetbox.message) RETURNS int LANGUAGE plpgsql AS $$ BEGIN SET TRANSACTION READ ONLY; RETURN 1; END $$`)
+	for range 5 {
+		e.publish("sql", "1")
+		e.publish("go", "1")
+	}
+	e.start(e.config(), inbox.SQLFunction(e.subject("sql"), "report"),
+		inbox.HandleTx(e.subject("go"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (none, error) {
+			_, err := tx.Exec(ctx, `SET TRANSACTION READ ONLY`)
+			return none{}, err
+		}))
+	e.eventuallySettled()
+	e.wantCount(10, "finished messages", `SELECT count(*) FROM jetbox.inbox`)
+	e.wantNoTrace()
 }

@@ -63,12 +63,15 @@ func (d *Detector) Change(sql string) Change {
 //
 // A function with a BEGIN ATOMIC body has no source text, and pg_get_function_sqlbody would lock every table that the
 // body uses. So its source is reconstructed from its dependencies. Postgres records no dependencies on built-in
-// functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree.
+// functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Views, rules and row security
+// policies are read in the same way.
 const (
 	versionSQL = `
 SELECT concat(count(*), ' ', sum(xmin::text::bigint)) FROM (
 	SELECT xmin FROM pg_catalog.pg_proc WHERE oid >= 16384
-	UNION ALL SELECT xmin FROM pg_catalog.pg_trigger WHERE NOT tgisinternal) objects`
+	UNION ALL SELECT xmin FROM pg_catalog.pg_trigger WHERE NOT tgisinternal
+	UNION ALL SELECT xmin FROM pg_catalog.pg_rewrite WHERE oid >= 16384
+	UNION ALL SELECT xmin FROM pg_catalog.pg_policy) objects`
 	sourcesSQL = `
 SELECT lower(p.proname) || '(' AS name,
 	CASE WHEN p.prosqlbody IS NULL THEN p.prosrc ELSE (
@@ -81,15 +84,38 @@ FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespa
 UNION ALL
 SELECT lower(c.relname), p.proname || '()', '', t.tgdeferrable
 FROM pg_catalog.pg_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
-JOIN pg_catalog.pg_class c ON c.oid IN (t.tgrelid, pg_partition_root(t.tgrelid)) WHERE NOT t.tgisinternal`
+JOIN pg_catalog.pg_class c ON c.oid IN (t.tgrelid, pg_partition_root(t.tgrelid)) WHERE NOT t.tgisinternal
+UNION ALL
+SELECT lower(c.relname), (
+		SELECT coalesce(string_agg(DISTINCT coalesce(f.proname || '()', 'UPDATE ' || used.relname), '; '), '') FROM pg_catalog.pg_depend d
+		LEFT JOIN pg_catalog.pg_proc f ON d.refclassid = f.tableoid AND d.refobjid = f.oid
+		LEFT JOIN pg_catalog.pg_class used ON d.refclassid = used.tableoid AND d.refobjid = used.oid
+		WHERE d.classid = o.catalog AND d.objid = o.oid),
+	CASE WHEN o.tree LIKE '%:funcid 2078 %' THEN o.tree ELSE '' END, false
+FROM (SELECT tableoid, oid, ev_class, ev_action::text FROM pg_catalog.pg_rewrite WHERE oid >= 16384
+	UNION ALL SELECT tableoid, oid, polrelid, concat(polqual, polwithcheck) FROM pg_catalog.pg_policy) AS o (catalog, oid, relation, tree)
+JOIN pg_catalog.pg_class c ON c.oid = o.relation AND c.relkind <> 'm' AND c.relnamespace <> 'jetbox'::regnamespace`
 )
 
-// definition describes a function or a trigger. For a function, it holds the function's name and source. For a trigger,
-// it holds the table's name, and SQL that calls the trigger function.
+// definition describes a function, trigger, view or policy. For a function, it holds the function's name and source. For the
+// others, it holds the relation's name, and SQL that uses the same functions and tables.
 type definition struct {
 	Name, Source string
 	Tree         string // the parse tree of a BEGIN ATOMIC body that calls set_config
 	Defers       bool   // the trigger is deferrable
+}
+
+// key returns the name that tokens.references reports for def. A quoted name can consist of several tokens.
+func (def definition) key() string {
+	name, isFunction := strings.CutSuffix(def.Name, "(")
+	switch t := tokenize(name, true); {
+	case len(t) == 0:
+		return def.Name
+	case isFunction:
+		return t[len(t)-1] + "("
+	default:
+		return t[0]
+	}
 }
 
 // treeParts matches an escaped character, a call of set_config, the constant true, or a bracket in a parse tree.
@@ -125,7 +151,7 @@ func (d *Detector) Refresh(ctx context.Context) error {
 	if database.IsForbidden(err) {
 		if d.catalog.Swap(newCatalog(nil)) == nil {
 			d.Log.LogAttrs(ctx, slog.LevelWarn, "cannot detect functions and triggers that change a handler's session: "+
-				"grant SELECT on pg_proc and pg_trigger to the worker's role, or use OwnTransaction for such handlers", slog.Any("error", err))
+				"grant SELECT on pg_proc, pg_trigger, pg_rewrite and pg_policy to the worker's role, or use OwnTransaction for such handlers", slog.Any("error", err))
 		}
 		d.checked, d.version = began, ""
 		return nil
@@ -151,9 +177,10 @@ func newCatalog(definitions []definition) *catalog {
 	users, direct := map[string][]string{}, map[string]Change{}
 	for _, def := range definitions {
 		t := def.tokens()
-		t.references(func(name string) { users[name] = append(users[name], def.Name) })
-		if change := t.change(); change.Scope > direct[def.Name].Scope {
-			direct[def.Name] = Change{change.Scope, change.Cause + " in " + def.Name + ")"}
+		key := def.key()
+		t.references(func(name string) { users[name] = append(users[name], key) })
+		if change := t.change(); change.Scope > direct[key].Scope {
+			direct[key] = Change{change.Scope, change.Cause + " in " + def.Name + ")"}
 		}
 	}
 	c := &catalog{changes: map[string]Change{}, defers: slices.ContainsFunc(definitions, func(def definition) bool { return def.Defers })}

@@ -41,11 +41,16 @@ type tokens []string
 // a function or a DO block they may be executed.
 func tokenize(sql string, dynamic bool) (list tokens) {
 	sql = strings.ToLower(sql)
-	quoted := false
+	quoted, escapes := false, false
 	for i := 0; i < len(sql); {
 		n := 1
 		switch rest := sql[i:]; {
+		case !quoted && strings.HasPrefix(rest, "e'"):
+			n, quoted, escapes, list = 2, true, true, append(list, "'")
+		case quoted && escapes && rest[0] == '\\':
+			n = 2
 		case rest[0] == '\'':
+			escapes = escapes && (!quoted || strings.HasPrefix(rest, "''")) // a doubled quote does not end the literal
 			quoted, list = !quoted, append(list, "'")
 		case quoted && !dynamic, rest[0] <= ' ', rest[0] == '"':
 		case !quoted && strings.HasPrefix(rest, "--"):
@@ -161,7 +166,7 @@ func (t tokens) references(found func(name string)) {
 		if t.is(i+1, "(") {
 			found(word + "(")
 		}
-		if t.is(i-1, "into", "update", "from", "only", "truncate", "table", "copy", ".") {
+		if t.is(i-1, "into", "update", "from", "only", "truncate", "table", "copy", "join", ".") {
 			found(word)
 		}
 	}

@@ -14,6 +14,8 @@ func TestDetector_FindsChangesInStatementsFunctionsAndTriggers(t *testing.T) {
 		{Name: "pages(", Source: `BEGIN OPEN c FOR SELECT 1; END`},
 		{Name: "harmless(", Source: "BEGIN -- it's not SET LOCAL x\n UPDATE users\nSET role = 'set up'; RAISE 'reset failed'; END"},
 		{Name: "orders", Source: `outer()`},
+		{Name: "order items", Source: `set-tenant()`},
+		{Name: "set-tenant(", Source: `BEGIN EXECUTE E'SELECT 1;\nSET app.tenant = 1'; END`},
 	}))
 	for sql, want := range map[string]Scope{
 		`SET LOCAL app.tenant = 'a'`:                                   Transaction,
@@ -31,6 +33,9 @@ func TestDetector_FindsChangesInStatementsFunctionsAndTriggers(t *testing.T) {
 		`SELECT pages()`:                                               Transaction,
 		`INSERT INTO shop.orders VALUES (1)`:                           Transaction,
 		`COPY "orders"`:                                                Transaction,
+		`INSERT INTO app."Order Items" VALUES (1)`:                     Session,
+		`SELECT "set-tenant"()`:                                        Session,
+		`SELECT E'it\'s', E'a''\'', 'b\'; SET a.b = 1`:                 Session,
 		`SET search_path = a`:                                          Session,
 		`/* why */ SET ROLE x`:                                         Session,
 		`SELECT 1; RESET ALL`:                                          Session,

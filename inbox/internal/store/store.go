@@ -68,6 +68,7 @@ func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery) {
 // Statements for the savepoint in the worker's transactions. Only the latest savepoint is ever used.
 const (
 	SavepointSQL = `SAVEPOINT jetbox`
+	ReleaseSQL   = `RELEASE SAVEPOINT jetbox`
 	UndoSQL      = `ROLLBACK TO SAVEPOINT jetbox`
 )
 

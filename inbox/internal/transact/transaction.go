@@ -185,6 +185,11 @@ func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
 			return fmt.Errorf("read the handlers' settings: %w", err)
 		}
 	}
+	if t.changed != isolation.None && t.Mode > Together { // this ends a handler's SET TRANSACTION READ ONLY, which nothing else can undo
+		if err := database.Exec(ctx, t.Tx, "release the handler's savepoint", store.ReleaseSQL); err != nil {
+			return err
+		}
+	}
 	role := t.Tx.Conn().PgConn().CustomData()[roleKey]
 	// Failures are recorded before the final batch is sent, and recording them needs the worker's role.
 	if !t.called || t.Mode < Alone && t.changed == isolation.None && len(t.failed) == 0 {
