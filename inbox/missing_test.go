@@ -1,6 +1,7 @@
 package inbox_test
 
 import (
+	"context"
 	"testing"
 
 	"github.com/jetboxhq/jetbox/inbox"
@@ -42,6 +43,30 @@ func TestWorker_WaitsWhileTheDatabaseLacksWhatItsHandlerNeeds(t *testing.T) {
 			e.wantNoTrace()
 		})
 	}
+}
+
+func TestWorker_UsesNoAttemptWhenALockTimeoutExpires(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(bookSQL + `; ALTER FUNCTION book SET lock_timeout = '10ms'`)
+	migration, err := e.db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = migration.Rollback(context.Background()) }() // fails after the commit below
+	if _, err := migration.Exec(t.Context(), `LOCK TABLE effect`); err != nil {
+		t.Fatal(err)
+	}
+	cfg := e.config()
+	cfg.MaxAttempts = 1
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "book"))
+	e.publish("n", "1")
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0`)
+	if err := migration.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantEffects(1)
 }
 
 // The table is missing for one message alone: it must not hold up the others for ever.

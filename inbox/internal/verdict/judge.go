@@ -39,7 +39,7 @@ func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 }
 
 // Interpret returns the error of a failed call, wrapped in a BusyError if a database object that the handler needs is
-// missing. Any BusyError trips a circuit breaker. metBefore reports whether the message has failed or been deferred
+// missing or locked. Any BusyError trips a circuit breaker. metBefore reports whether the message has failed or been deferred
 // before. key is the key of the message, or empty if it has none or the call had several messages.
 func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 	err = j.blameNobody(err, metBefore)
@@ -89,13 +89,14 @@ func (j *Judge) accept(key string) {
 // privilege is not included, because the access may be forbidden on purpose.
 var missing = []string{"42883", "42P01", "42703", "42704", "3F000"}
 
-// blameNobody wraps err in a BusyError if a database object is missing, which usually means that a migration is in
+// blameNobody wraps err in a BusyError if a database object is missing or locked, which usually means that a migration is in
 // progress. There is an exception if the message has failed before and other messages have succeeded since. The error
 // is then probably specific to this message, so it is returned unchanged and counts as a failed attempt.
 func (j *Judge) blameNobody(err error, metBefore bool) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	noRole := ok && e.Code == "22023" && e.Routine == "call_string_check_hook" // the handler's role does not exist
-	if !ok || !noRole && !slices.Contains(missing, e.Code) {
+	locked := ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts"      // lock_timeout, as opposed to NOWAIT
+	if !ok || !noRole && !locked && !slices.Contains(missing, e.Code) {
 		return err
 	}
 	if metBefore && j.breaker.successes.Swap(0) > 0 {
