@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -113,7 +114,7 @@ func (b *Broker) Follow(ctx context.Context, c *Connection) error {
 		}
 		next, err := b.readPlan(ctx, c.js)
 		switch {
-		case err == nil && !next.Equal(c.plan.Consumer):
+		case err == nil && !next.Equal(c.plan.Consumer), err == nil && c.allows.Metadata[recreateKey] != "" && !slices.Contains(next.Outdated, b.cfg.Consumer):
 			return ErrChanged
 		case err == nil:
 			p = next

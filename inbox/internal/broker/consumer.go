@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -75,6 +76,9 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream, p p
 	return b.update(ctx, js, have, p)
 }
 
+// recreateKey is set in the metadata of a consumer that has gained subjects without being recreated.
+const recreateKey = "jetbox.recreate"
+
 // update applies the configuration that p requires to the consumer. The argument "have" is its current configuration.
 //
 // On a work queue, a consumer whose subjects change must be recreated. An updated consumer would not deliver the messages of
@@ -86,15 +90,22 @@ func (b *Broker) update(ctx context.Context, js jetstream.JetStream, have jetstr
 	want := have
 	want.AckWait, want.FilterSubject, want.FilterSubjects = p.AckWait, "", p.filtersFor(b.cfg.Consumer, took)
 	same := slices.Equal(took, want.FilterSubjects)
-	if same && have.AckWait == want.AckWait {
+	renew := !same || have.Metadata[recreateKey] != ""
+	// Workers of the previous release cannot hand over their calls, so a consumer that only gains subjects is recreated after them.
+	postpone := renew && slices.Contains(p.Outdated, b.cfg.Consumer) && !streams.Gained(want.FilterSubjects, took) && b.isWorkQueue(ctx, js, p)
+	if have.AckWait == want.AckWait && (!renew || same && postpone) {
 		return js.Consumer(ctx, b.cfg.Stream, b.cfg.Consumer)
+	}
+	if postpone {
+		want.Metadata = map[string]string{recreateKey: "true"}
+		maps.Copy(want.Metadata, have.Metadata)
 	}
 	// Update first in any case, so that the consumer is not deleted if NATS refuses the new configuration.
 	c, err := b.put(ctx, js, want, js.CreateOrUpdateConsumer)
 	if err == nil && !same {
 		b.cfg.Log.LogAttrs(ctx, slog.LevelInfo, "changing the consumer's subjects", slog.String("stream", b.cfg.Stream), slog.Any("from", took), slog.Any("to", want.FilterSubjects))
 	}
-	if (err == nil && !same || hasLostDirectory(err)) && b.isWorkQueue(ctx, js, p) {
+	if (err == nil && renew && !postpone || hasLostDirectory(err)) && b.isWorkQueue(ctx, js, p) {
 		return b.recreate(ctx, js, want)
 	}
 	return c, err
@@ -102,6 +113,7 @@ func (b *Broker) update(ctx context.Context, js jetstream.JetStream, have jetstr
 
 // recreate deletes the consumer, and creates it again with the configuration want.
 func (b *Broker) recreate(ctx context.Context, js jetstream.JetStream, want jetstream.ConsumerConfig) (jetstream.Consumer, error) {
+	delete(want.Metadata, recreateKey)
 	if err := js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 		return nil, fmt.Errorf("delete the consumer in order to recreate it: %w", err)
 	}

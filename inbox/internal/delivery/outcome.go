@@ -106,6 +106,10 @@ func reasonToGiveUp(h *History, failure error, l Limits) error {
 func (d *Delivery) Conclude() {
 	if d.Handler == nil { // a message without a handler has been refused
 		d.Outcome = Decide(&d.History, &d.Run, Limits{}, nil)
+		if n := time.Duration(min(d.Meta.NumDelivered, 10)); d.Outcome.Kind == Returned {
+			// Another worker has the handler, but NATS may need several deliveries to reach it, so the first ones are quick.
+			d.Outcome.Delay = d.Outcome.Delay * n * n / 100
+		}
 		return
 	}
 	d.Outcome = Decide(&d.History, &d.Run, d.Handler.Limits, d.Handler.Judge.RetryDelay)
