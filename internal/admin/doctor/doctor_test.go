@@ -95,6 +95,7 @@ func TestPostgres_FindsEachMistake(t *testing.T) {
 		"session_replication_role":            `session_replication_role = replica`,
 		"transaction_timeout":                 `transaction_timeout = '3s'`,
 		"primary_key":                         `ALTER TABLE jetbox.scheduled DROP CONSTRAINT scheduled_pkey`,
+		"grants":                              `UPDATE pg_proc SET proacl = NULL WHERE oid = 'jetbox.end_turns'::regproc`,
 		"foreign_object":                      `CREATE TABLE jetbox.orders (id int)`,
 	} {
 		t.Run(want, func(t *testing.T) {

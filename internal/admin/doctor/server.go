@@ -22,6 +22,11 @@ SELECT 'warning', 'superuser', 'role ' || rolname || ' is a superuser, so it byp
 	'give each daemon its own user that is a member of jetbox_relay, jetbox_worker or jetbox_api: see docs/security.md'
 FROM pg_roles WHERE rolname = session_user AND rolsuper AND NOT @private`},
 
+	{"the grants", `
+SELECT 'error', 'grants', 'jetbox''s privileges are missing, as after a restore with --no-acl', 'jetbox migrate up (run it as the owner of the database)'
+FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+WHERE n.nspname = 'jetbox' AND p.proname = 'end_turns' AND p.proacl IS NULL AND to_regrole('jetbox_producer') IS NOT NULL`},
+
 	// reset_val is the session's initial value. The current value may differ, because jetbox changes some settings for its own
 	// statements, but not for handlers. Durations are in milliseconds.
 	{"the settings", `

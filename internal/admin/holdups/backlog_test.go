@@ -111,7 +111,7 @@ func TestFind_DoesNotReportAWorkerThatIsPassingOnATurnAsCrashed(t *testing.T) {
 func TestFind_DoesNotAdviseToRaiseALimitWhileTheHandlerIsFailing(t *testing.T) {
 	t.Parallel()
 	f := holdups.Facts{Subjects: []holdups.SubjectStatus{{Waiting: 100, LimitedFor: time.Minute}}}
-	f.Subjects[0].Pattern, f.Subjects[0].PerSecond = "jobs.a", 5
+	f.Outbox.Leader, f.Subjects[0].Pattern, f.Subjects[0].PerSecond = "relay", "jobs.a", 5
 	advises := func() bool {
 		return slices.ContainsFunc(holdups.Find(f), func(h holdups.Holdup) bool { return strings.HasPrefix(h.Next, "Raise the limit") })
 	}
@@ -119,5 +119,16 @@ func TestFind_DoesNotAdviseToRaiseALimitWhileTheHandlerIsFailing(t *testing.T) {
 	f.Failing = []holdups.Failing{{Subjects: []string{"jobs.a"}, Messages: 55, Newest: "http a.example: answered 503 Service Unavailable"}}
 	if failing := advises(); !healthy || failing {
 		t.Errorf("advice for a healthy handler: %t, for a failing one: %t", healthy, failing)
+	}
+}
+
+func TestFind_DoesNotAdviseToStartAWorkerForARemovedQueue(t *testing.T) {
+	t.Parallel()
+	found := holdups.Find(holdups.Facts{
+		KnownHandlers: []holdups.KnownHandler{{Stream: "JOBS", Pattern: "jobs.mail"}},
+		Streams:       []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Stream: "JOBS", Name: "worker-n", Queue: "n", Waiting: 2, Subjects: []string{"jobs.n"}}}}},
+	})
+	if !slices.ContainsFunc(found, func(h holdups.Holdup) bool { return strings.Contains(h.Next, "Deploy them again") }) {
+		t.Errorf("problems = %+v, want advice to deploy the handlers again", found)
 	}
 }

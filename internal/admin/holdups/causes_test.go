@@ -60,6 +60,26 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.must(err)
 			l.enqueue("jobs.a", 2)
 		}, holdups.Locked, []string{"jobs.a is waiting for a lock on stock.", "report-of-the-month", "pg_terminate_backend("}},
+		"a migration is queued behind a report": {func(l *lab) {
+			l.exec(`CREATE TABLE stock (n int)`)
+			l.relay()
+			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{HandlerTimeout: time.Hour}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
+				_, err := tx.Exec(ctx, `INSERT INTO stock VALUES (1)`)
+				return nil, err
+			}))
+			l.must(err)
+			l.start(w.Run)
+			report, err := l.db.Begin(l.t.Context())
+			l.must(err)
+			l.t.Cleanup(func() { _ = report.Rollback(context.Background()) })
+			_, err = report.Exec(l.t.Context(), `SET LOCAL application_name = 'report-of-the-month'; TABLE stock`)
+			l.must(err)
+			go func() { _, _ = l.db.Exec(l.t.Context(), `ALTER TABLE stock ADD m int`) }() // waits until the test ends
+			testenv.Eventually(l.t, "the migration to wait", func() bool {
+				return testenv.Value[bool](l.t, l.db, `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation' AND query LIKE 'ALTER TABLE stock%')`)
+			})
+			l.enqueue("jobs.a", 1)
+		}, holdups.Locked, []string{"jobs.a is waiting for a lock on stock.", "report-of-the-month"}},
 		"a subject is misspelt": {func(l *lab) {
 			l.relay()
 			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{}, inbox.Handle("jobs.invoice", func(context.Context, inbox.Message[int]) (any, error) { return nil, nil }))

@@ -49,6 +49,17 @@ func (f Facts) orStopped(h Holdup, where string) Holdup {
 	return h
 }
 
+// orRemoved replaces the advice in h, which is to start a worker for c, if c belongs to a queue whose handlers have all been removed.
+func (f Facts) orRemoved(c Consumer, h Holdup) Holdup {
+	known := func(k KnownHandler) bool {
+		return k.Stream == c.Stream && streams.Overlap([]string{k.Pattern}, c.Subjects)
+	}
+	if c.Queue != "" && c.Queue != streams.DefaultQueue && len(f.KnownHandlers) > 0 && !slices.ContainsFunc(f.KnownHandlers, known) {
+		h.Next, h.Command = "No worker has the handlers of queue "+c.Queue+" any more. Deploy them again, or cancel these messages with jetbox cancel", ""
+	}
+	return h
+}
+
 // noHandler describes the problem that n messages are waiting on a subject without a handler. suggestion is a similar subject, or "".
 func noHandler(stream, subject, suggestion string, n int64) Holdup {
 	h := Holdup{

@@ -30,7 +30,7 @@ type Lock struct {
 // waiting for a lock. A waiting session counts as a worker if it has read the inbox, and as a producer or a part of jetbox if it
 // needs a jetbox table. For a chain of waiting sessions, it reports the one at the root.
 const locksSQL = `
-WITH lock AS MATERIALIZED (
+WITH RECURSIVE lock AS MATERIALIZED (
 	SELECT pid, locktype, database, relation, granted, waitstart FROM pg_locks
 	WHERE EXISTS (SELECT FROM jetbox.at_work WHERE started_at < clock_timestamp() - interval '3 seconds')
 		OR EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database())
@@ -40,10 +40,12 @@ WITH lock AS MATERIALIZED (
 		AND EXISTS (SELECT FROM lock i WHERE i.pid = l.pid AND i.database = (SELECT oid FROM pg_database WHERE datname = current_database())
 			AND (i.granted AND i.relation = 'jetbox.inbox'::regclass OR NOT i.granted AND i.relation IN (SELECT oid FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace)))
 	LIMIT 100
+), ahead AS (
+	SELECT unnest(w.holders) AS pid, w.waitstart, w.relation FROM waiting w
+	UNION SELECT h.pid, a.waitstart, a.relation FROM ahead a, unnest(pg_blocking_pids(a.pid)) AS h (pid)
 ), held AS (
-	SELECT h.pid, min(w.waitstart) AS since, min(w.relation::regclass::text) AS relation
-	FROM waiting w CROSS JOIN LATERAL unnest(w.holders) AS h (pid)
-	WHERE h.pid NOT IN (SELECT pid FROM waiting) GROUP BY h.pid
+	SELECT a.pid, min(a.waitstart) AS since, min(a.relation::regclass::text) AS relation
+	FROM ahead a WHERE a.pid NOT IN (SELECT pid FROM lock WHERE NOT granted AND pid IS NOT NULL) GROUP BY a.pid
 )
 SELECT concat_ws(', ', nullif(a.application_name, ''), 'role ' || a.usename, 'process ' || h.pid) AS holder, coalesce(h.relation, '') AS table,
 	clock_timestamp() - h.since AS waits, t.subjects, t.messages, 'SELECT pg_terminate_backend(' || h.pid || ')' AS end,

@@ -60,7 +60,7 @@ var remedies = []struct {
 	{regexp.MustCompile(`(?i)authorization violation|authentication (?:expired|revoked)`), "Set valid NATS credentials with NATS_USER, NATS_CREDS or NATS_NKEY"},
 	{regexp.MustCompile(`insufficient resources|resource limits exceeded|no space left`), "Give JetStream more storage: check " +
 		"max_file_store, the account's limits and the disk"},
-	{regexp.MustCompile(`^no handler for subject (\S+)`), "Add a handler for $1 to jetbox.yaml and restart the worker"},
+	{regexp.MustCompile(`^no handler for subject ([^\s;]+)`), "Add a handler for $1 to jetbox.yaml and restart the worker"},
 	{regexp.MustCompile(`^no declared stream takes this subject`), "Add the subject to a stream in jetbox.yaml, or restore the " +
 		"subscription that imported it, and restart the relay"},
 	{regexp.MustCompile(`permission denied for (.*) \(SQLSTATE 42501\)`), "Grant the worker's role privileges on $1"},

@@ -30,11 +30,11 @@ func (f Facts) workers() (list []Holdup) {
 				Why: waiting, Next: f.mover(c.Stream, c.Subjects), Command: startRelay, Messages: held,
 			})
 		case held > 0 && !f.Works(c):
-			list = append(list, f.orMend(f.orSelectQueue(Holdup{
+			list = append(list, f.orMend(f.orSelectQueue(f.orRemoved(c, Holdup{
 				Level: Stopped, Check: NoWorker, Stream: c.Stream, Consumer: c.Name, What: "No worker is processing " + words.Subjects(c.Subjects, c.Stream) + ".",
 				Why:  waiting + " No worker is connected to consumer " + c.Name + ".",
 				Next: nextStartWorker, Command: startWorker, Messages: held,
-			}, c.Subjects...)))
+			}), c.Subjects...)))
 		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= f.ackPatience() && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0:
 			list = append(list, Holdup{
 				Level: Stopped, Check: WorkerStuck, Stream: c.Stream, Consumer: c.Name, What: "A worker for " + words.Subjects(c.Subjects, c.Stream) + " has received messages, but is not running any.",
