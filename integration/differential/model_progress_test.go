@@ -29,7 +29,7 @@ func runsWhenItMay(h *history, report reporter) {
 // stalled reports whether the job could have run throughout w, and did not.
 func stalled(h *history, j *job, w span) bool {
 	return j.due <= w.from && j.unfinishedAt(w.to) && !j.ranDuring(w) && h.calm(w) && !h.happened(w, j, cancel, redrive, retry) &&
-		!paused(h, j, w) && !waitsForItself(h, j, w) && !waitsForOtherJobs(h, j, w) && !waitsForItsRule(h, j, w) && hasWorker(h, j, w)
+		!paused(h, j, w) && !waitsForItself(h, j, w) && !waitsForOtherJobs(h, j, w) && !waitsForItsRule(h, j, w) && !isBehindSlowKeys(h, j, w) && hasWorker(h, j, w)
 }
 
 // calm reports whether no failover and no recovery overlaps w.
@@ -105,6 +105,14 @@ func waitsForItsRule(h *history, j *job, w span) bool {
 		}
 	}
 	return false
+}
+
+// isBehindSlowKeys reports whether enough slow jobs with a key are ahead of j to fill a worker's prefetch buffer.
+func isBehindSlowKeys(h *history, j *job, w span) bool {
+	ahead := where(h.jobs, func(o *job) bool {
+		return o.key != "" && o.handler.takes > 0 && o.sent <= j.sent && o.mayBeUnfinishedAt(w.to)
+	})
+	return len(ahead) >= 2*capacity
 }
 
 // hasWorker reports whether a process with a handler for the job had free capacity throughout w.

@@ -140,21 +140,23 @@ func TestQueue_WaitsForALargerBatchOnlyIfATransactionCostsMoreThanTheHandler(t *
 
 func TestQueue_BeginBesideABatchThatCommits(t *testing.T) {
 	t.Parallel()
-	q := New(3, 10)
-	q.Put(waiting("a", 1, 0))
-	first := q.Take(nil)
-	q.Put(waiting("", 2, 0))
-	q.Put(waiting("a", 3, 0))
-	committed := q.Committing()
-	if second := q.Take(now()); len(first) != 1 || len(second) != 1 || second[0].Env.Key != "" {
-		t.Fatalf("beside a COMMIT began %d messages, want the one without its key", len(second))
-	}
-	committed()
-	q.Put(waiting("", 4, 0))
-	q.Finish(first)
-	if third := q.Take(now()); third != nil {
-		t.Errorf("a batch began beside one that runs")
-	}
+	synctest.Test(t, func(t *testing.T) { // the clock stands still, so joinWait never passes
+		q := New(3, 10)
+		q.Put(waiting("a", 1, 0))
+		first := q.Take(nil)
+		q.Put(waiting("", 2, 0))
+		q.Put(waiting("a", 3, 0))
+		committed := q.Committing()
+		if second := q.Take(now()); len(first) != 1 || len(second) != 1 || second[0].Env.Key != "" {
+			t.Fatalf("beside a COMMIT began %d messages, want the one without its key", len(second))
+		}
+		committed()
+		q.Put(waiting("", 4, 0))
+		q.Finish(first)
+		if third := q.Take(now()); third != nil {
+			t.Errorf("a batch began beside one that runs")
+		}
+	})
 }
 
 func TestQueue_GiveBackWhatNobodyTook(t *testing.T) {
