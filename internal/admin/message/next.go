@@ -71,6 +71,8 @@ func (s Status) publishing(f holdups.Facts) Next {
 		return Next{For: "NATS: " + f.Off.Found}
 	case f.NATS != "":
 		return Next{For: "NATS, which is unreachable"}
+	case waits == itsTime && s.lacksStream(f):
+		return Next{For: "a relay that has a stream for its subject"}
 	case busy != "" && waits == itsTime:
 		return s.untilTaken(busy, f)
 	case value(s.Attempts) > 0 && (waits == itsTime || waits == itsTurn):
@@ -90,6 +92,12 @@ func (s Status) publishing(f holdups.Facts) Next {
 		}
 	}
 	return Next{For: "the relay"}
+}
+
+// lacksStream reports whether it is certain that no stream accepts the message's subject.
+func (s Status) lacksStream(f holdups.Facts) bool {
+	return s.Subject != nil && len(f.Streams) > 0 &&
+		!slices.ContainsFunc(f.Streams, func(c holdups.Stream) bool { return c.Gone || streams.AnyCovers(c.Subjects, *s.Subject) })
 }
 
 // These are the values that jetbox.waits_for returns if the message is not blocked by another message.
