@@ -45,35 +45,11 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 		says    []string
 	}{
 		"a report holds a lock that handlers need": {func(l *lab) {
-			l.exec(`CREATE TABLE stock (n int)`)
-			l.relay()
-			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{HandlerTimeout: time.Hour}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
-				_, err := tx.Exec(ctx, `INSERT INTO stock VALUES (1)`)
-				return nil, err
-			}))
-			l.must(err)
-			l.start(w.Run)
-			report, err := l.db.Begin(l.t.Context())
-			l.must(err)
-			l.t.Cleanup(func() { _ = report.Rollback(context.Background()) })
-			_, err = report.Exec(l.t.Context(), `SET LOCAL application_name = 'report-of-the-month'; LOCK TABLE stock`)
-			l.must(err)
+			l.openReport(`LOCK TABLE stock`)
 			l.enqueue("jobs.a", 2)
 		}, holdups.Locked, []string{"jobs.a is waiting for a lock on stock.", "report-of-the-month", "pg_terminate_backend("}},
 		"a migration is queued behind a report": {func(l *lab) {
-			l.exec(`CREATE TABLE stock (n int)`)
-			l.relay()
-			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{HandlerTimeout: time.Hour}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
-				_, err := tx.Exec(ctx, `INSERT INTO stock VALUES (1)`)
-				return nil, err
-			}))
-			l.must(err)
-			l.start(w.Run)
-			report, err := l.db.Begin(l.t.Context())
-			l.must(err)
-			l.t.Cleanup(func() { _ = report.Rollback(context.Background()) })
-			_, err = report.Exec(l.t.Context(), `SET LOCAL application_name = 'report-of-the-month'; TABLE stock`)
-			l.must(err)
+			l.openReport(`TABLE stock`)
 			go func() { _, _ = l.db.Exec(l.t.Context(), `ALTER TABLE stock ADD m int`) }() // waits until the test ends
 			testenv.Eventually(l.t, "the migration to wait", func() bool {
 				return testenv.Value[bool](l.t, l.db, `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation' AND query LIKE 'ALTER TABLE stock%')`)
@@ -363,4 +339,22 @@ func TestFind_CountsNoCancelledMessageThatNobodyTakes(t *testing.T) {
 		l.must(operator.Cancel(t.Context(), l.db, "ada", ids[i], "worker"))
 		says(want)
 	}
+}
+
+// openReport starts a relay and a worker whose handler inserts into the table stock. It then runs sql in a transaction that stays
+// open until the test ends.
+func (l *lab) openReport(sql string) {
+	l.exec(`CREATE TABLE stock (n int)`)
+	l.relay()
+	w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{HandlerTimeout: time.Hour}, inbox.HandleTx("jobs.a", func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
+		_, err := tx.Exec(ctx, `INSERT INTO stock VALUES (1)`)
+		return nil, err
+	}))
+	l.must(err)
+	l.start(w.Run)
+	report, err := l.db.Begin(l.t.Context())
+	l.must(err)
+	l.t.Cleanup(func() { _ = report.Rollback(context.Background()) })
+	_, err = report.Exec(l.t.Context(), `SET LOCAL application_name = 'report-of-the-month'; `+sql)
+	l.must(err)
 }
