@@ -51,6 +51,7 @@ var sessionChanges = []string{
 	`CREATE TEMP TABLE IF NOT EXISTS staging (n int)`,
 	`DO $do$ BEGIN EXECUTE 'DECLARE page CURSOR FOR SELECT 1'; END $do$`,
 	`DO $do$ BEGIN PERFORM public.helper(); END $do$`,
+	`INSERT INTO public.stamped VALUES (1)`,
 	`INSERT INTO public."Stamped View" VALUES (1)`,
 }
 
