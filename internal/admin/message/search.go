@@ -231,25 +231,22 @@ func (q query) unlistedSQL() string {
 		EXCEPT SELECT message_id FROM ` + outboxCopies + ` WHERE ` + listed
 }
 
-// scanCandidates is the second phase.
+// scanCandidates is the second phase. It examines at least one chunk, so that a search of a small outbox is complete even if the
+// database is slow.
 func (s *search) scanCandidates(ctx context.Context) error {
-	candidates, started := s.candidatesSQL(), s.candidatesSQL() == ""
+	candidates := s.candidatesSQL()
 	if candidates == "" {
 		candidates = s.unlistedSQL()
 	}
 	idsSQL := `SELECT message_id FROM (SELECT DISTINCT message_id FROM (` + candidates + `) c WHERE message_id < @below ORDER BY 1 DESC OFFSET 0) o
 		WHERE ` + s.historySQL() + ` LIMIT @limit`
-	started = started && s.below == uuid.Max // true if this page has already spent part of its time limit in the first phase
-	for chunk := max(idChunk, s.limit); s.outboxID == 0 && s.below != uuid.Nil && len(s.jobs) < s.limit; started = true {
-		if started && time.Now().After(s.deadline) {
-			return nil
-		}
+	for chunk := max(idChunk, s.limit); s.outboxID == 0 && s.below != uuid.Nil && len(s.jobs) < s.limit; {
 		found, _ := s.tx.Query(ctx, idsSQL, s.args(pgx.NamedArgs{"below": s.below, "oldest": s.oldest, "limit": chunk})) // CollectRows returns the error
 		ids, err := pgx.CollectRows(found, pgx.RowTo[uuid.UUID])
 		if err != nil {
 			return err
 		}
-		if err := s.addByID(ctx, ids, len(ids) < chunk); err != nil {
+		if err := s.addByID(ctx, ids, len(ids) < chunk); err != nil || time.Now().After(s.deadline) {
 			return err
 		}
 	}
