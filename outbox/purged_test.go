@@ -40,6 +40,32 @@ func TestRelay_RepublishesPurgedJobsUnlessAnOutsideConsumerCouldHaveReceivedThem
 	}
 }
 
+func TestRelay_RepublishesPurgedJobsWhoseBatchesHaveLeftTheLedger(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newLab(t)
+	l.stream.Retention = jetstream.WorkQueuePolicy
+	stop := l.relay()
+	for n := 1; n <= 3; n++ {
+		l.insert(n, 1)
+		l.waitCaughtUp()
+	}
+	stop()
+	l.exec(`DELETE FROM jetbox.relay_batch WHERE seq < (SELECT max(seq) FROM jetbox.relay_batch)`)
+	stream, err := l.js.Stream(t.Context(), l.stream.Name)
+	if err == nil {
+		err = stream.Purge(t.Context())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.relay()
+	testenv.Eventually(t, "the jobs to be back in the stream", func() bool {
+		info, err := stream.Info(t.Context())
+		return err == nil && info.State.Msgs == 3
+	})
+}
+
 func TestRelay_MergesScheduledJobsWithTheSameUniqueKey(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -113,13 +113,18 @@ const (
 	// advanceSQL changes no row if another connection of the relay has settled these batches first.
 	advanceSQL = `UPDATE jetbox.relay_stream SET settled = $3 WHERE name = $1 AND coalesce(settled, 0) = $2`
 	// unreceivedSQL skips the batches before the latest rewind, whose messages have been published again or were checked under an
-	// earlier configuration. It also skips a batch whose predecessor has been pruned, because its rows cannot be determined.
+	// earlier configuration. The oldest batch in the ledger also stands for the batches that have been pruned.
 	unreceivedSQL = `
-WITH unreceived AS MATERIALIZED (
-	SELECT p.id, p.message_id FROM jetbox.relay_batch b JOIN jetbox.relay_stream s ON s.name = b.stream CROSS JOIN LATERAL jetbox.published(b.stream, b.seq) p
-	WHERE b.stream = @stream AND b.seq <= @to AND b.first_id IS NOT NULL
+WITH oldest AS MATERIALIZED (
+	SELECT min(seq) AS seq FROM jetbox.relay_batch WHERE stream = @stream
+), unreceived AS MATERIALIZED (
+	SELECT p.id, p.message_id FROM oldest, jetbox.relay_batch b JOIN jetbox.relay_stream s ON s.name = b.stream, LATERAL (
+		SELECT id, message_id, subject FROM jetbox.published(b.stream, b.seq) WHERE b.first_id IS NOT NULL AND (b.seq = 1 OR b.seq > oldest.seq)
+		UNION ALL
+		SELECT o.id, o.message_id, o.subject FROM jetbox.outbox o
+		WHERE b.seq > 1 AND b.seq = oldest.seq AND jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid)) p
+	WHERE b.stream = @stream AND b.seq <= @to
 		AND b.seq > greatest(@from, (SELECT max(r.seq) FROM jetbox.relay_batch r WHERE r.stream = @stream AND r.rewound_to IS NOT NULL))
-		AND (b.seq = 1 OR b.seq > (SELECT min(f.seq) FROM jetbox.relay_batch f WHERE f.stream = @stream))
 		AND (@max_age::interval = '0' OR b.published_at > now() - @max_age::interval + interval '1 second')
 		AND p.subject !~ @received AND p.subject ~ s.takes AND p.subject !~ ALL (ARRAY (SELECT c.takes FROM jetbox.outside_consumer c WHERE c.stream = @stream))
 ), ended AS MATERIALIZED (
