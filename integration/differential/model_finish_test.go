@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os/exec"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -64,9 +65,10 @@ func (p *performance) remedies() (s script) {
 	return s
 }
 
-// awaitEnds waits until every job and every next step has ended, or until the limit. If help is not nil, it is called meanwhile.
+// awaitEnds waits until every job and every next step has ended, or until the limit. If help is not nil, it is called meanwhile,
+// and the limit starts again whenever a job enqueues its next page.
 func (p *performance) awaitEnds(ctx context.Context, limit time.Duration, help func() error) error {
-	for end := p.clock.now() + limit; p.clock.now() < end; {
+	for end, pages := p.clock.now()+limit, 0; p.clock.now() < end; {
 		if err := errors.Join(p.clock.sleep(ctx, time.Second), p.checkProcesses(), p.sight(ctx)); err != nil {
 			return err
 		}
@@ -78,6 +80,9 @@ func (p *performance) awaitEnds(ctx context.Context, limit time.Duration, help f
 			}
 		}
 		if help != nil {
+			if n := len(where(p.jobs, func(j *job) bool { return strings.HasSuffix(j.name, "+") })); n > pages {
+				end, pages = p.clock.now()+limit, n
+			}
 			if err := help(); err != nil {
 				return err
 			}

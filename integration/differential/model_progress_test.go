@@ -107,10 +107,18 @@ func waitsForItsRule(h *history, j *job, w span) bool {
 	return false
 }
 
-// isBehindSlowKeys reports whether enough slow jobs with a key are ahead of j to fill a worker's prefetch buffer.
+// isRuled reports whether the job's subject had a rule from before the job was sent until the end of w. The job then waits in Postgres.
+func isRuled(h *history, j *job, w span) bool {
+	return slices.ContainsFunc(h.periods(setRule, setRule), func(p period) bool {
+		return p.rule != rule{} && p.filter.selects(j) && p.certainly.covers(span{j.sent - slack, w.to})
+	})
+}
+
+// isBehindSlowKeys reports whether enough slow jobs with a key are ahead of j in its queue to fill a worker's prefetch buffer.
 func isBehindSlowKeys(h *history, j *job, w span) bool {
 	ahead := where(h.jobs, func(o *job) bool {
-		return o.key != "" && o.handler.takes > 0 && o.sent <= j.sent && o.mayBeUnfinishedAt(w.to)
+		sharesQueue := slices.ContainsFunc(h.lives, func(l life) bool { return l.overlaps(w) && l.queues[o.subject] == l.queues[j.subject] })
+		return o.key != "" && o.handler.takes > 0 && o.sent <= j.sent && o.mayBeUnfinishedAt(w.to) && sharesQueue && !isRuled(h, o, w)
 	})
 	return len(ahead) >= 2*capacity
 }
@@ -170,6 +178,8 @@ func disagreement(h *history, l look, v jobViews) string {
 	}
 	word := strings.Fields(v.show + " - - -")[2]
 	switch {
+	case state == "" && j.subject == publishedSubject && h.happened(span{j.sent, l.to}, nil, passDays):
+		return "" // a published event leaves the outbox after its retention
 	case state == "" && (!final(v.sql) || v.sql == dead):
 		return "list omits an unfinished job"
 	case state == "":
