@@ -4,6 +4,7 @@ import (
 	"context"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -65,4 +66,30 @@ func TestWorker_CommitsTheRestOfABatchWhileOneMessageWaitsForALock(t *testing.T)
 			e.wantNoTrace()
 		})
 	}
+}
+
+func TestWorker_CountsNoAttemptIfAHandlerTimesOutBehindALock(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(accountsSQL)
+	migration, err := e.db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = migration.Rollback(context.Background()) }() // fails after the commit below
+	if _, err := migration.Exec(t.Context(), `LOCK account`); err != nil {
+		t.Fatal(err)
+	}
+	e.publish("n", "1")
+	cfg := e.config()
+	cfg.HandlerTimeout = 2 * time.Second
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "credit"))
+	testenv.Eventually(t, "the message to be deferred", func() bool {
+		return query[bool](e, `SELECT EXISTS (SELECT FROM jetbox.failed_attempt WHERE attempt = 0 AND error ~ 'waiting for a lock')`)
+	})
+	if err := migration.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(1, "credits", `SELECT sum(credits) FROM account`)
 }

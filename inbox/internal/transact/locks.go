@@ -3,11 +3,15 @@ package transact
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 )
 
 // A call that waits for a lock in a shared transaction delays the other messages, and keeps their locks. That can cause
@@ -38,16 +42,17 @@ func findBackend(b *pgx.Batch, conn *pgconn.PgConn, pid *uint32) {
 	})
 }
 
-// watchLocks cancels the running statement of t if it waits for a lock. Once stop has returned, nothing more is cancelled. stop
-// reports whether a statement may have been cancelled.
-func (t *Transaction) watchLocks(ctx context.Context) (stop func() (cancelled bool)) {
+// watchLocks checks whether the running statement of t waits for a lock, first after the given delay and then periodically. In a
+// shared transaction, it cancels such a statement. Once stop has returned, nothing more is cancelled. stop reports whether a check
+// has found the statement waiting.
+func (t *Transaction) watchLocks(ctx context.Context, delay time.Duration) (stop func() (waited bool)) {
 	conn := t.Tx.Conn().PgConn()
 	var mu sync.Mutex // guards the variables below, and is held while the cancellation is sent
 	var timer *time.Timer
-	var stopped, cancelled bool
+	var stopped, waited bool
 	mu.Lock()
 	defer mu.Unlock()
-	timer = time.AfterFunc(lockPatience, func() {
+	timer = time.AfterFunc(delay, func() {
 		ctx, cancel := context.WithTimeout(ctx, 4*lockPatience)
 		defer cancel()
 		var blocked bool
@@ -59,8 +64,10 @@ func (t *Transaction) watchLocks(ctx context.Context) (stop func() (cancelled bo
 		}
 		// If the check or the cancellation fails, the call keeps waiting, and the next check tries again.
 		if err == nil && blocked {
-			cancelled = true
-			_ = conn.CancelRequest(ctx)
+			waited = true
+			if t.shared {
+				_ = conn.CancelRequest(ctx)
+			}
 		}
 		timer.Reset(lockPatience)
 	})
@@ -69,6 +76,29 @@ func (t *Transaction) watchLocks(ctx context.Context) (stop func() (cancelled bo
 		defer mu.Unlock()
 		stopped = true
 		timer.Stop()
-		return cancelled
+		return waited
 	}
+}
+
+// runHandler calls the handler of ds. In a shared transaction, it fails with errBlocked if the call was cancelled because it waited
+// for a lock. Otherwise the call may wait until its timeout, and then fails with verdict.ErrLocked.
+func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) ([]*string, error) {
+	h := ds[0].Handler
+	tx := h.Isolation.Watch(t.Tx)
+	if t.backend == 0 {
+		return t.calls.Run(ctx, tx, ds)
+	}
+	delay := lockPatience
+	if !t.shared {
+		delay = max(h.Limits.Timeout/2, h.Limits.Timeout-4*lockPatience)
+	}
+	stop := t.watchLocks(ctx, delay)
+	results, err := t.calls.Run(ctx, tx, ds)
+	switch waited := stop(); {
+	case waited && t.shared:
+		return nil, errors.Join(errBlocked, err)
+	case waited && errors.Is(err, verdict.ErrTimeout) && !errors.Is(err, verdict.ErrAbandoned):
+		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
+	}
+	return results, err
 }

@@ -125,20 +125,6 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	return slices.DeleteFunc([][]*delivery.Delivery{ds[:i], ds[i+1:]}, func(ds []*delivery.Delivery) bool { return len(ds) == 0 }), nil
 }
 
-// runHandler calls the handler of ds. It fails with errBlocked if the call was cancelled because it waited for a lock.
-func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) ([]*string, error) {
-	tx := ds[0].Handler.Isolation.Watch(t.Tx)
-	if t.backend == 0 {
-		return t.calls.Run(ctx, tx, ds)
-	}
-	stop := t.watchLocks(ctx)
-	results, err := t.calls.Run(ctx, tx, ds)
-	if stop() {
-		return nil, errors.Join(errBlocked, err)
-	}
-	return results, err
-}
-
 // holds reports whether the transaction can continue from its last savepoint after err.
 func (t *Transaction) holds(err error) bool {
 	conn := t.Tx.Conn().PgConn()

@@ -53,7 +53,8 @@ type Transaction struct {
 	pool       *pgxpool.Pool
 	conn       *pgxpool.Conn
 	calls      *call.Calls
-	backend    uint32 // the process ID of the Postgres backend, or zero if the transaction has only one message
+	backend    uint32 // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of BeginIn
+	shared     bool   // the transaction has several messages
 	savepoints int    // the number of savepoints that the call method has set; zero in mode Together
 	fresh      bool   // nothing has happened since the last savepoint
 }
@@ -69,9 +70,7 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 	b.BeginTx(database.BeginShared)
 	rememberRole(&b, conn.Conn().PgConn())
 	var backend uint32
-	if len(ds) > 1 {
-		findBackend(&b, conn.Conn().PgConn(), &backend)
-	}
+	findBackend(&b, conn.Conn().PgConn(), &backend)
 	var only *delivery.Delivery
 	if len(ds) == 1 && !ds[0].HasTurn() { // such a message has no successors, so no other handler will run in this transaction
 		only = ds[0]
@@ -92,7 +91,7 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 		conn.Release() // Release closes a connection that is still in a transaction
 		return nil, fmt.Errorf("begin a transaction: %w", err)
 	}
-	return &Transaction{Tx: tx, Mode: mode, pool: db, conn: conn, calls: calls, backend: backend, fresh: true}, nil
+	return &Transaction{Tx: tx, Mode: mode, pool: db, conn: conn, calls: calls, backend: backend, shared: len(ds) > 1, fresh: true}, nil
 }
 
 // BeginIn returns a Transaction that runs one message in tx. The caller must have just set a savepoint in tx, and is

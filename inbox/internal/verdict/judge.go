@@ -96,7 +96,7 @@ func (j *Judge) blameNobody(err error, metBefore bool) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	noRole := ok && e.Code == "22023" && e.Routine == "call_string_check_hook" // the handler's role does not exist
 	locked := ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts"      // lock_timeout, as opposed to NOWAIT
-	if !ok || !noRole && !locked && !slices.Contains(missing, e.Code) {
+	if !noRole && !locked && !errors.Is(err, ErrLocked) && (!ok || !slices.Contains(missing, e.Code)) {
 		return err
 	}
 	if metBefore && j.breaker.successes.Swap(0) > 0 {

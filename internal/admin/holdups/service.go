@@ -55,6 +55,7 @@ var remedies = []struct {
 	{regexp.MustCompile(`^exec (\S+): fork/exec \S+: permission denied`), "Make $1 executable for the worker's user, for example with chmod a+rx"},
 	{regexp.MustCompile(`^exec .*[Nn]o space left on device`), "Free up disk space on the worker's machine"},
 	{regexp.MustCompile(`canceling statement due to statement timeout`), "Raise statement_timeout for the worker's role, or speed up the handler's query"},
+	{regexp.MustCompile(`was waiting for a lock|due to lock timeout`), "Wait for the transaction that holds the lock, such as a migration, or end it"},
 	{regexp.MustCompile(`exceeds temp_file_limit`), "Raise temp_file_limit or work_mem for the worker's role, or sort less data in the handler"},
 	{regexp.MustCompile(`reached maximum value of sequence "(.*)" \(2147483647\)`), "Change sequence $1 and its column to bigint"},
 	{regexp.MustCompile(`(?i)authorization violation|authentication (?:expired|revoked)`), "Set valid NATS credentials with NATS_USER, NATS_CREDS or NATS_NKEY"},
