@@ -51,6 +51,21 @@ func TestRun_KeepsAJobUntilTheLeaderHasAStreamForItsHandler(t *testing.T) {
 	d.awaitHandled("1")
 }
 
+func TestRun_KeepsAJobWhoseHandlerAndStreamARollbackHasRemoved(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newDeployment(t)
+	var wider embedded.Config
+	wider.Relay.Streams = []jetstream.StreamConfig{{Name: "JOBS", Subjects: []string{"jobs.>", "mail.>"}, Retention: jetstream.WorkQueuePolicy}}
+	start(t, d.db, wider, record("jobs.a"), record("mail.send"))()
+	stop := start(t, d.db, embedded.Config{}, record("jobs.a"))
+	d.send("mail.send", 1)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting WHERE due_at > now()`)
+	stop()
+	start(t, d.db, wider, record("jobs.a"), record("mail.send"))
+	d.awaitHandled("1")
+}
+
 func TestRun_GivesAnOldProcessTheRestOfAPatternThatANewQueueHasSplit(t *testing.T) {
 	t.Parallel()
 	testenv.Slow(t)

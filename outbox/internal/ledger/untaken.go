@@ -22,12 +22,16 @@ UNION
 SELECT u.id FROM unnest($1::bigint[], $4::uuid[]) AS u (id, message_id)
 WHERE u.message_id IN (SELECT jetbox.ended_for_all($4, $5))`
 
-// expectedSQL selects the subjects for which a worker has a handler, or had one recently. A handler whose pattern begins with a
-// wildcard does not show that its process has a stream for the subject.
+// expectedSQL selects the subjects for which a worker has a handler, or had one recently. A rollback replaces the declaration of a
+// handler, so all former handlers count for as long as a worker's configuration is newer than its timeout. A handler whose pattern
+// begins with a wildcard does not show that its process has a stream for the subject.
 const expectedSQL = `
-SELECT ARRAY (SELECT s.subject FROM (SELECT DISTINCT unnest($1::text[])) AS s (subject) WHERE EXISTS (
-	SELECT FROM jetbox.worker_handlers d WHERE NOT d.fallback AND (jetbox.is_live(d) OR d.seen_at > now() - d.timeout)
-		AND jetbox.matches(s.subject, ARRAY (SELECT k FROM unnest(d.known) k WHERE k !~ '^[*>]'))))`
+SELECT ARRAY (SELECT s.subject FROM (SELECT DISTINCT unnest($1::text[])) AS s (subject) WHERE jetbox.matches(s.subject, ARRAY (
+	SELECT pattern FROM (
+		SELECT unnest(d.known) FROM jetbox.worker_handlers d WHERE NOT d.fallback AND (jetbox.is_live(d) OR d.seen_at > now() - d.timeout)
+		UNION ALL
+		SELECT unnest(c.has_handled) FROM jetbox.consumer c WHERE EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.since > now() - d.timeout)
+	) AS handled (pattern) WHERE pattern !~ '^[*>]')))`
 
 // judgeUntaken turns the messages that match no stream into dead letters. It skips messages that were already published
 // or have finished. The relay reads such messages again after a change to jetbox.yaml or during a replay.
