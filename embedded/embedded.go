@@ -224,5 +224,5 @@ func (a *App) Ready(ctx context.Context) error {
 	if err := a.relay.Ready(ctx); err != nil {
 		return err
 	}
-	return a.worker.Ready(ctx)
+	return a.nats.WorkerReady(a.worker, a.pool)(ctx)
 }

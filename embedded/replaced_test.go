@@ -182,6 +182,16 @@ func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
 	d.awaitHandled("1 2 3")
 }
 
+func TestApp_IsReadyIfItStartsWhileTheRelayIsPaused(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	d.exec(`UPDATE jetbox.relay_lease SET paused_until = now() + interval '1 hour'`)
+	d.send("jobs.a", 1)
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	d.exec(`UPDATE jetbox.relay_lease SET paused_until = now(); NOTIFY jetbox_lease`)
+	d.awaitHandled("1")
+}
+
 func TestRun_DoesNotRepeatACallThatIsRunningDuringAHandover(t *testing.T) {
 	t.Parallel()
 	d := newDeployment(t)

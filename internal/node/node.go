@@ -65,3 +65,17 @@ func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	db.MaxConns = int32(cfg.Connections())
 	return db
 }
+
+const relayPausedSQL = `SELECT EXISTS (SELECT FROM jetbox.relay_lease WHERE paused_until > now())`
+
+// WorkerReady returns the readiness check for a worker that runs beside a relay. A process that starts while the relay is paused has
+// no embedded server to connect to. It counts as ready nevertheless, because it must keep accepting jobs.
+func (n NATS) WorkerReady(worker *inbox.Worker, db *pgxpool.Pool) func(context.Context) error {
+	return func(ctx context.Context) error {
+		err, paused := worker.Ready(ctx), false
+		if err != nil && n.Fleet != nil && db.QueryRow(ctx, relayPausedSQL).Scan(&paused) == nil && paused {
+			return nil
+		}
+		return err
+	}
+}
