@@ -250,6 +250,7 @@ func messages(n int64) string { return words.Count(n, "message", "messages") }
 type deadRedriveCommand struct {
 	deadChoice
 	SkipFollowed bool `help:"Skip dead letters whose on_dead message was sent. A redrive does not undo that message's effects, such as a refund."`
+	Yes          bool `hidden:"" help:"Accepted for symmetry with the commands that ask for confirmation."`
 }
 
 func (c deadRedriveCommand) Run(ctx context.Context, w console) error {

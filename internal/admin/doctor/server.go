@@ -42,8 +42,8 @@ FROM pg_settings JOIN (VALUES
 		'ALTER ROLE CURRENT_USER SET idle_in_transaction_session_timeout = ''60s'''),
 	('warning', 'transaction_timeout', NULL, 60000, 'Postgres closes a handler''s connection after this many ms, regardless of the handler''s timeout',
 		'ALTER ROLE CURRENT_USER SET transaction_timeout = ''60s'''),
-	('warning', 'lock_timeout', NULL, 1000, 'a handler fails if it has to wait this many ms for a lock',
-		'ALTER ROLE CURRENT_USER RESET lock_timeout'),
+	('warning', 'lock_timeout', NULL, 1000, 'a handler is interrupted if it has to wait this many ms for a lock',
+		'ALTER ROLE CURRENT_USER SET lock_timeout = 0'),
 	('error', 'session_replication_role', 'replica', NULL, 'the outbox''s trigger does not run, so invalid messages are accepted',
 		'ALTER ROLE CURRENT_USER RESET session_replication_role')
 ) AS rule (level, name, wrong, below, why, fix) USING (name)

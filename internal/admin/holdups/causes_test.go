@@ -63,6 +63,13 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.start(w.Run)
 			l.enqueue("jobs.invioce", 2)
 		}, holdups.NoConsumer, []string{"No consumer receives jobs.invioce.", "Did you mean jobs.invoice?", "jetbox cancel"}},
+		"the leader has no stream for a handler": {func(l *lab) {
+			l.relay()
+			l.worker(func() error { return nil })
+			testenv.Eventually(l.t, "the declaration", func() bool { return testenv.Value[bool](l.t, l.db, `SELECT EXISTS (TABLE jetbox.worker_handlers)`) })
+			l.exec(`UPDATE jetbox.worker_handlers SET known = known || '{mail.send}'`)
+			l.enqueue("mail.send", 2)
+		}, holdups.NoConsumer, []string{"No stream accepts mail.send.", "2 messages"}},
 		"an endpoint is away": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
@@ -120,7 +127,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 				return inbox.Busy(time.Second, errors.New("function shop.ship(jetbox.message) does not exist (SQLSTATE 42883)"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.HandlerWaits, []string{"jobs.a is waiting for a busy handler.", "Create the function shop.ship(jetbox.message)"}},
+		}, holdups.HandlerWaits, []string{"jobs.a is waiting for its handler to recover.", "Create the function shop.ship(jetbox.message)"}},
 		"an endpoint takes nothing for ten minutes": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {

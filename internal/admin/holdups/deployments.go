@@ -35,6 +35,34 @@ func (f Facts) unhandled() (list []Holdup) {
 	return list
 }
 
+// heldSQL counts the messages in jetbox.waiting by subject. It examines only a sample.
+const heldSQL = `SELECT subject, count(*) AS messages FROM (SELECT subject FROM jetbox.live_waiting LIMIT 10000) w GROUP BY subject ORDER BY subject`
+
+// heldSubject is a subject that has messages in jetbox.waiting.
+type heldSubject struct {
+	Subject  string
+	Messages int64
+}
+
+// LacksStream reports whether it is certain that no stream accepts subject.
+func (f Facts) LacksStream(subject string) bool {
+	return len(f.Streams) > 0 && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || streams.AnyCovers(s.Subjects, subject) })
+}
+
+// streamless reports the subjects whose messages wait in Postgres because the leader has no stream for them.
+func (f Facts) streamless() (list []Holdup) {
+	for _, h := range f.held {
+		if len(list) < 5 && f.LacksStream(h.Subject) {
+			list = append(list, Holdup{
+				Level: Stopped, Check: NoConsumer, Subject: h.Subject, Messages: h.Messages, What: "No stream accepts " + h.Subject + ".",
+				Why:  waits(h.Messages, 0, "in Postgres") + " Unless a worker has a handler for them, they become dead letters after worker.unhandled_timeout.",
+				Next: "Add the subject to a stream in the leader's jetbox.yaml, or finish the deployment that adds it",
+			})
+		}
+	}
+	return list
+}
+
 // KnownHandler is a handler of a worker that is running or was the last one of its program.
 type KnownHandler struct{ Stream, Pattern string }
 
@@ -68,7 +96,7 @@ func noHandler(stream, subject, suggestion string, n int64) Holdup {
 		Next: "Add a handler for " + subject + " to jetbox.yaml or your Go program, and restart the worker",
 	}
 	if suggestion != "" {
-		h.Next = "Did you mean " + suggestion + "? If so, cancel these messages with jetbox cancel --subject " + words.Quoted(subject) + ". Otherwise a" + h.Next[1:]
+		h.Next += ". Did you mean " + suggestion + "? If so, cancel these messages with jetbox cancel --subject " + words.Quoted(subject)
 	}
 	return h
 }

@@ -40,6 +40,7 @@ type Facts struct {
 	Pauses        []Pause
 	SubjectPauses []SubjectPause
 	Unhandled     []Unhandled
+	held          []heldSubject
 	KnownHandlers []KnownHandler
 	Original      string // set if the database is a copy that is waiting for its original's streams
 	Daemons       []daemon.Alive

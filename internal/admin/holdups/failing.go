@@ -39,8 +39,8 @@ type succeeded struct {
 }
 
 // failingSQL groups the messages that are waiting for a retry by their latest error. It ignores stale rows of messages that were
-// never redelivered, and messages that have finished, for example by being cancelled. The subjects and the first failure come
-// from a few examples per group, because only the outbox has the subject. All errors about an unavailable endpoint form one
+// never redelivered, and messages that have finished, for example by being cancelled. The first failure comes
+// from a few examples per group, and so do the subjects that are not in jetbox.waiting, because the outbox is slow to search. All errors about an unavailable endpoint form one
 // group, whatever the network or proxy error is.
 //
 // On a work queue, a message can move to another consumer while its earlier attempts stay recorded under the old consumer. The
@@ -64,11 +64,12 @@ WITH recent AS (
 	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason,
 		(array_agg(error ORDER BY failed_at DESC))[1] AS newest, (array_agg(whole ORDER BY failed_at DESC))[1] AS whole, min(first_at) AS since, max(failed_at) AS last,
 		count(*) AS messages, max(retry_at) AS until, bool_and(attempt = 0) AS waits, (array_agg(message_id ORDER BY right(message_id::text, 12)))[:8] AS examples,
-		array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys
+		array_agg(message_id) AS ids, array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys
 	FROM latest GROUP BY 1, 2
 )
 SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.consumer,
-	ARRAY (SELECT DISTINCT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL ORDER BY 1) AS subjects,
+	ARRAY (SELECT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL
+		UNION SELECT w.subject FROM jetbox.waiting w WHERE w.message_id = ANY (g.ids) ORDER BY 1) AS subjects,
 	g.reason, g.newest, least(g.since, (SELECT min(f.failed_at) FROM jetbox.failed_attempt f WHERE f.message_id = ANY (g.examples) AND f.consumer = g.consumer)),
 	g.last, g.messages, g.until, g.waits, g.keys, g.only_keys, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
 FROM (SELECT * FROM grouped ORDER BY messages DESC LIMIT 3) g`
@@ -179,7 +180,7 @@ func (f Facts) failure(g Failing) Holdup {
 	}
 	h.Why += responded(g.Response)
 	if g.Waits {
-		h.Check, h.What = HandlerWaits, subjects+choose(len(g.Subjects) > 1, " are waiting for a busy handler.", " is waiting for a busy handler.")
+		h.Check, h.What = HandlerWaits, subjects+choose(len(g.Subjects) > 1, " are waiting for their handlers to recover.", " is waiting for its handler to recover.")
 		h.Why += " This does not count as an attempt."
 	}
 	if g.isThrottled() {
@@ -215,7 +216,9 @@ func (f Facts) recovery(g Failing) Holdup {
 	if g.Messages > 1 {
 		h.Why = choose(f.MoreRetrying, "At least "+words.Number(g.Messages)+" remaining", "The remaining "+words.Number(g.Messages)) + " messages will be processed"
 	}
-	if left := f.follows(g); left > 0 {
+	if slices.ContainsFunc(f.Subjects, func(s SubjectStatus) bool { return s.LimitedFor > 0 && g.isUnder(s) }) {
+		h.Why, h.Next, h.Command = h.Why+" as fast as the subject's limits allow.", "No action is needed", ""
+	} else if left := f.follows(g); left > 0 {
 		h.Why += " within " + words.Span(left) + "."
 	} else {
 		h.Why += " at the next retry."

@@ -133,7 +133,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 12)
 			return func() { free.Store(true) }
-		}, "jobs.a is waiting for a busy handler. 12 messages were deferred because of “billing is away”"},
+		}, "jobs.a is waiting for its handler to recover. 12 messages were deferred because of “billing is away”"},
 		holdups.HeldKey: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
@@ -160,7 +160,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				return tag.RowsAffected() == 2
 			})
 			return release
-		}, "jobs.a receives more messages than its limits allow: 1 concurrently. 2 messages are waiting, the oldest for 2 min"},
+		}, "jobs.a receives more messages than its limits allow: 1 concurrently. 2 messages are waiting, and the limits have been delaying them for 2 min"},
 		holdups.Missed: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()

@@ -20,7 +20,7 @@ func (f Facts) limits() (list []Holdup) {
 		}
 		h := Holdup{
 			Level: Slow, Check: Limited, Subject: s.Pattern, What: s.Pattern + " receives more messages than its limits allow: " + s.Rules() + ".",
-			Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message is waiting", " messages are waiting") + ", the oldest for " + words.Span(s.LimitedFor) + ".",
+			Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message is waiting", " messages are waiting") + ", and the limits have been delaying them for " + words.Span(s.LimitedFor) + ".",
 			Next: "Raise the limit in jetbox.yaml or jetbox.subject, if your systems can handle the load", Messages: s.Waiting,
 		}
 		if s.AtOnce+s.AtOncePerKey > 0 && 2*s.Unanswered > s.AtWork {

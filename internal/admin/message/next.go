@@ -71,7 +71,7 @@ func (s Status) publishing(f holdups.Facts) Next {
 		return Next{For: "NATS: " + f.Off.Found}
 	case f.NATS != "":
 		return Next{For: "NATS, which is unreachable"}
-	case waits == itsTime && s.lacksStream(f):
+	case waits == itsTime && s.Subject != nil && f.LacksStream(*s.Subject):
 		return Next{For: "a relay that has a stream for its subject"}
 	case busy != "" && waits == itsTime:
 		return s.untilTaken(busy, f)
@@ -92,12 +92,6 @@ func (s Status) publishing(f holdups.Facts) Next {
 		}
 	}
 	return Next{For: "the relay"}
-}
-
-// lacksStream reports whether it is certain that no stream accepts the message's subject.
-func (s Status) lacksStream(f holdups.Facts) bool {
-	return s.Subject != nil && len(f.Streams) > 0 &&
-		!slices.ContainsFunc(f.Streams, func(c holdups.Stream) bool { return c.Gone || streams.AnyCovers(c.Subjects, *s.Subject) })
 }
 
 // These are the values that jetbox.waits_for returns if the message is not blocked by another message.
@@ -148,7 +142,7 @@ func (s Status) busy() string {
 		return ""
 	}
 	why, _, _ := strings.Cut(strings.TrimPrefix(s.Errors[0].Error, deadletter.NotCalled), "\n")
-	return "its handler, which is busy (" + why + ")"
+	return "its handler to recover (" + why + ")"
 }
 
 // untilTaken implements Await for a message whose handler is busy. It omits a distant retry time, because the message is retried

@@ -51,13 +51,13 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 		"a worker (consumer mailer has none)": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
 			f.Streams[0].Consumers[0].Asks = false
 		}},
-		"attempt 3 of 5, in 1 min":                    {message.Status{Status: "sent", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(2), RunAt: &soon}, nil},
-		"the message of its key before it":            {message.Status{Status: "queued", WaitsFor: new("the message of its key before it")}, nil},
-		"attempt 3 of 9":                              {message.Status{Status: "sent", Subject: new("jobs.slow"), Consumer: new("rest"), Attempts: new(2)}, nil},
-		"attempt 4 of 5, in 1 min":                    {message.Status{Status: "queued", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(3), RunAt: &soon, WaitsFor: new("its time")}, nil},
-		"attempt 3 of 5":                              {message.Status{Status: "queued", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(2), WaitsFor: new("its turn")}, nil},
-		"its handler, which is busy (full), in 1 min": {message.Status{Status: "sent", Subject: new("jobs.a"), RunAt: &soon, Errors: full}, nil},
-		"its handler, which is busy (full)":           {message.Status{Status: "queued", WaitsFor: new("its time"), RunAt: &late, Errors: full}, nil},
+		"attempt 3 of 5, in 1 min":                {message.Status{Status: "sent", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(2), RunAt: &soon}, nil},
+		"the message of its key before it":        {message.Status{Status: "queued", WaitsFor: new("the message of its key before it")}, nil},
+		"attempt 3 of 9":                          {message.Status{Status: "sent", Subject: new("jobs.slow"), Consumer: new("rest"), Attempts: new(2)}, nil},
+		"attempt 4 of 5, in 1 min":                {message.Status{Status: "queued", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(3), RunAt: &soon, WaitsFor: new("its time")}, nil},
+		"attempt 3 of 5":                          {message.Status{Status: "queued", Subject: new("jobs.a"), Consumer: new("rest"), Attempts: new(2), WaitsFor: new("its turn")}, nil},
+		"its handler to recover (full), in 1 min": {message.Status{Status: "sent", Subject: new("jobs.a"), RunAt: &soon, Errors: full}, nil},
+		"its handler to recover (full)":           {message.Status{Status: "queued", WaitsFor: new("its time"), RunAt: &late, Errors: full}, nil},
 		"subject jobs.a with key k to be resumed": {
 			message.Status{State: "retrying", Status: "queued", Subject: new("jobs.a"), HeldKey: new("k"), WaitsFor: new("its time"), RunAt: &soon, Errors: full},
 			func(f *holdups.Facts) {

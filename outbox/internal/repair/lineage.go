@@ -70,7 +70,7 @@ func (l Lineage) Check(ctx context.Context, conn *pgx.Conn) (cluster string, err
 		case err != nil:
 			return err
 		case moved:
-			news = "this database was restored into another cluster: the relay is republishing the whole outbox, and the inboxes " +
+			news = "this database was restored from a dump, or moved to another cluster: the relay is republishing the whole outbox, and the inboxes " +
 				"will discard the duplicates"
 			err = l.adoptRows(ctx, tx)
 		case timeline != timelineBefore:
@@ -110,7 +110,7 @@ func (l Lineage) adoptRows(ctx context.Context, tx pgx.Tx) error {
 	if err := database.Exec(ctx, tx, "renumber the rows of the outbox", adoptSQL); err != nil {
 		return err
 	}
-	if err := l.sendAllBack(ctx, tx, 0, "the database was restored into another cluster"); err != nil {
+	if err := l.sendAllBack(ctx, tx, 0, "the database was restored from a dump, or moved to another cluster"); err != nil {
 		return err
 	}
 	return database.Exec(ctx, tx, "clear the ledger", clearLedgerSQL)
