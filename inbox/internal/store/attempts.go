@@ -16,9 +16,9 @@ import (
 // attemptsSQL records attempts. It preserves the time of a message's first deferral, because GiveUpAfter is counted from
 // that time.
 const attemptsSQL = `
-INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key)
-SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, '')
-FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[], $6::text[]) AS k (id, attempt, error, delay, key) ORDER BY id
+INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key, subject)
+SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, ''), subject
+FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[], $6::text[], $7::text[]) AS k (id, attempt, error, delay, key, subject) ORDER BY id
 ON CONFLICT (message_id, consumer, attempt) DO UPDATE
 SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at, busy_key = excluded.busy_key,
 	deferred_since = CASE f.attempt WHEN 0 THEN coalesce(f.deferred_since, f.failed_at) END`
@@ -26,7 +26,8 @@ SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.
 // RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays.
 func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Delivery) error {
 	ids := delivery.IDs([]*delivery.Delivery{d})
-	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{delivery.Unfinished}, []*time.Duration{nil}, []string{""})
+	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{delivery.Unfinished}, []*time.Duration{nil},
+		[]string{""}, []string{deadletter.Text(d.Subject())})
 }
 
 // RecordFailures records the error of each of ds, and the time of its next attempt.
@@ -35,9 +36,10 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 		return
 	}
 	attempts, errs, delays := make([]int, len(ds)), make([]string, len(ds)), make([]time.Duration, len(ds))
-	keys := make([]string, len(ds))
+	keys, subjects := make([]string, len(ds)), make([]string, len(ds))
 	for i, d := range ds {
 		text := d.Failure.Error()
+		subjects[i] = deadletter.Text(d.Subject())
 		if busy, ok := errors.AsType[*verdict.BusyError](d.Failure); ok {
 			keys[i] = deadletter.Text(busy.Key)
 			if busy.NotCalled {
@@ -52,7 +54,7 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 			}
 		}
 	}
-	b.Queue(attemptsSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays, keys)
+	b.Queue(attemptsSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays, keys, subjects)
 }
 
 const removeAttemptSQL = `

@@ -1,6 +1,7 @@
 package holdups
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -38,10 +39,10 @@ type succeeded struct {
 	First    time.Time
 }
 
-// failingSQL groups the messages that are waiting for a retry by their latest error. It ignores stale rows of messages that were
-// never redelivered, and messages that have finished, for example by being cancelled. The first failure comes
-// from a few examples per group, and so do the subjects that are not in jetbox.waiting, because the outbox is slow to search. All errors about an unavailable endpoint form one
-// group, whatever the network or proxy error is.
+// failingSQL groups the messages that are waiting for a retry by their subject and their latest error. It ignores stale rows of messages
+// that were never redelivered, messages that have finished, and attempts that were recorded in advance and are still running. The first
+// failure comes from a few examples per group, and so do subjects that were not recorded, because the outbox is slow to search. All
+// errors about an unavailable endpoint count as one, whatever the network or proxy error is.
 //
 // On a work queue, a message can move to another consumer while its earlier attempts stay recorded under the old consumer. The
 // query therefore treats all consumers of work queues as a single reader, whose name is the empty string.
@@ -49,30 +50,31 @@ type succeeded struct {
 // It examines the newest 2,000 attempts, which takes 0.1 s. With 20,000 it took a second, and callers timed out on a busy machine.
 const failingSQL = `
 WITH recent AS (
-	SELECT message_id, consumer, attempt, failed_at, retry_at, busy_key, ` + CallError + ` AS error,
+	SELECT message_id, consumer, attempt, failed_at, retry_at, busy_key, subject, ` + CallError + ` AS error,
 		CASE WHEN consumer IN (SELECT c.name FROM jetbox.consumer c WHERE c.queue) THEN '' ELSE consumer END AS reader
 	FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
 	ORDER BY failed_at DESC LIMIT 2000
 ), latest AS (
-	SELECT DISTINCT ON (message_id, reader) message_id, consumer, left(split_part(error, E'\n', 1), 200) AS error, error AS whole, retry_at, attempt, failed_at, busy_key,
+	SELECT DISTINCT ON (message_id, reader) message_id, consumer, left(split_part(error, E'\n', 1), 200) AS error, error AS whole, retry_at, attempt, failed_at, busy_key, subject,
 		min(failed_at) OVER (PARTITION BY message_id, reader) AS first_at
 	FROM recent r
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = r.message_id AND r.reader IN ('', d.consumer) OFFSET 0)
+		AND NOT (r.retry_at IS NULL AND EXISTS (SELECT FROM jetbox.at_work w WHERE (w.message_id, w.attempt) = (r.message_id, r.attempt)))
 	ORDER BY message_id, reader, failed_at DESC
 ), grouped AS (
-	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason,
+	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason, subject,
 		(array_agg(error ORDER BY failed_at DESC))[1] AS newest, (array_agg(whole ORDER BY failed_at DESC))[1] AS whole, min(first_at) AS since, max(failed_at) AS last,
 		count(*) AS messages, max(retry_at) AS until, bool_and(attempt = 0) AS waits, (array_agg(message_id ORDER BY right(message_id::text, 12)))[:8] AS examples,
-		array_agg(message_id) AS ids, array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys
-	FROM latest GROUP BY 1, 2
+		array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys
+	FROM latest GROUP BY 1, 2, 3
 )
 SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.consumer,
-	ARRAY (SELECT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL
-		UNION SELECT w.subject FROM jetbox.waiting w WHERE w.message_id = ANY (g.ids) ORDER BY 1) AS subjects,
+	CASE WHEN g.subject IS NOT NULL THEN ARRAY[g.subject] ELSE
+		ARRAY (SELECT DISTINCT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL ORDER BY 1) END AS subjects,
 	g.reason, g.newest, least(g.since, (SELECT min(f.failed_at) FROM jetbox.failed_attempt f WHERE f.message_id = ANY (g.examples) AND f.consumer = g.consumer)),
 	g.last, g.messages, g.until, g.waits, g.keys, g.only_keys, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
-FROM (SELECT * FROM grouped ORDER BY messages DESC LIMIT 3) g`
+FROM grouped g ORDER BY g.messages DESC`
 
 // CallError is an SQL expression that returns the error column with the prefix deadletter.NotCalled removed.
 const CallError = `regexp_replace(error, '^` + deadletter.NotCalled + `', '')`
@@ -126,8 +128,8 @@ func (f *Facts) readSucceeded(ctx context.Context, conn *pgx.Conn) error {
 
 // failures finds errors that several messages have in common, and errors that a single message keeps getting.
 func (f Facts) failures() (list []Holdup) {
-	for _, g := range f.Failing {
-		if g.Messages < many && !away(g.Newest) && f.lasts(g) < lasting {
+	for _, g := range mergeFailing(f.Failing) {
+		if len(list) == 3 || g.Messages < many && !away(g.Newest) && f.lasts(g) < lasting {
 			continue
 		}
 		h := f.failure(g)
@@ -141,6 +143,31 @@ func (f Facts) failures() (list []Holdup) {
 		list = append(list, h)
 	}
 	return list
+}
+
+// mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered,
+// or whose handler is busy for particular keys, is not combined with one that is failing as a whole.
+func mergeFailing(groups []Failing) (merged []Failing) {
+	for _, g := range groups {
+		i := slices.IndexFunc(merged, func(m Failing) bool {
+			return m.Consumer == g.Consumer && m.Error == g.Error && (m.Done.Messages > 0) == (g.Done.Messages > 0) && !m.isThrottled() && !g.isThrottled()
+		})
+		if i < 0 {
+			merged = append(merged, g)
+			continue
+		}
+		m := &merged[i]
+		m.Subjects = slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.Subjects, g.Subjects))))
+		m.Messages, m.Done.Messages, m.Waits = m.Messages+g.Messages, m.Done.Messages+g.Done.Messages, m.Waits && g.Waits
+		if g.Since.Before(m.Since) {
+			m.Since = g.Since
+		}
+		if g.Until != nil && (m.Until == nil || g.Until.After(*m.Until)) {
+			m.Until = g.Until
+		}
+	}
+	slices.SortStableFunc(merged, func(a, b Failing) int { return cmp.Compare(b.Messages, a.Messages) })
+	return merged
 }
 
 // lasts returns how long a group has been failing. For a busy handler, only the last response is recorded, so the duration is
@@ -180,7 +207,10 @@ func (f Facts) failure(g Failing) Holdup {
 	}
 	h.Why += responded(g.Response)
 	if g.Waits {
-		h.Check, h.What = HandlerWaits, subjects+choose(len(g.Subjects) > 1, " are waiting for their handlers to recover.", " is waiting for its handler to recover.")
+		h.Check = HandlerWaits
+		if service(g.Newest) == "" {
+			h.What = subjects + choose(len(g.Subjects) > 1, " are waiting for their handlers to recover.", " is waiting for its handler to recover.")
+		}
 		h.Why += " This does not count as an attempt."
 	}
 	if g.isThrottled() {

@@ -67,3 +67,18 @@ func TestFind_NamesTheCauseOfARefusal(t *testing.T) {
 		}
 	}
 }
+
+func TestFind_ReportsAFailingSubjectBesideOneThatHasRecoveredFromTheSameError(t *testing.T) {
+	t.Parallel()
+	const outage = "http billing.example: answered 503 Service Unavailable"
+	f := holdups.Facts{At: time.Now()}
+	f.Outbox.Leader = "somebody"
+	for _, subject := range []string{"jobs.a", "jobs.b", "jobs.c"} {
+		f.Failing = append(f.Failing, holdups.Failing{Subjects: []string{subject}, Error: "billing.example", Newest: outage, Messages: 50})
+	}
+	f.Failing[0].Done.Messages = 3
+	got := holdups.Find(f)
+	if len(got) != 2 || !strings.HasPrefix(got[0].Why, "100 messages on jobs.b and jobs.c") || got[1].Subject != "jobs.a" || !strings.Contains(got[1].What, "working again") {
+		t.Errorf("got %+v, want one problem for jobs.b and jobs.c, and the recovery of jobs.a", got)
+	}
+}

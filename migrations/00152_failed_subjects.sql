@@ -1,0 +1,4 @@
+-- +goose Up
+-- The subject lets jetbox status tell a handler that has recovered from one that has not. It is NULL for attempts that were
+-- recorded by SQL functions or by earlier releases.
+ALTER TABLE jetbox.failed_attempt ADD COLUMN subject text;
