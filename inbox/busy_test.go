@@ -164,3 +164,20 @@ func TestBusy_EndsForAllMessagesWhenARequestedRetrySucceeds(t *testing.T) {
 		e.eventuallyCount(5, `SELECT count(*) FROM jetbox.inbox`)
 	}
 }
+
+func TestWorker_DoesNotSuspectAMessageThatItHasReturnedOfACrash(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	var calls atomic.Int64
+	e.publish("n", "1")
+	e.start(e.config(), inbox.Handle(e.subject("n"), func(ctx context.Context, _ inbox.Message[int]) (any, error) {
+		if calls.Add(1) <= 2 {
+			return nil, inbox.Busy(10*time.Millisecond, nil)
+		}
+		var recorded int
+		err := e.db.QueryRow(ctx, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt > 0`).Scan(&recorded)
+		return recorded, err
+	}))
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+	e.wantCount(0, "attempts that were recorded in advance", `SELECT result::text::int FROM jetbox.inbox`)
+}

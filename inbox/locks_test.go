@@ -70,26 +70,35 @@ func TestWorker_CommitsTheRestOfABatchWhileOneMessageWaitsForALock(t *testing.T)
 
 func TestWorker_CountsNoAttemptIfAHandlerTimesOutBehindALock(t *testing.T) {
 	t.Parallel()
-	e := newEnv(t)
-	e.exec(accountsSQL)
-	migration, err := e.db.Begin(t.Context())
-	if err != nil {
-		t.Fatal(err)
+	for name, c := range map[string]struct {
+		handlerTimeout   time.Duration
+		statementTimeout string
+	}{"handler's timeout": {2 * time.Second, "0"}, "statement_timeout": {time.Minute, "2s"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.exec(accountsSQL)
+			migration, err := e.db.Begin(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer func() { _ = migration.Rollback(context.Background()) }() // fails after the commit below
+			if _, err := migration.Exec(t.Context(), `LOCK account`); err != nil {
+				t.Fatal(err)
+			}
+			e.publish("n", "1")
+			cfg, pool := e.config(), e.db.Config()
+			cfg.HandlerTimeout, pool.ConnConfig.RuntimeParams["statement_timeout"] = c.handlerTimeout, c.statementTimeout
+			pool.AfterConnect, pool.ConnConfig.AfterConnect = nil, nil // the test's own sessions have no timeout
+			e.startOn(e.open(pool), e.dial, cfg, inbox.SQLFunction(e.subject("n"), "credit"))
+			testenv.Eventually(t, "the message to be deferred", func() bool {
+				return query[bool](e, `SELECT EXISTS (SELECT FROM jetbox.failed_attempt WHERE attempt = 0 AND error ~ 'waiting for a lock')`)
+			})
+			if err := migration.Commit(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			e.eventuallySettled()
+			e.wantCount(1, "credits", `SELECT sum(credits) FROM account`)
+		})
 	}
-	defer func() { _ = migration.Rollback(context.Background()) }() // fails after the commit below
-	if _, err := migration.Exec(t.Context(), `LOCK account`); err != nil {
-		t.Fatal(err)
-	}
-	e.publish("n", "1")
-	cfg := e.config()
-	cfg.HandlerTimeout = 2 * time.Second
-	e.start(cfg, inbox.SQLFunction(e.subject("n"), "credit"))
-	testenv.Eventually(t, "the message to be deferred", func() bool {
-		return query[bool](e, `SELECT EXISTS (SELECT FROM jetbox.failed_attempt WHERE attempt = 0 AND error ~ 'waiting for a lock')`)
-	})
-	if err := migration.Commit(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	e.eventuallySettled()
-	e.wantCount(1, "credits", `SELECT sum(credits) FROM account`)
 }

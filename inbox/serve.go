@@ -171,6 +171,7 @@ func (w *queueWorker) postponedSource() broker.Source {
 
 // accept adds a received message to its handler's queue, or returns it to NATS.
 func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *session, d *delivery.Delivery, batches, calls *queue.Queue) {
+	d.WasReturned = d.Redelivered() && c.HasReturned(d)
 	if w.admission.Days.Load().Lack(d.Day) {
 		w.postgres.NoteOutage(fmt.Errorf("%w: run jetbox doctor to find the cause", store.ErrNoWeek))
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, 10*time.Second)

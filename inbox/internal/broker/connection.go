@@ -30,6 +30,7 @@ type Connection struct {
 	plan     plan                     // what the declarations required when the connection was made
 	allows   jetstream.ConsumerConfig // the consumer's configuration when the connection was made
 	inflight *inflight
+	returned returned
 	arrived  atomic.Int64 // the number of deliveries since Watch last checked
 
 	backlogged atomic.Bool   // the worker holds messages that it cannot start soon

@@ -22,6 +22,7 @@ func (c *Connection) Terminate(ctx context.Context, d *delivery.Delivery, outcom
 
 // Redeliver asks NATS to redeliver d after delay.
 func (c *Connection) Redeliver(ctx context.Context, d *delivery.Delivery, outcome string, delay time.Duration) {
+	c.returned.add(d)
 	c.settle(ctx, d, outcome, func() error { return d.Msg.NakWithDelay(delay) })
 }
 

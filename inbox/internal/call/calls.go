@@ -70,7 +70,7 @@ type Call struct {
 	failed    atomic.Bool // the handler has failed, so the next attempt may start while this call is still listed
 	cancel    context.CancelFunc
 	cancelled atomic.Bool               // the call's message was cancelled
-	ended     atomic.Pointer[time.Time] // when the handler returned; set only for calls that stay listed afterwards
+	ended     atomic.Pointer[time.Time] // when the handler returned
 
 	mu     sync.Mutex
 	said   map[uuid.UUID]Progress // the reported progress by message ID; the entry for uuid.Nil applies to all messages
@@ -103,8 +103,7 @@ func (c *Call) unlist() {
 	delete(c.of.all, c)
 }
 
-// HasEnded reports whether the handler of a call that RunOutside started has returned. Such a call stays listed until
-// its result is committed.
+// HasEnded reports whether the handler has returned. A call that RunOutside has started stays listed until its result is committed.
 func (c *Call) HasEnded() bool { return c.ended.Load() != nil }
 
 // duration returns how long the handler has run, excluding the wait for the COMMIT.
@@ -116,6 +115,7 @@ func (c *Call) duration() time.Duration {
 }
 
 func (c *Call) end(err error) error {
+	c.ended.Store(new(time.Now()))
 	if c.cancelled.Load() {
 		return errors.Join(verdict.ErrCancelled, err)
 	}

@@ -39,7 +39,6 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]
 // handler again.
 func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unlist func()) {
 	call, results, err := c.run(ctx, open, nil, []*delivery.Delivery{d})
-	call.ended.Store(new(time.Now()))
 	switch {
 	case errors.Is(err, errNotStarted):
 	case err != nil:
@@ -67,6 +66,7 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 	call = c.begin(own, tx, cancel)
 	// Check for cancellation only after the call has been registered, so that Expose sees every call that starts.
 	if open.Err() != nil {
+		call.ended.Store(&call.Began)
 		return call, nil, errNotStarted
 	}
 	defer func() {

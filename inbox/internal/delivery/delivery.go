@@ -31,12 +31,13 @@ type Delivery struct {
 	Next    *Delivery  // the successor to which this message's transaction has passed the turn
 	span    trace.Span // nil if the message is not traced
 
-	MayBeEarly bool // the next transaction must check whether the message is running on another worker, and whether its retry is due
-	AfterCrash bool // the message is suspected of having crashed a worker on the previous embedded server
-	Noted      bool // this attempt has been recorded in Postgres as unfinished
-	PassedOn   bool // the delivery has moved from the queue of batches to the queue of external calls
-	Blocked    bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
-	broken     int  // how many consecutive transactions lost their Postgres connection while running this delivery
+	MayBeEarly  bool // the next transaction must check whether the message is running on another worker, and whether its retry is due
+	AfterCrash  bool // the message is suspected of having crashed a worker on the previous embedded server
+	WasReturned bool // this worker has returned all earlier deliveries to NATS
+	Noted       bool // this attempt has been recorded in Postgres as unfinished
+	PassedOn    bool // the delivery has moved from the queue of batches to the queue of external calls
+	Blocked     bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
+	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 }
 
 // Run is the result of running a message.
@@ -131,7 +132,12 @@ func (d *Delivery) IsSuspect() bool {
 // so any redelivery of it is suspicious. After the loss of an embedded server, d.AfterCrash is used instead of the
 // count.
 func (d *Delivery) Unaccounted() bool {
-	return d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered() || d.AfterCrash
+	return !d.WasReturned && (d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered()) || d.AfterCrash
+}
+
+// NeverCrashed reports whether it is certain that no delivery of d has crashed a worker or broken its connection to Postgres.
+func (d *Delivery) NeverCrashed() bool {
+	return (!d.Redelivered() || d.WasReturned) && !d.AfterCrash && d.broken == 0
 }
 
 // OnRecord reports whether jetbox.failed_attempt may have rows for d.

@@ -42,34 +42,35 @@ func findBackend(b *pgx.Batch, conn *pgconn.PgConn, pid *uint32) {
 	})
 }
 
-// watchLocks checks whether the running statement of t waits for a lock, first after the given delay and then periodically. In a
-// shared transaction, it cancels such a statement. Once stop has returned, nothing more is cancelled. stop reports whether a check
-// has found the statement waiting.
-func (t *Transaction) watchLocks(ctx context.Context, delay time.Duration) (stop func() (waited bool)) {
-	conn := t.Tx.Conn().PgConn()
+// watchLocks periodically checks whether the running statement of t waits for a lock. In a shared transaction, it cancels such a
+// statement, and stop reports whether it has done so. Otherwise the checks become rarer over time, and stop reports the result of the
+// last one. Once stop has returned, nothing more is cancelled.
+func (t *Transaction) watchLocks(ctx context.Context) (stop func() (waited bool)) {
+	conn, began := t.Tx.Conn().PgConn(), time.Now()
 	var mu sync.Mutex // guards the variables below, and is held while the cancellation is sent
 	var timer *time.Timer
 	var stopped, waited bool
 	mu.Lock()
 	defer mu.Unlock()
-	timer = time.AfterFunc(delay, func() {
+	timer = time.AfterFunc(lockPatience, func() {
 		ctx, cancel := context.WithTimeout(ctx, 4*lockPatience)
 		defer cancel()
 		var blocked bool
 		err := t.pool.QueryRow(ctx, `SELECT pg_catalog.pg_blocking_pids($1) <> '{}'`, t.backend).Scan(&blocked)
 		mu.Lock()
 		defer mu.Unlock()
-		if stopped {
-			return
-		}
 		// If the check or the cancellation fails, the call keeps waiting, and the next check tries again.
-		if err == nil && blocked {
+		next := lockPatience
+		switch {
+		case stopped:
+			return
+		case !t.shared:
+			waited, next = blocked || waited && err != nil, max(next, time.Since(began)/4)
+		case blocked:
 			waited = true
-			if t.shared {
-				_ = conn.CancelRequest(ctx)
-			}
+			_ = conn.CancelRequest(ctx)
 		}
-		timer.Reset(lockPatience)
+		timer.Reset(next)
 	})
 	return func() bool {
 		mu.Lock()
@@ -81,24 +82,25 @@ func (t *Transaction) watchLocks(ctx context.Context, delay time.Duration) (stop
 }
 
 // runHandler calls the handler of ds. In a shared transaction, it fails with errBlocked if the call was cancelled because it waited
-// for a lock. Otherwise the call may wait until its timeout, and then fails with verdict.ErrLocked.
+// for a lock. Otherwise the call may wait until it times out, and then fails with verdict.ErrLocked.
 func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) ([]*string, error) {
-	h := ds[0].Handler
-	tx := h.Isolation.Watch(t.Tx)
+	tx := ds[0].Handler.Isolation.Watch(t.Tx)
 	if t.backend == 0 {
 		return t.calls.Run(ctx, tx, ds)
 	}
-	delay := lockPatience
-	if !t.shared {
-		delay = max(h.Limits.Timeout/2, h.Limits.Timeout-4*lockPatience)
-	}
-	stop := t.watchLocks(ctx, delay)
+	stop := t.watchLocks(ctx)
 	results, err := t.calls.Run(ctx, tx, ds)
 	switch waited := stop(); {
 	case waited && t.shared:
 		return nil, errors.Join(errBlocked, err)
-	case waited && errors.Is(err, verdict.ErrTimeout) && !errors.Is(err, verdict.ErrAbandoned):
+	case waited && isTimeout(err):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
 	}
 	return results, err
+}
+
+// isTimeout reports whether a call was ended by its own timeout or by statement_timeout.
+func isTimeout(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return (ok && e.Code == "57014" || errors.Is(err, verdict.ErrTimeout)) && !errors.Is(err, verdict.ErrAbandoned) && !errors.Is(err, verdict.ErrCancelled)
 }

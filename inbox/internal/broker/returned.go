@@ -1,0 +1,38 @@
+package broker
+
+import (
+	"sync"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// returned remembers the messages that this worker has asked NATS to redeliver. When such a message comes back, its delivery
+// count is no sign that it has crashed a worker.
+type returned struct {
+	mu         sync.Mutex
+	deliveries map[uint64]uint64 // the delivery count, by stream sequence number
+}
+
+// add remembers d, unless one of its deliveries may have ended in a crash.
+func (r *returned) add(d *delivery.Delivery) {
+	if d.Head != nil || !d.NeverCrashed() {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	// Messages that NATS redelivers to other workers are never removed, so the map is emptied when it is full.
+	if r.deliveries == nil || len(r.deliveries) > streams.MaxAckPending {
+		r.deliveries = map[uint64]uint64{}
+	}
+	r.deliveries[d.Meta.Sequence.Stream] = d.Meta.NumDelivered
+}
+
+// HasReturned reports whether this worker has returned all earlier deliveries of d. It must be called once per redelivery.
+func (c *Connection) HasReturned(d *delivery.Delivery) bool {
+	c.returned.mu.Lock()
+	defer c.returned.mu.Unlock()
+	previous := c.returned.deliveries[d.Meta.Sequence.Stream]
+	delete(c.returned.deliveries, d.Meta.Sequence.Stream)
+	return previous+1 == d.Meta.NumDelivered
+}
