@@ -233,11 +233,15 @@ func TestApp_AppliesTheRuleOfANewHandlerBeforeItsProcessIsTheLeader(t *testing.T
 	testenv.Slow(t)
 	t.Parallel()
 	d := newDeployment(t)
-	d.start(embedded.Config{}, record("jobs.old"))
+	stopOld := d.start(embedded.Config{}, record("jobs.old"))
 	d.send("jobs.old", 1)
 	d.awaitHandled("1")
 	var next embedded.Config
 	next.Relay.Subjects = []outbox.Rule{{Pattern: "jobs.old", Ordered: true}, {Pattern: "jobs.new", Ordered: true}}
-	d.start(next, record("jobs.old"), record("jobs.new"))
-	await(t, d.db, "jobs.new", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
+	next.Relay.Subjects = append(next.Relay.Subjects, outbox.Rule{Pattern: "jobs.>", AtOnce: 1})
+	d.start(next, record("jobs.old"), record("jobs.new"), record("jobs.other"))
+	const rulesSQL = `SELECT string_agg(concat(pattern, ':', at_once), ' ' ORDER BY pattern COLLATE "C") FROM jetbox.subject`
+	await(t, d.db, "jobs.new: jobs.other:1", rulesSQL)
+	stopOld()
+	await(t, d.db, "jobs.>:1 jobs.new: jobs.old:", rulesSQL)
 }

@@ -141,7 +141,7 @@ func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err
 	}
 	cfg = cfg.withDefaults()
 	a := &App{db: db.Config(), log: cfg.Logger}
-	cfg.Relay.BeforeConnect = a.beforeConnect
+	cfg.Relay.BeforeConnect, cfg.Relay.Handled = a.beforeConnect, node.Subjects(handlers)
 	if a.nats, err = chooseNATS(a.db.ConnConfig, cfg); err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}

@@ -66,6 +66,21 @@ func TestRun_KeepsAJobWhoseHandlerAndStreamARollbackHasRemoved(t *testing.T) {
 	d.awaitHandled("1")
 }
 
+func TestRun_NoticesRemovedHandlersWhileAnotherQueueIsStopped(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newDeployment(t)
+	var cfg embedded.Config
+	cfg.Worker.Queues = map[string]inbox.Queue{"bulk": {}, "gone": {}}
+	start(t, d.db, cfg, record("jobs.a"), record("jobs.removed"), record("jobs.bulk").InQueue("bulk"), record("jobs.gone").InQueue("gone"))()
+	cfg.Worker.Queues, cfg.Worker.OnlyQueues = map[string]inbox.Queue{"bulk": {}}, []string{inbox.DefaultQueue}
+	start(t, d.db, cfg, record("jobs.a"), record("jobs.bulk").InQueue("bulk"))
+	for n, subject := range []string{"jobs.bulk", "jobs.gone", "jobs.removed"} {
+		d.send(subject, n)
+	}
+	await(t, d.db, "jobs.gone jobs.removed", `SELECT string_agg(DISTINCT subject, ' ' ORDER BY subject) FROM jetbox.unhandled`)
+}
+
 func TestRun_GivesAnOldProcessTheRestOfAPatternThatANewQueueHasSplit(t *testing.T) {
 	t.Parallel()
 	testenv.Slow(t)

@@ -153,7 +153,7 @@ FROM jetbox.program WHERE leader = @leader`
 // writeAsStandby stores this relay's configuration if the leader belongs to another program. If the leader belongs to
 // the same program, the configuration takes effect when this relay becomes the leader, as a rolling deployment
 // requires, except for the rules of new handlers. The result is false if writeAsStandby has to be called again for the same leader.
-func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
+func (s *settings) writeAsStandby(ctx context.Context, leader string, handled []string) (done bool, err error) {
 	var name, streams string
 	var differs, superseded bool
 	args := s.args()
@@ -168,7 +168,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
 			"the leader, except for the rules of new handlers. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		if !superseded {
-			err = s.addRules(ctx)
+			err = s.addRules(ctx, handled)
 		}
 		return err == nil && !s.incomplete, err
 	case name == s.name || superseded || s.name == fallbackProgram:

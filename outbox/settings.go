@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // settings writes the parts of the configuration that are stored in the database.
@@ -68,9 +69,10 @@ INSERT INTO jetbox.subject AS s (pattern, ordered, skip_dead, fair, at_once, at_
 SELECT @pattern::text, @ordered, @skip_dead, @fair, nullif(@at_once::int, 0), nullif(@at_once_per_key::int, 0),
 	nullif(@per_second::float8, 0), nullif(@per_second_per_key::float8, 0), true`
 
-// addSubjectSQL adds a rule unless a worker that started before this process has a handler for one of its subjects.
+// addSubjectSQL adds a rule unless a worker that started before this process has a handler for one of its subjects. @declared is the
+// pattern in the configuration, of which @pattern may be a part.
 const addSubjectSQL = insertSubjectSQL + `
-WHERE NOT EXISTS (SELECT FROM jetbox.worker_handlers d
+WHERE NOT EXISTS (SELECT FROM jetbox.subject WHERE pattern = @declared) AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d
 	WHERE jetbox.is_live(d) AND coalesce(d.since < clock_timestamp() - @age::interval, true)
 		AND (@pattern ~ d.subjects OR EXISTS (SELECT FROM unnest(d.handled) h WHERE jetbox.matches(h, ARRAY[@pattern]))))
 ON CONFLICT (pattern) DO NOTHING`
@@ -94,13 +96,23 @@ func (s *settings) writeRules(ctx context.Context) error {
 }
 
 // addRules writes the rules for subjects that no older worker handles. A new handler starts working before its process becomes the
-// leader, and must not run without its rule. If the deployment is aborted, these rules affect no other handler.
-func (s *settings) addRules(ctx context.Context) error {
+// leader, and must not run without its rule. If the deployment is aborted, these rules affect no other handler. A rule that covers both
+// old and new handlers is therefore written for each new handler separately, until this process becomes the leader.
+func (s *settings) addRules(ctx context.Context, handled []string) error {
 	var errs []error
-	for _, r := range s.rules {
+	add := func(r Rule, pattern string) {
 		args := ruleArgs(r)
-		args["age"] = time.Since(s.started)
-		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, addSubjectSQL, args))
+		args["age"], args["declared"], args["pattern"] = time.Since(s.started), r.Pattern, pattern
+		errs = append(errs, s.write(ctx, "write subject "+pattern, addSubjectSQL, args))
+	}
+	longestFirst := slices.SortedFunc(slices.Values(s.rules), func(a, b Rule) int { return len(b.Pattern) - len(a.Pattern) })
+	for _, r := range longestFirst {
+		add(r, r.Pattern)
+	}
+	for _, subject := range handled {
+		if i := slices.IndexFunc(longestFirst, func(r Rule) bool { return streams.Covers(r.Pattern, subject) }); i >= 0 {
+			add(longestFirst[i], subject)
+		}
 	}
 	return cmp.Or(errs...)
 }

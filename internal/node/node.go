@@ -79,3 +79,11 @@ func (n NATS) WorkerReady(worker *inbox.Worker, db *pgxpool.Pool) func(context.C
 		return err
 	}
 }
+
+// Subjects returns the subjects of handlers.
+func Subjects(handlers []inbox.Handler) (subjects []string) {
+	for _, h := range handlers {
+		subjects = append(subjects, h.Subject())
+	}
+	return subjects
+}

@@ -22,7 +22,8 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- forget_declarations deletes the declarations of stopped processes that no longer describe their program: another
--- configuration is running, or another process has the same queue. It skips rows that their owners are renewing.
+-- configuration is running, or another process has the same queue. The declaration of a queue that is merely stopped stays, but
+-- its lists of the program's handlers and consumers are brought up to date. The function skips rows that their owners are renewing.
 CREATE OR REPLACE FUNCTION jetbox.forget_declarations() RETURNS void
 LANGUAGE sql AS $$
 	DELETE FROM jetbox.worker_handlers WHERE worker IN (
@@ -31,6 +32,12 @@ LANGUAGE sql AS $$
 			SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND NOT d.fallback AND (d.stream, d.program) = (old.stream, old.program)
 				AND (d.consumer = old.consumer OR old.consumer <> ALL (d.consumers))))
 		FOR UPDATE SKIP LOCKED);
+	UPDATE jetbox.worker_handlers stopped SET known = newest.known, consumers = newest.consumers FROM (
+		SELECT old.worker, d.known, d.consumers FROM jetbox.worker_handlers old CROSS JOIN LATERAL (
+			SELECT d.known, d.consumers FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND NOT d.fallback AND (d.stream, d.program) = (old.stream, old.program)
+			ORDER BY d.since DESC LIMIT 1) d
+		WHERE NOT jetbox.is_live(old) AND (old.known, old.consumers) <> (d.known, d.consumers) FOR UPDATE OF old SKIP LOCKED) newest
+	WHERE stopped.worker = newest.worker;
 	DELETE FROM jetbox.worker_session WHERE worker IN (
 		SELECT s.worker FROM jetbox.worker_session s
 		WHERE s.server = '' AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.worker = s.worker) FOR UPDATE SKIP LOCKED)
