@@ -161,6 +161,7 @@ func TestWorker_ContinuesToDeferAndProbeAfterARestart(t *testing.T) {
 		return query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND retry_at > now() + interval '10 minutes'`) >= messages/2
 	})
 	stop()
+	e.exec(`UPDATE jetbox.failed_attempt SET retry_at = greatest(retry_at, now() + interval '10 minutes')`)
 	const countedSQL = `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt > 0`
 	counted, restarted := query[int](e, countedSQL), query[time.Time](e, `SELECT now()`)
 	e.start(cfg, handler)

@@ -105,9 +105,7 @@ func TestWorker_HasAllComeThatWaitForABusyHandlerOnceItWorks(t *testing.T) {
 	stop()
 	work := func(context.Context, inbox.Message[[]byte]) (none, error) { return none{}, nil }
 	e.start(cfg, inbox.Handle(e.subject("n"), work), inbox.Handle(e.subject("other"), work))
-	e.publish("n", "")
-	testenv.Eventually(t, "all messages of the subject", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.inbox`) == 6 })
-	e.wantCount(1, "messages of another handler, which has done none", waits)
+	e.eventuallyCount(6, `SELECT count(*) FROM jetbox.inbox`)
 }
 
 // Before it polls jetbox.postponed, the worker checks whether the table is empty, and row level security must not

@@ -16,7 +16,7 @@ import (
 // attemptsSQL records attempts. It preserves the time of a message's first deferral, because GiveUpAfter is counted from
 // that time.
 const attemptsSQL = `
-INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key, subject)
+INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key, job_subject)
 SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, ''), subject
 FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[], $6::text[], $7::text[]) AS k (id, attempt, error, delay, key, subject) ORDER BY id
 ON CONFLICT (message_id, consumer, attempt) DO UPDATE

@@ -50,7 +50,7 @@ type succeeded struct {
 // It examines the newest 2,000 attempts, which takes 0.1 s. With 20,000 it took a second, and callers timed out on a busy machine.
 const failingSQL = `
 WITH recent AS (
-	SELECT message_id, consumer, attempt, failed_at, retry_at, busy_key, subject, ` + CallError + ` AS error,
+	SELECT message_id, consumer, attempt, failed_at, retry_at, busy_key, job_subject AS subject, ` + CallError + ` AS error,
 		CASE WHEN consumer IN (SELECT c.name FROM jetbox.consumer c WHERE c.queue) THEN '' ELSE consumer END AS reader
 	FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
 	ORDER BY failed_at DESC LIMIT 2000
