@@ -158,11 +158,12 @@ func TestWorker_ContinuesToDeferAndProbeAfterARestart(t *testing.T) {
 	cfg.MaxAttempts, cfg.RetryDelay = 3, time.Second
 	stop := e.start(cfg, handler)
 	testenv.Eventually(t, "all messages to be deferred for a long time", func() bool {
-		return query[int](e, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND retry_at > now() + interval '10 minutes'`) >= messages/2
+		return query[bool](e, `SELECT count(*) = $1 AND count(*) FILTER (WHERE retry_at > now() + interval '10 minutes') >= $1 / 2
+			FROM jetbox.failed_attempt WHERE attempt = 0`, messages)
 	})
 	stop()
 	e.exec(`UPDATE jetbox.failed_attempt SET retry_at = greatest(retry_at, now() + interval '10 minutes')`)
-	const countedSQL = `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt > 0`
+	const countedSQL = `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt > 0 AND retry_at IS NOT NULL` // a running attempt has no retry time
 	counted, restarted := query[int](e, countedSQL), query[time.Time](e, `SELECT now()`)
 	e.start(cfg, handler)
 	testenv.Eventually(t, "the sleeping messages to be deferred again", func() bool {
