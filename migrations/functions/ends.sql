@@ -91,7 +91,7 @@ $$;
 -- without an inbox in this database.
 --
 -- It is designed for thousands of messages per call, such as those that the relay is about to republish. A new message
--- costs two index lookups, about 5 µs. An ended message costs one more lookup per reader, unless the stream is a work
+-- costs two index lookups, about 5 microseconds. An ended message costs one more lookup per reader, unless the stream is a work
 -- queue.
 CREATE OR REPLACE FUNCTION jetbox.ended_for_all(ids uuid[], subjects text[]) RETURNS SETOF uuid
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$

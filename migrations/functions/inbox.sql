@@ -194,7 +194,7 @@ BEGIN
 	FROM jetbox.inbox_state(consumer_name, ids, days) s WHERE s.kind NOT IN ('retried', 'deferred');
 END $$;
 
--- message_uuid is the ID in a Jetbox-Message-Id or Nats-Msg-Id header. The relay adds "#…"
+-- message_uuid is the ID in a Jetbox-Message-Id or Nats-Msg-Id header. The relay adds "#..."
 -- to the latter when it publishes a message again. An ID that is no UUID becomes a UUID of
 -- its SHA-256, as in package wire.
 CREATE OR REPLACE FUNCTION jetbox.message_uuid(header text) RETURNS uuid LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE AS $$
