@@ -304,3 +304,24 @@ func TestWorker_RecordsAMessageWhoseHandlerMakesItsTransactionReadOnly(t *testin
 	e.wantCount(10, "finished messages", `SELECT count(*) FROM jetbox.inbox`)
 	e.wantNoTrace()
 }
+
+func TestWorker_DetectsASettingInAnInheritedTableOrAnArgumentsDefault(t *testing.T) {
+	t.Parallel()
+	for name, statement := range map[string]string{"inheritance": `UPDATE public.ancestor SET n = n`, "default": `PERFORM public.with_default()`} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.exec(sessionSQL + `;
+				CREATE TABLE public.ancestor (n int);
+				CREATE TABLE public.heir () INHERITS (public.ancestor);
+				INSERT INTO public.heir VALUES (1);
+				CREATE TRIGGER stamp BEFORE UPDATE ON public.heir FOR EACH ROW EXECUTE FUNCTION public.stamp();
+				CREATE FUNCTION public.with_default(t text DEFAULT set_config('app.tenant', 'trigger', true)) RETURNS text LANGUAGE sql AS 'SELECT t';
+				CREATE FUNCTION public.work(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM public.observe(0); ` + statement + `; END $$`)
+			e.publishAsync(20, func(int, uuid.UUID) string { return "" })
+			e.start(e.config(), inbox.SQLFunction(e.subject("n"), "public.work"))
+			e.eventuallySettled()
+			e.wantCount(20, "messages that saw no tenant", `SELECT count(*) FROM public.seen WHERE state !~ 'trigger'`)
+		})
+	}
+}

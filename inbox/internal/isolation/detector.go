@@ -63,8 +63,8 @@ func (d *Detector) Change(sql string) Change {
 //
 // A function with a BEGIN ATOMIC body has no source text, and pg_get_function_sqlbody would lock every table that the
 // body uses. So its source is reconstructed from its dependencies. Postgres records no dependencies on built-in
-// functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Views, rules and row security
-// policies are read in the same way.
+// functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Argument defaults, views,
+// rules and row security policies are read in the same way. A trigger also counts for the tables that its table inherits from.
 const (
 	versionSQL = `
 SELECT concat(count(*), ' ', sum(xmin::text::bigint)) FROM (
@@ -73,28 +73,31 @@ SELECT concat(count(*), ' ', sum(xmin::text::bigint)) FROM (
 	UNION ALL SELECT xmin FROM pg_catalog.pg_rewrite WHERE oid >= 16384
 	UNION ALL SELECT xmin FROM pg_catalog.pg_policy) objects`
 	sourcesSQL = `
-SELECT lower(p.proname) || '(' AS name,
-	CASE WHEN p.prosqlbody IS NULL THEN p.prosrc ELSE (
-		SELECT coalesce(string_agg(coalesce(f.proname || '()', 'UPDATE ' || c.relname), '; '), '') FROM pg_catalog.pg_depend d
-		LEFT JOIN pg_catalog.pg_proc f ON d.refclassid = f.tableoid AND d.refobjid = f.oid
-		LEFT JOIN pg_catalog.pg_class c ON d.refclassid = c.tableoid AND d.refobjid = c.oid
-		WHERE d.classid = p.tableoid AND d.objid = p.oid) END AS source,
-	CASE WHEN p.prosqlbody::text LIKE '%:funcid 2078 %' THEN p.prosqlbody::text ELSE '' END AS tree, false AS defers
-FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE p.oid >= 16384 AND n.nspname <> 'jetbox'
+WITH RECURSIVE parsed (catalog, oid, name, tree) AS (
+	SELECT tableoid, oid, lower(proname) || '(', concat(prosqlbody, proargdefaults) FROM pg_catalog.pg_proc
+	WHERE oid >= 16384 AND pronamespace <> 'jetbox'::regnamespace AND num_nonnulls(prosqlbody, proargdefaults) > 0
+	UNION ALL
+	SELECT o.catalog, o.oid, lower(c.relname), o.tree
+	FROM (SELECT tableoid, oid, ev_class, ev_action::text FROM pg_catalog.pg_rewrite WHERE oid >= 16384
+		UNION ALL SELECT tableoid, oid, polrelid, concat(polqual, polwithcheck) FROM pg_catalog.pg_policy) AS o (catalog, oid, relation, tree)
+	JOIN pg_catalog.pg_class c ON c.oid = o.relation AND c.relkind <> 'm' AND c.relnamespace <> 'jetbox'::regnamespace
+), fires (relation, function, defers) AS (
+	SELECT tgrelid, tgfoid, tgdeferrable FROM pg_catalog.pg_trigger WHERE NOT tgisinternal
+	UNION SELECT i.inhparent, f.function, f.defers FROM fires f JOIN pg_catalog.pg_inherits i ON i.inhrelid = f.relation
+)
+SELECT lower(proname) || '(' AS name, prosrc AS source, '' AS tree, false AS defers
+FROM pg_catalog.pg_proc WHERE oid >= 16384 AND pronamespace <> 'jetbox'::regnamespace
 UNION ALL
-SELECT lower(c.relname), p.proname || '()', '', t.tgdeferrable
-FROM pg_catalog.pg_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
-JOIN pg_catalog.pg_class c ON c.oid IN (t.tgrelid, pg_partition_root(t.tgrelid)) WHERE NOT t.tgisinternal
+SELECT lower(c.relname), p.proname || '()', '', f.defers
+FROM fires f JOIN pg_catalog.pg_proc p ON p.oid = f.function JOIN pg_catalog.pg_class c ON c.oid = f.relation
 UNION ALL
-SELECT lower(c.relname), (
+SELECT o.name, (
 		SELECT coalesce(string_agg(DISTINCT coalesce(f.proname || '()', 'UPDATE ' || used.relname), '; '), '') FROM pg_catalog.pg_depend d
 		LEFT JOIN pg_catalog.pg_proc f ON d.refclassid = f.tableoid AND d.refobjid = f.oid
 		LEFT JOIN pg_catalog.pg_class used ON d.refclassid = used.tableoid AND d.refobjid = used.oid
 		WHERE d.classid = o.catalog AND d.objid = o.oid),
 	CASE WHEN o.tree LIKE '%:funcid 2078 %' THEN o.tree ELSE '' END, false
-FROM (SELECT tableoid, oid, ev_class, ev_action::text FROM pg_catalog.pg_rewrite WHERE oid >= 16384
-	UNION ALL SELECT tableoid, oid, polrelid, concat(polqual, polwithcheck) FROM pg_catalog.pg_policy) AS o (catalog, oid, relation, tree)
-JOIN pg_catalog.pg_class c ON c.oid = o.relation AND c.relkind <> 'm' AND c.relnamespace <> 'jetbox'::regnamespace`
+FROM parsed o`
 )
 
 // definition describes a function, trigger, view or policy. For a function, it holds the function's name and source. For the

@@ -47,12 +47,18 @@ func findBackend(b *pgx.Batch, conn *pgconn.PgConn, pid *uint32) {
 // last one. Once stop has returned, nothing more is cancelled.
 func (t *Transaction) watchLocks(ctx context.Context) (stop func() (waited bool)) {
 	conn, began := t.Tx.Conn().PgConn(), time.Now()
+	interval := func() time.Duration {
+		if t.shared {
+			return lockPatience
+		}
+		return max(lockPatience/3, time.Since(began)/2)
+	}
 	var mu sync.Mutex // guards the variables below, and is held while the cancellation is sent
 	var timer *time.Timer
 	var stopped, waited bool
 	mu.Lock()
 	defer mu.Unlock()
-	timer = time.AfterFunc(lockPatience, func() {
+	timer = time.AfterFunc(interval(), func() {
 		ctx, cancel := context.WithTimeout(ctx, 4*lockPatience)
 		defer cancel()
 		var blocked bool
@@ -60,17 +66,16 @@ func (t *Transaction) watchLocks(ctx context.Context) (stop func() (waited bool)
 		mu.Lock()
 		defer mu.Unlock()
 		// If the check or the cancellation fails, the call keeps waiting, and the next check tries again.
-		next := lockPatience
 		switch {
 		case stopped:
 			return
 		case !t.shared:
-			waited, next = blocked || waited && err != nil, max(next, time.Since(began)/4)
+			waited = blocked || waited && err != nil
 		case blocked:
 			waited = true
 			_ = conn.CancelRequest(ctx)
 		}
-		timer.Reset(next)
+		timer.Reset(interval())
 	})
 	return func() bool {
 		mu.Lock()
