@@ -45,16 +45,18 @@ DECLARE
 	removed uuid[];
 	events uuid[];
 BEGIN
+	-- Postgres rechecks each row that the relay changes in the meantime. That takes quadratic time if the statement has an = ANY (ids).
+	SELECT array_agg(w.message_id) FILTER (WHERE NOT w.is_event), array_agg(w.message_id) FILTER (WHERE w.is_event) INTO removed, events
+	FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
+		SELECT w.message_id, w.subject ~ ANY (event_subjects) AS is_event FROM jetbox.waiting w
+		WHERE w.message_id = k.id AND coalesce(w.turn_at IS NULL, false) FOR UPDATE SKIP LOCKED) w
+	WHERE for_consumer IS NULL;
 	WITH unanswered AS (
 		DELETE FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = coalesce(for_consumer, a.consumer) RETURNING a.message_id
 	), postponed AS (
 		DELETE FROM jetbox.postponed p WHERE p.message_id = ANY (ids) AND p.consumer = coalesce(for_consumer, p.consumer) RETURNING p.message_id
-	), waiting AS (
-		SELECT w.message_id, w.subject ~ ANY (event_subjects) AS is_event FROM jetbox.waiting w
-		WHERE for_consumer IS NULL AND w.message_id = ANY (ids) AND coalesce(w.turn_at IS NULL, false) FOR UPDATE SKIP LOCKED
 	)
-	SELECT ARRAY (TABLE unanswered UNION TABLE postponed UNION SELECT w.message_id FROM waiting w WHERE NOT w.is_event),
-		ARRAY (SELECT w.message_id FROM waiting w WHERE w.is_event) INTO removed, events;
+	SELECT ARRAY (TABLE unanswered UNION TABLE postponed UNION SELECT unnest(removed)) INTO removed;
 	-- Other services still receive an event, so it is published as soon as possible, and the local workers skip it.
 	PERFORM jetbox.send_again(e.id), jetbox.announce() FROM unnest(events) AS e (id)
 	WHERE EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = e.id AND w.due_at > now() AND w.due_at < 'infinity' OFFSET 0);
