@@ -109,6 +109,7 @@ type App struct {
 	nats    node.NATS
 	relay   *outbox.Relay
 	worker  *inbox.Worker
+	ready   func(context.Context) error // the worker's readiness check
 	log     *slog.Logger
 	started atomic.Bool
 }
@@ -158,6 +159,7 @@ func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err
 		a.pool.Close()
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
+	a.ready = a.nats.WorkerReady(a.worker, a.pool, cfg.Relay.Streams, cfg.Worker.Stream)
 	return a, nil
 }
 
@@ -224,5 +226,5 @@ func (a *App) Ready(ctx context.Context) error {
 	if err := a.relay.Ready(ctx); err != nil {
 		return err
 	}
-	return a.nats.WorkerReady(a.worker, a.pool)(ctx)
+	return a.ready(ctx)
 }

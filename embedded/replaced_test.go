@@ -192,6 +192,20 @@ func TestApp_IsReadyIfItStartsWhileTheRelayIsPaused(t *testing.T) {
 	d.awaitHandled("1")
 }
 
+func TestApp_IsReadyBeforeItsRenamedStreamExists(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	stopOld := start(t, d.db, embedded.Config{}, record("jobs.a"))
+	var renamed embedded.Config
+	renamed.Relay.Streams = []jetstream.StreamConfig{{Name: "WORK", Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}}
+	renamed.Worker.Stream = "WORK"
+	start(t, d.db, renamed, record("jobs.a"))
+	stopOld()
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+}
+
 func TestRun_DoesNotRepeatACallThatIsRunningDuringAHandover(t *testing.T) {
 	t.Parallel()
 	d := newDeployment(t)

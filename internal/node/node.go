@@ -3,12 +3,14 @@ package node
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/fleet"
@@ -66,14 +68,22 @@ func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	return db
 }
 
-const relayPausedSQL = `SELECT EXISTS (SELECT FROM jetbox.relay_lease WHERE paused_until > now())`
+// awaitsRelaySQL reports whether the relay is paused, and whether the leader has not declared the stream $1.
+const awaitsRelaySQL = `
+SELECT EXISTS (SELECT FROM jetbox.relay_lease WHERE paused_until > now()), coalesce((SELECT bool_and(name <> $1) FROM jetbox.relay_stream), false)`
 
-// WorkerReady returns the readiness check for a worker that runs beside a relay. A process that starts while the relay is paused has
-// no embedded server to connect to. It counts as ready nevertheless, because it must keep accepting jobs.
-func (n NATS) WorkerReady(worker *inbox.Worker, db *pgxpool.Pool) func(context.Context) error {
+// WorkerReady returns the readiness check for a worker that runs beside a relay. The worker counts as ready in two cases in which it
+// cannot receive messages. If the relay is paused, there is no embedded server, but the process must keep accepting jobs. If only this
+// process declares the worker's stream, a rolling deployment must go on to stop the old leader.
+func (n NATS) WorkerReady(worker *inbox.Worker, db *pgxpool.Pool, declared []jetstream.StreamConfig, stream string) func(context.Context) error {
+	isDeclared := slices.ContainsFunc(declared, func(s jetstream.StreamConfig) bool { return s.Name == stream })
 	return func(ctx context.Context) error {
-		err, paused := worker.Ready(ctx), false
-		if err != nil && n.Fleet != nil && db.QueryRow(ctx, relayPausedSQL).Scan(&paused) == nil && paused {
+		var paused, isNew bool
+		err := worker.Ready(ctx)
+		if err == nil || db.QueryRow(ctx, awaitsRelaySQL, stream).Scan(&paused, &isNew) != nil {
+			return err
+		}
+		if paused && n.Fleet != nil || isNew && isDeclared && errors.Is(err, jetstream.ErrStreamNotFound) {
 			return nil
 		}
 		return err
