@@ -312,8 +312,8 @@ func TestWorker_DetectsASettingInAnInheritedTableOrAnArgumentsDefault(t *testing
 			t.Parallel()
 			e := newEnv(t)
 			e.exec(sessionSQL + `;
-				CREATE TABLE public.ancestor (n int);
-				CREATE TABLE public.heir () INHERITS (public.ancestor);
+				CREATE TABLE public.ancestor (n int PRIMARY KEY);
+				CREATE TABLE public.heir (PRIMARY KEY (n)) INHERITS (public.ancestor);
 				INSERT INTO public.heir VALUES (1);
 				CREATE TRIGGER stamp BEFORE UPDATE ON public.heir FOR EACH ROW EXECUTE FUNCTION public.stamp();
 				CREATE FUNCTION public.with_default(t text DEFAULT set_config('app.tenant', 'trigger', true)) RETURNS text LANGUAGE sql AS 'SELECT t';

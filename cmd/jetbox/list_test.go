@@ -235,3 +235,17 @@ func TestStatus_UsesTheRecordedStreamsWithoutAFile(t *testing.T) {
 		return strings.Contains(got, "No worker is processing stream "+strings.ToUpper(i.prefix)) && !strings.Contains(got, "JOBS")
 	})
 }
+
+func TestPauseSubject_WarnsIfItShortensAPause(t *testing.T) {
+	t.Parallel()
+	i := install(t, "")
+	for n, c := range []struct {
+		length string
+		warns  bool
+	}{{"1h", false}, {"2h", false}, {"1m", true}} {
+		code, _, stderr := invoke(t, i.with(nil), "pause", "subject", "jobs.a", "--for", c.length)
+		if code != exitOK || strings.Contains(stderr, "replaces a longer pause") != c.warns {
+			t.Errorf("pause %d = %d %q, want a warning: %t", n, code, stderr, c.warns)
+		}
+	}
+}

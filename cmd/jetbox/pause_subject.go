@@ -49,7 +49,11 @@ func (c resumeSubjectCommand) Run(ctx context.Context, w console) error {
 	return c.set(ctx, w, 0, func(p holdups.SubjectPause, remaining []holdups.SubjectPause) error {
 		for _, other := range remaining {
 			if streams.Overlap([]string{other.Pattern}, []string{p.Pattern}) && (other.Key == "" || p.Key == "" || other.Key == p.Key) {
-				_, _ = fmt.Fprintf(w.stderr, "%s is still paused; to resume it, run: %s\n", other.Name(), c.command(other.ResumeArguments()))
+				why := ""
+				if other.Cancelling {
+					why = " by a cancellation that is running or was killed"
+				}
+				_, _ = fmt.Fprintf(w.stderr, "%s is still paused%s; to resume it, run: %s\n", other.Name(), why, c.command(other.ResumeArguments()))
 			}
 		}
 		return c.say(w, pausedSubject{audit.Resume, "subject", p.Pattern, p.Key}, "resumed "+p.Name())
@@ -63,6 +67,9 @@ func (c resumeSubjectCommand) set(ctx context.Context, w console, d time.Duratio
 	}
 	p := holdups.SubjectPause{Pattern: c.Pattern, Key: text(c.Key)}
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		if err := warnIfShortened(ctx, w, conn, p, d); err != nil {
+			return err
+		}
 		failure := operator.PauseSubject(ctx, conn, actor(), p.Pattern, p.Key, d)
 		if failure != nil && !errors.Is(failure, operator.ErrNotPaused) {
 			return failure
@@ -82,6 +89,17 @@ func (c resumeSubjectCommand) set(ctx context.Context, w console, d time.Duratio
 		}
 		return found(errs...)
 	})
+}
+
+// warnIfShortened prints a warning if pausing p for the duration d replaces a longer pause.
+func warnIfShortened(ctx context.Context, w console, conn *pgx.Conn, p holdups.SubjectPause, d time.Duration) error {
+	current, err := holdups.ReadSubjectPauses(ctx, conn)
+	for _, old := range current {
+		if d > 0 && old.Name() == p.Name() && !old.Cancelling && time.Until(old.Until) > d+time.Second {
+			_, _ = fmt.Fprintf(w.stderr, "warning: this replaces a longer pause by %s\n", harmless(old.Actor))
+		}
+	}
+	return err
 }
 
 // warnIfUnaccepted prints a warning if no stream accepts a subject that matches pattern, which is then probably misspelled. It prints

@@ -177,19 +177,23 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.waits_for(wanted uuid, OUT what text, OUT until timestamptz)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
-	SELECT CASE h.waits_for
-			WHEN 'time' THEN 'its time'
-			WHEN 'retry' THEN 'its time'
-			WHEN 'answer' THEN 'its answer'
-			WHEN 'handler' THEN jetbox.explain_unhandled(h.subject)
-			WHEN 'turn' THEN jetbox.explain_turn(wanted, h.behind)
-			WHEN 'pause' THEN (SELECT 'subject ' || min(p.pattern) || ' to be resumed' FROM jetbox.subject_pause p WHERE p.until = h.until)
-			WHEN 'batch' THEN (SELECT format('%s of the %s messages of its batch', b.total - b.done - b.dead - b.cancelled - b.expired, b.total)
+	SELECT CASE
+			WHEN pause.until IS NOT NULL THEN concat('subject ', pause.pattern, ' with key ' || nullif(pause.key, ''), ' to be resumed')
+			WHEN h.waits_for IN ('time', 'retry') THEN 'its time'
+			WHEN h.waits_for = 'answer' THEN 'its answer'
+			WHEN h.waits_for = 'handler' THEN jetbox.explain_unhandled(h.subject)
+			WHEN h.waits_for = 'turn' AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.paused_until > now()) THEN 'the relay to be resumed'
+			WHEN h.waits_for = 'turn' THEN jetbox.explain_turn(wanted, h.behind)
+			WHEN h.waits_for = 'batch' THEN (SELECT format('%s of the %s messages of its batch', b.total - b.done - b.dead - b.cancelled - b.expired, b.total)
 				FROM jetbox.batch b WHERE b.message_id = wanted)
 		END,
-		CASE WHEN h.waits_for <> 'handler' AND h.until < now() + interval '1 year' THEN h.until END -- a longer pause lasts until it is resumed
+		CASE WHEN h.waits_for <> 'handler' AND greatest(h.until, pause.until) < now() + interval '1 year' THEN greatest(h.until, pause.until) END -- a longer pause lasts until it is resumed
 	INTO what, until
 	FROM (SELECT * FROM jetbox.held_job h WHERE h.message_id = wanted ORDER BY h.precedence, h.since DESC LIMIT 1) h
+	LEFT JOIN LATERAL ( -- a pause also applies to the messages that have not been parked yet
+		SELECT p.pattern, p.key, p.until FROM jetbox.subject_pause p
+		WHERE h.waits_for IN ('pause', 'turn', 'retry') AND p.until > now() AND p.key IN ('', h.key) AND h.subject ~ p.expression
+		ORDER BY p.until DESC LIMIT 1) pause ON true
 	WHERE h.place <> 'scheduled';
 END $$;
 

@@ -96,7 +96,8 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 	stop := t.watchLocks(ctx)
 	results, err := t.calls.Run(ctx, tx, ds)
 	switch waited := stop(); {
-	case waited && t.shared:
+	case t.shared && (waited || isTimeout(err) && !errors.Is(err, verdict.ErrTimeout) && ctx.Err() == nil):
+		// A statement_timeout can expire before the first check. Whether a lock caused it becomes clear when the message runs alone.
 		return nil, errors.Join(errBlocked, err)
 	case waited && isTimeout(err):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
@@ -46,7 +48,13 @@ type heldSubject struct {
 
 // LacksStream reports whether it is certain that no stream accepts subject.
 func (f Facts) LacksStream(subject string) bool {
-	return len(f.Streams) > 0 && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || streams.AnyCovers(s.Subjects, subject) })
+	return len(f.Streams) > 0 && !slices.ContainsFunc(f.Streams, func(s Stream) bool {
+		subjects := s.Subjects
+		if s.has != nil { // the leader may have another jetbox.yaml than the caller
+			subjects = streams.Carried(jetstream.StreamConfig{Name: s.Name, Subjects: s.has})
+		}
+		return s.Gone || streams.AnyCovers(subjects, subject)
+	})
 }
 
 // streamless reports the subjects whose messages wait in Postgres because the leader has no stream for them.

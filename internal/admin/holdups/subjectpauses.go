@@ -65,7 +65,7 @@ func (f Facts) subjectPauses() (list []Holdup) {
 			why += " The pause belongs to a cancellation that is still running or was killed."
 		}
 		if p.Parked > 0 {
-			why += " At least " + words.Capped(p.Parked, SubjectCap) + choose(p.Parked == 1, " message is", " messages are") + " waiting."
+			why += " At least " + words.Number(min(p.Parked, SubjectCap)) + choose(p.Parked == 1, " message is", " messages are") + " waiting."
 		}
 		list = append(list, Holdup{
 			Level: Stopped, Check: SubjectPaused, Subject: p.Pattern, MessageKey: p.Key, What: "The " + p.Name() + " is paused" + f.until(p.Until) + ".",

@@ -172,3 +172,19 @@ func TestReadStory_ShowsThatAMessageWasPublishedBeforeItsLongRetry(t *testing.T)
 		t.Errorf("the failure is %q, want it to include what the endpoint said", last.Text)
 	}
 }
+
+func TestReadStatus_NamesAPauseBeforeTheMessageIsParked(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := testenv.Value[uuid.UUID](t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, payload, due_at)
+		VALUES (1, jetbox.uuidv7(), '', '', 'jobs.a', 'k', '1', now()) RETURNING message_id`)
+	for _, c := range []struct{ pause, want string }{
+		{`UPDATE jetbox.relay_lease SET paused_until = now() + interval '1 hour'`, "the relay to be resumed"},
+		{`SELECT jetbox.set_subject_pause('jobs.a', 'k', '', '^jobs[.]a$', '1 hour', 'test')`, "subject jobs.a with key k to be resumed"},
+	} {
+		testenv.Exec(t, db, c.pause)
+		if s, err := message.ReadStatus(t.Context(), db, id); err != nil || s.WaitsFor == nil || *s.WaitsFor != c.want {
+			t.Errorf("ReadStatus = %+v, %v, want it to wait for %s", s, err, c.want)
+		}
+	}
+}
