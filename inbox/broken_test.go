@@ -142,7 +142,7 @@ func TestWorker_LetsMessagesWaitThoughItStartsAgain(t *testing.T) {
 	}
 }
 
-// After the restart, no message is on its first attempt, and none is due.
+// After the restart, no message is on its first attempt, and no retry is due.
 func TestWorker_ContinuesToDeferAndProbeAfterARestart(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -70,7 +70,7 @@ SELECT @pattern::text, @ordered, @skip_dead, @fair, nullif(@at_once::int, 0), nu
 	nullif(@per_second::float8, 0), nullif(@per_second_per_key::float8, 0), true`
 
 // addSubjectSQL adds a rule unless a worker that started before this process has a handler for one of its subjects. @declared is the
-// pattern in the configuration, of which @pattern may be a part.
+// rule's pattern in the configuration. @pattern is either the same pattern or a narrower one.
 const addSubjectSQL = insertSubjectSQL + `
 WHERE NOT EXISTS (SELECT FROM jetbox.subject WHERE pattern = @declared) AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d
 	WHERE jetbox.is_live(d) AND coalesce(d.since < clock_timestamp() - @age::interval, true)
@@ -96,8 +96,8 @@ func (s *settings) writeRules(ctx context.Context) error {
 }
 
 // addRules writes the rules for subjects that no older worker handles. A new handler starts working before its process becomes the
-// leader, and must not run without its rule. If the deployment is aborted, these rules affect no other handler. A rule that covers both
-// old and new handlers is therefore written for each new handler separately, until this process becomes the leader.
+// leader, and must not run without its rule. If the deployment is aborted, these rules must not affect any other handler. So until this
+// process becomes the leader, a rule that covers both old and new handlers is written separately for each new handler's subject.
 func (s *settings) addRules(ctx context.Context, handled []string) error {
 	var errs []error
 	add := func(r Rule, pattern string) {

@@ -36,7 +36,7 @@ type consumerPlace struct {
 	declared     []jetstream.StreamConfig // the relay's streams
 	queues       map[string]string        // maps the name of each queue in jetbox.yaml to its consumer
 	nearUp       bool                     // the data directory contains the jetbox.env that jetbox up writes
-	noFile       bool                     // there is no jetbox.yaml, so the streams are those that Postgres has recorded
+	noFile       bool                     // there is no jetbox.yaml, so the stream names are read from Postgres
 	streamFlag   string
 }
 
@@ -76,7 +76,8 @@ func (p *consumerPlace) open(ctx context.Context, db *pgx.Conn) (*nats.Conn, jet
 	return nc, js, err
 }
 
-// recordedStreamsSQL lists the first declared stream first. It takes all subjects that the others do not, so its pattern is special.
+// recordedStreamsSQL lists the recorded streams, beginning with the one that was declared first. That stream accepts all subjects
+// that the others do not, so it can be recognized by its pattern, which is empty or a negative lookahead.
 const recordedStreamsSQL = `SELECT name FROM jetbox.relay_stream ORDER BY takes <> '' AND takes NOT LIKE '^(?!%', name`
 
 // useRecordedStreams replaces the default stream with the streams that the last relay declared, if any relay has run.

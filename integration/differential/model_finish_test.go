@@ -66,7 +66,7 @@ func (p *performance) remedies() (s script) {
 }
 
 // awaitEnds waits until every job and every next step has ended, or until the limit. If help is not nil, it is called meanwhile,
-// and the limit starts again whenever a job enqueues its next page.
+// and the time limit restarts whenever a job enqueues its next page.
 func (p *performance) awaitEnds(ctx context.Context, limit time.Duration, help func() error) error {
 	for end, pages := p.clock.now()+limit, 0; p.clock.now() < end; {
 		if err := errors.Join(p.clock.sleep(ctx, time.Second), p.checkProcesses(), p.sight(ctx)); err != nil {

@@ -68,13 +68,14 @@ func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	return db
 }
 
-// awaitsRelaySQL reports whether the relay is paused, and whether the leader has not declared the stream $1.
+// awaitsRelaySQL reports whether the relay is paused, and whether the stream $1 is missing from the leader's declared streams.
 const awaitsRelaySQL = `
 SELECT EXISTS (SELECT FROM jetbox.relay_lease WHERE paused_until > now()), coalesce((SELECT bool_and(name <> $1) FROM jetbox.relay_stream), false)`
 
-// WorkerReady returns the readiness check for a worker that runs beside a relay. The worker counts as ready in two cases in which it
-// cannot receive messages. If the relay is paused, there is no embedded server, but the process must keep accepting jobs. If only this
-// process declares the worker's stream, a rolling deployment must go on to stop the old leader.
+// WorkerReady returns the readiness check for a worker that runs in the same process as a relay. In two cases, the worker counts as ready
+// even though it cannot receive messages. While the relay is paused, no embedded server is running, but the process must keep accepting
+// jobs. If only this process declares the worker's stream, the stream is not created until the old leader stops, and a rolling
+// deployment stops the old leader only once this process is ready.
 func (n NATS) WorkerReady(worker *inbox.Worker, db *pgxpool.Pool, declared []jetstream.StreamConfig, stream string) func(context.Context) error {
 	isDeclared := slices.ContainsFunc(declared, func(s jetstream.StreamConfig) bool { return s.Name == stream })
 	return func(ctx context.Context) error {

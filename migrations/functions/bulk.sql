@@ -45,7 +45,7 @@ DECLARE
 	removed uuid[];
 	events uuid[];
 BEGIN
-	-- Postgres rechecks each row that the relay changes in the meantime. That takes quadratic time if the statement has an = ANY (ids).
+	-- Postgres rechecks each row that the relay changes in the meantime. That takes quadratic time if the statement uses = ANY (ids).
 	SELECT array_agg(w.message_id) FILTER (WHERE NOT w.is_event), array_agg(w.message_id) FILTER (WHERE w.is_event) INTO removed, events
 	FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
 		SELECT w.message_id, w.subject ~ ANY (event_subjects) AS is_event FROM jetbox.waiting w

@@ -126,7 +126,7 @@ $$;
 --   tried     an attempt has failed or was deferred. attempt and error describe the latest one. failing_for is the time since the first
 --             failure or deferral, and failure_span the time from then to the latest failure.
 --   retried   an immediate retry has been requested since then. failing_for is the age of that request.
---   deferred  the message has been deferred since its last failed attempt. error is the reason, and failing_for the age of the deferral.
+--   deferred  the message has been deferred since its last failed attempt. error is the reason, and failing_for is the age of the deferral.
 --   awaited   the message is waiting for an answer from outside
 --   answered  its answer arrived before the handler finished. error is empty if the work succeeded.
 --   cursor    an earlier attempt has saved a cursor, which is in the column cursor

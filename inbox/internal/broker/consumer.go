@@ -91,7 +91,8 @@ func (b *Broker) update(ctx context.Context, js jetstream.JetStream, have jetstr
 	want.AckWait, want.FilterSubject, want.FilterSubjects = p.AckWait, "", p.filtersFor(b.cfg.Consumer, took)
 	same := slices.Equal(took, want.FilterSubjects)
 	renew := !same || have.Metadata[recreateKey] != ""
-	// Workers of the previous release cannot hand over their calls, so a consumer that only gains subjects is recreated after them.
+	// Workers of the previous release cannot hand over their calls. So if the consumer only gains subjects, it is not recreated
+	// until those workers have stopped.
 	postpone := renew && slices.Contains(p.Outdated, b.cfg.Consumer) && !streams.Gained(want.FilterSubjects, took) && b.isWorkQueue(ctx, js, p)
 	if have.AckWait == want.AckWait && (!renew || same && postpone) {
 		return js.Consumer(ctx, b.cfg.Stream, b.cfg.Consumer)

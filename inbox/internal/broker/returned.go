@@ -7,8 +7,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// returned remembers the messages that this worker has asked NATS to redeliver. When such a message comes back, its delivery
-// count is no sign that it has crashed a worker.
+// returned remembers the messages that this worker has asked NATS to redeliver. When such a message is redelivered, its
+// higher delivery count does not mean that it has crashed a worker.
 type returned struct {
 	mu         sync.Mutex
 	deliveries map[uint64]uint64 // the delivery count, by stream sequence number
@@ -28,7 +28,8 @@ func (r *returned) add(d *delivery.Delivery) {
 	r.deliveries[d.Meta.Sequence.Stream] = d.Meta.NumDelivered
 }
 
-// HasReturned reports whether this worker has returned all earlier deliveries of d. It must be called once per redelivery.
+// HasReturned reports whether this worker has returned all earlier deliveries of d to NATS. It forgets d, so it must be called
+// exactly once per redelivery.
 func (c *Connection) HasReturned(d *delivery.Delivery) bool {
 	c.returned.mu.Lock()
 	defer c.returned.mu.Unlock()

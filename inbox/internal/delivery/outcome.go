@@ -107,7 +107,8 @@ func (d *Delivery) Conclude() {
 	if d.Handler == nil { // a message without a handler has been refused
 		d.Outcome = Decide(&d.History, &d.Run, Limits{}, nil)
 		if n := time.Duration(min(d.Meta.NumDelivered, 10)); d.Outcome.Kind == Returned {
-			// Another worker has the handler, but NATS may need several deliveries to reach it, so the first ones are quick.
+			// Another worker has the handler, but NATS may need several deliveries to reach that worker, so the first
+			// redeliveries have a shorter delay.
 			d.Outcome.Delay = d.Outcome.Delay * n * n / 100
 		}
 		return

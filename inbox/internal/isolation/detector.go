@@ -64,7 +64,8 @@ func (d *Detector) Change(sql string) Change {
 // A function with a BEGIN ATOMIC body has no source text, and pg_get_function_sqlbody would lock every table that the
 // body uses. So its source is reconstructed from its dependencies. Postgres records no dependencies on built-in
 // functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Argument defaults, views,
-// rules and row security policies are read in the same way. A trigger also counts for the tables that its table inherits from.
+// rules and row security policies are read in the same way. A trigger on a partition or child table is also attributed
+// to the parent tables.
 const (
 	versionSQL = `
 SELECT concat(count(*), ' ', sum(xmin::text::bigint)) FROM (
@@ -101,7 +102,7 @@ FROM parsed o`
 )
 
 // definition describes a function, trigger, view or policy. For a function, it holds the function's name and source. For the
-// others, it holds the relation's name, and SQL that uses the same functions and tables.
+// other kinds, it holds the name of the table or view, and SQL that uses the same functions and tables as the object does.
 type definition struct {
 	Name, Source string
 	Tree         string // the parse tree of a BEGIN ATOMIC body that calls set_config

@@ -147,7 +147,7 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 // 3. Alone: one transaction per message, so that a failure affects no other message.
 //
 // A handler may therefore be called several times for a message, but only the effects of one call are committed. Messages
-// that become Blocked are left to the caller.
+// that are marked as Blocked are not run again here, so the caller must run them.
 func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) error {
 	for len(ds) > 0 {
 		if p.Open.Err() != nil {

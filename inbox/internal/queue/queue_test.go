@@ -140,7 +140,7 @@ func TestQueue_WaitsForALargerBatchOnlyIfATransactionCostsMoreThanTheHandler(t *
 
 func TestQueue_BeginBesideABatchThatCommits(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { // the clock stands still, so joinWait never passes
+	synctest.Test(t, func(t *testing.T) { // the fake clock does not advance, so joinWait never expires
 		q := New(3, 10)
 		q.Put(waiting("a", 1, 0))
 		first := q.Take(nil)

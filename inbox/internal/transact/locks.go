@@ -14,20 +14,20 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 )
 
-// A call that waits for a lock in a shared transaction delays the other messages, and keeps their locks. That can cause
-// a deadlock with an application that none of the messages would cause alone. Such a call is therefore cancelled, and its
-// message waits in a transaction of its own. A lock_timeout would be simpler, but EXCEPTION WHEN OTHERS in a handler would
+// A call that waits for a lock in a shared transaction delays the other messages, and keeps their locks held. The transaction
+// can then deadlock with the application, even if no single message would. Such a call is therefore cancelled, and its
+// message runs again in its own transaction. A lock_timeout would be simpler, but EXCEPTION WHEN OTHERS in a handler would
 // catch its error, whereas it does not catch a cancellation.
 
-// lockPatience is how often a running call is checked. It is well below the default deadlock_timeout.
+// lockPatience is how often a running call is checked for a lock wait. It is well below the default deadlock_timeout.
 const lockPatience = 250 * time.Millisecond
 
 var errBlocked = errors.New("a handler was waiting for a lock in a shared transaction")
 
-// directKey is set in the CustomData of a connection that does not go through a pooler, and so keeps its backend.
+// directKey is set in the CustomData of a connection that does not go through a pooler, and so always has the same backend.
 const directKey = "jetbox.direct"
 
-// findBackend stores the process ID of the transaction's backend in pid, once b has run.
+// findBackend finds the process ID of the transaction's backend. The ID is stored in pid by the time that b has run.
 func findBackend(b *pgx.Batch, conn *pgconn.PgConn, pid *uint32) {
 	if conn.CustomData()[directKey] != nil {
 		*pid = conn.PID()
@@ -42,9 +42,9 @@ func findBackend(b *pgx.Batch, conn *pgconn.PgConn, pid *uint32) {
 	})
 }
 
-// watchLocks periodically checks whether the running statement of t waits for a lock. In a shared transaction, it cancels such a
-// statement, and stop reports whether it has done so. Otherwise the checks become rarer over time, and stop reports the result of the
-// last one. Once stop has returned, nothing more is cancelled.
+// watchLocks periodically checks whether the running statement of t is waiting for a lock. In a shared transaction, it cancels
+// such a statement, and stop reports whether that happened. In any other transaction, the checks become less frequent over time, and
+// stop reports the result of the last check. No statement is cancelled after stop has returned.
 func (t *Transaction) watchLocks(ctx context.Context) (stop func() (waited bool)) {
 	conn, began := t.Tx.Conn().PgConn(), time.Now()
 	interval := func() time.Duration {
@@ -87,7 +87,7 @@ func (t *Transaction) watchLocks(ctx context.Context) (stop func() (waited bool)
 }
 
 // runHandler calls the handler of ds. In a shared transaction, it fails with errBlocked if the call was cancelled because it waited
-// for a lock. Otherwise the call may wait until it times out, and then fails with verdict.ErrLocked.
+// for a lock. In any other transaction, the call may wait until it times out, and then fails with verdict.ErrLocked.
 func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) ([]*string, error) {
 	tx := ds[0].Handler.Isolation.Watch(t.Tx)
 	if t.backend == 0 {

@@ -54,7 +54,7 @@ type Transaction struct {
 	conn       *pgxpool.Conn
 	calls      *call.Calls
 	backend    uint32 // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of BeginIn
-	shared     bool   // the transaction has several messages
+	shared     bool   // the transaction began with several messages
 	savepoints int    // the number of savepoints that the call method has set; zero in mode Together
 	fresh      bool   // nothing has happened since the last savepoint
 }
@@ -184,7 +184,7 @@ func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
 			return fmt.Errorf("read the handlers' settings: %w", err)
 		}
 	}
-	if t.changed != isolation.None && t.Mode > Together { // this ends a handler's SET TRANSACTION READ ONLY, which nothing else can undo
+	if t.changed != isolation.None && t.Mode > Together { // releasing the savepoint undoes a handler's SET TRANSACTION READ ONLY, which cannot be reset
 		if err := database.Exec(ctx, t.Tx, "release the handler's savepoint", store.ReleaseSQL); err != nil {
 			return err
 		}

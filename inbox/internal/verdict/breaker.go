@@ -157,7 +157,8 @@ func (b *breaker) admit(c Candidate) *BusyError {
 	return nil
 }
 
-// spares reports whether the breaker is open for an error that may be specific to some messages, and one of lastErrors differs from it.
+// spares reports whether a call may bypass the open breaker. It may if the breaker was tripped by an error that may be specific to
+// some messages, and at least one of lastErrors is of a different kind.
 func (b *breaker) spares(lastErrors func() []string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

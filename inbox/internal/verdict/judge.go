@@ -20,7 +20,7 @@ type Judge struct {
 	streak     streak // counts consecutive messages that failed with the same kind of error
 
 	asleep atomic.Bool // some messages may have been deferred for a long time
-	works  atomic.Bool // the handler has never been busy, or a message has succeeded since it last was
+	works  atomic.Bool // the handler has never been busy, or a message has succeeded since it was last busy
 	woken  int         // how many messages the last Wake requested
 
 	recovered sync.Map // the keys for which a requested retry has closed a breaker; "" stands for the whole handler
@@ -32,7 +32,7 @@ func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 	j.keys.all = map[string]*breaker{}
 	j.keys.others.log, j.keys.others.scope = log, otherKeys
 	j.keys.refused.log, j.keys.refused.scope = slog.New(slog.DiscardHandler), refusedKeys
-	// Another worker may have deferred messages before this one started, and may have left none of them as a probe.
+	// Another worker may have deferred messages before this one started, without leaving any of them to serve as a probe.
 	j.asleep.Store(true)
 	j.works.Store(true)
 	return j

@@ -29,7 +29,7 @@ type streak struct {
 	limit int64
 }
 
-// Deferral is the last time that a message was deferred, by any worker. It is zero if an attempt has failed since then.
+// Deferral records when and why a message was last deferred by any worker. It is the zero value if an attempt has failed since then.
 type Deferral struct {
 	At    time.Time
 	Error string

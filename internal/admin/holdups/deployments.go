@@ -50,7 +50,7 @@ type heldSubject struct {
 func (f Facts) LacksStream(subject string) bool {
 	return len(f.Streams) > 0 && !slices.ContainsFunc(f.Streams, func(s Stream) bool {
 		subjects := s.Subjects
-		if s.has != nil { // the leader may have another jetbox.yaml than the caller
+		if s.has != nil { // the leader may have a different jetbox.yaml from the caller
 			subjects = streams.Carried(jetstream.StreamConfig{Name: s.Name, Subjects: s.has})
 		}
 		return s.Gone || streams.AnyCovers(subjects, subject)
@@ -71,12 +71,13 @@ func (f Facts) streamless() (list []Holdup) {
 	return list
 }
 
-// KnownHandler is a handler of a worker that is running or was the last one of its program.
+// KnownHandler is a handler that was declared by a running worker, or by the last worker of a program that has stopped.
 type KnownHandler struct{ Stream, Pattern string }
 
 const knownHandlersSQL = `SELECT DISTINCT d.stream, pattern FROM jetbox.worker_handlers d, unnest(d.known) pattern`
 
-// orStopped replaces h, which reports a subject without a handler, if a stopped worker has one. where is the place in which the messages wait.
+// orStopped takes a problem h that reports a subject without a handler. If a stopped worker has a handler for the subject, it changes h
+// to advise starting that worker. The argument "where" says where the messages are waiting, such as "in Postgres".
 func (f Facts) orStopped(h Holdup, where string) Holdup {
 	if slices.ContainsFunc(f.KnownHandlers, func(k KnownHandler) bool { return k.Stream == h.Stream && streams.Covers(k.Pattern, h.Subject) }) {
 		h.Check, h.What = NoWorker, "No running worker has a handler for "+h.Subject+"."
@@ -85,7 +86,8 @@ func (f Facts) orStopped(h Holdup, where string) Holdup {
 	return h
 }
 
-// orRemoved replaces the advice in h, which is to start a worker for c, if c belongs to a queue whose handlers have all been removed.
+// orRemoved takes a problem h that advises starting a worker for c. It replaces that advice if c belongs to a queue whose handlers
+// have all been removed.
 func (f Facts) orRemoved(c Consumer, h Holdup) Holdup {
 	known := func(k KnownHandler) bool {
 		return k.Stream == c.Stream && streams.Overlap([]string{k.Pattern}, c.Subjects)

@@ -40,9 +40,9 @@ type succeeded struct {
 }
 
 // failingSQL groups the messages that are waiting for a retry by their subject and their latest error. It ignores stale rows of messages
-// that were never redelivered, messages that have finished, and attempts that were recorded in advance and are still running. The first
-// failure comes from a few examples per group, and so do subjects that were not recorded, because the outbox is slow to search. All
-// errors about an unavailable endpoint count as one, whatever the network or proxy error is.
+// that were never redelivered, messages that have finished, and attempts that were recorded in advance and are still running. The time
+// of the first failure is taken from a few example messages per group. So is the subject if it was not recorded, because the outbox is
+// slow to search. All errors about an unavailable endpoint count as the same error, whatever the network or proxy error is.
 //
 // On a work queue, a message can move to another consumer while its earlier attempts stay recorded under the old consumer. The
 // query therefore treats all consumers of work queues as a single reader, whose name is the empty string.
@@ -145,8 +145,8 @@ func (f Facts) failures() (list []Holdup) {
 	return list
 }
 
-// mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered,
-// or whose handler is busy for particular keys, is not combined with one that is failing as a whole.
+// mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered
+// is not combined with a subject that is still failing. A group whose handler is busy for particular keys is never combined.
 func mergeFailing(groups []Failing) (merged []Failing) {
 	for _, g := range groups {
 		i := slices.IndexFunc(merged, func(m Failing) bool {

@@ -15,8 +15,8 @@ import (
 
 const otherPausesSQL = `SELECT name, filters FROM jetbox.consumer WHERE stream = $1 AND name <> $2 AND queue AND paused_until IS NOT NULL`
 
-// pauseReplaced gives the deleted consumers whose subjects c has taken over the same pause as c. If a rollback creates one of them
-// again, it would otherwise come back with a pause that has been lifted since.
+// pauseReplaced copies the pause state of c to the paused consumers that c has replaced, which no longer exist in NATS. Otherwise, if a
+// rollback recreated such a consumer, it would be paused again even though the pause has since been lifted.
 func pauseReplaced(ctx context.Context, db database.DB, js jetstream.JetStream, c *jetstream.ConsumerInfo, until time.Time) error {
 	type other struct {
 		Name    string

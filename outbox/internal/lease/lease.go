@@ -48,8 +48,8 @@ func (l *Lease) Extend(asked time.Time) { l.until.Store(new(asked.Add(l.TTL))) }
 
 const listenLeaseSQL = `LISTEN jetbox_lease`
 
-// restoredSQL is false while a dump is being restored, because triggers are created after the rows and the keys. A row that the
-// relay wrote before then could conflict with a restored row.
+// restoredSQL is false while a dump is being restored, because a restore creates the triggers after the rows and the keys. If the
+// relay wrote a row before then, that row could conflict with a restored row.
 const restoredSQL = `SELECT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = 'jetbox.relay_lease'::regclass)`
 
 // Obstacle describes why a relay cannot acquire the lease.

@@ -22,8 +22,8 @@ UNION
 SELECT u.id FROM unnest($1::bigint[], $4::uuid[]) AS u (id, message_id)
 WHERE u.message_id IN (SELECT jetbox.ended_for_all($4, $5))`
 
-// expectedSQL selects the subjects for which a worker has a handler, or had one recently. A rollback replaces the declaration of a
-// handler, so all former handlers count for as long as a worker's configuration is newer than its timeout. A handler whose pattern
+// expectedSQL selects the subjects for which a worker has a handler, or had one recently. A rollback replaces a handler's
+// declaration, so all former handlers also count until every worker's declaration is older than its timeout. A handler whose pattern
 // begins with a wildcard does not show that its process has a stream for the subject.
 const expectedSQL = `
 SELECT ARRAY (SELECT s.subject FROM (SELECT DISTINCT unnest($1::text[])) AS s (subject) WHERE jetbox.matches(s.subject, ARRAY (

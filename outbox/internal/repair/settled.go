@@ -113,7 +113,7 @@ const (
 	// advanceSQL changes no row if another connection of the relay has settled these batches first.
 	advanceSQL = `UPDATE jetbox.relay_stream SET settled = $3 WHERE name = $1 AND coalesce(settled, 0) = $2`
 	// unreceivedSQL skips the batches before the latest rewind, whose messages have been published again or were checked under an
-	// earlier configuration. The oldest batch in the ledger also stands for the batches that have been pruned.
+	// earlier configuration. The oldest batch in the ledger also covers the batches that have been pruned.
 	unreceivedSQL = `
 WITH oldest AS MATERIALIZED (
 	SELECT min(seq) AS seq FROM jetbox.relay_batch WHERE stream = @stream
