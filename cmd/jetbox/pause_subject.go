@@ -96,7 +96,7 @@ func warnIfShortened(ctx context.Context, w console, conn *pgx.Conn, p holdups.S
 	current, err := holdups.ReadSubjectPauses(ctx, conn)
 	for _, old := range current {
 		if d > 0 && old.Name() == p.Name() && !old.Cancelling && time.Until(old.Until) > d+time.Second {
-			_, _ = fmt.Fprintf(w.stderr, "warning: this replaces a longer pause by %s\n", harmless(old.Actor))
+			_, _ = fmt.Fprintf(w.stderr, "warning: this replaces a longer pause that was set by %s\n", harmless(old.Actor))
 		}
 	}
 	return err

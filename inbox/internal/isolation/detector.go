@@ -105,7 +105,7 @@ FROM parsed o`
 // other kinds, it holds the name of the table or view, and SQL that uses the same functions and tables as the object does.
 type definition struct {
 	Name, Source string
-	Tree         string // the parse tree of a BEGIN ATOMIC body that calls set_config
+	Tree         string // the parse tree, if it calls set_config
 	Defers       bool   // the trigger is deferrable
 }
 

@@ -19,8 +19,8 @@ import (
 // message runs again in its own transaction. A lock_timeout would be simpler, but EXCEPTION WHEN OTHERS in a handler would
 // catch its error, whereas it does not catch a cancellation.
 
-// lockPatience is how often a running call is checked for a lock wait. It is well below the default deadlock_timeout.
-const lockPatience = 250 * time.Millisecond
+// lockCheckInterval is how often a running call is checked for a lock wait. It is well below the default deadlock_timeout.
+const lockCheckInterval = 250 * time.Millisecond
 
 var errBlocked = errors.New("a handler was waiting for a lock in a shared transaction")
 
@@ -49,9 +49,9 @@ func (t *Transaction) watchLocks(ctx context.Context) (stop func() (waited bool)
 	conn, began := t.Tx.Conn().PgConn(), time.Now()
 	interval := func() time.Duration {
 		if t.shared {
-			return lockPatience
+			return lockCheckInterval
 		}
-		return max(lockPatience/3, time.Since(began)/2)
+		return max(lockCheckInterval/3, time.Since(began)/2)
 	}
 	var mu sync.Mutex // guards the variables below, and is held while the cancellation is sent
 	var timer *time.Timer
@@ -59,7 +59,7 @@ func (t *Transaction) watchLocks(ctx context.Context) (stop func() (waited bool)
 	mu.Lock()
 	defer mu.Unlock()
 	timer = time.AfterFunc(interval(), func() {
-		ctx, cancel := context.WithTimeout(ctx, 4*lockPatience)
+		ctx, cancel := context.WithTimeout(ctx, 4*lockCheckInterval)
 		defer cancel()
 		var blocked bool
 		err := t.pool.QueryRow(ctx, `SELECT pg_catalog.pg_blocking_pids($1) <> '{}'`, t.backend).Scan(&blocked)

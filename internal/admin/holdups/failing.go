@@ -241,7 +241,7 @@ func (f Facts) recovery(g Failing) Holdup {
 		h.Check = HandlerWaits
 	}
 	if slices.ContainsFunc(f.SubjectPauses, func(p SubjectPause) bool { return streams.Overlap([]string{p.Pattern}, g.Subjects) }) {
-		h.Next = "Messages of a paused key also wait for the end of the pause. To retry the others now"
+		h.Next = "Paused messages also wait until the pause ends. To retry the others now"
 	}
 	if g.Messages > 1 {
 		h.Why = choose(f.MoreRetrying, "At least "+words.Number(g.Messages)+" remaining", "The remaining "+words.Number(g.Messages)) + " messages will be processed"

@@ -35,7 +35,7 @@ func (f Facts) workers() (list []Holdup) {
 				Why:  waiting + " No worker is connected to consumer " + c.Name + ".",
 				Next: nextStartWorker, Command: startWorker, Messages: held,
 			}), c.Subjects...)))
-		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= f.ackPatience() && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0:
+		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= f.ackTimeout() && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0:
 			list = append(list, Holdup{
 				Level: Stopped, Check: WorkerStuck, Stream: c.Stream, Consumer: c.Name, What: "A worker for " + words.Subjects(c.Subjects, c.Stream) + " has received messages, but is not running any.",
 				Why: waiting + " The worker has crashed, or Postgres is rejecting its connections or queries.", Next: "Check the worker's log for the error", Messages: held,
@@ -45,9 +45,9 @@ func (f Facts) workers() (list []Holdup) {
 	return list
 }
 
-// ackPatience returns how long a working consumer may go without acknowledging its oldest message. On a subject with a rule, a
+// ackTimeout returns how long a working consumer may go without acknowledging its oldest message. On a subject with a rule, a
 // worker runs further messages for up to ten seconds before it acknowledges the first one.
-func (f Facts) ackPatience() time.Duration {
+func (f Facts) ackTimeout() time.Duration {
 	if slices.ContainsFunc(f.Subjects, func(s SubjectStatus) bool { return s.AtWork > 0 }) {
 		return lasting + 10*time.Second
 	}
@@ -97,7 +97,7 @@ func (f Facts) orSelectQueue(h Holdup, subjects ...string) Holdup {
 			if !d.Dead() && streams.Overlap([]string{pattern}, subjects) {
 				h.Next, h.Command = "The handler is in queue "+queue+", which no worker is running. Start a process with --queues "+queue, ""
 				if slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Queue == queue && f.Works(c) }) {
-					h.Next = "The running workers disagree about the handler's queue, which some think is " + queue + ". Restart all of them with the same jetbox.yaml"
+					h.Next = "The running workers assign the handler to different queues, including " + queue + ". Restart all of them with the same jetbox.yaml"
 				}
 				return h
 			}

@@ -67,7 +67,7 @@ func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
 		return fmt.Errorf("check that the schema is complete: %w", err)
 	}
 	if !restored {
-		return errors.New("jetbox's schema has no triggers yet, so the relay is waiting for a restore to finish. If none is running, restore the dump again")
+		return errors.New("jetbox's schema has no triggers yet, so the relay is waiting for a restore to finish. If no restore is running, restore the dump again")
 	}
 	if err := database.Exec(ctx, l.Conn, "listen for lease release notifications", listenLeaseSQL); err != nil {
 		return err
