@@ -203,21 +203,22 @@ func TestWorker_BlamesTheMessageThatSpoilsItsTransaction(t *testing.T) {
 	}
 }
 
-// wantFailedOnce checks that the bad messages failed once each, and no other.
+// wantFailedOnce checks that the bad messages failed once each, and no other. A slow worker may return other messages to NATS, and
+// then records their attempts in advance.
 func (e *env) wantFailedOnce() {
 	e.t.Helper()
 	e.wantNoTrace()
 	e.wantCount(0, "messages whose failures are not what they should be", `
-		SELECT count(*) FROM (SELECT message_id, count(*) AS n FROM attempt_log GROUP BY message_id) l
+		SELECT count(*) FROM (SELECT message_id, count(*) AS n FROM attempt_log WHERE NOT in_advance OR message_id IN (SELECT id FROM bad) GROUP BY message_id) l
 		FULL JOIN bad b ON b.id = l.message_id WHERE l.n IS DISTINCT FROM 1 OR b.id IS NULL`)
 }
 
 // keepAttemptsSQL remembers each attempt that failed, which the inbox forgets
 // when the message is done.
 const keepAttemptsSQL = `
-CREATE TABLE attempt_log (message_id uuid, attempt int);
+CREATE TABLE attempt_log (message_id uuid, attempt int, in_advance boolean);
 CREATE FUNCTION log_attempt() RETURNS trigger LANGUAGE plpgsql AS
-	$$ BEGIN INSERT INTO public.attempt_log VALUES (NEW.message_id, NEW.attempt); RETURN NULL; END $$;
+	$$ BEGIN INSERT INTO public.attempt_log VALUES (NEW.message_id, NEW.attempt, NEW.retry_at IS NULL); RETURN NULL; END $$;
 CREATE TRIGGER log AFTER INSERT ON jetbox.failed_attempt FOR EACH ROW EXECUTE FUNCTION log_attempt()`
 
 // publishFailing stores n messages, of which one in every is bad.

@@ -62,7 +62,8 @@ func stopOneOfTwo(t *testing.T, messages, batch int) {
 	e.eventuallySettled()
 	e.wantEffects(messages)
 	for i, reg := range seen {
-		if n := metric(t, reg, "inbox_redeliveries_total"); n != 0 {
+		// A request to NATS cannot be cancelled, so a starved server may still be sending a message when the worker unsubscribes.
+		if n := metric(t, reg, "inbox_redeliveries_total"); n > float64(messages/1000) {
 			t.Errorf("worker %d met %v redeliveries", i+1, n)
 		}
 	}
