@@ -23,6 +23,20 @@ EXCEPTION WHEN OTHERS THEN NULL;
 END $$;
 CREATE FUNCTION credit(m jetbox.message) RETURNS void LANGUAGE sql AS $$ SELECT credit(m.payload::text::int) $$`
 
+// holdLock runs sql in a transaction that stays open until the caller commits it or the test ends.
+func (e *env) holdLock(sql string) pgx.Tx {
+	e.t.Helper()
+	tx, err := e.db.Begin(e.t.Context())
+	if err != nil {
+		e.t.Fatal(err)
+	}
+	e.t.Cleanup(func() { _ = tx.Rollback(context.Background()) }) // fails if the caller has committed
+	if _, err := tx.Exec(e.t.Context(), sql); err != nil {
+		e.t.Fatal(err)
+	}
+	return tx
+}
+
 func TestWorker_CommitsTheRestOfABatchWhileOneMessageWaitsForALock(t *testing.T) {
 	t.Parallel()
 	for name, handler := range map[string]func(subject string) inbox.Handler{
@@ -40,14 +54,7 @@ func TestWorker_CommitsTheRestOfABatchWhileOneMessageWaitsForALock(t *testing.T)
 			t.Parallel()
 			e := newEnv(t)
 			e.exec(accountsSQL)
-			application, err := e.db.Begin(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer func() { _ = application.Rollback(context.Background()) }() // fails after the commit below
-			if _, err := application.Exec(t.Context(), `SELECT FROM account WHERE id = 3 FOR UPDATE`); err != nil {
-				t.Fatal(err)
-			}
+			application := e.holdLock(`SELECT FROM account WHERE id = 3 FOR UPDATE`)
 			for id := 1; id <= 21; id++ {
 				e.publish("n", strconv.Itoa(id))
 			}
@@ -78,14 +85,7 @@ func TestWorker_CountsNoAttemptIfAHandlerTimesOutBehindALock(t *testing.T) {
 			t.Parallel()
 			e := newEnv(t)
 			e.exec(accountsSQL)
-			migration, err := e.db.Begin(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer func() { _ = migration.Rollback(context.Background()) }() // fails after the commit below
-			if _, err := migration.Exec(t.Context(), `LOCK account`); err != nil {
-				t.Fatal(err)
-			}
+			migration := e.holdLock(`LOCK account`)
 			e.publish("n", "1")
 			cfg, pool := e.config(), e.db.Config()
 			cfg.HandlerTimeout, pool.ConnConfig.RuntimeParams["statement_timeout"] = c.handlerTimeout, c.statementTimeout

@@ -1,7 +1,6 @@
 package inbox_test
 
 import (
-	"context"
 	"testing"
 
 	"github.com/jetboxhq/jetbox/inbox"
@@ -49,14 +48,7 @@ func TestWorker_UsesNoAttemptWhenALockTimeoutExpires(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	e.exec(bookSQL + `; ALTER FUNCTION book SET lock_timeout = '10ms'`)
-	migration, err := e.db.Begin(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = migration.Rollback(context.Background()) }() // fails after the commit below
-	if _, err := migration.Exec(t.Context(), `LOCK TABLE effect`); err != nil {
-		t.Fatal(err)
-	}
+	migration := e.holdLock(`LOCK TABLE effect`)
 	cfg := e.config()
 	cfg.MaxAttempts = 1
 	e.start(cfg, inbox.SQLFunction(e.subject("n"), "book"))

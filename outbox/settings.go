@@ -98,7 +98,7 @@ func (s *settings) writeRules(ctx context.Context) error {
 // addRules writes the rules for subjects that no older worker handles. A new handler starts working before its process becomes the
 // leader, and must not run without its rule. If the deployment is aborted, these rules must not affect any other handler. So until this
 // process becomes the leader, a rule that covers both old and new handlers is written separately for each new handler's subject.
-func (s *settings) addRules(ctx context.Context, handled []string) error {
+func (s *settings) addRules(ctx context.Context) error {
 	var errs []error
 	add := func(r Rule, pattern string) {
 		args := ruleArgs(r)
@@ -109,7 +109,7 @@ func (s *settings) addRules(ctx context.Context, handled []string) error {
 	for _, r := range longestFirst {
 		add(r, r.Pattern)
 	}
-	for _, subject := range handled {
+	for _, subject := range s.handled {
 		if i := slices.IndexFunc(longestFirst, func(r Rule) bool { return streams.Covers(r.Pattern, subject) }); i >= 0 {
 			add(longestFirst[i], subject)
 		}

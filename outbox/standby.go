@@ -30,7 +30,7 @@ func (l *leader) acquire(ctx context.Context) error {
 // the leader measures it.
 func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 	if o.Leader != l.sharedWith {
-		done, err := (&settings{program: l.program, conn: l.lease.Conn, log: l.cfg.Logger}).writeAsStandby(ctx, o.Leader, l.cfg.Handled)
+		done, err := (&settings{program: l.program, conn: l.lease.Conn, log: l.cfg.Logger}).writeAsStandby(ctx, o.Leader)
 		if done {
 			l.sharedWith = o.Leader
 		} else if err != nil && ctx.Err() == nil {

@@ -93,9 +93,12 @@ func (c resumeSubjectCommand) set(ctx context.Context, w console, d time.Duratio
 
 // warnIfShortened prints a warning if pausing p for the duration d replaces a longer pause.
 func warnIfShortened(ctx context.Context, w console, conn *pgx.Conn, p holdups.SubjectPause, d time.Duration) error {
+	if d <= 0 {
+		return nil
+	}
 	current, err := holdups.ReadSubjectPauses(ctx, conn)
 	for _, old := range current {
-		if d > 0 && old.Name() == p.Name() && !old.Cancelling && time.Until(old.Until) > d+time.Second {
+		if old.Name() == p.Name() && !old.Cancelling && time.Until(old.Until) > d+time.Second {
 			_, _ = fmt.Fprintf(w.stderr, "warning: this replaces a longer pause that was set by %s\n", harmless(old.Actor))
 		}
 	}

@@ -122,3 +122,18 @@ func backend(ctx context.Context, conn *pgconn.PgConn) (string, error) {
 	}
 	return string(results[0].Rows[0][0]), nil
 }
+
+// FindBackend finds the process ID of the transaction's backend. The ID is stored in pid by the time that b has run.
+func FindBackend(b *pgx.Batch, conn *pgconn.PgConn, pid *uint32) {
+	if conn.CustomData()[directKey] != nil {
+		*pid = conn.PID()
+		return
+	}
+	b.Queue(`SELECT pg_catalog.pg_backend_pid()`).QueryRow(func(row pgx.Row) error {
+		err := row.Scan(pid)
+		if *pid == conn.PID() {
+			conn.CustomData()[directKey] = true
+		}
+		return err
+	})
+}

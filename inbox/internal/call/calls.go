@@ -115,7 +115,6 @@ func (c *Call) duration() time.Duration {
 }
 
 func (c *Call) end(err error) error {
-	c.ended.Store(new(time.Now()))
 	if c.cancelled.Load() {
 		return errors.Join(verdict.ErrCancelled, err)
 	}

@@ -64,9 +64,9 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 		copies[i].Declined = false
 	}
 	call = c.begin(own, tx, cancel)
+	defer func() { call.ended.Store(new(time.Now())) }()
 	// Check for cancellation only after the call has been registered, so that Expose sees every call that starts.
 	if open.Err() != nil {
-		call.ended.Store(&call.Began)
 		return call, nil, errNotStarted
 	}
 	defer func() {

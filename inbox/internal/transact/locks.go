@@ -7,11 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // A call that waits for a lock in a shared transaction delays the other messages, and keeps their locks held. The transaction
@@ -23,24 +21,6 @@ import (
 const lockCheckInterval = 250 * time.Millisecond
 
 var errBlocked = errors.New("a handler was waiting for a lock in a shared transaction")
-
-// directKey is set in the CustomData of a connection that does not go through a pooler, and so always has the same backend.
-const directKey = "jetbox.direct"
-
-// findBackend finds the process ID of the transaction's backend. The ID is stored in pid by the time that b has run.
-func findBackend(b *pgx.Batch, conn *pgconn.PgConn, pid *uint32) {
-	if conn.CustomData()[directKey] != nil {
-		*pid = conn.PID()
-		return
-	}
-	b.Queue(`SELECT pg_catalog.pg_backend_pid()`).QueryRow(func(row pgx.Row) error {
-		err := row.Scan(pid)
-		if *pid == conn.PID() {
-			conn.CustomData()[directKey] = true
-		}
-		return err
-	})
-}
 
 // watchLocks periodically checks whether the running statement of t is waiting for a lock. In a shared transaction, it cancels
 // such a statement, and stop reports whether that happened. In any other transaction, the checks become less frequent over time, and
@@ -107,6 +87,5 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 
 // isTimeout reports whether a call was ended by its own timeout or by statement_timeout.
 func isTimeout(err error) bool {
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	return (ok && e.Code == "57014" || errors.Is(err, verdict.ErrTimeout)) && !errors.Is(err, verdict.ErrAbandoned) && !errors.Is(err, verdict.ErrCancelled)
+	return (database.Code(err) == "57014" || errors.Is(err, verdict.ErrTimeout)) && !errors.Is(err, verdict.ErrAbandoned) && !errors.Is(err, verdict.ErrCancelled)
 }

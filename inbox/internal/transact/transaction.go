@@ -70,7 +70,7 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 	b.BeginTx(database.BeginShared)
 	rememberRole(&b, conn.Conn().PgConn())
 	var backend uint32
-	findBackend(&b, conn.Conn().PgConn(), &backend)
+	database.FindBackend(&b, conn.Conn().PgConn(), &backend)
 	var only *delivery.Delivery
 	if len(ds) == 1 && !ds[0].HasTurn() { // such a message has no successors, so no other handler will run in this transaction
 		only = ds[0]

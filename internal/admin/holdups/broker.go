@@ -21,7 +21,7 @@ func readStreams(ctx context.Context, js jetstream.JetStream, declared []jetstre
 			return nil, fmt.Errorf("stream %s: %w", want.Name, errors.Join(err, context.Cause(ctx)))
 		}
 		if len(want.Subjects) == 0 { // without a jetbox.yaml, only the names of the streams are known
-			s.Subjects = streams.Carried(jetstream.StreamConfig{Name: s.Name, Subjects: s.has})
+			s.Subjects = s.carried()
 		}
 		list = append(list, s)
 	}
@@ -168,4 +168,9 @@ func countBySubject(ctx context.Context, s jetstream.Stream) (map[string]int64, 
 		counts[subject] = int64(n)
 	}
 	return counts, nil
+}
+
+// carried returns the subjects that the stream accepts in NATS, which can differ from the declared ones.
+func (s Stream) carried() []string {
+	return streams.Carried(jetstream.StreamConfig{Name: s.Name, Subjects: s.has})
 }

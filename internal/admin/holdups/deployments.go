@@ -5,8 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
@@ -51,7 +49,7 @@ func (f Facts) LacksStream(subject string) bool {
 	return len(f.Streams) > 0 && !slices.ContainsFunc(f.Streams, func(s Stream) bool {
 		subjects := s.Subjects
 		if s.has != nil { // the leader may have a different jetbox.yaml from the caller
-			subjects = streams.Carried(jetstream.StreamConfig{Name: s.Name, Subjects: s.has})
+			subjects = s.carried()
 		}
 		return s.Gone || streams.AnyCovers(subjects, subject)
 	})

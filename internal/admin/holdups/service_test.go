@@ -72,7 +72,7 @@ func TestFind_ReportsAFailingSubjectBesideOneThatHasRecoveredFromTheSameError(t 
 	t.Parallel()
 	const outage = "http billing.example: answered 503 Service Unavailable"
 	f := holdups.Facts{At: time.Now()}
-	f.Outbox.Leader = "somebody"
+	f.Outbox.Leader = "relay-1"
 	for _, subject := range []string{"jobs.a", "jobs.b", "jobs.c"} {
 		f.Failing = append(f.Failing, holdups.Failing{Subjects: []string{subject}, Error: "billing.example", Newest: outage, Messages: 50})
 	}
