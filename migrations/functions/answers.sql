@@ -128,7 +128,7 @@ BEGIN
 	IF octet_length(result::text) > 900000 THEN
 		RAISE EXCEPTION 'the result is larger than 900000 bytes: store it elsewhere and answer with a reference to it' USING ERRCODE = 'invalid_parameter_value';
 	END IF;
-	IF NOT jetbox.inbox_covers(day) THEN
+	IF day <> current_date AND NOT jetbox.inbox_covers(day) THEN
 		RAISE EXCEPTION 'message % is older than the inbox''s retention, so it can no longer be answered', message_id USING ERRCODE = 'JB002';
 	END IF;
 	IF jetbox.answer_first_attempt(message_id, day, result) THEN
@@ -151,20 +151,22 @@ BEGIN
 	END LOOP;
 END $$;
 
--- answered_subject returns the subject of a message, or NULL if the message is not in the outbox. The outbox has no B-tree on
--- message_id, and a lookup in its BRIN index takes longer than all the other work of an answer. Messages are answered roughly in
--- the order of their rows, so the function first searches the pages around the previously answered row, then the newest rows,
--- and only then uses the BRIN index.
+-- answered_subject returns the subject of a message, or NULL if the message is not in the outbox, and points jetbox.answer_hint at
+-- its row. The outbox has no B-tree on message_id, and a lookup in its BRIN index takes longer than all the other work of an answer.
+-- Messages are answered roughly in the order of their rows, so the function first searches the pages around the hint, then the
+-- newest rows, and only then uses the BRIN index.
 CREATE OR REPLACE FUNCTION jetbox.answered_subject(wanted uuid) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
 	hint CONSTANT bigint := coalesce(pg_sequence_last_value('jetbox.answer_hint'), 0);
-	first_row CONSTANT tid := format('(%s,0)', greatest(0, (hint >> 3) - 3));
-	last_row CONSTANT tid := format('(%s,0)', (hint >> 3) + 5);
 	hit record;
-	place bigint;
 BEGIN
+	SELECT w.subject INTO hit FROM jetbox.waiting w WHERE w.message_id = wanted;
+	IF FOUND THEN
+		RETURN hit.subject;
+	END IF;
 	SELECT o.id, o.ctid, o.subject INTO hit FROM jetbox.outbox o
-	WHERE ((o.id >> 24) & 7) = (hint & 7) AND o.ctid > first_row AND o.ctid < last_row AND uuid_cmp(o.message_id, wanted) = 0 LIMIT 1; -- the operator = would use the BRIN index
+	WHERE ((o.id >> 24) & 7) = (hint & 7) AND o.ctid > format('(%s,0)', greatest(0, (hint >> 3) - 4))::tid AND o.ctid < format('(%s,0)', (hint >> 3) + 12)::tid
+		AND uuid_cmp(o.message_id, wanted) = 0 LIMIT 1; -- the operator = would use the BRIN index
 	IF NOT FOUND THEN
 		SELECT o.id, o.ctid, o.subject INTO hit FROM (
 			SELECT o.id, o.ctid, o.message_id, o.subject FROM jetbox.outbox o WHERE ((o.id >> 24) & 7) = (hint & 7) ORDER BY o.xid DESC LIMIT 100) o
@@ -173,38 +175,37 @@ BEGIN
 	IF NOT FOUND THEN
 		SELECT o.id, o.ctid, o.subject INTO hit FROM jetbox.outbox o WHERE o.message_id = wanted LIMIT 1;
 	END IF;
-	place := (((hit.ctid::text::point)[0])::bigint << 3) | ((hit.id >> 24) & 7);
-	IF place <> hint THEN
-		place := setval('jetbox.answer_hint', place);
-	END IF;
+	PERFORM setval('jetbox.answer_hint', (greatest(0, (hit.ctid::text::point)[0]::bigint - 1) << 3) | ((hit.id >> 24) & 7)) WHERE FOUND;
 	RETURN hit.subject;
 END $$;
 
 -- answer_first_attempt is the fast path of answer_early for the usual case: a message of a work queue about which nothing
--- has been recorded yet. It returns false in all other cases.
+-- has been recorded yet. It returns false in all other cases. Starting a statement costs more than running it, so the function
+-- needs only three if the message is on one of the pages at the hint.
 CREATE OR REPLACE FUNCTION jetbox.answer_first_attempt(id uuid, day date, result json) RETURNS boolean LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 DECLARE
+	hint CONSTANT bigint := pg_sequence_last_value('jetbox.answer_hint');
+	first_row CONSTANT tid := format('(%s,0)', coalesce(hint >> 3, 0));
+	last_row CONSTANT tid := format('(%s,0)', coalesce(hint >> 3, 0) + 4);
 	subject text;
 BEGIN
-	SELECT w.subject INTO subject FROM jetbox.waiting w WHERE w.message_id = id;
-	IF NOT FOUND THEN
-		subject := jetbox.answered_subject(id);
-	END IF;
+	SELECT o.subject INTO subject FROM jetbox.outbox o
+	WHERE ((o.id >> 24) & 7) = (hint & 7) AND o.ctid > first_row AND o.ctid < last_row AND uuid_cmp(o.message_id, id) = 0;
+	subject := coalesce(subject, jetbox.answered_subject(id));
 	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result)
-	SELECT id, '', '', 0, now() + interval '7 days', true, result
-	WHERE EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.queue AND subject ~ s.takes) AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id)
+	SELECT id, '', '', 0, now() + interval '7 days', true, result FROM jetbox.relay_stream s WHERE s.queue AND subject ~ s.takes
 	ON CONFLICT DO NOTHING;
 	IF NOT FOUND THEN
 		RETURN false;
 	END IF;
 	-- This needs a statement of its own, because the INSERT may have waited for a transaction that ends the message.
-	IF EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = id AND i.day = day
-		UNION ALL SELECT FROM jetbox.dead_letter d WHERE d.message_id = id
-		UNION ALL SELECT FROM jetbox.failed_attempt f WHERE f.message_id = id
-		UNION ALL SELECT FROM jetbox.operator_action a WHERE a.message_id = id
-		UNION ALL SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer <> '')
-	THEN
+	PERFORM FROM jetbox.inbox i WHERE i.message_id = id AND i.day = day
+	UNION ALL SELECT FROM jetbox.dead_letter d WHERE d.message_id = id
+	UNION ALL SELECT FROM jetbox.failed_attempt f WHERE f.message_id = id
+	UNION ALL SELECT FROM jetbox.operator_action a WHERE a.message_id = id
+	UNION ALL SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer > '';
+	IF FOUND THEN
 		DELETE FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = '';
 		RETURN false;
 	END IF;
