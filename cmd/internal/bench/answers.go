@@ -39,44 +39,77 @@ func (l *lab) answers(ctx context.Context, r *Report) error {
 		{Kind: "own_table", name: "http with its own table of IDs", Messages: l.Messages / 5},
 		{Kind: "answer", name: "http with jetbox.answer", Messages: l.Messages / 5},
 	}
-	cpu := map[*WorkerResult][]float64{}
+	backlog, steady := map[*WorkerResult][]float64{}, map[*WorkerResult][]float64{}
 	measure := func(ctx context.Context, r *WorkerResult) error {
-		ms, err := l.answer(ctx, r)
-		cpu[r] = append(cpu[r], ms)
+		inSteady, err := l.answerSteadily(ctx, r)
+		if err != nil {
+			return err
+		}
+		inBacklog, err := l.answerBacklog(ctx, r)
+		steady[r], backlog[r] = append(steady[r], inSteady), append(backlog[r], inBacklog)
 		return err
 	}
 	if err := l.atWork(ctx, func(ctx context.Context) error { return l.compare(ctx, kinds, measure) }, handler); err != nil {
 		return err
 	}
+	table := kinds[0]
 	for _, k := range kinds {
-		k.TableRate = kinds[0].Rate
-		if slices.Min(cpu[kinds[0]]) > 0 {
-			k.PostgresCPU, k.PostgresCPURatio = median(cpu[k]), median(ratios(cpu[k], cpu[kinds[0]]))
+		k.TableRate = table.Rate
+		if min(slices.Min(backlog[table]), slices.Min(steady[table])) > 0 {
+			k.PostgresCPU, k.PostgresCPURatio = median(backlog[k]), median(ratios(backlog[k], backlog[table]))
+			k.SteadyCPU, k.SteadyCPURatio = median(steady[k]), median(ratios(steady[k], steady[table]))
 		}
 		r.Results = append(r.Results, k)
 	}
 	return nil
 }
 
-// answer runs one round of r, and returns the milliseconds of CPU time that Postgres has used per job.
-func (l *lab) answer(ctx context.Context, r *WorkerResult) (float64, error) {
+// steadyRate is the number of jobs per second that answerSteadily inserts.
+const steadyRate = 500
+
+// answerSteadily inserts one job per transaction, and returns the CPU time per job.
+func (l *lab) answerSteadily(ctx context.Context, r *WorkerResult) (float64, error) {
+	n := max(r.Messages/8, 1)
+	ms, err := l.cpuPerJob(ctx, n, func() error { return l.insertSteadily(ctx, "call."+r.Kind, steadyRate, n) })
+	if err != nil {
+		return 0, err
+	}
+	var effects tally
+	err = effects.add(ctx, l, n)
+	r.Doubled += effects.Doubled
+	return ms, err
+}
+
+// answerBacklog inserts all jobs of a round in one transaction, and returns the CPU time per job.
+func (l *lab) answerBacklog(ctx context.Context, r *WorkerResult) (float64, error) {
+	return l.cpuPerJob(ctx, r.Messages, func() (err error) {
+		r.came, err = l.atOnce(ctx, r.Messages, func(tx pgx.Tx) error {
+			_, err := tx.Exec(ctx, enqueueSQL, subject(l.jobs, "call."+r.Kind), l.payload(), r.Messages)
+			return err
+		}, effectsSQL, r.Messages)
+		return err
+	})
+}
+
+// cpuPerJob calls enqueue, which inserts n jobs. It returns the milliseconds of CPU time per job that Postgres uses until they are all
+// in the inbox.
+func (l *lab) cpuPerJob(ctx context.Context, n int, enqueue func() error) (float64, error) {
 	done, countErr := l.number(ctx, `SELECT count(*) FROM jetbox.inbox`)
 	before, err := usage.PostgresCPU(ctx, l.db)
 	if err := errors.Join(countErr, err); err != nil {
 		return 0, err
 	}
-	r.came, err = l.atOnce(ctx, r.Messages, func(tx pgx.Tx) error {
-		_, err := tx.Exec(ctx, enqueueSQL, subject(l.jobs, "call."+r.Kind), l.payload(), r.Messages)
-		return err
-	}, effectsSQL, r.Messages)
-	if err == nil { // the worker records a job after its effect
-		_, err = l.until(ctx, done+r.Messages, `SELECT count(*) FROM jetbox.inbox`)
+	if err := enqueue(); err != nil {
+		return 0, err
 	}
-	if err != nil {
+	if _, err := l.until(ctx, n, effectsSQL, n); err != nil {
+		return 0, err
+	}
+	if _, err := l.until(ctx, done+n, `SELECT count(*) FROM jetbox.inbox`); err != nil { // the worker records a job after its effect
 		return 0, err
 	}
 	after, err := usage.PostgresCPU(ctx, l.db)
-	return 1000 * (after - before).Seconds() / float64(r.Messages), err
+	return 1000 * (after - before).Seconds() / float64(n), err
 }
 
 // commitOnce handles a request in one transaction.

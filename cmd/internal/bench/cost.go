@@ -72,12 +72,12 @@ func (l *lab) spent(ctx context.Context, up *process.Process) (spent, error) {
 func (l *lab) costRound(ctx context.Context, up *process.Process, r *CostResult) (spent, error) {
 	n := max(int(l.Duration.Seconds()*float64(r.Rate)), 1)
 	warmUp := n/10 + 1
-	if err := l.insertSteadily(ctx, r.Rate, warmUp); err != nil {
+	if err := l.insertSteadily(ctx, "work.steady", r.Rate, warmUp); err != nil {
 		return spent{}, err
 	}
 	before, err := l.spent(ctx, up)
 	if err == nil {
-		err = l.insertSteadily(ctx, r.Rate, n)
+		err = l.insertSteadily(ctx, "work.steady", r.Rate, n)
 	}
 	if err != nil {
 		return spent{}, err
@@ -94,9 +94,9 @@ func (l *lab) costRound(ctx context.Context, up *process.Process, r *CostResult)
 }
 
 // insertSteadily inserts n jobs at even intervals, which gives jetbox the least opportunity to batch them.
-func (l *lab) insertSteadily(ctx context.Context, rate, n int) error {
+func (l *lab) insertSteadily(ctx context.Context, name string, rate, n int) error {
 	start, conns := time.Now(), int(l.db.Config().MaxConns)
-	to, payload := subject(l.jobs, "work.steady"), l.payload()
+	to, payload := subject(l.jobs, name), l.payload()
 	return together(ctx, conns, func(ctx context.Context, i int) error {
 		for ; i < n; i += conns {
 			if !wait.Sleep(ctx, time.Until(start.Add(time.Duration(i+1)*time.Second/time.Duration(rate)))) {

@@ -29,9 +29,12 @@ type WorkerResult struct {
 	TableRate  float64   `json:"table_rate,omitempty"`  // the baseline for an endpoint that calls jetbox.answer
 
 	// These fields apply to an endpoint that commits its own effect. They hold the CPU time that Postgres uses from the INSERT to the
-	// inbox, and its ratio to the time for an endpoint that keeps a table of IDs.
+	// inbox, and its ratio to the time for an endpoint that keeps a table of IDs. The first pair is for a backlog, and the second for a
+	// steady load with one job per transaction.
 	PostgresCPU      float64 `json:"postgres_cpu_ms_per_job,omitempty"`
 	PostgresCPURatio float64 `json:"postgres_cpu_ratio,omitempty"`
+	SteadyCPU        float64 `json:"steady_postgres_cpu_ms_per_job,omitempty"`
+	SteadyCPURatio   float64 `json:"steady_postgres_cpu_ratio,omitempty"`
 
 	name string // for people
 	came []Point
@@ -49,7 +52,8 @@ func (r WorkerResult) String() string {
 	text := fmt.Sprintf("worker, %s: %s effects/s, %.2f × %s (%s/s); rounds %s; %s effects, %d duplicated",
 		r.name, count(r.Rate), r.Ratio, yardstick, count(r.SingleRate+r.FreeRate+r.HandleRate+r.TableRate), list(r.Ratios), count(float64(r.Effects)), r.Doubled)
 	if r.PostgresCPU > 0 {
-		text += fmt.Sprintf("; %s per job in Postgres, %.2f × %s", cpuText(r.PostgresCPU), r.PostgresCPURatio, yardstick)
+		text += fmt.Sprintf("; per job in Postgres, %s in a backlog (%.2f × %s) and %s at %d jobs/s (%.2f ×)",
+			cpuText(r.PostgresCPU), r.PostgresCPURatio, yardstick, cpuText(r.SteadyCPU), steadyRate, r.SteadyCPURatio)
 	}
 	return text
 }
