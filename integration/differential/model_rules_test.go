@@ -259,7 +259,9 @@ func obeysOrderAndLimits(h *history, report reporter) {
 			// Around a relay failover or the end of a pause, a twin that is already due may be sent to a worker before any
 			// relay has read the new job.
 			unread := o.due < j.sent && h.happened(span{j.sent, j.sent}.widened(slack, slack), nil, stopProcess, resume, resumeRelay)
-			if len(j.runs) > 0 && len(o.runs) > 0 && o.messages.delay == j.messages.delay && !o.failsUnseen() && !unread &&
+			// A debounced job replaces its twin's payload, which is no longer possible once the twin is in the stream.
+			inStream := j.messages.longest > 0 && o.due < j.sent
+			if len(j.runs) > 0 && len(o.runs) > 0 && o.messages.delay == j.messages.delay && !o.failsUnseen() && !unread && !inStream &&
 				min(o.runs[0].from, j.runs[0].from) > j.sent+slack && !h.crashed(span{o.sent, j.runs[0].from}) && !h.happened(span{o.sent, forever}, nil, redrive) {
 				report("a job is not merged into its waiting twin", j, o.name)
 			}
