@@ -102,3 +102,26 @@ func TestWorker_CountsNoAttemptIfAHandlerTimesOutBehindALock(t *testing.T) {
 		})
 	}
 }
+
+func TestWorker_RunsOtherMessagesWhileManyWaitForOneLock(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(accountsSQL)
+	application := e.holdLock(`SELECT FROM account WHERE id = 3 FOR UPDATE`)
+	for range 40 {
+		e.publish("n", "3")
+	}
+	cfg := e.config()
+	cfg.MaxAttempts, cfg.Concurrency, cfg.HandlerTimeout = 1, 2, time.Hour
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "credit"))
+	testenv.Eventually(t, "a message to be deferred", func() bool {
+		return query[bool](e, `SELECT EXISTS (SELECT FROM jetbox.failed_attempt WHERE attempt = 0 AND error ~ 'waiting for a lock')`)
+	})
+	e.publish("n", "4")
+	testenv.Eventually(t, "the other message", func() bool { return query[int](e, `SELECT sum(credits) FROM account`) == 1 })
+	if err := application.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(41, "credits", `SELECT sum(credits) FROM account`)
+}

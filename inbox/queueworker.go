@@ -59,7 +59,7 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 	w := &queueWorker{
 		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
 		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
-		postgres:  &transact.Postgres{Pool: db, Patience: cfg.AckWait, Log: log},
+		postgres:  &transact.Postgres{Pool: db, LongWaits: make(chan struct{}, max(1, cfg.Concurrency/2)), Patience: cfg.AckWait, Log: log},
 	}
 	for _, h := range w.admission.Handlers {
 		h.Worker = declaration.Program

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -16,70 +18,121 @@ import (
 // can then deadlock with the application, even if no single message would. Such a call is therefore cancelled, and its
 // message runs again in its own transaction. A lock_timeout would be simpler, but EXCEPTION WHEN OTHERS in a handler would
 // catch its error, whereas it does not catch a cancellation.
+//
+// A message in its own transaction may wait for a lock, but occupies one of the queue's slots while it does. So only a limited number
+// of calls may wait for long. The rest are cancelled, and their messages are deferred.
 
-// lockCheckInterval is how often a running call is checked for a lock wait. It is well below the default deadlock_timeout.
-const lockCheckInterval = 250 * time.Millisecond
+const (
+	lockCheckInterval = 250 * time.Millisecond // well below the default deadlock_timeout
+	crowdedInterval   = 20 * time.Millisecond  // the interval of the checks while no more calls may wait
+	longWait          = time.Second            // a call that has waited this long needs a place in Postgres.LongWaits
+)
 
 var errBlocked = errors.New("a handler was waiting for a lock in a shared transaction")
 
-// watchLocks periodically checks whether the running statement of t is waiting for a lock. In a shared transaction, it cancels
-// such a statement, and stop reports whether that happened. In any other transaction, the checks become less frequent over time, and
-// stop reports the result of the last check. No statement is cancelled after stop has returned.
-func (t *Transaction) watchLocks(ctx context.Context) (stop func() (waited bool)) {
-	conn, began := t.Tx.Conn().PgConn(), time.Now()
-	interval := func() time.Duration {
-		if t.shared {
-			return lockCheckInterval
-		}
-		return max(lockCheckInterval/3, time.Since(began)/2)
+// lockWatch periodically checks whether the running statement of a transaction is waiting for a lock.
+type lockWatch struct {
+	postgres *Postgres
+	conn     *pgconn.PgConn
+	backend  uint32
+	shared   bool
+	began    time.Time
+
+	mu        sync.Mutex // guards the fields below, and is held while the cancellation is sent
+	timer     *time.Timer
+	stopped   bool
+	waiting   bool // the result of the last check
+	mayWait   bool // the call has a place in Postgres.LongWaits
+	cancelled bool
+}
+
+func (t *Transaction) watchLocks(ctx context.Context) *lockWatch {
+	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now()}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.timer = time.AfterFunc(w.interval(), func() { w.check(ctx) })
+	return w
+}
+
+// isCrowded reports whether no more calls may wait for long.
+func (w *lockWatch) isCrowded() bool { return len(w.postgres.LongWaits) == cap(w.postgres.LongWaits) }
+
+// interval returns the time until the next check. The checks of a message in its own transaction become less frequent over time.
+func (w *lockWatch) interval() time.Duration {
+	shortest := lockCheckInterval / 3
+	if w.isCrowded() {
+		shortest = crowdedInterval
+	} else if w.shared {
+		shortest = lockCheckInterval
 	}
-	var mu sync.Mutex // guards the variables below, and is held while the cancellation is sent
-	var timer *time.Timer
-	var stopped, waited bool
-	mu.Lock()
-	defer mu.Unlock()
-	timer = time.AfterFunc(interval(), func() {
-		ctx, cancel := context.WithTimeout(ctx, 4*lockCheckInterval)
-		defer cancel()
-		var blocked bool
-		err := t.pool.QueryRow(ctx, `SELECT pg_catalog.pg_blocking_pids($1) <> '{}'`, t.backend).Scan(&blocked)
-		mu.Lock()
-		defer mu.Unlock()
-		// If the check or the cancellation fails, the call keeps waiting, and the next check tries again.
-		switch {
-		case stopped:
-			return
-		case !t.shared:
-			waited = blocked || waited && err != nil
-		case blocked:
-			waited = true
-			_ = conn.CancelRequest(ctx)
-		}
-		timer.Reset(interval())
-	})
-	return func() bool {
-		mu.Lock()
-		defer mu.Unlock()
-		stopped = true
-		timer.Stop()
-		return waited
+	interval := max(shortest, time.Since(w.began)/2)
+	if w.shared {
+		return min(interval, lockCheckInterval)
+	}
+	return interval
+}
+
+// check cancels the statement if it is waiting for a lock and must not. If the query or the cancellation fails, the call keeps
+// waiting, and the next check tries again.
+func (w *lockWatch) check(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 4*lockCheckInterval)
+	defer cancel()
+	var blocked bool
+	err := w.postgres.Pool.QueryRow(ctx, `SELECT pg_catalog.pg_blocking_pids($1) <> '{}'`, w.backend).Scan(&blocked)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.stopped {
+		return
+	}
+	w.waiting = blocked || w.waiting && err != nil
+	if blocked && (w.shared || !w.admit()) {
+		w.cancelled = true
+		_ = w.conn.CancelRequest(ctx)
+	}
+	w.timer.Reset(w.interval())
+}
+
+// admit reports whether a message in its own transaction may continue to wait.
+func (w *lockWatch) admit() bool {
+	if w.mayWait || time.Since(w.began) < longWait && !w.isCrowded() {
+		return true
+	}
+	select {
+	case w.postgres.LongWaits <- struct{}{}:
+		w.mayWait = true
+	default:
+	}
+	return w.mayWait
+}
+
+// stop ends the checks. No statement is cancelled after it has returned.
+func (w *lockWatch) stop() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.stopped = true
+	w.timer.Stop()
+	if w.mayWait {
+		<-w.postgres.LongWaits
 	}
 }
 
-// runHandler calls the handler of ds. In a shared transaction, it fails with errBlocked if the call was cancelled because it waited
-// for a lock. In any other transaction, the call may wait until it times out, and then fails with verdict.ErrLocked.
+// runHandler calls the handler of ds. If the call was cancelled because it waited for a lock, it fails with errBlocked in a shared
+// transaction, and otherwise with verdict.ErrCrowded. A call that waited until it timed out fails with verdict.ErrLocked.
 func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) ([]*string, error) {
 	tx := ds[0].Handler.Isolation.Watch(t.Tx)
 	if t.backend == 0 {
 		return t.calls.Run(ctx, tx, ds)
 	}
-	stop := t.watchLocks(ctx)
+	watch := t.watchLocks(ctx)
 	results, err := t.calls.Run(ctx, tx, ds)
-	switch waited := stop(); {
-	case t.shared && (waited || isTimeout(err) && !errors.Is(err, verdict.ErrTimeout) && ctx.Err() == nil):
+	watch.stop()
+	switch {
+	case t.shared && (watch.cancelled || isTimeout(err) && !errors.Is(err, verdict.ErrTimeout) && ctx.Err() == nil):
 		// A statement_timeout can expire before the first check. Whether a lock caused it becomes clear when the message runs alone.
 		return nil, errors.Join(errBlocked, err)
-	case waited && isTimeout(err):
+	case watch.cancelled && !verdict.BreaksTransaction(err):
+		return nil, verdict.ErrCrowded
+	case watch.waiting && isTimeout(err):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
 	}
 	return results, err

@@ -19,10 +19,11 @@ import (
 // Postgres is the worker's database. It distinguishes a Postgres outage from the failure of a message, and logs each
 // outage once.
 type Postgres struct {
-	Pool     *pgxpool.Pool
-	Share    *Share        // limits the transactions in which handlers run
-	Patience time.Duration // how long Insist keeps retrying
-	Log      *slog.Logger
+	Pool      *pgxpool.Pool
+	Share     *Share        // limits the transactions in which handlers run
+	LongWaits chan struct{} // has an element for each call that has been waiting for a lock for long, up to its capacity
+	Patience  time.Duration // how long Insist keeps retrying
+	Log       *slog.Logger
 
 	outage  atomic.Pointer[outage] // the current outage, or nil if there is none
 	renewed atomic.Int64           // when Renew last dropped the pool's connections, in Unix nanoseconds

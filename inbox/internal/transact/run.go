@@ -27,6 +27,7 @@ func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough f
 	if t.Mode == Together && len(ds) == 1 { // a single message gains nothing from running without savepoints
 		t.Mode, t.fresh = WithSavepoints, false
 	}
+	t.shared = t.shared || len(ds) > 1 // successors may have been prefetched
 	calls := plan(ds, t.Mode)
 	for len(calls) > 0 && err == nil && (!t.progressed || t.hasRoomFor(calls[0][0].Handler) && !enough()) {
 		var again [][]*delivery.Delivery

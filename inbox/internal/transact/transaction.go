@@ -50,18 +50,18 @@ type Transaction struct {
 	mayDefer   bool            // a handler may have fired deferred triggers, which run during the COMMIT
 	theirs     []string        // the handlers' row_security and lock_timeout, saved only if mayDefer is true
 	changed    isolation.Scope // how long the handlers' changes to the session last
-	pool       *pgxpool.Pool
+	postgres   *Postgres
 	conn       *pgxpool.Conn
 	calls      *call.Calls
 	backend    uint32 // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of BeginIn
-	shared     bool   // the transaction began with several messages
+	shared     bool   // the transaction has several messages
 	savepoints int    // the number of savepoints that the call method has set; zero in mode Together
 	fresh      bool   // nothing has happened since the last savepoint
 }
 
 // Begin starts a transaction for ds, and loads their inbox state in the same round trip.
-func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
-	conn, err := db.Acquire(ctx)
+func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
+	conn, err := p.Pool.Acquire(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres: %w", err)
 	}
@@ -91,7 +91,7 @@ func Begin(ctx context.Context, db *pgxpool.Pool, inbox store.Store, calls *call
 		conn.Release() // Release closes a connection that is still in a transaction
 		return nil, fmt.Errorf("begin a transaction: %w", err)
 	}
-	return &Transaction{Tx: tx, Mode: mode, pool: db, conn: conn, calls: calls, backend: backend, shared: len(ds) > 1, fresh: true}, nil
+	return &Transaction{Tx: tx, Mode: mode, postgres: p, conn: conn, calls: calls, backend: backend, shared: len(ds) > 1, fresh: true}, nil
 }
 
 // BeginIn returns a Transaction that runs one message in tx. The caller must have just set a savepoint in tx, and is
@@ -206,7 +206,7 @@ func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 	}
 	committed := queueCommit(last)
 	if !reusable {
-		isolation.QueueReset(last, t.pool, conn, &reusable)
+		isolation.QueueReset(last, t.postgres.Pool, conn, &reusable)
 	}
 	err := sendWithCommit(ctx, conn, last)
 	if reusable && t.changed == isolation.Session {

@@ -21,6 +21,8 @@ var (
 	ErrTimeout = errors.New("handler timeout")
 	// ErrLocked means that a handler was waiting for a lock in Postgres when its call timed out.
 	ErrLocked = errors.New("the handler was waiting for a lock")
+	// ErrCrowded defers a message that was waiting for a lock while too many others were, too. It trips no circuit breaker.
+	ErrCrowded = Busy(0, errors.New("the handler was waiting for a lock, and was stopped so that other messages can run"))
 	// ErrAbandoned means that a handler kept running after its context was cancelled.
 	ErrAbandoned = errors.New("handler ignored its context and was abandoned")
 	// ErrCancelled stops a handler whose message is already in the inbox, because it was cancelled or another worker

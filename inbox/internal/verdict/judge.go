@@ -42,6 +42,9 @@ func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 // missing or locked. Any BusyError trips a circuit breaker. metBefore reports whether the message has failed or been deferred
 // before. key is the key of the message, or empty if it has none or the call had several messages.
 func (j *Judge) Interpret(err error, metBefore bool, key string) error {
+	if errors.Is(err, ErrCrowded) {
+		return err
+	}
 	err = j.blameNobody(err, metBefore)
 	busy, ok := errors.AsType[*BusyError](err)
 	if !ok {
