@@ -13,7 +13,7 @@ import (
 )
 
 // ErrPooler means that a connection shares its session with other clients, although it needs one of its own.
-var ErrPooler = errors.New("the database URL points to a connection pooler in transaction mode, such as PgBouncer, " +
+var ErrPooler = errors.New("the database URL points to a connection pooler in transaction or statement mode, such as PgBouncer, " +
 	"but the relay and migrations need a session of their own: use a URL that points directly to Postgres, or to a pooler in session mode")
 
 const (

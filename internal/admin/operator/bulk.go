@@ -21,7 +21,7 @@ import (
 
 const (
 	// cancelPause is how long the pause of a bulk cancellation lasts unless it is renewed, in case the process dies.
-	cancelPause = 5 * time.Minute
+	cancelPause = 30 * time.Second
 	// maxCancelRounds limits how often a bulk cancellation selects its jobs. Two rounds are usually enough, but consumers
 	// that ignore pauses can keep finishing jobs.
 	maxCancelRounds = 10
