@@ -173,6 +173,59 @@ func TestAnswer_IsNotOverriddenByACancellation(t *testing.T) {
 	l.wantStep(id, "done", `ship "paid"`)
 }
 
+func TestAnswer_FinishesAJobThatIsNotDue(t *testing.T) {
+	t.Parallel()
+	const headers = `'{"Tenant": "acme"}'`
+	for name, tt := range map[string]struct{ insert, place string }{
+		"scheduled": {`SELECT jetbox.schedule($1::text, '2'::json, now() + interval '1 hour', headers => ` + headers + `)`, "scheduled"},
+		"debounced": {`INSERT INTO jetbox.outbox (subject, payload, headers, unique_key, wait) VALUES ($1, '2', ` + headers + `, 'u', '1 hour') RETURNING message_id`, "waiting"},
+		"paused":    {`INSERT INTO jetbox.outbox (subject, payload, headers, key) VALUES ($1, '2', ` + headers + `, 'paused') RETURNING message_id`, "waiting"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l, first := startShop(t, false, func(*lab, context.Context, uuid.UUID) (any, error) { return "called", nil })
+			l.wantStep(first, "done", `ship "called"`)
+			l.must(operator.PauseSubject(t.Context(), l.DB, "ada", l.subject("pay"), "paused", time.Hour))
+			id := testenv.Value[uuid.UUID](t, l.db, tt.insert, l.subject("pay"))
+			l.awaitCount(1, `jetbox.held_job WHERE message_id = $1 AND place = $2 AND until > now()`, id, tt.place)
+			l.must(l.answer(t.Context(), paidSQL, id))
+			if err := operator.Cancel(t.Context(), l.DB, "ada", id); !errors.As(err, new(*operator.StateError)) {
+				t.Errorf("Cancel = %v, want a refusal", err)
+			}
+			l.wantStep(id, "done", `ship "paid"`)
+		})
+	}
+}
+
+func TestCancel_DoesNotHoldOtherJobsWhileItWaitsForAnOpenAnswer(t *testing.T) {
+	t.Parallel()
+	open, release := make(chan pgx.Tx, 1), make(chan struct{})
+	l, running := startShop(t, false, func(l *lab, ctx context.Context, id uuid.UUID) (any, error) {
+		tx, err := l.answerIn(context.WithoutCancel(ctx), pgx.ReadCommitted, paidSQL, id)
+		open <- tx
+		<-release
+		return nil, err
+	})
+	tx := <-open
+	l.awaitCount(1, `jetbox.running`)
+	l.exec(`SELECT jetbox.schedule($1::text, '2'::json, now() + interval '1 hour')`, l.subject("pay"))
+	cancelled := make(chan int64, 1)
+	go func() {
+		n, err := l.Cancel(t.Context(), admin.Filter{Subject: l.subject("pay")})
+		if err != nil {
+			t.Error(err)
+		}
+		cancelled <- n
+	}()
+	l.awaitCount(0, `(SELECT FROM jetbox.scheduled UNION ALL SELECT FROM jetbox.subject_pause) scheduled_or_paused`)
+	l.must(tx.Commit(t.Context()))
+	if n := <-cancelled; n != 1 {
+		t.Errorf("%d jobs were cancelled, want only the scheduled one", n)
+	}
+	close(release)
+	l.wantStep(running, "done", `ship "paid"`)
+}
+
 func TestAnswer_FailsIfTheJobHasEndedSinceTheTransactionsSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, end := range []string{"done", "dead"} {

@@ -18,13 +18,36 @@ BEGIN
 	DELETE FROM jetbox.awaited a WHERE a.ctid = ANY (locks);
 END $$;
 
--- answered locks the answers of ids, and returns the messages that have been answered with a result.
-CREATE OR REPLACE FUNCTION jetbox.answered(ids uuid[]) RETURNS SETOF uuid
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+-- answered locks the answers of ids for a cancellation, and returns the messages that have been answered with a result. If
+-- skip_running is true, it also returns the running messages whose answer is still uncommitted, instead of waiting for them.
+--
+-- It releases its locks whenever it has to wait, so that it neither blocks other answers nor deadlocks with the application.
+DROP FUNCTION IF EXISTS jetbox.answered(uuid[]);
+CREATE OR REPLACE FUNCTION jetbox.answered(ids uuid[], skip_running boolean DEFAULT false) RETURNS SETOF uuid
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET lock_timeout = '100ms' AS $$
+DECLARE
+	deadline CONSTANT timestamptz := clock_timestamp() + interval '10 seconds';
+	skipped uuid[];
 BEGIN
-	PERFORM jetbox.lock_answers(ids);
-	RETURN QUERY SELECT DISTINCT a.message_id FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.early AND a.error IS NULL;
+	WHILE clock_timestamp() < deadline LOOP
+		skipped := ARRAY (SELECT r.message_id FROM (SELECT DISTINCT r.message_id FROM jetbox.running r WHERE skip_running AND r.message_id = ANY (ids) OFFSET 0) r
+			WHERE jetbox.is_being_answered(r.message_id));
+		BEGIN
+			PERFORM jetbox.lock_answers(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped)));
+			RETURN QUERY SELECT a.message_id FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.early AND a.error IS NULL UNION SELECT unnest(skipped);
+			RETURN;
+		EXCEPTION WHEN lock_not_available THEN
+			PERFORM pg_sleep(0.2);
+		END;
+	END LOOP;
+	RAISE EXCEPTION 'another transaction is answering or cancelling the same job, and was still open after 10 seconds: try again when it has ended'
+		USING ERRCODE = 'object_in_use';
 END $$;
+
+-- is_answered reports whether a message has an answer that no worker has recorded yet.
+CREATE OR REPLACE FUNCTION jetbox.is_answered(id uuid) RETURNS boolean LANGUAGE sql STABLE AS $$
+	SELECT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.early AND a.error IS NULL)
+$$;
 
 -- adopt_answers reassigns early answers to a consumer. These are answers that were stored for another consumer of its
 -- work queue, which may be its former name, and answers that were stored without a consumer.
@@ -128,6 +151,9 @@ BEGIN
 	IF octet_length(result::text) > 900000 THEN
 		RAISE EXCEPTION 'the result is larger than 900000 bytes: store it elsewhere and answer with a reference to it' USING ERRCODE = 'invalid_parameter_value';
 	END IF;
+	IF message_id IS NULL THEN
+		RAISE EXCEPTION 'the message ID is NULL: pass the value of the header Jetbox-Message-Id' USING ERRCODE = 'not_null_violation';
+	END IF;
 	IF day <> current_date AND NOT jetbox.inbox_covers(day) THEN
 		RAISE EXCEPTION 'message % is older than the inbox''s retention, so it can no longer be answered', message_id USING ERRCODE = 'JB002';
 	END IF;
@@ -143,9 +169,9 @@ BEGIN
 			RETURN true;
 		END IF;
 		IF jetbox.answer_early(message_id, consumer, result, NULL) THEN
-			-- The attempt may have timed out already, and the message need not wait for the next one.
+			-- An answered message need not wait for its next attempt, its debounce or the end of a pause.
 			PERFORM jetbox.send_again(w.message_id), jetbox.announce() FROM jetbox.waiting w
-			WHERE w.message_id = answer.message_id AND EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id AND f.retry_at > now());
+			WHERE w.message_id = answer.message_id AND w.due_at > now() AND w.due_at < 'infinity';
 			RETURN false;
 		END IF;
 	END LOOP;
@@ -179,9 +205,9 @@ BEGIN
 	RETURN hit.subject;
 END $$;
 
--- answer_first_attempt is the fast path of answer_early for the usual case: a message of a work queue about which nothing
--- has been recorded yet. It returns false in all other cases. Starting a statement costs more than running it, so the function
--- needs only three if the message is on one of the pages at the hint.
+-- answer_first_attempt is the fast path of answer_early for the usual case: a message of a work queue that is due, and has
+-- neither ended nor been answered. It returns false in all other cases. Starting a statement costs more than running it, so
+-- the function needs only three if the message is on one of the pages at the hint.
 CREATE OR REPLACE FUNCTION jetbox.answer_first_attempt(id uuid, day date, result json) RETURNS boolean LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 DECLARE
@@ -202,7 +228,7 @@ BEGIN
 	-- This needs a statement of its own, because the INSERT may have waited for a transaction that ends the message.
 	PERFORM FROM jetbox.inbox i WHERE i.message_id = id AND i.day = day
 	UNION ALL SELECT FROM jetbox.dead_letter d WHERE d.message_id = id
-	UNION ALL SELECT FROM jetbox.failed_attempt f WHERE f.message_id = id
+	UNION ALL SELECT FROM jetbox.waiting w WHERE w.message_id = id AND coalesce(w.due_at > now(), false)
 	UNION ALL SELECT FROM jetbox.operator_action a WHERE a.message_id = id
 	UNION ALL SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer > '';
 	IF FOUND THEN
@@ -262,6 +288,10 @@ DECLARE
 	n int;
 BEGIN
 	PERFORM jetbox.lock_answers(ARRAY[id]);
+	-- Deleting a scheduled message cancels it, which must no longer be possible once it has been answered.
+	WITH due AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = answer_early.id AND answer_early.error IS NULL RETURNING s.*)
+	INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type)
+	SELECT d.message_id, d.subject, d.key, d.headers, d.payload, d.payload_bytes, d.content_type FROM due d;
 	SELECT s.status, s.subject, s.changed_at INTO was FROM jetbox.message_status(id) s;
 	IF consumer_name IS NULL THEN -- otherwise the caller has named the consumer
 		names := ARRAY (SELECT DISTINCT r.consumer FROM jetbox.readers(was.subject) r ORDER BY 1);
@@ -382,10 +412,10 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.answered(uuid[]), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
+REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.answered(uuid[], boolean), jetbox.is_answered(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
 	jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[]), jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean), jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text)

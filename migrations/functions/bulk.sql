@@ -68,7 +68,7 @@ END $$;
 
 -- cancel_many cancels the messages in ids. It does so for all known consumers, and for any others that are named in the
 -- argument "consumers". The argument "subjects" holds the subject of each message. The function returns the messages
--- that it cancelled, and omits those that have finished, been answered or received a new ID in the meantime.
+-- that it cancelled, and omits those that have finished, are being answered or have received a new ID in the meantime.
 --
 -- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message, and the
 -- final job of an open batch, is returned with in_inbox set to false, and the caller must record its cancellation in
@@ -78,8 +78,8 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 DECLARE
 	names CONSTANT text[] := ARRAY (SELECT c.name FROM jetbox.consumer c UNION SELECT unnest(consumers));
 	days CONSTANT date[] := ARRAY (SELECT d.day FROM (SELECT DISTINCT jetbox.inbox_day(k.id) AS day FROM unnest(ids) AS k (id) OFFSET 0) d WHERE jetbox.inbox_covers(d.day));
-	withdrawn CONSTANT uuid[] := ARRAY (SELECT jetbox.withdraw_batches(ids));
-	answered CONSTANT uuid[] := ARRAY (SELECT jetbox.answered(ids));
+	answered CONSTANT uuid[] := ARRAY (SELECT jetbox.answered(ids, skip_running => true));
+	withdrawn CONSTANT uuid[] := ARRAY (SELECT jetbox.withdraw_batches(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(answered))));
 	cancelled_ids uuid[];
 BEGIN
 	RETURN QUERY WITH unscheduled AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) RETURNING s.message_id)

@@ -39,9 +39,10 @@ BEGIN
 END $$;
 
 -- cannot_start reports whether a message would only waste its turn, because it is paused, has no handler or has been cancelled.
+-- An answered message only has to be recorded, which is possible during a pause.
 CREATE OR REPLACE FUNCTION jetbox.cannot_start(id uuid, subject text, key text) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
 BEGIN
-	RETURN jetbox.parked_until(subject, key, NULL) > now() OR jetbox.is_withdrawn(id, subject);
+	RETURN jetbox.parked_until(subject, key, NULL) > now() AND NOT jetbox.is_answered(id) OR jetbox.is_withdrawn(id, subject);
 END $$;
 
 -- is_withdrawn reports whether a message of a work queue has been cancelled. On other streams, another consumer may still need the message.
@@ -60,7 +61,7 @@ DECLARE
 		ORDER BY w.due_at, w.id LIMIT 2000 / cardinality(lines) FOR UPDATE SKIP LOCKED) w);
 BEGIN
 	PERFORM jetbox.end_turns(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND jetbox.is_withdrawn(w.message_id, w.subject)));
-	PERFORM jetbox.park(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND jetbox.parked_until(w.subject, w.key, NULL) > now()), NULL);
+	PERFORM jetbox.park(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND jetbox.cannot_start(w.message_id, w.subject, w.key)), NULL);
 END $$;
 
 -- next_turns chooses up to most messages of a pattern that may be published now. give_turns calls it, and locks jetbox.subject before: two

@@ -56,7 +56,7 @@ BEGIN
 			SELECT target AS message_id, nullif(last, target) AS last, least(due, coalesce(since, arrived_at) + longest) AS due_at
 			FROM placed WHERE is_first AND (waits IS NULL OR last IS NOT NULL)
 			UNION ALL
-			SELECT message_id, NULL, arrived_at + coalesce(wait, '0') FROM new WHERE NOT may_merge AND NOT was_merged) c
+			SELECT message_id, NULL, arrived_at + CASE WHEN jetbox.is_answered(message_id) THEN '0' ELSE coalesce(wait, '0') END FROM new WHERE NOT may_merge AND NOT was_merged) c
 		LEFT JOIN jetbox.waiting l ON l.message_id = c.last
 		WHERE w.message_id = c.message_id
 		RETURNING w.pattern, w.line, w.due_at

@@ -142,13 +142,13 @@ func (l *load) learn(d *delivery.Delivery, f delivery.Fact) {
 	}
 }
 
-// stateOf returns the state of a delivery that has not ended. A call that has already finished is recorded even during a pause.
+// stateOf returns the state of a delivery that has not ended. A call that has finished or been answered is recorded even during a pause.
 func (l *load) stateOf(d *delivery.Delivery) delivery.State {
 	if state, waits := l.waits[d]; waits {
 		return state
 	}
 	switch {
-	case l.Worker == nil, d.Finished && !d.IsUnhandled():
+	case l.Worker == nil, d.Finished && !d.IsUnhandled(), d.Answered && d.Handler != nil && d.Handler.Outside:
 	case isPaused(l.checks, "cancellation", d):
 		d.BeingCancelled = true
 		return delivery.OnHold

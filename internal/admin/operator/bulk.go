@@ -3,7 +3,9 @@ package operator
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -51,11 +53,13 @@ func checkCancellable(f jobfilter.Filter) error {
 // as for Cancel. If found is not nil, it is called with the number of matches before they are cancelled.
 //
 // Finding and cancelling many jobs takes seconds, and none of them may start during that time. CancelAll therefore pauses the filter's
-// subject and key first, and resumes them at the end.
+// subject and key first, and resumes them at the end. Jobs that an open transaction has answered are cancelled after that, if the
+// transaction rolls back.
 func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.Filter, consumers []string, found func(int64)) (n int64, err error) {
 	if err := checkCancellable(f); err != nil {
 		return 0, err
 	}
+	var escaped []uuid.UUID
 	err = subjectPause{actor: actor, pattern: cmp.Or(f.Subject, ">"), key: f.Key}.during(ctx, db, cancelPause, func(ctx context.Context) error {
 		if (f.Status == jobfilter.Waiting || f.Status == jobfilter.Retrying) && !wait.Sleep(ctx, listingDelay) {
 			return ctx.Err()
@@ -68,12 +72,33 @@ func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.
 			found(int64(len(matches)))
 		}
 		if len(matches) > 0 {
-			n, err = cancelMatches(ctx, db, actor, f, matches, consumers)
+			n, escaped, err = cancelMatches(ctx, db, actor, f, matches, consumers)
 		}
 		return err
 	})
+	if err == nil && len(escaped) > 0 {
+		var more int64
+		more, err = cancelOneByOne(ctx, db, actor, escaped, consumers)
+		n += more
+	}
 	if err != nil && n > 0 {
 		err = fmt.Errorf("%d jobs were cancelled, but: %w", n, err)
+	}
+	return n, err
+}
+
+const unfinishedSQL = `SELECT id FROM jetbox.states($1) WHERE place IS NOT NULL`
+
+// cancelOneByOne cancels those of ids that are still unfinished, and returns their number.
+func cancelOneByOne(ctx context.Context, db database.DB, actor string, ids []uuid.UUID, consumers []string) (n int64, err error) {
+	jobs, err := database.Collect[struct{ ID uuid.UUID }](ctx, db, "find the remaining jobs", unfinishedSQL, ids)
+	for _, job := range jobs {
+		switch err := Cancel(ctx, db, actor, job.ID, consumers...); {
+		case err == nil:
+			n++
+		case !errors.As(err, new(*StateError)):
+			return n, err
+		}
 	}
 	return n, err
 }
@@ -86,12 +111,13 @@ UPDATE jetbox.running SET stop = true WHERE (message_id, consumer) IN (
 )
 
 // cancelMatches cancels matches. A job that was already running may finish first, and create further jobs. In that case
-// cancelMatches selects the jobs again, until it has cancelled every job that it has selected.
-func cancelMatches(ctx context.Context, db database.DB, actor string, f jobfilter.Filter, matches []message.Match, consumers []string) (int64, error) {
+// cancelMatches selects the jobs again, until it has cancelled every job that it has selected. It also returns the jobs that it could
+// not cancel.
+func cancelMatches(ctx context.Context, db database.DB, actor string, f jobfilter.Filter, matches []message.Match, consumers []string) (int64, []uuid.UUID, error) {
 	// Stop the running handlers first, as Cancel does.
 	ids, _ := columnsOf(matches)
 	if err := database.Exec(ctx, db, "stop the running jobs", stopManySQL, ids); err != nil {
-		return 0, err
+		return 0, nil, err
 	}
 	var c cancellation
 	err := database.Transact(ctx, db, func(tx pgx.Tx) error {
@@ -112,9 +138,9 @@ func cancelMatches(ctx context.Context, db database.DB, actor string, f jobfilte
 		return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, Details: details})
 	})
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
-	return c.total, nil
+	return c.total, slices.Collect(maps.Keys(c.escaped)), nil
 }
 
 // cancellation counts the jobs that a bulk cancellation has cancelled so far.

@@ -115,12 +115,14 @@ const (
 
 // cancelUnscheduled cancels a message that is not scheduled, and returns its current ID.
 func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers []string) (uuid.UUID, error) {
-	if withdrawn, err := tx.Exec(ctx, withdrawBatchSQL, id); err != nil || withdrawn.RowsAffected() > 0 {
-		return id, err
-	}
 	answered, err := tx.Exec(ctx, answeredSQL, id)
 	if err != nil {
-		return id, fmt.Errorf("operator: check for an answer: %w", err)
+		return id, fmt.Errorf("cancel %s: %w", id, err)
+	}
+	if answered.RowsAffected() == 0 {
+		if withdrawn, err := tx.Exec(ctx, withdrawBatchSQL, id); err != nil || withdrawn.RowsAffected() > 0 {
+			return id, err
+		}
 	}
 	// The status is read again, because the message may have received a new ID when it left its schedule or its batch.
 	s, err := message.ReadStatus(ctx, tx, id)
