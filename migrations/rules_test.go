@@ -119,3 +119,12 @@ func TestRules_ApplyToTheMessagesThatAreAlreadyWaiting(t *testing.T) {
 		})
 	}
 }
+
+func TestRule_WithFewerWildcardsAppliesAmongPatternsOfEqualLength(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, at_once) SELECT unnest('{jobs.*.>,jobs.a.>,jobs.a.b}'::text[]), 1`)
+	if got := ask[string](t, db, `SELECT string_agg(pattern, ' ' ORDER BY precedence) FROM jetbox.rule`); got != "jobs.a.b jobs.a.> jobs.*.>" {
+		t.Errorf("the rules apply in the order %s", got)
+	}
+}

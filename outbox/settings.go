@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -43,11 +44,15 @@ const beginWriteSQL = `SET LOCAL lock_timeout = '2s'; SELECT pg_advisory_xact_lo
 // write stores part of the configuration in the database. It does not wait for a transaction that is changing the same
 // row. It returns an error only if the connection is lost.
 func (s *settings) write(ctx context.Context, what, sql string, args ...any) error {
+	return s.transact(ctx, func(tx pgx.Tx) error { return database.Exec(ctx, tx, what, sql, args...) })
+}
+
+func (s *settings) transact(ctx context.Context, do func(pgx.Tx) error) error {
 	err := pgx.BeginFunc(ctx, s.conn, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, beginWriteSQL); err != nil {
 			return err
 		}
-		return database.Exec(ctx, tx, what, sql, args...)
+		return do(tx)
 	})
 	s.incomplete = s.incomplete || database.IsLockTimeout(err)
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
@@ -85,9 +90,28 @@ ON CONFLICT (pattern) DO UPDATE SET
 WHERE (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key, s.from_file)
 	IS DISTINCT FROM (excluded.ordered, excluded.skip_dead, excluded.fair, excluded.at_once, excluded.at_once_per_key, excluded.per_second, excluded.per_second_per_key, true)`
 
+// editedSQL finds the rules that differ from what this program last wrote, and that no other program declares.
+const editedSQL = `
+SELECT s.pattern FROM jetbox.subject s JOIN jetbox.program p ON p.name = $1, jsonb_populate_record(NULL::jetbox.subject, p.rules -> s.pattern) r
+WHERE s.from_file AND p.rules ? s.pattern AND NOT EXISTS (SELECT FROM jetbox.program o WHERE o.name <> $1 AND o.rules ? s.pattern)
+	AND (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key)
+		IS DISTINCT FROM (r.ordered, r.skip_dead, r.fair, r.at_once, r.at_once_per_key, r.per_second, r.per_second_per_key)`
+
+// reportEdits logs the configured rules that have been changed in SQL, because writeRules is about to undo these changes.
+func (s *settings) reportEdits(ctx context.Context) error {
+	return s.transact(ctx, func(tx pgx.Tx) error {
+		edited, err := database.Collect[struct{ Pattern string }](ctx, tx, "find the rules that were changed in SQL", editedSQL, s.name)
+		for _, r := range edited {
+			s.log.LogAttrs(ctx, slog.LevelWarn, "this rule was changed in SQL, and the configuration now replaces it: to keep the change, make it in the configuration",
+				slog.String("rule", r.Pattern))
+		}
+		return err
+	})
+}
+
 // writeRules writes the configured rules, skipping any that the database rejects.
 func (s *settings) writeRules(ctx context.Context) error {
-	patterns, errs := []string{}, []error{s.claim(ctx)}
+	patterns, errs := []string{}, []error{s.reportEdits(ctx), s.claim(ctx)}
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
 		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r)))
@@ -105,7 +129,9 @@ func (s *settings) addRules(ctx context.Context) error {
 		args["age"], args["declared"], args["pattern"] = time.Since(s.started), r.Pattern, pattern
 		errs = append(errs, s.write(ctx, "write subject "+pattern, addSubjectSQL, args))
 	}
-	longestFirst := slices.SortedFunc(slices.Values(s.rules), func(a, b Rule) int { return len(b.Pattern) - len(a.Pattern) })
+	longestFirst := slices.SortedFunc(slices.Values(s.rules), func(a, b Rule) int { // the order of the view jetbox.rule
+		return cmp.Or(len(b.Pattern)-len(a.Pattern), wildcards(a.Pattern)-wildcards(b.Pattern))
+	})
 	for _, r := range longestFirst {
 		add(r, r.Pattern)
 	}
@@ -116,6 +142,8 @@ func (s *settings) addRules(ctx context.Context) error {
 	}
 	return cmp.Or(errs...)
 }
+
+func wildcards(pattern string) int { return strings.Count(pattern, "*") + strings.Count(pattern, ">") }
 
 func ruleArgs(r Rule) pgx.StrictNamedArgs {
 	return pgx.StrictNamedArgs{

@@ -10,7 +10,7 @@
 -- rule lists the rules. If several rules match a subject, the rule with the lowest precedence applies. per_key means that each key has
 -- a line of its own.
 CREATE OR REPLACE VIEW jetbox.rule AS
-SELECT s.pattern, s.version, row_number() OVER (ORDER BY length(s.pattern) DESC, s.pattern) AS precedence,
+SELECT s.pattern, s.version, row_number() OVER (ORDER BY length(s.pattern) DESC, length(translate(s.pattern, '*>', '')) DESC, s.pattern) AS precedence,
 	s.ordered OR s.fair OR num_nonnulls(s.at_once_per_key, s.per_second_per_key) > 0 AS per_key, s.ordered AND NOT s.skip_dead AS blocks_on_dead
 FROM jetbox.subject s;
 
