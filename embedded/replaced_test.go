@@ -3,6 +3,7 @@ package embedded_test
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/wait"
+	"github.com/jetboxhq/jetbox/outbox"
 )
 
 // These tests replace the embedded NATS server with a new one. Each server starts with an empty directory unless the
@@ -288,4 +290,52 @@ func TestRun_FreesATurnThatACrashedWorkerHadPassedOn(t *testing.T) {
 		SELECT 2, jetbox.uuidv7(), '', '', subject, '2', now(), now() - interval '6 seconds', message_id, now() + interval '1 hour' FROM jetbox.outbox`)
 	d.start(embedded.Config{}, record("jobs.a"))
 	d.awaitHandled("1 2")
+}
+
+func TestRun_RepeatsAnInterruptedCallAtOnceAfterARestartInTheSameDirectory(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	started := make(chan struct{})
+	cfg := embedded.Config{Dir: t.TempDir(), Worker: inbox.WorkerConfig{DrainTimeout: 2 * time.Second, AckWait: 10 * time.Minute}}
+	stop := d.start(cfg, inbox.Handle("jobs.a", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
+		close(started)
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}))
+	d.send("jobs.a", 1)
+	<-started
+	stop()
+	d.start(cfg, record("jobs.a"))
+	d.awaitHandled("1")
+}
+
+func TestRun_ForgetsTheHandlersOfAKilledLeaderSoon(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	stop := d.start(embedded.Config{}, record("jobs.a"), record("jobs.b"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	stop()
+	d.exec(`UPDATE jetbox.worker_handlers SET expires_at = now() + interval '170 seconds'`) // a killed process does not withdraw its handlers
+	d.start(embedded.Config{}, record("jobs.a"))
+	d.send("jobs.b", 2)
+	d.await("the missing handler to be noticed", `SELECT count(*) > 0 FROM jetbox.unhandled WHERE subject = 'jobs.b'`)
+}
+
+func TestRun_WarnsBeforeItUndoesAChangeToAConfiguredRule(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	var log strings.Builder
+	cfg := embedded.Config{Relay: outbox.RelayConfig{
+		Subjects: []outbox.Rule{{Pattern: "jobs.a", Ordered: true}, {Pattern: "jobs.b", AtOnce: 2}}, Logger: slog.New(slog.NewTextHandler(&log, nil)),
+	}}
+	for range 2 {
+		stop := d.start(cfg, record("jobs.*"))
+		d.await("the configured rules", `SELECT count(*) = 2 FROM jetbox.subject WHERE per_second IS NULL`)
+		stop()
+		d.exec(`UPDATE jetbox.subject SET per_second = 1 WHERE pattern = 'jobs.a'`)
+	}
+	if got := log.String(); strings.Count(got, "was changed in SQL") != 1 || !strings.Contains(got, "rule=jobs.a") {
+		t.Errorf("the log does not have exactly one warning, about jobs.a:\n%s", got)
+	}
 }

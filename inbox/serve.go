@@ -101,7 +101,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 		cancel()
 	}
 	halt()
-	c.GiveBack(work, append(batches.Queue.Empty(), calls.Queue.Empty()...), 0)
+	c.GiveBack(work, append(batches.Queue.Empty(), calls.Queue.Empty()...), delivery.Handover)
 	awaitCommits(batches.Queue)
 	w.closeSession(work, s, c)
 	return func() error {

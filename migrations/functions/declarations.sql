@@ -81,12 +81,22 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS
 	SELECT jetbox.forget_declarations()
 $$;
 
+-- expire_declarations runs when another process takes over the embedded NATS server. Every running worker then reconnects, and renews
+-- its declaration. The declarations of a killed leader expire soon, so that the other workers stop leaving messages to it.
+CREATE OR REPLACE FUNCTION jetbox.expire_declarations() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+BEGIN
+	UPDATE jetbox.worker_handlers SET expires_at = clock_timestamp() + interval '10 seconds' WHERE worker IN (
+		SELECT d.worker FROM jetbox.worker_handlers d WHERE d.expires_at > clock_timestamp() + interval '10 seconds' FOR UPDATE SKIP LOCKED);
+	RETURN NULL;
+END $$;
+
 -- is_work_queue reports whether a stream is a work queue. The result is NULL if no relay of this database publishes to it.
 CREATE OR REPLACE FUNCTION jetbox.is_work_queue(stream text) RETURNS boolean
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	SELECT s.queue FROM jetbox.relay_stream s WHERE s.name = $1
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.expire_declarations(), jetbox.is_work_queue(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.matches(text, text[]), jetbox.is_live(jetbox.worker_handlers) TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;

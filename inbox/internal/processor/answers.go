@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -66,6 +67,12 @@ func hasFailed(d *delivery.Delivery) bool {
 // end, because the answer overrides the failure if it commits. It polls instead of waiting for the lock, so that a slow application
 // cannot tie up the worker's connections.
 func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) error {
+	attrs := d.Attrs(d.Failure)
+	warning := time.AfterFunc(5*time.Second, func() {
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "a call has failed, but a transaction that has answered its job is still open, so the job keeps "+
+			"occupying one of the worker's calls: end that transaction", attrs...)
+	})
+	defer warning.Stop()
 	for pause := 10 * time.Millisecond; ; pause = min(2*pause, time.Second) {
 		if open, err := store.IsBeingAnswered(ctx, p.Postgres.Pool, d); err != nil || !open {
 			return nil // the transaction that records the outcome repeats the check, and handles errors

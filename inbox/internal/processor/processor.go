@@ -256,10 +256,10 @@ func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, er
 	if p.Open.Err() != nil {
 		if ctx.Err() != nil || errors.Is(err, errInterrupted) {
 			p.Log.LogAttrs(ctx, slog.LevelWarn, "a handler was interrupted by shutdown, and its messages will be redelivered: "+
-				"increase drain_timeout to let it finish",
+				"increase SHUTDOWN_TIMEOUT (in Go, DrainTimeout) to let it finish",
 				slog.String("subject", batch[0].Subject()), slog.Int("messages", len(batch)))
 		}
-		p.Broker.GiveBack(ctx, batch, 0)
+		p.Broker.GiveBack(ctx, batch, delivery.Handover)
 		return
 	}
 	level := slog.LevelError
