@@ -126,6 +126,7 @@ type deadChange struct {
 	fits         func(context.Context, database.DB, deadletter.Filter) (deadletter.Filter, error)
 	step         func(context.Context, database.DB, string, deadletter.Filter, int) (operator.Outcome, error)
 	warn         func(deadletter.Count) string // before anything changes; empty is nothing to say
+	asks         bool                          // ask for confirmation if the on_dead message of a letter has been sent
 }
 
 // change runs d until it has met every letter that has died so far.
@@ -150,6 +151,11 @@ func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 		fits, err := d.foresee(ctx, w, conn, f)
 		if err != nil {
 			return err
+		}
+		if d.asks && fits.Followed > 0 && !c.DryRun {
+			if err := confirm(ctx, w, d.verb, fits.Messages); err != nil {
+				return err
+			}
 		}
 		var out deadChanged
 		line, why := d.did,
@@ -250,7 +256,7 @@ func messages(n int64) string { return words.Count(n, "message", "messages") }
 type deadRedriveCommand struct {
 	deadChoice
 	SkipFollowed bool `help:"Skip dead letters whose on_dead message was sent. A redrive does not undo that message's effects, such as a refund."`
-	Yes          bool `hidden:"" help:"Accepted for symmetry with the commands that ask for confirmation."`
+	Yes          bool `help:"Do not ask for confirmation if an on_dead message was sent."`
 }
 
 func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
@@ -272,6 +278,7 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
 			return fmt.Sprintf("for %d of %s, the on_dead message was already sent, and a redrive does not undo its effects, such as a refund. To skip these dead letters, add --skip-followed",
 				n.Followed, words.Count(n.Letters, "dead letter", "dead letters"))
 		},
+		w.terminal && !c.Yes, // scripts are not asked
 	})
 }
 
@@ -285,5 +292,5 @@ func (c deadDiscardCommand) Run(ctx context.Context, w console) error {
 		return mistakes{errors.New("dead discard deletes payloads permanently: add --yes to confirm, or --dry-run to preview")}
 	}
 	every := func(_ context.Context, _ database.DB, f deadletter.Filter) (deadletter.Filter, error) { return f, nil }
-	return c.change(ctx, w, deadChange{"discard", "would discard %s", "%s discarded", every, operator.Discard, nil})
+	return c.change(ctx, w, deadChange{"discard", "would discard %s", "%s discarded", every, operator.Discard, nil, false})
 }

@@ -32,7 +32,7 @@ WHERE n.nspname = 'jetbox' AND p.proname = 'end_turns' AND p.proacl IS NULL AND 
 	{"the settings", `
 SELECT level, name, format('%s is %s: %s', name, reset_val, why), fix
 FROM pg_settings JOIN (VALUES
-	('error', 'synchronous_commit', 'off', NULL, 'jobs that the API has accepted can be lost in a crash',
+	('warning', 'synchronous_commit', 'off', NULL, 'jobs are still committed synchronously, but a crash can undo an operator''s most recent changes',
 		'ALTER ROLE CURRENT_USER RESET synchronous_commit; or the same with ALTER DATABASE'),
 	('error', 'default_transaction_read_only', 'on', NULL, 'jetbox cannot write to the database',
 		'ALTER ROLE CURRENT_USER RESET default_transaction_read_only; or the same with ALTER DATABASE'),

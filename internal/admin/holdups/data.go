@@ -32,15 +32,17 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
-// transactionsSQL finds old transactions that have written to the outbox. It reads pg_locks only if an old transaction exists,
-// because doing so briefly blocks all sessions.
+// transactionsSQL finds old transactions that have written to the outbox, or have been idle since they called jetbox.answer. It reads
+// pg_locks only if an old transaction exists, because doing so briefly blocks all sessions.
 const transactionsSQL = `
-SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end
-FROM pg_stat_activity a
-WHERE a.datname = current_database() AND a.xact_start < now() - $1::interval AND EXISTS (
-	SELECT FROM pg_locks l WHERE l.pid = a.pid AND l.relation = 'jetbox.outbox'::regclass AND l.mode = 'RowExclusiveLock' OFFSET 0)
+SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end, l.answers
+FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.xact_start < now() - $1::interval OFFSET 0) a CROSS JOIN LATERAL (
+	SELECT l.relation = 'jetbox.awaited'::regclass AS answers FROM pg_locks l
+	WHERE l.pid = a.pid AND l.mode = 'RowExclusiveLock' AND (l.relation = 'jetbox.outbox'::regclass
+		OR l.relation = 'jetbox.awaited'::regclass AND a.state = 'idle in transaction' AND a.state_change < now() - $1::interval / 2)
+	ORDER BY 1 DESC LIMIT 1) l
 UNION ALL
-SELECT 'role ' || p.owner || ' (prepared)', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid)
+SELECT 'role ' || p.owner || ' (prepared)', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid), false
 FROM pg_prepared_xacts p
 WHERE p.database = current_database() AND p.prepared < now() - $1::interval AND EXISTS (
 	SELECT FROM pg_locks l WHERE l.virtualtransaction = '-1/' || p.transaction AND l.relation = 'jetbox.outbox'::regclass OFFSET 0)
@@ -62,7 +64,7 @@ SELECT pg_is_in_recovery(), CASE WHEN setting = 'off' THEN '' WHEN source = 'dat
 	WHEN source IN ('configuration file', 'command line', 'global') THEN 'ALTER SYSTEM RESET default_transaction_read_only; SELECT pg_reload_conf()' ELSE '' END
 FROM pg_settings WHERE name = 'default_transaction_read_only'`
 
-const pastSQL = `SELECT coalesce(array_agg(name), '{}') FROM jetbox.former_stream`
+const streamNamesSQL = `SELECT ARRAY (SELECT name FROM jetbox.former_stream), ARRAY (SELECT name FROM jetbox.relay_stream)`
 
 func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	if f.Embedded, err = locate.IsEmbedded(ctx, conn); err != nil {
@@ -83,7 +85,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	var b pgx.Batch
 	b.Queue(countsSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.At, &f.Enqueued, &f.Done, &f.Dead) })
 	b.Queue(readOnlySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Standby, &f.ReadOnly) })
-	b.Queue(pastSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.past) })
+	b.Queue(streamNamesSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.past, &f.current) })
 	b.Queue(failingSQL, isAway).Query(f.scanFailing)
 	b.Queue(overdueSQL, lasting).Query(into(&f.Overdue))
 	b.Queue(busySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Busy) })

@@ -66,6 +66,7 @@ type Facts struct {
 	Off     doctor.Finding // set if NATS is reachable but JetStream is unavailable
 	Streams []Stream
 	past    []string // the names of streams that are no longer declared
+	current []string // the names of the streams that the latest leader has declared
 }
 
 // Limits for counting, and thresholds for reporting a problem.
@@ -88,11 +89,12 @@ type Pause struct {
 	At              time.Time
 }
 
-// Transaction is a long-running transaction that has written to the outbox.
+// Transaction is a long-running transaction that has written to the outbox or answered a job.
 type Transaction struct {
-	Owner string
-	Age   time.Duration
-	End   string // the statement that terminates it
+	Answers bool // it has called jetbox.answer
+	Owner   string
+	Age     time.Duration
+	End     string // the statement that terminates it
 }
 
 // Minute is a sample of the backlog, for the dashboard's charts.

@@ -245,6 +245,12 @@ func (f Facts) broker() (list []Holdup) {
 		switch {
 		case s.Gone && f.Outbox.Leader == "" && f.lastRelay() != nil:
 			// The relay's own problem is reported separately, and explains why the stream is missing.
+		case s.Gone && f.Outbox.Leader != "" && f.trouble(f.Outbox.Leader) == "" && len(f.current) > 0 && !slices.Contains(f.current, s.Name):
+			list = append(list, Holdup{
+				Level: Slow, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist yet.",
+				Why:  "The leader is using another jetbox.yaml, which declares " + strings.Join(f.current, ", ") + ".",
+				Next: "Finish the deployment, so that a relay with this file becomes the leader",
+			})
 		case s.Gone:
 			list = append(list, f.orRefusal(Holdup{
 				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its messages will stay in the outbox."),

@@ -328,6 +328,13 @@ func TestFind_NamesATransactionThatKeepsItsMessages(t *testing.T) {
 	}
 	testenv.Eventually(t, "the end of the transaction", func() bool { return len(find()) == 0 })
 	_ = writer.Rollback(context.Background()) // the error is expected, because the connection has been terminated
+	id := testenv.Value[string](t, db, `SELECT jetbox.enqueue('jobs.a', '1')::text`)
+	if _, err := idle.Exec(t.Context(), `SELECT jetbox.answer($1::uuid)`, id); err != nil {
+		t.Fatal(err)
+	}
+	if got := find(); len(got) != 1 || !strings.Contains(got[0].Why, "has called jetbox.answer") {
+		t.Errorf("found %+v, want the transaction that has answered", got)
+	}
 }
 
 // jetbox.yaml has moved the subject jobs.b to another stream, but no relay has started with the new configuration yet.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -65,7 +64,7 @@ func (f Facts) keys() (list []Holdup) {
 			h.Next = "Redrive or discard them, starting with key " + k.Key
 			if k.Reason != "" {
 				h.Why += " All failed with “" + k.Reason + "”."
-				h.Next, h.Command = remedy(k.Reason)+", then redrive them", "jetbox dead redrive --all"+choose(strings.ContainsAny(k.Pattern, "*>"), "", " --subject "+k.Pattern)
+				h.Next, h.Command = remedy(k.Reason)+", then redrive them", "jetbox dead redrive --all --subject "+words.Quoted(k.Pattern)
 			}
 		}
 		h.Why += responded(k.Response)

@@ -53,7 +53,9 @@ func (f Facts) transactions() (list []Holdup) {
 	for _, t := range f.Transactions {
 		list = append(list, Holdup{
 			Level: Slow, Check: OldTransaction, What: "A transaction of " + t.Owner + " has been open for " + words.Span(t.Age) + ".",
-			Why: "The messages that it wrote to the outbox are not published until it commits.", Next: "Commit it, or abort it with", Command: t.End,
+			Why: choose(t.Answers, "It has called jetbox.answer, so its job cannot end before it does, and occupies one of the worker's calls.",
+				"The messages that it wrote to the outbox are not published until it commits."),
+			Next: "Commit it, or abort it with", Command: t.End,
 		})
 	}
 	return list

@@ -29,3 +29,24 @@ func TestCausal_PutsTheWorkersPartBehindThePublishing(t *testing.T) {
 		}
 	}
 }
+
+func TestStory_ShowsOnlyTheLastOfManyIdleTurns(t *testing.T) {
+	t.Parallel()
+	for told, want := range map[string]string{
+		"inserted held turn published turn published done":                "inserted held turn published turn published done",
+		"inserted published turn published turn turn published dead":      "inserted published turn published dead",
+		"turn published failed turn published failed turn published done": "turn published failed turn published failed turn published done",
+	} {
+		var story []Moment
+		for what := range strings.FieldsSeq(told) {
+			story = append(story, Moment{What: what})
+		}
+		var got []string
+		for _, m := range withoutIdleTurns(story) {
+			got = append(got, m.What)
+		}
+		if text := strings.Join(got, " "); text != want {
+			t.Errorf("%s becomes %s, want %s", told, text, want)
+		}
+	}
+}

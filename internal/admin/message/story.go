@@ -105,7 +105,29 @@ func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment,
 	}
 	story = append(kin.moments(began), story...)
 	slices.SortStableFunc(story, byTime)
-	return causal(story), addLogs(ctx, db, id, story)
+	story = withoutIdleTurns(causal(story))
+	return story, addLogs(ctx, db, id, story)
+}
+
+// withoutIdleTurns replaces each series of three or more turns by its last turn. A message that is waiting for a handler or a stream gets
+// a turn whenever jetbox checks for one.
+func withoutIdleTurns(story []Moment) (list []Moment) {
+	for len(story) > 0 {
+		n, turns, last := 0, 0, 0
+		for ; story[0].What == turn && n < len(story) && (story[n].What == turn || story[n].What == published); n++ {
+			if story[n].What == turn {
+				turns, last = turns+1, n
+			}
+		}
+		first := 0
+		if turns >= 3 {
+			first = last
+			story[last].Text += fmt.Sprintf(", after %d earlier turns", turns-1)
+		}
+		n = max(n, 1)
+		list, story = append(list, story[first:n]...), story[n:]
+	}
+	return list
 }
 
 // inBulk is the history text for a bulk cancellation, which is recorded in the inbox but has no audit entry per message.
