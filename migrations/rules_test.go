@@ -128,3 +128,26 @@ func TestRule_WithFewerWildcardsAppliesAmongPatternsOfEqualLength(t *testing.T) 
 		t.Errorf("the rules apply in the order %s", got)
 	}
 }
+
+func TestGiveTurns_WaitsNeitherForAnUncommittedRuleNorForAnOpenAnswer(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true), ('jobs.b', true)`)
+	backlog(t, db, 1, "jobs.a", "retrying", "retrying")
+	must(t, db, `UPDATE jetbox.waiting SET due_at = now() + interval '1 hour'`)
+	tx, err := db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = tx.Rollback(t.Context()) }() // the transaction is never meant to commit
+	if _, err := tx.Exec(t.Context(), `SELECT jetbox.answer(message_id) FROM jetbox.waiting; UPDATE jetbox.subject SET at_once = 1 WHERE pattern = 'jobs.b'`); err != nil {
+		t.Fatal(err)
+	}
+	must(t, db, `UPDATE jetbox.waiting SET due_at = now() WHERE ctid = (SELECT ctid FROM jetbox.waiting FOR UPDATE NOWAIT)`)
+	backlog(t, db, 1, "jobs.a", "other", "other")
+	backlog(t, db, 1, "jobs.b", "edited", "edited")
+	must(t, db, giveTurnsSQL)
+	if got := ask[string](t, db, `SELECT string_agg(key, ' ' ORDER BY key) FROM jetbox.waiting WHERE turn_at IS NOT NULL`); got != "other retrying" {
+		t.Errorf("the keys %q have a turn, want all but the one whose rule is being changed", got)
+	}
+}

@@ -169,9 +169,11 @@ BEGIN
 			RETURN true;
 		END IF;
 		IF jetbox.answer_early(message_id, consumer, result, NULL) THEN
-			-- An answered message need not wait for its next attempt, its debounce or the end of a pause.
-			PERFORM jetbox.send_again(w.message_id), jetbox.announce() FROM jetbox.waiting w
-			WHERE w.message_id = answer.message_id AND w.due_at > now() AND w.due_at < 'infinity';
+			-- An answered message need not wait for its next attempt, its debounce or the end of a pause. It is left to end_waits to make
+			-- it due, because the relay would have to wait if this transaction locked the message's row.
+			UPDATE jetbox.awaited a SET until = now() WHERE a.message_id = answer.message_id AND a.early
+				AND EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = a.message_id AND w.due_at > now());
+			PERFORM jetbox.announce() WHERE FOUND;
 			RETURN false;
 		END IF;
 	END LOOP;
@@ -392,6 +394,7 @@ BEGIN
 		IF this.early AND this.error IS NULL AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[this.message_id]))
 			AND EXISTS (SELECT FROM jetbox.states(ARRAY[this.message_id])) THEN -- no worker has recorded the result yet
 			UPDATE jetbox.awaited a SET until = now() + interval '7 days' WHERE a.message_id = this.message_id AND a.consumer = this.consumer;
+			PERFORM jetbox.send_again(w.message_id) FROM jetbox.waiting w WHERE w.message_id = this.message_id AND w.due_at > now() AND w.due_at < 'infinity';
 			CONTINUE;
 		END IF;
 		DELETE FROM jetbox.awaited a WHERE a.message_id = this.message_id AND a.consumer = this.consumer;

@@ -59,7 +59,7 @@ CREATE OR REPLACE FUNCTION jetbox.note_starts(unhandled text[]) RETURNS void LAN
 DECLARE
 	s record;
 BEGIN
-	FOR s IN SELECT r.pattern, r.unstarted FROM jetbox.subject r WHERE r.unstarted > coalesce(r.per_second, 0) / 10 LOOP
+	FOR s IN SELECT r.pattern, r.unstarted FROM jetbox.subject r WHERE r.unstarted > coalesce(r.per_second, 0) / 10 FOR NO KEY UPDATE SKIP LOCKED LOOP
 		UPDATE jetbox.subject r SET paid_until = coalesce(jetbox.bucket_reserve(r.per_second, r.paid_until, r.unstarted), r.paid_until), unstarted = c.n
 		FROM jetbox.count_unstarted(s.pattern, NULL, unhandled) AS c (n) WHERE r.pattern = s.pattern AND c.n <> s.unstarted;
 	END LOOP;

@@ -57,16 +57,17 @@ DECLARE
 	at record;
 	ids uuid[];
 BEGIN
-	SELECT c.at_pattern, c.at_line, c.at_id INTO at FROM jetbox.rule_change c ORDER BY c.id DESC LIMIT 1;
+	SELECT c.at_pattern, c.at_line, c.at_id, array_agg(c.id) OVER () AS changes INTO at FROM jetbox.rule_change c ORDER BY 1, 2, 3 LIMIT 1;
 	IF NOT FOUND THEN
 		RETURN false;
 	END IF;
 	ids := ARRAY (SELECT w.message_id FROM jetbox.live_waiting w WHERE (w.pattern, w.line, w.id) > (at.at_pattern, at.at_line, at.at_id)
 		ORDER BY w.pattern, w.line, w.id LIMIT most);
 	IF cardinality(ids) < most THEN
-		DELETE FROM jetbox.rule_change;
+		DELETE FROM jetbox.rule_change c WHERE c.id = ANY (at.changes);
 	ELSE
-		UPDATE jetbox.rule_change SET at_pattern = w.pattern, at_line = w.line, at_id = w.id FROM jetbox.waiting w WHERE w.message_id = ids[most];
+		UPDATE jetbox.rule_change c SET at_pattern = w.pattern, at_line = w.line, at_id = w.id FROM jetbox.waiting w
+		WHERE w.message_id = ids[most] AND c.id = ANY (at.changes);
 	END IF;
 	PERFORM jetbox.refile(ids);
 	RETURN cardinality(ids) = most;
@@ -78,6 +79,11 @@ CREATE OR REPLACE FUNCTION jetbox.follow_rule() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
 	UPDATE jetbox.subject s SET version = pg_current_xact_id()::text::bigint WHERE s.pattern = NEW.pattern;
+	IF TG_OP = 'INSERT' AND EXISTS (SELECT FROM jetbox.subject s WHERE s.ordered AND length(s.pattern) <= length(NEW.pattern) AND s.pattern <> NEW.pattern
+		AND jetbox.matches(NEW.pattern, ARRAY[s.pattern])) THEN
+		RAISE WARNING 'the rule for % overrides an ordered rule, so its messages are no longer ordered together with that rule''s other subjects', NEW.pattern
+			USING HINT = 'To keep their order, delete the new rule and add the limit to the ordered rule.';
+	END IF;
 	IF EXISTS (SELECT FROM jetbox.waiting) THEN
 		INSERT INTO jetbox.rule_change (pattern) VALUES (coalesce(NEW.pattern, OLD.pattern));
 		INSERT INTO jetbox.waiting_line VALUES ('', '', now());

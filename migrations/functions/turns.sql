@@ -64,8 +64,8 @@ BEGIN
 	PERFORM jetbox.park(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND jetbox.cannot_start(w.message_id, w.subject, w.key)), NULL);
 END $$;
 
--- next_turns chooses up to most messages of a pattern that may be published now. give_turns calls it, and locks jetbox.subject before: two
--- calls at once would both use the room that a limit has left.
+-- next_turns chooses up to most messages of a pattern that may be published now. give_turns calls it under a lock, because two
+-- concurrent calls would both use the room that a limit has left.
 --
 -- jetbox.waiting_line has an entry for each line in which something has changed. After subject_budget has applied the limits of the whole
 -- subject, one statement runs these steps. They are not separate statements, because they would each have to pass over the lines again.
@@ -108,6 +108,12 @@ BEGIN
 	entries := ARRAY (SELECT l.ctid FROM jetbox.live_waiting_line l WHERE l.pattern = wanted AND l.look_at <= now() ORDER BY l.look_at LIMIT greatest(most, 100));
 	IF entries = '{}' THEN
 		RETURN;
+	END IF;
+	IF s.pattern IS NOT NULL THEN
+		PERFORM FROM jetbox.subject r WHERE r.pattern = wanted AND r.version = s.version FOR NO KEY UPDATE SKIP LOCKED;
+		IF NOT FOUND THEN
+			RETURN; -- another transaction is changing this rule
+		END IF;
 	END IF;
 	IF s.per_second_per_key IS NOT NULL THEN
 		PERFORM jetbox.note_key_starts(s, ARRAY (SELECT l.line FROM jetbox.waiting_line l WHERE l.ctid = ANY (entries)), unhandled);
@@ -198,7 +204,7 @@ DECLARE
 	unhandled text[];
 	merged boolean;
 BEGIN
-	LOCK TABLE jetbox.subject IN SHARE ROW EXCLUSIVE MODE;
+	LOCK TABLE jetbox.waiting_era IN SHARE UPDATE EXCLUSIVE MODE; -- this mode blocks no worker
 	unhandled := ARRAY (SELECT u.subject FROM jetbox.unhandled u WHERE jetbox.is_current(u));
 	PERFORM jetbox.note_starts(unhandled);
 	merged := NOT jetbox.merge_waiting();

@@ -79,7 +79,7 @@ func (g *Giver) Run(ctx context.Context) error {
 		case err != nil:
 			text := "could not release the messages that are waiting for their turn, will retry"
 			if database.IsLockTimeout(err) {
-				text += ": an open transaction holds a lock, possibly because it is changing jetbox.subject"
+				text += ": an open transaction holds a lock on one of jetbox's tables"
 			}
 			g.Log.LogAttrs(ctx, slog.LevelError, text, slog.Any("error", err))
 			pause = seldom
