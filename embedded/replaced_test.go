@@ -208,6 +208,21 @@ func TestApp_IsReadyBeforeItsRenamedStreamExists(t *testing.T) {
 	d.awaitHandled("1")
 }
 
+func TestRun_KeepsAJobForAWorkerWhoseStreamDoesNotExistYet(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	stopOld := start(t, d.db, embedded.Config{}, record("jobs.a"))
+	var renamed embedded.Config
+	renamed.Relay.Streams = []jetstream.StreamConfig{{Name: "WORK", Subjects: []string{"jobs.>", "mail.>"}, Retention: jetstream.WorkQueuePolicy}}
+	renamed.Worker.Stream = "WORK"
+	start(t, d.db, renamed, record("mail.send"))
+	d.send("mail.send", 1)
+	d.await("the job to be deferred", `SELECT count(*) = 1 FROM jetbox.waiting WHERE due_at > now()`)
+	stopOld()
+	d.awaitHandled("1")
+}
+
 func TestRun_DoesNotRepeatACallThatIsRunningDuringAHandover(t *testing.T) {
 	t.Parallel()
 	d := newDeployment(t)

@@ -54,6 +54,15 @@ func (w *queueWorker) declare(ctx context.Context) (broker.Declared, error) {
 	return w.declaration.Declare(ctx, w.postgres.Pool)
 }
 
+// declareWithoutStream stores the declaration of a queue whose stream does not exist yet. The leader then keeps the queue's messages
+// until a relay that declares the stream has taken over.
+func (w *queueWorker) declareWithoutStream(ctx context.Context) error {
+	w.declaration.Streamless = true
+	defer func() { w.declaration.Streamless = false }()
+	_, err := w.declare(ctx)
+	return err
+}
+
 // withdraw lets the other workers take over the queue's subjects.
 func (w *queueWorker) withdraw(ctx context.Context) {
 	if w.declaration.Since == nil {

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/processor"
@@ -47,6 +49,9 @@ func runInSlots(ctx context.Context, all *sync.WaitGroup, slots chan struct{}, r
 // worker opens its next connection without waiting for them, because a handler may take hours.
 func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err error) {
 	c, err := w.broker.Connect(ctx)
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
+		err = errors.Join(err, w.declareWithoutStream(ctx))
+	}
 	if err != nil {
 		return nil, err
 	}

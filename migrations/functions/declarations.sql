@@ -44,7 +44,7 @@ LANGUAGE sql AS $$
 $$;
 
 -- declare_queue stores or renews a declaration, which is given as a JSON object with the columns of jetbox.worker_handlers. It also
--- registers the consumer, and releases the messages that have been waiting for its handlers.
+-- registers the consumer, unless the object has the key "streamless", and releases the messages that have been waiting for its handlers.
 --
 -- The result "contested" reports whether another live declaration disagrees with this one, as during a deployment. The
 -- declaration then expires after a few seconds, so that the other processes get their subjects back soon if this one is killed.
@@ -55,7 +55,7 @@ DECLARE
 	mine jetbox.worker_handlers := jsonb_populate_record(NULL::jetbox.worker_handlers, declaration);
 	is_new CONSTANT boolean := NOT EXISTS (SELECT FROM jetbox.consumer c WHERE (c.stream, c.name) = (mine.stream, mine.consumer));
 BEGIN
-	PERFORM jetbox.see_consumer(mine.stream, mine.consumer);
+	PERFORM jetbox.see_consumer(mine.stream, mine.consumer) WHERE NOT declaration ? 'streamless';
 	UPDATE jetbox.consumer c SET has_handled = ARRAY (
 		SELECT DISTINCT unnest(mine.handled || CASE WHEN is_new AND c.has_handled = '{>}' THEN '{}' ELSE c.has_handled END))
 	WHERE (c.stream, c.name) = (mine.stream, mine.consumer) AND NOT c.has_handled @> mine.handled;

@@ -16,9 +16,12 @@ BEGIN
 	DELETE FROM jetbox.unhandled WHERE ctid = ANY (ARRAY (SELECT u.ctid FROM jetbox.unhandled u WHERE NOT jetbox.is_current(u) FOR UPDATE SKIP LOCKED));
 	RETURN QUERY WITH noted AS (
 		INSERT INTO jetbox.unhandled AS u (stream, subject, consumer, suggestion, until)
-		SELECT DISTINCT ON (s.subject) $1, s.subject, $2, nullif(s.suggestion, ''), clock_timestamp() + check_after
+		SELECT DISTINCT ON (s.subject) $1, s.subject, $2, -- a subject that has had a handler is not misspelled
+			CASE WHEN NOT EXISTS (SELECT FROM jetbox.consumer c WHERE s.subject = ANY (c.has_handled)) THEN nullif(s.suggestion, '') END, clock_timestamp() + check_after
 		FROM unnest(subjects, suggestions) AS s (subject, suggestion) ORDER BY s.subject
-		ON CONFLICT ON CONSTRAINT unhandled_pkey DO UPDATE SET until = excluded.until, suggestion = excluded.suggestion WHERE u.until <= clock_timestamp()
+		ON CONFLICT ON CONSTRAINT unhandled_pkey DO UPDATE SET until = excluded.until, suggestion = excluded.suggestion,
+			since = CASE WHEN jetbox.paused_until(u.subject, '') IS NULL THEN u.since ELSE excluded.since END -- the timeout begins after a pause
+		WHERE u.until <= clock_timestamp()
 		RETURNING u.subject)
 	SELECT n.subject FROM noted n WHERE NOT EXISTS (SELECT FROM jetbox.unhandled u WHERE u.stream = $1 AND u.subject = n.subject);
 END $$;

@@ -32,6 +32,8 @@ type Declaration struct {
 	Fallback  bool       `json:"fallback"`
 	Config    string     `json:"config"`
 	Since     *time.Time `json:"since"` // nil until the declaration has been stored
+
+	Streamless bool `json:"streamless,omitempty"` // the stream does not exist yet, so there is no consumer to register
 }
 
 // Interval is a duration whose text Postgres accepts as an interval.

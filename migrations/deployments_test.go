@@ -1,0 +1,45 @@
+package migrations_test
+
+import (
+	"testing"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+// renamedSQL describes a database whose stream JOBS has just been renamed to WORK.
+const renamedSQL = `
+INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('WORK', '^jobs[.]', true);
+INSERT INTO jetbox.former_stream (name, takes, queue, confirmed) VALUES ('JOBS', '^jobs[.]', true, 0);
+INSERT INTO jetbox.consumer (stream, name, confirmed) VALUES ('JOBS', 'worker', 0), ('WORK', 'worker', 0), ('THEIRS', 'worker', NULL)`
+
+func TestSetPause_AlsoAppliesAfterTheRenameOfAStreamIsRolledBack(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, renamedSQL)
+	must(t, db, `SELECT jetbox.set_pause('WORK', 'worker', now() + interval '1 hour', '{jobs.a}')`)
+	if got := ask[string](t, db, `SELECT string_agg(stream, ' ' ORDER BY stream) FROM jetbox.consumer WHERE paused_until > now()`); got != "JOBS WORK" {
+		t.Errorf("the consumers of %s are paused, want JOBS and WORK", got)
+	}
+}
+
+func TestRivalSessions_IncludeTheWorkersOfARenamedStream(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, renamedSQL)
+	must(t, db, `SELECT jetbox.open_session(gen_random_uuid(), stream, '', name, stream, '{jobs.a}') FROM jetbox.consumer`)
+	if got := ask[string](t, db, `SELECT string_agg(s.stream, ' ') FROM jetbox.worker_session mine, jetbox.rival_sessions(mine.worker) r
+		JOIN jetbox.worker_session s ON s.worker = r.rival WHERE mine.stream = 'WORK'`); got != "JOBS" {
+		t.Errorf("the rivals are on the streams %s, want JOBS", got)
+	}
+}
+
+func TestUnhandledTimeout_DoesNotRunDuringAPause(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	const note = `SELECT jetbox.note_unhandled('JOBS', '', '{jobs.a,jobs.paused}', '{"",""}', '0')`
+	must(t, db, `SELECT jetbox.set_subject_pause('jobs.paused', '', '', '^jobs[.]paused$', '1 hour', 'ada'); `+note)
+	must(t, db, `UPDATE jetbox.unhandled SET since = since - interval '1 day'; `+note)
+	if got := ask[string](t, db, `SELECT string_agg(subject, ' ') FROM jetbox.unhandled WHERE since < now() - interval '1 hour'`); got != "jobs.a" {
+		t.Errorf("the timeout has been running for %s, want only jobs.a", got)
+	}
+}
