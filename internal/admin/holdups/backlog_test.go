@@ -132,3 +132,16 @@ func TestFind_DoesNotAdviseToStartAWorkerForARemovedQueue(t *testing.T) {
 		t.Errorf("problems = %+v, want advice to deploy the handlers again", found)
 	}
 }
+
+func TestFind_NamesASubjectWhoseRunningJobsBlockTheOthers(t *testing.T) {
+	t.Parallel()
+	for idle, want := range map[bool]bool{true: true, false: false} {
+		f := holdups.Facts{
+			Overdue: []holdups.Overdue{{Consumer: "worker", Subject: "jobs.hangs", Messages: 4, Age: 2 * time.Minute, Idle: idle}},
+			Streams: []holdups.Stream{{Name: "JOBS", BySubject: map[string]int64{"jobs.hangs": 4, "jobs.mail": 10}, Consumers: []holdups.Consumer{{Name: "worker"}}}},
+		}
+		if got := slices.ContainsFunc(holdups.Find(f), func(h holdups.Holdup) bool { return h.Check == holdups.HandlerSlow && h.Messages == 10 }); got != want {
+			t.Errorf("reported = %v if idle = %v, want %v", got, idle, want)
+		}
+	}
+}

@@ -243,7 +243,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 		"a relay has lost its rights": {func(l *lab) {
 			l.start(l.beat("r", "relay", daemon.Details{}).Run)
 			l.enqueue("jobs.a", 2)
-		}, holdups.NoRelay, []string{"No relay is the leader.", "A relay on h was last seen", "Check its log"}},
+		}, holdups.NoRelay, []string{"No relay is the leader.", "A relay on h sent its last heartbeat", "Check its log"}},
 		"a rule lets fewer messages through than come": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, per_second) VALUES ('jobs.a', 1)`)
 			l.relay()

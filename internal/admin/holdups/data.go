@@ -32,17 +32,17 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
-// transactionsSQL finds old transactions that have written to the outbox, or have been idle since they called jetbox.answer. It reads
-// pg_locks only if an old transaction exists, because doing so briefly blocks all sessions.
+// transactionsSQL finds old transactions that have written to the outbox, or have been idle since they answered a job or
+// changed a rule. It reads pg_locks only if an old transaction exists, because doing so briefly blocks all sessions.
 const transactionsSQL = `
-SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end, l.answers
+SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end, l.table
 FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.xact_start < now() - $1::interval OFFSET 0) a CROSS JOIN LATERAL (
-	SELECT l.relation = 'jetbox.awaited'::regclass AS answers FROM pg_locks l
+	SELECT c.relname::text AS table FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
 	WHERE l.pid = a.pid AND l.mode = 'RowExclusiveLock' AND (l.relation = 'jetbox.outbox'::regclass
-		OR l.relation = 'jetbox.awaited'::regclass AND a.state = 'idle in transaction' AND a.state_change < now() - $1::interval / 2)
-	ORDER BY 1 DESC LIMIT 1) l
+		OR l.relation IN ('jetbox.awaited'::regclass, 'jetbox.subject'::regclass) AND a.state = 'idle in transaction' AND a.state_change < now() - $1::interval / 2)
+	ORDER BY c.relname = 'outbox' LIMIT 1) l
 UNION ALL
-SELECT 'role ' || p.owner || ' (prepared)', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid), false
+SELECT 'role ' || p.owner || ' (prepared)', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid), 'outbox'
 FROM pg_prepared_xacts p
 WHERE p.database = current_database() AND p.prepared < now() - $1::interval AND EXISTS (
 	SELECT FROM pg_locks l WHERE l.virtualtransaction = '-1/' || p.transaction AND l.relation = 'jetbox.outbox'::regclass OFFSET 0)
@@ -53,10 +53,11 @@ SELECT minute, pending, waiting, enqueued, done FROM jetbox.flow_minute
 WHERE minute > now() - interval '61 minutes' ORDER BY minute`
 
 const pausesSQL = `
-SELECT DISTINCT ON (a.consumer) coalesce(a.consumer, '') AS consumer, a.actor, a.at
-FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 1000) a
-WHERE a.action = 'pause' AND (a.consumer IS NOT NULL OR a.details ->> 'what' = 'relay')
-ORDER BY a.consumer, a.id DESC`
+SELECT coalesce(consumer, '') AS consumer, actor, at FROM (
+	SELECT DISTINCT ON (a.consumer) a.* FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 1000) a
+	WHERE a.action IN ('pause', 'resume') AND (a.consumer IS NOT NULL OR a.details ->> 'what' = 'relay')
+	ORDER BY a.consumer, a.id DESC) latest
+WHERE action = 'pause'`
 
 // readOnlySQL detects a database that is read-only for everyone. It ignores the settings of a single role or session.
 const readOnlySQL = `

@@ -85,13 +85,16 @@ func (f Facts) orStopped(h Holdup, where string) Holdup {
 }
 
 // orRemoved takes a problem h that advises starting a worker for c. It replaces that advice if c belongs to a queue whose handlers
-// have all been removed.
+// have all been removed, or if several programs share the database.
 func (f Facts) orRemoved(c Consumer, h Holdup) Holdup {
 	known := func(k KnownHandler) bool {
 		return k.Stream == c.Stream && streams.Overlap([]string{k.Pattern}, c.Subjects)
 	}
+	otherProgram := func(o Consumer) bool { return o.Queue == streams.DefaultQueue && o.Name != c.Name && f.Works(o) }
 	if c.Queue != "" && c.Queue != streams.DefaultQueue && len(f.KnownHandlers) > 0 && !slices.ContainsFunc(f.KnownHandlers, known) {
 		h.Next, h.Command = "No worker has the handlers of queue "+c.Queue+" any more. Deploy them again, or cancel these messages with jetbox cancel", ""
+	} else if c.Queue == streams.DefaultQueue && slices.ContainsFunc(f.Consumers(), otherProgram) {
+		h.Next, h.Command = "Start the worker whose configuration has the consumer "+c.Name, ""
 	}
 	return h
 }

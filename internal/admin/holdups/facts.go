@@ -89,12 +89,12 @@ type Pause struct {
 	At              time.Time
 }
 
-// Transaction is a long-running transaction that has written to the outbox or answered a job.
+// Transaction is a long-running transaction that has written to one of jetbox's tables.
 type Transaction struct {
-	Answers bool // it has called jetbox.answer
-	Owner   string
-	Age     time.Duration
-	End     string // the statement that terminates it
+	Table string // the table that it has written to
+	Owner string
+	Age   time.Duration
+	End   string // the statement that terminates it
 }
 
 // Minute is a sample of the backlog, for the dashboard's charts.

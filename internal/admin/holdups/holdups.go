@@ -99,7 +99,8 @@ func (f Facts) relay() []Holdup {
 	case o.PausedUntil != nil:
 		return []Holdup{{
 			Level: Stopped, Check: RelayPaused, What: "The relay is paused" + f.until(*o.PausedUntil) + ".",
-			Why: f.whoPaused("") + f.pending("New messages stay in the outbox."), Next: "Resume it with", Command: "jetbox resume relay", Messages: o.Pending,
+			Why:  f.whoPaused("") + f.pending("New messages stay in the outbox.") + choose(len(f.held) > 0, " Messages that are waiting in Postgres get no turns.", ""),
+			Next: "Resume it with", Command: "jetbox resume relay", Messages: o.Pending,
 		}}
 	case o.Leader != "" && f.NATS == "" && f.trouble(o.Leader) != "" && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
 		return []Holdup{{
@@ -143,7 +144,7 @@ func (f Facts) orRelay(h Holdup) Holdup {
 		return h
 	}
 	h.What = "No relay is the leader."
-	h.Why += " A relay on " + d.Host + " was last seen " + words.Ago(d.Silent) + "."
+	h.Why += " A relay on " + d.Host + " sent its last heartbeat " + words.Ago(d.Silent) + "."
 	h.Next = "Check its log, or start another relay"
 	if says := f.trouble(d.Name); says != "" {
 		// Report this relay's error instead of advising to start a relay, because a new relay would have the same problem.

@@ -49,13 +49,18 @@ func (f Facts) missed() (list []Holdup) {
 	return list
 }
 
+// uncommitted describes the effect of an open transaction, by the table that it has written to.
+var uncommitted = map[string]string{
+	"outbox":  "The messages that it wrote to the outbox are not published until it commits.",
+	"awaited": "It has called jetbox.answer, so its job cannot end before it does, and occupies one of the worker's calls.",
+	"subject": "It has written to jetbox.subject. If it has changed a rule, the jobs under that rule wait until it ends.",
+}
+
 func (f Facts) transactions() (list []Holdup) {
 	for _, t := range f.Transactions {
 		list = append(list, Holdup{
 			Level: Slow, Check: OldTransaction, What: "A transaction of " + t.Owner + " has been open for " + words.Span(t.Age) + ".",
-			Why: choose(t.Answers, "It has called jetbox.answer, so its job cannot end before it does, and occupies one of the worker's calls.",
-				"The messages that it wrote to the outbox are not published until it commits."),
-			Next: "Commit it, or abort it with", Command: t.End,
+			Why: uncommitted[t.Table], Next: "Commit it, or abort it with", Command: t.End,
 		})
 	}
 	return list

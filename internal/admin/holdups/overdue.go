@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/inspect"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -20,6 +21,7 @@ type Overdue struct {
 	Age               time.Duration // how long the oldest of the messages has been running
 	Example           uuid.UUID
 	Usual             time.Duration // the usual time from INSERT to completion; zero if unknown, or if other messages have finished meanwhile
+	Idle              bool          `db:"-"` // the consumer has finished no message of any subject meanwhile
 }
 
 // overdueSQL finds long-running messages. It ignores those that have been running for over ten minutes, because a few minutes
@@ -51,6 +53,9 @@ func (f *Facts) readUsual(ctx context.Context, conn *pgx.Conn) error {
 				took = append(took, d.ProcessedAt.Sub(time.Unix(d.MessageID.Time().UnixTime())))
 			}
 		}
+		f.Overdue[i].Idle = !slices.ContainsFunc(done, func(d inspect.Processed) bool {
+			return d.Consumer == o.Consumer && d.ProcessedAt.After(f.At.Add(-o.Age))
+		})
 		if len(took) >= many && !since {
 			slices.Sort(took)
 			f.Overdue[i].Usual = max(took[len(took)/2], time.Millisecond)
@@ -65,14 +70,18 @@ func (f Facts) overdue() (list []Holdup) {
 		named := func(g Failing) bool {
 			return away(g.Newest) && g.Consumer == o.Consumer && slices.Contains(g.Subjects, o.Subject)
 		}
-		if o.Usual == 0 || o.Age < 4*o.Usual || len(f.Locks) > 0 || slices.ContainsFunc(f.Failing, named) {
+		if len(f.Locks) > 0 || slices.ContainsFunc(f.Failing, named) {
+			continue
+		}
+		if o.Usual == 0 || o.Age < 4*o.Usual {
+			list = append(list, f.blocking(o)...)
 			continue
 		}
 		h := Holdup{
 			Level: Slow, Check: HandlerSlow, Consumer: o.Consumer, Subject: o.Subject, Messages: o.Messages, Example: o.Example.String(),
 			What: o.Subject + " is taking longer than usual.",
 			Why: words.Count(o.Messages, "message has", "messages have") + " been running for up to " + words.Span(o.Age) + ", and none has finished in that time. Recent messages took " +
-				words.Span(o.Usual) + ".",
+				words.Span(o.Usual) + " from INSERT to completion.",
 			Next: "Check whether the handler is hanging, and consider a shorter timeout in jetbox.yaml. Inspect an example", Command: "jetbox show " + o.Example.String(),
 		}
 		for _, c := range f.Consumers() {
@@ -83,4 +92,29 @@ func (f Facts) overdue() (list []Holdup) {
 		list = append(list, h)
 	}
 	return list
+}
+
+// blocking reports long-running messages that keep the messages of other subjects from starting.
+func (f Facts) blocking(o Overdue) []Holdup {
+	waiting := -f.Retrying
+	for _, s := range f.Streams {
+		for _, c := range s.Consumers {
+			for subject, n := range s.BySubject {
+				isRunning := slices.ContainsFunc(f.Overdue, func(other Overdue) bool { return other.Subject == subject })
+				if c.Name == o.Consumer && !isRunning && streams.FiltersTake(c.Subjects, subject) {
+					waiting += n
+				}
+			}
+		}
+	}
+	if !o.Idle || o.Age < time.Minute || waiting < 10 {
+		return nil
+	}
+	return []Holdup{{
+		Level: Slow, Check: HandlerSlow, Consumer: o.Consumer, Subject: o.Subject, Messages: waiting, Example: o.Example.String(),
+		What: "Other subjects are waiting behind " + o.Subject + ".",
+		Why: words.Count(o.Messages, "message has", "messages have") + " been running for up to " + words.Span(o.Age) + ", and the worker has finished nothing in that time. " +
+			words.Number(waiting) + " messages of other subjects are waiting for it.",
+		Next: "Check whether the handler is hanging. If it is only slow, give it its own queue. Inspect an example", Command: "jetbox show " + o.Example.String(),
+	}}
 }
