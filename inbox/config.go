@@ -200,6 +200,10 @@ func (c WorkerConfig) ready(handlers []Handler, log *slog.Logger) []*delivery.Ha
 	for i, h := range handlers {
 		list[i] = h.spec.Ready(limits, c.retryDelay(h.spec.Limits), log, tracer)
 		c.wrap(list[i])
+		if j := slices.IndexFunc(handlers[:i], func(o Handler) bool { return streams.Covers(o.Subject(), h.Subject()) }); j >= 0 {
+			log.Warn("this handler is never used, because an earlier handler matches all of its subjects: list the more specific handler first",
+				slog.String("handler", h.Subject()), slog.String("earlier", handlers[j].Subject()))
+		}
 	}
 	return list
 }
