@@ -351,6 +351,6 @@ func TestRun_WarnsBeforeItUndoesAChangeToAConfiguredRule(t *testing.T) {
 		d.exec(`UPDATE jetbox.subject SET per_second = 1 WHERE pattern = 'jobs.a'`)
 	}
 	if got := log.String(); strings.Count(got, "was changed in SQL") != 1 || !strings.Contains(got, "rule=jobs.a") {
-		t.Errorf("the log does not have exactly one warning, about jobs.a:\n%s", got)
+		t.Errorf("want exactly one warning, about jobs.a, but the log is:\n%s", got)
 	}
 }

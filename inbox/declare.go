@@ -54,8 +54,8 @@ func (w *queueWorker) declare(ctx context.Context) (broker.Declared, error) {
 	return w.declaration.Declare(ctx, w.postgres.Pool)
 }
 
-// declareWithoutStream stores the declaration of a queue whose stream does not exist yet. The leader then keeps the queue's messages
-// until a relay that declares the stream has taken over.
+// declareWithoutStream stores the declaration of a queue whose stream does not exist yet. The leader then defers the queue's messages
+// until a relay that declares the stream takes over.
 func (w *queueWorker) declareWithoutStream(ctx context.Context) error {
 	w.declaration.Streamless = true
 	defer func() { w.declaration.Streamless = false }()

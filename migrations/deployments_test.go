@@ -6,7 +6,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// renamedSQL describes a database whose stream JOBS has just been renamed to WORK.
+// renamedSQL sets up a database whose stream JOBS has just been renamed to WORK.
 const renamedSQL = `
 INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('WORK', '^jobs[.]', true);
 INSERT INTO jetbox.former_stream (name, takes, queue, confirmed) VALUES ('JOBS', '^jobs[.]', true, 0);

@@ -102,7 +102,7 @@ func (s *settings) reportEdits(ctx context.Context) error {
 	return s.transact(ctx, func(tx pgx.Tx) error {
 		edited, err := database.Collect[struct{ Pattern string }](ctx, tx, "find the rules that were changed in SQL", editedSQL, s.name)
 		for _, r := range edited {
-			s.log.LogAttrs(ctx, slog.LevelWarn, "this rule was changed in SQL, and the configuration now replaces it: to keep the change, make it in the configuration",
+			s.log.LogAttrs(ctx, slog.LevelWarn, "this rule was changed in SQL, but the configuration overwrites it: to keep the change, add it to the configuration",
 				slog.String("rule", r.Pattern))
 		}
 		return err
@@ -129,7 +129,7 @@ func (s *settings) addRules(ctx context.Context) error {
 		args["age"], args["declared"], args["pattern"] = time.Since(s.started), r.Pattern, pattern
 		errs = append(errs, s.write(ctx, "write subject "+pattern, addSubjectSQL, args))
 	}
-	longestFirst := slices.SortedFunc(slices.Values(s.rules), func(a, b Rule) int { // the order of the view jetbox.rule
+	longestFirst := slices.SortedFunc(slices.Values(s.rules), func(a, b Rule) int { // the same order as in the view jetbox.rule
 		return cmp.Or(len(b.Pattern)-len(a.Pattern), wildcards(a.Pattern)-wildcards(b.Pattern))
 	})
 	for _, r := range longestFirst {

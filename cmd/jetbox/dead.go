@@ -126,7 +126,7 @@ type deadChange struct {
 	fits         func(context.Context, database.DB, deadletter.Filter) (deadletter.Filter, error)
 	step         func(context.Context, database.DB, string, deadletter.Filter, int) (operator.Outcome, error)
 	warn         func(deadletter.Count) string // before anything changes; empty is nothing to say
-	asks         bool                          // ask for confirmation if the on_dead message of a letter has been sent
+	asks         bool                          // ask for confirmation if the on_dead message of a selected dead letter has been sent
 }
 
 // change runs d until it has met every letter that has died so far.
@@ -256,7 +256,7 @@ func messages(n int64) string { return words.Count(n, "message", "messages") }
 type deadRedriveCommand struct {
 	deadChoice
 	SkipFollowed bool `help:"Skip dead letters whose on_dead message was sent. A redrive does not undo that message's effects, such as a refund."`
-	Yes          bool `help:"Do not ask for confirmation if an on_dead message was sent."`
+	Yes          bool `help:"Do not ask for confirmation, even if an on_dead message has already been sent."`
 }
 
 func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
@@ -278,7 +278,7 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
 			return fmt.Sprintf("for %d of %s, the on_dead message was already sent, and a redrive does not undo its effects, such as a refund. To skip these dead letters, add --skip-followed",
 				n.Followed, words.Count(n.Letters, "dead letter", "dead letters"))
 		},
-		w.terminal && !c.Yes, // scripts are not asked
+		w.terminal && !c.Yes, // never prompt in a script
 	})
 }
 

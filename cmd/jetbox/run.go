@@ -97,13 +97,13 @@ func run(ctx context.Context, args []string, w console) int {
 	return report(w, command.Run())
 }
 
-// warnOfRepeatedFilters warns if a flag that selects one key or one subject was given more than once, because only its last value counts.
+// warnOfRepeatedFilters warns if a flag that selects one key or one subject was given more than once, because only its last value is used.
 func warnOfRepeatedFilters(command *kong.Context, w console) {
 	seen := map[string]int{}
 	for _, p := range command.Path {
 		if f := p.Flag; f != nil && !f.IsCumulative() && (f.Name == "key" || f.Name == "subject") {
 			if seen[f.Name]++; seen[f.Name] == 2 {
-				_, _ = fmt.Fprintf(w.stderr, "warning: only the last --%s counts: run the command once for each %[1]s\n", f.Name)
+				_, _ = fmt.Fprintf(w.stderr, "warning: --%s was given more than once, and only its last value is used: run the command once for each %[1]s\n", f.Name)
 			}
 		}
 	}

@@ -21,7 +21,8 @@ END $$;
 -- answered locks the answers of ids for a cancellation, and returns the messages that have been answered with a result. If
 -- skip_running is true, it also returns the running messages whose answer is still uncommitted, instead of waiting for them.
 --
--- It releases its locks whenever it has to wait, so that it neither blocks other answers nor deadlocks with the application.
+-- It releases its locks whenever it has to wait, so that it neither blocks other answers nor deadlocks with the application. It
+-- raises an error if it cannot get the locks within 10 seconds.
 DROP FUNCTION IF EXISTS jetbox.answered(uuid[]);
 CREATE OR REPLACE FUNCTION jetbox.answered(ids uuid[], skip_running boolean DEFAULT false) RETURNS SETOF uuid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET lock_timeout = '100ms' AS $$
@@ -44,7 +45,7 @@ BEGIN
 		USING ERRCODE = 'object_in_use';
 END $$;
 
--- is_answered reports whether a message has an answer that no worker has recorded yet.
+-- is_answered reports whether a message has been answered with a result that no worker has recorded yet.
 CREATE OR REPLACE FUNCTION jetbox.is_answered(id uuid) RETURNS boolean LANGUAGE sql STABLE AS $$
 	SELECT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.early AND a.error IS NULL)
 $$;
@@ -152,7 +153,7 @@ BEGIN
 		RAISE EXCEPTION 'the result is larger than 900000 bytes: store it elsewhere and answer with a reference to it' USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	IF message_id IS NULL THEN
-		RAISE EXCEPTION 'the message ID is NULL: pass the value of the header Jetbox-Message-Id' USING ERRCODE = 'not_null_violation';
+		RAISE EXCEPTION 'the message ID is NULL: pass the value of the Jetbox-Message-Id header' USING ERRCODE = 'not_null_violation';
 	END IF;
 	IF day <> current_date AND NOT jetbox.inbox_covers(day) THEN
 		RAISE EXCEPTION 'message % is older than the inbox''s retention, so it can no longer be answered', message_id USING ERRCODE = 'JB002';
@@ -169,8 +170,8 @@ BEGIN
 			RETURN true;
 		END IF;
 		IF jetbox.answer_early(message_id, consumer, result, NULL) THEN
-			-- An answered message need not wait for its next attempt, its debounce or the end of a pause. It is left to end_waits to make
-			-- it due, because the relay would have to wait if this transaction locked the message's row.
+			-- An answered message need not wait for its next attempt, its debounce or the end of a pause. end_waits makes it due
+			-- later, because updating its row in jetbox.waiting here would block the relay until this transaction ends.
 			UPDATE jetbox.awaited a SET until = now() WHERE a.message_id = answer.message_id AND a.early
 				AND EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = a.message_id AND w.due_at > now());
 			PERFORM jetbox.announce() WHERE FOUND;
@@ -209,7 +210,7 @@ END $$;
 
 -- answer_first_attempt is the fast path of answer_early for the usual case: a message of a work queue that is due, and has
 -- neither ended nor been answered. It returns false in all other cases. Starting a statement costs more than running it, so
--- the function needs only three if the message is on one of the pages at the hint.
+-- the function uses only three statements if the message is on one of the pages that jetbox.answer_hint points to.
 CREATE OR REPLACE FUNCTION jetbox.answer_first_attempt(id uuid, day date, result json) RETURNS boolean LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 DECLARE

@@ -44,7 +44,7 @@ LANGUAGE sql AS $$
 $$;
 
 -- declare_queue stores or renews a declaration, which is given as a JSON object with the columns of jetbox.worker_handlers. It also
--- registers the consumer, unless the object has the key "streamless", and releases the messages that have been waiting for its handlers.
+-- releases the messages that have been waiting for its handlers, and registers the consumer unless the object has the key "streamless".
 --
 -- The result "contested" reports whether another live declaration disagrees with this one, as during a deployment. The
 -- declaration then expires after a few seconds, so that the other processes get their subjects back soon if this one is killed.
@@ -81,8 +81,9 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS
 	SELECT jetbox.forget_declarations()
 $$;
 
--- expire_declarations runs when another process takes over the embedded NATS server. Every running worker then reconnects, and renews
--- its declaration. The declarations of a killed leader expire soon, so that the other workers stop leaving messages to it.
+-- expire_declarations makes all declarations expire within 10 seconds when another process takes over the embedded NATS server.
+-- Every running worker reconnects and renews its declaration. A killed leader does not, so the other workers soon stop leaving
+-- messages to it.
 CREATE OR REPLACE FUNCTION jetbox.expire_declarations() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 BEGIN

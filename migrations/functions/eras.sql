@@ -44,7 +44,7 @@ BEGIN
 	IF growth < 4000000 OR NOT jetbox.has_few_waiting(growth / 5) THEN
 		RETURN;
 	END IF;
-	-- This also excludes give_turns, which remembers rows by their ctid.
+	-- This lock also blocks give_turns, which remembers rows by their ctid.
 	LOCK TABLE jetbox.waiting_era IN EXCLUSIVE MODE; -- a lock on the tables themselves would have to wait for autovacuum
 	UPDATE jetbox.waiting_era SET era = era + 1, size_start = size RETURNING era - 1 INTO past;
 	UPDATE jetbox.waiting SET era = past + 1 WHERE era = past;

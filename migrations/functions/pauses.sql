@@ -5,7 +5,7 @@
 -- uses these subjects to find the pause. Nothing is recorded for a consumer that has no inbox in this database.
 CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4) -- a rollback may bring the former stream back
+	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4) -- rolling back a deployment may restore the former stream
 	WHERE c.name = $2 AND c.confirmed IS NOT NULL AND c.stream NOT IN (SELECT s.name FROM jetbox.relay_stream s) AND $1 IN (SELECT s.name FROM jetbox.relay_stream s);
 	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4)
 	FROM jetbox.consumer old WHERE c.stream = $1 AND c.name = $2 AND old.stream = $1 AND old.name = $2

@@ -81,7 +81,7 @@ BEGIN
 	UPDATE jetbox.subject s SET version = pg_current_xact_id()::text::bigint WHERE s.pattern = NEW.pattern;
 	IF TG_OP = 'INSERT' AND EXISTS (SELECT FROM jetbox.subject s WHERE s.ordered AND length(s.pattern) <= length(NEW.pattern) AND s.pattern <> NEW.pattern
 		AND jetbox.matches(NEW.pattern, ARRAY[s.pattern])) THEN
-		RAISE WARNING 'the rule for % overrides an ordered rule, so its messages are no longer ordered together with that rule''s other subjects', NEW.pattern
+		RAISE WARNING 'the rule for % overrides an ordered rule, so its messages are no longer ordered relative to the ordered rule''s other subjects', NEW.pattern
 			USING HINT = 'To keep their order, delete the new rule and add the limit to the ordered rule.';
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.waiting) THEN

@@ -65,7 +65,7 @@ BEGIN
 END $$;
 
 -- next_turns chooses up to most messages of a pattern that may be published now. give_turns calls it under a lock, because two
--- concurrent calls would both use the room that a limit has left.
+-- concurrent calls would both use the remaining capacity of a limit.
 --
 -- jetbox.waiting_line has an entry for each line in which something has changed. After subject_budget has applied the limits of the whole
 -- subject, one statement runs these steps. They are not separate statements, because they would each have to pass over the lines again.
@@ -204,7 +204,7 @@ DECLARE
 	unhandled text[];
 	merged boolean;
 BEGIN
-	LOCK TABLE jetbox.waiting_era IN SHARE UPDATE EXCLUSIVE MODE; -- this mode blocks no worker
+	LOCK TABLE jetbox.waiting_era IN SHARE UPDATE EXCLUSIVE MODE; -- this mode does not block workers
 	unhandled := ARRAY (SELECT u.subject FROM jetbox.unhandled u WHERE jetbox.is_current(u));
 	PERFORM jetbox.note_starts(unhandled);
 	merged := NOT jetbox.merge_waiting();

@@ -20,7 +20,7 @@ BEGIN
 			CASE WHEN NOT EXISTS (SELECT FROM jetbox.consumer c WHERE s.subject = ANY (c.has_handled)) THEN nullif(s.suggestion, '') END, clock_timestamp() + check_after
 		FROM unnest(subjects, suggestions) AS s (subject, suggestion) ORDER BY s.subject
 		ON CONFLICT ON CONSTRAINT unhandled_pkey DO UPDATE SET until = excluded.until, suggestion = excluded.suggestion,
-			since = CASE WHEN jetbox.paused_until(u.subject, '') IS NULL THEN u.since ELSE excluded.since END -- the timeout begins after a pause
+			since = CASE WHEN jetbox.paused_until(u.subject, '') IS NULL THEN u.since ELSE excluded.since END -- the timeout restarts when a pause ends
 		WHERE u.until <= clock_timestamp()
 		RETURNING u.subject)
 	SELECT n.subject FROM noted n WHERE NOT EXISTS (SELECT FROM jetbox.unhandled u WHERE u.stream = $1 AND u.subject = n.subject);

@@ -70,8 +70,8 @@ func (d *Delivery) Screen() {
 	d.MayBeEarly = false // checking again later would mistake this worker's own run for that of another worker
 	switch {
 	case d.Answered && d.IsUnhandled():
-		d.Refuse(fmt.Errorf("no handler for subject %s; the job has been answered, but only its handler knows its next step: "+
-			"restore the handler and redrive the job, which does not call the handler again", d.Subject()))
+		d.Refuse(fmt.Errorf("no handler for subject %s; the job has been answered, but its next step is defined by the handler: "+
+			"restore the handler and redrive the job (the handler will not be called again)", d.Subject()))
 	case d.Finished:
 	case d.Answered && d.AnswersLater() && (d.Handler.Outside || d.HadLastAttempt()):
 		d.Finish(nil, nil) // the answer is final, and an earlier call may have started the work, even on another NATS server

@@ -37,8 +37,8 @@ const (
 const (
 	// AskAgain is the redelivery delay for a message that this worker cannot run now.
 	AskAgain = time.Second
-	// Handover is the redelivery delay for the messages of a worker that is stopping. It is not zero, because NATS stores only a
-	// request that has a delay. It would forget an immediate one if it is embedded and stops too.
+	// Handover is the redelivery delay for the messages of a worker that is stopping. It is not zero, because NATS persists a
+	// redelivery request only if it has a delay. An embedded server that stops with the worker would lose an immediate request.
 	Handover = time.Millisecond
 	// LongDelay is the shortest delay for which a message can wait in Postgres instead of NATS.
 	LongDelay = 5 * time.Second

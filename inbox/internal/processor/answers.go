@@ -70,7 +70,7 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 	attrs := d.Attrs(d.Failure)
 	warning := time.AfterFunc(5*time.Second, func() {
 		p.Log.LogAttrs(ctx, slog.LevelWarn, "a call has failed, but a transaction that has answered its job is still open, so the job keeps "+
-			"occupying one of the worker's calls: end that transaction", attrs...)
+			"occupying one of the worker's call slots: commit or roll back that transaction", attrs...)
 	})
 	defer warning.Stop()
 	for pause := 10 * time.Millisecond; ; pause = min(2*pause, time.Second) {

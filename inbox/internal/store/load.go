@@ -142,7 +142,8 @@ func (l *load) learn(d *delivery.Delivery, f delivery.Fact) {
 	}
 }
 
-// stateOf returns the state of a delivery that has not ended. A call that has finished or been answered is recorded even during a pause.
+// stateOf returns the state of a delivery that has not ended. A finished call, or an answered job of an external handler, is
+// recorded even during a pause.
 func (l *load) stateOf(d *delivery.Delivery) delivery.State {
 	if state, waits := l.waits[d]; waits {
 		return state

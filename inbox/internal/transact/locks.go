@@ -19,13 +19,13 @@ import (
 // message runs again in its own transaction. A lock_timeout would be simpler, but EXCEPTION WHEN OTHERS in a handler would
 // catch its error, whereas it does not catch a cancellation.
 //
-// A message in its own transaction may wait for a lock, but occupies one of the queue's slots while it does. So only a limited number
-// of calls may wait for long. The rest are cancelled, and their messages are deferred.
+// A message in its own transaction may wait for a lock, but occupies one of the queue's slots while it does. The number of
+// long waits is therefore limited. Once the limit is reached, further blocked calls are cancelled, and their messages are deferred.
 
 const (
-	lockCheckInterval = 250 * time.Millisecond // well below the default deadlock_timeout
-	crowdedInterval   = 20 * time.Millisecond  // the interval of the checks while no more calls may wait
-	longWait          = time.Second            // a call that has waited this long needs a place in Postgres.LongWaits
+	lockCheckInterval = 250 * time.Millisecond // the usual interval in a shared transaction; well below the default deadlock_timeout
+	crowdedInterval   = 20 * time.Millisecond  // the shortest interval while Postgres.LongWaits is full
+	longWait          = time.Second            // a blocked call that has been running this long needs a slot in Postgres.LongWaits
 )
 
 var errBlocked = errors.New("a handler was waiting for a lock in a shared transaction")
@@ -42,7 +42,7 @@ type lockWatch struct {
 	timer     *time.Timer
 	stopped   bool
 	waiting   bool // the result of the last check
-	mayWait   bool // the call has a place in Postgres.LongWaits
+	mayWait   bool // the call holds a slot in Postgres.LongWaits
 	cancelled bool
 }
 
@@ -54,7 +54,7 @@ func (t *Transaction) watchLocks(ctx context.Context) *lockWatch {
 	return w
 }
 
-// isCrowded reports whether no more calls may wait for long.
+// isCrowded reports whether the limit on long lock waits has been reached.
 func (w *lockWatch) isCrowded() bool { return len(w.postgres.LongWaits) == cap(w.postgres.LongWaits) }
 
 // interval returns the time until the next check. The checks of a message in its own transaction become less frequent over time.
@@ -72,8 +72,8 @@ func (w *lockWatch) interval() time.Duration {
 	return interval
 }
 
-// check cancels the statement if it is waiting for a lock and must not. If the query or the cancellation fails, the call keeps
-// waiting, and the next check tries again.
+// check cancels the statement if it is waiting for a lock and is not allowed to wait. If the query or the cancellation fails, the
+// call keeps waiting, and the next check tries again.
 func (w *lockWatch) check(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 4*lockCheckInterval)
 	defer cancel()
@@ -92,7 +92,8 @@ func (w *lockWatch) check(ctx context.Context) {
 	w.timer.Reset(w.interval())
 }
 
-// admit reports whether a message in its own transaction may continue to wait.
+// admit reports whether a message in its own transaction may continue to wait. It takes a slot in Postgres.LongWaits if
+// the call needs one.
 func (w *lockWatch) admit() bool {
 	if w.mayWait || time.Since(w.began) < longWait && !w.isCrowded() {
 		return true

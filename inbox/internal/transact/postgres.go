@@ -21,7 +21,7 @@ import (
 type Postgres struct {
 	Pool      *pgxpool.Pool
 	Share     *Share        // limits the transactions in which handlers run
-	LongWaits chan struct{} // has an element for each call that has been waiting for a lock for long, up to its capacity
+	LongWaits chan struct{} // a semaphore that limits how many calls may wait a long time for a lock
 	Patience  time.Duration // how long Insist keeps retrying
 	Log       *slog.Logger
 

@@ -21,7 +21,8 @@ var (
 	ErrTimeout = errors.New("handler timeout")
 	// ErrLocked means that a handler was waiting for a lock in Postgres when its call timed out.
 	ErrLocked = errors.New("the handler was waiting for a lock")
-	// ErrCrowded defers a message that was waiting for a lock while too many others were, too. It trips no circuit breaker.
+	// ErrCrowded defers a message that was waiting for a lock when the limit on lock waits had been reached. It does not trip a
+	// circuit breaker.
 	ErrCrowded = Busy(0, errors.New("the handler was waiting for a lock, and was stopped so that other messages can run"))
 	// ErrAbandoned means that a handler kept running after its context was cancelled.
 	ErrAbandoned = errors.New("handler ignored its context and was abandoned")

@@ -141,7 +141,7 @@ func TestFind_NamesASubjectWhoseRunningJobsBlockTheOthers(t *testing.T) {
 			Streams: []holdups.Stream{{Name: "JOBS", BySubject: map[string]int64{"jobs.hangs": 4, "jobs.mail": 10}, Consumers: []holdups.Consumer{{Name: "worker"}}}},
 		}
 		if got := slices.ContainsFunc(holdups.Find(f), func(h holdups.Holdup) bool { return h.Check == holdups.HandlerSlow && h.Messages == 10 }); got != want {
-			t.Errorf("reported = %v if idle = %v, want %v", got, idle, want)
+			t.Errorf("reported = %v with idle = %v, want %v", got, idle, want)
 		}
 	}
 }

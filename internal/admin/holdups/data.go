@@ -32,8 +32,8 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
-// transactionsSQL finds old transactions that have written to the outbox, or have been idle since they answered a job or
-// changed a rule. It reads pg_locks only if an old transaction exists, because doing so briefly blocks all sessions.
+// transactionsSQL finds old transactions that have written to the outbox, or that are idle and have answered a job or
+// written to jetbox.subject. It reads pg_locks only if an old transaction exists, because doing so briefly blocks all sessions.
 const transactionsSQL = `
 SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end, l.table
 FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.xact_start < now() - $1::interval OFFSET 0) a CROSS JOIN LATERAL (

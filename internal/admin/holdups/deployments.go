@@ -94,7 +94,7 @@ func (f Facts) orRemoved(c Consumer, h Holdup) Holdup {
 	if c.Queue != "" && c.Queue != streams.DefaultQueue && len(f.KnownHandlers) > 0 && !slices.ContainsFunc(f.KnownHandlers, known) {
 		h.Next, h.Command = "No worker has the handlers of queue "+c.Queue+" any more. Deploy them again, or cancel these messages with jetbox cancel", ""
 	} else if c.Queue == streams.DefaultQueue && slices.ContainsFunc(f.Consumers(), otherProgram) {
-		h.Next, h.Command = "Start the worker whose configuration has the consumer "+c.Name, ""
+		h.Next, h.Command = "Start the worker that is configured with the consumer "+c.Name, ""
 	}
 	return h
 }

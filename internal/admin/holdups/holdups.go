@@ -99,7 +99,7 @@ func (f Facts) relay() []Holdup {
 	case o.PausedUntil != nil:
 		return []Holdup{{
 			Level: Stopped, Check: RelayPaused, What: "The relay is paused" + f.until(*o.PausedUntil) + ".",
-			Why:  f.whoPaused("") + f.pending("New messages stay in the outbox.") + choose(len(f.held) > 0, " Messages that are waiting in Postgres get no turns.", ""),
+			Why:  f.whoPaused("") + f.pending("New messages stay in the outbox.") + choose(len(f.held) > 0, " Messages that are waiting for their turn are not released.", ""),
 			Next: "Resume it with", Command: "jetbox resume relay", Messages: o.Pending,
 		}}
 	case o.Leader != "" && f.NATS == "" && f.trouble(o.Leader) != "" && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
@@ -249,8 +249,8 @@ func (f Facts) broker() (list []Holdup) {
 		case s.Gone && f.Outbox.Leader != "" && f.trouble(f.Outbox.Leader) == "" && len(f.current) > 0 && !slices.Contains(f.current, s.Name):
 			list = append(list, Holdup{
 				Level: Slow, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist yet.",
-				Why:  "The leader is using another jetbox.yaml, which declares " + strings.Join(f.current, ", ") + ".",
-				Next: "Finish the deployment, so that a relay with this file becomes the leader",
+				Why:  "The leader is using a different jetbox.yaml, which declares " + strings.Join(f.current, ", ") + ".",
+				Next: "Finish the deployment, so that a relay with your jetbox.yaml becomes the leader",
 			})
 		case s.Gone:
 			list = append(list, f.orRefusal(Holdup{

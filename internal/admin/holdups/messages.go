@@ -49,11 +49,11 @@ func (f Facts) missed() (list []Holdup) {
 	return list
 }
 
-// uncommitted describes the effect of an open transaction, by the table that it has written to.
+// uncommitted maps a table to the effect of an open transaction that has written to it.
 var uncommitted = map[string]string{
 	"outbox":  "The messages that it wrote to the outbox are not published until it commits.",
-	"awaited": "It has called jetbox.answer, so its job cannot end before it does, and occupies one of the worker's calls.",
-	"subject": "It has written to jetbox.subject. If it has changed a rule, the jobs under that rule wait until it ends.",
+	"awaited": "It has called jetbox.answer, so the job cannot finish until the transaction ends. Meanwhile, the job occupies one of the worker's call slots.",
+	"subject": "It has written to jetbox.subject. If it has changed a rule, the jobs under that rule wait until the transaction ends.",
 }
 
 func (f Facts) transactions() (list []Holdup) {

@@ -21,7 +21,7 @@ type Overdue struct {
 	Age               time.Duration // how long the oldest of the messages has been running
 	Example           uuid.UUID
 	Usual             time.Duration // the usual time from INSERT to completion; zero if unknown, or if other messages have finished meanwhile
-	Idle              bool          `db:"-"` // the consumer has finished no message of any subject meanwhile
+	Idle              bool          `db:"-"` // the consumer has not finished any message since the oldest of these started
 }
 
 // overdueSQL finds long-running messages. It ignores those that have been running for over ten minutes, because a few minutes
@@ -112,9 +112,9 @@ func (f Facts) blocking(o Overdue) []Holdup {
 	}
 	return []Holdup{{
 		Level: Slow, Check: HandlerSlow, Consumer: o.Consumer, Subject: o.Subject, Messages: waiting, Example: o.Example.String(),
-		What: "Other subjects are waiting behind " + o.Subject + ".",
-		Why: words.Count(o.Messages, "message has", "messages have") + " been running for up to " + words.Span(o.Age) + ", and the worker has finished nothing in that time. " +
-			words.Number(waiting) + " messages of other subjects are waiting for it.",
+		What: "Messages of other subjects are waiting behind " + o.Subject + ".",
+		Why: words.Count(o.Messages, "message has", "messages have") + " been running for up to " + words.Span(o.Age) + ", and the worker has not finished any message in that time. " +
+			words.Number(waiting) + " messages of other subjects are waiting for this worker.",
 		Next: "Check whether the handler is hanging. If it is only slow, give it its own queue. Inspect an example", Command: "jetbox show " + o.Example.String(),
 	}}
 }

@@ -109,8 +109,8 @@ func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment,
 	return story, addLogs(ctx, db, id, story)
 }
 
-// withoutIdleTurns replaces each series of three or more turns by its last turn. A message that is waiting for a handler or a stream gets
-// a turn whenever jetbox checks for one.
+// withoutIdleTurns replaces each series of three or more turns with its last turn. A message that is waiting for a handler or a stream gets
+// a new turn each time that jetbox checks whether the handler or stream exists.
 func withoutIdleTurns(story []Moment) (list []Moment) {
 	for len(story) > 0 {
 		n, turns, last := 0, 0, 0

@@ -53,8 +53,8 @@ func checkCancellable(f jobfilter.Filter) error {
 // as for Cancel. If found is not nil, it is called with the number of matches before they are cancelled.
 //
 // Finding and cancelling many jobs takes seconds, and none of them may start during that time. CancelAll therefore pauses the filter's
-// subject and key first, and resumes them at the end. Jobs that an open transaction has answered are cancelled after that, if the
-// transaction rolls back.
+// subject and key first, and resumes them at the end. If an open transaction has answered a running job, CancelAll waits for that
+// transaction after the pause has ended, and cancels the job if the transaction rolls back.
 func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.Filter, consumers []string, found func(int64)) (n int64, err error) {
 	if err := checkCancellable(f); err != nil {
 		return 0, err
@@ -89,7 +89,7 @@ func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.
 
 const unfinishedSQL = `SELECT id FROM jetbox.states($1) WHERE place IS NOT NULL`
 
-// cancelOneByOne cancels those of ids that are still unfinished, and returns their number.
+// cancelOneByOne cancels the jobs in ids that are still unfinished, and returns how many it has cancelled.
 func cancelOneByOne(ctx context.Context, db database.DB, actor string, ids []uuid.UUID, consumers []string) (n int64, err error) {
 	jobs, err := database.Collect[struct{ ID uuid.UUID }](ctx, db, "find the remaining jobs", unfinishedSQL, ids)
 	for _, job := range jobs {
