@@ -85,6 +85,9 @@ func (w *lockWatch) check(ctx context.Context) {
 		return
 	}
 	w.waiting = blocked || w.waiting && err != nil
+	if !w.waiting {
+		w.release()
+	}
 	if blocked && (w.shared || !w.admit()) {
 		w.cancelled = true
 		_ = w.conn.CancelRequest(ctx)
@@ -112,8 +115,14 @@ func (w *lockWatch) stop() {
 	defer w.mu.Unlock()
 	w.stopped = true
 	w.timer.Stop()
+	w.release()
+}
+
+// release frees the call's slot in Postgres.LongWaits, if it has one.
+func (w *lockWatch) release() {
 	if w.mayWait {
 		<-w.postgres.LongWaits
+		w.mayWait = false
 	}
 }
 
