@@ -141,7 +141,10 @@ func TestWorker_WaitsWhileTheOriginalOfItsDatabaseIsAtWork(t *testing.T) {
 	e.wantEffects(0)
 	e.wantCount(1, "records of the original", `SELECT count(*) FROM jetbox.copy`)
 	nc.Close() // the original has stopped, and an operator confirms that the copy replaces it
-	e.exec(`DELETE FROM jetbox.copy`)
+	testenv.Eventually(t, "the worker to connect", func() bool {
+		e.exec(`DELETE FROM jetbox.copy`) // the worker may still record a reply that the original sent just before it stopped
+		return w.Ready(t.Context()) == nil
+	})
 	e.eventuallySettled()
 	e.wantEffects(1)
 }
