@@ -162,7 +162,11 @@ func TestWorker_ContinuesToDeferAndProbeAfterARestart(t *testing.T) {
 			FROM jetbox.failed_attempt WHERE attempt = 0`, messages)
 	})
 	stop()
-	e.exec(`UPDATE jetbox.failed_attempt SET retry_at = greatest(retry_at, now() + interval '10 minutes')`)
+	// Finish the messages that are due soon. They would serve as probes, and the sleeping messages would then not be needed.
+	e.exec(`WITH probes AS (
+			DELETE FROM jetbox.failed_attempt WHERE message_id NOT IN (
+				SELECT message_id FROM jetbox.failed_attempt WHERE attempt = 0 AND retry_at > now() + interval '10 minutes') RETURNING message_id, consumer)
+		INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT DISTINCT message_id, consumer, jetbox.inbox_day(message_id), $1 FROM probes`, e.subject("n"))
 	const countedSQL = `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt > 0 AND retry_at IS NOT NULL` // a running attempt has no retry time
 	counted, restarted := query[int](e, countedSQL), query[time.Time](e, `SELECT now()`)
 	e.start(cfg, handler)
