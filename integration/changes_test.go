@@ -145,6 +145,7 @@ func TestChange_LosesNoMessageForAnyConsumerOfItsStream(t *testing.T) {
 				c.enqueue()
 				stopRelay()
 				c.enqueue()
+				c.exec(`UPDATE jetbox.consumer SET queue = NULL WHERE name = 'stats'`) // as if it had registered while the relay was starting
 				play(c)
 				if policy == jetstream.InterestPolicy {
 					// Restart the relay, which would otherwise wait up to a minute before it retries moving the messages.

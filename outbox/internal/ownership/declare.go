@@ -66,7 +66,9 @@ SELECT stream, takes, snap, prev_snap, pos_id FROM jetbox.relay_position WHERE s
 INSERT INTO jetbox.consumer (stream, name, confirmed, queue)
 SELECT d.name, c.name, (SELECT coalesce(max(b.seq), 0) FROM jetbox.relay_batch b WHERE b.stream = d.name), false
 FROM unnest($1::text[], $2::text[]) AS d (name, takes)
-CROSS JOIN (SELECT DISTINCT name FROM jetbox.consumer WHERE queue IS FALSE AND seen_at > now() - interval '1 day') c
+CROSS JOIN (SELECT DISTINCT name FROM jetbox.consumer c WHERE seen_at > now() - interval '1 day'
+	-- c.queue is still NULL if the consumer registered while NoteKind was running.
+	AND coalesce(c.queue, (SELECT s.queue FROM jetbox.relay_stream s WHERE s.name = c.stream)) IS FALSE) c
 WHERE NOT EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.name = d.name AND s.takes = d.takes)
 ON CONFLICT DO NOTHING`
 	// takeOverSQL records that messages in flight at one consumer may now be delivered to another.
