@@ -164,6 +164,8 @@ func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
 	// missed the pause command. The second starts an empty server. The third also gives the consumer a new name.
 	for _, cfg := range []embedded.Config{cfg, {}, renamed} {
 		stop = d.start(cfg, record("jobs.a"))
+		d.await("the job's status to name the pause", `SELECT count(*) > 0 FROM jetbox.job_status(ARRAY (SELECT message_id FROM jetbox.outbox))
+			WHERE waits_for = 'consumer ' || coalesce(nullif($1, ''), 'worker') || ' to be resumed'`, cfg.Worker.Consumer)
 		d.await("the worker", `SELECT count(*) = 1 FROM jetbox.worker_session`)
 		d.awaitPublished()
 		stop() // a graceful stop finishes any messages that the worker has received
@@ -353,4 +355,19 @@ func TestRun_WarnsBeforeItUndoesAChangeToAConfiguredRule(t *testing.T) {
 	if got := log.String(); strings.Count(got, "was changed in SQL") != 1 || !strings.Contains(got, "rule=jobs.a") {
 		t.Errorf("want exactly one warning, about jobs.a, but the log is:\n%s", got)
 	}
+}
+
+func TestRun_KeepsAChangeToAConfiguredRuleWhenTheRelayIsResumed(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	d.start(embedded.Config{Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.a", Ordered: true}}}}, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	d.exec(`UPDATE jetbox.relay_lease SET paused_until = now() + interval '1 hour'; NOTIFY jetbox_outbox`)
+	d.await("the relay to pause", `SELECT expires_at < now() FROM jetbox.relay_lease`)
+	d.exec(`UPDATE jetbox.subject SET per_second = 100`)
+	d.exec(`UPDATE jetbox.relay_lease SET paused_until = now(); NOTIFY jetbox_lease`)
+	d.send("jobs.a", 2)
+	d.awaitHandled("1 2")
+	d.await("the change to be kept", `SELECT per_second IS NOT NULL FROM jetbox.subject`)
 }

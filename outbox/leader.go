@@ -65,7 +65,7 @@ func (l *leader) lead(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := database.Exec(ctx, conn, "mark the program as running", runningSQL, l.cfg.Program); err != nil {
+	if err := l.program.markRunning(ctx, conn); err != nil {
 		return err
 	}
 	if err := l.program.mayLead(ctx, conn); err != nil {

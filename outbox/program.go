@@ -26,6 +26,7 @@ type program struct {
 	schedules []Repeat
 	streams   string
 	started   time.Time
+	firstXID  int64 // transactions from this ID on began after the relay first connected; zero until then
 }
 
 func newProgram(c RelayConfig) program {
@@ -78,7 +79,17 @@ func (p program) args() pgx.NamedArgs {
 
 // runningSQL takes a lock that shows other relays that the program is running. It does not wait for the lock, because
 // any database user could hold that lock.
-const runningSQL = `SELECT pg_try_advisory_lock_shared(hashtext('jetbox.program'), hashtext($1))`
+const runningSQL = `
+SELECT pg_try_advisory_lock_shared(hashtext('jetbox.program'), hashtext($1)),
+	coalesce(nullif($2::bigint, 0), pg_snapshot_xmax(pg_current_snapshot())::text::bigint)`
+
+// markRunning shows other relays that p is running for as long as conn is open. The first call also sets p.firstXID.
+func (p *program) markRunning(ctx context.Context, conn *pgx.Conn) error {
+	if err := conn.QueryRow(ctx, runningSQL, p.name, p.firstXID).Scan(nil, &p.firstXID); err != nil {
+		return fmt.Errorf("mark the program as running: %w", err)
+	}
+	return nil
+}
 
 // claimSQL stores the program's schedules and rules. It also cleans up the lists of other programs that are not
 // running: it removes every schedule and rule that this program declares now or declared previously. Such a list may

@@ -55,7 +55,7 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 		began := time.Now()
 		l := newLeader(r)
 		err := l.lead(ctx)
-		r.connected = l.connected
+		r.connected, r.program = l.connected, l.program
 		healthy := r.Ready(ctx) == nil
 		// A configuration error is fatal only at startup. If it appears later, an operator is probably in the middle of a change.
 		fatal := (errors.Is(err, streams.ErrConfig) || errors.Is(err, database.ErrPooler)) && !r.connected

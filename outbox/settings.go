@@ -90,31 +90,47 @@ ON CONFLICT (pattern) DO UPDATE SET
 WHERE (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key, s.from_file)
 	IS DISTINCT FROM (excluded.ordered, excluded.skip_dead, excluded.fair, excluded.at_once, excluded.at_once_per_key, excluded.per_second, excluded.per_second_per_key, true)`
 
-// editedSQL finds the rules that differ from what this program last wrote, and that no other program declares.
+// editedSQL finds the rules that differ from what this program last wrote, and that no other program declares. An edit is kept if it
+// is newer than this relay, and the relay has the same definition of the rule as the one that was last written.
 const editedSQL = `
-SELECT s.pattern FROM jetbox.subject s JOIN jetbox.program p ON p.name = $1, jsonb_populate_record(NULL::jetbox.subject, p.rules -> s.pattern) r
-WHERE s.from_file AND p.rules ? s.pattern AND NOT EXISTS (SELECT FROM jetbox.program o WHERE o.name <> $1 AND o.rules ? s.pattern)
+SELECT s.pattern, s.version >= @first_xid AND p.rules -> s.pattern IS NOT DISTINCT FROM @rules::jsonb -> s.pattern AS kept
+FROM jetbox.subject s JOIN jetbox.program p ON p.name = @name, jsonb_populate_record(NULL::jetbox.subject, p.rules -> s.pattern) r
+WHERE s.from_file AND p.rules ? s.pattern AND NOT EXISTS (SELECT FROM jetbox.program o WHERE o.name <> @name AND o.rules ? s.pattern)
 	AND (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key)
 		IS DISTINCT FROM (r.ordered, r.skip_dead, r.fair, r.at_once, r.at_once_per_key, r.per_second, r.per_second_per_key)`
 
-// reportEdits logs the configured rules that have been changed in SQL, because writeRules is about to undo these changes.
-func (s *settings) reportEdits(ctx context.Context) error {
-	return s.transact(ctx, func(tx pgx.Tx) error {
-		edited, err := database.Collect[struct{ Pattern string }](ctx, tx, "find the rules that were changed in SQL", editedSQL, s.name)
-		for _, r := range edited {
-			s.log.LogAttrs(ctx, slog.LevelWarn, "this rule was changed in SQL, but the configuration overwrites it: to keep the change, add it to the configuration",
-				slog.String("rule", r.Pattern))
+// keptEdits logs the configured rules that have been changed in SQL, and returns the patterns of those that must not be overwritten.
+// An operator who tightens a limit during an incident must not lose it by resuming the relay, or through a failover.
+func (s *settings) keptEdits(ctx context.Context) (kept []string, err error) {
+	type edit struct {
+		Pattern string
+		Kept    bool
+	}
+	args := s.args()
+	args["first_xid"] = s.firstXID
+	err = s.transact(ctx, func(tx pgx.Tx) error {
+		edits, err := database.Collect[edit](ctx, tx, "find the rules that were changed in SQL", editedSQL, args)
+		for _, e := range edits {
+			outcome := "but the configuration overwrites it"
+			if e.Kept {
+				kept, outcome = append(kept, e.Pattern), "and the configuration will overwrite it when jetbox restarts"
+			}
+			s.log.LogAttrs(ctx, slog.LevelWarn, "this rule was changed in SQL, "+outcome+": to keep the change, add it to the configuration", slog.String("rule", e.Pattern))
 		}
 		return err
 	})
+	return kept, err
 }
 
 // writeRules writes the configured rules, skipping any that the database rejects.
 func (s *settings) writeRules(ctx context.Context) error {
-	patterns, errs := []string{}, []error{s.reportEdits(ctx), s.claim(ctx)}
+	edited, err := s.keptEdits(ctx)
+	patterns, errs := []string{}, []error{err, s.claim(ctx)}
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
-		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r)))
+		if !slices.Contains(edited, r.Pattern) {
+			errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r)))
+		}
 	}
 	return cmp.Or(append(errs, s.remove(ctx, "remove the rules that are no longer configured", dropSubjectsSQL, patterns))...)
 }
