@@ -141,6 +141,24 @@ func TestEvery_StoresAnAlignedExpressionWithOneSpace(t *testing.T) {
 	}
 }
 
+func TestEvery_DoesNotConflictWithTheRelayIfNothingChanges(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	const every = `SELECT jetbox.every('a', '@daily', 'jobs.a', '{"n": 1}')`
+	must(t, db, every)
+	err := pgx.BeginTxFunc(t.Context(), db, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(t.Context(), `SELECT FROM jetbox.repeat`); err != nil {
+			return err
+		}
+		must(t, db, `UPDATE jetbox.repeat SET next_at = now()`)
+		_, err := tx.Exec(t.Context(), every)
+		return err
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 // There the small letter of I is another one.
 func TestEvery_TakesTheSameInATurkishDatabase(t *testing.T) {
 	t.Parallel()

@@ -32,7 +32,11 @@ BEGIN
 		SELECT * FROM jetbox.waits_for(s.id) WHERE s.place NOT IN ('scheduled', 'outbox', 'stream')
 		UNION ALL
 		SELECT jetbox.explain_unhandled(s.subject), NULL WHERE s.place = 'stream' AND s.subject IN (SELECT u.subject FROM jetbox.unhandled u WHERE u.consumer = '')
-		OFFSET 0) w ON true
+		UNION ALL
+		SELECT 'consumer ' || c.name || ' to be resumed', CASE WHEN c.paused_until < now() + interval '1 year' THEN c.paused_until END FROM jetbox.consumer c
+		WHERE s.place = 'stream' AND s.state = 'waiting' AND c.paused_until > now() AND c.queue AND (
+			SELECT bool_and((d.stream, d.consumer) = (c.stream, c.name)) FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND s.subject ~ d.subjects)
+		LIMIT 1) w ON true
 	CROSS JOIN LATERAL (
 		SELECT max(f.attempt) AS attempts, max(f.failed_at) AS failed_at, max(f.retry_at) AS retry_at, (array_agg(f.consumer ORDER BY f.failed_at DESC))[1] AS consumer,
 			jsonb_agg(jsonb_build_object('attempt', f.attempt, 'at', f.failed_at, 'error', f.error) ORDER BY f.attempt) AS errors
