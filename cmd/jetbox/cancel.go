@@ -108,8 +108,16 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 		_, _ = fmt.Fprintf(w.stderr, "cancelling %s\n", messages(n))
 	})
 	if err != nil && ctx.Err() != nil {
-		return fmt.Errorf("the command was interrupted, so no message was cancelled, unless the cancellation was already being committed. "+
-			"Matching jobs that were running may have been stopped. Run the command again to finish the cancellation: %w", err)
+		outcome := "so no message was cancelled, unless the cancellation was already being committed"
+		if n > 0 {
+			outcome = "after it had cancelled " + messages(n)
+		}
+		interrupted := fmt.Errorf("the command was interrupted, %s. Matching jobs that were running may have been stopped. "+
+			"Run the command again to finish the cancellation", outcome)
+		if errors.Is(err, operator.ErrStillPaused) {
+			return errors.Join(interrupted, err)
+		}
+		return interrupted
 	}
 	if err != nil {
 		return err

@@ -23,6 +23,9 @@ import (
 // ErrNotPaused reports an attempt to resume a subject for which there is no pause with the same pattern and key.
 var ErrNotPaused = errors.New("no pause has exactly this pattern and key")
 
+// ErrStillPaused reports that a cancellation could not end its pause, which then has to expire.
+var ErrStillPaused = errors.New("the subject may stay paused")
+
 // PauseSubject pauses the subjects that match pattern for the duration d, or resumes them if d is zero. If key is not empty, only
 // the messages with that key are affected. Handlers that have already started are not interrupted.
 func PauseSubject(ctx context.Context, db database.DB, actor, pattern, key string, d time.Duration) error {
@@ -90,7 +93,7 @@ func (p subjectPause) during(ctx context.Context, db *pgxpool.Pool, length time.
 		defer cancel()
 		for _, p := range slices.Backward(pauses) {
 			if _, notResumed := p.set(ending, db, 0); notResumed != nil && !database.IsForbidden(notResumed) {
-				err = errors.Join(err, fmt.Errorf("the subject may stay paused for up to %s: %w", words.Span(length), notResumed))
+				err = errors.Join(err, fmt.Errorf("%w for up to %s: %w", ErrStillPaused, words.Span(length), notResumed))
 				return
 			}
 		}
