@@ -229,19 +229,22 @@ func TestApp_CallsMiddlewareForEveryHandlerAndEachHookOnce(t *testing.T) {
 	}
 }
 
-func TestApp_AppliesTheRuleOfANewHandlerBeforeItsProcessIsTheLeader(t *testing.T) {
+func TestApp_AppliesANewRuleForAsLongAsItsProcessRuns(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	d := newDeployment(t)
-	stopOld := d.start(embedded.Config{}, record("jobs.old"))
-	d.send("jobs.old", 1)
-	d.awaitHandled("1")
-	var next embedded.Config
-	next.Relay.Subjects = []outbox.Rule{{Pattern: "jobs.old", Ordered: true}, {Pattern: "jobs.new", Ordered: true}}
-	next.Relay.Subjects = append(next.Relay.Subjects, outbox.Rule{Pattern: "jobs.>", AtOnce: 1})
-	d.start(next, record("jobs.old"), record("jobs.new"), record("jobs.other"))
-	const rulesSQL = `SELECT string_agg(concat(pattern, ':', at_once), ' ' ORDER BY pattern COLLATE "C") FROM jetbox.subject`
-	await(t, d.db, "jobs.new: jobs.other:1", rulesSQL)
+	withRules := func(rules ...outbox.Rule) (stop func()) {
+		return d.start(embedded.Config{Relay: outbox.RelayConfig{Subjects: rules}}, record("jobs.>"))
+	}
+	const rulesSQL = `SELECT coalesce(string_agg(concat(pattern, ':', at_once), ' ' ORDER BY pattern COLLATE "C"), '') FROM jetbox.subject`
+	stopOld := withRules(outbox.Rule{Pattern: "jobs.old", AtOnce: 1})
+	await(t, d.db, "jobs.old:1", rulesSQL)
+	abortFirst := withRules(outbox.Rule{Pattern: "jobs.old", AtOnce: 2}, outbox.Rule{Pattern: "jobs.>", AtOnce: 6}, outbox.Rule{Pattern: "jobs.x", AtOnce: 7})
+	await(t, d.db, "jobs.>:6 jobs.old:1 jobs.x:7", rulesSQL)
+	abortFirst()
+	withRules(outbox.Rule{Pattern: "jobs.old", AtOnce: 2}, outbox.Rule{Pattern: "jobs.>", AtOnce: 3})
+	d.send("jobs.old", 1) // an idle leader looks for stopped processes only once per minute
+	await(t, d.db, "jobs.>:3 jobs.old:1", rulesSQL)
 	stopOld()
-	await(t, d.db, "jobs.>:1 jobs.new: jobs.old:", rulesSQL)
+	await(t, d.db, "jobs.>:3 jobs.old:2", rulesSQL)
 }

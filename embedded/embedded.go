@@ -142,7 +142,7 @@ func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err
 	}
 	cfg = cfg.withDefaults()
 	a := &App{db: db.Config(), log: cfg.Logger}
-	cfg.Relay.BeforeConnect, cfg.Relay.Handled = a.beforeConnect, node.Subjects(handlers)
+	cfg.Relay.BeforeConnect = a.beforeConnect
 	if a.nats, err = chooseNATS(a.db.ConnConfig, cfg); err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}

@@ -41,9 +41,6 @@ type RelayConfig struct {
 	// Program is the name of the program that owns Repeat and Subjects. Different programs that share a database must
 	// have different names, but the same Streams and Subscriptions. Empty means "worker".
 	Program string
-	// Handled lists the subjects of the handlers that run in the same process. If no older worker handles one of these subjects,
-	// the relay stores its rule immediately, without waiting to become the leader.
-	Handled []string
 	// Fallback marks a relay that has no configuration of its own, such as "jetbox up" without a jetbox.yaml. It removes no
 	// schedules and rules, and does not become the leader if another program has declared other streams or subscriptions.
 	Fallback bool

@@ -22,7 +22,6 @@ import (
 type program struct {
 	name      string
 	rules     []Rule
-	handled   []string // the value of RelayConfig.Handled
 	schedules []Repeat
 	streams   string
 	started   time.Time
@@ -38,7 +37,7 @@ func newProgram(c RelayConfig) program {
 		streams = append(streams, "subscription "+name)
 	}
 	slices.Sort(streams)
-	return program{name: c.Program, rules: c.Subjects, handled: c.Handled, schedules: c.Repeat, streams: strings.Join(streams, ", "), started: time.Now()}
+	return program{name: c.Program, rules: c.Subjects, schedules: c.Repeat, streams: strings.Join(streams, ", "), started: time.Now()}
 }
 
 const latestStreamsSQL = `SELECT coalesce((SELECT streams FROM jetbox.program WHERE name <> $1 ORDER BY started_at DESC LIMIT 1), $2)`
@@ -164,7 +163,7 @@ FROM jetbox.program WHERE leader = @leader`
 
 // writeAsStandby stores this relay's configuration if the leader belongs to another program. If the leader belongs to
 // the same program, the configuration takes effect when this relay becomes the leader, as a rolling deployment
-// requires, except for the rules of new handlers. The result is false if writeAsStandby has to be called again for the same leader.
+// requires, except for new rules. The result is false if writeAsStandby has to be called again for the same leader.
 func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
 	var name, streams string
 	var differs, superseded bool
@@ -178,7 +177,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		return false, fmt.Errorf("look up the leader's program: %w", err)
 	case name == s.name && (differs || streams != s.streams):
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
-			"the leader, except for the rules of new handlers. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
+			"the leader, except for new rules. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		if !superseded {
 			err = s.addRules(ctx)
 		}

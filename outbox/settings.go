@@ -3,15 +3,13 @@ package outbox
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // settings writes the parts of the configuration that are stored in the database.
@@ -67,28 +65,21 @@ WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FR
 		per_second = h.per_second, per_second_per_key = h.per_second_per_key, from_file = false, by_hand = NULL
 	FROM jetbox.subject old, json_populate_record(NULL::jetbox.subject, old.by_hand) h
 	WHERE old.from_file AND old.by_hand IS NOT NULL AND old.pattern NOT IN (TABLE kept) AND s.pattern = old.pattern)
-DELETE FROM jetbox.subject WHERE from_file AND by_hand IS NULL AND pattern NOT IN (TABLE kept)`
+DELETE FROM jetbox.subject WHERE from_file AND by_hand IS NULL AND standby_lock IS NULL AND pattern NOT IN (TABLE kept)`
 
-const insertSubjectSQL = `
-INSERT INTO jetbox.subject AS s (pattern, ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, from_file)
-SELECT @pattern::text, @ordered, @skip_dead, @fair, nullif(@at_once::int, 0), nullif(@at_once_per_key::int, 0),
-	nullif(@per_second::float8, 0), nullif(@per_second_per_key::float8, 0), true`
-
-// addSubjectSQL adds a rule unless a worker that started before this process has a handler for one of its subjects. @declared is the
-// rule's pattern in the configuration. @pattern is either the same pattern or a narrower one.
-const addSubjectSQL = insertSubjectSQL + `
-WHERE NOT EXISTS (SELECT FROM jetbox.subject WHERE pattern = @declared) AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d
-	WHERE jetbox.is_live(d) AND coalesce(d.since < clock_timestamp() - @age::interval, true)
-		AND (@pattern ~ d.subjects OR EXISTS (SELECT FROM unnest(d.handled) h WHERE jetbox.matches(h, ARRAY[@pattern]))))
-ON CONFLICT (pattern) DO NOTHING`
-
-const writeSubjectSQL = insertSubjectSQL + `
+// writeSubjectSQL writes a configured rule. If @standby_lock is set, it replaces only a rule that another standby has added.
+const writeSubjectSQL = `
+INSERT INTO jetbox.subject AS s (pattern, ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, from_file, standby_lock)
+VALUES (@pattern, @ordered, @skip_dead, @fair, nullif(@at_once::int, 0), nullif(@at_once_per_key::int, 0),
+	nullif(@per_second::float8, 0), nullif(@per_second_per_key::float8, 0), true, @standby_lock)
 ON CONFLICT (pattern) DO UPDATE SET
 	ordered = excluded.ordered, skip_dead = excluded.skip_dead, fair = excluded.fair, at_once = excluded.at_once, at_once_per_key = excluded.at_once_per_key,
-	per_second = excluded.per_second, per_second_per_key = excluded.per_second_per_key, from_file = true,
+	per_second = excluded.per_second, per_second_per_key = excluded.per_second_per_key, from_file = true, standby_lock = excluded.standby_lock,
 	by_hand = CASE WHEN s.from_file THEN s.by_hand ELSE to_json(s) END
-WHERE (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key, s.from_file)
-	IS DISTINCT FROM (excluded.ordered, excluded.skip_dead, excluded.fair, excluded.at_once, excluded.at_once_per_key, excluded.per_second, excluded.per_second_per_key, true)`
+WHERE (excluded.standby_lock IS NULL OR s.standby_lock IS NOT NULL)
+	AND (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key, s.from_file, s.standby_lock)
+	IS DISTINCT FROM (excluded.ordered, excluded.skip_dead, excluded.fair, excluded.at_once, excluded.at_once_per_key, excluded.per_second, excluded.per_second_per_key,
+		true, excluded.standby_lock)`
 
 // editedSQL finds the rules that differ from what this program last wrote, and that no other program declares. An edit is kept if it
 // is newer than this relay, and the relay has the same definition of the rule as the one that was last written.
@@ -129,42 +120,45 @@ func (s *settings) writeRules(ctx context.Context) error {
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
 		if !slices.Contains(edited, r.Pattern) {
-			errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r)))
+			errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, nil)))
 		}
 	}
 	return cmp.Or(append(errs, s.remove(ctx, "remove the rules that are no longer configured", dropSubjectsSQL, patterns))...)
 }
 
-// addRules writes the rules for subjects that no older worker handles. A new handler starts working before its process becomes the
-// leader, and must not run without its rule. If the deployment is aborted, these rules must not affect any other handler. So until this
-// process becomes the leader, a rule that covers both old and new handlers is written separately for each new handler's subject.
+const (
+	standbyLockSQL = `SELECT key, pg_try_advisory_lock_shared(hashtext('jetbox.standby'), key) FROM hashtext(@rules::jsonb::text) AS key`
+	// dropStandbyRulesSQL spares the rules that a program has declared since, because an earlier release does not clear standby_lock.
+	dropStandbyRulesSQL = `
+DELETE FROM jetbox.subject WHERE pattern IN (
+	SELECT s.pattern FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
+		THEN pg_try_advisory_xact_lock(hashtext('jetbox.standby'), s.standby_lock) END
+	FOR UPDATE SKIP LOCKED)`
+)
+
+// addRules writes the rules that the leader does not have, for as long as this relay's connection is open. A new process runs its
+// handlers before it becomes the leader, and they must not run without their rules.
 func (s *settings) addRules(ctx context.Context) error {
+	var lock int32
+	if err := s.conn.QueryRow(ctx, standbyLockSQL, s.args()).Scan(&lock, nil); err != nil {
+		return fmt.Errorf("mark the standby's rules as needed: %w", err)
+	}
 	var errs []error
-	add := func(r Rule, pattern string) {
-		args := ruleArgs(r)
-		args["age"], args["declared"], args["pattern"] = time.Since(s.started), r.Pattern, pattern
-		errs = append(errs, s.write(ctx, "write subject "+pattern, addSubjectSQL, args))
-	}
-	longestFirst := slices.SortedFunc(slices.Values(s.rules), func(a, b Rule) int { // the same order as in the view jetbox.rule
-		return cmp.Or(len(b.Pattern)-len(a.Pattern), wildcards(a.Pattern)-wildcards(b.Pattern))
-	})
-	for _, r := range longestFirst {
-		add(r, r.Pattern)
-	}
-	for _, subject := range s.handled {
-		if i := slices.IndexFunc(longestFirst, func(r Rule) bool { return streams.Covers(r.Pattern, subject) }); i >= 0 {
-			add(longestFirst[i], subject)
-		}
+	for _, r := range s.rules {
+		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, &lock)))
 	}
 	return cmp.Or(errs...)
 }
 
-func wildcards(pattern string) int { return strings.Count(pattern, "*") + strings.Count(pattern, ">") }
+// dropStandbyRules deletes the rules of standbys that have stopped, such as those of an aborted deployment.
+func (s *settings) dropStandbyRules(ctx context.Context) error {
+	return database.Exec(ctx, s.conn, "remove the rules of stopped processes", dropStandbyRulesSQL)
+}
 
-func ruleArgs(r Rule) pgx.StrictNamedArgs {
+func ruleArgs(r Rule, standbyLock *int32) pgx.StrictNamedArgs {
 	return pgx.StrictNamedArgs{
 		"pattern": r.Pattern, "ordered": r.Ordered, "skip_dead": r.SkipDead, "fair": r.Fair, "at_once": r.AtOnce, "at_once_per_key": r.AtOncePerKey,
-		"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey,
+		"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey, "standby_lock": standbyLock,
 	}
 }
 

@@ -46,6 +46,7 @@ func (u *upkeep) duties() []*duty {
 	hourly := min(time.Hour, u.cfg.Retention)
 	return []*duty{
 		{name: "write the configuration", every: lookEvery, do: u.settings.writeRest, last: began},
+		{name: "remove the rules of stopped processes", every: lookEvery, atRest: time.Minute, do: u.settings.dropStandbyRules, last: began},
 		{name: "check the streams", every: time.Minute, do: u.checkStreams, last: began},
 		{name: "enable batch publishing", every: time.Minute, do: u.allowBatches, last: began.Add(lookEvery - time.Minute)},
 		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},

@@ -75,7 +75,6 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	if err := prepare(ctx, w, own.db); err != nil {
 		return wait.UnlessDone(ctx, err)
 	}
-	s.relay.Handled = node.Subjects(s.handlers)
 	relay, err := s.newRelay(own.db.ConnConfig)
 	if err != nil {
 		return err

@@ -90,11 +90,3 @@ func (n NATS) WorkerReady(worker *inbox.Worker, db *pgxpool.Pool, declared []jet
 		return err
 	}
 }
-
-// Subjects returns the subjects of handlers.
-func Subjects(handlers []inbox.Handler) (subjects []string) {
-	for _, h := range handlers {
-		subjects = append(subjects, h.Subject())
-	}
-	return subjects
-}
