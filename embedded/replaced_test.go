@@ -371,3 +371,25 @@ func TestRun_KeepsAChangeToAConfiguredRuleWhenTheRelayIsResumed(t *testing.T) {
 	d.awaitHandled("1 2")
 	d.await("the change to be kept", `SELECT per_second IS NOT NULL FROM jetbox.subject`)
 }
+
+func TestRun_PublishesAJobOnceAfterTheRenameOfItsStreamIsRolledBack(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	var old, renamed embedded.Config
+	old.Dir = t.TempDir()
+	renamed.Relay.Streams = []jetstream.StreamConfig{{Name: "WORK", Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}}
+	renamed.Worker.Stream = "WORK"
+	stop := d.start(old, record("jobs.other"))
+	d.send("jobs.a", 1)
+	d.awaitPublished()
+	stop()
+	stop = d.start(renamed, record("jobs.other"))
+	d.await("the job to be republished", `SELECT sum(n) = 1 FROM jetbox.relay_batch WHERE stream = 'WORK'`)
+	stop()
+	d.start(old, record("jobs.other"))
+	d.await("the job to be republished again", `SELECT sum(n) = 2 FROM jetbox.relay_batch WHERE stream = 'JOBS'`)
+	if n := testenv.Value[int](t, d.db, `SELECT stream_seq FROM jetbox.relay_batch WHERE stream = 'JOBS' ORDER BY seq DESC LIMIT 1`); n != 1 {
+		t.Errorf("the stream has %d copies of the job, want 1", n)
+	}
+}

@@ -193,16 +193,21 @@ func (l *leader) takeStock(ctx context.Context) error {
 	l.giver = &turns.Giver{Conn: turnsConn, JS: l.js, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger}
 	l.upkeep = &upkeep{
 		conn: conn, js: l.js, cfg: l.cfg, m: l.m, streams: l.streams, owner: l.owner,
-		settings:   &settings{program: l.program, leader: l.cfg.Owner, conn: conn, log: l.cfg.Logger},
-		losses:     repair.Losses{JS: l.js, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m},
-		comparison: &repair.Comparison{Conn: conn, JS: l.js, Retention: l.cfg.Retention, Grace: l.cfg.ConfirmGrace, Log: l.cfg.Logger, Metrics: l.m},
-		keeper:     partitions.NewKeeper(conn, l.cfg.Retention, l.cfg.Logger),
-		atRest:     l.atRest, uncovered: l.uncovered, waiting: l.waiting,
+		settings: &settings{program: l.program, leader: l.cfg.Owner, conn: conn, log: l.cfg.Logger},
+		losses:   repair.Losses{JS: l.js, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m},
+		comparison: &repair.Comparison{
+			Conn: conn, JS: l.js, Retention: l.cfg.Retention, Grace: l.cfg.ConfirmGrace, Moves: !l.cfg.VerifyStreams, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m,
+		},
+		keeper: partitions.NewKeeper(conn, l.cfg.Retention, l.cfg.Logger),
+		atRest: l.atRest, uncovered: l.uncovered, waiting: l.waiting,
 	}
 	here := streams.OwnerOf(l.cfg.Streams[0])
 	// The relay of a copied database counts as healthy while it waits for the original's relay to stop. Otherwise a deployment would
 	// never stop the original's relay.
 	if err := repair.CheckCopy(ctx, conn, l.js, l.cfg.Streams, l.cfg.Logger, l.health.recoverAll); err != nil {
+		return err
+	}
+	if err := l.owner.DeleteStale(ctx, conn, l.cfg.Streams); err != nil {
 		return err
 	}
 	lineage := repair.Lineage{Streams: l.streams, Epoch: l.lease.Epoch, Log: l.cfg.Logger, Metrics: l.m}

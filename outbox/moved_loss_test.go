@@ -191,3 +191,29 @@ func TestRelay_DoesNotAlsoRepublishMovedMessagesAfterAGracefulStop(t *testing.T)
 	c.runs(m.after...)
 	c.finish(c.consume(m.to()), 10)
 }
+
+func TestRelay_DeliversAMessageOnceAfterItHasMovedAwayAndBack(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for name, newMove := range subjectMoves {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := &change{lab: newLab(t)}
+			m := newMove(c)
+			c.fill(m)
+			consumer := c.consume(m.from())
+			c.exec(`UPDATE jetbox.consumer SET confirmed = 0, filters = $1`, []string{c.prefix + ".b"})
+			stop := c.runs(m.after...)
+			c.holds(m.after[len(m.after)-1], "b")
+			stop()
+			c.runs(m.before...)
+			testenv.Eventually(t, "the first batch to be compared", func() bool {
+				return ask[bool](c.lab, `SELECT confirmed > 0 FROM jetbox.consumer`)
+			})
+			if n := ask[int](c.lab, `SELECT count(*) FROM jetbox.outbox WHERE resend`); n > 0 {
+				t.Errorf("%d messages were republished, although the stream still has them", n)
+			}
+			c.finish(consumer, 10)
+		})
+	}
+}

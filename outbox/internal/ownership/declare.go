@@ -120,9 +120,12 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 }
 
 // changedQueuesSQL lists the work queues that are being removed or whose subjects are changing. For each, it returns the
-// last batch whose messages have all left the stream and have been compared with the inboxes.
+// last batch whose messages have all left the stream and have been compared with the inboxes. That batch precedes any move that
+// has been announced but not completed.
 const changedQueuesSQL = `
-SELECT s.name, least(coalesce(s.settled, 0), (SELECT min(coalesce(c.confirmed, 0)) FROM jetbox.consumer c WHERE c.stream = s.name)) AS batch
+SELECT s.name, least(coalesce(s.settled, 0), (SELECT min(coalesce(c.confirmed, 0)) FROM jetbox.consumer c WHERE c.stream = s.name), (
+	SELECT min(m.seq) - 1 FROM jetbox.relay_batch m WHERE m.stream = s.name AND m.moved_xid IS NOT NULL AND NOT EXISTS (
+		SELECT FROM jetbox.relay_batch done WHERE done.stream = s.name AND done.seq >= m.seq AND done.moved_xid IS NOT NULL AND done.rewound_to IS NULL))) AS batch
 FROM jetbox.relay_stream s
 WHERE s.queue AND (s.name, s.takes) NOT IN (SELECT * FROM unnest($1::text[], $2::text[]))`
 

@@ -54,6 +54,8 @@ type Comparison struct {
 	JS        jetstream.JetStream
 	Retention time.Duration // the outbox's retention
 	Grace     time.Duration // the minimum age of a published message before it is compared
+	Moves     bool          // the relay moves messages between streams, so it completes the moves that it has announced
+	OwnBroker bool          // the value of RelayConfig.OwnBroker
 	Log       *slog.Logger
 	Metrics   *metrics.Relay
 	Complete  bool // all published messages have been compared
@@ -83,7 +85,7 @@ const maxRounds = 20
 
 func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 	for range maxRounds {
-		entries, err := database.Collect[entry](ctx, c.Conn, "read the ledger", entriesSQL, of.Stream, of.UpTo, c.Grace)
+		entries, err := database.Collect[entry](ctx, c.Conn, "read the ledger", entriesSQL, of.Stream, of.UpTo, c.Grace, c.Moves && of.Took == nil)
 		if err != nil {
 			return err
 		}
@@ -184,10 +186,13 @@ WHERE stream = $1 AND name = $2`
 // The relay must run this query before it asks NATS for the consumer's state. In the opposite order, the query could
 // return a batch that was published after NATS replied, and whose messages are still in transit.
 const entriesSQL = `
+WITH later_move AS MATERIALIZED (
+	SELECT seq, moved_xid FROM jetbox.relay_batch WHERE stream = $1 AND seq > coalesce($2, 0) AND moved_xid IS NOT NULL AND (rewound_to IS NULL OR $4))
 SELECT seq, NOT again AND seq > coalesce(lag(seq) OVER (ORDER BY seq), $2, 0) + 1 AS after_gap,
 	CASE WHEN again THEN 0 ELSE coalesce(first_id, 0) END AS first, coalesce(last_id, 0) AS last, coalesce(stream_created, 0) AS created,
 	CASE WHEN again THEN 0 ELSE coalesce(stream_seq, 0) END AS stream_seq, pos_id IS NOT NULL AS in_window, clock_timestamp() - published_at AS age,
-	NOT again AND moved_xid IS NOT NULL AND rewound_to IS NULL AS moved
+	NOT again AND moved_xid IS NOT NULL AND rewound_to IS NULL AS moved,
+	coalesce((SELECT m.moved_xid::text FROM later_move m WHERE m.seq > b.seq ORDER BY m.moved_xid LIMIT 1), '') AS moved_later
 FROM (
 	SELECT b.*, bool_and(published_at NOT BETWEEN clock_timestamp() - $3::interval AND clock_timestamp()) OVER (ORDER BY seq) AS old,
 		EXISTS (SELECT FROM jetbox.relay_batch r WHERE r.stream = $1 AND r.seq > b.seq AND r.rewound_to < b.seq AND r.lost_until IS NOT NULL) AS again
@@ -198,8 +203,9 @@ WHERE old ORDER BY seq`
 type entry struct {
 	Seq, First, Last, Created, StreamSeq int64
 	InWindow                             bool
-	AfterGap                             bool // the preceding ledger rows were pruned before they were compared
-	Moved                                bool // the row completes a move of messages from other streams
+	AfterGap                             bool   // the preceding ledger rows were pruned before they were compared
+	Moved                                bool   // the row completes a move of messages from other streams
+	MovedLater                           string // the oldest moved_xid of the later rows, or empty if there is none
 	Age                                  time.Duration
 }
 
@@ -232,6 +238,11 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 	if err != nil || resent == 0 {
 		return err
 	}
+	if c.OwnBroker && of.Took != nil {
+		c.Log.LogAttrs(ctx, slog.LevelInfo, "a removed stream was on another process's NATS server, so its unfinished messages are being republished",
+			slog.String("stream", of.Stream), slog.Int("messages", resent))
+		return nil
+	}
 	c.Metrics.Resent.Add(float64(resent))
 	c.Log.LogAttrs(ctx, slog.LevelError, "published messages are gone from the stream although this consumer has not processed "+
 		"them, so they are being republished",
@@ -243,6 +254,9 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 // may have finished a message. Nearly all messages are done, which a single index lookup shows, so jetbox.ends is called only for the
 // rest. Messages that are older than the inbox's retention are enqueued too, and a worker turns them into dead letters.
 //
+// If messages were moved to the stream after the batch, the batch's own messages may be among them, because a subject can move away
+// and back. They are left to the comparison of that move.
+//
 // The new row gets at least the created_at of the lost row, even if the clock was set back, because currentSQL compares
 // created_at with turn_at.
 const (
@@ -253,7 +267,7 @@ WITH before AS (
 	SELECT o.*
 	FROM jetbox.outbox o, jetbox.relay_batch b
 	WHERE b.stream = @stream AND b.seq = @seq
-		AND o.id BETWEEN @first AND @last
+		AND o.id BETWEEN @first AND @last AND coalesce(o.xid < nullif(@moved_later, '')::xid8, true)
 		AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND (i.consumer = @consumer OR @any))
 		AND %s
 ), ended AS MATERIALIZED (
@@ -285,6 +299,9 @@ ORDER BY id`
 func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n int, err error) {
 	maxAge, queue := s.stream.Config.MaxAge, s.stream.Config.Retention == jetstream.WorkQueuePolicy
 	rows := ofPollSQL
+	if !queue { // moves are compared only on work queues
+		e.MovedLater = ""
+	}
 	switch {
 	case e.AfterGap && queue: // the ledger rows before this entry were pruned, so search all ids to include the stragglers of those batches
 		e.First, e.Last = 1, math.MaxInt64
@@ -306,7 +323,7 @@ func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n
 	}
 	tag, err := tx.Exec(ctx, fmt.Sprintf(resendSQL, rows), pgx.StrictNamedArgs{
 		"stream": of.Stream, "seq": e.Seq, "first": e.First, "last": e.Last, "consumer": of.Name,
-		"any": queue, "has": has, "takes": streams.Pattern(takes),
+		"moved_later": e.MovedLater, "any": queue, "has": has, "takes": streams.Pattern(takes),
 	})
 	if err != nil {
 		return 0, fmt.Errorf("find missing messages: %w", err)

@@ -1,0 +1,52 @@
+package ownership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// staleSQL returns the stream that a relay has seen most recently, and its incarnation. It also returns the work queues that were
+// removed from the configuration earlier, or are being removed now. $1 lists the declared streams.
+const staleSQL = `
+SELECT b.stream, b.stream_created, ARRAY (
+	SELECT name FROM jetbox.former_stream WHERE queue UNION SELECT name FROM jetbox.relay_stream WHERE queue AND name <> ALL ($1::text[])) AS former
+FROM jetbox.relay_stream s CROSS JOIN LATERAL (
+	SELECT * FROM jetbox.relay_batch b WHERE b.stream = s.name AND b.stream_created IS NOT NULL ORDER BY b.seq DESC LIMIT 1) b
+ORDER BY b.epoch DESC LIMIT 1`
+
+// DeleteStale deletes the former work queues from this relay's embedded server if the last leader had another server. Their
+// messages date from this process's earlier term, and have been or will be republished from the outbox, so they would arrive
+// twice. It must run before the streams are declared.
+func (o *Owner) DeleteStale(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
+	if !o.OwnBroker {
+		return nil
+	}
+	type lastSeen struct {
+		Stream        string
+		StreamCreated int64
+		Former        []string
+	}
+	seen, err := database.Collect[lastSeen](ctx, db, "list the former work queues", staleSQL, names(want))
+	if err != nil || len(seen) == 0 || len(seen[0].Former) == 0 {
+		return err
+	}
+	info, err := streams.Info(ctx, o.JS, seen[0].Stream)
+	if err == nil && streams.IsOf(info, seen[0].StreamCreated) {
+		return nil
+	}
+	for _, name := range seen[0].Former {
+		if err == nil || errors.Is(err, jetstream.ErrStreamNotFound) {
+			err = o.JS.DeleteStream(ctx, name)
+		}
+	}
+	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
+		return fmt.Errorf("delete the work queues of this process's earlier term: %w", err)
+	}
+	return nil
+}
