@@ -88,9 +88,12 @@ SELECT coalesce(bool_or(coalesce(p.pos_id < $1, false)
 FROM jetbox.relay_position p`
 	// No transaction can be writing to the partition while we hold this lock.
 	lockChildSQL = `LOCK TABLE jetbox.outbox_%d IN ACCESS EXCLUSIVE MODE`
-	lateSQL      = `
+	// lateSQL finds rows that the scan has missed. It also reports a dump that has taken its snapshot but has not locked the partition yet.
+	// Such a dump would lack the messages that have finished since, and would contain stragglers that are newer than its snapshot.
+	lateSQL = `
 SELECT EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax($1::text::pg_snapshot))
-	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip($1::text::pg_snapshot))))`
+	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip($1::text::pg_snapshot))))
+	OR EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_dump' AND backend_xmin IS NOT NULL)`
 	// truncatedSQL advances each stream's truncated_until to the publish time of the newest batch that contains an id of at
 	// most $1. There are two candidates for that batch: the last batch that ends at or before $1, and a batch that starts
 	// at or before $1 and ends after it.

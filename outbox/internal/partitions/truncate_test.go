@@ -128,6 +128,26 @@ func TestRing_KeepsAStragglerVisibleToAnOlderSnapshot(t *testing.T) {
 	}
 }
 
+func TestRing_WaitsForADumpThatHasTakenItsSnapshot(t *testing.T) {
+	t.Parallel()
+	l := newRingLab(t)
+	l.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('a', '1'), ('stuck', '1')`)
+	l.expireLap()
+	dump, err := l.db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = dump.Rollback(t.Context()) }()
+	if _, err := dump.Exec(t.Context(), `SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SET LOCAL application_name = pg_dump; SELECT 1`); err != nil {
+		t.Fatal(err)
+	}
+	l.want(2, "the dump needs both rows")
+	if err := dump.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	l.want(1, "only the straggler stays")
+}
+
 func TestRing_NeedsOnlyTheRelaysRoleToKeepAStraggler(t *testing.T) {
 	t.Parallel()
 	l := newRingLab(t)
