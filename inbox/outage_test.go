@@ -207,6 +207,27 @@ func TestWorker_RetriesWhatPostgresSaysWillPassAtNoCost(t *testing.T) {
 	}
 }
 
+func TestWorker_DefersOnlyTheMessageThatPostgresKeepsRefusing(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for what, code := range map[string]string{"deadlock": "40P01", "serialization failure": "40001", "a read-only foreign table": "25006"} {
+		t.Run(what, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			bad := e.publishAround()
+			cfg := e.config()
+			cfg.Concurrency = 1
+			e.start(cfg, failing(e, func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) error {
+				_, err := tx.Exec(ctx, fmt.Sprintf(`DO $$ BEGIN RAISE SQLSTATE '%s'; END $$`, code))
+				return err
+			}).Limit(inbox.Limits{GiveUpAfter: 2 * time.Second}))
+			e.eventuallySettled()
+			e.wantEffects(20)
+			contains(t, "reason", e.letter(bad).Reason, code)
+		})
+	}
+}
+
 // It may be that a function cannot reach another server for this message.
 func TestWorker_BlamesAMessageForWhatOnlyItMeetsEachTime(t *testing.T) {
 	testenv.Slow(t)

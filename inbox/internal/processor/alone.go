@@ -176,6 +176,8 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrSettled): // another transaction has recorded the message in the inbox
 		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrForgotten):
 			d.Refuse(verdict.ErrForgotten)
+		case ok && o.Local && !d.Finished: // retrying here would block the rest of the batch
+			d.Finish(nil, d.Handler.Judge.Defer(err))
 		case ok && (d.Finished || !o.Blames || !d.BreaksPostgres()):
 			return err
 		case ok && o.Lost:

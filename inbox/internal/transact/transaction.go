@@ -231,12 +231,15 @@ func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err err
 	}
 	defer t.conn.Release()
 	conn := t.Tx.Conn().PgConn()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+	defer cancel()
 	if !conn.IsClosed() && conn.TxStatus() != 'I' {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-		defer cancel()
 		_ = t.Tx.Rollback(ctx) // if this fails, Release closes the connection, which has the same effect
 	}
-	o := verdict.OutageOf(err, conn.IsClosed())
+	o := verdict.OutageOf(err, conn.IsClosed(), func() (writable bool) {
+		err := t.conn.QueryRow(ctx, `SELECT current_setting('transaction_read_only') = 'off'`).Scan(&writable)
+		return err == nil && writable
+	})
 	if o == nil {
 		return err
 	}

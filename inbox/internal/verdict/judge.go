@@ -63,6 +63,11 @@ func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 	return err
 }
 
+// Defer wraps err in a BusyError that holds back only the messages that have failed with the same kind of error.
+func (j *Judge) Defer(err error) error {
+	return j.Interpret(&BusyError{error: err, After: time.Second, closed: true}, false, "")
+}
+
 // vacate clears the probe of each shared breaker after a call has been refused. That call may have been the probe of a breaker that it
 // did not trip.
 func (j *Judge) vacate() {

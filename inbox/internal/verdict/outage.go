@@ -13,6 +13,7 @@ type Outage struct {
 	error
 	Lost   bool // the connection was lost
 	Blames bool // if this outage occurs every time a message runs, that message is considered its cause
+	Local  bool // Postgres is working, and has refused only what this transaction's handlers did
 }
 
 func (o *Outage) Unwrap() error { return o.error }
@@ -26,12 +27,15 @@ func AsOutage(err error) error {
 }
 
 // OutageOf returns an Outage for the error that ended a transaction, or nil if Postgres is not at fault. lost reports
-// whether the connection was lost.
-func OutageOf(err error, lost bool) *Outage {
+// whether the connection was lost, and writable whether it still accepts writes.
+func OutageOf(err error, lost bool, writable func() bool) *Outage {
 	if errors.Is(err, ErrTimeout) || errors.Is(err, ErrCancelled) || !lost && !transient(err) && !ours(err) {
 		return nil
 	}
-	return &Outage{err, lost, !passes(err) && !ours(err)}
+	code, byHandler := database.Code(err), !lost && (!errors.Is(err, ErrRecord) || Is[CommitError](err))
+	// A handler can get these errors from another server, through a foreign table, or can raise them itself.
+	local := byHandler && (code == "40001" || code == "40P01" || code == readOnly && writable())
+	return &Outage{err, lost, !passes(err) && !ours(err), local}
 }
 
 // BreaksTransaction reports whether a call that failed with err has made its transaction unusable, even after a
@@ -92,5 +96,8 @@ const readOnly = "25006"
 // become a standby although its connections still look healthy, or an ALTER TABLE has invalidated the prepared
 // statements of every connection.
 func NeedsNewConnections(err error) bool {
+	if o, ok := errors.AsType[*Outage](err); ok && o.Local {
+		return false
+	}
 	return database.Code(err) == readOnly || database.IsStale(err)
 }
