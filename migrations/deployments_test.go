@@ -42,4 +42,12 @@ func TestUnhandledTimeout_DoesNotRunDuringAPause(t *testing.T) {
 	if got := ask[string](t, db, `SELECT string_agg(subject, ' ') FROM jetbox.unhandled WHERE since < now() - interval '1 hour'`); got != "jobs.a" {
 		t.Errorf("the timeout has been running for %s, want only jobs.a", got)
 	}
+	must(t, db, `SELECT jetbox.set_subject_pause('jobs.a', '', '', '^jobs[.]a$', '1 hour', 'ada')`)
+	if ask[bool](t, db, `SELECT jetbox.unhandled_since('JOBS', 'worker', 'jobs.a') IS NOT NULL`) {
+		t.Error("the timeout of jobs.a is still running after it was paused")
+	}
+	must(t, db, `SELECT jetbox.set_subject_pause('jobs.a', '', '', '^jobs[.]a$', '0', 'ada')`)
+	if !ask[bool](t, db, `SELECT coalesce(jetbox.unhandled_since('JOBS', 'worker', 'jobs.a') > now() - interval '1 hour', false)`) {
+		t.Error("the timeout of jobs.a did not restart when it was resumed")
+	}
 }

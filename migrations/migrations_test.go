@@ -143,9 +143,10 @@ func TestSchema_WorksAfterAllItsTablesWereEmptied(t *testing.T) {
 	}
 	change(t, conn, `SELECT jetbox.set_up_lease(), jetbox.keep_inbox()`)
 	var rows int
-	err := conn.QueryRow(t.Context(), `SELECT (SELECT count(*) FROM jetbox.relay_lease) + (SELECT count(*) FROM jetbox.inbox_retention)`).Scan(&rows)
-	if err != nil || rows != 2 {
-		t.Errorf("rows = %d, %v, want the lease and the inbox's retention", rows, err)
+	err := conn.QueryRow(t.Context(), `SELECT (SELECT count(*) FROM jetbox.relay_lease) + (SELECT count(*) FROM jetbox.inbox_retention)
+		+ (SELECT count(*) FROM jetbox.waiting_era)`).Scan(&rows)
+	if err != nil || rows != 3 {
+		t.Errorf("rows = %d, %v, want the lease, the inbox's retention and the era", rows, err)
 	}
 }
 

@@ -131,10 +131,11 @@ BEGIN
 	RETURN least(block, 32 * greatest(filled, 0));
 END $$;
 
--- set_up_lease writes the only row of jetbox.relay_lease where there is none: in a new database, in one
+-- set_up_lease writes the only rows of jetbox.relay_lease and jetbox.waiting_era if they are missing: in a new database, in one
 -- from a dump without data, or after a test suite has emptied all tables.
 CREATE OR REPLACE FUNCTION jetbox.set_up_lease() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	INSERT INTO jetbox.waiting_era SELECT 0, 0 WHERE NOT EXISTS (SELECT FROM jetbox.waiting_era) ON CONFLICT DO NOTHING;
 	INSERT INTO jetbox.relay_lease (epoch, owner, expires_at)
 	SELECT coalesce(max(epoch), 0), '', 'epoch' FROM jetbox.relay_batch
 	ON CONFLICT DO NOTHING

@@ -67,6 +67,9 @@ BEGIN
 	DELETE FROM jetbox.subject_pause p WHERE (p.pattern, p.key, p.holder) = ($1, $2, $3) RETURNING p.until INTO old_end;
 	INSERT INTO jetbox.subject_pause (pattern, key, holder, expression, until, actor)
 	SELECT $1, $2, $3, $4, clock_timestamp() + length, $6 WHERE length > '0';
+	-- The timeout of a subject without a handler restarts when its pause ends.
+	UPDATE jetbox.unhandled u SET since = coalesce(jetbox.paused_until(u.subject, ''), clock_timestamp()) WHERE u.ctid = ANY (ARRAY (
+		SELECT o.ctid FROM jetbox.unhandled o WHERE ($2, $3) = ('', '') AND o.subject ~ $4 FOR UPDATE SKIP LOCKED));
 	IF old_end IS NULL THEN
 		RETURN false;
 	END IF;

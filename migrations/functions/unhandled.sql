@@ -15,12 +15,13 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 BEGIN
 	DELETE FROM jetbox.unhandled WHERE ctid = ANY (ARRAY (SELECT u.ctid FROM jetbox.unhandled u WHERE NOT jetbox.is_current(u) FOR UPDATE SKIP LOCKED));
 	RETURN QUERY WITH noted AS (
-		INSERT INTO jetbox.unhandled AS u (stream, subject, consumer, suggestion, until)
+		INSERT INTO jetbox.unhandled AS u (stream, subject, consumer, suggestion, until, since)
 		SELECT DISTINCT ON (s.subject) $1, s.subject, $2, -- a subject that has had a handler is not misspelled
-			CASE WHEN NOT EXISTS (SELECT FROM jetbox.consumer c WHERE s.subject = ANY (c.has_handled)) THEN nullif(s.suggestion, '') END, clock_timestamp() + check_after
+			CASE WHEN NOT EXISTS (SELECT FROM jetbox.consumer c WHERE s.subject = ANY (c.has_handled)) THEN nullif(s.suggestion, '') END, clock_timestamp() + check_after,
+			coalesce(jetbox.paused_until(s.subject, ''), clock_timestamp()) -- the timeout begins when a pause ends
 		FROM unnest(subjects, suggestions) AS s (subject, suggestion) ORDER BY s.subject
 		ON CONFLICT ON CONSTRAINT unhandled_pkey DO UPDATE SET until = excluded.until, suggestion = excluded.suggestion,
-			since = CASE WHEN jetbox.paused_until(u.subject, '') IS NULL THEN u.since ELSE excluded.since END -- the timeout restarts when a pause ends
+			since = CASE WHEN jetbox.paused_until(u.subject, '') IS NULL THEN least(u.since, excluded.since) ELSE excluded.since END
 		WHERE u.until <= clock_timestamp()
 		RETURNING u.subject)
 	SELECT n.subject FROM noted n WHERE NOT EXISTS (SELECT FROM jetbox.unhandled u WHERE u.stream = $1 AND u.subject = n.subject);
@@ -33,11 +34,11 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- unhandled_since returns the time since which a consumer has had no handler for a subject. It is NULL if the subject has not been recorded
--- yet, or if a program that is not running at the moment has a handler for it.
+-- yet, if it is paused, or if a program that is not running at the moment has a handler for it.
 CREATE OR REPLACE FUNCTION jetbox.unhandled_since(stream text, consumer text, subject text) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$
 	SELECT min(u.since) FROM jetbox.unhandled u
-	WHERE u.stream = $1 AND u.subject = $3 AND jetbox.is_current(u) AND (u.consumer = '' OR jetbox.shares_history($2, u.consumer))
+	WHERE u.stream = $1 AND u.subject = $3 AND u.since <= clock_timestamp() AND jetbox.is_current(u) AND (u.consumer = '' OR jetbox.shares_history($2, u.consumer))
 		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.stream = $1 AND jetbox.shares_history($2, d.consumer) AND jetbox.matches($3, d.known))
 $$;
 
