@@ -160,6 +160,13 @@ func translate(name, value string) (string, string, error) {
 			return "", "", fmt.Errorf("has an unsupported value for the parameter %s: use sslmode=require or sslmode=verify-full", name)
 		}
 		return "sslmode", mode, nil
+	case "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count": // jetbox sets its own keepalives
+		return "", "", nil
+	case "gssencmode":
+		if value == "require" {
+			return "", "", errors.New("has gssencmode=require, but jetbox cannot encrypt with GSSAPI: use sslmode=require or sslmode=verify-full")
+		}
+		return "", "", nil
 	case "sslaccept", "sslidentity", "sslfactory":
 		return "", "", fmt.Errorf("has the parameter %s, which is specific to another library: use sslmode, sslrootcert, sslcert and sslkey, as with psql", name)
 	case "connection_limit", "pool_timeout", "socket_timeout", "statement_cache_size", "prepared_statement_cache_size", // Prisma, asyncpg

@@ -47,6 +47,7 @@ func TestParse_TakesWhatPsqlAndOtherLibrariesTake(t *testing.T) {
 		"postgres://u:p@a:7,b:8/app?target_session_attrs=any":   "u p a 7 app",
 		"postgres://db/app?user=u@corp&password=p":              "u@corp p db 5432 app",
 		"postgres://u:p@db/app?schema=shop&connection_limit=5":  "u p db 5432 app shop",
+		"postgres://u:p@db/app?keepalives=1&gssencmode=disable": "u p db 5432 app",
 		"postgres://u:p@db/app?currentSchema=shop&ssl=true":     "u p db 5432 app shop",
 		"postgres://u:p@db/app?pool=5&prepared_statements=true": "u p db 5432 app",
 		"postgres://u:p@db/app?options=-c%20search_path%3Dshop": "u p db 5432 app",
