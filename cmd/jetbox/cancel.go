@@ -14,6 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/words"
 )
 
 type cancelCommand struct {
@@ -76,6 +77,12 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 	}
 	if err := warnAboutSubscribers(ctx, w, conn, f.Subject, "cancellation"); err != nil {
 		return err
+	}
+	if merged, err := operator.CountMerged(ctx, conn, f); err != nil {
+		return fmt.Errorf("look for merged jobs: %w", err)
+	} else if merged > 0 {
+		_, _ = fmt.Fprintf(w.stderr, "warning: %s merged into the matching jobs because of a unique_key, and will not run either, even outside the filter\n",
+			words.Count(merged, "other job was", "other jobs were"))
 	}
 	if c.DryRun || !c.Yes {
 		n, err := operator.CountCancellable(ctx, conn, f)

@@ -108,6 +108,8 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 // unreachableNATS is the finding about a NATS server that could not be examined.
 func unreachableNATS(err error) doctor.Finding {
 	switch {
+	case errors.Is(err, locate.ErrPaused):
+		return doctor.Finding{Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was stopped during a pause of the relay", Fix: "run jetbox resume relay"}
 	case errors.Is(err, locate.ErrNoLeader):
 		return doctor.Finding{
 			Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was not checked, because no jetbox process is currently the leader",

@@ -249,3 +249,37 @@ func TestPauseSubject_WarnsIfItShortensAPause(t *testing.T) {
 		}
 	}
 }
+
+func TestFilter_FindsAJobByItsEndpointsResponse(t *testing.T) {
+	t.Parallel()
+	i := withOrders(t)
+	execute(t, i.db, `WITH failed AS (SELECT *, E'http billing: answered 500\n' || coalesce(key, 'even') || ' ledger' AS error FROM jetbox.outbox), dead AS (
+			INSERT INTO jetbox.dead_letter (message_id, consumer, subject, reason, errors)
+			SELECT message_id, 'w', subject, 'http billing: answered 500', jsonb_build_array(jsonb_build_object('error', error)) FROM failed WHERE id <= 2)
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'w', 1, error, now() + '1 hour' FROM failed WHERE id > 2`)
+	for command, want := range map[string]string{"dead redrive --dry-run": "1 ", "retry --dry-run": "2 messages", "cancel --dry-run": "2 messages"} {
+		if got := succeed(t, i.with(nil), append(strings.Fields(command), "--error", "500: odd ledger")...); !strings.Contains(got, want) {
+			t.Errorf("%s = %q, want %q", command, got, want)
+		}
+	}
+}
+
+func TestCancel_WarnsAboutTheJobsThatWereMergedIntoItsMatches(t *testing.T) {
+	t.Parallel()
+	i := withOrders(t)
+	execute(t, i.db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, payload, unique_key, arrived_at)
+		SELECT id, message_id, '', '', subject, key, payload, 'same', created_at FROM jetbox.outbox WHERE id <= 2; SELECT jetbox.merge_waiting()`)
+	if _, _, warning := invoke(t, i.with(nil), "cancel", "--key", "odd", "--dry-run"); !strings.Contains(warning, "1 other job was merged") {
+		t.Errorf("stderr = %q, want a warning about the merged job", warning)
+	}
+}
+
+func TestStatus_SaysThatAPausedRelayKeepsTheEmbeddedServerFromStarting(t *testing.T) {
+	t.Parallel()
+	i := withOrders(t)
+	execute(t, i.db, `UPDATE jetbox.relay_lease SET epoch = 2, paused_until = now() + '1 hour';
+		INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1, 'stopped', 'nats://stopped', '')`)
+	if _, got, _ := invoke(t, i.with(map[string]string{"NATS_URL": ""}), "status"); !strings.Contains(got, "Published messages are waiting too") || strings.Contains(got, "start jetbox up") {
+		t.Errorf("status = %q, want the pause as the only cause", got)
+	}
+}

@@ -51,8 +51,13 @@ const (
 
 const followed = `coalesce(followed, jetbox.has_followed(message_id, consumer))`
 
-// ReasonSQL is true if the column reason contains a text, either literally or as Groups shows it. ReasonArgs returns its arguments.
-const ReasonSQL = `(strpos(reason, @word) > 0 AND (strpos(` + lineOfReason + `, ` + lineOfFilter + `) > 0 OR strpos(` + plainReason + `, ` + lineOfFilter + `) > 0))`
+// ReasonSQL is true if the column reason contains a text, either literally or as Groups shows it, or if the last attempt's error
+// contains it. ReasonArgs returns its arguments.
+const ReasonSQL = `(strpos(reason, @word) > 0 AND (strpos(` + lineOfReason + `, ` + lineOfFilter + `) > 0 OR strpos(` + plainReason + `, ` + lineOfFilter + `) > 0)
+	OR (SELECT ` + ErrorSQL + ` FROM (SELECT errors -> -1 ->> 'error' AS error) e))`
+
+// ErrorSQL is true if the column error contains the argument reason. The commands print a colon instead of a line break, so either matches.
+const ErrorSQL = `coalesce(strpos(error, @reason) > 0 OR strpos(replace(error, E'\n', ': '), @reason) > 0, false)`
 
 // ReasonArgs returns the arguments with which ReasonSQL searches for text.
 func ReasonArgs(text string) map[string]any {

@@ -103,6 +103,16 @@ BEGIN
 	RETURN QUERY SELECT unnest(cancelled_ids), true;
 END $$;
 
+-- count_merged counts the jobs that have been merged into one of ids, and whose work a cancellation would therefore drop too.
+CREATE OR REPLACE FUNCTION jetbox.count_merged(ids uuid[]) RETURNS bigint
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	WITH target AS MATERIALIZED (
+		SELECT w.message_id::text COLLATE "C" AS id FROM unnest(ids) AS k (id) JOIN jetbox.waiting w ON w.message_id = k.id WHERE w.unique_key IS NOT NULL)
+	SELECT count(*) FROM jetbox.inbox i
+	WHERE i.message_id >= (SELECT (left(min(t.id), 8) || repeat('0', 24))::uuid FROM target t)
+		AND CASE WHEN i.ended_as = 'merged' THEN (i.result ->> 'merged_into') COLLATE "C" IN (TABLE target) END
+$$;
+
 -- mark_cancelled completes the cancellation of a single job when it is recorded in the audit log. The same transaction has
 -- already inserted the job's rows into the inbox.
 CREATE OR REPLACE FUNCTION jetbox.mark_cancelled() RETURNS trigger
@@ -115,7 +125,7 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.release_cancelled(uuid[], text),
-	jetbox.cancel_many(uuid[], text[], text[]), jetbox.mark_cancelled() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.cancel_many(uuid[], text[], text[]),
+	jetbox.cancel_many(uuid[], text[], text[]), jetbox.count_merged(uuid[]), jetbox.mark_cancelled() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.cancel_many(uuid[], text[], text[]), jetbox.count_merged(uuid[]),
 	jetbox.has_fields(json, text[], text[]), jetbox.enqueued_at(uuid, timestamptz)
 	TO jetbox_api, jetbox_operator;

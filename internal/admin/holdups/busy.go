@@ -34,6 +34,11 @@ func (f Facts) remedyFor(g Failing) string {
 		return "Check the quota that " + host + " applies to " + choose(len(g.Keys) == 1, "this key", "these keys")
 	case slices.ContainsFunc(f.Subjects, func(s SubjectStatus) bool { return s.PerSecond > 0 && g.isUnder(s) }):
 		return host + " is refusing calls despite the subject's rate limit. Check its state and your quota, and lower per_second if it accepts some calls"
+	default:
+		// A separate rule for the subject would replace this one.
+		if i := slices.IndexFunc(f.Subjects, g.isUnder); i >= 0 {
+			return "Check the state of " + host + " and your quota. If it accepts some calls but not this rate, add per_second to the rule for " + f.Subjects[i].Pattern
+		}
 	}
 	return remedy(g.Newest)
 }

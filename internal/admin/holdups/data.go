@@ -36,10 +36,11 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 // written to jetbox.subject. It reads pg_locks only if an old transaction exists, because doing so briefly blocks all sessions.
 const transactionsSQL = `
 SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end, l.table
-FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.xact_start < now() - $1::interval OFFSET 0) a CROSS JOIN LATERAL (
+FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.xact_start < now() - least($1::interval, CASE a.state WHEN 'idle in transaction' THEN interval '4 seconds' END) OFFSET 0) a CROSS JOIN LATERAL (
 	SELECT c.relname::text AS table FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
-	WHERE l.pid = a.pid AND l.mode = 'RowExclusiveLock' AND (l.relation = 'jetbox.outbox'::regclass
-		OR l.relation IN ('jetbox.awaited'::regclass, 'jetbox.subject'::regclass) AND a.state = 'idle in transaction' AND a.state_change < now() - $1::interval / 2)
+	WHERE l.pid = a.pid AND l.mode = 'RowExclusiveLock' AND (l.relation = 'jetbox.subject'::regclass AND a.state = 'idle in transaction'
+		OR a.xact_start < now() - $1::interval AND (l.relation = 'jetbox.outbox'::regclass
+			OR l.relation = 'jetbox.awaited'::regclass AND a.state = 'idle in transaction' AND a.state_change < now() - $1::interval / 2))
 	ORDER BY c.relname = 'outbox' LIMIT 1) l
 UNION ALL
 SELECT 'role ' || p.owner || ' (prepared)', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid), 'outbox'

@@ -83,6 +83,9 @@ const CallError = `regexp_replace(error, '^` + deadletter.NotCalled + `', '')`
 // messages. It preserves SQLSTATE codes.
 const PlainError = `regexp_replace(error, '[0-9a-f]{8}-[0-9a-f-]{27}|[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]+Z?|(?<!SQLSTATE )\m[0-9]{4,}\M', 'N', 'g')`
 
+// HasError is an SQL condition that is true if the error column contains the argument reason, either literally or as status shows it.
+const HasError = `(` + deadletter.ErrorSQL + ` OR (SELECT strpos(` + PlainError + `, @reason) > 0 FROM (SELECT left(split_part(error, E'\n', 1), 200) AS error) line))`
+
 func (f *Facts) scanFailing(rows pgx.Rows) error {
 	var g Failing
 	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Keys, &g.OnlyKeys, &g.Example, &g.Response}, func() error {

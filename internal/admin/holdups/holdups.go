@@ -3,11 +3,13 @@
 package holdups
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
+	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
@@ -99,7 +101,8 @@ func (f Facts) relay() []Holdup {
 	case o.PausedUntil != nil:
 		return []Holdup{{
 			Level: Stopped, Check: RelayPaused, What: "The relay is paused" + f.until(*o.PausedUntil) + ".",
-			Why:  f.whoPaused("") + f.pending("New messages stay in the outbox.") + choose(len(f.held) > 0, " Messages that are waiting for their turn are not released.", ""),
+			Why: f.whoPaused("") + f.pending("New messages stay in the outbox.") + choose(len(f.held) > 0, " Messages that are waiting for their turn are not released.", "") +
+				choose(errors.Is(f.away, locate.ErrPaused), " Published messages are waiting too, because the embedded NATS server was stopped during the pause.", ""),
 			Next: "Resume it with", Command: "jetbox resume relay", Messages: o.Pending,
 		}}
 	case o.Leader != "" && f.NATS == "" && f.trouble(o.Leader) != "" && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):

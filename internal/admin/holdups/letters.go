@@ -120,6 +120,9 @@ func (f Facts) died() (list []Holdup) {
 			h.What = choose(read == amongDied, "At least ", "") + words.Number(g.Letters) + " messages on " + g.Subject + " are dead letters."
 			h.Why = "They failed with “" + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response)
 			h.Next, h.Command = remedy(g.Newest)+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
+			if slices.ContainsFunc(f.Died, func(other deadletter.Group) bool { return other.Subject == g.Subject && other.Reason != g.Reason }) {
+				h.Command += " --error " + words.Quoted(g.Reason)
+			}
 		}
 		list = append(list, unlessHopeless(h, g.Newest, g.Example))
 	}

@@ -11,7 +11,8 @@ import (
 
 // limits reports subjects that receive more messages than their limits allow, unless another problem explains the backlog.
 func (f Facts) limits() (list []Holdup) {
-	if len(f.relay())+len(f.broker())+len(f.workers())+len(f.untaken()) > 0 {
+	changesRule := func(t Transaction) bool { return t.Table == "subject" }
+	if len(f.relay())+len(f.broker())+len(f.workers())+len(f.untaken()) > 0 || slices.ContainsFunc(f.Transactions, changesRule) {
 		return nil
 	}
 	for _, s := range f.Subjects {

@@ -96,9 +96,12 @@ func (f Facts) overdue() (list []Holdup) {
 
 // blocking reports long-running messages that keep the messages of other subjects from starting.
 func (f Facts) blocking(o Overdue) []Holdup {
-	waiting := -f.Retrying
+	waiting, enough := -f.Retrying, int64(10)
 	for _, s := range f.Streams {
 		for _, c := range s.Consumers {
+			if c.Name == o.Consumer && !c.Asks { // every worker has messages that it cannot start
+				enough = 1
+			}
 			for subject, n := range s.BySubject {
 				isRunning := slices.ContainsFunc(f.Overdue, func(other Overdue) bool { return other.Subject == subject })
 				if c.Name == o.Consumer && !isRunning && streams.FiltersTake(c.Subjects, subject) {
@@ -107,14 +110,14 @@ func (f Facts) blocking(o Overdue) []Holdup {
 			}
 		}
 	}
-	if !o.Idle || o.Age < time.Minute || waiting < 10 {
+	if !o.Idle || o.Age < time.Minute || waiting < enough {
 		return nil
 	}
 	return []Holdup{{
 		Level: Slow, Check: HandlerSlow, Consumer: o.Consumer, Subject: o.Subject, Messages: waiting, Example: o.Example.String(),
 		What: "Messages of other subjects are waiting behind " + o.Subject + ".",
 		Why: words.Count(o.Messages, "message has", "messages have") + " been running for up to " + words.Span(o.Age) + ", and the worker has not finished any message in that time. " +
-			words.Number(waiting) + " messages of other subjects are waiting for this worker.",
+			words.Count(waiting, "message of another subject is", "messages of other subjects are") + " waiting for this worker.",
 		Next: "Check whether the handler is hanging. If it is only slow, give it its own queue. Inspect an example", Command: "jetbox show " + o.Example.String(),
 	}}
 }

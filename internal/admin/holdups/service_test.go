@@ -82,3 +82,35 @@ func TestFind_ReportsAFailingSubjectBesideOneThatHasRecoveredFromTheSameError(t 
 		t.Errorf("got %+v, want one problem for jobs.b and jobs.c, and the recovery of jobs.a", got)
 	}
 }
+
+func TestFind_AdvisesAddingALimitToTheExistingRule(t *testing.T) {
+	t.Parallel()
+	const refusal = "http billing.example: answered 429 Too Many Requests"
+	f := holdups.Facts{At: time.Now(), Subjects: make([]holdups.SubjectStatus, 1)}
+	f.Outbox.Leader, f.Subjects[0].Pattern = "somebody", "jobs.>"
+	f.Failing = []holdups.Failing{{Subjects: []string{"jobs.a"}, Error: refusal, Newest: refusal, Messages: 80, Waits: true}}
+	if got := holdups.Find(f); len(got) != 1 || !strings.Contains(got[0].Next, "add per_second to the rule for jobs.>") {
+		t.Errorf("%+v, want advice that keeps the subject under its rule", got)
+	}
+}
+
+func TestFind_BlamesAnUncommittedRuleInsteadOfItsLimit(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{Subjects: []holdups.SubjectStatus{{Waiting: 3, LimitedFor: time.Minute}}, Transactions: []holdups.Transaction{{Table: "subject"}}}
+	f.Outbox.Leader = "somebody"
+	if got := holdups.Find(f); len(got) != 1 || got[0].Check != holdups.OldTransaction {
+		t.Errorf("%+v, want only the transaction", got)
+	}
+}
+
+func TestFind_ReportsAFewJobsBehindCallsThatOccupyEverySlot(t *testing.T) {
+	t.Parallel()
+	for _, asks := range []bool{false, true} {
+		f := holdups.Facts{Busy: []string{"w"}, Overdue: []holdups.Overdue{{Consumer: "w", Subject: "jobs.hung", Messages: 32, Age: 2 * time.Minute, Idle: true}}}
+		f.Outbox.Leader = "somebody"
+		f.Streams = []holdups.Stream{{BySubject: map[string]int64{"jobs.hung": 32, "jobs.a": 2}, Consumers: []holdups.Consumer{{Name: "w", InHand: 34, Asks: asks}}}}
+		if got := holdups.Find(f); (len(got) == 0) != asks {
+			t.Errorf("a worker has room: %v, but the problems are %+v", asks, got)
+		}
+	}
+}

@@ -22,11 +22,30 @@ import (
 var (
 	// ErrNoLeader reports that the database uses the embedded NATS server, and that no process is providing it.
 	ErrNoLeader = errors.New("no process is running the embedded NATS server: start jetbox up, or the Go program that embeds jetbox")
+	// ErrPaused is the ErrNoLeader of a database whose relay is paused. No process can become the leader during the pause.
+	ErrPaused error = paused{}
 	// ErrLeader wraps the error of a connection to the leader's embedded server.
 	ErrLeader = errors.New("the leader's embedded NATS server is unreachable")
 	// ErrOverridden is added to the error when a configured server cannot be reached and the database uses the embedded server.
 	ErrOverridden = errors.New("this database uses an embedded NATS server (jetbox up or package embedded): unset NATS_URL to connect to it")
 )
+
+type paused struct{}
+
+func (paused) Error() string {
+	return "the embedded NATS server was stopped during a pause of the relay, and starts again only after: jetbox resume relay"
+}
+func (paused) Unwrap() error { return ErrNoLeader }
+
+// noLeader returns the reason why no process is providing the embedded server.
+func noLeader(ctx context.Context, db database.DB) error {
+	var isPaused bool
+	// This query serves only to add advice to the error.
+	if err := db.QueryRow(ctx, `SELECT coalesce(paused_until > now(), false) FROM jetbox.relay_lease`).Scan(&isPaused); err == nil && isPaused {
+		return ErrPaused
+	}
+	return ErrNoLeader
+}
 
 const embeddedSQL = `SELECT jetbox.nats_is_embedded()`
 
@@ -80,7 +99,7 @@ func Dial(ctx context.Context, db database.DB, cfg natsconn.Config, name, inboxP
 	case err != nil:
 		return nil, err
 	case embedded:
-		return nil, ErrNoLeader
+		return nil, noLeader(ctx, db)
 	}
 	nc, err := cfg.Dial(name, inboxPrefix, more...)
 	if err != nil {

@@ -63,12 +63,12 @@ func (q query) jobsSQL(where string) string {
 		ORDER BY message_id DESC, resend, outbox_id DESC`
 }
 
-// latestError is the first line of the latest error of the job o.message_id, if the job is not dead.
-const latestError = `(SELECT left(split_part(f.error, E'\n', 1), 200) FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id ORDER BY f.failed_at DESC LIMIT 1)`
+// latestError is the latest error of the job o.message_id, if the job is not dead.
+const latestError = `(SELECT f.error FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id ORDER BY f.failed_at DESC LIMIT 1)`
 
 const (
 	errorSQL = `(EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id AND ` + deadletter.ReasonSQL + ` OFFSET 0)
-	OR EXISTS (SELECT FROM (SELECT ` + latestError + ` AS error OFFSET 0) f WHERE strpos(error, @reason) > 0 OR strpos(` + holdups.PlainError + `, @reason) > 0))`
+	OR EXISTS (SELECT FROM (SELECT ` + latestError + ` AS error OFFSET 0) f WHERE ` + holdups.HasError + `))`
 	// notDoneSQL quickly rules out most of the jobs that are done. It is only an optimization: jetbox.states determines the actual state.
 	notDoneSQL = `NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id)
 	AND i.ended_as IS NULL AND i.cancelled IS NOT TRUE AND i.consumer <> '$relay' OFFSET 0)`

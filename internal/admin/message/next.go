@@ -118,6 +118,8 @@ func (s Status) processing(f holdups.Facts) Next {
 	switch {
 	case s.WaitsFor != nil && *s.WaitsFor != itsTime:
 		return Next{*s.WaitsFor, s.RunAt}
+	case f.NATS != "" && f.Embedded && f.Outbox.PausedUntil != nil:
+		return Next{"the relay to be resumed", ending(f, *f.Outbox.PausedUntil)}
 	case f.NATS != "":
 		return Next{For: "a worker"}
 	case c == nil:

@@ -41,6 +41,20 @@ func CountCancellable(ctx context.Context, db database.DB, f jobfilter.Filter) (
 	return int64(len(matches)), err
 }
 
+// CountMerged returns the number of jobs that have been merged into the unfinished jobs that match f. Cancelling these jobs drops the
+// work of the merged jobs too, even if they do not match f.
+func CountMerged(ctx context.Context, db database.DB, f jobfilter.Filter) (n int64, err error) {
+	var hasUnique bool
+	if err := db.QueryRow(ctx, `SELECT EXISTS (SELECT FROM jetbox.waiting WHERE unique_key IS NOT NULL AND due_at IS NOT NULL)`).Scan(&hasUnique); err != nil || !hasUnique {
+		return 0, err
+	}
+	matches, err := message.Unfinished(ctx, db, f)
+	if ids, _ := columnsOf(matches); err == nil {
+		err = db.QueryRow(ctx, `SELECT jetbox.count_merged($1)`, ids).Scan(&n)
+	}
+	return n, err
+}
+
 func checkCancellable(f jobfilter.Filter) error {
 	if err := f.Validate(); err != nil || f.Status == "" || slices.Contains(jobfilter.Unfinished, f.Status) {
 		return err

@@ -15,7 +15,7 @@ import (
 type Retrying struct {
 	IDs      []uuid.UUID // the messages to select; empty means all messages
 	Consumer string      // the consumer to select; empty means all consumers
-	Error    string      // a substring of the last error's first line, either verbatim or as package holdups normalizes it
+	Error    string      // a substring of the last error, either verbatim or as package holdups normalizes it
 	After    uuid.UUID   // a pagination cursor: only higher IDs are selected
 
 	bulk bool // the caller has written one audit entry for all messages
@@ -26,11 +26,11 @@ type Retrying struct {
 const retryingSQL = `
 WITH chosen AS MATERIALIZED (
 	SELECT DISTINCT f.message_id AS id
-	FROM (SELECT message_id, consumer, failed_at, retry_at, left(split_part(` + holdups.CallError + `, E'\n', 1), 200) AS error FROM jetbox.failed_attempt) f
+	FROM (SELECT message_id, consumer, failed_at, retry_at, ` + holdups.CallError + ` AS error FROM jetbox.failed_attempt) f
 	WHERE f.retry_at > now() AND f.message_id > @after AND @consumer IN ('', f.consumer) AND (@ids::uuid[] IS NULL OR f.message_id = ANY (@ids))
 		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt n
 			WHERE n.message_id = f.message_id AND n.consumer = f.consumer AND n.retry_at > now() AND n.failed_at > f.failed_at OFFSET 0)
-		AND (strpos(error, @error) > 0 OR strpos(` + holdups.PlainError + `, @error) > 0)
+		AND ` + holdups.HasError + `
 	ORDER BY 1 LIMIT @limit
 ), ended AS MATERIALIZED (
 	SELECT jetbox.ended(ARRAY (SELECT id FROM chosen)) AS id
@@ -43,7 +43,7 @@ const (
 )
 
 func (r Retrying) args(limit any) pgx.StrictNamedArgs {
-	return pgx.StrictNamedArgs{"ids": r.IDs, "consumer": r.Consumer, "error": r.Error, "after": r.After, "limit": limit}
+	return pgx.StrictNamedArgs{"ids": r.IDs, "consumer": r.Consumer, "reason": r.Error, "after": r.After, "limit": limit}
 }
 
 // CountRetrying counts the messages that match r.
