@@ -380,16 +380,23 @@ func TestRun_PublishesAJobOnceAfterTheRenameOfItsStreamIsRolledBack(t *testing.T
 	old.Dir = t.TempDir()
 	renamed.Relay.Streams = []jetstream.StreamConfig{{Name: "WORK", Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}}
 	renamed.Worker.Stream = "WORK"
-	stop := d.start(old, record("jobs.other"))
+	stop := d.start(old, record("jobs.a"))
 	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	stop()
+	d.exec(`SELECT jetbox.set_pause('JOBS', 'worker', now() + interval '1 hour', '{jobs.a}')`)
+	stop = d.start(old, record("jobs.a"))
+	d.send("jobs.a", 2)
 	d.awaitPublished()
 	stop()
-	stop = d.start(renamed, record("jobs.other"))
+	stop = d.start(renamed, record("jobs.a"))
 	d.await("the job to be republished", `SELECT sum(n) = 1 FROM jetbox.relay_batch WHERE stream = 'WORK'`)
 	stop()
-	d.start(old, record("jobs.other"))
-	d.await("the job to be republished again", `SELECT sum(n) = 2 FROM jetbox.relay_batch WHERE stream = 'JOBS'`)
+	d.start(old, record("jobs.a"))
+	d.await("the job to be republished again", `SELECT sum(n) >= 3 FROM jetbox.relay_batch WHERE stream = 'JOBS'`)
+	d.await("the first batches to be compared", `SELECT confirmed >= 2 FROM jetbox.consumer WHERE stream = 'JOBS'`)
+	d.awaitPublished()
 	if n := testenv.Value[int](t, d.db, `SELECT stream_seq FROM jetbox.relay_batch WHERE stream = 'JOBS' ORDER BY seq DESC LIMIT 1`); n != 1 {
-		t.Errorf("the stream has %d copies of the job, want 1", n)
+		t.Errorf("the stream has stored %d messages, want one copy of the job", n)
 	}
 }

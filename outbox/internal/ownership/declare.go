@@ -46,9 +46,11 @@ LEFT JOIN LATERAL (SELECT b.seq FROM jetbox.relay_batch b
 	ORDER BY b.seq DESC LIMIT 1) back ON true
 WHERE s.takes IS DISTINCT FROM d.takes`
 	// keepFormerSQL records the subjects of streams that are no longer declared. If such a stream is deleted, the relay
-	// compares all of its messages with the inboxes.
+	// compares all of its messages with the inboxes. If the stream is declared again, its consumers skip the batches that have been
+	// compared in this way, because their messages have been republished already.
 	keepFormerSQL = `
-WITH again AS (DELETE FROM jetbox.former_stream WHERE name = ANY ($1::text[]))
+WITH again AS (DELETE FROM jetbox.former_stream WHERE name = ANY ($1::text[]) RETURNING name, queue, confirmed), skipped AS (
+	UPDATE jetbox.consumer c SET confirmed = a.confirmed FROM again a WHERE c.stream = a.name AND a.queue AND c.confirmed < a.confirmed)
 INSERT INTO jetbox.former_stream (name, takes, queue, confirmed)
 SELECT s.name, s.takes, s.queue, (SELECT coalesce(min(coalesce(c.confirmed, 0)), 0) FROM jetbox.consumer c WHERE c.stream = s.name)
 FROM jetbox.relay_stream s WHERE s.name <> ALL ($1::text[])
