@@ -210,7 +210,7 @@ func TestWorker_RetriesWhatPostgresSaysWillPassAtNoCost(t *testing.T) {
 func TestWorker_DefersOnlyTheMessageThatPostgresKeepsRefusing(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
-	for what, code := range map[string]string{"deadlock": "40P01", "serialization failure": "40001", "a read-only foreign table": "25006"} {
+	for what, code := range map[string]string{"deadlock": "40P01", "serialization failure": "40001", "a read-only foreign table": "25006", "a large temporary file": "53100"} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
 			e := newEnv(t)

@@ -175,7 +175,11 @@ func (w *queueWorker) persist(ctx context.Context, what string, try func() (over
 			level, say, why = min(level, slog.LevelInfo), "the worker is waiting for a relay to create its stream", slog.String("stream", w.cfg.Stream)
 		}
 		w.log.LogAttrs(ctx, level, say, why)
-		wait.Sleep(ctx, delays.NextBackOff())
+		delay := delays.NextBackOff()
+		if errors.Is(err, broker.ErrChanged) || errors.Is(err, broker.ErrClosed) { // frequent deployments must not delay the worker more and more
+			delay = min(delay, 500*time.Millisecond)
+		}
+		wait.Sleep(ctx, delay)
 	}
 	return nil
 }
@@ -184,7 +188,7 @@ func (w *queueWorker) persist(ctx context.Context, what string, try func() (over
 func (w *queueWorker) problem() error {
 	connection, trouble := w.connection.Load(), w.trouble.Load()
 	switch {
-	case connection == nil && trouble != nil && errors.Is(*trouble, broker.ErrDisplaced):
+	case connection == nil && trouble != nil && (errors.Is(*trouble, broker.ErrDisplaced) || errors.Is(*trouble, broker.ErrChanged)):
 		return nil // reporting a problem would take all old processes out of service as soon as one new process has started
 	case connection == nil && trouble != nil && *trouble != nil:
 		return fmt.Errorf("inbox: %w", *trouble)

@@ -178,6 +178,10 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 			d.Refuse(verdict.ErrForgotten)
 		case ok && o.Local && !d.Finished: // retrying here would block the rest of the batch
 			d.Finish(nil, d.Handler.Judge.Defer(err))
+			if _, err = p.transact(ctx, transact.Alone, []*delivery.Delivery{d}); err != nil {
+				d.Finished, d.Failure = false, nil // Postgres is failing after all, so the handler runs again afterwards
+			}
+			return err
 		case ok && (d.Finished || !o.Blames || !d.BreaksPostgres()):
 			return err
 		case ok && o.Lost:

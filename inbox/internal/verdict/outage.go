@@ -13,7 +13,7 @@ type Outage struct {
 	error
 	Lost   bool // the connection was lost
 	Blames bool // if this outage occurs every time a message runs, that message is considered its cause
-	Local  bool // Postgres is working, and has refused only what this transaction's handlers did
+	Local  bool // Postgres may have refused only what this transaction's handlers did
 }
 
 func (o *Outage) Unwrap() error { return o.error }
@@ -33,8 +33,8 @@ func OutageOf(err error, lost bool, writable func() bool) *Outage {
 		return nil
 	}
 	code, byHandler := database.Code(err), !lost && (!errors.Is(err, ErrRecord) || Is[CommitError](err))
-	// A handler can get these errors from another server, through a foreign table, or can raise them itself.
-	local := byHandler && (code == "40001" || code == "40P01" || code == readOnly && writable())
+	// A handler can get these errors from another server or from its own temporary files, or can raise them itself.
+	local := byHandler && passes(err) && (code != readOnly || writable())
 	return &Outage{err, lost, !passes(err) && !ours(err), local}
 }
 
