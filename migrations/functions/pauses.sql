@@ -5,6 +5,9 @@
 -- uses these subjects to find the pause. Nothing is recorded for a consumer that has no inbox in this database.
 CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	-- The program's other queues keep their own state, even if they take over these subjects and are created again on a new server.
+	UPDATE jetbox.consumer c SET paused_until = 'epoch' WHERE c.stream = $1 AND c.name <> $2 AND c.paused_until IS NULL AND $3 > now()
+		AND c.name IN (SELECT unnest(d.consumers) FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = ($1, $2));
 	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4) -- rolling back a deployment may restore the former stream
 	WHERE c.name = $2 AND c.confirmed IS NOT NULL AND c.stream NOT IN (SELECT s.name FROM jetbox.relay_stream s) AND $1 IN (SELECT s.name FROM jetbox.relay_stream s);
 	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4)
@@ -24,7 +27,7 @@ $$;
 CREATE OR REPLACE FUNCTION jetbox.pauses(stream text, name text) RETURNS TABLE (own boolean, filters text[], until timestamptz)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	SELECT c.stream = $1 AND c.name = $2, c.filters, c.paused_until FROM jetbox.consumer c
-	WHERE c.paused_until IS NOT NULL AND (c.stream = $1 AND (c.name = $2 OR c.queue) OR c.stream IN (SELECT f.name FROM jetbox.former_stream f))
+	WHERE (c.paused_until > 'epoch' OR c.paused_until = 'epoch' AND c.name = $2) AND (c.stream = $1 AND (c.name = $2 OR c.queue) OR c.stream IN (SELECT f.name FROM jetbox.former_stream f))
 	ORDER BY 1 DESC, c.seen_at DESC
 $$;
 
