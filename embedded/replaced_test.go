@@ -400,3 +400,28 @@ func TestRun_PublishesAJobOnceAfterTheRenameOfItsStreamIsRolledBack(t *testing.T
 		t.Errorf("the stream has stored %d messages, want one copy of the job", n)
 	}
 }
+
+func TestRun_WorksAfterTheDataOfAnotherDatabaseWasLoaded(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	d.exec(`INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (7, 'the original', 'nats://original', '')`)
+	d.start(embedded.Config{}, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+}
+
+func TestRun_DoesNotPauseAnExistingQueueThatTakesOverFromAPausedOne(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	withBulk := embedded.Config{Worker: inbox.WorkerConfig{Queues: map[string]inbox.Queue{"bulk": {}}}}
+	stop := d.start(withBulk, record("jobs.mail"), record("jobs.export").InQueue("bulk"))
+	d.send("jobs.export", 1)
+	d.awaitHandled("1")
+	d.await("both queues", `SELECT count(*) = 2 FROM jetbox.consumer WHERE queue`)
+	d.exec(`SELECT jetbox.set_pause('JOBS', 'worker-bulk', now() + interval '1 hour', '{jobs.export}')`)
+	stop()
+	d.start(embedded.Config{}, record("jobs.mail"), record("jobs.export"))
+	d.send("jobs.mail", 2)
+	d.awaitHandled("1 2")
+}

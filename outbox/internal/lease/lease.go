@@ -100,7 +100,8 @@ func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
 const takeLeaseSQL = `
 WITH taken AS (
 	UPDATE jetbox.relay_lease
-	SET epoch = epoch + 1, owner = @owner, renewed_at = clock_timestamp(), expires_at = clock_timestamp() + @ttl, rests_until = 'epoch'
+	SET epoch = greatest(epoch, (SELECT b.epoch FROM jetbox.broker b)) + 1, -- a restore of only the data keeps the new database's epoch
+		owner = @owner, renewed_at = clock_timestamp(), expires_at = clock_timestamp() + @ttl, rests_until = 'epoch'
 	WHERE coalesce(paused_until <= clock_timestamp(), true) AND (renewed_at > clock_timestamp() + @ttl
 		OR expires_at <= clock_timestamp() AND (rests_until <= clock_timestamp() OR pg_try_advisory_xact_lock_shared(116983976849272)))
 	RETURNING epoch)
