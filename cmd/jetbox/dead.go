@@ -127,6 +127,7 @@ type deadChange struct {
 	step         func(context.Context, database.DB, string, deadletter.Filter, int) (operator.Outcome, error)
 	warn         func(deadletter.Count) string // before anything changes; empty is nothing to say
 	asks         bool                          // ask for confirmation if the on_dead message of a selected dead letter has been sent
+	skips        string                        // if not empty, replaces the usual explanation of why dead letters remain
 }
 
 // change runs d until it has met every letter that has died so far.
@@ -170,7 +171,7 @@ func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 			err = c.say(w, out, fmt.Sprintf(line, messages(out.Messages)))
 		}
 		if err == nil && out.StayDead > 0 {
-			_, err = fmt.Fprintf(w.stderr, "%d of the dead letters remain: %s\n", out.StayDead, why)
+			_, err = fmt.Fprintf(w.stderr, "%d of the dead letters remain: %s\n", out.StayDead, cmp.Or(d.skips, why))
 		}
 		return errors.Join(append(strangers, err)...)
 	})
@@ -260,6 +261,10 @@ type deadRedriveCommand struct {
 }
 
 func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
+	var skips string
+	if c.SkipFollowed {
+		skips = "their on_dead message was sent, or they cannot be redriven"
+	}
 	return c.change(ctx, w, deadChange{
 		"redrive", "would redrive %s",
 		"%s redriven; to see any that fail again: " + c.command("dead list"),
@@ -279,6 +284,7 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
 				n.Followed, words.Count(n.Letters, "dead letter", "dead letters"))
 		},
 		w.terminal && !c.Yes, // never prompt in a script
+		skips,
 	})
 }
 
@@ -292,5 +298,5 @@ func (c deadDiscardCommand) Run(ctx context.Context, w console) error {
 		return mistakes{errors.New("dead discard deletes payloads permanently: add --yes to confirm, or --dry-run to preview")}
 	}
 	every := func(_ context.Context, _ database.DB, f deadletter.Filter) (deadletter.Filter, error) { return f, nil }
-	return c.change(ctx, w, deadChange{"discard", "would discard %s", "%s discarded", every, operator.Discard, nil, false})
+	return c.change(ctx, w, deadChange{"discard", "would discard %s", "%s discarded", every, operator.Discard, nil, false, ""})
 }

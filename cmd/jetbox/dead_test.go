@@ -52,8 +52,9 @@ func TestDead_RedriveTellsWhoseOnDeadMessageWasSent(t *testing.T) {
 	if code != exitOK || stdout != "would redrive 3 messages\n" || stderr != warning {
 		t.Errorf("dead redrive --dry-run = %d %q %q, want a warning", code, stdout, stderr)
 	}
-	if code, stdout, _ := invoke(t, i.with(nil), "dead", "redrive", "--all", "--skip-followed"); code != exitOK || !strings.HasPrefix(stdout, "1 message redriven; ") {
-		t.Errorf("dead redrive --skip-followed = %d %q, want one message", code, stdout)
+	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all", "--skip-followed"); code != exitOK || !strings.HasPrefix(stdout, "1 message redriven; ") ||
+		!strings.HasPrefix(stderr, "2 of the dead letters remain: their on_dead message was sent") {
+		t.Errorf("dead redrive --skip-followed = %d %q %q, want one message, and why two remain", code, stdout, stderr)
 	}
 	if code, stdout, stderr := invoke(t, i.with(nil), "dead", "redrive", "--all"); code != exitOK || !strings.HasPrefix(stdout, "2 messages redriven; ") || !strings.HasPrefix(stderr, "for 2 of 2") {
 		t.Errorf("dead redrive = %d %q %q, want the other two, and a warning", code, stdout, stderr)

@@ -213,6 +213,10 @@ func TestPauseSubject_WarnsIfNoStreamAcceptsTheSubject(t *testing.T) {
 			t.Errorf("pause subject %s = %d %q, want a warning: %t", pattern, code, stderr, warns)
 		}
 	}
+	execute(t, i.db, `SELECT jetbox.declare_queue(jsonb_build_object('worker', gen_random_uuid(), 'stream', 'JOBS', 'consumer', 'w', 'subjects', '', 'handled', '{}', 'known', '{jobs.mail.a}'))`)
+	if _, _, stderr := invoke(t, i.with(nil), "pause", "subject", "jobs.mail.b"); !strings.Contains(stderr, "no worker has a handler for jobs.mail.b") {
+		t.Errorf("pause subject jobs.mail.b printed %q, want a warning", stderr)
+	}
 }
 
 func TestStatus_DoesNotListTheRelayAsAConsumerOfMergedJobs(t *testing.T) {
@@ -281,5 +285,22 @@ func TestStatus_SaysThatAPausedRelayKeepsTheEmbeddedServerFromStarting(t *testin
 		INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1, 'stopped', 'nats://stopped', '')`)
 	if _, got, _ := invoke(t, i.with(map[string]string{"NATS_URL": ""}), "status"); !strings.Contains(got, "Published messages are waiting too") || strings.Contains(got, "start jetbox up") {
 		t.Errorf("status = %q, want the pause as the only cause", got)
+	}
+}
+
+func TestStatus_DoesNotCountALargeCancelledBacklogAsWaiting(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	i := withOrders(t)
+	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.a', '1' FROM generate_series(1, 7000)`)
+	succeed(t, i.with(nil), "cancel", "--all", "--yes")
+	f := holdups.Facts{Streams: []holdups.Stream{{Name: "JOBS", BySubject: map[string]int64{"jobs.a": 7005}}}}
+	conn, err := i.db.Acquire(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Release()
+	if err := f.ReadActivity(t.Context(), conn.Conn()); err != nil || f.Jobs().Waiting != 0 {
+		t.Errorf("jobs = %+v, %v, want none waiting", f.Jobs(), err)
 	}
 }

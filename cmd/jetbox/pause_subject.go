@@ -105,11 +105,11 @@ func warnIfShortened(ctx context.Context, w console, conn *pgx.Conn, p holdups.S
 	return err
 }
 
-// warnIfUnaccepted prints a warning if no stream accepts a subject that matches pattern, which is then probably misspelled. It prints
-// nothing before a relay has recorded the streams.
+// warnIfUnaccepted prints a warning if no stream or no handler accepts a subject that matches pattern, which is then probably misspelled.
+// It prints nothing before a relay has recorded the streams.
 func warnIfUnaccepted(ctx context.Context, w console, conn *pgx.Conn, pattern string) error {
-	var takes, accepted []string
-	if err := conn.QueryRow(ctx, `SELECT ARRAY (SELECT takes FROM jetbox.relay_stream)`).Scan(&takes); err != nil {
+	var takes, accepted, handled []string
+	if err := conn.QueryRow(ctx, `SELECT ARRAY (SELECT takes FROM jetbox.relay_stream), ARRAY (SELECT DISTINCT unnest(known) FROM jetbox.worker_handlers)`).Scan(&takes, &handled); err != nil {
 		return fmt.Errorf("check whether a stream accepts the subject: %w", err)
 	}
 	for _, t := range takes {
@@ -117,6 +117,8 @@ func warnIfUnaccepted(ctx context.Context, w console, conn *pgx.Conn, pattern st
 	}
 	if !streams.Overlap(accepted, []string{pattern}) {
 		_, _ = fmt.Fprintf(w.stderr, "warning: no stream accepts %s, so this pause affects no messages: check the spelling\n", pattern)
+	} else if len(handled) > 0 && !streams.Overlap(handled, []string{pattern}) {
+		_, _ = fmt.Fprintf(w.stderr, "warning: no worker has a handler for %s: check the spelling\n", pattern)
 	}
 	return nil
 }

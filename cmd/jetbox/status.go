@@ -113,13 +113,13 @@ func (c statusCommand) once(ctx context.Context, w console, conn *pgx.Conn, plac
 }
 
 func readStatus(ctx context.Context, conn *pgx.Conn, f holdups.Facts) (statusReport, error) {
+	var errs [6]error
+	errs[5] = f.ReadActivity(ctx, conn)
 	r := statusReport{ // no list is null in JSON
 		Outbox: outboxReport{f.Outbox, f.Outbox.OldestPendingAge.Seconds()}, Inbox: []consumerReport{}, Queues: []queueReport{},
 		HoldUps: append([]holdups.Holdup{}, holdups.Find(f)...), Subjects: append([]holdups.SubjectStatus{}, f.Subjects...),
 		Subscriptions: append([]outbox.SubscriptionStatus{}, f.Subscriptions...),
 	}
-	var errs [6]error
-	errs[5] = f.ReadActivity(ctx, conn)
 	r.Jobs = f.Jobs()
 	r.Repairs, errs[0] = operator.ReadRepairs(ctx, conn)
 	r.Schedules, errs[1] = operator.ListRepeating(ctx, conn, "", most)

@@ -35,7 +35,7 @@ FROM pg_settings JOIN (VALUES
 	('warning', 'synchronous_commit', 'off', NULL, 'jobs are still committed synchronously, but a crash can undo an operator''s most recent changes',
 		'ALTER ROLE CURRENT_USER RESET synchronous_commit; or the same with ALTER DATABASE'),
 	('error', 'default_transaction_read_only', 'on', NULL, 'jetbox cannot write to the database',
-		'ALTER ROLE CURRENT_USER RESET default_transaction_read_only; or the same with ALTER DATABASE'),
+		'ALTER ROLE CURRENT_USER RESET default_transaction_read_only; or the same with ALTER DATABASE or ALTER SYSTEM'),
 	('warning', 'statement_timeout', NULL, 10000, 'Postgres cancels a handler''s statement after this many ms, regardless of the handler''s timeout',
 		'ALTER ROLE CURRENT_USER SET statement_timeout = ''60s'''),
 	('warning', 'idle_in_transaction_session_timeout', NULL, 30000, 'a handler that waits this many ms for an external service loses its transaction',

@@ -68,10 +68,12 @@ WITH start AS MATERIALIZED (
 		(SELECT b.first_id - 1 FROM jetbox.relay_batch b WHERE b.stream = c.stream AND b.first_id IS NOT NULL ORDER BY b.seq LIMIT 1), 0) AS id
 	FROM unnest(@streams::text[], @floors::bigint[]) AS c (stream, floor)
 	UNION SELECT last_value - @sample FROM jetbox.outbox_id_seq
+), examined AS MATERIALIZED (
+	SELECT DISTINCT o.* FROM start s CROSS JOIN LATERAL (SELECT id, message_id, subject FROM jetbox.outbox WHERE id > s.id AND id <= s.id + @sample OFFSET 0) o
 ), sample AS MATERIALIZED (
 	SELECT s.* FROM (
 		SELECT array_agg(DISTINCT o.message_id) AS ids, coalesce(min(o.id), (SELECT min(id) FROM start)) AS from_id FROM (
-			SELECT o.* FROM start s CROSS JOIN LATERAL (SELECT id, message_id FROM jetbox.outbox WHERE id > s.id AND id <= s.id + @sample OFFSET 0) o
+			SELECT id, message_id FROM examined
 			UNION ALL (SELECT NULL, message_id FROM jetbox.held_job WHERE place = 'stream' LIMIT @sample)) o
 		WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) OFFSET 0)
 	) found, jetbox.states(found.ids, found.from_id) s
@@ -93,22 +95,25 @@ WITH start AS MATERIALIZED (
 	) AS r (subject, n) GROUP BY subject
 )
 SELECT subject, sum(sampled)::bigint AS sampled, sum(held)::bigint AS held, sum(running)::bigint AS running, sum(retrying)::bigint AS retrying,
-	sum(dead)::bigint AS dead, min(oldest) AS oldest
+	sum(dead)::bigint AS dead, min(oldest) AS oldest, sum(cancelled)::bigint AS cancelled
 FROM (
-	SELECT subject, count(*), 0, 0, 0, 0, min(since) FROM sample GROUP BY subject
-	UNION ALL SELECT subject, 0, count(*) FILTER (WHERE place <> 'stream'), count(*) FILTER (WHERE place = 'awaited'), 0, 0, min(enqueued_at)
+	SELECT subject, count(*), 0, 0, 0, 0, min(since), 0 FROM sample GROUP BY subject
+	UNION ALL SELECT subject, 0, count(*) FILTER (WHERE place <> 'stream'), count(*) FILTER (WHERE place = 'awaited'), 0, 0, min(enqueued_at), 0
 		FROM held WHERE place <> 'dead_letter' GROUP BY subject
-	UNION ALL SELECT subject, 0, 0, n, 0, 0, NULL FROM running
-	UNION ALL SELECT subject, 0, 0, 0, count(*), 0, NULL FROM retrying GROUP BY subject
-	UNION ALL SELECT subject, 0, 0, 0, 0, count(*), NULL FROM held WHERE place = 'dead_letter' GROUP BY subject
-	UNION ALL SELECT '', count(*), 0, 0, 0, 0, NULL FROM start WHERE id < (SELECT last_value - 2 * @sample FROM jetbox.outbox_id_seq)
-) AS c (subject, sampled, held, running, retrying, dead, oldest)
+	UNION ALL SELECT subject, 0, 0, n, 0, 0, NULL, 0 FROM running
+	UNION ALL SELECT subject, 0, 0, 0, count(*), 0, NULL, 0 FROM retrying GROUP BY subject
+	UNION ALL SELECT subject, 0, 0, 0, 0, count(*), NULL, 0 FROM held WHERE place = 'dead_letter' GROUP BY subject
+	UNION ALL SELECT '', count(*), 0, 0, 0, 0, NULL, 0 FROM start WHERE id < (SELECT last_value - 2 * @sample FROM jetbox.outbox_id_seq)
+	UNION ALL SELECT subject, 0, 0, 0, 0, 0, NULL, count(*) FROM examined o WHERE EXISTS (
+		SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) AND i.cancelled OFFSET 0) GROUP BY subject
+) AS c (subject, sampled, held, running, retrying, dead, oldest, cancelled)
 GROUP BY subject`
 
 // subjectCounts is a row of activitySQL.
 type subjectCounts struct {
 	Subject                 string
 	Sampled                 int64 // unfinished jobs in the examined parts of the outbox that are not held
+	Cancelled               int64 // cancelled jobs in the examined parts of the outbox
 	Held                    int64 // unfinished jobs that are in Postgres and not in a stream
 	Running, Retrying, Dead int64
 	Oldest                  *time.Time
@@ -139,6 +144,9 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 	}
 	f.Activity = []Activity{}
 	for subject, c := range counts {
+		if c.Cancelled > 0 { // assume that the same share of the stream's messages has been cancelled
+			inStreams[subject] = inStreams[subject] * c.Sampled / (c.Sampled + c.Cancelled)
+		}
 		notRetrying := max(0, c.Held+max(c.Sampled, inStreams[subject])-c.Retrying)
 		running := min(c.Running, notRetrying) // the workers' counts may be a few seconds old
 		f.Activity = append(f.Activity, Activity{

@@ -31,7 +31,7 @@ func (f Facts) unreachableLeader() []Holdup {
 }
 
 // forEmbedded adapts h to the embedded setup, by replacing any advice to start a separate relay or worker.
-func forEmbedded(h Holdup) Holdup {
+func (f Facts) forEmbedded(h Holdup) Holdup {
 	if h.Command != startRelay && h.Command != startWorker {
 		return h
 	}
@@ -39,6 +39,8 @@ func forEmbedded(h Holdup) Holdup {
 	switch {
 	case h.Check == Growing:
 		h.Next, h.Command = "Raise the worker's concurrency, or start another jetbox up process with its own --data-dir", ""
+	case h.Next == nextStartWorker && h.Consumer != "" && len(f.KnownHandlers) > 0:
+		h.Next, h.Command = "If a process has just stopped, another one takes over within seconds. Otherwise, start a process that has handlers for these messages", ""
 	case h.Next == nextStartWorker:
 		h.Next, h.Command = "Add a handler for these messages to jetbox.yaml or to your Go program, and restart it", ""
 	case h.Next == nextStartRelay || h.Check == StreamGone:

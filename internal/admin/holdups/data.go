@@ -32,13 +32,13 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
-// transactionsSQL finds old transactions that have written to the outbox, or that are idle and have answered a job or
-// written to jetbox.subject. It reads pg_locks only if an old transaction exists, because doing so briefly blocks all sessions.
+// transactionsSQL finds old transactions that have written to the outbox, or that are idle and have answered a job. A transaction
+// that has written to jetbox.subject counts as old after a few seconds. The query reads pg_locks only if an old transaction exists, because doing so briefly blocks all sessions.
 const transactionsSQL = `
 SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end, l.table
-FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.xact_start < now() - least($1::interval, CASE a.state WHEN 'idle in transaction' THEN interval '4 seconds' END) OFFSET 0) a CROSS JOIN LATERAL (
+FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.backend_xid IS NOT NULL AND a.xact_start < now() - least($1::interval, '4 seconds') OFFSET 0) a CROSS JOIN LATERAL (
 	SELECT c.relname::text AS table FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
-	WHERE l.pid = a.pid AND l.mode = 'RowExclusiveLock' AND (l.relation = 'jetbox.subject'::regclass AND a.state = 'idle in transaction'
+	WHERE l.pid = a.pid AND l.mode = 'RowExclusiveLock' AND (l.relation = 'jetbox.subject'::regclass AND a.application_name NOT LIKE 'jetbox relay %'
 		OR a.xact_start < now() - $1::interval AND (l.relation = 'jetbox.outbox'::regclass
 			OR l.relation = 'jetbox.awaited'::regclass AND a.state = 'idle in transaction' AND a.state_change < now() - $1::interval / 2))
 	ORDER BY c.relname = 'outbox' LIMIT 1) l

@@ -88,7 +88,7 @@ func Find(f Facts) []Holdup {
 	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.subjectPauses(), f.untaken(), f.unhandled(), f.streamless(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.backlogs(), f.growth(), f.behind(), f.standIns())
 	if f.Embedded {
 		for i, h := range list {
-			list[i] = forEmbedded(h)
+			list[i] = f.forEmbedded(h)
 		}
 	}
 	// Sort problems of level Stopped before those of level Slow.

@@ -118,8 +118,11 @@ func (f Facts) died() (list []Holdup) {
 		}
 		if g.Letters > 1 {
 			h.What = choose(read == amongDied, "At least ", "") + words.Number(g.Letters) + " messages on " + g.Subject + " are dead letters."
-			h.Why = "They failed with “" + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response)
+			h.Why = "They failed with " + choose(g.Alike, "“", "errors that differ in their numbers, such as “") + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response)
 			h.Next, h.Command = remedy(g.Newest)+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
+			if !g.Alike {
+				h.Next = "Compare the errors with jetbox dead list --each. " + h.Next
+			}
 			if slices.ContainsFunc(f.Died, func(other deadletter.Group) bool { return other.Subject == g.Subject && other.Reason != g.Reason }) {
 				h.Command += " --error " + words.Quoted(g.Reason)
 			}

@@ -18,6 +18,9 @@ func (f Facts) workers() (list []Holdup) {
 		if held > 0 {
 			waiting = waits(held, c.Oldest, "in stream "+c.Stream)
 		}
+		if jobs := f.Jobs(); f.Activity != nil && held > jobs.Waiting+jobs.Running+jobs.Retrying {
+			waiting += " Some of them are no longer due to run here, for example because they were cancelled."
+		}
 		switch {
 		case c.Paused:
 			list = append(list, Holdup{
