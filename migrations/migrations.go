@@ -49,6 +49,10 @@ var sessionSettings = map[string]string{"lock_timeout": "5min"}
 // Migrating needs a session of its own. Through a pooler in transaction mode, Up fails unless the schema is up to date.
 func Up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
 	n, err := change(ctx, func() (int, error) {
+		db, err := asOwner(ctx, db)
+		if err != nil {
+			return 0, err
+		}
 		if n, err := carryOver(ctx, db); n > 0 || err != nil {
 			return n, err
 		}

@@ -1,6 +1,7 @@
 package migrations_test
 
 import (
+	"context"
 	"strings"
 	"testing"
 
@@ -52,5 +53,34 @@ func TestUp_LetsARunningCallOfGiveTurnsFinish(t *testing.T) {
 	err := conn.QueryRow(t.Context(), `SELECT count(turn_at) FROM jetbox.waiting WHERE pattern = 'upgrade.x'`).Scan(&turns)
 	if err != nil || turns != 1 {
 		t.Errorf("%d messages have a turn (%v), want the one that the rate limit allows", turns, err)
+	}
+}
+
+func TestUp_GivesNewTablesToTheOwnerOfTheSchema(t *testing.T) {
+	t.Parallel()
+	releases := testenv.Releases(t, "..")
+	db := testenv.Stored(t, "..", releases[len(releases)-1])
+	conn := connect(t, db)
+	owner := db.Database + "_owner"
+	change(t, conn, `CREATE ROLE `+owner+`; ALTER DATABASE `+db.Database+` OWNER TO `+owner+`; ALTER SCHEMA jetbox OWNER TO `+owner+`;
+		DO $$ DECLARE object text; BEGIN
+			FOR object IN SELECT 'TABLE ' || oid::regclass FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND relkind IN ('r', 'p', 'v')
+				UNION ALL SELECT 'FUNCTION ' || oid::regprocedure FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace
+				UNION ALL VALUES ('TYPE jetbox.message'), ('DOMAIN jetbox.other_text')
+			LOOP EXECUTE 'ALTER ' || object || ' OWNER TO `+owner+`'; END LOOP;
+		END $$`)
+	t.Cleanup(func() {
+		if _, err := conn.Exec(context.Background(), `REASSIGN OWNED BY `+owner+` TO CURRENT_USER; DROP OWNED BY `+owner+`; DROP ROLE `+owner); err != nil {
+			t.Error(err)
+		}
+	})
+	if _, err := migrations.Up(t.Context(), db); err != nil {
+		t.Fatal(err)
+	}
+	var others []string
+	err := conn.QueryRow(t.Context(), `SELECT ARRAY (SELECT relname::text FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND pg_get_userbyid(relowner) <> $1
+		UNION ALL SELECT proname::text FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace AND pg_get_userbyid(proowner) <> $1)`, owner).Scan(&others)
+	if err != nil || len(others) > 0 {
+		t.Errorf("these objects have another owner: %v (%v)", others, err)
 	}
 }
