@@ -209,3 +209,11 @@ func TestJudge_BlocksAllKeysIfTheRefusalsDoNotDependOnTheKey(t *testing.T) {
 		}
 	}
 }
+
+func TestKindOf_IgnoresIDsButNotTheSQLSTATE(t *testing.T) {
+	t.Parallel()
+	kind := kindOf("order 10001 failed (SQLSTATE 40001)")
+	if kind != kindOf("order 10002 failed (SQLSTATE 40001)") || kind == kindOf("order 10001 failed (SQLSTATE 42501)") {
+		t.Errorf("the kind %q must depend on the SQLSTATE, and not on the order", kind)
+	}
+}

@@ -3,6 +3,7 @@ package verdict
 import (
 	"math"
 	"regexp"
+	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -38,7 +39,10 @@ type Deferral struct {
 // changing matches the parts of an error that differ from message to message, such as IDs.
 var changing = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}|\b[0-9]{4,}\b`)
 
-func kindOf(text string) string { return changing.ReplaceAllString(Line(text, 200), "N") }
+// kindOf returns text without its changing parts. An SQLSTATE is kept, although it looks like a number.
+func kindOf(text string) string {
+	return changing.ReplaceAllString(strings.ReplaceAll(Line(text, 200), "(SQLSTATE ", "(SQLSTATE_"), "N")
+}
 
 // blame returns the error of a failed attempt, wrapped in a BusyError if the handler is considered broken.
 func (s *streak) blame(attempt int, err error, last Deferral) error {
