@@ -421,7 +421,11 @@ func TestRun_DoesNotPauseAnExistingQueueThatTakesOverFromAPausedOne(t *testing.T
 	d.await("both queues", `SELECT count(*) = 2 FROM jetbox.consumer WHERE queue`)
 	d.exec(`SELECT jetbox.set_pause('JOBS', 'worker-bulk', now() + interval '1 hour', '{jobs.export}')`)
 	stop()
-	d.start(embedded.Config{}, record("jobs.mail"), record("jobs.export"))
+	stop = d.start(embedded.Config{}, record("jobs.mail"), record("jobs.export"))
 	d.send("jobs.mail", 2)
 	d.awaitHandled("1 2")
+	stop()
+	d.start(withBulk, record("jobs.mail"), record("jobs.export").InQueue("bulk")) // the old pause must not come back
+	d.send("jobs.export", 3)
+	d.awaitHandled("1 2 3")
 }

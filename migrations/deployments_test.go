@@ -26,7 +26,9 @@ func TestRivalSessions_IncludeTheWorkersOfARenamedStream(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	must(t, db, renamedSQL)
-	must(t, db, `SELECT jetbox.open_session(gen_random_uuid(), stream, '', name, stream, '{jobs.a}') FROM jetbox.consumer`)
+	must(t, db, `SELECT jetbox.open_session(gen_random_uuid(), stream, '', name, stream, '{jobs.a}') FROM jetbox.consumer;
+		INSERT INTO jetbox.worker_handlers (worker, consumer, subjects) SELECT worker, consumer, '' FROM jetbox.worker_session;
+		SELECT jetbox.open_session(gen_random_uuid(), 'JOBS', '', 'worker', 'of a killed process', '{jobs.a}')`)
 	if got := ask[string](t, db, `SELECT string_agg(s.stream, ' ') FROM jetbox.worker_session mine, jetbox.rival_sessions(mine.worker) r
 		JOIN jetbox.worker_session s ON s.worker = r.rival WHERE mine.stream = 'WORK'`); got != "JOBS" {
 		t.Errorf("the rivals are on the streams %s, want JOBS", got)

@@ -30,11 +30,13 @@ END $$;
 
 -- rival_sessions returns the sessions on the same server that may receive the same messages as a worker's session through
 -- another consumer, another incarnation of its consumer, or a stream that has been renamed. The caller compares their filters with its own.
+-- A worker whose declaration has expired has crashed, so there is no need to wait for it.
 CREATE OR REPLACE FUNCTION jetbox.rival_sessions(worker uuid) RETURNS TABLE (rival uuid, filters text[])
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 	SELECT s.worker, s.filters FROM jetbox.worker_session mine JOIN jetbox.worker_session s USING (server)
 	WHERE mine.worker = $1 AND (s.consumer, s.incarnation) <> (mine.consumer, mine.incarnation) AND jetbox.shares_history(mine.consumer, s.consumer)
 		AND (s.stream = mine.stream OR EXISTS (SELECT FROM jetbox.former_stream f WHERE f.name IN (s.stream, mine.stream)))
+		AND EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.worker = s.worker AND jetbox.is_live(d))
 $$;
 
 -- This form of open_session is for the workers of the previous release. It returns false and does nothing if NATS is external.
