@@ -88,6 +88,22 @@ func TestApp_UsesAnExternalNATS(t *testing.T) {
 	await(t, db, "false", `SELECT jetbox.nats_is_embedded()`)
 }
 
+func TestApp_IsReadyWhileTheLeaderUsesAnotherKindOfNATS(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	external := embedded.Config{NATSURL: testenv.OwnNATS(t).URL()}
+	stop := start(t, d.db, embedded.Config{}, record("jobs.a"))
+	for _, next := range []embedded.Config{external, {}} {
+		stopNext := start(t, d.db, next, record("jobs.a"))
+		stop()
+		stop = stopNext
+		d.await("the new leader", `SELECT jetbox.nats_is_embedded() = $1`, next.NATSURL == "")
+	}
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+}
+
 // The pool's configuration names a user that does not exist. Its BeforeConnect hook substitutes a real user, which has
 // no privileges until the AfterConnect hook has set a role.
 func TestApp_ConnectsWithThePoolsHooks(t *testing.T) {

@@ -159,7 +159,7 @@ func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err
 		a.pool.Close()
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
-	a.ready = a.nats.WorkerReady(a.worker, a.pool, cfg.Relay.Streams, cfg.Worker.Stream)
+	a.ready = a.nats.WorkerReady(a.worker, a.pool, cfg.Relay, cfg.Worker.Stream)
 	return a, nil
 }
 

@@ -96,7 +96,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	if err := worker.Prepare(ctx); ctx.Err() != nil || err != nil && !mayCome(err) {
 		return wait.UnlessDone(ctx, err)
 	}
-	workerReady := s.broker().WorkerReady(worker, d.pool, s.relay.Streams, s.worker.Stream)
+	workerReady := s.broker().WorkerReady(worker, d.pool, s.relay, s.worker.Stream)
 	parts := []daemon.Part{{Name: "relay", Ready: relay.Ready}, {Name: "worker", Ready: workerReady}, {Name: "api", Ready: d.api.Ready}}
 	work := daemon.Again{Service: worker, Ended: "worker is waiting for a SQL function that a handler needs: create it with psql", Logger: s.log, Passes: mayCome}
 	serve := func(ctx context.Context) error {

@@ -2,6 +2,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -15,6 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -68,23 +70,29 @@ func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	return db
 }
 
-// awaitsRelaySQL reports whether the relay is paused, and whether the stream $1 is missing from the leader's declared streams.
+// awaitsRelaySQL reports whether the relay is paused, whether the stream $1 is missing from the leader's declared streams, and whether
+// there is a leader whose kind of NATS server differs from this process's. $2 is true if this process uses the embedded server,
+// and $3 is the name of its own relay.
 const awaitsRelaySQL = `
-SELECT EXISTS (SELECT FROM jetbox.relay_lease WHERE paused_until > now()), coalesce((SELECT bool_and(name <> $1) FROM jetbox.relay_stream), false)`
+SELECT EXISTS (SELECT FROM jetbox.relay_lease WHERE paused_until > now()), coalesce((SELECT bool_and(name <> $1) FROM jetbox.relay_stream), false),
+	EXISTS (SELECT FROM jetbox.relay_lease WHERE greatest(expires_at, rests_until) > now() AND owner <> $3) AND jetbox.nats_is_embedded() <> $2`
 
 // WorkerReady returns the readiness check for a worker that runs in the same process as a relay. In two cases, the worker counts as ready
 // even though it cannot receive messages. While the relay is paused, no embedded server is running, but the process must keep accepting
-// jobs. If only this process declares the worker's stream, the stream is not created until the old leader stops, and a rolling
+// jobs. If only this process has the worker's stream or NATS server, the stream is not created until the old leader stops, and a rolling
 // deployment stops the old leader only once this process is ready.
-func (n NATS) WorkerReady(worker *inbox.Worker, db *pgxpool.Pool, declared []jetstream.StreamConfig, stream string) func(context.Context) error {
-	isDeclared := slices.ContainsFunc(declared, func(s jetstream.StreamConfig) bool { return s.Name == stream })
+func (n NATS) WorkerReady(worker *inbox.Worker, db *pgxpool.Pool, relay outbox.RelayConfig, stream string) func(context.Context) error {
+	if stream = cmp.Or(stream, streams.Default().Name); len(relay.Streams) == 0 {
+		relay.Streams = []jetstream.StreamConfig{streams.Default()}
+	}
+	isDeclared := slices.ContainsFunc(relay.Streams, func(s jetstream.StreamConfig) bool { return s.Name == stream })
 	return func(ctx context.Context) error {
-		var paused, isNew bool
+		var paused, isNew, switches bool
 		err := worker.Ready(ctx)
-		if err == nil || db.QueryRow(ctx, awaitsRelaySQL, stream).Scan(&paused, &isNew) != nil {
+		if err == nil || db.QueryRow(ctx, awaitsRelaySQL, stream, n.Fleet != nil, relay.Owner).Scan(&paused, &isNew, &switches) != nil {
 			return err
 		}
-		if paused && n.Fleet != nil || isNew && isDeclared && errors.Is(err, jetstream.ErrStreamNotFound) {
+		if (paused || switches) && n.Fleet != nil || (isNew || switches) && isDeclared && errors.Is(err, jetstream.ErrStreamNotFound) {
 			return nil
 		}
 		return err
