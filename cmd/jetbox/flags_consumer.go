@@ -180,7 +180,7 @@ func (r brokerReport) workers() string {
 	state := "none connected"
 	switch {
 	case r.Error != "":
-		return "unknown: " + oneLine(r.Error)
+		return "unknown: " + harmless(r.Error)
 	case r.Paused:
 		state = "paused"
 	case r.Requests > 0:

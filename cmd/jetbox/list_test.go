@@ -282,9 +282,12 @@ func TestStatus_SaysThatAPausedRelayKeepsTheEmbeddedServerFromStarting(t *testin
 	t.Parallel()
 	i := withOrders(t)
 	execute(t, i.db, `UPDATE jetbox.relay_lease SET epoch = 2, paused_until = now() + '1 hour';
-		INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1, 'stopped', 'nats://stopped', '')`)
-	if _, got, _ := invoke(t, i.with(map[string]string{"NATS_URL": ""}), "status"); !strings.Contains(got, "Published messages are waiting too") || strings.Contains(got, "start jetbox up") {
-		t.Errorf("status = %q, want the pause as the only cause", got)
+		INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1, 'stopped', 'nats://stopped', '');
+		INSERT INTO jetbox.consumer (stream, name, paused_until) VALUES ('JOBS', 'w', now() + '1 hour');
+		INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects) VALUES (gen_random_uuid(), 'JOBS', 'w', '')`)
+	if _, got, _ := invoke(t, i.with(map[string]string{"NATS_URL": ""}), "status"); !strings.Contains(got, "Published messages are waiting too") ||
+		!strings.Contains(got, "Consumer w is paused") || strings.Contains(got, "start jetbox up") {
+		t.Errorf("status = %q, want the two pauses as the only causes", got)
 	}
 }
 
@@ -302,5 +305,24 @@ func TestStatus_DoesNotCountALargeCancelledBacklogAsWaiting(t *testing.T) {
 	defer conn.Release()
 	if err := f.ReadActivity(t.Context(), conn.Conn()); err != nil || f.Jobs().Waiting != 0 {
 		t.Errorf("jobs = %+v, %v, want none waiting", f.Jobs(), err)
+	}
+}
+
+func TestResumeSubject_LeavesThePauseOfARunningCancellation(t *testing.T) {
+	t.Parallel()
+	i := withOrders(t)
+	execute(t, i.db, `SELECT jetbox.set_subject_pause('>', '', 'a running command', '.', '30 seconds', 'ada')`)
+	if code, _, stderr := invoke(t, i.with(nil), "resume", "subject", ">"); code == exitOK || !strings.Contains(stderr, "running cancellation") {
+		t.Errorf("resume subject = %d %q, want a refusal", code, stderr)
+	}
+}
+
+func TestStatus_DoesNotReportAnAttemptThatAwaitsItsAnswerAsFailing(t *testing.T) {
+	t.Parallel()
+	i := withOrders(t)
+	execute(t, i.db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'w', 1, 'no stock', now() FROM jetbox.outbox;
+		INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until) SELECT message_id, 'w', subject, 2, now() + '1 hour' FROM jetbox.outbox`)
+	if _, got, _ := invoke(t, i.with(nil), "status", "--json"); strings.Contains(got, "no stock") || strings.Contains(got, `"retrying":5`) {
+		t.Errorf("status = %q, want no failing job", got)
 	}
 }

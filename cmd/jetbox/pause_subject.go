@@ -85,7 +85,9 @@ func (c resumeSubjectCommand) set(ctx context.Context, w console, d time.Duratio
 		}
 		errs := []error{fmt.Errorf("cannot resume %s: %w", p.Name(), failure)}
 		for _, other := range current {
-			errs = append(errs, fmt.Errorf("to resume %s, run: %s", other.Name(), c.command(other.ResumeArguments())))
+			if !other.Cancelling {
+				errs = append(errs, fmt.Errorf("to resume %s, run: %s", other.Name(), c.command(other.ResumeArguments())))
+			}
 		}
 		return found(errs...)
 	})

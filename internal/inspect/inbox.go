@@ -51,6 +51,7 @@ FULL JOIN (SELECT consumer, count(*) AS n, min(retry_at) FILTER (WHERE retry_at 
 		ORDER BY message_id, reader, failed_at DESC) f
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = f.message_id AND i.day = jetbox.inbox_day(f.message_id) AND f.reader IN ('', i.consumer))
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = f.message_id AND f.reader IN ('', d.consumer))
+		AND NOT EXISTS (SELECT FROM jetbox.held_job h WHERE h.place = 'awaited' AND h.message_id = f.message_id)
 	GROUP BY consumer) f USING (consumer)
 FULL JOIN (SELECT consumer, count(*) AS n FROM jetbox.dead_letter GROUP BY consumer) d USING (consumer)
 FULL JOIN (

@@ -103,6 +103,14 @@ BEGIN
 	RETURN QUERY SELECT unnest(cancelled_ids), true;
 END $$;
 
+-- release_parked repeats release_cancelled for the cancelled jobs among ids. Workers may have parked some of them during the cancellation,
+-- and these would count as waiting until the end of their pause.
+CREATE OR REPLACE FUNCTION jetbox.release_parked(ids uuid[]) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	SELECT jetbox.release_cancelled(ARRAY (SELECT w.message_id FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
+		SELECT w.message_id, w.subject FROM jetbox.waiting w WHERE w.message_id = k.id OFFSET 0) w WHERE jetbox.is_withdrawn(w.message_id, w.subject)), NULL)
+$$;
+
 -- count_merged counts the jobs that have been merged into one of ids, and whose work a cancellation would therefore drop too.
 CREATE OR REPLACE FUNCTION jetbox.count_merged(ids uuid[]) RETURNS bigint
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
@@ -125,7 +133,7 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.release_cancelled(uuid[], text),
-	jetbox.cancel_many(uuid[], text[], text[]), jetbox.count_merged(uuid[]), jetbox.mark_cancelled() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.cancel_many(uuid[], text[], text[]), jetbox.count_merged(uuid[]),
+	jetbox.cancel_many(uuid[], text[], text[]), jetbox.release_parked(uuid[]), jetbox.count_merged(uuid[]), jetbox.mark_cancelled() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.cancel_many(uuid[], text[], text[]), jetbox.release_parked(uuid[]), jetbox.count_merged(uuid[]),
 	jetbox.has_fields(json, text[], text[]), jetbox.enqueued_at(uuid, timestamptz)
 	TO jetbox_api, jetbox_operator;

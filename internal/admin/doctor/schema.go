@@ -31,6 +31,12 @@ SELECT 'error', 'primary_key', format('jetbox.%I has no primary key, so duplicat
 FROM pg_class c WHERE relnamespace = 'jetbox'::regnamespace AND relname = ANY ('{scheduled,repeat,subject,batch,batch_member,inbox,large_payload,relay_lease}')
 	AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisprimary) ORDER BY relname`},
 
+	{"the rules", `
+SELECT 'note', 'rule_override', format('the rule for %s overrides the ordered rule for %s, so its messages are not ordered relative to the other subjects', s.pattern, o.pattern),
+	format('if they have to be, delete the rule for %s, and add its limits to the rule for %s', s.pattern, o.pattern)
+FROM jetbox.subject s JOIN jetbox.subject o ON o.ordered AND o.pattern <> s.pattern AND length(o.pattern) <= length(s.pattern) AND jetbox.matches(s.pattern, ARRAY[o.pattern])
+ORDER BY s.pattern LIMIT 10`},
+
 	// Only relays and workers of the jetbox binary report their connection limits. For all other clients, the open sessions are counted.
 	{"the number of connections", `
 SELECT 'warning', 'connections',

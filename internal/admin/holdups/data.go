@@ -53,6 +53,10 @@ const minutesSQL = `
 SELECT minute, pending, waiting, enqueued, done FROM jetbox.flow_minute
 WHERE minute > now() - interval '61 minutes' ORDER BY minute`
 
+const pausedConsumersSQL = `
+SELECT c.stream, c.name, true AS paused, least(c.paused_until, now() + interval '100 years') - now() AS resumes FROM jetbox.consumer c
+WHERE c.paused_until > now() AND EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name)) ORDER BY 1, 2`
+
 const pausesSQL = `
 SELECT coalesce(consumer, '') AS consumer, actor, at FROM (
 	SELECT DISTINCT ON (a.consumer) a.* FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 1000) a
@@ -96,6 +100,10 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(heldKeysSQL).Query(into(&f.Held))
 	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))
 	b.Queue(pausesSQL).Query(into(&f.Pauses))
+	b.Queue(pausedConsumersSQL).Query(func(rows pgx.Rows) (err error) {
+		f.recorded, err = pgx.CollectRows(rows, pgx.RowToStructByNameLax[Consumer])
+		return err
+	})
 	b.Queue(subjectPausesSQL, SubjectCap+1).Query(into(&f.SubjectPauses))
 	b.Queue(unhandledSQL, SubjectCap+1).Query(into(&f.Unhandled))
 	b.Queue(heldSQL).Query(into(&f.held))

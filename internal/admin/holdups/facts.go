@@ -38,6 +38,7 @@ type Facts struct {
 	Died          []deadletter.Group // the dead letters of the last 24 hours
 	Busy          []string           // consumers with messages that are running or have just failed
 	Pauses        []Pause
+	recorded      []Consumer // the consumers that are paused according to Postgres
 	SubjectPauses []SubjectPause
 	Unhandled     []Unhandled
 	held          []heldSubject

@@ -40,7 +40,8 @@ type succeeded struct {
 }
 
 // failingSQL groups the messages that are waiting for a retry by their subject and their latest error. It ignores stale rows of messages
-// that were never redelivered, messages that have finished, and attempts that were recorded in advance and are still running. The time
+// that were never redelivered, messages that have finished, messages whose next attempt is waiting for an answer, and attempts
+// that were recorded in advance and are still running. The time
 // of the first failure is taken from a few example messages per group. So is the subject if it was not recorded, because the outbox is
 // slow to search. All errors about an unavailable endpoint count as the same error, whatever the network or proxy error is.
 //
@@ -61,6 +62,7 @@ WITH recent AS (
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = r.message_id AND r.reader IN ('', d.consumer) OFFSET 0)
 		AND NOT (r.retry_at IS NULL AND EXISTS (SELECT FROM jetbox.at_work w WHERE (w.message_id, w.attempt) = (r.message_id, r.attempt)))
+		AND NOT EXISTS (SELECT FROM jetbox.held_job h WHERE h.place = 'awaited' AND h.message_id = r.message_id OFFSET 0)
 	ORDER BY message_id, reader, failed_at DESC
 ), grouped AS (
 	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason, subject,

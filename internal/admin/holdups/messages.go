@@ -16,7 +16,7 @@ func (f Facts) limits() (list []Holdup) {
 		return nil
 	}
 	for _, s := range f.Subjects {
-		if s.LimitedFor < 5*time.Second || f.waitsForHandler(s) {
+		if s.LimitedFor < 5*time.Second || f.waitsForHandler(s) || f.waitsForSlot(s) {
 			continue
 		}
 		h := Holdup{

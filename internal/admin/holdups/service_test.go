@@ -109,7 +109,9 @@ func TestFind_ReportsAFewJobsBehindCallsThatOccupyEverySlot(t *testing.T) {
 		f := holdups.Facts{Busy: []string{"w"}, Overdue: []holdups.Overdue{{Consumer: "w", Subject: "jobs.hung", Messages: 32, Age: 2 * time.Minute, Idle: true}}}
 		f.Outbox.Leader = "somebody"
 		f.Streams = []holdups.Stream{{BySubject: map[string]int64{"jobs.hung": 32, "jobs.a": 2}, Consumers: []holdups.Consumer{{Name: "w", InHand: 34, Asks: asks}}}}
-		if got := holdups.Find(f); (len(got) == 0) != asks {
+		f.Streams[0].Subjects, f.Subjects = []string{"jobs.>"}, []holdups.SubjectStatus{{Waiting: 2, LimitedFor: time.Minute}}
+		f.Subjects[0].Pattern = "jobs.a"
+		if got := holdups.Find(f); len(got) != 1 || (got[0].Check == holdups.Limited) != asks {
 			t.Errorf("a worker has room: %v, but the problems are %+v", asks, got)
 		}
 	}

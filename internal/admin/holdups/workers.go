@@ -12,7 +12,11 @@ import (
 // This file has the checks for consumers and their workers.
 
 func (f Facts) workers() (list []Holdup) {
-	for _, c := range f.Consumers() {
+	consumers := f.Consumers()
+	if f.NATS != "" && f.Embedded { // the next server will apply these pauses
+		consumers = f.recorded
+	}
+	for _, c := range consumers {
 		held := c.Waiting + c.InHand
 		waiting := "New messages stay in stream " + c.Stream + "."
 		if held > 0 {

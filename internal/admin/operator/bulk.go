@@ -73,7 +73,7 @@ func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.
 	if err := checkCancellable(f); err != nil {
 		return 0, err
 	}
-	var escaped []uuid.UUID
+	var selected, escaped []uuid.UUID
 	err = subjectPause{actor: actor, pattern: cmp.Or(f.Subject, ">"), key: f.Key}.during(ctx, db, cancelPause, func(ctx context.Context) error {
 		if (f.Status == jobfilter.Waiting || f.Status == jobfilter.Retrying) && !wait.Sleep(ctx, listingDelay) {
 			return ctx.Err()
@@ -85,11 +85,16 @@ func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.
 		if found != nil {
 			found(int64(len(matches)))
 		}
-		if len(matches) > 0 {
+		if selected, _ = columnsOf(matches); len(matches) > 0 {
 			n, escaped, err = cancelMatches(ctx, db, actor, f, matches, consumers)
 		}
 		return err
 	})
+	if err == nil && n > 0 { // ending the pause has waited for the workers that were parking jobs
+		err = database.Transact(ctx, db, func(tx pgx.Tx) error {
+			return database.Exec(ctx, tx, "release the cancelled jobs", `SELECT jetbox.release_parked($1)`, selected)
+		})
+	}
 	if err == nil && len(escaped) > 0 {
 		var more int64
 		more, err = cancelOneByOne(ctx, db, actor, escaped, consumers)

@@ -45,13 +45,22 @@ func PauseSubject(ctx context.Context, db database.DB, actor, pattern, key strin
 	})
 }
 
-const holdersSQL = `SELECT holder FROM jetbox.subject_pause WHERE pattern = $1 AND key = $2`
+// holdersSQL also reports whether a pause has been renewed so recently that its cancellation is probably still running.
+const holdersSQL = `
+SELECT holder, until - clock_timestamp() BETWEEN $3::interval * 0.7 AND $3 AS running FROM jetbox.subject_pause WHERE pattern = $1 AND key = $2`
 
 // endCancelPauses ends the pauses that killed cancellations have left behind. It returns ErrNotPaused if there are none.
 func endCancelPauses(ctx context.Context, tx pgx.Tx, actor, pattern, key string) error {
-	pauses, err := database.Collect[struct{ Holder string }](ctx, tx, "read the paused subjects", holdersSQL, pattern, key)
+	type pause struct {
+		Holder  string
+		Running bool
+	}
+	pauses, err := database.Collect[pause](ctx, tx, "read the paused subjects", holdersSQL, pattern, key, cancelPause)
 	if err == nil && len(pauses) == 0 {
 		return ErrNotPaused
+	}
+	if slices.ContainsFunc(pauses, func(p pause) bool { return p.Running }) {
+		return fmt.Errorf("%w, except for that of a running cancellation, which ends by itself", ErrNotPaused)
 	}
 	for i := 0; i < len(pauses) && err == nil; i++ {
 		_, err = subjectPause{actor: actor, pattern: pattern, key: key, holder: pauses[i].Holder}.set(ctx, tx, 0)
