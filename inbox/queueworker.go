@@ -176,7 +176,7 @@ func (w *queueWorker) persist(ctx context.Context, what string, try func() (over
 		}
 		w.log.LogAttrs(ctx, level, say, why)
 		delay := delays.NextBackOff()
-		if errors.Is(err, broker.ErrChanged) || errors.Is(err, broker.ErrClosed) { // frequent deployments must not delay the worker more and more
+		if errors.Is(err, broker.ErrChanged) || errors.Is(err, broker.ErrClosed) { // frequent deployments must not lead to ever longer delays
 			delay = min(delay, 500*time.Millisecond)
 		}
 		wait.Sleep(ctx, delay)

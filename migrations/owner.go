@@ -17,8 +17,8 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = 
 HAVING count(DISTINCT c.relowner) = 1 AND pg_get_userbyid(min(c.relowner)) <> current_user`
 
 // asOwner returns a configuration whose sessions act as the owner of an existing schema. If another user, such as an administrator, created
-// the new tables, neither the owner nor its functions could use them. The sessions must be opened with database.LastingSessions,
-// which refuses a shared session before the role is set.
+// the new tables, neither the owner nor its functions could use them. The sessions must be opened with database.LastingSessions, which
+// rejects a session that is shared through a pooler before the role is set.
 func asOwner(ctx context.Context, db *pgx.ConnConfig) (*pgx.ConnConfig, error) {
 	var owner string
 	var may bool

@@ -25,7 +25,7 @@ type program struct {
 	schedules []Repeat
 	streams   string
 	started   time.Time
-	firstXID  int64 // transactions from this ID on began after the relay first connected; zero until then
+	firstXID  int64 // transactions with this ID or higher began after the relay first connected; zero until it has connected
 }
 
 func newProgram(c RelayConfig) program {
@@ -161,9 +161,9 @@ SELECT name, streams, (schedules, rules) <> (@schedules::jsonb, @rules::jsonb),
 	EXISTS (SELECT FROM jetbox.program WHERE name = @name AND started_at > clock_timestamp() - @age::interval + '1 second')
 FROM jetbox.program WHERE leader = @leader`
 
-// writeAsStandby stores this relay's configuration if the leader belongs to another program. If the leader belongs to
-// the same program, the configuration takes effect when this relay becomes the leader, as a rolling deployment
-// requires, except for new rules. The result is false if writeAsStandby has to be called again for the same leader.
+// writeAsStandby stores this relay's configuration if the leader belongs to another program. If the leader belongs to the
+// same program, only rules with a new pattern are stored now. The rest takes effect when this relay becomes the leader, as a
+// rolling deployment requires. The result is false if writeAsStandby has to be called again for the same leader.
 func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
 	var name, streams string
 	var differs, superseded bool
@@ -177,7 +177,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		return false, fmt.Errorf("look up the leader's program: %w", err)
 	case name == s.name && (differs || streams != s.streams):
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
-			"the leader, except for new rules. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
+			"the leader, except for rules with a new pattern. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		if !superseded {
 			err = s.addRules(ctx)
 		}

@@ -81,8 +81,8 @@ WHERE (excluded.standby_lock IS NULL OR s.standby_lock IS NOT NULL)
 	IS DISTINCT FROM (excluded.ordered, excluded.skip_dead, excluded.fair, excluded.at_once, excluded.at_once_per_key, excluded.per_second, excluded.per_second_per_key,
 		true, excluded.standby_lock)`
 
-// editedSQL finds the rules that differ from what this program last wrote, and that no other program declares. An edit is kept if it
-// is newer than this relay, and the relay has the same definition of the rule as the one that was last written.
+// editedSQL finds the rules that differ from what this program last wrote, and that no other program declares. An edit is kept if it was
+// made after this relay first connected, and the relay's configuration of the rule is the same as the one that was last written.
 const editedSQL = `
 SELECT s.pattern, s.version >= @first_xid AND p.rules -> s.pattern IS NOT DISTINCT FROM @rules::jsonb -> s.pattern AS kept
 FROM jetbox.subject s JOIN jetbox.program p ON p.name = @name, jsonb_populate_record(NULL::jetbox.subject, p.rules -> s.pattern) r
@@ -90,8 +90,8 @@ WHERE s.from_file AND p.rules ? s.pattern AND NOT EXISTS (SELECT FROM jetbox.pro
 	AND (s.ordered, s.skip_dead, s.fair, s.at_once, s.at_once_per_key, s.per_second, s.per_second_per_key)
 		IS DISTINCT FROM (r.ordered, r.skip_dead, r.fair, r.at_once, r.at_once_per_key, r.per_second, r.per_second_per_key)`
 
-// keptEdits logs the configured rules that have been changed in SQL, and returns the patterns of those that must not be overwritten.
-// An operator who tightens a limit during an incident must not lose it by resuming the relay, or through a failover.
+// keptEdits logs the configured rules that have been changed in SQL, and returns the patterns of the rules that must not be overwritten. If
+// an operator tightens a limit during an incident, resuming the relay or a failover must not undo that change.
 func (s *settings) keptEdits(ctx context.Context) (kept []string, err error) {
 	type edit struct {
 		Pattern string
@@ -128,7 +128,8 @@ func (s *settings) writeRules(ctx context.Context) error {
 
 const (
 	standbyLockSQL = `SELECT key, pg_try_advisory_lock_shared(hashtext('jetbox.standby'), key) FROM hashtext(@rules::jsonb::text) AS key`
-	// dropStandbyRulesSQL spares the rules that a program has declared since, because an earlier release does not clear standby_lock.
+	// dropStandbyRulesSQL keeps any rule that a program has declared in the meantime, because a leader of an earlier release does not clear
+	// standby_lock.
 	dropStandbyRulesSQL = `
 DELETE FROM jetbox.subject WHERE pattern IN (
 	SELECT s.pattern FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
@@ -136,12 +137,12 @@ DELETE FROM jetbox.subject WHERE pattern IN (
 	FOR UPDATE SKIP LOCKED)`
 )
 
-// addRules writes the rules that the leader does not have, for as long as this relay's connection is open. A new process runs its
-// handlers before it becomes the leader, and they must not run without their rules.
+// addRules writes the rules that the leader does not have. They stay in effect for as long as this relay's connection is open. A new
+// process runs its handlers before it becomes the leader, and they must not run without their rules.
 func (s *settings) addRules(ctx context.Context) error {
 	var lock int32
 	if err := s.conn.QueryRow(ctx, standbyLockSQL, s.args()).Scan(&lock, nil); err != nil {
-		return fmt.Errorf("mark the standby's rules as needed: %w", err)
+		return fmt.Errorf("take the advisory lock for the standby's rules: %w", err)
 	}
 	var errs []error
 	for _, r := range s.rules {

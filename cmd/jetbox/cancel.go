@@ -79,9 +79,9 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 		return err
 	}
 	if merged, err := operator.CountMerged(ctx, conn, f); err != nil {
-		return fmt.Errorf("look for merged jobs: %w", err)
+		return fmt.Errorf("count the merged jobs: %w", err)
 	} else if merged > 0 {
-		_, _ = fmt.Fprintf(w.stderr, "warning: %s merged into the matching jobs because of a unique_key, and will not run either, even outside the filter\n",
+		_, _ = fmt.Fprintf(w.stderr, "warning: %s merged into the matching jobs because of a unique_key, and will not run either, regardless of the filter\n",
 			words.Count(merged, "other job was", "other jobs were"))
 	}
 	if c.DryRun || !c.Yes {

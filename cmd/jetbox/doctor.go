@@ -109,7 +109,7 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 func unreachableNATS(err error) doctor.Finding {
 	switch {
 	case errors.Is(err, locate.ErrPaused):
-		return doctor.Finding{Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was stopped during a pause of the relay", Fix: "run jetbox resume relay"}
+		return doctor.Finding{Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was stopped while the relay was paused", Fix: "run jetbox resume relay"}
 	case errors.Is(err, locate.ErrNoLeader):
 		return doctor.Finding{
 			Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was not checked, because no jetbox process is currently the leader",

@@ -107,8 +107,8 @@ func warnIfShortened(ctx context.Context, w console, conn *pgx.Conn, p holdups.S
 	return err
 }
 
-// warnIfUnaccepted prints a warning if no stream or no handler accepts a subject that matches pattern, which is then probably misspelled.
-// It prints nothing before a relay has recorded the streams.
+// warnIfUnaccepted prints a warning if pattern is probably misspelled, because no stream accepts a matching subject or no worker has a
+// handler for one. It prints nothing before a relay has recorded the streams.
 func warnIfUnaccepted(ctx context.Context, w console, conn *pgx.Conn, pattern string) error {
 	var takes, accepted, handled []string
 	if err := conn.QueryRow(ctx, `SELECT ARRAY (SELECT takes FROM jetbox.relay_stream), ARRAY (SELECT DISTINCT unnest(known) FROM jetbox.worker_handlers)`).Scan(&takes, &handled); err != nil {

@@ -56,7 +56,8 @@ const followed = `coalesce(followed, jetbox.has_followed(message_id, consumer))`
 const ReasonSQL = `(strpos(reason, @word) > 0 AND (strpos(` + lineOfReason + `, ` + lineOfFilter + `) > 0 OR strpos(` + plainReason + `, ` + lineOfFilter + `) > 0)
 	OR (SELECT ` + ErrorSQL + ` FROM (SELECT errors -> -1 ->> 'error' AS error) e))`
 
-// ErrorSQL is true if the column error contains the argument reason. The commands print a colon instead of a line break, so either matches.
+// ErrorSQL is true if the error column contains the argument @reason. Commands print a line break in an error as a colon and a space, so
+// both forms match.
 const ErrorSQL = `coalesce(strpos(error, @reason) > 0 OR strpos(replace(error, E'\n', ': '), @reason) > 0, false)`
 
 // ReasonArgs returns the arguments with which ReasonSQL searches for text.

@@ -28,7 +28,7 @@ const (
 )
 
 var (
-	errNoLeader = errors.New("no leader has been elected yet, or the leader uses an external NATS, so there is no NATS server to connect to")
+	errNoLeader = errors.New("no leader has been elected yet, or the leader uses an external NATS server, so there is no embedded server to connect to")
 	errOutside  = errors.New("the leader uses an external NATS server, but this process has none configured: set NATS_URL for this process too")
 	errMoved    = errors.New("another process has become the leader")
 	errEnding   = errors.New("this process is shutting down")

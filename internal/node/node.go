@@ -70,17 +70,17 @@ func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	return db
 }
 
-// awaitsRelaySQL reports whether the relay is paused, whether the stream $1 is missing from the leader's declared streams, and whether
-// there is a leader whose kind of NATS server differs from this process's. $2 is true if this process uses the embedded server,
-// and $3 is the name of its own relay.
+// awaitsRelaySQL reports whether the relay is paused, whether the stream $1 is missing from the leader's declared streams, and whether the
+// leader uses an external NATS server while this process uses the embedded one, or vice versa. $2 is true if this process uses the embedded
+// server, and $3 is the name of its own relay.
 const awaitsRelaySQL = `
 SELECT EXISTS (SELECT FROM jetbox.relay_lease WHERE paused_until > now()), coalesce((SELECT bool_and(name <> $1) FROM jetbox.relay_stream), false),
 	EXISTS (SELECT FROM jetbox.relay_lease WHERE greatest(expires_at, rests_until) > now() AND owner <> $3) AND jetbox.nats_is_embedded() <> $2`
 
 // WorkerReady returns the readiness check for a worker that runs in the same process as a relay. In two cases, the worker counts as ready
 // even though it cannot receive messages. While the relay is paused, no embedded server is running, but the process must keep accepting
-// jobs. If only this process has the worker's stream or NATS server, the stream is not created until the old leader stops, and a rolling
-// deployment stops the old leader only once this process is ready.
+// jobs. If the leader does not declare the worker's stream or uses a different kind of NATS server, the stream is not created until that
+// leader stops, and a rolling deployment stops the old leader only once this process is ready.
 func (n NATS) WorkerReady(worker *inbox.Worker, db *pgxpool.Pool, relay outbox.RelayConfig, stream string) func(context.Context) error {
 	if stream = cmp.Or(stream, streams.Default().Name); len(relay.Streams) == 0 {
 		relay.Streams = []jetstream.StreamConfig{streams.Default()}

@@ -103,8 +103,8 @@ BEGIN
 	RETURN QUERY SELECT unnest(cancelled_ids), true;
 END $$;
 
--- release_parked repeats release_cancelled for the cancelled jobs among ids. Workers may have parked some of them during the cancellation,
--- and these would count as waiting until the end of their pause.
+-- release_parked calls release_cancelled again for the cancelled jobs among ids. Workers may have parked some of these jobs during the
+-- cancellation, and they would otherwise count as waiting until their pause ends.
 CREATE OR REPLACE FUNCTION jetbox.release_parked(ids uuid[]) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 	SELECT jetbox.release_cancelled(ARRAY (SELECT w.message_id FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (

@@ -56,7 +56,7 @@ DECLARE
 	is_new CONSTANT boolean := NOT EXISTS (SELECT FROM jetbox.consumer c WHERE (c.stream, c.name) = (mine.stream, mine.consumer));
 BEGIN
 	PERFORM jetbox.see_consumer(mine.stream, mine.consumer) WHERE NOT declaration ? 'streamless';
-	-- A queue that returns to the configuration drops its old pause if a queue that is not paused has been running its jobs.
+	-- When a queue is added back to the configuration, clear its old pause if an unpaused queue has been running its jobs.
 	UPDATE jetbox.consumer c SET paused_until = 'epoch' WHERE (c.stream, c.name) = (mine.stream, mine.consumer) AND c.paused_until > now() AND c.queue
 		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name))
 		AND EXISTS (SELECT FROM jetbox.worker_handlers d JOIN jetbox.consumer other ON (other.stream, other.name) = (d.stream, d.consumer)

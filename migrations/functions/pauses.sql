@@ -5,7 +5,7 @@
 -- uses these subjects to find the pause. Nothing is recorded for a consumer that has no inbox in this database.
 CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	-- The program's other queues keep their own state, even if they take over these subjects and are created again on a new server.
+	-- The program's other queues must not inherit this pause, even if they take over these subjects and are recreated on a new server.
 	UPDATE jetbox.consumer c SET paused_until = 'epoch' WHERE c.stream = $1 AND c.name <> $2 AND c.paused_until IS NULL AND $3 > now()
 		AND c.name IN (SELECT unnest(d.consumers) FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = ($1, $2));
 	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4) -- rolling back a deployment may restore the former stream

@@ -131,8 +131,8 @@ BEGIN
 	RETURN least(block, 32 * greatest(filled, 0));
 END $$;
 
--- set_up_lease writes the only rows of jetbox.relay_lease and jetbox.waiting_era if they are missing: in a new database, in one
--- from a dump without data, or after a test suite has emptied all tables.
+-- set_up_lease inserts the single row of jetbox.relay_lease and of jetbox.waiting_era if it is missing: in a new database, in a database
+-- that was restored from a dump without data, or after a test suite has emptied all tables.
 CREATE OR REPLACE FUNCTION jetbox.set_up_lease() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	INSERT INTO jetbox.waiting_era SELECT 0, 0 WHERE NOT EXISTS (SELECT FROM jetbox.waiting_era) ON CONFLICT DO NOTHING;

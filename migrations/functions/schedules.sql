@@ -217,7 +217,8 @@ CREATE OR REPLACE FUNCTION jetbox.write_repeat(
 ) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 #variable_conflict use_column
 BEGIN
-	-- The relay updates the row for every run. A needless update would delay that run, and could fail in REPEATABLE READ.
+	-- Skip the update if nothing has changed. The relay updates the row for every run, so a needless update would delay a run, and could
+	-- cause a serialization failure under REPEATABLE READ.
 	IF EXISTS (SELECT FROM jetbox.repeat r WHERE r.name = $1 AND num_nonnulls(r.error, r.payload_bytes, r.content_type) = 0
 		AND (r.cron, r.subject, r.payload::text, r.time_zone, r.key, r.headers::text, r.overlap, r.from_file)
 			IS NOT DISTINCT FROM ($2, $3, $4::text, $5, $6, $7::text, $8, $9)) THEN

@@ -164,7 +164,7 @@ func translate(name, value string) (string, string, error) {
 		return "", "", nil
 	case "gssencmode":
 		if value == "require" {
-			return "", "", errors.New("has gssencmode=require, but jetbox cannot encrypt with GSSAPI: use sslmode=require or sslmode=verify-full")
+			return "", "", errors.New("has gssencmode=require, but jetbox does not support GSSAPI encryption: use sslmode=require or sslmode=verify-full")
 		}
 		return "", "", nil
 	case "sslaccept", "sslidentity", "sslfactory":

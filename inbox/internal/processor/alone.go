@@ -179,7 +179,7 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 		case ok && o.Local && !d.Finished: // retrying here would block the rest of the batch
 			d.Finish(nil, d.Handler.Judge.Defer(err))
 			if _, err = p.transact(ctx, transact.Alone, []*delivery.Delivery{d}); err != nil {
-				d.Finished, d.Failure = false, nil // Postgres is failing after all, so the handler runs again afterwards
+				d.Finished, d.Failure = false, nil // Postgres is failing after all, so run the handler again after the outage
 			}
 			return err
 		case ok && (d.Finished || !o.Blames || !d.BreaksPostgres()):

@@ -63,7 +63,7 @@ func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 	return err
 }
 
-// Defer wraps err in a BusyError that holds back only the messages that have failed with the same kind of error.
+// Defer wraps err in a BusyError that defers only the messages that have failed with the same kind of error.
 func (j *Judge) Defer(err error) error {
 	return j.Interpret(&BusyError{error: err, After: time.Second, closed: true}, false, "")
 }

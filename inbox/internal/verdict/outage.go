@@ -13,7 +13,7 @@ type Outage struct {
 	error
 	Lost   bool // the connection was lost
 	Blames bool // if this outage occurs every time a message runs, that message is considered its cause
-	Local  bool // Postgres may have refused only what this transaction's handlers did
+	Local  bool // the error may be specific to this transaction's handlers, rather than a failure of Postgres
 }
 
 func (o *Outage) Unwrap() error { return o.error }
@@ -27,7 +27,7 @@ func AsOutage(err error) error {
 }
 
 // OutageOf returns an Outage for the error that ended a transaction, or nil if Postgres is not at fault. lost reports
-// whether the connection was lost, and writable whether it still accepts writes.
+// whether the connection was lost, and writable reports whether it still accepts writes.
 func OutageOf(err error, lost bool, writable func() bool) *Outage {
 	if errors.Is(err, ErrTimeout) || errors.Is(err, ErrCancelled) || !lost && !transient(err) && !ours(err) {
 		return nil

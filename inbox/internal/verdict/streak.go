@@ -39,7 +39,7 @@ type Deferral struct {
 // changing matches the parts of an error that differ from message to message, such as IDs.
 var changing = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}|\b[0-9]{4,}\b`)
 
-// kindOf returns text without its changing parts. An SQLSTATE is kept, although it looks like a number.
+// kindOf masks the parts of an error's text that differ from message to message. It keeps SQLSTATE codes, even if they look like IDs.
 func kindOf(text string) string {
 	return changing.ReplaceAllString(strings.ReplaceAll(Line(text, 200), "(SQLSTATE ", "(SQLSTATE_"), "N")
 }

@@ -33,7 +33,7 @@ FROM pg_class c WHERE relnamespace = 'jetbox'::regnamespace AND relname = ANY ('
 
 	{"the rules", `
 SELECT 'note', 'rule_override', format('the rule for %s overrides the ordered rule for %s, so its messages are not ordered relative to the other subjects', s.pattern, o.pattern),
-	format('if they have to be, delete the rule for %s, and add its limits to the rule for %s', s.pattern, o.pattern)
+	format('if they must be ordered, delete the rule for %s, and add its limits to the rule for %s', s.pattern, o.pattern)
 FROM jetbox.subject s JOIN jetbox.subject o ON o.ordered AND o.pattern <> s.pattern AND length(o.pattern) <= length(s.pattern) AND jetbox.matches(s.pattern, ARRAY[o.pattern])
 ORDER BY s.pattern LIMIT 10`},
 

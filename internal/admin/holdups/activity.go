@@ -144,7 +144,7 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 	}
 	f.Activity = []Activity{}
 	for subject, c := range counts {
-		if c.Cancelled > 0 { // assume that the same share of the stream's messages has been cancelled
+		if c.Cancelled > 0 { // assume that the stream has the same share of cancelled jobs as the sample
 			inStreams[subject] = inStreams[subject] * c.Sampled / (c.Sampled + c.Cancelled)
 		}
 		notRetrying := max(0, c.Held+max(c.Sampled, inStreams[subject])-c.Retrying)

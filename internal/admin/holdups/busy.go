@@ -35,7 +35,7 @@ func (f Facts) remedyFor(g Failing) string {
 	case slices.ContainsFunc(f.Subjects, func(s SubjectStatus) bool { return s.PerSecond > 0 && g.isUnder(s) }):
 		return host + " is refusing calls despite the subject's rate limit. Check its state and your quota, and lower per_second if it accepts some calls"
 	default:
-		// A separate rule for the subject would replace this one.
+		// Recommend changing the existing rule, because a separate rule for the subject would override it.
 		if i := slices.IndexFunc(f.Subjects, g.isUnder); i >= 0 {
 			return "Check the state of " + host + " and your quota. If it accepts some calls but not this rate, add per_second to the rule for " + f.Subjects[i].Pattern
 		}

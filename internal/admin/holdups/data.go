@@ -32,8 +32,9 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
-// transactionsSQL finds old transactions that have written to the outbox, or that are idle and have answered a job. A transaction
-// that has written to jetbox.subject counts as old after a few seconds. The query reads pg_locks only if an old transaction exists, because doing so briefly blocks all sessions.
+// transactionsSQL finds old transactions that have written to the outbox, or that are idle and have answered a job. It also finds
+// transactions that have written to jetbox.subject and are more than a few seconds old, unless they belong to a relay. The query reads
+// pg_locks only if a write transaction has been open for that long, because doing so briefly blocks all sessions.
 const transactionsSQL = `
 SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end, l.table
 FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.backend_xid IS NOT NULL AND a.xact_start < now() - least($1::interval, '4 seconds') OFFSET 0) a CROSS JOIN LATERAL (

@@ -40,10 +40,10 @@ type succeeded struct {
 }
 
 // failingSQL groups the messages that are waiting for a retry by their subject and their latest error. It ignores stale rows of messages
-// that were never redelivered, messages that have finished, messages whose next attempt is waiting for an answer, and attempts
-// that were recorded in advance and are still running. The time
-// of the first failure is taken from a few example messages per group. So is the subject if it was not recorded, because the outbox is
-// slow to search. All errors about an unavailable endpoint count as the same error, whatever the network or proxy error is.
+// that were never redelivered, messages that have finished, messages whose next attempt is waiting for an answer, and attempts that were
+// recorded in advance and are still running. The time of the first failure is taken from a few example messages per group. So is the
+// subject if it was not recorded, because the outbox is slow to search. All errors about an unavailable endpoint count as the same error,
+// whatever the network or proxy error is.
 //
 // On a work queue, a message can move to another consumer while its earlier attempts stay recorded under the old consumer. The
 // query therefore treats all consumers of work queues as a single reader, whose name is the empty string.
@@ -85,7 +85,8 @@ const CallError = `regexp_replace(error, '^` + deadletter.NotCalled + `', '')`
 // messages. It preserves SQLSTATE codes.
 const PlainError = `regexp_replace(error, '[0-9a-f]{8}-[0-9a-f-]{27}|[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]+Z?|(?<!SQLSTATE )\m[0-9]{4,}\M', 'N', 'g')`
 
-// HasError is an SQL condition that is true if the error column contains the argument reason, either literally or as status shows it.
+// HasError is an SQL condition that is true if the error column contains the argument @reason, either literally or in the normalized form
+// that jetbox status shows.
 const HasError = `(` + deadletter.ErrorSQL + ` OR (SELECT strpos(` + PlainError + `, @reason) > 0 FROM (SELECT left(split_part(error, E'\n', 1), 200) AS error) line))`
 
 func (f *Facts) scanFailing(rows pgx.Rows) error {

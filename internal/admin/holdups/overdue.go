@@ -99,7 +99,7 @@ func (f Facts) blocking(o Overdue) []Holdup {
 	waiting, enough := -f.Retrying, int64(10)
 	for _, s := range f.Streams {
 		for _, c := range s.Consumers {
-			if c.Name == o.Consumer && !c.Asks { // every worker has messages that it cannot start
+			if c.Name == o.Consumer && !c.Asks { // no worker is requesting messages, so all of them are at capacity
 				enough = 1
 			}
 			for subject, n := range s.BySubject {

@@ -13,7 +13,7 @@ import (
 
 func (f Facts) workers() (list []Holdup) {
 	consumers := f.Consumers()
-	if f.NATS != "" && f.Embedded { // the next server will apply these pauses
+	if f.NATS != "" && f.Embedded { // the embedded server is unavailable, so report the pauses that are recorded in Postgres
 		consumers = f.recorded
 	}
 	for _, c := range consumers {
@@ -23,7 +23,7 @@ func (f Facts) workers() (list []Holdup) {
 			waiting = waits(held, c.Oldest, "in stream "+c.Stream)
 		}
 		if jobs := f.Jobs(); f.Activity != nil && held > jobs.Waiting+jobs.Running+jobs.Retrying {
-			waiting += " Some of them are no longer due to run here, for example because they were cancelled."
+			waiting += " Some of them will not run on this consumer, for example because they were cancelled."
 		}
 		switch {
 		case c.Paused:

@@ -22,7 +22,7 @@ import (
 var (
 	// ErrNoLeader reports that the database uses the embedded NATS server, and that no process is providing it.
 	ErrNoLeader = errors.New("no process is running the embedded NATS server: start jetbox up, or the Go program that embeds jetbox")
-	// ErrPaused is the ErrNoLeader of a database whose relay is paused. No process can become the leader during the pause.
+	// ErrPaused wraps ErrNoLeader, and reports that the relay is paused. No process can become the leader during the pause.
 	ErrPaused error = paused{}
 	// ErrLeader wraps the error of a connection to the leader's embedded server.
 	ErrLeader = errors.New("the leader's embedded NATS server is unreachable")
@@ -33,7 +33,7 @@ var (
 type paused struct{}
 
 func (paused) Error() string {
-	return "the embedded NATS server was stopped during a pause of the relay, and starts again only after: jetbox resume relay"
+	return "the embedded NATS server was stopped while the relay was paused, and cannot start until the relay is resumed: run jetbox resume relay"
 }
 func (paused) Unwrap() error { return ErrNoLeader }
 

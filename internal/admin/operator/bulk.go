@@ -41,8 +41,8 @@ func CountCancellable(ctx context.Context, db database.DB, f jobfilter.Filter) (
 	return int64(len(matches)), err
 }
 
-// CountMerged returns the number of jobs that have been merged into the unfinished jobs that match f. Cancelling these jobs drops the
-// work of the merged jobs too, even if they do not match f.
+// CountMerged returns the number of jobs that have been merged into the unfinished jobs that match f. Cancelling the matching jobs also
+// drops the work of the merged jobs, even if the merged jobs do not match f.
 func CountMerged(ctx context.Context, db database.DB, f jobfilter.Filter) (n int64, err error) {
 	var hasUnique bool
 	if err := db.QueryRow(ctx, `SELECT EXISTS (SELECT FROM jetbox.waiting WHERE unique_key IS NOT NULL AND due_at IS NOT NULL)`).Scan(&hasUnique); err != nil || !hasUnique {
@@ -90,7 +90,7 @@ func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.
 		}
 		return err
 	})
-	if err == nil && n > 0 { // ending the pause has waited for the workers that were parking jobs
+	if err == nil && n > 0 { // workers have finished parking jobs by now, because ending the pause waits for them
 		err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 			return database.Exec(ctx, tx, "release the cancelled jobs", `SELECT jetbox.release_parked($1)`, selected)
 		})

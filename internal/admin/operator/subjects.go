@@ -23,7 +23,7 @@ import (
 // ErrNotPaused reports an attempt to resume a subject for which there is no pause with the same pattern and key.
 var ErrNotPaused = errors.New("no pause has exactly this pattern and key")
 
-// ErrStillPaused reports that a cancellation could not end its pause, which then has to expire.
+// ErrStillPaused reports that a cancellation could not end its pause, so the subject may stay paused until the pause expires.
 var ErrStillPaused = errors.New("the subject may stay paused")
 
 // PauseSubject pauses the subjects that match pattern for the duration d, or resumes them if d is zero. If key is not empty, only
@@ -45,7 +45,8 @@ func PauseSubject(ctx context.Context, db database.DB, actor, pattern, key strin
 	})
 }
 
-// holdersSQL also reports whether a pause has been renewed so recently that its cancellation is probably still running.
+// holdersSQL lists the holders of the pauses for a pattern and key. It also reports whether each pause was renewed so recently that its
+// cancellation is probably still running.
 const holdersSQL = `
 SELECT holder, until - clock_timestamp() BETWEEN $3::interval * 0.7 AND $3 AS running FROM jetbox.subject_pause WHERE pattern = $1 AND key = $2`
 
@@ -60,7 +61,7 @@ func endCancelPauses(ctx context.Context, tx pgx.Tx, actor, pattern, key string)
 		return ErrNotPaused
 	}
 	if slices.ContainsFunc(pauses, func(p pause) bool { return p.Running }) {
-		return fmt.Errorf("%w, except for that of a running cancellation, which ends by itself", ErrNotPaused)
+		return fmt.Errorf("%w, except for the pause of a running cancellation, which will end automatically", ErrNotPaused)
 	}
 	for i := 0; i < len(pauses) && err == nil; i++ {
 		_, err = subjectPause{actor: actor, pattern: pattern, key: key, holder: pauses[i].Holder}.set(ctx, tx, 0)

@@ -100,7 +100,7 @@ func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
 const takeLeaseSQL = `
 WITH taken AS (
 	UPDATE jetbox.relay_lease
-	SET epoch = greatest(epoch, (SELECT b.epoch FROM jetbox.broker b)) + 1, -- a restore of only the data keeps the new database's epoch
+	SET epoch = greatest(epoch, (SELECT b.epoch FROM jetbox.broker b)) + 1, -- after a data-only restore, the broker's epoch can be ahead
 		owner = @owner, renewed_at = clock_timestamp(), expires_at = clock_timestamp() + @ttl, rests_until = 'epoch'
 	WHERE coalesce(paused_until <= clock_timestamp(), true) AND (renewed_at > clock_timestamp() + @ttl
 		OR expires_at <= clock_timestamp() AND (rests_until <= clock_timestamp() OR pg_try_advisory_xact_lock_shared(116983976849272)))

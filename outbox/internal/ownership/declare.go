@@ -45,9 +45,9 @@ LEFT JOIN LATERAL (SELECT b.seq FROM jetbox.relay_batch b
 	WHERE b.stream = d.name AND pg_snapshot_xmax(coalesce(b.prev_snap, b.snap)) <= pg_snapshot_xmin(oldest.snap)
 	ORDER BY b.seq DESC LIMIT 1) back ON true
 WHERE s.takes IS DISTINCT FROM d.takes`
-	// keepFormerSQL records the subjects of streams that are no longer declared. If such a stream is deleted, the relay
-	// compares all of its messages with the inboxes. If the stream is declared again, its consumers skip the batches that have been
-	// compared in this way, because their messages have been republished already.
+	// keepFormerSQL records the subjects of streams that are no longer declared. If such a stream is deleted, the relay compares all of its
+	// messages with the inboxes. If the stream is declared again, its consumers skip the batches that have been compared in this way,
+	// because their messages have been republished already.
 	keepFormerSQL = `
 WITH again AS (DELETE FROM jetbox.former_stream WHERE name = ANY ($1::text[]) RETURNING name, queue, confirmed), skipped AS (
 	UPDATE jetbox.consumer c SET confirmed = a.confirmed FROM again a WHERE c.stream = a.name AND a.queue AND c.confirmed < a.confirmed)
@@ -122,8 +122,8 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 }
 
 // changedQueuesSQL lists the work queues that are being removed or whose subjects are changing. For each, it returns the
-// last batch whose messages have all left the stream and have been compared with the inboxes. That batch precedes any move that
-// has been announced but not completed.
+// last batch whose messages have all left the stream and have been compared with the inboxes. If a move has been announced but not
+// completed, the query returns a batch that precedes the move.
 const changedQueuesSQL = `
 SELECT s.name, least(coalesce(s.settled, 0), (SELECT min(coalesce(c.confirmed, 0)) FROM jetbox.consumer c WHERE c.stream = s.name), (
 	SELECT min(m.seq) - 1 FROM jetbox.relay_batch m WHERE m.stream = s.name AND m.moved_xid IS NOT NULL AND NOT EXISTS (

@@ -20,9 +20,9 @@ FROM jetbox.relay_stream s CROSS JOIN LATERAL (
 	SELECT * FROM jetbox.relay_batch b WHERE b.stream = s.name AND b.stream_created IS NOT NULL ORDER BY b.seq DESC LIMIT 1) b
 ORDER BY b.epoch DESC LIMIT 1`
 
-// DeleteStale deletes the former work queues from this relay's embedded server if the last leader had another server. Their
-// messages date from this process's earlier term, and have been or will be republished from the outbox, so they would arrive
-// twice. It must run before the streams are declared.
+// DeleteStale deletes the former work queues from this relay's embedded server if the previous leader used a different server. Their
+// messages date from this process's earlier term as leader, and have been or will be republished from the outbox, so keeping them would
+// deliver them twice. DeleteStale must be called before the streams are declared.
 func (o *Owner) DeleteStale(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
 	if !o.OwnBroker {
 		return nil
@@ -46,7 +46,7 @@ func (o *Owner) DeleteStale(ctx context.Context, db database.DB, want []jetstrea
 		}
 	}
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
-		return fmt.Errorf("delete the work queues of this process's earlier term: %w", err)
+		return fmt.Errorf("delete the work queues that remain from this process's earlier term as leader: %w", err)
 	}
 	return nil
 }

@@ -88,8 +88,9 @@ SELECT coalesce(bool_or(coalesce(p.pos_id < $1, false)
 FROM jetbox.relay_position p`
 	// No transaction can be writing to the partition while we hold this lock.
 	lockChildSQL = `LOCK TABLE jetbox.outbox_%d IN ACCESS EXCLUSIVE MODE`
-	// lateSQL finds rows that the scan has missed. It also reports a dump that has taken its snapshot but has not locked the partition yet.
-	// Such a dump would lack the messages that have finished since, and would contain stragglers that are newer than its snapshot.
+	// lateSQL reports whether the partition has rows that the scan has missed, or whether pg_dump is holding a snapshot. A dump that has
+	// not locked the partition yet would miss the messages that have finished since its snapshot, and would contain stragglers that are
+	// newer than the snapshot.
 	lateSQL = `
 SELECT EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid >= pg_snapshot_xmax($1::text::pg_snapshot))
 	OR EXISTS (SELECT FROM jetbox.outbox_%[1]d WHERE xid = ANY (ARRAY (SELECT pg_snapshot_xip($1::text::pg_snapshot))))

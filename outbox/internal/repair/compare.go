@@ -254,8 +254,8 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 // may have finished a message. Nearly all messages are done, which a single index lookup shows, so jetbox.ends is called only for the
 // rest. Messages that are older than the inbox's retention are enqueued too, and a worker turns them into dead letters.
 //
-// If messages were moved to the stream after the batch, the batch's own messages may be among them, because a subject can move away
-// and back. They are left to the comparison of that move.
+// If messages were moved to the stream after the batch, the batch's own messages may be among them, because a subject can move to
+// another stream and back. Such messages are skipped here, and are checked when that move is compared.
 //
 // The new row gets at least the created_at of the lost row, even if the clock was set back, because currentSQL compares
 // created_at with turn_at.
