@@ -261,8 +261,13 @@ func obeysOrderAndLimits(h *history, report reporter) {
 			unread := o.due < j.sent && h.happened(span{j.sent, j.sent}.widened(slack, slack), nil, stopProcess, resume, resumeRelay)
 			// A debounced job replaces its twin's payload, which is no longer possible once the twin is in the stream.
 			inStream := j.messages.longest > 0 && o.due < j.sent
+			// If the twin's scheduled time has already passed, a scheduled job is merged only at its own time.
+			mergesAt := j.sent
+			if o.sent+o.messages.delay < j.sent+slack {
+				mergesAt += j.messages.delay
+			}
 			if len(j.runs) > 0 && len(o.runs) > 0 && o.messages.delay == j.messages.delay && !o.failsUnseen() && !unread && !inStream &&
-				min(o.runs[0].from, j.runs[0].from) > j.sent+slack && !h.crashed(span{o.sent, j.runs[0].from}) && !h.happened(span{o.sent, forever}, nil, redrive) {
+				min(o.runs[0].from, j.runs[0].from) > mergesAt+slack && !h.crashed(span{o.sent, j.runs[0].from}) && !h.happened(span{o.sent, forever}, nil, redrive) {
 				report("a job is not merged into its waiting twin", j, o.name)
 			}
 		}
