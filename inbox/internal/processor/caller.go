@@ -35,6 +35,7 @@ type Caller struct {
 
 	checks, records group
 	unrecorded      chan struct{} // holds one token for each result that is waiting for its COMMIT
+	active          sync.Map      // the IDs of the messages that are between their check and their COMMIT
 }
 
 // NewCaller returns a Caller for n concurrent calls. The batches of p's queue must contain a single message.
@@ -54,6 +55,9 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 			// all, the batch processor returns it to the queue of external calls.
 			c.batches.Put(d)
 			c.Queue.Finish(batch)
+		case !c.activate(d):
+			c.Broker.Redeliver(ctx, d, delivery.OutcomeReturned, delivery.AskAgain)
+			c.Queue.Finish(batch)
 		case !c.mayStart(ctx, d):
 			c.finish(ctx, batch, c.process(ctx, batch))
 		case d.HasTurn(), d.IsLarge(), d.IsSuspect(), d.Unaccounted():
@@ -63,6 +67,19 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 		}
 		after()
 	}
+}
+
+// activate reports whether d is the only active delivery of its message. The queue alone does not ensure that, because it does not
+// serialize a copy that has a turn with a copy that has none.
+func (c *Caller) activate(d *delivery.Delivery) bool {
+	_, taken := c.active.LoadOrStore(d.Env.ID, nil)
+	return !taken
+}
+
+// finish is like Processor.finish, and also lets other deliveries of the message become active.
+func (c *Caller) finish(ctx context.Context, batch []*delivery.Delivery, err error) {
+	c.active.Delete(batch[0].Env.ID)
+	c.Processor.finish(ctx, batch, err)
 }
 
 // mayStart loads the history of d, and reports whether its handler has to be called. If the query fails, it returns

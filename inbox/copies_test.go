@@ -1,0 +1,27 @@
+package inbox_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jetboxhq/jetbox/inbox"
+)
+
+// Copies with different keys are not serialized by the worker's queue, just like a copy with a turn and one without.
+func TestWorker_CallsOnceForTwoCopiesThatArriveTogether(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	var calls atomic.Int32
+	e.publish("a", "", replayed(e.publish("a", "", withKey("x")), 1), withKey("y"))
+	e.start(e.config(), inbox.Handle(e.subject("a"), func(context.Context, inbox.Message[[]byte]) (any, error) {
+		calls.Add(1)
+		time.Sleep(200 * time.Millisecond)
+		return nil, nil
+	}))
+	e.eventuallySettled()
+	if n := calls.Load(); n != 1 {
+		t.Errorf("the handler was called %d times, want once", n)
+	}
+}
