@@ -38,7 +38,7 @@ func TestDays_AnEndpointThatIsAwayFor60HoursLosesNoOrder(t *testing.T) {
 	l := newLab(t)
 	pass := func(d time.Duration) {
 		err := pgx.BeginFunc(t.Context(), l.db, func(tx pgx.Tx) error {
-			_, err := tx.Exec(t.Context(), `LOCK TABLE jetbox.waiting_era IN SHARE UPDATE EXCLUSIVE MODE`) // lock in the same order as jetbox.give_turns
+			_, err := tx.Exec(t.Context(), `SELECT jetbox.lock_turns()`) // lock in the same order as jetbox.give_turns
 			if err == nil {
 				_, err = tx.Exec(t.Context(), passSQL, d)
 			}

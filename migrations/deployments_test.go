@@ -53,3 +53,35 @@ func TestUnhandledTimeout_DoesNotRunDuringAPause(t *testing.T) {
 		t.Error("the timeout of jobs.a did not restart when it was resumed")
 	}
 }
+
+func TestGiveTurns_DoesNotWaitForATransactionThatHasRunAnalyze(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	tx, err := db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = tx.Rollback(t.Context()) }()
+	if _, err := tx.Exec(t.Context(), `ANALYZE jetbox.waiting, jetbox.waiting_line, jetbox.waiting_era, jetbox.subject`); err != nil {
+		t.Fatal(err)
+	}
+	must(t, db, `SELECT jetbox.give_turns(now())`)
+}
+
+func TestCancelMany_SkipsOnlyTheJobThatAnOpenTransactionHasAnswered(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.a', '1' FROM generate_series(1, 40)`)
+	tx, err := db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = tx.Rollback(t.Context()) }()
+	if _, err := tx.Exec(t.Context(), `SELECT jetbox.answer(message_id) FROM jetbox.outbox WHERE id = 17`); err != nil {
+		t.Fatal(err)
+	}
+	const cancelSQL = `SELECT count(*) FROM (SELECT array_agg(message_id) AS ids, array_agg(subject) AS subjects FROM jetbox.outbox) o, jetbox.cancel_many(ids, subjects, '{w}')`
+	if n := ask[int](t, db, cancelSQL); n != 39 {
+		t.Errorf("%d jobs were cancelled, want 39", n)
+	}
+}

@@ -18,8 +18,27 @@ BEGIN
 	DELETE FROM jetbox.awaited a WHERE a.ctid = ANY (locks);
 END $$;
 
+-- first_open_answer returns a message among ids that an open transaction has answered, or none. It searches by bisection.
+CREATE OR REPLACE FUNCTION jetbox.first_open_answer(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql SET lock_timeout = '10ms' AS $$
+DECLARE
+	half int;
+BEGIN
+	WHILE cardinality(ids) > 1 LOOP
+		half := cardinality(ids) / 2;
+		BEGIN
+			PERFORM jetbox.lock_answers(ids[:half]);
+			RAISE SQLSTATE 'JB999'; -- releases the locks
+		EXCEPTION
+			WHEN SQLSTATE 'JB999' THEN ids := ids[half + 1:];
+			WHEN lock_not_available THEN ids := ids[:half];
+		END;
+	END LOOP;
+	RETURN ARRAY (SELECT id FROM unnest(ids) AS id WHERE jetbox.is_being_answered(id));
+END $$;
+
 -- answered locks the answers of ids for a cancellation, and returns the messages that have been answered with a result. If
--- skip_running is true, it also returns the running messages whose answer is still uncommitted, instead of waiting for them.
+-- skip_running is true, it also returns the messages whose answer is still uncommitted, instead of waiting for them. Most of
+-- these are running.
 --
 -- It releases its locks whenever it has to wait, so that it neither blocks other answers nor deadlocks with the application. It
 -- raises an error if it cannot get the locks within 10 seconds.
@@ -29,9 +48,10 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 DECLARE
 	deadline CONSTANT timestamptz := clock_timestamp() + interval '10 seconds';
 	skipped uuid[];
+	not_running uuid[] := '{}';
 BEGIN
 	WHILE clock_timestamp() < deadline LOOP
-		skipped := ARRAY (SELECT r.message_id FROM (SELECT DISTINCT r.message_id FROM jetbox.running r WHERE skip_running AND r.message_id = ANY (ids) OFFSET 0) r
+		skipped := not_running || ARRAY (SELECT r.message_id FROM (SELECT DISTINCT r.message_id FROM jetbox.running r WHERE skip_running AND r.message_id = ANY (ids) OFFSET 0) r
 			WHERE jetbox.is_being_answered(r.message_id));
 		BEGIN
 			PERFORM jetbox.lock_answers(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped)));
@@ -39,6 +59,9 @@ BEGIN
 			RETURN;
 		EXCEPTION WHEN lock_not_available THEN
 			PERFORM pg_sleep(0.2);
+			IF skip_running THEN
+				not_running := not_running || jetbox.first_open_answer(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped)));
+			END IF;
 		END;
 	END LOOP;
 	RAISE EXCEPTION 'another transaction is answering or cancelling the same job, and was still open after 10 seconds: try again when it has ended'
@@ -416,7 +439,7 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.answered(uuid[], boolean), jetbox.is_answered(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
+REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean), jetbox.is_answered(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
 	jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean), jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;

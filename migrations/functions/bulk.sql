@@ -69,7 +69,7 @@ END $$;
 -- cancel_many cancels the messages in ids. It does so for all known consumers, and for any others that are named in the
 -- argument "consumers". The argument "subjects" holds the subject of each message. The function returns the messages
 -- that it cancelled, and omits those that have finished, been answered or received a new ID in the meantime. It also
--- omits running messages whose answer is still uncommitted.
+-- omits messages whose answer is still uncommitted.
 --
 -- The inbox has no partition yet for a message that is scheduled more than two weeks ahead. Such a message, and the
 -- final job of an open batch, is returned with in_inbox set to false, and the caller must record its cancellation in

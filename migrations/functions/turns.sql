@@ -188,7 +188,16 @@ BEGIN
 	END IF;
 END $$;
 
--- give_turns has the relay publish the messages whose turn has come. The table lock lets one
+-- lock_turns lets one transaction at a time give turns, and keeps the era from changing. It locks an empty view, because every
+-- suitable lock on a table would also have to wait for a transaction that has run ANALYZE.
+CREATE OR REPLACE VIEW jetbox.turns_lock AS SELECT 1 AS one;
+CREATE OR REPLACE FUNCTION jetbox.lock_turns() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+	LOCK TABLE jetbox.turns_lock IN EXCLUSIVE MODE;
+	LOCK TABLE jetbox.waiting_era IN ROW SHARE MODE;
+END $$;
+
+-- give_turns has the relay publish the messages whose turn has come. The lock lets one
 -- relay at a time do that: two would give one turn too many. All that was committed before read_until has been
 -- read. more says that it pays to look again soon.
 --
@@ -204,7 +213,7 @@ DECLARE
 	unhandled text[];
 	merged boolean;
 BEGIN
-	LOCK TABLE jetbox.waiting_era IN SHARE UPDATE EXCLUSIVE MODE; -- this mode does not block workers
+	PERFORM jetbox.lock_turns();
 	unhandled := ARRAY (SELECT u.subject FROM jetbox.unhandled u WHERE jetbox.is_current(u));
 	PERFORM jetbox.note_starts(unhandled);
 	merged := NOT jetbox.merge_waiting();
@@ -339,7 +348,7 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.subject_budget(jetbox.subject, int, text[]), jetbox.cannot_start(uuid, text, text), jetbox.is_withdrawn(uuid, text), jetbox.set_aside(text, text[], uuid[]),
-	jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean),
+	jetbox.lock_turns(), jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean),
 	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.analyze_waiting() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;

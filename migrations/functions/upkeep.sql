@@ -64,7 +64,7 @@ BEGIN
 	ELSIF NOT jetbox.has_few_waiting(size / 20) THEN
 		RETURN false;
 	END IF;
-	LOCK TABLE jetbox.waiting_era IN SHARE UPDATE EXCLUSIVE MODE; -- lock in the same order as give_turns
+	PERFORM jetbox.lock_turns(); -- lock in the same order as give_turns
 	LOCK TABLE jetbox.waiting, jetbox.waiting_line IN ACCESS EXCLUSIVE MODE;
 	messages := ARRAY (SELECT w FROM jetbox.waiting w);
 	lines := ARRAY (SELECT l FROM jetbox.waiting_line l);
