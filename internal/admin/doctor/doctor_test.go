@@ -97,6 +97,7 @@ func TestPostgres_FindsEachMistake(t *testing.T) {
 		"primary_key":                         `ALTER TABLE jetbox.scheduled DROP CONSTRAINT scheduled_pkey`,
 		"grants":                              `UPDATE pg_proc SET proacl = NULL WHERE oid = 'jetbox.end_turns'::regproc`,
 		"rule_override":                       `INSERT INTO jetbox.subject (pattern, ordered, per_second) VALUES ('jobs.>', true, NULL), ('jobs.paid', false, 1)`,
+		"default_privileges":                  `ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC; GRANT SELECT ON jetbox.broker TO PUBLIC`,
 		"foreign_object":                      `CREATE TABLE jetbox.orders (id int)`,
 	} {
 		t.Run(want, func(t *testing.T) {

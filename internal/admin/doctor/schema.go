@@ -31,6 +31,13 @@ SELECT 'error', 'primary_key', format('jetbox.%I has no primary key, so duplicat
 FROM pg_class c WHERE relnamespace = 'jetbox'::regnamespace AND relname = ANY ('{scheduled,repeat,subject,batch,batch_member,inbox,large_payload,relay_lease}')
 	AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisprimary) ORDER BY relname`},
 
+	{"the default privileges", `
+SELECT DISTINCT 'warning', 'default_privileges', format('%s can read the token of the embedded NATS server, and probably all payloads, because of ALTER DEFAULT PRIVILEGES', g.name),
+	format('REVOKE ALL ON ALL TABLES IN SCHEMA jetbox FROM %s', g.name)
+FROM pg_class c, aclexplode(c.relacl) a, LATERAL (SELECT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS name) g
+WHERE c.oid = 'jetbox.broker'::regclass AND a.privilege_type = 'SELECT' AND a.grantee <> c.relowner AND g.name !~ '^jetbox_'
+	AND a.grantee IN (SELECT (aclexplode(d.defaclacl)).grantee FROM pg_default_acl d WHERE d.defaclrole = c.relowner AND d.defaclobjtype = 'r')`},
+
 	{"the rules", `
 SELECT 'note', 'rule_override', format('the rule for %s overrides the ordered rule for %s, so its messages are not ordered relative to the other subjects', s.pattern, o.pattern),
 	format('if they must be ordered, delete the rule for %s, and add its limits to the rule for %s', s.pattern, o.pattern)
