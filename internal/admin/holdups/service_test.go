@@ -116,3 +116,12 @@ func TestFind_ReportsAFewJobsBehindCallsThatOccupyEverySlot(t *testing.T) {
 		}
 	}
 }
+
+func TestFind_AdvisesAWorkerForTheStreamThatHasNone(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{KnownHandlers: []holdups.KnownHandler{{Stream: "JOBS", Pattern: "jobs.a"}}}
+	f.Outbox.Leader, f.Streams = "somebody", []holdups.Stream{{Name: "MAIL", Messages: 1, Untaken: []holdups.Untaken{{Subject: "mail.a", Messages: 1}}}}
+	if got := holdups.Find(f); len(got) != 1 || !strings.HasSuffix(got[0].Next, "worker.stream to MAIL") {
+		t.Errorf("%+v, want advice that names the stream", got)
+	}
+}

@@ -72,11 +72,11 @@ func (f Facts) untaken() (list []Holdup) {
 			})
 		}
 		if len(s.Consumers) == 0 && !s.Past && len(s.Untaken) > 0 {
-			list = append(list, f.orMend(Holdup{
+			list = append(list, f.orMend(f.orOtherStream(Holdup{
 				Level: Stopped, Check: NoWorker, Stream: s.Name, What: "No worker is processing stream " + s.Name + ".",
 				Why:  waits(s.Messages, s.Oldest, "in the stream") + " The stream has no consumer. A worker creates one when it starts.",
 				Next: nextStartWorker, Command: startWorker, Messages: s.Messages,
-			}))
+			})))
 			continue
 		}
 		for _, u := range s.Untaken {
@@ -94,6 +94,14 @@ func (f Facts) untaken() (list []Holdup) {
 		}
 	}
 	return list
+}
+
+// orOtherStream replaces the advice in h if all known workers read other streams, because another such worker would not help.
+func (f Facts) orOtherStream(h Holdup) Holdup {
+	if len(f.KnownHandlers) > 0 && !slices.ContainsFunc(f.KnownHandlers, func(k KnownHandler) bool { return k.Stream == h.Stream }) {
+		h.Next, h.Command = "A worker reads only one stream. Start one whose jetbox.yaml sets worker.stream to "+h.Stream, ""
+	}
+	return h
 }
 
 // orSelectQueue replaces the advice in h if a running worker has a handler for one of subjects, but has excluded its
