@@ -109,3 +109,4 @@ REVOKE EXECUTE ON FUNCTION jetbox.refile(uuid[]), jetbox.refile_changed(), jetbo
 GRANT EXECUTE ON FUNCTION jetbox.subject_rules() TO jetbox_relay;
 GRANT SELECT ON jetbox.rule TO jetbox_relay;
 GRANT SELECT ON jetbox.start_check TO jetbox_worker;
+GRANT SELECT (pattern, ordered) ON jetbox.subject TO jetbox_worker; -- for jetbox doctor
