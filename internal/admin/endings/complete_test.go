@@ -69,6 +69,7 @@ var places = map[string]string{
 
 	// The following entries only display messages, are helpers of the entries above, or have their own tests.
 	"at_work":                                "",
+	"count_merged":                           "",
 	"ended":                                  "",
 	"ended_for_all":                          "",
 	"ends":                                   "",
