@@ -108,6 +108,7 @@ func TestNode_GivesBackWhatItHasFetchedWhenItEnds(t *testing.T) {
 func TestNode_RefusesTheNATSInsideJetboxUp(t *testing.T) {
 	t.Parallel()
 	s := newNodeShop(t)
+	testenv.Eventually(t, "the relay to become the leader", func() bool { return s.count(`SELECT epoch FROM jetbox.relay_lease`) > 0 })
 	// The epoch is ahead of the lease, so that the shop's relay does not withdraw the announcement.
 	s.exec(`INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1000000, 'up', $1, '')`, s.broker.URL())
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
