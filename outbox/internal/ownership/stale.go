@@ -27,12 +27,12 @@ func (o *Owner) DeleteStale(ctx context.Context, db database.DB, want []jetstrea
 	if !o.OwnBroker {
 		return nil
 	}
-	type lastSeen struct {
+	type row struct {
 		Stream        string
 		StreamCreated int64
 		Former        []string
 	}
-	seen, err := database.Collect[lastSeen](ctx, db, "list the former work queues", staleSQL, names(want))
+	seen, err := database.Collect[row](ctx, db, "list the former work queues", staleSQL, names(want))
 	if err != nil || len(seen) == 0 || len(seen[0].Former) == 0 {
 		return err
 	}
