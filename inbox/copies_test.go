@@ -17,7 +17,7 @@ func TestWorker_CallsOnceForTwoCopiesThatArriveTogether(t *testing.T) {
 	e.publish("a", "", replayed(e.publish("a", "", withKey("x")), 1), withKey("y"))
 	e.start(e.config(), inbox.Handle(e.subject("a"), func(context.Context, inbox.Message[[]byte]) (any, error) {
 		calls.Add(1)
-		time.Sleep(200 * time.Millisecond)
+		time.Sleep(200 * time.Millisecond) // keeps the first call running while the second copy arrives
 		return nil, nil
 	}))
 	e.eventuallySettled()

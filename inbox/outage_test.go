@@ -207,6 +207,14 @@ func TestWorker_RetriesWhatPostgresSaysWillPassAtNoCost(t *testing.T) {
 	}
 }
 
+// raising returns a handler function whose statement fails with the given SQLSTATE.
+func raising(code string) func(context.Context, pgx.Tx, inbox.Message[[]byte]) error {
+	return func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) error {
+		_, err := tx.Exec(ctx, fmt.Sprintf(`DO $$ BEGIN RAISE SQLSTATE '%s'; END $$`, code))
+		return err
+	}
+}
+
 func TestWorker_DefersOnlyTheMessageThatPostgresKeepsRefusing(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
@@ -217,10 +225,7 @@ func TestWorker_DefersOnlyTheMessageThatPostgresKeepsRefusing(t *testing.T) {
 			bad := e.publishAround()
 			cfg := e.config()
 			cfg.Concurrency = 1
-			e.start(cfg, failing(e, func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) error {
-				_, err := tx.Exec(ctx, fmt.Sprintf(`DO $$ BEGIN RAISE SQLSTATE '%s'; END $$`, code))
-				return err
-			}).Limit(inbox.Limits{GiveUpAfter: 2 * time.Second}))
+			e.start(cfg, failing(e, raising(code)).Limit(inbox.Limits{GiveUpAfter: 2 * time.Second}))
 			e.eventuallySettled()
 			e.wantEffects(20)
 			contains(t, "reason", e.letter(bad).Reason, code)
@@ -239,10 +244,7 @@ func TestWorker_BlamesAMessageForWhatOnlyItMeetsEachTime(t *testing.T) {
 			bad := e.publishAround()
 			cfg := e.config()
 			cfg.MaxAttempts = 2
-			e.start(cfg, failing(e, func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) error {
-				_, err := tx.Exec(ctx, fmt.Sprintf(`DO $$ BEGIN RAISE SQLSTATE '%s'; END $$`, code))
-				return err
-			}))
+			e.start(cfg, failing(e, raising(code)))
 			e.eventuallySettled()
 			e.wantEffects(20)
 			contains(t, "reason", e.letter(bad).Reason, "attempt 2 of 2", code)
