@@ -127,7 +127,7 @@ func (s *settings) writeRules(ctx context.Context) error {
 }
 
 const (
-	standbyLockSQL = `SELECT key, pg_try_advisory_lock_shared(hashtext('jetbox.standby'), key) FROM hashtext(@rules::jsonb::text) AS key`
+	standbyLockSQL = `SELECT key, pg_try_advisory_lock_shared(hashtext('jetbox.standby'), key) FROM hashtext($1) AS key`
 	// dropStandbyRulesSQL keeps any rule that a program has declared in the meantime, because a leader of an earlier release does not clear
 	// standby_lock.
 	dropStandbyRulesSQL = `
@@ -137,15 +137,15 @@ DELETE FROM jetbox.subject WHERE pattern IN (
 	FOR UPDATE SKIP LOCKED)`
 )
 
-// addRules writes the rules that the leader does not have. They stay in effect for as long as this relay's connection is open. A new
+// addRules writes the rules that the leader does not have. Each stays in effect while any standby that has it is connected. A new
 // process runs its handlers before it becomes the leader, and they must not run without their rules.
 func (s *settings) addRules(ctx context.Context) error {
-	var lock int32
-	if err := s.conn.QueryRow(ctx, standbyLockSQL, s.args()).Scan(&lock, nil); err != nil {
-		return fmt.Errorf("take the advisory lock for the standby's rules: %w", err)
-	}
 	var errs []error
 	for _, r := range s.rules {
+		var lock int32
+		if err := s.conn.QueryRow(ctx, standbyLockSQL, r.Pattern).Scan(&lock, nil); err != nil {
+			return fmt.Errorf("take the advisory lock for rule %s: %w", r.Pattern, err)
+		}
 		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, &lock)))
 	}
 	return cmp.Or(errs...)
