@@ -161,7 +161,7 @@ CREATE OR REPLACE FUNCTION jetbox.enqueue(
 	unique_key text DEFAULT NULL, wait interval DEFAULT NULL, longest_wait interval DEFAULT NULL
 ) RETURNS uuid LANGUAGE sql AS $$
 	INSERT INTO jetbox.outbox (subject, payload, key, headers, message_id, unique_key, wait, longest_wait)
-	VALUES (enqueue.subject, enqueue.payload, enqueue.key, enqueue.headers, enqueue.message_id, enqueue.unique_key, enqueue.wait, enqueue.longest_wait)
+	VALUES (enqueue.subject, enqueue.payload, enqueue.key, enqueue.headers, coalesce(enqueue.message_id, jetbox.uuidv7()), enqueue.unique_key, enqueue.wait, enqueue.longest_wait)
 	RETURNING message_id
 $$;
 

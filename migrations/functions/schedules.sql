@@ -21,7 +21,8 @@ CREATE OR REPLACE FUNCTION jetbox.schedule(
 	key text DEFAULT NULL, headers json DEFAULT NULL, message_id uuid DEFAULT NULL
 ) RETURNS uuid LANGUAGE sql AS $$
 	INSERT INTO jetbox.scheduled (subject, payload, key, headers, message_id, run_at)
-	VALUES (schedule.subject, schedule.payload, schedule.key, schedule.headers, schedule.message_id, schedule.run_at)
+	VALUES (schedule.subject, schedule.payload, schedule.key, schedule.headers, coalesce(schedule.message_id, -- the session may have disabled triggers
+		CASE WHEN isfinite(schedule.run_at) THEN jetbox.uuidv7_at(greatest(schedule.run_at, clock_timestamp())) END), schedule.run_at)
 	RETURNING message_id
 $$;
 
@@ -224,9 +225,9 @@ BEGIN
 			IS NOT DISTINCT FROM ($2, $3, $4::text, $5, $6, $7::text, $8, $9)) THEN
 		RETURN;
 	END IF;
-	INSERT INTO jetbox.repeat AS r (name, cron, subject, payload, time_zone, key, headers, overlap, from_file)
+	INSERT INTO jetbox.repeat AS r (name, cron, subject, payload, time_zone, key, headers, overlap, from_file, message_id)
 	VALUES (write_repeat.name, write_repeat.cron, write_repeat.subject, write_repeat.payload, write_repeat.time_zone,
-		write_repeat.key, write_repeat.headers, write_repeat.overlap, write_repeat.from_file)
+		write_repeat.key, write_repeat.headers, write_repeat.overlap, write_repeat.from_file, jetbox.uuidv7())
 	ON CONFLICT (name) DO UPDATE SET
 		cron = excluded.cron, subject = excluded.subject, payload = excluded.payload, time_zone = excluded.time_zone,
 		key = excluded.key, headers = excluded.headers, overlap = excluded.overlap, from_file = excluded.from_file, error = NULL,
