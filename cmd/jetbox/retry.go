@@ -63,7 +63,7 @@ func (c retryCommand) Run(ctx context.Context, w console) error {
 		}
 		done.Messages, done.Gone = int64(did.Messages), int64(did.Gone)
 		if done.Messages+done.Gone == 0 && len(c.IDs) > 0 {
-			_, _ = fmt.Fprintf(w.stderr, "none of these messages is waiting for a retry; to run a dead letter again: %s\n", c.command("dead redrive "+c.IDs[0].String()))
+			_, _ = fmt.Fprintf(w.stderr, "none of these messages is waiting for a retry; to see the state of the first: %s\n", c.command("show "+c.IDs[0].String()))
 		}
 		if done.Gone > 0 {
 			_, _ = fmt.Fprintf(w.stderr, "%s no longer in the outbox, and will be retried at the original time\n", words.Count(done.Gone, "message is", "messages are"))
