@@ -45,7 +45,7 @@ func TestRun_KeepsAJobUntilTheLeaderHasAStreamForItsHandler(t *testing.T) {
 	start(t, d.db, embedded.Config{Relay: outbox.RelayConfig{Streams: wider}}, record("jobs.a"), record("mail.send"))
 	d.send("mail.send", 1)
 	d.send("mail.typo", 2)
-	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting WHERE due_at > now()`)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting WHERE due_at > now() + interval '5 minutes'`)
 	await(t, d.db, "mail.typo", `SELECT string_agg(subject, ' ') FROM jetbox.dead_letter`)
 	stopOld()
 	d.awaitHandled("1")

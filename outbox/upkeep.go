@@ -19,6 +19,7 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/partitions"
 	"github.com/jetboxhq/jetbox/outbox/internal/repair"
 	"github.com/jetboxhq/jetbox/outbox/internal/schedules"
+	"github.com/jetboxhq/jetbox/outbox/internal/turns"
 )
 
 // upkeep is what a leader does beside publishing, one duty after another on a connection of its own.
@@ -52,6 +53,8 @@ func (u *upkeep) duties() []*duty {
 		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
 		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
 		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.noteUnhandled, last: began},
+		{name: "release the limits of paused queues", every: lookEvery, atRest: time.Minute, do: (&turns.PausedQueues{Conn: u.conn, JS: u.js}).Release, last: began},
+		{name: "retry the messages without a stream", every: time.Hour, do: u.retryStreamless},
 		{name: "look for subscribers", every: lookEvery, do: u.noteEvents, last: began},
 		{name: "restore pauses", every: lookEvery, atRest: time.Minute, do: u.restorePauses, last: began},
 		{name: "delete undeclared streams", every: time.Minute, do: u.RemovePast, last: began},
@@ -188,6 +191,11 @@ func (u *upkeep) noteUnhandled(ctx context.Context) error {
 		errs = append(errs, repair.NoteUnhandled(ctx, u.conn, u.js, s.Config.Name, u.cfg.Logger))
 	}
 	return errors.Join(errs...)
+}
+
+func (u *upkeep) retryStreamless(ctx context.Context) error {
+	defer wait.Signal(u.waiting)
+	return database.Exec(ctx, u.conn, "make the messages due", `SELECT jetbox.retry_streamless()`)
 }
 
 func (u *upkeep) noteEvents(ctx context.Context) error {

@@ -73,6 +73,34 @@ BEGIN
 	RETURN cardinality(ids) = most;
 END $$;
 
+-- exempt_paused takes the messages of paused queues out of the rules that they share with other queues. filters lists the subjects of the
+-- paused queues. Their turns would otherwise use up the limit while they wait in the stream. After the pause, a worker finds that they
+-- have no turn under their rule, and parks them, so the limit still holds.
+--
+-- The function skips ordered keys, which must keep their order, and messages that may have started. A call is listed in jetbox.running
+-- only after a second, so the queues must have been paused for longer than that. The rest of its batch is not listed at all.
+CREATE OR REPLACE FUNCTION jetbox.exempt_paused(filters text[], expression text) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET lock_timeout = '1s' AS $$
+DECLARE
+	s jetbox.subject;
+	last_start timestamptz;
+BEGIN
+	FOR s IN SELECT * FROM jetbox.subject r WHERE r.pattern ~ '[*>]' AND NOT jetbox.matches(replace(r.pattern, '>', '>.>'), filters) LOOP
+		CONTINUE WHEN NOT EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND w.due_at <= now() AND w.subject !~ expression);
+		PERFORM jetbox.current_era();
+		SELECT coalesce(max(r.started_at), '-infinity') INTO last_start FROM jetbox.at_work r WHERE r.subject ~ expression AND jetbox.matches(r.subject, ARRAY[s.pattern]);
+		WITH chosen AS MATERIALIZED (
+			SELECT w.message_id, w.line FROM jetbox.live_waiting w
+			WHERE w.pattern = s.pattern AND w.subject ~ expression AND NOT (s.ordered AND w.line <> '') AND coalesce(w.turn_at > last_start, w.due_at <= now())
+				AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0)
+			LIMIT 50000 FOR UPDATE SKIP LOCKED
+		), moved AS (
+			UPDATE jetbox.waiting w SET pattern = '', line = '', rule_version = 0 FROM chosen c WHERE w.message_id = c.message_id
+		)
+		INSERT INTO jetbox.waiting_line SELECT s.pattern, c.line, now() FROM chosen c UNION SELECT '', '', now() FROM chosen;
+	END LOOP;
+END $$;
+
 -- follow_rule records that a rule has been added, changed or removed, and makes give_turns check its lines again. Dead letters that
 -- no longer block their keys are removed.
 CREATE OR REPLACE FUNCTION jetbox.follow_rule() RETURNS trigger
@@ -105,8 +133,8 @@ EXCEPTION WHEN lock_not_available THEN
 	RETURN NULL;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.refile(uuid[]), jetbox.refile_changed(), jetbox.follow_rule() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.subject_rules() TO jetbox_relay;
+REVOKE EXECUTE ON FUNCTION jetbox.refile(uuid[]), jetbox.refile_changed(), jetbox.exempt_paused(text[], text), jetbox.follow_rule() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.subject_rules(), jetbox.exempt_paused(text[], text) TO jetbox_relay;
 GRANT SELECT ON jetbox.rule TO jetbox_relay;
 GRANT SELECT ON jetbox.start_check TO jetbox_worker;
 GRANT SELECT (pattern, ordered) ON jetbox.subject TO jetbox_worker; -- for jetbox doctor

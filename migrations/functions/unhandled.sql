@@ -101,9 +101,28 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 		FOR UPDATE SKIP LOCKED)
 $$;
 
+-- await_stream ends the turns of messages that have a handler but no stream. Each new turn adds a row to the outbox, so they get one
+-- only six times per timeout, which lets the relay check whether the handler still exists.
+CREATE OR REPLACE FUNCTION jetbox.await_stream(ids uuid[]) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+	SELECT FROM jetbox.give_back(ids, array_fill((SELECT greatest(min(d.timeout) / 6, '10 seconds') FROM jetbox.worker_handlers d), ARRAY[cardinality(ids)]))
+$$;
+
+-- retry_streamless makes the messages that await_stream has deferred due now. A new leader calls it, because it may have a stream for
+-- them. They are the only messages that are delayed by neither a debounce, a pause, a missing handler nor a retry.
+CREATE OR REPLACE FUNCTION jetbox.retry_streamless() RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+	SELECT FROM (SELECT array_agg(w.message_id) AS ids, array_agg(interval '0') AS delays FROM (
+		SELECT w.message_id FROM jetbox.waiting w WHERE w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity' AND w.unique_key IS NULL
+			AND w.due_at NOT IN (SELECT p.until FROM jetbox.subject_pause p UNION ALL SELECT u.until FROM jetbox.unhandled u)
+			AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id AND f.retry_at > now() OFFSET 0)
+		FOR UPDATE SKIP LOCKED) w) w, jetbox.give_back(w.ids, w.delays)
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.await_stream(uuid[]), jetbox.retry_streamless() FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.note_unhandled(text, text, text[], text[], interval), jetbox.unhandled_since(text, text, text), jetbox.find_handlers(text, text, text[]),
 	jetbox.overdue_subjects(text), jetbox.release_unhandled(jetbox.worker_handlers), jetbox.release_for_old_worker() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.note_unhandled(text, text, text[], text[], interval) TO jetbox_worker, jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.find_handlers(text, text, text[]), jetbox.overdue_subjects(text) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.give_back(uuid[], interval[]) TO jetbox_relay;
+GRANT EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.await_stream(uuid[]), jetbox.retry_streamless() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.is_current(jetbox.unhandled) TO jetbox_api, jetbox_operator;

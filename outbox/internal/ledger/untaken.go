@@ -78,7 +78,7 @@ func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 }
 
 // returnTurnsSQL keeps the messages in jetbox.waiting, until their next turn, which preserves their order.
-const returnTurnsSQL = `SELECT jetbox.give_back($1, array_fill(interval '10 seconds', ARRAY[cardinality($1::uuid[])]))`
+const returnTurnsSQL = `SELECT jetbox.await_stream($1)`
 
 // returnTurns ends the turns of rows, and gives them new turns later.
 func returnTurns(ctx context.Context, tx pgx.Tx, rows []records.Row) error {

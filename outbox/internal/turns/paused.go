@@ -1,0 +1,65 @@
+package turns
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+const (
+	// pausedQueuesSQL selects only consumers whose workers check the rules before they start a message. Neither jetbox.claim nor a worker
+	// of schema 130, whose declaration has no stream, does that.
+	pausedQueuesSQL = `
+SELECT c.stream, c.name, c.paused_until AS until FROM jetbox.consumer c
+WHERE c.queue AND c.paused_until > now() AND (SELECT bool_and(d.stream IS NOT NULL) FROM jetbox.worker_handlers d WHERE d.consumer = c.name)`
+	exemptSQL = `SELECT jetbox.exempt_paused($1, $2)`
+	// startsListed is the time after which a paused queue has stopped starting messages, and has listed those that are running.
+	startsListed = 4 * time.Second
+)
+
+type pausedQueue struct {
+	Stream, Name string
+	Until        time.Time
+}
+
+// PausedQueues keeps paused queues from using up the limits that they share with other queues.
+type PausedQueues struct {
+	Conn *pgx.Conn
+	JS   jetstream.JetStream
+
+	firstSeen map[pausedQueue]time.Time
+}
+
+// Release frees the capacity that the messages of paused queues occupy. It must be called periodically.
+func (p *PausedQueues) Release(ctx context.Context) error {
+	queues, err := database.Collect[pausedQueue](ctx, p.Conn, "list the paused queues", pausedQueuesSQL)
+	if err != nil {
+		return err
+	}
+	var filters []string
+	seen := map[pausedQueue]time.Time{}
+	for _, q := range queues {
+		c, err := p.JS.Consumer(ctx, q.Stream, q.Name)
+		switch {
+		case errors.Is(err, jetstream.ErrConsumerNotFound), errors.Is(err, jetstream.ErrStreamNotFound):
+		case err != nil:
+			return fmt.Errorf("look up consumer %s: %w", q.Name, err)
+		case c.CachedInfo().Paused:
+			if seen[q] = cmp.Or(p.firstSeen[q], time.Now()); time.Since(seen[q]) > startsListed {
+				filters = append(filters, streams.Filters(c.CachedInfo().Config)...)
+			}
+		}
+	}
+	if p.firstSeen = seen; len(filters) == 0 {
+		return nil
+	}
+	return database.Exec(ctx, p.Conn, "exempt their messages from shared limits", exemptSQL, filters, streams.Pattern(filters))
+}
