@@ -269,3 +269,29 @@ func TestApp_AppliesANewRuleForAsLongAsItsProcessRuns(t *testing.T) {
 	stopOld()
 	await(t, d.db, "jobs.>:3 jobs.old:2", rulesSQL)
 }
+
+func TestApp_RestoresARuleThatAStoppedProgramHasChanged(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	program := func(name string, limit int) (stop func()) {
+		stop = start(t, d.db, embedded.Config{Relay: outbox.RelayConfig{Program: name, Subjects: []outbox.Rule{{Pattern: "jobs.a", AtOnce: limit}}}}, record("jobs.a"))
+		await(t, d.db, fmt.Sprint(limit), `SELECT at_once FROM jetbox.subject`)
+		return stop
+	}
+	program("old", 1)
+	program("renamed", 10)()
+	d.send("jobs.a", 1) // an idle leader looks for stopped programs only once per minute
+	await(t, d.db, "1", `SELECT at_once FROM jetbox.subject`)
+}
+
+func TestSchedule_IsNotBlockedByARunWhoseSubjectAndHandlerWereRemoved(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	d.exec(`SELECT jetbox.every('report', '@every 1s', 'jobs.removed', '0')`)
+	d.await("a run without a handler", `SELECT count(*) > 0 FROM jetbox.outbox`)
+	d.exec(`SELECT jetbox.every('report', '@every 1s', 'jobs.a', '1')`)
+	d.await("a run on the new subject", `SELECT count(*) > 0 FROM handled`)
+}

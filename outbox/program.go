@@ -118,6 +118,18 @@ WHERE own.name = $1`
 
 type conflict struct{ Program, Kind, Name string }
 
+const stoppedRivalSQL = `SELECT EXISTS (SELECT FROM (` + conflictsSQL + ` OFFSET 0) c WHERE pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(c.program)))`
+
+// reclaim writes the configuration again if a program that declared parts of it differently has stopped.
+func (s *settings) reclaim(ctx context.Context) error {
+	var stopped bool
+	if err := s.conn.QueryRow(ctx, stoppedRivalSQL, s.name).Scan(&stopped); err != nil {
+		return fmt.Errorf("look for conflicts with stopped programs: %w", err)
+	}
+	s.incomplete = s.incomplete || stopped
+	return s.writeRest(ctx)
+}
+
 // releasedSQL finds the schedules and rules that this program no longer declares but another running program still
 // does. It returns the other program's definitions of them.
 const releasedSQL = `

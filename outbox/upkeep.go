@@ -48,6 +48,7 @@ func (u *upkeep) duties() []*duty {
 	return []*duty{
 		{name: "write the configuration", every: lookEvery, do: u.settings.writeRest, last: began},
 		{name: "remove the rules of stopped processes", every: lookEvery, atRest: time.Minute, do: u.settings.dropStandbyRules, last: began},
+		{name: "undo the changes of stopped programs", every: lookEvery, atRest: time.Minute, do: u.settings.reclaim, last: began},
 		{name: "check the streams", every: time.Minute, do: u.checkStreams, last: began},
 		{name: "enable batch publishing", every: time.Minute, do: u.allowBatches, last: began.Add(lookEvery - time.Minute)},
 		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},

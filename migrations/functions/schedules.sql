@@ -278,13 +278,16 @@ CREATE OR REPLACE FUNCTION jetbox.scheduled_at(headers json, due timestamptz) RE
 $$;
 
 -- is_under_way reports whether a run of a schedule may still have its effect. Only inboxes tell. If no
--- consumer that takes the subject was seen for a day, or the inbox has forgotten the run, it counts as done.
+-- consumer that takes the subject was seen for a day, or the inbox has forgotten the run, it counts as done. So does a run on the
+-- schedule's former subject if that subject has no handler any more.
 CREATE OR REPLACE FUNCTION jetbox.is_under_way(subject text, message_id uuid) RETURNS boolean LANGUAGE sql STABLE AS $$
 	SELECT jetbox.inbox_covers(jetbox.inbox_day(message_id))
 		AND EXISTS (SELECT FROM jetbox.consumer c JOIN jetbox.relay_stream s ON s.name = c.stream
 			WHERE subject ~ s.takes AND c.seen_at > now() - interval '1 day' AND (coalesce(c.filters, '{}') = '{}' OR EXISTS (
 				SELECT FROM unnest(c.filters) f WHERE f ~ '^[A-Za-z0-9_.*>-]+$' AND subject ~ ('^' || replace(replace(replace(f, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$'))))
 		AND NOT EXISTS (SELECT FROM jetbox.ended(ARRAY[message_id]))
+		AND NOT EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id = $2 AND o.subject <> $1
+			AND (SELECT NOT bool_or(jetbox.matches(o.subject, d.known) OR o.subject ~ d.subjects) FROM jetbox.worker_handlers d))
 $$;
 
 -- run_now puts a schedule's message into the outbox at once, beside its times, and returns the
