@@ -46,8 +46,7 @@ FULL JOIN (SELECT consumer, count(*) AS n, min(retry_at) FILTER (WHERE retry_at 
 		SELECT DISTINCT ON (message_id, reader) message_id, consumer, reader, retry_at FROM (
 			SELECT message_id, consumer, failed_at, retry_at, CASE WHEN consumer IN (SELECT name FROM jetbox.consumer WHERE queue) THEN '' ELSE consumer END AS reader
 			FROM jetbox.failed_attempt a
-			WHERE retry_at IS NOT NULL OR NOT EXISTS (
-				SELECT FROM jetbox.running r WHERE (r.message_id, r.attempt) = (a.message_id, a.attempt) AND r.expires_at > now()) LIMIT $1) f
+			WHERE retry_at > now() OR NOT EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = a.message_id AND r.expires_at > now()) LIMIT $1) f
 		ORDER BY message_id, reader, failed_at DESC) f
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = f.message_id AND i.day = jetbox.inbox_day(f.message_id) AND f.reader IN ('', i.consumer))
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = f.message_id AND f.reader IN ('', d.consumer))

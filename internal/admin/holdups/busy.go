@@ -28,15 +28,18 @@ func nameKeys(keys []string) string {
 // remedyFor returns the advice for a group of failing messages.
 func (f Facts) remedyFor(g Failing) string {
 	host := called(g.Newest)
+	unlimited := Failing{Subjects: slices.DeleteFunc(slices.Clone(g.Subjects), func(subject string) bool {
+		return slices.ContainsFunc(f.Subjects, func(s SubjectStatus) bool { return s.PerSecond > 0 && streams.Covers(s.Pattern, subject) })
+	})}
 	switch {
 	case host == "" || !strings.Contains(g.Newest, ": answered 429 "):
 	case g.isThrottled():
 		return "Check the quota that " + host + " applies to " + choose(len(g.Keys) == 1, "this key", "these keys")
-	case slices.ContainsFunc(f.Subjects, func(s SubjectStatus) bool { return s.PerSecond > 0 && g.isUnder(s) }):
+	case len(g.Subjects) > 0 && len(unlimited.Subjects) == 0:
 		return host + " is refusing calls despite the subject's rate limit. Check its state and your quota, and lower per_second if it accepts some calls"
 	default:
 		// Recommend changing the existing rule, because a separate rule for the subject would override it.
-		if i := slices.IndexFunc(f.Subjects, g.isUnder); i >= 0 {
+		if i := slices.IndexFunc(f.Subjects, unlimited.isUnder); i >= 0 {
 			return "Check the state of " + host + " and your quota. If it accepts some calls but not this rate, add per_second to the rule for " + f.Subjects[i].Pattern
 		}
 	}

@@ -62,6 +62,8 @@ WITH recent AS (
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = r.message_id AND r.reader IN ('', d.consumer) OFFSET 0)
 		AND NOT (r.retry_at IS NULL AND EXISTS (SELECT FROM jetbox.at_work w WHERE (w.message_id, w.attempt) = (r.message_id, r.attempt)))
+		-- A retry that keeps running has reached the service, unless the service's calls are timing out.
+		AND (r.error ~* 'timeout|deadline exceeded' OR r.error !~ $1 OR r.message_id NOT IN (SELECT w.message_id FROM jetbox.at_work w WHERE w.started_at < now() - interval '5 seconds'))
 		AND NOT EXISTS (SELECT FROM jetbox.held_job h WHERE h.place = 'awaited' AND h.message_id = r.message_id OFFSET 0)
 	ORDER BY message_id, reader, failed_at DESC
 ), grouped AS (
@@ -240,7 +242,10 @@ func (f Facts) recovery(g Failing) Holdup {
 		Check: OneError, What: subjects + choose(len(g.Subjects) > 1, " are working", " is working") + " again.", Why: "The remaining message will be processed",
 		Next: "No action is needed. To retry " + choose(g.Messages == 1, "it", "them") + " now", Command: "jetbox retry --error " + words.Quoted(g.Error),
 	}
-	if host := called(g.Newest); host != "" {
+	stillFailing := slices.ContainsFunc(f.Failing, func(o Failing) bool { return o.Error == g.Error && o.Done.Messages == 0 })
+	if host := called(g.Newest); stillFailing {
+		h.Command += " --subject " + words.Quoted(g.Subjects[0])
+	} else if host != "" {
 		h.What = host + " is working again."
 	}
 	if g.Waits {

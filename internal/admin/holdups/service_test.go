@@ -78,7 +78,8 @@ func TestFind_ReportsAFailingSubjectBesideOneThatHasRecoveredFromTheSameError(t 
 	}
 	f.Failing[0].Done.Messages = 3
 	got := holdups.Find(f)
-	if len(got) != 2 || !strings.HasPrefix(got[0].Why, "100 messages on jobs.b and jobs.c") || got[1].Subject != "jobs.a" || !strings.Contains(got[1].What, "working again") {
+	if len(got) != 2 || !strings.HasPrefix(got[0].Why, "100 messages on jobs.b and jobs.c") || got[1].Subject != "jobs.a" || got[1].What != "jobs.a is working again." ||
+		!strings.HasSuffix(got[1].Command, " --subject jobs.a") {
 		t.Errorf("got %+v, want one problem for jobs.b and jobs.c, and the recovery of jobs.a", got)
 	}
 }
