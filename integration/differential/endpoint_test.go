@@ -139,6 +139,8 @@ func (e *endpoint) perform(r *http.Request, b behavior, c *call) outcome {
 		// The answer arrives while the job is waiting for its retry. It is refused if the job has ended in the meantime.
 		time.AfterFunc(time.Second, func() { _, _ = e.db.Exec(context.WithoutCancel(r.Context()), answerSQL, c.id) })
 		return postponed
+	case b == answers && strings.HasSuffix(c.name, "/002"):
+		return e.commitAfterReplying(context.WithoutCancel(r.Context()), c)
 	case b == answers || b == claims:
 		// An error means that jetbox has refused the statement, or that the job has ended. The table app.answer records the committed
 		// answers.
@@ -148,6 +150,20 @@ func (e *endpoint) perform(r *http.Request, b behavior, c *call) outcome {
 		}
 	}
 	return succeeded
+}
+
+// commitAfterReplying answers a job in a transaction that commits only after a reply that contradicts the answer.
+func (e *endpoint) commitAfterReplying(ctx context.Context, c *call) outcome {
+	tx, err := e.db.Begin(ctx)
+	if err != nil {
+		return rejected
+	}
+	_, err = tx.Exec(ctx, answerSQL, c.id)
+	time.AfterFunc(300*time.Millisecond, func() { _ = tx.Commit(ctx) }) // the table app.answer shows whether this has succeeded
+	if err != nil {
+		return rejected
+	}
+	return declined
 }
 
 func respond(w http.ResponseWriter, result outcome, name string) {

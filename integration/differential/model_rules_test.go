@@ -131,7 +131,7 @@ func wrongNextStep(h *history, j *job) string {
 		return "" // a batch's final job has no steps, and a debounced job passes on the name of another job
 	}
 	_, died := j.sighted(dead)
-	wasDeclined := j.handler.does == declines && len(j.answers) == 0
+	wasDeclined := (j.handler.does == declines || j.count(declined) > 0) && len(j.answers) == 0
 	life := span{j.sent, forever}
 	for subject, want := range map[string]bool{thenSubject: j.ending() == done && !wasDeclined, onDeclinedSubject: j.ending() == done && wasDeclined, onDeadSubject: died} {
 		steps := where(j.steps, func(c call) bool { return c.subject == subject })

@@ -192,5 +192,6 @@ func Explain(err error) error {
 // IsStale reports that a session's prepared statement is gone or does not fit the schema. A new session has none.
 func IsStale(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (e.Code == "26000" || e.Code == "42P05" || e.Code == "08P01" || e.Code == "0A000" && e.Routine == "RevalidateCachedQuery")
+	return ok && (e.Code == "26000" || e.Code == "42P05" || e.Code == "08P01" || e.Code == "0A000" && e.Routine == "RevalidateCachedQuery" ||
+		e.Code == "42804" && strings.HasPrefix(e.Routine, "plpgsql_param_eval")) // the type of a record's field has changed
 }

@@ -1,77 +1,12 @@
 -- Answers: results that an application commits in its own transaction. Their table is defined in 00037_answers.sql.
 --
--- An answer either finishes a message that is waiting for it, or is stored as an early answer because the handler has not
--- returned yet. The worker then finishes the message with the early answer, whatever the handler returns. Nothing else
--- may end such a message, so a dead letter or a cancellation calls lock_answers first, and then looks for an answer.
-
--- lock_answers waits for the open transactions that have answered one of ids, and makes later answers wait for the
--- caller's transaction. Every early answer inserts a row without a consumer, and so conflicts with the rows that are
--- inserted and deleted here. Advisory locks are not suitable, because a cancellation may need millions of them.
-CREATE OR REPLACE FUNCTION jetbox.lock_answers(ids uuid[]) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
-DECLARE
-	locks tid[];
-BEGIN
-	WITH inserted AS (
-		INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early)
-		SELECT k.id, '', '', -1, now(), true FROM unnest(ids) AS k (id) ORDER BY k.id ON CONFLICT DO NOTHING RETURNING ctid)
-	SELECT array_agg(i.ctid) INTO locks FROM inserted i;
-	DELETE FROM jetbox.awaited a WHERE a.ctid = ANY (locks);
-END $$;
-
--- first_open_answer returns a message among ids that an open transaction has answered, or none. It searches by bisection.
-CREATE OR REPLACE FUNCTION jetbox.first_open_answer(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql SET lock_timeout = '10ms' AS $$
-DECLARE
-	half int;
-BEGIN
-	WHILE cardinality(ids) > 1 LOOP
-		half := cardinality(ids) / 2;
-		BEGIN
-			PERFORM jetbox.lock_answers(ids[:half]);
-			RAISE SQLSTATE 'JB999'; -- releases the locks
-		EXCEPTION
-			WHEN SQLSTATE 'JB999' THEN ids := ids[half + 1:];
-			WHEN lock_not_available THEN ids := ids[:half];
-		END;
-	END LOOP;
-	RETURN ARRAY (SELECT id FROM unnest(ids) AS id WHERE jetbox.is_being_answered(id));
-END $$;
-
--- answered locks the answers of ids for a cancellation, and returns the messages that have been answered with a result. If
--- skip_running is true, it also returns the messages whose answer is still uncommitted, instead of waiting for them. Most of
--- these are running.
---
--- It releases its locks whenever it has to wait, so that it neither blocks other answers nor deadlocks with the application. It
--- raises an error if it cannot get the locks within 10 seconds.
-DROP FUNCTION IF EXISTS jetbox.answered(uuid[]);
-CREATE OR REPLACE FUNCTION jetbox.answered(ids uuid[], skip_running boolean DEFAULT false) RETURNS SETOF uuid
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET lock_timeout = '100ms' AS $$
-DECLARE
-	deadline CONSTANT timestamptz := clock_timestamp() + interval '10 seconds';
-	skipped uuid[];
-	not_running uuid[] := '{}';
-BEGIN
-	WHILE clock_timestamp() < deadline LOOP
-		skipped := not_running || ARRAY (SELECT r.message_id FROM (SELECT DISTINCT r.message_id FROM jetbox.running r WHERE skip_running AND r.message_id = ANY (ids) OFFSET 0) r
-			WHERE jetbox.is_being_answered(r.message_id));
-		BEGIN
-			PERFORM jetbox.lock_answers(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped)));
-			RETURN QUERY SELECT a.message_id FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.early AND a.error IS NULL UNION SELECT unnest(skipped);
-			RETURN;
-		EXCEPTION WHEN lock_not_available THEN
-			PERFORM pg_sleep(0.2);
-			IF skip_running THEN
-				not_running := not_running || jetbox.first_open_answer(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped)));
-			END IF;
-		END;
-	END LOOP;
-	RAISE EXCEPTION 'another transaction is answering or cancelling the same job, and was still open after 10 seconds: try again when it has ended'
-		USING ERRCODE = 'object_in_use';
-END $$;
+-- An answer that arrives before the handler has returned is called an early answer. answer_locks.sql explains how it is protected.
 
 -- is_answered reports whether a message has been answered with a result that no worker has recorded yet.
-CREATE OR REPLACE FUNCTION jetbox.is_answered(id uuid) RETURNS boolean LANGUAGE sql STABLE AS $$
-	SELECT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.early AND a.error IS NULL)
-$$;
+CREATE OR REPLACE FUNCTION jetbox.is_answered(id uuid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+	RETURN EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.early AND a.error IS NULL);
+END $$;
 
 -- adopt_answers reassigns early answers to a consumer. These are answers that were stored for another consumer of its
 -- work queue, which may be its former name, and answers that were stored without a consumer.
@@ -242,6 +177,9 @@ DECLARE
 	last_row CONSTANT tid := format('(%s,0)', coalesce(hint >> 3, 0) + 4);
 	subject text;
 BEGIN
+	IF hint IS NULL THEN
+		PERFORM setval('jetbox.answer_hint', 0); -- for answers_are_used
+	END IF;
 	SELECT o.subject INTO subject FROM jetbox.outbox o
 	WHERE ((o.id >> 24) & 7) = (hint & 7) AND o.ctid > first_row AND o.ctid < last_row AND uuid_cmp(o.message_id, id) = 0;
 	subject := coalesce(subject, jetbox.answered_subject(id));
@@ -439,10 +377,10 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean), jetbox.is_answered(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
+REVOKE EXECUTE ON FUNCTION jetbox.is_answered(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
 	jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean), jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text)

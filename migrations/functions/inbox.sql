@@ -125,6 +125,7 @@ $$;
 --   dead      the message is a dead letter
 --   tried     an attempt has failed or was deferred. attempt and error describe the latest one. failing_for is the time since the first
 --             failure or deferral, and failure_span the time from then to the latest failure.
+--   scheduled a retry was scheduled after the attempt with the given number
 --   retried   an immediate retry has been requested since then. failing_for is the age of that request.
 --   deferred  the message has been deferred since its last failed attempt. error is the reason, and failing_for is the age of the deferral.
 --   awaited   the message is waiting for an answer from outside
@@ -164,6 +165,8 @@ BEGIN
 		CROSS JOIN LATERAL ( -- attempt 0 records a deferral, which may have come before or after the first failure
 			SELECT min(coalesce(f.deferred_since, f.failed_at)) AS at FROM jetbox.failed_attempt f
 			WHERE f.message_id = k.id AND f.consumer = ANY (names)) AS first;
+		RETURN QUERY SELECT f.message_id, 'scheduled', max(f.attempt), '', '', interval '0', interval '0' FROM jetbox.failed_attempt f
+		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) AND f.retry_at >= f.failed_at GROUP BY f.message_id;
 		RETURN QUERY SELECT f.message_id, 'retried', 0, '', '', clock_timestamp() - max(f.retried_at), interval '0' FROM jetbox.failed_attempt f
 		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) GROUP BY f.message_id HAVING max(f.retried_at) > max(f.failed_at);
 		RETURN QUERY SELECT k.id, 'deferred', 0, last.error, '', clock_timestamp() - last.failed_at, interval '0'
@@ -191,7 +194,7 @@ CREATE FUNCTION jetbox.known(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (id uuid, state text, attempt int, error text, trying interval, tried interval) LANGUAGE plpgsql STABLE AS $$
 BEGIN
 	RETURN QUERY SELECT s.id, s.kind, s.attempt, s.error || s.cursor, CASE s.attempt WHEN 0 THEN '0' ELSE s.failing_for END, s.failure_span
-	FROM jetbox.inbox_state(consumer_name, ids, days) s WHERE s.kind NOT IN ('retried', 'deferred');
+	FROM jetbox.inbox_state(consumer_name, ids, days) s WHERE s.kind NOT IN ('scheduled', 'retried', 'deferred');
 END $$;
 
 -- message_uuid is the ID in a Jetbox-Message-Id or Nats-Msg-Id header. The relay adds "#..."

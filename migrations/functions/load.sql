@@ -64,16 +64,15 @@ BEGIN
 		AND EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id = k.id AND o.id > k.outbox_id AND o.turn IS NOT NULL OFFSET 0);
 END $$;
 
--- is_being_answered reports whether an open transaction has answered a message. A worker checks this after a failed call.
-CREATE OR REPLACE FUNCTION jetbox.is_being_answered(id uuid) RETURNS boolean
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '1ms' SET jit = off AS $$
+-- retry_requests returns the age of the latest request in jetbox.retry_request that matches each message.
+CREATE OR REPLACE FUNCTION jetbox.retry_requests(ids uuid[], subjects text[], keys text[]) RETURNS TABLE (id uuid, age interval)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
-	PERFORM jetbox.lock_answers(ARRAY[id]);
-	RAISE SQLSTATE 'JB999'; -- releases the lock
-EXCEPTION
-	WHEN SQLSTATE 'JB999' THEN RETURN false;
-	WHEN lock_not_available THEN RETURN true;
+	RETURN QUERY SELECT k.id, clock_timestamp() - max(r.at) FROM unnest(ids, subjects, keys) AS k (id, subject, key) CROSS JOIN LATERAL (
+		SELECT r.pattern, max(r.requested_at) AS at FROM jetbox.retry_request r
+		WHERE r.key = ANY (ARRAY['', k.key]) AND r.requested_at < clock_timestamp() GROUP BY r.pattern) r
+	WHERE jetbox.matches(k.subject, ARRAY[r.pattern]) GROUP BY k.id;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.earlier_turns(uuid[], bigint[]), jetbox.is_being_answered(uuid) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.earlier_turns(uuid[], bigint[]), jetbox.is_being_answered(uuid), jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;
+REVOKE EXECUTE ON FUNCTION jetbox.retry_requests(uuid[], text[], text[]), jetbox.earlier_turns(uuid[], bigint[]) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.retry_requests(uuid[], text[], text[]), jetbox.earlier_turns(uuid[], bigint[]), jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;

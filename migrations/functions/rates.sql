@@ -54,14 +54,19 @@ BEGIN
 END $$;
 
 -- note_starts lets the buckets of whole subjects refill for the turns that have started since it last counted them. It counts
--- only when the turns take up a noticeable part of the bucket.
+-- only when the turns take up a noticeable part of the bucket, or when there are tokens to refund.
 CREATE OR REPLACE FUNCTION jetbox.note_starts(unhandled text[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	s record;
 BEGIN
-	FOR s IN SELECT r.pattern, r.unstarted FROM jetbox.subject r WHERE r.unstarted > coalesce(r.per_second, 0) / 10 FOR NO KEY UPDATE SKIP LOCKED LOOP
-		UPDATE jetbox.subject r SET paid_until = coalesce(jetbox.bucket_reserve(r.per_second, r.paid_until, r.unstarted), r.paid_until), unstarted = c.n
-		FROM jetbox.count_unstarted(s.pattern, NULL, unhandled) AS c (n) WHERE r.pattern = s.pattern AND c.n <> s.unstarted;
+	FOR s IN SELECT r.pattern, r.unstarted, f.refunds FROM jetbox.subject r CROSS JOIN LATERAL (SELECT ARRAY (
+			SELECT l.ctid FROM jetbox.live_waiting_line l WHERE r.per_second IS NOT NULL AND l.pattern = r.pattern AND l.look_at = 'epoch') AS refunds OFFSET 0) f
+		WHERE r.unstarted > coalesce(r.per_second, 0) / 10 OR f.refunds <> '{}' FOR NO KEY UPDATE OF r SKIP LOCKED
+	LOOP
+		WITH refunded AS (DELETE FROM jetbox.waiting_line l WHERE l.ctid = ANY (s.refunds))
+		UPDATE jetbox.subject r SET unstarted = c.n,
+			paid_until = coalesce(jetbox.bucket_consume(r.per_second, jetbox.bucket_reserve(r.per_second, r.paid_until, r.unstarted), -cardinality(s.refunds)), r.paid_until)
+		FROM jetbox.count_unstarted(s.pattern, NULL, unhandled) AS c (n) WHERE r.pattern = s.pattern AND (c.n <> s.unstarted OR s.refunds <> '{}');
 	END LOOP;
 END $$;
 
@@ -73,6 +78,16 @@ BEGIN
 	WHERE p.pattern = s.pattern AND p.line = ANY (lines) AND p.unstarted > 0;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.bucket_empty_at(float8, timestamptz), jetbox.bucket_tokens(float8, timestamptz), jetbox.bucket_consume(float8, timestamptz, int),
+-- refund_tokens reports that the messages in ids were deferred without a call, so other messages may use their tokens. Only the relay
+-- changes a bucket, so each refund is passed to it as an entry in jetbox.waiting_line with the time 'epoch'.
+CREATE OR REPLACE FUNCTION jetbox.refund_tokens(ids uuid[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+	INSERT INTO jetbox.waiting_line SELECT w.pattern, w.line, 'epoch' FROM jetbox.waiting w
+	WHERE w.message_id = ANY (ids) AND EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = w.pattern COLLATE "default" AND s.per_second IS NOT NULL OFFSET 0);
+END $$;
+
+GRANT EXECUTE ON FUNCTION jetbox.refund_tokens(uuid[]) TO jetbox_worker;
+REVOKE EXECUTE ON FUNCTION jetbox.refund_tokens(uuid[]), jetbox.bucket_empty_at(float8, timestamptz), jetbox.bucket_tokens(float8, timestamptz), jetbox.bucket_consume(float8, timestamptz, int),
 	jetbox.bucket_reserve(float8, timestamptz, int), jetbox.count_unstarted(text, text, text[]), jetbox.note_starts(text[]),
 	jetbox.note_key_starts(jetbox.subject, text[], text[]) FROM PUBLIC;

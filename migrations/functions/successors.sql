@@ -105,7 +105,7 @@ BEGIN
 	END IF;
 	RETURN QUERY UPDATE jetbox.waiting w SET turn_at = now(), rule_version = this.version, unstarted = false, carrier = pass_turn.carrier, carried_until = now() + at_most
 	WHERE w.message_id = next AND coalesce(w.turn_at IS NULL AND w.unique_key IS NULL AND NOT w.alone AND w.subject ~ takes AND w.subject ~ subjects, false)
-		AND NOT EXISTS (SELECT FROM jetbox.ended(ARRAY[next])) AND jetbox.paused_until(w.subject, w.key) IS NULL
+		AND NOT EXISTS (SELECT FROM jetbox.ended(ARRAY[next])) AND NOT jetbox.is_answered(next) AND jetbox.paused_until(w.subject, w.key) IS NULL
 		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = next OFFSET 0)
 	RETURNING w.id, pass_turn.carrier, w.message_id, w.subject, w.key, w.headers::text, w.payload::text, w.payload_bytes, w.content_type;
 END $$;

@@ -105,7 +105,8 @@ BEGIN
 	IF most <= 0 THEN
 		RETURN;
 	END IF;
-	entries := ARRAY (SELECT l.ctid FROM jetbox.live_waiting_line l WHERE l.pattern = wanted AND l.look_at <= now() ORDER BY l.look_at LIMIT greatest(most, 100));
+	entries := ARRAY (SELECT l.ctid FROM jetbox.live_waiting_line l WHERE l.pattern = wanted AND l.look_at <= now()
+		AND (l.look_at > 'epoch' OR s.per_second IS NULL) ORDER BY l.look_at LIMIT greatest(most, 100)); -- refunds are left to note_starts
 	IF entries = '{}' THEN
 		RETURN;
 	END IF;

@@ -87,9 +87,10 @@ LANGUAGE sql VOLATILE AS $$
 		AND (a.state IS DISTINCT FROM 'active' OR a.application_name ~ '^pg_dump'))
 $$;
 
--- forget_paces deletes the per-key token buckets that are full again, or whose rule no longer exists.
+-- forget_paces deletes the per-key token buckets that are full again, or whose rule no longer exists. It also deletes old retry requests.
 CREATE OR REPLACE FUNCTION jetbox.forget_paces() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	DELETE FROM jetbox.retry_request r WHERE r.requested_at < now() - interval '1 hour';
 	DELETE FROM jetbox.waiting_pace p WHERE NOT EXISTS (
 		SELECT FROM jetbox.subject s WHERE s.pattern = p.pattern AND s.per_second_per_key IS NOT NULL
 			AND (p.unstarted > 0 OR p.paid_until > jetbox.bucket_empty_at(s.per_second_per_key, '-infinity')))

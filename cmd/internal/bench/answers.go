@@ -41,6 +41,10 @@ func (l *lab) answers(ctx context.Context, r *Report) error {
 	}
 	backlog, steady := map[*WorkerResult][]float64{}, map[*WorkerResult][]float64{}
 	measure := func(ctx context.Context, r *WorkerResult) error {
+		// Workers do extra work once jetbox.answer has been used, which an application with its own table does not pay for.
+		if err := l.exec(ctx, "forget earlier answers", `SELECT setval('jetbox.answer_hint', 0, false)`); err != nil {
+			return err
+		}
 		inSteady, err := l.answerSteadily(ctx, r)
 		if err != nil {
 			return err

@@ -87,9 +87,14 @@ func (d *Delivery) Screen() {
 }
 
 // HadLastAttempt reports whether d had used up its attempts before this delivery. This happens if a worker dies during
-// the last attempt.
+// the last attempt. A retry that has been scheduled still runs, even if a deployment has lowered the limits. The exception is an
+// answer that was still missing after GiveUpAfter, because that retry was scheduled before the attempt had failed.
 func (d *Delivery) HadLastAttempt() bool {
-	return d.Attempt > d.Handler.Limits.MaxAttempts || d.Handler.Limits.expired(d.FailureSpan)
+	expired := d.Handler.Limits.expired(d.FailureSpan)
+	if d.Attempt == d.Scheduled {
+		return expired && d.AnswersLater()
+	}
+	return expired || d.Attempt > d.Handler.Limits.MaxAttempts
 }
 
 // LatestAttempt returns the number of the last attempt that was actually made. If d was refused because of the outcome

@@ -77,7 +77,7 @@ func (h *Handler) Blocks(ds ...*Delivery) error {
 	if slices.ContainsFunc(ds, func(d *Delivery) bool { return h.Limits.expired(d.FailingFor) }) {
 		return nil
 	}
-	c := verdict.Candidate{ID: ds[0].Env.ID, Key: KeyOf(ds), RetriedAt: ds[0].RetriedAt}
+	c := verdict.Candidate{ID: ds[0].Env.ID, Key: KeyOf(ds), RetriedAt: ds[0].RetriedAt, ResumedAt: ds[0].ResumedAt}
 	return h.Judge.Blocks(c, func() []string {
 		return Column(ds, func(d *Delivery) string { return cmp.Or(d.Deferral.Error, d.LastError) })
 	})

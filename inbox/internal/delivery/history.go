@@ -12,6 +12,7 @@ import (
 type History struct {
 	State     State
 	Attempt   int    // the number of the next attempt, from 1
+	Scheduled int    // the number of the latest attempt that was scheduled as a retry, or zero
 	LastError string // the error of the previous attempt, or empty if there was none
 	Cursor    string // the cursor that an earlier attempt saved
 
@@ -19,6 +20,7 @@ type History struct {
 	FailureSpan time.Duration // the time from the first failure or deferral to the latest failed attempt
 	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
 	RetriedAt   time.Time     // when an immediate retry was requested, or zero if none has been requested since the last failure or deferral
+	ResumedAt   time.Time     // when a retry was last requested for any message with the same subject and key; loaded only while a circuit breaker is open
 
 	Deferral verdict.Deferral
 
@@ -74,7 +76,7 @@ type Fact struct {
 func (d *Delivery) ResetHistory() {
 	h := History{Attempt: 1}
 	if d.Noted {
-		h = History{Attempt: d.Attempt, LastError: d.LastError, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt, Deferral: d.Deferral}
+		h = History{Attempt: d.Attempt, Scheduled: d.Scheduled, LastError: d.LastError, FailingFor: d.FailingFor, FailureSpan: d.FailureSpan, WasDeferred: d.WasDeferred, RetriedAt: d.RetriedAt, Deferral: d.Deferral}
 	}
 	d.History = h
 }
@@ -94,6 +96,8 @@ func (d *Delivery) Learn(f Fact) {
 		d.LastError = f.Error
 	case f.Kind == "cursor":
 		d.Cursor = f.Cursor
+	case f.Kind == "scheduled":
+		d.Scheduled = f.Attempt + 1
 	case f.Kind == "retried":
 		d.RetriedAt = time.Now().Add(-f.FailingFor)
 	case f.Kind == "deferred":

@@ -96,7 +96,7 @@ func reasonToGiveUp(h *History, failure error, l Limits) error {
 	case verdict.Is[*verdict.PermanentError](failure), verdict.Is[verdict.Refusal](failure):
 		return failure
 	case h.Attempt >= l.MaxAttempts && !verdict.Is[*verdict.BusyError](failure):
-		return fmt.Errorf("attempt %d of %d failed: %w", h.Attempt, l.MaxAttempts, failure)
+		return fmt.Errorf("attempt %d of %d failed: %w", h.Attempt, max(h.Attempt, l.MaxAttempts), failure)
 	case l.expired(h.FailingFor) && h.WasDeferred:
 		return fmt.Errorf("the handler was still busy after %s: %w", words.Span(l.GiveUpAfter), failure)
 	case l.expired(h.FailingFor):

@@ -131,6 +131,9 @@ func (p *Processor) keepCursor(ctx context.Context, d *delivery.Delivery) {
 // attempt runs d and records the outcome. The caller must call unlist, as for callOutside.
 func (p *Processor) attempt(ctx context.Context, d *delivery.Delivery) (unlist func(), err error) {
 	unlist = func() {}
+	if err := p.finishIfAnswered(ctx, d); err != nil {
+		return unlist, err
+	}
 	if d.RunsOutside() {
 		if unlist, err = p.callOutside(ctx, d); err != nil {
 			return unlist, err
@@ -169,6 +172,11 @@ func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unli
 func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error {
 	return p.Postgres.Insist(p.Open, func() error {
 		_, err := p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
+		for store.MissedAnswer(err) && !errors.Is(err, transact.ErrHalt) {
+			if err = p.awaitOpenAnswer(ctx, d); err == nil {
+				_, err = p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
+			}
+		}
 		o, ok := errors.AsType[*verdict.Outage](err)
 		switch {
 		case err == nil, errors.Is(err, transact.ErrHalt):

@@ -63,13 +63,13 @@ func hasFailed(d *delivery.Delivery) bool {
 	return d.Failure != nil && (d.IsLastAttempt() || !verdict.Is[*verdict.BusyError](d.Failure))
 }
 
-// awaitOpenAnswer is called after d's handler has failed. If an open transaction has answered d, it waits for that transaction to
-// end, because the answer overrides the failure if it commits. It polls instead of waiting for the lock, so that a slow application
+// awaitOpenAnswer is called after d's handler has returned. If an open transaction has answered d, it waits for that transaction to
+// end, because the answer overrides the reply if it commits. It polls instead of waiting for the lock, so that a slow application
 // cannot tie up the worker's connections.
 func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) error {
 	attrs := d.Attrs(d.Failure)
 	warning := time.AfterFunc(5*time.Second, func() {
-		p.Log.LogAttrs(ctx, slog.LevelWarn, "a call has failed, but a transaction that has answered its job is still open, so the job keeps "+
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "a call has ended, but a transaction that has answered its job is still open, so the job keeps "+
 			"occupying one of the worker's call slots: commit or roll back that transaction", attrs...)
 	})
 	defer warning.Stop()
@@ -78,7 +78,22 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 			return nil // the transaction that records the outcome repeats the check, and handles errors
 		}
 		if !wait.Sleep(ctx, pause) {
-			return fmt.Errorf("%w: %w: %w", transact.ErrHalt, errInterrupted, d.Failure)
+			return transact.ErrHalt
 		}
 	}
+}
+
+// readResults finishes the deliveries that have been answered with the results of their answers.
+func (p *Processor) readResults(ctx context.Context, ds []*delivery.Delivery) error {
+	var b pgx.Batch
+	p.Inbox.EarlyResults(&b, ds, false)
+	return p.Postgres.Pool.SendBatch(ctx, &b).Close()
+}
+
+// finishIfAnswered finishes d with its answer, if it has one, so that its handler is not called.
+func (p *Processor) finishIfAnswered(ctx context.Context, d *delivery.Delivery) error {
+	if !d.Answered || !d.RunsOutside() || d.AnswersLater() {
+		return nil
+	}
+	return p.readResults(ctx, []*delivery.Delivery{d})
 }

@@ -91,10 +91,7 @@ func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
 	err := c.checks.do(d, true, func(ds []*delivery.Delivery) error {
 		return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
 	})
-	if err != nil {
-		return false
-	}
-	if d.Answered && d.RunsOutside() && !d.AnswersLater() && c.readResults(ctx, []*delivery.Delivery{d}) != nil {
+	if err != nil || c.finishIfAnswered(ctx, d) != nil {
 		return false
 	}
 	d.Screen()
@@ -148,11 +145,4 @@ func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
 	}
 	c.settle(ctx, s, time.Since(start))
 	return nil
-}
-
-// readResults finishes the deliveries that have been answered with the results of their answers.
-func (c *Caller) readResults(ctx context.Context, ds []*delivery.Delivery) error {
-	var b pgx.Batch
-	c.Inbox.EarlyResults(&b, ds, false)
-	return c.Postgres.Pool.SendBatch(ctx, &b).Close()
 }

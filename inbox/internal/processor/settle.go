@@ -101,6 +101,7 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	p.Inbox.EndPayloads(b, s.done)
 	p.releaseTurns(b, s)
 	p.Inbox.ScheduleRetries(b, s.retried, s.parked)
+	p.Inbox.RefundTokens(b, s.retried)
 	p.Inbox.Park(b, s.paused, s.parked)
 }
 
@@ -123,6 +124,7 @@ func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction,
 // other transaction has finished a message that is about to become a dead letter. Together, these ensure that a message
 // gets only one final outcome.
 func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
+	p.Inbox.ExcludeAnswers(b, s.done)
 	// Refused messages are not checked, because the inbox may have no partition for them.
 	p.Inbox.Check(b, delivery.Those(s.dead, wasAttempted))
 	p.Inbox.Record(b, s.done)

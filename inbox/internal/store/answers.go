@@ -69,6 +69,29 @@ func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool
 	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds), mustLock)
 }
 
+const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2)`
+
+// ExcludeAnswers makes the transaction fail if one of the successful calls in ds has an answer that the worker has not seen. Use
+// [MissedAnswer] to recognize that error.
+func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
+	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Handler.Outside && !d.Answered }); len(ds) > 0 {
+		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds))
+	}
+}
+
+// MissedAnswer reports whether err was caused by [Store.ExcludeAnswers].
+func MissedAnswer(err error) bool { return database.Code(err) == "JB004" }
+
+const openAnswersSQL = `SELECT * FROM jetbox.open_answers($1)`
+
+// findOpenAnswers holds back the deliveries whose earlier call has answered them in a transaction that is still open.
+func (l *load) findOpenAnswers(b *pgx.Batch) {
+	ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool { return d.MayBeEarly && d.RunsOutside() })
+	if len(ds) > 0 {
+		Ask(b, ds, func(d *delivery.Delivery) { l.learn(d, delivery.Fact{Kind: "running"}) }, nil, openAnswersSQL, delivery.IDs(ds))
+	}
+}
+
 const beingAnsweredSQL = `SELECT jetbox.is_being_answered($1)`
 
 // IsBeingAnswered reports whether a transaction that is still open has answered d.

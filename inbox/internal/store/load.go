@@ -21,13 +21,14 @@ func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.De
 	l.takeTurns(b)
 	l.dropEarlierTurns(b)
 	l.findHandlers(b)
+	l.findOpenAnswers(b)
 	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
 }
 
 // LoadSuccessors is like Load for messages that are prefetched from Postgres, and so have no turn of their own.
 func (s Store) LoadSuccessors(b *pgx.Batch, ds []*delivery.Delivery) { s.newLoad(ds).read(b, nil, nil) }
 
-// IsPlain reports whether Load needs only one statement for ds. That statement does not depend on the transaction's settings.
+// IsPlain reports whether the statements that Load needs for ds are independent of the transaction's settings.
 func IsPlain(ds []*delivery.Delivery) bool {
 	return !slices.ContainsFunc(ds, func(d *delivery.Delivery) bool { return d.HasTurn() || d.Handler == nil })
 }
@@ -96,6 +97,7 @@ SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key
 // read queues the last query of a Load, and then decides the state of each delivery. early lists the deliveries that may have arrived
 // too early, as they do after a NATS failover or when their consumer has been replaced.
 func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.Delivery) {
+	l.findRetryRequests(b)
 	var causeID pgtype.UUID
 	if cause != nil {
 		causeID = cause.ID()

@@ -141,7 +141,7 @@ func (b *breaker) admit(c Candidate) *BusyError {
 		return nil
 	}
 	now := time.Now()
-	if c.RetriedAt.After(b.trippedAt) && now.Before(b.closesAt) {
+	if (c.RetriedAt.After(b.trippedAt) || c.ResumedAt.After(b.trippedAt)) && now.Before(b.closesAt) {
 		b.closesAt, b.next, b.retried = now, now, true
 		b.probing.Store(true)
 	}

@@ -215,6 +215,7 @@ type Candidate struct {
 	ID        uuid.UUID // identifies the call if it becomes a probe
 	Key       string    // the message's key; see Interpret
 	RetriedAt time.Time // when an immediate retry was requested, or zero
+	ResumedAt time.Time // when a retry was requested for any message with the same subject and key, or zero
 }
 
 // Blocks returns the error of the circuit breaker that blocks a call, or nil. The callback lastErrors returns the last
@@ -223,7 +224,7 @@ type Candidate struct {
 // for requested retries.
 func (j *Judge) Blocks(c Candidate, lastErrors func() []string) error {
 	if why := j.streak.breaker.cause(); why != nil && !j.streak.breaker.spares(lastErrors) && c.RetriedAt.IsZero() {
-		return why
+		return &BusyError{error: why, closed: true, alike: true, NotCalled: true}
 	}
 	own, shared := j.keys.of(c.Key)
 	breakers := []*breaker{own, shared, &j.breaker}

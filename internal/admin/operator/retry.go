@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/google/uuid"
@@ -9,6 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
 // Retrying selects failed messages that are waiting for their next attempt. The zero value selects all of them.
@@ -95,4 +97,16 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 		return audit.Record(ctx, tx, lines...)
 	})
 	return did, err
+}
+
+const requestSQL = `INSERT INTO jetbox.retry_request (key, pattern) VALUES ($1, $2) ON CONFLICT DO NOTHING`
+
+// endBusyPauses ends the pauses of the busy handlers that f selects, even if none of their jobs is waiting. It does nothing if f has
+// conditions other than the subject and the key, because those conditions select jobs rather than handlers.
+func endBusyPauses(ctx context.Context, db database.DB, f jobfilter.Filter) error {
+	rest := f
+	if rest.Subject, rest.Key = "", ""; !rest.IsZero() {
+		return nil
+	}
+	return database.Exec(ctx, db, "operator: end the pauses of busy handlers", requestSQL, f.Key, cmp.Or(f.Subject, ">"))
 }

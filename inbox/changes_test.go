@@ -1,0 +1,40 @@
+package inbox_test
+
+import (
+	"testing"
+
+	"github.com/jetboxhq/jetbox/inbox"
+)
+
+func TestSQLFunction_KeepsWorkingAfterAColumnHasChangedItsType(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE TABLE price AS SELECT 1 AS cents;
+		CREATE FUNCTION quote(m jetbox.message) RETURNS json LANGUAGE plpgsql AS $$
+		DECLARE p record;
+		BEGIN SELECT * INTO p FROM price; RETURN to_json(p.cents + 1); END $$`)
+	cfg := e.config()
+	cfg.MaxAttempts = 1
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "public.quote"))
+	for range 2 {
+		for range 10 {
+			e.publish("n", "1")
+			e.eventuallySettled()
+		}
+		e.exec(`ALTER TABLE price ALTER cents TYPE bigint`)
+	}
+	e.wantCount(20, "results", `SELECT count(*) FROM jetbox.inbox WHERE result::text = '2'`)
+}
+
+func TestWorker_RunsAScheduledRetryAfterMaxAttemptsHasBeenLowered(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	cfg := e.config()
+	cfg.MaxAttempts = 3
+	e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, failed_at, retry_at) VALUES ($1, $2, 5, 'broken', now() - interval '1 minute', now())`,
+		e.publish("n", ""), cfg.Consumer)
+	e.start(cfg, e.effect("n"))
+	e.eventuallySettled()
+	e.wantEffects(1)
+	e.wantNoTrace()
+}

@@ -1,0 +1,75 @@
+package inbox_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+const declineSQL = `SELECT jetbox.answer($1, jetbox.declined('"answer"'))`
+
+// enqueueAndBegin returns the ID of a message on the subject "pay" that has not been published yet, and an application's transaction.
+func (e *env) enqueueAndBegin() (uuid.UUID, pgx.Tx) {
+	id := query[uuid.UUID](e, `SELECT jetbox.enqueue($1, '{}')`, e.subject("pay"))
+	tx, err := e.db.Begin(e.t.Context())
+	if err != nil {
+		e.t.Fatal(err)
+	}
+	e.t.Cleanup(func() { _ = tx.Rollback(context.Background()) }) // fails if the test has ended the transaction
+	return id, tx
+}
+
+func TestAnswer_OverridesASuccessfulReplyIfItCommitsLater(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for want, end := range map[string]func(pgx.Tx, context.Context) error{`jobs.sorry "answer"`: pgx.Tx.Commit, `jobs.ship "reply"`: pgx.Tx.Rollback} {
+		t.Run(want, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			id, tx := e.enqueueAndBegin()
+			cfg, log := e.journaled()
+			e.start(cfg, inbox.Handle(e.subject("pay"), func(ctx context.Context, _ inbox.Message[[]byte]) (string, error) {
+				_, err := tx.Exec(ctx, declineSQL, id)
+				return "reply", err
+			}).Then("jobs.ship").OnDeclined("jobs.sorry"))
+			e.publish("pay", `{}`, withID(id))
+			testenv.Eventually(t, "the worker to wait", func() bool { return log.has("has answered its job is still open") })
+			if err := end(tx, t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			e.eventuallySettled()
+			if got := query[string](e, `SELECT string_agg(subject || ' ' || payload, ', ') FROM jetbox.outbox WHERE subject LIKE 'jobs.%'`); got != want {
+				t.Errorf("the next step is %s, want %s", got, want)
+			}
+			e.wantCount(0, "leftover answers", `SELECT count(*) FROM jetbox.awaited`)
+		})
+	}
+}
+
+func TestAnswer_ThatIsStillOpenKeepsANewWorkerFromRepeatingTheCall(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	id, tx := e.enqueueAndBegin()
+	if _, err := tx.Exec(t.Context(), declineSQL, id); err != nil {
+		t.Fatal(err)
+	}
+	e.publish("pay", `{}`, withID(id))
+	var calls atomic.Int32
+	e.startReady(e.db, e.config(), inbox.Handle(e.subject("pay"), func(context.Context, inbox.Message[[]byte]) (int32, error) { return calls.Add(1), nil }))
+	testenv.Eventually(t, "a redelivery or a call", func() bool { return calls.Load() > 0 || e.consumerInfo().Delivered.Consumer > 1 })
+	if err := tx.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(1, "declined messages", `SELECT count(*) FROM jetbox.inbox WHERE ended_as = 'declined'`)
+	if n := calls.Load(); n > 0 {
+		t.Errorf("the handler was called %d times for an answered message", n)
+	}
+}

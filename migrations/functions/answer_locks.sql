@@ -1,0 +1,113 @@
+-- The locks that make a committed answer final. answers.sql has the functions that store and apply answers.
+--
+-- An answer either finishes a message that is waiting for it, or is stored as an early answer because the handler has not
+-- returned yet. The worker then finishes the message with the early answer, whatever the handler returns. Nothing else
+-- may end such a message, so the transaction that ends it calls lock_answers first, and then looks for an answer.
+
+-- lock_answers waits for the open transactions that have answered one of ids, and makes later answers wait for the
+-- caller's transaction. Every early answer inserts a row without a consumer, and so conflicts with the rows that are
+-- inserted and deleted here. Advisory locks are not suitable, because a cancellation may need millions of them.
+CREATE OR REPLACE FUNCTION jetbox.lock_answers(ids uuid[]) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
+DECLARE
+	locks tid[];
+BEGIN
+	WITH inserted AS (
+		INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early)
+		SELECT k.id, '', '', -1, now(), true FROM unnest(ids) AS k (id) ORDER BY k.id ON CONFLICT DO NOTHING RETURNING ctid)
+	SELECT array_agg(i.ctid) INTO locks FROM inserted i;
+	DELETE FROM jetbox.awaited a WHERE a.ctid = ANY (locks);
+END $$;
+
+-- answers_are_used reports whether jetbox.answer has ever been called, even in a transaction that is still open. Until then, workers
+-- can skip lock_answers for successful calls.
+CREATE OR REPLACE FUNCTION jetbox.answers_are_used() RETURNS boolean LANGUAGE sql AS $$
+	SELECT pg_sequence_last_value('jetbox.answer_hint') IS NOT NULL
+$$;
+
+-- exclude_answers is called in the transaction that records the replies of successful calls. It makes later answers wait, so that they
+-- fail after the commit. It raises JB004 if one of ids has an answer, committed or not, because the answer overrides the reply.
+CREATE OR REPLACE FUNCTION jetbox.exclude_answers(consumer_name text, ids uuid[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '20ms' AS $$
+BEGIN
+	IF jetbox.answers_are_used() THEN
+		IF EXISTS (SELECT FROM jetbox.early_results(consumer_name, ids, must_lock => true)) THEN
+			RAISE lock_not_available;
+		END IF;
+	END IF;
+EXCEPTION WHEN lock_not_available THEN
+	RAISE EXCEPTION 'another transaction is answering or cancelling one of these messages' USING ERRCODE = 'JB004';
+END $$;
+
+-- has_open_answer reports whether an open transaction has answered or is cancelling one of ids.
+CREATE OR REPLACE FUNCTION jetbox.has_open_answer(ids uuid[]) RETURNS boolean LANGUAGE plpgsql SET lock_timeout = '1ms' AS $$
+BEGIN
+	PERFORM jetbox.lock_answers(ids);
+	RAISE SQLSTATE 'JB999'; -- releases the locks
+EXCEPTION
+	WHEN SQLSTATE 'JB999' THEN RETURN false;
+	WHEN lock_not_available THEN RETURN true;
+END $$;
+
+-- is_being_answered is has_open_answer for one message. A worker checks this before it records the outcome of a call.
+CREATE OR REPLACE FUNCTION jetbox.is_being_answered(id uuid) RETURNS boolean
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	SELECT jetbox.has_open_answer(ARRAY[id])
+$$;
+
+-- open_answers returns the messages among ids that are being answered. A worker checks this before it repeats a call.
+CREATE OR REPLACE FUNCTION jetbox.open_answers(ids uuid[]) RETURNS SETOF uuid
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+BEGIN
+	IF jetbox.answers_are_used() AND jetbox.has_open_answer(ids) THEN
+		RETURN QUERY SELECT k.id FROM unnest(ids) AS k (id) WHERE jetbox.has_open_answer(ARRAY[k.id]);
+	END IF;
+END $$;
+
+-- first_open_answer returns a message among ids that an open transaction has answered, or none. It searches by bisection.
+CREATE OR REPLACE FUNCTION jetbox.first_open_answer(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql AS $$
+DECLARE
+	half int;
+BEGIN
+	WHILE cardinality(ids) > 1 LOOP
+		half := cardinality(ids) / 2;
+		ids := CASE WHEN jetbox.has_open_answer(ids[:half]) THEN ids[:half] ELSE ids[half + 1:] END;
+	END LOOP;
+	RETURN ARRAY (SELECT id FROM unnest(ids) AS id WHERE jetbox.is_being_answered(id));
+END $$;
+
+-- answered locks the answers of ids for a cancellation, and returns the messages that have been answered with a result. If
+-- skip_running is true, it also returns the messages whose answer is still uncommitted, instead of waiting for them. Most of
+-- these are running.
+--
+-- It releases its locks whenever it has to wait, so that it neither blocks other answers nor deadlocks with the application. It
+-- raises an error if it cannot get the locks within 10 seconds.
+DROP FUNCTION IF EXISTS jetbox.answered(uuid[]);
+CREATE OR REPLACE FUNCTION jetbox.answered(ids uuid[], skip_running boolean DEFAULT false) RETURNS SETOF uuid
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET lock_timeout = '100ms' AS $$
+DECLARE
+	deadline CONSTANT timestamptz := clock_timestamp() + interval '10 seconds';
+	skipped uuid[];
+	not_running uuid[] := '{}';
+BEGIN
+	WHILE clock_timestamp() < deadline LOOP
+		skipped := not_running || ARRAY (SELECT r.message_id FROM (SELECT DISTINCT r.message_id FROM jetbox.running r WHERE skip_running AND r.message_id = ANY (ids) OFFSET 0) r
+			WHERE jetbox.is_being_answered(r.message_id));
+		BEGIN
+			PERFORM jetbox.lock_answers(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped)));
+			RETURN QUERY SELECT a.message_id FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.early AND a.error IS NULL UNION SELECT unnest(skipped);
+			RETURN;
+		EXCEPTION WHEN lock_not_available THEN
+			PERFORM pg_sleep(0.2);
+			IF skip_running THEN
+				not_running := not_running || jetbox.first_open_answer(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(skipped)));
+			END IF;
+		END;
+	END LOOP;
+	RAISE EXCEPTION 'another transaction is answering or cancelling the same job, and was still open after 10 seconds: try again when it has ended'
+		USING ERRCODE = 'object_in_use';
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.answers_are_used(), jetbox.exclude_answers(text, uuid[]), jetbox.has_open_answer(uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.exclude_answers(text, uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean) TO jetbox_api, jetbox_operator;
