@@ -94,6 +94,9 @@ func (e *endpoint) serve(w http.ResponseWriter, r *http.Request) {
 	} else if r.PathValue("kind") == string(viaCommand) && result != rejected {
 		result = failed // a command can neither be busy nor choose its retry delay
 	}
+	if behavior(r.PathValue("behavior")) == answers && result == declined {
+		duration = 0 // see commitAfterReplying
+	}
 	timer := time.NewTimer(duration)
 	defer timer.Stop()
 	select {
