@@ -85,3 +85,15 @@ func TestCancelMany_SkipsOnlyTheJobThatAnOpenTransactionHasAnswered(t *testing.T
 		t.Errorf("%d jobs were cancelled, want 39", n)
 	}
 }
+
+func TestSchedule_KeepsItsPauseIfARollbackRestoresIt(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	for _, action := range []string{"pause", "resume"} {
+		must(t, db, `INSERT INTO jetbox.operator_action (actor, action, details) VALUES ('test', $1, '{"schedule": "report"}')`, action)
+		must(t, db, `SELECT jetbox.drop_repeats('{}'); SELECT jetbox.write_repeat('report', '@daily', 'jobs.a', '1', 'UTC', NULL, NULL, 'skip', true)`)
+		if paused := ask[bool](t, db, `SELECT paused FROM jetbox.repeat`); paused != (action == "pause") {
+			t.Errorf("paused = %t after %s", paused, action)
+		}
+	}
+}
