@@ -325,4 +325,7 @@ func TestStatus_DoesNotReportAnAttemptThatAwaitsItsAnswerAsFailing(t *testing.T)
 	if _, got, _ := invoke(t, i.with(nil), "status", "--json"); strings.Contains(got, "no stock") || strings.Contains(got, `"retrying":5`) {
 		t.Errorf("status = %q, want no failing job", got)
 	}
+	if _, got, _ := invoke(t, i.with(nil), "cancel", "--error", "no stock", "--dry-run"); !strings.Contains(got, "would cancel 0 ") {
+		t.Errorf("cancel --error = %q, want no job to be selected by the error of an earlier attempt", got)
+	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/inspect"
@@ -135,7 +136,14 @@ func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Durati
 			done.Action = audit.Pause
 			line = fmt.Sprintf("consumer %s of stream %s is paused; to resume: %s", place.name, place.stream, c.command("resume consumer")+c.asFlags())
 		}
-		return c.say(w, done, line)
+		if err := c.say(w, done, line); err != nil || d > 0 {
+			return err
+		}
+		others, err := holdups.ReadPausedConsumers(ctx, conn)
+		for _, o := range others {
+			_, _ = fmt.Fprintf(w.stderr, "consumer %s is still paused; to resume: %s\n", o.Name, c.command("resume consumer --stream "+o.Stream+" --consumer "+o.Name))
+		}
+		return err
 	})
 }
 

@@ -28,7 +28,7 @@ FROM jetbox.inbox_weeks() w HAVING coalesce(max(w) + 7, '-infinity') < (now() AT
 	{"the primary keys", `
 SELECT 'error', 'primary_key', format('jetbox.%I has no primary key, so duplicate rows are not detected', relname),
 	'restore the dump again while no application is writing, or delete the duplicates and add the primary key'
-FROM pg_class c WHERE relnamespace = 'jetbox'::regnamespace AND relname = ANY ('{scheduled,repeat,subject,batch,batch_member,inbox,large_payload,relay_lease}')
+FROM pg_class c WHERE relnamespace = 'jetbox'::regnamespace AND relname = ANY ('{scheduled,repeat,subject,batch,batch_member,inbox,large_payload,relay_lease,progress_key,inbox_retention,consumer,daemon,awaited}')
 	AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisprimary) ORDER BY relname`},
 
 	{"the default privileges", `

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
 func TestFind_SuggestsAQueueOnlyWhenABacklogDelaysAnotherSubject(t *testing.T) {
@@ -143,5 +144,29 @@ func TestFind_NamesASubjectWhoseRunningJobsBlockTheOthers(t *testing.T) {
 		if got := slices.ContainsFunc(holdups.Find(f), func(h holdups.Holdup) bool { return h.Check == holdups.HandlerSlow && h.Messages == 10 }); got != want {
 			t.Errorf("reported = %v with idle = %v, want %v", got, idle, want)
 		}
+	}
+}
+
+func TestFind_ReportsALimitUnlessItsOwnQueueIsPaused(t *testing.T) {
+	t.Parallel()
+	for paused, want := range map[string]bool{"jobs.a": false, "jobs.other": true} {
+		f := holdups.Facts{Subjects: []holdups.SubjectStatus{{Waiting: 100, LimitedFor: time.Minute}}}
+		f.Outbox.Leader, f.Subjects[0].Pattern, f.Subjects[0].PerSecond = "relay", "jobs.a", 5
+		f.Streams = []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Stream: "JOBS", Name: "worker-bulk", Paused: true, Subjects: []string{paused}}}}}
+		if got := slices.ContainsFunc(holdups.Find(f), func(h holdups.Holdup) bool { return h.Check == holdups.Limited }); got != want {
+			t.Errorf("with the queue of %s paused, reported = %t, want %t", paused, got, want)
+		}
+	}
+}
+
+func TestFind_SeparatesTheDeadLettersThatBlockKeysFromOthers(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{Dead: 10, Held: []holdups.HeldKeys{{Pattern: "jobs.a", Keys: 5, Reason: "forbidden"}}}
+	f.Outbox.Leader = "relay"
+	for _, reason := range []string{"forbidden", "malformed"} {
+		f.Died = append(f.Died, deadletter.Group{Subject: "jobs.a", Letters: 5, Reason: reason, Newest: reason})
+	}
+	if got := holdups.Find(f); len(got) != 2 || !strings.HasSuffix(got[0].Command, "--error forbidden") || !strings.HasSuffix(got[1].Command, "--error malformed") {
+		t.Errorf("problems = %+v, want one command for each error", got)
 	}
 }

@@ -58,6 +58,12 @@ const pausedConsumersSQL = `
 SELECT c.stream, c.name, true AS paused, least(c.paused_until, now() + interval '100 years') - now() AS resumes FROM jetbox.consumer c
 WHERE c.paused_until > now() AND EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name)) ORDER BY 1, 2`
 
+// ReadPausedConsumers returns the workers' consumers whose pause is recorded in Postgres.
+func ReadPausedConsumers(ctx context.Context, conn *pgx.Conn) ([]Consumer, error) {
+	rows, _ := conn.Query(ctx, pausedConsumersSQL) // CollectRows returns the query's error
+	return pgx.CollectRows(rows, pgx.RowToStructByNameLax[Consumer])
+}
+
 const pausesSQL = `
 SELECT coalesce(consumer, '') AS consumer, actor, at FROM (
 	SELECT DISTINCT ON (a.consumer) a.* FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 1000) a
@@ -89,6 +95,9 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	if f.Subscriptions, err = outbox.ReadSubscriptions(ctx, conn); err != nil {
 		return f, err
 	}
+	if f.recorded, err = ReadPausedConsumers(ctx, conn); err != nil {
+		return f, err
+	}
 	var b pgx.Batch
 	b.Queue(countsSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.At, &f.Enqueued, &f.Done, &f.Dead) })
 	b.Queue(readOnlySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Standby, &f.ReadOnly) })
@@ -101,10 +110,6 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(heldKeysSQL).Query(into(&f.Held))
 	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))
 	b.Queue(pausesSQL).Query(into(&f.Pauses))
-	b.Queue(pausedConsumersSQL).Query(func(rows pgx.Rows) (err error) {
-		f.recorded, err = pgx.CollectRows(rows, pgx.RowToStructByNameLax[Consumer])
-		return err
-	})
 	b.Queue(subjectPausesSQL, SubjectCap+1).Query(into(&f.SubjectPauses))
 	b.Queue(unhandledSQL, SubjectCap+1).Query(into(&f.Unhandled))
 	b.Queue(heldSQL).Query(into(&f.held))

@@ -62,8 +62,8 @@ WITH recent AS (
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = r.message_id AND r.reader IN ('', d.consumer) OFFSET 0)
 		AND NOT (r.retry_at IS NULL AND EXISTS (SELECT FROM jetbox.at_work w WHERE (w.message_id, w.attempt) = (r.message_id, r.attempt)))
-		-- A retry that keeps running has reached the service, unless the service's calls are timing out.
-		AND (r.error ~* 'timeout|deadline exceeded' OR r.error !~ $1 OR r.message_id NOT IN (SELECT w.message_id FROM jetbox.at_work w WHERE w.started_at < now() - interval '5 seconds'))
+		-- A running retry is reported only after a timeout or a lock wait, because it is then likely to be hanging too.
+		AND (r.retry_at > now() OR r.error ~* 'timeout|deadline exceeded|for a lock' OR r.message_id NOT IN (SELECT w.message_id FROM jetbox.at_work w))
 		AND NOT EXISTS (SELECT FROM jetbox.held_job h WHERE h.place = 'awaited' AND h.message_id = r.message_id OFFSET 0)
 	ORDER BY message_id, reader, failed_at DESC
 ), grouped AS (

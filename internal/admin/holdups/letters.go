@@ -4,6 +4,7 @@ import (
 	"context"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -65,6 +66,9 @@ func (f Facts) keys() (list []Holdup) {
 			if k.Reason != "" {
 				h.Why += " All failed with “" + k.Reason + "”."
 				h.Next, h.Command = remedy(k.Reason)+", then redrive them", "jetbox dead redrive --all --subject "+words.Quoted(k.Pattern)
+				if f.Dead > k.Keys {
+					h.Command += " --error " + words.Quoted(k.Reason)
+				}
 			}
 		}
 		h.Why += responded(k.Response)
@@ -107,7 +111,9 @@ func (f Facts) died() (list []Holdup) {
 		read += g.Letters
 	}
 	for _, g := range f.Died {
-		held := func(k HeldKeys) bool { return streams.Covers(k.Pattern, g.Subject) }
+		held := func(k HeldKeys) bool {
+			return streams.Covers(k.Pattern, g.Subject) && (strings.Contains(g.Newest, k.Reason) || strings.Contains(k.Reason, g.Newest))
+		}
 		if len(list) == diedGroups || slices.ContainsFunc(f.Held, held) {
 			continue
 		}

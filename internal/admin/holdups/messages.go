@@ -1,9 +1,11 @@
 package holdups
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -12,11 +14,12 @@ import (
 // limits reports subjects that receive more messages than their limits allow, unless another problem explains the backlog.
 func (f Facts) limits() (list []Holdup) {
 	changesRule := func(t Transaction) bool { return t.Table == "subject" }
-	if len(f.relay())+len(f.broker())+len(f.workers())+len(f.untaken()) > 0 || slices.ContainsFunc(f.Transactions, changesRule) {
+	if len(f.relay())+len(f.broker()) > 0 || slices.ContainsFunc(f.Transactions, changesRule) {
 		return nil
 	}
+	stopped := f.stoppedSubjects()
 	for _, s := range f.Subjects {
-		if s.LimitedFor < 5*time.Second || f.waitsForHandler(s) || f.waitsForSlot(s) {
+		if s.LimitedFor < 5*time.Second || len(stopped) > 0 && streams.Overlap(stopped, []string{s.Pattern}) || f.waitsForHandler(s) || f.waitsForSlot(s) {
 			continue
 		}
 		h := Holdup{
@@ -31,6 +34,19 @@ func (f Facts) limits() (list []Holdup) {
 		list = append(list, h)
 	}
 	return list
+}
+
+// stoppedSubjects returns the patterns of the messages that no worker is receiving.
+func (f Facts) stoppedSubjects() (patterns []string) {
+	consumers := f.Consumers()
+	for _, h := range slices.Concat(f.workers(), f.untaken()) {
+		if i := slices.IndexFunc(consumers, func(c Consumer) bool { return c.Stream == h.Stream && c.Name == h.Consumer }); i >= 0 && len(consumers[i].Subjects) > 0 {
+			patterns = append(patterns, consumers[i].Subjects...)
+		} else {
+			patterns = append(patterns, cmp.Or(h.Subject, ">"))
+		}
+	}
+	return patterns
 }
 
 // missed reports ordered subjects with messages that are ready but are not being published, unless another problem explains that.

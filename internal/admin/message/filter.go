@@ -101,8 +101,8 @@ func (q query) checksState() bool { return q.Status != "" || q.Error != "" || le
 // stateSQL returns the conditions on a row s of jetbox.states.
 func (q query) stateSQL() string {
 	sql := `@status IN ('', s.state)`
-	if q.Error != "" { // a job that has ended in another way may still have failed attempts
-		sql += ` AND s.state IN ('running', 'retrying', 'dead')`
+	if q.Error != "" { // a job that is running again, or has ended in another way, may still have failed attempts
+		sql += ` AND (s.state IN ('retrying', 'dead') OR @status = 'running')`
 	}
 	return sql
 }
