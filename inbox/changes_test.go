@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 func TestSQLFunction_KeepsWorkingAfterAColumnHasChangedItsType(t *testing.T) {
@@ -37,4 +38,14 @@ func TestWorker_RunsAScheduledRetryAfterMaxAttemptsHasBeenLowered(t *testing.T) 
 	e.eventuallySettled()
 	e.wantEffects(1)
 	e.wantNoTrace()
+}
+
+func TestWorker_WritesNothingWhileADumpIsBeingRestored(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`DROP TRIGGER follow_clock ON jetbox.relay_lease; TRUNCATE jetbox.progress_key, jetbox.inbox_retention`)
+	cfg, log := e.journaled()
+	e.start(cfg, e.effect("n"))
+	testenv.Eventually(t, "the worker to wait", func() bool { return log.has("waiting for a restore to finish") })
+	e.wantCount(0, "rows", `SELECT count(*) FROM (SELECT FROM jetbox.progress_key UNION ALL SELECT FROM jetbox.inbox_retention) r`)
 }

@@ -69,6 +69,9 @@ func (w *queueWorker) lookUp(ctx context.Context) error {
 
 // refreshDays creates and drops inbox partitions.
 func (w *queueWorker) refreshDays(ctx context.Context) error {
+	if err := database.CheckRestored(ctx, w.postgres.Pool); err != nil {
+		return err
+	}
 	days, refused, err := store.Maintain(ctx, w.postgres.Pool, w.cfg.Retention)
 	if err != nil {
 		w.postgres.Renew(err)

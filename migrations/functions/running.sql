@@ -54,7 +54,7 @@ BEGIN
 	IF NOT jetbox.progress(progress.consumer, progress.message_id, progress.subject, progress.percent, progress.note, progress.worker) THEN
 		RETURN false;
 	END IF;
-	IF octet_length(progress.cursor) > 4000 OR progress.cursor ~ '[\x01-\x1f\x7f]' THEN
+	IF octet_length(progress.cursor) > 4000 OR progress.cursor ~ E'[\x01-\x1f\x7f]' THEN
 		RAISE EXCEPTION 'the cursor is longer than 4000 bytes or contains a control character' USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	INSERT INTO jetbox.kept_cursor AS k (message_id, consumer, cursor) SELECT jetbox.message_uuid(progress.message_id), progress.consumer, progress.cursor
@@ -78,7 +78,7 @@ BEGIN
 	IF NOT EXISTS (SELECT FROM jetbox.progress_key) THEN
 		INSERT INTO jetbox.progress_key DEFAULT VALUES ON CONFLICT DO NOTHING;
 	END IF;
-	RETURN (SELECT k.key FROM jetbox.progress_key k);
+	RETURN (SELECT k.key FROM jetbox.progress_key k ORDER BY k.key LIMIT 1);
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.progress(text, text, text, float8, text, text), jetbox.progress(text, text, text, float8, text, text, text), jetbox.progress_key() FROM PUBLIC;

@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -167,6 +168,9 @@ func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unli
 	return unlist, nil
 }
 
+// untranslatableCharacter is the SQLSTATE for a character that the database's encoding lacks.
+const untranslatableCharacter = "22P05"
+
 // settleAlone settles d in a transaction of its own. It runs d's handler in that transaction, unless d is already
 // finished. During a Postgres outage, it retries the transaction.
 func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error {
@@ -184,6 +188,11 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrSettled): // another transaction has recorded the message in the inbox
 		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrForgotten):
 			d.Refuse(verdict.ErrForgotten)
+		case database.Code(err) == untranslatableCharacter:
+			if !d.Finished {
+				d.Finish(nil, cmp.Or(d.Failure, err))
+			}
+			d.EscapeText()
 		case ok && o.Local && !d.Finished: // retrying here would block the rest of the batch
 			d.Finish(nil, d.Handler.Judge.Defer(err))
 			if _, err = p.transact(ctx, transact.Alone, []*delivery.Delivery{d}); err != nil {

@@ -48,10 +48,6 @@ func (l *Lease) Extend(asked time.Time) { l.until.Store(new(asked.Add(l.TTL))) }
 
 const listenLeaseSQL = `LISTEN jetbox_lease`
 
-// restoredSQL is false while a dump is being restored, because a restore creates the triggers after the rows and the keys. If the
-// relay wrote a row before then, that row could conflict with a restored row.
-const restoredSQL = `SELECT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = 'jetbox.relay_lease'::regclass)`
-
 // Obstacle describes why a relay cannot acquire the lease.
 type Obstacle struct {
 	Leader  string        // the owner of the lease, or its last owner
@@ -62,12 +58,8 @@ type Obstacle struct {
 
 // Acquire waits until the lease is free and takes it under a new epoch. It calls standBy each time that it has to wait.
 func (l *Lease) Acquire(ctx context.Context, standBy func(Obstacle)) error {
-	var restored bool
-	if err := l.Conn.QueryRow(ctx, restoredSQL).Scan(&restored); err != nil {
-		return fmt.Errorf("check that the schema is complete: %w", err)
-	}
-	if !restored {
-		return errors.New("jetbox's schema has no triggers yet, so the relay is waiting for a restore to finish. If no restore is running, restore the dump again")
+	if err := database.CheckRestored(ctx, l.Conn); err != nil {
+		return err
 	}
 	if err := database.Exec(ctx, l.Conn, "listen for lease release notifications", listenLeaseSQL); err != nil {
 		return err

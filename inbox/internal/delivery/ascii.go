@@ -1,0 +1,39 @@
+package delivery
+
+import (
+	"fmt"
+	"unicode"
+	"unicode/utf16"
+)
+
+// EscapeText replaces the non-ASCII characters in r with JSON escapes, so that a database with any encoding can store it. The result
+// keeps its value. A cursor would not, so a cursor with such characters is dropped.
+func (r *Run) EscapeText() {
+	r.Log = escape(r.Log)
+	if r.Result != nil {
+		r.Result = new(escape(*r.Result))
+	}
+	if r.Failure != nil {
+		r.Failure = escapedError{r.Failure}
+	}
+	if r.StoppedAt != nil && escape(*r.StoppedAt) != *r.StoppedAt {
+		r.StoppedAt = nil
+	}
+}
+
+type escapedError struct{ error }
+
+func (e escapedError) Error() string { return escape(e.error.Error()) }
+func (e escapedError) Unwrap() error { return e.error }
+
+func escape(text string) string {
+	ascii := make([]byte, 0, len(text))
+	for _, unit := range utf16.Encode([]rune(text)) {
+		if unit <= unicode.MaxASCII {
+			ascii = append(ascii, byte(unit))
+		} else {
+			ascii = fmt.Appendf(ascii, `\u%04x`, unit)
+		}
+	}
+	return string(ascii)
+}
