@@ -3,6 +3,7 @@ package migrations_test
 import (
 	"testing"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -28,5 +29,41 @@ func TestAnswer_FindsTheJobsOfABacklogInAFewPages(t *testing.T) {
 		if got := ask[string](t, db, find(i)); got != want {
 			t.Errorf("job %d, which is far from the previous answer, has the subject %s, want %s", i, got, want)
 		}
+	}
+}
+
+func TestAnswer_FinishesAWaitingJobOnce(t *testing.T) {
+	t.Parallel()
+	for name, sql := range map[string]string{
+		"with another consumer's name": `SELECT jetbox.answer(id, jetbox.declined(), 'billing') FROM job`,
+		"with its former ID":           `SELECT jetbox.answer(former_id, jetbox.declined()) FROM job`,
+		"without standard strings":     `SET LOCAL standard_conforming_strings = off; SELECT jetbox.answer(id, jetbox.declined()) FROM job`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db := testenv.Database(t)
+			must(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '', true);
+				SELECT jetbox.see_consumer('JOBS', 'worker');
+				CREATE TABLE job AS SELECT jetbox.enqueue('jobs.a', '1') AS id, jetbox.uuidv7_at(now() + interval '60 days') AS former_id;
+				INSERT INTO jetbox.operator_action (actor, action, message_id, details) SELECT 'test', 'run_now', former_id, jsonb_build_object('runs_as', id) FROM job;
+				INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until) SELECT id, 'worker', 'jobs.a', 1, now() + interval '1 hour' FROM job`)
+			must(t, db, sql)
+			if n := count(t, db, `SELECT FROM jetbox.inbox WHERE ended_as = 'declined'`); n != 1 {
+				t.Errorf("%d jobs are declined, want 1", n)
+			}
+			if _, err := db.Exec(t.Context(), sql); database.Code(err) != "JB002" {
+				t.Errorf("the second answer returned %v, want JB002", err)
+			}
+		})
+	}
+}
+
+func TestEnqueued_ListsTheFinalJobOfABatch(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `SELECT jetbox.after(ARRAY[jetbox.enqueue('jobs.member', '1')], 'jobs.final', '{}');
+		CREATE TABLE listed AS SELECT string_agg(subject, ' ') FROM jetbox.enqueued()`)
+	if got := ask[string](t, db, `TABLE listed`); got != "jobs.member jobs.final" {
+		t.Errorf("jetbox.enqueued lists %s", got)
 	}
 }

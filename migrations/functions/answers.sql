@@ -103,7 +103,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.answer(message_id uuid, result json DEFAULT NULL, consumer text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
-	day CONSTANT date := jetbox.inbox_day(message_id); -- passing a variable lets Postgres inline inbox_covers instead of planning it for each call
+	day date := jetbox.inbox_day(message_id);
 	this jetbox.awaited;
 	ended boolean := false;
 BEGIN
@@ -113,15 +113,17 @@ BEGIN
 	IF message_id IS NULL THEN
 		RAISE EXCEPTION 'the message ID is NULL: pass the value of the Jetbox-Message-Id header' USING ERRCODE = 'not_null_violation';
 	END IF;
-	IF day <> current_date AND NOT jetbox.inbox_covers(day) THEN
-		RAISE EXCEPTION 'message % is older than the inbox''s retention, so it can no longer be answered', message_id USING ERRCODE = 'JB002';
+	IF day <> current_date THEN
+		message_id := jetbox.answerable_id(message_id);
+		day := jetbox.inbox_day(message_id);
 	END IF;
 	IF jetbox.answer_first_attempt(message_id, day, result) THEN
 		RETURN false;
 	END IF;
 	LOOP
 		FOR this IN SELECT a.* FROM jetbox.awaited a
-			WHERE a.message_id = answer.message_id AND jetbox.shares_history(coalesce(answer.consumer, a.consumer), a.consumer) AND NOT a.early AND a.error IS NULL LOOP
+			WHERE a.message_id = answer.message_id AND (jetbox.shares_history(coalesce(answer.consumer, a.consumer), a.consumer) OR jetbox.is_queue(a.subject))
+				AND NOT a.early AND a.error IS NULL LOOP
 			ended := jetbox.end_wait(this.message_id, this.consumer, result) OR ended;
 		END LOOP;
 		IF ended THEN
@@ -136,6 +138,22 @@ BEGIN
 			RETURN false;
 		END IF;
 	END LOOP;
+END $$;
+
+-- answerable_id returns the current ID of a message, which may have received a new one. It raises an error if the inbox could not
+-- record an answer under that ID.
+CREATE OR REPLACE FUNCTION jetbox.answerable_id(INOUT id uuid) LANGUAGE plpgsql AS $$
+DECLARE
+	day date; -- passing a variable lets Postgres inline inbox_covers instead of planning it for each call
+BEGIN
+	id := coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.message_id = id LIMIT 1), id);
+	day := jetbox.inbox_day(id);
+	IF jetbox.inbox_covers(day) THEN
+		RETURN;
+	ELSIF day > current_date THEN
+		RAISE EXCEPTION 'message % is scheduled more than two weeks ahead, so it cannot be answered yet: cancel it, or run it now', id USING ERRCODE = 'object_not_in_prerequisite_state';
+	END IF;
+	RAISE EXCEPTION 'message % is older than the inbox''s retention, so it can no longer be answered', id USING ERRCODE = 'JB002';
 END $$;
 
 -- answered_subject returns the subject of a message, or NULL if the message is not in the outbox, and points jetbox.answer_hint at
@@ -226,9 +244,10 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 DECLARE
 	why CONSTANT text := CASE WHEN final THEN 'the answer is final: ' ELSE '' END || left(coalesce(nullif(error, ''), 'the answer gave no reason'), 8000);
 BEGIN
+	message_id := coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.message_id = answer_failed.message_id LIMIT 1), message_id);
 	LOOP
 		UPDATE jetbox.awaited a SET until = now(), error = why, retry_after = CASE WHEN final THEN '0' ELSE a.retry_after END
-		WHERE a.message_id = answer_failed.message_id AND jetbox.shares_history(coalesce(answer_failed.consumer, a.consumer), a.consumer)
+		WHERE a.message_id = answer_failed.message_id AND (jetbox.shares_history(coalesce(answer_failed.consumer, a.consumer), a.consumer) OR jetbox.is_queue(a.subject))
 			AND NOT a.early AND a.error IS NULL;
 		IF FOUND THEN
 			PERFORM jetbox.announce();
@@ -257,11 +276,14 @@ BEGIN
 	INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type)
 	SELECT d.message_id, d.subject, d.key, d.headers, d.payload, d.payload_bytes, d.content_type FROM due d;
 	SELECT s.status, s.subject, s.changed_at INTO was FROM jetbox.message_status(id) s;
-	IF consumer_name IS NULL THEN -- otherwise the caller has named the consumer
+	IF consumer_name IS NULL OR jetbox.is_queue(was.subject) THEN -- on a work queue, the message has one ending, whichever consumer is named
 		names := ARRAY (SELECT DISTINCT r.consumer FROM jetbox.readers(was.subject) r ORDER BY 1);
 		IF names = '{}' THEN -- the subject has no known reader, so the answer goes to any consumer that receives the message
 			names := coalesce((SELECT array_agg(a.consumer) FROM jetbox.awaited a WHERE a.message_id = id), ARRAY['']);
 		END IF;
+	ELSIF (SELECT bool_and(a.consumer <> consumer_name) FROM jetbox.awaited a WHERE a.message_id = id AND NOT a.early)
+		AND NOT EXISTS (SELECT FROM jetbox.consumer c WHERE c.name = consumer_name) THEN
+		RAISE EXCEPTION 'there is no consumer named %: pass the name that jetbox show % prints', consumer_name, id USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	IF was.status = 'unknown' AND consumer_name IS NULL THEN
 		RAISE EXCEPTION 'no message has the ID %', id USING ERRCODE = 'no_data_found';
@@ -377,7 +399,7 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]),
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.is_answered(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
+REVOKE EXECUTE ON FUNCTION jetbox.is_answered(uuid), jetbox.answerable_id(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
 	jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;

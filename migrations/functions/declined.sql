@@ -9,7 +9,7 @@ $$;
 -- read_declined returns whether a result was wrapped by jetbox.declined, and the unwrapped result.
 CREATE OR REPLACE FUNCTION jetbox.read_declined(INOUT result json, OUT is_no boolean) LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
-	is_no := coalesce(left(result::text, 40) ~ '^\s*\{\s*"jetbox\.declined"\s*:', false);
+	is_no := coalesce(left(result::text, 40) ~ '^[[:space:]]*[{][[:space:]]*"jetbox[.]declined"[[:space:]]*:', false);
 	IF is_no THEN
 		result := CASE WHEN json_typeof(result -> 'jetbox.declined') <> 'null' THEN result -> 'jetbox.declined' END;
 	END IF;

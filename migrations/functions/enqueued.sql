@@ -3,7 +3,7 @@
 -- enqueued returns the jobs that the current transaction has enqueued or scheduled, in order. run_at is NULL unless the job
 -- is scheduled. It shows no job of any other transaction, so the role jetbox_producer may call it.
 --
--- jetbox.scheduled does not record transaction IDs. A row that is visible although its transaction is still in progress
+-- jetbox.scheduled and jetbox.batch do not record transaction IDs. A row that is visible although its transaction is still in progress
 -- belongs to this transaction or one of its savepoints.
 CREATE OR REPLACE FUNCTION jetbox.enqueued() RETURNS TABLE (message_id uuid, subject text, key text, headers json, payload json, run_at timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
@@ -14,7 +14,10 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS
 		SELECT o.id, o.message_id, o.subject, o.key, o.headers, o.payload, o.payload_bytes, o.content_type, NULL::timestamptz AS run_at
 		FROM jetbox.outbox o WHERE o.xid = pg_current_xact_id_if_assigned() AND o.resend IS NOT TRUE
 		UNION ALL
-		SELECT s.id, s.message_id, s.subject, s.key, s.headers, s.payload, s.payload_bytes, s.content_type, s.run_at FROM jetbox.scheduled s
+		SELECT s.id, s.message_id, s.subject, s.key, s.headers, s.payload, s.payload_bytes, s.content_type, s.run_at FROM (
+			SELECT xmin, created_at, id, message_id, subject, key, headers, payload, payload_bytes, content_type, run_at FROM jetbox.scheduled
+			UNION ALL
+			SELECT xmin, created_at, NULL, message_id, subject, key, headers, payload, payload_bytes, content_type, NULL FROM jetbox.batch WHERE ended_at IS NULL) s
 		WHERE CASE WHEN s.created_at >= now() AND age(s.xmin) <= age(pg_current_xact_id_if_assigned()::xid) THEN pg_xact_status((
 			pg_current_xact_id()::text::bigint + age(pg_current_xact_id()::xid) - age(s.xmin))::text::xid8) = 'in progress' END
 	) j ORDER BY j.run_at NULLS FIRST, j.id
