@@ -59,6 +59,7 @@ func TestRun_KeepsAJobWhoseHandlerAndStreamARollbackHasRemoved(t *testing.T) {
 	wider.Relay.Streams = []jetstream.StreamConfig{{Name: "JOBS", Subjects: []string{"jobs.>", "mail.>"}, Retention: jetstream.WorkQueuePolicy}}
 	start(t, d.db, wider, record("jobs.a"), record("mail.send"))()
 	stop := start(t, d.db, embedded.Config{}, record("jobs.a"))
+	d.exec(`UPDATE jetbox.worker_handlers SET since = since - interval '1 day'`) // the age of the remaining process must not matter
 	d.send("mail.send", 1)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting WHERE due_at > now()`)
 	stop()

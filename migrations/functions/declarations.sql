@@ -26,12 +26,15 @@ $$;
 -- its lists of the program's handlers and consumers are brought up to date. The function skips rows that their owners are renewing.
 CREATE OR REPLACE FUNCTION jetbox.forget_declarations() RETURNS void
 LANGUAGE sql AS $$
-	DELETE FROM jetbox.worker_handlers WHERE worker IN (
+	WITH gone AS (DELETE FROM jetbox.worker_handlers WHERE worker IN (
 		SELECT old.worker FROM jetbox.worker_handlers old
 		WHERE NOT jetbox.is_live(old) AND (old.fallback IS NOT FALSE OR old.seen_at < now() - interval '14 days' OR EXISTS (
 			SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND NOT d.fallback AND (d.stream, d.program) = (old.stream, old.program)
 				AND (d.consumer = old.consumer OR old.consumer <> ALL (d.consumers))))
-		FOR UPDATE SKIP LOCKED);
+		FOR UPDATE SKIP LOCKED) RETURNING known, timeout, fallback)
+	INSERT INTO jetbox.former_handler SELECT pattern, now() + max(g.timeout) FROM gone g, unnest(g.known) AS pattern
+	WHERE NOT g.fallback AND g.timeout IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND pattern = ANY (d.known))
+	GROUP BY pattern ORDER BY pattern ON CONFLICT (pattern) DO UPDATE SET until = excluded.until;
 	UPDATE jetbox.worker_handlers stopped SET known = newest.known, consumers = newest.consumers FROM (
 		SELECT old.worker, d.known, d.consumers FROM jetbox.worker_handlers old CROSS JOIN LATERAL (
 			SELECT d.known, d.consumers FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND NOT d.fallback AND (d.stream, d.program) = (old.stream, old.program)

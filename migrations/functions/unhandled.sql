@@ -102,10 +102,13 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 $$;
 
 -- await_stream ends the turns of messages that have a handler but no stream. Each new turn adds a row to the outbox, so they get one
--- only six times per timeout, which lets the relay check whether the handler still exists.
+-- only six times per timeout, which lets the relay check whether the handler still exists. A message that a stopping worker is
+-- still running is checked sooner.
 CREATE OR REPLACE FUNCTION jetbox.await_stream(ids uuid[]) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
-	SELECT FROM jetbox.give_back(ids, array_fill((SELECT greatest(min(d.timeout) / 6, '10 seconds') FROM jetbox.worker_handlers d), ARRAY[cardinality(ids)]))
+	SELECT FROM jetbox.give_back(ids, ARRAY (
+		SELECT greatest('10 seconds', CASE WHEN k.id NOT IN (SELECT r.message_id FROM jetbox.running r) THEN (SELECT min(d.timeout) / 6 FROM jetbox.worker_handlers d) END)
+		FROM unnest(ids) AS k (id)))
 $$;
 
 -- retry_streamless makes the messages that await_stream has deferred due now. A new leader calls it, because it may have a stream for

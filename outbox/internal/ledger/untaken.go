@@ -22,15 +22,14 @@ UNION
 SELECT u.id FROM unnest($1::bigint[], $4::uuid[]) AS u (id, message_id)
 WHERE u.message_id IN (SELECT jetbox.ended_for_all($4, $5))`
 
-// expectedSQL selects the subjects for which a worker has a handler, or had one recently. A rollback replaces a handler's
-// declaration, so all former handlers also count until every worker's declaration is older than its timeout. A handler whose pattern
+// expectedSQL selects the subjects for which a worker has a handler, or had one recently. A handler whose pattern
 // begins with a wildcard does not show that its process has a stream for the subject.
 const expectedSQL = `
 SELECT ARRAY (SELECT s.subject FROM (SELECT DISTINCT unnest($1::text[])) AS s (subject) WHERE jetbox.matches(s.subject, ARRAY (
 	SELECT pattern FROM (
 		SELECT unnest(d.known) FROM jetbox.worker_handlers d WHERE NOT d.fallback AND (jetbox.is_live(d) OR d.seen_at > now() - d.timeout)
 		UNION ALL
-		SELECT unnest(c.has_handled) FROM jetbox.consumer c WHERE EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.since > now() - d.timeout)
+		SELECT f.pattern FROM jetbox.former_handler f WHERE f.until > now()
 	) AS handled (pattern) WHERE pattern !~ '^[*>]')))`
 
 // judgeUntaken turns the messages that match no stream into dead letters. It skips messages that were already published
