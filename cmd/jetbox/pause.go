@@ -38,6 +38,14 @@ func (p pauseTime) duration() time.Duration {
 	return cmp.Or(time.Duration(p.For), operator.UntilResumed)
 }
 
+// pauseLength returns the words that follow "is paused" for a pause of the duration d.
+func pauseLength(d time.Duration) string {
+	if d == operator.UntilResumed {
+		return ""
+	}
+	return " for " + d.String()
+}
+
 type pauseConsumerCommand struct {
 	resumeConsumerCommand
 	pauseTime
@@ -83,10 +91,7 @@ func (c pauseRelayCommand) Run(ctx context.Context, w console) error {
 				return err
 			}
 		}
-		if c.For > 0 {
-			line += " for " + c.duration().String()
-		}
-		line += "; to resume: " + c.command("resume relay")
+		line += pauseLength(c.duration()) + "; to resume: " + c.command("resume relay")
 		return c.say(w, paused{Action: audit.Pause, What: "relay"}, line)
 	})
 }
@@ -134,7 +139,7 @@ func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Durati
 		line := fmt.Sprintf("consumer %s of stream %s has been resumed", place.name, place.stream)
 		if d > 0 {
 			done.Action = audit.Pause
-			line = fmt.Sprintf("consumer %s of stream %s is paused; to resume: %s", place.name, place.stream, c.command("resume consumer")+c.asFlags())
+			line = fmt.Sprintf("consumer %s of stream %s is paused%s; to resume: %s", place.name, place.stream, pauseLength(d), c.command("resume consumer")+c.asFlags())
 		}
 		if err := c.say(w, done, line); err != nil || d > 0 {
 			return err

@@ -43,13 +43,16 @@ const (
 	lineOfReason = `regexp_replace(reason` + toLine
 	lineOfFilter = `regexp_replace(@reason` + toLine
 	// realReason is also without the number of attempts.
-	realReason = `regexp_replace(` + lineOfReason + `, '^attempt [0-9]+ of [0-9]+ failed: ', '')`
+	realReason = `regexp_replace(` + lineOfReason + `, '` + AttemptPrefix + `', '')`
 	// plainReason is also without other numbers and IDs, which differ in each letter. An SQLSTATE stays.
 	plainReason = `regexp_replace(left(` + realReason + `, 200),
 		'[0-9a-f]{8}-[0-9a-f-]{27}|(?<!SQLSTATE [0-9A-Z]{0,4})[0-9]+', 'N', 'g')`
 )
 
 const followed = `coalesce(followed, jetbox.has_followed(message_id, consumer))`
+
+// AttemptPrefix is a regular expression for the part of a reason that precedes the handler's error.
+const AttemptPrefix = `^attempt [0-9]+ (of [0-9]+ failed|failed, and the message has been failing for [^:]+): `
 
 // ReasonSQL is true if the column reason contains a text, either literally or as Groups shows it, or if the last attempt's error
 // contains it. ReasonArgs returns its arguments.

@@ -87,6 +87,7 @@ var places = map[string]string{
 	"outbox_status":                          "",
 	"record_for_others":                      "",
 	"set_result":                             "",
+	"send_again":                             "",
 	"internal/admin/holdups/data.go":         "",
 	"internal/admin/holdups/failing.go":      "",
 	"internal/admin/holdups/letters.go":      "",

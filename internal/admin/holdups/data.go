@@ -229,8 +229,8 @@ type SubjectStatus struct {
 }
 
 // subjectsSQL reads a bounded number of waiting messages per rule. It infers why a message is still waiting although it is due and
-// no dead letter blocks it: if the rule has a limit, the limit is the cause; otherwise, the message is waiting for earlier messages
-// with the same key. Messages that have neither a rule nor a unique key are not counted, because they are only waiting for a retry.
+// no earlier message of its ordered key blocks it: if the rule has a limit, the limit is the cause; otherwise, the relay has missed
+// the message. Messages that have neither a rule nor a unique key are not counted, because they are only waiting for a retry.
 const subjectsSQL = `
 WITH subject AS (
 	SELECT pattern, ordered, skip_dead, fair, coalesce(at_once, 0) AS at_once, coalesce(at_once_per_key, 0) AS at_once_per_key,
@@ -247,8 +247,8 @@ SELECT s.*, w.waiting,
 	coalesce(now() - w.oldest, '0') AS limited_for, coalesce(now() - w.missed, '0') AS missed_for
 FROM subject s CROSS JOIN LATERAL (SELECT s.at_once + s.at_once_per_key + s.per_second + s.per_second_per_key > 0 AS has) lim
 CROSS JOIN LATERAL (
-	SELECT count(*) FILTER (WHERE counts) AS waiting, min(due_at) FILTER (WHERE lim.has AND due_at <= now() AND NOT EXISTS (
-		SELECT FROM jetbox.waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.due_at = 'infinity')) AS oldest,
+	SELECT count(*) FILTER (WHERE counts) AS waiting, min(due_at) FILTER (WHERE lim.has AND due_at <= now() AND NOT (s.ordered AND w.line <> '' AND EXISTS (
+		SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.id < w.id))) AS oldest,
 		min(due_at) FILTER (WHERE s.ordered AND NOT lim.has AND due_at <= now()
 			AND NOT EXISTS (SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.id < w.id)
 			AND NOT EXISTS (SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.turn_at IS NOT NULL)) AS missed

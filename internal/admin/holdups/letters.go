@@ -23,7 +23,7 @@ const heldKeysSQL = `
 WITH letter AS (
 	SELECT id, message_id, pattern, line FROM jetbox.waiting WHERE due_at = 'infinity' LIMIT 101
 ), held AS (
-	SELECT l.*, b.n, (SELECT regexp_replace(split_part(d.reason, E'\n', 1), '^attempt [0-9]+ of [0-9]+ failed: ', '') FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS reason,
+	SELECT l.*, b.n, (SELECT regexp_replace(split_part(d.reason, E'\n', 1), '` + deadletter.AttemptPrefix + `', '') FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS reason,
 		(SELECT ` + deadletter.ResponseSQL + `d.errors -> -1 ->> 'error'` + deadletter.ResponseEnd + ` FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS response
 	FROM letter l CROSS JOIN LATERAL (SELECT count(*) AS n FROM (
 		SELECT FROM jetbox.live_waiting w WHERE w.pattern = l.pattern AND w.line = l.line AND w.id > l.id
@@ -34,7 +34,7 @@ WITH letter AS (
 SELECT pattern, count(*) AS keys, sum(n)::bigint AS messages,
 	(array_agg(line ORDER BY n DESC, id))[1] AS key, (array_agg(message_id ORDER BY n DESC, id))[1] AS letter,
 	CASE WHEN min(reason) = max(reason) THEN min(reason) ELSE '' END AS reason, coalesce((array_agg(response ORDER BY n DESC, id))[1], '') AS response
-FROM held GROUP BY pattern ORDER BY messages DESC LIMIT 3`
+FROM held GROUP BY pattern ORDER BY messages DESC LIMIT 20`
 
 // HeldKeys summarizes the keys of an ordered subject that are blocked by dead letters.
 type HeldKeys struct {
