@@ -39,3 +39,12 @@ func TestWorker_RecordsTextThatTheDatabasesEncodingLacks(t *testing.T) {
 		t.Errorf("%d calls for 2 messages", n)
 	}
 }
+
+func TestWorker_StoresAResultWithHTMLAtItsOwnSize(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.start(e.config(), inbox.Handle(e.subject("n"), func(context.Context, inbox.Message[int]) (string, error) { return strings.Repeat("<br>", 100_000), nil }))
+	e.publish("n", "1")
+	e.eventuallySettled()
+	e.wantCount(1, "results", `SELECT count(*) FROM jetbox.inbox WHERE length(result::text) = 400002`)
+}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // Message is one delivery as a handler sees it.
@@ -91,7 +92,7 @@ func encodeOne(result any) (*string, error) {
 	if raw, ok := result.(json.RawMessage); ok && len(raw) == 0 {
 		return nil, nil
 	}
-	text, err := json.Marshal(result)
+	text, err := wire.JSON(result)
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("encode the result: %w", err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
@@ -40,6 +41,7 @@ func TestAnswer_OverridesASuccessfulReplyIfItCommitsLater(t *testing.T) {
 			}).Then("jobs.ship").OnDeclined("jobs.sorry"))
 			e.publish("pay", `{}`, withID(id))
 			testenv.Eventually(t, "the worker to wait", func() bool { return log.has("has answered its job is still open") })
+			e.eventuallyCount(1, `SELECT count(*) FROM jetbox.at_work WHERE note LIKE '%still open'`)
 			if err := end(tx, t.Context()); err != nil {
 				t.Fatal(err)
 			}
@@ -72,4 +74,21 @@ func TestAnswer_ThatIsStillOpenKeepsANewWorkerFromRepeatingTheCall(t *testing.T)
 	if n := calls.Load(); n > 0 {
 		t.Errorf("the handler was called %d times for an answered message", n)
 	}
+}
+
+func TestAnswer_ThatAFailoverHasLostIsNotReplacedByTheReply(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`SELECT jetbox.answer(jetbox.enqueue('jobs.earlier', '{}'))`)
+	var calls atomic.Int32
+	cfg := e.config()
+	cfg.MaxAttempts, cfg.AckWait = 1, time.Second
+	e.start(cfg, inbox.Handle(e.subject("pay"), func(ctx context.Context, _ inbox.Message[[]byte]) (int32, error) {
+		_, err := e.db.Exec(ctx, `CREATE OR REPLACE FUNCTION jetbox.lineage() RETURNS text LANGUAGE sql AS $$ SELECT 'promoted' $$`)
+		return calls.Add(1), err
+	}))
+	e.publish("pay", `{}`)
+	e.eventuallySettled()
+	e.wantCount(1, "results of the second call", `SELECT count(*) FROM jetbox.inbox WHERE result::text = '2'`)
 }

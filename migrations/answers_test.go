@@ -67,3 +67,14 @@ func TestEnqueued_ListsTheFinalJobOfABatch(t *testing.T) {
 		t.Errorf("jetbox.enqueued lists %s", got)
 	}
 }
+
+func TestAnswer_CommitsSynchronouslyWhateverTheSessionsSetting(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `SELECT jetbox.enqueue('jobs.a', '1')`)
+	must(t, db, `SET LOCAL synchronous_commit = off; SELECT jetbox.answer(message_id) FROM jetbox.outbox;
+		CREATE TABLE setting AS SELECT current_setting('synchronous_commit')`)
+	if got := ask[string](t, db, `TABLE setting`); got != "on" {
+		t.Errorf("synchronous_commit = %s after an answer", got)
+	}
+}

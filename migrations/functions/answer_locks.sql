@@ -24,15 +24,26 @@ CREATE OR REPLACE FUNCTION jetbox.answers_are_used() RETURNS boolean LANGUAGE sq
 	SELECT pg_sequence_last_value('jetbox.answer_hint') IS NOT NULL
 $$;
 
+-- answer_lineage returns a value that changes when Postgres fails over or is restored. A worker reads it before a call, and passes it to
+-- exclude_answers. It is NULL while answers are not used.
+CREATE OR REPLACE FUNCTION jetbox.answer_lineage() RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	RETURN CASE WHEN NOT pg_is_in_recovery() AND jetbox.answers_are_used() THEN jetbox.lineage() END;
+END $$;
+
 -- exclude_answers is called in the transaction that records the replies of successful calls. It makes later answers wait, so that they
--- fail after the commit. It raises JB004 if one of ids has an answer, committed or not, because the answer overrides the reply.
-CREATE OR REPLACE FUNCTION jetbox.exclude_answers(consumer_name text, ids uuid[]) RETURNS void
+-- fail after the commit. It raises JB004 if one of ids has an answer, committed or not, because the answer overrides the reply. It raises
+-- JB005 if Postgres has failed over during a call, because an answer may have been lost together with the handler's changes.
+CREATE OR REPLACE FUNCTION jetbox.exclude_answers(consumer_name text, ids uuid[], lineages text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '20ms' AS $$
 BEGIN
 	IF jetbox.answers_are_used() THEN
 		IF EXISTS (SELECT FROM jetbox.early_results(consumer_name, ids, must_lock => true)) THEN
 			RAISE lock_not_available;
 		END IF;
+	END IF;
+	IF array_remove(lineages, NULL) <> '{}' AND NOT pg_is_in_recovery() AND jetbox.lineage() <> ANY (lineages) THEN
+		RAISE EXCEPTION 'Postgres failed over or was restored during a call, and may have lost its answer, so the call is being repeated' USING ERRCODE = 'JB005';
 	END IF;
 EXCEPTION WHEN lock_not_available THEN
 	RAISE EXCEPTION 'another transaction is answering or cancelling one of these messages' USING ERRCODE = 'JB004';
@@ -108,6 +119,6 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean) FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.answers_are_used(), jetbox.exclude_answers(text, uuid[]), jetbox.has_open_answer(uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.exclude_answers(text, uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) TO jetbox_worker;
+REVOKE EXECUTE ON FUNCTION jetbox.answers_are_used(), jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.has_open_answer(uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean) TO jetbox_api, jetbox_operator;

@@ -113,6 +113,9 @@ BEGIN
 	IF message_id IS NULL THEN
 		RAISE EXCEPTION 'the message ID is NULL: pass the value of the Jetbox-Message-Id header' USING ERRCODE = 'not_null_violation';
 	END IF;
+	IF current_setting('synchronous_commit') IN ('off', 'local') THEN -- a crash must not undo the answer after the handler has replied
+		PERFORM set_config('synchronous_commit', 'on', true);
+	END IF;
 	IF day <> current_date THEN
 		message_id := jetbox.answerable_id(message_id);
 		day := jetbox.inbox_day(message_id);
@@ -244,6 +247,9 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 DECLARE
 	why CONSTANT text := CASE WHEN final THEN 'the answer is final: ' ELSE '' END || left(coalesce(nullif(error, ''), 'the answer gave no reason'), 8000);
 BEGIN
+	IF current_setting('synchronous_commit') IN ('off', 'local') THEN
+		PERFORM set_config('synchronous_commit', 'on', true);
+	END IF;
 	message_id := coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.message_id = answer_failed.message_id LIMIT 1), message_id);
 	LOOP
 		UPDATE jetbox.awaited a SET until = now(), error = why, retry_after = CASE WHEN final THEN '0' ELSE a.retry_after END

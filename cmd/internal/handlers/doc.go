@@ -13,6 +13,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // maxResult is the inbox's limit for a result.
@@ -40,5 +41,5 @@ func result(answer []byte) (json.RawMessage, error) {
 	case json.Valid(text):
 		return text, nil
 	}
-	return json.Marshal(string(text))
+	return wire.JSON(string(text))
 }

@@ -59,6 +59,18 @@ func (c *Calls) Has(id uuid.UUID, before time.Time) bool {
 	return false
 }
 
+// Annotate shows a note as the progress of a message's external call, and exposes that call.
+func (c *Calls) Annotate(id uuid.UUID, note string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for call := range c.all {
+		if call.Messages[0].Env.ID == id {
+			call.exposed = true
+			call.Report(id, -1, note)
+		}
+	}
+}
+
 // Call is one call of a handler, for one message or for many.
 type Call struct {
 	Messages []*delivery.Delivery

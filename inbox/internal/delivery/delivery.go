@@ -29,6 +29,7 @@ type Delivery struct {
 	Handler *Handler   // nil if no handler matches the subject
 	Whole   *Payload   // the full payload of a message that is too large for NATS; set only while the handler is running
 	Next    *Delivery  // the successor to which this message's transaction has passed the turn
+	Lineage *string    // identifies the Postgres timeline on which the external call began; nil if no handler uses answers
 	span    trace.Span // nil if the message is not traced
 
 	MayBeEarly  bool // the next transaction must check whether the message is running on another worker, and whether its retry is due
@@ -36,6 +37,7 @@ type Delivery struct {
 	WasReturned bool // this worker has returned all earlier deliveries to NATS
 	Noted       bool // this attempt has been recorded in Postgres as unfinished
 	PassedOn    bool // the delivery has moved from the queue of batches to the queue of external calls
+	WithoutRule bool // the message has a turn, but no rule limits its key
 	Blocked     bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 }

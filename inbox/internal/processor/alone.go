@@ -25,6 +25,7 @@ import (
 func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) error {
 	last := first
 	for d := first; d != nil; d = d.Next {
+		d.Lineage = first.Lineage
 		if err := p.runAlone(ctx, d); err != nil {
 			if d != first {
 				p.releaseTurn(ctx, first)
@@ -183,7 +184,7 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 		}
 		o, ok := errors.AsType[*verdict.Outage](err)
 		switch {
-		case err == nil, errors.Is(err, transact.ErrHalt):
+		case err == nil, errors.Is(err, transact.ErrHalt), store.MayHaveLostAnswer(err):
 			return err
 		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrSettled): // another transaction has recorded the message in the inbox
 		case errors.Is(err, verdict.ErrRecord) && errors.Is(err, verdict.ErrForgotten):

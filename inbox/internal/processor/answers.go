@@ -63,12 +63,15 @@ func hasFailed(d *delivery.Delivery) bool {
 	return d.Failure != nil && (d.IsLastAttempt() || !verdict.Is[*verdict.BusyError](d.Failure))
 }
 
+var errOpenAnswer = fmt.Errorf("%w: a transaction that has answered the job is still open", transact.ErrHalt)
+
 // awaitOpenAnswer is called after d's handler has returned. If an open transaction has answered d, it waits for that transaction to
 // end, because the answer overrides the reply if it commits. It polls instead of waiting for the lock, so that a slow application
 // cannot tie up the worker's connections.
 func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) error {
 	attrs := d.Attrs(d.Failure)
 	warning := time.AfterFunc(5*time.Second, func() {
+		p.Calls.Annotate(d.Env.ID, "the call has ended, but the transaction that called jetbox.answer is still open")
 		p.Log.LogAttrs(ctx, slog.LevelWarn, "a call has ended, but a transaction that has answered its job is still open, so the job keeps "+
 			"occupying one of the worker's call slots: commit or roll back that transaction", attrs...)
 	})
@@ -78,7 +81,7 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 			return nil // the transaction that records the outcome repeats the check, and handles errors
 		}
 		if !wait.Sleep(ctx, pause) {
-			return transact.ErrHalt
+			return errOpenAnswer
 		}
 	}
 }

@@ -60,6 +60,10 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 			c.Queue.Finish(batch)
 		case !c.mayStart(ctx, d):
 			c.finish(ctx, batch, c.process(ctx, batch))
+		case d.Rule != nil && d.Rule.Pattern == "" && d.Env.Key != "" && !d.WithoutRule:
+			c.finish(ctx, batch, nil)
+			d.WithoutRule = true // the queue must serialize the message with the others of its key
+			c.Queue.Put(d)
 		case d.HasTurn(), d.IsLarge(), d.IsSuspect(), d.Unaccounted():
 			c.finish(ctx, batch, c.runChain(ctx, d))
 		default:

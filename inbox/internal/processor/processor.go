@@ -254,7 +254,7 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, err error) {
 	batch = delivery.Those(batch, func(d *delivery.Delivery) bool { return p.Outside == nil || !d.PassedOn })
 	if p.Open.Err() != nil {
-		if ctx.Err() != nil || errors.Is(err, errInterrupted) {
+		if ctx.Err() != nil && !errors.Is(err, errOpenAnswer) || errors.Is(err, errInterrupted) {
 			p.Log.LogAttrs(ctx, slog.LevelWarn, "a handler was interrupted by shutdown, and its messages will be redelivered: "+
 				"increase SHUTDOWN_TIMEOUT (in Go, DrainTimeout) to let it finish",
 				slog.String("subject", batch[0].Subject()), slog.Int("messages", len(batch)))

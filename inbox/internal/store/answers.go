@@ -69,18 +69,35 @@ func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool
 	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds), mustLock)
 }
 
-const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2)`
+const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
 
-// ExcludeAnswers makes the transaction fail if one of the successful calls in ds has an answer that the worker has not seen. Use
-// [MissedAnswer] to recognize that error.
+// ExcludeAnswers makes the transaction fail if one of the successful calls in ds has an answer that the worker has not seen, or may
+// have had one that Postgres has lost.
 func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Handler.Outside && !d.Answered }); len(ds) > 0 {
-		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds))
+		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Lineage }))
 	}
 }
 
-// MissedAnswer reports whether err was caused by [Store.ExcludeAnswers].
+// MissedAnswer reports whether [Store.ExcludeAnswers] has found an answer.
 func MissedAnswer(err error) bool { return database.Code(err) == "JB004" }
+
+// MayHaveLostAnswer reports whether [Store.ExcludeAnswers] has detected a failover of Postgres.
+func MayHaveLostAnswer(err error) bool { return database.Code(err) == "JB005" }
+
+// readLineage sets the Lineage of the deliveries whose handler is about to be called.
+func (l *load) readLineage(b *pgx.Batch) {
+	if ds := delivery.Those(l.ds, (*delivery.Delivery).RunsOutside); len(ds) > 0 {
+		b.Queue(`SELECT jetbox.answer_lineage()`).QueryRow(func(row pgx.Row) error {
+			var lineage *string
+			err := row.Scan(&lineage)
+			for _, d := range ds {
+				d.Lineage = lineage
+			}
+			return err
+		})
+	}
+}
 
 const openAnswersSQL = `SELECT * FROM jetbox.open_answers($1)`
 

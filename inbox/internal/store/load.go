@@ -22,6 +22,7 @@ func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.De
 	l.dropEarlierTurns(b)
 	l.findHandlers(b)
 	l.findOpenAnswers(b)
+	l.readLineage(b)
 	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
 }
 
