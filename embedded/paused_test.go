@@ -18,6 +18,15 @@ import (
 func TestLimit_IsNotUsedUpByAPausedQueueAndHoldsAfterThePause(t *testing.T) {
 	t.Parallel()
 	testenv.Slow(t)
+	for name, ordered := range map[string]bool{"in any order": false, "ordered": true} {
+		t.Run(name, func(t *testing.T) {
+			pauseOneOfTwoQueues(t, outbox.Rule{Pattern: "jobs.*", Ordered: ordered, AtOnce: 2, PerSecond: 20})
+		})
+	}
+}
+
+func pauseOneOfTwoQueues(t *testing.T, rule outbox.Rule) {
+	t.Parallel()
 	db, server := testenv.Database(t), testenv.OwnNATS(t)
 	js, err := jetstream.New(testenv.Dial(t, server.URL()))
 	if err != nil {
@@ -28,24 +37,44 @@ func TestLimit_IsNotUsedUpByAPausedQueueAndHoldsAfterThePause(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	var running atomic.Int32
-	call := func(context.Context, inbox.Message[int]) (any, error) {
-		if n := running.Add(1); n > 2 {
-			t.Errorf("%d calls are running, want at most 2", n)
-		}
-		defer running.Add(-1)
-		time.Sleep(20 * time.Millisecond) // long enough for calls to overlap
-		return nil, nil
-	}
+	call := expectAtMost(t, 2)
 	cfg := embedded.Config{NATSURL: server.URL()}
-	cfg.Relay.Subjects, cfg.Worker.Queues = []outbox.Rule{{Pattern: "jobs.*", AtOnce: 2, PerSecond: 20}}, map[string]inbox.Queue{"bulk": {}}
+	cfg.Relay.Subjects, cfg.Worker.Queues = []outbox.Rule{rule}, map[string]inbox.Queue{"bulk": {}}
 	start(t, db, cfg, inbox.Handle("jobs.mail", call), inbox.Handle("jobs.export", call).InQueue("bulk"))
 	pauseBulk(time.Hour)
 	for _, subject := range []string{"jobs.export", "jobs.mail"} {
-		testenv.Exec(t, db, `INSERT INTO jetbox.outbox (subject, payload) SELECT $1, '1' FROM generate_series(1, 30)`, subject)
+		testenv.Exec(t, db, `INSERT INTO jetbox.outbox (subject, key, payload) SELECT $1::text, $1::text || n % 25, '1' FROM generate_series(1, 30) n`, subject)
 	}
 	const doneSQL = `SELECT concat_ws(' ', count(*) FILTER (WHERE subject = 'jobs.mail'), count(*) FILTER (WHERE subject = 'jobs.export')) FROM jetbox.inbox`
 	await(t, db, "30 0", doneSQL)
 	pauseBulk(0)
 	await(t, db, "30 30", doneSQL)
+}
+
+func TestPause_DoesNotMakeTheCallsOfOneKeyConcurrent(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{}, inbox.Handle("jobs.a", expectAtMost(t, 1)))
+	const pauseSQL = `SELECT jetbox.set_subject_pause('jobs.a', '', '', '^jobs[.]a$', $1, 'test')`
+	d.exec(pauseSQL, time.Hour)
+	for n := range 10 {
+		d.send("jobs.a", n)
+	}
+	await(t, d.db, "10", `SELECT count(*) FROM jetbox.waiting`)
+	d.exec(pauseSQL, time.Duration(0))
+	await(t, d.db, "10", succeededSQL)
+}
+
+// expectAtMost returns a handler that fails the test if more than limit of its calls run concurrently.
+func expectAtMost(t *testing.T, limit int32) func(context.Context, inbox.Message[int]) (any, error) {
+	var running atomic.Int32
+	return func(context.Context, inbox.Message[int]) (any, error) {
+		if n := running.Add(1); n > limit {
+			t.Errorf("%d calls are running, want at most %d", n, limit)
+		}
+		defer running.Add(-1)
+		time.Sleep(20 * time.Millisecond) // long enough for calls to overlap
+		return nil, nil
+	}
 }

@@ -10,7 +10,7 @@
 
 CREATE OR REPLACE VIEW jetbox.live_waiting AS
 SELECT w.ctid, w.id, w.message_id, w.pattern, w.line, w.subject, w.key, w.headers, w.payload, w.payload_bytes, w.content_type, w.unique_key,
-	w.due_at, w.turn_at, w.alone, w.unstarted
+	w.due_at, w.turn_at, w.alone, w.unstarted, w.rule_version = -2 AS exempt -- see exempt_paused
 FROM jetbox.waiting w WHERE w.era = (SELECT e.era FROM jetbox.waiting_era e ORDER BY e.era DESC LIMIT 1);
 
 CREATE OR REPLACE VIEW jetbox.live_waiting_line AS

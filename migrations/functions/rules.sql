@@ -77,25 +77,38 @@ END $$;
 -- paused queues. Their turns would otherwise use up the limit while they wait in the stream. After the pause, a worker finds that they
 -- have no turn under their rule, and parks them, so the limit still holds.
 --
--- The function skips ordered keys, which must keep their order, and messages that may have started. A call is listed in jetbox.running
+-- The first message of an ordered key has to stay in its line, so it is delayed until after the next call. If it already has a turn, that
+-- turn gets the rule version -2, which neither counts toward the limit nor lets the message start.
+--
+-- The function skips messages that may have started. A call is listed in jetbox.running
 -- only after a second, so the queues must have been paused for longer than that. The rest of its batch is not listed at all.
 CREATE OR REPLACE FUNCTION jetbox.exempt_paused(filters text[], expression text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET lock_timeout = '1s' AS $$
 DECLARE
 	s jetbox.subject;
+	later CONSTANT timestamptz := now() + interval '7 seconds';
 	last_start timestamptz;
 BEGIN
-	FOR s IN SELECT * FROM jetbox.subject r WHERE r.pattern ~ '[*>]' AND NOT jetbox.matches(replace(r.pattern, '>', '>.>'), filters) LOOP
+	FOR s IN SELECT * FROM jetbox.subject r WHERE r.pattern ~ '[*>]' AND NOT jetbox.matches(replace(r.pattern, '>', '>.>'), filters)
+		AND (NOT r.ordered OR num_nonnulls(r.at_once, r.per_second) > 0)
+	LOOP
 		CONTINUE WHEN NOT EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND w.due_at <= now() AND w.subject !~ expression);
 		PERFORM jetbox.current_era();
 		SELECT coalesce(max(r.started_at), '-infinity') INTO last_start FROM jetbox.at_work r WHERE r.subject ~ expression AND jetbox.matches(r.subject, ARRAY[s.pattern]);
 		WITH chosen AS MATERIALIZED (
-			SELECT w.message_id, w.line FROM jetbox.live_waiting w
-			WHERE w.pattern = s.pattern AND w.subject ~ expression AND NOT (s.ordered AND w.line <> '') AND coalesce(w.turn_at > last_start, w.due_at <= now())
+			SELECT w.message_id, w.line, s.ordered AND w.line <> '' AS ordered FROM jetbox.live_waiting w
+			WHERE w.pattern = s.pattern AND w.subject ~ expression
+				AND CASE WHEN w.turn_at IS NOT NULL THEN w.turn_at > last_start AND NOT w.exempt
+					WHEN s.ordered AND w.line <> '' THEN w.due_at < later AND NOT EXISTS (
+						SELECT FROM jetbox.live_waiting e WHERE e.pattern = s.pattern AND e.line = w.line AND e.id < w.id OFFSET 0)
+					ELSE w.due_at <= now() END
 				AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0)
 			LIMIT 50000 FOR UPDATE SKIP LOCKED
 		), moved AS (
-			UPDATE jetbox.waiting w SET pattern = '', line = '', rule_version = 0 FROM chosen c WHERE w.message_id = c.message_id
+			UPDATE jetbox.waiting w SET pattern = '', line = '', rule_version = 0 FROM chosen c WHERE w.message_id = c.message_id AND NOT c.ordered
+		), delayed AS (
+			UPDATE jetbox.waiting w SET rule_version = -2, unstarted = false, due_at = CASE WHEN w.turn_at IS NULL THEN later ELSE w.due_at END
+			FROM chosen c WHERE w.message_id = c.message_id AND c.ordered
 		)
 		INSERT INTO jetbox.waiting_line SELECT s.pattern, c.line, now() FROM chosen c UNION SELECT '', '', now() FROM chosen;
 	END LOOP;

@@ -35,7 +35,7 @@ BEGIN
 		RETURN least(most, tokens);
 	END IF;
 	RETURN least(most, tokens, s.at_once - (
-		SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL AND w.subject <> ALL (unhandled)));
+		SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL AND NOT w.exempt AND w.subject <> ALL (unhandled)));
 END $$;
 
 -- cannot_start reports whether a message would only waste its turn, because it is paused, has no handler or has been cancelled.
