@@ -17,6 +17,7 @@ type Interest struct {
 	known   []string
 	filters []string
 	asked   time.Time
+	partial bool // filters has only the subjects of the known consumers
 }
 
 // interestAge is how old an answer may be, interestPause how old if no consumer takes the subject.
@@ -40,20 +41,21 @@ func (i *Interest) Takes(subject string) (bool, error) {
 		return true, nil
 	}
 	taken, age := AnyCovers(i.filters, subject), time.Since(i.asked)
-	if age < interestPause || (taken && age < interestAge) {
+	if age < interestPause && !i.partial || (taken && age < interestAge) {
 		return taken, nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	filters := i.ofKnown(ctx)
-	if !AnyCovers(filters, subject) {
+	partial := AnyCovers(filters, subject)
+	if !partial {
 		var err error
 		if filters, err = i.ofAll(ctx); err != nil {
 			return false, fmt.Errorf("stream %s has interest retention, and it is unknown whether any consumer subscribes to %s: %w",
 				i.stream.CachedInfo().Config.Name, subject, err)
 		}
 	}
-	i.asked, i.filters = time.Now(), filters
+	i.asked, i.filters, i.partial = time.Now(), filters, partial
 	return AnyCovers(i.filters, subject), nil
 }
 

@@ -4,6 +4,7 @@
 --
 --   running    a worker is running the message
 --   delayed    its next attempt is not due, and is at most long_delay away, so the message waits in NATS
+--   later      its next attempt is more than long_delay away; failing_for is the remaining time
 --   postponed  its next attempt is not due, and the message is waiting in Postgres
 --
 -- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance,
@@ -29,7 +30,7 @@ BEGIN
 		EXISTS (SELECT FROM jetbox.start_check) AS checks
 	INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days) f;
 	IF exist.history AND early <> '{}' THEN
-		RETURN QUERY SELECT e.id, e.kind, 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
+		RETURN QUERY SELECT e.id, e.kind, 0, '', '', e.remaining, interval '0', '', '', 0::bigint, NULL::text[]
 		FROM jetbox.early_messages(consumer_name, early, long_delay, unfinished) e;
 	END IF;
 	IF exist.history THEN
@@ -42,15 +43,18 @@ BEGIN
 END $$;
 
 -- early_messages is the part of load_messages for the messages that may have been delivered too early.
-CREATE OR REPLACE FUNCTION jetbox.early_messages(consumer_name text, ids uuid[], long_delay interval, unfinished text) RETURNS TABLE (id uuid, kind text)
+DROP FUNCTION IF EXISTS jetbox.early_messages(text, uuid[], interval, text);
+CREATE FUNCTION jetbox.early_messages(consumer_name text, ids uuid[], long_delay interval, unfinished text) RETURNS TABLE (id uuid, kind text, remaining interval)
 LANGUAGE plpgsql STABLE SET enable_seqscan = off AS $$
 BEGIN
-	RETURN QUERY SELECT r.message_id, 'running' FROM jetbox.running r
+	RETURN QUERY SELECT r.message_id, 'running', interval '0' FROM jetbox.running r
 	WHERE r.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, r.consumer) AND r.worker <> '' AND r.expires_at > clock_timestamp()
 		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f
 			WHERE f.message_id = r.message_id AND f.consumer = r.consumer AND f.attempt >= r.attempt AND f.error <> unfinished OFFSET 0)
 	UNION ALL
-	SELECT f.message_id, CASE WHEN jetbox.is_postponed(f.message_id) THEN 'postponed' WHEN f.retry_at <= clock_timestamp() + long_delay THEN 'delayed' ELSE '' END
+	SELECT f.message_id, CASE
+		WHEN jetbox.is_postponed(f.message_id) OR EXISTS (SELECT FROM jetbox.postponed p WHERE (p.message_id, p.consumer) = (f.message_id, consumer_name) OFFSET 0) THEN 'postponed'
+		WHEN f.retry_at <= clock_timestamp() + long_delay THEN 'delayed' ELSE 'later' END, f.retry_at - clock_timestamp()
 	FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, f.consumer) AND f.retry_at > clock_timestamp();
 END $$;
 

@@ -102,6 +102,16 @@ GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, 
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) TO jetbox_worker;
 
+-- resend_retries enqueues a consumer's overdue retries again if they were waiting in NATS, and are on subjects that it has regained.
+CREATE OR REPLACE FUNCTION jetbox.resend_retries(consumer text, old_filters text[], new_filters text[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+BEGIN
+	PERFORM jetbox.send_again(f.message_id) FROM jetbox.failed_attempt f
+	WHERE f.consumer = $1 AND jetbox.matches(f.job_subject, new_filters) AND NOT jetbox.matches(f.job_subject, old_filters)
+		AND NOT EXISTS (SELECT FROM jetbox.held_job h WHERE h.message_id = f.message_id OFFSET 0)
+	GROUP BY f.message_id HAVING max(f.retry_at) < now() ORDER BY f.message_id;
+END $$;
+
 -- next_look returns when give_turns should run next, or NULL if no message is waiting for a due time. There are few
 -- patterns and many lines, so it skips through the index from pattern to pattern.
 CREATE OR REPLACE FUNCTION jetbox.next_look() RETURNS timestamptz
@@ -114,5 +124,5 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 		SELECT l.look_at FROM jetbox.live_waiting_line l WHERE l.pattern = p.pattern ORDER BY l.look_at LIMIT 1) f
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.next_look() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.next_look() TO jetbox_relay;
+REVOKE EXECUTE ON FUNCTION jetbox.resend_retries(text, text[], text[]), jetbox.next_look() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.resend_retries(text, text[], text[]), jetbox.next_look() TO jetbox_relay;

@@ -67,7 +67,7 @@ func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 	case h.State == Parked:
 		return Outcome{Kind: Superseded}
 	case h.State == NotNow:
-		return Outcome{Kind: Returned, Delay: AskAgain}
+		return Outcome{Kind: Returned, Delay: max(AskAgain, h.DueIn)}
 	case h.State == OnHold:
 		return Outcome{Kind: Paused, Delay: LongDelay}
 	case r.Failure == nil && r.Declined:

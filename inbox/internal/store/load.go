@@ -136,9 +136,10 @@ func (l *load) learn(d *delivery.Delivery, f delivery.Fact) {
 	switch {
 	case f.Kind == "postponed" && fromStream:
 		l.waits[d] = delivery.Parked
-	case f.Kind == "running", f.Kind == "delayed" && fromStream:
+	case f.Kind == "running", f.Kind == "delayed" && fromStream,
+		f.Kind == "later" && fromStream && !d.Redelivered(): // a redelivered message has waited in NATS, even if the clock has been set back
 		if l.waits[d] != delivery.Parked {
-			l.waits[d] = delivery.NotNow
+			l.waits[d], d.DueIn = delivery.NotNow, min(f.FailingFor, veryLongRetry)
 		}
 	default:
 		d.Learn(f)

@@ -77,6 +77,9 @@ func (l *Ledger) Append(ctx context.Context, b *records.Batch) error {
 		return err
 	}
 	if l.Generation > 0 && len(b.Rows) > 0 {
+		if err := l.spareFinished(ctx, b); err != nil {
+			return err
+		}
 		if err := l.removeLetters(ctx, b); err != nil {
 			return err
 		}

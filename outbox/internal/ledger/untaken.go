@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 )
 
@@ -73,6 +75,27 @@ func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 			b.Returned = append(b.Returned, r)
 		}
 	}
+	return nil
+}
+
+const finishedSQL = `SELECT array_agg(e.id) FROM jetbox.ends(ARRAY (SELECT jetbox.ended_for_all($1, $2))) e WHERE e.consumer <> '$relay'`
+
+// spareFinished keeps a replay from making dead letters of finished messages whose subject no longer has a consumer.
+func (l *Ledger) spareFinished(ctx context.Context, b *records.Batch) error {
+	var ids []uuid.UUID
+	var subjects []string
+	for _, d := range b.Dead {
+		if strings.HasSuffix(d.Reason, records.NoInterest) {
+			ids, subjects = append(ids, d.MessageID), append(subjects, d.Subject)
+		}
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	if err := l.Conn.QueryRow(ctx, finishedSQL, ids, subjects).Scan(&ids); err != nil {
+		return fmt.Errorf("check which messages without a consumer have finished: %w", err)
+	}
+	b.Dead = slices.DeleteFunc(b.Dead, func(d deadletter.Letter) bool { return slices.Contains(ids, d.MessageID) })
 	return nil
 }
 

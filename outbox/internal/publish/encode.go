@@ -65,7 +65,7 @@ func (p *Publisher) check(m *nats.Msg, taken bool) error {
 	case m.Subject == "":
 		return errUntaken
 	case !taken:
-		return fmt.Errorf("stream %s has interest retention, and no consumer subscribes to this subject: start its worker, then redrive the message", p.cfg.Stream.Config.Name)
+		return fmt.Errorf("stream %s %s", p.cfg.Stream.Config.Name, records.NoInterest)
 	}
 	return nil
 }

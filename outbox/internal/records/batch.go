@@ -86,3 +86,6 @@ func (b *Batch) LeaveOut(ended func(*Row) bool) {
 	b.Rows = slices.DeleteFunc(b.Rows, func(r Row) bool { return ended(&r) })
 	b.Over += before - len(b.Rows)
 }
+
+// NoInterest ends the reason of a dead letter whose message an interest stream would have dropped.
+const NoInterest = "has interest retention, and no consumer subscribes to this subject: start its worker, then redrive the message"
