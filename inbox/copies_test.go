@@ -9,7 +9,8 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 )
 
-// Copies with different keys are not serialized by the worker's queue, just like a copy with a turn and one without.
+// The worker's queue does not serialize copies with different keys, so they stand in for a copy with a turn and a copy without
+// one.
 func TestWorker_CallsOnceForTwoCopiesThatArriveTogether(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

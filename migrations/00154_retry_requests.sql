@@ -1,6 +1,6 @@
 -- +goose Up
--- An operator has requested an immediate retry of the messages that match a pattern and a key. An empty key matches all messages.
--- Circuit breakers are kept in memory, so each worker reads this table while one of its breakers is open.
+-- Each row is an operator's request to immediately retry the messages that match a pattern and a key. An empty key matches all
+-- keys. Circuit breakers are kept in memory, so each worker reads this table while one of its breakers is open.
 CREATE TABLE jetbox.retry_request (
 	key          text        NOT NULL,
 	pattern      text        NOT NULL,

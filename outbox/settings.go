@@ -137,8 +137,8 @@ DELETE FROM jetbox.subject WHERE pattern IN (
 	FOR UPDATE SKIP LOCKED)`
 )
 
-// addRules writes the rules that the leader does not have. Each stays in effect while any standby that has it is connected. A new
-// process runs its handlers before it becomes the leader, and they must not run without their rules.
+// addRules writes the rules that the leader does not have. Each rule stays in effect while any standby that declares it is
+// connected. A new process runs its handlers before it becomes the leader, and they must not run without their rules.
 func (s *settings) addRules(ctx context.Context) error {
 	var errs []error
 	for _, r := range s.rules {

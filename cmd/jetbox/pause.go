@@ -38,7 +38,7 @@ func (p pauseTime) duration() time.Duration {
 	return cmp.Or(time.Duration(p.For), operator.UntilResumed)
 }
 
-// pauseLength returns the words that follow "is paused" for a pause of the duration d.
+// pauseLength returns the words that follow "is paused" for a pause that lasts for d.
 func pauseLength(d time.Duration) string {
 	if d == operator.UntilResumed {
 		return ""

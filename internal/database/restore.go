@@ -11,7 +11,8 @@ const restoringSQL = `
 SELECT EXISTS (SELECT FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 	WHERE n.nspname = 'jetbox' AND c.relname = 'relay_lease' AND NOT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = c.oid))`
 
-// CheckRestored returns an error while a dump is being restored. A row that is written during that time can conflict with a restored row.
+// CheckRestored returns an error while a dump is being restored. A row that is written during a restore can conflict with a
+// restored row.
 func CheckRestored(ctx context.Context, db DB) error {
 	var restoring bool
 	if err := db.QueryRow(ctx, restoringSQL).Scan(&restoring); err != nil {

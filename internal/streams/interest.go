@@ -17,7 +17,7 @@ type Interest struct {
 	known   []string
 	filters []string
 	asked   time.Time
-	partial bool // filters has only the subjects of the known consumers
+	partial bool // filters contains only the subjects of the known consumers
 }
 
 // interestAge is how old an answer may be, interestPause how old if no consumer takes the subject.

@@ -25,7 +25,7 @@ CREATE OR REPLACE FUNCTION jetbox.answers_are_used() RETURNS boolean LANGUAGE sq
 $$;
 
 -- answer_lineage returns a value that changes when Postgres fails over or is restored. A worker reads it before a call, and passes it to
--- exclude_answers. It is NULL while answers are not used.
+-- exclude_answers. It is NULL on a standby, and until jetbox.answer is first called.
 CREATE OR REPLACE FUNCTION jetbox.answer_lineage() RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
 	RETURN CASE WHEN NOT pg_is_in_recovery() AND jetbox.answers_are_used() THEN jetbox.lineage() END;
@@ -74,7 +74,8 @@ BEGIN
 	END IF;
 END $$;
 
--- first_open_answer returns a message among ids that an open transaction has answered, or none. It searches by bisection.
+-- first_open_answer uses binary search to find a message among ids that an open transaction has answered. It returns an array
+-- with that ID, or an empty array.
 CREATE OR REPLACE FUNCTION jetbox.first_open_answer(ids uuid[]) RETURNS uuid[] LANGUAGE plpgsql AS $$
 DECLARE
 	half int;
@@ -87,8 +88,8 @@ BEGIN
 END $$;
 
 -- answered locks the answers of ids for a cancellation, and returns the messages that have been answered with a result. If
--- skip_running is true, it also returns the messages whose answer is still uncommitted, instead of waiting for them. Most of
--- these are running.
+-- skip_running is true, it also returns the messages whose answer is still uncommitted, instead of waiting for them. Despite
+-- the argument's name, this includes messages that are not running.
 --
 -- It releases its locks whenever it has to wait, so that it neither blocks other answers nor deadlocks with the application. It
 -- raises an error if it cannot get the locks within 10 seconds.

@@ -143,8 +143,8 @@ BEGIN
 	END LOOP;
 END $$;
 
--- answerable_id returns the current ID of a message, which may have received a new one. It raises an error if the inbox could not
--- record an answer under that ID.
+-- answerable_id returns the current ID of a message, which differs from id if the message has received a new ID. It raises an
+-- error if the inbox could not record an answer under that ID.
 CREATE OR REPLACE FUNCTION jetbox.answerable_id(INOUT id uuid) LANGUAGE plpgsql AS $$
 DECLARE
 	day date; -- passing a variable lets Postgres inline inbox_covers instead of planning it for each call
@@ -289,7 +289,7 @@ BEGIN
 		END IF;
 	ELSIF (SELECT bool_and(a.consumer <> consumer_name) FROM jetbox.awaited a WHERE a.message_id = id AND NOT a.early)
 		AND NOT EXISTS (SELECT FROM jetbox.consumer c WHERE c.name = consumer_name) THEN
-		RAISE EXCEPTION 'there is no consumer named %: pass the name that jetbox show % prints', consumer_name, id USING ERRCODE = 'invalid_parameter_value';
+		RAISE EXCEPTION 'there is no consumer named %: pass the name that "jetbox show %" prints', consumer_name, id USING ERRCODE = 'invalid_parameter_value';
 	END IF;
 	IF was.status = 'unknown' AND consumer_name IS NULL THEN
 		RAISE EXCEPTION 'no message has the ID %', id USING ERRCODE = 'no_data_found';

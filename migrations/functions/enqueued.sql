@@ -3,8 +3,8 @@
 -- enqueued returns the jobs that the current transaction has enqueued or scheduled, in order. run_at is NULL unless the job
 -- is scheduled. It shows no job of any other transaction, so the role jetbox_producer may call it.
 --
--- jetbox.scheduled and jetbox.batch do not record transaction IDs. A row that is visible although its transaction is still in progress
--- belongs to this transaction or one of its savepoints.
+-- jetbox.scheduled and jetbox.batch do not record transaction IDs. A row that is visible although its transaction is still in
+-- progress belongs to this transaction or one of its savepoints.
 CREATE OR REPLACE FUNCTION jetbox.enqueued() RETURNS TABLE (message_id uuid, subject text, key text, headers json, payload json, run_at timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 	SELECT j.message_id, j.subject, j.key, j.headers,

@@ -102,7 +102,8 @@ GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, 
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) TO jetbox_worker;
 
--- resend_retries enqueues a consumer's overdue retries again if they were waiting in NATS, and are on subjects that it has regained.
+-- resend_retries enqueues a consumer's overdue retries again if they were waiting in NATS, and their subjects match
+-- new_filters but not old_filters.
 CREATE OR REPLACE FUNCTION jetbox.resend_retries(consumer text, old_filters text[], new_filters text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 BEGIN

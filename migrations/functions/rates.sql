@@ -78,8 +78,8 @@ BEGIN
 	WHERE p.pattern = s.pattern AND p.line = ANY (lines) AND p.unstarted > 0;
 END $$;
 
--- refund_tokens reports that the messages in ids were deferred without a call, so other messages may use their tokens. Only the relay
--- changes a bucket, so each refund is passed to it as an entry in jetbox.waiting_line with the time 'epoch'.
+-- refund_tokens refunds the tokens of the messages in ids, which were deferred without calling their handler. Only the relay
+-- changes a bucket, so each refund is passed to the relay as an entry in jetbox.waiting_line with the time 'epoch'.
 CREATE OR REPLACE FUNCTION jetbox.refund_tokens(ids uuid[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN

@@ -73,15 +73,17 @@ BEGIN
 	RETURN cardinality(ids) = most;
 END $$;
 
--- exempt_paused takes the messages of paused queues out of the rules that they share with other queues. filters lists the subjects of the
--- paused queues. Their turns would otherwise use up the limit while they wait in the stream. After the pause, a worker finds that they
--- have no turn under their rule, and parks them, so the limit still holds.
+-- exempt_paused takes the messages of paused queues out of the rules that they share with other queues. These messages would
+-- otherwise use up the limit while they wait in the stream. After the pause, a worker finds that they have no turn under their
+-- rule, and parks them, so the limit still holds. filters lists the subjects of the paused queues, and expression is the
+-- equivalent regular expression.
 --
--- The first message of an ordered key has to stay in its line, so it is delayed until after the next call. If it already has a turn, that
--- turn gets the rule version -2, which neither counts toward the limit nor lets the message start.
+-- The first message of an ordered key has to stay in its line, so it is delayed until after the next run of this function. If
+-- it already has a turn, that turn gets the rule version -2. Such a turn neither counts toward the limit nor lets the message
+-- start.
 --
--- The function skips messages that may have started. A call is listed in jetbox.running
--- only after a second, so the queues must have been paused for longer than that. The rest of its batch is not listed at all.
+-- The function skips messages that may have started. A handler call is listed in jetbox.running only after a second, so the
+-- queues must have been paused for longer than that. The rest of its batch is not listed at all.
 CREATE OR REPLACE FUNCTION jetbox.exempt_paused(filters text[], expression text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET lock_timeout = '1s' AS $$
 DECLARE

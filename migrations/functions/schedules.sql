@@ -227,7 +227,8 @@ BEGIN
 	END IF;
 	INSERT INTO jetbox.repeat AS r (name, cron, subject, payload, time_zone, key, headers, overlap, from_file, message_id, paused)
 	VALUES (write_repeat.name, write_repeat.cron, write_repeat.subject, write_repeat.payload, write_repeat.time_zone,
-		write_repeat.key, write_repeat.headers, write_repeat.overlap, write_repeat.from_file, jetbox.uuidv7(), coalesce(( -- a schedule that a rollback restores keeps its pause
+		write_repeat.key, write_repeat.headers, write_repeat.overlap, write_repeat.from_file, jetbox.uuidv7(), coalesce((
+			-- A schedule that a rollback restores keeps its pause.
 			SELECT a.action = 'pause' FROM jetbox.operator_action a
 			WHERE $9 AND a.at > now() - interval '30 days' AND a.message_id IS NULL AND a.details ->> 'schedule' = $1 ORDER BY a.at DESC LIMIT 1), false))
 	ON CONFLICT (name) DO UPDATE SET

@@ -189,7 +189,7 @@ BEGIN
 	END IF;
 END $$;
 
--- lock_turns lets one transaction at a time give turns, and keeps the era from changing. It locks an empty view, because every
+-- lock_turns lets one transaction at a time give turns, and keeps the era from changing. It locks a dummy view, because every
 -- suitable lock on a table would also have to wait for a transaction that has run ANALYZE.
 CREATE OR REPLACE VIEW jetbox.turns_lock AS SELECT 1 AS one;
 CREATE OR REPLACE FUNCTION jetbox.lock_turns() RETURNS void LANGUAGE plpgsql AS $$

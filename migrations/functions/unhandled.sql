@@ -101,9 +101,9 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 		FOR UPDATE SKIP LOCKED)
 $$;
 
--- await_stream ends the turns of messages that have a handler but no stream. Each new turn adds a row to the outbox, so they get one
--- only six times per timeout, which lets the relay check whether the handler still exists. A message that a stopping worker is
--- still running is checked sooner.
+-- await_stream ends the turns of messages that have a handler but no stream. Each new turn adds a row to the outbox, so these
+-- messages get only six turns per unhandled_timeout. On each turn, the relay checks whether the handler still exists. A
+-- message that a stopping worker is still running is checked sooner.
 CREATE OR REPLACE FUNCTION jetbox.await_stream(ids uuid[]) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	SELECT FROM jetbox.give_back(ids, ARRAY (
@@ -111,8 +111,9 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 		FROM unnest(ids) AS k (id)))
 $$;
 
--- retry_streamless makes the messages that await_stream has deferred due now. A new leader calls it, because it may have a stream for
--- them. They are the only messages that are delayed by neither a debounce, a pause, a missing handler nor a retry.
+-- retry_streamless ends the delay of the messages that await_stream has deferred. A new leader may have a stream for them, so
+-- it calls this function after its election, and then hourly. The messages are found by elimination: their delay is not due to
+-- a debounce, a pause, a missing handler or a retry.
 CREATE OR REPLACE FUNCTION jetbox.retry_streamless() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	SELECT FROM (SELECT array_agg(w.message_id) AS ids, array_agg(interval '0') AS delays FROM (

@@ -87,7 +87,8 @@ LANGUAGE sql VOLATILE AS $$
 		AND (a.state IS DISTINCT FROM 'active' OR a.application_name ~ '^pg_dump'))
 $$;
 
--- forget_paces deletes the per-key token buckets that are full again, or whose rule no longer exists. It also deletes old retry requests.
+-- forget_paces deletes the per-key token buckets that are full again, or whose rule no longer exists. It also deletes retry
+-- requests that are more than an hour old.
 CREATE OR REPLACE FUNCTION jetbox.forget_paces() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	DELETE FROM jetbox.retry_request r WHERE r.requested_at < now() - interval '1 hour';

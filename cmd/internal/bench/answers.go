@@ -41,7 +41,7 @@ func (l *lab) answers(ctx context.Context, r *Report) error {
 	}
 	backlog, steady := map[*WorkerResult][]float64{}, map[*WorkerResult][]float64{}
 	measure := func(ctx context.Context, r *WorkerResult) error {
-		// Workers do extra work once jetbox.answer has been used, which an application with its own table does not pay for.
+		// Workers do extra work once jetbox.answer has been used. An application with its own table does not have that cost.
 		if err := l.exec(ctx, "forget earlier answers", `SELECT setval('jetbox.answer_hint', 0, false)`); err != nil {
 			return err
 		}

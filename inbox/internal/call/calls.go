@@ -59,7 +59,7 @@ func (c *Calls) Has(id uuid.UUID, before time.Time) bool {
 	return false
 }
 
-// Annotate shows a note as the progress of a message's external call, and exposes that call.
+// Annotate sets the progress note of a message's external call, and exposes that call as [Calls.Expose] does.
 func (c *Calls) Annotate(id uuid.UUID, note string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

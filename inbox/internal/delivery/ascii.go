@@ -6,8 +6,9 @@ import (
 	"unicode/utf16"
 )
 
-// EscapeText replaces the non-ASCII characters in r with JSON escapes, so that a database with any encoding can store it. The result
-// keeps its value. A cursor would not, so a cursor with such characters is dropped.
+// EscapeText replaces the non-ASCII characters in r with JSON escapes, so that a database with any encoding can store it.
+// Escaping does not change the value of r.Result, which is JSON. It would change a cursor, so a cursor with such characters is
+// dropped.
 func (r *Run) EscapeText() {
 	r.Log = escape(r.Log)
 	if r.Result != nil {

@@ -29,7 +29,7 @@ type Delivery struct {
 	Handler *Handler   // nil if no handler matches the subject
 	Whole   *Payload   // the full payload of a message that is too large for NATS; set only while the handler is running
 	Next    *Delivery  // the successor to which this message's transaction has passed the turn
-	Lineage *string    // identifies the Postgres timeline on which the external call began; nil if no handler uses answers
+	Lineage *string    // identifies the Postgres timeline on which the external call began; nil if answers have never been used
 	span    trace.Span // nil if the message is not traced
 
 	MayBeEarly  bool // the next transaction must check whether the message is running on another worker, and whether its retry is due
@@ -89,8 +89,8 @@ func (d *Delivery) Screen() {
 }
 
 // HadLastAttempt reports whether d had used up its attempts before this delivery. This happens if a worker dies during
-// the last attempt. A retry that has been scheduled still runs, even if a deployment has lowered the limits. The exception is an
-// answer that was still missing after GiveUpAfter, because that retry was scheduled before the attempt had failed.
+// the last attempt. A retry that has been scheduled still runs, even if a deployment has lowered the limits. The exception is
+// a message whose answer was still missing after GiveUpAfter, because its retry was scheduled before the attempt failed.
 func (d *Delivery) HadLastAttempt() bool {
 	expired := d.Handler.Limits.expired(d.FailureSpan)
 	if d.Attempt == d.Scheduled {

@@ -21,7 +21,7 @@ type History struct {
 	DueIn       time.Duration // the time until the next attempt, if the message has arrived too early
 	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
 	RetriedAt   time.Time     // when an immediate retry was requested, or zero if none has been requested since the last failure or deferral
-	ResumedAt   time.Time     // when a retry was last requested for any message with the same subject and key; loaded only while a circuit breaker is open
+	ResumedAt   time.Time     // when a retry was last requested for this subject and key; loaded only while a circuit breaker is open
 
 	Deferral verdict.Deferral
 

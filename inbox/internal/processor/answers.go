@@ -86,7 +86,7 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 	}
 }
 
-// readResults finishes the deliveries that have been answered with the results of their answers.
+// readResults finishes each answered delivery in ds with the result of its answer.
 func (p *Processor) readResults(ctx context.Context, ds []*delivery.Delivery) error {
 	var b pgx.Batch
 	p.Inbox.EarlyResults(&b, ds, false)

@@ -62,7 +62,7 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 			c.finish(ctx, batch, c.process(ctx, batch))
 		case d.Rule != nil && d.Rule.Pattern == "" && d.Env.Key != "" && !d.WithoutRule:
 			c.finish(ctx, batch, nil)
-			d.WithoutRule = true // the queue must serialize the message with the others of its key
+			d.WithoutRule = true // the queue must serialize the message with other messages that have the same key
 			c.Queue.Put(d)
 		case d.HasTurn(), d.IsLarge(), d.IsSuspect(), d.Unaccounted():
 			c.finish(ctx, batch, c.runChain(ctx, d))
@@ -73,8 +73,8 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 	}
 }
 
-// activate reports whether d is the only active delivery of its message. The queue alone does not ensure that, because it does not
-// serialize a copy that has a turn with a copy that has none.
+// activate marks d's message as active, and returns false if another delivery of it is already active. The queue alone does
+// not prevent that, because it does not serialize a copy that has a turn with a copy that has none.
 func (c *Caller) activate(d *delivery.Delivery) bool {
 	_, taken := c.active.LoadOrStore(d.Env.ID, nil)
 	return !taken

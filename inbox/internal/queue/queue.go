@@ -50,8 +50,9 @@ func New(n, limit int) *Queue {
 }
 
 // keyOf returns the key that serializes d: deliveries with the same key run one after another. It returns "" if d can
-// run concurrently with any other delivery. If an external call holds a turn under a rule, the turn already guarantees the ordering
-// and the limits of its subject, so the call waits only for other deliveries of the same message. So does a call without a key.
+// run concurrently with any other delivery. If an external call holds a turn under a rule, the turn already guarantees the
+// ordering and the limits of its subject, so the call waits only for other deliveries of the same message. So does a call
+// without a key.
 func keyOf(d *delivery.Delivery) string {
 	if d.Handler != nil && d.Handler.Outside && (d.HasTurn() && !d.WithoutRule || d.Env.Key == "") {
 		// The prefix prevents collisions with message keys, which never contain control characters.

@@ -82,7 +82,7 @@ func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 // MissedAnswer reports whether [Store.ExcludeAnswers] has found an answer.
 func MissedAnswer(err error) bool { return database.Code(err) == "JB004" }
 
-// MayHaveLostAnswer reports whether [Store.ExcludeAnswers] has detected a failover of Postgres.
+// MayHaveLostAnswer reports whether [Store.ExcludeAnswers] has detected a failover or restore of Postgres.
 func MayHaveLostAnswer(err error) bool { return database.Code(err) == "JB005" }
 
 // readLineage sets the Lineage of the deliveries whose handler is about to be called.
@@ -101,7 +101,7 @@ func (l *load) readLineage(b *pgx.Batch) {
 
 const openAnswersSQL = `SELECT * FROM jetbox.open_answers($1)`
 
-// findOpenAnswers holds back the deliveries whose earlier call has answered them in a transaction that is still open.
+// findOpenAnswers holds back the deliveries that an earlier call has answered in a transaction that is still open.
 func (l *load) findOpenAnswers(b *pgx.Batch) {
 	ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool { return d.MayBeEarly && d.RunsOutside() })
 	if len(ds) > 0 {

@@ -30,7 +30,8 @@ func (l *load) findRetryRequests(b *pgx.Batch) {
 
 const refundSQL = `SELECT jetbox.refund_tokens($1)`
 
-// RefundTokens returns the rate limit's tokens of the deliveries in ds that a circuit breaker has deferred without a call.
+// RefundTokens refunds the rate limit tokens of the deliveries in ds that a circuit breaker has deferred without calling the
+// handler.
 func (s Store) RefundTokens(b *pgx.Batch, ds []*delivery.Delivery) {
 	ds = delivery.Those(ds, func(d *delivery.Delivery) bool {
 		busy, ok := errors.AsType[*verdict.BusyError](d.Failure)

@@ -137,7 +137,7 @@ func (l *load) learn(d *delivery.Delivery, f delivery.Fact) {
 	case f.Kind == "postponed" && fromStream:
 		l.waits[d] = delivery.Parked
 	case f.Kind == "running", f.Kind == "delayed" && fromStream,
-		f.Kind == "later" && fromStream && !d.Redelivered(): // a redelivered message has waited in NATS, even if the clock has been set back
+		f.Kind == "later" && fromStream && !d.Redelivered(): // a redelivery has already waited in NATS, even if the clock was set back
 		if l.waits[d] != delivery.Parked {
 			l.waits[d], d.DueIn = delivery.NotNow, min(f.FailingFor, veryLongRetry)
 		}

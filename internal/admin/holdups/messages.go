@@ -36,7 +36,7 @@ func (f Facts) limits() (list []Holdup) {
 	return list
 }
 
-// stoppedSubjects returns the patterns of the messages that no worker is receiving.
+// stoppedSubjects returns the subject patterns that no worker is receiving.
 func (f Facts) stoppedSubjects() (patterns []string) {
 	consumers := f.Consumers()
 	for _, h := range slices.Concat(f.workers(), f.untaken()) {

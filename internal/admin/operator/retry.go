@@ -101,8 +101,9 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 
 const requestSQL = `INSERT INTO jetbox.retry_request (key, pattern) VALUES ($1, $2) ON CONFLICT DO NOTHING`
 
-// endBusyPauses ends the pauses of the busy handlers that f selects, even if none of their jobs is waiting. It does nothing if f has
-// conditions other than the subject and the key, because those conditions select jobs rather than handlers.
+// endBusyPauses asks the workers to end the circuit breaker pauses of the busy handlers that f selects, even if none of their
+// jobs is waiting. It does nothing if f has conditions other than the subject and the key, because those conditions select
+// jobs rather than handlers.
 func endBusyPauses(ctx context.Context, db database.DB, f jobfilter.Filter) error {
 	rest := f
 	if rest.Subject, rest.Key = "", ""; !rest.IsZero() {

@@ -80,7 +80,7 @@ func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 
 const finishedSQL = `SELECT array_agg(e.id) FROM jetbox.ends(ARRAY (SELECT jetbox.ended_for_all($1, $2))) e WHERE e.consumer <> '$relay'`
 
-// spareFinished keeps a replay from making dead letters of finished messages whose subject no longer has a consumer.
+// spareFinished prevents a replay from turning finished messages into dead letters when their subject no longer has a consumer.
 func (l *Ledger) spareFinished(ctx context.Context, b *records.Batch) error {
 	var ids []uuid.UUID
 	var subjects []string

@@ -87,5 +87,5 @@ func (b *Batch) LeaveOut(ended func(*Row) bool) {
 	b.Over += before - len(b.Rows)
 }
 
-// NoInterest ends the reason of a dead letter whose message an interest stream would have dropped.
+// NoInterest is the suffix of a dead letter's reason if an interest stream would have dropped the message.
 const NoInterest = "has interest retention, and no consumer subscribes to this subject: start its worker, then redrive the message"

@@ -128,7 +128,8 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 	return nil
 }
 
-// resendRetries republishes the retries that an interest stream has dropped while the consumer lacked their subjects.
+// resendRetries republishes the overdue retries that an interest stream dropped while the consumer was not subscribed to their
+// subjects.
 func (c *Comparison) resendRetries(ctx context.Context, of confirmed, s settled) error {
 	if s.stream.Config.Retention != jetstream.InterestPolicy || len(of.Filters) == 0 {
 		return nil

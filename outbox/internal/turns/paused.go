@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	// pausedQueuesSQL selects only consumers whose workers check the rules before they start a message. Neither jetbox.claim nor a worker
-	// of schema 130, whose declaration has no stream, does that.
+	// pausedQueuesSQL selects only consumers whose workers check the rules before they start a message. That excludes callers of
+	// jetbox.claim, and workers built for schema 130, whose declarations have no stream.
 	pausedQueuesSQL = `
 SELECT c.stream, c.name, c.paused_until AS until FROM jetbox.consumer c
 WHERE c.queue AND c.paused_until > now() AND (SELECT bool_and(d.stream IS NOT NULL) FROM jetbox.worker_handlers d WHERE d.consumer = c.name)`
 	exemptSQL = `SELECT jetbox.exempt_paused($1, $2)`
-	// startsListed is the time after which a paused queue has stopped starting messages, and has listed those that are running.
+	// startsListed is how long a paused queue needs to stop starting messages and to list its calls in jetbox.running.
 	startsListed = 4 * time.Second
 )
 
@@ -61,5 +61,5 @@ func (p *PausedQueues) Release(ctx context.Context) error {
 	if p.firstSeen = seen; len(filters) == 0 {
 		return nil
 	}
-	return database.Exec(ctx, p.Conn, "exempt their messages from shared limits", exemptSQL, filters, streams.Pattern(filters))
+	return database.Exec(ctx, p.Conn, "exempt the messages of paused queues from shared limits", exemptSQL, filters, streams.Pattern(filters))
 }
