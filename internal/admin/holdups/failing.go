@@ -158,7 +158,8 @@ func (f Facts) failures() (list []Holdup) {
 func mergeFailing(groups []Failing) (merged []Failing) {
 	for _, g := range groups {
 		i := slices.IndexFunc(merged, func(m Failing) bool {
-			return m.Consumer == g.Consumer && m.Error == g.Error && (m.Done.Messages > 0) == (g.Done.Messages > 0) && !m.isThrottled() && !g.isThrottled()
+			return m.Consumer == g.Consumer && m.Error == g.Error && (m.Done.Messages > 0) == (g.Done.Messages > 0) && !m.isThrottled() && !g.isThrottled() &&
+				(g.Done.Messages == 0 || !isStillFailing(groups, g.Error)) // the advice for a partial recovery selects a single subject
 		})
 		if i < 0 {
 			merged = append(merged, g)
@@ -176,6 +177,11 @@ func mergeFailing(groups []Failing) (merged []Failing) {
 	}
 	slices.SortStableFunc(merged, func(a, b Failing) int { return cmp.Compare(b.Messages, a.Messages) })
 	return merged
+}
+
+// isStillFailing reports whether one of the groups has not recovered from the given error.
+func isStillFailing(groups []Failing, text string) bool {
+	return slices.ContainsFunc(groups, func(g Failing) bool { return g.Error == text && g.Done.Messages == 0 })
 }
 
 // lasts returns how long a group has been failing. For a busy handler, only the last response is recorded, so the duration is
@@ -242,8 +248,7 @@ func (f Facts) recovery(g Failing) Holdup {
 		Check: OneError, What: subjects + choose(len(g.Subjects) > 1, " are working", " is working") + " again.", Why: "The remaining message will be processed",
 		Next: "No action is needed. To retry " + choose(g.Messages == 1, "it", "them") + " now", Command: "jetbox retry --error " + words.Quoted(g.Error),
 	}
-	stillFailing := slices.ContainsFunc(f.Failing, func(o Failing) bool { return o.Error == g.Error && o.Done.Messages == 0 })
-	if host := called(g.Newest); stillFailing {
+	if host := called(g.Newest); isStillFailing(f.Failing, g.Error) {
 		h.Command += " --subject " + words.Quoted(g.Subjects[0])
 	} else if host != "" {
 		h.What = host + " is working again."

@@ -82,6 +82,10 @@ func TestFind_ReportsAFailingSubjectBesideOneThatHasRecoveredFromTheSameError(t 
 		!strings.HasSuffix(got[1].Command, " --subject jobs.a") {
 		t.Errorf("got %+v, want one problem for jobs.b and jobs.c, and the recovery of jobs.a", got)
 	}
+	f.Failing[1].Done.Messages = 3
+	if got := holdups.Find(f); len(got) != 3 || !strings.HasSuffix(got[1].Command, " --subject jobs.b") {
+		t.Errorf("got %+v, want a command for each recovered subject", got)
+	}
 }
 
 func TestFind_AdvisesAddingALimitToTheExistingRule(t *testing.T) {
