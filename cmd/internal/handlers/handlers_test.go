@@ -53,7 +53,7 @@ func TestResult_KeepsJSONAndTextAndBytes(t *testing.T) {
 	for name, tt := range map[string]struct{ answer, want string }{
 		"nothing":     {" \n", ""},
 		"json":        {" {\"a\": 1.0}\n", `{"a": 1.0}`},
-		"text":        {"charged <7>\n", `"charged \u003c7\u003e"`},
+		"text":        {"charged <7>\n", `"charged <7>"`},
 		"bytes":       {"\xff\x00 ", `{"base64":"` + base64.StdEncoding.EncodeToString([]byte("\xff\x00 ")) + `"}`},
 		"largest":     {strings.Repeat("1", maxResult), strings.Repeat("1", maxResult)},
 		"json's end":  {`{"a": 1}{`, `"{\"a\": 1}{"`},

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -29,7 +30,7 @@ func TestLoad_TellsACancellationFromAnOperatorsPause(t *testing.T) {
 		"jobs.a": {State: delivery.OnHold}, "jobs.b": {State: delivery.OnHold, BeingCancelled: true}, "jobs.c": {State: delivery.New},
 	} {
 		d := delivery.From(emptyMsg{subject: subject}, &jetstream.MsgMetadata{})
-		d.Handler = &delivery.Handler{}
+		d.Handler = &delivery.Handler{Judge: verdict.NewJudge(nil, nil)}
 		var b pgx.Batch
 		Store{Consumer: "worker", Worker: &Worker{Stream: "JOBS"}}.Load(&b, []*delivery.Delivery{d})
 		if err := db.SendBatch(t.Context(), &b).Close(); err != nil {
