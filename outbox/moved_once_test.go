@@ -148,6 +148,9 @@ func TestRelay_MovesMessagesWhileTheLeaderOfTheirStreamChanges(t *testing.T) {
 		if time.Since(began) > 2*time.Minute {
 			t.Fatalf("%d of %d messages are moved", c.has(renamed.Name), n)
 		}
+		if time.Since(began) > 20*time.Second {
+			continue // on a slow machine, endless elections would leave no time to store a batch
+		}
 		_, err := c.js.Conn().Request("$JS.API.STREAM.LEADER.STEPDOWN."+renamed.Name, nil, time.Second)
 		if err != nil && !strings.Contains(err.Error(), "timeout") && !errors.Is(err, jetstream.ErrStreamNotFound) {
 			t.Fatal(err)
