@@ -329,6 +329,7 @@ func TestWorker_TellsACopyThatWasPublishedAgainItsAttempt(t *testing.T) {
 	}))
 	id := e.publish("n", "")
 	testenv.Eventually(t, "the failure", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.failed_attempt`) == 1 })
+	e.exec(`UPDATE jetbox.failed_attempt SET retry_at = now()`) // a copy does not run before its retry is due
 	e.publish("n", "", replayed(id, 1))
 	testenv.Eventually(t, "the copy's effect", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.inbox`) == 1 })
 	e.wantNoTrace()

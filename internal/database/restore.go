@@ -15,7 +15,7 @@ SELECT EXISTS (SELECT FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n 
 // restored row.
 func CheckRestored(ctx context.Context, db DB) error {
 	var restoring bool
-	if err := db.QueryRow(ctx, restoringSQL).Scan(&restoring); err != nil {
+	if err := db.QueryRow(ctx, restoringSQL).Scan(&restoring); err != nil && !IsForbidden(err) { // a role that may not read the catalog cannot tell
 		return fmt.Errorf("check that the schema is complete: %w", err)
 	}
 	if restoring {
