@@ -170,6 +170,11 @@ func (c *Comparison) settled(ctx context.Context, of confirmed) (s settled, err 
 		return s, streams.ErrNoLeader
 	}
 	s = settled{stream: stream, filters: streams.Filters(info.Config), upTo: int64(info.AckFloor.Stream)}
+	if stream.Config.Retention == jetstream.WorkQueuePolicy && stream.Config.Discard == jetstream.DiscardNew {
+		// A purge does not always advance the ack floor. A stream that discards old messages is excluded, because republishing
+		// those messages would only make it discard others.
+		s.upTo = max(s.upTo, int64(stream.State.FirstSeq)-1)
+	}
 	if info.NumPending == 0 && info.NumAckPending == 0 {
 		// The consumer has no pending messages, so it has finished the whole stream. Its ack floor may be lower than the
 		// stream's last sequence number, because the ack floor stops at the last message that matches the consumer's filters.
