@@ -71,3 +71,17 @@ func TestRollback_RestoresARetryThatAnInterestStreamHasDropped(t *testing.T) {
 	start(t, d.db, cfg, record("jobs.a"), failOnce("jobs.b", 0))
 	await(t, d.db, "1", succeededSQL)
 }
+
+func TestFailover_KeepsTheEventsOfAStoppedService(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d, billing := newDeployment(t), withInterestStream()
+	billing.Worker.Consumer = "billing"
+	start(t, d.db, billing, record("jobs.both"), record("jobs.billing"))()
+	start(t, d.db, withInterestStream(), record("jobs.both"))
+	d.send("jobs.billing", 1)
+	d.send("jobs.both", 2)
+	await(t, d.db, "1", succeededSQL)
+	start(t, d.db, billing, record("jobs.both"), record("jobs.billing"))
+	await(t, d.db, "3", succeededSQL)
+}

@@ -132,6 +132,11 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 	if err := ownership.NoteKind(ctx, ledgerConn, to.CachedInfo().Config); err != nil {
 		return nil, err
 	}
+	if l.cfg.OwnBroker {
+		if err := repair.RestoreConsumers(ctx, ledgerConn, to); err != nil {
+			return nil, err
+		}
+	}
 	if err := l.owner.NoteEvents(ctx, ledgerConn, s); err != nil {
 		return nil, err
 	}

@@ -13,6 +13,22 @@ import (
 // ErrConsumer means that an existing durable consumer is unsuitable for the worker, or that NATS refuses to create it.
 var ErrConsumer = errors.New("inbox: consumer")
 
+// WorkerConsumer returns the configuration of a new consumer for workers. It has no BackOff, which would alter the delays of
+// NakWithDelay. MaxDeliver is unlimited because a message that reaches it would stay in a work queue unnoticed; the
+// worker counts attempts itself.
+func WorkerConsumer(owner Owner, name string, filters []string, ackWait time.Duration) jetstream.ConsumerConfig {
+	return jetstream.ConsumerConfig{
+		Durable:        name,
+		AckPolicy:      jetstream.AckExplicitPolicy,
+		DeliverPolicy:  jetstream.DeliverAllPolicy,
+		AckWait:        ackWait,
+		MaxDeliver:     -1,
+		MaxAckPending:  MaxAckPending,
+		FilterSubjects: filters,
+		Metadata:       owner.Mark(map[string]string{MadeBy: "worker"}),
+	}
+}
+
 // Unfit lists the settings of an existing consumer that would break the worker's guarantees. The worker does not change
 // these settings, because an operator has chosen them.
 func Unfit(have jetstream.ConsumerConfig) []string {

@@ -17,23 +17,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// consumerConfig returns the configuration of a new consumer. It has no BackOff, which would alter the delays of
-// NakWithDelay. MaxDeliver is unlimited because a message that reaches it would stay in a work queue unnoticed; the
-// worker counts attempts itself.
-func (b *Broker) consumerConfig(p plan) jetstream.ConsumerConfig {
-	return jetstream.ConsumerConfig{
-		Durable:        b.cfg.Consumer,
-		AckPolicy:      jetstream.AckExplicitPolicy,
-		DeliverPolicy:  jetstream.DeliverAllPolicy,
-		AckWait:        p.AckWait,
-		MaxDeliver:     -1,
-		MaxAckPending:  streams.MaxAckPending,
-		FilterSubjects: p.Filters,
-		PauseUntil:     b.paused,
-		Metadata:       b.metadata(),
-	}
-}
-
 // madeByJetbox reports whether jetbox created the consumer. NATS servers before 2.10 do not store a consumer's
 // metadata, so a consumer also counts as jetbox's if its MaxAckPending has the value that jetbox sets.
 func madeByJetbox(c jetstream.ConsumerConfig) bool {

@@ -11,7 +11,7 @@ import (
 
 func TestUnfit_NamesEveryFieldAndNothingElse(t *testing.T) {
 	t.Parallel()
-	fit := New(Config{}).consumerConfig(plan{})
+	fit := streams.WorkerConsumer(streams.Owner{}, "worker", nil, 0)
 	if got := streams.Unfit(fit); len(got) != 0 {
 		t.Errorf("the worker's own consumer is unfit: %v", got)
 	}

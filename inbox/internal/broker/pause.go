@@ -27,7 +27,11 @@ func (b *Broker) recordedPause(ctx context.Context) (*Pause, error) {
 
 // newConsumerConfig returns the configuration with which a missing consumer is created, including any recorded pause.
 func (b *Broker) newConsumerConfig(ctx context.Context, want plan) (jetstream.ConsumerConfig, error) {
-	cfg := b.consumerConfig(want)
+	cfg := streams.WorkerConsumer(b.owner, b.cfg.Consumer, want.Filters, want.AckWait)
+	if b.isNamedQueue() {
+		cfg.Metadata[streams.QueueOfKey] = b.cfg.DefaultConsumer
+	}
+	cfg.PauseUntil = b.paused
 	p, err := b.recordedPause(ctx)
 	if p != nil && p.Until.After(time.Now()) {
 		cfg.PauseUntil = later(cfg.PauseUntil, &p.Until)

@@ -17,15 +17,6 @@ func (b *Broker) isSibling(other *jetstream.ConsumerInfo) bool {
 	return other.Name == b.cfg.DefaultConsumer || other.Config.Metadata[streams.QueueOfKey] == b.cfg.DefaultConsumer
 }
 
-// metadata returns the metadata of a new consumer.
-func (b *Broker) metadata() map[string]string {
-	metadata := map[string]string{streams.MadeBy: "worker"}
-	if b.isNamedQueue() {
-		metadata[streams.QueueOfKey] = b.cfg.DefaultConsumer
-	}
-	return b.owner.Mark(metadata)
-}
-
 // checkWorkQueue rejects a named queue on a stream that retains acknowledged messages. The queue's consumer would start at
 // the beginning of such a stream, and rerun messages that the default queue has already processed.
 func (b *Broker) checkWorkQueue(ctx context.Context, js jetstream.JetStream) error {
