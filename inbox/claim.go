@@ -49,7 +49,7 @@ const setResultSQL = `SELECT jetbox.set_result($1, $2, $3)`
 // as the last statement of tx.
 func SetResult(ctx context.Context, tx pgx.Tx, msg jetstream.Msg, result any) error {
 	consumer, id, err := namesOf(msg)
-	text, failure := json.Marshal(result)
+	text, failure := wire.JSON(result)
 	if err = cmp.Or(err, failure); err != nil {
 		return fmt.Errorf("inbox: set result: %w", err)
 	}

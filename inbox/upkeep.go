@@ -70,6 +70,7 @@ func (w *queueWorker) lookUp(ctx context.Context) error {
 // refreshDays creates and drops inbox partitions.
 func (w *queueWorker) refreshDays(ctx context.Context) error {
 	if err := database.CheckRestored(ctx, w.postgres.Pool); err != nil {
+		w.postgres.Renew(err)
 		return err
 	}
 	days, refused, err := store.Maintain(ctx, w.postgres.Pool, w.cfg.Retention)

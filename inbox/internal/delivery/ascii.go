@@ -9,7 +9,7 @@ import (
 // EscapeText replaces the non-ASCII characters in r with JSON escapes, so that a database with any encoding can store it.
 // Escaping does not change the value of r.Result, which is JSON. It would change a cursor, so a cursor with such characters is
 // dropped.
-func (r *Run) EscapeText() {
+func (r *Run) EscapeText() (droppedCursor bool) {
 	r.Log = escape(r.Log)
 	if r.Result != nil {
 		r.Result = new(escape(*r.Result))
@@ -19,7 +19,9 @@ func (r *Run) EscapeText() {
 	}
 	if r.StoppedAt != nil && escape(*r.StoppedAt) != *r.StoppedAt {
 		r.StoppedAt = nil
+		return true
 	}
+	return false
 }
 
 type escapedError struct{ error }

@@ -176,12 +176,7 @@ const untranslatableCharacter = "22P05"
 // finished. During a Postgres outage, it retries the transaction.
 func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error {
 	return p.Postgres.Insist(p.Open, func() error {
-		_, err := p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
-		for store.MissedAnswer(err) && !errors.Is(err, transact.ErrHalt) {
-			if err = p.awaitOpenAnswer(ctx, d); err == nil {
-				_, err = p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
-			}
-		}
+		err := p.transactAlone(ctx, d)
 		o, ok := errors.AsType[*verdict.Outage](err)
 		switch {
 		case err == nil, errors.Is(err, transact.ErrHalt), store.MayHaveLostAnswer(err):
@@ -193,10 +188,13 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 			if !d.Finished {
 				d.Finish(nil, cmp.Or(d.Failure, err))
 			}
-			d.EscapeText()
+			if droppedCursor := d.EscapeText(); droppedCursor {
+				p.Log.LogAttrs(ctx, slog.LevelWarn, "the database's encoding may not support the latest cursor, so the next attempt will resume "+
+					"from an earlier position: use only ASCII characters in cursors", d.Attrs(nil)...)
+			}
 		case ok && o.Local && !d.Finished: // retrying here would block the rest of the batch
 			d.Finish(nil, d.Handler.Judge.Defer(err))
-			if _, err = p.transact(ctx, transact.Alone, []*delivery.Delivery{d}); err != nil {
+			if err = p.transactAlone(ctx, d); err != nil {
 				d.Finished, d.Failure = false, nil // Postgres is failing after all, so run the handler again after the outage
 			}
 			return err
@@ -208,9 +206,21 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 			d.Finish(nil, err)
 		}
 		// The outcome of d is now known. This transaction only records it, and runs no handler.
-		_, err = p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
-		return err
+		return p.transactAlone(ctx, d)
 	})
+}
+
+// transactAlone runs a transaction for d. If another transaction has answered d meanwhile, it waits for that one and tries again.
+func (p *Processor) transactAlone(ctx context.Context, d *delivery.Delivery) error {
+	for {
+		_, err := p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
+		if !store.MissedAnswer(err) || errors.Is(err, transact.ErrHalt) {
+			return err
+		}
+		if err := p.awaitOpenAnswer(ctx, d); err != nil {
+			return err
+		}
+	}
 }
 
 // largestPayload is the outbox's limit for one payload. It also limits the total size of the large payloads that a
