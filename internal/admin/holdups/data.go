@@ -164,29 +164,37 @@ SELECT subject, sum(n)::bigint AS messages FROM (
 	SELECT s.key, s.value::bigint FROM recent, jsonb_each_text(details -> 'subjects') s) c -- bulk cancellations
 WHERE subject = ANY ($1) GROUP BY subject`
 
-// leaveOutCancelled subtracts cancelled messages from the counts of NATS, because they stay in the stream until a consumer receives
-// them.
-func leaveOutCancelled(ctx context.Context, conn *pgx.Conn, list []Stream) error {
+// unfinishedSQL counts the recent unfinished messages of those subjects in $1 that used to have a handler on the stream $2.
+const unfinishedSQL = `
+WITH recent AS MATERIALIZED (
+	SELECT DISTINCT message_id, subject FROM jetbox.outbox WHERE id > (SELECT last_value - 10000 FROM jetbox.outbox_id_seq) AND subject = ANY ($1)
+), unfinished AS MATERIALIZED (
+	SELECT subject FROM recent WHERE message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_id FROM recent))))
+SELECT s AS subject, (SELECT count(*) FROM unfinished u WHERE u.subject = s) AS messages FROM unnest($1::text[]) s
+WHERE EXISTS (SELECT FROM jetbox.consumer c WHERE c.stream = $2 AND jetbox.matches(s, c.has_handled))`
+
+// leaveOutFinished removes finished messages from the counts in s.Untaken. A cancelled message stays in the stream until a consumer
+// receives it, and a stream with retention limits also keeps the messages that are done.
+func (s *Stream) leaveOutFinished(ctx context.Context, conn *pgx.Conn) error {
 	var subjects []string
-	for _, s := range list {
-		for _, u := range s.Untaken {
-			subjects = append(subjects, u.Subject)
-		}
+	for _, u := range s.Untaken {
+		subjects = append(subjects, u.Subject)
 	}
 	if len(subjects) == 0 {
 		return nil
 	}
+	var unfinished []Untaken
 	cancelled, err := database.Collect[Untaken](ctx, conn, "count cancelled messages", cancelledSQL, subjects)
-	for _, c := range cancelled {
-		for i, s := range list {
-			for j, u := range s.Untaken {
-				if u.Subject == c.Subject {
-					s.Untaken[j].Messages -= c.Messages
-				}
-			}
-			list[i].Untaken = slices.DeleteFunc(s.Untaken, func(u Untaken) bool { return u.Messages <= 0 })
-		}
+	if err == nil && s.Events {
+		unfinished, err = database.Collect[Untaken](ctx, conn, "count unfinished messages", unfinishedSQL, subjects, s.Name)
 	}
+	for _, c := range cancelled {
+		s.Untaken[slices.Index(subjects, c.Subject)].Messages -= c.Messages
+	}
+	for _, u := range unfinished {
+		s.Untaken[slices.Index(subjects, u.Subject)] = u
+	}
+	s.Untaken = slices.DeleteFunc(s.Untaken, func(u Untaken) bool { return u.Messages <= 0 })
 	return err
 }
 

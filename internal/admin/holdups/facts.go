@@ -229,7 +229,11 @@ func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away erro
 		return f, nil
 	}
 	err = unlessBlocked(ctx, conn.Config(), func(ctx context.Context) error {
-		return errors.Join(readRefused(ctx, conn, f.Streams), leaveOutCancelled(ctx, conn, f.Streams))
+		errs := []error{readRefused(ctx, conn, f.Streams)}
+		for i := range f.Streams {
+			errs = append(errs, f.Streams[i].leaveOutFinished(ctx, conn))
+		}
+		return errors.Join(errs...)
 	})
 	if err != nil {
 		return f, fmt.Errorf("check for problems: %w", err)

@@ -1,6 +1,9 @@
 package holdups
 
-import "regexp"
+import (
+	"regexp"
+	"strings"
+)
 
 // These patterns classify the errors of HTTP handlers. They are also used in SQL, so they must be valid in Postgres too.
 const (
@@ -32,7 +35,7 @@ func called(err string) string {
 // returns "" if the error does not indicate an outage.
 func service(err string) string {
 	if ofUnreachable.MatchString(err) {
-		return called(err) + " is unreachable."
+		return called(err) + choose(strings.HasPrefix(err, "handler timeout"), " is not responding in time.", " is unreachable.")
 	}
 	if m := ofAnswer.FindStringSubmatch(err); m != nil {
 		return m[1] + " is responding with " + m[2] + "."
