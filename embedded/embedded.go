@@ -108,7 +108,7 @@ type App struct {
 	pool    *pgxpool.Pool
 	nats    node.NATS
 	relay   *outbox.Relay
-	worker  *inbox.Worker
+	worker  node.AfterRules
 	ready   func(context.Context) error // the worker's readiness check
 	log     *slog.Logger
 	started atomic.Bool
@@ -155,11 +155,13 @@ func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err
 	if a.pool, err = pool.New(context.Background(), own); err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
-	if a.worker, err = inbox.NewWorker(a.pool, a.nats.Dial("worker"), cfg.Worker, handlers...); err != nil {
+	worker, err := inbox.NewWorker(a.pool, a.nats.Dial("worker"), cfg.Worker, handlers...)
+	if err != nil {
 		a.pool.Close()
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
-	a.ready = a.nats.WorkerReady(a.worker, a.pool, cfg.Relay, cfg.Worker.Stream)
+	a.worker = node.AfterRules{Worker: worker, Relay: a.relay, Config: cfg.Relay}
+	a.ready = a.nats.WorkerReady(worker, a.pool, cfg.Relay, cfg.Worker.Stream)
 	return a, nil
 }
 

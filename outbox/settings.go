@@ -129,10 +129,12 @@ func (s *settings) writeRules(ctx context.Context) error {
 const (
 	standbyLockSQL = `SELECT key, pg_try_advisory_lock_shared(hashtext('jetbox.standby'), key) FROM hashtext($1) AS key`
 	// dropStandbyRulesSQL keeps any rule that a program has declared in the meantime, because a leader of an earlier release does not clear
-	// standby_lock.
+	// standby_lock. It also keeps a rule whose messages no running worker can handle, so that they are still in order when the standby returns.
 	dropStandbyRulesSQL = `
 DELETE FROM jetbox.subject WHERE pattern IN (
 	SELECT s.pattern FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
+		AND NOT EXISTS (SELECT FROM (SELECT w.subject FROM jetbox.live_waiting w WHERE w.pattern = s.pattern LIMIT 1000) w
+			WHERE NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND w.subject ~ d.subjects))
 		THEN pg_try_advisory_xact_lock(hashtext('jetbox.standby'), s.standby_lock) END
 	FOR UPDATE SKIP LOCKED)`
 )

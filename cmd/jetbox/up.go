@@ -98,7 +98,10 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	}
 	workerReady := s.broker().WorkerReady(worker, d.pool, s.relay, s.worker.Stream)
 	parts := []daemon.Part{{Name: "relay", Ready: relay.Ready}, {Name: "worker", Ready: workerReady}, {Name: "api", Ready: d.api.Ready}}
-	work := daemon.Again{Service: worker, Ended: "worker is waiting for a SQL function that a handler needs: create it with psql", Logger: s.log, Passes: mayCome}
+	work := daemon.Again{
+		Service: node.AfterRules{Worker: worker, Relay: relay, Config: s.relay}, Passes: mayCome,
+		Ended: "worker is waiting for a SQL function that a handler needs: create it with psql", Logger: s.log,
+	}
 	serve := func(ctx context.Context) error {
 		return s.serve(ctx, parts, relay, work, d, s.relayBeat(own.db.ConnConfig, relay), s.workerBeats(own.db.ConnConfig, worker),
 			greeting{publishing(relay), func() { c.printNextSteps(w, s, own) }})

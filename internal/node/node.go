@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -17,6 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -68,6 +70,27 @@ func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	db.ConnConfig.OnNotice = inbox.OnNotice
 	db.MaxConns = int32(cfg.Connections())
 	return db
+}
+
+// AfterRules runs a worker once the relay of the same process has stored its rules. Otherwise a new handler could start on
+// its backlog without its limits.
+type AfterRules struct {
+	Worker *inbox.Worker
+	Relay  *outbox.Relay
+	Config outbox.RelayConfig
+}
+
+// Run waits a few seconds at most for the relay to start, and then runs the worker. It does not wait if there is an interest stream,
+// which drops the messages that the relay publishes before the worker has subscribed to them.
+func (a AfterRules) Run(ctx context.Context) error {
+	drops := slices.ContainsFunc(a.Config.Streams, func(s jetstream.StreamConfig) bool { return s.Retention == jetstream.InterestPolicy })
+	if len(a.Config.Subjects) > 0 && !drops {
+		limited, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		for errors.Is(a.Relay.Ready(ctx), outbox.ErrStarting) && wait.Sleep(limited, 10*time.Millisecond) {
+		}
+	}
+	return a.Worker.Run(ctx)
 }
 
 // awaitsRelaySQL reports whether the relay is paused, whether the stream $1 is missing from the leader's declared streams, and whether the
