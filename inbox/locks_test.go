@@ -125,3 +125,16 @@ func TestWorker_RunsOtherMessagesWhileManyWaitForOneLock(t *testing.T) {
 	e.eventuallySettled()
 	e.wantCount(41, "credits", `SELECT sum(credits) FROM account`)
 }
+
+func TestWorker_ReleasesTheAdvisoryLocksOfAFailedHandler(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE FUNCTION locks(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_advisory_lock(7); RAISE 'no'; END $$`)
+	e.publish("n", "1")
+	cfg := e.config()
+	cfg.MaxAttempts = 1
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "locks"))
+	e.eventuallySettled()
+	e.wantCount(1, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
+	e.wantCount(0, "locks", `SELECT count(*) FROM pg_locks l JOIN pg_database d ON d.oid = l.database WHERE datname = current_database() AND locktype = 'advisory' AND objid = 7`)
+}

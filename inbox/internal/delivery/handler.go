@@ -94,7 +94,7 @@ func KeyOf(ds []*Delivery) string {
 // needsOwnTransaction reports whether each message must run in a transaction of its own. A Go batch handler that changes
 // its session does not need this, because the messages in one call are meant to share their session state.
 func (h *Handler) needsOwnTransaction() bool {
-	return h.OwnTransaction || (h.Single || h.Function != "") && h.Isolation.Scope() > isolation.None
+	return h.OwnTransaction || (h.Single || h.Function != "") && (h.Isolation.Scope() > isolation.None || h.Isolation.HasDeadlocked())
 }
 
 // Label returns the value of the subject label in metrics. It is empty for messages without a handler.

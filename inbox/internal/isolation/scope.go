@@ -112,6 +112,8 @@ func (t tokens) changeAt(i int) Change {
 		return Change{Transaction, "SET " + strings.ToUpper(t[i+1])}
 	case (word == "set" || word == "reset") && t.startsStatement(i) && !t.is(i+1, ":", "=", "else", "end", "when"):
 		return Change{Session, strings.ToUpper(word)}
+	case t.is(i, "pg_advisory_lock", "pg_advisory_lock_shared", "pg_try_advisory_lock", "pg_try_advisory_lock_shared"):
+		return Change{Session, word}
 	case word == "update" && (t.is(i+1, "pg_settings") || t.is(i+3, "pg_settings")):
 		return Change{Session, "UPDATE pg_settings"}
 	case word == "create" && t.createsTemporary(i) && !slices.Contains(t.statementFrom(i), "commit"),

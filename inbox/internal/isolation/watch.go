@@ -18,6 +18,8 @@ type Watcher struct {
 	Log      *slog.Logger
 
 	seen atomic.Int64 // the longest-lasting Scope that has been observed so far
+
+	deadlock atomic.Pointer[deadlock] // the most recent deadlock, or nil
 }
 
 // Scope returns how long the handler's changes may last. For a SQL function, the result is derived from its current
@@ -43,7 +45,7 @@ func (w *Watcher) inspect(sql string) Scope {
 		}
 		level, text := slog.LevelInfo, "handler changes transaction state, so each call now runs in its own transaction"
 		if change.Scope == Session {
-			level, text = slog.LevelWarn, "handler changes its session beyond the COMMIT, so the session is reset after each call, which is slow: use SET LOCAL, set_config with is_local true, or ON COMMIT DROP"
+			level, text = slog.LevelWarn, "handler changes its session beyond the COMMIT, so the session is reset after each call, which is slow: use SET LOCAL, set_config with is_local true, ON COMMIT DROP or pg_advisory_xact_lock"
 		}
 		w.Log.Log(context.Background(), level, text, slog.String("cause", change.Cause))
 	}
@@ -105,6 +107,9 @@ func (t watchedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns [
 	return t.Tx.CopyFrom(ctx, table, columns, rows)
 }
 
+// UnlockSQL releases the session's advisory locks. Unlike other changes to the session, they survive a rollback.
+const UnlockSQL = `SELECT pg_catalog.pg_advisory_unlock_all()`
+
 // QueueReset queues the statements that undo Session-scoped changes. They must follow the COMMIT in the same batch: a
 // pooler hands the session to another client as soon as that batch has ended.
 //
@@ -115,7 +120,7 @@ func (t watchedTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns [
 // transaction makes a pooler discard the session. Otherwise another client could get a session that has lost the settings from
 // the pooler's connect_query.
 func QueueReset(b *pgx.Batch, pool *pgxpool.Pool, conn *pgx.Conn, reusable *bool) {
-	for _, sql := range []string{`BEGIN`, `RESET SESSION AUTHORIZATION`, `RESET ROLE`, `RESET ALL`, `CLOSE ALL`, `DISCARD TEMP`, `COMMIT AND CHAIN`} {
+	for _, sql := range []string{`BEGIN`, `RESET SESSION AUTHORIZATION`, `RESET ROLE`, `RESET ALL`, `CLOSE ALL`, `DISCARD TEMP`, UnlockSQL, `COMMIT AND CHAIN`} {
 		b.Queue(sql)
 	}
 	b.Queue(`SELECT pg_catalog.pg_backend_pid()`).QueryRow(func(row pgx.Row) error {

@@ -38,12 +38,13 @@ type lockWatch struct {
 	shared   bool
 	began    time.Time
 
-	mu        sync.Mutex // guards the fields below, and is held while the cancellation is sent
-	timer     *time.Timer
-	stopped   bool
-	waiting   bool // the result of the last check
-	mayWait   bool // the call holds a slot in Postgres.LongWaits
-	cancelled bool
+	mu         sync.Mutex // guards the fields below, and is held while the cancellation is sent
+	timer      *time.Timer
+	stopped    bool
+	waiting    bool // the result of the last check
+	mayWait    bool // the call holds a slot in Postgres.LongWaits
+	cancelled  bool
+	deadlocked bool // the statement was part of a deadlock when it was cancelled
 }
 
 func (t *Transaction) watchLocks(ctx context.Context) *lockWatch {
@@ -72,13 +73,19 @@ func (w *lockWatch) interval() time.Duration {
 	return interval
 }
 
+// blockersSQL reports whether a backend is waiting for a lock, and whether it is indirectly waiting for itself.
+const blockersSQL = `
+WITH RECURSIVE blocker (pid) AS (
+	SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids($1)) UNION SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) FROM blocker)
+SELECT EXISTS (TABLE blocker), $2 AND EXISTS (SELECT FROM blocker WHERE pid = $1)`
+
 // check cancels the statement if it is waiting for a lock and is not allowed to wait. If the query or the cancellation fails, the
 // call keeps waiting, and the next check tries again.
 func (w *lockWatch) check(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 4*lockCheckInterval)
 	defer cancel()
-	var blocked bool
-	err := w.postgres.Pool.QueryRow(ctx, `SELECT pg_catalog.pg_blocking_pids($1) <> '{}'`, w.backend).Scan(&blocked)
+	var blocked, deadlocked bool
+	err := w.postgres.Pool.QueryRow(ctx, blockersSQL, w.backend, w.shared).Scan(&blocked, &deadlocked)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.stopped {
@@ -89,7 +96,7 @@ func (w *lockWatch) check(ctx context.Context) {
 		w.release()
 	}
 	if blocked && (w.shared || !w.admit()) {
-		w.cancelled = true
+		w.cancelled, w.deadlocked = true, deadlocked
 		_ = w.conn.CancelRequest(ctx)
 	}
 	w.timer.Reset(w.interval())
@@ -136,6 +143,9 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 	watch := t.watchLocks(ctx)
 	results, err := t.calls.Run(ctx, tx, ds)
 	watch.stop()
+	if watch.deadlocked {
+		ds[0].Handler.Isolation.NoteDeadlock()
+	}
 	switch {
 	case t.shared && (watch.cancelled || isTimeout(err) && !errors.Is(err, verdict.ErrTimeout) && ctx.Err() == nil):
 		// A statement_timeout can expire before the first check. Whether a lock caused it becomes clear when the message runs alone.

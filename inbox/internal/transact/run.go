@@ -87,8 +87,10 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 		h.Speed.Learn(len(ds), time.Since(began))
 		err = intact(t.Tx)
 	}
+	if scope := h.Isolation.Scope(); err == nil || scope == isolation.Session { // a failed call is rolled back, except for its advisory locks
+		t.changed = max(t.changed, scope)
+	}
 	if err == nil {
-		t.changed = h.Isolation.Scope() // only a successful call changes the session, because a failed call is rolled back
 		for i, d := range ds {
 			// Clear any failure that is left from a transaction that was rolled back.
 			d.Result, d.Failure = results[i], nil

@@ -59,6 +59,11 @@ type Transaction struct {
 	fresh      bool   // nothing has happened since the last savepoint
 }
 
+// allowIdleSQL gives the worker time to decode and send a large payload, during which its transaction is idle.
+const allowIdleSQL = `
+SELECT pg_catalog.set_config(name, '1min', true) FROM (VALUES ('idle_in_transaction_session_timeout')) AS s (name)
+WHERE pg_catalog.current_setting(name)::interval BETWEEN '1 ms' AND '1 min'`
+
 // Begin starts a transaction for ds, and loads their inbox state in the same round trip.
 func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
 	conn, err := p.Pool.Acquire(ctx)
@@ -71,6 +76,9 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 	rememberRole(&b, conn.Conn().PgConn())
 	var backend uint32
 	database.FindBackend(&b, conn.Conn().PgConn(), &backend)
+	if len(ds) == 1 && ds[0].Whole != nil {
+		b.Queue(allowIdleSQL)
+	}
 	var only *delivery.Delivery
 	if len(ds) == 1 && !ds[0].HasTurn() { // such a message has no successors, so no other handler will run in this transaction
 		only = ds[0]
@@ -233,8 +241,11 @@ func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err err
 	conn := t.Tx.Conn().PgConn()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
-	if !conn.IsClosed() && conn.TxStatus() != 'I' {
-		_ = t.Tx.Rollback(ctx) // if this fails, Release closes the connection, which has the same effect
+	// If the rollback fails, Release closes the connection, which has the same effect.
+	if t.changed == isolation.Session {
+		_ = conn.Exec(ctx, `ROLLBACK; `+isolation.UnlockSQL).Close()
+	} else if !conn.IsClosed() && conn.TxStatus() != 'I' {
+		_ = t.Tx.Rollback(ctx)
 	}
 	o := verdict.OutageOf(err, conn.IsClosed(), func() (writable bool) {
 		err := t.conn.QueryRow(ctx, `SELECT current_setting('transaction_read_only') = 'off'`).Scan(&writable)
