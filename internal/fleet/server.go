@@ -105,8 +105,8 @@ func (m *Member) DialOwn(name, inboxPrefix string, more ...nats.Option) (*nats.C
 }
 
 // identitySQL identifies the history of a database. The installation changes when the schema is created again, and the
-// lineage when the database is restored or a standby is promoted.
-const identitySQL = `SELECT coalesce((SELECT installation::text FROM jetbox.relay_lease), ''), jetbox.lineage()`
+// lineage when the database is restored or a standby is promoted. The table's OID changes when a dump is restored into the same database.
+const identitySQL = `SELECT coalesce((SELECT installation::text FROM jetbox.relay_lease), ''), jetbox.lineage() || ' ' || 'jetbox.relay_lease'::regclass::oid`
 
 func (m *Member) claimStore() error {
 	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout)

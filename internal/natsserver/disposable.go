@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -195,6 +196,9 @@ func (d *Disposable) claim(owner string, foreign func(map[string]string) bool) e
 	streams, err := d.store.streams()
 	if err != nil {
 		return err
+	}
+	if known && strings.HasPrefix(owner, recorded+" ") { // schema 130 recorded only the first words of the name
+		return d.store.setOwner(owner)
 	}
 	if known || slices.ContainsFunc(streams, func(s storedStream) bool { return foreign(s.Metadata) }) {
 		d.logDiscard(slog.LevelInfo, errors.New("the store belongs to another database, or predates a restore or failover of this database"))
