@@ -136,3 +136,13 @@ func TestOutbox_TakesMessagesHoweverLongNoDaemonHasRun(t *testing.T) {
 		must(t, db, sql)
 	}
 }
+
+func TestAdoptOutbox_AdvancesSequencesThatWereNotCopied(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.operator_action (id, actor, action) OVERRIDING SYSTEM VALUE SELECT n, 'test', 'pause' FROM generate_series(1, 5) n`)
+	must(t, db, `SELECT jetbox.adopt_outbox()`)
+	if id := testenv.Value[int](t, db, `INSERT INTO jetbox.operator_action (actor, action) VALUES ('test', 'resume') RETURNING id`); id != 6 {
+		t.Errorf("the next entry has the ID %d, want 6", id)
+	}
+}

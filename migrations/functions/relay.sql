@@ -76,6 +76,7 @@ DECLARE
 	since timestamptz;
 	highest bigint;
 	late bigint;
+	waiting CONSTANT bigint := (SELECT max(w.id) FROM jetbox.waiting w);
 BEGIN
 	SELECT min(created_at) INTO since FROM (
 		SELECT created_at, here, min(created_at) FILTER (WHERE NOT here) OVER (ORDER BY id DESC) AS restored FROM jetbox.outbox_by_origin()) o
@@ -87,7 +88,7 @@ BEGIN
 				PERFORM set_config('lock_timeout', '50ms', true);
 				LOCK TABLE ONLY jetbox.outbox IN SHARE ROW EXCLUSIVE MODE;
 			END IF;
-			highest := greatest(highest, nextval('jetbox.outbox_id_seq'));
+			highest := greatest(highest, waiting, nextval('jetbox.outbox_id_seq'));
 			PERFORM setval('jetbox.outbox_id_seq', highest + CASE WHEN late > 0 THEN 2 * late + 100000 ELSE 0 END); -- more may have come since
 			RAISE EXCEPTION USING ERRCODE = 'triggered_action_exception';
 		EXCEPTION
@@ -102,7 +103,11 @@ BEGIN
 	WHERE o.tableoid = late.child AND o.ctid = late.place;
 	PERFORM set_config('jetbox.adopting', 'off', true);
 	UPDATE jetbox.outbox SET xid = pg_current_xact_id();
-	PERFORM setval('jetbox.scheduled_id_seq', s.id) FROM (SELECT max(id) AS id FROM jetbox.scheduled) s WHERE s.id > nextval('jetbox.scheduled_id_seq');
+	PERFORM setval(s.name, s.id) FROM (VALUES -- logical replication does not copy sequences
+		(pg_get_serial_sequence('jetbox.scheduled', 'id'), (SELECT max(id) FROM jetbox.scheduled)),
+		(pg_get_serial_sequence('jetbox.operator_action', 'id'), (SELECT max(id) FROM jetbox.operator_action)),
+		(pg_get_serial_sequence('jetbox.rule_change', 'id'), (SELECT max(id) FROM jetbox.rule_change))) AS s (name, id)
+	WHERE s.id > nextval(s.name);
 	IF NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = 'jetbox.scheduled'::regclass AND contype = 'p') THEN -- the restore could not make it
 		ALTER TABLE jetbox.scheduled REPLICA IDENTITY FULL; -- for the UPDATE, where a publication has the table
 		UPDATE jetbox.scheduled SET id = DEFAULT WHERE ctid = ANY (ARRAY (
