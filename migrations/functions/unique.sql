@@ -42,7 +42,7 @@ BEGIN
 		FROM grouped g LEFT JOIN LATERAL (
 			SELECT w.message_id, w.arrived_at FROM jetbox.waiting w
 			WHERE g.is_first AND w.subject = g.subject AND w.unique_key = g.unique_key AND w.due_at < 'infinity' AND NOT (g.last IS NOT NULL AND w.turn_at IS NOT NULL)
-				AND w.message_id NOT IN (SELECT id FROM ended)
+				AND w.message_id NOT IN (SELECT id FROM ended) AND jetbox.inbox_covers(jetbox.inbox_day(w.message_id))
 				AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) -- it is already answered, so it may never run
 				-- Skip a target that the stream may drop, or has just dropped, because of max_age.
 				AND NOT EXISTS (SELECT FROM jetbox.relay_stream s WHERE w.turn_at < now() - s.max_age / 2 AND w.subject ~ s.takes)

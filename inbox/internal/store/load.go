@@ -23,6 +23,7 @@ func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.De
 	l.findHandlers(b)
 	l.findOpenAnswers(b)
 	l.readLineage(b)
+	l.refuseForgotten(b)
 	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
 }
 

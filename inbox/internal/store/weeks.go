@@ -8,8 +8,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
@@ -57,4 +59,18 @@ func makeDo(ctx context.Context, db database.DB, why error) (days delivery.Days,
 		return days, nil, fmt.Errorf("%w, and creating it failed: %w", ErrNoWeek, why)
 	}
 	return days, why, nil
+}
+
+const forgottenSQL = `SELECT id FROM unnest($1::uuid[], $2::date[]) AS m (id, day) WHERE NOT jetbox.inbox_covers(day)`
+
+// refuseForgotten prevents external calls that could not be recorded, because another process has dropped their inbox partition
+// since this worker last called Maintain. The retention is at least a day, so newer messages need no check.
+func (l *load) refuseForgotten(b *pgx.Batch) {
+	yesterday := time.Now().Add(-24 * time.Hour)
+	ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool {
+		return d.Handler != nil && d.RunsOutside() && d.Day.InfinityModifier == pgtype.Finite && d.Day.Time.Before(yesterday)
+	})
+	if len(ds) > 0 {
+		Ask(b, ds, func(d *delivery.Delivery) { d.Refuse(verdict.ErrForgotten) }, nil, forgottenSQL, delivery.IDs(ds), delivery.Dates(ds))
+	}
 }
