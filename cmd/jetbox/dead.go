@@ -85,7 +85,11 @@ type deadShowCommand struct {
 
 func (c deadShowCommand) Run(ctx context.Context, w console) error {
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
-		letters, err := deadletter.Show(ctx, conn, c.ID)
+		ids, err := currentIDs(ctx, conn, c.ID)
+		if err != nil {
+			return err
+		}
+		letters, err := deadletter.Show(ctx, conn, ids[0])
 		if err != nil {
 			return err
 		}
@@ -94,6 +98,17 @@ func (c deadShowCommand) Run(ctx context.Context, w console) error {
 		}
 		return show(c.outputFlags, w, "CONSUMER\tDETAILS", letters, describe)
 	})
+}
+
+const currentIDsSQL = `
+SELECT array_agg(coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.message_id = id LIMIT 1), id)) FROM unnest($1::uuid[]) AS id`
+
+// currentIDs replaces the ID of each job that has received a new one, such as the final job of a batch that took many days.
+func currentIDs(ctx context.Context, conn *pgx.Conn, ids ...uuid.UUID) (current []uuid.UUID, err error) {
+	if err := conn.QueryRow(ctx, currentIDsSQL, ids).Scan(&current); err != nil {
+		return nil, fmt.Errorf("look up the message IDs: %w", err)
+	}
+	return current, nil
 }
 
 func describe(l deadletter.Full) string {
@@ -144,7 +159,10 @@ func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 		if err != nil {
 			return err
 		}
-		f.IDs, f.Before = c.IDs, now
+		f.Before = now
+		if f.IDs, err = currentIDs(ctx, conn, c.IDs...); err != nil {
+			return err
+		}
 		strangers, err := c.strangers(ctx, conn, f)
 		if err != nil || len(f.IDs) > 0 && len(strangers) == len(f.IDs) {
 			return errors.Join(append(strangers, err)...)
@@ -160,7 +178,7 @@ func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 		}
 		var out deadChanged
 		line, why := d.did,
-			"the outbox rejected them (see above), or their IDs are older than the inbox retention: send their payloads as new messages"
+			"the outbox rejected them, or their IDs are older than the inbox retention: send their payloads as new messages"
 		if c.DryRun {
 			line, why = d.wouldDo, "their IDs are older than the inbox retention"
 			out, err = d.pretend(ctx, conn, f, fits)

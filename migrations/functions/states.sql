@@ -244,4 +244,4 @@ REVOKE EXECUTE ON FUNCTION jetbox.may_read_payloads(), jetbox.current_copy(uuid[
 	jetbox.states(uuid[], bigint, text[]), jetbox.waits_for(uuid), jetbox.explain_turn(uuid, uuid), jetbox.obstacle(text, text, timestamptz) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.may_read_payloads(), jetbox.current_copy(uuid[], bigint), jetbox.states(uuid[], bigint, text[]), jetbox.waits_for(uuid)
 	TO jetbox_api, jetbox_operator;
-GRANT SELECT ON jetbox.held_job, jetbox.outbox_job TO jetbox_api, jetbox_operator;
+GRANT SELECT ON jetbox.held_job, jetbox.outbox_job, jetbox.renamed_job TO jetbox_api, jetbox_operator;
