@@ -164,12 +164,14 @@ SELECT subject, sum(n)::bigint AS messages FROM (
 	SELECT s.key, s.value::bigint FROM recent, jsonb_each_text(details -> 'subjects') s) c -- bulk cancellations
 WHERE subject = ANY ($1) GROUP BY subject`
 
-// unfinishedSQL counts the recent unfinished messages of those subjects in $1 that used to have a handler on the stream $2.
+// unfinishedSQL counts the recent unfinished messages of those subjects in $1 that used to have a handler on the stream $2. It leaves out
+// the messages that a worker has parked, which are reported separately.
 const unfinishedSQL = `
 WITH recent AS MATERIALIZED (
 	SELECT DISTINCT message_id, subject FROM jetbox.outbox WHERE id > (SELECT last_value - 10000 FROM jetbox.outbox_id_seq) AND subject = ANY ($1)
 ), unfinished AS MATERIALIZED (
-	SELECT subject FROM recent WHERE message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_id FROM recent))))
+	SELECT subject FROM recent WHERE message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_id FROM recent)))
+		AND NOT EXISTS (SELECT FROM jetbox.held_job h WHERE h.place = 'postponed' AND h.message_id = recent.message_id OFFSET 0))
 SELECT s AS subject, (SELECT count(*) FROM unfinished u WHERE u.subject = s) AS messages FROM unnest($1::text[]) s
 WHERE EXISTS (SELECT FROM jetbox.consumer c WHERE c.stream = $2 AND jetbox.matches(s, c.has_handled))`
 

@@ -148,9 +148,19 @@ func (f Facts) failures() (list []Holdup) {
 		if len(g.Subjects) == 1 {
 			h.Subject = g.Subjects[0]
 		}
+		if f.hasLostHandler(g) {
+			h.Next, h.Command = "Consumer "+g.Consumer+" no longer has a handler for "+h.Subject+". Deploy the handler again, or cancel the messages with jetbox cancel", ""
+		}
 		list = append(list, h)
 	}
 	return list
+}
+
+// hasLostHandler reports whether the handler of g's only subject was removed after its messages had failed.
+func (f Facts) hasLostHandler(g Failing) bool {
+	return len(g.Subjects) == 1 && slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Name == g.Consumer }) &&
+		!slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Takes(g.Subjects[0]) }) &&
+		!slices.ContainsFunc(f.KnownHandlers, func(k KnownHandler) bool { return streams.Covers(k.Pattern, g.Subjects[0]) })
 }
 
 // mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered

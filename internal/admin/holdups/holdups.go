@@ -261,10 +261,11 @@ func (f Facts) broker() (list []Holdup) {
 				Next: "Start a relay, which creates the stream unless it runs with --streams verify", Command: startRelay, Messages: f.Outbox.Pending,
 			}))
 		case s.Full:
+			paused := slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return c.Paused && c.Waiting > 0 })
 			list = append(list, Holdup{
 				Level: Stopped, Check: StreamFull, Stream: s.Name, What: "Stream " + s.Name + " is full.",
 				Why:  f.pending("It holds " + words.Count(s.Messages, "message", "messages") + ". New messages will stay in the outbox."),
-				Next: "Start more workers, or raise max_msgs and max_bytes in jetbox.yaml", Messages: f.Outbox.Pending,
+				Next: choose(paused, "Resume its paused consumers", "Start more workers") + ", or raise max_msgs and max_bytes in jetbox.yaml", Messages: f.Outbox.Pending,
 			})
 		}
 	}
