@@ -94,10 +94,10 @@ func waitsForItsRule(h *history, j *job, w span) bool {
 				if o == j || o.subject != j.subject || o.sent > w.to || !o.mayBeUnfinishedAt(w.from) && !o.ranDuring(w) {
 					continue
 				}
-				_, died := o.sighted(dead)
+				death, died := o.sighted(dead)
 				started, sameKey := o.ranDuring(w) || o.failsUnseen(), o.key == j.key
 				// A job keeps its concurrency slot while it waits for a retry or for its answer.
-				holds := started || !died && o.ranDuring(span{0, w.to})
+				holds := started || (!died || death.at > w.from) && o.ranDuring(span{0, w.to})
 				if r.perSecond > 0 && started || (r.atOnce > 0 || r.fair && sameKey) && holds || r.ordered && sameKey && (o.sent <= j.due || holds || died) {
 					return true
 				}
