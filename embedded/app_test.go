@@ -259,12 +259,10 @@ func TestApp_AppliesANewRuleForAsLongAsItsProcessRuns(t *testing.T) {
 	await(t, d.db, "jobs.>:6 jobs.old:1 jobs.x:7", rulesSQL)
 	abortFirst()
 	withRules(outbox.Rule{Pattern: "jobs.old", AtOnce: 2}, outbox.Rule{Pattern: "jobs.>", AtOnce: 3})
-	d.send("jobs.old", 1) // an idle leader looks for stopped processes only once per minute
 	await(t, d.db, "jobs.>:3 jobs.old:1", rulesSQL)
 	abortThird := withRules(outbox.Rule{Pattern: "jobs.>", AtOnce: 3}, outbox.Rule{Pattern: "jobs.y", AtOnce: 8})
 	await(t, d.db, "jobs.>:3 jobs.old:1 jobs.y:8", rulesSQL)
 	abortThird()
-	d.send("jobs.old", 2)
 	await(t, d.db, "jobs.>:3 jobs.old:1", rulesSQL)
 	stopOld()
 	await(t, d.db, "jobs.>:3 jobs.old:2", rulesSQL)

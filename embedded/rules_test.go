@@ -35,6 +35,37 @@ func TestRollback_KeepsTheRuleOfJobsThatNoWorkerCanHandle(t *testing.T) {
 	d.send("jobs.new", 2)
 	await(t, d.db, "jobs.new", `SELECT min(pattern) FROM jetbox.waiting`)
 	abort()
-	d.send("jobs.old", 3) // an idle leader looks for stopped processes only once per minute
 	await(t, d.db, "jobs.new", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
+}
+
+func TestDeployment_RemovesTheSchedulesOfARenamedConsumer(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	const namesSQL = `SELECT string_agg(name, ' ' ORDER BY name) FROM jetbox.repeat`
+	run := func(name, subject, want string) {
+		cfg := embedded.Config{Worker: inbox.WorkerConfig{Consumer: name}}
+		cfg.Relay.Repeat = []outbox.Repeat{{Name: name, Cron: "@every 1s", Subject: subject}}
+		defer start(t, d.db, cfg, succeed(subject))()
+		await(t, d.db, want, namesSQL)
+	}
+	run("billing", "jobs.bill", "billing")
+	run("old", "jobs.mail", "billing old")
+	run("new", "jobs.mail", "billing new")
+}
+
+func TestRule_KeepsAKeyBlockedIfItIsReplacedInOneTransaction(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	d.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	d.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ('jobs.a', 'k', '"not a number"'), ('jobs.a', 'k', '2')`)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.dead_letter`)
+	d.exec(`DELETE FROM jetbox.subject; INSERT INTO jetbox.subject (pattern, ordered, at_once) VALUES ('jobs.a', true, 1)`)
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	d.exec(`DELETE FROM jetbox.subject`)
+	d.awaitHandled("1 2")
+	await(t, d.db, "0", `SELECT count(*) FROM jetbox.waiting`)
 }

@@ -199,7 +199,7 @@ func (l *leader) takeStock(ctx context.Context) error {
 			Conn: conn, JS: l.js, Retention: l.cfg.Retention, Grace: l.cfg.ConfirmGrace, Moves: !l.cfg.VerifyStreams, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m,
 		},
 		keeper: partitions.NewKeeper(conn, l.cfg.Retention, l.cfg.Logger),
-		atRest: l.atRest, uncovered: l.uncovered, waiting: l.waiting,
+		atRest: l.atRest, rules: l.lease.Rules.Load, uncovered: l.uncovered, waiting: l.waiting,
 	}
 	here := streams.OwnerOf(l.cfg.Streams[0])
 	// The relay of a copied database counts as healthy while it waits for the original's relay to stop. Otherwise a deployment would

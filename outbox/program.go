@@ -20,12 +20,13 @@ import (
 
 // program is the part of a relay's configuration that is stored in the database.
 type program struct {
-	name      string
-	rules     []Rule
-	schedules []Repeat
-	streams   string
-	started   time.Time
-	firstXID  int64 // transactions with this ID or higher began after the relay first connected; zero until it has connected
+	name          string
+	rules         []Rule
+	schedules     []Repeat
+	subscriptions []Subscription
+	streams       string
+	started       time.Time
+	firstXID      int64 // transactions with this ID or higher began after the relay first connected; zero until it has connected
 }
 
 func newProgram(c RelayConfig) program {
@@ -37,7 +38,7 @@ func newProgram(c RelayConfig) program {
 		streams = append(streams, "subscription "+name)
 	}
 	slices.Sort(streams)
-	return program{name: c.Program, rules: c.Subjects, schedules: c.Repeat, streams: strings.Join(streams, ", "), started: time.Now()}
+	return program{name: c.Program, rules: c.Subjects, schedules: c.Repeat, subscriptions: c.Subscriptions, streams: strings.Join(streams, ", "), started: time.Now()}
 }
 
 const latestStreamsSQL = `SELECT coalesce((SELECT streams FROM jetbox.program WHERE name <> $1 ORDER BY started_at DESC LIMIT 1), $2)`
@@ -118,9 +119,20 @@ WHERE own.name = $1`
 
 type conflict struct{ Program, Kind, Name string }
 
-const stoppedRivalSQL = `SELECT EXISTS (SELECT FROM (` + conflictsSQL + ` OFFSET 0) c WHERE pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(c.program)))`
+// stoppedRivalSQL treats a stopped program as renamed if it had exactly the same handlers as this one on a work queue. Two such programs
+// cannot work side by side, because each subject has only one consumer.
+const stoppedRivalSQL = `
+WITH renamed AS (
+	UPDATE jetbox.program p SET schedules = '{}', rules = '{}'
+	WHERE CASE WHEN p.name <> $1 AND (p.schedules, p.rules) <> ('{}', '{}') AND EXISTS (
+		SELECT FROM jetbox.worker_handlers old JOIN jetbox.worker_handlers own USING (stream) JOIN jetbox.relay_stream s ON s.name = stream AND s.queue
+		WHERE old.program = p.name AND own.program = $1 AND jetbox.is_live(own) AND NOT own.fallback
+			AND old.known <@ own.known AND old.known @> own.known AND old.scope = own.scope)
+	THEN pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(p.name)) END RETURNING 1)
+SELECT EXISTS (TABLE renamed) OR EXISTS (SELECT FROM (` + conflictsSQL + ` OFFSET 0) c WHERE pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(c.program)))`
 
-// reclaim writes the configuration again if a program that declared parts of it differently has stopped.
+// reclaim writes the configuration again after another program has stopped, if that program declared parts of it differently or
+// was this program under another name.
 func (s *settings) reclaim(ctx context.Context) error {
 	var stopped bool
 	if err := s.conn.QueryRow(ctx, stoppedRivalSQL, s.name).Scan(&stopped); err != nil {
@@ -177,6 +189,9 @@ FROM jetbox.program WHERE leader = @leader`
 // same program, only rules with a new pattern are stored now. The rest takes effect when this relay becomes the leader, as a
 // rolling deployment requires. The result is false if writeAsStandby has to be called again for the same leader.
 func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
+	if err := s.requestEvents(ctx); err != nil || s.incomplete {
+		return false, err
+	}
 	var name, streams string
 	var differs, superseded bool
 	args := s.args()
@@ -189,7 +204,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		return false, fmt.Errorf("look up the leader's program: %w", err)
 	case name == s.name && (differs || streams != s.streams):
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
-			"the leader, except for rules with a new pattern. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
+			"the leader, except for new rule patterns and new subjects of a subscription. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		if !superseded {
 			err = s.addRules(ctx)
 		}

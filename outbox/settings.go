@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/outbox/internal/subscription"
 )
 
 // settings writes the parts of the configuration that are stored in the database.
@@ -25,6 +26,10 @@ type settings struct {
 	releasedSchedules []Repeat
 
 	incomplete bool // part of the configuration has not been written yet
+
+	// These fields hold the result of the last query of dropStandbyRules.
+	checkedPatterns []string
+	hasStandbyRules bool
 }
 
 // writeRest retries the writes that have failed earlier.
@@ -131,12 +136,13 @@ const (
 	// dropStandbyRulesSQL keeps any rule that a program has declared in the meantime, because a leader of an earlier release does not clear
 	// standby_lock. It also keeps a rule whose messages no running worker can handle, so that they are still in order when the standby returns.
 	dropStandbyRulesSQL = `
-DELETE FROM jetbox.subject WHERE pattern IN (
+WITH dropped AS (DELETE FROM jetbox.subject WHERE pattern IN (
 	SELECT s.pattern FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
 		AND NOT EXISTS (SELECT FROM (SELECT w.subject FROM jetbox.live_waiting w WHERE w.pattern = s.pattern LIMIT 1000) w
 			WHERE NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND w.subject ~ d.subjects))
 		THEN pg_try_advisory_xact_lock(hashtext('jetbox.standby'), s.standby_lock) END
-	FOR UPDATE SKIP LOCKED)`
+	FOR UPDATE SKIP LOCKED))
+SELECT EXISTS (SELECT FROM jetbox.subject WHERE standby_lock IS NOT NULL)`
 )
 
 // addRules writes the rules that the leader does not have. Each rule stays in effect while any standby that declares it is
@@ -150,12 +156,29 @@ func (s *settings) addRules(ctx context.Context) error {
 		}
 		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, &lock)))
 	}
+	return cmp.Or(append(errs, s.write(ctx, "wake the leader", `SELECT jetbox.announce()`))...)
+}
+
+// requestEvents asks the leader to import the subjects of this standby's subscriptions too.
+func (s *settings) requestEvents(ctx context.Context) error {
+	var errs []error
+	for _, sub := range s.subscriptions {
+		errs = append(errs, s.write(ctx, "request the events of stream "+sub.Stream, subscription.RequestSQL, sub.Stream, sub.Subjects))
+	}
 	return cmp.Or(errs...)
 }
 
-// dropStandbyRules deletes the rules of standbys that have stopped, such as those of an aborted deployment.
-func (s *settings) dropStandbyRules(ctx context.Context) error {
-	return database.Exec(ctx, s.conn, "remove the rules of stopped processes", dropStandbyRulesSQL)
+// dropStandbyRules deletes the rules of standbys that have stopped, such as those of an aborted deployment. patterns lists
+// the current rules. To keep an idle relay quiet, it sends no query while they are known not to include a standby's rule.
+func (s *settings) dropStandbyRules(ctx context.Context, patterns []string) error {
+	if !s.hasStandbyRules && slices.Equal(patterns, s.checkedPatterns) {
+		return nil
+	}
+	if err := s.conn.QueryRow(ctx, dropStandbyRulesSQL).Scan(&s.hasStandbyRules); err != nil {
+		return fmt.Errorf("remove the rules of stopped processes: %w", err)
+	}
+	s.checkedPatterns = patterns
+	return nil
 }
 
 func ruleArgs(r Rule, standbyLock *int32) pgx.StrictNamedArgs {

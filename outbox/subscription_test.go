@@ -558,3 +558,22 @@ func TestNewRelay_RefusesASubscriptionThatCannotWork(t *testing.T) {
 		}
 	}
 }
+
+func TestSubscription_ImportsTheSubjectsOfAStandbyWhileItRuns(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	s, _ := afterTwoEvents(t)
+	standby, stop := s.run(s.billing, outbox.RelayConfig{Subscriptions: []outbox.Subscription{{Stream: "ORDERS", Subjects: []string{"orders.changed", "orders.paid"}}}})
+	testenv.Eventually(t, "the standby to be ready", func() bool { return standby.Ready(t.Context()) == nil })
+	s.publish("orders.paid", "30", nil)
+	s.publish("orders.other", "40", nil)
+	s.emit(1)
+	s.awaitImported("1 2 30 3")
+	stop()
+	testenv.Eventually(t, "the standby's session to end", func() bool {
+		return testenv.Value[bool](t, s.billing, `SELECT pg_try_advisory_xact_lock(hashtext('jetbox.subscription ORDERS'), hashtext('orders.paid'))`)
+	})
+	s.publish("orders.paid", "50", nil)
+	s.emit(1)
+	s.awaitImported("1 2 30 3 4")
+}

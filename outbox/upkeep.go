@@ -36,9 +36,10 @@ type upkeep struct {
 	keeper     *partitions.Keeper
 	coverage   partitions.Coverage
 	atRest     func() bool
-	uncovered  chan struct{}   // the BRIN lacks rows
-	waiting    chan<- struct{} // messages may have got their turn
-	untidy     chan struct{}   // signalled when the keeper has more of a large partition to search
+	rules      func() *[]string // returns the rules as of the last renewal of the lease
+	uncovered  chan struct{}    // the BRIN lacks rows
+	waiting    chan<- struct{}  // messages may have got their turn
+	untidy     chan struct{}    // signalled when the keeper has more of a large partition to search
 }
 
 // duties returns what is done at intervals. If several are due, they are done in this order.
@@ -47,7 +48,7 @@ func (u *upkeep) duties() []*duty {
 	hourly := min(time.Hour, u.cfg.Retention)
 	return []*duty{
 		{name: "write the configuration", every: lookEvery, do: u.settings.writeRest, last: began},
-		{name: "remove the rules of stopped processes", every: lookEvery, atRest: time.Minute, do: u.settings.dropStandbyRules, last: began},
+		{name: "remove the rules of stopped processes", every: lookEvery, do: u.dropStandbyRules, last: began},
 		{name: "undo the changes of stopped programs", every: lookEvery, atRest: time.Minute, do: u.settings.reclaim, last: began},
 		{name: "check the streams", every: time.Minute, do: u.checkStreams, last: began},
 		{name: "enable batch publishing", every: time.Minute, do: u.allowBatches, last: began.Add(lookEvery - time.Minute)},
@@ -107,6 +108,10 @@ func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 			}
 		}
 	}
+}
+
+func (u *upkeep) dropStandbyRules(ctx context.Context) error {
+	return u.settings.dropStandbyRules(ctx, *u.rules())
 }
 
 func (u *upkeep) enqueueDue(ctx context.Context) error {

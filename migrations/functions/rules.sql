@@ -117,7 +117,7 @@ BEGIN
 END $$;
 
 -- follow_rule records that a rule has been added, changed or removed, and makes give_turns check its lines again. Dead letters that
--- no longer block their keys are removed.
+-- no longer block their keys are removed. Those of a deleted rule are left to refile, because the transaction may still add a replacement.
 CREATE OR REPLACE FUNCTION jetbox.follow_rule() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -131,7 +131,7 @@ BEGIN
 		INSERT INTO jetbox.rule_change (pattern) VALUES (coalesce(NEW.pattern, OLD.pattern));
 		INSERT INTO jetbox.waiting_line VALUES ('', '', now());
 	END IF;
-	DELETE FROM jetbox.waiting w WHERE w.pattern = OLD.pattern AND w.due_at = 'infinity'
+	DELETE FROM jetbox.waiting w WHERE w.pattern = NEW.pattern AND w.due_at = 'infinity'
 		AND NOT EXISTS (SELECT FROM jetbox.rule r WHERE r.blocks_on_dead AND jetbox.matches(w.subject, ARRAY[r.pattern]));
 	INSERT INTO jetbox.waiting_line SELECT DISTINCT w.pattern, w.line, now() FROM jetbox.live_waiting w WHERE w.pattern = OLD.pattern;
 	RETURN NULL;

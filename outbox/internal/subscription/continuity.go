@@ -69,7 +69,7 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 // begin sets the first position of a new subscription.
 func (im *Importer) begin(ctx context.Context, stream jetstream.Stream) (err error) {
 	info, next := stream.CachedInfo(), im.at
-	next.Incarnation, next.CompleteUntil, next.Subjects = streams.Incarnation(info).UnixNano(), im.StartAt, im.Subjects
+	next.Incarnation, next.CompleteUntil, next.Subjects = streams.Incarnation(info).UnixNano(), im.StartAt, im.imports
 	if im.StartNow {
 		// Start at the time when the subscription was first declared, because the stream may not have existed then.
 		next.CompleteUntil = im.at.createdAt

@@ -86,14 +86,14 @@ func (p *position) excludes(e *event) bool {
 // noteSubjects records the subscription's subjects, with a cutoff if some of them are new.
 func (im *Importer) noteSubjects(ctx context.Context, stream jetstream.Stream) error {
 	next := im.at
-	if slices.Equal(next.Subjects, im.Subjects) {
+	if slices.Equal(next.Subjects, im.imports) {
 		return nil
 	}
-	if slices.ContainsFunc(im.Subjects, func(s string) bool { return !streams.AnyCovers(next.Subjects, s) }) {
+	if slices.ContainsFunc(im.imports, func(s string) bool { return !streams.AnyCovers(next.Subjects, s) }) {
 		if err := next.addCutoff(ctx, stream, next.CompleteUntil, next.Subjects); err != nil {
 			return err
 		}
 	}
-	next.Subjects = im.Subjects
+	next.Subjects = im.imports
 	return im.move(ctx, next)
 }

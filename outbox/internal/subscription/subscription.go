@@ -47,7 +47,8 @@ type Importer struct {
 	// Troubled reports whether a problem has been recorded, which only saving the position clears.
 	Troubled func() bool
 
-	at position
+	at      position
+	imports []string // Subjects, and the subjects that standbys have requested
 }
 
 const (
@@ -62,7 +63,7 @@ const (
 )
 
 // ErrInterrupted means that the sequence of messages was interrupted. The next call of Run determines the cause.
-var ErrInterrupted = errors.New("the stream's sequence numbers are not consecutive")
+var ErrInterrupted = errors.New("the import was interrupted")
 
 // Run imports events until ctx is done or an error occurs.
 func (im *Importer) Run(ctx context.Context) (err error) {
@@ -70,6 +71,9 @@ func (im *Importer) Run(ctx context.Context) (err error) {
 		return err
 	}
 	im.Behind(im.at)
+	if im.imports, err = im.wanted(ctx); err != nil {
+		return err
+	}
 	nc, err := im.Dial()
 	if err != nil {
 		return err
@@ -167,6 +171,15 @@ func (im *Importer) read(ctx context.Context, js jetstream.JetStream, stream jet
 func (im *Importer) importBatch(ctx context.Context, first *nats.Msg, more <-chan *nats.Msg) error {
 	var events []event
 	next, count, bytes := im.at, 0, 0
+	foreign := false // the batch has a message on a subject that is not configured
+	save := func() error {
+		if foreign {
+			if err := im.checkRequests(ctx); err != nil {
+				return err
+			}
+		}
+		return im.save(ctx, next, events)
+	}
 	for m := first; m != nil; m = nextIf(more, count < batchMessages && bytes < batchBytes) {
 		count++
 		meta, err := m.Metadata()
@@ -177,14 +190,15 @@ func (im *Importer) importBatch(ctx context.Context, first *nats.Msg, more <-cha
 			if next.Sequence == im.at.Sequence {
 				return ErrInterrupted
 			}
-			return cmp.Or(im.save(ctx, next, events), ErrInterrupted)
+			return cmp.Or(save(), ErrInterrupted)
 		}
 		next.advance(meta)
-		if streams.AnyCovers(im.Subjects, m.Subject) {
+		foreign = foreign || !streams.AnyCovers(im.Subjects, m.Subject)
+		if streams.AnyCovers(im.imports, m.Subject) {
 			events, bytes = append(events, newEvent(m, meta, next)), bytes+len(m.Data)
 		}
 	}
-	return im.save(ctx, next, events)
+	return save()
 }
 
 func nextIf(messages <-chan *nats.Msg, wanted bool) *nats.Msg {
