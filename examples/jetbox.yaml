@@ -91,8 +91,9 @@ worker:
   stream: JOBS # the stream to consume; the default is the first one
   consumer: worker # the durable consumer, and its name in jetbox.inbox
   # The subjects that this worker consumes. On a work queue the default is all subjects, and a
-  # message without a handler becomes a dead letter. On other streams the default is the
-  # handlers' subjects. To split a work queue between two kinds of worker, give each its own
+  # message without a handler becomes a dead letter after unhandled_timeout. On other streams the
+  # default is the handlers' subjects.
+  # To split a work queue between two kinds of worker, give each its own
   # consumer and subjects that do not overlap.
   # subjects: [jobs.email, jobs.invoice, jobs.thumbnail, jobs.card]
   batch: 500 # the maximum number of messages per transaction
