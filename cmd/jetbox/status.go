@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"text/tabwriter"
 	"time"
 
@@ -98,6 +99,10 @@ func (c statusCommand) once(ctx context.Context, w console, conn *pgx.Conn, plac
 	r, err := readStatus(ctx, conn, facts)
 	if err != nil {
 		return err
+	}
+	isDefault := func(c holdups.Consumer) bool { return c.Name == place.name }
+	if have := facts.Consumers(); place.noFile && c.Stream+c.Consumer == "" && len(have) > 0 && !slices.ContainsFunc(have, isDefault) {
+		place.stream, place.name = have[0].Stream, have[0].Name
 	}
 	r.Broker = place.report(ctx, js, away)
 	if len(place.queues) > 1 {

@@ -252,8 +252,12 @@ func TestStartDisposable_KeepsTheStoreIfThePortIsTaken(t *testing.T) {
 func TestClaim_DiscardsOnlyTheStoreOfAnotherDatabase(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ claims, want string }{
-		{"first", "EVENTS JOBS"}, {"first,first", "EVENTS JOBS"}, {"second", ""}, {"first,second", ""},
-		{"first,first 1", "EVENTS JOBS"}, {"first,first 1,first 12", ""},
+		{"first", "EVENTS JOBS"},
+		{"first,first", "EVENTS JOBS"},
+		{"second", ""},
+		{"first,second", ""},
+		{"first,first 1", "EVENTS JOBS"},
+		{"first,first 1,first 12", ""},
 	} {
 		s := supervise(t, DisposableConfig{Dir: t.TempDir()})
 		s.fill()
