@@ -96,7 +96,7 @@ var waysToFail = map[string]wayToFail{
 	"deferred constraint": {func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) error {
 		_, err := tx.Exec(ctx, `INSERT INTO strict VALUES (1), (1)`)
 		return err
-	}, 3, []string{"commit", "23505"}},
+	}, 3, []string{"deferred constraints", "23505"}},
 	"deferred trigger without a privilege": {func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) error {
 		_, err := tx.Exec(ctx, `INSERT INTO strict VALUES (-1)`)
 		return err

@@ -325,3 +325,18 @@ func TestWorker_DetectsASettingInAnInheritedTableOrAnArgumentsDefault(t *testing
 		})
 	}
 }
+
+func TestWorker_IsolatesASettingThatACascadingForeignKeyCauses(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(sessionSQL + `; CREATE TABLE owned (n int REFERENCES parent ON UPDATE CASCADE);
+		INSERT INTO parent VALUES (1); INSERT INTO owned VALUES (1);
+		CREATE TRIGGER stamp BEFORE UPDATE ON owned FOR EACH ROW EXECUTE FUNCTION stamp();
+		CREATE FUNCTION renumber(m jetbox.message) RETURNS void LANGUAGE sql AS 'SELECT observe(1); UPDATE parent SET n = n + 1'`)
+	for range 20 {
+		e.publish("n", "1")
+	}
+	e.start(e.config(), inbox.SQLFunction(e.subject("n"), "renumber"))
+	e.eventuallySettled()
+	e.wantCount(20, "messages that saw no tenant", `SELECT count(*) FROM seen WHERE state NOT LIKE '%trigger%'`)
+}

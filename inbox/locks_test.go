@@ -138,3 +138,37 @@ func TestWorker_ReleasesTheAdvisoryLocksOfAFailedHandler(t *testing.T) {
 	e.wantCount(1, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
 	e.wantCount(0, "locks", `SELECT count(*) FROM pg_locks l JOIN pg_database d ON d.oid = l.database WHERE datname = current_database() AND locktype = 'advisory' AND objid = 7`)
 }
+
+func TestWorker_RunsOtherMessagesWhileDeferredForeignKeysWaitForALock(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(accountsSQL + `; CREATE TABLE entry (account int REFERENCES account DEFERRABLE INITIALLY DEFERRED);
+		CREATE FUNCTION enter(m jetbox.message) RETURNS void LANGUAGE sql AS 'INSERT INTO entry VALUES (m.payload::text::int)'`)
+	application := e.holdLock(`SELECT FROM account WHERE id IN (3, 9) FOR UPDATE`)
+	for id := 1; id <= 21; id++ {
+		e.publish("n", strconv.Itoa(id))
+	}
+	cfg := e.config()
+	cfg.MaxAttempts = 1
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "enter"))
+	testenv.Eventually(t, "the other messages", func() bool { return query[int](e, `SELECT count(*) FROM entry`) == 19 })
+	if err := application.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(21, "entries", `SELECT count(*) FROM entry`)
+	e.wantNoTrace()
+}
+
+func TestWorker_AppliesTheHandlersTimeoutToItsDeferredTriggers(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(accountsSQL + `; CREATE FUNCTION hang() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(600); END';
+		CREATE CONSTRAINT TRIGGER hang AFTER UPDATE ON account INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION hang()`)
+	e.publish("n", "1")
+	cfg := e.config()
+	cfg.MaxAttempts, cfg.HandlerTimeout = 1, time.Second
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "credit"))
+	e.eventuallySettled()
+	e.wantCount(1, "timeouts", `SELECT count(*) FROM jetbox.dead_letter WHERE reason LIKE '%timeout%'`)
+}

@@ -136,7 +136,7 @@ func TestWorker_CommitsDurablyWhateverItsRoleHasSet(t *testing.T) {
 				CREATE TABLE seen (setting text);
 				CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS
 					$$ BEGIN INSERT INTO public.seen VALUES (current_setting('synchronous_commit')); RETURN NULL; END $$;
-				CREATE CONSTRAINT TRIGGER see AFTER INSERT ON effect DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION see()`)
+				CREATE CONSTRAINT TRIGGER see AFTER INSERT ON jetbox.inbox DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION see()`)
 			c.function("f", "", "")
 			c.startOn(c.worker, c.dial, c.config(), inbox.SQLFunctionAs(c.app, c.subject("f"), "public.f"))
 			c.publish("f", "1")

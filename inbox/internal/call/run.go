@@ -24,9 +24,12 @@ type outcome struct {
 	err     error
 }
 
-// Run calls the handler of ds in tx.
-func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
-	call, results, err := c.run(ctx, context.Background(), tx, ds)
+// After is a step that follows a successful handler, and counts as part of its call.
+type After func(context.Context, pgx.Tx) error
+
+// Run calls the handler of ds in tx. The argument "after" may be nil.
+func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery, after After) ([]*string, error) {
+	call, results, err := c.run(ctx, context.Background(), tx, ds, after)
 	call.unlist()
 	return results, err
 }
@@ -38,7 +41,7 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]
 // the outcome. Until the outcome is committed, only this list prevents another delivery of the message from calling the
 // handler again.
 func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unlist func()) {
-	call, results, err := c.run(ctx, open, nil, []*delivery.Delivery{d})
+	call, results, err := c.run(ctx, open, nil, []*delivery.Delivery{d}, nil)
 	switch {
 	case errors.Is(err, errNotStarted):
 	case err != nil:
@@ -52,7 +55,7 @@ func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unl
 
 // run registers a call and runs the handler in its own goroutine. That way, a panic or Goexit becomes an error, and a
 // handler that ignores its context can be abandoned, since Go cannot stop it.
-func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Delivery) (call *Call, _ []*string, err error) {
+func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Delivery, after After) (call *Call, _ []*string, err error) {
 	h := ds[0].Handler
 	limit := h.Limits.Timeout
 	ctx, cancel := context.WithTimeoutCause(delivery.Traced(ctx, ds), limit, verdict.ErrTimeout)
@@ -89,6 +92,9 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 			ctx = cause.With(ctx, own[0].Env.ID)
 		}
 		results, err := h.Call(ctx, tx, own)
+		if err == nil && after != nil {
+			err = after(ctx, tx)
+		}
 		if err != nil {
 			_ = err.Error() // if the Error method panics, recover from it in this goroutine
 		}

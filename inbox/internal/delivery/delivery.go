@@ -17,6 +17,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/words"
 )
 
 // Delivery is one message in flight.
@@ -39,6 +40,7 @@ type Delivery struct {
 	PassedOn    bool // the delivery has moved from the queue of batches to the queue of external calls
 	WithoutRule bool // the message has a turn, but no rule limits its key
 	Blocked     bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
+	MayBlock    bool // a deferred constraint of this message's batch waited for a lock, and this message may be the cause
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 }
 
@@ -80,7 +82,7 @@ func (d *Delivery) Screen() {
 	case d.hasFinalAnswer():
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
-		d.Refuse(fmt.Errorf("%d attempts failed; the last error was: %s", d.Attempt-1, verdict.Line(d.LastError, MaxReason)))
+		d.Refuse(fmt.Errorf("%s failed; the last error was: %s", words.Count(int64(d.Attempt-1), "attempt", "attempts"), verdict.Line(d.LastError, MaxReason)))
 	default:
 		if why := d.Handler.Blocks(d); why != nil {
 			d.Finish(nil, why)

@@ -32,7 +32,7 @@ type catalog struct {
 	changes    map[string]Change // keyed by the names that tokens.references reports
 	statements sync.Map          // a cache of the results of Detector.Change
 	cached     atomic.Int32      // the number of entries in statements
-	defers     bool              // the database has at least one deferrable trigger
+	defers     bool              // the database has at least one deferrable trigger or constraint
 }
 
 const (
@@ -65,12 +65,12 @@ func (d *Detector) Change(sql string) Change {
 // body uses. So its source is reconstructed from its dependencies. Postgres records no dependencies on built-in
 // functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Argument defaults, views,
 // rules and row security policies are read in the same way. A trigger on a partition or child table is also attributed
-// to the parent tables.
+// to the parent tables, and a cascading foreign key counts as an UPDATE of the referencing table.
 const (
 	versionSQL = `
 SELECT concat(count(*), ' ', sum(xmin::text::bigint)) FROM (
 	SELECT xmin FROM pg_catalog.pg_proc WHERE oid >= 16384
-	UNION ALL SELECT xmin FROM pg_catalog.pg_trigger WHERE NOT tgisinternal
+	UNION ALL SELECT xmin FROM pg_catalog.pg_trigger
 	UNION ALL SELECT xmin FROM pg_catalog.pg_rewrite WHERE oid >= 16384
 	UNION ALL SELECT xmin FROM pg_catalog.pg_policy) objects`
 	sourcesSQL = `
@@ -83,7 +83,7 @@ WITH RECURSIVE parsed (catalog, oid, name, tree) AS (
 		UNION ALL SELECT tableoid, oid, polrelid, concat(polqual, polwithcheck) FROM pg_catalog.pg_policy) AS o (catalog, oid, relation, tree)
 	JOIN pg_catalog.pg_class c ON c.oid = o.relation AND c.relkind <> 'm' AND c.relnamespace <> 'jetbox'::regnamespace
 ), fires (relation, function, defers) AS (
-	SELECT tgrelid, tgfoid, tgdeferrable FROM pg_catalog.pg_trigger WHERE NOT tgisinternal
+	SELECT tgrelid, tgfoid, tgdeferrable FROM pg_catalog.pg_trigger WHERE NOT tgisinternal OR tgdeferrable
 	UNION SELECT i.inhparent, f.function, f.defers FROM fires f JOIN pg_catalog.pg_inherits i ON i.inhrelid = f.relation
 )
 SELECT lower(proname) || '(' AS name, prosrc AS source, '' AS tree, false AS defers
@@ -91,6 +91,10 @@ FROM pg_catalog.pg_proc WHERE oid >= 16384 AND pronamespace <> 'jetbox'::regname
 UNION ALL
 SELECT lower(c.relname), p.proname || '()', '', f.defers
 FROM fires f JOIN pg_catalog.pg_proc p ON p.oid = f.function JOIN pg_catalog.pg_class c ON c.oid = f.relation
+UNION ALL
+SELECT lower(parent.relname), 'UPDATE ' || child.relname, '', false
+FROM pg_catalog.pg_trigger t JOIN pg_catalog.pg_class parent ON parent.oid = t.tgrelid JOIN pg_catalog.pg_class child ON child.oid = t.tgconstrrelid
+WHERE t.tgisinternal AND t.tgfoid::regproc::text ~ 'RI_FKey_(cascade|set)'
 UNION ALL
 SELECT o.name, (
 		SELECT coalesce(string_agg(DISTINCT coalesce(f.proname || '()', 'UPDATE ' || used.relname), '; '), '') FROM pg_catalog.pg_depend d

@@ -34,7 +34,7 @@ func (w *Watcher) Scope() Scope {
 	return Scope(w.seen.Load())
 }
 
-// MayDefer reports whether the database has a deferrable trigger, which may run during the COMMIT instead of during the handler.
+// MayDefer reports whether the database has a deferrable trigger or constraint, which may still be pending after the handler.
 func (w *Watcher) MayDefer() bool { return w != nil && w.Detector.catalog.Load().defers }
 
 func (w *Watcher) inspect(sql string) Scope {

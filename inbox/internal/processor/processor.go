@@ -165,6 +165,8 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 		switch {
 		case errors.Is(err, transact.ErrHalt):
 			return err
+		case errors.Is(err, transact.ErrDeferredBlocked):
+			err = p.findBlocked(ctx, t.Undone)
 		case err != nil:
 			p.Metrics.Rollbacks.Inc()
 			err = p.runFrom(ctx, t.Mode+1, delivery.Those(t.Undone, func(d *delivery.Delivery) bool { return !d.Blocked }))
@@ -175,6 +177,22 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 			return err
 		}
 		ds = append(t.Unstarted, later...)
+	}
+	return nil
+}
+
+// findBlocked is called after a deferred constraint of ds has waited for a lock. It runs each message separately, and marks those that
+// wait again as Blocked.
+func (p *Processor) findBlocked(ctx context.Context, ds []*delivery.Delivery) error {
+	p.Metrics.Rollbacks.Inc()
+	for _, d := range ds {
+		if d.Blocked = d.Blocked || len(ds) == 1; d.Blocked {
+			continue
+		}
+		d.MayBlock = true
+		if err := p.runFrom(ctx, transact.WithSavepoints, []*delivery.Delivery{d}); err != nil {
+			return err
+		}
 	}
 	return nil
 }

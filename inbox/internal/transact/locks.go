@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/jetboxhq/jetbox/inbox/internal/call"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -138,10 +139,14 @@ func (w *lockWatch) release() {
 func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) ([]*string, error) {
 	tx := ds[0].Handler.Isolation.Watch(t.Tx)
 	if t.backend == 0 {
-		return t.calls.Run(ctx, tx, ds)
+		return t.calls.Run(ctx, tx, ds, nil)
+	}
+	var after call.After
+	if t.mayDefer && !t.shared {
+		after = fireDeferred
 	}
 	watch := t.watchLocks(ctx)
-	results, err := t.calls.Run(ctx, tx, ds)
+	results, err := t.calls.Run(ctx, tx, ds, after)
 	watch.stop()
 	if watch.deadlocked {
 		ds[0].Handler.Isolation.NoteDeadlock()

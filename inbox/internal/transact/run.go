@@ -36,6 +36,9 @@ func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough f
 			calls = slices.Concat(again, calls)
 		}
 	}
+	if err == nil && t.shared && t.mayDefer {
+		err = t.fireShared(ctx)
+	}
 	if err == nil || t.Mode > Together {
 		rest := slices.Concat(calls...)
 		t.Unstarted = append(t.Unstarted, slices.DeleteFunc(rest, func(d *delivery.Delivery) bool { return d.Head != nil })...)

@@ -47,14 +47,13 @@ type Transaction struct {
 	failed     []*delivery.Delivery
 	progressed bool            // at least one message that had to run has finished
 	called     bool            // a handler has been called in Tx
-	mayDefer   bool            // a handler may have fired deferred triggers, which run during the COMMIT
-	theirs     []string        // the handlers' row_security and lock_timeout, saved only if mayDefer is true
+	mayDefer   bool            // a handler may have queued deferred constraints or triggers
 	changed    isolation.Scope // how long the handlers' changes to the session last
 	postgres   *Postgres
 	conn       *pgxpool.Conn
 	calls      *call.Calls
 	backend    uint32 // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of BeginIn
-	shared     bool   // the transaction has several messages
+	shared     bool   // the transaction has several messages, or the rest of a batch is waiting for it
 	savepoints int    // the number of savepoints that the call method has set; zero in mode Together
 	fresh      bool   // nothing has happened since the last savepoint
 }
@@ -99,7 +98,8 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 		conn.Release() // Release closes a connection that is still in a transaction
 		return nil, fmt.Errorf("begin a transaction: %w", err)
 	}
-	return &Transaction{Tx: tx, Mode: mode, postgres: p, conn: conn, calls: calls, backend: backend, shared: len(ds) > 1, fresh: true}, nil
+	shared := len(ds) > 1 || mode < Alone && ds[0].MayBlock
+	return &Transaction{Tx: tx, Mode: mode, postgres: p, conn: conn, calls: calls, backend: backend, shared: shared, fresh: true}, nil
 }
 
 // BeginIn returns a Transaction that runs one message in tx. The caller must have just set a savepoint in tx, and is
@@ -171,14 +171,6 @@ func rememberRole(b *pgx.Batch, conn *pgconn.PgConn) {
 // reclaimSQL restores the worker's role and the settings of its statements, for the rest of the transaction.
 var reclaimSQL = database.OursForGoodSQL + `, pg_catalog.set_config('role', $1, true)`
 
-// The application's deferred triggers run during the COMMIT, after reclaimSQL has replaced the handlers' settings. theirsSQL
-// reads those settings beforehand, and giveBackSQL restores them just before the COMMIT. statement_timeout is not restored,
-// because it does not apply to deferred triggers.
-const (
-	theirsSQL   = `SELECT ARRAY[pg_catalog.current_setting('row_security'), pg_catalog.current_setting('lock_timeout')]`
-	giveBackSQL = `SELECT pg_catalog.set_config('row_security', $1, true), pg_catalog.set_config('lock_timeout', $2, true)`
-)
-
 // Reclaim restores the worker's own role and settings after handlers have run. The argument "last" is the batch that
 // will be passed to Commit, and must still be empty.
 //
@@ -187,11 +179,6 @@ const (
 // In mode Alone, the role is always restored in a separate round trip, because the worker falls back to that mode when
 // preparing a statement has failed.
 func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
-	if t.mayDefer {
-		if err := t.Tx.QueryRow(ctx, theirsSQL).Scan(&t.theirs); err != nil {
-			return fmt.Errorf("read the handlers' settings: %w", err)
-		}
-	}
 	if t.changed != isolation.None && t.Mode > Together { // releasing the savepoint undoes a handler's SET TRANSACTION READ ONLY, which cannot be reset
 		if err := database.Exec(ctx, t.Tx, "release the handler's savepoint", store.ReleaseSQL); err != nil {
 			return err
@@ -209,9 +196,6 @@ func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
 // Commit sends the statements in the batch "last" together with the COMMIT, in one round trip.
 func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 	conn, reusable := t.Tx.Conn(), t.changed != isolation.Session
-	if t.mayDefer {
-		last.Queue(giveBackSQL, t.theirs[0], t.theirs[1])
-	}
 	committed := queueCommit(last)
 	if !reusable {
 		isolation.QueueReset(last, t.postgres.Pool, conn, &reusable)
