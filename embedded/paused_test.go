@@ -2,6 +2,7 @@ package embedded_test
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -76,5 +77,35 @@ func expectAtMost(t *testing.T, limit int32) func(context.Context, inbox.Message
 		defer running.Add(-1)
 		time.Sleep(20 * time.Millisecond) // long enough for calls to overlap
 		return nil, nil
+	}
+}
+
+func TestPause_SurvivesTheRollbackOfAStreamsRenameAndIsRefusedToOtherDatabases(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	db, server := testenv.Database(t), testenv.OwnNATS(t)
+	js, err := jetstream.New(testenv.Dial(t, server.URL()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	deploy := func(stream string) {
+		cfg := embedded.Config{NATSURL: server.URL(), Worker: inbox.WorkerConfig{Stream: stream}}
+		cfg.Relay.Streams = []jetstream.StreamConfig{{Name: stream, Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}}
+		defer start(t, db, cfg, succeed("jobs.a"))()
+		testenv.Eventually(t, "the consumer", func() bool { _, err := js.Consumer(t.Context(), stream, "worker"); return err == nil })
+	}
+	deploy("OLD")
+	deploy("NEW")
+	if err := operator.PauseConsumer(t.Context(), db, js, "test", "NEW", "worker", time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	deploy("OLD")
+	other := testenv.Database(t)
+	testenv.Exec(t, other, `UPDATE jetbox.relay_lease SET installation = gen_random_uuid()`)
+	if err := operator.PauseConsumer(t.Context(), other, js, "test", "OLD", "worker", 0); !errors.Is(err, operator.ErrForeign) {
+		t.Errorf("resuming from another database = %v, want ErrForeign", err)
+	}
+	if c, err := js.Consumer(t.Context(), "OLD", "worker"); err != nil || !c.CachedInfo().Paused {
+		t.Errorf("the consumer is not paused after the rollback (error: %v)", err)
 	}
 }

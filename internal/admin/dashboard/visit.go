@@ -131,6 +131,9 @@ func explain(err error) *mistake {
 	if e, ok := errors.AsType[*holdups.BlockedError](err); ok {
 		return &mistake{http.StatusServiceUnavailable, e.Error() + "."}
 	}
+	if errors.Is(err, operator.ErrForeign) {
+		return &mistake{http.StatusConflict, sentence(err.Error())}
+	}
 	if errors.Is(err, operator.ErrBroker) {
 		return &mistake{http.StatusServiceUnavailable, "The request to NATS failed. " + sentence(err.Error())}
 	}

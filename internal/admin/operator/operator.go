@@ -13,21 +13,19 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
-	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
-	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
 // Errors that the actions return.
 var (
 	ErrBroker   = errors.New("NATS rejected the request or is unreachable")
+	ErrForeign  = errors.New("the consumer belongs to another database")
 	ErrGone     = errors.New("operator: the message is no longer in the outbox")
 	ErrNoRepeat = errors.New("operator: there is no schedule with this name")
 	ErrFromFile = errors.New("operator: the schedule is defined in jetbox.yaml: remove it there, or pause it")
@@ -143,76 +141,6 @@ func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers [
 		return id, inbox.ErrSettled
 	}
 	return s.ID, inbox.Cancel(ctx, tx, s.ID, *s.Subject, consumers...)
-}
-
-// UntilResumed is the duration of an indefinite pause. NATS requires every pause to have an end.
-const UntilResumed = 10 * 365 * 24 * time.Hour
-
-// PauseRelay stops all relays from publishing for d, or resumes them if d is zero.
-func PauseRelay(ctx context.Context, db database.DB, actor string, d time.Duration) error {
-	did := audit.Entry{Actor: actor, Action: pauseAction(d), Details: audit.Details(map[string]any{"what": "relay"})}
-	return audit.Do(ctx, db, did, func(tx pgx.Tx) error { return control.Pause(ctx, tx, d) })
-}
-
-const setPauseSQL = `SELECT jetbox.set_pause($1, $2, $3, $4)`
-
-// PauseConsumer stops the delivery of a consumer's messages for d, or resumes it if d is zero. The pause is recorded in
-// Postgres first, so that it survives the loss of the NATS server. If NATS refuses the change, the record is reverted.
-func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, actor, stream, consumer string, d time.Duration) error {
-	refused := func(err error) error {
-		return fmt.Errorf("%s consumer %s of stream %s: %w: %w", pauseAction(d), consumer, stream, ErrBroker, err)
-	}
-	c, err := js.Consumer(ctx, stream, consumer)
-	if err != nil {
-		return refused(err)
-	}
-	record := func(ctx context.Context, until *time.Time) (previous *time.Time, err error) {
-		err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-			return tx.QueryRow(ctx, setPauseSQL, stream, consumer, until, streams.Filters(c.CachedInfo().Config)).Scan(&previous)
-		})
-		return previous, err
-	}
-	until := pauseEnd(d)
-	previous, err := record(ctx, &until)
-	if err != nil {
-		return fmt.Errorf("%s consumer %s: %w", pauseAction(d), consumer, err)
-	}
-	if err := streams.SetPause(ctx, js, stream, consumer, until); err != nil {
-		reverting, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-		defer cancel()
-		_, notReverted := record(reverting, previous)
-		return errors.Join(refused(err), notReverted)
-	}
-	return errors.Join(audit.Record(ctx, db, audit.Entry{Actor: actor, Action: pauseAction(d), Consumer: &consumer}),
-		pauseReplaced(ctx, db, js, c.CachedInfo(), until))
-}
-
-const recordPauseSQL = `SELECT jetbox.set_pause(stream, name, $3, NULL) FROM jetbox.consumer WHERE stream = $1 AND name = $2`
-
-// RecordPause is like PauseConsumer, but only records the pause in Postgres. It is used while no embedded NATS server is
-// running. The next server applies the pause when it starts.
-func RecordPause(ctx context.Context, db database.DB, actor, stream, consumer string, d time.Duration) error {
-	return audit.Do(ctx, db, audit.Entry{Actor: actor, Action: pauseAction(d), Consumer: &consumer}, func(tx pgx.Tx) error {
-		tag, err := tx.Exec(ctx, recordPauseSQL, stream, consumer, pauseEnd(d))
-		if err == nil && tag.RowsAffected() == 0 {
-			return jetstream.ErrConsumerNotFound
-		}
-		return err
-	})
-}
-
-func pauseEnd(d time.Duration) time.Time {
-	if d > 0 {
-		return time.Now().Add(d)
-	}
-	return streams.Resumed
-}
-
-func pauseAction(d time.Duration) string {
-	if d > 0 {
-		return audit.Pause
-	}
-	return audit.Resume
 }
 
 // runScheduledSQL makes a scheduled message due now. A message that was scheduled more than a week ahead gets a new ID, because the
