@@ -28,3 +28,17 @@ func TestRun_NeitherCallsNorMergesIntoAJobWhoseInboxPartitionWasDropped(t *testi
 	d.exec(`SELECT jetbox.send_again(message_id) FROM jetbox.waiting`)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.dead_letter`)
 }
+
+func TestRun_BlocksAKeyOnlyOnceForABacklogThatIsTooOld(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	d.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true);
+		INSERT INTO jetbox.outbox (message_id, subject, key, payload)
+		SELECT jetbox.uuidv7_at(now() - days * interval '1 day'), 'jobs.a', 'k', to_json(days) FROM unnest('{42,41,40,0}'::int[]) days`)
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	await(t, d.db, "3", `SELECT count(*) FROM jetbox.dead_letter`)
+	await(t, d.db, "40 0", `SELECT string_agg(payload::text, ' ' ORDER BY id) FROM jetbox.waiting`)
+	d.exec(`DELETE FROM jetbox.dead_letter`)
+	d.awaitHandled("0")
+}

@@ -2,8 +2,11 @@ package migrations_test
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -149,5 +152,26 @@ func TestGiveTurns_WaitsNeitherForAnUncommittedRuleNorForAnOpenAnswer(t *testing
 	must(t, db, giveTurnsSQL)
 	if got := ask[string](t, db, `SELECT string_agg(key, ' ' ORDER BY key) FROM jetbox.waiting WHERE turn_at IS NOT NULL`); got != "other retrying" {
 		t.Errorf("the keys %q have a turn, want all but the one whose rule is being changed", got)
+	}
+}
+
+func TestRule_WarnsIfItOverlapsWithAnotherOrWillBeOverwritten(t *testing.T) {
+	t.Parallel()
+	cfg, warning := testenv.Database(t).Config().ConnConfig, ""
+	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { warning, _, _ = strings.Cut(n.Message, ",") }
+	conn, err := pgx.ConnectConfig(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close(t.Context()) }() // the database is dropped anyway
+	for _, tt := range []struct{ sql, want string }{
+		{`INSERT INTO jetbox.subject (pattern, at_once, from_file) VALUES ('a.long', 1, true), ('b.>', 1, false)`, ""},
+		{`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('a.>', 1)`, "the rule for a.long overrides the rule for a.>"},
+		{`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('b.long', 1)`, "the rule for b.long overrides the rule for b.>"},
+		{`UPDATE jetbox.subject SET at_once = 2`, "the rule for a.long comes from the configuration"},
+	} {
+		if _, err := conn.Exec(t.Context(), tt.sql); err != nil || warning != tt.want {
+			t.Errorf("%s: warning %q, error %v, want the warning %q", tt.sql, warning, err, tt.want)
+		}
 	}
 }

@@ -120,12 +120,20 @@ END $$;
 -- no longer block their keys are removed. Those of a deleted rule are left to refile, because the transaction may still add a replacement.
 CREATE OR REPLACE FUNCTION jetbox.follow_rule() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+	pair text[];
 BEGIN
 	UPDATE jetbox.subject s SET version = pg_current_xact_id()::text::bigint WHERE s.pattern = NEW.pattern;
-	IF TG_OP = 'INSERT' AND EXISTS (SELECT FROM jetbox.subject s WHERE s.ordered AND length(s.pattern) <= length(NEW.pattern) AND s.pattern <> NEW.pattern
-		AND jetbox.matches(NEW.pattern, ARRAY[s.pattern])) THEN
-		RAISE WARNING 'the rule for % overrides an ordered rule, so its messages are no longer ordered relative to the ordered rule''s other subjects', NEW.pattern
-			USING HINT = 'To keep their order, delete the new rule and add the limit to the ordered rule.';
+	FOR pair IN SELECT ARRAY (SELECT r.pattern FROM jetbox.rule r WHERE r.pattern IN (s.pattern, NEW.pattern) ORDER BY r.precedence) FROM jetbox.subject s
+		WHERE TG_OP = 'INSERT' AND s.pattern <> NEW.pattern AND CASE WHEN s.pattern || NEW.pattern ~ '[*>]'
+			THEN jetbox.matches(s.pattern, ARRAY[NEW.pattern]) OR jetbox.matches(NEW.pattern, ARRAY[s.pattern]) END LIMIT 5
+	LOOP
+		RAISE WARNING 'the rule for % overrides the rule for %, whose order and limits do not apply to the subjects that match both', pair[1], pair[2]
+			USING HINT = 'Only one rule applies per subject. To combine their settings, put all of them into one rule.';
+	END LOOP;
+	IF OLD.from_file AND current_setting('application_name') NOT LIKE 'jetbox relay%' THEN
+		RAISE WARNING 'the rule for % comes from the configuration, so this change will be undone when a newly started process becomes the leader', OLD.pattern
+			USING HINT = 'To keep the change, make it in the configuration too.';
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.waiting) THEN
 		INSERT INTO jetbox.rule_change (pattern) VALUES (coalesce(NEW.pattern, OLD.pattern));

@@ -340,6 +340,9 @@ BEGIN
 	WITH held AS (
 		UPDATE jetbox.waiting w SET turn_at = NULL, due_at = 'infinity'
 		FROM jetbox.subject s WHERE w.message_id = NEW.message_id AND s.pattern = w.pattern AND s.ordered AND NOT s.skip_dead AND w.line <> ''
+			-- Of several consecutive messages that are too old to be redriven, only the last one blocks the key.
+			AND (jetbox.inbox_covers(jetbox.inbox_day(w.message_id)) OR (SELECT jetbox.inbox_covers(jetbox.inbox_day(n.message_id)) FROM jetbox.live_waiting n
+				WHERE n.pattern = w.pattern AND n.line = w.line AND n.id > w.id ORDER BY n.id LIMIT 1) IS NOT FALSE)
 		RETURNING w.pattern, w.line)
 	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM held; -- one before it may have come late
 	IF NOT FOUND THEN
