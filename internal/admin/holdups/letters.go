@@ -117,15 +117,19 @@ func (f Facts) died() (list []Holdup) {
 		if len(list) == diedGroups || slices.ContainsFunc(f.Held, held) {
 			continue
 		}
+		fix := remedy(g.Newest)
+		if strings.HasPrefix(g.Newest, "no declared stream") && slices.ContainsFunc(f.Streams, func(s Stream) bool { return streams.AnyCovers(s.carried(), g.Subject) }) {
+			fix = "A stream accepts the subject now. Check that the work is still needed"
+		}
 		h := Holdup{
 			Level: Stopped, Check: DeadLetters, Consumer: g.Consumer, Subject: g.Subject, Messages: g.Letters, Error: g.Reason,
 			What: "A message on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response),
-			Next: remedy(g.Newest) + ", then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
+			Next: fix + ", then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
 		}
 		if g.Letters > 1 {
 			h.What = choose(read == amongDied, "At least ", "") + words.Number(g.Letters) + " messages on " + g.Subject + " are dead letters."
 			h.Why = "They failed with " + choose(g.Alike, "“", "errors that differ in their numbers, such as “") + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response)
-			h.Next, h.Command = remedy(g.Newest)+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
+			h.Next, h.Command = fix+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
 			if !g.Alike {
 				h.Next = "Compare the errors with jetbox dead list --each. " + h.Next
 			}
