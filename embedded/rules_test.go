@@ -69,3 +69,23 @@ func TestRule_KeepsAKeyBlockedIfItIsReplacedInOneTransaction(t *testing.T) {
 	d.awaitHandled("1 2")
 	await(t, d.db, "0", `SELECT count(*) FROM jetbox.waiting`)
 }
+
+func TestFailover_KeepsARuleThatAStandbyStillDeclares(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	withRules := func(patterns ...string) (stop func()) {
+		var cfg embedded.Config
+		for _, pattern := range patterns {
+			cfg.Relay.Subjects = append(cfg.Relay.Subjects, outbox.Rule{Pattern: pattern, AtOnce: 1})
+		}
+		return start(t, d.db, cfg, record("jobs.>"))
+	}
+	const versionsSQL = `SELECT string_agg(concat(pattern, version), ' ' ORDER BY pattern) FROM jetbox.subject`
+	stopLeader := withRules("jobs.a", "jobs.b", "jobs.removed")
+	withRules("jobs.a")
+	withRules("jobs.b")
+	want := testenv.Value[string](t, d.db, versionsSQL+` WHERE pattern <> 'jobs.removed'`)
+	stopLeader()
+	await(t, d.db, want, versionsSQL)
+}

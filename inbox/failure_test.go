@@ -100,7 +100,7 @@ var waysToFail = map[string]wayToFail{
 	"deferred trigger without a privilege": {func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) error {
 		_, err := tx.Exec(ctx, `INSERT INTO strict VALUES (-1)`)
 		return err
-	}, 3, []string{"commit", "42501"}},
+	}, 3, []string{"deferred constraints", "42501"}},
 }
 
 func TestWorker_IsolatesTheMessageThatFails(t *testing.T) {

@@ -329,7 +329,7 @@ func TestWorker_DetectsASettingInAnInheritedTableOrAnArgumentsDefault(t *testing
 func TestWorker_IsolatesASettingThatACascadingForeignKeyCauses(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
-	e.exec(sessionSQL + `; CREATE TABLE owned (n int REFERENCES parent ON UPDATE CASCADE);
+	e.exec(sessionSQL + `; CREATE TABLE owned (n int PRIMARY KEY REFERENCES parent ON UPDATE CASCADE);
 		INSERT INTO parent VALUES (1); INSERT INTO owned VALUES (1);
 		CREATE TRIGGER stamp BEFORE UPDATE ON owned FOR EACH ROW EXECUTE FUNCTION stamp();
 		CREATE FUNCTION renumber(m jetbox.message) RETURNS void LANGUAGE sql AS 'SELECT observe(1); UPDATE parent SET n = n + 1'`)

@@ -189,7 +189,7 @@ FROM jetbox.program WHERE leader = @leader`
 // same program, only rules with a new pattern are stored now. The rest takes effect when this relay becomes the leader, as a
 // rolling deployment requires. The result is false if writeAsStandby has to be called again for the same leader.
 func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
-	if err := s.requestEvents(ctx); err != nil || s.incomplete {
+	if err := s.request(ctx); err != nil || s.incomplete {
 		return false, err
 	}
 	var name, streams string

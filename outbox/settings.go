@@ -61,8 +61,8 @@ func (s *settings) transact(ctx context.Context, do func(pgx.Tx) error) error {
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
 }
 
-// dropSubjectsSQL deletes the rules that are no longer configured. If the configuration had replaced a manually created
-// rule, that rule is restored.
+// dropSubjectsSQL leaves the rules that are no longer configured to dropStandbyRulesSQL, because a standby may still need them. If the
+// configuration had replaced a manually created rule, that rule is restored.
 const dropSubjectsSQL = `
 WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FROM jetbox.program), back AS (
 	UPDATE jetbox.subject s
@@ -70,7 +70,7 @@ WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FR
 		per_second = h.per_second, per_second_per_key = h.per_second_per_key, from_file = false, by_hand = NULL
 	FROM jetbox.subject old, json_populate_record(NULL::jetbox.subject, old.by_hand) h
 	WHERE old.from_file AND old.by_hand IS NOT NULL AND old.pattern NOT IN (TABLE kept) AND s.pattern = old.pattern)
-DELETE FROM jetbox.subject WHERE from_file AND by_hand IS NULL AND standby_lock IS NULL AND pattern NOT IN (TABLE kept)`
+UPDATE jetbox.subject SET standby_lock = hashtext(pattern) WHERE from_file AND by_hand IS NULL AND standby_lock IS NULL AND pattern NOT IN (TABLE kept)`
 
 // writeSubjectSQL writes a configured rule. If @standby_lock is set, it replaces only a rule that another standby has added.
 const writeSubjectSQL = `
@@ -128,18 +128,21 @@ func (s *settings) writeRules(ctx context.Context) error {
 			errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, nil)))
 		}
 	}
-	return cmp.Or(append(errs, s.remove(ctx, "remove the rules that are no longer configured", dropSubjectsSQL, patterns))...)
+	const what = "remove the rules that are no longer configured"
+	s.hasStandbyRules = true
+	return cmp.Or(append(errs, s.remove(ctx, what, dropSubjectsSQL, patterns), s.write(ctx, what, dropStandbyRulesSQL))...)
 }
 
 const (
 	standbyLockSQL = `SELECT key, pg_try_advisory_lock_shared(hashtext('jetbox.standby'), key) FROM hashtext($1) AS key`
 	// dropStandbyRulesSQL keeps any rule that a program has declared in the meantime, because a leader of an earlier release does not clear
-	// standby_lock. It also keeps a rule whose messages no running worker can handle, so that they are still in order when the standby returns.
+	// standby_lock. It also keeps a rule whose messages have lost their handler, so that they are still in order when the handler returns.
 	dropStandbyRulesSQL = `
 WITH dropped AS (DELETE FROM jetbox.subject WHERE pattern IN (
 	SELECT s.pattern FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
-		AND NOT EXISTS (SELECT FROM (SELECT w.subject FROM jetbox.live_waiting w WHERE w.pattern = s.pattern LIMIT 1000) w
-			WHERE NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND w.subject ~ d.subjects))
+		AND NOT EXISTS (SELECT FROM (SELECT DISTINCT subject FROM (SELECT w.subject FROM jetbox.live_waiting w WHERE w.pattern = s.pattern LIMIT 1000) w OFFSET 0) w
+			WHERE jetbox.matches(w.subject, ARRAY (SELECT f.pattern FROM jetbox.former_handler f WHERE f.until > now() UNION SELECT unnest(d.known) FROM jetbox.worker_handlers d))
+				AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND w.subject ~ d.subjects))
 		THEN pg_try_advisory_xact_lock(hashtext('jetbox.standby'), s.standby_lock) END
 	FOR UPDATE SKIP LOCKED))
 SELECT EXISTS (SELECT FROM jetbox.subject WHERE standby_lock IS NOT NULL)`
@@ -159,9 +162,12 @@ func (s *settings) addRules(ctx context.Context) error {
 	return cmp.Or(append(errs, s.write(ctx, "wake the leader", `SELECT jetbox.announce()`))...)
 }
 
-// requestEvents asks the leader to import the subjects of this standby's subscriptions too.
-func (s *settings) requestEvents(ctx context.Context) error {
+// request asks every leader to keep this standby's rules, and to import the subjects of its subscriptions, while it is connected.
+func (s *settings) request(ctx context.Context) error {
 	var errs []error
+	for _, r := range s.rules {
+		errs = append(errs, database.Exec(ctx, s.conn, "take the advisory lock for rule "+r.Pattern, standbyLockSQL, r.Pattern))
+	}
 	for _, sub := range s.subscriptions {
 		errs = append(errs, s.write(ctx, "request the events of stream "+sub.Stream, subscription.RequestSQL, sub.Stream, sub.Subjects))
 	}
