@@ -384,3 +384,13 @@ func TestEnqueuedBy_ReadsFewOfManyMessagesOfOneTransaction(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+func TestSchedule_CommitsSynchronouslyWhateverTheSession(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `SET LOCAL synchronous_commit = off; SELECT jetbox.schedule('jobs.a', '1', now() + interval '1 hour');
+		CREATE TABLE setting AS SELECT current_setting('synchronous_commit')`)
+	if got := testenv.Value[string](t, db, `TABLE setting`); got != "on" {
+		t.Errorf("synchronous_commit = %s after a job was scheduled", got)
+	}
+}

@@ -13,7 +13,9 @@ BEGIN
 	IF current_setting('synchronous_commit') IN ('off', 'local') THEN
 		PERFORM set_config('synchronous_commit', 'on', true);
 	END IF;
-	PERFORM pg_logical_emit_message(true, 'jetbox', '');
+	IF TG_TABLE_NAME NOT IN ('scheduled', 'batch') THEN
+		PERFORM pg_logical_emit_message(true, 'jetbox', '');
+	END IF;
 	RETURN NULL;
 END $$;
 

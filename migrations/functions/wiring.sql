@@ -85,6 +85,12 @@ CREATE OR REPLACE TRIGGER commit_durably BEFORE INSERT ON jetbox.dead_letter
 CREATE OR REPLACE TRIGGER check_message BEFORE INSERT ON jetbox.batch
 	FOR EACH ROW EXECUTE FUNCTION jetbox.check_message();
 
+-- These tables hold jobs that have not reached the outbox yet, which a crash must not lose either.
+CREATE OR REPLACE TRIGGER commit_durably BEFORE INSERT ON jetbox.batch
+	FOR EACH STATEMENT EXECUTE FUNCTION jetbox.commit_durably();
+CREATE OR REPLACE TRIGGER commit_durably BEFORE INSERT OR DELETE ON jetbox.scheduled
+	FOR EACH STATEMENT EXECUTE FUNCTION jetbox.commit_durably();
+
 -- Triggers fire in the order of their names: the ID is there when it is checked.
 CREATE OR REPLACE TRIGGER assign_message_id BEFORE INSERT ON jetbox.scheduled
 	FOR EACH ROW WHEN (NEW.message_id IS NULL AND isfinite(NEW.run_at)) EXECUTE FUNCTION jetbox.assign_message_id();
