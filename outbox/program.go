@@ -119,8 +119,9 @@ WHERE own.name = $1`
 
 type conflict struct{ Program, Kind, Name string }
 
-// stoppedRivalSQL treats a stopped program as renamed if it had exactly the same handlers as this one on a work queue. Two such programs
-// cannot work side by side, because each subject has only one consumer.
+// stoppedRivalSQL reports whether a conflicting or renamed program has stopped, and clears the schedules and rules of a renamed
+// program. A stopped program counts as renamed if it had exactly the same handlers as this program on a work queue. Two such
+// programs cannot run side by side, because each subject has only one consumer.
 const stoppedRivalSQL = `
 WITH renamed AS (
 	UPDATE jetbox.program p SET schedules = '{}', rules = '{}'

@@ -27,7 +27,7 @@ type settings struct {
 
 	incomplete bool // part of the configuration has not been written yet
 
-	// These fields hold the result of the last query of dropStandbyRules.
+	// dropStandbyRules caches the result of its last query in these fields.
 	checkedPatterns []string
 	hasStandbyRules bool
 }
@@ -61,8 +61,8 @@ func (s *settings) transact(ctx context.Context, do func(pgx.Tx) error) error {
 	return outlive(ctx, s.conn, s.log, slog.LevelWarn, "write the configuration", err)
 }
 
-// dropSubjectsSQL leaves the rules that are no longer configured to dropStandbyRulesSQL, because a standby may still need them. If the
-// configuration had replaced a manually created rule, that rule is restored.
+// dropSubjectsSQL marks the rules that are no longer configured. A standby may still need them, so they are deleted later, by
+// dropStandbyRulesSQL. If the configuration had replaced a manually created rule, that rule is restored.
 const dropSubjectsSQL = `
 WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FROM jetbox.program), back AS (
 	UPDATE jetbox.subject s
@@ -162,7 +162,8 @@ func (s *settings) addRules(ctx context.Context) error {
 	return cmp.Or(append(errs, s.write(ctx, "wake the leader", `SELECT jetbox.announce()`))...)
 }
 
-// request asks every leader to keep this standby's rules, and to import the subjects of its subscriptions, while it is connected.
+// request asks the current leader and any future leader to keep this standby's rules and to import the subjects of its
+// subscriptions. The request lasts while the standby is connected.
 func (s *settings) request(ctx context.Context) error {
 	var errs []error
 	for _, r := range s.rules {
@@ -175,7 +176,8 @@ func (s *settings) request(ctx context.Context) error {
 }
 
 // dropStandbyRules deletes the rules of standbys that have stopped, such as those of an aborted deployment. patterns lists
-// the current rules. To keep an idle relay quiet, it sends no query while they are known not to include a standby's rule.
+// the current rules. To avoid queries on an idle relay, it does nothing if the last check found no standby rules and the
+// patterns have not changed since.
 func (s *settings) dropStandbyRules(ctx context.Context, patterns []string) error {
 	if !s.hasStandbyRules && slices.Equal(patterns, s.checkedPatterns) {
 		return nil

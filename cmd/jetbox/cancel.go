@@ -51,7 +51,7 @@ func (c cancelCommand) Run(ctx context.Context, w console) error {
 			case wrongState && state.Status.Status == message.Unknown:
 				err = fmt.Errorf("no message has the ID %s, or the message is so old that its records have been deleted", id)
 			case wrongState && state.Status.MergedInto() != "":
-				err = fmt.Errorf("message %s is merged into another message; to cancel that one: %s", id, c.command("cancel "+state.Status.MergedInto()))
+				err = fmt.Errorf("message %s is merged into another message; cancel that message with: %s", id, c.command("cancel "+state.Status.MergedInto()))
 			case wrongState:
 				err = fmt.Errorf("message %s is %s: only an unfinished message can be cancelled", id, state.Status.State)
 			case errors.Is(err, inbox.ErrForgotten):

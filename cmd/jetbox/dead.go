@@ -103,7 +103,8 @@ func (c deadShowCommand) Run(ctx context.Context, w console) error {
 const currentIDsSQL = `
 SELECT array_agg(coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.message_id = id LIMIT 1), id)) FROM unnest($1::uuid[]) AS id`
 
-// currentIDs replaces the ID of each job that has received a new one, such as the final job of a batch that took many days.
+// currentIDs returns the current ID of each job. It differs from the given ID if the job was assigned a new ID, as happens to
+// the final job of a batch that took many days.
 func currentIDs(ctx context.Context, conn *pgx.Conn, ids ...uuid.UUID) (current []uuid.UUID, err error) {
 	if err := conn.QueryRow(ctx, currentIDsSQL, ids).Scan(&current); err != nil {
 		return nil, fmt.Errorf("look up the message IDs: %w", err)

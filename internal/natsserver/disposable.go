@@ -197,7 +197,7 @@ func (d *Disposable) claim(owner string, foreign func(map[string]string) bool) e
 	if err != nil {
 		return err
 	}
-	if known && strings.HasPrefix(owner, recorded+" ") { // schema 130 recorded only the first words of the name
+	if known && strings.HasPrefix(owner, recorded+" ") { // releases with schema version 130 recorded only a prefix of the owner
 		return d.store.setOwner(owner)
 	}
 	if known || slices.ContainsFunc(streams, func(s storedStream) bool { return foreign(s.Metadata) }) {

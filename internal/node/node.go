@@ -72,15 +72,15 @@ func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	return db
 }
 
-// AfterRules runs a worker once the relay of the same process has stored its rules. Otherwise a new handler could start on
-// its backlog without its limits.
+// AfterRules runs a worker once the relay of the same process has stored its rules. Otherwise a new handler could start
+// processing its backlog before its limits apply.
 type AfterRules struct {
 	Worker *inbox.Worker
 	Relay  *outbox.Relay
 	Config outbox.RelayConfig
 }
 
-// Run waits a few seconds at most for the relay to start, and then runs the worker. It does not wait if there is an interest stream,
+// Run waits up to five seconds for the relay to start, and then runs the worker. It does not wait if there is an interest stream,
 // which drops the messages that the relay publishes before the worker has subscribed to them.
 func (a AfterRules) Run(ctx context.Context) error {
 	drops := slices.ContainsFunc(a.Config.Streams, func(s jetstream.StreamConfig) bool { return s.Retention == jetstream.InterestPolicy })

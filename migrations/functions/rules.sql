@@ -117,7 +117,8 @@ BEGIN
 END $$;
 
 -- follow_rule records that a rule has been added, changed or removed, and makes give_turns check its lines again. Dead letters that
--- no longer block their keys are removed. Those of a deleted rule are left to refile, because the transaction may still add a replacement.
+-- no longer block their keys are removed. The dead letters of a deleted rule are handled later, by jetbox.refile, because the
+-- transaction may still add a replacement rule.
 CREATE OR REPLACE FUNCTION jetbox.follow_rule() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE

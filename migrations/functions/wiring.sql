@@ -85,7 +85,7 @@ CREATE OR REPLACE TRIGGER commit_durably BEFORE INSERT ON jetbox.dead_letter
 CREATE OR REPLACE TRIGGER check_message BEFORE INSERT ON jetbox.batch
 	FOR EACH ROW EXECUTE FUNCTION jetbox.check_message();
 
--- These tables hold jobs that have not reached the outbox yet, which a crash must not lose either.
+-- These tables hold jobs that have not reached the outbox yet. These jobs must also survive a crash.
 CREATE OR REPLACE TRIGGER commit_durably BEFORE INSERT ON jetbox.batch
 	FOR EACH STATEMENT EXECUTE FUNCTION jetbox.commit_durably();
 CREATE OR REPLACE TRIGGER commit_durably BEFORE INSERT OR DELETE ON jetbox.scheduled

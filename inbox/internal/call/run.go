@@ -24,7 +24,7 @@ type outcome struct {
 	err     error
 }
 
-// After is a step that follows a successful handler, and counts as part of its call.
+// After is a hook that runs after a handler has succeeded. It shares the handler's timeout, and its error fails the call.
 type After func(context.Context, pgx.Tx) error
 
 // Run calls the handler of ds in tx. The argument "after" may be nil.

@@ -210,7 +210,8 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 	})
 }
 
-// transactAlone runs a transaction for d. If another transaction has answered d meanwhile, it waits for that one and tries again.
+// transactAlone runs a transaction for d. If another transaction has answered d meanwhile, it waits for that transaction to
+// end and then retries.
 func (p *Processor) transactAlone(ctx context.Context, d *delivery.Delivery) error {
 	for {
 		_, err := p.transact(ctx, transact.Alone, []*delivery.Delivery{d})

@@ -181,8 +181,8 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 	return nil
 }
 
-// findBlocked is called after a deferred constraint of ds has waited for a lock. It runs each message separately, and marks those that
-// wait again as Blocked.
+// findBlocked is called after a deferred constraint of ds has waited for a lock. It runs each message separately, and marks a
+// message as Blocked if it waits for a lock again.
 func (p *Processor) findBlocked(ctx context.Context, ds []*delivery.Delivery) error {
 	p.Metrics.Rollbacks.Inc()
 	for _, d := range ds {

@@ -63,8 +63,9 @@ func makeDo(ctx context.Context, db database.DB, why error) (days delivery.Days,
 
 const forgottenSQL = `SELECT id FROM unnest($1::uuid[], $2::date[]) AS m (id, day) WHERE NOT jetbox.inbox_covers(day)`
 
-// refuseForgotten prevents external calls that could not be recorded, because another process has dropped their inbox partition
-// since this worker last called Maintain. The retention is at least a day, so newer messages need no check.
+// refuseForgotten prevents the external call for a message if another process has dropped its inbox partition since this worker
+// last called Maintain, because the outcome could not be recorded. The retention is at least a day, so messages from the last
+// day need no check.
 func (l *load) refuseForgotten(b *pgx.Batch) {
 	yesterday := time.Now().Add(-24 * time.Hour)
 	ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool {

@@ -25,7 +25,7 @@ func fireDeferred(ctx context.Context, tx pgx.Tx) error {
 	var b pgx.Batch
 	b.Queue(`SELECT pg_catalog.set_config('role', $1, true), pg_catalog.set_config('statement_timeout', '0', true)`, tx.Conn().PgConn().CustomData()[roleKey])
 	b.Queue(`SET CONSTRAINTS ALL IMMEDIATE`)
-	b.Queue(`SET CONSTRAINTS ALL DEFERRED`) // for the application's triggers on jetbox's tables
+	b.Queue(`SET CONSTRAINTS ALL DEFERRED`) // the application's triggers on jetbox's tables must still wait for the COMMIT
 	if err := tx.Conn().SendBatch(ctx, &b).Close(); err != nil {
 		return fmt.Errorf("run the deferred constraints and triggers: %w", err)
 	}

@@ -74,7 +74,7 @@ func (w *lockWatch) interval() time.Duration {
 	return interval
 }
 
-// blockersSQL reports whether a backend is waiting for a lock, and whether it is indirectly waiting for itself.
+// blockersSQL reports whether a backend is waiting for a lock, and, if $2 is true, whether it is part of a deadlock.
 const blockersSQL = `
 WITH RECURSIVE blocker (pid) AS (
 	SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids($1)) UNION SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) FROM blocker)

@@ -58,7 +58,8 @@ type Transaction struct {
 	fresh      bool   // nothing has happened since the last savepoint
 }
 
-// allowIdleSQL gives the worker time to decode and send a large payload, during which its transaction is idle.
+// allowIdleSQL raises a short idle_in_transaction_session_timeout to one minute, because the transaction is idle while the
+// worker decodes and sends a large payload.
 const allowIdleSQL = `
 SELECT pg_catalog.set_config(name, '1min', true) FROM (VALUES ('idle_in_transaction_session_timeout')) AS s (name)
 WHERE pg_catalog.current_setting(name)::interval BETWEEN '1 ms' AND '1 min'`

@@ -176,7 +176,7 @@ SELECT s AS subject, (SELECT count(*) FROM unfinished u WHERE u.subject = s) AS 
 WHERE EXISTS (SELECT FROM jetbox.consumer c WHERE c.stream = $2 AND jetbox.matches(s, c.has_handled))`
 
 // leaveOutFinished removes finished messages from the counts in s.Untaken. A cancelled message stays in the stream until a consumer
-// receives it, and a stream with retention limits also keeps the messages that are done.
+// receives it, and a stream with the "limits" retention policy also keeps completed messages.
 func (s *Stream) leaveOutFinished(ctx context.Context, conn *pgx.Conn) error {
 	var subjects []string
 	for _, u := range s.Untaken {

@@ -62,7 +62,7 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 
 const ownerSQL = `SELECT installation, place, jetbox.original() FROM jetbox.owner()`
 
-// checkOwner returns ErrForeign if c belongs to another database, including the original of which db is a copy.
+// checkOwner returns ErrForeign if c belongs to another database. If db is a copy, its original counts as another database.
 func checkOwner(ctx context.Context, db database.DB, c *jetstream.ConsumerInfo) error {
 	var owner streams.Owner
 	var copied streams.Copy

@@ -48,7 +48,7 @@ type Importer struct {
 	Troubled func() bool
 
 	at      position
-	imports []string // Subjects, and the subjects that standbys have requested
+	imports []string // the configured Subjects, plus the subjects that standbys have requested
 }
 
 const (
