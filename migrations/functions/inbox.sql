@@ -13,7 +13,7 @@ BEGIN
 	IF current_setting('synchronous_commit') IN ('off', 'local') THEN
 		PERFORM set_config('synchronous_commit', 'on', true);
 	END IF;
-	IF TG_TABLE_NAME NOT IN ('scheduled', 'batch') THEN
+	IF TG_TABLE_NAME NOT IN ('scheduled', 'batch') THEN -- no acknowledgement depends on an existing row of these tables
 		PERFORM pg_logical_emit_message(true, 'jetbox', '');
 	END IF;
 	RETURN NULL;

@@ -148,8 +148,8 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 	watch := t.watchLocks(ctx)
 	results, err := t.calls.Run(ctx, tx, ds, after)
 	watch.stop()
-	if watch.deadlocked {
-		ds[0].Handler.Isolation.NoteDeadlock()
+	if h := ds[0].Handler; watch.deadlocked && (h.Single || h.Function != "") { // a Go batch handler chooses the order of its own locks
+		h.Isolation.NoteDeadlock()
 	}
 	switch {
 	case t.shared && (watch.cancelled || isTimeout(err) && !errors.Is(err, verdict.ErrTimeout) && ctx.Err() == nil):

@@ -228,7 +228,9 @@ func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err err
 	defer cancel()
 	// If the rollback fails, Release closes the connection, which has the same effect.
 	if t.changed == isolation.Session {
-		_ = conn.Exec(ctx, `ROLLBACK; `+isolation.UnlockSQL).Close()
+		if conn.Exec(ctx, `ROLLBACK; `+isolation.UnlockSQL).Close() != nil {
+			_ = conn.Close(ctx) // ending the session releases its locks too
+		}
 	} else if !conn.IsClosed() && conn.TxStatus() != 'I' {
 		_ = t.Tx.Rollback(ctx)
 	}

@@ -62,7 +62,8 @@ const (
 	saveEvery = time.Minute
 )
 
-// ErrInterrupted means that the sequence of messages was interrupted. The next call of Run determines the cause.
+// ErrInterrupted means that the sequence of messages was interrupted, or that the subjects have changed.
+// The next call of Run determines the cause.
 var ErrInterrupted = errors.New("the import was interrupted")
 
 // Run imports events until ctx is done or an error occurs.
