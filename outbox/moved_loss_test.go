@@ -205,6 +205,7 @@ func TestRelay_DeliversAMessageOnceAfterItHasMovedAwayAndBack(t *testing.T) {
 			c.exec(`UPDATE jetbox.consumer SET confirmed = 0, filters = $1`, []string{c.prefix + ".b"})
 			stop := c.runs(m.after...)
 			c.holds(m.after[len(m.after)-1], "b")
+			c.holds(jetstream.StreamConfig{Name: m.from()}) // the move is complete only when the old stream is empty
 			stop()
 			c.runs(m.before...)
 			testenv.Eventually(t, "the first batch to be compared", func() bool {
