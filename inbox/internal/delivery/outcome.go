@@ -3,6 +3,7 @@ package delivery
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
@@ -111,8 +112,9 @@ func (d *Delivery) Conclude() {
 		d.Outcome = Decide(&d.History, &d.Run, Limits{}, nil)
 		if n := time.Duration(min(d.Meta.NumDelivered, 10)); d.Outcome.Kind == Returned {
 			// Another worker has the handler, but NATS may need several deliveries to reach that worker, so the first
-			// redeliveries have a shorter delay.
-			d.Outcome.Delay = d.Outcome.Delay * n * n / 100
+			// redeliveries have a shorter delay. The delay is random, because NATS serves the workers in rotation: with equal
+			// delays, a group of messages could return to the same wrong workers forever.
+			d.Outcome.Delay = Handover + rand.N(1+d.Outcome.Delay*n*n/100)
 		}
 		return
 	}

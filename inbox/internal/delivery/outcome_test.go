@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 )
 
@@ -53,5 +55,22 @@ func TestDecide_MapsHistoryAndRunToOneOutcome(t *testing.T) {
 		if got.Kind != tt.kind || got.Delay != tt.delay || reason != tt.reason {
 			t.Errorf("%s: Decide = %+v, want kind %d, delay %v and reason %q", name, got, tt.kind, tt.delay, tt.reason)
 		}
+	}
+}
+
+func TestConclude_VariesTheDelayOfMessagesThatAnotherWorkerHandles(t *testing.T) {
+	t.Parallel()
+	delays := map[time.Duration]bool{}
+	for range 20 {
+		d := Delivery{History: History{State: NotNow}}
+		d.Meta = &jetstream.MsgMetadata{NumDelivered: 50}
+		d.Conclude()
+		if d.Outcome.Delay < Handover || d.Outcome.Delay > Handover+AskAgain {
+			t.Fatalf("delay = %v, want at most about %v", d.Outcome.Delay, AskAgain)
+		}
+		delays[d.Outcome.Delay.Round(10*time.Millisecond)] = true
+	}
+	if len(delays) < 3 {
+		t.Errorf("delays = %v, want them to differ, so that the messages change their order", delays)
 	}
 }
