@@ -172,3 +172,47 @@ func TestWorker_AppliesTheHandlersTimeoutToItsDeferredTriggers(t *testing.T) {
 	e.eventuallySettled()
 	e.wantCount(1, "timeouts", `SELECT count(*) FROM jetbox.dead_letter WHERE reason LIKE '%timeout%'`)
 }
+
+// startSlowBatch starts a worker with a backlog of twelve messages, whose SQL handler takes 300 ms for each.
+func startSlowBatch(t *testing.T, middleware ...inbox.Middleware) *env {
+	t.Helper()
+	e := newEnv(t)
+	e.exec(`CREATE TABLE audit (id uuid);
+		CREATE FUNCTION slow(m jetbox.message) RETURNS uuid LANGUAGE sql AS $$
+			SELECT pg_sleep(0.3);
+			INSERT INTO effect (message_id, note) VALUES (m.message_id, txid_current()) RETURNING message_id $$`)
+	for range 12 {
+		e.publish("n", "1")
+	}
+	cfg := e.config()
+	cfg.Concurrency, cfg.Middleware = 1, middleware
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "slow"))
+	return e
+}
+
+func TestWorker_CommitsPartOfABatchWhenASQLHandlerBecomesSlow(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := startSlowBatch(t)
+	e.eventuallySettled()
+	e.wantEffects(12)
+	e.wantCount(12, "messages with their own result", `SELECT count(*) FROM jetbox.inbox WHERE result::text = to_json(message_id)::text`)
+	e.wantCount(0, "transactions with more than two calls", `SELECT count(*) FROM (SELECT FROM effect GROUP BY note HAVING count(*) > 2) t`)
+	e.wantNoTrace()
+}
+
+func TestMiddleware_SeesEachMessageOfASlowSQLHandlerOnce(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := startSlowBatch(t, func(ctx context.Context, c inbox.Call, next func(context.Context) error) error {
+		for _, m := range c.Messages {
+			if _, err := c.Tx.Exec(ctx, `INSERT INTO audit VALUES ($1)`, m.ID); err != nil {
+				return err
+			}
+		}
+		return next(ctx)
+	})
+	e.eventuallySettled()
+	e.wantEffects(12)
+	e.wantCount(12, "rows that the middleware has written", `SELECT count(*) FROM audit`)
+}

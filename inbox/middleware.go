@@ -61,7 +61,7 @@ func (m Middleware) wrap(inner delivery.CallFunc, outside bool) delivery.CallFun
 				}
 				failure = err
 			}()
-			results, err = inner(ctx, tx, ds)
+			results, err = callAll(ctx, inner, tx, ds)
 			return err
 		})
 		if err == nil {
@@ -72,6 +72,22 @@ func (m Middleware) wrap(inner delivery.CallFunc, outside bool) delivery.CallFun
 		}
 		return nil, err
 	}
+}
+
+// callAll calls handle until it has run for all of ds. A slow SQL function stops early, but the middleware may already have
+// changed the database for the remaining messages.
+func callAll(ctx context.Context, handle delivery.CallFunc, tx pgx.Tx, ds []*delivery.Delivery) (all []*string, _ error) {
+	for len(all) < len(ds) {
+		results, err := handle(ctx, tx, ds[len(all):])
+		if culprit, ok := errors.AsType[*verdict.Culprit](err); ok && len(all) > 0 {
+			culprit.Index += len(all)
+		}
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, results...)
+	}
+	return all, nil
 }
 
 func rawMessage(d *delivery.Delivery) Message[[]byte] {

@@ -111,26 +111,27 @@ func (c *sqlCall) find(ctx context.Context, tx pgx.Tx, function string) error {
 	if enqueues.MatchString(text) {
 		enter, leave = enterSQL, leaveSQL
 	}
-	c.sql = "SELECT " + fmt.Sprintf(result, name+"("+messageSQL+")") + fmt.Sprintf(setSQL, enter) + leave
+	c.sql = "SELECT n, " + fmt.Sprintf(result, name+"("+messageSQL+")") + fmt.Sprintf(setSQL, enter) + leave
 	return nil
 }
 
 const messageSQL = `ROW(id, subject, nullif(key, ''), headers::json, payload::json, bytes,
 	nullif(content_type, ''), attempt)::jetbox.message`
 
-// setSQL keeps the messages in order (OFFSET 0): so the results of those before a failure arrive before its error.
+// setSQL keeps the messages in order (OFFSET 0): so the results of those before a failure arrive before its error. It starts
+// no more calls after half a second, so that a function that suddenly becomes slow does not hold the locks of a whole batch.
 const setSQL = `
 FROM (
 	SELECT *%s FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::bytea[], $7::text[], $8::int[])
 		WITH ORDINALITY AS m (id, subject, key, headers, payload, bytes, content_type, attempt, n)
 	ORDER BY n OFFSET 0
-) m`
+) m WHERE n = 1 OR pg_catalog.clock_timestamp() < (SELECT pg_catalog.statement_timestamp() + interval '500 ms')`
 
 // enterSQL and leaveSQL are for a function that enqueues: what it enqueues names its message, and what others enqueue
 // after it does not. To set that for each message would take a tenth of the time of a quick function.
 const (
 	enterSQL = `, set_config('jetbox.message', id::text, true)`
-	leaveSQL = ` UNION ALL SELECT NULL WHERE set_config('jetbox.message', '', true) IS NULL`
+	leaveSQL = ` UNION ALL SELECT NULL, NULL WHERE set_config('jetbox.message', '', true) IS NULL`
 )
 
 // permanentCode is the SQLSTATE that a function raises for a failure that retrying cannot fix.
@@ -138,8 +139,11 @@ const permanentCode = "JB003"
 
 var errNoJSON = errors.New("the message has a binary payload in payload_bytes, but the function reads only the payload field, which is NULL: send JSON in payload, or read m.payload_bytes in the function")
 
-// run calls the function for all of ds in one statement. It also takes the role's rights, and gives them back. An error
-// needs no way back to the worker's role: what undoes the call undoes that change too.
+var errSkipped = errors.New("the batch skipped a message, because the database's clock was set back")
+
+// run calls the function for ds in one statement, and returns the results of the calls that have started. It also
+// takes the role's rights, and gives them back. An error needs no way back to the worker's role: what undoes the call
+// undoes that change too.
 func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (results []*string, err error) {
 	args, payloads := delivery.Args(ds)
 	if i := slices.Index(payloads, nil); i >= 0 && c.needsJSON {
@@ -151,10 +155,14 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 	}
 	b.Queue(c.sql, args...).Query(func(rows pgx.Rows) error {
 		var result *string
-		_, err := pgx.ForEachRow(rows, []any{&result}, func() error {
+		var n int
+		_, err := pgx.ForEachRow(rows, []any{&n, &result}, func() error {
 			results = append(results, result)
 			return nil
 		})
+		if n != len(results) {
+			return errSkipped
+		}
 		if database.Code(err) == permanentCode {
 			err = Permanent(err)
 		}

@@ -41,7 +41,11 @@ type Handler struct {
 	tracer trace.Tracer // nil if tracing is disabled
 }
 
-// CallFunc calls a handler for ds and returns one result per delivery.
+// TakesBatches reports whether the handler's own code receives several messages per call.
+func (h *Handler) TakesBatches() bool { return !h.Single && h.Function == "" }
+
+// CallFunc calls a handler for ds and returns one result per delivery. A slow SQL function may run for only the first
+// deliveries, and then returns fewer results.
 type CallFunc func(ctx context.Context, tx pgx.Tx, ds []*Delivery) (results []*string, err error)
 
 // Limits overrides the worker's defaults for one handler. Its fields match those of inbox.Limits.
@@ -94,7 +98,7 @@ func KeyOf(ds []*Delivery) string {
 // needsOwnTransaction reports whether each message must run in a transaction of its own. A Go batch handler that changes
 // its session does not need this, because the messages in one call are meant to share their session state.
 func (h *Handler) needsOwnTransaction() bool {
-	return h.OwnTransaction || (h.Single || h.Function != "") && (h.Isolation.Scope() > isolation.None || h.Isolation.HasDeadlocked())
+	return h.OwnTransaction || !h.TakesBatches() && (h.Isolation.Scope() > isolation.None || h.Isolation.HasDeadlocked())
 }
 
 // Label returns the value of the subject label in metrics. It is empty for messages without a handler.

@@ -148,7 +148,7 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 	watch := t.watchLocks(ctx)
 	results, err := t.calls.Run(ctx, tx, ds, after)
 	watch.stop()
-	if h := ds[0].Handler; watch.deadlocked && (h.Single || h.Function != "") { // a Go batch handler chooses the order of its own locks
+	if h := ds[0].Handler; watch.deadlocked && !h.TakesBatches() { // a Go batch handler chooses the order of its own locks
 		h.Isolation.NoteDeadlock()
 	}
 	switch {

@@ -62,9 +62,7 @@ func (t *Transaction) notBehind(ds []*delivery.Delivery) []*delivery.Delivery {
 	})
 }
 
-// call runs one handler for ds. With savepoints, a failed call is rolled back, and the result lists the messages to run
-// again. If it is known which message failed, all the other messages run again. Otherwise each message runs again in a
-// separate call.
+// call runs one handler for ds, and returns the calls for those messages that still have to run.
 func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again [][]*delivery.Delivery, err error) {
 	if len(ds) == 0 {
 		return nil, nil
@@ -87,20 +85,26 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	began := time.Now()
 	results, err := t.runHandler(ctx, ds)
 	if err == nil {
-		h.Speed.Learn(len(ds), time.Since(began))
+		h.Speed.Learn(len(results), time.Since(began))
 		err = intact(t.Tx)
 	}
 	if scope := h.Isolation.Scope(); err == nil || scope == isolation.Session { // a failed call is rolled back, except for its advisory locks
 		t.changed = max(t.changed, scope)
 	}
-	if err == nil {
-		for i, d := range ds {
-			// Clear any failure that is left from a transaction that was rolled back.
-			d.Result, d.Failure = results[i], nil
-			t.finish(d)
-		}
-		return nil, nil
+	if err != nil {
+		return t.undoCall(ctx, ds, err)
 	}
+	for i, result := range results {
+		// Clear any failure that is left from a transaction that was rolled back.
+		ds[i].Result, ds[i].Failure = result, nil
+		t.finish(ds[i])
+	}
+	return nonEmpty(ds[len(results):]), nil
+}
+
+// undoCall rolls back a call that has failed with err, if t has savepoints, and returns the calls to make instead. If it is known
+// which message failed, all the other messages run again. Otherwise each message runs again in a separate call.
+func (t *Transaction) undoCall(ctx context.Context, ds []*delivery.Delivery, err error) ([][]*delivery.Delivery, error) {
 	i := 0
 	culprit, known := errors.AsType[*verdict.Culprit](err)
 	if known {
@@ -110,7 +114,7 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 	if blocked {
 		ds[i].Blocked = known || len(ds) == 1
 	} else {
-		err = h.Judge.Interpret(err, ds[i].HasFailedBefore(), delivery.KeyOf(ds))
+		err = ds[i].Handler.Judge.Interpret(err, ds[i].HasFailedBefore(), delivery.KeyOf(ds))
 	}
 	if t.Mode == Together || !t.holds(err) {
 		return nil, err
@@ -128,7 +132,11 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 		ds[i].Failure = ds[i].Blame(err)
 		t.finish(ds[i])
 	}
-	return slices.DeleteFunc([][]*delivery.Delivery{ds[:i], ds[i+1:]}, func(ds []*delivery.Delivery) bool { return len(ds) == 0 }), nil
+	return nonEmpty(ds[:i], ds[i+1:]), nil
+}
+
+func nonEmpty(calls ...[]*delivery.Delivery) [][]*delivery.Delivery {
+	return slices.DeleteFunc(calls, func(ds []*delivery.Delivery) bool { return len(ds) == 0 })
 }
 
 // holds reports whether the transaction can continue from its last savepoint after err.
