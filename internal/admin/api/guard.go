@@ -1,11 +1,13 @@
 package api
 
 import (
+	"errors"
 	"io"
 	"mime"
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -142,7 +144,11 @@ func (l *listener) hearOut() {
 			return
 		}
 		if _, err := io.CopyN(io.Discard, l.r.Body, 1<<20); err != nil {
-			// The body has ended, or the client has stopped sending.
+			// The body has ended, or the client has stopped sending. If the deadline expired after the end of the body,
+			// net/http would cancel every later request on this connection.
+			if !errors.Is(err, os.ErrDeadlineExceeded) {
+				_ = in.SetReadDeadline(time.Time{})
+			}
 			return
 		}
 	}
