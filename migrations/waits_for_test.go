@@ -100,3 +100,18 @@ func TestMessageStatus_NamesTheMessageThatAnotherIsMergedInto(t *testing.T) {
 		t.Errorf("the second is %s into %s, want merged into %s", status, into, ids[0])
 	}
 }
+
+func TestMessageStatus_NamesAMissingHandlerOrStream(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := wait(t, db, "jobs.>", "", "due_at", "now()")
+	for _, step := range []struct{ sql, want string }{
+		{`SELECT jetbox.note_unhandled('JOBS', '', '{jobs.a}', '{}', '1 hour')`, "a worker, because there is no handler for subject jobs.a"},
+		{`INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('MAIL', '^mail[.]', true)`, "a stream that accepts subject jobs.a"},
+	} {
+		must(t, db, step.sql)
+		if got := testenv.Value[string](t, db, `SELECT waits_for FROM jetbox.message_status($1)`, id); got != step.want {
+			t.Errorf("the message waits for %q, want %q", got, step.want)
+		}
+	}
+}

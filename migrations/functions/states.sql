@@ -179,11 +179,12 @@ LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET e
 BEGIN
 	SELECT CASE
 			WHEN pause.until IS NOT NULL THEN concat('subject ', pause.pattern, ' with key ' || nullif(pause.key, ''), ' to be resumed')
+			WHEN h.place = 'waiting' AND (SELECT bool_and(h.subject !~ s.takes) FROM jetbox.relay_stream s) THEN 'a stream that accepts subject ' || h.subject
 			WHEN h.waits_for IN ('time', 'retry') THEN 'its time'
 			WHEN h.waits_for = 'answer' THEN 'its answer'
 			WHEN h.waits_for = 'handler' THEN jetbox.explain_unhandled(h.subject)
 			WHEN h.waits_for = 'turn' AND EXISTS (SELECT FROM jetbox.relay_lease l WHERE l.paused_until > now()) THEN 'the relay to be resumed'
-			WHEN h.waits_for = 'turn' THEN jetbox.explain_turn(wanted, h.behind)
+			WHEN h.waits_for = 'turn' THEN coalesce(jetbox.explain_unhandled(h.subject), jetbox.explain_turn(wanted, h.behind))
 			WHEN h.waits_for = 'batch' THEN (SELECT format('%s of the %s messages of its batch', b.total - b.done - b.dead - b.cancelled - b.expired, b.total)
 				FROM jetbox.batch b WHERE b.message_id = wanted)
 		END,
