@@ -89,3 +89,20 @@ func TestFailover_KeepsARuleThatAStandbyStillDeclares(t *testing.T) {
 	stopLeader()
 	await(t, d.db, want, versionsSQL)
 }
+
+func TestDeployment_RunsANewScheduleWhileAStandbyDeclaresIt(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	const namesSQL = `SELECT string_agg(name, ' ' ORDER BY name) FROM jetbox.repeat`
+	var before, after embedded.Config
+	before.Relay.Repeat = []outbox.Repeat{{Name: "old", Cron: "@daily", Subject: "jobs.a"}}
+	after.Relay.Repeat = []outbox.Repeat{{Name: "renamed", Cron: "@daily", Subject: "jobs.a"}, {Name: "new", Cron: "@every 1s", Subject: "jobs.b"}}
+	start(t, d.db, before, succeed("jobs.a"))
+	await(t, d.db, "old", namesSQL)
+	abort := start(t, d.db, after, succeed("jobs.a"), succeed("jobs.b"))
+	await(t, d.db, "7", `SELECT least(count(*), 7) FROM jetbox.inbox WHERE subject = 'jobs.b'`)
+	await(t, d.db, "new old", namesSQL)
+	abort()
+	await(t, d.db, "old", namesSQL)
+}

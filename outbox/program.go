@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -133,13 +134,15 @@ WITH renamed AS (
 SELECT EXISTS (TABLE renamed) OR EXISTS (SELECT FROM (` + conflictsSQL + ` OFFSET 0) c WHERE pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(c.program)))`
 
 // reclaim writes the configuration again after another program has stopped, if that program declared parts of it differently or
-// was this program under another name.
+// was this program under another name. It also removes the schedules of standbys that have stopped.
 func (s *settings) reclaim(ctx context.Context) error {
-	var stopped bool
-	if err := s.conn.QueryRow(ctx, stoppedRivalSQL, s.name).Scan(&stopped); err != nil {
+	var stopped, obsolete bool
+	if err := s.conn.QueryRow(ctx, stoppedRivalSQL+`, EXISTS (`+obsoleteRepeatsSQL+`)`, s.name).Scan(&stopped, &obsolete); err != nil {
 		return fmt.Errorf("look for conflicts with stopped programs: %w", err)
 	}
-	s.incomplete = s.incomplete || stopped
+	if s.incomplete = s.incomplete || stopped; obsolete && !s.incomplete {
+		return s.dropSchedules(ctx)
+	}
 	return s.writeRest(ctx)
 }
 
@@ -187,7 +190,7 @@ SELECT name, streams, (schedules, rules) <> (@schedules::jsonb, @rules::jsonb),
 FROM jetbox.program WHERE leader = @leader`
 
 // writeAsStandby stores this relay's configuration if the leader belongs to another program. If the leader belongs to the
-// same program, only rules with a new pattern are stored now. The rest takes effect when this relay becomes the leader, as a
+// same program, only new rules and schedules are stored now. The rest takes effect when this relay becomes the leader, as a
 // rolling deployment requires. The result is false if writeAsStandby has to be called again for the same leader.
 func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool, err error) {
 	if err := s.request(ctx); err != nil || s.incomplete {
@@ -205,9 +208,9 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		return false, fmt.Errorf("look up the leader's program: %w", err)
 	case name == s.name && (differs || streams != s.streams):
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
-			"the leader, except for new rule patterns and new subjects of a subscription. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
+			"the leader, except for new schedules, new rule patterns and new subjects of a subscription. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		if !superseded {
-			err = s.addRules(ctx)
+			err = cmp.Or(s.addSchedules(ctx), s.addRules(ctx))
 		}
 		return err == nil && !s.incomplete, err
 	case name == s.name || superseded || s.name == fallbackProgram:

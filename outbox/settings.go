@@ -72,11 +72,11 @@ WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FR
 	WHERE old.from_file AND old.by_hand IS NOT NULL AND old.pattern NOT IN (TABLE kept) AND s.pattern = old.pattern)
 UPDATE jetbox.subject SET standby_lock = hashtext(pattern) WHERE from_file AND by_hand IS NULL AND standby_lock IS NULL AND pattern NOT IN (TABLE kept)`
 
-// writeSubjectSQL writes a configured rule. If @standby_lock is set, it replaces only a rule that another standby has added.
+// writeSubjectSQL writes a configured rule. If @standby is true, it replaces only a rule that another standby has added.
 const writeSubjectSQL = `
 INSERT INTO jetbox.subject AS s (pattern, ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, from_file, standby_lock)
 VALUES (@pattern, @ordered, @skip_dead, @fair, nullif(@at_once::int, 0), nullif(@at_once_per_key::int, 0),
-	nullif(@per_second::float8, 0), nullif(@per_second_per_key::float8, 0), true, @standby_lock)
+	nullif(@per_second::float8, 0), nullif(@per_second_per_key::float8, 0), true, CASE WHEN @standby::boolean THEN hashtext(@pattern) END)
 ON CONFLICT (pattern) DO UPDATE SET
 	ordered = excluded.ordered, skip_dead = excluded.skip_dead, fair = excluded.fair, at_once = excluded.at_once, at_once_per_key = excluded.at_once_per_key,
 	per_second = excluded.per_second, per_second_per_key = excluded.per_second_per_key, from_file = true, standby_lock = excluded.standby_lock,
@@ -125,7 +125,7 @@ func (s *settings) writeRules(ctx context.Context) error {
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
 		if !slices.Contains(edited, r.Pattern) {
-			errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, nil)))
+			errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, false)))
 		}
 	}
 	const what = "remove the rules that are no longer configured"
@@ -134,7 +134,7 @@ func (s *settings) writeRules(ctx context.Context) error {
 }
 
 const (
-	standbyLockSQL = `SELECT key, pg_try_advisory_lock_shared(hashtext('jetbox.standby'), key) FROM hashtext($1) AS key`
+	standbyLockSQL = `SELECT pg_try_advisory_lock_shared(hashtext('jetbox.standby'), hashtext(name)) FROM unnest($1::text[]) AS name`
 	// dropStandbyRulesSQL keeps any rule that a program has declared in the meantime, because a leader of an earlier release does not clear
 	// standby_lock. It also keeps a rule whose messages have lost their handler, so that they are still in order when the handler returns.
 	dropStandbyRulesSQL = `
@@ -153,22 +153,22 @@ SELECT EXISTS (SELECT FROM jetbox.subject WHERE standby_lock IS NOT NULL)`
 func (s *settings) addRules(ctx context.Context) error {
 	var errs []error
 	for _, r := range s.rules {
-		var lock int32
-		if err := s.conn.QueryRow(ctx, standbyLockSQL, r.Pattern).Scan(&lock, nil); err != nil {
-			return fmt.Errorf("take the advisory lock for rule %s: %w", r.Pattern, err)
-		}
-		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, &lock)))
+		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, true)))
 	}
 	return cmp.Or(append(errs, s.write(ctx, "wake the leader", `SELECT jetbox.announce()`))...)
 }
 
-// request asks the current leader and any future leader to keep this standby's rules and to import the subjects of its
-// subscriptions. The request lasts while the standby is connected.
+// request asks the current leader and any future leader to keep this standby's rules and schedules, and to import the
+// subjects of its subscriptions. The request lasts while the standby is connected.
 func (s *settings) request(ctx context.Context) error {
-	var errs []error
+	var locks []string
 	for _, r := range s.rules {
-		errs = append(errs, database.Exec(ctx, s.conn, "take the advisory lock for rule "+r.Pattern, standbyLockSQL, r.Pattern))
+		locks = append(locks, r.Pattern)
 	}
+	for _, r := range s.schedules {
+		locks = append(locks, scheduleLock(r.Name))
+	}
+	errs := []error{database.Exec(ctx, s.conn, "take the advisory locks for rules and schedules", standbyLockSQL, locks)}
 	for _, sub := range s.subscriptions {
 		errs = append(errs, s.write(ctx, "request the events of stream "+sub.Stream, subscription.RequestSQL, sub.Stream, sub.Subjects))
 	}
@@ -189,10 +189,10 @@ func (s *settings) dropStandbyRules(ctx context.Context, patterns []string) erro
 	return nil
 }
 
-func ruleArgs(r Rule, standbyLock *int32) pgx.StrictNamedArgs {
+func ruleArgs(r Rule, standby bool) pgx.StrictNamedArgs {
 	return pgx.StrictNamedArgs{
 		"pattern": r.Pattern, "ordered": r.Ordered, "skip_dead": r.SkipDead, "fair": r.Fair, "at_once": r.AtOnce, "at_once_per_key": r.AtOncePerKey,
-		"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey, "standby_lock": standbyLock,
+		"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey, "standby": standby,
 	}
 }
 
@@ -202,27 +202,4 @@ func (s *settings) remove(ctx context.Context, what, sql string, kept []string) 
 		return nil
 	}
 	return s.write(ctx, what, sql, kept)
-}
-
-const (
-	dropRepeatsSQL  = `SELECT jetbox.drop_repeats($1::text[] || ARRAY (SELECT jsonb_object_keys(schedules) FROM jetbox.program))`
-	retryRepeatsSQL = `UPDATE jetbox.repeat SET error = NULL WHERE error IS NOT NULL`
-	writeRepeatSQL  = `
-SELECT jetbox.write_repeat(@name, @cron, @subject, @payload::text::json, @time_zone, @key, @headers::json,
-	CASE WHEN @queue::boolean THEN 'queue' ELSE 'skip' END, from_file => true)`
-)
-
-// writeSchedules writes the configured schedules, skipping any that the database rejects.
-func (s *settings) writeSchedules(ctx context.Context) error {
-	names, errs := []string{}, []error{}
-	for _, r := range slices.Concat(s.releasedSchedules, s.schedules) {
-		names = append(names, r.Name)
-		errs = append(errs, s.write(ctx, "write schedule "+r.Name, writeRepeatSQL, pgx.StrictNamedArgs{
-			"name": r.Name, "cron": r.Cron, "subject": r.Subject, "payload": cmp.Or(string(r.Payload), "{}"), "time_zone": cmp.Or(r.TimeZone, "UTC"),
-			"key": database.Nullable(r.Key), "headers": r.Headers, "queue": r.Queue,
-		}))
-	}
-	return cmp.Or(append(errs,
-		s.remove(ctx, "remove the schedules that are no longer configured", dropRepeatsSQL, names),
-		s.write(ctx, "restart stopped schedules", retryRepeatsSQL))...)
 }

@@ -1,0 +1,62 @@
+package outbox
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+)
+
+// A schedule that only a standby declares runs while that standby is connected, which it shows by holding an advisory lock.
+// This does not apply if a program has stored another schedule for the same subject, because a deployment that renames a
+// schedule would then run it twice.
+
+// scheduleLock returns the name of the advisory lock for a schedule. The space distinguishes it from the pattern of a rule.
+func scheduleLock(name string) string { return "schedule " + name }
+
+const (
+	scheduledSubjectsSQL = `SELECT s.value ->> 'Subject' FROM jetbox.program p, jsonb_each(p.schedules) s`
+	// obsoleteRepeatsSQL selects the configured schedules that neither a program nor a standby needs.
+	obsoleteRepeatsSQL = `
+SELECT r.name FROM jetbox.repeat r WHERE CASE WHEN r.from_file AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? r.name)
+	THEN r.subject IN (` + scheduledSubjectsSQL + `) OR pg_try_advisory_xact_lock(hashtext('jetbox.standby'), hashtext('schedule ' || r.name)) END`
+	dropRepeatsSQL  = `SELECT jetbox.drop_repeats($1::text[] || ARRAY (SELECT name FROM jetbox.repeat EXCEPT ` + obsoleteRepeatsSQL + `))`
+	retryRepeatsSQL = `UPDATE jetbox.repeat SET error = NULL WHERE error IS NOT NULL`
+	writeRepeatSQL  = `
+SELECT jetbox.write_repeat(@name, @cron, @subject, @payload::text::json, @time_zone, @key, @headers::json,
+	CASE WHEN @queue::boolean THEN 'queue' ELSE 'skip' END, from_file => true)`
+	addRepeatSQL = writeRepeatSQL + `
+WHERE NOT EXISTS (SELECT FROM jetbox.repeat WHERE name = @name) AND @subject NOT IN (` + scheduledSubjectsSQL + `)`
+)
+
+// writeSchedules writes the configured schedules, skipping any that the database rejects.
+func (s *settings) writeSchedules(ctx context.Context) error {
+	return cmp.Or(s.writeEach(ctx, writeRepeatSQL, slices.Concat(s.releasedSchedules, s.schedules)), s.dropSchedules(ctx),
+		s.write(ctx, "restart stopped schedules", retryRepeatsSQL))
+}
+
+// addSchedules writes the schedules of a standby that the leader does not have.
+func (s *settings) addSchedules(ctx context.Context) error {
+	return s.writeEach(ctx, addRepeatSQL, s.schedules)
+}
+
+func (s *settings) writeEach(ctx context.Context, sql string, schedules []Repeat) (err error) {
+	for _, r := range schedules {
+		err = cmp.Or(err, s.write(ctx, "write schedule "+r.Name, sql, pgx.StrictNamedArgs{
+			"name": r.Name, "cron": r.Cron, "subject": r.Subject, "payload": cmp.Or(string(r.Payload), "{}"), "time_zone": cmp.Or(r.TimeZone, "UTC"),
+			"key": database.Nullable(r.Key), "headers": r.Headers, "queue": r.Queue,
+		}))
+	}
+	return err
+}
+
+func (s *settings) dropSchedules(ctx context.Context) error {
+	names := []string{}
+	for _, r := range s.schedules {
+		names = append(names, r.Name)
+	}
+	return s.remove(ctx, "remove the schedules that are no longer configured", dropRepeatsSQL, names)
+}
