@@ -114,6 +114,8 @@ func (t tokens) changeAt(i int) Change {
 		return Change{Session, strings.ToUpper(word)}
 	case t.is(i, "pg_advisory_lock", "pg_advisory_lock_shared", "pg_try_advisory_lock", "pg_try_advisory_lock_shared"):
 		return Change{Session, word}
+	case t.callsComputedName(i):
+		return Change{Session, "a call of a function whose name is computed"}
 	case word == "update" && (t.is(i+1, "pg_settings") || t.is(i+3, "pg_settings")):
 		return Change{Session, "UPDATE pg_settings"}
 	case word == "create" && t.createsTemporary(i) && !slices.Contains(t.statementFrom(i), "commit"),
@@ -127,6 +129,18 @@ func (t tokens) changeAt(i int) Change {
 		return Change{Transaction, "a cursor"}
 	}
 	return Change{}
+}
+
+// callsComputedName reports whether dynamic SQL begins at index i with a call such as SELECT %I($1), which could reach any function.
+func (t tokens) callsComputedName(i int) bool {
+	if !t.is(i, "select", "call") || !t.is(i-1, "'") {
+		return false
+	}
+	computed := false
+	for ; !t.is(i, "(", "from", ",", ";", ""); i++ {
+		computed = computed || t.is(i, "%", "|")
+	}
+	return computed && t.is(i, "(")
 }
 
 // createsTemporary reports whether the CREATE at index i creates a temporary object.
