@@ -95,9 +95,11 @@ BEGIN
 		WHERE k.day = ANY (days) AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = k.id OFFSET 0)
 			AND k.id NOT IN (SELECT unnest(withdrawn || answered) UNION ALL SELECT r.message_id FROM jetbox.renamed_job r WHERE r.message_id = ANY (ids))
 		ORDER BY k.id, n.name
-		ON CONFLICT DO NOTHING RETURNING i.message_id)
+		ON CONFLICT DO NOTHING RETURNING i.message_id, i.consumer, i.subject)
 	SELECT coalesce(array_agg(w.message_id), '{}') INTO cancelled_ids
-	FROM (SELECT message_id FROM written GROUP BY message_id HAVING count(*) = cardinality(names)) w;
+	FROM (SELECT message_id, min(subject) AS subject, array_agg(consumer) AS skipping FROM written GROUP BY message_id) w
+	WHERE cardinality(w.skipping) = cardinality(names)
+		OR EXISTS (SELECT FROM jetbox.readers(w.subject) r WHERE NOT r.queue AND r.consumer = ANY (w.skipping)); -- another consumer has finished this event
 
 	PERFORM jetbox.release_cancelled(cancelled_ids, NULL);
 	RETURN QUERY SELECT unnest(cancelled_ids), true;

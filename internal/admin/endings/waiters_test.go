@@ -76,6 +76,10 @@ func isUnheard(l *lab, c *cell) string {
 	if !heard && c.way != "merged" && c.way != "outdated" {
 		return "is unheard by the second service"
 	}
+	const cancelledSQL = `SELECT EXISTS (SELECT FROM jetbox.ends(ARRAY[$1::uuid], '{first}') WHERE ended_as = 'cancelled')`
+	if ways[c.way].status == message.Cancelled && !ask[bool](l, cancelledSQL, c.first) {
+		return "is not cancelled for the first service"
+	}
 	return ""
 }
 

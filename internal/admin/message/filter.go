@@ -165,6 +165,18 @@ type Match struct {
 const simpleSubjectsSQL = `SELECT s.subject FROM (SELECT DISTINCT subject FROM wanted WHERE NOT @checks_state::boolean OFFSET 0) s
 	WHERE EXISTS (SELECT FROM jetbox.readers(s.subject))`
 
+// sharedSQL lists the subjects of the streams on which several consumers of this database receive the same message.
+const sharedSQL = `SELECT s.takes FROM jetbox.relay_stream s WHERE NOT s.queue AND (SELECT count(*) FROM jetbox.consumer c WHERE c.stream = s.name) > 1`
+
+// partlyFinishedSQL returns a query for the matching events that one consumer has finished and another has not. Their status is that of
+// a finished job, so they match no filter on the status or error of an unfinished job.
+func (q query) partlyFinishedSQL() string {
+	return `WITH event AS MATERIALIZED (
+			SELECT message_id, subject FROM (` + q.jobsSQL(`subject ~ ANY (ARRAY (`+sharedSQL+`))`) + `) o WHERE EXISTS (` + sharedSQL + `) AND ` + q.jobSQL() + `),
+		open AS (SELECT message_id FROM event EXCEPT SELECT jetbox.ended_for_all(array_agg(message_id), array_agg(subject)) FROM event)
+		SELECT e.id, event.subject FROM jetbox.ends(ARRAY (TABLE open)) e JOIN event ON event.message_id = e.id WHERE e.ended_as IN ('done', 'dead')`
+}
+
 // Unfinished returns all jobs that match f and may still run. It also returns the unfinished jobs that were created by one of
 // the jobs in parents, if they match the subject, key and payload of f.
 //
@@ -181,6 +193,9 @@ func Unfinished(ctx context.Context, db database.DB, f jobfilter.Filter, parents
 		UNION ALL
 		SELECT s.id, s.subject FROM found, jetbox.states(found.ids, found.from_id) s
 		WHERE s.state = ANY (@unfinished) AND (s.id IN (TABLE child) OR ` + q.stateSQL() + `) AND ` + q.currentPayloadSQL()
+	if f.Status == "" && f.Error == "" {
+		sql += ` UNION ALL (` + q.partlyFinishedSQL() + `)`
+	}
 	err = q.read(ctx, db, func(tx pgx.Tx) error {
 		// If millions of finished jobs match, a hash join removes them much faster than one index lookup per job.
 		if _, err := tx.Exec(ctx, `SET LOCAL enable_seqscan = on`); err != nil {

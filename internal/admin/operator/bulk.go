@@ -106,7 +106,8 @@ func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.
 	return n, err
 }
 
-const unfinishedSQL = `SELECT id FROM jetbox.states($1) WHERE place IS NOT NULL`
+// unfinishedSQL includes dead letters, because another consumer may still have to process the same event.
+const unfinishedSQL = `SELECT id FROM jetbox.states($1) WHERE place IS NOT NULL OR state = 'dead'`
 
 // cancelOneByOne cancels the jobs in ids that are still unfinished, and returns how many it has cancelled.
 func cancelOneByOne(ctx context.Context, db database.DB, actor string, ids []uuid.UUID, consumers []string) (n int64, err error) {
