@@ -76,7 +76,7 @@ var ErrLost = errors.New("the connection to NATS was lost")
 // messages that wait in the client's buffer would be redelivered after AckWait.
 func (c *Connection) Read(ctx context.Context, accept func(*delivery.Delivery)) error {
 	for {
-		n := c.inflight.waitForRoom(ctx)
+		n := c.inflight.waitForRoom(ctx, c.backlogged.Load)
 		if n == 0 {
 			return nil
 		}
@@ -222,7 +222,7 @@ type Source func(ctx context.Context, most int) (ds []*delivery.Delivery, pause 
 // messages in flight.
 func (c *Connection) ReadFrom(ctx context.Context, take Source, accept func(*delivery.Delivery)) {
 	for {
-		most := c.inflight.waitForRoom(ctx)
+		most := c.inflight.waitForRoom(ctx, c.backlogged.Load)
 		if most == 0 {
 			return
 		}

@@ -15,6 +15,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
+const maxRefillWait = 3 * time.Second
+
 // inflight tracks the unacknowledged deliveries. Their number limits how many more the worker requests from NATS.
 type inflight struct {
 	limit, maxLimit int
@@ -55,19 +57,27 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 	return ok
 }
 
-// waitForRoom waits until the worker has room for more deliveries, and returns how many to request. The result is at
-// least half of the limit, because pull requests are expensive. The limit grows with the worker's speed, so that a fast
-// worker stays busy and a slow worker leaves the backlog to other workers.
-func (f *inflight) waitForRoom(ctx context.Context) (room int) {
-	f.wait(ctx, func() bool {
-		limit := min(f.limit+f.settled.at(time.Now()), f.maxLimit)
-		room = limit - len(f.all)
-		return room > 0 && room >= limit/2
-	})
-	if ctx.Err() != nil {
-		return 0
+// waitForRoom waits until the worker has room for more deliveries, and returns how many to request. The limit grows with the
+// worker's speed, so that a fast worker stays busy and a slow worker leaves the backlog to other workers.
+//
+// Pull requests are expensive, so it prefers to wait until half of the limit is free. After maxRefillWait it accepts any room, unless the
+// worker is backlogged: the deliveries in flight may all be waiting for one key, while other messages could run.
+func (f *inflight) waitForRoom(ctx context.Context, backlogged func() bool) (room int) {
+	for ctx.Err() == nil {
+		var plenty bool
+		limited, cancel := context.WithTimeout(ctx, maxRefillWait)
+		f.wait(limited, func() bool {
+			limit := min(f.limit+f.settled.at(time.Now()), f.maxLimit)
+			room = limit - len(f.all)
+			plenty = room > 0 && room >= limit/2
+			return plenty
+		})
+		cancel()
+		if ctx.Err() == nil && (plenty || room > 0 && !backlogged()) {
+			return room
+		}
 	}
-	return room
+	return 0
 }
 
 func (f *inflight) waitForBytes(ctx context.Context) {

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,7 +25,7 @@ func TestInflight_AsksOnlyForWhatThereIsRoomFor(t *testing.T) {
 			f.add(d)
 		}
 		room := make(chan int, 1)
-		go func() { room <- f.waitForRoom(t.Context()) }()
+		go func() { room <- f.waitForRoom(t.Context(), new(atomic.Bool).Load) }()
 		for _, d := range ds[:4] {
 			f.remove(d)
 		}
@@ -100,12 +101,27 @@ func TestInflight_AsksForMoreOnlyWhileMessagesAreSettledQuickly(t *testing.T) {
 			f.add(d)
 			f.remove(d)
 		}
-		if room := f.waitForRoom(t.Context()); room != 40 {
+		if room := f.waitForRoom(t.Context(), new(atomic.Bool).Load); room != 40 {
 			t.Errorf("room after quick messages = %d, want 40", room)
 		}
 		time.Sleep(time.Second)
-		if room := f.waitForRoom(t.Context()); room != 10 {
+		if room := f.waitForRoom(t.Context(), new(atomic.Bool).Load); room != 10 {
 			t.Errorf("room a second later = %d, want 10", room)
+		}
+	})
+}
+
+func TestInflight_UsesItsLastRoomUnlessTheWorkerIsBacklogged(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := newInflight(8, 8)
+		for range 7 {
+			f.add(&delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{}}})
+		}
+		freeAt := time.Now().Add(time.Minute)
+		room := f.waitForRoom(t.Context(), func() bool { return time.Now().Before(freeAt) })
+		if late := time.Since(freeAt); room != 1 || late < 0 || late > maxRefillWait {
+			t.Errorf("room = %d, %s after the backlog ended; want 1 within %s", room, late, maxRefillWait)
 		}
 	})
 }
