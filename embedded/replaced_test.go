@@ -429,3 +429,20 @@ func TestRun_DoesNotPauseAnExistingQueueThatTakesOverFromAPausedOne(t *testing.T
 	d.send("jobs.export", 3)
 	d.awaitHandled("1 2 3")
 }
+
+func TestRun_AcceptsANewStorageIfItsDirectoryHasAnOutdatedStream(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d, first := newDeployment(t), t.TempDir()
+	run := func(dir string, storage jetstream.StorageType, n int, want string) {
+		cfg := embedded.Config{Dir: dir}
+		cfg.Relay.Streams = []jetstream.StreamConfig{{Name: "JOBS", Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy, Storage: storage}}
+		defer d.start(cfg, record("jobs.a"))()
+		d.send("jobs.a", n)
+		d.awaitHandled(want)
+		d.awaitPublished()
+	}
+	run(first, jetstream.FileStorage, 1, "1")
+	run(t.TempDir(), jetstream.MemoryStorage, 2, "1 2")
+	run(first, jetstream.MemoryStorage, 3, "1 2 3")
+}

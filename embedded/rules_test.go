@@ -1,7 +1,9 @@
 package embedded_test
 
 import (
+	"context"
 	"testing"
+	"time"
 
 	"github.com/jetboxhq/jetbox/embedded"
 	"github.com/jetboxhq/jetbox/inbox"
@@ -105,4 +107,21 @@ func TestDeployment_RunsANewScheduleWhileAStandbyDeclaresIt(t *testing.T) {
 	await(t, d.db, "new old", namesSQL)
 	abort()
 	await(t, d.db, "old", namesSQL)
+}
+
+func TestDeployment_KeepsTheRuleOfARemovedHandlerThatIsStillDraining(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	cfg := embedded.Config{Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.old", Ordered: true}, {Pattern: "jobs.unused", AtOnce: 1}}}}
+	cfg.Worker.DrainTimeout = 5 * time.Second
+	stopOld := start(t, d.db, cfg, record("jobs.a"), inbox.On("jobs.old", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}))
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	d.send("jobs.old", 1)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.at_work`)
+	stopOld()
+	await(t, d.db, "jobs.old", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
 }

@@ -113,6 +113,11 @@ func (l *leader) connectNATS(ctx context.Context) (err error) {
 	if l.cfg.Streams, err = ownership.Mark(ctx, l.lease.Conn, l.cfg.Streams); err != nil {
 		return err
 	}
+	if l.cfg.OwnBroker && !l.cfg.VerifyStreams {
+		if err := ownership.DeleteOutdated(ctx, l.lease.Conn, l.js, l.cfg.Streams); err != nil {
+			return err
+		}
+	}
 	if l.cfg.VerifyStreams {
 		err = streams.Ensure(ctx, l.js, l.cfg.Streams, true)
 		l.connected = l.connected || err == nil

@@ -136,13 +136,16 @@ func (s *settings) writeRules(ctx context.Context) error {
 const (
 	standbyLockSQL = `SELECT pg_try_advisory_lock_shared(hashtext('jetbox.standby'), hashtext(name)) FROM unnest($1::text[]) AS name`
 	// dropStandbyRulesSQL keeps any rule that a program has declared in the meantime, because a leader of an earlier release does not clear
-	// standby_lock. It also keeps a rule whose messages have lost their handler, so that they are still in order when the handler returns.
+	// standby_lock. It also keeps a rule whose messages have lost their handler, or are losing it in a deployment, so that they are
+	// still in order when the handler returns.
 	dropStandbyRulesSQL = `
 WITH dropped AS (DELETE FROM jetbox.subject WHERE pattern IN (
 	SELECT s.pattern FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
 		AND NOT EXISTS (SELECT FROM (SELECT DISTINCT subject FROM (SELECT w.subject FROM jetbox.live_waiting w WHERE w.pattern = s.pattern LIMIT 1000) w OFFSET 0) w
 			WHERE jetbox.matches(w.subject, ARRAY (SELECT f.pattern FROM jetbox.former_handler f WHERE f.until > now() UNION SELECT unnest(d.known) FROM jetbox.worker_handlers d))
-				AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND w.subject ~ d.subjects))
+				AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND w.subject ~ d.subjects AND NOT EXISTS (
+					SELECT FROM jetbox.worker_handlers o WHERE jetbox.is_live(o) AND (o.stream, o.program) = (d.stream, d.program) AND NOT o.fallback
+						AND NOT jetbox.matches(w.subject, o.known))))
 		THEN pg_try_advisory_xact_lock(hashtext('jetbox.standby'), s.standby_lock) END
 	FOR UPDATE SKIP LOCKED))
 SELECT EXISTS (SELECT FROM jetbox.subject WHERE standby_lock IS NOT NULL)`

@@ -85,10 +85,8 @@ type AfterRules struct {
 func (a AfterRules) Run(ctx context.Context) error {
 	drops := slices.ContainsFunc(a.Config.Streams, func(s jetstream.StreamConfig) bool { return s.Retention == jetstream.InterestPolicy })
 	if len(a.Config.Subjects) > 0 && !drops {
-		limited, cancel := context.WithTimeout(ctx, 5*time.Second)
-		defer cancel()
-		for errors.Is(a.Relay.Ready(ctx), outbox.ErrStarting) && wait.Sleep(limited, 10*time.Millisecond) {
-		}
+		started := func() (bool, error) { return !errors.Is(a.Relay.Ready(ctx), outbox.ErrStarting), nil }
+		_ = wait.Until(ctx, 5*time.Second, started) // the worker runs even if the relay is late
 	}
 	return a.Worker.Run(ctx)
 }

@@ -50,3 +50,31 @@ func (o *Owner) DeleteStale(ctx context.Context, db database.DB, want []jetstrea
 	}
 	return nil
 }
+
+const incarnationSQL = `
+SELECT coalesce((SELECT stream_created FROM jetbox.relay_batch WHERE stream = $1 AND stream_created IS NOT NULL ORDER BY seq DESC LIMIT 1), 0)`
+
+// DeleteOutdated deletes a work queue from an embedded server if NATS cannot change it to the declared storage or retention, and the
+// stream has moved to another server since. The next election of this process would discard its messages anyway.
+func DeleteOutdated(ctx context.Context, db database.DB, js jetstream.JetStream, want []jetstream.StreamConfig) error {
+	for _, cfg := range want {
+		info, err := streams.Info(ctx, js, cfg.Name)
+		if errors.Is(err, jetstream.ErrStreamNotFound) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		if has := info.Config; has.Retention != jetstream.WorkQueuePolicy || has.Retention == cfg.Retention && has.Storage == cfg.Storage ||
+			streams.OwnerOf(cfg).Other(has.Metadata) != "" {
+			continue
+		}
+		var current int64
+		if err = db.QueryRow(ctx, incarnationSQL, cfg.Name).Scan(&current); err == nil && current != 0 && !streams.IsOf(info, current) {
+			err = js.DeleteStream(ctx, cfg.Name)
+		}
+		if err != nil {
+			return fmt.Errorf("delete the outdated copy of stream %s: %w", cfg.Name, err)
+		}
+	}
+	return nil
+}
