@@ -175,3 +175,57 @@ func TestRule_WarnsIfItOverlapsWithAnotherOrWillBeOverwritten(t *testing.T) {
 		}
 	}
 }
+
+func TestRuleChange_DoesNotLetALockedMessageBeOvertaken(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	backlog(t, db, 3, "", "", "key")
+	first := ask[string](t, db, `SELECT message_id::text FROM jetbox.waiting ORDER BY id LIMIT 1`)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
+	err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {
+		_, err := tx.Exec(t.Context(), `SELECT FROM jetbox.waiting WHERE message_id = $1 FOR UPDATE`, first)
+		must(t, db, giveTurnsSQL)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	must(t, db, giveTurnsSQL)
+	if got := ask[string](t, db, `SELECT string_agg(message_id::text, ' ') FROM jetbox.waiting WHERE turn_at IS NOT NULL`); got != first {
+		t.Errorf("the messages with a turn are %s, want only %s", got, first)
+	}
+}
+
+func TestRuleChange_KeepsADeadLetterInItsLineWhileItsRuleIsOverridden(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.>', true)`)
+	arrive(t, db, "jobs.>", "key", "due_at", "'infinity'")
+	must(t, db, `INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 5)`)
+	must(t, db, giveTurnsSQL)
+	must(t, db, `DELETE FROM jetbox.subject WHERE pattern = 'jobs.a'`)
+	must(t, db, giveTurnsSQL)
+	arrive(t, db, "jobs.>", "key", "due_at", "now()")
+	must(t, db, giveTurnsSQL)
+	if n := count(t, db, hasTurnSQL); n != 0 {
+		t.Errorf("%d messages went past the dead letter", n)
+	}
+}
+
+func TestPause_KeepsTheUniqueKeyOfAPublishedMessage(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := arrive(t, db, "", "", "due_at", "now()", "turn_at", "now()", "unique_key", "'u'")
+	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '', true);
+		SELECT jetbox.set_subject_pause('jobs.a', '', '', '^jobs[.]a$', '1 hour', 'ada')`)
+	if ask[bool](t, db, takeTurnSQL, id) {
+		t.Error("the paused message may start")
+	}
+	arrive(t, db, "", "", "unique_key", "'u'")
+	must(t, db, giveTurnsSQL)
+	must(t, db, `SELECT jetbox.set_subject_pause('jobs.a', '', '', '', '0', 'ada')`)
+	must(t, db, giveTurnsSQL)
+	if got := ask[string](t, db, `SELECT string_agg(message_id::text, ' ') FROM jetbox.waiting WHERE turn_at IS NOT NULL`); got != id {
+		t.Errorf("the messages with a turn are %s, want only %s", got, id)
+	}
+}

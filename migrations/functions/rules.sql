@@ -23,30 +23,36 @@ FROM jetbox.subject_pause p WHERE p.until > clock_timestamp()
 UNION ALL
 SELECT 'rule', r.pattern, '', r.version, r.precedence, ARRAY (SELECT s.name FROM jetbox.relay_stream s WHERE s.queue) FROM jetbox.rule r;
 
--- refile moves the messages in ids to the lines of the rules that apply to them now. A dead letter is removed if its new rule does not
--- let it block its key. Locked rows are skipped, because their messages are either running or will be checked by a worker before they
--- start.
-CREATE OR REPLACE FUNCTION jetbox.refile(ids uuid[]) RETURNS void LANGUAGE plpgsql AS $$
+-- refile moves the messages in ids to the lines of the rules that apply to them now. A dead letter is removed if no rule for its
+-- subject lets it block its key. Locked rows are skipped, because their messages are either running or will be checked by a worker
+-- before they start. in_order is false if a skipped message has no turn and belongs in an ordered line, where it could be overtaken.
+DROP FUNCTION IF EXISTS jetbox.refile(uuid[]);
+CREATE OR REPLACE FUNCTION jetbox.refile(ids uuid[], OUT in_order boolean) LANGUAGE plpgsql AS $$
 BEGIN
 	WITH message AS MATERIALIZED (
 		SELECT w.* FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
-			SELECT w.message_id, w.subject, w.key, w.pattern, w.line FROM jetbox.waiting w WHERE w.message_id = k.id OFFSET 0) w
+			SELECT w.message_id, w.subject, w.key, w.pattern, w.line, w.turn_at FROM jetbox.waiting w WHERE w.message_id = k.id OFFSET 0) w
 	), applies AS MATERIALIZED (
-		SELECT s.subject, coalesce(r.pattern, '') AS pattern, r.per_key, r.blocks_on_dead
+		SELECT s.subject, coalesce(r.pattern, '') AS pattern, r.per_key, r.may_block
 		FROM (SELECT DISTINCT m.subject FROM message m) s LEFT JOIN LATERAL (
-			SELECT * FROM jetbox.rule r WHERE jetbox.matches(s.subject, ARRAY[r.pattern]) ORDER BY r.precedence LIMIT 1) r ON true
+			SELECT r.*, bool_or(r.blocks_on_dead) OVER () AS may_block FROM jetbox.rule r
+			WHERE jetbox.matches(s.subject, ARRAY[r.pattern]) ORDER BY r.precedence LIMIT 1) r ON true
 	), misfiled AS MATERIALIZED (
-		SELECT m.message_id, m.pattern AS old_pattern, m.line AS old_line, a.pattern, l.line, a.blocks_on_dead IS NOT TRUE AND w.due_at = 'infinity' AS obsolete
-		FROM message m JOIN applies a USING (subject) CROSS JOIN LATERAL (SELECT CASE WHEN a.per_key THEN coalesce(m.key, '') ELSE '' END AS line) l
-		CROSS JOIN LATERAL (SELECT w.due_at FROM jetbox.waiting w
-			WHERE w.message_id = m.message_id AND (m.pattern, m.line) <> (a.pattern COLLATE "C", l.line COLLATE "C") FOR UPDATE SKIP LOCKED) w
+		SELECT m.message_id, m.pattern AS old_pattern, m.line AS old_line, m.turn_at, a.pattern, l.line, w.id IS NULL AS skipped,
+			a.may_block IS NOT TRUE AND w.due_at = 'infinity' AS obsolete
+		FROM message m JOIN applies a USING (subject) CROSS JOIN LATERAL (
+			SELECT l.line FROM (SELECT CASE WHEN a.per_key THEN coalesce(m.key, '') ELSE '' END AS line) l
+			WHERE (m.pattern, m.line) <> (a.pattern COLLATE "C", l.line COLLATE "C") OFFSET 0) l
+		LEFT JOIN LATERAL (SELECT w.id, w.due_at FROM jetbox.waiting w WHERE w.message_id = m.message_id AND l.line IS NOT NULL FOR UPDATE SKIP LOCKED) w ON true
 	), removed AS (
 		DELETE FROM jetbox.waiting w USING misfiled m WHERE w.message_id = m.message_id AND m.obsolete
 	), moved AS (
-		UPDATE jetbox.waiting w SET pattern = m.pattern, line = m.line FROM misfiled m WHERE w.message_id = m.message_id AND m.obsolete IS NOT TRUE
-		RETURNING w.pattern, w.line
+		UPDATE jetbox.waiting w SET pattern = m.pattern, line = m.line FROM misfiled m
+		WHERE w.message_id = m.message_id AND NOT m.skipped AND m.obsolete IS NOT TRUE RETURNING w.pattern, w.line
+	), changed AS (
+		INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM moved UNION SELECT old_pattern, old_line, now() FROM misfiled WHERE NOT skipped
 	)
-	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM moved UNION SELECT old_pattern, old_line, now() FROM misfiled;
+	SELECT count(*) = 0 INTO in_order FROM misfiled m JOIN jetbox.subject s USING (pattern) WHERE m.skipped AND m.turn_at IS NULL AND s.ordered AND m.line <> '';
 END $$;
 
 -- refile_changed applies the changes in jetbox.rule_change to the next rows of jetbox.waiting, and returns whether there are more.
@@ -56,6 +62,7 @@ DECLARE
 	most CONSTANT int := 2000;
 	at record;
 	ids uuid[];
+	last record;
 BEGIN
 	SELECT c.at_pattern, c.at_line, c.at_id, array_agg(c.id) OVER () AS changes INTO at FROM jetbox.rule_change c ORDER BY 1, 2, 3 LIMIT 1;
 	IF NOT FOUND THEN
@@ -63,13 +70,16 @@ BEGIN
 	END IF;
 	ids := ARRAY (SELECT w.message_id FROM jetbox.live_waiting w WHERE (w.pattern, w.line, w.id) > (at.at_pattern, at.at_line, at.at_id)
 		ORDER BY w.pattern, w.line, w.id LIMIT most);
-	IF cardinality(ids) < most THEN
+	SELECT w.pattern, w.line, w.id INTO last FROM jetbox.waiting w WHERE w.message_id = ids[most];
+	IF NOT jetbox.refile(ids) THEN -- try these rows again soon
+		INSERT INTO jetbox.waiting_line SELECT '', '', now() + interval '100 milliseconds'
+		WHERE NOT EXISTS (SELECT FROM jetbox.live_waiting_line l WHERE l.pattern = '' AND l.look_at > now() AND l.look_at <= now() + interval '100 milliseconds');
+		RETURN false;
+	ELSIF cardinality(ids) < most THEN
 		DELETE FROM jetbox.rule_change c WHERE c.id = ANY (at.changes);
 	ELSE
-		UPDATE jetbox.rule_change c SET at_pattern = w.pattern, at_line = w.line, at_id = w.id FROM jetbox.waiting w
-		WHERE w.message_id = ids[most] AND c.id = ANY (at.changes);
+		UPDATE jetbox.rule_change c SET at_pattern = last.pattern, at_line = last.line, at_id = last.id WHERE c.id = ANY (at.changes) AND last.id IS NOT NULL;
 	END IF;
-	PERFORM jetbox.refile(ids);
 	RETURN cardinality(ids) = most;
 END $$;
 

@@ -271,6 +271,12 @@ BEGIN
 		PERFORM jetbox.end_turns(ARRAY (SELECT e.id FROM jetbox.ends(ids) e WHERE e.ended_as = 'expired'));
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.waiting w WHERE w.unique_key IS NOT NULL AND w.due_at IS NOT NULL) THEN -- as waiting_unique_key has it
+		WITH paused AS ( -- A paused message returns its turn and keeps its unique_key. give_turns then parks it.
+			UPDATE jetbox.waiting w SET turn_at = NULL WHERE w.message_id = ANY (ids) AND EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > now())
+				AND CASE WHEN w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL
+					THEN jetbox.paused_until(w.subject, w.key) IS NOT NULL AND NOT jetbox.is_answered(w.message_id) AND jetbox.is_queue(w.subject) END
+			RETURNING w.pattern, w.line)
+		INSERT INTO jetbox.waiting_line SELECT DISTINCT p.pattern, p.line, now() FROM paused p;
 		UPDATE jetbox.waiting w SET unique_key = NULL WHERE w.message_id = ANY (ids) AND coalesce(w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL, false);
 	END IF;
 	IF NOT EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted) THEN
