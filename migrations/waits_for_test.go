@@ -44,7 +44,7 @@ func TestMessageStatus_SaysWhatAMessageWaitsFor(t *testing.T) {
 		"third of its key":        {wait(t, db, "o.>", "2", "due_at", now), "2 earlier messages with the same key"},
 		"first of its key":        {wait(t, db, "o.>", "3", "due_at", now), "its turn"},
 		"of no key":               {wait(t, db, "o.>", "", "due_at", now), "its turn"},
-		"for its time":            {wait(t, db, "o.>", "2", "due_at", later), "its time"},
+		"for its time":            {wait(t, db, "o.>", "2", "due_at", later, "unique_key", "'u'"), "its time"},
 		"limit at once":           {wait(t, db, "a", "", "due_at", now), "the concurrency limit of 2 on a"},
 		"limit at once of a key":  {wait(t, db, "k", "x", "due_at", now), "the per-key concurrency limit of 1 on k"},
 		"another key":             {wait(t, db, "k", "y", "due_at", now), "its turn"},
@@ -107,7 +107,7 @@ func TestMessageStatus_NamesAMissingHandlerOrStream(t *testing.T) {
 	id := wait(t, db, "jobs.>", "", "due_at", "now()")
 	for _, step := range []struct{ sql, want string }{
 		{`SELECT jetbox.note_unhandled('JOBS', '', '{jobs.a}', '{}', '1 hour')`, "a worker, because there is no handler for subject jobs.a"},
-		{`INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('MAIL', '^mail[.]', true)`, "a stream that accepts subject jobs.a"},
+		{`SELECT jetbox.await_stream(array_agg(message_id)) FROM jetbox.waiting`, "a stream that accepts subject jobs.a"},
 	} {
 		must(t, db, step.sql)
 		if got := testenv.Value[string](t, db, `SELECT waits_for FROM jetbox.message_status($1)`, id); got != step.want {

@@ -179,7 +179,8 @@ LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET e
 BEGIN
 	SELECT CASE
 			WHEN pause.until IS NOT NULL THEN concat('subject ', pause.pattern, ' with key ' || nullif(pause.key, ''), ' to be resumed')
-			WHEN h.place = 'waiting' AND (SELECT bool_and(h.subject !~ s.takes) FROM jetbox.relay_stream s) THEN 'a stream that accepts subject ' || h.subject
+			WHEN h.waits_for = 'time' AND EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = wanted AND w.unique_key IS NULL) -- see retry_streamless
+				THEN 'a stream that accepts subject ' || h.subject
 			WHEN h.waits_for IN ('time', 'retry') THEN 'its time'
 			WHEN h.waits_for = 'answer' THEN 'its answer'
 			WHEN h.waits_for = 'handler' THEN jetbox.explain_unhandled(h.subject)
@@ -212,7 +213,7 @@ BEGIN
 			SELECT FROM jetbox.live_waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.id < mine.id LIMIT 1001) b;
 		RETURN CASE
 			WHEN EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = behind AND w.due_at = 'infinity')
-				THEN 'a dead letter with the same key: redrive or discard ' || behind
+				THEN concat('a dead letter with the same key: ', CASE WHEN jetbox.inbox_covers(jetbox.inbox_day(behind)) THEN 'redrive or ' END, 'discard ', behind)
 			WHEN before = 1 THEN 'an earlier message with the same key'
 			WHEN before > 1000 THEN 'more than 1000 earlier messages with the same key'
 			ELSE format('%s earlier messages with the same key', before)
