@@ -4,8 +4,15 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"unicode"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 // Postgres rejects a statement with a character that the database's encoding lacks, even in a comment.
@@ -22,5 +29,45 @@ func TestMigrations_AreASCII(t *testing.T) {
 				t.Errorf("%s is not plain ASCII (%v)", file, err)
 			}
 		}
+	}
+}
+
+// withEncoding returns a migrated database with the given encoding.
+func withEncoding(t *testing.T, encoding string) *pgxpool.Pool {
+	t.Helper()
+	db := testenv.Database(t)
+	must(t, db, `UPDATE pg_database SET encoding = pg_char_to_encoding($1) WHERE datname = current_database()`, encoding) // it contains only ASCII so far
+	must(t, db, `ALTER DATABASE `+db.Config().ConnConfig.Database+` SET client_encoding = 'UTF8'`)
+	db.Reset()
+	triggers, err := os.ReadFile("functions/wiring.sql")
+	if err != nil {
+		t.Fatal(err)
+	}
+	must(t, db, string(triggers))
+	return db
+}
+
+func TestOutbox_RefusesWhatTheRelayCannotPublishAsUTF8(t *testing.T) {
+	t.Parallel()
+	for encoding, refused := range map[string]struct{ values, code string }{
+		"SQL_ASCII": {`('"' || chr(233) || '"')::json, NULL`, "22021"},
+		"LATIN1":    {`'1', repeat('é', 101)`, "23514"},
+	} {
+		db := withEncoding(t, encoding)
+		const insert = `INSERT INTO jetbox.outbox (subject, payload, key) SELECT 'jobs.a', `
+		must(t, db, insert+`'"é"', repeat('é', 100)`)
+		if _, err := db.Exec(t.Context(), insert+refused.values); database.Code(err) != refused.code {
+			t.Errorf("%s: the INSERT returned %v, want SQLSTATE %s", encoding, err, refused.code)
+		}
+	}
+}
+
+func TestDeadLetters_AreShortenedBetweenCharactersInSQLASCII(t *testing.T) {
+	t.Parallel()
+	db := withEncoding(t, "SQL_ASCII")
+	must(t, db, `SELECT jetbox.fail('worker', jetbox.uuidv7()::text, 'jobs.a', $1, '{}', '{}', max_attempts => 1)`, strings.Repeat("€", 3000))
+	groups, err := deadletter.Groups(t.Context(), db, deadletter.Filter{}, 0)
+	if err != nil || len(groups) != 1 || groups[0].Reason != strings.Repeat("€", 66) {
+		t.Errorf("Groups = %v, %v; want one group whose reason has 66 characters", groups, err)
 	}
 }

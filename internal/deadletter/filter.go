@@ -39,13 +39,13 @@ type Filter struct {
 
 const (
 	// The commands show a reason on one line: with a space for each control character.
-	toLine       = `, '[\u0001-\u001f\u007f-\u009f]', ' ', 'g')`
+	toLine       = `, CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN '[\u0001-\u001f\u007f]' ELSE '[\u0001-\u001f\u007f-\u009f]' END, ' ', 'g')`
 	lineOfReason = `regexp_replace(reason` + toLine
 	lineOfFilter = `regexp_replace(@reason` + toLine
 	// realReason is also without the number of attempts.
 	realReason = `regexp_replace(` + lineOfReason + `, '` + AttemptPrefix + `', '')`
 	// plainReason is also without other numbers and IDs, which differ in each letter. An SQLSTATE stays.
-	plainReason = `regexp_replace(left(` + realReason + `, 200),
+	plainReason = `regexp_replace(jetbox.shorten(` + realReason + `, 200),
 		'[0-9a-f]{8}-[0-9a-f-]{27}|(?<!SQLSTATE [0-9A-Z]{0,4})[0-9]+', 'N', 'g')`
 )
 
@@ -160,7 +160,7 @@ func ParsePlace(text string) (*Place, error) {
 // endpoint, or empty for any other error. The handler has redacted that text and put it below the error's first line, so that errors
 // with the same cause form one group.
 const (
-	ResponseSQL  = `coalesce(left(regexp_replace(substring(`
+	ResponseSQL  = `coalesce(jetbox.shorten(regexp_replace(substring(`
 	ResponseEnd  = ` FROM '^http \S+: answered [^\n]*\n(.*)$'), '\s+', ' ', 'g'), 200), '')`
 	lastResponse = ResponseSQL + `d.errors -> -1 ->> 'error'` + ResponseEnd
 )

@@ -245,7 +245,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.answer_failed(message_id uuid, error text, final boolean DEFAULT false, consumer text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
-	why CONSTANT text := CASE WHEN final THEN 'the answer is final: ' ELSE '' END || left(coalesce(nullif(error, ''), 'the answer gave no reason'), 8000);
+	why CONSTANT text := CASE WHEN final THEN 'the answer is final: ' ELSE '' END || jetbox.shorten(coalesce(nullif(error, ''), 'the answer gave no reason'), 8000);
 BEGIN
 	IF current_setting('synchronous_commit') IN ('off', 'local') THEN
 		PERFORM set_config('synchronous_commit', 'on', true);

@@ -321,7 +321,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 DECLARE
 	id CONSTANT uuid := jetbox.message_uuid(message_id);
 	born CONSTANT date := jetbox.inbox_day(id);
-	why CONSTANT text := left(coalesce(error, 'the consumer gave no reason'), 8192);
+	why CONSTANT text := jetbox.shorten(coalesce(error, 'the consumer gave no reason'), 8192);
 	last int;
 BEGIN
 	IF jetbox.inbox_covers(born) THEN
@@ -341,7 +341,7 @@ BEGIN
 			RETURN;
 		END IF;
 		DELETE FROM jetbox.inbox i WHERE i.message_id = id AND i.consumer = fail.consumer AND i.day = born;
-		dead := format('attempt %s of %s failed: %s', last, greatest(last, max_attempts), left(split_part(why, chr(10), 1), 1000));
+		dead := format('attempt %s of %s failed: %s', last, greatest(last, max_attempts), jetbox.shorten(split_part(why, chr(10), 1), 1000));
 	ELSE
 		dead := 'its ID is too old or too new to know whether it was processed';
 	END IF;

@@ -88,6 +88,7 @@ $$;
 -- elsewhere: the row gets a reference, which goes wherever the message goes.
 CREATE OR REPLACE FUNCTION jetbox.check_message() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
+	payload_size CONSTANT int := jetbox.utf8_length(NEW.payload::text);
 	broken text;
 BEGIN
 	-- No pattern has a backslash: what it means is a setting of the session.
@@ -102,16 +103,16 @@ BEGIN
 			THEN 'subject_is_at_most_200_bytes'
 		WHEN num_nonnulls(NEW.payload, NEW.payload_bytes) <> 1
 			THEN 'exactly_one_of_payload_and_payload_bytes'
-		WHEN octet_length(NEW.payload::text) > 67108864
+		WHEN payload_size > 67108864
 			THEN 'payload_is_at_most_67108864_bytes'
-		WHEN octet_length(NEW.payload::text) > 900000 AND TG_TABLE_NAME IN ('repeat', 'batch') -- one payload for many messages
+		WHEN payload_size > 900000 AND TG_TABLE_NAME IN ('repeat', 'batch') -- one payload for many messages
 			THEN 'payload_is_at_most_900000_bytes'
 		-- A larger one would take half a minute. Its worker looks.
-		WHEN octet_length(NEW.payload::text) BETWEEN 10000 AND 900000 AND jetbox.nests_deeply(NEW.payload)
+		WHEN payload_size BETWEEN 10000 AND 900000 AND jetbox.nests_deeply(NEW.payload)
 			THEN 'payload_nests_at_most_5000_levels'
-		WHEN octet_length(NEW.key) NOT BETWEEN 1 AND 200 OR NEW.key <> btrim(NEW.key) OR NEW.key ~ E'[\x01-\x1f\x7f]'
+		WHEN jetbox.utf8_length(NEW.key) NOT BETWEEN 1 AND 200 OR NEW.key <> btrim(NEW.key) OR NEW.key ~ E'[\x01-\x1f\x7f]'
 			THEN 'key_is_1_to_200_bytes_without_control_or_outer_space'
-		WHEN octet_length(NEW.headers::text) > 8192 -- first: the others take 15 s to read 100 MB
+		WHEN jetbox.utf8_length(NEW.headers::text) > 8192 -- first: the others take 15 s to read 100 MB
 			THEN 'headers_is_at_most_8192_bytes'
 		WHEN strpos(NEW.headers::text, chr(92) || 'u') > 0 AND NOT jetbox.escapes_are_text(NEW.headers)
 			THEN 'headers_has_http_names_and_no_control_characters'
@@ -127,7 +128,7 @@ BEGIN
 			THEN 'payload_bytes_is_at_most_900000_bytes'
 		WHEN NEW.content_type !~ '^[!-~][ -~]{0,99}$'
 			THEN 'content_type_is_1_to_100_printable_ascii_characters'
-		WHEN octet_length(NEW.unique_key) NOT BETWEEN 1 AND 200
+		WHEN jetbox.utf8_length(NEW.unique_key) NOT BETWEEN 1 AND 200
 			THEN 'unique_key_is_1_to_200_bytes'
 		WHEN NEW.unique_key IS NULL AND num_nonnulls(NEW.wait, NEW.longest_wait) > 0
 			THEN 'wait_and_longest_wait_need_a_unique_key'
@@ -147,7 +148,7 @@ BEGIN
 	IF NEW.message_id > '00000000-0000-0000-0000-000000000000' IS NOT TRUE THEN
 		NEW.message_id := jetbox.uuidv7();
 	END IF;
-	IF greatest(octet_length(NEW.payload::text), octet_length(NEW.payload_bytes)) > 900000 THEN -- NATS does not take it
+	IF greatest(payload_size, octet_length(NEW.payload_bytes)) > 900000 THEN -- NATS does not take it
 		NEW.payload_bytes := jetbox.keep_payload(NEW.message_id, NEW.subject, NEW.payload, NEW.payload_bytes, NEW.content_type);
 		NEW.payload := NULL;
 		NEW.content_type := 'application/vnd.jetbox.payload';

@@ -38,7 +38,7 @@ BEGIN
 	END IF;
 	INSERT INTO jetbox.running AS r (message_id, consumer, subject, worker, attempt, expires_at, percent, note, said_at)
 	SELECT this, progress.consumer, progress.subject, who, coalesce(max(f.attempt), 0) + 1,
-		clock_timestamp() + interval '10 seconds', far, left(progress.note, 200), clock_timestamp()
+		clock_timestamp() + interval '10 seconds', far, jetbox.shorten(progress.note, 200), clock_timestamp()
 	FROM jetbox.failed_attempt f WHERE f.message_id = this AND jetbox.shares_history(progress.consumer, f.consumer)
 	ON CONFLICT ON CONSTRAINT running_pkey DO UPDATE SET
 		subject = coalesce(excluded.subject, r.subject), worker = coalesce(nullif(excluded.worker, ''), r.worker),

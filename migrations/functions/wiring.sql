@@ -70,8 +70,9 @@ BEGIN
 				AND octet_length(concat(NEW.subject, NEW.key)) <= 200
 				AND octet_length(NEW.payload::text) < 10000
 				AND num_nonnulls(NEW.headers, NEW.payload_bytes, NEW.content_type, NEW.unique_key, NEW.wait, NEW.longest_wait) = 0
-				AND NEW.message_id > '00000000-0000-0000-0000-000000000000'
-			) IS NOT TRUE) EXECUTE FUNCTION jetbox.check_message()$trigger$, t.column2, t.column1);
+				AND NEW.message_id > '00000000-0000-0000-0000-000000000000' %s
+			) IS NOT TRUE) EXECUTE FUNCTION jetbox.check_message()$trigger$, t.column2, t.column1,
+			CASE WHEN getdatabaseencoding() <> 'UTF8' THEN 'AND jetbox.utf8_length(NEW.payload::text) > 0' END);
 	END LOOP;
 END $$;
 

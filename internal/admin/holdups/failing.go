@@ -56,7 +56,7 @@ WITH recent AS (
 	FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
 	ORDER BY failed_at DESC LIMIT 2000
 ), latest AS (
-	SELECT DISTINCT ON (message_id, reader) message_id, consumer, left(split_part(error, E'\n', 1), 200) AS error, error AS whole, retry_at, attempt, failed_at, busy_key, subject,
+	SELECT DISTINCT ON (message_id, reader) message_id, consumer, jetbox.shorten(split_part(error, E'\n', 1), 200) AS error, error AS whole, retry_at, attempt, failed_at, busy_key, subject,
 		min(failed_at) OVER (PARTITION BY message_id, reader) AS first_at
 	FROM recent r
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
@@ -89,7 +89,7 @@ const PlainError = `regexp_replace(error, '[0-9a-f]{8}-[0-9a-f-]{27}|[0-9]{4}-[0
 
 // HasError is an SQL condition that is true if the error column contains the argument @reason, either literally or in the normalized form
 // that jetbox status shows.
-const HasError = `(` + deadletter.ErrorSQL + ` OR (SELECT strpos(` + PlainError + `, @reason) > 0 FROM (SELECT left(split_part(error, E'\n', 1), 200) AS error) line))`
+const HasError = `(` + deadletter.ErrorSQL + ` OR (SELECT strpos(` + PlainError + `, @reason) > 0 FROM (SELECT jetbox.shorten(split_part(error, E'\n', 1), 200) AS error) line))`
 
 func (f *Facts) scanFailing(rows pgx.Rows) error {
 	var g Failing
