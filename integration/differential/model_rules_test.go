@@ -266,7 +266,11 @@ func obeysOrderAndLimits(h *history, report reporter) {
 			if o.sent+o.messages.delay < j.sent+slack {
 				mergesAt += j.messages.delay
 			}
-			if len(j.runs) > 0 && len(o.runs) > 0 && o.messages.delay == j.messages.delay && !o.failsUnseen() && !unread && !inStream &&
+			// A twin that was deferred for a busy handler is retrying, even though the handler has not seen it.
+			deferred := slices.ContainsFunc(h.runsOf(j.subject), func(r run) bool {
+				return r.outcome == busy && r.widened(0, 2*retryAfter[busy]).overlaps(span{o.sent, mergesAt})
+			})
+			if len(j.runs) > 0 && len(o.runs) > 0 && o.messages.delay == j.messages.delay && !o.failsUnseen() && !unread && !inStream && !deferred &&
 				min(o.runs[0].from, j.runs[0].from) > mergesAt+slack && !h.crashed(span{o.sent, j.runs[0].from}) && !h.happened(span{o.sent, forever}, nil, redrive) {
 				report("a job is not merged into its waiting twin", j, o.name)
 			}
