@@ -446,3 +446,22 @@ func TestRun_AcceptsANewStorageIfItsDirectoryHasAnOutdatedStream(t *testing.T) {
 	run(t.TempDir(), jetstream.MemoryStorage, 2, "1 2")
 	run(first, jetstream.MemoryStorage, 3, "1 2 3")
 }
+
+func TestDeployment_KeepsEventsForAStreamThatOnlyAStandbyDeclares(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	stopOld := start(t, d.db, embedded.Config{}, record("jobs.a"))
+	var cfg embedded.Config
+	cfg.Relay.Streams = []jetstream.StreamConfig{
+		{Name: "JOBS", Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}, {Name: "EVENTS", Subjects: []string{"events.>"}},
+	}
+	start(t, d.db, cfg, record("jobs.a"))
+	d.send("events.done", 1)
+	d.send("misspelled", 2)
+	await(t, d.db, "misspelled", `SELECT string_agg(subject, ' ') FROM jetbox.dead_letter`)
+	await(t, d.db, "a stream that accepts subject events.done", `SELECT (jetbox.waits_for(message_id)).what FROM jetbox.waiting`)
+	stopOld()
+	await(t, d.db, "1", `SELECT max(stream_seq) FROM jetbox.relay_batch WHERE stream = 'EVENTS'`)
+	await(t, d.db, "0", `SELECT count(*) FROM jetbox.waiting`)
+}

@@ -44,9 +44,9 @@ func TestRun_KeepsAJobUntilTheLeaderHasAStreamForItsHandler(t *testing.T) {
 	wider := []jetstream.StreamConfig{{Name: "JOBS", Subjects: []string{"jobs.>", "mail.>"}, Retention: jetstream.WorkQueuePolicy}}
 	start(t, d.db, embedded.Config{Relay: outbox.RelayConfig{Streams: wider}}, record("jobs.a"), record("mail.send"))
 	d.send("mail.send", 1)
-	d.send("mail.typo", 2)
+	d.send("mial.send", 2)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting WHERE due_at > now() + interval '5 minutes'`)
-	await(t, d.db, "mail.typo", `SELECT string_agg(subject, ' ') FROM jetbox.dead_letter`)
+	await(t, d.db, "mial.send", `SELECT string_agg(subject, ' ') FROM jetbox.dead_letter`)
 	stopOld()
 	d.awaitHandled("1")
 }

@@ -26,20 +26,25 @@ type program struct {
 	schedules     []Repeat
 	subscriptions []Subscription
 	streams       string
+	subjects      []string // the subjects of all streams
 	started       time.Time
 	firstXID      int64 // transactions with this ID or higher began after the relay first connected; zero until it has connected
 }
 
 func newProgram(c RelayConfig) program {
-	var streams []string
+	var streams, subjects []string
 	for _, s := range c.Streams {
+		subjects = append(subjects, s.Subjects...)
 		streams = append(streams, fmt.Sprint("stream ", s.Name, " ", slices.Sorted(slices.Values(s.Subjects))))
 	}
 	for _, name := range c.subscribedStreams() {
 		streams = append(streams, "subscription "+name)
 	}
 	slices.Sort(streams)
-	return program{name: c.Program, rules: c.Subjects, schedules: c.Repeat, subscriptions: c.Subscriptions, streams: strings.Join(streams, ", "), started: time.Now()}
+	return program{
+		name: c.Program, rules: c.Subjects, schedules: c.Repeat, subscriptions: c.Subscriptions,
+		streams: strings.Join(streams, ", "), subjects: subjects, started: time.Now(),
+	}
 }
 
 const latestStreamsSQL = `SELECT coalesce((SELECT streams FROM jetbox.program WHERE name <> $1 ORDER BY started_at DESC LIMIT 1), $2)`
@@ -189,6 +194,13 @@ SELECT name, streams, (schedules, rules) <> (@schedules::jsonb, @rules::jsonb),
 	EXISTS (SELECT FROM jetbox.program WHERE name = @name AND started_at > clock_timestamp() - @age::interval + '1 second')
 FROM jetbox.program WHERE leader = @leader`
 
+// expectSubjectsSQL treats the subjects in $1 that are missing from the leader's streams ($2) like those of a removed handler. For an hour,
+// their messages wait for a stream instead of becoming dead letters.
+const expectSubjectsSQL = `
+INSERT INTO jetbox.former_handler AS f SELECT s, now() + interval '1 hour'
+FROM (SELECT unnest($1::text[]) EXCEPT SELECT regexp_split_to_table($2, '[][ ]')) AS added (s) ORDER BY s
+ON CONFLICT (pattern) DO UPDATE SET until = greatest(f.until, excluded.until)`
+
 // writeAsStandby stores this relay's configuration if the leader belongs to another program. If the leader belongs to the
 // same program, only new rules and schedules are stored now. The rest takes effect when this relay becomes the leader, as a
 // rolling deployment requires. The result is false if writeAsStandby has to be called again for the same leader.
@@ -210,7 +222,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
 			"the leader, except for new schedules, new rule patterns and new subjects of a subscription. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		if !superseded {
-			err = cmp.Or(s.addSchedules(ctx), s.addRules(ctx))
+			err = cmp.Or(s.write(ctx, "announce the new subjects", expectSubjectsSQL, s.subjects, streams), s.addSchedules(ctx), s.addRules(ctx))
 		}
 		return err == nil && !s.incomplete, err
 	case name == s.name || superseded || s.name == fallbackProgram:

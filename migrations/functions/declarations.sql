@@ -109,3 +109,4 @@ $$;
 REVOKE EXECUTE ON FUNCTION jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.expire_declarations(), jetbox.is_work_queue(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.matches(text, text[]), jetbox.is_live(jetbox.worker_handlers) TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;
+GRANT INSERT, UPDATE ON jetbox.former_handler TO jetbox_relay; -- see expectSubjectsSQL in package outbox

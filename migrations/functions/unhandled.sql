@@ -114,13 +114,23 @@ $$;
 -- retry_streamless ends the delay of the messages that await_stream has deferred. A new leader may have a stream for them, so
 -- it calls this function after its election, and then hourly. The messages are found by elimination: their delay is not due to
 -- a debounce, a pause, a missing handler or a retry.
+--
+-- An event without a rule returns to the outbox as a plain message, because there may be no consumer in this database to end its turn.
 CREATE OR REPLACE FUNCTION jetbox.retry_streamless() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
-	SELECT FROM (SELECT array_agg(w.message_id) AS ids, array_agg(interval '0') AS delays FROM (
-		SELECT w.message_id FROM jetbox.waiting w WHERE w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity' AND w.unique_key IS NULL
+	WITH streamless AS MATERIALIZED (
+		SELECT w.message_id, w.pattern = '' AND NOT jetbox.is_queue(w.subject) AS is_plain
+		FROM jetbox.waiting w WHERE w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity' AND w.unique_key IS NULL
 			AND w.due_at NOT IN (SELECT p.until FROM jetbox.subject_pause p UNION ALL SELECT u.until FROM jetbox.unhandled u)
 			AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id AND f.retry_at > now() OFFSET 0)
-		FOR UPDATE SKIP LOCKED) w) w, jetbox.give_back(w.ids, w.delays)
+		FOR UPDATE SKIP LOCKED
+	), plain AS (
+		DELETE FROM jetbox.waiting w USING streamless s WHERE w.message_id = s.message_id AND s.is_plain RETURNING w.*
+	), sent AS (
+		INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend)
+		SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true FROM plain ORDER BY id
+	)
+	SELECT FROM (SELECT array_agg(message_id) AS ids, array_agg(interval '0') AS delays FROM streamless WHERE NOT is_plain) w, jetbox.give_back(w.ids, w.delays)
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.await_stream(uuid[]), jetbox.retry_streamless() FROM PUBLIC;
