@@ -173,6 +173,25 @@ func TestWorker_AppliesTheHandlersTimeoutToItsDeferredTriggers(t *testing.T) {
 	e.wantCount(1, "timeouts", `SELECT count(*) FROM jetbox.dead_letter WHERE reason LIKE '%timeout%'`)
 }
 
+func TestWorker_RunsOtherMessagesIfADeferredTriggerHangsInTheirTransaction(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE TABLE entry (n int);
+		CREATE FUNCTION enter(m jetbox.message) RETURNS void LANGUAGE sql AS 'INSERT INTO entry VALUES (m.payload::text::int)';
+		CREATE FUNCTION hang() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(600); END';
+		CREATE CONSTRAINT TRIGGER hang AFTER INSERT ON entry INITIALLY DEFERRED FOR EACH ROW WHEN (NEW.n = 0) EXECUTE FUNCTION hang()`)
+	for _, n := range "1111011" {
+		e.publish("n", string(n))
+	}
+	cfg := e.config()
+	cfg.MaxAttempts, cfg.HandlerTimeout, cfg.Concurrency = 1, 3*time.Second, 1
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "enter"))
+	e.eventuallySettled()
+	e.wantCount(6, "entries", `SELECT count(*) FROM entry`)
+	e.wantCount(1, "timeouts", `SELECT count(*) FROM jetbox.dead_letter WHERE reason LIKE '%timeout%'`)
+}
+
 // startSlowBatch starts a worker with a backlog of twelve messages, whose SQL handler takes 300 ms for each.
 func startSlowBatch(t *testing.T, middleware ...inbox.Middleware) *env {
 	t.Helper()

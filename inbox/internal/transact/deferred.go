@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -32,9 +33,13 @@ func fireDeferred(ctx context.Context, tx pgx.Tx) error {
 	return nil
 }
 
+// sharedTriggerTime is how long deferred triggers may run in a shared transaction. After that, they are treated as blocked, so that the
+// slow message ends up in its own transaction, where its handler's timeout applies.
+const sharedTriggerTime = 5 * time.Second
+
 // fireShared runs the deferred constraints and triggers of all calls in a shared transaction.
 func (t *Transaction) fireShared(ctx context.Context) error {
-	watch := t.watchLocks(ctx)
+	watch := t.watchLocks(ctx, sharedTriggerTime)
 	err := fireDeferred(ctx, t.Tx)
 	if watch.stop(); watch.cancelled {
 		return ErrDeferredBlocked

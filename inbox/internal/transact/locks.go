@@ -38,6 +38,7 @@ type lockWatch struct {
 	backend  uint32
 	shared   bool
 	began    time.Time
+	limit    time.Duration // if not zero, a statement that runs longer counts as blocked
 
 	mu         sync.Mutex // guards the fields below, and is held while the cancellation is sent
 	timer      *time.Timer
@@ -48,8 +49,8 @@ type lockWatch struct {
 	deadlocked bool // the statement was part of a deadlock when it was cancelled
 }
 
-func (t *Transaction) watchLocks(ctx context.Context) *lockWatch {
-	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now()}
+func (t *Transaction) watchLocks(ctx context.Context, limit time.Duration) *lockWatch {
+	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now(), limit: limit}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.timer = time.AfterFunc(w.interval(), func() { w.check(ctx) })
@@ -96,7 +97,7 @@ func (w *lockWatch) check(ctx context.Context) {
 	if !w.waiting {
 		w.release()
 	}
-	if blocked && (w.shared || !w.admit()) {
+	if blocked && (w.shared || !w.admit()) || w.limit > 0 && time.Since(w.began) > w.limit {
 		w.cancelled, w.deadlocked = true, deadlocked
 		_ = w.conn.CancelRequest(ctx)
 	}
@@ -145,7 +146,7 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 	if t.mayDefer && !t.shared {
 		after = fireDeferred
 	}
-	watch := t.watchLocks(ctx)
+	watch := t.watchLocks(ctx, 0)
 	results, err := t.calls.Run(ctx, tx, ds, after)
 	watch.stop()
 	if h := ds[0].Handler; watch.deadlocked && !h.TakesBatches() { // a Go batch handler chooses the order of its own locks
