@@ -16,13 +16,17 @@ func TestWorker_GivesUpAfterTheTimeThatAHandlerSays(t *testing.T) {
 		return inbox.Handle(e.subject(name), func(context.Context, inbox.Message[[]byte]) (none, error) { return none{}, errTest }).Limit(l)
 	}
 	const long = 700 * time.Millisecond
-	e.start(e.config(), fail("time", inbox.Limits{GiveUpAfter: long}), fail("both", inbox.Limits{GiveUpAfter: time.Hour, MaxAttempts: 3}),
+	cfg := e.config()
+	cfg.MaxAttempts = 1 // does not apply to a handler that gives up by time
+	e.start(cfg, fail("time", inbox.Limits{GiveUpAfter: long}), fail("both", inbox.Limits{GiveUpAfter: time.Hour, MaxAttempts: 3}),
 		fail("at-once", inbox.Limits{GiveUpAfter: 1}))
 	byTime, byBoth, atOnce := e.publish("time", ""), e.publish("both", ""), e.publish("at-once", "")
 	testenv.Eventually(t, "the dead letters", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.dead_letter`) == 3 })
 	took := query[time.Duration](e, `SELECT (errors->-1->>'at')::timestamptz - (errors->0->>'at')::timestamptz FROM jetbox.dead_letter WHERE message_id = $1`, byTime)
-	if l := e.letter(byTime); took < long || took > 3*long || l.Attempts <= 5 {
-		t.Errorf("the message is dead after %d attempts in %v, want more than 5 in %v: %s", l.Attempts, took, long, l.Reason)
+	late := query[int](e, `SELECT count(*) FROM jetbox.dead_letter, json_array_elements(errors::json) a
+		WHERE message_id = $1 AND (a->>'at')::timestamptz > (errors->0->>'at')::timestamptz + $2::interval`, byTime, long)
+	if took < long || late > 2 { // one attempt may be running at the deadline, and a final one follows it
+		t.Errorf("the message is dead after %v, and %d attempts ended after its deadline of %v", took, late, long)
 	}
 	contains(t, "reason", e.letter(byTime).Reason, "the message has been failing for ")
 	contains(t, "reason", e.letter(byTime).Reason, ": the test's own failure")
