@@ -37,6 +37,9 @@ func (c Change) or(other Change) Change {
 // tokens is SQL in lower case, split into words and single characters of punctuation.
 type tokens []string
 
+// maxIdentifier is the number of bytes to which Postgres truncates a name.
+const maxIdentifier = 63
+
 // tokenize removes comments and double quotes. It keeps the contents of string literals only if dynamic is true, because in
 // a function or a DO block they may be executed.
 func tokenize(sql string, dynamic bool) (list tokens) {
@@ -61,7 +64,7 @@ func tokenize(sql string, dynamic bool) (list tokens) {
 			for isWord(rest[0]) && n < len(rest) && isWord(rest[n]) {
 				n++
 			}
-			list = append(list, rest[:n])
+			list = append(list, strings.ToValidUTF8(rest[:min(n, maxIdentifier)], ""))
 			dynamic = dynamic || rest[:n] == "do" && list.startsStatement(len(list)-1)
 		}
 		i += n
@@ -104,7 +107,7 @@ func (t tokens) change() (c Change) {
 
 func (t tokens) changeAt(i int) Change {
 	switch word := t[i]; {
-	case word == "set_config" && t.is(i+1, "(") && t.is(t.closing(i+1)-1, "true"):
+	case word == "set_config" && t.is(i+1, "(") && t.is(t.closing(i+1)-1, "true") && t.is(t.closing(i+1)-2, ","):
 		return Change{Transaction, "set_config"}
 	case word == "set_config" && t.is(i+1, "("):
 		return Change{Session, "set_config with is_local other than true"}

@@ -1,6 +1,9 @@
 package isolation
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestDetector_FindsChangesInStatementsFunctionsAndTriggers(t *testing.T) {
 	t.Parallel()
@@ -14,6 +17,7 @@ func TestDetector_FindsChangesInStatementsFunctionsAndTriggers(t *testing.T) {
 		{Name: "dispatch(", Source: `BEGIN EXECUTE format('SELECT app.%I($1)', kind) USING m; END`},
 		{Name: "joined(", Source: `BEGIN EXECUTE 'SELECT on_' || kind || '($1)' USING m; END`},
 		{Name: "column(", Source: `BEGIN EXECUTE format('SELECT %I FROM t WHERE f(1)', c); END`},
+		{Name: strings.Repeat("n", 63) + "(", Source: `RESET ALL`},
 		{Name: "pages(", Source: `BEGIN OPEN c FOR SELECT 1; END`},
 		{Name: "harmless(", Source: "BEGIN -- it's not SET LOCAL x\n UPDATE users\nSET role = 'set up'; RAISE 'reset failed'; END"},
 		{Name: "orders", Source: `outer()`},
@@ -39,6 +43,8 @@ func TestDetector_FindsChangesInStatementsFunctionsAndTriggers(t *testing.T) {
 		`INSERT INTO app."Order Items" VALUES (1)`:                     Session,
 		`SELECT "set-tenant"()`:                                        Session,
 		`SELECT E'it\'s', E'a''\'', 'b\'; SET a.b = 1`:                 Session,
+		`SELECT set_config('a.b', '1', c AND true)`:                    Session,
+		`SELECT ` + strings.Repeat("n", 70) + `()`:                     Session,
 		`SET search_path = a`:                                          Session,
 		`/* why */ SET ROLE x`:                                         Session,
 		`SELECT 1; RESET ALL`:                                          Session,
