@@ -98,15 +98,19 @@ func (w *queueWorker) keepInbox(ctx context.Context) {
 	}
 }
 
-// wakeMessages resumes the deferred messages of each handler that has recovered, until ctx is done.
+// wakeMessages resumes the deferred messages of each handler that has recovered, until ctx is done. A broken handler may recover for
+// only some keys, which the usual probes do not reach behind another key's backlog. So it also probes a random key every five seconds.
 func (w *queueWorker) wakeMessages(ctx context.Context) {
-	failed := false
-	for wait.Sleep(ctx, time.Second) {
+	s, failed := store.Store{Consumer: w.cfg.Consumer}, false
+	for second := 1; wait.Sleep(ctx, time.Second); second++ {
 		var errs []error
 		for _, h := range w.admission.Handlers {
 			errs = append(errs, h.Judge.Wake(func(most int, keys []string) (int, error) {
-				return store.Store{Consumer: w.cfg.Consumer}.Wake(ctx, w.postgres.Pool, h.Subject, most, keys)
+				return s.Wake(ctx, w.postgres.Pool, h.Subject, most, keys)
 			}))
+			if second%5 == 0 && h.Judge.IsBroken() {
+				errs = append(errs, s.ProbeKey(ctx, w.postgres.Pool, h.Subject))
+			}
 		}
 		err := errors.Join(errs...)
 		if err != nil && !failed && ctx.Err() == nil {

@@ -229,3 +229,17 @@ func TestPause_KeepsTheUniqueKeyOfAPublishedMessage(t *testing.T) {
 		t.Errorf("the messages with a turn are %s, want only %s", got, id)
 	}
 }
+
+func TestProbeKey_ReachesAKeyBehindTheBacklogOfAnother(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	backlog(t, db, 500, "", "", "broken")
+	backlog(t, db, 1, "", "", "healthy")
+	must(t, db, `UPDATE jetbox.waiting SET due_at = now() + interval '1 hour';
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'w', 0, 'failed', due_at FROM jetbox.waiting`)
+	must(t, db, `SET LOCAL ROLE jetbox_worker; SELECT setseed(0); SELECT jetbox.probe_key('w', '^jobs[.]a$') FROM generate_series(1, 20)`)
+	must(t, db, giveTurnsSQL)
+	if count(t, db, hasTurnSQL+` AND key = 'healthy' AND message_id IN (SELECT message_id FROM jetbox.failed_attempt WHERE retried_at > failed_at)`) != 1 {
+		t.Error("20 probes did not reach the second key")
+	}
+}

@@ -90,15 +90,36 @@ BEGIN
 	RETURN cardinality(found);
 END $$;
 
+-- probe_key requests an immediate retry for one deferred message of a random key, if the deferred messages have several keys. It
+-- examines only the newest of them.
+CREATE OR REPLACE FUNCTION jetbox.probe_key(consumer text, subjects text) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+	names CONSTANT text[] := jetbox.same_queue(consumer);
+	ids CONSTANT uuid[] := ARRAY (SELECT DISTINCT ON (d.key) d.message_id FROM (
+		SELECT f.message_id, w.key FROM jetbox.failed_attempt f CROSS JOIN LATERAL (
+			SELECT w.key FROM jetbox.waiting w
+			WHERE w.message_id = f.message_id AND coalesce(w.subject ~ subjects AND w.turn_at IS NULL AND w.due_at < 'infinity', false) OFFSET 0) w
+		WHERE f.consumer = ANY (names) AND f.attempt = 0 AND f.retry_at > now() AND f.busy_key IS NULL ORDER BY f.message_id DESC LIMIT 10000) d
+		ORDER BY d.key, d.message_id);
+	id CONSTANT uuid := ids[1 + floor(random() * cardinality(ids))];
+BEGIN
+	IF cardinality(ids) > 1 THEN
+		-- This comes first, because send_again would otherwise also end the pauses that a busy service has asked for.
+		UPDATE jetbox.failed_attempt f SET retry_at = now(), retried_at = clock_timestamp() WHERE f.message_id = id AND f.consumer = ANY (names) AND f.attempt = 0;
+		PERFORM jetbox.send_again(id), jetbox.announce();
+	END IF;
+END $$;
+
 -- The workers of the previous release call wake without keys.
 CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int) RETURNS int LANGUAGE sql AS $$
 	SELECT jetbox.wake($1, $2, $3, NULL)
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]),
+REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]), jetbox.probe_key(text, text),
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]),
+GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]), jetbox.probe_key(text, text),
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) TO jetbox_worker;
 

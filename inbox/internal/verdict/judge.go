@@ -199,6 +199,9 @@ func (j *Judge) wakeSleepers(wake Waker) error {
 	return err
 }
 
+// IsBroken reports whether the handler keeps failing with the same error for all messages, and its service has not asked for a pause.
+func (j *Judge) IsBroken() bool { return j.streak.breaker.isDown() && j.breaker.cause() == nil }
+
 // SetSaturated makes attempts count even if the handler fails for all messages. It is set while so many retries are pending that
 // NATS may soon deliver no other messages.
 func (j *Judge) SetSaturated(saturated bool) { j.streak.saturated.Store(saturated) }
