@@ -538,3 +538,14 @@ func TestFail_MakesADeadLetterOfAMessageWhoseHeadersAreNoText(t *testing.T) {
 		t.Errorf("fail = %v, want a dead letter", dead)
 	}
 }
+
+func TestRenewWaiting_NoticesADumpThatBeginsDuringItsTransaction(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	relay := open(t, db, pgx.ReadCommitted, `SELECT jetbox.has_old_snapshots()`)
+	open(t, db, pgx.RepeatableRead, `SELECT pg_export_snapshot()`)
+	var noticed bool
+	if err := relay.QueryRow(t.Context(), `SELECT jetbox.has_old_snapshots()`).Scan(&noticed); err != nil || !noticed {
+		t.Errorf("has_old_snapshots = %t, %v, want true", noticed, err)
+	}
+}

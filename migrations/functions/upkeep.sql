@@ -80,11 +80,14 @@ EXCEPTION WHEN lock_not_available THEN
 END $$;
 
 -- has_old_snapshots reports whether another session may keep reading with its current snapshot. A role without
--- pg_read_all_stats cannot see the state of other sessions, so for such a role every snapshot counts.
+-- pg_read_all_stats cannot see the state of other sessions, so for such a role every snapshot counts. The sessions of a
+-- physical standby are not visible at all, so any such standby counts too.
 CREATE OR REPLACE FUNCTION jetbox.has_old_snapshots() RETURNS boolean
 LANGUAGE sql VOLATILE AS $$
+	SELECT pg_stat_clear_snapshot(); -- otherwise a transaction sees the same sessions in every call
 	SELECT EXISTS (SELECT FROM pg_stat_activity a WHERE a.datname = current_database() AND a.pid <> pg_backend_pid() AND a.backend_xmin IS NOT NULL
-		AND (a.state IS DISTINCT FROM 'active' OR a.application_name ~ '^pg_dump'))
+		AND (a.state IS DISTINCT FROM 'active' OR a.application_name ~ '^pg_dump' OR a.query ~ '^LOCK TABLE '))
+		OR EXISTS (SELECT FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE a.datid IS NULL)
 $$;
 
 -- forget_paces deletes the per-key token buckets that are full again, or whose rule no longer exists. It also deletes retry
