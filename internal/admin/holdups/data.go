@@ -29,6 +29,8 @@ SELECT clock_timestamp(),
 const busySQL = `
 SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	SELECT consumer FROM jetbox.at_work
+	UNION ALL -- a consumer that has taken over a subject waits for the jobs that its predecessor is still running
+	SELECT r.consumer FROM (SELECT DISTINCT subject FROM jetbox.at_work) a, jetbox.readers(a.subject) r WHERE r.queue
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
