@@ -17,7 +17,7 @@ func TestWorker_GivesUpAfterTheTimeThatAHandlerSays(t *testing.T) {
 	}
 	const long = 700 * time.Millisecond
 	cfg := e.config()
-	cfg.MaxAttempts = 1 // does not apply to a handler that gives up by time
+	cfg.MaxAttempts = 1 // does not apply to a handler that sets GiveUpAfter
 	e.start(cfg, fail("time", inbox.Limits{GiveUpAfter: long}), fail("both", inbox.Limits{GiveUpAfter: time.Hour, MaxAttempts: 3}),
 		fail("at-once", inbox.Limits{GiveUpAfter: 1}))
 	byTime, byBoth, atOnce := e.publish("time", ""), e.publish("both", ""), e.publish("at-once", "")

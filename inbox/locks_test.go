@@ -192,7 +192,7 @@ func TestWorker_RunsOtherMessagesIfADeferredTriggerHangsInTheirTransaction(t *te
 	e.wantCount(1, "timeouts", `SELECT count(*) FROM jetbox.dead_letter WHERE reason LIKE '%timeout%'`)
 }
 
-// startSlowBatch starts a worker with a backlog of twelve messages, whose SQL handler takes 300 ms for each.
+// startSlowBatch starts a worker with a backlog of twelve messages and a SQL handler that takes 300 ms per message.
 func startSlowBatch(t *testing.T, middleware ...inbox.Middleware) *env {
 	t.Helper()
 	e := newEnv(t)

@@ -118,8 +118,8 @@ func (c *sqlCall) find(ctx context.Context, tx pgx.Tx, function string) error {
 const messageSQL = `ROW(id, subject, nullif(key, ''), headers::json, payload::json, bytes,
 	nullif(content_type, ''), attempt)::jetbox.message`
 
-// setSQL keeps the messages in order (OFFSET 0): so the results of those before a failure arrive before its error. It starts
-// no more calls after half a second, so that a function that suddenly becomes slow does not hold the locks of a whole batch.
+// setSQL keeps the messages in order (OFFSET 0), so if a call fails, the results of earlier calls arrive before the error. It stops
+// starting calls after half a second, so that a function that suddenly becomes slow does not hold its locks for a whole batch.
 const setSQL = `
 FROM (
 	SELECT *%s FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::bytea[], $7::text[], $8::int[])
@@ -142,8 +142,8 @@ var errNoJSON = errors.New("the message has a binary payload in payload_bytes, b
 var errSkipped = errors.New("the batch skipped a message, because the database's clock was set back")
 
 // run calls the function for ds in one statement, and returns the results of the calls that have started. It also
-// takes the role's rights, and gives them back. An error needs no way back to the worker's role: what undoes the call
-// undoes that change too.
+// switches to the handler's role and back. After an error, there is no need to restore the worker's role, because rolling
+// back the call also undoes the role change.
 func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (results []*string, err error) {
 	args, payloads := delivery.Args(ds)
 	if i := slices.Index(payloads, nil); i >= 0 && c.needsJSON {

@@ -99,7 +99,8 @@ func (w *queueWorker) keepInbox(ctx context.Context) {
 }
 
 // wakeMessages resumes the deferred messages of each handler that has recovered, until ctx is done. A broken handler may recover for
-// only some keys, which the usual probes do not reach behind another key's backlog. So it also probes a random key every five seconds.
+// only some keys, and the usual probes miss those keys if they are behind another key's backlog. For such a handler, wakeMessages
+// therefore also probes a random key every five seconds.
 func (w *queueWorker) wakeMessages(ctx context.Context) {
 	s, failed := store.Store{Consumer: w.cfg.Consumer}, false
 	for second := 1; wait.Sleep(ctx, time.Second); second++ {

@@ -208,7 +208,7 @@ func TestRuleChange_KeepsADeadLetterInItsLineWhileItsRuleIsOverridden(t *testing
 	arrive(t, db, "jobs.>", "key", "due_at", "now()")
 	must(t, db, giveTurnsSQL)
 	if n := count(t, db, hasTurnSQL); n != 0 {
-		t.Errorf("%d messages went past the dead letter", n)
+		t.Errorf("%d messages overtook the dead letter", n)
 	}
 }
 
@@ -219,7 +219,7 @@ func TestPause_KeepsTheUniqueKeyOfAPublishedMessage(t *testing.T) {
 	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '', true);
 		SELECT jetbox.set_subject_pause('jobs.a', '', '', '^jobs[.]a$', '1 hour', 'ada')`)
 	if ask[bool](t, db, takeTurnSQL, id) {
-		t.Error("the paused message may start")
+		t.Error("the paused message was allowed to start")
 	}
 	arrive(t, db, "", "", "unique_key", "'u'")
 	must(t, db, giveTurnsSQL)

@@ -10,9 +10,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// A schedule that only a standby declares runs while that standby is connected, which it shows by holding an advisory lock.
-// This does not apply if a program has stored another schedule for the same subject, because a deployment that renames a
-// schedule would then run it twice.
+// A schedule that only a standby declares runs while that standby is connected and holds an advisory lock for it.
+// It does not run if a program has stored another schedule for the same subject, because a deployment that renames a
+// schedule would otherwise run it twice.
 
 // scheduleLock returns the name of the advisory lock for a schedule. The space distinguishes it from the pattern of a rule.
 func scheduleLock(name string) string { return "schedule " + name }
@@ -38,7 +38,7 @@ func (s *settings) writeSchedules(ctx context.Context) error {
 		s.write(ctx, "restart stopped schedules", retryRepeatsSQL))
 }
 
-// addSchedules writes the schedules of a standby that the leader does not have.
+// addSchedules writes the schedules that this standby declares and the leader does not.
 func (s *settings) addSchedules(ctx context.Context) error {
 	return s.writeEach(ctx, addRepeatSQL, s.schedules)
 }

@@ -86,7 +86,7 @@ func (a AfterRules) Run(ctx context.Context) error {
 	drops := slices.ContainsFunc(a.Config.Streams, func(s jetstream.StreamConfig) bool { return s.Retention == jetstream.InterestPolicy })
 	if len(a.Config.Subjects) > 0 && !drops {
 		started := func() (bool, error) { return !errors.Is(a.Relay.Ready(ctx), outbox.ErrStarting), nil }
-		_ = wait.Until(ctx, 5*time.Second, started) // the worker runs even if the relay is late
+		_ = wait.Until(ctx, 5*time.Second, started) // the worker runs even if the relay is still starting
 	}
 	return a.Worker.Run(ctx)
 }

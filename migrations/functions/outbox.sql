@@ -112,7 +112,7 @@ BEGIN
 			THEN 'payload_nests_at_most_5000_levels'
 		WHEN jetbox.utf8_length(NEW.key) NOT BETWEEN 1 AND 200 OR NEW.key <> btrim(NEW.key) OR NEW.key ~ E'[\x01-\x1f\x7f]'
 			THEN 'key_is_1_to_200_bytes_without_control_or_outer_space'
-		WHEN jetbox.utf8_length(NEW.headers::text) > 8192 -- first: the others take 15 s to read 100 MB
+		WHEN jetbox.utf8_length(NEW.headers::text) > 8192 -- checked first, because the other header checks take 15 s to read 100 MB
 			THEN 'headers_is_at_most_8192_bytes'
 		WHEN strpos(NEW.headers::text, chr(92) || 'u') > 0 AND NOT jetbox.escapes_are_text(NEW.headers)
 			THEN 'headers_has_http_names_and_no_control_characters'
@@ -148,7 +148,7 @@ BEGIN
 	IF NEW.message_id > '00000000-0000-0000-0000-000000000000' IS NOT TRUE THEN
 		NEW.message_id := jetbox.uuidv7();
 	END IF;
-	IF greatest(payload_size, octet_length(NEW.payload_bytes)) > 900000 THEN -- NATS does not take it
+	IF greatest(payload_size, octet_length(NEW.payload_bytes)) > 900000 THEN -- too large for NATS
 		NEW.payload_bytes := jetbox.keep_payload(NEW.message_id, NEW.subject, NEW.payload, NEW.payload_bytes, NEW.content_type);
 		NEW.payload := NULL;
 		NEW.content_type := 'application/vnd.jetbox.payload';

@@ -91,7 +91,7 @@ BEGIN
 END $$;
 
 -- probe_key requests an immediate retry for one deferred message of a random key, if the deferred messages have several keys. It
--- examines only the newest of them.
+-- examines only the newest deferred messages.
 CREATE OR REPLACE FUNCTION jetbox.probe_key(consumer text, subjects text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE

@@ -60,8 +60,8 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 // waitForRoom waits until the worker has room for more deliveries, and returns how many to request. The limit grows with the
 // worker's speed, so that a fast worker stays busy and a slow worker leaves the backlog to other workers.
 //
-// Pull requests are expensive, so it prefers to wait until half of the limit is free. After maxRefillWait it accepts any room, unless the
-// worker is backlogged: the deliveries in flight may all be waiting for one key, while other messages could run.
+// Pull requests are expensive, so it normally waits until half of the limit is free. However, the deliveries in flight may all be waiting
+// for one key while other messages could run. After maxRefillWait, any free capacity is therefore enough, unless the worker is backlogged.
 func (f *inflight) waitForRoom(ctx context.Context, backlogged func() bool) (room int) {
 	for ctx.Err() == nil {
 		var plenty bool

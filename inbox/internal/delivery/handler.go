@@ -44,8 +44,8 @@ type Handler struct {
 // TakesBatches reports whether the handler's own code receives several messages per call.
 func (h *Handler) TakesBatches() bool { return !h.Single && h.Function == "" }
 
-// CallFunc calls a handler for ds and returns one result per delivery. A slow SQL function may run for only the first
-// deliveries, and then returns fewer results.
+// CallFunc calls a handler for ds and returns one result per delivery. A slow SQL function may process only the first
+// few deliveries, in which case there are fewer results.
 type CallFunc func(ctx context.Context, tx pgx.Tx, ds []*Delivery) (results []*string, err error)
 
 // Limits overrides the worker's defaults for one handler. Its fields match those of inbox.Limits.

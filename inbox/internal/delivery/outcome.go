@@ -112,7 +112,7 @@ func (d *Delivery) Conclude() {
 		d.Outcome = Decide(&d.History, &d.Run, Limits{}, nil)
 		if n := time.Duration(min(d.Meta.NumDelivered, 10)); d.Outcome.Kind == Returned {
 			// Another worker has the handler, but NATS may need several deliveries to reach that worker, so the first
-			// redeliveries have a shorter delay. The delay is random, because NATS serves the workers in rotation: with equal
+			// redeliveries have a shorter delay. The delay is random, because NATS serves the workers round-robin. With equal
 			// delays, a group of messages could return to the same wrong workers forever.
 			d.Outcome.Delay = Handover + rand.N(1+d.Outcome.Delay*n*n/100)
 		}

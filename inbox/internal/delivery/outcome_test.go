@@ -71,6 +71,6 @@ func TestConclude_VariesTheDelayOfMessagesThatAnotherWorkerHandles(t *testing.T)
 		delays[d.Outcome.Delay.Round(10*time.Millisecond)] = true
 	}
 	if len(delays) < 3 {
-		t.Errorf("delays = %v, want them to differ, so that the messages change their order", delays)
+		t.Errorf("delays = %v, want them to differ, so that the messages are reordered", delays)
 	}
 }

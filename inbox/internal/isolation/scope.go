@@ -118,7 +118,7 @@ func (t tokens) changeAt(i int) Change {
 	case t.is(i, "pg_advisory_lock", "pg_advisory_lock_shared", "pg_try_advisory_lock", "pg_try_advisory_lock_shared"):
 		return Change{Session, word}
 	case t.callsComputedName(i):
-		return Change{Session, "a call of a function whose name is computed"}
+		return Change{Session, "a call to a function whose name is computed"}
 	case word == "update" && (t.is(i+1, "pg_settings") || t.is(i+3, "pg_settings")):
 		return Change{Session, "UPDATE pg_settings"}
 	case word == "create" && t.createsTemporary(i) && !slices.Contains(t.statementFrom(i), "commit"),

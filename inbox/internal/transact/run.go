@@ -62,7 +62,7 @@ func (t *Transaction) notBehind(ds []*delivery.Delivery) []*delivery.Delivery {
 	})
 }
 
-// call runs one handler for ds, and returns the calls for those messages that still have to run.
+// call runs one handler for ds, and returns the calls for the messages that still have to run.
 func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again [][]*delivery.Delivery, err error) {
 	if len(ds) == 0 {
 		return nil, nil
@@ -95,7 +95,7 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 		return t.undoCall(ctx, ds, err)
 	}
 	for i, result := range results {
-		// Clear any failure that is left from a transaction that was rolled back.
+		// Clear any failure left over from a transaction that was rolled back.
 		ds[i].Result, ds[i].Failure = result, nil
 		t.finish(ds[i])
 	}

@@ -144,7 +144,7 @@ func (l *listener) hearOut() {
 			return
 		}
 		if _, err := io.CopyN(io.Discard, l.r.Body, 1<<20); err != nil {
-			// The body has ended, or the client has stopped sending. If the deadline expired after the end of the body,
+			// The body has ended, or the client has stopped sending. If the deadline were to expire after the end of the body,
 			// net/http would cancel every later request on this connection.
 			if !errors.Is(err, os.ErrDeadlineExceeded) {
 				_ = in.SetReadDeadline(time.Time{})

@@ -84,8 +84,8 @@ var hopeless = regexp.MustCompile(`^(its ID is too old or too new|its large payl
 // advice to redrive with advice to discard the dead letter.
 func unlessHopeless(h Holdup, reason string, letter uuid.UUID) Holdup {
 	if hopeless.MatchString(reason) {
-		h.Next, h.Command = "A redrive would fail again. Check jetbox dead list for similar dead letters. Send a new message, which runs after those that are already waiting, "+
-			"for any work that is still needed. Then discard the dead letter", "jetbox dead discard "+letter.String()
+		h.Next, h.Command = "A redrive would fail again. Check jetbox dead list for similar dead letters. Send a new message for any work that is still needed. "+
+			"It will run after the messages that are already waiting. Then discard the dead letter", "jetbox dead discard "+letter.String()
 	}
 	return h
 }

@@ -55,7 +55,7 @@ const incarnationSQL = `
 SELECT coalesce((SELECT stream_created FROM jetbox.relay_batch WHERE stream = $1 AND stream_created IS NOT NULL ORDER BY seq DESC LIMIT 1), 0)`
 
 // DeleteOutdated deletes a work queue from an embedded server if NATS cannot change it to the declared storage or retention, and the
-// stream has moved to another server since. The next election of this process would discard its messages anyway.
+// stream has since moved to another server. Its messages would be discarded anyway the next time this process becomes the leader.
 func DeleteOutdated(ctx context.Context, db database.DB, js jetstream.JetStream, want []jetstream.StreamConfig) error {
 	for _, cfg := range want {
 		info, err := streams.Info(ctx, js, cfg.Name)
