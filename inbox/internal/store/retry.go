@@ -137,7 +137,7 @@ func (s Store) Wake(ctx context.Context, db database.DB, subject string, most in
 	return found, nil
 }
 
-// ProbeKey retries one deferred message of a subject immediately. Each key has the same chance of being chosen.
+// ProbeKey retries one deferred message of a subject immediately. jetbox.probe_key describes how it is chosen.
 func (s Store) ProbeKey(ctx context.Context, db database.DB, subject string) error {
 	return database.Transact(ctx, db, func(tx pgx.Tx) error {
 		return database.Exec(ctx, tx, "retry a deferred message of "+subject, `SELECT jetbox.probe_key($1, $2)`, s.Consumer, streams.Pattern([]string{subject}))
