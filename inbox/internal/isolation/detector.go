@@ -138,7 +138,7 @@ func (def definition) tokens() tokens {
 		case part[0] == ':':
 			part = "set_config"
 		case strings.HasPrefix(part, "{CONST"):
-			part = "true"
+			t, part = append(t, ","), "true"
 		}
 		t = append(t, part)
 	}
