@@ -89,7 +89,7 @@ func TestPostgres_FindsEachMistake(t *testing.T) {
 		"publication":                         `ALTER TABLE jetbox.waiting_line REPLICA IDENTITY NOTHING; CREATE PUBLICATION cdc FOR TABLE jetbox.waiting_line`,
 		"foreign_trigger":                     `CREATE TRIGGER audit BEFORE UPDATE ON jetbox.inbox FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
 		"event_trigger":                       `CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'; CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit()`,
-		"statement_timeout":                   `statement_timeout = '1s'`,
+		"statement_timeout":                   `statement_timeout = '9s'`,
 		"idle_in_transaction_session_timeout": `idle_in_transaction_session_timeout = '5s'`,
 		"lock_timeout":                        `lock_timeout = '50ms'`,
 		"session_replication_role":            `session_replication_role = replica`,
