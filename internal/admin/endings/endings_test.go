@@ -197,6 +197,11 @@ func (l *lab) passMaxAge() {
 		WHERE subject LIKE $1`, like)
 }
 
+// describeSQL shows where a message is, for the report of a failure.
+const describeSQL = `
+SELECT concat((SELECT s FROM jetbox.states(ARRAY[$1::uuid]) s), ARRAY (
+	SELECT error FROM jetbox.failed_attempt WHERE message_id = $1 UNION ALL SELECT reason FROM jetbox.dead_letter WHERE message_id = $1))`
+
 // drive applies step to the first message of each cell, until it has succeeded for all of them. It gives up after a minute
 // without progress; on a busy machine, a single pass over the cells can take longer than that.
 func (l *lab) drive(cells []*cell, step func(way) func(*lab, uuid.UUID) bool) {
@@ -212,7 +217,7 @@ func (l *lab) drive(cells []*cell, step func(way) func(*lab, uuid.UUID) bool) {
 		if time.Now().After(deadline) {
 			var subjects []string
 			for _, c := range left {
-				subjects = append(subjects, c.subject)
+				subjects = append(subjects, c.subject+" "+ask[string](l, describeSQL, c.first))
 			}
 			slices.Sort(subjects)
 			l.t.Fatalf("%d messages do not end: %s", len(left), subjects)
