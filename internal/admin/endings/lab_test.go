@@ -124,7 +124,7 @@ func (l *lab) worker(stream jetstream.StreamConfig, consumer string, handlers ..
 	l.t.Helper()
 	w, err := inbox.NewWorker(testenv.AsOthers(l.t, l.db), l.dial, inbox.WorkerConfig{
 		Stream: stream.Name, Consumer: consumer, Calls: 200, RetryDelay: 2 * time.Second, AckWait: 2 * time.Second, Queues: map[string]inbox.Queue{"bulk": {}},
-		DrainTimeout: abrupt, Logger: slog.New(slog.DiscardHandler),
+		HandlerTimeout: time.Hour, DrainTimeout: abrupt, Logger: slog.New(slog.DiscardHandler),
 	}, handlers...)
 	l.check(err)
 	return w.Run

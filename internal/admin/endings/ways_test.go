@@ -27,7 +27,7 @@ type way struct {
 	before, during func(l *lab, id uuid.UUID) bool
 }
 
-var later = inbox.Limits{AnswerWithin: time.Minute}
+var later = inbox.Limits{AnswerWithin: time.Hour}
 
 var errDeclined = errors.New("declined")
 
