@@ -11,7 +11,7 @@ import (
 
 // In resendMovedSQL, the CTE "change" has a row only if the relay has not seen the lost stream since the configuration
 // changed. The CTE "gained" lists the streams that were created by that change, each with the snapshot from which it
-// began to read the outbox.
+// began to read the outbox. A message that has been enqueued again since that snapshot reaches its new stream anyway.
 const resendMovedSQL = `
 WITH change AS MATERIALIZED (
 	SELECT p.takes, p.changed_at FROM jetbox.past_position p
@@ -29,6 +29,8 @@ WITH change AS MATERIALIZED (
 INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
 SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, greatest(clock_timestamp(), created_at)
 FROM open o WHERE message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_id FROM open))) AND ` + currentSQL + `
+	AND message_id NOT IN (SELECT r.message_id FROM gained g JOIN jetbox.outbox r ON r.xid >= pg_snapshot_xmin(g.snap)
+		WHERE r.resend AND NOT pg_visible_in_snapshot(r.xid, g.snap))
 ORDER BY id`
 
 // resendMoved handles a work queue that was lost in the same deploy that gave some of its subjects to a new stream.
