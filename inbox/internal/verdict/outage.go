@@ -62,7 +62,7 @@ func transient(err error) bool {
 		return false
 	case passes(err), database.IsStale(err), code == "57P01": // the server is shutting down, or an administrator has terminated the session
 		return true
-	case code == "08001": // Postgres could not connect to another server, such as that of a foreign table
+	case code == "08001", code == "08006": // Postgres has no connection to another server, such as that of a foreign table
 		return false
 	case code == "53400", code == "58P01": // a configured limit was exceeded, or a file is missing: retrying does not help
 		return false
