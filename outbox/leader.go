@@ -169,8 +169,8 @@ func (l *leader) whileRenewing(ctx context.Context, do func(context.Context) err
 	return g.Wait()
 }
 
-// takeStock finds out whether the database has moved, and which streams there are, and gives them their subjects.
-func (l *leader) takeStock(ctx context.Context) error {
+// assemble opens the leader's connections, and creates the components that use them.
+func (l *leader) assemble(ctx context.Context) error {
 	conn, err := l.Open(ctx, "upkeep", nil)
 	if err != nil {
 		return err
@@ -206,7 +206,15 @@ func (l *leader) takeStock(ctx context.Context) error {
 		keeper: partitions.NewKeeper(conn, l.cfg.Retention, l.cfg.Logger),
 		atRest: l.atRest, rules: l.lease.Rules.Load, uncovered: l.uncovered, waiting: l.waiting,
 	}
-	here := streams.OwnerOf(l.cfg.Streams[0])
+	return nil
+}
+
+// takeStock finds out whether the database has moved, and which streams there are, and gives them their subjects.
+func (l *leader) takeStock(ctx context.Context) error {
+	if err := l.assemble(ctx); err != nil {
+		return err
+	}
+	conn, here := l.upkeep.conn, streams.OwnerOf(l.cfg.Streams[0])
 	// The relay of a copied database counts as healthy while it waits for the original's relay to stop. Otherwise a deployment would
 	// never stop the original's relay.
 	if err := repair.CheckCopy(ctx, conn, l.js, l.cfg.Streams, l.cfg.Logger, l.health.recoverAll); err != nil {
