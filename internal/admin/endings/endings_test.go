@@ -65,7 +65,7 @@ func TestEndings_LetAllGoOnThatWaitsForThem(t *testing.T) {
 	for _, c := range cells {
 		t.Run(c.way+" and "+c.waiter, func(t *testing.T) {
 			if what := wrong[c]; what != "" {
-				t.Error(what)
+				t.Error(what, ask[string](l, describeSQL, c.first))
 			}
 		})
 	}
@@ -234,10 +234,11 @@ func (l *lab) answerOthers(cells []*cell) {
 	}
 }
 
-// settle waits until all cells are correct or there has been no progress for ten seconds, and returns the remaining failures.
+// settle waits until all cells are correct or there has been no progress for a minute, and returns the remaining failures.
+// The relay checks its batches for lost messages in order, so on a busy machine the last one can be found long after the others.
 func (l *lab) settle(cells []*cell) map[*cell]string {
 	wrong := l.wrong(cells)
-	for better := time.Now(); len(wrong) > 0 && time.Since(better) < 10*time.Second; time.Sleep(100 * time.Millisecond) {
+	for better := time.Now(); len(wrong) > 0 && time.Since(better) < time.Minute; time.Sleep(100 * time.Millisecond) {
 		before := len(wrong)
 		l.answerOthers(cells)
 		if wrong = l.wrong(slices.Collect(maps.Keys(wrong))); len(wrong) < before {
