@@ -109,3 +109,30 @@ func TestPause_SurvivesTheRollbackOfAStreamsRenameAndIsRefusedToOtherDatabases(t
 		t.Errorf("the consumer is not paused after the rollback (error: %v)", err)
 	}
 }
+
+func TestPause_DoesNotSpreadToAnotherProgramThatTakesOverItsSubjects(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for name, startsFirst := range map[string]bool{"older than the pause": true, "newer than the pause": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := newDeployment(t)
+			runOnce := func(consumer, subject string) {
+				defer d.start(embedded.Config{Worker: inbox.WorkerConfig{Consumer: consumer, FilterSubjects: []string{subject}}}, record(subject))()
+				d.send(subject, 0)
+				d.await("the job of "+consumer, `SELECT count(*) = 1 FROM jetbox.inbox WHERE consumer = $1`, consumer)
+			}
+			runOnce("exports", "jobs.export")
+			if startsFirst {
+				runOnce("worker", "jobs.mail")
+			}
+			d.exec(`SELECT jetbox.set_pause('JOBS', 'exports', now() + interval '1 hour', '{jobs.export}')`)
+			if !startsFirst {
+				runOnce("worker", "jobs.mail")
+			}
+			d.start(embedded.Config{}, record("jobs.mail"), record("jobs.export"))
+			d.send("jobs.mail", 1)
+			d.awaitHandled("0 0 1")
+		})
+	}
+}

@@ -14,6 +14,12 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 		'^' || replace(replace(regexp_replace(p, E'[].^$+?(){}|[\\\\]', E'\\\\\\&', 'g'), '*', '[^.]+'), '>', '.+') || '$'))
 $$;
 
+-- share_subjects reports whether a pattern in one list matches a subject or pattern in the other.
+CREATE OR REPLACE FUNCTION jetbox.share_subjects(a text[], b text[]) RETURNS boolean
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+	SELECT EXISTS (SELECT FROM unnest(a) s WHERE jetbox.matches(s, b)) OR EXISTS (SELECT FROM unnest(b) s WHERE jetbox.matches(s, a))
+$$;
+
 -- is_live reports whether the process that made a declaration is running. A declaration that expires far in the future was
 -- renewed before the clock was set back. Workers of the previous release renew only seen_at, once per minute.
 CREATE OR REPLACE FUNCTION jetbox.is_live(d jetbox.worker_handlers) RETURNS boolean
@@ -69,8 +75,7 @@ BEGIN
 	WHERE (c.stream, c.name) = (mine.stream, mine.consumer) AND NOT c.has_handled @> mine.handled;
 	SELECT least(mine.since, min(d.since) FILTER (WHERE d.config = mine.config), clock_timestamp()),
 		coalesce(bool_or(d.config IS DISTINCT FROM mine.config AND (d.program = mine.program OR d.consumer = ANY (mine.consumers)
-			OR EXISTS (SELECT FROM unnest(d.handled) s WHERE jetbox.matches(s, mine.handled))
-			OR EXISTS (SELECT FROM unnest(mine.handled) s WHERE jetbox.matches(s, d.handled)))), false)
+			OR jetbox.share_subjects(d.handled, mine.handled))), false)
 	INTO since, contested
 	FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND coalesce(d.stream, mine.stream) = mine.stream;
 	mine.since := since;
@@ -106,7 +111,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 	SELECT s.queue FROM jetbox.relay_stream s WHERE s.name = $1
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.expire_declarations(), jetbox.is_work_queue(text) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]), jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.expire_declarations(), jetbox.is_work_queue(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.matches(text, text[]), jetbox.is_live(jetbox.worker_handlers) TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;
 GRANT INSERT, UPDATE ON jetbox.former_handler TO jetbox_relay; -- see expectSubjectsSQL in package outbox

@@ -5,9 +5,11 @@
 -- uses these subjects to find the pause. Nothing is recorded for a consumer that has no inbox in this database.
 CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	-- The program's other queues must not inherit this pause, even if they take over these subjects and are recreated on a new server.
+	-- The program's other queues, and consumers with other subjects, must not inherit this pause, even if they later take over these
+	-- subjects and are recreated on a new server.
 	UPDATE jetbox.consumer c SET paused_until = 'epoch' WHERE c.stream = $1 AND c.name <> $2 AND c.paused_until IS NULL AND $3 > now()
-		AND c.name IN (SELECT unnest(d.consumers) FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = ($1, $2));
+		AND EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = ($1, $2) AND (c.name = ANY (d.consumers) OR c.queue AND EXISTS (
+			SELECT FROM jetbox.worker_handlers o WHERE (o.stream, o.consumer) = ($1, c.name) AND NOT jetbox.share_subjects(o.handled, d.handled))));
 	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4) -- rolling back a deployment may restore the former stream
 	WHERE c.name = $2 AND c.confirmed IS NOT NULL AND c.stream NOT IN (SELECT s.name FROM jetbox.relay_stream s) AND $1 IN (SELECT s.name FROM jetbox.relay_stream s);
 	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4)

@@ -11,18 +11,19 @@ import (
 )
 
 // recordedPause returns the pause to apply when the consumer is created: its own pause, or else the pause of the
-// consumer whose subjects it takes over. It returns nil if there is none.
-func (b *Broker) recordedPause(ctx context.Context) (*Pause, error) {
+// consumer whose subjects it takes over. It returns nil if there is none, and then reports whether an unrelated consumer is paused.
+func (b *Broker) recordedPause(ctx context.Context) (_ *Pause, unrelated bool, err error) {
 	pauses, err := b.cfg.Registry.Pauses(ctx, b.cfg.Consumer)
 	if err != nil {
-		return nil, fmt.Errorf("consumer: %w", err)
+		return nil, false, fmt.Errorf("consumer: %w", err)
 	}
 	for _, p := range pauses {
 		if p.Own || streams.Overlap(p.Filters, b.cfg.FilterSubjects) {
-			return &p, nil
+			return &p, false, nil
 		}
+		unrelated = unrelated || p.Until.After(time.Now())
 	}
-	return nil, nil
+	return nil, unrelated, nil
 }
 
 // newConsumerConfig returns the configuration with which a missing consumer is created, including any recorded pause.
@@ -32,7 +33,7 @@ func (b *Broker) newConsumerConfig(ctx context.Context, want plan) (jetstream.Co
 		cfg.Metadata[streams.QueueOfKey] = b.cfg.DefaultConsumer
 	}
 	cfg.PauseUntil = b.paused
-	p, err := b.recordedPause(ctx)
+	p, _, err := b.recordedPause(ctx)
 	if p != nil && p.Until.After(time.Now()) {
 		cfg.PauseUntil = later(cfg.PauseUntil, &p.Until)
 	}
@@ -49,7 +50,7 @@ func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *je
 	if embedded, err := b.cfg.Registry.IsEmbedded(ctx); err != nil || !embedded {
 		return err
 	}
-	p, err := b.recordedPause(ctx)
+	p, unrelated, err := b.recordedPause(ctx)
 	switch {
 	case err != nil:
 		return err
@@ -62,6 +63,8 @@ func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *je
 		}
 	case info.Paused:
 		return b.cfg.Registry.AdoptPause(ctx, b.cfg.Consumer, Pause{Filters: streams.Filters(info.Config), Until: *info.Config.PauseUntil})
+	case unrelated: // record that this consumer is not paused, so that it does not inherit that pause on another server
+		return b.cfg.Registry.AdoptPause(ctx, b.cfg.Consumer, Pause{Filters: streams.Filters(info.Config), Until: time.Unix(0, 0)})
 	}
 	return nil
 }
