@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/tracing"
@@ -174,6 +175,10 @@ func (e *Exec) judge(ctx context.Context, err error, log string) error {
 	final := exited && exit.Exited() && e.isFinal(exit.ExitCode())
 	err = fmt.Errorf("exec %s: %w", e.path, err)
 	first, rest, more := strings.Cut(log, "\n")
+	if more && (strings.HasPrefix(log, "Traceback ") || len(log) > maxLog-utf8.UTFMax) { // the first line says nothing, or has been cut off
+		i := strings.LastIndexByte(log, '\n')
+		first, rest = log[i+1:], log[:i]
+	}
 	if log != "" {
 		err = fmt.Errorf("%w: %s", err, first)
 	}

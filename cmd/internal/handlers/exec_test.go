@@ -49,7 +49,9 @@ func TestExec_TakesItsVerdictFromTheExitStatus(t *testing.T) {
 		"kill -KILL $$":            {"retry", "", "signal: killed"},
 		"head -c 900001 /dev/zero": {"permanent", "", "larger than 900000 bytes"},
 		"cat /dev/zero":            {"permanent", "", "larger than 900000 bytes"}, // it would never end
-		"head -c 99999 /dev/zero >&2; echo end >&2; exit 1": {"permanent", "", "end"},
+		"head -c 99999 /dev/zero >&2; echo end >&2; exit 1":        {"permanent", "", "end"},
+		"seq 10000 >&2; exit 75":                                   {"retry", "", "exit status 75: 10000\n"},
+		`printf 'Traceback (…):\n  File\nKeyError\n' >&2; exit 75`: {"retry", "", "exit status 75: KeyError\nTraceback"},
 	} {
 		got, err := script(t, text).Call(t.Context(), message())
 		if verdict(err) != want.verdict || string(got) != want.result {
