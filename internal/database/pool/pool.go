@@ -4,6 +4,7 @@ package pool
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -35,5 +36,26 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 		next.DefaultQueryExecMode = pgx.QueryExecMode(mode.Load())
 		return nil
 	}
+	dropReadOnly(cfg)
 	return pgxpool.NewWithConfig(ctx, cfg)
+}
+
+// dropReadOnly makes the pool replace a read-only session one second after its first use. A session keeps the
+// default_transaction_read_only that its database or role had when it began, even if that setting has since been removed.
+func dropReadOnly(cfg *pgxpool.Config) {
+	const firstUse = "jetbox.read_only_since"
+	prepare, acquire := cfg.PrepareConn, cfg.BeforeAcquire //nolint:staticcheck // applications may still use the deprecated hook
+	cfg.PrepareConn = func(ctx context.Context, conn *pgx.Conn) (bool, error) {
+		if session := conn.PgConn(); session.ParameterStatus("default_transaction_read_only") == "on" {
+			if since, used := session.CustomData()[firstUse].(time.Time); !used {
+				session.CustomData()[firstUse] = time.Now()
+			} else if time.Since(since) > time.Second {
+				return false, nil
+			}
+		}
+		if prepare != nil {
+			return prepare(ctx, conn)
+		}
+		return acquire == nil || acquire(ctx, conn), nil
+	}
 }
