@@ -68,7 +68,7 @@ func TestStatusAndShow_TellOfOrderLimitsAndSchedules(t *testing.T) {
 	testenv.Eventually(t, "the merge", func() bool {
 		return strings.Contains(succeed(t, i.with(nil), "show", ids[1]), ids[1]+" is merged into "+ids[0]+"\n")
 	})
-	if got := succeed(t, i.with(nil), "show", ids[0]); !strings.Contains(got, " is waiting\nIt is waiting for its scheduled time, in ") || !strings.Contains(got, "until ordering and limits allow it to run") {
+	if got := succeed(t, i.with(nil), "show", ids[0]); !strings.Contains(got, " is waiting\nIt is waiting for its scheduled time, in ") || !strings.Contains(got, "in Postgres until it may run") {
 		t.Errorf("show = %s, want what it waits for", got)
 	}
 	for _, want := range []string{`nightly +20\d\d-.* - +on\n`, i.prefix + `\.a +in order, 2 concurrently +0 +0\n`, `others +unique keys +1 +0\n`} {

@@ -242,7 +242,7 @@ func fromOutbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment,
 		switch {
 		case r.Batch == nil:
 		case r.Held:
-			list = append(list, Moment{At: *r.PublishedAt, What: held, Text: "until ordering and limits allow it to run"})
+			list = append(list, Moment{At: *r.PublishedAt, What: held, Text: "in Postgres until it may run"})
 		default:
 			text := fmt.Sprintf("in batch %d", *r.Batch)
 			if r.Stream != nil && r.StreamSeq != nil {
