@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -234,4 +235,47 @@ func TestMiddleware_SeesEachMessageOfASlowSQLHandlerOnce(t *testing.T) {
 	e.eventuallySettled()
 	e.wantEffects(12)
 	e.wantCount(12, "rows that the middleware has written", `SELECT count(*) FROM audit`)
+}
+
+func TestWorker_LosesItsLocksIfItDisappearsDuringAStatement(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	if !query[bool](e, `SELECT version() LIKE '%linux%'`) {
+		t.Skip("the worker has its connections checked only if Postgres runs on Linux")
+	}
+	n, db := newNetwork(t, e.db)
+	e.startOn(db, e.dial, e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
+		_, err := tx.Exec(ctx, `SELECT pg_advisory_xact_lock(7), pg_sleep(600)`)
+		return nil, err
+	}))
+	e.publish("n", "1")
+	isFree := func() bool { return query[bool](e, `SELECT pg_try_advisory_xact_lock(7)`) }
+	testenv.Eventually(t, "the handler's lock", func() bool { return !isFree() })
+	n.cut()
+	testenv.Eventually(t, "the lock to be released", isFree)
+}
+
+func TestWorker_LimitsTheIdleTimeOfItsTransactionsUnlessTheDatabaseDoes(t *testing.T) {
+	t.Parallel()
+	for setting, want := range map[string]string{"0": "150s", "1h": "1h"} {
+		t.Run(setting, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			cfg := e.db.Config()
+			cfg.ConnConfig.RuntimeParams["idle_in_transaction_session_timeout"] = setting
+			db, err := pgxpool.NewWithConfig(t.Context(), cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(db.Close)
+			e.startOn(db, e.dial, e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (limit string, err error) {
+				err = tx.QueryRow(ctx, `SHOW idle_in_transaction_session_timeout`).Scan(&limit)
+				return limit, err
+			}).Limit(inbox.Limits{Timeout: 2 * time.Minute}))
+			e.publish("n", "1")
+			e.eventuallySettled()
+			e.wantCount(1, "calls with the limit "+want, `SELECT count(*) FROM jetbox.inbox WHERE result #>> '{}' = $1`, want)
+		})
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
@@ -137,6 +138,23 @@ func TestWorker_WaitsWhileTheDatabaseIsReadOnly(t *testing.T) {
 	e.eventuallySettled()
 	e.wantEffects(4)
 	e.wantNoTrace()
+}
+
+func TestWorker_StartsOnceTheDatabaseIsWritableAgain(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	n, db := newNetwork(t, e.db)
+	e.setReadOnly(n, true)
+	w, err := inbox.NewWorker(db, e.dial, e.config(), e.effect("n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.Start(t, w.Run)
+	testenv.Eventually(t, "a refused write", func() bool { return database.Code(w.Trouble()) == "25006" })
+	e.setReadOnly(n, false)
+	e.publish("n", "")
+	e.eventuallySettled()
+	e.wantEffects(1)
 }
 
 // setReadOnly decides what transactions of new connections may do, and takes from

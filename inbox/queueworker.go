@@ -63,6 +63,9 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 	}
 	for _, h := range w.admission.Handlers {
 		h.Worker = declaration.Program
+		if !h.Outside {
+			w.postgres.LongestCall = max(w.postgres.LongestCall, h.Limits.Timeout)
+		}
 	}
 	w.watchHandlers(parent.detector)
 	w.list = &running.List{Connection: parent.listing, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
@@ -154,6 +157,7 @@ func (w *queueWorker) persist(ctx context.Context, what string, try func() (over
 		if ctx.Err() != nil {
 			break
 		}
+		w.postgres.Renew(err)
 		if errors.Is(err, broker.ErrDisplaced) {
 			if !errors.Is(before, broker.ErrDisplaced) {
 				w.log.LogAttrs(ctx, slog.LevelWarn, "this queue is idle until the other workers stop, which is normal during a deployment", slog.Any("reason", err))

@@ -70,12 +70,10 @@ func (w *queueWorker) lookUp(ctx context.Context) error {
 // refreshDays creates and drops inbox partitions.
 func (w *queueWorker) refreshDays(ctx context.Context) error {
 	if err := database.CheckRestored(ctx, w.postgres.Pool); err != nil {
-		w.postgres.Renew(err)
 		return err
 	}
 	days, refused, err := store.Maintain(ctx, w.postgres.Pool, w.cfg.Retention)
 	if err != nil {
-		w.postgres.Renew(err)
 		return err
 	}
 	if refused != nil {
@@ -93,6 +91,7 @@ func (w *queueWorker) keepInbox(ctx context.Context) {
 			continue
 		}
 		if err := w.refreshDays(ctx); err != nil && ctx.Err() == nil {
+			w.postgres.Renew(err)
 			w.log.LogAttrs(ctx, slog.LevelWarn, "inbox maintenance failed, will retry", slog.Any("error", database.Explain(err)))
 		}
 	}

@@ -188,7 +188,7 @@ func newCatalog(definitions []definition) *catalog {
 		key := def.key()
 		t.references(func(name string) { users[name] = append(users[name], key) })
 		if change := t.change(); change.Scope > direct[key].Scope {
-			direct[key] = Change{change.Scope, change.Cause + " in " + def.Name + ")"}
+			direct[key] = Change{change.Scope, change.Cause + " in " + strings.Replace(def.Name, "(", "()", 1)}
 		}
 	}
 	c := &catalog{changes: map[string]Change{}, defers: slices.ContainsFunc(definitions, func(def definition) bool { return def.Defers })}

@@ -25,6 +25,8 @@ type Postgres struct {
 	Patience  time.Duration // how long Insist keeps retrying
 	Log       *slog.Logger
 
+	LongestCall time.Duration // the longest timeout of the handlers that run in a transaction
+
 	outage  atomic.Pointer[outage] // the current outage, or nil if there is none
 	renewed atomic.Int64           // when Renew last dropped the pool's connections, in Unix nanoseconds
 }
