@@ -73,8 +73,8 @@ const filterSQL = ` (coalesce(@ids::uuid[], '{}') = '{}' OR message_id = ANY (@i
 	AND @consumer IN ('', consumer) AND subject ~ @subject
 	AND CASE WHEN @whole THEN strpos(reason, @word) > 0 AND ` + plainReason + ` = @reason WHEN @reason = '' THEN true ELSE ` + ReasonSQL + ` END
 	AND ` + jobfilter.RowSQL + ` AND ` + jobfilter.PayloadSQL + `
-	AND (@f_since::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) >= @f_since)
-	AND (@f_until::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) < @f_until)
+	AND (@f_since::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) >= @f_since OR message_id IN (SELECT jetbox.enqueued_late(@f_since)))
+	AND (@f_until::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) < @f_until AND message_id NOT IN (SELECT jetbox.enqueued_late(@f_until)))
 	AND message_id <> ALL (@except::uuid[])
 	AND NOT (@unfollowed AND ` + followed + `)
 	AND (@before::timestamptz IS NULL OR died_at < @before OR died_at > clock_timestamp())

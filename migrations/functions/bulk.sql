@@ -28,6 +28,13 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 		THEN to_timestamp(('x' || encode(substr(uuid_send(id), 1, 6), 'hex'))::bit(48)::bigint / 1000.0::float8) END)
 $$;
 
+-- enqueued_late returns the jobs that were enqueued at or after the given time, although their IDs are older. Next steps have such IDs.
+CREATE OR REPLACE FUNCTION jetbox.enqueued_late(since timestamptz) RETURNS SETOF uuid
+LANGUAGE sql STABLE STRICT SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	SELECT o.message_id FROM jetbox.outbox o
+	WHERE o.message_id < (SELECT jetbox.uuidv7_at(least(greatest(since, 'epoch'), now()) + interval '2 milliseconds')) AND o.created_at >= since AND o.resend IS NOT TRUE
+$$;
+
 -- withdraw_batches closes the open batches among ids without sending their final jobs, and returns their IDs. The caller
 -- must record each cancellation in jetbox.operator_action. It cannot be recorded in the inbox, because a batch can outlast the
 -- inbox's retention.
@@ -134,8 +141,8 @@ BEGIN
 	RETURN NULL;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.release_cancelled(uuid[], text),
+REVOKE EXECUTE ON FUNCTION jetbox.enqueued_late(timestamptz), jetbox.withdraw_batches(uuid[]), jetbox.release_cancelled(uuid[], text),
 	jetbox.cancel_many(uuid[], text[], text[]), jetbox.release_parked(uuid[]), jetbox.count_merged(uuid[]), jetbox.mark_cancelled() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.cancel_many(uuid[], text[], text[]), jetbox.release_parked(uuid[]), jetbox.count_merged(uuid[]),
-	jetbox.has_fields(json, text[], text[]), jetbox.enqueued_at(uuid, timestamptz)
+	jetbox.has_fields(json, text[], text[]), jetbox.enqueued_at(uuid, timestamptz), jetbox.enqueued_late(timestamptz)
 	TO jetbox_api, jetbox_operator;

@@ -119,7 +119,7 @@ func (s *search) position(ctx context.Context) (cursor string, back time.Time, e
 
 // isListedRow selects the outbox rows that represent jobs in a list. A job is represented by its first row. If the job is
 // older than @oldest, the time of the oldest row in the outbox, its first row is gone and a later row is used instead.
-const isListedRow = `(NOT resend OR message_id < (SELECT jetbox.uuidv7_at(@oldest)))`
+const isListedRow = `(NOT resend OR message_id < (SELECT jetbox.uuidv7_at(@oldest)) AND message_id NOT IN (SELECT jetbox.enqueued_late(@oldest)))`
 
 // scanOutbox is the first phase. It reads windows of growing size until the page is full or the time is up.
 func (s *search) scanOutbox(ctx context.Context, fromStart bool) error {
