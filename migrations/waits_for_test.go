@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -113,5 +114,23 @@ func TestMessageStatus_NamesAMissingHandlerOrStream(t *testing.T) {
 		if got := testenv.Value[string](t, db, `SELECT waits_for FROM jetbox.message_status($1)`, id); got != step.want {
 			t.Errorf("the message waits for %q, want %q", got, step.want)
 		}
+	}
+}
+
+func TestMessageStatus_NamesAnOpenTransactionThatChangesTheRule(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, per_second) VALUES ('jobs.>', 1)`)
+	id := wait(t, db, "jobs.>", "", "due_at", "now()")
+	err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {
+		_, err := tx.Exec(t.Context(), `UPDATE jetbox.subject SET per_second = 2`)
+		const want = "an open transaction that is changing the rule for jobs.>"
+		if got := testenv.Value[string](t, db, `SELECT waits_for FROM jetbox.message_status($1)`, id); got != want {
+			t.Errorf("the message waits for %q, want %q", got, want)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -220,6 +220,9 @@ BEGIN
 		END;
 	END IF;
 	RETURN CASE
+		WHEN EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = rule.pattern AND s.xmax IN (
+			SELECT a.backend_xid FROM pg_catalog.pg_stat_activity a WHERE a.application_name NOT LIKE 'jetbox relay%'))
+			THEN 'an open transaction that is changing the rule for ' || rule.pattern
 		WHEN rule.at_once <= (SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = mine.pattern AND w.turn_at IS NOT NULL)
 			THEN format('the concurrency limit of %s on %s', rule.at_once, rule.pattern)
 		WHEN rule.fair AND rule.at_once_per_key IS NULL THEN 'its key''s next turn'

@@ -208,7 +208,7 @@ func (f Facts) failure(g Failing) Holdup {
 	again := " and will be retried"
 	switch {
 	case f.isPaused(g):
-		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject"
+		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject" + choose(g.Waits, "", ", if any attempts are left")
 	case g.Until == nil || !g.Until.After(f.At):
 	case g.Waits && g.Messages > 1 && g.Until.Sub(f.At) > LongWait:
 		again += " as soon as one of them succeeds"
