@@ -263,8 +263,12 @@ END $$;
 -- From here on the messages are at work, and another one with the same unique_key may wait.
 -- rule and version identify the rule under which a message got its turn. They are NULL if this database does not know the turn.
 -- If ends_here is true, the turns end in the caller's transaction, so locking their rows is enough to mark them as started (see rates.sql).
-DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]);
-CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false) RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
+--
+-- finished lists the messages whose external call has already returned. A deployment may have freed such a message's turn during the
+-- call. Its result is recorded anyway, unless a failover has brought back an earlier message of its ordered key.
+DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]), jetbox.take_turns(uuid[], text[], boolean);
+CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false, finished uuid[] DEFAULT NULL)
+RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
 	IF EXISTS (SELECT FROM jetbox.relay_dropped) THEN -- a stream has a max_age
@@ -290,10 +294,19 @@ BEGIN
 		INSERT INTO jetbox.waiting_line SELECT DISTINCT s.pattern, s.line, now() FROM started s WHERE s.line <> '';
 	END IF;
 	RETURN QUERY SELECT k.id, CASE WHEN w.id IS NOT NULL THEN w.turn_at IS NOT NULL OR w.due_at IS NOT DISTINCT FROM 'infinity' -- another consumer's dead letter
+			OR CASE WHEN k.id = ANY (finished) THEN jetbox.is_next(k.id) ELSE false END
 		ELSE k.giver <> (SELECT l.installation::text FROM jetbox.relay_lease l) OR EXISTS (SELECT FROM jetbox.ends(ARRAY[k.id]) e WHERE e.ended_as NOT IN ('expired', 'forgotten')) END,
 		CASE WHEN w.turn_at IS NOT NULL THEN w.pattern COLLATE "default" END, w.rule_version
 	FROM unnest(ids, givers) AS k (id, giver) LEFT JOIN LATERAL (
 		SELECT w.id, w.turn_at, w.due_at, w.pattern, w.rule_version FROM jetbox.waiting w WHERE w.message_id = k.id LIMIT 1) w ON true;
+END $$;
+
+-- is_next reports whether a waiting message is due, and has no earlier message ahead of it in an ordered line.
+CREATE OR REPLACE FUNCTION jetbox.is_next(wanted uuid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+	RETURN EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = wanted AND coalesce(w.due_at <= now(), false) AND NOT EXISTS (
+		SELECT FROM jetbox.subject s, jetbox.live_waiting e WHERE s.pattern = w.pattern COLLATE "default" AND s.ordered AND w.line <> ''
+			AND e.pattern = w.pattern AND e.line = w.line AND e.id < w.id OFFSET 0));
 END $$;
 
 -- end_turns removes messages that are done. A dead letter stays that holds up its key. If one of ids comes again
@@ -358,8 +371,8 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.subject_budget(jetbox.subject, int, text[]), jetbox.cannot_start(uuid, text, text), jetbox.is_withdrawn(uuid, text), jetbox.set_aside(text, text[], uuid[]),
-	jetbox.lock_turns(), jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean),
-	jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
+	jetbox.lock_turns(), jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean, uuid[]),
+	jetbox.is_next(uuid), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.analyze_waiting() TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean, uuid[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.end_turns(uuid[]) TO jetbox_api, jetbox_operator;

@@ -52,7 +52,7 @@ func (s Store) newLoad(ds []*delivery.Delivery) *load {
 }
 
 const (
-	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2, $3)`
+	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2, $3, $4)`
 	leadsSQL     = `SELECT * FROM jetbox.leads($1)`
 )
 
@@ -74,7 +74,10 @@ func (l *load) takeTurns(b *pgx.Batch) {
 	}
 	turns := delivery.Column(ds, func(d *delivery.Delivery) string { return d.Env.Turn })
 	endsLater := slices.ContainsFunc(ds, func(d *delivery.Delivery) bool { return d.Handler == nil || d.Handler.Outside || d.AnswersLater() })
-	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns, !endsLater)
+	finished := delivery.Those(ds, func(d *delivery.Delivery) bool {
+		return d.Finished && !d.IsRefused() && d.Handler != nil && d.Handler.Outside
+	})
+	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns, !endsLater, delivery.IDs(finished))
 	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
 }
 
