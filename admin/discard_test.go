@@ -42,6 +42,22 @@ func TestDiscard_KeepsAMessageThatNoStreamAcceptedOutOfLaterReplays(t *testing.T
 	}
 }
 
+func TestReplay_DoesNotSpendARateLimitOnFinishedJobs(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newLab(t, jetstream.WorkQueuePolicy)
+	stop := l.startRelay()
+	l.startWorker(0)
+	l.send("a", "old", 1, 20)
+	l.awaitCount(20, `jetbox.inbox`)
+	stop()
+	l.replayAll()
+	l.startRelay(outbox.Rule{Pattern: l.subject("a"), PerSecond: 0.01})
+	l.send("a", "new", 1, 1)
+	l.awaitCalls("a", "new", 1)
+	l.awaitCount(0, `jetbox.waiting`)
+}
+
 // replayAll makes the relay publish the whole outbox again.
 func (l *lab) replayAll() {
 	l.t.Helper()

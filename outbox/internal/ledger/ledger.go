@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -80,6 +79,9 @@ func (l *Ledger) Append(ctx context.Context, b *records.Batch) error {
 		if err := l.spareFinished(ctx, b); err != nil {
 			return err
 		}
+		if err := l.skipEndedJobs(ctx, b); err != nil {
+			return err
+		}
 		if err := l.removeLetters(ctx, b); err != nil {
 			return err
 		}
@@ -109,11 +111,7 @@ const removeLettersSQL = `SELECT jetbox.remove_letters($1, $2, $3)`
 // removeLetters deletes the relay's own dead letters for the rows of b. Rows that are rejected again get new dead
 // letters.
 func (l *Ledger) removeLetters(ctx context.Context, b *records.Batch) error {
-	ids := make([]pgtype.UUID, len(b.Rows))
-	for i, r := range b.Rows {
-		ids[i] = pgtype.UUID{Bytes: r.MessageID, Valid: true}
-	}
-	return database.Exec(ctx, l.Conn, "remove dead letters", removeLettersSQL, b.FirstID(), b.LastID(), ids)
+	return database.Exec(ctx, l.Conn, "remove dead letters", removeLettersSQL, b.FirstID(), b.LastID(), messageIDs(b.Rows))
 }
 
 func (l *Ledger) insert(ctx context.Context, db database.DB, b *records.Batch) error {

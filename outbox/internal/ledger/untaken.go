@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
@@ -99,6 +100,35 @@ func (l *Ledger) spareFinished(ctx context.Context, b *records.Batch) error {
 	return nil
 }
 
+const endedJobsSQL = `
+SELECT array_agg(e.id) FROM jetbox.ends($1) e
+WHERE e.ended_as IN ('done', 'cancelled', 'dead') AND e.consumer <> '$relay' AND (SELECT s.queue FROM jetbox.relay_stream s WHERE s.name = $2)`
+
+// skipEndedJobs keeps a replay from moving the finished jobs of a work queue to jetbox.waiting, where they would use up a rate limit.
+func (l *Ledger) skipEndedJobs(ctx context.Context, b *records.Batch) error {
+	if len(b.Held) == 0 {
+		return nil
+	}
+	var ids []pgtype.UUID
+	if err := l.Conn.QueryRow(ctx, endedJobsSQL, messageIDs(b.Held), l.Stream).Scan(&ids); err != nil {
+		return fmt.Errorf("check which replayed jobs have finished: %w", err)
+	}
+	ended := make(map[uuid.UUID]bool, len(ids))
+	for _, id := range ids {
+		ended[id.Bytes] = true
+	}
+	b.Held = slices.DeleteFunc(b.Held, func(r records.Row) bool { return ended[r.MessageID] })
+	return nil
+}
+
+func messageIDs(rows []records.Row) []pgtype.UUID {
+	ids := make([]pgtype.UUID, len(rows))
+	for i := range rows {
+		ids[i] = pgtype.UUID{Bytes: rows[i].MessageID, Valid: true}
+	}
+	return ids
+}
+
 // returnTurnsSQL keeps the messages in jetbox.waiting, until their next turn, which preserves their order.
 const returnTurnsSQL = `SELECT jetbox.await_stream($1)`
 
@@ -107,9 +137,5 @@ func returnTurns(ctx context.Context, tx pgx.Tx, rows []records.Row) error {
 	if len(rows) == 0 {
 		return nil
 	}
-	ids := make([]uuid.UUID, len(rows))
-	for i, r := range rows {
-		ids[i] = r.MessageID
-	}
-	return database.Exec(ctx, tx, "defer messages until a stream accepts them", returnTurnsSQL, ids)
+	return database.Exec(ctx, tx, "defer messages until a stream accepts them", returnTurnsSQL, messageIDs(rows))
 }
