@@ -91,13 +91,13 @@ func onConnect(cfg *pgconn.Config, setUp func(context.Context, *pgconn.PgConn) e
 	}
 }
 
-// sessionSQL leaves out what this version of Postgres does not have.
+// sessionSQL leaves out the settings that this version of Postgres, or its platform, does not support.
 func sessionSQL(more map[string]string) string {
 	settings := maps.Clone(needs)
 	maps.Copy(settings, sessionNeeds)
 	maps.Copy(settings, more)
 	return fmt.Sprintf(`SELECT set_config(name, value, false) FROM (VALUES %s) AS s (name, value)
-WHERE current_setting(name, true) IS NOT NULL`, values(settings))
+WHERE current_setting(name, true) IS NOT NULL AND (name <> 'client_connection_check_interval' OR version() ~ 'linux')`, values(settings))
 }
 
 func values(settings map[string]string) string { return joined(settings, "('%s', '%s')") }

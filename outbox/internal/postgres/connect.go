@@ -44,6 +44,7 @@ func Connect(ctx context.Context, db *pgx.ConnConfig, role string, settings map[
 var sessionSettings = map[string]string{
 	"jit": "off", "synchronous_commit": "on", "idle_in_transaction_session_timeout": "5s",
 	"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "2", "tcp_keepalives_count": "3", "tcp_user_timeout": "10s",
+	"client_connection_check_interval": "1s", // a standby may be killed while it waits for the leader's lock
 }
 
 // onPrimary rejects a standby, whose snapshots do not list the transactions in progress.
