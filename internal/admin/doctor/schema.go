@@ -47,17 +47,23 @@ ORDER BY s.pattern LIMIT 10`},
 	// Only relays and workers of the jetbox binary report their connection limits. For all other clients, the open sessions are counted.
 	{"the number of connections", `
 SELECT 'warning', 'connections',
-	format('the running jetbox processes can open %s connections, and other clients have %s open, but the server accepts only %s', ours, others, allowed),
-	'run fewer processes, lower worker.concurrency or pool_max_conns, or raise max_connections'
+	format('the running jetbox processes can open %s connections, %sbut Postgres accepts only %s', ours, 'and other clients have ' || nullif(others, 0) || ' open, ', allowed),
+	'run fewer processes, lower worker.concurrency or pool_max_conns, or raise ' || setting
 FROM (
 	SELECT coalesce(sum((details ->> 'connections')::int), 0) + coalesce(max((details ->> 'leader_connections')::int), 0) AS ours
 	FROM jetbox.daemon WHERE seen_at > now() - interval '90 seconds' AND details ->> 'ended' IS NULL
 ) d, (
-	SELECT count(*) AS others FROM pg_stat_activity WHERE datname IS NOT NULL AND usesysid IS NOT NULL AND pid <> pg_backend_pid()
+	SELECT count(*) AS clients FROM pg_stat_activity WHERE datname IS NOT NULL AND usesysid IS NOT NULL AND pid <> pg_backend_pid()
 		AND NOT (datname = current_database() AND application_name ~ '^jetbox (up|worker|relay|member)')
-) a, (
-	SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+) a, LATERAL (
+	SELECT 'max_connections' AS setting, clients AS others, current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
 		- coalesce(current_setting('reserved_connections', true)::int, 0) AS allowed
+	UNION ALL
+	SELECT 'the CONNECTION LIMIT of the database', 0, datconnlimit FROM pg_database WHERE datname = current_database() AND datconnlimit >= 0
+	UNION ALL
+	SELECT 'the CONNECTION LIMIT of ' || string_agg(quote_ident(rolname), ' and '), 0, sum(rolconnlimit) FROM pg_roles WHERE oid IN (
+		SELECT usesysid FROM pg_stat_activity WHERE datname = current_database() AND application_name ~ '^jetbox (up|worker|relay|member)')
+	HAVING bool_and(rolconnlimit >= 0 AND NOT rolsuper)
 ) s WHERE ours > 0 AND ours + others > allowed`},
 
 	// This check avoids pg_publication_tables, which locks every published table since PostgreSQL 16. Publications of a
