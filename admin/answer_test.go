@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -241,6 +242,46 @@ func TestAnswer_FailsIfTheJobHasEndedSinceTheTransactionsSnapshot(t *testing.T) 
 			}
 		})
 	}
+}
+
+func TestAnswer_FailsAfterACancellationThatItsSnapshotMissesEvenIfNoWorkerHasRun(t *testing.T) {
+	t.Parallel()
+	for _, rows := range [][]string{{"outbox"}, {"outbox", "work queue"}} {
+		l, id := place{rows: rows}.store(t)
+		tx, err := l.answerIn(t.Context(), pgx.RepeatableRead, `SELECT $1::uuid`, id)
+		l.must(err)
+		l.must(operator.Cancel(t.Context(), l.DB, "test", id, "billing"))
+		if _, err := tx.Exec(t.Context(), paidSQL, id); database.Code(err) != "40001" {
+			t.Errorf("%v: answer = %v, want a serialization failure", rows, err)
+		}
+		l.must(tx.Rollback(t.Context()))
+	}
+}
+
+func TestAnswer_EndsARetryDelayThatItsSnapshotMisses(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	fail := make(chan struct{})
+	l, id := startShopWith(t, 2, false, func(*lab, context.Context, uuid.UUID) (any, error) { <-fail; return nil, errors.New("timeout") })
+	l.awaitCount(1, `jetbox.at_work`)
+	tx, err := l.answerIn(t.Context(), pgx.RepeatableRead, `SELECT $1::uuid`, id)
+	close(fail)
+	l.must(err)
+	l.awaitCount(1, `jetbox.waiting`)
+	_, err = tx.Exec(t.Context(), paidSQL, id)
+	l.must(errors.Join(err, tx.Commit(t.Context())))
+	l.wantStep(id, "done", `ship "paid"`)
+}
+
+// A deployment can free a turn that was passed on, by redelivering the message that held it first.
+func TestOrder_DoesNotRepeatACallWhoseTurnWasFreedMeanwhile(t *testing.T) {
+	t.Parallel()
+	var calls atomic.Int32
+	l, id := startShop(t, true, func(l *lab, ctx context.Context, id uuid.UUID) (any, error) {
+		_, err := l.db.Exec(ctx, `UPDATE jetbox.waiting SET turn_at = NULL WHERE message_id = $1`, id)
+		return calls.Add(1), err
+	})
+	l.wantStep(id, "done", `ship 1`)
 }
 
 func TestClaim_IsRefusedInAHandlerThatHasANextStep(t *testing.T) {

@@ -71,3 +71,20 @@ func TestDeadLetters_AreShortenedBetweenCharactersInSQLASCII(t *testing.T) {
 		t.Errorf("Groups = %v, %v; want one group whose reason has 66 characters", groups, err)
 	}
 }
+
+func TestPayloadSearch_ToleratesEscapesThatTheEncodingLacks(t *testing.T) {
+	t.Parallel()
+	const payload = `{"a": "\u20ac\ud83d\ude00", "\u00fc": "caf\u00E9", "c": "\\u20ac", "d": "\u0000"}`
+	for encoding, fields := range map[string]map[string]string{
+		"LATIN1":    {"ü": "café", "c": `\u20ac`},
+		"SQL_ASCII": {"ü": "café", "a": "€😀"},
+	} {
+		db := withEncoding(t, encoding)
+		for path, value := range fields {
+			if !testenv.Value[bool](t, db, `SELECT jetbox.has_fields($1::text::json, ARRAY[$2], ARRAY[$3]) AND NOT jetbox.has_fields($1::text::json, ARRAY[$2], '{cafè}')`,
+				payload, path, value) {
+				t.Errorf("%s: field %s must match %s and nothing else", encoding, path, value)
+			}
+		}
+	}
+}

@@ -136,7 +136,7 @@ BEGIN
 			-- An answered message need not wait for its next attempt, its debounce or the end of a pause. end_waits makes it due
 			-- later, because updating its row in jetbox.waiting here would block the relay until this transaction ends.
 			UPDATE jetbox.awaited a SET until = now() WHERE a.message_id = answer.message_id AND a.early
-				AND EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = a.message_id AND w.due_at > now());
+				AND (EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = a.message_id AND w.due_at > now()) OR jetbox.failed_since_snapshot(a.message_id));
 			PERFORM jetbox.announce() WHERE FOUND;
 			RETURN false;
 		END IF;
@@ -216,12 +216,12 @@ BEGIN
 	UNION ALL SELECT FROM jetbox.waiting w WHERE w.message_id = id AND coalesce(w.due_at > now(), false)
 	UNION ALL SELECT FROM jetbox.operator_action a WHERE a.message_id = id
 	UNION ALL SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer > '';
-	IF FOUND THEN
+	IF FOUND OR jetbox.failed_since_snapshot(id) THEN
 		DELETE FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = '';
 		RETURN false;
 	END IF;
 	IF current_setting('transaction_isolation') <> 'read committed' THEN
-		PERFORM jetbox.check_snapshot(id, ARRAY (SELECT DISTINCT c.name FROM jetbox.consumer c));
+		PERFORM jetbox.check_snapshot(id, jetbox.consumer_names());
 	END IF;
 	RETURN true;
 END $$;
@@ -237,6 +237,24 @@ BEGIN
 	RAISE SQLSTATE 'JB999';
 EXCEPTION WHEN SQLSTATE 'JB999' THEN
 	NULL;
+END $$;
+
+-- failed_since_snapshot reports whether a message of a work queue has a failed attempt that the transaction's snapshot does not show.
+-- It uses the same technique as check_snapshot.
+CREATE OR REPLACE FUNCTION jetbox.failed_since_snapshot(id uuid) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+	IF current_setting('transaction_isolation') = 'read committed' THEN
+		RETURN false;
+	END IF;
+	BEGIN
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) SELECT id, c.name, n, ''
+		FROM jetbox.consumer c, generate_series(0, (SELECT coalesce(max(f.attempt), 0) + 1 FROM jetbox.failed_attempt f WHERE f.message_id = id)) n
+		WHERE c.queue ON CONFLICT DO NOTHING;
+		RAISE SQLSTATE 'JB999';
+	EXCEPTION
+		WHEN SQLSTATE 'JB999' THEN RETURN false;
+		WHEN serialization_failure THEN RETURN true;
+	END;
 END $$;
 
 -- answer_failed reports that the work that the handler started has failed. This counts as a failed attempt, so the
@@ -301,7 +319,7 @@ BEGIN
 	END IF;
 	PERFORM jetbox.adopt_answers(name, ARRAY[id]) FROM unnest(open) name;
 	IF current_setting('transaction_isolation') <> 'read committed' THEN
-		PERFORM jetbox.check_snapshot(id, open);
+		PERFORM jetbox.check_snapshot(id, CASE open WHEN '{""}' THEN open || jetbox.consumer_names() ELSE open END);
 	END IF;
 	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result, error, ambiguous)
 	SELECT id, name, '', 0, now() + interval '7 days', true, answer_early.result, answer_early.error, cardinality(names) > 1 AND NOT jetbox.is_queue(was.subject)
@@ -406,7 +424,7 @@ REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.aw
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.is_answered(uuid), jetbox.answerable_id(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
-	jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
+	jetbox.failed_since_snapshot(uuid), jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]) TO jetbox_worker;

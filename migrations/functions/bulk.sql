@@ -11,6 +11,9 @@ BEGIN
 	IF strpos(payload::text, E'\\u') > 0 THEN
 		payload := regexp_replace(replace(payload::text, E'\\\\', E'\\u005c'),
 			E'\\\\u0000|\\\\ud[89ab]..(?!\\\\ud[c-f])|(?<!\\\\ud[89ab]..)\\\\ud[c-f]..', E'\\\\ufffd', 'gi');
+		IF getdatabaseencoding() <> 'UTF8' THEN
+			payload := jetbox.unescape(payload::text, array_to_string(paths || wanted, ''));
+		END IF;
 	END IF;
 	FOR i IN 1..cardinality(paths) LOOP
 		IF payload #>> string_to_array(paths[i], '.') IS DISTINCT FROM wanted[i] THEN
@@ -73,6 +76,13 @@ BEGIN
 	END IF;
 END $$;
 
+-- consumer_names returns the known consumers together with the names in the argument "more". If no worker has ever run, it includes
+-- the default name, so that a cancellation and an answer always have an inbox row on which to conflict.
+CREATE OR REPLACE FUNCTION jetbox.consumer_names(more text[] DEFAULT NULL) RETURNS text[] LANGUAGE plpgsql STABLE AS $$
+BEGIN
+	RETURN ARRAY (SELECT c.name FROM jetbox.consumer c UNION SELECT unnest(more) UNION SELECT 'worker' WHERE NOT EXISTS (SELECT FROM jetbox.consumer));
+END $$;
+
 -- cancel_many cancels the messages in ids. It does so for all known consumers, and for any others that are named in the
 -- argument "consumers". The argument "subjects" holds the subject of each message. The function returns the messages
 -- that it cancelled, and omits those that have finished, been answered or received a new ID in the meantime. It also
@@ -84,7 +94,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.cancel_many(ids uuid[], subjects text[], consumers text[]) RETURNS TABLE (id uuid, in_inbox boolean)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
-	names CONSTANT text[] := ARRAY (SELECT c.name FROM jetbox.consumer c UNION SELECT unnest(consumers));
+	names CONSTANT text[] := jetbox.consumer_names(consumers);
 	days CONSTANT date[] := ARRAY (SELECT d.day FROM (SELECT DISTINCT jetbox.inbox_day(k.id) AS day FROM unnest(ids) AS k (id) OFFSET 0) d WHERE jetbox.inbox_covers(d.day));
 	answered CONSTANT uuid[] := ARRAY (SELECT jetbox.answered(ids, skip_running => true));
 	withdrawn CONSTANT uuid[] := ARRAY (SELECT jetbox.withdraw_batches(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(answered))));
@@ -144,5 +154,5 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.enqueued_late(timestamptz), jetbox.withdraw_batches(uuid[]), jetbox.release_cancelled(uuid[], text),
 	jetbox.cancel_many(uuid[], text[], text[]), jetbox.release_parked(uuid[]), jetbox.count_merged(uuid[]), jetbox.mark_cancelled() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.withdraw_batches(uuid[]), jetbox.cancel_many(uuid[], text[], text[]), jetbox.release_parked(uuid[]), jetbox.count_merged(uuid[]),
-	jetbox.has_fields(json, text[], text[]), jetbox.enqueued_at(uuid, timestamptz), jetbox.enqueued_late(timestamptz)
+	jetbox.consumer_names(text[]), jetbox.has_fields(json, text[], text[]), jetbox.enqueued_at(uuid, timestamptz), jetbox.enqueued_late(timestamptz)
 	TO jetbox_api, jetbox_operator;

@@ -11,5 +11,24 @@ CREATE OR REPLACE FUNCTION jetbox.shorten(value text, most int) RETURNS text LAN
 		THEN regexp_replace(left(value, most), E'[\\xc0-\\xff][\\x80-\\xbf]*$', '') ELSE left(value, most) END
 $$;
 
+-- unescape decodes the JSON escapes of the non-ASCII characters that occur in wanted. It replaces all other non-ASCII escapes with a
+-- control character, because the JSON operators reject a character that the database's encoding lacks.
+CREATE OR REPLACE FUNCTION jetbox.unescape(document text, wanted text) RETURNS text LANGUAGE plpgsql STABLE PARALLEL SAFE AS $$
+DECLARE
+	bytes bytea;
+	code int;
+BEGIN
+	FOR bytes IN SELECT decode(m[1], 'hex') FROM regexp_matches(encode(convert_to(wanted, 'UTF8'), 'hex'), '..(?:[89ab].)*', 'g') m WHERE length(m[1]) > 2 LOOP
+		code := get_byte(bytes, 0) & (127 >> length(bytes));
+		FOR i IN 1..length(bytes) - 1 LOOP
+			code := code * 64 + get_byte(bytes, i) % 64;
+		END LOOP;
+		document := regexp_replace(document, E'\\\\u' || CASE WHEN code < 65536 THEN lpad(to_hex(code), 4, '0')
+			ELSE to_hex(55232 + code / 1024) || E'\\\\u' || to_hex(56320 + code % 1024) END, convert_from(bytes, 'UTF8'), 'gi'); -- a surrogate pair
+	END LOOP;
+	RETURN regexp_replace(document, E'\\\\u(?!00[0-7])....', E'\\\\u001a', 'g');
+END $$;
+
+GRANT EXECUTE ON FUNCTION jetbox.unescape(text, text) TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.utf8_length(text), jetbox.shorten(text, int)
 	TO jetbox_producer, jetbox_relay, jetbox_worker, jetbox_consumer, jetbox_api, jetbox_operator;

@@ -104,7 +104,7 @@ func scheduledCancellation(actor string, id uuid.UUID) audit.Entry {
 // subject.
 const openSQL = `
 SELECT jetbox.open_for($1, CASE WHEN $2 THEN ARRAY (SELECT consumer FROM jetbox.readers($3))
-	ELSE ARRAY (SELECT name FROM jetbox.consumer UNION SELECT unnest($4::text[])) END)`
+	ELSE jetbox.consumer_names($4) END)`
 
 const (
 	withdrawBatchSQL = `SELECT jetbox.withdraw_batches(ARRAY[$1::uuid])`
