@@ -26,7 +26,8 @@ var (
 )
 
 // modelSeeds run by default. They were chosen because they are short, and together use nearly every instruction and feature.
-var modelSeeds = []uint64{1030, 1045, 1074, 1081, 1084, 1108, 1109, 1156}
+// The last one queues a unique job behind a backlog of its key.
+var modelSeeds = []uint64{1030, 1045, 1074, 1081, 1084, 1108, 1109, 1156, 16147}
 
 func TestModel_HistoriesObeyTheRules(t *testing.T) {
 	testenv.Slow(t)

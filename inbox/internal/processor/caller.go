@@ -92,6 +92,8 @@ func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
 	if !d.RunsOutside() || c.BeforeBatch(ctx) != nil {
 		return false
 	}
+	d.Tentative = d.Env.Key != "" && !d.WithoutRule
+	defer func() { d.Tentative = false }()
 	err := c.checks.do(d, true, func(ds []*delivery.Delivery) error {
 		return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
 	})
