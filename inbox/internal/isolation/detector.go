@@ -11,13 +11,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
+
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // Detector finds the changes that statements make to their session, directly or through the functions and triggers of one
 // database. It is safe for concurrent use.
 type Detector struct {
-	DB  database.DB
+	DB  *pgxpool.Pool
 	Log *slog.Logger
 
 	catalog atomic.Pointer[catalog]
@@ -172,10 +174,24 @@ func (d *Detector) Refresh(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		d.catalog.Store(newCatalog(definitions))
+		if old := d.catalog.Swap(newCatalog(definitions)); old != nil && d.missedChange(old) {
+			d.DB.Reset()
+		}
 	}
 	d.checked, d.version = began, version
 	return nil
+}
+
+// missedChange reports whether a statement that handlers ran under the old catalog has since begun to change its session. It may
+// already have done so on any connection.
+func (d *Detector) missedChange(old *catalog) bool {
+	for key, value := range old.statements.Range {
+		sql, _ := key.(string)
+		if was, _ := value.(Change); was.Scope < Session && d.Change(sql).Scope == Session {
+			return true
+		}
+	}
+	return false
 }
 
 // newCatalog determines how each function changes the session. It attributes the same change to every function that
