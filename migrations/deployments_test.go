@@ -54,6 +54,17 @@ func TestUnhandledTimeout_DoesNotRunDuringAPause(t *testing.T) {
 	}
 }
 
+func TestUnhandledSubject_IsReleasedByAHandlerOnItsNewStream(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `SELECT jetbox.note_unhandled('JOBS', 'worker', '{jobs.moved,jobs.stays}', '{"",""}', '10 minutes');
+		INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('NEW', '^jobs[.]moved$', true);
+		SELECT jetbox.release_unhandled(jsonb_populate_record(NULL::jetbox.worker_handlers, '{"stream": "NEW", "consumer": "mail", "subjects": "^jobs"}'))`)
+	if got := ask[string](t, db, `SELECT string_agg(subject, ' ') FROM jetbox.unhandled`); got != "jobs.stays" {
+		t.Errorf("the subjects without a handler are %s, want only jobs.stays", got)
+	}
+}
+
 func TestGiveTurns_DoesNotWaitForATransactionThatHasRunAnalyze(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

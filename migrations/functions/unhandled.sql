@@ -74,7 +74,9 @@ DECLARE
 	handled jetbox.unhandled;
 BEGIN
 	FOR handled IN DELETE FROM jetbox.unhandled u
-		WHERE u.stream = coalesce(d.stream, u.stream) AND u.subject ~ d.subjects AND (u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)) RETURNING u.*
+		WHERE u.subject ~ d.subjects AND CASE WHEN u.stream = coalesce(d.stream, u.stream) THEN u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)
+			ELSE EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.name = d.stream AND u.subject ~ s.takes) END -- the subject has moved to this stream
+		RETURNING u.*
 	LOOP
 		PERFORM jetbox.reschedule_parked(handled.until), jetbox.announce();
 		-- The turns that are still in the stream have not counted toward their limits, so the worker must exchange them for new ones.
