@@ -225,7 +225,7 @@ BEGIN
 			THEN 'an open transaction that is changing the rule for ' || rule.pattern
 		WHEN rule.at_once <= (SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = mine.pattern AND w.turn_at IS NOT NULL)
 			THEN format('the concurrency limit of %s on %s', rule.at_once, rule.pattern)
-		WHEN rule.fair AND rule.at_once_per_key IS NULL THEN 'its key''s next turn'
+		WHEN rule.fair AND num_nonnulls(rule.at_once_per_key, rule.per_second, rule.per_second_per_key) = 0 THEN 'its key''s next turn'
 		WHEN mine.line <> '' AND rule.at_once_per_key <= (
 			SELECT count(*) FROM jetbox.live_waiting w WHERE w.pattern = mine.pattern AND w.line = mine.line AND w.turn_at IS NOT NULL)
 			THEN format('the per-key concurrency limit of %s on %s', rule.at_once_per_key, rule.pattern)

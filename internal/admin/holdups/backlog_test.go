@@ -170,3 +170,14 @@ func TestFind_SeparatesTheDeadLettersThatBlockKeysFromOthers(t *testing.T) {
 		t.Errorf("problems = %+v, want one command for each error", got)
 	}
 }
+
+func TestFind_DoesNotBlameNATSIfPostgresRefusesTheRelay(t *testing.T) {
+	t.Parallel()
+	for _, leader := range []string{"", "r"} {
+		f := holdups.Facts{NATS: "unreachable", Daemons: []daemon.Alive{{Name: "r", Kind: "relay", Details: daemon.Details{Trouble: "connect to Postgres: too many connections"}}}}
+		f.Outbox.Leader = leader
+		if found := holdups.Find(f); len(found) != 1 || !strings.Contains(found[0].Why, "too many connections") {
+			t.Errorf("problems = %+v, want only the relay's error", found)
+		}
+	}
+}

@@ -3,6 +3,7 @@
 package holdups
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -86,7 +87,7 @@ func Find(f Facts) []Holdup {
 		return []Holdup{f.copyOfOriginal()}
 	}
 	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.subjectPauses(), f.untaken(), f.unhandled(), f.streamless(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.backlogs(), f.growth(), f.behind(), f.standIns())
-	if f.Embedded {
+	if f.Embedded || f.hasNeverRun() {
 		for i, h := range list {
 			list[i] = f.forEmbedded(h)
 		}
@@ -105,7 +106,7 @@ func (f Facts) relay() []Holdup {
 				choose(errors.Is(f.away, locate.ErrPaused), " Published messages are waiting too, because the embedded NATS server was stopped during the pause.", ""),
 			Next: "Resume it with", Command: "jetbox resume relay", Messages: o.Pending,
 		}}
-	case o.Leader != "" && f.NATS == "" && f.trouble(o.Leader) != "" && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
+	case o.Leader != "" && (f.NATS == "" || f.relayLacksPostgres()) && f.trouble(o.Leader) != "" && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
 		return []Holdup{{
 			Level: Stopped, Check: RelayTrouble, What: "The relay cannot publish.",
 			Why: f.pending("New messages will stay in the outbox.") + " It reports: " + f.trouble(o.Leader) + ".", Next: remedy(f.trouble(o.Leader)) + ". The relay then recovers automatically", Messages: o.Pending,
@@ -165,6 +166,17 @@ func (f Facts) lastRelay() *daemon.Alive {
 		}
 	}
 	return nil
+}
+
+// hasNeverRun reports whether no relay has published from this database, and no NATS server is configured or was found.
+func (f Facts) hasNeverRun() bool {
+	return errors.Is(f.away, locate.ErrUnset) && len(f.current) == 0 && f.Outbox.Leader == ""
+}
+
+// relayLacksPostgres reports whether Postgres refuses the connections of the leader, or of another relay if there is no leader.
+func (f Facts) relayLacksPostgres() bool {
+	d := f.lastRelay()
+	return d != nil && strings.Contains(f.trouble(cmp.Or(f.Outbox.Leader, d.Name)), "connect to Postgres")
 }
 
 // orRefusal refines h with the reason why the leader has not created the stream. Starting another relay would not help in that case.
@@ -234,6 +246,9 @@ func (f Facts) broker() (list []Holdup) {
 			Level: Stopped, Check: f.Off.Check, What: f.Off.Found + ".", Why: f.pending("New messages will stay in the outbox."),
 			Next: strings.ToUpper(f.Off.Fix[:1]) + f.Off.Fix[1:], Messages: f.Outbox.Pending,
 		}}
+	}
+	if f.NATS != "" && f.relayLacksPostgres() || f.hasNeverRun() {
+		return nil // the relay's problem is reported instead, because the relay may be meant to run an embedded server
 	}
 	if f.NATS != "" && f.Embedded {
 		return f.unreachableLeader()

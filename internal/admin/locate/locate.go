@@ -26,6 +26,8 @@ var (
 	ErrPaused error = paused{}
 	// ErrLeader wraps the error of a connection to the leader's embedded server.
 	ErrLeader = errors.New("the leader's embedded NATS server is unreachable")
+	// ErrUnset is added to the error when no server is configured, and none is listening on the default address.
+	ErrUnset = errors.New("NATS_URL is not set")
 	// ErrOverridden is added to the error when a configured server cannot be reached and the database uses the embedded server.
 	ErrOverridden = errors.New("this database uses an embedded NATS server (jetbox up or package embedded): unset NATS_URL to connect to it")
 )
@@ -103,7 +105,7 @@ func Dial(ctx context.Context, db database.DB, cfg natsconn.Config, name, inboxP
 	}
 	nc, err := cfg.Dial(name, inboxPrefix, more...)
 	if err != nil {
-		return nil, fmt.Errorf("%w (NATS_URL is not set)", err)
+		return nil, fmt.Errorf("%w (%w)", err, ErrUnset)
 	}
 	return nc, nil
 }

@@ -99,6 +99,7 @@ const (
 	itsTime   = "its time"
 	itsTurn   = "its turn"
 	itsAnswer = "its answer"
+	itsRecord = "a worker to record its answer"
 )
 
 // answersLater reports whether the handler has returned and the message is awaiting an external answer.
@@ -116,6 +117,8 @@ func ending(f holdups.Facts, at time.Time) *time.Time {
 func (s Status) processing(f holdups.Facts) Next {
 	c, busy := s.consumer(f), s.busy()
 	switch {
+	case value(s.WaitsFor) == itsRecord && c != nil && c.Paused:
+		return Next{"consumer " + c.Name + " to be resumed and record its answer", ending(f, f.At.Add(c.Resumes))}
 	case s.WaitsFor != nil && *s.WaitsFor != itsTime:
 		return Next{*s.WaitsFor, s.RunAt}
 	case f.NATS != "" && f.Embedded && f.Outbox.PausedUntil != nil:

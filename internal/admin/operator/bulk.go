@@ -38,7 +38,20 @@ func CountCancellable(ctx context.Context, db database.DB, f jobfilter.Filter) (
 		return 0, err
 	}
 	matches, err := message.Unfinished(ctx, db, f)
-	return int64(len(matches)), err
+	if err != nil {
+		return 0, err
+	}
+	return countUnanswered(ctx, db, matches)
+}
+
+// countUnanswered counts the matches that have no answer. An answered job cannot be cancelled, even if no worker has recorded its answer yet.
+func countUnanswered(ctx context.Context, db database.DB, matches []message.Match) (int64, error) {
+	jobs, err := database.Collect[struct{ ID uuid.UUID }](ctx, db, "find the answered jobs", `SELECT message_id AS id FROM jetbox.awaited WHERE early AND error IS NULL`)
+	answered := make(map[uuid.UUID]bool, len(jobs))
+	for _, job := range jobs {
+		answered[job.ID] = true
+	}
+	return int64(len(slices.DeleteFunc(matches, func(m message.Match) bool { return answered[m.ID] }))), err
 }
 
 // CountMerged returns the number of jobs that have been merged into the unfinished jobs that match f. Cancelling the matching jobs also
