@@ -67,6 +67,25 @@ func TestPause_KeepsTheOrderOfAKeyAndLeavesOtherKeysRunning(t *testing.T) {
 	}
 }
 
+func TestPause_ResumesTheJobsOfAKeyInOrderWithoutARule(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, jetstream.WorkQueuePolicy)
+	l.must(l.Pause(t.Context(), l.subject(">"), "", 0))
+	l.startRelay()
+	l.startWorker(0)
+	names := []string{"a.call", "a.tx"}
+	for _, name := range names {
+		l.send(name, name, 1, 30)
+	}
+	l.awaitCount(60, `jetbox.waiting WHERE due_at > now() + interval '1 year'`)
+	l.must(l.Resume(t.Context(), l.subject(">"), ""))
+	for _, name := range names {
+		if got := l.awaitCalls(name, name, 30); !slices.IsSorted(got) {
+			t.Errorf("calls of %s = %v, want them in order", name, got)
+		}
+	}
+}
+
 func TestPause_EndsByItselfAndOnlyWhenNoOtherPauseApplies(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

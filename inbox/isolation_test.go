@@ -138,6 +138,25 @@ func TestWorker_NoticesThatAFunctionHasStartedToChangeItsSession(t *testing.T) {
 	})
 }
 
+func TestWorker_LeavesNoLockOfAFunctionThatWasReplacedWhileInUse(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	const functionSQL = `CREATE OR REPLACE FUNCTION public.%s(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN %s END $$`
+	e.exec(fmt.Sprintf(functionSQL, "handle", ""))
+	e.exec(fmt.Sprintf(functionSQL, "other", ""))
+	e.startReady(e.open(e.db.Config()), e.config(), inbox.SQLFunction(e.subject("n"), "public.handle"), inbox.SQLFunction(e.subject("other"), "public.other"))
+	for _, body := range []string{"", `PERFORM pg_advisory_lock_shared(77);`} {
+		e.exec(fmt.Sprintf(functionSQL, "handle", body))
+		e.publish("n", "1")
+		e.eventuallySettled()
+	}
+	testenv.Eventually(t, "the lock to be released", func() bool {
+		e.publish("other", "1")
+		return query[bool](e, `SELECT pg_try_advisory_xact_lock(77)`)
+	})
+}
+
 func TestWorker_RunsDeferredTriggersWithTheSettingsOfTheHandler(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -18,6 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/successors"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // errAllAbandoned stops a worker when the number of abandoned handlers reaches its concurrency limit.
@@ -90,7 +91,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	})
 
 	accept := func(d *delivery.Delivery) { w.accept(ctx, c, s, d, batches.Queue, calls.Queue) }
-	keepers.Go(func() { c.ReadFrom(ctx, w.postponedSource(), accept) })
+	keepers.Go(func() { c.ReadFrom(ctx, w.postponedSource(c), accept) })
 	err = c.Read(ctx, accept)
 	if cause := context.Cause(ctx); err == nil && slices.ContainsFunc(interruptions, func(e error) bool { return errors.Is(cause, e) }) {
 		err = cause
@@ -153,7 +154,7 @@ func (w *queueWorker) newProcessor(serving, open context.Context, c *broker.Conn
 
 // postponedSource returns the source of this consumer's postponed messages. It polls rarely while the table is empty, because
 // a newly postponed retry is not due for at least five minutes. A paused message, however, can be resumed at any time.
-func (w *queueWorker) postponedSource() broker.Source {
+func (w *queueWorker) postponedSource(c *broker.Connection) broker.Source {
 	pause := min(w.cfg.AckWait, 5*time.Second)
 	var emptyUntil time.Time
 	return func(ctx context.Context, most int) ([]*delivery.Delivery, time.Duration) {
@@ -165,6 +166,9 @@ func (w *queueWorker) postponedSource() broker.Source {
 			return nil, pause
 		}
 		emptyUntil = time.Time{}
+		if c.IsPaused(ctx) {
+			return nil, pause
+		}
 		ds, err := store.Store{Consumer: w.cfg.Consumer}.TakePostponed(ctx, w.postgres.Pool, w.declaration.Handled, most)
 		if err != nil && ctx.Err() == nil {
 			w.log.LogAttrs(ctx, slog.LevelWarn, "could not fetch postponed messages, will retry", slog.Any("error", err))
@@ -183,6 +187,7 @@ func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *sessi
 		return
 	}
 	d.MayBeEarly = d.Redelivered() || c.IsYoung() || d.MayPredate(c.Since)
+	d.WithoutRule = d.HasTurn() && d.Msg.Headers().Get(wire.NoRuleHeader) != ""
 	d.AfterCrash = s.receive(d, c.Since)
 	before := c.Since // a first delivery can only duplicate a call that started on an earlier connection
 	if d.Redelivered() {

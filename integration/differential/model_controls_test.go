@@ -89,8 +89,9 @@ var controls = map[string]func(*history, *job){
 		j.handler.via, j.runs = viaCommand, []run{runOf(21, 24, interrupted), j.runs[0]}
 	},
 
-	"rule 4: a cancelled job starts":        func(h *history, _ *job) { h.addEvent(cancel, 21, rule{}) },
-	"rule 4: a job starts during its pause": func(h *history, _ *job) { h.addEvent(pause, 21, rule{}) },
+	"rule 4: a cancelled job starts":                    func(h *history, _ *job) { h.addEvent(cancel, 21, rule{}) },
+	"rule 4: a job starts while its consumer is paused": func(h *history, _ *job) { h.addEvent(pauseConsumer, 21, rule{}) },
+	"rule 4: a job starts during its pause":             func(h *history, _ *job) { h.addEvent(pause, 21, rule{}) },
 
 	"rule 5: a concurrency limit is exceeded": func(h *history, _ *job) { h.addEvent(setRule, 1, rule{atOnce: 1}); h.addJob(25.5, 26) },
 	"rule 5: an ordered job is overtaken":     func(h *history, _ *job) { h.addEvent(setRule, 1, rule{ordered: true}); h.addJob(23, 24) },

@@ -226,6 +226,12 @@ func staysCancelledOrPaused(h *history, report reporter) {
 					report("a job starts during its pause", j, "paused at", p.to)
 				}
 			}
+			hasMoved := slices.ContainsFunc(h.lives, func(l life) bool { queue, ok := l.queues[j.subject]; return ok && queue != "default" })
+			for _, p := range h.periods(pauseConsumer, resumeConsumer) {
+				if !hasMoved && p.certainly.widened(-time.Second-slack, -tickInterval).covers(span{r.from, r.from}) {
+					report("a job starts while its consumer is paused", j, "paused at", p.to)
+				}
+			}
 		}
 	}
 }

@@ -26,8 +26,15 @@ var (
 )
 
 // modelSeeds run by default. They were chosen because they are short, and together use nearly every instruction and feature.
-// The last one queues a unique job behind a backlog of its key.
-var modelSeeds = []uint64{1030, 1045, 1074, 1081, 1084, 1108, 1109, 1156, 16147}
+var modelSeeds = []uint64{1030, 1045, 1074, 1081, 1084, 1108, 1109, 1156}
+
+// modelScripts cover combinations that few seeds produce.
+var modelScripts = map[string]string{
+	"a unique job behind its key": "handler subject=a via=http; send name=g1 subject=a count=12 keys=x; wait seconds=1; " +
+		"send name=g2 subject=a count=1 keys=x unique=true; wait seconds=2; send name=g3 subject=a count=1 keys=x unique=true",
+	"a consumer pause with a prefetched key": "handler subject=a via=http; send name=g1 subject=a count=12 keys=x; wait seconds=1; " +
+		"pause-consumer; wait seconds=6; resume-consumer",
+}
 
 func TestModel_HistoriesObeyTheRules(t *testing.T) {
 	testenv.Slow(t)
@@ -43,6 +50,17 @@ func TestModel_HistoriesObeyTheRules(t *testing.T) {
 	concurrently(requestedSeeds(modelSeeds), func(seed uint64) {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { judge(t, binary, generate(seed)) })
 	})
+}
+
+func TestModel_RareCombinationsObeyTheRules(t *testing.T) {
+	testenv.Slow(t)
+	binary := binaryUnderTest(t)
+	for name, text := range modelScripts {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			judge(t, binary, parseScript(text))
+		})
+	}
 }
 
 // judge runs a script, and fails the test if it shows a violation.

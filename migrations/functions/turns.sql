@@ -266,9 +266,8 @@ END $$;
 --
 -- finished lists the messages whose external call has already returned. A deployment may have freed such a message's turn during the
 -- call. Its result is recorded anyway, unless a failover has brought back an earlier message of its ordered key.
--- A message in tentative that has no rule does not start yet, so it keeps its unique_key.
 DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]), jetbox.take_turns(uuid[], text[], boolean);
-CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false, finished uuid[] DEFAULT '{}', tentative uuid[] DEFAULT '{}')
+CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false, finished uuid[] DEFAULT NULL)
 RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
@@ -282,8 +281,7 @@ BEGIN
 					THEN jetbox.paused_until(w.subject, w.key) IS NOT NULL AND NOT jetbox.is_answered(w.message_id) AND jetbox.is_queue(w.subject) END
 			RETURNING w.pattern, w.line)
 		INSERT INTO jetbox.waiting_line SELECT DISTINCT p.pattern, p.line, now() FROM paused p;
-		UPDATE jetbox.waiting w SET unique_key = NULL WHERE w.message_id = ANY (ids) AND coalesce(w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL, false)
-			AND NOT (w.pattern = '' AND w.message_id = ANY (tentative));
+		UPDATE jetbox.waiting w SET unique_key = NULL WHERE w.message_id = ANY (ids) AND coalesce(w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL, false);
 	END IF;
 	IF NOT EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted) THEN
 		NULL; -- no rate limit is in use
@@ -373,8 +371,8 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.subject_budget(jetbox.subject, int, text[]), jetbox.cannot_start(uuid, text, text), jetbox.is_withdrawn(uuid, text), jetbox.set_aside(text, text[], uuid[]),
-	jetbox.lock_turns(), jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean, uuid[], uuid[]),
+	jetbox.lock_turns(), jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean, uuid[]),
 	jetbox.is_next(uuid), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.analyze_waiting() TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean, uuid[], uuid[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean, uuid[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.end_turns(uuid[]) TO jetbox_api, jetbox_operator;

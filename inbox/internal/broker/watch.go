@@ -26,6 +26,8 @@ type Backlog interface {
 	Stuck() int
 	// Release removes and returns about n of these deliveries.
 	Release(n int) []*delivery.Delivery
+	// SetPaused stops or resumes the starting of deliveries.
+	SetPaused(paused bool)
 }
 
 // Watch polls the consumer and updates the metrics until ctx is done. It returns ErrChanged if the consumer has been replaced or
@@ -84,6 +86,12 @@ func (c *Connection) CheckConsumer(ctx context.Context) error {
 	return nil
 }
 
+// IsPaused reports whether NATS says that the consumer is paused.
+func (c *Connection) IsPaused(ctx context.Context) bool {
+	info, err := c.info(ctx)
+	return err == nil && info.Paused
+}
+
 // observe updates the metrics, and reports whether the consumer has messages that NATS could deliver.
 func (c *Connection) observe(info *jetstream.ConsumerInfo) (pending bool) {
 	c.cfg.Metrics.Pending.Set(float64(info.NumPending))
@@ -94,12 +102,13 @@ func (c *Connection) observe(info *jetstream.ConsumerInfo) (pending bool) {
 }
 
 // share returns stuck deliveries to NATS: half of them if another worker is waiting for messages, and all of them if the consumer is
-// paused. Otherwise the worker keeps them. NATS would redeliver them before any other message, so returning them would only
-// block the messages of handlers that have free capacity.
+// paused, in which case no other delivery starts either. Otherwise the worker keeps them. NATS would redeliver them before any other
+// message, so returning them would only block the messages of handlers that have free capacity.
 func (c *Connection) share(ctx context.Context, info *jetstream.ConsumerInfo, backlogs []Backlog) {
 	othersWait := c.backlogged.Load() && info.NumWaiting > 0 // a backlogged worker has no waiting request of its own
 	backlogged := false
 	for _, b := range backlogs {
+		b.SetPaused(info.Paused)
 		n := b.Stuck()
 		backlogged = backlogged || n > 0
 		if n > 0 && info.Paused {

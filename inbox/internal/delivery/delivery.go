@@ -38,7 +38,6 @@ type Delivery struct {
 	WasReturned bool // this worker has returned all earlier deliveries to NATS
 	Noted       bool // this attempt has been recorded in Postgres as unfinished
 	PassedOn    bool // the delivery has moved from the queue of batches to the queue of external calls
-	Tentative   bool // if this check finds that the turn has no rule, the message waits for its key and is checked again
 	WithoutRule bool // the message has a turn, but no rule limits its key
 	Blocked     bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
 	MayBlock    bool // a deferred constraint of this message's batch waited for a lock, and this message may be the cause

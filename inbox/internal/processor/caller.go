@@ -50,9 +50,9 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 	defer recording.Wait()
 	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
 		switch d := batch[0]; {
-		case d.Handler.Skips.Prevail() && !d.PassedOn && c.Open.Err() == nil:
+		case d.Handler.Skips.Prevail() && !d.PassedOn && !d.WithoutRule && c.Open.Err() == nil:
 			// The message will probably be skipped, and skipping is cheaper in a batch. If the message has to run after
-			// all, the batch processor returns it to the queue of external calls.
+			// all, the batch processor returns it to the queue of external calls. That would reorder the messages of a resumed key.
 			c.batches.Put(d)
 			c.Queue.Finish(batch)
 		case !c.activate(d):
@@ -60,7 +60,7 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 			c.Queue.Finish(batch)
 		case !c.mayStart(ctx, d):
 			c.finish(ctx, batch, c.process(ctx, batch))
-		case d.Rule != nil && d.Rule.Pattern == "" && d.Env.Key != "" && !d.WithoutRule:
+		case d.Rule != nil && d.Rule.Pattern == "" && d.Env.Key != "" && !d.WithoutRule: // the relay had not yet noticed that the rule was removed
 			c.finish(ctx, batch, nil)
 			d.WithoutRule = true // the queue must serialize the message with other messages that have the same key
 			c.Queue.Put(d)
@@ -92,8 +92,6 @@ func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
 	if !d.RunsOutside() || c.BeforeBatch(ctx) != nil {
 		return false
 	}
-	d.Tentative = d.Env.Key != "" && !d.WithoutRule
-	defer func() { d.Tentative = false }()
 	err := c.checks.do(d, true, func(ds []*delivery.Delivery) error {
 		return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
 	})

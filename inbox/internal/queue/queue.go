@@ -28,6 +28,7 @@ type Queue struct {
 	line       []*chain          // the chains that are ready to run, in order
 	waiting    int               // the number of messages in line
 	keys       map[string]*chain // the chain of each key that has waiting or running messages
+	paused     bool              // no batch starts
 	late       *time.Timer       // fires when joinWait has passed
 }
 
@@ -140,6 +141,14 @@ func (q *Queue) Finish(batch []*delivery.Delivery) {
 	q.begin()
 }
 
+// SetPaused stops or resumes the dispatching of batches.
+func (q *Queue) SetPaused(paused bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.paused = paused
+	q.begin()
+}
+
 // IsIdle reports whether no batch is running.
 func (q *Queue) IsIdle() bool {
 	q.mu.Lock()
@@ -149,7 +158,7 @@ func (q *Queue) IsIdle() bool {
 
 // begin dispatches batches as long as a processor is idle and a batch is due.
 func (q *Queue) begin() {
-	for q.idle > 0 && q.waiting > 0 {
+	for q.idle > 0 && q.waiting > 0 && !q.paused {
 		first := q.line[0].ds[0]
 		age := time.Since(first.Arrived)
 		if q.busy > 0 && q.waiting < q.limit && age < joinWait && !q.isWorthATransaction(first.Handler, q.waiting) {

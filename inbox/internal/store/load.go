@@ -52,7 +52,7 @@ func (s Store) newLoad(ds []*delivery.Delivery) *load {
 }
 
 const (
-	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2, $3, $4, $5)`
+	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2, $3, $4)`
 	leadsSQL     = `SELECT * FROM jetbox.leads($1)`
 )
 
@@ -77,8 +77,7 @@ func (l *load) takeTurns(b *pgx.Batch) {
 	finished := delivery.Those(ds, func(d *delivery.Delivery) bool {
 		return d.Finished && !d.IsRefused() && d.Handler != nil && d.Handler.Outside
 	})
-	tentative := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Tentative })
-	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns, !endsLater, delivery.IDs(finished), delivery.IDs(tentative))
+	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns, !endsLater, delivery.IDs(finished))
 	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
 }
 

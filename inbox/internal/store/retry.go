@@ -84,7 +84,7 @@ func NonePostponed(ctx context.Context, db database.DB) (none bool) {
 const takePostponedSQL = `
 SELECT message_id, subject, coalesce(key, '') AS key, headers::text, payload::text, payload_bytes, coalesce(content_type, '') AS content_type,
 	stream, stream_seq, stored_at
-FROM jetbox.take_postponed($1, $2, $3)`
+FROM jetbox.take_postponed($1, $2, $3) ORDER BY stream_seq`
 
 // TakePostponed returns a limited number of this consumer's postponed messages whose next attempt is due. On a work queue, it
 // includes the messages of other consumers that match handled.

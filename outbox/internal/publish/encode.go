@@ -36,6 +36,8 @@ func (p *Publisher) Encode(b *records.Batch) error {
 			m = r.Message(p.cfg.Generation, headers)
 			if r.Turn != "" && p.cfg.Stream.Unread.Load() {
 				m.Header.Del(wire.TurnHeader) // the relay ends the turn, so a worker that is added later would skip the message
+			} else if r.Turn != "" && r.Key != "" && p.ruleFor(r) == "" {
+				m.Header.Set(wire.NoRuleHeader, "true")
 			}
 			if m.Subject = address; address == "" { // putOff may have reloaded the stream's subjects
 				m.Subject = streams.Address(p.stream, r.Subject)
@@ -70,15 +72,19 @@ func (p *Publisher) check(m *nats.Msg, taken bool) error {
 	return nil
 }
 
+func (p *Publisher) ruleFor(r *records.Row) string {
+	if rules := p.cfg.Lease.Rules.Load(); rules != nil {
+		return turns.RuleFor(*rules, r.Subject)
+	}
+	return ""
+}
+
 // hold reports whether r must wait for its turn. If so, it adds r to the rows that the ledger moves to jetbox.waiting.
 func (p *Publisher) hold(b *records.Batch, r *records.Row) bool {
 	if r.Turn != "" {
 		return false
 	}
-	if rules := p.cfg.Lease.Rules.Load(); rules != nil {
-		r.Rule = turns.RuleFor(*rules, r.Subject)
-	}
-	if r.Rule == "" && r.UniqueKey == "" {
+	if r.Rule = p.ruleFor(r); r.Rule == "" && r.UniqueKey == "" {
 		return false
 	}
 	if b.Held == nil {
