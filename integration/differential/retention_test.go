@@ -80,7 +80,7 @@ func cleanUpUntil(what, query string, args ...any) action {
 // ageInboxSQL runs the inbox's maintenance, and checks that the old partitions are gone. The inbox may keep a partition while
 // the outbox has one of its messages, which is accepted if $1 is true.
 const ageInboxSQL = `
-SELECT first_day > today - 9 OR $1 AND EXISTS (SELECT FROM jetbox.outbox JOIN jetbox.inbox i USING (message_id) WHERE i.day <= today - 9)
+SELECT first_day > today - 9 OR $1 AND EXISTS (SELECT FROM jetbox.outbox JOIN jetbox.inbox i USING (message_id) WHERE i.day < first_day + 7)
 FROM jetbox.maintain_inbox('2 days', '14 days'), CAST(now() AT TIME ZONE 'UTC' AS date) today`
 
 // ageInbox removes the messages with old IDs from the inbox. The inbox derives a message's age from its ID, which
