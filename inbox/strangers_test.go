@@ -47,6 +47,19 @@ func TestWorker_LeavesTheConsumerOfAnotherProgramAlone(t *testing.T) {
 	}
 }
 
+func TestWorker_ReplacesAConsumerWhoseRegistrationARestoreHasUndone(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	owner := streams.Owner{Installation: query[string](e, `SELECT installation FROM jetbox.owner()`)}
+	if _, err := e.js.CreateConsumer(t.Context(), e.stream, streams.WorkerConsumer(owner, "worker-bulk", []string{e.subject("n")}, time.Minute)); err != nil {
+		t.Fatal(err)
+	}
+	e.publish("n", "")
+	e.start(e.config(), e.effect("n"))
+	e.eventuallySettled()
+	e.wantEffects(1)
+}
+
 // inAnotherDatabase returns the environment of a second team that shares the NATS server.
 func (e *env) inAnotherDatabase() *env {
 	e.t.Helper()

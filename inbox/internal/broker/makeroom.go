@@ -65,6 +65,7 @@ func (b *Broker) mayReplace(ctx context.Context, other *jetstream.ConsumerInfo, 
 	switch {
 	case err != nil:
 		return fmt.Errorf("consumer: %w", err)
+	case other.Config.Metadata[streams.MadeBy] == "worker" && b.owner.Marked(other.Config.Metadata): // a restore may have undone its registration
 	case unseen == nil || !madeByJetbox(other.Config) || b.owner.Other(other.Config.Metadata) != "": // a custom program can register as a worker too, so check who created the consumer
 		return refusal
 	}
