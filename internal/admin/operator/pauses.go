@@ -26,6 +26,10 @@ func PauseRelay(ctx context.Context, db database.DB, actor string, d time.Durati
 
 const setPauseSQL = `SELECT jetbox.set_pause($1, $2, $3, $4)`
 
+const isPausedSQL = `
+SELECT EXISTS (SELECT FROM jetbox.consumer c JOIN jetbox.worker_handlers d ON (d.stream, d.consumer) = (c.stream, c.name)
+	WHERE c.stream = $1 AND c.name = $2 AND c.paused_until > now())`
+
 // PauseConsumer stops the delivery of a consumer's messages for d, or resumes it if d is zero. The pause is recorded in
 // Postgres first, so that it survives the loss of the NATS server. If NATS refuses the change, the record is reverted.
 func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, actor, stream, consumer string, d time.Duration) error {
@@ -33,6 +37,15 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 		return fmt.Errorf("%s consumer %s of stream %s: %w: %w", pauseAction(d), consumer, stream, ErrBroker, err)
 	}
 	c, err := js.Consumer(ctx, stream, consumer)
+	if d == 0 && errors.Is(err, jetstream.ErrConsumerNotFound) { // a new server has no consumer for a stopped queue, but its pause is still recorded
+		var paused bool
+		if err := db.QueryRow(ctx, isPausedSQL, stream, consumer).Scan(&paused); err != nil {
+			return fmt.Errorf("look up the pause of consumer %s: %w", consumer, err)
+		}
+		if paused {
+			return RecordPause(ctx, db, actor, stream, consumer, 0)
+		}
+	}
 	if err != nil {
 		return refused(err)
 	}

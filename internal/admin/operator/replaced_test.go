@@ -45,3 +45,19 @@ func TestPauseConsumer_AlsoResumesTheConsumerThatItHasReplaced(t *testing.T) {
 		t.Errorf("paused consumers: %s, want only unrelated", got)
 	}
 }
+
+func TestPauseConsumer_ResumesAStoppedQueueThatHasNoConsumer(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	stream := testenv.Stream(t, jetstream.StreamConfig{Subjects: []string{testenv.Subject(t) + ".>"}, Retention: jetstream.WorkQueuePolicy}).Name
+	js, err := jetstream.New(testenv.NATS(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.Exec(t, db, `INSERT INTO jetbox.consumer (stream, name, paused_until) VALUES ($1, 'bulk', now() + interval '1 hour')`, stream)
+	testenv.Exec(t, db, `INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects) VALUES (gen_random_uuid(), $1, 'bulk', '')`, stream)
+	err = operator.PauseConsumer(t.Context(), db, js, someone, stream, "bulk", 0)
+	if err != nil || testenv.Value[bool](t, db, `SELECT jetbox.is_paused($1, 'bulk')`, stream) {
+		t.Errorf("resuming returned %v, want the pause to end", err)
+	}
+}
