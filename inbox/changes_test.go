@@ -27,6 +27,34 @@ func TestSQLFunction_KeepsWorkingAfterAColumnHasChangedItsType(t *testing.T) {
 	e.wantCount(20, "results", `SELECT count(*) FROM jetbox.inbox WHERE result::text = '2'`)
 }
 
+func TestSQLFunction_KeepsWorkingAfterTheTypeOfAVariableHasChanged(t *testing.T) {
+	t.Parallel()
+	for name, migration := range map[string]string{
+		"widened":  `ALTER TABLE sale ALTER cents TYPE bigint USING 3000000000`,
+		"replaced": `ALTER TYPE phase RENAME TO old; CREATE TYPE phase AS ENUM ('paid', 'sent'); ALTER TABLE sale ALTER now TYPE phase USING 'paid'; DROP TYPE old`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.exec(`CREATE TYPE phase AS ENUM ('paid'); CREATE TABLE sale AS SELECT 1 AS cents, 'paid'::phase AS now;
+				CREATE FUNCTION quote(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$
+				DECLARE c sale.cents%TYPE; p phase;
+				BEGIN SELECT cents, now INTO c, p FROM sale; END $$`)
+			cfg := e.config()
+			cfg.MaxAttempts = 2
+			e.start(cfg, inbox.SQLFunction(e.subject("n"), "public.quote"))
+			for i := range 10 {
+				if i == 5 {
+					e.exec(migration)
+				}
+				e.publish("n", "1")
+				e.eventuallySettled()
+			}
+			e.wantCount(10, "finished messages", `SELECT count(*) FROM jetbox.inbox`)
+		})
+	}
+}
+
 func TestWorker_RunsAScheduledRetryAfterMaxAttemptsHasBeenLowered(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -359,3 +359,15 @@ func TestWorker_IsolatesASettingThatACascadingForeignKeyCauses(t *testing.T) {
 	e.eventuallySettled()
 	e.wantCount(20, "messages that saw no tenant", `SELECT count(*) FROM seen WHERE state NOT LIKE '%trigger%'`)
 }
+
+func TestWorker_DetectsASettingInAnAggregate(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE FUNCTION step(text, text) RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', $2, true) $$;
+		CREATE AGGREGATE latest(text) (SFUNC = step, STYPE = text);
+		CREATE FUNCTION handle(m jetbox.message) RETURNS void LANGUAGE sql AS 'SELECT latest(m.subject)'`)
+	cfg, log := e.journaled()
+	e.publish("n", "1")
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "handle"))
+	testenv.Eventually(t, "the worker to notice", func() bool { return log.has("runs in its own transaction", "set_config in step()") })
+}

@@ -191,9 +191,17 @@ func Explain(err error) error {
 	return err
 }
 
+// MayBeStale reports whether a value did not fit into its type in a PL/pgSQL function. A session keeps the type that %TYPE had when
+// the function was first called, even after the column has been widened.
+func MayBeStale(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (e.Code == "22001" || e.Code == "22003") && strings.Contains(e.Where, "PL/pgSQL")
+}
+
 // IsStale reports that a session's prepared statement is gone or does not fit the schema. A new session has none.
 func IsStale(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && (e.Code == "26000" || e.Code == "42P05" || e.Code == "08P01" || e.Code == "0A000" && e.Routine == "RevalidateCachedQuery" ||
+		e.Code == "XX000" && strings.HasPrefix(e.Message, "cache lookup failed for type") || // a variable's type has been replaced
 		e.Code == "42804" && strings.HasPrefix(e.Routine, "plpgsql_param_eval")) // the type of a record's field has changed
 }

@@ -65,7 +65,7 @@ func (d *Detector) Change(sql string) Change {
 //
 // A function with a BEGIN ATOMIC body has no source text, and pg_get_function_sqlbody would lock every table that the
 // body uses. So its source is reconstructed from its dependencies. Postgres records no dependencies on built-in
-// functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Argument defaults, views,
+// functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Aggregates, argument defaults, views,
 // rules and row security policies are read in the same way. A trigger on a partition or child table is also attributed
 // to the parent tables, and a cascading foreign key counts as an UPDATE of the referencing table.
 const (
@@ -78,7 +78,7 @@ SELECT concat(count(*), ' ', sum(xmin::text::bigint)) FROM (
 	sourcesSQL = `
 WITH RECURSIVE parsed (catalog, oid, name, tree) AS (
 	SELECT tableoid, oid, lower(proname) || '(', concat(prosqlbody, proargdefaults) FROM pg_catalog.pg_proc
-	WHERE oid >= 16384 AND pronamespace <> 'jetbox'::regnamespace AND num_nonnulls(prosqlbody, proargdefaults) > 0
+	WHERE oid >= 16384 AND pronamespace <> 'jetbox'::regnamespace AND (prokind = 'a' OR num_nonnulls(prosqlbody, proargdefaults) > 0)
 	UNION ALL
 	SELECT o.catalog, o.oid, lower(c.relname), o.tree
 	FROM (SELECT tableoid, oid, ev_class, ev_action::text FROM pg_catalog.pg_rewrite WHERE oid >= 16384

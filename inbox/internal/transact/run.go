@@ -110,6 +110,9 @@ func (t *Transaction) undoCall(ctx context.Context, ds []*delivery.Delivery, err
 	if known {
 		i = culprit.Index
 	}
+	if t.postgres != nil && database.MayBeStale(err) {
+		t.postgres.reset(time.Minute) // the next attempt gets a new session
+	}
 	blocked := errors.Is(err, errBlocked)
 	if blocked {
 		ds[i].Blocked = known || len(ds) == 1
