@@ -463,7 +463,7 @@ func TestDeployment_KeepsEventsForAStreamThatOnlyAStandbyDeclares(t *testing.T) 
 	await(t, d.db, "a stream that accepts subject events.done", `SELECT (jetbox.waits_for(message_id)).what FROM jetbox.waiting`)
 	stopOld()
 	await(t, d.db, "0", `SELECT count(*) FROM jetbox.waiting`)
-	d.send("jobs.a", 3) // runs after the new leader has republished what the old one had in its streams
+	d.send("jobs.a", 3) // runs after the new leader has republished the messages from the old leader's streams
 	d.awaitHandled("3")
 	await(t, d.db, "0", `SELECT in_outbox FROM jetbox.left_to_do()`)
 	await(t, d.db, "1", `SELECT max(stream_seq) FROM jetbox.relay_batch WHERE stream = 'EVENTS'`)

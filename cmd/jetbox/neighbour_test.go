@@ -47,7 +47,7 @@ func TestUp_UsesFewConnectionsForManyQueuesAndLocksNoOtherTable(t *testing.T) {
 	if _, stdout, stderr := invoke(t, v, "doctor"); strings.Contains(stdout+stderr, "SQLSTATE") {
 		t.Errorf("doctor beside a locked table: %s%s", stdout, stderr)
 	}
-	execute(t, db, `ALTER DATABASE `+db.Config().ConnConfig.Database+` CONNECTION LIMIT 5`) // it does not apply to the test's superuser
+	execute(t, db, `ALTER DATABASE `+db.Config().ConnConfig.Database+` CONNECTION LIMIT 5`) // the limit does not apply to the test's superuser
 	if _, stdout, _ := invoke(t, v, "doctor"); !strings.Contains(stdout, "CONNECTION LIMIT") {
 		t.Errorf("doctor = %s, want a warning about the connection limit", stdout)
 	}

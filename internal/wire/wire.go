@@ -25,7 +25,8 @@ const (
 	KeyHeader = "Jetbox-Key"
 	// TurnHeader names the installation that gave the message its turn. A worker asks it whether that still holds.
 	TurnHeader = "Jetbox-Turn"
-	// NoRuleHeader marks a turn that no rule applies to, so that a worker keeps it in order with the other messages of its key.
+	// NoRuleHeader marks a message that has a turn but no matching rule, so that a worker keeps it in order with other messages
+	// that have the same key.
 	NoRuleHeader = "Jetbox-No-Rule"
 	// ContentTypeHeader is absent for JSON.
 	ContentTypeHeader = "Content-Type"

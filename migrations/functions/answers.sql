@@ -239,8 +239,8 @@ EXCEPTION WHEN SQLSTATE 'JB999' THEN
 	NULL;
 END $$;
 
--- failed_since_snapshot reports whether a message of a work queue has a failed attempt that the transaction's snapshot does not show.
--- It uses the same technique as check_snapshot.
+-- failed_since_snapshot reports whether a message in a work queue has a failed attempt that is not visible in the transaction's
+-- snapshot. It uses the same technique as check_snapshot.
 CREATE OR REPLACE FUNCTION jetbox.failed_since_snapshot(id uuid) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
 	IF current_setting('transaction_isolation') = 'read committed' THEN

@@ -31,7 +31,8 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 		THEN to_timestamp(('x' || encode(substr(uuid_send(id), 1, 6), 'hex'))::bit(48)::bigint / 1000.0::float8) END)
 $$;
 
--- enqueued_late returns the jobs that were enqueued at or after the given time, although their IDs are older. Next steps have such IDs.
+-- enqueued_late returns the jobs that were enqueued at or after the given time, but whose IDs have an earlier timestamp.
+-- This can happen when a job is the next step of another job.
 CREATE OR REPLACE FUNCTION jetbox.enqueued_late(since timestamptz) RETURNS SETOF uuid
 LANGUAGE sql STABLE STRICT SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 	SELECT o.message_id FROM jetbox.outbox o

@@ -12,7 +12,7 @@ CREATE OR REPLACE FUNCTION jetbox.shorten(value text, most int) RETURNS text LAN
 $$;
 
 -- unescape decodes the JSON escapes of the non-ASCII characters that occur in wanted. It replaces all other non-ASCII escapes with a
--- control character, because the JSON operators reject a character that the database's encoding lacks.
+-- control character, because the JSON operators reject characters that the database's encoding cannot represent.
 CREATE OR REPLACE FUNCTION jetbox.unescape(document text, wanted text) RETURNS text LANGUAGE plpgsql STABLE PARALLEL SAFE AS $$
 DECLARE
 	bytes bytea;

@@ -23,7 +23,7 @@ BEGIN
 	), kept AS (
 		INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, headers, payload, payload_bytes, content_type, due_at)
 		SELECT m.place, m.id, '', '', m.subject, nullif(m.key, ''), m.header::json, m.payload::json, m.body, nullif(m.content_type, ''), m.due_at
-		FROM (SELECT nextval('jetbox.outbox_id_seq') AS place, m.* FROM m WHERE m.by_relay ORDER BY m.seq) m ORDER BY m.id -- they keep their order in the stream
+		FROM (SELECT nextval('jetbox.outbox_id_seq') AS place, m.* FROM m WHERE m.by_relay ORDER BY m.seq) m ORDER BY m.id -- the new IDs preserve the stream order
 		ON CONFLICT (message_id) DO NOTHING
 		RETURNING message_id, due_at
 	), looks AS (

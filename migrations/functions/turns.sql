@@ -264,8 +264,8 @@ END $$;
 -- rule and version identify the rule under which a message got its turn. They are NULL if this database does not know the turn.
 -- If ends_here is true, the turns end in the caller's transaction, so locking their rows is enough to mark them as started (see rates.sql).
 --
--- finished lists the messages whose external call has already returned. A deployment may have freed such a message's turn during the
--- call. Its result is recorded anyway, unless a failover has brought back an earlier message of its ordered key.
+-- The argument "finished" lists the messages whose external call has already returned. A deployment may have freed such a message's
+-- turn during the call. The result is recorded anyway, unless a failover has restored an earlier message with the same ordered key.
 DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]), jetbox.take_turns(uuid[], text[], boolean);
 CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false, finished uuid[] DEFAULT NULL)
 RETURNS TABLE (id uuid, may boolean, rule text, version bigint)

@@ -175,7 +175,7 @@ func (e *Exec) judge(ctx context.Context, err error, log string) error {
 	final := exited && exit.Exited() && e.isFinal(exit.ExitCode())
 	err = fmt.Errorf("exec %s: %w", e.path, err)
 	first, rest, more := strings.Cut(log, "\n")
-	if more && (strings.HasPrefix(log, "Traceback ") || len(log) > maxLog-utf8.UTFMax) { // the first line says nothing, or has been cut off
+	if more && (strings.HasPrefix(log, "Traceback ") || len(log) > maxLog-utf8.UTFMax) { // the first line is uninformative or has been truncated
 		i := strings.LastIndexByte(log, '\n')
 		first, rest = log[i+1:], log[:i]
 	}

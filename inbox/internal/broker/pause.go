@@ -11,7 +11,8 @@ import (
 )
 
 // recordedPause returns the pause to apply when the consumer is created: its own pause, or else the pause of the
-// consumer whose subjects it takes over. It returns nil if there is none, and then reports whether an unrelated consumer is paused.
+// consumer whose subjects it takes over. It returns nil if there is no such pause. In that case, it also reports whether
+// an unrelated consumer is paused.
 func (b *Broker) recordedPause(ctx context.Context) (_ *Pause, unrelated bool, err error) {
 	pauses, err := b.cfg.Registry.Pauses(ctx, b.cfg.Consumer)
 	if err != nil {
@@ -63,7 +64,7 @@ func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *je
 		}
 	case info.Paused:
 		return b.cfg.Registry.AdoptPause(ctx, b.cfg.Consumer, Pause{Filters: streams.Filters(info.Config), Until: *info.Config.PauseUntil})
-	case unrelated: // record that this consumer is not paused, so that it does not inherit that pause on another server
+	case unrelated: // record that this consumer is not paused, so that it does not inherit the unrelated pause on another server
 		return b.cfg.Registry.AdoptPause(ctx, b.cfg.Consumer, Pause{Filters: streams.Filters(info.Config), Until: time.Unix(0, 0)})
 	}
 	return nil

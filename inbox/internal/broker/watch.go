@@ -26,7 +26,7 @@ type Backlog interface {
 	Stuck() int
 	// Release removes and returns about n of these deliveries.
 	Release(n int) []*delivery.Delivery
-	// SetPaused stops or resumes the starting of deliveries.
+	// SetPaused stops or resumes dispatching deliveries.
 	SetPaused(paused bool)
 }
 
@@ -86,7 +86,7 @@ func (c *Connection) CheckConsumer(ctx context.Context) error {
 	return nil
 }
 
-// IsPaused reports whether NATS says that the consumer is paused.
+// IsPaused reports whether the consumer is paused according to NATS.
 func (c *Connection) IsPaused(ctx context.Context) bool {
 	info, err := c.info(ctx)
 	return err == nil && info.Paused

@@ -182,8 +182,8 @@ func (d *Detector) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// missedChange reports whether a statement that handlers ran under the old catalog has since begun to change its session. It may
-// already have done so on any connection.
+// missedChange reports whether a statement that handlers ran under the old catalog is now known to change its session.
+// Such a statement may already have changed the session of any connection.
 func (d *Detector) missedChange(old *catalog) bool {
 	for key, value := range old.statements.Range {
 		sql, _ := key.(string)

@@ -52,7 +52,8 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 		switch d := batch[0]; {
 		case d.Handler.Skips.Prevail() && !d.PassedOn && !d.WithoutRule && c.Open.Err() == nil:
 			// The message will probably be skipped, and skipping is cheaper in a batch. If the message has to run after
-			// all, the batch processor returns it to the queue of external calls. That would reorder the messages of a resumed key.
+			// all, the batch processor returns it to the queue of external calls. Messages marked WithoutRule are excluded,
+			// because this detour would reorder the messages of a resumed key.
 			c.batches.Put(d)
 			c.Queue.Finish(batch)
 		case !c.activate(d):

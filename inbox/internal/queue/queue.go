@@ -28,7 +28,7 @@ type Queue struct {
 	line       []*chain          // the chains that are ready to run, in order
 	waiting    int               // the number of messages in line
 	keys       map[string]*chain // the chain of each key that has waiting or running messages
-	paused     bool              // no batch starts
+	paused     bool              // while true, no batches are dispatched
 	late       *time.Timer       // fires when joinWait has passed
 }
 
@@ -141,7 +141,7 @@ func (q *Queue) Finish(batch []*delivery.Delivery) {
 	q.begin()
 }
 
-// SetPaused stops or resumes the dispatching of batches.
+// SetPaused stops or resumes dispatching batches.
 func (q *Queue) SetPaused(paused bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -66,15 +66,16 @@ const allowIdleSQL = `
 SELECT pg_catalog.set_config(name, '1min', true) FROM (VALUES ('idle_in_transaction_session_timeout')) AS s (name)
 WHERE pg_catalog.current_setting(name)::interval BETWEEN '1 ms' AND '1 min'`
 
-// guardSQL makes Postgres end a transaction, and release its locks, if the worker is killed during a statement, or is frozen or cut
-// off between statements. It keeps any values that the database has set. Not every platform can check a client's connection.
+// guardSQL makes Postgres end a transaction, and release its locks, if the worker is killed during a statement, or is frozen or
+// disconnected between statements. It does not override settings that are already configured for the database.
+// Not every platform can check a client's connection.
 const guardSQL = `
 SELECT CASE pg_catalog.current_setting('idle_in_transaction_session_timeout') WHEN '0'
 		THEN pg_catalog.set_config('idle_in_transaction_session_timeout', $1, true) END,
 	CASE WHEN pg_catalog.current_setting('client_connection_check_interval') = '0' AND pg_catalog.version() LIKE '%linux%'
 		THEN pg_catalog.set_config('client_connection_check_interval', '2000', true) END`
 
-// idleMargin is how much longer than its handlers' timeouts a transaction may be idle.
+// idleMargin is added to the longest handler timeout to get a transaction's idle timeout.
 const idleMargin = 30 * time.Second
 
 // Begin starts a transaction for ds, and loads their inbox state in the same round trip.

@@ -235,7 +235,7 @@ func (l *lab) answerOthers(cells []*cell) {
 }
 
 // settle waits until all cells are correct or there has been no progress for a minute, and returns the remaining failures.
-// The relay checks its batches for lost messages in order, so on a busy machine the last one can be found long after the others.
+// The relay checks its batches for lost messages in order, so on a busy machine the last lost message may be found long after the others.
 func (l *lab) settle(cells []*cell) map[*cell]string {
 	wrong := l.wrong(cells)
 	for better := time.Now(); len(wrong) > 0 && time.Since(better) < time.Minute; time.Sleep(100 * time.Millisecond) {

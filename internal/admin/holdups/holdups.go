@@ -173,7 +173,7 @@ func (f Facts) hasNeverRun() bool {
 	return errors.Is(f.away, locate.ErrUnset) && len(f.current) == 0 && f.Outbox.Leader == ""
 }
 
-// relayLacksPostgres reports whether Postgres refuses the connections of the leader, or of another relay if there is no leader.
+// relayLacksPostgres reports whether Postgres is refusing connections from the leader, or from another relay if there is no leader.
 func (f Facts) relayLacksPostgres() bool {
 	d := f.lastRelay()
 	return d != nil && strings.Contains(f.trouble(cmp.Or(f.Outbox.Leader, d.Name)), "connect to Postgres")

@@ -16,7 +16,7 @@ func (f Facts) workers() (list []Holdup) {
 	if f.NATS != "" && f.Embedded { // the embedded server is unavailable, so report the pauses that are recorded in Postgres
 		consumers = f.recorded
 	}
-	for _, c := range f.recorded { // a new server has no consumer for a stopped queue, so its messages match none
+	for _, c := range f.recorded { // a new server has no consumer for a stopped queue, so the queue's messages match no consumer
 		if slices.ContainsFunc(f.Streams, func(s Stream) bool {
 			return s.Name == c.Stream && len(s.Untaken) > 0 && !slices.ContainsFunc(s.Consumers, func(o Consumer) bool { return o.Name == c.Name })
 		}) {

@@ -37,7 +37,7 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 		return fmt.Errorf("%s consumer %s of stream %s: %w: %w", pauseAction(d), consumer, stream, ErrBroker, err)
 	}
 	c, err := js.Consumer(ctx, stream, consumer)
-	if d == 0 && errors.Is(err, jetstream.ErrConsumerNotFound) { // a new server has no consumer for a stopped queue, but its pause is still recorded
+	if d == 0 && errors.Is(err, jetstream.ErrConsumerNotFound) { // a new server has no consumer for a stopped queue, but the queue's pause is still recorded
 		var paused bool
 		if err := db.QueryRow(ctx, isPausedSQL, stream, consumer).Scan(&paused); err != nil {
 			return fmt.Errorf("look up the pause of consumer %s: %w", consumer, err)

@@ -11,7 +11,8 @@ import (
 
 // In resendMovedSQL, the CTE "change" has a row only if the relay has not seen the lost stream since the configuration
 // changed. The CTE "gained" lists the streams that were created by that change, each with the snapshot from which it
-// began to read the outbox. A message that has been enqueued again since that snapshot reaches its new stream anyway.
+// began to read the outbox. A message that has been re-enqueued since that snapshot is skipped, because it will reach its new
+// stream anyway.
 const resendMovedSQL = `
 WITH change AS MATERIALIZED (
 	SELECT p.takes, p.changed_at FROM jetbox.past_position p
