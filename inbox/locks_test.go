@@ -242,7 +242,7 @@ func TestWorker_LosesItsLocksIfItDisappearsDuringAStatement(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	if !query[bool](e, `SELECT version() LIKE '%linux%'`) {
-		t.Skip("the worker has its connections checked only if Postgres runs on Linux")
+		t.Skip("Postgres checks a client's connection only on Linux")
 	}
 	n, db := newNetwork(t, e.db)
 	e.startOn(db, e.dial, e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {

@@ -210,7 +210,7 @@ func (f Facts) failure(g Failing) Holdup {
 	case f.isPaused(g):
 		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject" + choose(g.Waits, "", ", if any attempts are left")
 	case !g.Waits && slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Paused && slices.ContainsFunc(g.Subjects, c.Takes) }):
-		again += " after the consumer's pause, if any attempts are left"
+		again += " when the consumer is resumed, if any attempts are left"
 	case g.Until == nil || !g.Until.After(f.At):
 	case g.Waits && g.Messages > 1 && g.Until.Sub(f.At) > LongWait:
 		again += " as soon as one of them succeeds"

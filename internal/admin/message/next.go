@@ -118,7 +118,7 @@ func (s Status) processing(f holdups.Facts) Next {
 	c, busy := s.consumer(f), s.busy()
 	switch {
 	case value(s.WaitsFor) == itsRecord && c != nil && c.Paused:
-		return Next{"consumer " + c.Name + " to be resumed and record its answer", ending(f, f.At.Add(c.Resumes))}
+		return Next{"consumer " + c.Name + " to be resumed, so that a worker can record the answer", ending(f, f.At.Add(c.Resumes))}
 	case s.WaitsFor != nil && *s.WaitsFor != itsTime:
 		return Next{*s.WaitsFor, s.RunAt}
 	case f.NATS != "" && f.Embedded && f.Outbox.PausedUntil != nil:
