@@ -425,9 +425,14 @@ func TestRun_DoesNotPauseAnExistingQueueThatTakesOverFromAPausedOne(t *testing.T
 	d.send("jobs.mail", 2)
 	d.awaitHandled("1 2")
 	stop()
-	d.start(withBulk, record("jobs.mail"), record("jobs.export").InQueue("bulk")) // the old pause must not come back
-	d.send("jobs.export", 3)
+	defaultFirst := withBulk
+	defaultFirst.Worker.OnlyQueues = []string{inbox.DefaultQueue}
+	d.start(defaultFirst, record("jobs.mail"), record("jobs.export").InQueue("bulk"))
+	d.send("jobs.mail", 3)
 	d.awaitHandled("1 2 3")
+	d.start(withBulk, record("jobs.mail"), record("jobs.export").InQueue("bulk")) // the old pause must not come back
+	d.send("jobs.export", 4)
+	d.awaitHandled("1 2 3 4")
 }
 
 func TestRun_AcceptsANewStorageIfItsDirectoryHasAnOutdatedStream(t *testing.T) {
