@@ -113,12 +113,13 @@ func (b *browser) awaitFocusOnStatus(text string) {
 
 // reload reloads the page until it shows text. It waits before each reload, because reloading would abort a request that a
 // click has started. Aborted reloads are ignored: without JavaScript the page also reloads itself, and the browser aborts
-// one of two concurrent reloads.
+// or refuses one of two concurrent reloads.
 func (b *browser) reload(text string) {
 	b.t.Helper()
 	b.await(text, func() {
 		time.Sleep(time.Second)
-		if _, err := chromedp.Run(b.ctx, chromedp.Reload()); err != nil && !strings.Contains(err.Error(), "ERR_ABORTED") {
+		_, err := chromedp.Run(b.ctx, chromedp.Reload())
+		if err != nil && !strings.Contains(err.Error(), "ERR_ABORTED") && !strings.Contains(err.Error(), "Not attached to an active page") {
 			b.t.Fatal(err)
 		}
 	})
