@@ -243,8 +243,10 @@ func TestDoorbell_StaysOffForPreparedTransactions(t *testing.T) {
 	defer relay.Release()
 	must(t, relay, `SELECT pg_advisory_lock(`+lockKey+`)`)
 	err = pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {
-		must(t, tx, `SET LOCAL jetbox.doorbell = off`)
-		must(t, tx, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.a', '1')`)
+		for _, off := range []string{"off", "'OFF'", "false", "0"} {
+			must(t, tx, `SET LOCAL jetbox.doorbell = `+off)
+			must(t, tx, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.a', '1')`)
+		}
 		must(t, tx, `PREPARE TRANSACTION 'p'`)
 		return nil
 	})
@@ -252,8 +254,8 @@ func TestDoorbell_StaysOffForPreparedTransactions(t *testing.T) {
 		t.Fatal(err)
 	}
 	must(t, db, `COMMIT PREPARED 'p'`)
-	if n := count(t, db, `SELECT FROM jetbox.outbox`); n != 1 {
-		t.Errorf("outbox rows = %d, want 1", n)
+	if n := count(t, db, `SELECT FROM jetbox.outbox`); n != 4 {
+		t.Errorf("outbox rows = %d, want 4", n)
 	}
 }
 

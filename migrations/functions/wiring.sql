@@ -29,7 +29,7 @@ DECLARE
 	new_id CONSTANT text := CASE WHEN built_in THEN 'pg_catalog.uuidv7()' ELSE
 		$sql$concat('0', to_hex((date_part('epoch', clock_timestamp()) * 1000)::bigint), '7', substr(gen_random_uuid()::text, 16))::uuid$sql$ END;
 	announcement CONSTANT text := $sql$CASE WHEN current_setting('synchronous_commit') IN ('off', 'local') THEN jetbox.ring_doorbell()
-		WHEN current_setting('jetbox.doorbell', true) IS NOT DISTINCT FROM 'off'
+		WHEN current_setting('jetbox.doorbell', true) ~* '^(off|f|false|no|0)$'
 			OR pg_try_advisory_xact_lock_shared(116983976849272)
 			OR pg_notify('jetbox_outbox', '') IS NOT NULL
 		THEN pg_current_xact_id() END$sql$;
