@@ -181,3 +181,18 @@ func TestFind_DoesNotBlameNATSIfPostgresRefusesTheRelay(t *testing.T) {
 		}
 	}
 }
+
+func TestFind_NamesTheBusyQueueThatUsesUpALimit(t *testing.T) {
+	t.Parallel()
+	for unstarted, want := range map[int64]string{0: "receives more messages than its limits allow", 2: "behind other jobs of consumer worker-bulk"} {
+		f := holdups.Facts{Subjects: []holdups.SubjectStatus{{Waiting: 100, AtWork: 2, Unstarted: unstarted, LimitedFor: time.Minute}}}
+		f.Outbox.Leader, f.Subjects[0].Pattern, f.Subjects[0].AtOnce = "relay", "jobs.api.>", 2
+		f.Streams = []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{
+			{Name: "worker", Asks: true, Subjects: []string{"jobs.api.urgent"}},
+			{Name: "worker-bulk", Asks: true, Waiting: 500, Subjects: []string{"jobs.api.bulk", "jobs.export"}},
+		}}}
+		if found := holdups.Find(f); len(found) != 1 || !strings.Contains(found[0].What, want) {
+			t.Errorf("problems = %+v, want one that says %q", found, want)
+		}
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -94,6 +95,8 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 	found.Untaken, err = untaken(ctx, s, info, found.Consumers)
 	return found, err
 }
+
+var fullError = regexp.MustCompile(`maximum (messages|bytes) exceeded`)
 
 // full reports whether the stream rejects new messages because it has reached a limit. A stream counts as full at 99% of
 // its byte limit, because the next message may not fit into the remaining space.

@@ -236,6 +236,7 @@ type SubjectStatus struct {
 	Waiting    int64         `json:"waiting"`
 	AtWork     int64         `json:"at_work"`
 	Unanswered int64         `json:"-"` // how many of the running messages are waiting for an external answer
+	Unstarted  int64         `json:"-"` // how many messages have held a turn for several seconds, but are not running
 	LimitedFor time.Duration `json:"-"` // how long a limit has been delaying a message that is otherwise ready
 	MissedFor  time.Duration `json:"-"` // how long a message of an ordered key has been due without being blocked
 }
@@ -251,13 +252,14 @@ WITH subject AS (
 	UNION ALL
 	SELECT '', false, false, false, 0, 0, 0, 0, false WHERE EXISTS (SELECT FROM jetbox.live_waiting WHERE pattern = '')
 )
-SELECT s.*, w.waiting,
-	(SELECT count(*) FILTER (WHERE a.counts) FROM (SELECT s.pattern <> '' OR w.unique_key IS NOT NULL AS counts
-		FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) a) AS at_work,
-	(SELECT count(*) FROM (SELECT w.message_id FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) w
-		WHERE EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id AND NOT a.early OFFSET 0)) AS unanswered,
-	coalesce(now() - w.oldest, '0') AS limited_for, coalesce(now() - w.missed, '0') AS missed_for
+SELECT s.*, w.waiting, turns.*, coalesce(now() - w.oldest, '0') AS limited_for, coalesce(now() - w.missed, '0') AS missed_for
 FROM subject s CROSS JOIN LATERAL (SELECT s.at_once + s.at_once_per_key + s.per_second + s.per_second_per_key > 0 AS has) lim
+CROSS JOIN LATERAL (
+	SELECT count(*) FILTER (WHERE s.pattern <> '' OR w.unique_key IS NOT NULL) AS at_work, count(*) FILTER (WHERE w.awaited) AS unanswered,
+		count(*) FILTER (WHERE w.turn_at < now() - interval '3 seconds' AND NOT w.awaited
+			AND NOT EXISTS (SELECT FROM jetbox.at_work r WHERE r.message_id = w.message_id OFFSET 0)) AS unstarted
+	FROM (SELECT w.message_id, w.unique_key, w.turn_at, EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id AND NOT a.early OFFSET 0) AS awaited
+		FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) w) turns
 CROSS JOIN LATERAL (
 	SELECT count(*) FILTER (WHERE counts) AS waiting, min(due_at) FILTER (WHERE lim.has AND due_at <= now() AND NOT (s.ordered AND w.line <> '' AND EXISTS (
 		SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.id < w.id))) AS oldest,

@@ -249,6 +249,11 @@ func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared [
 	if f.Streams, err = readStreams(ctx, js, declared); err != nil {
 		f.waited = time.Since(start)
 	}
+	// Workers may have made some room since NATS last rejected the relay's messages.
+	trouble := f.trouble(f.Outbox.Leader)
+	for i, s := range f.Streams {
+		f.Streams[i].Full = s.Full || fullError.MatchString(trouble) && strings.Contains(trouble, "stream "+s.Name+":")
+	}
 	return err
 }
 

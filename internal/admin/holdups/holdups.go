@@ -279,8 +279,9 @@ func (f Facts) broker() (list []Holdup) {
 			paused := slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return c.Paused && c.Waiting > 0 })
 			list = append(list, Holdup{
 				Level: Stopped, Check: StreamFull, Stream: s.Name, What: "Stream " + s.Name + " is full.",
-				Why:  f.pending("It holds " + words.Count(s.Messages, "message", "messages") + ". New messages will stay in the outbox."),
-				Next: choose(paused, "Resume its paused consumers", "Start more workers") + ", or raise max_msgs and max_bytes in jetbox.yaml", Messages: f.Outbox.Pending,
+				Why: f.pending("It holds " + words.Count(s.Messages, "message", "messages") + ". New messages will stay in the outbox."),
+				Next: choose(paused, "Resume its paused consumers", "Start more workers") + ", or raise max_msgs and max_bytes in jetbox.yaml" +
+					choose(paused || len(s.BySubject) == 0, "", ". If you pause or limit a subject, its backlog moves to Postgres"), Messages: f.Outbox.Pending,
 			})
 		}
 	}

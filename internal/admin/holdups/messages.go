@@ -19,7 +19,7 @@ func (f Facts) limits() (list []Holdup) {
 	}
 	stopped := f.stoppedSubjects()
 	for _, s := range f.Subjects {
-		if s.LimitedFor < 5*time.Second || len(stopped) > 0 && streams.Overlap(stopped, []string{s.Pattern}) || f.waitsForHandler(s) || f.waitsForSlot(s) {
+		if s.LimitedFor < 5*time.Second || len(stopped) > 0 && streams.Overlap(stopped, []string{s.Pattern}) || f.waitsForHandler(s) {
 			continue
 		}
 		h := Holdup{
@@ -30,10 +30,24 @@ func (f Facts) limits() (list []Holdup) {
 		if s.AtOnce+s.AtOncePerKey > 0 && 2*s.Unanswered > s.AtWork {
 			h.What = "The concurrency limit of " + s.Pattern + " is used up by " + words.Count(s.Unanswered, "message that is", "messages that are") + " waiting for an answer."
 			h.Next = "Check why the service that should answer has not done so, or cancel the unanswered messages"
+		} else if consumer := f.busyConsumer(s); consumer != "" {
+			h.What = "The limit of " + s.Pattern + " is used up by " + words.Count(s.Unstarted, "message that is", "messages that are") + " waiting behind other jobs of consumer " + consumer + "."
+			h.Check, h.Consumer, h.Next = SharedQueue, consumer, "Add capacity to that consumer's queue, or give the handlers of "+s.Pattern+" their own queue"
 		}
 		list = append(list, h)
 	}
 	return list
+}
+
+// busyConsumer returns the consumer whose other messages keep most turns of s from starting, or "" if there is none.
+func (f Facts) busyConsumer(s SubjectStatus) (name string) {
+	largest := s.AtWork
+	for _, c := range f.Consumers() {
+		if n := c.Waiting + c.InHand; 2*s.Unstarted > s.AtWork && n > largest && streams.Overlap(f.SubjectsOf(c), []string{s.Pattern}) {
+			name, largest = c.Name, n
+		}
+	}
+	return name
 }
 
 // stoppedSubjects returns the subject patterns that no worker is receiving.

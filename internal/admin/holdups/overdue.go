@@ -121,14 +121,3 @@ func (f Facts) blocking(o Overdue) []Holdup {
 		Next: "Check whether the handler is hanging. If it is only slow, give it its own queue. Inspect an example", Command: "jetbox show " + o.Example.String(),
 	}}
 }
-
-// waitsForSlot reports whether the long-running messages of other subjects, rather than a limit, explain the backlog of s.
-func (f Facts) waitsForSlot(s SubjectStatus) bool {
-	if slices.ContainsFunc(f.Overdue, func(o Overdue) bool { return streams.Covers(s.Pattern, o.Subject) }) {
-		return false
-	}
-	return slices.ContainsFunc(f.Consumers(), func(c Consumer) bool {
-		isFull := !c.Asks && slices.ContainsFunc(f.Overdue, func(o Overdue) bool { return o.Consumer == c.Name && o.Idle })
-		return isFull && streams.Overlap(f.SubjectsOf(c), []string{s.Pattern})
-	})
-}

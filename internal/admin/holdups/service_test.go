@@ -1,6 +1,7 @@
 package holdups_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -116,7 +117,11 @@ func TestFind_ReportsAFewJobsBehindCallsThatOccupyEverySlot(t *testing.T) {
 		f.Streams = []holdups.Stream{{BySubject: map[string]int64{"jobs.hung": 32, "jobs.a": 2}, Consumers: []holdups.Consumer{{Name: "w", InHand: 34, Asks: asks}}}}
 		f.Streams[0].Subjects, f.Subjects = []string{"jobs.>"}, []holdups.SubjectStatus{{Waiting: 2, LimitedFor: time.Minute}}
 		f.Subjects[0].Pattern = "jobs.a"
-		if got := holdups.Find(f); len(got) != 1 || (got[0].Check == holdups.Limited) != asks {
+		want := []string{holdups.Limited}
+		if !asks {
+			f.Subjects[0].AtWork, f.Subjects[0].Unstarted, want = 2, 2, []string{holdups.HandlerSlow, holdups.SharedQueue}
+		}
+		if got := holdups.Find(f); !slices.EqualFunc(got, want, func(h holdups.Holdup, check string) bool { return h.Check == check }) {
 			t.Errorf("a worker has room: %v, but the problems are %+v", asks, got)
 		}
 	}
