@@ -85,6 +85,26 @@ func TestDial_ReachesTheServerOfTheLeaderAndLeavesItWithTheLead(t *testing.T) {
 	})
 }
 
+func TestDial_KeepsTheConnectionIfTheLeaderIsReelected(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	a, _ := join(t, db, "a", "")
+	b, _ := join(t, db, "b", "")
+	lead(t, db, a)
+	conn := dial(t, b)
+	epoch, _ := lead(t, db, a)
+	testenv.Eventually(t, "the new epoch", func() bool {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		return b.at.Epoch == epoch
+	})
+	if err := conn.Flush(); err != nil {
+		t.Errorf("the connection can no longer acknowledge its messages: %v", err)
+	}
+	lead(t, db, b)
+	testenv.Eventually(t, "the end of the connection", conn.IsClosed)
+}
+
 func TestLead_DoesNotOverwriteANewerLeader(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

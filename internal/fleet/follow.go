@@ -17,6 +17,10 @@ import (
 // pollEvery is how often a member polls for the leader's address, because a notification can be lost in a failover.
 const pollEvery = 30 * time.Second
 
+// rejoinTime is how long a member that has reconnected to Postgres waits for the leader to do the same, before it forgets the
+// leader's address.
+const rejoinTime = 3 * time.Second
+
 // follow keeps m.at up to date until ctx is done. While Postgres is unavailable, the last known address stays in use.
 func (m *Member) follow(ctx context.Context) {
 	for ctx.Err() == nil {
@@ -49,12 +53,17 @@ func (m *Member) listen(ctx context.Context) error {
 	if err := database.Exec(ctx, conn, "listen", `LISTEN jetbox_broker`); err != nil {
 		return err
 	}
-	for {
+	for joined := time.Now(); ; {
 		at, cutOff, err := readAddress(ctx, conn)
 		if err != nil {
 			return err
 		}
-		m.setAddress(at)
+		next := pollEvery
+		if left := rejoinTime - time.Since(joined); at == (address{}) && left > 0 {
+			next = left
+		} else {
+			m.setAddress(at)
+		}
 		if cutOff > 0 && at.Owner == m.cfg.Owner {
 			select {
 			case <-m.cutOff: // replace a count that Lead has not read yet
@@ -62,7 +71,7 @@ func (m *Member) listen(ctx context.Context) error {
 			}
 			m.cutOff <- complaints{epoch: at.Epoch, n: cutOff}
 		}
-		if _, err := database.AwaitNotification(ctx, conn, pollEvery); err != nil {
+		if _, err := database.AwaitNotification(ctx, conn, next); err != nil {
 			return err
 		}
 	}
@@ -85,8 +94,15 @@ func (m *Member) setAddress(at address) {
 	m.mu.Lock()
 	same, ending, conns := m.at == at, m.ending, m.conns
 	if !same {
+		// A leader that is re-elected, as after a restart of Postgres, keeps its streams. Closing the connections would leave
+		// the messages in flight unacknowledged until their AckWait has passed.
+		if at.lockName() == m.at.lockName() && at.Epoch == m.at.Epoch+1 {
+			conns = nil
+		} else {
+			m.conns = map[*nats.Conn]bool{}
+		}
 		m.move()
-		m.at, m.conns, m.unreachable = at, map[*nats.Conn]bool{}, nil
+		m.at, m.unreachable = at, nil
 		m.here, m.move = context.WithCancel(context.Background())
 		wait.Signal(m.changed)
 	}
