@@ -35,16 +35,17 @@ type breaker struct {
 	why       error
 	kind      string // if not empty, only messages that have already failed with this kind of error are blocked
 	trippedAt time.Time
-	closesAt  time.Time     // calls are blocked until this time
-	pause     time.Duration // how long the last trip blocked calls
-	next      time.Time     // the time at which the most recently deferred message will be redelivered
-	window    time.Duration // how long the breaker was last closed (counted up to the length of pause), plus the pause that followed
-	rate      int64         // the redeliveries per window: starts at the successes per window before the trip, and grows by one for each deferred message
-	trips     int           // consecutive trips without a success
-	probes    int           // how many more messages are redelivered early to probe the failing service
-	probe     uuid.UUID     // the message that was admitted while the breaker is half-open
-	probedAt  time.Time     // when probe was admitted, or zero if no probe is in flight
-	retried   bool          // a requested retry has ended the pause, so the deferred messages are not due yet
+	closesAt  time.Time       // calls are blocked until this time
+	pause     time.Duration   // how long the last trip blocked calls
+	next      time.Time       // the time at which the most recently deferred message will be redelivered
+	window    time.Duration   // how long the breaker was last closed (counted up to the length of pause), plus the pause that followed
+	rate      int64           // the redeliveries per window: starts at the successes per window before the trip, and grows by one for each deferred message
+	trips     int             // consecutive trips without a success
+	probes    int             // how many more messages are redelivered early to probe the failing service
+	probed    map[string]bool // the kinds of error that have a probe since the last trip
+	probe     uuid.UUID       // the message that was admitted while the breaker is half-open
+	probedAt  time.Time       // when probe was admitted, or zero if no probe is in flight
+	retried   bool            // a requested retry has ended the pause, so the deferred messages are not due yet
 }
 
 // scope is the set of messages that a breaker blocks.
@@ -105,7 +106,7 @@ func (b *breaker) trip(err error) {
 	}
 	b.why, b.kind, b.closesAt = err, "", time.Now().Add(b.pause)
 	if e.closed {
-		b.kind = kindOf(err.Error())
+		b.kind, b.probed = kindOf(err.Error()), map[string]bool{}
 	}
 	what := "the handler is busy, so its messages are being deferred"
 	if b.scope == oneKey {
@@ -212,12 +213,30 @@ func (b *breaker) isDown() bool {
 	return b.trips > 1
 }
 
-// wait returns the delay for the next deferred message. refused is true if the service has refused that very message.
-func (b *breaker) wait(refused bool) time.Duration {
+// worksInPart reports whether the breaker blocks only one kind of error, and other calls may have succeeded recently.
+func (b *breaker) worksInPart() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.kind != "" && (b.trips == 1 || b.successes.Load() > 0)
+}
+
+// isFirstOfItsKind reports whether no other message has failed like this since the last trip. Each kind of error needs its own
+// probe, because one missing table can appear while another stays missing. The caller must hold b.mu.
+func (b *breaker) isFirstOfItsKind(e *BusyError) bool {
+	if b.kind == "" || e.NotCalled || len(b.probed) == firstProbes {
+		return false
+	}
+	before := len(b.probed)
+	b.probed[kindOf(e.Error())] = true
+	return len(b.probed) > before
+}
+
+// wait returns the delay for a message that is deferred because of e.
+func (b *breaker) wait(e *BusyError) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.trips > 1 && !b.scope.isKeyed() { // Judge.Wake cannot tell when a key has recovered
-		if b.probes--; b.probes < 0 {
+		if b.probes--; !b.isFirstOfItsKind(e) && b.probes < 0 {
 			return longestSleep/2 + rand.N(longestSleep/2)
 		}
 	}
@@ -231,7 +250,7 @@ func (b *breaker) wait(refused bool) time.Duration {
 	if behind > MaxRetryDelay {
 		behind = MaxRetryDelay/2 + rand.N(MaxRetryDelay/2)
 	}
-	if refused && b.trips > 1 && b.probing.Load() {
+	if !e.NotCalled && b.trips > 1 && b.probing.Load() {
 		// Let another message be the next probe. Otherwise a message that is always refused would block all other messages.
 		behind += min(b.pause, FirstPause)
 	}

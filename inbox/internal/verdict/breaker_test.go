@@ -31,7 +31,7 @@ func TestBreaker_LetsManyPassThoughFewHadComeBefore(t *testing.T) {
 					if busy(at) {
 						g.trip(Busy(2*time.Second, errors.New("busy")))
 					}
-					due[i] = at + g.wait(false)
+					due[i] = at + g.wait(&BusyError{NotCalled: true})
 				default:
 					g.successes.Add(1)
 					due[i], left = -1, left-1
@@ -58,7 +58,7 @@ func TestBreaker_LetsManyPassSoonAfterALongQuietTime(t *testing.T) {
 		g.trip(busy)
 		var last time.Duration
 		for range 200 {
-			last = g.wait(false)
+			last = g.wait(&BusyError{NotCalled: true})
 		}
 		if last > 75*time.Second {
 			t.Errorf("the last of 200 messages waits for %s, and the handler has asked for 5s", last)

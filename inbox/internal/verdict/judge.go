@@ -184,7 +184,8 @@ func (j *Judge) wakeRecovered(wake Waker) error {
 func (j *Judge) wakeSleepers(wake Waker) error {
 	lacksProbe := j.breaker.lacksProbe() || j.streak.breaker.lacksProbe() || j.keys.others.lacksProbe()
 	works := j.works.Load() && !j.keys.others.probing.Load()
-	if !works && !lacksProbe || j.IsBlocked("") {
+	worksInPart := j.breaker.cause() != nil && j.breaker.worksInPart()
+	if !worksInPart && (!works && !lacksProbe || j.IsBlocked("")) {
 		j.woken = 0
 		return nil
 	}

@@ -197,3 +197,28 @@ func TestJudge_ContinuesAStreakThatAnotherWorkerHasCounted(t *testing.T) {
 		}
 	})
 }
+
+func TestJudge_NoticesThatOneTableHasAppearedWhileAnotherStaysMissing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j := newJudge()
+		fail := func(table string) time.Duration {
+			return j.RetryDelay(1, j.Interpret(&pgconn.PgError{Code: "42P01", Message: table}, false, ""))
+		}
+		for range 20 {
+			time.Sleep(3 * time.Second)
+			for range 50 {
+				fail("never")
+			}
+			if delay := fail("late"); delay > 3*time.Second {
+				t.Fatalf("the only message that needs this table waits for %v", delay)
+			}
+		}
+		j.Done("")
+		fail("never")
+		woken := false
+		if err := j.Wake(func(int, []string) (int, error) { woken = true; return 0, nil }); err != nil || !woken {
+			t.Errorf("error %v, woke messages: %t", err, woken)
+		}
+	})
+}

@@ -64,5 +64,5 @@ func (j *Judge) await(g *breaker, busy *BusyError) time.Duration {
 	if g.isDown() && !g.scope.isKeyed() {
 		j.asleep.Store(true)
 	}
-	return g.wait(!busy.NotCalled)
+	return g.wait(busy)
 }
