@@ -202,6 +202,9 @@ func newCatalog(definitions []definition) *catalog {
 	for _, def := range definitions {
 		t := def.tokens()
 		key := def.key()
+		if !strings.HasSuffix(key, "(") {
+			users[key] = append(users[key], anyTable)
+		}
 		t.references(func(name string) { users[name] = append(users[name], key) })
 		if change := t.change(); change.Scope > direct[key].Scope {
 			direct[key] = Change{change.Scope, change.Cause + " in " + strings.Replace(def.Name, "(", "()", 1)}

@@ -188,5 +188,24 @@ func (t tokens) references(found func(name string)) {
 		if t.is(i-1, "into", "update", "from", "only", "truncate", "table", "copy", "join", ".") {
 			found(word)
 		}
+		if t.writesComputedTable(i) {
+			found(anyTable)
+		}
 	}
+}
+
+// anyTable is the name that references reports for a table whose name is computed.
+const anyTable = "any table"
+
+// writesComputedTable reports whether dynamic SQL begins at index i with a statement such as INSERT INTO %I, which could fire any trigger.
+func (t tokens) writesComputedTable(i int) bool {
+	if !t.is(i, "insert", "update", "delete", "merge") || !t.is(i-1, "'", "$") {
+		return false
+	}
+	for ; !t.is(i, "(", "set", "where", "values", "select", "using", ";", ""); i++ {
+		if t.is(i, "%", "|") {
+			return true
+		}
+	}
+	return false
 }
