@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/admin"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -146,5 +147,23 @@ func TestResume_KeepsTheDelayOfARetry(t *testing.T) {
 	l.must(l.Resume(t.Context(), l.subject("a"), ""))
 	if l.count(`jetbox.waiting WHERE due_at > now()`) != 1 {
 		t.Error("resuming the subject has made the retry due")
+	}
+}
+
+func TestCancel_FreesTheKeyOfAWaitingJobThatIsTooOldForTheInbox(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, jetstream.WorkQueuePolicy)
+	l.startRelay(outbox.Rule{Pattern: l.subject("a"), Ordered: true})
+	l.send("a", "k", 1, 1)
+	l.exec(`INSERT INTO jetbox.outbox (message_id, subject, key, payload) VALUES (jetbox.uuidv7_at(now() - interval '40 days'), $1, 'k', '2')`, l.subject("a"))
+	l.awaitCount(2, `jetbox.waiting`)
+	l.awaitCount(1, `jetbox.waiting WHERE turn_at IS NOT NULL`)
+	if n, err := l.Cancel(t.Context(), admin.Filter{Subject: l.subject("a")}); n != 2 || err != nil {
+		t.Fatalf("Cancel = %d, %v, want 2 jobs", n, err)
+	}
+	l.send("a", "k", 3, 3)
+	l.startWorker(0)
+	if got := l.awaitCalls("a", "k", 1); got[0] != 3 || l.count(`jetbox.dead_letter`) > 0 {
+		t.Errorf("calls = %v, want only the new job and no dead letter", got)
 	}
 }

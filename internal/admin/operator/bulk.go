@@ -14,11 +14,13 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/wait"
+	"github.com/jetboxhq/jetbox/internal/words"
 )
 
 const (
@@ -27,6 +29,8 @@ const (
 	// maxCancelRounds limits how often a bulk cancellation selects its jobs. Two rounds are usually enough, but consumers
 	// that ignore pauses can keep finishing jobs.
 	maxCancelRounds = 10
+	// maxCancelFailures limits how many jobs may fail to be cancelled individually, because each can wait ten seconds for a lock.
+	maxCancelFailures = 3
 	// listingDelay is how long a worker takes to list a job as running. Until then, the job still has its previous state, so a
 	// cancellation that is meant to spare running jobs has to wait.
 	listingDelay = 1500 * time.Millisecond
@@ -114,7 +118,7 @@ func CancelAll(ctx context.Context, db *pgxpool.Pool, actor string, f jobfilter.
 		n += more
 	}
 	if err != nil && n > 0 {
-		err = fmt.Errorf("%d jobs were cancelled, but: %w", n, err)
+		err = fmt.Errorf("%s cancelled, but: %w", words.Count(n, "job was", "jobs were"), err)
 	}
 	return n, err
 }
@@ -125,13 +129,21 @@ const unfinishedSQL = `SELECT id FROM jetbox.states($1) WHERE place IS NOT NULL 
 // cancelOneByOne cancels the jobs in ids that are still unfinished, and returns how many it has cancelled.
 func cancelOneByOne(ctx context.Context, db database.DB, actor string, ids []uuid.UUID, consumers []string) (n int64, err error) {
 	jobs, err := database.Collect[struct{ ID uuid.UUID }](ctx, db, "find the remaining jobs", unfinishedSQL, ids)
-	for _, job := range jobs {
-		switch err := Cancel(ctx, db, actor, job.ID, consumers...); {
-		case err == nil:
-			n++
-		case !errors.As(err, new(*StateError)):
-			return n, err
+	left, failures := int64(len(jobs)), 0
+	for i := 0; i < len(jobs) && failures < maxCancelFailures; i++ {
+		switch failure := Cancel(ctx, db, actor, jobs[i].ID, consumers...); {
+		case failure == nil:
+			n, left = n+1, left-1
+		case errors.As(failure, new(*StateError)):
+			left--
+		case errors.Is(failure, inbox.ErrForgotten):
+			err = cmp.Or(err, fmt.Errorf("job %s will not run, but will become a dead letter: %w", jobs[i].ID, failure))
+		default:
+			err, failures = failure, failures+1
 		}
+	}
+	if left > 0 {
+		err = fmt.Errorf("%s not cancelled: %w", words.Count(left, "job was", "jobs were"), err)
 	}
 	return n, err
 }

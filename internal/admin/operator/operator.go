@@ -140,7 +140,11 @@ func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers [
 	if len(consumers) == 0 { // the message may have ended since its status was read
 		return id, inbox.ErrSettled
 	}
-	return s.ID, inbox.Cancel(ctx, tx, s.ID, *s.Subject, consumers...)
+	err = pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { return inbox.Cancel(ctx, tx, s.ID, *s.Subject, consumers...) })
+	if errors.Is(err, inbox.ErrForgotten) && s.Status == message.Queued && s.WaitsFor != nil {
+		err = nil // the job is too old for the inbox, but the audit entry records its end and removes it from jetbox.waiting
+	}
+	return s.ID, err
 }
 
 // runScheduledSQL makes a scheduled message due now. A message that was scheduled more than a week ahead gets a new ID, because the
