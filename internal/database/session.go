@@ -36,6 +36,7 @@ var sessionNeeds = map[string]string{
 	"idle_in_transaction_session_timeout": "1min", // for a machine that is gone
 	"transaction_timeout":                 "0",
 	"standard_conforming_strings":         "on",
+	"jit":                                 "off", // with enable_seqscan off, even small queries would be compiled
 	"datestyle":                           "ISO, MDY",
 	"intervalstyle":                       "postgres",
 	"bytea_output":                        "hex",

@@ -42,7 +42,7 @@ func Connect(ctx context.Context, db *pgx.ConnConfig, role string, settings map[
 // sessionSettings apply to all of the relay's connections. JIT is off because compiling one of the relay's statements takes
 // longer than running it. The timeouts release the locks of a relay that is frozen or whose machine has died.
 var sessionSettings = map[string]string{
-	"jit": "off", "synchronous_commit": "on", "idle_in_transaction_session_timeout": "5s",
+	"synchronous_commit": "on", "idle_in_transaction_session_timeout": "5s",
 	"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "2", "tcp_keepalives_count": "3", "tcp_user_timeout": "10s",
 	"client_connection_check_interval": "1s", // a standby may be killed while it waits for the leader's lock
 }
