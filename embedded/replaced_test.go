@@ -357,6 +357,41 @@ func TestRun_WarnsBeforeItUndoesAChangeToAConfiguredRule(t *testing.T) {
 	}
 }
 
+func TestRun_KeepsAChangeToAConfiguredRuleAfterACrash(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	cfg := embedded.Config{Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.a", Ordered: true}}}}
+	stop := d.start(cfg, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	stop()
+	d.exec(`UPDATE jetbox.subject SET per_second = 100; UPDATE jetbox.relay_lease SET expires_at = now()`) // a killed process does not release its lease
+	d.start(cfg, record("jobs.a"))
+	d.send("jobs.a", 2)
+	d.awaitHandled("1 2")
+	d.await("the change to be kept", `SELECT per_second IS NOT NULL FROM jetbox.subject`)
+}
+
+func TestRun_KeepsEventsWhileTheirStreamIsRolledBack(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	var withEvents embedded.Config
+	withEvents.Worker.Stream, withEvents.Relay.Streams = "JOBS", []jetstream.StreamConfig{
+		{Name: "JOBS", Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}, {Name: "ORDERS", Subjects: []string{"orders.>"}},
+	}
+	const states = `SELECT string_agg(state, ' ' ORDER BY id) FROM jetbox.states(ARRAY (SELECT DISTINCT message_id FROM jetbox.outbox))`
+	stop := d.start(withEvents, record("jobs.a"))
+	d.send("orders.a", 1)
+	d.awaitPublished()
+	stop()
+	stop = d.start(embedded.Config{}, record("jobs.a"))
+	d.send("orders.a", 2)
+	d.await("only the new event to wait", `SELECT (`+states+`) = 'published waiting' AND EXISTS (SELECT FROM jetbox.waiting WHERE due_at > now())`)
+	stop()
+	d.start(withEvents, record("jobs.a"))
+	d.await("both events to be published", `SELECT (`+states+`) = 'published published'`)
+}
+
 func TestRun_KeepsAChangeToAConfiguredRuleWhenTheRelayIsResumed(t *testing.T) {
 	t.Parallel()
 	d := newDeployment(t)

@@ -86,6 +86,9 @@ func (l *leader) lead(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if l.lease.AfterCrash {
+		l.program.firstXID = 1 // keep all rules that have been changed in SQL, because nobody asked for this restart
+	}
 	l.m.Active.Set(1)
 	defer l.m.Active.Set(0)
 	if err := l.whileRenewing(ctx, l.takeStock); err != nil {

@@ -28,7 +28,7 @@ type program struct {
 	streams       string
 	subjects      []string // the subjects of all streams
 	started       time.Time
-	firstXID      int64 // transactions with this ID or higher began after the relay first connected; zero until it has connected
+	firstXID      int64 // the relay keeps the changes to rules that were made by this transaction or later ones; zero until it has connected
 }
 
 func newProgram(c RelayConfig) program {
@@ -101,6 +101,9 @@ func (p *program) markRunning(ctx context.Context, conn *pgx.Conn) error {
 // running: it removes every schedule and rule that this program declares now or declared previously. Such a list may
 // have been stored by this program under an earlier name, and would otherwise keep these schedules and rules alive
 // forever.
+//
+// Subjects that have been removed from the program's streams are treated like those of a removed handler, so that their messages
+// survive a rollback.
 const claimSQL = `
 WITH own AS (
 	SELECT @schedules::jsonb AS schedules, @rules::jsonb AS rules UNION ALL SELECT schedules, rules FROM jetbox.program WHERE name = @name
@@ -108,6 +111,11 @@ WITH own AS (
 	UPDATE jetbox.program SET schedules = schedules - ARRAY (SELECT jsonb_object_keys(own.schedules) FROM own),
 		rules = rules - ARRAY (SELECT jsonb_object_keys(own.rules) FROM own)
 	WHERE CASE WHEN name <> @name THEN pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(name)) END
+), removed AS (
+	INSERT INTO jetbox.former_handler AS f SELECT s, now() + coalesce((SELECT max(timeout) FROM jetbox.worker_handlers), '1 hour') FROM (
+		SELECT string_to_table(list[1], ' ') FROM jetbox.program, regexp_matches(streams, '[[]([^]]+)', 'g') AS list WHERE name = @name
+		EXCEPT SELECT regexp_split_to_table(@streams, '[][ ]')) AS old (s) ORDER BY s
+	ON CONFLICT (pattern) DO UPDATE SET until = greatest(f.until, excluded.until)
 )
 INSERT INTO jetbox.program AS p (name, schedules, rules, streams, started_at, leader)
 VALUES (@name, @schedules, @rules, @streams, clock_timestamp() - @age::interval, @leader)

@@ -143,7 +143,7 @@ BEGIN
 			USING HINT = 'Only one rule applies per subject. To combine their settings, put all of them into one rule.';
 	END LOOP;
 	IF OLD.from_file AND current_setting('application_name') NOT LIKE 'jetbox relay%' THEN
-		RAISE WARNING 'the rule for % comes from the configuration, so this change will be undone when a newly started process becomes the leader', OLD.pattern
+		RAISE WARNING 'the rule for % comes from the configuration, so this change will be undone by the next deployment or orderly restart', OLD.pattern
 			USING HINT = 'To keep the change, make it in the configuration too.';
 	END IF;
 	IF EXISTS (SELECT FROM jetbox.waiting) THEN

@@ -133,7 +133,9 @@ LANGUAGE plpgsql STABLE AS $$
 BEGIN
 	RETURN EXISTS (SELECT FROM jetbox.relay_stream s WHERE subject ~ s.takes AND (NOT s.queue
 		OR EXISTS (SELECT FROM jetbox.outside_consumer c JOIN jetbox.relay_batch b ON b.stream = c.stream AND b.seq = s.settled
-			WHERE c.stream = s.name AND subject ~ c.takes AND jetbox.covers(b.snap, b.prev_snap, b.pos_id, outbox_id, xid))));
+			WHERE c.stream = s.name AND subject ~ c.takes AND jetbox.covers(b.snap, b.prev_snap, b.pos_id, outbox_id, xid))))
+		OR EXISTS (SELECT FROM jetbox.past_position p WHERE subject ~ p.takes AND jetbox.covers(p.snap, p.prev_snap, p.pos_id, outbox_id, xid) -- its subject is no longer declared
+			AND p.stream IN (SELECT s.name FROM jetbox.relay_stream s WHERE NOT s.queue UNION ALL SELECT f.name FROM jetbox.former_stream f WHERE NOT f.queue));
 END $$;
 
 -- states returns the state of each of ids. It returns no row for an ID that it does not know. The states are:

@@ -38,6 +38,9 @@ func (b *Broker) newConsumerConfig(ctx context.Context, want plan) (jetstream.Co
 	if p != nil && p.Until.After(time.Now()) {
 		cfg.PauseUntil = later(cfg.PauseUntil, &p.Until)
 	}
+	if cfg.PauseUntil != nil && cfg.PauseUntil.After(time.Now()) {
+		b.cfg.Log.WarnContext(ctx, "the consumer starts out paused, because it replaces a paused one: to resume it, run jetbox resume consumer "+b.cfg.Consumer)
+	}
 	return cfg, err
 }
 

@@ -119,7 +119,10 @@ func (f Facts) died() (list []Holdup) {
 			continue
 		}
 		fix := remedy(g.Newest)
-		if strings.HasPrefix(g.Newest, "no declared stream") && slices.ContainsFunc(f.Streams, func(s Stream) bool { return streams.AnyCovers(s.carried(), g.Subject) }) {
+		accepts := func(s Stream) bool {
+			return !slices.Contains(f.past, s.Name) && streams.AnyCovers(s.carried(), g.Subject)
+		}
+		if strings.HasPrefix(g.Newest, "no declared stream") && slices.ContainsFunc(f.Streams, accepts) {
 			fix = "A stream accepts the subject now. Check that the work is still needed"
 		}
 		h := Holdup{

@@ -32,6 +32,8 @@ type Lease struct {
 	until atomic.Pointer[time.Time] // the time after which this relay must not publish
 	Rules atomic.Pointer[[]string]  // the contents of jetbox.subject at the last renewal
 	took  atomic.Int64              // see CommitTime
+
+	AfterCrash bool // the previous leader did not release the lease
 }
 
 // CommitTime estimates how long a commit takes, from the recent renewals. It follows a faster renewal immediately and a slower one
@@ -97,7 +99,7 @@ WITH taken AS (
 	WHERE coalesce(paused_until <= clock_timestamp(), true) AND (renewed_at > clock_timestamp() + @ttl
 		OR expires_at <= clock_timestamp() AND (rests_until <= clock_timestamp() OR pg_try_advisory_xact_lock_shared(116983976849272)))
 	RETURNING epoch)
-SELECT coalesce((SELECT epoch FROM taken), 0), coalesce(owner, ''), paused, resting, patience,
+SELECT coalesce((SELECT epoch FROM taken), 0), coalesce(owner, ''), paused, resting, patience, expires_at > 'epoch',
 	set_config('jetbox.patience', ceil(1000 * extract(epoch FROM patience))::text, false)
 FROM jetbox.relay_lease,
 	LATERAL (SELECT coalesce(paused_until > clock_timestamp(), false) AS paused,
@@ -114,7 +116,7 @@ func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
 	asked := time.Now()
 	var o Obstacle
 	var epoch int64
-	err := l.Conn.QueryRow(ctx, takeLeaseSQL, pgx.StrictNamedArgs{"owner": l.Owner, "ttl": l.TTL}).Scan(&epoch, &o.Leader, &o.Paused, &o.Resting, &o.Left, nil)
+	err := l.Conn.QueryRow(ctx, takeLeaseSQL, pgx.StrictNamedArgs{"owner": l.Owner, "ttl": l.TTL}).Scan(&epoch, &o.Leader, &o.Paused, &o.Resting, &o.Left, &l.AfterCrash, nil)
 	if errors.Is(err, pgx.ErrNoRows) { // the table has been emptied
 		return &o, database.Exec(ctx, l.Conn, "initialize the lease", setUpLeaseSQL)
 	}
