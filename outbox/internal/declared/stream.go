@@ -38,6 +38,7 @@ func New(configs []jetstream.StreamConfig) []*Stream {
 	for i, cfg := range configs {
 		list[i] = &Stream{Config: cfg, Takes: streams.Pattern(streams.Carried(cfg)), Turned: make(chan []records.Row, 1)}
 		list[i].Generation.Store(-1)
+		list[i].Progress.Until.Store(NothingYet) // the leader may give turns before the pipeline has started
 		if i > 0 {
 			others = append(others, streams.Carried(cfg)...)
 		}
