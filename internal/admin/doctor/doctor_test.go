@@ -83,6 +83,7 @@ func TestPostgres_FindsEachMistake(t *testing.T) {
 		"trigger":                             `ALTER TABLE jetbox.outbox DISABLE TRIGGER check_message`,
 		"index":                               `DROP INDEX jetbox.outbox_3_xid`,
 		"inbox_partitions":                    `DO $$ DECLARE w date; BEGIN FOR w IN SELECT * FROM jetbox.inbox_weeks() x WHERE x > now() - interval '7 days' LOOP EXECUTE 'DROP TABLE jetbox.inbox_' || to_char(w, 'YYYYMMDD'); END LOOP; END $$`,
+		"enable_seqscan":                      `enable_seqscan = off`,
 		"synchronous_commit":                  `synchronous_commit = off`,
 		"default_transaction_read_only":       `default_transaction_read_only = on`,
 		"row_security":                        `ALTER TABLE jetbox.outbox ENABLE ROW LEVEL SECURITY`,

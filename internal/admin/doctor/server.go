@@ -44,6 +44,8 @@ FROM pg_settings JOIN (VALUES
 		'ALTER ROLE CURRENT_USER SET transaction_timeout = ''60s'''),
 	('warning', 'lock_timeout', NULL, 1000, 'a handler is interrupted if it has to wait this many ms for a lock',
 		'ALTER ROLE CURRENT_USER SET lock_timeout = 0'),
+	('warning', 'enable_seqscan', 'off', NULL, 'unless jit is off too, Postgres compiles even small queries, which delays each job by seconds',
+		'ALTER ROLE CURRENT_USER SET enable_seqscan = on'),
 	('error', 'session_replication_role', 'replica', NULL, 'the outbox''s trigger does not run, so invalid messages are accepted',
 		'ALTER ROLE CURRENT_USER RESET session_replication_role')
 ) AS rule (level, name, wrong, below, why, fix) USING (name)
