@@ -125,13 +125,13 @@ func (b *browser) reload(text string) {
 	})
 }
 
-// await polls the page until it shows text. After each unsuccessful poll, it calls the function again().
+// await polls the page until it has loaded and shows text. After each unsuccessful poll, it calls the function again().
 func (b *browser) await(text string, again func()) {
 	b.t.Helper()
 	last := ""
 	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		// The document may have no body while the browser is navigating.
-		now, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](`document.body?.innerText ?? ""`))
+		// A page that is still loading may already show the text, but not yet have the elements that the test uses next.
+		now, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](`document.readyState === "complete" ? document.body.innerText : ""`))
 		if err == nil && strings.Contains(now, text) {
 			return
 		}
