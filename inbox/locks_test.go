@@ -221,7 +221,7 @@ func TestWorker_CommitsPartOfABatchWhenASQLHandlerBecomesSlow(t *testing.T) {
 	e.wantNoTrace()
 }
 
-func TestMiddleware_SeesEachMessageOfASlowSQLHandlerOnce(t *testing.T) {
+func TestMiddleware_CommitsItsChangesOnceAndInShortTransactionsIfASQLHandlerIsSlow(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	e := startSlowBatch(t, func(ctx context.Context, c inbox.Call, next func(context.Context) error) error {
@@ -235,6 +235,8 @@ func TestMiddleware_SeesEachMessageOfASlowSQLHandlerOnce(t *testing.T) {
 	e.eventuallySettled()
 	e.wantEffects(12)
 	e.wantCount(12, "rows that the middleware has written", `SELECT count(*) FROM audit`)
+	e.wantCount(0, "transactions with more than two calls", `SELECT count(*) FROM (SELECT FROM effect GROUP BY note HAVING count(*) > 2) t`)
+	e.wantNoTrace()
 }
 
 func TestWorker_LosesItsLocksIfItDisappearsDuringAStatement(t *testing.T) {

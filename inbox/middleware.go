@@ -34,15 +34,34 @@ type Call struct {
 
 // wrap adds the middleware to h.
 func (c WorkerConfig) wrap(h *delivery.Handler) {
-	for _, m := range slices.Backward(c.Middleware) {
-		if lookUp := h.LookUp; lookUp != nil {
-			h.LookUp = func(ctx context.Context, db database.DB) (delivery.CallFunc, error) {
-				inner, err := lookUp(ctx, db)
-				return m.wrap(inner, h.Outside), err
-			}
-		} else {
-			h.Call = m.wrap(h.Call, h.Outside)
+	if len(c.Middleware) == 0 {
+		return
+	}
+	if lookUp := h.LookUp; lookUp != nil {
+		h.LookUp = func(ctx context.Context, db database.DB) (delivery.CallFunc, error) {
+			inner, err := lookUp(ctx, db)
+			return c.chain(inner, h.Outside), err
 		}
+	} else {
+		h.Call = c.chain(h.Call, h.Outside)
+	}
+}
+
+// errStoppedEarly makes the worker roll back a call and run its messages in separate calls.
+var errStoppedEarly = errors.New("a slow SQL function has run for only some of the messages that its middleware has seen")
+
+// chain wraps handle in all middleware. A slow SQL function stops before the end of its batch. Such a call cannot be committed,
+// because the middleware may have changed the database for the remaining messages too.
+func (c WorkerConfig) chain(handle delivery.CallFunc, outside bool) delivery.CallFunc {
+	for _, m := range slices.Backward(c.Middleware) {
+		handle = m.wrap(handle, outside)
+	}
+	return func(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
+		results, err := handle(ctx, tx, ds)
+		if err == nil && len(results) < len(ds) {
+			return nil, errStoppedEarly
+		}
+		return results, err
 	}
 }
 
@@ -61,7 +80,7 @@ func (m Middleware) wrap(inner delivery.CallFunc, outside bool) delivery.CallFun
 				}
 				failure = err
 			}()
-			results, err = callAll(ctx, inner, tx, ds)
+			results, err = inner(ctx, tx, ds)
 			return err
 		})
 		if err == nil {
@@ -72,22 +91,6 @@ func (m Middleware) wrap(inner delivery.CallFunc, outside bool) delivery.CallFun
 		}
 		return nil, err
 	}
-}
-
-// callAll calls handle until it has run for all of ds. A slow SQL function stops early, but the middleware may already have
-// changed the database for the remaining messages.
-func callAll(ctx context.Context, handle delivery.CallFunc, tx pgx.Tx, ds []*delivery.Delivery) (all []*string, _ error) {
-	for len(all) < len(ds) {
-		results, err := handle(ctx, tx, ds[len(all):])
-		if culprit, ok := errors.AsType[*verdict.Culprit](err); ok && len(all) > 0 {
-			culprit.Index += len(all)
-		}
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, results...)
-	}
-	return all, nil
 }
 
 func rawMessage(d *delivery.Delivery) Message[[]byte] {
