@@ -193,7 +193,7 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 					"from an earlier position: use only ASCII characters in cursors", d.Attrs(nil)...)
 			}
 		case ok && o.Local && !d.Finished: // retrying here would block the rest of the batch
-			d.Finish(nil, d.Handler.Judge.Defer(err))
+			d.Finish(nil, d.Handler.Judge.Defer(err, d.FailingFor))
 			if err = p.transactAlone(ctx, d); err != nil {
 				d.Finished, d.Failure = false, nil // Postgres is failing after all, so run the handler again after the outage
 			}

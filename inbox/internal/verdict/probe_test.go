@@ -222,3 +222,21 @@ func TestJudge_NoticesThatOneTableHasAppearedWhileAnotherStaysMissing(t *testing
 		}
 	})
 }
+
+func TestJudge_BacksOffWhileAMessageKeepsDeadlocking(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j, began, calls := newJudge(), time.Now(), 0
+		for ; time.Since(began) < 10*time.Minute; calls++ {
+			j.Done("") // other messages keep succeeding
+			delay := j.RetryDelay(1, j.Defer(&pgconn.PgError{Code: "40P01"}, time.Since(began)))
+			if calls == 0 && delay != time.Second || delay > longestPause {
+				t.Fatalf("delay %d is %v, want a second at first and at most %v", calls+1, delay, longestPause)
+			}
+			time.Sleep(delay)
+		}
+		if calls > 25 {
+			t.Errorf("%d calls in ten minutes, want at most 25", calls)
+		}
+	})
+}

@@ -49,6 +49,8 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 		return FirstPause + rand.N(FirstPause)
 	case isBusy && busy.alike:
 		return max(j.await(&j.streak.breaker, busy), asked)
+	case isBusy && busy.closed:
+		return max(j.await(&j.breaker, busy), asked)
 	case isBusy:
 		return j.await(cmp.Or(busy.by, &j.breaker), busy)
 	case ok:
