@@ -2,6 +2,7 @@ package inbox_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -31,6 +32,7 @@ func TestSQLFunction_KeepsWorkingAfterTheTypeOfAVariableHasChanged(t *testing.T)
 	t.Parallel()
 	for name, migration := range map[string]string{
 		"widened":  `ALTER TABLE sale ALTER cents TYPE bigint USING 3000000000`,
+		"now text": `ALTER TABLE sale ALTER cents TYPE text USING 'free'`,
 		"replaced": `ALTER TYPE phase RENAME TO old; CREATE TYPE phase AS ENUM ('paid', 'sent'); ALTER TABLE sale ALTER now TYPE phase USING 'paid'; DROP TYPE old`,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -51,6 +53,39 @@ func TestSQLFunction_KeepsWorkingAfterTheTypeOfAVariableHasChanged(t *testing.T)
 				e.eventuallySettled()
 			}
 			e.wantCount(10, "finished messages", `SELECT count(*) FROM jetbox.inbox`)
+		})
+	}
+}
+
+func TestSQLFunction_UsesTheNewTypeOfAVariableSoonEvenIfTheOldTypeCausesNoError(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for name, tt := range map[string]struct{ variable, migration string }{
+		"column":        {`public.Sale.total%TYPE`, `ALTER TABLE sale ALTER total TYPE numeric(10, 2)`},
+		"quoted column": {`"Old Sale"."Total" %type`, `ALTER TABLE "Old Sale" ALTER "Total" TYPE numeric(10, 2)`},
+		"domain":        {`price`, `ALTER DOMAIN price RENAME TO old; CREATE DOMAIN price AS numeric(10, 2)`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.exec(`CREATE DOMAIN price AS int; CREATE TABLE sale (total int); CREATE TABLE "Old Sale" ("Total" numeric(10, 0));
+				CREATE FUNCTION quote(m jetbox.message) RETURNS numeric LANGUAGE plpgsql AS $$ DECLARE t ` + tt.variable + ` := 19.99; BEGIN RETURN t; END $$`)
+			e.start(e.config(), inbox.SQLFunction(e.subject("n"), "public.quote"))
+			quotes := func() (unrounded int) {
+				e.exec(`DELETE FROM jetbox.inbox`)
+				for range 10 {
+					e.publish("n", "1")
+					e.eventuallySettled()
+				}
+				return query[int](e, `SELECT count(*) FROM jetbox.inbox WHERE result::text = '19.99'`)
+			}
+			for until := time.Now().Add(2 * time.Second); time.Now().Before(until); { // outlasts the worker's first two checks of the types
+				if n := quotes(); n != 0 {
+					t.Fatalf("%d results were not rounded before the migration", n)
+				}
+			}
+			e.exec(tt.migration)
+			testenv.Eventually(t, "ten results with the new type", func() bool { return quotes() == 10 })
 		})
 	}
 }

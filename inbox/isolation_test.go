@@ -371,3 +371,16 @@ func TestWorker_DetectsASettingInAnAggregate(t *testing.T) {
 	e.start(cfg, inbox.SQLFunction(e.subject("n"), "handle"))
 	testenv.Eventually(t, "the worker to notice", func() bool { return log.has("runs in its own transaction", "set_config in step()") })
 }
+
+func TestWorker_DetectsASettingInTheConditionOfATrigger(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE FUNCTION enter() RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', 'a', true) $$;
+		CREATE TABLE visit (n int);
+		CREATE TRIGGER check_in BEFORE UPDATE ON visit FOR EACH ROW WHEN (enter() = 'b') EXECUTE FUNCTION suppress_redundant_updates_trigger();
+		CREATE FUNCTION handle(m jetbox.message) RETURNS void LANGUAGE sql AS 'UPDATE visit SET n = n + 1'`)
+	cfg, log := e.journaled()
+	e.publish("n", "1")
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "handle"))
+	testenv.Eventually(t, "the worker to notice", func() bool { return log.has("runs in its own transaction", "set_config in enter()") })
+}

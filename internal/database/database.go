@@ -191,13 +191,6 @@ func Explain(err error) error {
 	return err
 }
 
-// MayBeStale reports whether err means that a value was too large for its type in a PL/pgSQL function. A session keeps the type
-// that %TYPE resolved to when the function was first called, even after the column has been widened.
-func MayBeStale(err error) bool {
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (e.Code == "22001" || e.Code == "22003") && strings.Contains(e.Where, "PL/pgSQL")
-}
-
 // IsStale reports that a session's prepared statement is gone or does not fit the schema. A new session has none.
 func IsStale(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)

@@ -23,10 +23,13 @@ type Detector struct {
 	Log *slog.Logger
 
 	catalog atomic.Pointer[catalog]
+	expired atomic.Bool // the next Refresh must query Postgres
 
 	mu      sync.Mutex // held during Refresh
 	checked time.Time
 	version string
+	types   int64    // the result of typesSQL
+	tables  []string // the argument of typesSQL
 }
 
 // catalog is what is known about one version of the database's functions and triggers.
@@ -66,11 +69,11 @@ func (d *Detector) Change(sql string) Change {
 // A function with a BEGIN ATOMIC body has no source text, and pg_get_function_sqlbody would lock every table that the
 // body uses. So its source is reconstructed from its dependencies. Postgres records no dependencies on built-in
 // functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Aggregates, argument defaults, views,
-// rules and row security policies are read in the same way. A trigger on a partition or child table is also attributed
-// to the parent tables, and a cascading foreign key counts as an UPDATE of the referencing table.
+// rules, trigger conditions and row security policies are read in the same way. A trigger on a partition or child table is also
+// attributed to the parent tables, and a cascading foreign key counts as an UPDATE of the referencing table.
 const (
 	versionSQL = `
-SELECT concat(count(*), ' ', sum(xmin::text::bigint)) FROM (
+SELECT concat(count(*), ' ', sum(xmin::text::bigint)), (` + typesSQL + `) FROM (
 	SELECT xmin FROM pg_catalog.pg_proc WHERE oid >= 16384
 	UNION ALL SELECT xmin FROM pg_catalog.pg_trigger
 	UNION ALL SELECT xmin FROM pg_catalog.pg_rewrite WHERE oid >= 16384
@@ -82,6 +85,7 @@ WITH RECURSIVE parsed (catalog, oid, name, tree) AS (
 	UNION ALL
 	SELECT o.catalog, o.oid, lower(c.relname), o.tree
 	FROM (SELECT tableoid, oid, ev_class, ev_action::text FROM pg_catalog.pg_rewrite WHERE oid >= 16384
+		UNION ALL SELECT tableoid, oid, tgrelid, tgqual::text FROM pg_catalog.pg_trigger WHERE tgqual IS NOT NULL
 		UNION ALL SELECT tableoid, oid, polrelid, concat(polqual, polwithcheck) FROM pg_catalog.pg_policy) AS o (catalog, oid, relation, tree)
 	JOIN pg_catalog.pg_class c ON c.oid = o.relation AND c.relkind <> 'm' AND c.relnamespace <> 'jetbox'::regnamespace
 ), fires (relation, function, defers) AS (
@@ -147,17 +151,19 @@ func (def definition) tokens() tokens {
 	return t
 }
 
-// Refresh reads the functions and triggers again if they have changed. It queries Postgres at most once per second, and must
-// succeed once before Change is called.
+// Refresh reads the functions and triggers again if they have changed, and replaces the connections if the type of a variable may
+// have changed. It queries Postgres at most once per second, unless Watcher.NoteFailure was called, and must succeed once before
+// Change is called.
 func (d *Detector) Refresh(ctx context.Context) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if time.Since(d.checked) < refreshEvery {
+	if !d.expired.Swap(false) && time.Since(d.checked) < refreshEvery {
 		return nil
 	}
 	began := time.Now()
 	var version string
-	err := d.DB.QueryRow(ctx, versionSQL).Scan(&version)
+	var types int64
+	err := d.DB.QueryRow(ctx, versionSQL, d.tables).Scan(&version, &types)
 	if database.IsForbidden(err) {
 		if d.catalog.Swap(newCatalog(nil)) == nil {
 			d.Log.LogAttrs(ctx, slog.LevelWarn, "cannot detect functions and triggers that change a handler's session: "+
@@ -169,11 +175,15 @@ func (d *Detector) Refresh(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("check whether functions or triggers have changed: %w", err)
 	}
-	if version != d.version {
+	if types != d.types && d.version != "" {
+		d.DB.Reset()
+	}
+	if d.types = types; version != d.version {
 		definitions, err := database.Collect[definition](ctx, d.DB, "read functions and triggers", sourcesSQL)
 		if err != nil {
 			return err
 		}
+		d.tables = typeSources(definitions)
 		if old := d.catalog.Swap(newCatalog(definitions)); old != nil && d.missedChange(old) {
 			d.DB.Reset()
 		}

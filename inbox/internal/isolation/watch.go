@@ -2,7 +2,9 @@ package isolation
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
@@ -36,6 +38,14 @@ func (w *Watcher) Scope() Scope {
 
 // MayDefer reports whether the database has a deferrable trigger or constraint, which may still be pending after the handler.
 func (w *Watcher) MayDefer() bool { return w != nil && w.Detector.catalog.Load().defers }
+
+// NoteFailure is called after a call has failed with err. If an outdated type may have caused the failure, the detector checks the
+// types before the next batch, so that the next attempt gets a new session.
+func (w *Watcher) NoteFailure(err error) {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && w != nil && strings.HasPrefix(e.Code, "22") && strings.Contains(e.Where, "PL/pgSQL") {
+		w.Detector.expired.Store(true)
+	}
+}
 
 func (w *Watcher) inspect(sql string) Scope {
 	change := w.Detector.Change(sql)

@@ -28,7 +28,7 @@ type Postgres struct {
 	LongestCall time.Duration // the longest timeout of the handlers that run in a transaction
 
 	outage  atomic.Pointer[outage] // the current outage, or nil if there is none
-	renewed atomic.Int64           // when reset last dropped the pool's connections, in Unix nanoseconds
+	renewed atomic.Int64           // when Renew last dropped the pool's connections, in Unix nanoseconds
 }
 
 // outage is the error that is blocking messages, and the time at which it last occurred.
@@ -58,17 +58,11 @@ func (p *Postgres) Insist(open context.Context, try func() error) error {
 	}
 }
 
-// Renew resets the pool if err can only be fixed by reconnecting.
+// Renew resets the pool if err can only be fixed by reconnecting. It does so at most once per second, because every batch fails
+// on a standby until a new primary is available.
 func (p *Postgres) Renew(err error) {
-	if verdict.NeedsNewConnections(err) {
-		p.reset(time.Second) // every batch fails on a standby until a new primary is available
-	}
-}
-
-// reset replaces the pool's connections, at most once per interval.
-func (p *Postgres) reset(interval time.Duration) {
 	now, last := time.Now().UnixNano(), p.renewed.Load()
-	if now-last > int64(interval) && p.renewed.CompareAndSwap(last, now) {
+	if verdict.NeedsNewConnections(err) && now-last > int64(time.Second) && p.renewed.CompareAndSwap(last, now) {
 		p.Pool.Reset()
 	}
 }

@@ -110,9 +110,7 @@ func (t *Transaction) undoCall(ctx context.Context, ds []*delivery.Delivery, err
 	if known {
 		i = culprit.Index
 	}
-	if t.postgres != nil && database.MayBeStale(err) {
-		t.postgres.reset(time.Minute) // the next attempt gets a new session
-	}
+	ds[i].Handler.Isolation.NoteFailure(err)
 	blocked := errors.Is(err, errBlocked)
 	if blocked {
 		ds[i].Blocked = known || len(ds) == 1

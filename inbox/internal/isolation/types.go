@@ -1,0 +1,36 @@
+package isolation
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// A session resolves the types of a PL/pgSQL function's variables on the function's first call, and keeps them even if a migration
+// changes those types. The function would then round or reject valid values, so the worker replaces its connections after such a change.
+
+// typesSQL returns a checksum of all domains and enums, and of the column types of the tables that are named in $1.
+const typesSQL = `
+SELECT coalesce(sum(pg_catalog.hashtext(definition)), 0) FROM (
+	SELECT concat(oid, typname) FROM pg_catalog.pg_type WHERE oid >= 16384 AND typtype IN ('d', 'e')
+	UNION ALL
+	SELECT concat_ws(' ', a.attname, a.atttypid, a.atttypmod) FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid
+	WHERE c.relname = ANY ($1::text[]::name[]) AND c.relpersistence <> 't') types (definition)`
+
+// typeReference matches a reference of the form table.column%TYPE, and captures the table.
+var typeReference = regexp.MustCompile(`(?i)("[^"]+"|[\pL\pN_$]+)\s*\.\s*(?:"[^"]+"|[\pL\pN_$]+)\s*%\s*type\b`)
+
+// typeSources returns the names of the tables from which the definitions take the type of a variable.
+func typeSources(definitions []definition) (tables []string) {
+	for _, def := range definitions {
+		for _, match := range typeReference.FindAllStringSubmatch(def.Source, -1) {
+			if name := match[1]; name[0] == '"' {
+				tables = append(tables, strings.Trim(name, `"`))
+			} else {
+				tables = append(tables, strings.ToLower(name))
+			}
+		}
+	}
+	slices.Sort(tables)
+	return slices.Compact(tables)
+}
