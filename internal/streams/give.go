@@ -20,9 +20,14 @@ const given = "jetbox-subjects"
 // least one.
 func Nowhere(stream string) string { return "jetbox.past." + stream }
 
+// HasNoSubjects reports whether a stream has lost all of its subjects.
+func HasNoSubjects(have jetstream.StreamConfig) bool {
+	return slices.Equal(have.Subjects, []string{Nowhere(have.Name)})
+}
+
 // GivenByRelay reports whether a stream still has the subjects that a relay assigned to it.
 func GivenByRelay(have jetstream.StreamConfig) bool {
-	return have.Metadata[given] == subjects(have) || slices.Equal(have.Subjects, []string{Nowhere(have.Name)})
+	return have.Metadata[given] == subjects(have) || HasNoSubjects(have)
 }
 
 // Empty removes all subjects from a stream, so that the declared streams can have them.

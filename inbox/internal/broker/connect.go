@@ -44,6 +44,9 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 }
 
 func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (consumer jetstream.Consumer, p plan, err error) {
+	if old := b.cfg.renamedStream(ctx, js); old != nil && old.State.Msgs == 0 {
+		return nil, p, fmt.Errorf("the subjects of stream %s have moved to another stream: %w", b.cfg.Stream, jetstream.ErrStreamNotFound)
+	}
 	if !b.joined {
 		if err := b.checkWorkQueue(ctx, js); err != nil {
 			return nil, p, err

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
@@ -124,7 +123,7 @@ func (o *Owner) RemovePast(ctx context.Context, db database.DB) error {
 			continue
 		case err != nil:
 			return err
-		case info.Config.Metadata[streams.MadeBy] == "" || info.State.Msgs > 0 || !slices.Equal(info.Config.Subjects, []string{streams.Nowhere(name)}):
+		case info.Config.Metadata[streams.MadeBy] == "" || info.State.Msgs > 0 || !streams.HasNoSubjects(info.Config):
 			continue
 		}
 		// The stream's messages have been moved to other streams. Delete the stream's records, so that the relay does not look

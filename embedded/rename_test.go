@@ -1,0 +1,90 @@
+package embedded_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/embedded"
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+// withStream returns the configuration of a process that has one work queue on an external server, and runs two calls at a time.
+func withStream(url, name string) embedded.Config {
+	cfg := embedded.Config{NATSURL: url, Worker: inbox.WorkerConfig{Stream: name, Consumer: "worker", Calls: 2}}
+	cfg.Relay.Streams = []jetstream.StreamConfig{{Name: name, Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}}
+	return cfg
+}
+
+// slowCall returns a handler that counts its calls, each of which takes the given time.
+func slowCall(calls *atomic.Int32, takes time.Duration) inbox.Handler {
+	return inbox.Handle("jobs.a", func(context.Context, inbox.Message[int]) (any, error) {
+		calls.Add(1)
+		<-time.After(takes)
+		return nil, nil
+	})
+}
+
+const backlogSQL = `INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.a', '1' FROM generate_series(1, $1::int)`
+
+func TestRollback_OfARenamedStreamRepeatsNoCall(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	const jobs = 70
+	d, url := newDeployment(t), testenv.OwnNATS(t).URL()
+	var calls atomic.Int32
+	call := slowCall(&calls, 500*time.Millisecond)
+	d.exec(backlogSQL, jobs)
+	stop := d.start(withStream(url, "JOBS"), call)
+	d.await("the first calls", `SELECT count(*) > 0 FROM jetbox.inbox`)
+	for i, stream := range []string{"SHOP", "JOBS"} {
+		stopNext := d.start(withStream(url, stream), call)
+		d.await("both processes to run side by side for a few seconds", `SELECT count(*) >= $1 FROM jetbox.inbox`, 25*(i+1))
+		stop()
+		stop = stopNext
+	}
+	d.await("all jobs", `SELECT count(*) = $1 FROM jetbox.inbox`, jobs)
+	stop()
+	if n := calls.Load(); n != jobs {
+		t.Errorf("%d calls for %d jobs", n, jobs)
+	}
+}
+
+func TestWorker_StartsNoPrefetchedJobAfterItsStreamHasBeenRenamed(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d, url := newDeployment(t), testenv.OwnNATS(t).URL()
+	var oldCalls, newCalls atomic.Int32
+	stopLeader := d.start(withStream(url, "JOBS"), slowCall(new(atomic.Int32), time.Second))
+	d.await("the consumer", `SELECT count(*) > 0 FROM jetbox.consumer`)
+	// This worker stands for the replica that a rolling deployment replaces last.
+	dial := func() (*nats.Conn, error) { return nats.Connect(url) }
+	release := make(chan struct{})
+	replica, err := inbox.NewWorker(d.db, dial, withStream(url, "JOBS").Worker, inbox.Handle("jobs.a", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
+		oldCalls.Add(1)
+		select {
+		case <-release:
+		case <-ctx.Done():
+		}
+		return nil, ctx.Err()
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.Start(t, replica.Run)
+	d.exec(backlogSQL, 200)
+	testenv.Eventually(t, "the replica's first calls", func() bool { return oldCalls.Load() == 2 })
+	stopLeader()
+	d.start(withStream(url, "SHOP"), slowCall(&newCalls, time.Second))
+	testenv.Eventually(t, "a call through the new stream", func() bool { return newCalls.Load() > 0 })
+	close(release)
+	testenv.Eventually(t, "two seconds of further calls", func() bool { return newCalls.Load() > 4 })
+	if n := oldCalls.Load() - 2; n > 0 {
+		t.Errorf("the replica has started %d jobs that the new stream has too", n)
+	}
+}

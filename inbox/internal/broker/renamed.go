@@ -1,0 +1,29 @@
+package broker
+
+import (
+	"context"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// When a stream is renamed, the relay copies its messages to the new stream, including those that workers have prefetched. The
+// workers of the old stream therefore disconnect, which hands over their running calls to the workers of the new stream. They
+// treat the empty old stream as missing until a rollback restores it, so that the same handover takes place in that direction too.
+
+// renamedStream returns the info of the worker's stream if the relay has assigned all of its subjects to other streams. Otherwise
+// it returns nil. It also returns nil after an error, because the worker may lack the permission to read the stream's info.
+func (c Config) renamedStream(ctx context.Context, js jetstream.JetStream) *jetstream.StreamInfo {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	if former, err := c.Registry.Former(ctx); err != nil || former[c.Stream] == nil {
+		return nil
+	}
+	s, err := js.Stream(ctx, c.Stream)
+	if err != nil || !streams.HasNoSubjects(s.CachedInfo().Config) {
+		return nil
+	}
+	return s.CachedInfo()
+}
