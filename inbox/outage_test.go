@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
@@ -278,15 +280,25 @@ func crasher() error {
 	if err != nil {
 		return err
 	}
-	w, err := inbox.NewWorker(db, func() (*nats.Conn, error) { return nats.Connect(os.Getenv("CRASHER_NATS")) },
-		inbox.WorkerConfig{Stream: os.Getenv("CRASHER_STREAM"), Consumer: "w", MaxAttempts: 3, AckWait: 500 * time.Millisecond},
-		inbox.HandleTx(os.Getenv("CRASHER_SUBJECT"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (none, error) {
-			if string(m.Payload) == "bad" {
-				os.Exit(crashed)
-			}
-			_, err := tx.Exec(ctx, effectSQL, m.ID, "")
-			return none{}, err
-		}))
+	subject := os.Getenv("CRASHER_SUBJECT")
+	cfg := inbox.WorkerConfig{
+		Stream: os.Getenv("CRASHER_STREAM"), Consumer: "w", MaxAttempts: 3, AckWait: 500 * time.Millisecond, Queues: map[string]inbox.Queue{"pay": {}},
+	}
+	work := inbox.HandleTx(subject, func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (none, error) {
+		if string(m.Payload) == "bad later" {
+			<-time.After(time.Second)
+		}
+		if strings.HasPrefix(string(m.Payload), "bad") {
+			os.Exit(crashed)
+		}
+		_, err := tx.Exec(ctx, effectSQL, m.ID, "")
+		return none{}, err
+	})
+	pay := inbox.Handle(subject+".pay", func(context.Context, inbox.Message[[]byte]) (none, error) {
+		<-time.After(3 * time.Second)
+		return none{}, nil
+	}).InQueue("pay").Limit(inbox.Limits{MaxAttempts: 1})
+	w, err := inbox.NewWorker(db, func() (*nats.Conn, error) { return nats.Connect(os.Getenv("CRASHER_NATS")) }, cfg, work, pay)
 	if err != nil {
 		return err
 	}
@@ -323,8 +335,8 @@ func TestWorker_MakesADeadLetterOfAMessageThatKillsItsProcess(t *testing.T) {
 	for e.crash() {
 		crashes++
 	}
-	if crashes != 4 { // its first delivery leaves no mark
-		t.Errorf("the message killed %d workers, want 4", crashes)
+	if crashes != 5 { // the first crash leaves no mark, and the second only makes the message a suspect
+		t.Errorf("the message killed %d workers, want 5", crashes)
 	}
 	e.wantEffects(20)
 	l := e.letter(bad)
@@ -333,6 +345,66 @@ func TestWorker_MakesADeadLetterOfAMessageThatKillsItsProcess(t *testing.T) {
 		contains(t, "error", a.Error, "the worker died")
 	}
 	e.wantCount(1, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
+}
+
+func TestWorker_UsesNoAttemptOfACallThatAnotherQueuesMessageKeepsInterrupting(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	bad, payment := e.publish("n", "bad later"), e.publish("n.pay", "")
+	for e.crash() {
+		continue
+	}
+	contains(t, "reason", e.letter(bad).Reason, "3 attempts failed")
+	e.wantCount(1, "finished payments", `SELECT count(*) FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''`, payment)
+	e.wantCount(0, "failed attempts that are left over", `SELECT count(*) FROM jetbox.failed_attempt`)
+}
+
+func TestWorker_RunsOtherCallsWhileSuspectsWaitForEachOther(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	for range 3 {
+		e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES ($1, 'w', 1, $2)`, e.publish("call", "suspect"), deadletter.Uncounted)
+	}
+	e.publish("call", "healthy")
+	cfg, healthyRan := e.config(), make(chan struct{})
+	cfg.Calls = 2
+	e.start(cfg, inbox.Handle(e.subject("call"), func(ctx context.Context, m inbox.Message[[]byte]) (int, error) {
+		if string(m.Payload) == "healthy" {
+			close(healthyRan)
+		}
+		select {
+		case <-healthyRan:
+		case <-ctx.Done():
+		}
+		return m.Attempt, ctx.Err()
+	}))
+	e.eventuallySettled()
+	e.wantCount(4, "first attempts", `SELECT count(*) FROM jetbox.inbox WHERE result::text = '1'`)
+	e.wantNoTrace()
+}
+
+func TestWorker_DoesNotRepeatASuccessfulCallAfterAnOutageThatOutlastsAckWait(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	n, db := newNetwork(t, e.db)
+	cfg := e.config()
+	cfg.AckWait = time.Second
+	var calls atomic.Int32
+	e.publish("call", "")
+	e.startOn(db, e.dial, cfg, inbox.Handle(e.subject("call"), func(context.Context, inbox.Message[[]byte]) (none, error) {
+		if calls.Add(1) == 1 {
+			n.cut()
+			time.AfterFunc(5*cfg.AckWait, func() { n.down.Store(false) })
+		}
+		return none{}, nil
+	}))
+	e.eventuallySettled()
+	if n := calls.Load(); n != 1 {
+		t.Errorf("the handler was called %d times, want once", n)
+	}
 }
 
 // A message that waits for its turns comes as a new one for each attempt.
@@ -346,8 +418,8 @@ func TestWorker_CountsTheProcessesThatAMessageWithTurnsKills(t *testing.T) {
 	for e.crash() {
 		crashes++
 	}
-	if crashes != 3 { // two attempts are left, and the first delivery leaves no mark
-		t.Errorf("the message killed %d workers, want 3", crashes)
+	if crashes != 4 { // two attempts are left, and the first two crashes do not count
+		t.Errorf("the message killed %d workers, want 4", crashes)
 	}
 	contains(t, "reason", e.letter(bad).Reason, "3 attempts failed")
 }

@@ -57,7 +57,7 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 	log := cfg.Logger.With(slog.String("consumer", cfg.Consumer))
 	capacity, maxCapacity := cfg.capacity(handlers)
 	w := &queueWorker{
-		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(),
+		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(parent.suspect),
 		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
 		postgres:  &transact.Postgres{Pool: db, LongWaits: make(chan struct{}, max(1, cfg.Concurrency/2)), Patience: cfg.AckWait, Log: log},
 	}

@@ -14,8 +14,8 @@
 --
 -- 4. A session that stays open belongs to a worker that has crashed. Most crashes have nothing to do with a message, so the next
 --    workers run the backlog at full speed, and only record how far into it they have got.
--- 5. If one of these workers crashes too, the messages that it had started and not finished are suspects. The next workers run each
---    suspect alone, and record the attempt first.
+-- 5. If one of these workers crashes too, the messages that it had started and not finished are suspects. The next workers give each
+--    suspect a transaction of its own, and record the attempt first.
 
 -- open_session records a worker's session, and returns the server under which it is recorded. That name is empty for an external NATS.
 CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text, consumer text, incarnation text, filters text[]) RETURNS text

@@ -132,11 +132,9 @@ func (d *Delivery) CountBroken() { d.broken++ }
 func (d *Delivery) BreaksPostgres() bool { return d.broken >= maxBroken }
 
 // IsSuspect reports whether d will be blamed if the worker crashes or loses its Postgres connection during d's next
-// run. A worker runs only one suspect at a time, so that a message that crashes the worker does not use up the last
-// attempt of another message.
-func (d *Delivery) IsSuspect() bool {
-	return d.broken >= maxBroken-1 || d.AfterCrash && !d.Finished && d.Attempt >= d.Handler.Limits.MaxAttempts
-}
+// run. A worker runs only one suspect at a time, so that a message that crashes the worker does not use up the attempts
+// of another message.
+func (d *Delivery) IsSuspect() bool { return d.broken >= maxBroken-1 }
 
 // Unaccounted reports whether an earlier delivery of d left no recorded attempt, which suggests that d may have crashed
 // a worker. Normally, this shows as a NATS delivery count that is higher than the attempt number. Two cases need checks
@@ -144,7 +142,7 @@ func (d *Delivery) IsSuspect() bool {
 // so any redelivery of it is suspicious. After the loss of an embedded server, d.AfterCrash is used instead of the
 // count.
 func (d *Delivery) Unaccounted() bool {
-	return !d.WasReturned && (d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered()) || d.AfterCrash
+	return !d.WasReturned && (d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered()) || d.AfterCrash || d.Uncounted
 }
 
 // NeverCrashed reports whether it is certain that no delivery of d has crashed a worker or broken its connection to Postgres.
@@ -153,7 +151,9 @@ func (d *Delivery) NeverCrashed() bool {
 }
 
 // OnRecord reports whether jetbox.failed_attempt may have rows for d.
-func (d *Delivery) OnRecord() bool { return d.HasFailedBefore() || d.Noted || d.Failure != nil }
+func (d *Delivery) OnRecord() bool {
+	return d.HasFailedBefore() || d.Uncounted || d.Noted || d.Failure != nil
+}
 
 // IsRefused reports whether d becomes a dead letter without an attempt.
 func (d *Delivery) IsRefused() bool { return verdict.Is[verdict.Refusal](d.Failure) }

@@ -20,6 +20,7 @@ type History struct {
 	FailureSpan time.Duration // the time from the first failure or deferral to the latest failed attempt
 	DueIn       time.Duration // the time until the next attempt, if the message has arrived too early
 	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
+	Uncounted   bool          // the next attempt repeats an attempt that a crash has interrupted
 	RetriedAt   time.Time     // when an immediate retry was requested, or zero if none has been requested since the last failure or deferral
 	ResumedAt   time.Time     // when a retry was last requested for this subject and key; loaded only while a circuit breaker is open
 
@@ -55,8 +56,6 @@ const (
 
 // Special values in jetbox.failed_attempt.
 const (
-	// Unfinished is the error of an attempt that was recorded in advance and has not ended.
-	Unfinished = "the worker died, or lost Postgres, during this attempt"
 	// WhileBusy is the attempt number of the row that records a deferral. A deferral does not count as an attempt.
 	WhileBusy = 0
 	// finalPrefix starts the error text of an external answer that reports a permanent failure.
@@ -108,8 +107,11 @@ func (d *Delivery) Learn(f Fact) {
 	case f.Kind == "tried" && !d.Noted:
 		d.Attempt, d.WasDeferred, d.LastError = f.Attempt+1, f.Attempt == WhileBusy, f.Error
 		d.FailingFor, d.FailureSpan = f.FailingFor, f.FailureSpan
-		if strings.HasPrefix(f.Error, Unfinished) {
+		if strings.HasPrefix(f.Error, deadletter.Unfinished) {
 			d.broken = max(d.broken, maxBroken-1)
+		}
+		if d.Uncounted = f.Error == deadletter.Uncounted; d.Uncounted {
+			d.Attempt, d.FailureSpan = f.Attempt, 0
 		}
 	}
 }

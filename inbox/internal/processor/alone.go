@@ -18,6 +18,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
 // runChain runs the given delivery in its own transaction, and then runs each successor to which the turn is passed. The
@@ -63,13 +64,11 @@ func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
 // runAlone runs d by itself until it is settled. If d may have crashed a worker before, the attempt is recorded before
 // it starts.
 func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
-	if d.IsSuspect() { // a suspect may crash the worker or Postgres, so only one suspect runs at a time
-		select {
-		case p.Bounds.suspect <- struct{}{}:
-			defer func() { <-p.Bounds.suspect }()
-		case <-p.Open.Done():
-			return transact.ErrHalt
+	if d.IsSuspect() {
+		if err := p.isolate(ctx, d); err != nil {
+			return err
 		}
+		defer func() { <-p.Bounds.suspect }()
 	}
 	if d.Unaccounted() && d.State == delivery.New && !d.Finished {
 		if err := p.noteAttempt(ctx, d); err != nil {
@@ -89,6 +88,22 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 		p.removeAttempt(ctx, d)
 	}
 	return err
+}
+
+var errOtherSuspect = fmt.Errorf("%w: another message that may crash the worker is running", transact.ErrHalt)
+
+// isolate takes the lock that lets one suspect run at a time. It gives up after a second, because the running suspect may take
+// hours, and d would occupy a slot of its queue meanwhile.
+func (p *Processor) isolate(ctx context.Context, d *delivery.Delivery) error {
+	select {
+	case p.Bounds.suspect <- struct{}{}:
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "this message may have caused a crash, so other suspected messages are waiting while it runs", d.Attrs(nil)...)
+		return nil
+	case <-time.After(time.Second):
+		return errOtherSuspect
+	case <-p.Open.Done():
+		return transact.ErrHalt
+	}
 }
 
 // noteAttempt records an attempt before it starts.
@@ -172,9 +187,24 @@ func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unli
 // untranslatableCharacter is the SQLSTATE for a character that the database's encoding lacks.
 const untranslatableCharacter = "22P05"
 
+// keepResult is how long the result of an external call waits for Postgres. Returning the message to NATS repeats the call, but
+// becomes necessary at some point, because other workers may still be able to reach Postgres.
+const keepResult = 5 * time.Minute
+
 // settleAlone settles d in a transaction of its own. It runs d's handler in that transaction, unless d is already
 // finished. During a Postgres outage, it retries the transaction.
 func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error {
+	wasCalled := d.Finished && d.Handler != nil && d.Handler.Outside && d.Failure == nil
+	for until := time.Now().Add(keepResult); ; {
+		err := p.trySettleAlone(ctx, d)
+		if !wasCalled || !verdict.Is[*verdict.Outage](err) || p.Open.Err() != nil || time.Now().After(until) {
+			return err
+		}
+	}
+}
+
+// trySettleAlone is like settleAlone, but gives up when an outage has lasted for Postgres.Patience.
+func (p *Processor) trySettleAlone(ctx context.Context, d *delivery.Delivery) error {
 	return p.Postgres.Insist(p.Open, func() error {
 		err := p.transactAlone(ctx, d)
 		o, ok := errors.AsType[*verdict.Outage](err)
@@ -201,7 +231,7 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 		case ok && (d.Finished || !o.Blames || !d.BreaksPostgres()):
 			return err
 		case ok && o.Lost:
-			d.Finish(nil, fmt.Errorf("%s: %w", delivery.Unfinished, err))
+			d.Finish(nil, fmt.Errorf("%s: %w", deadletter.Unfinished, err))
 		default:
 			d.Finish(nil, err)
 		}

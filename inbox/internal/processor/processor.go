@@ -35,7 +35,7 @@ type Processor struct {
 	Inbox      store.Store
 	Calls      *call.Calls
 	Successors *successors.Successors
-	Bounds     *Bounds       // shared by all of the worker's processors
+	Bounds     *Bounds       // shared by all of the queue's processors
 	Postpone   time.Duration // the minimum redelivery delay for messages that cannot be settled now
 	Metrics    *metrics.Metrics
 	Log        *slog.Logger
@@ -64,9 +64,10 @@ type Bounds struct {
 	memory  *semaphore.Weighted // limits the total bytes of payloads that are too large for NATS
 }
 
-// NewBounds returns the Bounds of one worker.
-func NewBounds() *Bounds {
-	return &Bounds{suspect: make(chan struct{}, 1), memory: semaphore.NewWeighted(largestPayload)}
+// NewBounds returns the Bounds of one queue. suspect must have a capacity of one. All queues of a worker share it, because a crash
+// interrupts all of them.
+func NewBounds(suspect chan struct{}) *Bounds {
+	return &Bounds{suspect: suspect, memory: semaphore.NewWeighted(largestPayload)}
 }
 
 // Run processes batches until the context Open is done. It calls the function "after" when each batch has ended.
@@ -278,6 +279,10 @@ func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, er
 				slog.String("subject", batch[0].Subject()), slog.Int("messages", len(batch)))
 		}
 		p.Broker.GiveBack(ctx, batch, delivery.Handover)
+		return
+	}
+	if errors.Is(err, errOtherSuspect) {
+		p.Broker.GiveBack(ctx, batch, 2*delivery.AskAgain)
 		return
 	}
 	level := slog.LevelError

@@ -23,10 +23,14 @@ ON CONFLICT (message_id, consumer, attempt) DO UPDATE
 SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at, busy_key = excluded.busy_key,
 	deferred_since = CASE f.attempt WHEN 0 THEN coalesce(f.deferred_since, f.failed_at) END`
 
-// RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays.
+// RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays. It counts as
+// a failed attempt only if d was already a suspect, and otherwise makes d a suspect.
 func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Delivery) error {
-	ids := delivery.IDs([]*delivery.Delivery{d})
-	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{delivery.Unfinished}, []*time.Duration{nil},
+	ids, text := delivery.IDs([]*delivery.Delivery{d}), deadletter.Uncounted
+	if d.IsSuspect() {
+		text = deadletter.Unfinished
+	}
+	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{text}, []*time.Duration{nil},
 		[]string{""}, []string{deadletter.Text(d.Subject())})
 }
 
@@ -58,11 +62,11 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 }
 
 const removeAttemptSQL = `
-DELETE FROM jetbox.failed_attempt WHERE message_id = $1 AND consumer = $2 AND attempt = $3 AND error = $4`
+DELETE FROM jetbox.failed_attempt WHERE message_id = $1 AND consumer = $2 AND attempt = $3 AND error IN ($4, $5)`
 
 // RemoveAttempt deletes the record of an attempt that was interrupted through no fault of the message.
 func (s Store) RemoveAttempt(b *pgx.Batch, d *delivery.Delivery) {
-	b.Queue(removeAttemptSQL, d.ID(), s.Consumer, d.Attempt, delivery.Unfinished)
+	b.Queue(removeAttemptSQL, d.ID(), s.Consumer, d.Attempt, deadletter.Unfinished, deadletter.Uncounted)
 }
 
 const forgetSQL = `DELETE FROM jetbox.failed_attempt WHERE message_id = ANY ($2::uuid[]) AND jetbox.shares_history($1, consumer)`

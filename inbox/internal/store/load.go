@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -107,7 +108,7 @@ func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.De
 	if cause != nil {
 		causeID = cause.ID()
 	}
-	b.Queue(loadSQL, l.Consumer, delivery.IDs(l.ds), delivery.Dates(l.ds), delivery.IDs(early), longRetry, delivery.Unfinished, causeID).Query(func(rows pgx.Rows) error {
+	b.Queue(loadSQL, l.Consumer, delivery.IDs(l.ds), delivery.Dates(l.ds), delivery.IDs(early), longRetry, deadletter.Unfinished, causeID).Query(func(rows pgx.Rows) error {
 		byID := make(map[uuid.UUID]*delivery.Delivery, len(l.ds))
 		for _, d := range l.ds {
 			byID[d.Env.ID] = d
