@@ -69,6 +69,8 @@ func invoke(t *testing.T, v vars, args ...string) (code int, stdout, stderr stri
 type process struct {
 	stderr output
 	stop   func() int // as SIGTERM does; returns the exit code
+
+	wantCode int // the exit code that is expected when the test ends
 }
 
 // launch starts a daemon that the test's end stops. Any port will do.
@@ -86,7 +88,7 @@ func launch(t *testing.T, v vars, args ...string) *process {
 		return <-ended
 	})
 	t.Cleanup(func() {
-		if code := p.stop(); code != exitOK {
+		if code := p.stop(); code != p.wantCode {
 			t.Errorf("jetbox %s ended with %d:\n%s", strings.Join(args, " "), code, p.stderr.String())
 		}
 	})

@@ -102,11 +102,14 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 		Service: node.AfterRules{Worker: worker, Relay: relay, Config: s.relay}, Passes: mayCome,
 		Ended: "worker is waiting for a SQL function that a handler needs: create it with psql", Logger: s.log,
 	}
-	serve := func(ctx context.Context) error {
-		return s.serve(ctx, parts, relay, work, d, s.relayBeat(own.db.ConnConfig, relay), s.workerBeats(own.db.ConnConfig, worker),
-			greeting{publishing(relay), func() { c.printNextSteps(w, s, own) }})
+	services := []daemon.Service{
+		relay, work, d, s.relayBeat(own.db.ConnConfig, relay), s.workerBeats(own.db.ConnConfig, worker),
+		greeting{publishing(relay), func() { c.printNextSteps(w, s, own) }},
 	}
-	return s.broker().Run(ctx, serve)
+	if own.postgres != nil {
+		services = append(services, own.postgres)
+	}
+	return s.broker().Run(ctx, func(ctx context.Context) error { return s.serve(ctx, parts, services...) })
 }
 
 // warnOfStreams names the streams that the NATS inside this process is not right for.

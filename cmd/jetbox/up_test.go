@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"net/http"
 	"os"
@@ -97,6 +98,27 @@ func TestUp_EndsWellWhenItsStartIsStopped(t *testing.T) {
 	p := launch(t, vars{"JETBOX_DATA_DIR": dir}, "up")
 	url := p.address(t)
 	testenv.Eventually(t, "readiness", func() bool { code, _ := get(t, url+"/readyz"); return code == http.StatusOK })
+}
+
+func TestUp_ExitsWithAnErrorIfItsPrivatePostgresStops(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	dir := t.TempDir()
+	p := launch(t, vars{"JETBOX_DATA_DIR": dir}, "up")
+	p.wantCode = exitFailure
+	url := p.address(t)
+	testenv.Eventually(t, "readiness", func() bool { code, _ := get(t, url+"/readyz"); return code == http.StatusOK })
+	file, err := os.ReadFile(filepath.Join(dir, "postgres", "postmaster.pid"))
+	var pid int
+	_, scanErr := fmt.Sscan(string(file), &pid)
+	postmaster, findErr := os.FindProcess(pid)
+	if err := errors.Join(err, scanErr, findErr); err != nil {
+		t.Fatal(err)
+	}
+	if err := postmaster.Signal(os.Interrupt); err != nil {
+		t.Fatal(err)
+	}
+	testenv.Eventually(t, "the error", func() bool { return strings.Contains(p.stderr.String(), "the private Postgres has exited") })
 }
 
 // The private Postgres is there only while up runs.

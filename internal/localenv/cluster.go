@@ -129,7 +129,7 @@ func (c cluster) launch(ctx context.Context, cmd *exec.Cmd, port int) (*Postgres
 		return nil, errors.Join(fmt.Errorf("%w: %s (%s)", err, c.lastWords(from), c.logFile()), child.stop())
 	}
 	return &Postgres{
-		url: c.url(host, "jetbox"), origin: "PostgreSQL " + version, signal: child.process.Signal, stop: child.stop,
+		url: c.url(host, "jetbox"), origin: "PostgreSQL " + version, signal: child.process.Signal, stop: child.stop, ended: child.ended, log: c.logFile(),
 	}, nil
 }
 

@@ -1,9 +1,12 @@
 package localenv
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 const startTimeout = 60 * time.Second
@@ -15,6 +18,18 @@ type Postgres struct {
 	psql   string
 	signal func(os.Signal) error
 	stop   func() error
+	ended  <-chan struct{} // closed when the server has exited
+	log    string          // the path of the log file
+}
+
+// Run watches the server. It returns an error as soon as the server exits, or nil when ctx is done.
+func (p *Postgres) Run(ctx context.Context) error {
+	select {
+	case <-p.ended:
+		return wait.UnlessDone(ctx, fmt.Errorf("the private Postgres has exited: find the cause in %s, and start jetbox again", p.log))
+	case <-ctx.Done():
+		return nil
+	}
 }
 
 // URL returns the connection URL for the database jetbox, as the superuser.
