@@ -109,6 +109,8 @@ func TestMessageStatus_NamesAMissingHandlerOrStream(t *testing.T) {
 	for _, step := range []struct{ sql, want string }{
 		{`SELECT jetbox.note_unhandled('JOBS', '', '{jobs.a}', '{}', '1 hour')`, "a worker, because there is no handler for subject jobs.a"},
 		{`SELECT jetbox.await_stream(array_agg(message_id)) FROM jetbox.waiting`, "a stream that accepts subject jobs.a"},
+		{`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'w', 1, 'x', due_at FROM jetbox.waiting`, "its time"},
+		{`UPDATE jetbox.failed_attempt SET retry_at = now() - interval '1 second'`, "a stream that accepts subject jobs.a"},
 	} {
 		must(t, db, step.sql)
 		if got := testenv.Value[string](t, db, `SELECT waits_for FROM jetbox.message_status($1)`, id); got != step.want {

@@ -100,6 +100,10 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 	if err != nil {
 		more = append(more, mistake("hold_ups", err, "fix the other findings, then run jetbox doctor again"))
 	}
+	// A relay that cannot connect to Postgres may be meant to run an embedded server, so a missing NATS_URL says nothing.
+	if errors.Is(away, locate.ErrUnset) && slices.ContainsFunc(more, func(f doctor.Finding) bool { return strings.Contains(f.Found, "connect to Postgres") }) {
+		found = slices.DeleteFunc(found, func(f doctor.Finding) bool { return f.Check == "nats" })
+	}
 	return append(found, slices.DeleteFunc(more, func(f doctor.Finding) bool {
 		return slices.ContainsFunc(found, func(k doctor.Finding) bool { return k.Check == f.Check })
 	})...)

@@ -182,6 +182,8 @@ BEGIN
 	SELECT CASE
 			WHEN pause.until IS NOT NULL THEN concat('subject ', pause.pattern, ' with key ' || nullif(pause.key, ''), ' to be resumed')
 			WHEN h.waits_for = 'time' AND EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = wanted AND w.unique_key IS NULL) -- see retry_streamless
+				OR h.waits_for = 'retry' AND h.place = 'waiting' AND h.until > (SELECT max(f.retry_at) FROM jetbox.failed_attempt f WHERE f.message_id = wanted) + '9 seconds'
+					AND NOT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = wanted AND w.rule_version = -2) -- see exempt_paused
 				THEN 'a stream that accepts subject ' || h.subject
 			WHEN h.waits_for IN ('time', 'retry') THEN 'its time'
 			WHEN h.waits_for = 'answer' THEN 'its answer'

@@ -35,8 +35,8 @@ BEGIN
 		UNION ALL
 		SELECT 'consumer ' || c.name || ' to be resumed', CASE WHEN c.paused_until < now() + interval '1 year' THEN c.paused_until END FROM jetbox.consumer c
 		WHERE s.place = 'stream' AND s.state = 'waiting' AND c.paused_until > now() AND c.queue AND (
-			SELECT bool_and(o.paused_until > now() IS TRUE) AND (array_agg((d.stream, d.consumer) = (c.stream, c.name) ORDER BY d.since DESC))[1]
-			FROM jetbox.worker_handlers d LEFT JOIN jetbox.consumer o ON (o.stream, o.name) = (d.stream, d.consumer) WHERE jetbox.is_live(d) AND s.subject ~ d.subjects)
+			SELECT (d.stream, d.consumer) = (c.stream, c.name) FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND s.subject ~ d.subjects
+			ORDER BY d.since DESC LIMIT 1) -- the newest configuration receives the subject
 		UNION ALL
 		SELECT 'a worker to record its answer', NULL WHERE s.state = 'retrying' AND jetbox.is_answered(s.id)
 		LIMIT 1) w ON true

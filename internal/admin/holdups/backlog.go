@@ -22,7 +22,9 @@ func (f Facts) backlogs() (list []Holdup) {
 			if s.Oldest < backlogAge || !f.Works(c) {
 				continue
 			}
-			subjects := slices.DeleteFunc(slices.Sorted(maps.Keys(s.BySubject)), func(subject string) bool { return !c.Takes(subject) || f.PauseOf(subject, "") != nil })
+			subjects := slices.DeleteFunc(slices.Sorted(maps.Keys(s.BySubject)), func(subject string) bool {
+				return !c.Takes(subject) || f.PauseOf(subject, "") != nil || f.isFinished(subject)
+			})
 			slices.SortStableFunc(subjects, func(a, b string) int { return int(s.BySubject[b] - s.BySubject[a]) })
 			if len(subjects) < 2 {
 				continue
@@ -39,4 +41,9 @@ func (f Facts) backlogs() (list []Holdup) {
 		}
 	}
 	return list
+}
+
+// isFinished reports whether it is known that no job on subject is waiting. A stream keeps cancelled jobs until it has delivered them.
+func (f Facts) isFinished(subject string) bool {
+	return f.Activity != nil && !slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.Subject == subject && a.Waiting > 0 })
 }

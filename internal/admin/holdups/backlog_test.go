@@ -36,6 +36,45 @@ func TestFind_SuggestsAQueueOnlyWhenABacklogDelaysAnotherSubject(t *testing.T) {
 	}
 }
 
+func TestFind_DoesNotReportCancelledJobsAsABacklog(t *testing.T) {
+	t.Parallel()
+	for waiting, want := range map[int64]bool{0: false, 20_000: true} {
+		found := holdups.Find(holdups.Facts{
+			Activity: []holdups.Activity{{Subject: "jobs.export", Waiting: waiting}, {Subject: "jobs.mail", Waiting: 1}},
+			Streams: []holdups.Stream{{
+				Name: "JOBS", Oldest: time.Minute, Consumers: []holdups.Consumer{{Name: "worker", Asks: true, Waiting: 20_001}},
+				BySubject: map[string]int64{"jobs.export": 20_000, "jobs.mail": 1},
+			}},
+		})
+		if slices.ContainsFunc(found, func(h holdups.Holdup) bool { return h.Check == holdups.SharedQueue }) != want {
+			t.Errorf("with %d unfinished exports: problems = %+v", waiting, found)
+		}
+	}
+}
+
+func TestFind_SaysWhatTheRetriesOfFailedJobsAreWaitingFor(t *testing.T) {
+	t.Parallel()
+	for want, tt := range map[string]struct {
+		err       string
+		hasWorker bool
+		unhandled []holdups.Unhandled
+	}{
+		"Retries are automatic":             {"broken", true, nil},
+		"Retries resume when a worker":      {"broken", false, nil},
+		"no longer has a handler":           {"broken", true, []holdups.Unhandled{{Subject: "jobs.a"}}},
+		"runs these messages one at a time": {deadletter.Uncounted, true, nil},
+	} {
+		found := holdups.Find(holdups.Facts{
+			Failing:   []holdups.Failing{{Consumer: "worker", Subjects: []string{"jobs.a"}, Error: tt.err, Newest: tt.err, Messages: 5}},
+			Streams:   []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Name: "worker", Asks: tt.hasWorker}}}},
+			Unhandled: tt.unhandled,
+		})
+		if !slices.ContainsFunc(found, func(h holdups.Holdup) bool { return h.Check == holdups.OneError && strings.Contains(h.Next, want) }) {
+			t.Errorf("problems = %+v, want the advice %q", found, want)
+		}
+	}
+}
+
 func TestFind_NamesTheQueueThatNoWorkerIsRunning(t *testing.T) {
 	t.Parallel()
 	found := holdups.Find(holdups.Facts{

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -148,8 +149,13 @@ func (f Facts) failures() (list []Holdup) {
 		if len(g.Subjects) == 1 {
 			h.Subject = g.Subjects[0]
 		}
-		if f.hasLostHandler(g) {
+		switch {
+		case f.hasLostHandler(g):
 			h.Next, h.Command = "Consumer "+g.Consumer+" no longer has a handler for "+h.Subject+". Deploy the handler again, or cancel the messages with jetbox cancel", ""
+		case f.lacksWorker(g):
+			h.Next = "Retries resume when a worker with their handler is running. Inspect an example"
+		case strings.HasPrefix(g.Newest, deadletter.Unfinished) && !g.Waits:
+			h.Next = "Each worker runs these messages one at a time, to find out whether one of them causes the crashes. Check the workers' logs, and inspect an example"
 		}
 		list = append(list, h)
 	}
@@ -158,9 +164,18 @@ func (f Facts) failures() (list []Holdup) {
 
 // hasLostHandler reports whether the handler of g's only subject was removed after its messages had failed.
 func (f Facts) hasLostHandler(g Failing) bool {
-	return len(g.Subjects) == 1 && slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Name == g.Consumer }) &&
-		!slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Takes(g.Subjects[0]) }) &&
-		!slices.ContainsFunc(f.KnownHandlers, func(k KnownHandler) bool { return streams.Covers(k.Pattern, g.Subjects[0]) })
+	if len(g.Subjects) != 1 || slices.ContainsFunc(f.KnownHandlers, func(k KnownHandler) bool { return streams.Covers(k.Pattern, g.Subjects[0]) }) {
+		return false
+	}
+	return slices.ContainsFunc(f.Unhandled, func(u Unhandled) bool { return u.Subject == g.Subjects[0] }) ||
+		slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Name == g.Consumer }) &&
+			!slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Takes(g.Subjects[0]) })
+}
+
+// lacksWorker reports whether no running worker can retry the messages of g.
+func (f Facts) lacksWorker(g Failing) bool {
+	return slices.ContainsFunc(f.Unhandled, func(u Unhandled) bool { return slices.Equal(g.Subjects, []string{u.Subject}) }) ||
+		slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Name == g.Consumer && !c.Paused && !f.Works(c) })
 }
 
 // mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered

@@ -162,13 +162,20 @@ func (s Status) untilTaken(busy string, f holdups.Facts) Next {
 // attempt describes the next attempt of a failed message, such as "attempt 3 of 5". The limit is included if a worker has reported
 // it.
 func (s Status) attempt(f holdups.Facts) Next {
-	text := "attempt " + strconv.Itoa(value(s.Attempts)+1)
+	next, why := value(s.Attempts)+1, ""
+	if n := len(s.Errors); n > 0 && strings.HasPrefix(s.Errors[n-1].Error, deadletter.Unfinished) {
+		why = ", which waits for any other job that is suspected of causing a crash"
+		if s.Errors[n-1].Error == deadletter.Uncounted {
+			next--
+		}
+	}
+	text := "attempt " + strconv.Itoa(next)
 	if c := s.consumer(f); c != nil {
 		if most := f.Attempts(c.Name, value(s.Subject)); most > 0 {
 			text += " of " + strconv.Itoa(most)
 		}
 	}
-	return Next{text, s.RunAt}
+	return Next{text + why, s.RunAt}
 }
 
 // consumer returns the consumer in which the message has failed. If the message has not failed, it returns the first consumer
