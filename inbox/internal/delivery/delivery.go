@@ -175,11 +175,14 @@ func (d *Delivery) AsReceived() *Delivery {
 	return &plain
 }
 
-// Attrs returns the attributes of a log line about d and err.
+// Attrs returns the attributes of a log line about d and err, which may be nil.
 func (d *Delivery) Attrs(err error) []slog.Attr {
-	return []slog.Attr{
+	attrs := []slog.Attr{
 		slog.String("message_id", d.Env.ID.String()), slog.String("subject", d.Subject()),
-		slog.Uint64("stream_seq", d.Meta.Sequence.Stream), slog.Uint64("delivery", d.Meta.NumDelivered),
-		slog.Int("attempt", d.Attempt), slog.Any("error", err),
+		slog.Uint64("stream_seq", d.Meta.Sequence.Stream), slog.Uint64("delivery", d.Meta.NumDelivered), slog.Int("attempt", d.Attempt),
 	}
+	if err != nil {
+		attrs = append(attrs, slog.Any("error", err))
+	}
+	return attrs
 }
