@@ -6,6 +6,8 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
 func TestDayOf_IsTheDayOfAUUIDv7Alone(t *testing.T) {
@@ -28,16 +30,16 @@ func TestDayOf_IsTheDayOfAUUIDv7Alone(t *testing.T) {
 	}
 }
 
-func TestDelivery_IsASuspectAfterACrashOnlyAtItsLastAttempt(t *testing.T) {
+func TestDelivery_CountsACrashOnlyIfItWasAlreadyASuspect(t *testing.T) {
 	t.Parallel()
-	for _, tt := range []struct {
-		afterCrash  bool
-		maxAttempts int
-		want        bool
-	}{{true, 1, true}, {true, 2, false}, {false, 1, false}} {
-		d := Delivery{History: History{Attempt: 1}, AfterCrash: tt.afterCrash, Handler: &Handler{Limits: Limits{MaxAttempts: tt.maxAttempts}}}
-		if got := d.IsSuspect(); got != tt.want {
-			t.Errorf("%+v: IsSuspect = %v", tt, got)
+	for text, want := range map[string]struct {
+		attempt       int
+		suspect, last bool
+	}{deadletter.Uncounted: {1, true, false}, deadletter.Unfinished: {2, true, true}, "no luck": {2, false, true}} {
+		d := Delivery{AfterCrash: true, Handler: &Handler{Limits: Limits{MaxAttempts: 1}}}
+		d.Learn(Fact{Kind: "tried", Attempt: 1, Error: text})
+		if d.Attempt != want.attempt || d.IsSuspect() != want.suspect || d.HadLastAttempt() != want.last {
+			t.Errorf("after %q: attempt %d, IsSuspect = %t, HadLastAttempt = %t, want %+v", text, d.Attempt, d.IsSuspect(), d.HadLastAttempt(), want)
 		}
 	}
 }

@@ -61,8 +61,11 @@ func (p *Postgres) Insist(open context.Context, try func() error) error {
 // Renew resets the pool if err can only be fixed by reconnecting. It does so at most once per second, because every batch fails
 // on a standby until a new primary is available.
 func (p *Postgres) Renew(err error) {
+	if !verdict.NeedsNewConnections(err) {
+		return
+	}
 	now, last := time.Now().UnixNano(), p.renewed.Load()
-	if verdict.NeedsNewConnections(err) && now-last > int64(time.Second) && p.renewed.CompareAndSwap(last, now) {
+	if now-last > int64(time.Second) && p.renewed.CompareAndSwap(last, now) {
 		p.Pool.Reset()
 	}
 }
