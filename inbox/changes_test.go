@@ -90,6 +90,24 @@ func TestSQLFunction_UsesTheNewTypeOfAVariableSoonEvenIfTheOldTypeCausesNoError(
 	}
 }
 
+func TestSQLFunction_FailsWithAClearErrorIfItIsReplacedByOneThatReturnsASet(t *testing.T) {
+	t.Parallel()
+	for _, returns := range []string{"int", "void"} {
+		t.Run(returns, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.exec(`CREATE FUNCTION pay(m jetbox.message) RETURNS ` + returns + ` LANGUAGE sql AS 'SELECT 1'`)
+			e.start(e.config(), inbox.SQLFunction(e.subject("n"), "public.pay"))
+			e.publish("n", "1")
+			e.eventuallySettled()
+			e.exec(`DROP FUNCTION pay; CREATE FUNCTION pay(m jetbox.message) RETURNS SETOF int LANGUAGE sql AS 'SELECT 1 WHERE false'`)
+			id := e.publish("n", "1")
+			e.eventuallySettled()
+			contains(t, "reason", e.letter(id).Reason, "a handler must return a single value")
+		})
+	}
+}
+
 func TestWorker_RunsAScheduledRetryAfterMaxAttemptsHasBeenLowered(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

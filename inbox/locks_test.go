@@ -104,6 +104,24 @@ func TestWorker_CountsNoAttemptIfAHandlerTimesOutBehindALock(t *testing.T) {
 	}
 }
 
+func TestWorker_CountsNoAttemptBehindALockEvenIfNoConnectionIsFreeToCheckForIt(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(accountsSQL)
+	migration := e.holdLock(`LOCK account`)
+	e.publish("n", "1")
+	cfg, pool := e.config(), e.db.Config()
+	cfg.HandlerTimeout, cfg.MaxAttempts, pool.MaxConns = 3*time.Second, 1, 1
+	e.startOn(e.open(pool), e.dial, cfg, inbox.SQLFunction(e.subject("n"), "credit"))
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND error ~ 'waiting for a lock, or'`)
+	if err := migration.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(1, "credits", `SELECT sum(credits) FROM account`)
+}
+
 func TestWorker_RunsOtherMessagesWhileManyWaitForOneLock(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

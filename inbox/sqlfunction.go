@@ -104,9 +104,10 @@ func (c *sqlCall) find(ctx context.Context, tx pgx.Tx, function string) error {
 		return fmt.Errorf("%w %s%s", ErrFunction, function, problem)
 	}
 	c.needsJSON = readsPayload.MatchString(text) && !answersToNULL.MatchString(text)
-	result, enter, leave := "to_json(%s)::text", "", ""
+	// Postgres rejects a set-returning function in COALESCE, so each message has one result even if the function is replaced.
+	result, enter, leave := "to_json(coalesce(%s))::text", "", ""
 	if void {
-		result = "CASE WHEN %s IS NULL THEN NULL::text END"
+		result = "CASE WHEN coalesce(%s) IS NULL THEN NULL::text END"
 	}
 	if enqueues.MatchString(text) {
 		enter, leave = enterSQL, leaveSQL
@@ -184,7 +185,7 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 		})
 	}
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
-		return nil, err
+		return nil, explainSet(err)
 	}
 	for i, r := range results {
 		if results[i], ds[i].Declined = readDeclined(r); ds[i].Declined {
@@ -195,6 +196,15 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 		}
 	}
 	return results, nil
+}
+
+// explainSet adds the cause to the error that Postgres reports if the function has been replaced by one that returns a set.
+func explainSet(err error) error {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	if ok && e.Code == "0A000" && e.Where == "" && e.Routine == "transformCoalesceExpr" {
+		return fmt.Errorf("the function returns a set of rows, but a handler must return a single value: %w", err)
+	}
+	return err
 }
 
 // setRoleSQL sets the role, for the session or the transaction, and returns the old one.

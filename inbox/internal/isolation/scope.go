@@ -111,7 +111,7 @@ func (t tokens) changeAt(i int) Change {
 		return Change{Transaction, "set_config"}
 	case word == "set_config" && t.is(i+1, "("):
 		return Change{Session, "set_config with is_local other than true"}
-	case word == "set" && t.is(i+1, "local", "constraints", "transaction") && !t.is(i+2, "="):
+	case word == "set" && t.is(i+1, "local", "constraints", "transaction") && !t.is(i+2, "=", "."):
 		return Change{Transaction, "SET " + strings.ToUpper(t[i+1])}
 	case (word == "set" || word == "reset") && t.startsStatement(i) && !t.is(i+1, ":", "=", "else", "end", "when"):
 		return Change{Session, strings.ToUpper(word)}
@@ -121,9 +121,9 @@ func (t tokens) changeAt(i int) Change {
 		return Change{Session, "a call to a function whose name is computed"}
 	case word == "update" && (t.is(i+1, "pg_settings") || t.is(i+3, "pg_settings")):
 		return Change{Session, "UPDATE pg_settings"}
-	case word == "create" && t.createsTemporary(i) && !slices.Contains(t.statementFrom(i), "commit"),
+	case word == "create" && t.createsTemporary(i) && !t.statementFrom(i).endsWithCommit(),
 		word == "into" && t.is(i+1, "temp", "temporary") && !t.is(i-1, "insert", "merge") && !t.is(i+2, "from", ";", ","):
-		return Change{Session, "a temporary table without ON COMMIT"}
+		return Change{Session, "a temporary table without ON COMMIT DROP"}
 	case word == "create" && t.createsTemporary(i), word == "pg_temp" && t.is(i+1, "."):
 		return Change{Transaction, "a temporary table"}
 	case word == "cursor" && t.is(i+1, "with") && t.is(i+2, "hold"):
@@ -152,6 +152,12 @@ func (t tokens) createsTemporary(i int) bool {
 		i++
 	}
 	return t.is(i, "temp", "temporary") || t.is(i+1, "pg_temp") || t.is(i+4, "pg_temp") // IF NOT EXISTS may come before the name
+}
+
+// endsWithCommit reports whether the next transaction can neither see the rows of the table that t creates, nor fail to create it.
+func (t tokens) endsWithCommit() bool {
+	i := slices.Index(t, "commit")
+	return i >= 0 && (t.is(i+1, "drop") || t.is(i+1, "delete") && slices.Contains(t[:i], "exists"))
 }
 
 // statementFrom returns the tokens from index i to the end of the statement.

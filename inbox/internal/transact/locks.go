@@ -44,6 +44,7 @@ type lockWatch struct {
 	timer      *time.Timer
 	stopped    bool
 	waiting    bool // the result of the last check
+	unanswered bool // the last check timed out, as it does if blocked queries occupy all connections of a pooler
 	mayWait    bool // the call holds a slot in Postgres.LongWaits
 	cancelled  bool
 	deadlocked bool // the statement was part of a deadlock when it was cancelled
@@ -93,7 +94,7 @@ func (w *lockWatch) check(ctx context.Context) {
 	if w.stopped {
 		return
 	}
-	w.waiting = blocked || w.waiting && err != nil
+	w.waiting, w.unanswered = blocked || w.waiting && err != nil, errors.Is(err, context.DeadlineExceeded)
 	if !w.waiting {
 		w.release()
 	}
@@ -160,6 +161,8 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 		return nil, verdict.ErrCrowded
 	case watch.waiting && isTimeout(err):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
+	case watch.unanswered && isTimeout(err):
+		return nil, fmt.Errorf("%w, or Postgres is overloaded (no connection was available to check): %w", verdict.ErrLocked, err)
 	}
 	return results, err
 }
