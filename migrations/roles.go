@@ -26,15 +26,17 @@ type roles struct {
 	mayCreate bool
 	missing   []string
 	granted   bool // at least one of them may use the schema
+	mayGrant  bool // the schema does not exist, or the user may grant access to it
 }
 
 const rolesSQL = `
 SELECT current_user, rolsuper OR rolcreaterole, ARRAY(SELECT name FROM unnest($1::text[]) AS name WHERE to_regrole(name) IS NULL ORDER BY name),
-	EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl), unnest($1::text[]) AS name WHERE nspname = 'jetbox' AND grantee = to_regrole(name))
+	EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl), unnest($1::text[]) AS name WHERE nspname = 'jetbox' AND grantee = to_regrole(name)),
+	coalesce(has_schema_privilege(to_regnamespace('jetbox'), 'USAGE WITH GRANT OPTION'), true)
 FROM pg_roles WHERE rolname = current_user`
 
 func readRoles(ctx context.Context, db database.DB) (r roles, err error) {
-	if err := db.QueryRow(ctx, rolesSQL, roleNames).Scan(&r.user, &r.mayCreate, &r.missing, &r.granted); err != nil {
+	if err := db.QueryRow(ctx, rolesSQL, roleNames).Scan(&r.user, &r.mayCreate, &r.missing, &r.granted, &r.mayGrant); err != nil {
 		return roles{}, fmt.Errorf("check which roles exist: %w", err)
 	}
 	return r, nil
@@ -62,11 +64,15 @@ func (r roles) createSQL() string {
 	return "CREATE ROLE " + strings.Join(r.missing, " NOLOGIN; CREATE ROLE ") + " NOLOGIN"
 }
 
-// ownerOnlyNotice returns a notice to show before an owner-only installation. It returns "" in every other case.
+// ownerOnlyNotice returns a notice to show before an installation that only its owner can use. It returns "" in every other case.
 func ownerOnlyNotice(ctx context.Context, db database.DB) (string, error) {
 	r, err := readRoles(ctx, db)
-	if err != nil || !r.ownerOnly(0) {
+	if err != nil || !r.ownerOnly(0) && (r.mayGrant || r.granted) {
 		return "", err
+	}
+	if !r.ownerOnly(0) {
+		return fmt.Sprintf("%s does not own the schema jetbox, so the roles of jetbox cannot be granted access to it. Ask an administrator to run "+
+			"ALTER SCHEMA jetbox OWNER TO %s, and then migrate again", r.user, pgx.Identifier{r.user}.Sanitize()), nil
 	}
 	if version, err := readVersion(ctx, db); err != nil || version > 0 {
 		return "", err

@@ -99,6 +99,7 @@ func TestPostgres_FindsEachMistake(t *testing.T) {
 		"grants":                              `UPDATE pg_proc SET proacl = NULL WHERE oid = 'jetbox.end_turns'::regproc`,
 		"rule_override":                       `INSERT INTO jetbox.subject (pattern, ordered, per_second) VALUES ('jobs.>', true, NULL), ('jobs.paid', false, 1)`,
 		"default_privileges":                  `ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC; GRANT SELECT ON jetbox.broker TO PUBLIC`,
+		"schema_owner":                        `ALTER SCHEMA jetbox OWNER TO pg_database_owner; REVOKE USAGE ON SCHEMA jetbox FROM jetbox_producer`,
 		"foreign_object":                      `CREATE TABLE jetbox.orders (id int)`,
 	} {
 		t.Run(want, func(t *testing.T) {

@@ -31,6 +31,13 @@ SELECT 'error', 'primary_key', format('jetbox.%I has no primary key, so duplicat
 FROM pg_class c WHERE relnamespace = 'jetbox'::regnamespace AND relname = ANY ('{scheduled,repeat,subject,batch,batch_member,inbox,large_payload,relay_lease,progress_key,inbox_retention,consumer,daemon,awaited}')
 	AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisprimary) ORDER BY relname`},
 
+	{"the schema's owner", `
+SELECT 'warning', 'schema_owner',
+	format('the schema jetbox belongs to %s, so %s could not grant the roles of jetbox access to it', n.nspowner::regrole, c.relowner::regrole),
+	format('ALTER SCHEMA jetbox OWNER TO %s, and then run jetbox migrate up', c.relowner::regrole)
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE c.oid = 'jetbox.outbox'::regclass AND n.nspowner <> c.relowner AND NOT has_schema_privilege(to_regrole('jetbox_producer'), n.oid, 'USAGE')`},
+
 	{"the default privileges", `
 SELECT DISTINCT 'warning', 'default_privileges', format('%s can read the token of the embedded NATS server, and probably all payloads, because of ALTER DEFAULT PRIVILEGES', g.name),
 	format('REVOKE ALL ON ALL TABLES IN SCHEMA jetbox FROM %s', g.name)
