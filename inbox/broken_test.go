@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -143,6 +144,24 @@ func TestWorker_LetsMessagesWaitThoughItStartsAgain(t *testing.T) {
 }
 
 // After the restart, no message is on its first attempt, and no retry is due.
+func TestWorker_ResumesTheMessagesThatItsPredecessorHasDeferredEvenIfItConnectsLate(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ($1, '', true)`, e.stream)
+	e.exec(`SELECT jetbox.see_consumer($1, 'old')`, e.stream)
+	e.exec(`WITH deferred AS (
+			INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at)
+			VALUES (1, jetbox.uuidv7(), '', '', $1, '1', now() + interval '1 hour') RETURNING message_id, due_at)
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'old', 0, 'broken', due_at FROM deferred`, e.subject("n"))
+	elected := time.Now().Add(2500 * time.Millisecond)
+	e.startOn(e.db, func() (*nats.Conn, error) {
+		<-time.After(time.Until(elected))
+		return e.dial()
+	}, e.config(), e.effect("n"))
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.waiting WHERE due_at <= now()`)
+}
+
 func TestWorker_ContinuesToDeferAndProbeAfterARestart(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

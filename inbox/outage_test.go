@@ -407,6 +407,35 @@ func TestWorker_DoesNotRepeatASuccessfulCallAfterAnOutageThatOutlastsAckWait(t *
 	}
 }
 
+func TestWorker_RecordsASuccessfulCallAfterAnOutageDuringWhichItHasLostNATS(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	n, db := newNetwork(t, e.db)
+	var conn atomic.Pointer[nats.Conn]
+	dial := func() (*nats.Conn, error) {
+		nc, err := e.dial()
+		conn.Store(nc)
+		return nc, err
+	}
+	cfg := e.config()
+	cfg.AckWait = 3 * time.Second
+	var calls atomic.Int32
+	e.publish("call", "")
+	e.startOn(db, dial, cfg, inbox.Handle(e.subject("call"), func(context.Context, inbox.Message[[]byte]) (none, error) {
+		if calls.Add(1) == 1 {
+			n.cut()
+			conn.Load().Close()
+			time.AfterFunc(2*time.Second, func() { n.down.Store(false) })
+		}
+		return none{}, nil
+	}))
+	e.eventuallySettled()
+	if n := calls.Load(); n != 1 {
+		t.Errorf("the handler was called %d times, want once", n)
+	}
+}
+
 // A message that waits for its turns comes as a new one for each attempt.
 func TestWorker_CountsTheProcessesThatAMessageWithTurnsKills(t *testing.T) {
 	testenv.Slow(t)

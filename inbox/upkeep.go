@@ -103,6 +103,9 @@ func (w *queueWorker) keepInbox(ctx context.Context) {
 func (w *queueWorker) wakeMessages(ctx context.Context) {
 	s, failed := store.Store{Consumer: w.cfg.Consumer}, false
 	for second := 1; wait.Sleep(ctx, time.Second); second++ {
+		if w.connection.Load() == nil { // until a new consumer is registered, it cannot see the messages that its predecessor has deferred
+			continue
+		}
 		var errs []error
 		for _, h := range w.admission.Handlers {
 			errs = append(errs, h.Judge.Wake(func(most int, keys []string) (int, error) {

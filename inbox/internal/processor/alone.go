@@ -19,6 +19,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // runChain runs the given delivery in its own transaction, and then runs each successor to which the turn is passed. The
@@ -197,7 +198,8 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 	wasCalled := d.Finished && d.Handler != nil && d.Handler.Outside && d.Failure == nil
 	for until := time.Now().Add(keepResult); ; {
 		err := p.trySettleAlone(ctx, d)
-		if !wasCalled || !verdict.Is[*verdict.Outage](err) || p.Open.Err() != nil || time.Now().After(until) {
+		// The result is still recorded if the connection to NATS has been lost, as it is when the outage has changed the leader.
+		if !wasCalled || !verdict.Is[*verdict.Outage](err) || time.Now().After(until) || !wait.Sleep(ctx, 200*time.Millisecond) {
 			return err
 		}
 	}
