@@ -221,6 +221,18 @@ func TestFind_DoesNotBlameNATSIfPostgresRefusesTheRelay(t *testing.T) {
 	}
 }
 
+func TestFind_ExplainsThatABacklogIsMovingToPostgresAfterItsFirstRule(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{Subjects: []holdups.SubjectStatus{{Waiting: 9000, AtWork: 5, Unstarted: 5, LimitedFor: time.Minute}}}
+	f.Outbox.Leader, f.Subjects[0].Pattern, f.Subjects[0].AtOnce = "relay", "jobs.api", 5
+	f.Streams = []holdups.Stream{{
+		Name: "JOBS", BySubject: map[string]int64{"jobs.api": 30_000}, Consumers: []holdups.Consumer{{Name: "worker", Asks: true, Waiting: 30_000}},
+	}}
+	if found := holdups.Find(f); len(found) != 1 || !strings.Contains(found[0].What, "is moving from the stream to Postgres") {
+		t.Errorf("problems = %+v, want one about the move", found)
+	}
+}
+
 func TestFind_NamesTheBusyQueueThatUsesUpALimit(t *testing.T) {
 	t.Parallel()
 	for unstarted, want := range map[int64]string{0: "receives more messages than its limits allow", 2: "behind other jobs of consumer worker-bulk"} {

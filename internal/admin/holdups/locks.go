@@ -51,8 +51,8 @@ SELECT concat_ws(', ', nullif(a.application_name, ''), 'role ' || a.usename, 'pr
 	clock_timestamp() - h.since AS waits, t.subjects, t.messages, 'SELECT pg_terminate_backend(' || h.pid || ')' AS end,
 	coalesce(pg_has_role(a.usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE') AND NOT r.rolsuper, false) AS may_end
 FROM held h JOIN pg_stat_activity a ON a.pid = h.pid JOIN pg_roles r ON r.oid = a.usesysid
-CROSS JOIN LATERAL (SELECT count(*) AS messages, -- if some of these messages are not waiting, it is unclear which subjects are blocked
-		CASE WHEN count(DISTINCT subject) = 1 OR count(*) BETWEEN 1 AND (SELECT count(*) FROM waiting) THEN array_agg(DISTINCT subject) ELSE '{}' END AS subjects
+CROSS JOIN LATERAL (SELECT count(*) AS messages, -- if these messages have several subjects, it is unclear which of them are blocked
+		CASE WHEN count(DISTINCT subject) = 1 THEN array_agg(DISTINCT subject) ELSE '{}' END AS subjects
 	FROM jetbox.at_work WHERE started_at BETWEEN h.since - interval '2 seconds' AND h.since + interval '2 seconds') t
 ORDER BY h.since LIMIT 3`
 

@@ -30,7 +30,10 @@ func (f Facts) limits() (list []Holdup) {
 		if s.AtOnce+s.AtOncePerKey > 0 && 2*s.Unanswered > s.AtWork {
 			h.What = "The concurrency limit of " + s.Pattern + " is used up by " + words.Count(s.Unanswered, "message that is", "messages that are") + " waiting for an answer."
 			h.Next = "Check why the service that should answer has not done so, or cancel the unanswered messages"
-		} else if consumer := f.busyConsumer(s); consumer != "" {
+		} else if consumer := f.busyConsumer(s); consumer != "" && f.isParking(s) {
+			h.What = "The backlog of " + s.Pattern + " is moving from the stream to Postgres, because it was published before its rule was added."
+			h.Consumer, h.Next = consumer, "No action is needed. Its jobs start again when the move has finished"
+		} else if consumer != "" {
 			h.What = "The limit of " + s.Pattern + " is used up by " + words.Count(s.Unstarted, "message that is", "messages that are") + " waiting behind other jobs of consumer " + consumer + "."
 			h.Check, h.Consumer, h.Next = SharedQueue, consumer, "Add capacity to that consumer's queue, or give the handlers of "+s.Pattern+" their own queue"
 		}
@@ -48,6 +51,20 @@ func (f Facts) busyConsumer(s SubjectStatus) (name string) {
 		}
 	}
 	return name
+}
+
+// isParking reports whether a stream has far more messages under the rule s than there are turns. The workers park such messages,
+// and the turns wait behind them.
+func (f Facts) isParking(s SubjectStatus) bool {
+	var n int64
+	for _, stream := range f.Streams {
+		for subject, messages := range stream.BySubject {
+			if streams.Covers(s.Pattern, subject) {
+				n += messages
+			}
+		}
+	}
+	return n > 2*s.AtWork+100
 }
 
 // stoppedSubjects returns the subject patterns that no worker is receiving.
