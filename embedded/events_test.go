@@ -72,6 +72,33 @@ func TestRollback_RestoresARetryThatAnInterestStreamHasDropped(t *testing.T) {
 	await(t, d.db, "1", succeededSQL)
 }
 
+func TestRollback_RestoresTheEventsThatAnInterestStreamHasDroppedWithTheirSubject(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d, cfg := newDeployment(t), withInterestStream()
+	cfg.NATSURL = testenv.OwnNATS(t).URL()
+	stop := start(t, d.db, cfg, record("jobs.a"), record("jobs.b"))
+	d.send("jobs.b", 1)
+	d.awaitHandled("1")
+	pause := func(request string) {
+		if _, err := testenv.Dial(t, cfg.NATSURL).Request("$JS.API.CONSUMER.PAUSE.JOBS.worker", []byte(request), time.Minute); err != nil {
+			t.Fatal(err)
+		}
+	}
+	pause(`{"pause_until": "2100-01-01T00:00:00Z"}`) // keeps the next event in the stream until the consumer loses its subject
+	d.send("jobs.b", 2)
+	d.awaitPublished()
+	stop()
+	stop = start(t, d.db, cfg, record("jobs.a"))
+	d.await("the subject to be removed", `SELECT filters = '{jobs.a}' AND confirmed = (SELECT max(seq) FROM jetbox.relay_batch) FROM jetbox.consumer`)
+	pause("")
+	d.send("jobs.a", 3)
+	d.awaitHandled("1 3")
+	stop()
+	start(t, d.db, cfg, record("jobs.a"), record("jobs.b"))
+	d.awaitHandled("1 3 2")
+}
+
 func TestFailover_KeepsTheEventsOfAStoppedService(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

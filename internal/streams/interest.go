@@ -20,11 +20,9 @@ type Interest struct {
 	partial bool // filters contains only the subjects of the known consumers
 }
 
-// interestAge is how old an answer may be, interestPause how old if no consumer takes the subject.
-const (
-	interestAge   = time.Minute
-	interestPause = time.Second
-)
+// interestAge is how long the consumers' subjects are cached. The stream drops what is published in this time after a consumer has
+// lost a subject.
+const interestAge = time.Second
 
 // NewInterest asks for consumers later. The relay may have the right to ask for the known ones, and not for a list. If the
 // stream stores messages under other subjects than they come on, only the server can tell who takes them.
@@ -40,8 +38,7 @@ func (i *Interest) Takes(subject string) (bool, error) {
 	if i == nil {
 		return true, nil
 	}
-	taken, age := AnyCovers(i.filters, subject), time.Since(i.asked)
-	if age < interestPause && !i.partial || (taken && age < interestAge) {
+	if taken := AnyCovers(i.filters, subject); time.Since(i.asked) < interestAge && (taken || !i.partial) {
 		return taken, nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)

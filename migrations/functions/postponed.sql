@@ -148,3 +148,4 @@ $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.resend_retries(text, text[], text[]), jetbox.next_look() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.resend_retries(text, text[], text[]), jetbox.next_look() TO jetbox_relay;
+GRANT SELECT (message_id) ON jetbox.failed_attempt TO jetbox_relay; -- see resendDropped in package repair

@@ -104,7 +104,7 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 			// The consumer is new or has gained subjects. It may already have skipped earlier messages on these subjects, and NATS
 			// will never deliver them. The comparison therefore starts again from the oldest message.
 			c.Complete = false
-			if err := c.resendRetries(ctx, of, s); err != nil {
+			if err := c.resendDropped(ctx, of, s); err != nil {
 				return err
 			}
 			return database.Exec(ctx, c.Conn, "begin", beginSQL, of.Stream, of.Name, streams.Incarnation(s.stream).UnixNano(), int64(s.stream.State.FirstSeq),
@@ -126,15 +126,6 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 	}
 	c.formerLeft = c.formerLeft || of.Name == ""
 	return nil
-}
-
-// resendRetries republishes the overdue retries that an interest stream dropped while the consumer was not subscribed to their
-// subjects.
-func (c *Comparison) resendRetries(ctx context.Context, of confirmed, s settled) error {
-	if s.stream.Config.Retention != jetstream.InterestPolicy || len(of.Filters) == 0 {
-		return nil
-	}
-	return database.Exec(ctx, c.Conn, "republish overdue retries", `SELECT jetbox.resend_retries($1, $2, $3)`, of.Name, of.Filters, s.filters)
 }
 
 // former returns the state of a stream that was removed from jetbox.yaml and then deleted. All of its messages count as
