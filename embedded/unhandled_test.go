@@ -36,6 +36,21 @@ func TestRun_ExplainsAndThenEndsAJobWhoseSubjectNoConsumerReceives(t *testing.T)
 	})
 }
 
+func TestRun_MergesUniqueJobsWhileTheirSubjectHasNoHandler(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newDeployment(t)
+	stop := start(t, d.db, embedded.Config{Worker: inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}}}, record("jobs.a"))
+	const sendSQL = `INSERT INTO jetbox.outbox (subject, payload, unique_key) VALUES ('jobs.report', to_json($1::int), 'k')`
+	d.exec(sendSQL, 1)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.held_job WHERE waits_for = 'handler'`)
+	d.exec(sendSQL, 2)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.inbox WHERE ended_as = 'merged'`)
+	stop()
+	start(t, d.db, embedded.Config{}, record("jobs.report"))
+	d.awaitHandled("1")
+}
+
 func TestRun_KeepsAJobUntilTheLeaderHasAStreamForItsHandler(t *testing.T) {
 	t.Parallel()
 	testenv.Slow(t)

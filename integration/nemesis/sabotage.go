@@ -147,7 +147,7 @@ var controls = map[string]control{
 	},
 	"believes-every-turn": {
 		bug: "after a failover, a revoked turn is still honored",
-		sql: `CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false) RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
+		sql: `CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false, finished uuid[] DEFAULT NULL, unhandled uuid[] DEFAULT '{}') RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
 			LANGUAGE sql AS $$ SELECT k, true, NULL, NULL::bigint FROM unnest(ids) k $$`,
 		moves: asynchronous,
 	},

@@ -266,8 +266,9 @@ END $$;
 --
 -- The argument "finished" lists the messages whose external call has already returned. A deployment may have freed such a message's
 -- turn during the call. The result is recorded anyway, unless a failover has restored an earlier message with the same ordered key.
-DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]), jetbox.take_turns(uuid[], text[], boolean);
-CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false, finished uuid[] DEFAULT NULL)
+-- The messages in "unhandled" keep their unique_key, because the caller has no handler for them.
+DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]), jetbox.take_turns(uuid[], text[], boolean), jetbox.take_turns(uuid[], text[], boolean, uuid[]);
+CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false, finished uuid[] DEFAULT NULL, unhandled uuid[] DEFAULT '{}')
 RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
@@ -281,7 +282,8 @@ BEGIN
 					THEN jetbox.paused_until(w.subject, w.key) IS NOT NULL AND NOT jetbox.is_answered(w.message_id) AND jetbox.is_queue(w.subject) END
 			RETURNING w.pattern, w.line)
 		INSERT INTO jetbox.waiting_line SELECT DISTINCT p.pattern, p.line, now() FROM paused p;
-		UPDATE jetbox.waiting w SET unique_key = NULL WHERE w.message_id = ANY (ids) AND coalesce(w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL, false);
+		UPDATE jetbox.waiting w SET unique_key = NULL WHERE w.message_id = ANY (ids)
+			AND coalesce(w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL AND w.message_id <> ALL (unhandled), false);
 	END IF;
 	IF NOT EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted) THEN
 		NULL; -- no rate limit is in use
@@ -328,11 +330,13 @@ END $$;
 -- give_back takes the turn from messages that have failed, until each one's next attempt. It returns
 -- those that get another turn. The others wait here no longer, because another consumer has done them, or
 -- they never waited in this database: the broker has to deliver them again.
-CREATE OR REPLACE FUNCTION jetbox.give_back(ids uuid[], delays interval[]) RETURNS SETOF uuid
+-- The messages lose their unique_key unless keep_keys is true, which is for callers that call take_turns and do not roll it back.
+DROP FUNCTION IF EXISTS jetbox.give_back(uuid[], interval[]);
+CREATE OR REPLACE FUNCTION jetbox.give_back(ids uuid[], delays interval[], keep_keys boolean DEFAULT false) RETURNS SETOF uuid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
 	RETURN QUERY WITH failed AS (
-		UPDATE jetbox.waiting w SET turn_at = NULL, unique_key = NULL, due_at = clock_timestamp() + delay
+		UPDATE jetbox.waiting w SET turn_at = NULL, unique_key = CASE WHEN keep_keys THEN w.unique_key END, due_at = clock_timestamp() + delay
 		FROM unnest(ids, delays) AS f (id, delay) WHERE w.message_id = f.id AND w.due_at < 'infinity'
 		RETURNING w.message_id, w.pattern, w.line, w.due_at
 	), looks AS (
@@ -371,8 +375,8 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.subject_budget(jetbox.subject, int, text[]), jetbox.cannot_start(uuid, text, text), jetbox.is_withdrawn(uuid, text), jetbox.set_aside(text, text[], uuid[]),
-	jetbox.lock_turns(), jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean, uuid[]),
-	jetbox.is_next(uuid), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
+	jetbox.lock_turns(), jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean, uuid[], uuid[]),
+	jetbox.is_next(uuid), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[], boolean), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.analyze_waiting() TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean, uuid[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean, uuid[], uuid[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[], boolean) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.end_turns(uuid[]) TO jetbox_api, jetbox_operator;

@@ -53,7 +53,7 @@ func (s Store) newLoad(ds []*delivery.Delivery) *load {
 }
 
 const (
-	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2, $3, $4)`
+	takeTurnsSQL = `SELECT id, may, rule, version FROM jetbox.take_turns($1, $2, $3, $4, $5)`
 	leadsSQL     = `SELECT * FROM jetbox.leads($1)`
 )
 
@@ -78,7 +78,8 @@ func (l *load) takeTurns(b *pgx.Batch) {
 	finished := delivery.Those(ds, func(d *delivery.Delivery) bool {
 		return d.Finished && !d.IsRefused() && d.Handler != nil && d.Handler.Outside
 	})
-	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns, !endsLater, delivery.IDs(finished))
+	unhandled := delivery.Those(ds, (*delivery.Delivery).IsUnhandled)
+	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns, !endsLater, delivery.IDs(finished), delivery.IDs(unhandled))
 	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
 }
 

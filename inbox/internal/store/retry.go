@@ -29,7 +29,7 @@ const (
 )
 
 const (
-	returnTurnsSQL = `SELECT * FROM jetbox.give_back($1, $2)`
+	returnTurnsSQL = `SELECT * FROM jetbox.give_back($1, $2, keep_keys => true)`
 	postponeSQL    = `SELECT * FROM jetbox.postpone($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)`
 )
 
