@@ -120,6 +120,9 @@ func (l *leader) connectNATS(ctx context.Context) (err error) {
 		if err := ownership.DeleteOutdated(ctx, l.lease.Conn, l.js, l.cfg.Streams); err != nil {
 			return err
 		}
+		if err := streams.Probe(ctx, l.js, l.cfg.Streams); err != nil { // a standby must fail before a deployment stops the leader
+			return fmt.Errorf("set up the streams: %w", err)
+		}
 	}
 	if l.cfg.VerifyStreams {
 		err = streams.Ensure(ctx, l.js, l.cfg.Streams, true)

@@ -2,6 +2,8 @@ package embedded_test
 
 import (
 	"context"
+	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,7 +19,7 @@ import (
 // withStream returns the configuration of a process that has one work queue on an external server, and runs two calls at a time.
 func withStream(url, name string) embedded.Config {
 	cfg := embedded.Config{NATSURL: url, Worker: inbox.WorkerConfig{Stream: name, Consumer: "worker", Calls: 2}}
-	cfg.Relay.Streams = []jetstream.StreamConfig{{Name: name, Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}}
+	cfg.Relay.Streams = []jetstream.StreamConfig{{Name: name, Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy, Discard: jetstream.DiscardNew}}
 	return cfg
 }
 
@@ -86,5 +88,28 @@ func TestWorker_StartsNoPrefetchedJobAfterItsStreamHasBeenRenamed(t *testing.T) 
 	testenv.Eventually(t, "two seconds of further calls", func() bool { return newCalls.Load() > 4 })
 	if n := oldCalls.Load() - 2; n > 0 {
 		t.Errorf("the replica has started %d jobs that the new stream has too", n)
+	}
+}
+
+func TestRun_RefusesAsAStandbyAStreamThatItsEmbeddedServerCannotProvide(t *testing.T) {
+	t.Parallel()
+	d := newDeployment(t)
+	fits := withStream("", "JOBS")
+	fits.Relay.Streams[0].MaxBytes = 1 << 20
+	d.start(fits, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	for name, change := range map[string]func(*jetstream.StreamConfig){
+		"replicas": func(s *jetstream.StreamConfig) { s.Replicas = 3 },
+		"storage":  func(s *jetstream.StreamConfig) { s.MaxBytes = 1 << 60 },
+	} {
+		cfg := withStream("", "JOBS")
+		cfg.Dir, cfg.Logger = t.TempDir(), slog.New(slog.DiscardHandler)
+		change(&cfg.Relay.Streams[0])
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		if err := embedded.Run(ctx, d.db, cfg, record("jobs.a")); err == nil || !strings.Contains(err.Error(), name) {
+			t.Errorf("Run = %v, want an error about %s", err, name)
+		}
+		cancel()
 	}
 }
