@@ -81,7 +81,9 @@ type InboxEvent struct {
 const eventsSQL = `
 SELECT consumer, processed_at AS at, 0 AS attempt, '' AS error, result, cancelled IS TRUE AS cancelled FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''
 UNION ALL
-SELECT consumer, failed_at, attempt, error, NULL, false FROM jetbox.failed_attempt WHERE message_id = $1
+SELECT consumer, failed_at, attempt, error, NULL, false FROM jetbox.failed_attempt f WHERE message_id = $1
+	-- An attempt that was recorded in advance has not failed while it is running.
+	AND NOT (f.retry_at IS NULL AND EXISTS (SELECT FROM jetbox.at_work r WHERE (r.message_id, r.attempt) = (f.message_id, f.attempt)))
 ORDER BY at`
 
 // ReadInboxEvents returns a message's inbox entries and failed attempts, oldest first.
