@@ -131,6 +131,9 @@ func TestRelay_ResumesABacklogWhereTheLedgerStands(t *testing.T) {
 	}
 	l.insert(n, 10)
 	l.relay()
+	for want := part; want < n; want += 5_000 { // with the race detector on a busy machine, the whole backlog takes longer than one wait
+		testenv.Eventually(t, "more of the backlog", func() bool { return ask[int](l, `SELECT sum(n) FROM jetbox.relay_batch`) >= want })
+	}
 	l.waitCaughtUp()
 	if got := l.bodies(); !slices.Equal(got, numbers(0, n+10)) {
 		t.Errorf("stored %d messages, not the %d in order", len(got), n+10)
