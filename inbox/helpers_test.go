@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
@@ -187,10 +188,14 @@ func (e *env) wantEffects(n int) {
 	e.wantCount(n, "rows in the inbox", `SELECT count(*) FROM jetbox.inbox`)
 }
 
-// wantNoTrace checks that nothing speaks of a failure.
+// wantNoTrace checks that no failure is recorded. A second delivery of a message may record its attempt in advance just after the
+// first delivery has finished the message. It deletes that record when it finds the message in the inbox, so wantNoTrace waits for that.
 func (e *env) wantNoTrace() {
 	e.t.Helper()
-	e.wantCount(0, "failed attempts", `SELECT count(*) FROM jetbox.failed_attempt`)
+	const attempts = `SELECT count(*) FROM jetbox.failed_attempt f WHERE `
+	const isLate = `starts_with(error, '` + deadletter.Unfinished + `') AND EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = f.message_id)`
+	e.wantCount(0, "failed attempts", attempts+`NOT (`+isLate+`)`)
+	e.eventuallyCount(0, attempts+isLate)
 	e.wantCount(0, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
 }
 
