@@ -33,7 +33,7 @@ FROM pg_class c WHERE relnamespace = 'jetbox'::regnamespace AND relname = ANY ('
 
 	{"the schema's owner", `
 SELECT 'warning', 'schema_owner',
-	format('the schema jetbox belongs to %s, so %s could not grant the roles of jetbox access to it', n.nspowner::regrole, c.relowner::regrole),
+	format('the schema jetbox belongs to %s, so %s could not grant jetbox''s roles access to it', n.nspowner::regrole, c.relowner::regrole),
 	format('ALTER SCHEMA jetbox OWNER TO %s, and then run jetbox migrate up', c.relowner::regrole)
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.oid = 'jetbox.outbox'::regclass AND n.nspowner <> c.relowner AND NOT has_schema_privilege(to_regrole('jetbox_producer'), n.oid, 'USAGE')`},

@@ -43,7 +43,8 @@ func (f Facts) backlogs() (list []Holdup) {
 	return list
 }
 
-// isFinished reports whether it is known that no job on subject is waiting. A stream keeps cancelled jobs until it has delivered them.
+// isFinished reports whether subject is known to have no waiting jobs. The stream's message count does not show this, because
+// a stream keeps cancelled jobs until it has delivered them.
 func (f Facts) isFinished(subject string) bool {
 	return f.Activity != nil && !slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.Subject == subject && a.Waiting > 0 })
 }

@@ -249,7 +249,7 @@ func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared [
 	if f.Streams, err = readStreams(ctx, js, declared); err != nil {
 		f.waited = time.Since(start)
 	}
-	// Workers may have made some room since NATS last rejected the relay's messages.
+	// A stream still counts as full while the relay reports that it is, even if workers have freed some space since the last rejection.
 	trouble := f.trouble(f.Outbox.Leader)
 	for i, s := range f.Streams {
 		f.Streams[i].Full = s.Full || fullError.MatchString(trouble) && strings.Contains(trouble, "stream "+s.Name+":")

@@ -31,8 +31,8 @@ func (f Facts) limits() (list []Holdup) {
 			h.What = "The concurrency limit of " + s.Pattern + " is used up by " + words.Count(s.Unanswered, "message that is", "messages that are") + " waiting for an answer."
 			h.Next = "Check why the service that should answer has not done so, or cancel the unanswered messages"
 		} else if consumer := f.busyConsumer(s); consumer != "" && f.isParking(s) {
-			h.What = "The backlog of " + s.Pattern + " is moving from the stream to Postgres, because it was published before its rule was added."
-			h.Consumer, h.Next = consumer, "No action is needed. Its jobs start again when the move has finished"
+			h.What = "The backlog of " + s.Pattern + " is moving from the stream to Postgres, because those messages were published before the rule was added."
+			h.Consumer, h.Next = consumer, "No action is needed. The jobs will resume when the move has finished"
 		} else if consumer != "" {
 			h.What = "The limit of " + s.Pattern + " is used up by " + words.Count(s.Unstarted, "message that is", "messages that are") + " waiting behind other jobs of consumer " + consumer + "."
 			h.Check, h.Consumer, h.Next = SharedQueue, consumer, "Add capacity to that consumer's queue, or give the handlers of "+s.Pattern+" their own queue"
@@ -42,7 +42,8 @@ func (f Facts) limits() (list []Holdup) {
 	return list
 }
 
-// busyConsumer returns the consumer whose other messages keep most turns of s from starting, or "" if there is none.
+// busyConsumer returns the consumer whose backlog is delaying most of the messages that hold a turn under the rule s, or "" if there
+// is no such consumer.
 func (f Facts) busyConsumer(s SubjectStatus) (name string) {
 	largest := s.AtWork
 	for _, c := range f.Consumers() {
@@ -53,8 +54,8 @@ func (f Facts) busyConsumer(s SubjectStatus) (name string) {
 	return name
 }
 
-// isParking reports whether a stream has far more messages under the rule s than there are turns. The workers park such messages,
-// and the turns wait behind them.
+// isParking reports whether the streams contain far more messages under the rule s than the number that hold a turn. Workers move
+// the messages without a turn to Postgres, and the messages that hold a turn wait behind them in the stream.
 func (f Facts) isParking(s SubjectStatus) bool {
 	var n int64
 	for _, stream := range f.Streams {

@@ -164,7 +164,7 @@ func (s Status) untilTaken(busy string, f holdups.Facts) Next {
 func (s Status) attempt(f holdups.Facts) Next {
 	next, why := value(s.Attempts)+1, ""
 	if n := len(s.Errors); n > 0 && strings.HasPrefix(s.Errors[n-1].Error, deadletter.Unfinished) {
-		why = ", which waits for any other job that is suspected of causing a crash"
+		why = ", which cannot start while another job suspected of causing a crash is running"
 		if s.Errors[n-1].Error == deadletter.Uncounted {
 			next--
 		}

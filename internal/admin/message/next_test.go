@@ -64,7 +64,7 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 				f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.a", Key: "k", Until: never}}
 			},
 		},
-		"attempt 1, which waits for any other job that is suspected of causing a crash": {
+		"attempt 1, which cannot start while another job suspected of causing a crash is running": {
 			message.Status{Status: "sent", Subject: new("jobs.email"), Attempts: new(1), Errors: []deadletter.Attempt{{Attempt: 1, Error: deadletter.Uncounted}}}, nil,
 		},
 		"attempt 2": {message.Status{Status: "sent", Subject: new("jobs.email"), Attempts: new(1)}, nil},

@@ -29,7 +29,8 @@ const (
 	// maxCancelRounds limits how often a bulk cancellation selects its jobs. Two rounds are usually enough, but consumers
 	// that ignore pauses can keep finishing jobs.
 	maxCancelRounds = 10
-	// maxCancelFailures limits how many jobs may fail to be cancelled individually, because each can wait ten seconds for a lock.
+	// maxCancelFailures is the number of failures after which cancelOneByOne gives up, because each failed cancellation may have
+	// waited ten seconds for a lock.
 	maxCancelFailures = 3
 	// listingDelay is how long a worker takes to list a job as running. Until then, the job still has its previous state, so a
 	// cancellation that is meant to spare running jobs has to wait.

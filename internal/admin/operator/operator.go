@@ -142,7 +142,7 @@ func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers [
 	}
 	err = pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { return inbox.Cancel(ctx, tx, s.ID, *s.Subject, consumers...) })
 	if errors.Is(err, inbox.ErrForgotten) && s.Status == message.Queued && s.WaitsFor != nil {
-		err = nil // the job is too old for the inbox, but the audit entry records its end and removes it from jetbox.waiting
+		err = nil // the job is too old for the inbox, but the audit entry records the cancellation and removes the job from jetbox.waiting
 	}
 	return s.ID, err
 }
