@@ -189,7 +189,8 @@ func (e *env) wantEffects(n int) {
 }
 
 // wantNoTrace checks that no failure is recorded. A second delivery of a message may record its attempt in advance just after the
-// first delivery has finished the message. It deletes that record when it finds the message in the inbox, so wantNoTrace waits for that.
+// first delivery has finished the message. The second delivery deletes that record when it finds the message in the inbox, so
+// wantNoTrace waits for the deletion.
 func (e *env) wantNoTrace() {
 	e.t.Helper()
 	const attempts = `SELECT count(*) FROM jetbox.failed_attempt f WHERE `

@@ -48,7 +48,7 @@ func (c WorkerConfig) wrap(h *delivery.Handler) {
 }
 
 // errStoppedEarly makes the worker roll back a call and run its messages in separate calls.
-var errStoppedEarly = errors.New("a slow SQL function has run for only some of the messages that its middleware has seen")
+var errStoppedEarly = errors.New("a slow SQL function stopped before the end of a batch that its middleware had already received")
 
 // chain wraps handle in all middleware. A slow SQL function stops before the end of its batch. Such a call cannot be committed,
 // because the middleware may have changed the database for the remaining messages too.

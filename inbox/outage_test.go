@@ -335,7 +335,7 @@ func TestWorker_MakesADeadLetterOfAMessageThatKillsItsProcess(t *testing.T) {
 	for e.crash() {
 		crashes++
 	}
-	if crashes != 5 { // the first crash leaves no mark, and the second only makes the message a suspect
+	if crashes != 5 { // the first crash is not recorded, and the second only makes the message a suspect
 		t.Errorf("the message killed %d workers, want 5", crashes)
 	}
 	e.wantEffects(20)
@@ -357,7 +357,7 @@ func TestWorker_UsesNoAttemptOfACallThatAnotherQueuesMessageKeepsInterrupting(t 
 	}
 	contains(t, "reason", e.letter(bad).Reason, "3 attempts failed")
 	e.wantCount(1, "finished payments", `SELECT count(*) FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''`, payment)
-	e.wantCount(0, "failed attempts that are left over", `SELECT count(*) FROM jetbox.failed_attempt`)
+	e.wantCount(0, "leftover failed attempts", `SELECT count(*) FROM jetbox.failed_attempt`)
 }
 
 func TestWorker_RunsOtherCallsWhileSuspectsWaitForEachOther(t *testing.T) {

@@ -198,7 +198,7 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 	return results, nil
 }
 
-// explainSet adds the cause to the error that Postgres reports if the function has been replaced by one that returns a set.
+// explainSet wraps err with an explanation if it was caused by replacing the handler's function with a set-returning function.
 func explainSet(err error) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if ok && e.Code == "0A000" && e.Where == "" && e.Routine == "transformCoalesceExpr" {

@@ -103,7 +103,7 @@ func (w *queueWorker) keepInbox(ctx context.Context) {
 func (w *queueWorker) wakeMessages(ctx context.Context) {
 	s, failed := store.Store{Consumer: w.cfg.Consumer}, false
 	for second := 1; wait.Sleep(ctx, time.Second); second++ {
-		if w.connection.Load() == nil { // until a new consumer is registered, it cannot see the messages that its predecessor has deferred
+		if w.connection.Load() == nil { // a new consumer cannot see its predecessor's deferred messages until it is registered
 			continue
 		}
 		var errs []error

@@ -39,7 +39,7 @@ func (b *Broker) newConsumerConfig(ctx context.Context, want plan) (jetstream.Co
 		cfg.PauseUntil = later(cfg.PauseUntil, &p.Until)
 	}
 	if cfg.PauseUntil != nil && cfg.PauseUntil.After(time.Now()) {
-		b.cfg.Log.WarnContext(ctx, "the consumer starts out paused, because it replaces a paused one: to resume it, run jetbox resume consumer "+b.cfg.Consumer)
+		b.cfg.Log.WarnContext(ctx, "the consumer starts out paused, because it replaces a paused consumer: to resume it, run jetbox resume consumer "+b.cfg.Consumer)
 	}
 	return cfg, err
 }

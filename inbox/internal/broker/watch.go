@@ -31,7 +31,8 @@ type Backlog interface {
 }
 
 // Watch polls the consumer and updates the metrics until ctx is done. It returns ErrChanged if the consumer has been replaced or
-// changed, or if its messages have moved to another stream. It returns ErrSilent if this worker has been idle and has received nothing for AckWait, although messages are pending.
+// changed, or if its messages have moved to another stream. It returns ErrSilent if this worker has been idle and has received
+// nothing for AckWait, although messages are pending.
 func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 	every := c.allows.AckWait / 3
 	checked, silent := time.Now(), 0

@@ -28,8 +28,8 @@ type Detector struct {
 	mu      sync.Mutex // held during Refresh
 	checked time.Time
 	version string
-	types   int64    // the result of typesSQL
-	tables  []string // the argument of typesSQL
+	types   int64    // the last checksum that typesSQL returned
+	tables  []string // the tables whose column types typesSQL checks
 }
 
 // catalog is what is known about one version of the database's functions and triggers.

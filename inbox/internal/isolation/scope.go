@@ -154,7 +154,8 @@ func (t tokens) createsTemporary(i int) bool {
 	return t.is(i, "temp", "temporary") || t.is(i+1, "pg_temp") || t.is(i+4, "pg_temp") // IF NOT EXISTS may come before the name
 }
 
-// endsWithCommit reports whether the next transaction can neither see the rows of the table that t creates, nor fail to create it.
+// endsWithCommit reports whether the temporary table that t creates cannot affect the next transaction. That is the case with
+// ON COMMIT DROP, and with ON COMMIT DELETE ROWS if the statement also has IF NOT EXISTS.
 func (t tokens) endsWithCommit() bool {
 	i := slices.Index(t, "commit")
 	return i >= 0 && (t.is(i+1, "drop") || t.is(i+1, "delete") && slices.Contains(t[:i], "exists"))
@@ -200,7 +201,7 @@ func (t tokens) references(found func(name string)) {
 	}
 }
 
-// anyTable is the name that references reports for a table whose name is computed.
+// anyTable is the placeholder that tokens.references reports for a table whose name is computed at run time.
 const anyTable = "any table"
 
 // writesComputedTable reports whether dynamic SQL begins at index i with a statement such as INSERT INTO %I, which could fire any trigger.

@@ -93,8 +93,8 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 
 var errOtherSuspect = fmt.Errorf("%w: another message that may crash the worker is running", transact.ErrHalt)
 
-// isolate takes the lock that lets one suspect run at a time. It gives up after a second, because the running suspect may take
-// hours, and d would occupy a slot of its queue meanwhile.
+// isolate acquires the lock that ensures that only one suspect runs at a time. It gives up after a second, because the running
+// suspect may take hours, and d would occupy a slot in its queue for all that time.
 func (p *Processor) isolate(ctx context.Context, d *delivery.Delivery) error {
 	select {
 	case p.Bounds.suspect <- struct{}{}:
@@ -188,8 +188,8 @@ func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unli
 // untranslatableCharacter is the SQLSTATE for a character that the database's encoding lacks.
 const untranslatableCharacter = "22P05"
 
-// keepResult is how long the result of an external call waits for Postgres. Returning the message to NATS repeats the call, but
-// becomes necessary at some point, because other workers may still be able to reach Postgres.
+// keepResult is how long a worker keeps trying to record the result of an external call during a Postgres outage. After that, it returns
+// the message to NATS, even though this repeats the call, because other workers may still be able to reach Postgres.
 const keepResult = 5 * time.Minute
 
 // settleAlone settles d in a transaction of its own. It runs d's handler in that transaction, unless d is already
@@ -198,7 +198,7 @@ func (p *Processor) settleAlone(ctx context.Context, d *delivery.Delivery) error
 	wasCalled := d.Finished && d.Handler != nil && d.Handler.Outside && d.Failure == nil
 	for until := time.Now().Add(keepResult); ; {
 		err := p.trySettleAlone(ctx, d)
-		// The result is still recorded if the connection to NATS has been lost, as it is when the outage has changed the leader.
+		// Keep trying even if the connection to NATS has been lost, which happens when the outage causes a change of leader.
 		if !wasCalled || !verdict.Is[*verdict.Outage](err) || time.Now().After(until) || !wait.Sleep(ctx, 200*time.Millisecond) {
 			return err
 		}

@@ -64,8 +64,8 @@ type Bounds struct {
 	memory  *semaphore.Weighted // limits the total bytes of payloads that are too large for NATS
 }
 
-// NewBounds returns the Bounds of one queue. suspect must have a capacity of one. All queues of a worker share it, because a crash
-// interrupts all of them.
+// NewBounds returns the Bounds of one queue. The suspect channel must have a capacity of one. All queues of a worker share that
+// channel, because a crash interrupts all of them.
 func NewBounds(suspect chan struct{}) *Bounds {
 	return &Bounds{suspect: suspect, memory: semaphore.NewWeighted(largestPayload)}
 }

@@ -23,8 +23,8 @@ ON CONFLICT (message_id, consumer, attempt) DO UPDATE
 SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at, busy_key = excluded.busy_key,
 	deferred_since = CASE f.attempt WHEN 0 THEN coalesce(f.deferred_since, f.failed_at) END`
 
-// RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays. It counts as
-// a failed attempt only if d was already a suspect, and otherwise makes d a suspect.
+// RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays. That record
+// counts as a failed attempt only if d was already suspected of causing a crash. Otherwise it marks d as a suspect.
 func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Delivery) error {
 	ids, text := delivery.IDs([]*delivery.Delivery{d}), deadletter.Uncounted
 	if d.IsSuspect() {

@@ -44,7 +44,7 @@ type lockWatch struct {
 	timer      *time.Timer
 	stopped    bool
 	waiting    bool // the result of the last check
-	unanswered bool // the last check timed out, as it does if blocked queries occupy all connections of a pooler
+	unanswered bool // the last check timed out, which happens if blocked queries occupy all of a pooler's connections
 	mayWait    bool // the call holds a slot in Postgres.LongWaits
 	cancelled  bool
 	deadlocked bool // the statement was part of a deadlock when it was cancelled
@@ -162,7 +162,7 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 	case watch.waiting && isTimeout(err):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
 	case watch.unanswered && isTimeout(err):
-		return nil, fmt.Errorf("%w, or Postgres is overloaded (no connection was available to check): %w", verdict.ErrLocked, err)
+		return nil, fmt.Errorf("%w, or Postgres is overloaded (no connection was available to check for locks): %w", verdict.ErrLocked, err)
 	}
 	return results, err
 }

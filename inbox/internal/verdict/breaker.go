@@ -42,7 +42,7 @@ type breaker struct {
 	rate      int64           // the redeliveries per window: starts at the successes per window before the trip, and grows by one for each deferred message
 	trips     int             // consecutive trips without a success
 	probes    int             // how many more messages are redelivered early to probe the failing service
-	probed    map[string]bool // the kinds of error that have a probe since the last trip
+	probed    map[string]bool // the kinds of error for which a probe has been scheduled since the last trip
 	probe     uuid.UUID       // the message that was admitted while the breaker is half-open
 	probedAt  time.Time       // when probe was admitted, or zero if no probe is in flight
 	retried   bool            // a requested retry has ended the pause, so the deferred messages are not due yet
@@ -220,8 +220,8 @@ func (b *breaker) worksInPart() bool {
 	return b.kind != "" && (b.trips == 1 || b.successes.Load() > 0)
 }
 
-// isFirstOfItsKind reports whether no other message has failed like this since the last trip. Each kind of error needs its own
-// probe, because one missing table can appear while another stays missing. The caller must hold b.mu.
+// isFirstOfItsKind reports whether e is the first error of its kind since the last trip. Each kind of error needs its own
+// probe, because one missing table may be created while another is still missing. The caller must hold b.mu.
 func (b *breaker) isFirstOfItsKind(e *BusyError) bool {
 	if b.kind == "" || e.NotCalled || len(b.probed) == firstProbes {
 		return false

@@ -64,7 +64,7 @@ func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 }
 
 // Defer wraps err in a BusyError that defers only the messages that have failed with the same kind of error. The delay grows with
-// failingFor, the time since the message first failed, because each repeated deadlock can abort a transaction of the application.
+// failingFor, the time since the message first failed, because each repeated deadlock can abort one of the application's transactions.
 func (j *Judge) Defer(err error, failingFor time.Duration) error {
 	err = RetryAfter(min(failingFor/2, longestPause), err)
 	return j.Interpret(&BusyError{error: err, After: time.Second, closed: true}, false, "")
