@@ -64,7 +64,7 @@ func TestWorker_StartsNoPrefetchedJobAfterItsStreamHasBeenRenamed(t *testing.T) 
 	var oldCalls, newCalls atomic.Int32
 	stopLeader := d.start(withStream(url, "JOBS"), slowCall(new(atomic.Int32), time.Second))
 	d.await("the consumer", `SELECT count(*) > 0 FROM jetbox.consumer`)
-	// This worker stands for the replica that a rolling deployment replaces last.
+	// This worker represents the replica that a rolling deployment replaces last.
 	dial := func() (*nats.Conn, error) { return nats.Connect(url) }
 	release := make(chan struct{})
 	replica, err := inbox.NewWorker(d.db, dial, withStream(url, "JOBS").Worker, inbox.Handle("jobs.a", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
@@ -87,7 +87,7 @@ func TestWorker_StartsNoPrefetchedJobAfterItsStreamHasBeenRenamed(t *testing.T) 
 	close(release)
 	testenv.Eventually(t, "two seconds of further calls", func() bool { return newCalls.Load() > 4 })
 	if n := oldCalls.Load() - 2; n > 0 {
-		t.Errorf("the replica has started %d jobs that the new stream has too", n)
+		t.Errorf("the replica has started %d jobs that are also in the new stream", n)
 	}
 }
 

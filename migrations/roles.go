@@ -71,7 +71,7 @@ func ownerOnlyNotice(ctx context.Context, db database.DB) (string, error) {
 		return "", err
 	}
 	if !r.ownerOnly(0) {
-		return fmt.Sprintf("%s does not own the schema jetbox, so the roles of jetbox cannot be granted access to it. Ask an administrator to run "+
+		return fmt.Sprintf("%s does not own the schema jetbox, so jetbox's roles cannot be granted access to it. Ask an administrator to run "+
 			"ALTER SCHEMA jetbox OWNER TO %s, and then migrate again", r.user, pgx.Identifier{r.user}.Sanitize()), nil
 	}
 	if version, err := readVersion(ctx, db); err != nil || version > 0 {

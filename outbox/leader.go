@@ -87,7 +87,7 @@ func (l *leader) lead(ctx context.Context) error {
 		return err
 	}
 	if l.lease.AfterCrash {
-		l.program.firstXID = 1 // keep all rules that have been changed in SQL, because nobody asked for this restart
+		l.program.firstXID = 1 // keep all rules that have been changed in SQL, because this restart was unplanned
 	}
 	l.m.Active.Set(1)
 	defer l.m.Active.Set(0)
@@ -120,7 +120,7 @@ func (l *leader) connectNATS(ctx context.Context) (err error) {
 		if err := ownership.DeleteOutdated(ctx, l.lease.Conn, l.js, l.cfg.Streams); err != nil {
 			return err
 		}
-		if err := streams.Probe(ctx, l.js, l.cfg.Streams); err != nil { // a standby must fail before a deployment stops the leader
+		if err := streams.Probe(ctx, l.js, l.cfg.Streams); err != nil { // fail while still a standby, before a deployment stops the current leader
 			return fmt.Errorf("set up the streams: %w", err)
 		}
 	}

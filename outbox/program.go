@@ -28,7 +28,7 @@ type program struct {
 	streams       string
 	subjects      []string // the subjects of all streams
 	started       time.Time
-	firstXID      int64 // the relay keeps the changes to rules that were made by this transaction or later ones; zero until it has connected
+	firstXID      int64 // rule changes made by this or a later transaction are kept; zero until the relay has connected
 }
 
 func newProgram(c RelayConfig) program {

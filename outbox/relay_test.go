@@ -131,7 +131,7 @@ func TestRelay_ResumesABacklogWhereTheLedgerStands(t *testing.T) {
 	}
 	l.insert(n, 10)
 	l.relay()
-	for want := part; want < n; want += 5_000 { // with the race detector on a busy machine, the whole backlog takes longer than one wait
+	for want := part; want < n; want += 5_000 { // with the race detector on a busy machine, the whole backlog takes longer than a single Eventually timeout
 		testenv.Eventually(t, "more of the backlog", func() bool { return ask[int](l, `SELECT sum(n) FROM jetbox.relay_batch`) >= want })
 	}
 	l.waitCaughtUp()

@@ -87,7 +87,8 @@ WHERE (excluded.standby_lock IS NULL OR s.standby_lock IS NOT NULL)
 		true, excluded.standby_lock)`
 
 // editedSQL finds the rules that differ from what this program last wrote, and that no other program declares. An edit is kept if it was
-// made after this relay first connected or before the previous leader crashed, and the relay's configuration of the rule is the same as the one that was last written.
+// made after this relay first connected or before the previous leader crashed, and the relay's configuration of the rule is the same as the
+// one that was last written.
 const editedSQL = `
 SELECT s.pattern, s.version >= @first_xid AND p.rules -> s.pattern IS NOT DISTINCT FROM @rules::jsonb -> s.pattern AS kept
 FROM jetbox.subject s JOIN jetbox.program p ON p.name = @name, jsonb_populate_record(NULL::jetbox.subject, p.rules -> s.pattern) r

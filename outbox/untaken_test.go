@@ -118,7 +118,7 @@ func TestRelay_MakesNoDeadLetterOfWhatAnEarlierStreamHas(t *testing.T) {
 	c.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, '"new"')`, c.prefix+".orders")
 	c.runs(c.queue("-JOBS", "jobs"))
 	testenv.Eventually(t, "a dead letter of the new message", func() bool {
-		c.exec(`UPDATE jetbox.former_handler SET until = now() WHERE until > now()`) // ends the wait for a rollback of the stream
+		c.exec(`UPDATE jetbox.former_handler SET until = now() WHERE until > now()`) // ends the grace period in which messages wait for a possible rollback
 		return ask[int](c.lab, `SELECT count(*) FROM jetbox.dead_letter WHERE reason LIKE 'no declared stream takes%'`) > 0
 	})
 	c.waitCaughtUp()

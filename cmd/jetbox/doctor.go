@@ -100,7 +100,7 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 	if err != nil {
 		more = append(more, mistake("hold_ups", err, "fix the other findings, then run jetbox doctor again"))
 	}
-	// A relay that cannot connect to Postgres may be meant to run an embedded server, so a missing NATS_URL says nothing.
+	// A relay that cannot connect to Postgres may be configured to run an embedded server, so an unset NATS_URL is not necessarily a mistake.
 	if errors.Is(away, locate.ErrUnset) && slices.ContainsFunc(more, func(f doctor.Finding) bool { return strings.Contains(f.Found, "connect to Postgres") }) {
 		found = slices.DeleteFunc(found, func(f doctor.Finding) bool { return f.Check == "nats" })
 	}

@@ -17,8 +17,8 @@ import (
 // pollEvery is how often a member polls for the leader's address, because a notification can be lost in a failover.
 const pollEvery = 30 * time.Second
 
-// rejoinTime is how long a member that has reconnected to Postgres waits for the leader to do the same, before it forgets the
-// leader's address.
+// rejoinTime is how long a member waits, after reconnecting to Postgres, for the leader to reconnect too. After that, the member
+// discards the leader's address.
 const rejoinTime = 3 * time.Second
 
 // follow keeps m.at up to date until ctx is done. While Postgres is unavailable, the last known address stays in use.

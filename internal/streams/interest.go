@@ -20,8 +20,8 @@ type Interest struct {
 	partial bool // filters contains only the subjects of the known consumers
 }
 
-// interestAge is how long the consumers' subjects are cached. The stream drops what is published in this time after a consumer has
-// lost a subject.
+// interestAge is how long the consumers' subjects are cached. After a consumer loses a subject, the stream drops the messages that
+// are published on that subject until the cache expires.
 const interestAge = time.Second
 
 // NewInterest asks for consumers later. The relay may have the right to ask for the known ones, and not for a list. If the

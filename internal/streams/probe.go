@@ -22,7 +22,7 @@ func Probe(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamC
 		if err != nil {
 			return err
 		}
-		// The existing streams may all release their storage, so only the rest has to be available.
+		// The storage that existing streams have reserved may all be released, so only the amount beyond that has to be available.
 		missing := max(w.MaxBytes-reserved, 0)
 		if w.Replicas <= 1 && missing == 0 {
 			continue
@@ -33,7 +33,7 @@ func Probe(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamC
 			return fmt.Errorf("delete stream %s: %w", probeStream, err)
 		}
 		if refusal != nil {
-			return refused(ctx, js, w, "the embedded NATS server cannot provide it", refusal)
+			return refused(ctx, js, w, "the embedded NATS server cannot provide this stream", refusal)
 		}
 	}
 	return nil

@@ -66,7 +66,7 @@ DECLARE
 BEGIN
 	PERFORM jetbox.see_consumer(mine.stream, mine.consumer) WHERE NOT declaration ? 'streamless';
 	-- When a queue is added back to the configuration, clear its old pause if an unpaused queue has been running all of its subjects.
-	-- Do this for all queues of the configuration at once, because forget_declarations below may delete the declaration that shows it.
+	-- Do this for all queues of the configuration at once, because forget_declarations below may delete the unpaused queue's declaration.
 	UPDATE jetbox.consumer c SET paused_until = 'epoch' WHERE c.stream = mine.stream AND c.name = ANY (mine.consumers || mine.consumer) AND c.paused_until > now() AND c.queue
 		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name))
 		AND EXISTS (SELECT FROM jetbox.worker_handlers d JOIN jetbox.consumer other ON (other.stream, other.name) = (d.stream, d.consumer)

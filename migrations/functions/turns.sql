@@ -330,7 +330,7 @@ END $$;
 -- give_back takes the turn from messages that have failed, until each one's next attempt. It returns
 -- those that get another turn. The others wait here no longer, because another consumer has done them, or
 -- they never waited in this database: the broker has to deliver them again.
--- The messages lose their unique_key unless keep_keys is true, which is for callers that call take_turns and do not roll it back.
+-- The messages lose their unique_key unless keep_keys is true. Set it only if you have called take_turns and will not roll that call back.
 DROP FUNCTION IF EXISTS jetbox.give_back(uuid[], interval[]);
 CREATE OR REPLACE FUNCTION jetbox.give_back(ids uuid[], delays interval[], keep_keys boolean DEFAULT false) RETURNS SETOF uuid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$

@@ -133,4 +133,4 @@ CREATE OR REPLACE TRIGGER release_for_old_worker AFTER INSERT OR UPDATE ON jetbo
 CREATE OR REPLACE TRIGGER expire_declarations AFTER UPDATE OF owner ON jetbox.broker
 	FOR EACH ROW WHEN (OLD.url <> '' AND NEW.url <> '' AND OLD.owner <> NEW.owner) EXECUTE FUNCTION jetbox.expire_declarations();
 
-GRANT USAGE ON TYPE jetbox.message TO jetbox_producer; -- for creating handlers, in case the default privileges deny it to PUBLIC
+GRANT USAGE ON TYPE jetbox.message TO jetbox_producer; -- needed to create handlers if the default privileges do not grant it to PUBLIC

@@ -15,12 +15,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// ofDroppedSQL finds the rows that the comparison has already passed, and whose messages no worker has attempted.
+// ofDroppedSQL finds the outbox rows that are before the comparison's checkpoint, and whose messages no worker has attempted.
 const ofDroppedSQL = `jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid) AND o.subject ~ @has AND o.subject ~ @takes
 		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id OFFSET 0)`
 
-// resendDropped is called when a consumer has gained subjects. It republishes what an interest stream has dropped while the consumer was
-// not subscribed to them: its overdue retries, and the unfinished messages of the subjects that no other consumer receives.
+// resendDropped is called when a consumer has gained subjects. It republishes the messages that an interest stream dropped while
+// the consumer was not subscribed to those subjects: the consumer's overdue retries, and the unfinished messages on subjects that no
+// other consumer receives.
 func (c *Comparison) resendDropped(ctx context.Context, of confirmed, s settled) error {
 	if s.stream.Config.Retention != jetstream.InterestPolicy || len(of.Filters) == 0 {
 		return nil
