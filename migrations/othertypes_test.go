@@ -29,15 +29,19 @@ func TestFunctions_TakeTheTypesThatAnInsertTakes(t *testing.T) {
 		`schedule('jobs.a', '1', '2999-01-01', id)`:                                                 `1 7`,
 		`schedule('jobs.a', jsonb_build_object('n', 1), now() + interval '1 hour', key => id)`:      `{"n": 1} 7`,
 		`every('a', '@daily', 'jobs.a', jsonb_build_object('n', 1), key => id, overlap => 'queue')`: `{"n": 1} 7`,
+		`after('{}', 'jobs.a', jsonb_build_object('n', 1), key => id)`:                              `{"n": 1} 7`,
+		`after('{}', 'jobs.a', '{"n":  1}', 'k')`:                                                   `{"n":  1} k`,
 		`every('a', '@daily', 'jobs.a', '{"n":  1}', 'Europe/Berlin', 'k')`:                         `{"n":  1} k`,
 	} {
 		must(t, db, `DELETE FROM jetbox.outbox`)
 		must(t, db, `DELETE FROM jetbox.scheduled`)
 		must(t, db, `DELETE FROM jetbox.repeat`)
+		must(t, db, `DELETE FROM jetbox.batch`)
 		must(t, db, `SELECT jetbox.`+call+` FROM customer`)
 		var got string
 		if err := db.QueryRow(t.Context(), `SELECT payload || ' ' || coalesce(key, '-') FROM (
-			SELECT payload, key FROM jetbox.outbox UNION ALL SELECT payload, key FROM jetbox.scheduled UNION ALL SELECT payload, key FROM jetbox.repeat) m`).Scan(&got); err != nil || got != want {
+			SELECT payload, key FROM jetbox.outbox UNION ALL SELECT payload, key FROM jetbox.scheduled UNION ALL SELECT payload, key FROM jetbox.repeat
+			UNION ALL SELECT payload, key FROM jetbox.batch) m`).Scan(&got); err != nil || got != want {
 			t.Errorf("%s has sent %s, %v, want %s", call, got, err, want)
 		}
 	}
@@ -55,8 +59,10 @@ func TestFunctions_LeaveTheTypesOfOpenParametersAsTheyWere(t *testing.T) {
 	must(t, conn, `PREPARE p1 AS SELECT jetbox.enqueue($1, $2, key => $3, headers => $4)`)
 	must(t, conn, `PREPARE p2 AS SELECT jetbox.schedule($1, $2, $3, $4)`)
 	must(t, conn, `PREPARE p3 AS SELECT jetbox.every($1, $2, $3, $4, key => $5)`)
+	must(t, conn, `PREPARE p4 AS SELECT jetbox.after($1, $2, $3, $4)`)
 	for name, want := range map[string]string{
 		"p1": "{text,json,text,json}", "p2": `{text,json,"timestamp with time zone",text}`, "p3": "{text,text,text,json,text}",
+		"p4": "{uuid[],text,json,text}",
 	} {
 		var got string
 		if err := conn.QueryRow(t.Context(), `SELECT parameter_types::text FROM pg_prepared_statements WHERE name = $1`, name).Scan(&got); err != nil || got != want {

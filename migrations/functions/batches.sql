@@ -40,6 +40,12 @@ BEGIN
 	RETURN last;
 END $$;
 
+-- Like jetbox.enqueue, after has an overload for jsonb.
+CREATE OR REPLACE FUNCTION jetbox.after(message_ids uuid[], subject jetbox.other_text, payload jsonb, key anycompatible DEFAULT NULL::text,
+	headers jsonb DEFAULT NULL, came_from uuid DEFAULT NULL) RETURNS uuid LANGUAGE sql AS $$
+	SELECT jetbox.after(message_ids, subject::text, payload::json, key::text, headers::json, came_from)
+$$;
+
 -- next_batch returns when the relay should next check a batch. It returns NULL if there is no open batch, or if the
 -- table is locked, because the caller also renews the relay's lease and must not block.
 CREATE OR REPLACE FUNCTION jetbox.next_batch() RETURNS timestamptz
@@ -168,6 +174,7 @@ END $$;
 DROP FUNCTION IF EXISTS jetbox.expire_members(uuid[], uuid[], jsonb);
 
 REVOKE EXECUTE ON FUNCTION jetbox.after(uuid[], text, json, text, json, uuid), jetbox.next_batch(), jetbox.count_batches(),
-	jetbox.follow_scheduled(uuid[], uuid[]), jetbox.end_batch(uuid), jetbox.forget_batches() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.after(uuid[], text, json, text, json, uuid) TO jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
+	jetbox.after(uuid[], jetbox.other_text, jsonb, anycompatible, jsonb, uuid), jetbox.follow_scheduled(uuid[], uuid[]), jetbox.end_batch(uuid), jetbox.forget_batches() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.after(uuid[], text, json, text, json, uuid), jetbox.after(uuid[], jetbox.other_text, jsonb, anycompatible, jsonb, uuid)
+	TO jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.next_batch(), jetbox.count_batches(), jetbox.forget_batches() TO jetbox_relay;
