@@ -39,3 +39,24 @@ func TestUp_NamesAllRolesThatAnAdministratorHasToMake(t *testing.T) {
 		t.Errorf("Up = %d, %v, want the schema", n, err)
 	}
 }
+
+func TestNotice_SaysIfTheSchemaBelongsToAnotherRole(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	admin, err := pgx.Connect(t.Context(), testenv.OwnPostgres(t, t.TempDir()).URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close(t.Context())
+	must(t, admin, `CREATE ROLE migrator LOGIN CREATEROLE PASSWORD 'x'; CREATE SCHEMA jetbox; GRANT ALL ON SCHEMA jetbox TO migrator`)
+	cfg := admin.Config().Copy()
+	cfg.User, cfg.Password = "migrator", "x"
+	const fix = `ALTER SCHEMA jetbox OWNER TO "migrator"`
+	if text, err := migrations.Notice(t.Context(), cfg); err != nil || !strings.Contains(text, fix) {
+		t.Errorf("Notice = %q, %v, want it to say %s", text, err, fix)
+	}
+	must(t, admin, fix)
+	if text, err := migrations.Notice(t.Context(), cfg); err != nil || text != "" {
+		t.Errorf("after the fix, Notice = %q, %v, want no notice", text, err)
+	}
+}

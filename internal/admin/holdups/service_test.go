@@ -25,6 +25,7 @@ func TestFind_SaysWhatMendsAnError(t *testing.T) {
 		"ERROR: permission denied for table orders (SQLSTATE 42501)":                                      "Grant the worker's role privileges on table orders.",
 		"no handler for subject jobs.a":                                                                   "Add a handler for jobs.a to jetbox.yaml and restart",
 		"no declared stream takes this subject: declare one in jetbox.yaml":                               "Add the subject to a stream in jetbox.yaml",
+		"connect to Postgres: ValidateConnect failed: timeout: context deadline exceeded":                 "increase its pool size",
 		"no such customer": "Fix the cause.",
 	} {
 		f := holdups.Facts{At: time.Now(), Failing: []holdups.Failing{{Consumer: "worker", Subjects: []string{"jobs.a"}, Error: err, Newest: err, Messages: 3}}}

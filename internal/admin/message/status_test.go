@@ -188,3 +188,22 @@ func TestReadStatus_NamesAPauseBeforeTheMessageIsParked(t *testing.T) {
 		}
 	}
 }
+
+func TestReadStory_ListsAnAttemptAsFailedOnlyWhenItIsNoLongerRunning(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := enqueue(t, db)
+	testenv.Exec(t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES ($1, 'worker', 1, $2)`, id, deadletter.Unfinished)
+	testenv.Exec(t, db, `INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at) VALUES ($1, 'worker', 'jobs.a', 'w', 1, now())`, id)
+	for expiresIn, want := range map[time.Duration]bool{time.Hour: false, -time.Hour: true} {
+		testenv.Exec(t, db, `UPDATE jetbox.running SET expires_at = now() + $1::interval`, expiresIn)
+		var story []message.Moment
+		err := db.AcquireFunc(t.Context(), func(c *pgxpool.Conn) (err error) {
+			story, err = message.ReadStory(t.Context(), c.Conn(), id)
+			return err
+		})
+		if got := slices.ContainsFunc(story, func(m message.Moment) bool { return m.What == "failed" }); err != nil || got != want {
+			t.Errorf("with a call that expires in %s, the story is %+v, %v, want a failure: %t", expiresIn, story, err, want)
+		}
+	}
+}
