@@ -110,7 +110,7 @@ func (s *settings) keptEdits(ctx context.Context) (kept []string, err error) {
 		for _, e := range edits {
 			outcome := "but the configuration overwrites it"
 			if e.Kept {
-				kept, outcome = append(kept, e.Pattern), "and the configuration will overwrite it when jetbox restarts"
+				kept, outcome = append(kept, e.Pattern), "and the configuration will overwrite it at the next deployment or orderly restart"
 			}
 			s.log.LogAttrs(ctx, slog.LevelWarn, "this rule was changed in SQL, "+outcome+": to keep the change, add it to the configuration", slog.String("rule", e.Pattern))
 		}
