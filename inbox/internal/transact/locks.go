@@ -39,6 +39,7 @@ type lockWatch struct {
 	shared   bool
 	began    time.Time
 	limit    time.Duration // if not zero, a statement that runs longer counts as blocked
+	timeout  time.Duration // the session's statement_timeout, or zero
 
 	mu         sync.Mutex // guards the fields below, and is held while the cancellation is sent
 	timer      *time.Timer
@@ -51,7 +52,7 @@ type lockWatch struct {
 }
 
 func (t *Transaction) watchLocks(ctx context.Context, limit time.Duration) *lockWatch {
-	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now(), limit: limit}
+	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now(), limit: limit, timeout: t.timeout}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.timer = time.AfterFunc(w.interval(), func() { w.check(ctx) })
@@ -68,6 +69,8 @@ func (w *lockWatch) interval() time.Duration {
 		shortest = crowdedInterval
 	} else if w.shared {
 		shortest = lockCheckInterval
+	} else if w.timeout > 0 { // check several times before the statement times out
+		shortest = min(shortest, max(w.timeout/8, time.Millisecond))
 	}
 	interval := max(shortest, time.Since(w.began)/2)
 	if w.shared {

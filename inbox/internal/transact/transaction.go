@@ -54,10 +54,11 @@ type Transaction struct {
 	postgres   *Postgres
 	conn       *pgxpool.Conn
 	calls      *call.Calls
-	backend    uint32 // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of BeginIn
-	shared     bool   // the transaction has several messages, or the rest of a batch is waiting for it
-	savepoints int    // the number of savepoints that the call method has set; zero in mode Together
-	fresh      bool   // nothing has happened since the last savepoint
+	backend    uint32        // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of BeginIn
+	timeout    time.Duration // the session's statement_timeout, or zero
+	shared     bool          // the transaction has several messages, or the rest of a batch is waiting for it
+	savepoints int           // the number of savepoints that the call method has set; zero in mode Together
+	fresh      bool          // nothing has happened since the last savepoint
 }
 
 // allowIdleSQL raises a short idle_in_transaction_session_timeout to one minute, because the transaction is idle while the
@@ -68,12 +69,13 @@ WHERE pg_catalog.current_setting(name)::interval BETWEEN '1 ms' AND '1 min'`
 
 // guardSQL makes Postgres end a transaction, and release its locks, if the worker is killed during a statement, or is frozen or
 // disconnected between statements. It does not override settings that are already configured for the database.
-// Not every platform can check a client's connection.
+// Not every platform can check a client's connection. The last column is the statement_timeout in seconds.
 const guardSQL = `
 SELECT CASE pg_catalog.current_setting('idle_in_transaction_session_timeout') WHEN '0'
 		THEN pg_catalog.set_config('idle_in_transaction_session_timeout', $1, true) END,
 	CASE WHEN pg_catalog.current_setting('client_connection_check_interval') = '0' AND pg_catalog.version() LIKE '%linux%'
-		THEN pg_catalog.set_config('client_connection_check_interval', '2000', true) END`
+		THEN pg_catalog.set_config('client_connection_check_interval', '2000', true) END,
+	pg_catalog.date_part('epoch', pg_catalog.current_setting('statement_timeout')::interval)`
 
 // idleMargin is added to the longest handler timeout to get a transaction's idle timeout.
 const idleMargin = 30 * time.Second
@@ -90,7 +92,9 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 	rememberRole(&b, conn.Conn().PgConn())
 	var backend uint32
 	database.FindBackend(&b, conn.Conn().PgConn(), &backend)
-	b.Queue(guardSQL, strconv.FormatInt(min(p.LongestCall.Milliseconds()+idleMargin.Milliseconds(), math.MaxInt32), 10))
+	var seconds float64
+	b.Queue(guardSQL, strconv.FormatInt(min(p.LongestCall.Milliseconds()+idleMargin.Milliseconds(), math.MaxInt32), 10)).
+		QueryRow(func(row pgx.Row) error { return row.Scan(nil, nil, &seconds) })
 	if len(ds) == 1 && ds[0].Whole != nil {
 		b.Queue(allowIdleSQL)
 	}
@@ -115,7 +119,8 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 		return nil, fmt.Errorf("begin a transaction: %w", err)
 	}
 	shared := len(ds) > 1 || mode < Alone && ds[0].MayBlock
-	return &Transaction{Tx: tx, Mode: mode, postgres: p, conn: conn, calls: calls, backend: backend, shared: shared, fresh: true}, nil
+	timeout := time.Duration(seconds * float64(time.Second))
+	return &Transaction{Tx: tx, Mode: mode, postgres: p, conn: conn, calls: calls, backend: backend, timeout: timeout, shared: shared, fresh: true}, nil
 }
 
 // BeginIn returns a Transaction that runs one message in tx. The caller must have just set a savepoint in tx, and is
