@@ -137,9 +137,10 @@ func (f *Facts) readSucceeded(ctx context.Context, conn *pgx.Conn) error {
 
 // failures finds errors that several messages have in common, and errors that a single message keeps getting.
 func (f Facts) failures() (list []Holdup) {
-	for _, g := range mergeFailing(f.Failing) {
-		if len(list) == 3 || g.Messages < many && !away(g.Newest) && f.lasts(g) < lasting {
-			continue
+	groups := slices.DeleteFunc(mergeFailing(f.Failing), func(g Failing) bool { return g.Messages < many && !away(g.Newest) && f.lasts(g) < lasting })
+	for i, g := range groups {
+		if i == 3 && len(groups) > 4 {
+			return append(list, otherFailures(groups[i:]))
 		}
 		h := f.failure(g)
 		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 && len(g.Keys) == 0 && !f.isPaused(g) { // the successes may be those of other keys
@@ -160,6 +161,18 @@ func (f Facts) failures() (list []Holdup) {
 		list = append(list, h)
 	}
 	return list
+}
+
+// otherFailures summarizes the groups that are not reported individually.
+func otherFailures(groups []Failing) Holdup {
+	h := Holdup{Level: Slow, Check: OneError, Next: "List them", Command: "jetbox list --status retrying"}
+	var subjects []string
+	for _, g := range groups {
+		h.Messages, subjects = h.Messages+g.Messages, append(subjects, g.Subjects...)
+	}
+	h.What = "There are " + words.Number(int64(len(groups))) + " more errors."
+	h.Why = words.Count(h.Messages, "message", "messages") + " on " + words.Subjects(slices.Compact(slices.Sorted(slices.Values(subjects))), "other subjects") + " will be retried."
+	return h
 }
 
 // hasLostHandler reports whether the handler of g's only subject was removed after its messages had failed.

@@ -136,3 +136,16 @@ func TestFind_AdvisesAWorkerForTheStreamThatHasNone(t *testing.T) {
 		t.Errorf("%+v, want advice that names the stream", got)
 	}
 }
+
+func TestFind_SummarizesTheErrorsThatItDoesNotList(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{At: time.Now()}
+	f.Outbox.Leader = "relay-1"
+	for _, name := range []string{"a", "b", "c", "d", "e"} {
+		f.Failing = append(f.Failing, holdups.Failing{Subjects: []string{"jobs." + name}, Error: "no table " + name, Newest: "no table " + name, Messages: 50})
+	}
+	got := holdups.Find(f)
+	if len(got) != 4 || got[3].What != "There are 2 more errors." || !strings.HasPrefix(got[3].Why, "100 messages on jobs.d and jobs.e") {
+		t.Errorf("got %+v, want three errors and a summary of the other two", got)
+	}
+}
