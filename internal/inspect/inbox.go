@@ -78,8 +78,12 @@ type InboxEvent struct {
 	Cancelled bool            `json:"cancelled,omitempty"` // the message was cancelled, so the consumer skips it
 }
 
+// ResultSQL selects the column "result". A result that is nested too deeply for Go's JSON decoder is returned as a string.
+const ResultSQL = `CASE WHEN octet_length(result::text) <= 20000 OR NOT jetbox.nests_deeply(result) THEN result ELSE to_json(result::text) END AS result`
+
 const eventsSQL = `
-SELECT consumer, processed_at AS at, 0 AS attempt, '' AS error, result, cancelled IS TRUE AS cancelled FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''
+SELECT consumer, processed_at AS at, 0 AS attempt, '' AS error, ` + ResultSQL + `,
+	cancelled IS TRUE AS cancelled FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''
 UNION ALL
 SELECT consumer, failed_at, attempt, error, NULL, false FROM jetbox.failed_attempt f WHERE message_id = $1
 	-- An attempt that was recorded in advance has not failed while it is running.
@@ -132,8 +136,8 @@ type Processed struct {
 }
 
 const recentSQL = `
-SELECT message_id, consumer, subject, result, processed_at, cancelled IS TRUE AS cancelled FROM (%s) AS t
-WHERE processed_at > $1 ORDER BY processed_at DESC LIMIT $2`
+SELECT message_id, consumer, subject, ` + ResultSQL + `, processed_at, cancelled IS TRUE AS cancelled
+FROM (SELECT * FROM (%s) AS t WHERE processed_at > $1 ORDER BY processed_at DESC LIMIT $2) AS t ORDER BY processed_at DESC`
 
 // ReadRecent returns up to limit messages that were processed after the given time, newest first. It reads only the last pages
 // of the inbox, so it may miss the earlier messages of a burst.

@@ -26,6 +26,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
@@ -124,7 +125,8 @@ func (s Status) CanTry() bool {
 
 // statusSQL is the start of a query for the Status of jobs. The caller appends the function's arguments and the alias s.
 const statusSQL = `
-SELECT s.id, s.state, s.status, s.subject, s.consumer, s.result, s.declined, s.reason, s.errors, s.attempts, s.run_at, s.changed_at, s.waits_for,
+SELECT s.id, s.state, s.status, s.subject, s.consumer, ` + inspect.ResultSQL + `,
+	s.declined, s.reason, s.errors, s.attempts, s.run_at, s.changed_at, s.waits_for,
 	(SELECT json_build_object('consumer', r.consumer, 'worker', r.worker, 'attempt', r.attempt, 'since', r.started_at, 'percent', r.percent, 'note', r.note)
 		FROM jetbox.at_work r WHERE s.state = 'running' AND r.message_id = s.id ORDER BY r.started_at LIMIT 1) AS running,
 	EXISTS (SELECT FROM jetbox.batch b WHERE b.message_id = s.id OFFSET 0) OR EXISTS (SELECT FROM jetbox.batch_member m WHERE m.message_id = s.id OFFSET 0) AS in_batch,

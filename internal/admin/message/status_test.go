@@ -1,6 +1,7 @@
 package message_test
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -205,5 +207,23 @@ func TestReadStory_ListsAnAttemptAsFailedOnlyWhenItIsNoLongerRunning(t *testing.
 		if got := slices.ContainsFunc(story, func(m message.Moment) bool { return m.What == "failed" }); err != nil || got != want {
 			t.Errorf("with a call that expires in %s, the story is %+v, %v, want a failure: %t", expiresIn, story, err, want)
 		}
+	}
+}
+
+func TestRead_ReturnsAVeryDeeplyNestedResultAsAString(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id, deep := enqueue(t, db), strings.Repeat("[", 10_001)+strings.Repeat("]", 10_001)
+	testenv.Exec(t, db, `SELECT jetbox.claim('worker', $1, 'jobs.a', $2::text::json)`, id.String(), deep)
+	if s, err := message.ReadStatus(t.Context(), db, id); err != nil || string(s.Result) != `"`+deep+`"` {
+		t.Errorf("ReadStatus returned a result of %d bytes, %v, want the result in quotes", len(s.Result), err)
+	}
+	err := db.AcquireFunc(t.Context(), func(c *pgxpool.Conn) error {
+		_, storyErr := message.ReadStory(t.Context(), c.Conn(), id)
+		_, recentErr := inspect.ReadRecent(t.Context(), c.Conn(), time.Time{}, 10)
+		return errors.Join(storyErr, recentErr)
+	})
+	if err != nil {
+		t.Error(err)
 	}
 }
