@@ -112,3 +112,21 @@ func TestSQLFunction_MayHaveCapitalsInItsName(t *testing.T) {
 	e.eventuallySettled()
 	e.wantEffects(1)
 }
+
+func TestSQLFunction_MayHaveAQuotedNameAndIsStillIsolated(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE SCHEMA "my-app"; CREATE FUNCTION "my-app"."Book order"(m jetbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+		ASSERT coalesce(current_setting('app.tenant', true), '') = '';
+		SET app.tenant = 'a';
+		INSERT INTO public.effect (message_id) VALUES (m.message_id);
+	END $$`)
+	for range 5 {
+		e.publish("n", `1`)
+	}
+	cfg := e.config()
+	cfg.MaxAttempts = 1
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), `"my-app"."Book order"`))
+	e.eventuallySettled()
+	e.wantEffects(5)
+}

@@ -16,7 +16,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-var functionName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_$]*(\.[A-Za-z_][A-Za-z0-9_$]*)?$`)
+var functionName = regexp.MustCompile(database.QualifiedName)
 
 // ErrFunction reports a SQL function that is missing, of the wrong kind, or not to be called by the worker's role.
 var ErrFunction = errors.New("SQL function")
@@ -64,7 +64,7 @@ type sqlCall struct {
 // newSQLCall leaves no trace in db, which may be the transaction of a test.
 func newSQLCall(ctx context.Context, db database.DB, role, function string) (c sqlCall, err error) {
 	if !functionName.MatchString(function) {
-		return c, fmt.Errorf("%w %q: the name must have the form name or schema.name", ErrFunction, function)
+		return c, fmt.Errorf("%w %q: the name must have the form name or schema.name, with double quotes around a part that has special characters", ErrFunction, function)
 	}
 	tx, err := db.Begin(ctx)
 	if err != nil {
@@ -92,7 +92,10 @@ var (
 func (c *sqlCall) find(ctx context.Context, tx pgx.Tx, function string) error {
 	var problem, name, text string
 	var void bool
-	quoted := `"` + strings.ReplaceAll(function, ".", `"."`) + `"`
+	quoted := function
+	if !strings.Contains(function, `"`) {
+		quoted = `"` + strings.ReplaceAll(function, ".", `"."`) + `"`
+	}
 	err := tx.QueryRow(ctx, functionSQL, function, quoted).Scan(&problem, &name, &void, &text)
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" {
 		return fmt.Errorf("%w %s: %s: GRANT USAGE ON that schema", ErrFunction, function, e.Message)

@@ -163,6 +163,11 @@ var advices = []advice{
 	{"42P05", nil, throughPooler},
 }
 
+// QualifiedName is a regular expression, valid in Go and in Postgres, for a name with an optional schema. Each part may be quoted.
+const QualifiedName = `^(` + identifier + `[.])?` + identifier + `$`
+
+const identifier = `([A-Za-z_][A-Za-z0-9_$]*|"[^"]+")`
+
 const throughPooler = "a connection pooler is losing prepared statements: connect directly to Postgres, or add " +
 	"default_query_exec_mode=cache_describe to the pool's URL"
 

@@ -154,3 +154,15 @@ func TestPostgres_SaysHowToKeepOutTheUsersOfAnotherDatabase(t *testing.T) {
 		t.Errorf("the other database's user connects with %v, want it to be refused", err)
 	}
 }
+
+func TestPostgres_ResolvesAFunctionNameAsAWorkerDoes(t *testing.T) {
+	t.Parallel()
+	conn := connect(t, plain(t))
+	execute(t, conn, `CREATE SCHEMA "my-app"; CREATE FUNCTION "my-app"."Ship"(m jetbox.message) RETURNS void LANGUAGE sql AS ''`)
+	for name, want := range map[string]string{`"my-app"."Ship"`: "", `"my-app".Ship`: "does not exist", `my-app.Ship`: "is not a valid name"} {
+		found, err := doctor.Postgres(t.Context(), conn, doctor.Config{Functions: []string{name}, Roles: []string{""}}, true)
+		if got := find(found, "function").Found; err != nil || !strings.Contains(got, want) || (got == "") != (want == "") {
+			t.Errorf("%s: found %q, %v, want %q", name, got, err, want)
+		}
+	}
+}

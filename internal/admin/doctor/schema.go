@@ -1,5 +1,7 @@
 package doctor
 
+import "github.com/jetboxhq/jetbox/internal/database"
+
 var schemaLooks = []look{
 	{"the outbox's sequence", `
 SELECT 'error', 'sequence_cache', format('jetbox.outbox_id_seq was altered (cache %s): messages of one key can be published out of order', seqcache),
@@ -150,6 +152,7 @@ var functionsLook = look{"the handlers' functions", `
 SELECT 'error', 'function', 'a handler calls SQL function ' || f || '(jetbox.message), which ' || mistake[1] || ', so no worker can start', mistake[2]
 FROM (
 	SELECT DISTINCT ON (f, r) f, CASE
+		WHEN folded IS NULL THEN ARRAY['is not a valid name', 'write it as name or schema.name, with double quotes around a part that has special characters']
 		WHEN p.oid IS NULL THEN ARRAY['does not exist', 'create the function, or fix its name in jetbox.yaml']
 		WHEN p.proretset OR p.prokind <> 'f' THEN ARRAY['does not return a single value', 'make it return a single value or void']
 		WHEN NOT has_table_privilege('jetbox.failed_attempt', 'INSERT') THEN NULL
@@ -161,12 +164,13 @@ FROM (
 			THEN ARRAY[format('role %I may not call', caller), format('GRANT EXECUTE ON FUNCTION %I.%I(jetbox.message) TO %I', p.nspname, p.proname, caller)]
 		END AS mistake
 	FROM unnest(@functions::text[], @roles::text[]) AS h (f, r)
-	CROSS JOIN LATERAL (SELECT coalesce(nullif(r, ''), current_user)::name AS caller) c
+	CROSS JOIN LATERAL (SELECT coalesce(nullif(r, ''), current_user)::name AS caller,
+		CASE WHEN f ~ '` + database.QualifiedName + `' THEN array_to_string(parse_ident(f), '.') END AS folded) c
 	LEFT JOIN LATERAL (
 		SELECT p.*, n.nspname, CASE WHEN f ~ '[.]' THEN n.nspname || '.' || p.proname ELSE p.proname::text END AS called
 		FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
 		WHERE p.pronargs = 1 AND p.proargtypes[0] = 'jetbox.message'::regtype AND (f ~ '[.]' OR n.nspname = ANY (current_schemas(true)))
-	) p ON p.called IN (f, lower(f))
+	) p ON p.called IN (f, folded)
 	WHERE f <> ''
-	ORDER BY f, r, p.called <> lower(f), array_position(current_schemas(true), p.nspname)
+	ORDER BY f, r, p.called <> folded, array_position(current_schemas(true), p.nspname)
 ) AS h WHERE mistake IS NOT NULL`}
