@@ -45,7 +45,7 @@ FROM (SELECT consumer, count(*) AS n FROM (SELECT consumer FROM jetbox.inbox WHE
 FULL JOIN (SELECT consumer, count(*) AS n, min(retry_at) FILTER (WHERE retry_at > clock_timestamp()) AS next_attempt FROM (
 		SELECT DISTINCT ON (message_id, reader) message_id, consumer, reader, retry_at FROM (
 			SELECT message_id, consumer, failed_at, retry_at, CASE WHEN consumer IN (SELECT name FROM jetbox.consumer WHERE queue) THEN '' ELSE consumer END AS reader
-			FROM jetbox.failed_attempt a
+			FROM jetbox.failure a
 			WHERE retry_at > now() OR NOT EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = a.message_id AND r.expires_at > now()) LIMIT $1) f
 		ORDER BY message_id, reader, failed_at DESC) f
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = f.message_id AND i.day = jetbox.inbox_day(f.message_id) AND f.reader IN ('', i.consumer))
@@ -85,9 +85,7 @@ const eventsSQL = `
 SELECT consumer, processed_at AS at, 0 AS attempt, '' AS error, ` + ResultSQL + `,
 	cancelled IS TRUE AS cancelled FROM jetbox.inbox WHERE message_id = $1 AND subject <> ''
 UNION ALL
-SELECT consumer, failed_at, attempt, error, NULL, false FROM jetbox.failed_attempt f WHERE message_id = $1
-	-- An attempt that was recorded in advance has not failed while it is running.
-	AND NOT (f.retry_at IS NULL AND EXISTS (SELECT FROM jetbox.at_work r WHERE (r.message_id, r.attempt) = (f.message_id, f.attempt)))
+SELECT consumer, failed_at, attempt, error, NULL, false FROM jetbox.failure WHERE message_id = $1
 ORDER BY at`
 
 // ReadInboxEvents returns a message's inbox entries and failed attempts, oldest first.

@@ -8,6 +8,14 @@ FROM jetbox.running r
 WHERE r.subject IS NOT NULL AND r.expires_at > clock_timestamp() AND NOT EXISTS (
 	SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND i.consumer = r.consumer OFFSET 0);
 
+-- failure lists the rows of failed_attempt that users see. A worker records the attempt at a redelivered message before it starts, with
+-- the error deadletter.Unfinished. Such an attempt has not failed while it is running, or is too recent to be listed as running.
+CREATE OR REPLACE VIEW jetbox.failure AS
+SELECT f.message_id, f.consumer, f.attempt, f.error, f.failed_at, f.retry_at, f.busy_key, f.job_subject FROM jetbox.failed_attempt f
+WHERE CASE WHEN f.retry_at IS NOT NULL THEN true
+	WHEN f.failed_at > now() - interval '2 seconds' AND starts_with(f.error, 'the worker died') THEN false
+	ELSE NOT EXISTS (SELECT FROM jetbox.at_work r WHERE (r.message_id, r.attempt) = (f.message_id, f.attempt) OFFSET 0) END;
+
 -- progress is for consumers in any language, at work on a message that they have claimed. It says how far the work is. Call it once
 -- a second, on another connection than that of the work: what a transaction writes, nobody sees before its end. It
 -- returns false if the message is cancelled or done: then roll back. Of two calls within a second, the second one writes
@@ -85,4 +93,4 @@ REVOKE EXECUTE ON FUNCTION jetbox.progress(text, text, text, float8, text, text)
 GRANT EXECUTE ON FUNCTION jetbox.progress(text, text, text, float8, text, text), jetbox.progress(text, text, text, float8, text, text, text) TO jetbox_consumer, jetbox_api;
 GRANT EXECUTE ON FUNCTION jetbox.progress(jetbox.message, float8, text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.progress_key() TO jetbox_worker, jetbox_api;
-GRANT SELECT ON jetbox.at_work TO jetbox_api, jetbox_operator;
+GRANT SELECT ON jetbox.at_work, jetbox.failure TO jetbox_api, jetbox_operator;

@@ -168,7 +168,7 @@ BEGIN
 	SELECT o.message_id, CASE
 		WHEN o.place = 'scheduled' THEN 'scheduled'
 		WHEN o.place = 'awaited' OR o.message_id IN (SELECT r.message_id FROM jetbox.at_work r) THEN 'running'
-		WHEN EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id OFFSET 0) THEN 'retrying'
+		WHEN EXISTS (SELECT FROM jetbox.failure f WHERE f.message_id = o.message_id OFFSET 0) THEN 'retrying'
 		WHEN o.place = 'stream' AND o.subject IN (TABLE unread) AND jetbox.is_for_others(o.subject, o.outbox_id, o.xid) THEN 'published'
 		ELSE 'waiting'
 	END, NULL, o.since, o.subject, o.place, o.waits_for, o.until FROM open o;

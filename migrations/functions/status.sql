@@ -43,9 +43,7 @@ BEGIN
 	CROSS JOIN LATERAL (
 		SELECT max(f.attempt) AS attempts, max(f.failed_at) AS failed_at, max(f.retry_at) AS retry_at, (array_agg(f.consumer ORDER BY f.failed_at DESC))[1] AS consumer,
 			jsonb_agg(jsonb_build_object('attempt', f.attempt, 'at', f.failed_at, 'error', f.error) ORDER BY f.attempt) AS errors
-		FROM jetbox.failed_attempt f WHERE f.message_id = s.id
-			-- An attempt that was recorded in advance has not failed while it is running.
-			AND NOT (f.retry_at IS NULL AND EXISTS (SELECT FROM jetbox.at_work r WHERE (r.message_id, r.attempt) = (s.id, f.attempt)))) f
+		FROM jetbox.failure f WHERE f.message_id = s.id) f
 	WHERE s.place IS NOT NULL
 	UNION ALL
 	SELECT r.* FROM (SELECT m.runs_as FROM missing m WHERE m.runs_as IS NOT NULL OFFSET 0) m CROSS JOIN LATERAL jetbox.job_status(ARRAY[m.runs_as]) r

@@ -83,7 +83,7 @@ WITH start AS MATERIALIZED (
 		SELECT message_id, subject, place, enqueued_at FROM jetbox.held_job h WHERE h.place = p.place LIMIT @most) h
 ), retrying AS (
 	SELECT message_id, subject FROM held
-	WHERE place NOT IN ('awaited', 'dead_letter') AND (message_id IN (SELECT unnest(ARRAY (SELECT message_id FROM jetbox.failed_attempt LIMIT @most)))) IS TRUE
+	WHERE place NOT IN ('awaited', 'dead_letter') AND (message_id IN (SELECT unnest(ARRAY (SELECT message_id FROM jetbox.failure LIMIT @most)))) IS TRUE
 	UNION SELECT id, subject FROM sample WHERE state = 'retrying'
 	EXCEPT SELECT message_id, subject FROM jetbox.at_work
 	EXCEPT SELECT message_id, subject FROM held WHERE place = 'awaited'

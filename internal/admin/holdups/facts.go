@@ -252,7 +252,7 @@ func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared [
 	// A stream still counts as full while the relay reports that it is, even if workers have freed some space since the last rejection.
 	trouble := f.trouble(f.Outbox.Leader)
 	for i, s := range f.Streams {
-		f.Streams[i].Full = s.Full || fullError.MatchString(trouble) && strings.Contains(trouble, "stream "+s.Name+":")
+		f.Streams[i].Full = s.Full || s.Messages > 0 && fullError.MatchString(trouble) && strings.Contains(trouble, "stream "+s.Name+":")
 	}
 	return err
 }

@@ -41,10 +41,10 @@ type succeeded struct {
 }
 
 // failingSQL groups the messages that are waiting for a retry by their subject and their latest error. It ignores stale rows of messages
-// that were never redelivered, messages that have finished, messages whose next attempt is waiting for an answer, and attempts that were
-// recorded in advance and are still running. The time of the first failure is taken from a few example messages per group. So is the
-// subject if it was not recorded, because the outbox is slow to search. All errors about an unavailable endpoint count as the same error,
-// whatever the network or proxy error is.
+// that were never redelivered, messages that have finished, and messages whose next attempt is waiting for an answer.
+// The time of the first failure is taken from a few example messages per group. So is the subject if it was not recorded, because
+// the outbox is slow to search. All errors about an unavailable endpoint count as the same error, whatever the network or proxy
+// error is.
 //
 // On a work queue, a message can move to another consumer while its earlier attempts stay recorded under the old consumer. The
 // query therefore treats all consumers of work queues as a single reader, whose name is the empty string.
@@ -54,7 +54,7 @@ const failingSQL = `
 WITH recent AS (
 	SELECT message_id, consumer, attempt, failed_at, retry_at, busy_key, job_subject AS subject, ` + CallError + ` AS error,
 		CASE WHEN consumer IN (SELECT c.name FROM jetbox.consumer c WHERE c.queue) THEN '' ELSE consumer END AS reader
-	FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
+	FROM (SELECT * FROM jetbox.failure WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
 	ORDER BY failed_at DESC LIMIT 2000
 ), latest AS (
 	SELECT DISTINCT ON (message_id, reader) message_id, consumer, jetbox.shorten(split_part(error, E'\n', 1), 200) AS error, error AS whole, retry_at, attempt, failed_at, busy_key, subject,
@@ -62,7 +62,6 @@ WITH recent AS (
 	FROM recent r
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = r.message_id AND r.reader IN ('', d.consumer) OFFSET 0)
-		AND NOT (r.retry_at IS NULL AND EXISTS (SELECT FROM jetbox.at_work w WHERE (w.message_id, w.attempt) = (r.message_id, r.attempt)))
 		-- A running retry is reported only after a timeout or a lock wait, because it is then likely to be hanging too.
 		AND (r.retry_at > now() OR r.error ~* 'timeout|deadline exceeded|for a lock' OR r.message_id NOT IN (SELECT w.message_id FROM jetbox.at_work w))
 		AND NOT EXISTS (SELECT FROM jetbox.held_job h WHERE h.place = 'awaited' AND h.message_id = r.message_id OFFSET 0)

@@ -64,7 +64,7 @@ func (q query) jobsSQL(where string) string {
 }
 
 // latestError is the latest error of the job o.message_id, if the job is not dead.
-const latestError = `(SELECT f.error FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id ORDER BY f.failed_at DESC LIMIT 1)`
+const latestError = `(SELECT f.error FROM jetbox.failure f WHERE f.message_id = o.message_id ORDER BY f.failed_at DESC LIMIT 1)`
 
 const (
 	errorSQL = `(EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id AND ` + deadletter.ReasonSQL + ` OFFSET 0)

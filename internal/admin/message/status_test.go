@@ -191,21 +191,28 @@ func TestReadStatus_NamesAPauseBeforeTheMessageIsParked(t *testing.T) {
 	}
 }
 
-func TestReadStory_ListsAnAttemptAsFailedOnlyWhenItIsNoLongerRunning(t *testing.T) {
+func TestRead_CountsAnAttemptThatWasRecordedInAdvanceOnlyWhenItIsNoLongerRunning(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	id := enqueue(t, db)
-	testenv.Exec(t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES ($1, 'worker', 1, $2)`, id, deadletter.Unfinished)
+	testenv.Exec(t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES ($1, 'worker', 1, $2)`, id, deadletter.Uncounted)
 	testenv.Exec(t, db, `INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at) VALUES ($1, 'worker', 'jobs.a', 'w', 1, now())`, id)
-	for expiresIn, want := range map[time.Duration]bool{time.Hour: false, -time.Hour: true} {
-		testenv.Exec(t, db, `UPDATE jetbox.running SET expires_at = now() + $1::interval`, expiresIn)
+	for _, c := range []struct{ startedIn, listedFor, want string }{
+		{"1 hour", "-1 hour", "waiting"}, // it has only just started, however long the test takes
+		{"-1 hour", "1 hour", "running"},
+		{"-1 hour", "-1 hour", "retrying"},
+	} {
+		testenv.Exec(t, db, `WITH f AS (UPDATE jetbox.failed_attempt SET failed_at = now() + $1::text::interval)
+			UPDATE jetbox.running SET expires_at = now() + $2::text::interval`, c.startedIn, c.listedFor)
 		var story []message.Moment
-		err := db.AcquireFunc(t.Context(), func(c *pgxpool.Conn) (err error) {
-			story, err = message.ReadStory(t.Context(), c.Conn(), id)
+		err := db.AcquireFunc(t.Context(), func(conn *pgxpool.Conn) (err error) {
+			story, err = message.ReadStory(t.Context(), conn.Conn(), id)
 			return err
 		})
-		if got := slices.ContainsFunc(story, func(m message.Moment) bool { return m.What == "failed" }); err != nil || got != want {
-			t.Errorf("with a call that expires in %s, the story is %+v, %v, want a failure: %t", expiresIn, story, err, want)
+		state := testenv.Value[string](t, db, `SELECT state FROM jetbox.job_status(ARRAY[$1::uuid])`, id)
+		failed := slices.ContainsFunc(story, func(m message.Moment) bool { return m.What == "failed" })
+		if err != nil || state != c.want || failed != (c.want == "retrying") {
+			t.Errorf("%+v: the state is %s, and the story is %+v, %v", c, state, story, err)
 		}
 	}
 }
