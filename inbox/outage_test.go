@@ -142,6 +142,40 @@ func TestWorker_WaitsWhileTheDatabaseIsReadOnly(t *testing.T) {
 	e.wantNoTrace()
 }
 
+func TestWorker_StartsNoCallWhileItCannotRecordTheResult(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	n, db := newNetwork(t, e.db)
+	cfg := e.config()
+	cfg.AckWait = time.Second
+	var calls atomic.Int32
+	readOnly := make(chan struct{})
+	w, err := inbox.NewWorker(db, e.dial, cfg, inbox.Handle(e.subject("call"), func(context.Context, inbox.Message[[]byte]) (none, error) {
+		calls.Add(1)
+		<-readOnly
+		return none{}, nil
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.Start(t, w.Run)
+	e.publish("call", "")
+	testenv.Eventually(t, "the first call", func() bool { return calls.Load() == 1 })
+	e.setReadOnly(n, true)
+	close(readOnly)
+	testenv.Eventually(t, "a refused result", func() bool { return strings.Contains(fmt.Sprint(w.Trouble()), "record the outcome") })
+	delivered := e.consumerInfo().Delivered.Consumer
+	e.publish("call", "")
+	testenv.Eventually(t, "a redelivery or a call", func() bool { return calls.Load() > 1 || e.consumerInfo().Delivered.Consumer > delivered+1 })
+	if calls.Load() > 1 {
+		t.Error("a call has started although the database is read-only")
+	}
+	e.setReadOnly(n, false)
+	e.eventuallySettled()
+	e.wantNoTrace()
+}
+
 func TestWorker_StartsOnceTheDatabaseIsWritableAgain(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

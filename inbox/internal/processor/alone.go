@@ -71,7 +71,8 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 		}
 		defer func() { <-p.Bounds.suspect }()
 	}
-	if d.Unaccounted() && d.State == delivery.New && !d.Finished {
+	// After a Postgres error, recording the attempt shows that the result of an external call can be recorded too.
+	if d.Unaccounted() && d.State == delivery.New && !d.Finished || p.Postgres.HasFailed() && d.RunsOutside() {
 		if err := p.noteAttempt(ctx, d); err != nil {
 			return err
 		}
@@ -120,6 +121,7 @@ func (p *Processor) noteAttempt(ctx context.Context, d *delivery.Delivery) error
 	})
 	if err == nil {
 		d.Noted = true
+		p.Postgres.NoteOutage(nil)
 	}
 	return err
 }

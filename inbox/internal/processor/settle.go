@@ -65,6 +65,11 @@ func newSettlement(ds []*delivery.Delivery) *settlement {
 	return s
 }
 
+// writes reports whether the transaction has anything to record.
+func (s *settlement) writes() bool {
+	return len(s.succeeded)+len(s.failed)+len(s.earlier)+len(s.paused) > 0
+}
+
 func wasAttempted(d *delivery.Delivery) bool { return !d.IsRefused() }
 
 // commit records the outcome of each finished delivery of t, and commits the outcomes together with the handlers'
@@ -90,7 +95,7 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settl
 
 // queueWrites queues the statements that precede the COMMIT. attempts is the result of recordFailures.
 func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*delivery.Delivery]int) {
-	if len(s.succeeded)+len(s.failed)+len(s.earlier)+len(s.paused) == 0 {
+	if !s.writes() {
 		return
 	}
 	// Write to the inbox first. If another worker has finished one of the messages, the write violates the inbox's
@@ -157,7 +162,9 @@ func (p *Processor) releaseTurns(b *pgx.Batch, s *settlement) {
 
 // settle tells NATS the outcomes. It must be called only after the COMMIT. took is the duration of the transaction.
 func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duration) {
-	p.Postgres.NoteOutage(nil)
+	if s.writes() { // a read-only server commits the other transactions too
+		p.Postgres.NoteOutage(nil)
+	}
 	p.Metrics.Committed(s.succeeded, took)
 	for _, d := range s.succeeded {
 		d.Handler.Judge.Done(d.Env.Key)

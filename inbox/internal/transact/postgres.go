@@ -85,6 +85,9 @@ func (p *Postgres) NoteOutage(err error) {
 	}
 }
 
+// HasFailed reports whether no write has succeeded since the last outage began.
+func (p *Postgres) HasFailed() bool { return p.outage.Load() != nil }
+
 // Outage returns an error while an outage is blocking messages.
 func (p *Postgres) Outage() error {
 	if o := p.outage.Load(); o != nil && time.Since(o.at) < 15*time.Second { // an ongoing outage is recorded again every few seconds, so an older record is stale
