@@ -118,3 +118,24 @@ func TestRun_ReleasesParkedJobsForAWorkerOfSchema130(t *testing.T) {
 	d.exec(`INSERT INTO jetbox.worker_handlers (worker, consumer, subjects) VALUES (gen_random_uuid(), 'worker', '^(jobs[.]a)$')`)
 	await(t, d.db, "jobs.b", `SELECT string_agg(subject, ' ') FROM jetbox.unhandled`)
 }
+
+func TestRollback_EndsTheJobsThatRemainInAStreamWithoutTheirSubject(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newDeployment(t)
+	cfg := embedded.Config{NATSURL: testenv.OwnNATS(t).URL(), Logger: slog.New(slog.DiscardHandler)}
+	cfg.Worker = inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}, UnhandledTimeout: time.Second}
+	wider := cfg
+	wider.Relay.Streams = []jetstream.StreamConfig{{Name: "JOBS", Subjects: []string{"jobs.>", "mail.>"}, Retention: jetstream.WorkQueuePolicy}}
+	stop := start(t, d.db, wider, record("jobs.a"))
+	d.send("mail.send", 1)
+	await(t, d.db, "sent", `SELECT min(state) FROM jetbox.outbox_status`)
+	stop()
+	start(t, d.db, cfg, record("jobs.a"))
+	d.send("jobs.a", 2)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.unhandled WHERE since < now() - interval '1 second'`)
+	// A worker looks for overdue subjects once per minute, and whenever its declaration is contested.
+	cfg.Worker.AckWait = 20 * time.Second
+	start(t, d.db, cfg, record("jobs.a"))
+	await(t, d.db, "mail.send", `SELECT coalesce(min(subject), '') FROM jetbox.dead_letter`)
+}

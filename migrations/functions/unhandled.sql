@@ -103,6 +103,16 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 		FOR UPDATE SKIP LOCKED)
 $$;
 
+-- widen_scopes makes the running workers of a stream responsible for those of the given subjects that no other stream accepts, and returns
+-- these subjects. The caller passes subjects that have been removed from the stream, whose remaining messages would otherwise wait forever.
+CREATE OR REPLACE FUNCTION jetbox.widen_scopes(stream text, subjects text[]) RETURNS text[]
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+	WITH removed AS (SELECT array_agg(s) AS subjects FROM unnest($2) s WHERE NOT EXISTS (SELECT FROM jetbox.relay_stream r WHERE r.name <> $1 AND s ~ r.takes))
+	UPDATE jetbox.worker_handlers d SET scope = d.scope || r.subjects FROM removed r WHERE r.subjects IS NOT NULL AND d.worker IN (
+		SELECT o.worker FROM jetbox.worker_handlers o WHERE o.stream = $1 AND jetbox.is_live(o) AND NOT o.fallback AND cardinality(o.scope) < 500 FOR UPDATE SKIP LOCKED)
+	RETURNING r.subjects
+$$;
+
 -- await_stream ends the turns of messages that have a handler but no stream. Each new turn adds a row to the outbox, so these
 -- messages get only six turns per unhandled_timeout. On each turn, the relay checks whether the handler still exists. A
 -- message that a stopping worker is still running is checked sooner.
@@ -135,10 +145,10 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 	SELECT FROM (SELECT array_agg(message_id) AS ids, array_agg(interval '0') AS delays FROM streamless WHERE NOT is_plain) w, jetbox.give_back(w.ids, w.delays)
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.await_stream(uuid[]), jetbox.retry_streamless() FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.widen_scopes(text, text[]), jetbox.await_stream(uuid[]), jetbox.retry_streamless() FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.note_unhandled(text, text, text[], text[], interval), jetbox.unhandled_since(text, text, text), jetbox.find_handlers(text, text, text[]),
 	jetbox.overdue_subjects(text), jetbox.release_unhandled(jetbox.worker_handlers), jetbox.release_for_old_worker() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.note_unhandled(text, text, text[], text[], interval) TO jetbox_worker, jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.find_handlers(text, text, text[]), jetbox.overdue_subjects(text) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.await_stream(uuid[]), jetbox.retry_streamless() TO jetbox_relay;
+GRANT EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.widen_scopes(text, text[]), jetbox.await_stream(uuid[]), jetbox.retry_streamless() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.is_current(jetbox.unhandled) TO jetbox_api, jetbox_operator;

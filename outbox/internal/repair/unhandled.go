@@ -20,12 +20,15 @@ import (
 const (
 	// maxSubjects is the number of subjects in a stream above which it is too expensive to list them.
 	maxSubjects = 10_000
+	// fewSubjects is the number of subjects up to which they are listed even if the consumers cover the stream's configuration.
+	fewSubjects = 1000
 	// maxUnhandled limits how many subjects are recorded at a time, because a consumer may have to receive all of them.
 	maxUnhandled = 100
 
 	programsSQL      = `SELECT program, consumers, known, scope, timeout, jetbox.is_live(d) AS live FROM jetbox.worker_handlers d WHERE stream = $1`
 	noteUnhandledSQL = `SELECT * FROM jetbox.note_unhandled($1, '', $2, $3, '10 seconds')`
 	assignSQL        = `SELECT jetbox.assign_subjects($1, $2)`
+	widenSQL         = `SELECT jetbox.widen_scopes($1, $2)`
 )
 
 // program is what a worker has declared about its whole configuration.
@@ -71,7 +74,15 @@ func NoteUnhandled(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, 
 			return err
 		}
 	}
-	subjects = slices.DeleteFunc(subjects, func(s string) bool { return streams.AnyCovers(known, s) || !streams.AnyCovers(scope, s) })
+	subjects = slices.DeleteFunc(subjects, func(s string) bool { return streams.AnyCovers(known, s) })
+	expected := slices.Concat(scope, s.CachedInfo().Config.Subjects, streams.Carried(s.CachedInfo().Config))
+	if others := slices.DeleteFunc(slices.Clone(subjects), func(s string) bool { return streams.AnyCovers(expected, s) }); len(others) > 0 {
+		if err := conn.QueryRow(ctx, widenSQL, stream, others[:min(len(others), maxUnhandled)]).Scan(&others); err != nil {
+			return fmt.Errorf("assign the subjects that no stream accepts: %w", err)
+		}
+		scope = append(scope, others...)
+	}
+	subjects = slices.DeleteFunc(subjects, func(s string) bool { return !streams.AnyCovers(scope, s) })
 	if subjects = subjects[:min(len(subjects), maxUnhandled)]; len(subjects) == 0 {
 		return nil
 	}
@@ -104,7 +115,7 @@ func withoutConsumer(ctx context.Context, s jetstream.Stream, programs []program
 	}
 	isTaken := func(subject string) bool { return streams.AnyCovers(taken, subject) }
 	all := !slices.ContainsFunc(s.CachedInfo().Config.Subjects, func(pattern string) bool { return !isTaken(pattern) })
-	if list.Err() != nil || all || listed < s.CachedInfo().State.Consumers { // a consumer without a leader is not listed
+	if list.Err() != nil || all && s.CachedInfo().State.NumSubjects > fewSubjects || listed < s.CachedInfo().State.Consumers { // a consumer without a leader is not listed
 		return nil, list.Err()
 	}
 	info, err := s.Info(ctx, jetstream.WithSubjectFilter(">"))
