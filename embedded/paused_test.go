@@ -3,6 +3,8 @@ package embedded_test
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -135,4 +137,43 @@ func TestPause_DoesNotSpreadToAnotherProgramThatTakesOverItsSubjects(t *testing.
 			d.awaitHandled("0 0 1")
 		})
 	}
+}
+
+func TestPause_HoldsWhenAnExternalNATSReturnsWithOlderFiles(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d, server, older := newDeployment(t), testenv.OwnNATS(t), t.TempDir()
+	cfg := embedded.Config{NATSURL: server.URL(), Logger: slog.New(slog.DiscardHandler)}
+	restart := func(change func() error) {
+		if err := errors.Join(server.Stop(), change(), server.Start()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	stop := start(t, d.db, cfg, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	stop()
+	restart(func() error { return os.CopyFS(older, os.DirFS(server.StoreDir())) })
+
+	stop = start(t, d.db, cfg, record("jobs.a"))
+	js, err := jetstream.New(testenv.Dial(t, server.URL()))
+	if err = errors.Join(err, operator.PauseConsumer(t.Context(), d.db, js, "test", "JOBS", "worker", time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	d.send("jobs.a", 2)
+	await(t, d.db, "2", `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'sent'`)
+	stop()
+	restart(func() error {
+		return errors.Join(os.RemoveAll(server.StoreDir()), os.CopyFS(server.StoreDir(), os.DirFS(older)))
+	})
+
+	start(t, d.db, cfg, record("jobs.a"))
+	if js, err = jetstream.New(testenv.Dial(t, server.URL())); err != nil {
+		t.Fatal(err)
+	}
+	testenv.Eventually(t, "the republished job to wait in the paused consumer", func() bool {
+		c, err := js.Consumer(t.Context(), "JOBS", "worker")
+		return err == nil && c.CachedInfo().Paused && c.CachedInfo().NumPending == 1
+	})
+	d.awaitHandled("1")
 }

@@ -179,7 +179,11 @@ func (u *upkeep) restorePauses(ctx context.Context) error {
 	if !u.cfg.OwnBroker {
 		return nil
 	}
-	return repair.RestorePauses(ctx, u.conn, u.js)
+	var errs []error
+	for _, s := range u.streams {
+		errs = append(errs, repair.RestorePauses(ctx, u.conn, u.js, s.Config.Name))
+	}
+	return errors.Join(errs...)
 }
 
 // endDropped notes what each stream has dropped for its age.

@@ -13,18 +13,18 @@ import (
 )
 
 const (
-	pausedConsumersSQL = `SELECT stream, name FROM jetbox.consumer WHERE paused_until IS NOT NULL AND stream IN (SELECT name FROM jetbox.relay_stream)`
+	pausedConsumersSQL = `SELECT name FROM jetbox.consumer WHERE paused_until IS NOT NULL AND stream = $1`
 	pausedUntilSQL     = `SELECT paused_until FROM jetbox.consumer WHERE stream = $1 AND name = $2`
 )
 
-// RestorePauses makes the consumers of an embedded NATS server follow the pauses that Postgres has recorded. Workers do
-// the same when they connect. RestorePauses is needed because, during a failover, a pause or resume command may have
-// reached only the previous leader's server.
-func RestorePauses(ctx context.Context, db database.DB, js jetstream.JetStream) error {
-	consumers, err := database.Collect[struct{ Stream, Name string }](ctx, db, "list paused consumers", pausedConsumersSQL)
+// RestorePauses makes the consumers of a stream follow the pauses that Postgres has recorded. An embedded NATS server needs this because,
+// during a failover, a pause or resume command may have reached only the previous leader's server. An external server needs it
+// only after it has lost data, and is otherwise left alone, because its operator may pause consumers with other tools.
+func RestorePauses(ctx context.Context, db database.DB, js jetstream.JetStream, stream string) error {
+	consumers, err := database.Collect[struct{ Name string }](ctx, db, "list paused consumers", pausedConsumersSQL, stream)
 	for _, c := range consumers {
-		if failed := restorePause(ctx, db, js, c.Stream, c.Name); failed != nil {
-			err = errors.Join(err, fmt.Errorf("restore the paused state of consumer %s of stream %s: %w", c.Name, c.Stream, failed))
+		if failed := restorePause(ctx, db, js, stream, c.Name); failed != nil {
+			err = errors.Join(err, fmt.Errorf("restore the paused state of consumer %s of stream %s: %w", c.Name, stream, failed))
 		}
 	}
 	return err
