@@ -94,15 +94,17 @@ func (p subjectPause) during(ctx context.Context, db *pgxpool.Pool, length time.
 	var pauses []subjectPause
 	renew := func(ctx context.Context) error {
 		p.holder = uuid.NewString()
-		pauses = append(pauses, p)
 		_, err := p.set(ctx, db, length)
+		if database.Code(err) == "" { // the pause may exist, unless Postgres has refused it
+			pauses = append(pauses, p)
+		}
 		return err
 	}
 	defer func() {
 		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 		defer cancel()
 		for _, p := range slices.Backward(pauses) {
-			if _, notResumed := p.set(ending, db, 0); notResumed != nil && !database.IsForbidden(notResumed) {
+			if _, notResumed := p.set(ending, db, 0); notResumed != nil {
 				err = errors.Join(err, fmt.Errorf("%w for up to %s: %w", ErrStillPaused, words.Span(length), notResumed))
 				return
 			}
