@@ -176,7 +176,12 @@ func (h *history) happened(s span, j *job, verbs ...verb) bool {
 
 // crashed reports whether a process was killed or cut off during s, or so shortly before it that jetbox was still recovering.
 func (h *history) crashed(s span) bool {
-	return h.happened(s.widened(recovery, slack), nil, kill, restartPostgres, purge, freeze)
+	return h.killed(s) || h.happened(s.widened(recovery, slack), nil, restartPostgres)
+}
+
+// killed is like crashed, but ignores restarts of Postgres.
+func (h *history) killed(s span) bool {
+	return h.happened(s.widened(recovery, slack), nil, kill, purge, freeze)
 }
 
 // period is the time in which a pause or a rule was in force.

@@ -192,10 +192,14 @@ func neverRunsTwice(h *history, report reporter) {
 			if r.outcome == interrupted && j.handler.via == viaCommand && !strings.HasPrefix(r.process, goProgram) && !r.terminated && r.to-r.from > slack && !h.crashed(r.span) {
 				report("a command is killed without SIGTERM", j)
 			}
-			if i+1 == len(j.runs) || h.crashed(span{r.from, j.runs[i+1].from}) {
+			if i+1 == len(j.runs) {
 				continue
 			}
+			// A restart of Postgres excuses only the repetition of a call that is still running.
 			next := j.runs[i+1]
+			if both := (span{r.from, next.from}); h.killed(both) || h.crashed(both) && next.from < r.to+slack/2 {
+				continue
+			}
 			// A worker whose drain timeout expires may no longer read a response that has just been sent.
 			abandoned := slices.ContainsFunc(h.events, func(e event) bool {
 				return (e.verb == stopProcess || e.verb == passDays) && e.overlaps(span{r.to, r.to}) && r.ended.Sub(e.began) > drainTimeout/3
