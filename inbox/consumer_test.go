@@ -161,3 +161,41 @@ func TestWorker_RecreatesAConsumerThatHasLostItsDirectory(t *testing.T) {
 	e.eventuallySettled()
 	e.wantEffects(3)
 }
+
+// A consumer keeps its state if a worker dies between updating it and recreating it.
+func TestWorker_RunsNoMessageOfASubjectThatItsConsumerHasLost(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnvAt(t, testenv.NATSURL(t), jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy})
+	e.exec(`INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ($1, '', true)`, e.stream)
+	cfg := e.config()
+	cfg.FilterSubjects = []string{e.subject("a")}
+	e.publish("a", "")
+	stop := e.start(cfg, e.effect("a"))
+	e.eventuallySettled()
+	stop()
+	setSubjects := func(subjects ...string) jetstream.Consumer {
+		changed := e.consumerInfo().Config
+		changed.FilterSubject, changed.FilterSubjects = "", subjects
+		c, err := e.js.UpdateConsumer(t.Context(), e.stream, changed)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return c
+	}
+	e.publish("b", "")
+	m, err := setSubjects(e.subject("a"), e.subject("b")).Next()
+	if err != nil {
+		t.Fatal(err)
+	}
+	setSubjects(e.subject("a"))
+	if err := m.Nak(); err != nil {
+		t.Fatal(err)
+	}
+
+	e.start(cfg, e.effect("a"))
+	testenv.Eventually(t, "the message to be redelivered twice or settled", func() bool { return e.stored() == 0 || e.consumerInfo().Delivered.Consumer > 3 })
+	if e.stored() != 1 {
+		t.Error("the worker has settled a message that belongs to another consumer")
+	}
+}

@@ -204,7 +204,19 @@ func (c *Connection) receive(ctx context.Context, m jetstream.Msg, accept func(*
 		return
 	}
 	c.arrived.Add(1)
-	c.take(ctx, delivery.From(m, meta), accept)
+	d := delivery.From(m, meta)
+	if d.Redelivered() && c.isForAnotherConsumer(m.Subject()) {
+		accept = func(d *delivery.Delivery) { c.Redeliver(ctx, d, delivery.OutcomeReturned, 5*delivery.AskAgain) }
+	}
+	c.take(ctx, d, accept)
+}
+
+// isForAnotherConsumer reports whether subject belongs to a work queue, but not to this consumer. NATS still redelivers the
+// unacknowledged messages of a removed subject if the consumer has kept its state instead of being recreated. The subject's new
+// consumer delivers them too, so running them here could repeat their calls.
+func (c *Connection) isForAnotherConsumer(subject string) bool {
+	filters := c.Filters()
+	return c.plan.WorkQueue != nil && *c.plan.WorkQueue && len(filters) > 0 && !streams.AnyCovers(filters, subject)
 }
 
 func (c *Connection) take(ctx context.Context, d *delivery.Delivery, accept func(*delivery.Delivery)) {
