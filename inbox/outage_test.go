@@ -164,12 +164,12 @@ func TestWorker_StartsNoCallWhileItCannotRecordTheResult(t *testing.T) {
 	testenv.Eventually(t, "the first call", func() bool { return calls.Load() == 1 })
 	e.setReadOnly(n, true)
 	close(readOnly)
-	testenv.Eventually(t, "a refused result", func() bool { return strings.Contains(fmt.Sprint(w.Trouble()), "record the outcome") })
+	testenv.Eventually(t, "the write of the result to fail", func() bool { return strings.Contains(fmt.Sprint(w.Trouble()), "record the outcome") })
 	delivered := e.consumerInfo().Delivered.Consumer
 	e.publish("call", "")
 	testenv.Eventually(t, "a redelivery or a call", func() bool { return calls.Load() > 1 || e.consumerInfo().Delivered.Consumer > delivered+1 })
 	if calls.Load() > 1 {
-		t.Error("a call has started although the database is read-only")
+		t.Error("a call started while the database was read-only")
 	}
 	e.setReadOnly(n, false)
 	e.eventuallySettled()

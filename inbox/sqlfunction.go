@@ -64,7 +64,7 @@ type sqlCall struct {
 // newSQLCall leaves no trace in db, which may be the transaction of a test.
 func newSQLCall(ctx context.Context, db database.DB, role, function string) (c sqlCall, err error) {
 	if !functionName.MatchString(function) {
-		return c, fmt.Errorf("%w %q: the name must have the form name or schema.name, with double quotes around a part that has special characters", ErrFunction, function)
+		return c, fmt.Errorf("%w %q: the name must have the form name or schema.name, with double quotes around any part that contains special characters", ErrFunction, function)
 	}
 	tx, err := db.Begin(ctx)
 	if err != nil {

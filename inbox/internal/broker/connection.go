@@ -211,9 +211,9 @@ func (c *Connection) receive(ctx context.Context, m jetstream.Msg, accept func(*
 	c.take(ctx, d, accept)
 }
 
-// isForAnotherConsumer reports whether subject belongs to a work queue, but not to this consumer. NATS still redelivers the
-// unacknowledged messages of a removed subject if the consumer has kept its state instead of being recreated. The subject's new
-// consumer delivers them too, so running them here could repeat their calls.
+// isForAnotherConsumer reports whether the stream is a work queue and this consumer's filters do not match subject. If a subject is
+// removed from a consumer and the consumer is not recreated, NATS keeps redelivering that subject's unacknowledged messages to it.
+// The subject's new consumer delivers them too, so running them here could repeat their external calls.
 func (c *Connection) isForAnotherConsumer(subject string) bool {
 	filters := c.Filters()
 	return c.plan.WorkQueue != nil && *c.plan.WorkQueue && len(filters) > 0 && !streams.AnyCovers(filters, subject)

@@ -71,7 +71,7 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 		}
 		defer func() { <-p.Bounds.suspect }()
 	}
-	// After a Postgres error, recording the attempt shows that the result of an external call can be recorded too.
+	// After a Postgres error, record the attempt before making an external call, to check that the call's result can be written too.
 	if d.Unaccounted() && d.State == delivery.New && !d.Finished || p.Postgres.HasFailed() && d.RunsOutside() {
 		if err := p.noteAttempt(ctx, d); err != nil {
 			return err

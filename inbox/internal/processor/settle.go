@@ -162,7 +162,7 @@ func (p *Processor) releaseTurns(b *pgx.Batch, s *settlement) {
 
 // settle tells NATS the outcomes. It must be called only after the COMMIT. took is the duration of the transaction.
 func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duration) {
-	if s.writes() { // a read-only server commits the other transactions too
+	if s.writes() { // a transaction without writes commits even on a read-only server, so it does not show that an outage is over
 		p.Postgres.NoteOutage(nil)
 	}
 	p.Metrics.Committed(s.succeeded, took)

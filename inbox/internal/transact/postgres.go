@@ -85,7 +85,7 @@ func (p *Postgres) NoteOutage(err error) {
 	}
 }
 
-// HasFailed reports whether no write has succeeded since the last outage began.
+// HasFailed reports whether an outage has been recorded and no write has succeeded since.
 func (p *Postgres) HasFailed() bool { return p.outage.Load() != nil }
 
 // Outage returns an error while an outage is blocking messages.
