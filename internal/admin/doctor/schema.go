@@ -152,7 +152,7 @@ var functionsLook = look{"the handlers' functions", `
 SELECT 'error', 'function', 'a handler calls SQL function ' || f || '(jetbox.message), which ' || mistake[1] || ', so no worker can start', mistake[2]
 FROM (
 	SELECT DISTINCT ON (f, r) f, CASE
-		WHEN folded IS NULL THEN ARRAY['is not a valid name', 'write it as name or schema.name, with double quotes around a part that has special characters']
+		WHEN folded IS NULL THEN ARRAY['is not a valid name', 'write it as name or schema.name, with double quotes around any part that contains special characters']
 		WHEN p.oid IS NULL THEN ARRAY['does not exist', 'create the function, or fix its name in jetbox.yaml']
 		WHEN p.proretset OR p.prokind <> 'f' THEN ARRAY['does not return a single value', 'make it return a single value or void']
 		WHEN NOT has_table_privilege('jetbox.failed_attempt', 'INSERT') THEN NULL
