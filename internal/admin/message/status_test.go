@@ -198,7 +198,7 @@ func TestRead_CountsAnAttemptThatWasRecordedInAdvanceOnlyWhenItIsNoLongerRunning
 	testenv.Exec(t, db, `INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES ($1, 'worker', 1, $2)`, id, deadletter.Uncounted)
 	testenv.Exec(t, db, `INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at) VALUES ($1, 'worker', 'jobs.a', 'w', 1, now())`, id)
 	for _, c := range []struct{ startedIn, listedFor, want string }{
-		{"1 hour", "-1 hour", "waiting"}, // it has only just started, however long the test takes
+		{"1 hour", "-1 hour", "waiting"}, // a start time in the future counts as just started, however long the test takes
 		{"-1 hour", "1 hour", "running"},
 		{"-1 hour", "-1 hour", "retrying"},
 	} {
