@@ -17,7 +17,7 @@ const (
 	pausedUntilSQL     = `SELECT paused_until FROM jetbox.consumer WHERE stream = $1 AND name = $2`
 )
 
-// RestorePauses makes the consumers of a stream follow the pauses that Postgres has recorded. An embedded NATS server needs this because,
+// RestorePauses applies the pauses that are recorded in Postgres to a stream's consumers. An embedded NATS server needs this because,
 // during a failover, a pause or resume command may have reached only the previous leader's server. An external server needs it
 // only after it has lost data, and is otherwise left alone, because its operator may pause consumers with other tools.
 func RestorePauses(ctx context.Context, db database.DB, js jetstream.JetStream, stream string) error {

@@ -20,7 +20,7 @@ import (
 const (
 	// maxSubjects is the number of subjects in a stream above which it is too expensive to list them.
 	maxSubjects = 10_000
-	// fewSubjects is the number of subjects up to which they are listed even if the consumers cover the stream's configuration.
+	// If a stream holds at most fewSubjects subjects, they are listed even if its consumers cover all of its configured subjects.
 	fewSubjects = 1000
 	// maxUnhandled limits how many subjects are recorded at a time, because a consumer may have to receive all of them.
 	maxUnhandled = 100
@@ -78,7 +78,7 @@ func NoteUnhandled(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, 
 	expected := slices.Concat(scope, s.CachedInfo().Config.Subjects, streams.Carried(s.CachedInfo().Config))
 	if others := slices.DeleteFunc(slices.Clone(subjects), func(s string) bool { return streams.AnyCovers(expected, s) }); len(others) > 0 {
 		if err := conn.QueryRow(ctx, widenSQL, stream, others[:min(len(others), maxUnhandled)]).Scan(&others); err != nil {
-			return fmt.Errorf("assign the subjects that no stream accepts: %w", err)
+			return fmt.Errorf("assign workers to the subjects that no stream accepts: %w", err)
 		}
 		scope = append(scope, others...)
 	}
