@@ -103,8 +103,9 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 		FOR UPDATE SKIP LOCKED)
 $$;
 
--- widen_scopes makes the running workers of a stream responsible for those of the given subjects that no other stream accepts, and returns
--- these subjects. The caller passes subjects that have been removed from the stream, whose remaining messages would otherwise wait forever.
+-- widen_scopes makes a stream's running workers responsible for subjects that have been removed from the stream, so that the remaining
+-- messages on those subjects do not wait forever. The caller passes the removed subjects. The function skips any subject that another
+-- stream accepts, and returns the rest.
 CREATE OR REPLACE FUNCTION jetbox.widen_scopes(stream text, subjects text[]) RETURNS text[]
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	WITH removed AS (SELECT array_agg(s) AS subjects FROM unnest($2) s WHERE NOT EXISTS (SELECT FROM jetbox.relay_stream r WHERE r.name <> $1 AND s ~ r.takes))
