@@ -134,7 +134,7 @@ func TestRollback_EndsTheJobsThatRemainInAStreamWithoutTheirSubject(t *testing.T
 	start(t, d.db, cfg, record("jobs.a"))
 	d.send("jobs.a", 2)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.unhandled WHERE since < now() - interval '1 second'`)
-	// A worker looks for overdue subjects once per minute, and whenever its declaration is contested.
+	// A worker checks for overdue subjects once per minute, and whenever another worker's configuration conflicts with its own.
 	cfg.Worker.AckWait = 20 * time.Second
 	start(t, d.db, cfg, record("jobs.a"))
 	await(t, d.db, "mail.send", `SELECT coalesce(min(subject), '') FROM jetbox.dead_letter`)
