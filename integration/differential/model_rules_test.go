@@ -195,7 +195,7 @@ func neverRunsTwice(h *history, report reporter) {
 			if i+1 == len(j.runs) {
 				continue
 			}
-			// A restart of Postgres excuses only the repetition of a call that is still running.
+			// After a Postgres restart, a call may be repeated only if it is still running.
 			next := j.runs[i+1]
 			if both := (span{r.from, next.from}); h.killed(both) || h.crashed(both) && next.from < r.to+slack/2 {
 				continue
