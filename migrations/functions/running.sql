@@ -8,9 +8,8 @@ FROM jetbox.running r
 WHERE r.subject IS NOT NULL AND r.expires_at > clock_timestamp() AND NOT EXISTS (
 	SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND i.consumer = r.consumer OFFSET 0);
 
--- failure lists the rows of failed_attempt that are shown to users. Before a worker runs a redelivered message, it records the attempt
--- in advance, with the error deadletter.Unfinished. The view hides such an attempt while it is running, and while it is still too recent
--- to be listed as running.
+-- failure lists the rows of failed_attempt that users see. A worker records some attempts before they start, with an error that begins
+-- with deadletter.Unfinished. Such an attempt is hidden while it is running, or is too recent to be listed as running.
 CREATE OR REPLACE VIEW jetbox.failure AS
 SELECT f.message_id, f.consumer, f.attempt, f.error, f.failed_at, f.retry_at, f.busy_key, f.job_subject FROM jetbox.failed_attempt f
 WHERE CASE WHEN f.retry_at IS NOT NULL THEN true

@@ -95,7 +95,7 @@ func (p subjectPause) during(ctx context.Context, db *pgxpool.Pool, length time.
 	renew := func(ctx context.Context) error {
 		p.holder = uuid.NewString()
 		_, err := p.set(ctx, db, length)
-		if database.Code(err) == "" { // unless Postgres itself rejected the statement, the pause may exist even after an error
+		if !database.IsForbidden(err) && database.Code(err) != "25006" { // the pause may exist, unless a missing privilege or read-only mode has prevented it
 			pauses = append(pauses, p)
 		}
 		return err
