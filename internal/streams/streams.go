@@ -249,9 +249,6 @@ func Plan(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamCo
 		}
 		_, edits, err := judge(info.Config, w)
 		wrong = append(wrong, err)
-		if w.Replicas > 1 && (info.Cluster == nil || info.Cluster.Name == "") {
-			wrong = append(wrong, misconfigured(w.Name, fmt.Sprintf("%d replicas need a NATS cluster, but this is a single server: remove replicas from jetbox.yaml", w.Replicas)))
-		}
 		var list []string
 		for _, d := range edits {
 			list = append(list, fmt.Sprintf("%s from %s to %s", d.field, d.have, d.need))

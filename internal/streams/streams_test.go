@@ -513,16 +513,3 @@ func TestEnsure_GivesTheDefaultStreamItsSubjectsBackUnlessAPersonHasChangedThem(
 		t.Errorf("the stream has %v, want %v, as a person has left it", has.Subjects, one)
 	}
 }
-
-func TestPlan_RefusesReplicasOnASingleServer(t *testing.T) {
-	t.Parallel()
-	js := connect(t)
-	c := wanted(t, js)
-	if err := ensure(t, js, false, c); err != nil {
-		t.Fatal(err)
-	}
-	c.Replicas = 3
-	if _, err := streams.Plan(t.Context(), js, []jetstream.StreamConfig{c}); !errors.Is(err, streams.ErrConfig) || !strings.Contains(err.Error(), "3 replicas need a NATS cluster") {
-		t.Errorf("Plan = %v, want it to refuse the replicas", err)
-	}
-}

@@ -60,3 +60,15 @@ func TestNATS_FindsAStreamWithOneCopyInACluster(t *testing.T) {
 		t.Errorf("found %v, %v, want nothing", found, err)
 	}
 }
+
+func TestNATS_ReportsReplicasOnASingleServer(t *testing.T) {
+	t.Parallel()
+	js, cfg := jets(t, testenv.OwnNATS(t).URL())
+	if _, err := js.CreateStream(t.Context(), cfg.Streams[0]); err != nil {
+		t.Fatal(err)
+	}
+	cfg.Streams[0].Replicas = 3
+	if found, err := doctor.NATS(t.Context(), js, cfg); err != nil || find(found, "streams").Level != doctor.Error {
+		t.Errorf("found %v, %v, want an error about the replicas", found, err)
+	}
+}
