@@ -28,6 +28,8 @@ func (db *modelDB) QueryRow(_ context.Context, sql string, args ...any) pgx.Row 
 		return answer{b.seq, b.generation, b.snap, b.prev, b.pos, b.created, b.last}
 	case len(args) == 4: // the newest batch that a stream still holds
 		return db.lastHeld(args[1].(int64), args[2].(int64))
+	case strings.Contains(sql, "paused_until"): // the model has no consumers
+		return answer{[]string(nil)}
 	}
 	db.t.Fatalf("the model does not know %s", sql)
 	return nil

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	pausedConsumersSQL = `SELECT name FROM jetbox.consumer WHERE paused_until IS NOT NULL AND stream = $1`
+	pausedConsumersSQL = `SELECT array_agg(name) FROM jetbox.consumer WHERE paused_until IS NOT NULL AND stream = $1`
 	pausedUntilSQL     = `SELECT paused_until FROM jetbox.consumer WHERE stream = $1 AND name = $2`
 )
 
@@ -21,10 +21,14 @@ const (
 // during a failover, a pause or resume command may have reached only the previous leader's server. An external server needs it
 // only after it has lost data, and is otherwise left alone, because its operator may pause consumers with other tools.
 func RestorePauses(ctx context.Context, db database.DB, js jetstream.JetStream, stream string) error {
-	consumers, err := database.Collect[struct{ Name string }](ctx, db, "list paused consumers", pausedConsumersSQL, stream)
-	for _, c := range consumers {
-		if failed := restorePause(ctx, db, js, stream, c.Name); failed != nil {
-			err = errors.Join(err, fmt.Errorf("restore the paused state of consumer %s of stream %s: %w", c.Name, stream, failed))
+	var names []string
+	err := db.QueryRow(ctx, pausedConsumersSQL, stream).Scan(&names)
+	if err != nil {
+		return fmt.Errorf("list paused consumers: %w", err)
+	}
+	for _, name := range names {
+		if failed := restorePause(ctx, db, js, stream, name); failed != nil {
+			err = errors.Join(err, fmt.Errorf("restore the paused state of consumer %s of stream %s: %w", name, stream, failed))
 		}
 	}
 	return err
