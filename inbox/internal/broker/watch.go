@@ -31,8 +31,8 @@ type Backlog interface {
 }
 
 // Watch polls the consumer and updates the metrics until ctx is done. It returns ErrChanged if the consumer has been replaced or
-// changed, or if its messages have moved to another stream. It returns ErrSilent if this worker has been idle and has received
-// nothing for AckWait, although messages are pending.
+// changed, or if its messages were purged or moved to another stream. It returns ErrSilent if this worker has been idle and has
+// received nothing for AckWait, although messages are pending.
 func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 	every := c.allows.AckWait / 3
 	checked, silent := time.Now(), 0
@@ -41,14 +41,11 @@ func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 		if !busy && !c.backlogged.Load() && time.Since(checked) < every {
 			continue
 		}
+		checked = time.Now()
 		info, err := c.info(ctx)
-		if errors.Is(err, ErrChanged) {
-			return err
-		}
-		if err == nil && info.NumAckPending == 0 && c.inflight.len() > 0 && c.cfg.renamedStream(ctx, c.js) != nil {
+		if errors.Is(err, ErrChanged) || err == nil && c.holdsPurged(ctx, info, checked) {
 			return ErrChanged
 		}
-		checked = time.Now()
 		pending := c.conn.IsConnected() // assume that messages are pending if the request timed out on an open connection
 		if err == nil {
 			pending = c.observe(info)

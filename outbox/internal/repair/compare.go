@@ -14,6 +14,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 )
 
@@ -61,6 +62,7 @@ type Comparison struct {
 	Complete  bool // all published messages have been compared
 
 	formerLeft bool // this run reached maxRounds while comparing a removed work queue, so moves are not compared yet
+	hasWaited  bool // this run has given the workers time to notice a purge
 }
 
 // Run compares the newly published messages with the inbox of every consumer.
@@ -70,7 +72,7 @@ func (c *Comparison) Run(ctx context.Context) error {
 		return err
 	}
 	c.Complete = !slices.ContainsFunc(consumers, func(of confirmed) bool { return !of.Done })
-	c.formerLeft = false
+	c.formerLeft, c.hasWaited = false, false
 	// Consumers that are up to date are included, because their subjects may have changed.
 	for _, of := range consumers {
 		if failed := c.consumer(ctx, of); failed != nil { // one failure must not block the other consumers
@@ -224,6 +226,12 @@ UPDATE jetbox.consumer
 SET confirmed = $3, filters = $5, resent = resent + $4, resent_at = CASE WHEN $4 > 0 THEN clock_timestamp() ELSE resent_at END
 WHERE stream = $1 AND name = $2`
 
+// purgeNotice is how long workers may take to notice a purge. They then drop their prefetched messages and list their running calls,
+// so that no message runs together with its republished copy.
+const purgeNotice = 1500 * time.Millisecond
+
+var errTooSoon = errors.New("workers may still hold the lost messages")
+
 // compare finds the lost messages in the given ledger entries, enqueues them again, and advances the consumer's
 // checkpoint past these entries.
 func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry, s settled) error {
@@ -241,8 +249,16 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 			}
 			resent += n
 		}
+		if resent > 0 && !c.hasWaited {
+			return errTooSoon
+		}
 		return database.Exec(ctx, tx, "save the checkpoint", confirmedSQL, of.Stream, of.Name, entries[len(entries)-1].Seq, resent, s.filters)
 	})
+	if errors.Is(err, errTooSoon) {
+		c.hasWaited = true
+		wait.Sleep(ctx, purgeNotice)
+		return c.compare(ctx, of, entries, s)
+	}
 	if err != nil || resent == 0 {
 		return err
 	}
