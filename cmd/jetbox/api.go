@@ -43,7 +43,7 @@ func (c apiCommand) Run(ctx context.Context, w console) error {
 	if err := s.start(ctx); err != nil {
 		return err
 	}
-	d, err := s.newAPIServer(ctx, c.apiFlags, db, s.listener.Addr())
+	d, err := s.newAPIServer(ctx, c.apiFlags, db, s.port.Addr)
 	if err != nil {
 		return err
 	}

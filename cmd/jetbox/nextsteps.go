@@ -46,7 +46,7 @@ func (c upCommand) printNextSteps(w console, s *settings, own *servers) {
 	var text strings.Builder // written at once: the log goes to the same place meanwhile
 	table := tabwriter.NewWriter(&text, 0, 0, 3, ' ', 0)
 	_, _ = fmt.Fprintf(table, "\njetbox is up. Ctrl-C stops it.\n\n  Postgres\t%s\n  NATS\t%s\n  HTTP\thttp://%s\t/jobs /docs /healthz /readyz /metrics\n",
-		postgres, nats, reachable(s.listener.Addr().String()))
+		postgres, nats, reachable(s.port.Addr.String()))
 	if own.postgres != nil || own.fleet != nil {
 		_, _ = fmt.Fprintf(table, "  data\t%s\n", own.dir)
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"log/slog"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"github.com/jetboxhq/jetbox/cmd/internal/telemetry"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
@@ -62,7 +62,7 @@ type settings struct {
 	hide     bool     // payloads, from those who look
 
 	// What a daemon opens:
-	listener   net.Listener
+	port       *daemon.Port
 	traces     trace.TracerProvider // nil: none
 	lastTraces func()               // sends them
 	api        *api.API             // nil: this daemon has none

@@ -37,10 +37,10 @@ func (s *settings) start(ctx context.Context) (err error) {
 		return err
 	}
 	s.env.warnOfTypos(s.log)
-	if s.listener, err = daemon.Listen(ctx, s.httpAddr); err != nil {
+	if s.port, err = daemon.Open(ctx, s.httpAddr, s.log); err != nil {
 		return err
 	}
-	s.release = append(s.release, func() { s.listener.Close() })
+	s.release = append(s.release, s.port.Close)
 	s.traces, s.lastTraces, err = telemetry.NewTraces(ctx, s.env, version(), s.log)
 	return err
 }
@@ -164,8 +164,9 @@ func (s *settings) serve(ctx context.Context, parts []daemon.Part, services ...d
 		nats = s.fleet.Address()
 	}
 	s.log.LogAttrs(ctx, slog.LevelInfo, "started",
-		slog.String("version", version()), slog.String("http_addr", s.listener.Addr().String()), slog.String("nats", nats))
-	err := daemon.Run(ctx, append(services, daemon.HTTP{Listener: s.listener, Handler: mux, Logger: s.log})...)
+		slog.String("version", version()), slog.String("http_addr", s.port.Addr.String()), slog.String("nats", nats))
+	s.port.Handler = mux
+	err := daemon.Run(ctx, append(services, s.port)...)
 	s.lastTraces()
 	if err == nil {
 		s.log.LogAttrs(context.WithoutCancel(ctx), slog.LevelInfo, "stopped")

@@ -83,7 +83,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	if err != nil {
 		return err
 	}
-	d, err := s.newAPIServer(ctx, c.apiFlags, own.db, s.listener.Addr())
+	d, err := s.newAPIServer(ctx, c.apiFlags, own.db, s.port.Addr)
 	if err != nil {
 		return err
 	}

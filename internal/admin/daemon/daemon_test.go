@@ -68,7 +68,7 @@ func TestWhenMigrated_NamesTheRoleThatLacksARight(t *testing.T) {
 
 func TestHTTP_FinishesRequestsInFlight(t *testing.T) {
 	t.Parallel()
-	ln, err := Listen(t.Context(), "127.0.0.1:0")
+	ln, err := listen(t.Context(), "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,12 +108,12 @@ func awaitRefusal(addr string) {
 
 func TestListen_NamesThePortInUse(t *testing.T) {
 	t.Parallel()
-	ln, err := Listen(t.Context(), "127.0.0.1:0")
+	ln, err := listen(t.Context(), "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	_, err = Listen(t.Context(), ln.Addr().String())
+	_, err = listen(t.Context(), ln.Addr().String())
 	if err == nil || !strings.Contains(err.Error(), ln.Addr().String()+" is in use") {
 		t.Errorf("Listen = %v, want an error that names %s", err, ln.Addr())
 	}

@@ -13,7 +13,7 @@ import (
 // A request may already be in transit when the daemon begins to shut down.
 func TestHTTP_AnswersOnConnectionsThatClientsHave(t *testing.T) {
 	t.Parallel()
-	ln, err := Listen(t.Context(), "127.0.0.1:0")
+	ln, err := listen(t.Context(), "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

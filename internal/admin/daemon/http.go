@@ -26,8 +26,7 @@ type HTTP struct {
 	Logger   *slog.Logger
 }
 
-// Listen listens on addr. Calling it before any service starts detects a port conflict early.
-func Listen(ctx context.Context, addr string) (net.Listener, error) {
+func listen(ctx context.Context, addr string) (net.Listener, error) {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
 		// addr must be well-formed, because Listen would otherwise have returned a different error.
@@ -106,9 +105,7 @@ type Part struct {
 //   - /readyz lists the state of each part, and returns 503 if a required part is not ready.
 //   - /metrics serves Prometheus metrics.
 func HandleHealth(mux *http.ServeMux, metrics prometheus.Gatherer, parts ...Part) {
-	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
-	})
+	mux.HandleFunc("GET /healthz", alive)
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
 		now, code := readiness(r.Context(), parts), http.StatusOK
 		if !now.Ready {
@@ -117,6 +114,10 @@ func HandleHealth(mux *http.ServeMux, metrics prometheus.Gatherer, parts ...Part
 		writeJSON(w, code, now)
 	})
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
+}
+
+func alive(w http.ResponseWriter, _ *http.Request) {
+	writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 }
 
 type report struct {
