@@ -236,7 +236,11 @@ func TestPause_ReturnsOnceTheRelayHasPaused(t *testing.T) {
 	if got := succeed(t, i.with(nil), "pause", "relay"); !strings.Contains(got, "no relay is running") {
 		t.Errorf("pause = %s, want it to say that no relay runs", got)
 	}
-	succeed(t, i.with(nil), "resume", "relay")
+	for _, want := range []string{"has been resumed", "was not paused"} {
+		if got := succeed(t, i.with(nil), "resume", "relay"); !strings.Contains(got, want) {
+			t.Errorf("resume = %s, want %q", got, want)
+		}
+	}
 	url := launch(t, i.with(nil), "relay").address(t)
 	testenv.Eventually(t, "readiness", func() bool { code, _ := get(t, url+"/readyz"); return code == http.StatusOK })
 	insert := func() {

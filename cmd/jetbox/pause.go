@@ -59,10 +59,18 @@ type resumeRelayCommand struct{ operatorFlags }
 
 func (c resumeRelayCommand) Run(ctx context.Context, w console) error {
 	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		before, err := inspect.ReadOutboxStatus(ctx, conn)
+		if err != nil {
+			return err
+		}
 		if err := operator.PauseRelay(ctx, conn, actor(), 0); err != nil {
 			return err
 		}
-		return c.say(w, paused{Action: audit.Resume, What: "relay"}, "the relay has been resumed")
+		line := "the relay has been resumed"
+		if before.PausedUntil == nil {
+			line = "the relay was not paused; to find out why jobs are waiting: " + c.command("status")
+		}
+		return c.say(w, paused{Action: audit.Resume, What: "relay"}, line)
 	})
 }
 

@@ -168,8 +168,8 @@ const QualifiedName = `^(` + identifier + `[.])?` + identifier + `$`
 
 const identifier = `([A-Za-z_][A-Za-z0-9_$]*|"[^"]+")`
 
-const throughPooler = "a connection pooler is losing prepared statements: connect directly to Postgres, or add " +
-	"default_query_exec_mode=cache_describe to the pool's URL"
+const throughPooler = "prepared statements are being lost: do not run DEALLOCATE in a handler, and if you use a connection pooler, " +
+	"connect directly to Postgres or add default_query_exec_mode=cache_describe to the pool's URL"
 
 type explained struct {
 	error
