@@ -160,7 +160,7 @@ func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 				wait.Signal(p.waiting)
 			}
 			if len(b.Returned) > 0 {
-				p.log.LogAttrs(ctx, slog.LevelWarn, "messages are waiting, because a worker has a handler for them but the leader has no stream for them. "+
+				p.log.LogAttrs(ctx, slog.LevelWarn, "messages are waiting, because no stream accepts their subject. "+
 					"This is normal during a deployment. Otherwise add their subject to a stream in jetbox.yaml",
 					slog.Int("messages", len(b.Returned)), slog.String("first_subject", b.Returned[0].Subject))
 			}

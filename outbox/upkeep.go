@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -57,6 +58,7 @@ func (u *upkeep) duties() []*duty {
 		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.noteUnhandled, last: began},
 		{name: "release the limits of paused queues", every: lookEvery, atRest: time.Minute, do: (&turns.PausedQueues{Conn: u.conn, JS: u.js}).Release, last: began},
 		{name: "retry the messages without a stream", every: time.Hour, do: u.retryStreamless},
+		{name: "check whether streams have gained subjects", every: lookEvery, do: u.retryRefused, last: began},
 		{name: "look for subscribers", every: lookEvery, do: u.noteEvents, last: began},
 		{name: "restore pauses", every: lookEvery, atRest: time.Minute, do: u.restorePauses, last: began},
 		{name: "delete undeclared streams", every: time.Minute, do: u.RemovePast, last: began},
@@ -206,6 +208,28 @@ func (u *upkeep) noteUnhandled(ctx context.Context) error {
 func (u *upkeep) retryStreamless(ctx context.Context) error {
 	defer wait.Signal(u.waiting)
 	return database.Exec(ctx, u.conn, "make the messages due", `SELECT jetbox.retry_streamless()`)
+}
+
+// retryRefused ends the delay of the messages that a stream did not accept, once its subjects have changed.
+func (u *upkeep) retryRefused(ctx context.Context) error {
+	for _, s := range u.streams {
+		refusal := s.Refusal.Load()
+		if refusal == nil || time.Since(refusal.At) < time.Second { // the pipeline may not have recorded the delay yet
+			continue
+		}
+		info, err := streams.Info(ctx, u.js, s.Config.Name)
+		if err != nil {
+			return err
+		}
+		if slices.Equal(info.Config.Subjects, refusal.Subjects) {
+			continue
+		}
+		if err := u.retryStreamless(ctx); err != nil {
+			return err
+		}
+		s.Refusal.CompareAndSwap(refusal, nil)
+	}
+	return nil
 }
 
 func (u *upkeep) noteEvents(ctx context.Context) error {

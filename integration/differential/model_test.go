@@ -34,6 +34,8 @@ var modelScripts = map[string]string{
 		"send name=g2 subject=a count=1 keys=x unique=true; wait seconds=2; send name=g3 subject=a count=1 keys=x unique=true",
 	"a consumer pause with a prefetched key": "handler subject=a via=http; send name=g1 subject=a count=12 keys=x; wait seconds=1; " +
 		"pause-consumer; wait seconds=6; resume-consumer",
+	"a purge with a prefetched key": "use-external-nats; handler subject=a via=http; start; start; send name=g1 subject=a count=90 keys=x; " +
+		"start; wait seconds=3; purge-stream",
 	"unique jobs without a handler": "handler subject=a via=http; configure subject=a queue=none; start; stop; " +
 		"send name=g1 subject=a count=1 unique=true; wait seconds=3; send name=g2 subject=a count=1 unique=true; wait seconds=3; " +
 		"configure subject=a queue=default; start; stop",

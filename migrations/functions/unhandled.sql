@@ -120,7 +120,7 @@ $$;
 CREATE OR REPLACE FUNCTION jetbox.await_stream(ids uuid[]) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	SELECT FROM jetbox.give_back(ids, ARRAY (
-		SELECT greatest('10 seconds', CASE WHEN k.id NOT IN (SELECT r.message_id FROM jetbox.running r) THEN (SELECT min(d.timeout) / 6 FROM jetbox.worker_handlers d) END)
+		SELECT greatest('10 seconds', CASE WHEN k.id NOT IN (SELECT r.message_id FROM jetbox.running r) THEN (SELECT coalesce(min(d.timeout) / 6, '1 minute') FROM jetbox.worker_handlers d) END)
 		FROM unnest(ids) AS k (id)))
 $$;
 

@@ -72,7 +72,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				l.must(err)
 				l.stream.Subjects = []string{"jobs.*"}
 			}
-		}, "Stream JOBS, which another program created, does not accept jobs.mail. 2 messages are waiting in Postgres"},
+		}, "Stream JOBS does not accept jobs.mail, because another program has set its subjects. 2 messages are waiting in Postgres"},
 		holdups.StreamFull: {func(l *lab) func() {
 			l.stream.MaxMsgs = 2
 			l.relay()

@@ -73,7 +73,7 @@ func (f Facts) untaken() (list []Holdup) {
 		for _, u := range s.Refused {
 			list = append(list, Holdup{
 				Level: Stopped, Check: StreamRefuses, Stream: s.Name, Subject: u.Subject,
-				What: "Stream " + s.Name + ", which another program created, does not accept " + u.Subject + ".",
+				What: "Stream " + s.Name + " does not accept " + u.Subject + ", because another program has set its subjects.",
 				Why:  words.Count(u.Messages, "message is waiting", "messages are waiting") + " in Postgres.",
 				Next: "To change the stream, " + s.Fix + ", and restart the relay", Messages: u.Messages,
 			})

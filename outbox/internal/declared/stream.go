@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -17,17 +18,24 @@ import (
 // goroutines read it.
 type Stream struct {
 	Config     jetstream.StreamConfig
-	Takes      string                 // the regular expression for the stream's subjects, as in jetbox.relay_stream
-	Generation atomic.Int64           // the generation of the stream's ledger position; negative before the first pipeline starts
-	Incomplete atomic.Bool            // other streams may still hold messages of this stream's subjects
-	Behind     atomic.Bool            // the outbox may have unpublished messages for this stream
-	Unread     atomic.Bool            // the stream has subscribers, but no consumer in this database
-	Readers    atomic.Value           // a string that describes the stream's consumers when ownership.NoteEvents last recorded them
-	Progress   Progress               // how far the stream's messages have been read
-	Backlog    atomic.Pointer[string] // during a backlog, the snapshot up to which messages with a turn have been published
-	Turned     chan []records.Row     // messages that have their turn and skip ahead of the backlog
+	Takes      string                  // the regular expression for the stream's subjects, as in jetbox.relay_stream
+	Generation atomic.Int64            // the generation of the stream's ledger position; negative before the first pipeline starts
+	Incomplete atomic.Bool             // other streams may still hold messages of this stream's subjects
+	Behind     atomic.Bool             // the outbox may have unpublished messages for this stream
+	Unread     atomic.Bool             // the stream has subscribers, but no consumer in this database
+	Readers    atomic.Value            // a string that describes the stream's consumers when ownership.NoteEvents last recorded them
+	Progress   Progress                // how far the stream's messages have been read
+	Backlog    atomic.Pointer[string]  // during a backlog, the snapshot up to which messages with a turn have been published
+	Turned     chan []records.Row      // messages that have their turn and skip ahead of the backlog
+	Refusal    atomic.Pointer[Refusal] // set while messages with a turn are waiting for the stream to accept their subject
 
 	stop atomic.Pointer[context.CancelCauseFunc] // cancels the running pipeline, if any
+}
+
+// Refusal holds the subjects that a stream had in NATS when it did not accept a message.
+type Refusal struct {
+	Subjects []string
+	At       time.Time
 }
 
 // New returns the streams with the subjects assigned to each. The first stream also gets the subjects that match no

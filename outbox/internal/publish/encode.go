@@ -11,6 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wire"
+	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/records"
 	"github.com/jetboxhq/jetbox/outbox/internal/turns"
 )
@@ -94,30 +95,35 @@ func (p *Publisher) hold(b *records.Batch, r *records.Row) bool {
 	return true
 }
 
-// lookAgainAfter is how often the stream's subjects are reloaded. It is shorter than the retry delay of a message whose
-// subject the stream does not accept, so each retry sees a fresh list of subjects.
-const lookAgainAfter = 30 * time.Second
+// lookAgainAfter is how often the stream's subjects are reloaded while it lacks the subject of a message.
+const lookAgainAfter = time.Second
 
 // putOff reports whether r must be deferred because its stream does not accept its subject yet.
 //
-// A stream that another program created may have fewer subjects than the configuration declares. A message on a missing
-// subject waits in jetbox.scheduled and is retried every minute, in case the subject is added to the stream.
+// A stream that another program has created or edited may have fewer subjects than the configuration declares. A message on a
+// missing subject waits in jetbox.scheduled and is retried every minute, in case the subject is added to the stream. A message with
+// a rule waits in jetbox.waiting instead, so that it keeps its place in line.
 func (p *Publisher) putOff(b *records.Batch, r *records.Row) bool {
-	if r.Turn != "" || streams.Address(p.cfg.Stream.Config, r.Subject) == "" {
+	if streams.Address(p.cfg.Stream.Config, r.Subject) == "" {
 		return false
 	}
 	if time.Since(p.looked) > lookAgainAfter {
-		p.looked = time.Now()
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
 		if info, err := p.cfg.To.Info(ctx); err == nil { // after an error, r is deferred until the next check
 			p.stream = info.Config
 		}
-		if streams.Address(p.stream, r.Subject) != "" {
-			return false
-		}
+		p.looked = time.Now()
 	}
-	b.PutOff = append(b.PutOff, *r) // copy the row, because batches are later joined and sorted
+	switch {
+	case streams.Address(p.stream, r.Subject) != "", r.Turn == "" && p.ruleFor(r) != "":
+		return false
+	case r.Turn != "":
+		p.cfg.Stream.Refusal.Store(&declared.Refusal{Subjects: p.stream.Subjects, At: time.Now()})
+		b.Returned = append(b.Returned, *r)
+	default:
+		b.PutOff = append(b.PutOff, *r) // copy the row, because batches are later joined and sorted
+	}
 	return true
 }
 

@@ -39,7 +39,7 @@ type Batch struct {
 	Untaken []deadletter.Letter // dead letters for subjects that match no stream
 	Held    []Row
 	PutOff  []Row
-	// Returned lists the rows that have their turn and a handler, but match no stream. The ledger sets it.
+	// Returned lists the rows that have their turn, but must wait until a stream accepts their subject.
 	Returned []Row
 
 	Sampled []Sampled // the messages that belong to sampled traces
@@ -73,7 +73,7 @@ func (b *Batch) Join(next *Batch) bool {
 		return false
 	}
 	b.Rows, b.Dead, b.Untaken = append(b.Rows, next.Rows...), append(b.Dead, next.Dead...), append(b.Untaken, next.Untaken...)
-	b.Held, b.PutOff = append(b.Held, next.Held...), append(b.PutOff, next.PutOff...)
+	b.Held, b.PutOff, b.Returned = append(b.Held, next.Held...), append(b.PutOff, next.PutOff...), append(b.Returned, next.Returned...)
 	b.After, b.State, b.Polled = next.After, next.State, next.Polled
 	b.Over += next.Over
 	slices.SortFunc(b.Rows, ByID)
