@@ -80,3 +80,26 @@ func TestWorker_GivesUpAMessageThatAloneNeedsWhatIsMissing(t *testing.T) {
 	e.eventuallySettled()
 	e.wantEffects(done)
 }
+
+func TestWorker_UsesNoAttemptBehindARowLockWhileOtherMessagesSucceed(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE TABLE account (id int PRIMARY KEY); INSERT INTO account VALUES (1), (2);
+		CREATE FUNCTION touch(m jetbox.message) RETURNS json LANGUAGE sql SET lock_timeout = '10ms' AS $$
+			UPDATE account SET id = id WHERE id = m.payload::text::int; SELECT m.payload $$`)
+	application := e.holdLock(`UPDATE account SET id = id WHERE id = 1`)
+	cfg := e.config()
+	cfg.MaxAttempts = 1
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "touch"))
+	blocked := e.publish("n", "1")
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0`)
+	e.publish("n", "2")
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND failed_at > (SELECT max(processed_at) FROM jetbox.inbox)`)
+	if err := application.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(1, "records of the blocked message", `SELECT count(*) FROM jetbox.inbox WHERE message_id = $1`, blocked)
+}

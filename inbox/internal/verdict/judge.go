@@ -100,16 +100,15 @@ func (j *Judge) accept(key string) {
 var missing = []string{"42883", "42P01", "42703", "42704", "3F000"}
 
 // blameNobody wraps err in a BusyError if a database object is missing or locked, which usually means that a migration is in
-// progress. There is an exception if the message has failed before and other messages have succeeded since. The error
-// is then probably specific to this message, so it is returned unchanged and counts as a failed attempt.
+// progress. There is an exception for a missing object if the message has failed before and other messages have succeeded since.
+// The error is then probably specific to this message, so it is returned unchanged and counts as a failed attempt.
 func (j *Judge) blameNobody(err error, metBefore bool) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	noRole := ok && e.Code == "22023" && e.Routine == "call_string_check_hook" // the handler's role does not exist
-	locked := ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts"      // lock_timeout, as opposed to NOWAIT
-	if !noRole && !locked && !errors.Is(err, ErrLocked) && (!ok || !slices.Contains(missing, e.Code)) {
-		return err
-	}
-	if metBefore && j.breaker.successes.Swap(0) > 0 {
+	timedOut := ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts"    // lock_timeout, as opposed to NOWAIT
+	switch {
+	case timedOut, errors.Is(err, ErrLocked):
+	case !noRole && (!ok || !slices.Contains(missing, e.Code)), metBefore && j.breaker.successes.Swap(0) > 0:
 		return err
 	}
 	return &BusyError{error: err, After: 2 * time.Second, closed: true}
