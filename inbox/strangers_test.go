@@ -82,6 +82,8 @@ func TestWorker_RunsNoMessagesOfAnotherDatabase(t *testing.T) {
 	for range 2 { // start twice, to check that the rejected first start does not make the second one succeed
 		second.refuses(second.config(), "belongs to the workers of database ")
 	}
+	second.exec(`DELETE FROM jetbox.relay_lease`) // as in a dump without data
+	second.refuses(second.config(), "belongs to the workers of database ")
 	e.publish("n", "")
 	e.start(e.config(), e.effect("n"))
 	e.eventuallySettled()
