@@ -3,12 +3,14 @@ package main
 import (
 	"context"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
 type listCommand struct {
@@ -63,5 +65,9 @@ func searched(page message.Found) string {
 }
 
 func jobRow(j message.ListedJob) string {
-	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%d\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.State, clock(&j.EnqueuedAt), j.Attempts, harmless(j.Error))
+	attempts := strconv.Itoa(j.Attempts)
+	if j.State == jobfilter.Done { // attempts are not kept once a job has succeeded
+		attempts = "-"
+	}
+	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.State, clock(&j.EnqueuedAt), attempts, harmless(j.Error))
 }

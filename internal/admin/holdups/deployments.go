@@ -23,14 +23,25 @@ const unhandledSQL = `
 SELECT u.stream, u.subject, coalesce(min(u.suggestion), '') AS suggestion, min(u.since) AS since, sum(jetbox.count_parked(u.until, $1))::bigint AS parked
 FROM jetbox.unhandled u WHERE jetbox.is_current(u) GROUP BY u.stream, u.subject ORDER BY u.stream, u.subject LIMIT 100`
 
-// unhandled reports the subjects whose messages are parked. Messages that are still in their stream are reported by untaken.
+// parked returns the first subjects that have no handler, and some of whose messages have been moved to Postgres.
+func (f Facts) parked() []Unhandled {
+	list := slices.DeleteFunc(slices.Clone(f.Unhandled), func(u Unhandled) bool { return u.Parked == 0 })
+	return list[:min(len(list), 5)]
+}
+
+// unhandled reports the parked subjects, including their messages that are still in a stream. The other subjects without a handler are
+// reported by untaken.
 func (f Facts) unhandled() (list []Holdup) {
-	for _, u := range f.Unhandled {
-		if u.Parked == 0 || len(list) == 5 {
-			continue
+	for _, u := range f.parked() {
+		n, where := u.Parked, "in Postgres"
+		for _, s := range f.Streams {
+			for _, rest := range s.Untaken {
+				if s.Name == u.Stream && rest.Subject == u.Subject {
+					n, where = n+rest.Messages, "in Postgres and in stream "+s.Name
+				}
+			}
 		}
-		h := noHandler(u.Stream, u.Subject, u.Suggestion, u.Parked)
-		list = append(list, f.orSelectQueue(f.orStopped(h, "in Postgres"), u.Subject))
+		list = append(list, f.orSelectQueue(f.orStopped(noHandler(u.Stream, u.Subject, u.Suggestion, n), where), u.Subject))
 	}
 	return list
 }
@@ -87,14 +98,21 @@ func (f Facts) orStopped(h Holdup, where string) Holdup {
 // orRemoved takes a problem h that advises starting a worker for c. It replaces that advice if c belongs to a queue whose handlers
 // have all been removed, or if several programs share the database.
 func (f Facts) orRemoved(c Consumer, h Holdup) Holdup {
+	otherProgram := func(o Consumer) bool { return o.Queue == streams.DefaultQueue && o.Name != c.Name && f.Works(o) }
+	if c.Queue == streams.DefaultQueue && slices.ContainsFunc(f.Consumers(), otherProgram) {
+		h.Next, h.Command = "Start the worker that is configured with the consumer "+c.Name, ""
+	}
+	return f.orRemovedQueue(c, h)
+}
+
+// orRemovedQueue replaces the advice in h if c has messages, and belongs to a queue whose handlers have all been removed.
+func (f Facts) orRemovedQueue(c Consumer, h Holdup) Holdup {
 	known := func(k KnownHandler) bool {
 		return k.Stream == c.Stream && streams.Overlap([]string{k.Pattern}, c.Subjects)
 	}
-	otherProgram := func(o Consumer) bool { return o.Queue == streams.DefaultQueue && o.Name != c.Name && f.Works(o) }
-	if c.Queue != "" && c.Queue != streams.DefaultQueue && len(f.KnownHandlers) > 0 && !slices.ContainsFunc(f.KnownHandlers, known) {
-		h.Next, h.Command = "No worker has the handlers of queue "+c.Queue+" any more. Deploy them again, or cancel these messages with jetbox cancel", ""
-	} else if c.Queue == streams.DefaultQueue && slices.ContainsFunc(f.Consumers(), otherProgram) {
-		h.Next, h.Command = "Start the worker that is configured with the consumer "+c.Name, ""
+	if h.Messages > 0 && c.Queue != "" && c.Queue != streams.DefaultQueue && len(f.KnownHandlers) > 0 && !slices.ContainsFunc(f.KnownHandlers, known) {
+		h.Next, h.Command = "No worker has the handlers of queue "+c.Queue+" any more. Deploy them again, or cancel these messages with jetbox cancel. "+
+			"Otherwise they become dead letters after worker.unhandled_timeout", ""
 	}
 	return h
 }

@@ -34,10 +34,10 @@ func (f Facts) workers() (list []Holdup) {
 		}
 		switch {
 		case c.Paused:
-			list = append(list, Holdup{
+			list = append(list, f.orRemovedQueue(c, Holdup{
 				Level: Stopped, Check: ConsumerPaused, Stream: c.Stream, Consumer: c.Name, What: "Consumer " + c.Name + " is paused" + f.until(f.At.Add(c.Resumes)) + ".",
 				Why: f.whoPaused(c.Name) + waiting, Next: "Resume it with", Command: "jetbox resume consumer --stream " + c.Stream + " --consumer " + c.Name, Messages: held,
-			})
+			}))
 		case held > 0 && !f.Works(c) && f.isPast(c.Stream):
 			list = append(list, Holdup{
 				Level: Stopped, Check: NoWorker, Stream: c.Stream, Consumer: c.Name, What: "jetbox.yaml no longer declares stream " + c.Stream + ", which still has messages.",
@@ -87,6 +87,9 @@ func (f Facts) untaken() (list []Holdup) {
 			continue
 		}
 		for _, u := range s.Untaken {
+			if slices.ContainsFunc(f.parked(), func(p Unhandled) bool { return p.Stream == s.Name && p.Subject == u.Subject }) {
+				continue
+			}
 			h := noHandler(s.Name, u.Subject, s.meant(u.Subject), u.Messages)
 			if !f.isUnhandled(s.Name, u.Subject) { // the subject may be meant for a consumer that has not been created yet
 				h.What, h.Why = "No consumer receives "+u.Subject+".", waits(u.Messages, 0, "in stream "+s.Name)
