@@ -50,26 +50,35 @@ func TestRelay_HoldsOnlyTheMessagesThatAnotherProgramsStreamDoesNotTake(t *testi
 	}
 }
 
-func TestRelay_PublishesOrderedMessagesSoonAfterTheirSubjectIsBackInTheStream(t *testing.T) {
+func TestRelay_PublishesWaitingJobsSoonAfterTheirSubjectIsBackInTheStream(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
-	l := newLab(t)
-	theirs := jetstream.StreamConfig{Name: l.stream.Name, Subjects: []string{l.prefix + ".x"}}
-	if _, err := l.js.CreateStream(t.Context(), theirs); err != nil {
-		t.Fatal(err)
+	for name, setUp := range map[string]string{
+		"with a rule":    `INSERT INTO jetbox.subject (pattern, ordered) VALUES ($1, true)`,
+		"with a handler": `INSERT INTO jetbox.former_handler (pattern, until) VALUES ($1, now() + interval '1 hour')`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := newLab(t)
+			theirs := jetstream.StreamConfig{Name: l.stream.Name, Subjects: []string{l.prefix + ".x"}}
+			if _, err := l.js.CreateStream(t.Context(), theirs); err != nil {
+				t.Fatal(err)
+			}
+			l.stream = streams.Unasked(l.stream, streams.Subjects, streams.Retention, streams.Storage, streams.Replicas, streams.Discard, streams.DuplicateWindow)
+			l.exec(setUp, l.prefix+".mail")
+			l.relay()
+			l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ($1, 'k', '"later"')`, l.prefix+".mail")
+			testenv.Eventually(t, "the job to be deferred", func() bool { // extend the delay, so that it cannot end by itself
+				return ask[int](l, `WITH deferred AS (UPDATE jetbox.waiting SET due_at = now() + interval '1 hour' WHERE turn_at IS NULL AND due_at > now() RETURNING 1)
+					SELECT count(*) FROM deferred`) == 1
+			})
+			theirs.Subjects = append(theirs.Subjects, l.prefix+".mail")
+			if _, err := l.js.UpdateStream(t.Context(), theirs); err != nil {
+				t.Fatal(err)
+			}
+			testenv.Eventually(t, "the job to be stored", func() bool { return slices.Contains(l.bodies(), `"later"`) })
+		})
 	}
-	l.stream = streams.Unasked(l.stream, streams.Subjects, streams.Retention, streams.Storage, streams.Replicas, streams.Discard, streams.DuplicateWindow)
-	l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ($1, true)`, l.prefix+".mail")
-	l.relay()
-	l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ($1, 'k', '"later"')`, l.prefix+".mail")
-	testenv.Eventually(t, "the message to be deferred", func() bool {
-		return ask[int](l, `WITH later AS (UPDATE jetbox.waiting SET due_at = now() + interval '1 hour' WHERE turn_at IS NULL AND due_at > now() RETURNING 1) SELECT count(*) FROM later`) == 1
-	})
-	theirs.Subjects = append(theirs.Subjects, l.prefix+".mail")
-	if _, err := l.js.UpdateStream(t.Context(), theirs); err != nil {
-		t.Fatal(err)
-	}
-	testenv.Eventually(t, "the message to be stored", func() bool { return slices.Contains(l.bodies(), `"later"`) })
 }
 
 // An interest stream acknowledges a message that no consumer takes, and drops it.

@@ -73,11 +73,21 @@ func (f Facts) streamless() (list []Holdup) {
 			list = append(list, Holdup{
 				Level: Stopped, Check: NoConsumer, Subject: h.Subject, Messages: h.Messages, What: "No stream accepts " + h.Subject + ".",
 				Why:  waits(h.Messages, 0, "in Postgres") + " Unless a worker has a handler for them, they become dead letters after worker.unhandled_timeout.",
-				Next: "Add the subject to a stream in the leader's jetbox.yaml, or finish the deployment that adds it",
+				Next: f.howToAccept(h.Subject),
 			})
 		}
 	}
 	return list
+}
+
+// howToAccept returns the advice for a subject that no stream accepts.
+func (f Facts) howToAccept(subject string) string {
+	for _, s := range f.Streams {
+		if s.Fix != "" && streams.AnyCovers(s.lacks, subject) {
+			return "To change stream " + s.Name + ", " + s.Fix + ", and restart the relay"
+		}
+	}
+	return "Add the subject to a stream in the leader's jetbox.yaml, or finish the deployment that adds it"
 }
 
 // KnownHandler is a handler that was declared by a running worker, or by the last worker of a program that has stopped.

@@ -70,6 +70,9 @@ WHERE epoch = @epoch`
 // Append records that b has been published. The same transaction stores the rows that were not published: rejected rows
 // become dead letters, and the rest wait for their turn or their stream.
 func (l *Ledger) Append(ctx context.Context, b *records.Batch) error {
+	if err := l.holdExpected(ctx, b); err != nil {
+		return err
+	}
 	// judgeUntaken must run before removeLetters. A row that judgeUntaken skips gets no new dead letter, so removeLetters
 	// must not delete the row's existing dead letter.
 	if err := l.judgeUntaken(ctx, b); err != nil {

@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -23,6 +24,28 @@ FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::byte
 	WITH ORDINALITY AS w (message_id, subject, key, headers, payload, bytes, content_type, unique_key, wait, longest_wait, place)
 WHERE NOT EXISTS (SELECT FROM jetbox.scheduled have WHERE have.message_id = w.message_id)
 ORDER BY place`
+
+// holdExpected moves the deferred rows that have a handler from b.PutOff to b.Held. In jetbox.waiting they are listed as waiting, and
+// continue as soon as the stream accepts them. That requires a worker in this database to end their turns. Rows with a unique key stay
+// in b.PutOff, because returning a turn would drop that key.
+func (l *Ledger) holdExpected(ctx context.Context, b *records.Batch) error {
+	if len(b.PutOff) == 0 {
+		return nil
+	}
+	var subjects []string
+	for _, r := range b.PutOff {
+		subjects = append(subjects, r.Subject)
+	}
+	expected, err := l.expected(ctx, subjects)
+	b.PutOff = slices.DeleteFunc(b.PutOff, func(r records.Row) bool {
+		holds := r.UniqueKey == "" && slices.Contains(expected, r.Subject)
+		if holds {
+			b.Held = append(b.Held, r)
+		}
+		return holds
+	})
+	return err
+}
 
 // putOffRows schedules rows to be enqueued again later, as part of tx.
 func putOffRows(ctx context.Context, tx pgx.Tx, rows []records.Row) error {

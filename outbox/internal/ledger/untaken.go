@@ -35,6 +35,13 @@ SELECT ARRAY (SELECT s.subject FROM (SELECT DISTINCT unnest($1::text[])) AS s (s
 		SELECT f.pattern FROM jetbox.former_handler f WHERE f.until > now()
 	) AS handled (pattern) WHERE pattern !~ '^[*>]')))`
 
+func (l *Ledger) expected(ctx context.Context, subjects []string) (expected []string, err error) {
+	if err := l.Conn.QueryRow(ctx, expectedSQL, subjects).Scan(&expected); err != nil {
+		return nil, fmt.Errorf("check which subjects have a handler: %w", err)
+	}
+	return expected, nil
+}
+
 // judgeUntaken turns the messages that match no stream into dead letters. It skips messages that were already published
 // or have finished. The relay reads such messages again after a change to jetbox.yaml or during a replay.
 //
@@ -57,9 +64,9 @@ func (l *Ledger) judgeUntaken(ctx context.Context, b *records.Batch) error {
 	for _, id := range list {
 		settled[id] = true
 	}
-	var expected []string
-	if err := l.Conn.QueryRow(ctx, expectedSQL, subjects).Scan(&expected); err != nil {
-		return fmt.Errorf("check which subjects have a handler: %w", err)
+	expected, err := l.expected(ctx, subjects)
+	if err != nil {
+		return err
 	}
 	waits := map[int64]bool{}
 	for _, d := range b.Untaken {

@@ -102,7 +102,7 @@ const lookAgainAfter = time.Second
 //
 // A stream that another program has created or edited may have fewer subjects than the configuration declares. A message on a
 // missing subject waits in jetbox.scheduled and is retried every minute, in case the subject is added to the stream. A message with
-// a rule waits in jetbox.waiting instead, so that it keeps its place in line.
+// a rule waits in jetbox.waiting instead, so that it keeps its place in line. The ledger does the same with a message that has a handler.
 func (p *Publisher) putOff(b *records.Batch, r *records.Row) bool {
 	if streams.Address(p.cfg.Stream.Config, r.Subject) == "" {
 		return false
