@@ -347,17 +347,25 @@ func TestWorker_DetectsASettingInAnInheritedTableOrAnArgumentsDefault(t *testing
 
 func TestWorker_IsolatesASettingThatACascadingForeignKeyCauses(t *testing.T) {
 	t.Parallel()
-	e := newEnv(t)
-	e.exec(sessionSQL + `; CREATE TABLE owned (n int PRIMARY KEY REFERENCES parent ON UPDATE CASCADE);
-		INSERT INTO parent VALUES (1); INSERT INTO owned VALUES (1);
-		CREATE TRIGGER stamp BEFORE UPDATE ON owned FOR EACH ROW EXECUTE FUNCTION stamp();
-		CREATE FUNCTION renumber(m jetbox.message) RETURNS void LANGUAGE sql AS 'SELECT observe(1); UPDATE parent SET n = n + 1'`)
-	for range 20 {
-		e.publish("n", "1")
+	for name, c := range map[string]struct{ action, trigger, statement string }{
+		"update":   {"CASCADE", "UPDATE ON owned FOR EACH ROW", "UPDATE parent SET n = n + 1"},
+		"truncate": {"NO ACTION", "TRUNCATE ON owned", "TRUNCATE parent CASCADE"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.exec(sessionSQL + `; CREATE TABLE owned (n int PRIMARY KEY REFERENCES parent ON UPDATE ` + c.action + `);
+				INSERT INTO parent VALUES (1); INSERT INTO owned VALUES (1);
+				CREATE TRIGGER stamp BEFORE ` + c.trigger + ` EXECUTE FUNCTION stamp();
+				CREATE FUNCTION renumber(m jetbox.message) RETURNS void LANGUAGE sql AS 'SELECT observe(1); ` + c.statement + `'`)
+			for range 20 {
+				e.publish("n", "1")
+			}
+			e.start(e.config(), inbox.SQLFunction(e.subject("n"), "renumber"))
+			e.eventuallySettled()
+			e.wantCount(20, "messages that saw no tenant", `SELECT count(*) FROM seen WHERE state NOT LIKE '%trigger%'`)
+		})
 	}
-	e.start(e.config(), inbox.SQLFunction(e.subject("n"), "renumber"))
-	e.eventuallySettled()
-	e.wantCount(20, "messages that saw no tenant", `SELECT count(*) FROM seen WHERE state NOT LIKE '%trigger%'`)
 }
 
 func TestWorker_DetectsASettingInAnAggregate(t *testing.T) {

@@ -70,7 +70,8 @@ func (d *Detector) Change(sql string) Change {
 // body uses. So its source is reconstructed from its dependencies. Postgres records no dependencies on built-in
 // functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Aggregates, argument defaults, views,
 // rules, trigger conditions and row security policies are read in the same way. A trigger on a partition or child table is also
-// attributed to the parent tables, and a cascading foreign key counts as an UPDATE of the referencing table.
+// attributed to the parent tables, and a TRUNCATE trigger to the tables that its table references. A cascading foreign key counts as an
+// UPDATE of the referencing table.
 const (
 	versionSQL = `
 SELECT concat(count(*), ' ', sum(xmin::text::bigint)), (` + typesSQL + `) FROM (
@@ -88,9 +89,12 @@ WITH RECURSIVE parsed (catalog, oid, name, tree) AS (
 		UNION ALL SELECT tableoid, oid, tgrelid, tgqual::text FROM pg_catalog.pg_trigger WHERE tgqual IS NOT NULL
 		UNION ALL SELECT tableoid, oid, polrelid, concat(polqual, polwithcheck) FROM pg_catalog.pg_policy) AS o (catalog, oid, relation, tree)
 	JOIN pg_catalog.pg_class c ON c.oid = o.relation AND c.relkind <> 'm' AND c.relnamespace <> 'jetbox'::regnamespace
-), fires (relation, function, defers) AS (
-	SELECT tgrelid, tgfoid, tgdeferrable FROM pg_catalog.pg_trigger WHERE NOT tgisinternal OR tgdeferrable
-	UNION SELECT i.inhparent, f.function, f.defers FROM fires f JOIN pg_catalog.pg_inherits i ON i.inhrelid = f.relation
+), fires (relation, function, defers, on_truncate) AS (
+	SELECT tgrelid, tgfoid, tgdeferrable, tgtype & 32 > 0 FROM pg_catalog.pg_trigger WHERE NOT tgisinternal OR tgdeferrable
+	UNION SELECT l.parent, f.function, f.defers, f.on_truncate FROM fires f JOIN (
+		SELECT inhrelid, inhparent, true FROM pg_catalog.pg_inherits
+		UNION ALL SELECT tgconstrrelid, tgrelid, false FROM pg_catalog.pg_trigger WHERE tgisinternal AND tgfoid::regproc::text ~ 'RI_FKey_.*_del'
+	) AS l (child, parent, inherits) ON l.child = f.relation AND (l.inherits OR f.on_truncate)
 )
 SELECT lower(proname) || '(' AS name, prosrc AS source, '' AS tree, false AS defers
 FROM pg_catalog.pg_proc WHERE oid >= 16384 AND pronamespace <> 'jetbox'::regnamespace

@@ -104,8 +104,8 @@ var missing = []string{"42883", "42P01", "42703", "42704", "3F000"}
 // The error is then probably specific to this message, so it is returned unchanged and counts as a failed attempt.
 func (j *Judge) blameNobody(err error, metBefore bool) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	noRole := ok && e.Code == "22023" && e.Routine == "call_string_check_hook" // the handler's role does not exist
-	timedOut := ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts"    // lock_timeout, as opposed to NOWAIT
+	noRole := ok && (e.Code == "22023" || e.Code == "42501") && e.Routine == "call_string_check_hook" // the handler's role is missing or not granted
+	timedOut := ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts"                           // lock_timeout, as opposed to NOWAIT
 	switch {
 	case timedOut, errors.Is(err, ErrLocked):
 	case !noRole && (!ok || !slices.Contains(missing, e.Code)), metBefore && j.breaker.successes.Swap(0) > 0:
