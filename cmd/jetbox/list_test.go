@@ -291,6 +291,16 @@ func TestStatus_SaysThatAPausedRelayKeepsTheEmbeddedServerFromStarting(t *testin
 	}
 }
 
+func TestStatus_CountsALargeUnpublishedBacklogAsWaiting(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	i := withOrders(t)
+	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.b', '1' FROM generate_series(1, 7000)`)
+	if _, got, _ := invoke(t, i.with(nil), "status"); !strings.Contains(got, "7,005 waiting") {
+		t.Errorf("status = %q, want 7,005 waiting jobs", got)
+	}
+}
+
 func TestStatus_DoesNotCountALargeCancelledBacklogAsWaiting(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -92,13 +92,16 @@ var tlsFirst sync.Map
 func connect(url string, opts []nats.Option) (*nats.Conn, error) {
 	_, first := tlsFirst.Load(url)
 	conn, err := greet(url, first, opts)
-	late, silent := errors.AsType[*net.OpError](err)
 	_, greeted := errors.AsType[tls.RecordHeaderError](err)
-	if !(first && greeted) && !(!first && silent && late.Op == "read" && late.Timeout()) {
+	if first && !greeted || !first && !isSilence(err) {
 		return conn, err
 	}
-	if conn, err = greet(url, !first, opts); err != nil {
-		return nil, err
+	conn, again := greet(url, !first, opts)
+	if !first && isSilence(again) { // the server has not answered a TLS handshake either, so TLS is not the problem
+		return nil, fmt.Errorf("the server accepts connections but does not respond: %w", err)
+	}
+	if again != nil {
+		return nil, again
 	}
 	if first {
 		tlsFirst.Delete(url)
@@ -106,6 +109,11 @@ func connect(url string, opts []nats.Option) (*nats.Conn, error) {
 		tlsFirst.Store(url, true)
 	}
 	return conn, nil
+}
+
+func isSilence(err error) bool {
+	e, ok := errors.AsType[*net.OpError](err)
+	return ok && e.Op == "read" && e.Timeout()
 }
 
 func greet(url string, afterTLS bool, opts []nats.Option) (*nats.Conn, error) {

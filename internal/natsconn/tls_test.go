@@ -3,12 +3,14 @@ package natsconn_test
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"net"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
@@ -97,5 +99,18 @@ func TestDial_FindsOutThatAServerWaitsForTheHandshake(t *testing.T) {
 		if took := time.Since(began); took > within {
 			t.Errorf("Dial took %s, want less than %s", took, within)
 		}
+	}
+}
+
+func TestDial_DoesNotBlameTLSForAServerThatHangs(t *testing.T) {
+	t.Parallel()
+	hung, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hung.Close()
+	_, err = natsconn.Config{URL: "nats://" + hung.Addr().String()}.Dial("test", "", nats.Timeout(500*time.Millisecond))
+	if err == nil || !strings.Contains(err.Error(), "does not respond") || strings.Contains(err.Error(), "tls") {
+		t.Errorf("Dial = %v, want an error that says that the server does not respond", err)
 	}
 }

@@ -3,6 +3,7 @@ package holdups
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -59,7 +60,7 @@ const (
 
 // activitySQL counts jobs by subject. Scanning the whole outbox would take too long, so it examines only the newest rows, and the rows
 // just after each consumer's position, where that consumer's oldest jobs are. If these samples do not cover all unfinished jobs, the
-// remaining counts come from NATS. There may be too many held jobs for jetbox.states, so they are counted per table.
+// remaining counts come from NATS and from the relay's backlog. There may be too many held jobs for jetbox.states, so they are counted per table.
 //
 // In the row with an empty subject, the column "sampled" is zero if the samples are complete.
 const activitySQL = `
@@ -95,24 +96,25 @@ WITH start AS MATERIALIZED (
 	) AS r (subject, n) GROUP BY subject
 )
 SELECT subject, sum(sampled)::bigint AS sampled, sum(held)::bigint AS held, sum(running)::bigint AS running, sum(retrying)::bigint AS retrying,
-	sum(dead)::bigint AS dead, min(oldest) AS oldest, sum(cancelled)::bigint AS cancelled
+	sum(dead)::bigint AS dead, min(oldest) AS oldest, sum(cancelled)::bigint AS cancelled, sum(unpublished)::bigint AS unpublished
 FROM (
-	SELECT subject, count(*), 0, 0, 0, 0, min(since), 0 FROM sample GROUP BY subject
-	UNION ALL SELECT subject, 0, count(*) FILTER (WHERE place <> 'stream'), count(*) FILTER (WHERE place = 'awaited'), 0, 0, min(enqueued_at), 0
+	SELECT subject, count(*), 0, 0, 0, 0, min(since), 0, count(*) FILTER (WHERE place = 'outbox') FROM sample GROUP BY subject
+	UNION ALL SELECT subject, 0, count(*) FILTER (WHERE place <> 'stream'), count(*) FILTER (WHERE place = 'awaited'), 0, 0, min(enqueued_at), 0, 0
 		FROM held WHERE place <> 'dead_letter' GROUP BY subject
-	UNION ALL SELECT subject, 0, 0, n, 0, 0, NULL, 0 FROM running
-	UNION ALL SELECT subject, 0, 0, 0, count(*), 0, NULL, 0 FROM retrying GROUP BY subject
-	UNION ALL SELECT subject, 0, 0, 0, 0, count(*), NULL, 0 FROM held WHERE place = 'dead_letter' GROUP BY subject
-	UNION ALL SELECT '', count(*), 0, 0, 0, 0, NULL, 0 FROM start WHERE id < (SELECT last_value - 2 * @sample FROM jetbox.outbox_id_seq)
-	UNION ALL SELECT subject, 0, 0, 0, 0, 0, NULL, count(*) FROM examined o WHERE EXISTS (
+	UNION ALL SELECT subject, 0, 0, n, 0, 0, NULL, 0, 0 FROM running
+	UNION ALL SELECT subject, 0, 0, 0, count(*), 0, NULL, 0, 0 FROM retrying GROUP BY subject
+	UNION ALL SELECT subject, 0, 0, 0, 0, count(*), NULL, 0, 0 FROM held WHERE place = 'dead_letter' GROUP BY subject
+	UNION ALL SELECT '', count(*), 0, 0, 0, 0, NULL, 0, 0 FROM start WHERE id < (SELECT last_value - 2 * @sample FROM jetbox.outbox_id_seq)
+	UNION ALL SELECT subject, 0, 0, 0, 0, 0, NULL, count(*), 0 FROM examined o WHERE EXISTS (
 		SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) AND i.cancelled OFFSET 0) GROUP BY subject
-) AS c (subject, sampled, held, running, retrying, dead, oldest, cancelled)
+) AS c (subject, sampled, held, running, retrying, dead, oldest, cancelled, unpublished)
 GROUP BY subject`
 
 // subjectCounts is a row of activitySQL.
 type subjectCounts struct {
 	Subject                 string
 	Sampled                 int64 // unfinished jobs in the examined parts of the outbox that are not held
+	Unpublished             int64 // the part of Sampled that the relay has not published yet
 	Cancelled               int64 // cancelled jobs in the examined parts of the outbox
 	Held                    int64 // unfinished jobs that are in Postgres and not in a stream
 	Running, Retrying, Dead int64
@@ -142,12 +144,14 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 	for subject := range rates {
 		counts[subject] = cmp.Or(counts[subject], &subjectCounts{})
 	}
+	scale := f.unpublishedPerSampled(counts)
 	f.Activity = []Activity{}
 	for subject, c := range counts {
 		if c.Cancelled > 0 { // assume that the stream has the same share of cancelled jobs as the sample
 			inStreams[subject] = inStreams[subject] * c.Sampled / (c.Sampled + c.Cancelled)
 		}
-		notRetrying := max(0, c.Held+max(c.Sampled, inStreams[subject])-c.Retrying)
+		unpublished := int64(math.Round(scale * float64(c.Unpublished)))
+		notRetrying := max(0, c.Held+unpublished+max(c.Sampled-c.Unpublished, inStreams[subject])-c.Retrying)
 		running := min(c.Running, notRetrying) // the workers' counts may be a few seconds old
 		f.Activity = append(f.Activity, Activity{
 			Subject: subject, Waiting: notRetrying - running, Running: running, Retrying: c.Retrying, Dead: c.Dead, PerSecond: rates[subject], Oldest: c.Oldest,
@@ -155,6 +159,18 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 	}
 	slices.SortFunc(f.Activity, func(a, b Activity) int { return strings.Compare(a.Subject, b.Subject) })
 	return nil
+}
+
+// unpublishedPerSampled returns how many jobs each unpublished job in the samples stands for.
+func (f Facts) unpublishedPerSampled(counts map[string]*subjectCounts) float64 {
+	var sampled int64
+	for _, c := range counts {
+		sampled += c.Unpublished + c.Cancelled
+	}
+	if sampled < sampleRows/2 { // a backlog that exceeds the samples would fill most of them
+		return 1
+	}
+	return max(1, float64(f.Outbox.Pending)/float64(sampled))
 }
 
 func countJobs(ctx context.Context, conn *pgx.Conn, f Facts) (map[string]*subjectCounts, error) {

@@ -365,3 +365,18 @@ func (l *lab) openReport(sql string) {
 	_, err = report.Exec(l.t.Context(), `SET LOCAL application_name = 'report-of-the-month'; `+sql)
 	l.must(err)
 }
+
+func TestFind_DoesNotGiveTheDelayOfDeferredJobsAsTheRetryTimeOfOthers(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	failing := func(subject string, waits bool, delay time.Duration) holdups.Failing {
+		return holdups.Failing{Subjects: []string{subject}, Error: "no", Newest: "no", Since: now, Last: now, Messages: 5, Waits: waits, Until: new(now.Add(delay))}
+	}
+	f := holdups.Facts{At: now, Failing: []holdups.Failing{failing("jobs.a", true, time.Hour), failing("jobs.b", false, 2*time.Minute)}}
+	if got := about(f, holdups.OneError); len(got) != 1 || !strings.Contains(got[0].Why, "within 2 min") {
+		t.Errorf("Find = %+v, want the retry time of jobs.b", got)
+	}
+	if got := about(f, holdups.HandlerWaits); len(got) != 1 || !strings.Contains(got[0].Why, "as soon as one of them succeeds") {
+		t.Errorf("Find = %+v, want no retry time for jobs.a", got)
+	}
+}

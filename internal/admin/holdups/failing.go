@@ -191,11 +191,13 @@ func (f Facts) lacksWorker(g Failing) bool {
 }
 
 // mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered
-// is not combined with a subject that is still failing. A group whose handler is busy for particular keys is never combined.
+// is not combined with a subject that is still failing. A group whose handler is busy for particular keys is never combined,
+// and a group that is deferred for a long time is not combined with a group that uses attempts.
 func mergeFailing(groups []Failing) (merged []Failing) {
 	for _, g := range groups {
 		i := slices.IndexFunc(merged, func(m Failing) bool {
 			return m.Consumer == g.Consumer && m.Error == g.Error && (m.Done.Messages > 0) == (g.Done.Messages > 0) && !m.isThrottled() && !g.isThrottled() &&
+				(m.Waits == g.Waits || !m.isAsleep() && !g.isAsleep()) &&
 				(g.Done.Messages == 0 || !isStillFailing(groups, g.Error)) // the advice for a partial recovery selects a single subject
 		})
 		if i < 0 {
@@ -214,6 +216,11 @@ func mergeFailing(groups []Failing) (merged []Failing) {
 	}
 	slices.SortStableFunc(merged, func(a, b Failing) int { return cmp.Compare(b.Messages, a.Messages) })
 	return merged
+}
+
+// isAsleep reports whether messages of g were deferred for a long time, and will be retried earlier once their handler recovers.
+func (g Failing) isAsleep() bool {
+	return g.Waits && g.Until != nil && g.Until.Sub(g.Last) > LongWait
 }
 
 // isStillFailing reports whether one of the groups has not recovered from the given error.
