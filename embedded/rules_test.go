@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/jetboxhq/jetbox/embedded"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -54,6 +56,47 @@ func TestDeployment_RemovesTheSchedulesOfARenamedConsumer(t *testing.T) {
 	run("billing", "jobs.bill", "billing")
 	run("old", "jobs.mail", "billing old")
 	run("new", "jobs.mail", "billing new")
+}
+
+func TestDeployment_RemovesTheRulesOfAnAbortedRenameThatAddedAHandler(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{}, record("jobs.old"))
+	renamed := embedded.Config{Worker: inbox.WorkerConfig{Consumer: "app"}}
+	renamed.Relay.Subjects = []outbox.Rule{{Pattern: "jobs.old", PerSecond: 0.001}}
+	abort := start(t, d.db, renamed, record("jobs.old"), record("jobs.new"))
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.subject`)
+	abort()
+	await(t, d.db, "0", `SELECT count(*) FROM jetbox.subject`)
+}
+
+func TestProgram_LeavesNoJobWaitingOnceItIsRetired(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{Worker: inbox.WorkerConfig{UnhandledTimeout: time.Second}}, record("jobs.mail"))
+	stop := start(t, d.db, embedded.Config{Worker: inbox.WorkerConfig{Consumer: "billing"}}, record("jobs.bill"))
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.program WHERE name = 'billing'`)
+	stop()
+	d.send("jobs.bill", 1)
+	d.exec(`DELETE FROM jetbox.program WHERE name = 'billing'`)
+	await(t, d.db, "jobs.bill", `SELECT min(subject) FROM jetbox.unhandled`)
+}
+
+func TestDeployment_DoesNotTimeOutAJobWhoseHandlerIsWaitingForARenamedStream(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{}, record("jobs.old"))
+	renamed := embedded.Config{Worker: inbox.WorkerConfig{Stream: "WORK"}}
+	renamed.Relay.Streams = []jetstream.StreamConfig{{Name: "WORK", Subjects: []string{"jobs.>"}, Retention: jetstream.WorkQueuePolicy}}
+	abort := start(t, d.db, renamed, record("jobs.old"), record("jobs.new"))
+	d.send("jobs.new", 1)
+	const timingOutSQL = `SELECT (jetbox.unhandled_since('JOBS', 'worker', 'jobs.new') IS NOT NULL)::text FROM (SELECT count(*) FROM jetbox.unhandled) u WHERE count > 0`
+	await(t, d.db, "false", `SELECT (`+timingOutSQL+`)`)
+	abort()
+	await(t, d.db, "true", `SELECT (`+timingOutSQL+`)`)
 }
 
 func TestRule_KeepsAKeyBlockedIfItIsReplacedInOneTransaction(t *testing.T) {

@@ -135,14 +135,16 @@ type conflict struct{ Program, Kind, Name string }
 
 // stoppedRivalSQL reports whether a conflicting or renamed program has stopped, and clears the schedules and rules of a renamed
 // program. A stopped program counts as renamed if it had exactly the same handlers as this program on a work queue. Two such
-// programs cannot run side by side, because each subject has only one consumer.
+// programs cannot run side by side, because each subject has only one consumer. It may also have had additional handlers if it
+// started later and was never the leader, as in an aborted deployment.
 const stoppedRivalSQL = `
 WITH renamed AS (
 	UPDATE jetbox.program p SET schedules = '{}', rules = '{}'
 	WHERE CASE WHEN p.name <> $1 AND (p.schedules, p.rules) <> ('{}', '{}') AND EXISTS (
 		SELECT FROM jetbox.worker_handlers old JOIN jetbox.worker_handlers own USING (stream) JOIN jetbox.relay_stream s ON s.name = stream AND s.queue
 		WHERE old.program = p.name AND own.program = $1 AND jetbox.is_live(own) AND NOT own.fallback
-			AND old.known <@ own.known AND old.known @> own.known AND old.scope = own.scope)
+			AND old.known @> own.known AND old.scope = own.scope
+			AND (old.known <@ own.known OR p.leader IS NULL AND p.started_at > (SELECT started_at FROM jetbox.program WHERE name = $1)))
 	THEN pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(p.name)) END RETURNING 1)
 SELECT EXISTS (TABLE renamed) OR EXISTS (SELECT FROM (` + conflictsSQL + ` OFFSET 0) c WHERE pg_try_advisory_xact_lock(hashtext('jetbox.program'), hashtext(c.program)))`
 

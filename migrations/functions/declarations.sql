@@ -106,13 +106,22 @@ BEGIN
 	RETURN NULL;
 END $$;
 
+-- retire_program removes the handlers from the declarations of a stopped program when an operator retires it. Its messages then
+-- wait like those of any removed handler. The rows stay, because they show that the program's consumers are no longer needed.
+CREATE OR REPLACE FUNCTION jetbox.retire_program() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+BEGIN
+	UPDATE jetbox.worker_handlers d SET handled = '{}', known = '{}', consumers = '{}' WHERE d.program = OLD.name AND NOT jetbox.is_live(d);
+	RETURN NULL;
+END $$;
+
 -- is_work_queue reports whether a stream is a work queue. The result is NULL if no relay of this database publishes to it.
 CREATE OR REPLACE FUNCTION jetbox.is_work_queue(stream text) RETURNS boolean
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	SELECT s.queue FROM jetbox.relay_stream s WHERE s.name = $1
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]), jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.expire_declarations(), jetbox.is_work_queue(text) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]), jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.expire_declarations(), jetbox.retire_program(), jetbox.is_work_queue(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.matches(text, text[]), jetbox.is_live(jetbox.worker_handlers) TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;
 GRANT INSERT, UPDATE ON jetbox.former_handler TO jetbox_relay; -- see expectSubjectsSQL in package outbox

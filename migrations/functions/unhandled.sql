@@ -34,12 +34,15 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- unhandled_since returns the time since which a consumer has had no handler for a subject. It is NULL if the subject has not been recorded
--- yet, if it is paused, or if a program that is not running at the moment has a handler for it.
+-- yet, if it is paused, or if a program that is not running at the moment has a handler for it. It is also NULL during a deployment
+-- whose new processes have a handler for the subject, and are waiting for a renamed stream.
 CREATE OR REPLACE FUNCTION jetbox.unhandled_since(stream text, consumer text, subject text) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$
 	SELECT min(u.since) FROM jetbox.unhandled u
 	WHERE u.stream = $1 AND u.subject = $3 AND u.since <= clock_timestamp() AND jetbox.is_current(u) AND (u.consumer = '' OR jetbox.shares_history($2, u.consumer))
 		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.stream = $1 AND jetbox.shares_history($2, d.consumer) AND jetbox.matches($3, d.known))
+		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND NOT d.fallback AND jetbox.matches($3, d.known)
+			AND d.stream <> $1 AND jetbox.is_work_queue(d.stream) IS NULL AND d.program IN (SELECT o.program FROM jetbox.worker_handlers o WHERE o.stream = $1))
 $$;
 
 -- find_handlers tells a worker what to do with the messages of subjects that it has no handler for. The result "elsewhere" means

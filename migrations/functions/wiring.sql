@@ -133,4 +133,7 @@ CREATE OR REPLACE TRIGGER release_for_old_worker AFTER INSERT OR UPDATE ON jetbo
 CREATE OR REPLACE TRIGGER expire_declarations AFTER UPDATE OF owner ON jetbox.broker
 	FOR EACH ROW WHEN (OLD.url <> '' AND NEW.url <> '' AND OLD.owner <> NEW.owner) EXECUTE FUNCTION jetbox.expire_declarations();
 
+CREATE OR REPLACE TRIGGER retire_program AFTER DELETE ON jetbox.program
+	FOR EACH ROW EXECUTE FUNCTION jetbox.retire_program();
+
 GRANT USAGE ON TYPE jetbox.message TO jetbox_producer; -- needed to create handlers if the default privileges do not grant it to PUBLIC

@@ -128,7 +128,7 @@ func TestFind_ReportsWorkersThatDisagreeAboutAQueue(t *testing.T) {
 			Consumers: []holdups.Consumer{{Name: "worker-bulk", Queue: "bulk", Asks: true, Subjects: []string{"jobs.e"}}},
 		}},
 	})
-	if !slices.ContainsFunc(found, func(h holdups.Holdup) bool { return strings.Contains(h.Next, "to different queues") }) {
+	if !slices.ContainsFunc(found, func(h holdups.Holdup) bool { return strings.Contains(h.Next, "with the same jetbox.yaml") }) {
 		t.Errorf("problems = %+v, want advice to use one jetbox.yaml", found)
 	}
 }

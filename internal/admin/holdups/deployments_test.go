@@ -39,3 +39,12 @@ func TestFind_DoesNotAdviseResumingAQueueWhoseHandlersWereRemoved(t *testing.T) 
 		t.Errorf("Find = %+v, want a warning about dead letters, and no command", got)
 	}
 }
+
+func TestFind_ExplainsAMissingStreamDuringTheSwitchToAnExternalNATS(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{Embedded: true, Streams: []holdups.Stream{{Name: "JOBS", Gone: true}}}
+	f.Outbox.Leader = "old"
+	if got := about(f, holdups.StreamGone); len(got) != 1 || got[0].Level != holdups.Slow || !strings.Contains(got[0].Next, "finish the deployment") {
+		t.Errorf("Find = %+v, want advice to finish the deployment", got)
+	}
+}

@@ -270,6 +270,12 @@ func (f Facts) broker() (list []Holdup) {
 				Why:  "The leader is using a different jetbox.yaml, which declares " + strings.Join(f.current, ", ") + ".",
 				Next: "Finish the deployment, so that a relay with your jetbox.yaml becomes the leader",
 			})
+		case s.Gone && f.Embedded && f.Outbox.Leader != "" && f.trouble(f.Outbox.Leader) == "" && f.Outbox.OldestPendingAge < lasting:
+			list = append(list, Holdup{
+				Level: Slow, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist yet.",
+				Why:  "The leader is using its embedded NATS server, and NATS_URL may point to another server.",
+				Next: "If you are switching to an external NATS, finish the deployment. Otherwise run this command without NATS_URL",
+			})
 		case s.Gone:
 			list = append(list, f.orRefusal(Holdup{
 				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its messages will stay in the outbox."),
