@@ -12,8 +12,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
-// holdKeyedBacklog starts a worker, and waits until it has prefetched five messages with one key. The first call blocks until release
-// is called.
+// holdKeyedBacklog starts a worker, and waits until it has prefetched five messages with the same key. The first handler call
+// blocks until release is called.
 func (e *env) holdKeyedBacklog() (calls *atomic.Int32, release func()) {
 	calls = new(atomic.Int32)
 	released, release := context.WithCancel(e.t.Context())

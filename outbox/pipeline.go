@@ -160,7 +160,7 @@ func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 				wait.Signal(p.waiting)
 			}
 			if len(b.Returned) > 0 {
-				p.log.LogAttrs(ctx, slog.LevelWarn, "messages are waiting, because no stream accepts their subject. "+
+				p.log.LogAttrs(ctx, slog.LevelWarn, "messages are waiting because no stream accepts their subject. "+
 					"This is normal during a deployment. Otherwise add their subject to a stream in jetbox.yaml",
 					slog.Int("messages", len(b.Returned)), slog.String("first_subject", b.Returned[0].Subject))
 			}

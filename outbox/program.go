@@ -135,8 +135,8 @@ type conflict struct{ Program, Kind, Name string }
 
 // stoppedRivalSQL reports whether a conflicting or renamed program has stopped, and clears the schedules and rules of a renamed
 // program. A stopped program counts as renamed if it had exactly the same handlers as this program on a work queue. Two such
-// programs cannot run side by side, because each subject has only one consumer. It may also have had additional handlers if it
-// started later and was never the leader, as in an aborted deployment.
+// programs cannot run side by side, because each subject has only one consumer. A stopped program that had additional handlers also
+// counts as renamed if it started after this program and was never the leader, as happens in an aborted deployment.
 const stoppedRivalSQL = `
 WITH renamed AS (
 	UPDATE jetbox.program p SET schedules = '{}', rules = '{}'

@@ -68,7 +68,7 @@ func TestRelay_PublishesWaitingJobsSoonAfterTheirSubjectIsBackInTheStream(t *tes
 			l.exec(setUp, l.prefix+".mail")
 			l.relay()
 			l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ($1, 'k', '"later"')`, l.prefix+".mail")
-			testenv.Eventually(t, "the job to be deferred", func() bool { // extend the delay, so that it cannot end by itself
+			testenv.Eventually(t, "the job to be deferred", func() bool { // extend the delay so that it cannot expire during the test
 				return ask[int](l, `WITH deferred AS (UPDATE jetbox.waiting SET due_at = now() + interval '1 hour' WHERE turn_at IS NULL AND due_at > now() RETURNING 1)
 					SELECT count(*) FROM deferred`) == 1
 			})

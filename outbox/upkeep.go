@@ -210,7 +210,7 @@ func (u *upkeep) retryStreamless(ctx context.Context) error {
 	return database.Exec(ctx, u.conn, "make the messages due", `SELECT jetbox.retry_streamless()`)
 }
 
-// retryRefused ends the delay of the messages that a stream did not accept, once its subjects have changed.
+// retryRefused makes the messages that a stream did not accept due immediately, once the stream's subjects have changed.
 func (u *upkeep) retryRefused(ctx context.Context) error {
 	for _, s := range u.streams {
 		refusal := s.Refusal.Load()

@@ -68,7 +68,7 @@ func (c resumeRelayCommand) Run(ctx context.Context, w console) error {
 		}
 		line := "the relay has been resumed"
 		if before.PausedUntil == nil {
-			line = "the relay was not paused; to find out why jobs are waiting: " + c.command("status")
+			line = "the relay was not paused; to find out why jobs are waiting, run: " + c.command("status")
 		}
 		return c.say(w, paused{Action: audit.Resume, What: "relay"}, line)
 	})

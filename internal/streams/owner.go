@@ -55,7 +55,8 @@ func (o Owner) Marked(metadata map[string]string) bool {
 // Other returns the name of the owner in the metadata, if the owner is another database. It returns "" if the owner is this
 // database or is unknown. Other programs and older versions record no owner.
 func (o Owner) Other(metadata map[string]string) string {
-	// A database without data has no installation ID until a relay has started there, so only its place can be compared.
+	// A database restored without its data has no installation ID until a relay starts on it, so only Place (its name and cluster)
+	// can be compared.
 	unknown := o.Installation == "" && (o.Place == "" || metadata[madeAt] == "")
 	if metadata[madeFor] == "" || unknown || o.Has(metadata) {
 		return ""

@@ -106,8 +106,8 @@ BEGIN
 	RETURN NULL;
 END $$;
 
--- retire_program removes the handlers from the declarations of a stopped program when an operator retires it. Its messages then
--- wait like those of any removed handler. The rows stay, because they show that the program's consumers are no longer needed.
+-- retire_program removes the handlers from a stopped program's declarations when an operator retires the program. Its messages then
+-- wait, as they do when any handler is removed. The rows are kept because they show that the program's consumers are no longer needed.
 CREATE OR REPLACE FUNCTION jetbox.retire_program() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 BEGIN

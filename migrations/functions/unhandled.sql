@@ -35,7 +35,7 @@ $$;
 
 -- unhandled_since returns the time since which a consumer has had no handler for a subject. It is NULL if the subject has not been recorded
 -- yet, if it is paused, or if a program that is not running at the moment has a handler for it. It is also NULL during a deployment
--- whose new processes have a handler for the subject, and are waiting for a renamed stream.
+-- if the new processes have a handler for the subject but are still waiting for a renamed stream.
 CREATE OR REPLACE FUNCTION jetbox.unhandled_since(stream text, consumer text, subject text) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$
 	SELECT min(u.since) FROM jetbox.unhandled u

@@ -9,15 +9,15 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
-// holdsPurged reports whether the worker holds a message that was purged from the stream. The relay republishes such a message, or
-// has moved it to another stream, so the worker must not start its own copy. The argument "asked" is the time at which info was
-// requested. After an error, the result is false, because the worker may lack the permission to read the stream's info.
+// holdsPurged reports whether the worker holds a message that was purged from the stream. The relay will republish such a message or
+// has already moved it to another stream, so the worker must not run its own copy. The argument "asked" is the time at which info was
+// requested. holdsPurged returns false if it cannot read the stream's info, because the worker may not have permission to do so.
 func (c *Connection) holdsPurged(ctx context.Context, info *jetstream.ConsumerInfo, asked time.Time) bool {
 	unknownUpTo := info.AckFloor.Stream
 	if info.NumAckPending == 0 {
 		unknownUpTo = max(unknownUpTo, info.Delivered.Stream)
 	}
-	var published time.Time // when the newest of the messages that the consumer no longer tracks was published
+	var published time.Time // the publish time of the newest message that the consumer no longer tracks
 	for _, d := range c.inflight.list() {
 		if !d.Postponed && d.Arrived.Before(asked) && d.Meta.Sequence.Stream <= unknownUpTo && d.Meta.Timestamp.After(published) {
 			published = d.Meta.Timestamp
@@ -32,7 +32,7 @@ func (c *Connection) holdsPurged(ctx context.Context, info *jetstream.ConsumerIn
 	return err == nil && (streams.HasNoSubjects(s.Config) || !mayHaveDiscarded(s.Config, s.TimeStamp.Sub(published)))
 }
 
-// mayHaveDiscarded reports whether a stream's own limits can have removed a message of the given age.
+// mayHaveDiscarded reports whether a stream's own limits could have removed a message of the given age.
 func mayHaveDiscarded(s jetstream.StreamConfig, age time.Duration) bool {
 	return s.MaxAge > 0 && age > s.MaxAge-time.Second || s.MaxMsgsPerSubject > 0 ||
 		s.Discard == jetstream.DiscardOld && (s.MaxMsgs > 0 || s.MaxBytes > 0)

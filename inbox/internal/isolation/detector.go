@@ -70,8 +70,8 @@ func (d *Detector) Change(sql string) Change {
 // body uses. So its source is reconstructed from its dependencies. Postgres records no dependencies on built-in
 // functions, so calls of set_config, whose OID is 2078, have to be found in the parse tree. Aggregates, argument defaults, views,
 // rules, trigger conditions and row security policies are read in the same way. A trigger on a partition or child table is also
-// attributed to the parent tables, and a TRUNCATE trigger to the tables that its table references. A cascading foreign key counts as an
-// UPDATE of the referencing table.
+// attributed to the parent tables, and a TRUNCATE trigger is also attributed to the tables that its table references through foreign keys.
+// A cascading foreign key counts as an UPDATE of the referencing table.
 const (
 	versionSQL = `
 SELECT concat(count(*), ' ', sum(xmin::text::bigint)), (` + typesSQL + `) FROM (

@@ -100,7 +100,7 @@ func (j *Judge) accept(key string) {
 var missing = []string{"42883", "42P01", "42703", "42704", "3F000"}
 
 // blameNobody wraps err in a BusyError if a database object is missing or locked, which usually means that a migration is in
-// progress. There is an exception for a missing object if the message has failed before and other messages have succeeded since.
+// progress. The exception is when an object is missing, the message has failed before, and other messages have succeeded since.
 // The error is then probably specific to this message, so it is returned unchanged and counts as a failed attempt.
 func (j *Judge) blameNobody(err error, metBefore bool) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)

@@ -64,7 +64,7 @@ func (p *Port) Run(ctx context.Context) error {
 	return p.err
 }
 
-// Close stops the server, and waits until it has stopped.
+// Close stops the server and waits for it to shut down.
 func (p *Port) Close() {
 	p.stop()
 	<-p.ended

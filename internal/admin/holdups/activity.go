@@ -161,13 +161,13 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// unpublishedPerSampled returns how many jobs each unpublished job in the samples stands for.
+// unpublishedPerSampled returns the factor that scales the number of unpublished jobs in the samples up to the whole backlog.
 func (f Facts) unpublishedPerSampled(counts map[string]*subjectCounts) float64 {
 	var sampled int64
 	for _, c := range counts {
 		sampled += c.Unpublished + c.Cancelled
 	}
-	if sampled < sampleRows/2 { // a backlog that exceeds the samples would fill most of them
+	if sampled < sampleRows/2 { // if the backlog were larger than the samples, it would fill most of them
 		return 1
 	}
 	return max(1, float64(f.Outbox.Pending)/float64(sampled))

@@ -23,14 +23,14 @@ const unhandledSQL = `
 SELECT u.stream, u.subject, coalesce(min(u.suggestion), '') AS suggestion, min(u.since) AS since, sum(jetbox.count_parked(u.until, $1))::bigint AS parked
 FROM jetbox.unhandled u WHERE jetbox.is_current(u) GROUP BY u.stream, u.subject ORDER BY u.stream, u.subject LIMIT 100`
 
-// parked returns the first subjects that have no handler, and some of whose messages have been moved to Postgres.
+// parked returns the first five subjects that have no handler and have messages parked in Postgres.
 func (f Facts) parked() []Unhandled {
 	list := slices.DeleteFunc(slices.Clone(f.Unhandled), func(u Unhandled) bool { return u.Parked == 0 })
 	return list[:min(len(list), 5)]
 }
 
-// unhandled reports the parked subjects, including their messages that are still in a stream. The other subjects without a handler are
-// reported by untaken.
+// unhandled reports the subjects that have parked messages. Each count includes the subject's messages that are still in a stream.
+// Other subjects without a handler are reported by untaken.
 func (f Facts) unhandled() (list []Holdup) {
 	for _, u := range f.parked() {
 		n, where := u.Parked, "in Postgres"
@@ -115,7 +115,7 @@ func (f Facts) orRemoved(c Consumer, h Holdup) Holdup {
 	return f.orRemovedQueue(c, h)
 }
 
-// orRemovedQueue replaces the advice in h if c has messages, and belongs to a queue whose handlers have all been removed.
+// orRemovedQueue replaces the advice in h if c has messages and belongs to a queue whose handlers have all been removed.
 func (f Facts) orRemovedQueue(c Consumer, h Holdup) Holdup {
 	known := func(k KnownHandler) bool {
 		return k.Stream == c.Stream && streams.Overlap([]string{k.Pattern}, c.Subjects)

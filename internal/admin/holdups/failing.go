@@ -192,7 +192,7 @@ func (f Facts) lacksWorker(g Failing) bool {
 
 // mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered
 // is not combined with a subject that is still failing. A group whose handler is busy for particular keys is never combined,
-// and a group that is deferred for a long time is not combined with a group that uses attempts.
+// and a group that is deferred for a long time is not combined with a group whose failures count as attempts.
 func mergeFailing(groups []Failing) (merged []Failing) {
 	for _, g := range groups {
 		i := slices.IndexFunc(merged, func(m Failing) bool {
@@ -218,7 +218,7 @@ func mergeFailing(groups []Failing) (merged []Failing) {
 	return merged
 }
 
-// isAsleep reports whether messages of g were deferred for a long time, and will be retried earlier once their handler recovers.
+// isAsleep reports whether messages in g have been deferred with a long delay. They are retried early if their handler recovers.
 func (g Failing) isAsleep() bool {
 	return g.Waits && g.Until != nil && g.Until.Sub(g.Last) > LongWait
 }

@@ -69,7 +69,9 @@ func (f Facts) subjectPauses() (list []Holdup) {
 		}
 		list = append(list, Holdup{
 			Level: Stopped, Check: SubjectPaused, Subject: p.Pattern, MessageKey: p.Key, What: "The " + p.Name() + " is paused" + f.until(p.Until) + ".",
-			Why: why, Next: choose(p.Cancelling, "The pause ends by itself. If the cancelling process was killed more than ten seconds ago, you can end the pause with", "Resume it with"), Command: "jetbox " + p.ResumeArguments(), Messages: p.Parked,
+			Why: why, Next: choose(p.Cancelling, "The pause will end automatically. "+
+				"If the cancelling process was killed more than ten seconds ago, you can end the pause with", "Resume it with"),
+			Command: "jetbox " + p.ResumeArguments(), Messages: p.Parked,
 		})
 	}
 	return list

@@ -62,7 +62,7 @@ func endCancelPauses(ctx context.Context, tx pgx.Tx, actor, pattern, key string)
 	}
 	if slices.ContainsFunc(pauses, func(p pause) bool { return p.Running }) {
 		return fmt.Errorf("%w, except for the pause of a running cancellation, which will end automatically: "+
-			"if you have just killed that cancellation, try again in ten seconds", ErrNotPaused)
+			"if you have just killed the cancelling process, try again in ten seconds", ErrNotPaused)
 	}
 	for i := 0; i < len(pauses) && err == nil; i++ {
 		_, err = subjectPause{actor: actor, pattern: pattern, key: key, holder: pauses[i].Holder}.set(ctx, tx, 0)

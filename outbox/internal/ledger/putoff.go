@@ -25,9 +25,9 @@ FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::byte
 WHERE NOT EXISTS (SELECT FROM jetbox.scheduled have WHERE have.message_id = w.message_id)
 ORDER BY place`
 
-// holdExpected moves the deferred rows that have a handler from b.PutOff to b.Held. In jetbox.waiting they are listed as waiting, and
-// continue as soon as the stream accepts them. That requires a worker in this database to end their turns. Rows with a unique key stay
-// in b.PutOff, because returning a turn would drop that key.
+// holdExpected moves the deferred rows that have a handler from b.PutOff to b.Held. Held rows are stored in jetbox.waiting, so they
+// are listed as waiting and continue as soon as the stream accepts their subject. Only rows with a handler are moved, because a worker in
+// this database has to end their turns. Rows with a unique key stay in b.PutOff, because returning a turn would drop that key.
 func (l *Ledger) holdExpected(ctx context.Context, b *records.Batch) error {
 	if len(b.PutOff) == 0 {
 		return nil

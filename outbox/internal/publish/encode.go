@@ -95,14 +95,15 @@ func (p *Publisher) hold(b *records.Batch, r *records.Row) bool {
 	return true
 }
 
-// lookAgainAfter is how often the stream's subjects are reloaded while it lacks the subject of a message.
+// lookAgainAfter is how often the stream's subjects are reloaded while the stream does not accept a message's subject.
 const lookAgainAfter = time.Second
 
 // putOff reports whether r must be deferred because its stream does not accept its subject yet.
 //
 // A stream that another program has created or edited may have fewer subjects than the configuration declares. A message on a
 // missing subject waits in jetbox.scheduled and is retried every minute, in case the subject is added to the stream. A message with
-// a rule waits in jetbox.waiting instead, so that it keeps its place in line. The ledger does the same with a message that has a handler.
+// a rule waits in jetbox.waiting instead, so that it keeps its place in line. The ledger also moves a message there
+// if it has a handler.
 func (p *Publisher) putOff(b *records.Batch, r *records.Row) bool {
 	if streams.Address(p.cfg.Stream.Config, r.Subject) == "" {
 		return false

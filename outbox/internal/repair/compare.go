@@ -226,8 +226,8 @@ UPDATE jetbox.consumer
 SET confirmed = $3, filters = $5, resent = resent + $4, resent_at = CASE WHEN $4 > 0 THEN clock_timestamp() ELSE resent_at END
 WHERE stream = $1 AND name = $2`
 
-// purgeNotice is how long workers may take to notice a purge. They then drop their prefetched messages and list their running calls,
-// so that no message runs together with its republished copy.
+// purgeNotice is how long workers are given to detect a purge. They then drop their prefetched messages and record their running
+// handler calls, so that no message runs at the same time as its republished copy.
 const purgeNotice = 1500 * time.Millisecond
 
 var errTooSoon = errors.New("workers may still hold the lost messages")
