@@ -92,11 +92,14 @@ func (f *findings) stream(ctx context.Context, js jetstream.JetStream, want jets
 		f.note(len(subjects) > 0, Warning, "stream_subjects", fmt.Sprintf("stream %s was created by another program and accepts only %s, so "+
 			"other messages on %s stay in the outbox", want.Name, strings.Join(has.Subjects, ", "), strings.Join(subjects, ", ")), fix)
 	}
-	cluster := s.CachedInfo().Cluster
-	f.note(want.Replicas > 1 && (cluster == nil || cluster.Name == ""), Error, "streams",
+	f.note(want.Replicas > 1 && !isClustered(s.CachedInfo()), Error, "streams",
 		fmt.Sprintf("stream %s is configured with %d replicas, but NATS is a single server", want.Name, want.Replicas), "remove replicas from jetbox.yaml, or use a NATS cluster")
 	f.habits(s.CachedInfo())
 	return nil
+}
+
+func isClustered(info *jetstream.StreamInfo) bool {
+	return info.Cluster != nil && info.Cluster.Name != ""
 }
 
 // habits reports stream settings that work now, but are likely to cause problems later.
@@ -115,7 +118,7 @@ func (f *findings) habits(info *jetstream.StreamInfo) {
 		"set storage: file in jetbox.yaml, then drain and delete the stream")
 	f.note(c.MaxMsgSize > 0 && c.MaxMsgSize < largest, Error, "max_msg_size",
 		fmt.Sprintf("%s accepts messages of up to %d bytes, but the outbox accepts up to %d", name, c.MaxMsgSize, largest), "nats stream edit "+c.Name+" --max-msg-size=-1")
-	f.note(info.Cluster != nil && info.Cluster.Name != "" && c.Replicas < 3, Warning, "replicas",
+	f.note(isClustered(info) && c.Replicas < 3, Warning, "replicas",
 		fmt.Sprintf("%s is in a NATS cluster, but its replica count is only %d, so it becomes unavailable if one of its servers stops", name, c.Replicas), "set replicas: 3 in jetbox.yaml")
 	f.note(c.MaxBytes > 0 && info.State.Bytes > uint64(c.MaxBytes)/10*9, Warning, "stream_full",
 		fmt.Sprintf("%s is using %d of %d bytes, and the relay stops publishing to it when it is full", name, info.State.Bytes, c.MaxBytes), "start more workers, or raise max_bytes")
