@@ -141,6 +141,18 @@ func TestRun_RunsNoMessageOfTheDatabaseThatUsedItsDirectoryBefore(t *testing.T) 
 	}
 }
 
+func TestRun_LeavesAStoreThatThePreviousReleaseRecognizes(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	a, dir := newApp(t), t.TempDir()
+	testenv.Exec(t, a.db, `UPDATE jetbox.relay_lease SET installation = gen_random_uuid()`)
+	a.leaveBacklog(dir)
+	want := testenv.Value[string](t, a.db, `SELECT installation || ' ' || jetbox.lineage() FROM jetbox.relay_lease`)
+	if got, err := os.ReadFile(filepath.Join(dir, "nats", "jetbox.owner")); string(got) != want {
+		t.Errorf("the store's owner is %q (error: %v), but a rollback discards the store unless it is %q", got, err, want)
+	}
+}
+
 const problemSQL = `SELECT EXISTS (SELECT FROM jetbox.daemon WHERE kind = 'nats' AND details ->> 'trouble' LIKE '%not a directory%')`
 
 func TestRun_ReportsABrokenDiskAndContinuesWhenItWorksAgain(t *testing.T) {

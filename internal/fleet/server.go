@@ -106,20 +106,21 @@ func (m *Member) DialOwn(name, inboxPrefix string, more ...nats.Option) (*nats.C
 
 // identitySQL identifies the history of a database. The installation changes when the schema is created again, and the
 // lineage when the database is restored or a standby is promoted. The table's OID changes when a dump is restored into the same database.
-const identitySQL = `SELECT coalesce((SELECT installation::text FROM jetbox.relay_lease), ''), jetbox.lineage() || ' ' || 'jetbox.relay_lease'::regclass::oid`
+const identitySQL = `SELECT coalesce((SELECT installation::text FROM jetbox.relay_lease), ''), jetbox.lineage(), 'jetbox.relay_lease'::regclass::oid::text`
 
 func (m *Member) claimStore() error {
 	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout)
 	defer cancel()
 	var owner streams.Owner
-	var lineage string
+	var lineage, table string
 	err := m.cfg.once(ctx, func(conn *pgx.Conn) error {
-		return conn.QueryRow(ctx, identitySQL).Scan(&owner.Installation, &lineage)
+		return conn.QueryRow(ctx, identitySQL).Scan(&owner.Installation, &lineage, &table)
 	})
 	if err != nil {
 		return fmt.Errorf("check which database the embedded server's store belongs to: %w", err)
 	}
-	return m.server.Claim(owner.Installation+" "+lineage, func(metadata map[string]string) bool { return owner.Other(metadata) != "" })
+	return m.server.Claim(natsserver.Owner{Database: owner.Installation + " " + lineage, Schema: table},
+		func(metadata map[string]string) bool { return owner.Other(metadata) != "" })
 }
 
 // loopback returns the address at which this process reaches its own server.

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -173,10 +172,10 @@ func (d *Disposable) diagnose() error {
 	return d.store.probe(4096)
 }
 
-// Claim ensures that the store holds only messages of the database named owner, and otherwise restarts the server with
+// Claim ensures that the store holds only messages of the given owner, and otherwise restarts the server with
 // an empty store. If the store has no recorded owner, foreign is called with the metadata of each stream, and reports
 // whether it belongs to another database.
-func (d *Disposable) Claim(owner string, foreign func(metadata map[string]string) bool) error {
+func (d *Disposable) Claim(owner Owner, foreign func(metadata map[string]string) bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.running == nil {
@@ -188,7 +187,7 @@ func (d *Disposable) Claim(owner string, foreign func(metadata map[string]string
 	return d.Trouble()
 }
 
-func (d *Disposable) claim(owner string, foreign func(map[string]string) bool) error {
+func (d *Disposable) claim(owner Owner, foreign func(map[string]string) bool) error {
 	recorded, known, err := d.store.owner()
 	if err != nil || known && recorded == owner {
 		return err
@@ -197,7 +196,7 @@ func (d *Disposable) claim(owner string, foreign func(map[string]string) bool) e
 	if err != nil {
 		return err
 	}
-	if known && strings.HasPrefix(owner, recorded+" ") { // releases with schema version 130 recorded only a prefix of the owner
+	if known && recorded == (Owner{Database: owner.Database}) { // the store was created by the previous release
 		return d.store.setOwner(owner)
 	}
 	if known || slices.ContainsFunc(streams, func(s storedStream) bool { return foreign(s.Metadata) }) {

@@ -261,8 +261,9 @@ func TestClaim_DiscardsOnlyTheStoreOfAnotherDatabase(t *testing.T) {
 	} {
 		s := supervise(t, DisposableConfig{Dir: t.TempDir()})
 		s.fill()
-		for i, owner := range strings.Split(tt.claims, ",") {
-			must(t, s.Claim(owner, func(metadata map[string]string) bool { return i == 0 && metadata["database"] != owner }))
+		for i, claim := range strings.Split(tt.claims, ",") {
+			database, schema, _ := strings.Cut(claim, " ")
+			must(t, s.Claim(Owner{database, schema}, func(metadata map[string]string) bool { return i == 0 && metadata["database"] != database }))
 		}
 		s.wantStreams(tt.want)
 	}

@@ -16,9 +16,10 @@ import (
 type store string
 
 const (
-	ownerFile = "jetbox.owner" // names the database whose messages the store holds
-	inUseFile = "jetbox.inuse" // exists while the server runs, and so remains after a crash
-	probeFile = "jetbox.probe" // is written and removed to test the disk
+	ownerFile  = "jetbox.owner"  // holds Owner.Database; the previous release discards the store if the file holds anything else
+	schemaFile = "jetbox.schema" // holds Owner.Schema; the previous release does not write it
+	inUseFile  = "jetbox.inuse"  // exists while the server runs, and so remains after a crash
+	probeFile  = "jetbox.probe"  // is written and removed to test the disk
 )
 
 func (s store) path(name string) string { return filepath.Join(string(s), name) }
@@ -52,17 +53,30 @@ func (s store) inUse() bool {
 	return err == nil
 }
 
+// Owner identifies the database whose messages a store holds.
+type Owner struct {
+	Database string
+	Schema   string // changes when a dump is restored into the same database
+}
+
 // owner returns the database that the store belongs to. If no owner is recorded, known is false.
-func (s store) owner() (owner string, known bool, err error) {
-	text, err := os.ReadFile(s.path(ownerFile))
+func (s store) owner() (owner Owner, known bool, err error) {
+	if owner.Database, known, err = s.read(ownerFile); err == nil {
+		owner.Schema, _, err = s.read(schemaFile)
+	}
+	return owner, known, err
+}
+
+func (s store) read(name string) (text string, exists bool, err error) {
+	data, err := os.ReadFile(s.path(name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", false, nil
 	}
-	return string(text), true, err
+	return string(data), true, err
 }
 
-func (s store) setOwner(owner string) error {
-	return os.WriteFile(s.path(ownerFile), []byte(owner), 0o600)
+func (s store) setOwner(owner Owner) error {
+	return errors.Join(os.WriteFile(s.path(ownerFile), []byte(owner.Database), 0o600), os.WriteFile(s.path(schemaFile), []byte(owner.Schema), 0o600))
 }
 
 // storedStream is a stream as its files describe it.
