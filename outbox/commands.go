@@ -6,11 +6,13 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/enqueue"
 	"github.com/jetboxhq/jetbox/internal/inspect"
+	"github.com/jetboxhq/jetbox/internal/streamplan"
 )
 
 // The declarations in this file are deprecated wrappers around internal packages. They are kept for backward compatibility.
@@ -140,4 +142,13 @@ func EnqueueAgain(ctx context.Context, tx pgx.Tx, msgs ...Message) error {
 		converted[i] = enqueue.Message(m)
 	}
 	return control.EnqueueAgain(ctx, tx, converted...)
+}
+
+// PlanStreams describes the changes that a relay with these streams would make in NATS on becoming the leader, one line
+// per change. It omits streams that the current leader is about to create. The error describes what such a relay would
+// reject.
+//
+// Deprecated: this exists for the command "jetbox doctor". It keeps working, but new programs should use the command.
+func PlanStreams(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, declared []jetstream.StreamConfig) ([]string, error) {
+	return streamplan.Preview(ctx, db, js, declared)
 }

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streamplan"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
@@ -113,7 +114,7 @@ func (l *leader) connectNATS(ctx context.Context) (err error) {
 	if l.js, err = streams.Open(l.nc, l.cfg.APIPrefix); err != nil {
 		return fmt.Errorf("open JetStream: %w", err)
 	}
-	if l.cfg.Streams, err = ownership.Mark(ctx, l.lease.Conn, l.cfg.Streams); err != nil {
+	if l.cfg.Streams, err = streamplan.Mark(ctx, l.lease.Conn, l.cfg.Streams); err != nil {
 		return err
 	}
 	if l.cfg.OwnBroker && !l.cfg.VerifyStreams {
@@ -128,7 +129,7 @@ func (l *leader) connectNATS(ctx context.Context) (err error) {
 		err = streams.Ensure(ctx, l.js, l.cfg.Streams, true)
 		l.connected = l.connected || err == nil
 	} else {
-		_, err = ownership.Plan(ctx, l.lease.Conn, l.js, l.cfg.Streams, l.cfg.Logger)
+		_, err = streamplan.Plan(ctx, l.lease.Conn, l.js, l.cfg.Streams, l.cfg.Logger)
 	}
 	// What else is wrong with one stream is its own pipeline's trouble.
 	if errors.Is(err, streams.ErrConfig) || (err != nil && !l.nc.IsConnected()) {
@@ -195,7 +196,7 @@ func (l *leader) assemble(ctx context.Context) error {
 		return err
 	}
 	if !l.cfg.VerifyStreams {
-		if l.cfg.Streams, err = withFormerImports(ctx, conn, l.cfg.Streams); err != nil {
+		if l.cfg.Streams, err = streamplan.WithFormerImports(ctx, conn, l.cfg.Streams); err != nil {
 			return err
 		}
 	}

@@ -105,23 +105,3 @@ func (c RelayConfig) recordImports(ctx context.Context, db database.DB) error {
 	}
 	return database.Exec(ctx, db, "record the imported subjects", recordImportsSQL, subjects, targets)
 }
-
-// withFormerImports returns the declared streams, extended by the subjects of subscriptions that were removed recently, so
-// that the events that they have imported can finish. A subject that now conflicts with a declared one is left out.
-func withFormerImports(ctx context.Context, db database.DB, declared []jetstream.StreamConfig) ([]jetstream.StreamConfig, error) {
-	imports, err := database.Collect[struct{ Subject, Stream string }](ctx, db, "read the imported subjects",
-		`SELECT subject, stream FROM jetbox.imported_subject ORDER BY subject`)
-	declared = slices.Clone(declared)
-	for _, former := range imports {
-		target := max(0, Subscription{Into: former.Stream}.target(declared))
-		conflicts := slices.ContainsFunc(declared, func(c jetstream.StreamConfig) bool {
-			return slices.ContainsFunc(streams.Carried(c), func(have string) bool {
-				return streams.Overlap([]string{have}, []string{former.Subject}) && (c.Name != declared[target].Name || !streams.Covers(former.Subject, have))
-			})
-		})
-		if !conflicts && declared[target].Retention == jetstream.WorkQueuePolicy {
-			declared[target] = streams.Importing(declared[target], []string{former.Subject})
-		}
-	}
-	return declared, err
-}

@@ -15,6 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/streamplan"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -161,7 +162,7 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 
 // changes says what a relay will do when it starts with this jetbox.yaml, or why it would refuse to start.
 func changes(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, declared []jetstream.StreamConfig) (found []doctor.Finding) {
-	lines, err := outbox.PlanStreams(ctx, conn, js, declared)
+	lines, err := streamplan.Preview(ctx, conn, js, declared)
 	if errors.Is(err, streams.ErrConfig) { // such a relay changes nothing, because it does not start
 		return []doctor.Finding{mistake("streams", err, "follow the advice in the finding")}
 	}

@@ -30,7 +30,7 @@ var layers = map[string]string{
 	"outbox/internal/lease":        "",
 	"outbox/internal/ledger":       "lease records turns",
 	"outbox/internal/metrics":      "",
-	"outbox/internal/ownership":    "declared ledger partitions records route",
+	"outbox/internal/ownership":    "declared ledger records route",
 	"outbox/internal/partitions":   "",
 	"outbox/internal/postgres":     "",
 	"outbox/internal/publish":      "declared lease metrics records route turns",

@@ -16,7 +16,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/outbox"
 )
 
 // The events in a message's history, in addition to its final states and the actions in the audit log.
@@ -222,7 +221,7 @@ func sourceStream(ctx context.Context, db *pgx.Conn, subject string) (string, er
 }
 
 func fromOutbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, err error) {
-	rows, err := outbox.ReadTrace(ctx, db, id)
+	rows, err := inspect.ReadOutboxRows(ctx, db, id)
 	if err != nil || len(rows) == 0 {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streamplan"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 )
@@ -57,19 +58,19 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 	for i, s := range o.Streams {
 		want[i] = s.Config
 	}
-	want, err := Mark(ctx, conn, want)
+	want, err := streamplan.Mark(ctx, conn, want)
 	if err != nil {
 		return err
 	}
 	for i, s := range o.Streams {
 		s.Config = want[i]
 	}
-	past, err := pastStreams(ctx, conn, o.JS, want, o.Log)
+	past, err := streamplan.FindUndeclared(ctx, conn, o.JS, want, o.Log)
 	if err != nil {
 		return err
 	}
-	for _, info := range past.list {
-		if past.owner.Other(info.Config.Metadata) != "" { // another database has reused the name of one of our former streams
+	for _, info := range past.List {
+		if past.Owner.Other(info.Config.Metadata) != "" { // another database has reused the name of one of our former streams
 			continue
 		}
 		o.past = append(o.past, info.Config.Name)
@@ -77,7 +78,7 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 			return err
 		}
 	}
-	others, err := past.inTheWay(want)
+	others, err := past.Overlapping(want)
 	if err != nil {
 		return err
 	}
@@ -100,11 +101,11 @@ func (o *Owner) Arrange(ctx context.Context, conn *pgx.Conn, connected bool) err
 	if err := o.noteKnown(ctx, conn, want); err != nil {
 		return err
 	}
-	if errors.Is(err, streams.ErrConfig) && (past.silent != nil || len(others) > 0) {
+	if errors.Is(err, streams.ErrConfig) && (past.Unavailable != nil || len(others) > 0) {
 		// The conflict may be temporary: an unresponsive stream may still have the subjects, or a relay with an older
 		// jetbox.yaml may have just reassigned them.
 		moving := errors.New("subjects were just removed from another stream")
-		return fmt.Errorf("set up the streams: %s; will retry: %w", err.Error(), cmp.Or(past.silent, moving)) // err is not wrapped, so that it is not treated as fatal
+		return fmt.Errorf("set up the streams: %s; will retry: %w", err.Error(), cmp.Or(past.Unavailable, moving)) // err is not wrapped, so that it is not treated as fatal
 	}
 	if errors.Is(err, streams.ErrConfig) && !connected || !o.NC.IsConnected() {
 		return fmt.Errorf("set up the streams: %w", err)

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streamplan"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -32,7 +33,7 @@ func (o *Owner) DeleteStale(ctx context.Context, db database.DB, want []jetstrea
 		StreamCreated int64
 		Former        []string
 	}
-	seen, err := database.Collect[row](ctx, db, "list the former work queues", staleSQL, names(want))
+	seen, err := database.Collect[row](ctx, db, "list the former work queues", staleSQL, streamplan.Names(want))
 	if err != nil || len(seen) == 0 || len(seen[0].Former) == 0 {
 		return err
 	}

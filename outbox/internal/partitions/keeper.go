@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streamplan"
 )
 
 // Keeper truncates the partitions whose messages are published and older than the retention, and prunes the ledger.
@@ -81,7 +82,7 @@ func (r *Keeper) Tidy(ctx context.Context, find Finder) (more bool, err error) {
 //
 // On a stream that is not a work queue, the relay must also have compared the partition's messages with the inbox of
 // every active consumer. Work queues need no such condition, because their unfinished messages are kept as stragglers.
-const expiredSQL = StreamsSQL + `
+const expiredSQL = streamplan.LedgerStreamsSQL + `
 SELECT pg_relation_size('jetbox.outbox_%d'),
 	(EXISTS (SELECT FROM jetbox.relay_batch WHERE last_id > $1 AND published_at < now() - $2::interval)
 		OR NOT EXISTS (SELECT FROM streams s WHERE now() - greatest($2::interval, '14 days') <= (
@@ -169,7 +170,7 @@ WHERE last_value < @next - (1 << 20)
 // pruneSQL deletes ledger rows that are older than twice the retention. Newer rows are kept, because a replay could
 // start from any of them. The statement always keeps the newest row of each stream, and examines a bounded number of
 // rows per stream.
-const pruneSQL = StreamsSQL + `
+const pruneSQL = streamplan.LedgerStreamsSQL + `
 DELETE FROM jetbox.relay_batch
 WHERE (stream, seq) IN (SELECT old.stream, old.seq FROM streams s CROSS JOIN LATERAL (
 		SELECT b.stream, b.seq FROM jetbox.relay_batch b WHERE b.stream = s.stream ORDER BY b.seq LIMIT 50000) old

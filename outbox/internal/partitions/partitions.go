@@ -40,14 +40,6 @@ func NewestID(ctx context.Context, conn *pgx.Conn) (id int64, err error) {
 	return id, nil
 }
 
-// StreamsSQL is a WITH clause that lists the streams in the ledger, using a skip scan of the primary key.
-const StreamsSQL = `
-WITH RECURSIVE streams AS (
-	SELECT min(stream) AS stream FROM jetbox.relay_batch
-	UNION ALL
-	SELECT (SELECT min(b.stream) FROM jetbox.relay_batch b WHERE b.stream > s.stream) FROM streams s WHERE s.stream IS NOT NULL
-)`
-
 // Coverage extends the outbox's BRIN index to newly inserted rows, because INSERT does not summarize new pages. Every
 // backlog query and every lookup of a message has to scan the pages that are not summarized yet.
 type Coverage struct{ lap, block int64 } // the cycle and the block at which summarizing continues
