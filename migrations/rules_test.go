@@ -1,9 +1,11 @@
 package migrations_test
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -241,5 +243,29 @@ func TestProbeKey_ReachesAKeyBehindTheBacklogOfAnother(t *testing.T) {
 	must(t, db, giveTurnsSQL)
 	if count(t, db, hasTurnSQL+` AND key = 'healthy' AND message_id IN (SELECT message_id FROM jetbox.failed_attempt WHERE retried_at > failed_at)`) != 1 {
 		t.Error("20 probes did not reach the second key")
+	}
+}
+
+func TestIdleRelay_IsWokenByEveryChangeThatMayReleaseAMessage(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	backlog(t, db, 1, "jobs.a", "", "key")
+	relay, err := db.Acquire(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer relay.Release()
+	must(t, relay, `LISTEN jetbox_outbox; SELECT pg_advisory_lock(116983976849272)`)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	for _, change := range []string{
+		`SELECT jetbox.send_again(message_id) FROM jetbox.waiting`,
+		`INSERT INTO jetbox.operator_action (actor, action) VALUES ('test', 'discard')`,
+		`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 1)`,
+	} {
+		must(t, db, change)
+		if _, err := relay.Conn().WaitForNotification(ctx); err != nil {
+			t.Fatalf("no notification after %s: %v", change, err)
+		}
 	}
 }

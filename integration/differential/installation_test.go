@@ -95,7 +95,7 @@ type config struct {
 
 // configYAML shortens the delays that follow a crash.
 const configYAML = `
-relay: {lease: 2s, confirm_grace: 1s, fallback_poll: 2s}
+relay: {lease: 2s, confirm_grace: 1s}
 subjects: [%s]
 %s
 worker: {

@@ -36,6 +36,8 @@ var modelScripts = map[string]string{
 		"pause-consumer; wait seconds=6; resume-consumer",
 	"a purge with a prefetched key": "use-external-nats; handler subject=a via=http; start; start; send name=g1 subject=a count=90 keys=x; " +
 		"start; wait seconds=3; purge-stream",
+	"a retry while the relay is idle": "handler subject=a via=http; endpoint subject=a is=postponed; send name=g1 subject=a count=3; " +
+		"wait seconds=15; endpoint subject=a; retry; wait seconds=12",
 	"unique jobs without a handler": "handler subject=a via=http; configure subject=a queue=none; start; stop; " +
 		"send name=g1 subject=a count=1 unique=true; wait seconds=3; send name=g2 subject=a count=1 unique=true; wait seconds=3; " +
 		"configure subject=a queue=default; start; stop",

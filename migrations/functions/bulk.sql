@@ -69,7 +69,7 @@ BEGIN
 	)
 	SELECT ARRAY (TABLE unanswered UNION TABLE postponed UNION SELECT unnest(removed)) INTO removed;
 	-- Other services still receive an event, so it is published as soon as possible, and the local workers skip it.
-	PERFORM jetbox.send_again(e.id), jetbox.announce() FROM unnest(events) AS e (id)
+	PERFORM jetbox.send_again(e.id) FROM unnest(events) AS e (id)
 	WHERE EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = e.id AND w.due_at > now() AND w.due_at < 'infinity' OFFSET 0);
 	IF removed <> '{}' THEN
 		PERFORM jetbox.end_turns(removed), jetbox.announce();

@@ -107,7 +107,7 @@ BEGIN
 	IF cardinality(ids) > 1 THEN
 		-- This comes first, because send_again would otherwise also end the pauses that a busy service has asked for.
 		UPDATE jetbox.failed_attempt f SET retry_at = now(), retried_at = clock_timestamp() WHERE f.message_id = id AND f.consumer = ANY (names) AND f.attempt = 0;
-		PERFORM jetbox.send_again(id), jetbox.announce();
+		PERFORM jetbox.send_again(id);
 	END IF;
 END $$;
 

@@ -182,6 +182,7 @@ BEGIN
 		UPDATE jetbox.waiting w SET due_at = least(w.due_at, now()) WHERE w.message_id = wanted AND w.due_at <> 'infinity' RETURNING w.pattern, w.line)
 	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM freed;
 	IF FOUND THEN
+		PERFORM jetbox.announce();
 		RETURN true;
 	END IF;
 	INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend)

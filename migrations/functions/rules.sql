@@ -149,6 +149,7 @@ BEGIN
 	IF EXISTS (SELECT FROM jetbox.waiting) THEN
 		INSERT INTO jetbox.rule_change (pattern) VALUES (coalesce(NEW.pattern, OLD.pattern));
 		INSERT INTO jetbox.waiting_line VALUES ('', '', now());
+		PERFORM jetbox.announce();
 	END IF;
 	DELETE FROM jetbox.waiting w WHERE w.pattern = NEW.pattern AND w.due_at = 'infinity'
 		AND NOT EXISTS (SELECT FROM jetbox.rule r WHERE r.blocks_on_dead AND jetbox.matches(w.subject, ARRAY[r.pattern]));

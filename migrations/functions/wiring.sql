@@ -124,6 +124,10 @@ CREATE OR REPLACE TRIGGER hold_or_free_key AFTER INSERT OR UPDATE OR DELETE ON j
 CREATE OR REPLACE TRIGGER mark_cancelled AFTER INSERT ON jetbox.operator_action
 	FOR EACH ROW WHEN (NEW.action IN ('cancel', 'discard') AND NEW.message_id IS NOT NULL) EXECUTE FUNCTION jetbox.mark_cancelled();
 
+-- Any action of an operator may release waiting messages, so it wakes an idle relay.
+CREATE OR REPLACE TRIGGER ring AFTER INSERT ON jetbox.operator_action
+	FOR EACH STATEMENT EXECUTE FUNCTION jetbox.ring();
+
 SELECT jetbox.set_up_lease();
 SELECT jetbox.maintain_inbox('14 days', '14 days') WHERE NOT EXISTS (SELECT FROM jetbox.inbox_weeks());
 
