@@ -145,6 +145,30 @@ func TestWorker_RunsOtherMessagesWhileManyWaitForOneLock(t *testing.T) {
 	e.wantCount(41, "credits", `SELECT sum(credits) FROM account`)
 }
 
+func TestWorker_RunsAMessageWhoseLockIsReleasedWhileTheRestOfItsBatchStaysBlocked(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(accountsSQL)
+	long, short := e.holdLock(`SELECT FROM account WHERE id <= 2 FOR UPDATE`), e.holdLock(`SELECT FROM account WHERE id BETWEEN 3 AND 6 FOR UPDATE`)
+	for id := 1; id <= 7; id++ {
+		e.publish("n", strconv.Itoa(id))
+	}
+	cfg := e.config()
+	cfg.MaxAttempts, cfg.Concurrency, cfg.HandlerTimeout = 1, 8, time.Hour
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "credit"))
+	e.eventuallyCount(1, `SELECT sum(credits) FROM account`)
+	if err := short.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallyCount(5, `SELECT sum(credits) FROM account`)
+	if err := long.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(7, "accounts with one credit", `SELECT count(*) FROM account WHERE credits = 1`)
+}
+
 func TestWorker_ReleasesTheAdvisoryLocksOfAFailedHandler(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

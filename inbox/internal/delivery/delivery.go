@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"time"
 
 	"go.opentelemetry.io/otel/trace"
 
@@ -42,6 +43,9 @@ type Delivery struct {
 	Blocked     bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
 	MayBlock    bool // a deferred constraint of this message's batch waited for a lock, and this message may be the cause
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
+
+	// BatchBegan is when the delivery's batch began to run. It is zero if the batch has no other messages.
+	BatchBegan time.Time
 }
 
 // Run is the result of running a message.

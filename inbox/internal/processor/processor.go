@@ -100,6 +100,11 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) err
 	if err := p.Postgres.Insist(p.Open, func() error { return verdict.AsOutage(p.BeforeBatch(ctx)) }); err != nil {
 		return err
 	}
+	if now := time.Now(); len(batch) > 1 {
+		for _, d := range batch {
+			d.BatchBegan = now
+		}
+	}
 	for len(batch) > 0 {
 		var careful, first, copies []*delivery.Delivery
 		seen := make(map[uuid.UUID]bool, len(batch))

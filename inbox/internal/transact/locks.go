@@ -22,11 +22,14 @@ import (
 //
 // A message in its own transaction may wait for a lock, but occupies one of the queue's slots while it does. The number of
 // long waits is therefore limited. Once the limit is reached, further blocked calls are cancelled, and their messages are deferred.
+// A blocked message is also deferred once its batch has been running for a few seconds, because the rest of the batch is waiting for it,
+// and so are later messages with any of the batch's keys.
 
 const (
 	lockCheckInterval = 250 * time.Millisecond // the usual interval in a shared transaction; well below the default deadlock_timeout
-	crowdedInterval   = 20 * time.Millisecond  // the shortest interval while Postgres.LongWaits is full
+	crowdedInterval   = 20 * time.Millisecond  // the shortest interval while no further call may wait
 	longWait          = time.Second            // a blocked call that has been running this long needs a slot in Postgres.LongWaits
+	batchWait         = 3 * time.Second        // no call may wait for a lock once a batch of several messages has been running this long
 )
 
 var errBlocked = errors.New("a handler was waiting for a lock in a shared transaction")
@@ -38,6 +41,7 @@ type lockWatch struct {
 	backend  uint32
 	shared   bool
 	began    time.Time
+	batch    time.Time     // see Delivery.BatchBegan
 	limit    time.Duration // if not zero, a statement that runs longer counts as blocked
 	timeout  time.Duration // the session's statement_timeout, or zero
 
@@ -52,7 +56,7 @@ type lockWatch struct {
 }
 
 func (t *Transaction) watchLocks(ctx context.Context, limit time.Duration) *lockWatch {
-	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now(), limit: limit, timeout: t.timeout}
+	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now(), batch: t.batchBegan, limit: limit, timeout: t.timeout}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.timer = time.AfterFunc(w.interval(), func() { w.check(ctx) })
@@ -62,10 +66,13 @@ func (t *Transaction) watchLocks(ctx context.Context, limit time.Duration) *lock
 // isCrowded reports whether the limit on long lock waits has been reached.
 func (w *lockWatch) isCrowded() bool { return len(w.postgres.LongWaits) == cap(w.postgres.LongWaits) }
 
+// delaysBatch reports whether other messages have waited too long for the call's batch to end.
+func (w *lockWatch) delaysBatch() bool { return !w.batch.IsZero() && time.Since(w.batch) > batchWait }
+
 // interval returns the time until the next check. The checks of a message in its own transaction become less frequent over time.
 func (w *lockWatch) interval() time.Duration {
 	shortest := lockCheckInterval / 3
-	if w.isCrowded() {
+	if w.isCrowded() || w.delaysBatch() {
 		shortest = crowdedInterval
 	} else if w.shared {
 		shortest = lockCheckInterval
@@ -101,7 +108,7 @@ func (w *lockWatch) check(ctx context.Context) {
 	if !w.waiting {
 		w.release()
 	}
-	if blocked && (w.shared || !w.admit()) || w.limit > 0 && time.Since(w.began) > w.limit {
+	if blocked && (w.shared || w.delaysBatch() || !w.admit()) || w.limit > 0 && time.Since(w.began) > w.limit {
 		w.cancelled, w.deadlocked = true, deadlocked
 		_ = w.conn.CancelRequest(ctx)
 	}
@@ -140,7 +147,7 @@ func (w *lockWatch) release() {
 }
 
 // runHandler calls the handler of ds. If the call was cancelled because it waited for a lock, it fails with errBlocked in a shared
-// transaction, and otherwise with verdict.ErrCrowded. A call that waited until it timed out fails with verdict.ErrLocked.
+// transaction, and otherwise with verdict.ErrLocked. A call that waited until it timed out also fails with verdict.ErrLocked.
 func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) ([]*string, error) {
 	tx := ds[0].Handler.Isolation.Watch(t.Tx)
 	if t.backend == 0 {
@@ -161,7 +168,7 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 		// A statement_timeout can expire before the first check. Whether a lock caused it becomes clear when the message runs alone.
 		return nil, errors.Join(errBlocked, err)
 	case watch.cancelled && !verdict.BreaksTransaction(err):
-		return nil, verdict.ErrCrowded
+		return nil, fmt.Errorf("%w, and was stopped so that other messages can run", verdict.ErrLocked)
 	case watch.waiting && isTimeout(err):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
 	case watch.unanswered && isTimeout(err):

@@ -56,6 +56,7 @@ type Transaction struct {
 	calls      *call.Calls
 	backend    uint32        // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of BeginIn
 	timeout    time.Duration // the session's statement_timeout, or zero
+	batchBegan time.Time     // see Delivery.BatchBegan
 	shared     bool          // the transaction has several messages, or the rest of a batch is waiting for it
 	savepoints int           // the number of savepoints that the call method has set; zero in mode Together
 	fresh      bool          // nothing has happened since the last savepoint
@@ -120,7 +121,10 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 	}
 	shared := len(ds) > 1 || mode < Alone && ds[0].MayBlock
 	timeout := time.Duration(seconds * float64(time.Second))
-	return &Transaction{Tx: tx, Mode: mode, postgres: p, conn: conn, calls: calls, backend: backend, timeout: timeout, shared: shared, fresh: true}, nil
+	return &Transaction{
+		Tx: tx, Mode: mode, postgres: p, conn: conn, calls: calls, backend: backend,
+		timeout: timeout, batchBegan: ds[0].BatchBegan, shared: shared, fresh: true,
+	}, nil
 }
 
 // BeginIn returns a Transaction that runs one message in tx. The caller must have just set a savepoint in tx, and is

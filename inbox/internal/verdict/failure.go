@@ -19,11 +19,8 @@ var (
 	ErrForgotten = errors.New("its ID is too old or too new to know whether it was processed")
 	// ErrTimeout means that a call exceeded its timeout, as opposed to being cancelled because the worker is stopping.
 	ErrTimeout = errors.New("handler timeout")
-	// ErrLocked means that a handler was waiting for a lock in Postgres when its call timed out.
+	// ErrLocked means that a handler was waiting for a lock in Postgres when its call timed out or was cancelled.
 	ErrLocked = errors.New("the handler was waiting for a lock")
-	// ErrCrowded defers a message that was waiting for a lock when the limit on lock waits had been reached. It does not trip a
-	// circuit breaker.
-	ErrCrowded = Busy(0, errors.New("the handler was waiting for a lock, and was stopped so that other messages can run"))
 	// ErrAbandoned means that a handler kept running after its context was cancelled.
 	ErrAbandoned = errors.New("handler ignored its context and was abandoned")
 	// ErrCancelled stops a handler whose message is already in the inbox, because it was cancelled or another worker

@@ -39,11 +39,11 @@ func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 }
 
 // Interpret returns the error of a failed call, wrapped in a BusyError if a database object that the handler needs is
-// missing or locked. Any BusyError trips a circuit breaker. metBefore reports whether the message has failed or been deferred
-// before. key is the key of the message, or empty if it has none or the call had several messages.
+// missing or locked. A BusyError trips a circuit breaker, unless a lock has caused it. metBefore reports whether the message has
+// failed or been deferred before. key is the key of the message, or empty if it has none or the call had several messages.
 func (j *Judge) Interpret(err error, metBefore bool, key string) error {
-	if errors.Is(err, ErrCrowded) {
-		return err
+	if isLockWait(err) {
+		return Busy(0, err)
 	}
 	err = j.blameNobody(err, metBefore)
 	busy, ok := errors.AsType[*BusyError](err)
@@ -95,20 +95,24 @@ func (j *Judge) accept(key string) {
 	}
 }
 
+// isLockWait reports whether a call was stopped while it was waiting for a lock. Each message may be waiting for a different row, so
+// a circuit breaker's probe would say nothing about the other messages.
+func isLockWait(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return errors.Is(err, ErrLocked) || ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts" // lock_timeout, as opposed to NOWAIT
+}
+
 // missing lists the SQLSTATEs for a function, table, column, type, role or schema that does not exist. A missing
 // privilege is not included, because the access may be forbidden on purpose.
 var missing = []string{"42883", "42P01", "42703", "42704", "3F000"}
 
-// blameNobody wraps err in a BusyError if a database object is missing or locked, which usually means that a migration is in
-// progress. The exception is when an object is missing, the message has failed before, and other messages have succeeded since.
+// blameNobody wraps err in a BusyError if a database object is missing, which usually means that a migration is in
+// progress. The exception is when the message has failed before, and other messages have succeeded since.
 // The error is then probably specific to this message, so it is returned unchanged and counts as a failed attempt.
 func (j *Judge) blameNobody(err error, metBefore bool) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	noRole := ok && (e.Code == "22023" || e.Code == "42501") && e.Routine == "call_string_check_hook" // the handler's role is missing or not granted
-	timedOut := ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts"                           // lock_timeout, as opposed to NOWAIT
-	switch {
-	case timedOut, errors.Is(err, ErrLocked):
-	case !noRole && (!ok || !slices.Contains(missing, e.Code)), metBefore && j.breaker.successes.Swap(0) > 0:
+	if !noRole && (!ok || !slices.Contains(missing, e.Code)) || metBefore && j.breaker.successes.Swap(0) > 0 {
 		return err
 	}
 	return &BusyError{error: err, After: 2 * time.Second, closed: true}

@@ -217,3 +217,17 @@ func TestKindOf_IgnoresIDsButNotTheSQLSTATE(t *testing.T) {
 		t.Errorf("the kind %q must depend on the SQLSTATE, and not on the order", kind)
 	}
 }
+
+func TestJudge_RetriesEveryMessageSoonHoweverManyTimeOutBehindLocks(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j := newJudge()
+		for i := range 2000 {
+			err := j.Blame(1, j.Interpret(&pgconn.PgError{Code: "55P03", Routine: "ProcessInterrupts"}, true, ""), Deferral{})
+			if delay := j.RetryDelay(1, err); !Is[*BusyError](err) || delay > 4*time.Second {
+				t.Fatalf("timeout %d is a %T with a delay of %v, want a BusyError and a few seconds", i, err, delay)
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+}

@@ -43,7 +43,7 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	}
 	busy, isBusy := errors.AsType[*BusyError](err)
 	switch {
-	case errors.Is(err, ErrCrowded):
+	case isBusy && isLockWait(err):
 		return 2*FirstPause + rand.N(2*FirstPause)
 	case isBusy && busy.behindProbe:
 		return FirstPause + rand.N(FirstPause)
