@@ -148,6 +148,12 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.start(w.Run)
 			l.enqueue("jobs.gift", 1)
 		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.gift.", "1 message is waiting", "restart the worker"}},
+		"an ordered key has no handler": {func(l *lab) {
+			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.gift', true)`)
+			l.relay()
+			l.worker(free)
+			l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.gift', 'k', '1' FROM generate_series(1, 9)`)
+		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.gift.", "9 messages are waiting"}},
 		"a session has a lock on the inbox": {func(l *lab) {
 			l.relay()
 			l.worker(free)
@@ -378,5 +384,21 @@ func TestFind_DoesNotGiveTheDelayOfDeferredJobsAsTheRetryTimeOfOthers(t *testing
 	}
 	if got := about(f, holdups.HandlerWaits); len(got) != 1 || !strings.Contains(got[0].Why, "as soon as one of them succeeds") {
 		t.Errorf("Find = %+v, want no retry time for jobs.a", got)
+	}
+}
+
+func TestFind_DoesNotBlameWorkersForAReadOnlyDatabase(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{Standby: true, Streams: []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Stream: "JOBS", Name: "worker", Waiting: 3}}}}}
+	if got := holdups.Find(f); len(got) != 1 || got[0].Check != holdups.ReadOnly {
+		t.Errorf("Find = %+v, want only the read-only database", got)
+	}
+}
+
+func TestFind_DoesNotAdviseAnotherRelayWhileNATSIsUnreachable(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{NATS: "connection refused", Daemons: []daemon.Alive{{Kind: "relay"}}}
+	if got := about(f, holdups.NoRelay); len(got) != 1 || got[0].Command != "" || !strings.Contains(got[0].Next, "Check NATS") {
+		t.Errorf("Find = %+v, want advice to check NATS", got)
 	}
 }

@@ -23,9 +23,17 @@ const unhandledSQL = `
 SELECT u.stream, u.subject, coalesce(min(u.suggestion), '') AS suggestion, min(u.since) AS since, sum(jetbox.count_parked(u.until, $1))::bigint AS parked
 FROM jetbox.unhandled u WHERE jetbox.is_current(u) GROUP BY u.stream, u.subject ORDER BY u.stream, u.subject LIMIT 100`
 
-// parked returns the first five subjects that have no handler and have messages parked in Postgres.
-func (f Facts) parked() []Unhandled {
-	list := slices.DeleteFunc(slices.Clone(f.Unhandled), func(u Unhandled) bool { return u.Parked == 0 })
+// parked returns the first five subjects that have no handler and have messages in Postgres. Their counts include the messages
+// that a rule has kept from reaching a worker.
+func (f Facts) parked() (list []Unhandled) {
+	for _, u := range f.Unhandled {
+		if i := slices.IndexFunc(f.held, func(h heldSubject) bool { return h.Subject == u.Subject }); i >= 0 {
+			u.Parked = max(u.Parked, f.held[i].Queued)
+		}
+		if u.Parked > 0 {
+			list = append(list, u)
+		}
+	}
 	return list[:min(len(list), 5)]
 }
 
@@ -47,12 +55,15 @@ func (f Facts) unhandled() (list []Holdup) {
 }
 
 // heldSQL counts the messages in jetbox.waiting by subject. It examines only a sample.
-const heldSQL = `SELECT subject, count(*) AS messages FROM (SELECT subject FROM jetbox.live_waiting LIMIT 10000) w GROUP BY subject ORDER BY subject`
+const heldSQL = `
+SELECT subject, count(*) AS messages, count(*) FILTER (WHERE turn_at IS NULL AND due_at < 'infinity') AS queued
+FROM (SELECT subject, turn_at, due_at FROM jetbox.live_waiting LIMIT 10000) w GROUP BY subject ORDER BY subject`
 
 // heldSubject is a subject that has messages in jetbox.waiting.
 type heldSubject struct {
 	Subject  string
 	Messages int64
+	Queued   int64 // the messages that are neither in a stream nor dead letters
 }
 
 // LacksStream reports whether it is certain that no stream accepts subject.

@@ -87,6 +87,9 @@ func Find(f Facts) []Holdup {
 		return []Holdup{f.copyOfOriginal()}
 	}
 	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.subjectPauses(), f.untaken(), f.unhandled(), f.streamless(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.backlogs(), f.growth(), f.behind(), f.standIns())
+	if slices.ContainsFunc(list, func(h Holdup) bool { return h.Check == ReadOnly }) { // no worker can work in such a database
+		list = slices.DeleteFunc(list, func(h Holdup) bool { return h.Check == NoWorker || h.Check == WorkerStuck })
+	}
 	if f.Embedded || f.hasNeverRun() {
 		for i, h := range list {
 			list[i] = f.forEmbedded(h)
@@ -154,6 +157,8 @@ func (f Facts) orRelay(h Holdup) Holdup {
 		// Report this relay's error instead of advising to start a relay, because a new relay would have the same problem.
 		h.Why += " It reports: " + says + "."
 		h.Next, h.Command = remedy(says)+". The relay then recovers automatically", ""
+	} else if f.NATS != "" && !f.Embedded {
+		h.Next, h.Command = "Check NATS first, because a relay cannot become the leader without it", ""
 	}
 	return h
 }
