@@ -168,3 +168,19 @@ func TestDeployment_KeepsTheRuleOfARemovedHandlerThatIsStillDraining(t *testing.
 	stopOld()
 	await(t, d.db, "jobs.old", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
 }
+
+func TestDeployment_RemovesARuleThatARemovedHandlerSharedWithOthers(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	cfg := embedded.Config{Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.>", Ordered: true, PerSecond: 0.001}}}}
+	stopOld := start(t, d.db, cfg, record("jobs.a"), record("jobs.old"))
+	d.send("jobs.old", 1)
+	d.awaitHandled("1")
+	d.send("jobs.old", 2)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	stopOld()
+	d.send("jobs.a", 3)
+	d.awaitHandled("1 3")
+}

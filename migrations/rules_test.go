@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
@@ -266,6 +267,19 @@ func TestIdleRelay_IsWokenByEveryChangeThatMayReleaseAMessage(t *testing.T) {
 		must(t, db, change)
 		if _, err := relay.Conn().WaitForNotification(ctx); err != nil {
 			t.Fatalf("no notification after %s: %v", change, err)
+		}
+	}
+}
+
+func TestShareSubjects_AgreesWithNATS(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	patterns := strings.Fields("> * a b a.> b.> a.* *.b *.> a.b a.c a.b.> a.*.c a.b.* a.b.c")
+	for _, a := range patterns {
+		for _, b := range patterns {
+			if got := testenv.Value[bool](t, db, `SELECT jetbox.share_subjects(ARRAY[$1], ARRAY[$2])`, a, b); got != server.SubjectsCollide(a, b) {
+				t.Errorf("share_subjects(%s, %s) = %t", a, b, got)
+			}
 		}
 	}
 }

@@ -14,10 +14,13 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 		'^' || replace(replace(regexp_replace(p, E'[].^$+?(){}|[\\\\]', E'\\\\\\&', 'g'), '*', '[^.]+'), '>', '.+') || '$'))
 $$;
 
--- share_subjects reports whether a pattern in one list matches a subject or pattern in the other.
+-- share_subjects reports whether any subject matches a pattern in both lists. Two patterns are compared token by token, up to the
+-- first token that differs or is the wildcard >.
 CREATE OR REPLACE FUNCTION jetbox.share_subjects(a text[], b text[]) RETURNS boolean
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-	SELECT EXISTS (SELECT FROM unnest(a) s WHERE jetbox.matches(s, b)) OR EXISTS (SELECT FROM unnest(b) s WHERE jetbox.matches(s, a))
+	SELECT EXISTS (SELECT FROM unnest(a) x, unnest(b) y WHERE x = y OR x || y ~ '[*>]' AND (
+		SELECT '>' IN (p, q) AND num_nulls(p, q) = 0 FROM unnest(string_to_array(x, '.'), string_to_array(y, '.')) WITH ORDINALITY AS token (p, q, n)
+		WHERE num_nulls(p, q) > 0 OR '>' IN (p, q) OR p <> q AND '*' NOT IN (p, q) ORDER BY n LIMIT 1) IS NOT FALSE)
 $$;
 
 -- is_live reports whether the process that made a declaration is running. A declaration that expires far in the future was
@@ -124,4 +127,5 @@ $$;
 REVOKE EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]), jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.expire_declarations(), jetbox.retire_program(), jetbox.is_work_queue(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.matches(text, text[]), jetbox.is_live(jetbox.worker_handlers) TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]) TO jetbox_relay;
 GRANT INSERT, UPDATE ON jetbox.former_handler TO jetbox_relay; -- see expectSubjectsSQL in package outbox

@@ -137,7 +137,7 @@ BEGIN
 	UPDATE jetbox.subject s SET version = pg_current_xact_id()::text::bigint WHERE s.pattern = NEW.pattern;
 	FOR pair IN SELECT ARRAY (SELECT r.pattern FROM jetbox.rule r WHERE r.pattern IN (s.pattern, NEW.pattern) ORDER BY r.precedence) FROM jetbox.subject s
 		WHERE TG_OP = 'INSERT' AND s.pattern <> NEW.pattern AND CASE WHEN s.pattern || NEW.pattern ~ '[*>]'
-			THEN jetbox.matches(s.pattern, ARRAY[NEW.pattern]) OR jetbox.matches(NEW.pattern, ARRAY[s.pattern]) END LIMIT 5
+			THEN jetbox.share_subjects(ARRAY[s.pattern], ARRAY[NEW.pattern]) END LIMIT 5
 	LOOP
 		RAISE WARNING 'the rule for % overrides the rule for %, whose order and limits do not apply to the subjects that match both', pair[1], pair[2]
 			USING HINT = 'Only one rule applies per subject. To combine their settings, put all of them into one rule.';
