@@ -402,3 +402,25 @@ func TestFind_DoesNotAdviseAnotherRelayWhileNATSIsUnreachable(t *testing.T) {
 		t.Errorf("Find = %+v, want advice to check NATS", got)
 	}
 }
+
+func TestFind_NamesATransactionThatBlocksScheduledJobs(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	for sql, want := range map[string]string{
+		`SELECT jetbox.every('x', '@daily', 'jobs.a', '1')`: "that schedule does not run",
+		`DELETE FROM jetbox.scheduled`:                      "scheduled jobs",
+	} {
+		testenv.Exec(t, db, `SELECT jetbox.schedule('jobs.a', '1', now())`)
+		var f holdups.Facts
+		err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {
+			_, err := tx.Exec(t.Context(), sql)
+			return errors.Join(err, db.AcquireFunc(t.Context(), func(c *pgxpool.Conn) (err error) {
+				f, err = holdups.OldTransactions(t.Context(), c.Conn(), 0)
+				return err
+			}))
+		})
+		if got := about(f, holdups.OldTransaction); err != nil || len(got) != 1 || !strings.Contains(got[0].Why, want) {
+			t.Errorf("after %s: found %+v (error: %v), want %q", sql, got, err, want)
+		}
+	}
+}

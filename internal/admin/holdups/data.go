@@ -34,7 +34,7 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
-// transactionsSQL finds old transactions that have written to the outbox, or that are idle and have answered a job. It also finds
+// transactionsSQL finds old transactions that have written jobs or schedules, or that are idle and have answered a job. It also finds
 // transactions that have written to jetbox.subject and are more than a few seconds old, unless they belong to a relay. The query reads
 // pg_locks only if a write transaction has been open for that long, because doing so briefly blocks all sessions.
 const transactionsSQL = `
@@ -42,14 +42,15 @@ SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, '
 FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.backend_xid IS NOT NULL AND a.xact_start < now() - least($1::interval, '4 seconds') OFFSET 0) a CROSS JOIN LATERAL (
 	SELECT c.relname::text AS table FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
 	WHERE l.pid = a.pid AND l.mode = 'RowExclusiveLock' AND (l.relation = 'jetbox.subject'::regclass AND a.application_name NOT LIKE 'jetbox relay %'
-		OR a.xact_start < now() - $1::interval AND (l.relation = 'jetbox.outbox'::regclass
+		OR a.xact_start < now() - $1::interval AND (l.relation = ANY ('{jetbox.outbox, jetbox.scheduled, jetbox.repeat}'::regclass[])
 			OR l.relation = 'jetbox.awaited'::regclass AND a.state = 'idle in transaction' AND a.state_change < now() - $1::interval / 2))
-	ORDER BY c.relname = 'outbox' LIMIT 1) l
+	ORDER BY c.relname <> 'subject', c.relname = 'outbox', c.relname LIMIT 1) l
 UNION ALL
-SELECT 'role ' || p.owner || ' (prepared)', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid), 'outbox'
-FROM pg_prepared_xacts p
-WHERE p.database = current_database() AND p.prepared < now() - $1::interval AND EXISTS (
-	SELECT FROM pg_locks l WHERE l.virtualtransaction = '-1/' || p.transaction AND l.relation = 'jetbox.outbox'::regclass OFFSET 0)
+SELECT 'role ' || p.owner || ' (prepared)', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid), l.table
+FROM (SELECT * FROM pg_prepared_xacts p WHERE p.database = current_database() AND p.prepared < now() - $1::interval OFFSET 0) p CROSS JOIN LATERAL (
+	SELECT c.relname::text AS table FROM pg_locks own JOIN pg_locks l USING (virtualtransaction) JOIN pg_class c ON c.oid = l.relation
+	WHERE own.transactionid = p.transaction AND own.pid IS NULL AND l.mode = 'RowExclusiveLock'
+		AND l.relation = ANY ('{jetbox.outbox, jetbox.scheduled, jetbox.repeat, jetbox.awaited, jetbox.subject}'::regclass[]) LIMIT 1) l
 LIMIT 5`
 
 const minutesSQL = `
