@@ -15,6 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streamplan"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
@@ -76,7 +77,9 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 		defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }() // it has only read
 		found, err = doctor.Examine(ctx, conn, cfg)
 	}
-	if err != nil {
+	if errors.Is(err, database.ErrNoSession) {
+		found = append(found, mistake("postgres", err, "raise the pooler's pool size, or connect directly to Postgres"))
+	} else if err != nil {
 		found = append(found, mistake("postgres", err, "check DATABASE_URL, and that the server is running and accepts this role"))
 	}
 	readable := err == nil && !slices.ContainsFunc(found, func(f doctor.Finding) bool { return f.Check == "schema" })

@@ -30,6 +30,7 @@ func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	cfg = cfg.Copy()
 	OwnDriver(cfg)
 	OwnSessions(&cfg.Config)
+	limitSetUp(&cfg.Config)
 	conn, err := connect(ctx, cfg)
 	if err != nil || cfg.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement {
 		return conn, err
@@ -44,6 +45,27 @@ func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	}
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe // a prepared statement would stay behind in the session
 	return connect(ctx, cfg)
+}
+
+// ErrNoSession means that the first query on a new connection timed out.
+var ErrNoSession = errors.New("the server accepted the connection but did not answer a query: if it is a connection pooler, its pool is probably full")
+
+// limitSetUp applies ConnectTimeout to the first queries of a connection too. A pooler accepts clients even if it has no session
+// for them, and then keeps them waiting for minutes.
+func limitSetUp(cfg *pgconn.Config) {
+	setUp, timeout := cfg.AfterConnect, cfg.ConnectTimeout
+	if timeout == 0 {
+		return
+	}
+	cfg.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		limited, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		err := setUp(limited, conn)
+		if err != nil && limited.Err() != nil && ctx.Err() == nil {
+			return ErrNoSession
+		}
+		return err
+	}
 }
 
 // OpenSession opens a connection that has a session of its own, with the settings of LastingSessions, or returns

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -86,4 +87,24 @@ func TestOpen_LeavesNeitherSettingsNorPreparedStatementsInASharedSession(t *test
 		t.Errorf("statement_timeout is %s, want the database's 7s", got)
 	}
 	bouncer.WantUnchanged(t)
+}
+
+func TestConnect_ReportsAFullPoolAfterTheConnectTimeout(t *testing.T) {
+	t.Parallel()
+	cfg, err := pgx.ParseConfig(testenv.StartPgBouncer(t, testenv.EmptyDatabase(t), "session", 1).URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	occupant, err := pgx.ConnectConfig(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer occupant.Close(t.Context())
+	if err := occupant.Ping(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	cfg.ConnectTimeout = 3 * time.Second
+	if _, err := database.Connect(t.Context(), cfg, 0); !errors.Is(err, database.ErrNoSession) || !errors.Is(err, database.ErrUnreachable) {
+		t.Errorf("Connect = %v, want ErrNoSession and ErrUnreachable", err)
+	}
 }
