@@ -94,6 +94,8 @@ DO $$ BEGIN
 		SELECT FROM pg_db_role_setting s, unnest(s.setconfig) c
 		WHERE s.setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())) AND s.setrole IN (0, to_regrole('jetbox')) AND c LIKE 'search_path=%') THEN
 		EXECUTE format('ALTER ROLE jetbox IN DATABASE %I SET search_path = public, jetbox', current_database());
+		-- A migration tool runs the application's next migration in this session.
+		PERFORM set_config('search_path', 'public, jetbox', false) FROM pg_settings WHERE name = 'search_path' AND setting = boot_val AND current_user = 'jetbox';
 	END IF;
 EXCEPTION WHEN insufficient_privilege THEN
 	NULL; -- jetbox doctor reports objects in the wrong schema

@@ -47,6 +47,19 @@ func TestUp_KeepsTheTablesOfALoginCalledJetboxOutOfItsSchema(t *testing.T) {
 	must(t, conn, `INSERT INTO orders VALUES (1)`)
 }
 
+func TestScript_KeepsTheNextMigrationOfALoginCalledJetboxOutOfItsSchema(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	script, err := migrations.Script(migrations.ScriptOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn := connect(t, loginCalledJetbox(t))
+	must(t, conn, script)
+	must(t, conn, `CREATE TABLE orders (id int)`)
+	must(t, conn, `TABLE public.orders`)
+}
+
 // The application must still find the tables that it created in the schema jetbox.
 func TestUp_LeavesAnOlderDatabaseOfALoginCalledJetboxAsItIs(t *testing.T) {
 	testenv.Slow(t)
