@@ -184,3 +184,15 @@ func TestDeployment_RemovesARuleThatARemovedHandlerSharedWithOthers(t *testing.T
 	d.send("jobs.a", 3)
 	d.awaitHandled("1 3")
 }
+
+func TestRule_AppliesANewLimitPerKeyToTheVeryNextJobs(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	d.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 10)`)
+	start(t, d.db, embedded.Config{}, inbox.Handle("jobs.a", expectAtMost(t, 1)))
+	d.send("jobs.a", 1)
+	await(t, d.db, "1", succeededSQL)
+	d.exec(`UPDATE jetbox.subject SET at_once_per_key = 1; INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.a', 'k', '1' FROM generate_series(1, 20)`)
+	await(t, d.db, "21", succeededSQL)
+}

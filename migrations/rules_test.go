@@ -152,6 +152,7 @@ func TestGiveTurns_WaitsNeitherForAnUncommittedRuleNorForAnOpenAnswer(t *testing
 	must(t, db, `UPDATE jetbox.waiting SET due_at = now() WHERE ctid = (SELECT ctid FROM jetbox.waiting FOR UPDATE NOWAIT)`)
 	backlog(t, db, 1, "jobs.a", "other", "other")
 	backlog(t, db, 1, "jobs.b", "edited", "edited")
+	must(t, db, `UPDATE jetbox.waiting SET subject = 'jobs.b' WHERE key = 'edited'`)
 	must(t, db, giveTurnsSQL)
 	if got := ask[string](t, db, `SELECT string_agg(key, ' ' ORDER BY key) FROM jetbox.waiting WHERE turn_at IS NOT NULL`); got != "other retrying" {
 		t.Errorf("the keys %q have a turn, want all but the one whose rule is being changed", got)
@@ -281,5 +282,27 @@ func TestShareSubjects_AgreesWithNATS(t *testing.T) {
 				t.Errorf("share_subjects(%s, %s) = %t", a, b, got)
 			}
 		}
+	}
+}
+
+func TestRules_ApplyToMessagesThatTheRelayIsAddingDuringTheChange(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 10)`)
+	err := pgx.BeginFunc(t.Context(), db, func(relay pgx.Tx) error {
+		must(t, relay, `SELECT jetbox.rules_for_new_rows();
+			INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, payload, due_at) VALUES (1, jetbox.uuidv7(), 'jobs.a', '', 'jobs.a', 'k', '1', now())`)
+		must(t, db, `UPDATE jetbox.subject SET at_once_per_key = 1`)
+		if _, err := db.Exec(t.Context(), giveTurnsSQL); err == nil {
+			t.Error("the change was applied without waiting for the new message")
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	must(t, db, giveTurnsSQL)
+	if line := ask[string](t, db, `SELECT line FROM jetbox.waiting`); line != "k" {
+		t.Errorf("the message is in line %q, want the line of its key", line)
 	}
 }

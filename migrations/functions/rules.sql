@@ -2,7 +2,7 @@
 --
 -- A rule applies to every message that has not started, wherever that message is:
 --
---   - The relay checks the rules when it reads a message from the outbox.
+--   - The relay checks the rules when it reads a message from the outbox, and again when it adds the message to jetbox.waiting.
 --   - refile_changed moves the messages in jetbox.waiting to the lines of their new rules.
 --   - A worker checks the rules just before it starts a message. If the message needs a turn and has none, or got its turn under
 --     another version of the rule, the worker parks it in jetbox.waiting, from where it gets a new turn.
@@ -55,6 +55,16 @@ BEGIN
 	SELECT count(*) = 0 INTO in_order FROM misfiled m JOIN jetbox.subject s USING (pattern) WHERE m.skipped AND m.turn_at IS NULL AND s.ordered AND m.line <> '';
 END $$;
 
+-- rules_for_new_rows is like subject_rules, for a transaction that is about to add rows to jetbox.waiting. If a rule changes afterwards,
+-- refile_changed waits for that transaction, so that it does not miss those rows. The lock is on a dummy view, as in lock_turns.
+CREATE OR REPLACE VIEW jetbox.refile_lock AS SELECT 1 AS one;
+CREATE OR REPLACE FUNCTION jetbox.rules_for_new_rows() RETURNS text[]
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+BEGIN
+	LOCK TABLE jetbox.refile_lock IN ROW SHARE MODE;
+	RETURN jetbox.subject_rules();
+END $$;
+
 -- refile_changed applies the changes in jetbox.rule_change to the next rows of jetbox.waiting, and returns whether there are more.
 -- give_turns calls it, so that changing a rule is fast however many messages are waiting.
 CREATE OR REPLACE FUNCTION jetbox.refile_changed() RETURNS boolean LANGUAGE plpgsql AS $$
@@ -68,6 +78,7 @@ BEGIN
 	IF NOT FOUND THEN
 		RETURN false;
 	END IF;
+	LOCK TABLE jetbox.refile_lock IN EXCLUSIVE MODE;
 	ids := ARRAY (SELECT w.message_id FROM jetbox.live_waiting w WHERE (w.pattern, w.line, w.id) > (at.at_pattern, at.at_line, at.at_id)
 		ORDER BY w.pattern, w.line, w.id LIMIT most);
 	SELECT w.pattern, w.line, w.id INTO last FROM jetbox.waiting w WHERE w.message_id = ids[most];
@@ -146,8 +157,8 @@ BEGIN
 		RAISE WARNING 'the rule for % comes from the configuration, so this change will be undone by the next deployment or orderly restart', OLD.pattern
 			USING HINT = 'To keep the change, make it in the configuration too.';
 	END IF;
+	INSERT INTO jetbox.rule_change (pattern) VALUES (coalesce(NEW.pattern, OLD.pattern)); -- messages may arrive before this transaction commits
 	IF EXISTS (SELECT FROM jetbox.waiting) THEN
-		INSERT INTO jetbox.rule_change (pattern) VALUES (coalesce(NEW.pattern, OLD.pattern));
 		INSERT INTO jetbox.waiting_line VALUES ('', '', now());
 		PERFORM jetbox.announce();
 	END IF;
@@ -168,8 +179,8 @@ EXCEPTION WHEN lock_not_available THEN
 	RETURN NULL;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.refile(uuid[]), jetbox.refile_changed(), jetbox.exempt_paused(text[], text), jetbox.follow_rule() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.subject_rules(), jetbox.exempt_paused(text[], text) TO jetbox_relay;
+REVOKE EXECUTE ON FUNCTION jetbox.refile(uuid[]), jetbox.refile_changed(), jetbox.rules_for_new_rows(), jetbox.exempt_paused(text[], text), jetbox.follow_rule() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.subject_rules(), jetbox.rules_for_new_rows(), jetbox.exempt_paused(text[], text) TO jetbox_relay;
 GRANT SELECT ON jetbox.rule TO jetbox_relay;
 GRANT SELECT ON jetbox.start_check TO jetbox_worker;
 GRANT SELECT (pattern, ordered) ON jetbox.subject TO jetbox_worker; -- for jetbox doctor

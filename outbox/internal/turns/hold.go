@@ -2,6 +2,7 @@ package turns
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"strings"
 
@@ -68,6 +69,10 @@ func Hold(ctx context.Context, tx pgx.Tx, rows []records.Row, at int64) error {
 	if len(rows) == 0 {
 		return nil
 	}
+	var rules []string // nil if jetbox.subject is locked
+	if err := tx.QueryRow(ctx, `SELECT jetbox.rules_for_new_rows()`).Scan(&rules); err != nil {
+		return fmt.Errorf("read the current rules: %w", err)
+	}
 	var c enqueue.Columns
 	var places []int64
 	var patterns, lines []string
@@ -82,7 +87,11 @@ func Hold(ctx context.Context, tx pgx.Tx, rows []records.Row, at int64) error {
 			continue
 		}
 		had[r.MessageID] = true
-		pattern, each, _ := strings.Cut(r.Rule, " ")
+		rule := r.Rule
+		if rule != "" && rules != nil { // r.Rule comes from a cache, which may be a second old
+			rule = RuleFor(rules, r.Subject)
+		}
+		pattern, each, _ := strings.Cut(rule, " ")
 		line := ""
 		if each == "key" {
 			line = r.Key
