@@ -28,7 +28,10 @@ FROM jetbox.unhandled u WHERE jetbox.is_current(u) GROUP BY u.stream, u.subject 
 func (f Facts) parked() (list []Unhandled) {
 	for _, u := range f.Unhandled {
 		if i := slices.IndexFunc(f.held, func(h heldSubject) bool { return h.Subject == u.Subject }); i >= 0 {
-			u.Parked = max(u.Parked, f.held[i].Queued)
+			if f.LacksStream(u.Subject) { // streamless reports these messages
+				continue
+			}
+			u.Parked = max(u.Parked, f.held[i].Messages)
 		}
 		if u.Parked > 0 {
 			list = append(list, u)
@@ -54,16 +57,15 @@ func (f Facts) unhandled() (list []Holdup) {
 	return list
 }
 
-// heldSQL counts the messages in jetbox.waiting by subject. It examines only a sample.
+// heldSQL counts the messages in jetbox.waiting that are neither in a stream nor dead letters, by subject. It examines only a sample.
 const heldSQL = `
-SELECT subject, count(*) AS messages, count(*) FILTER (WHERE turn_at IS NULL AND due_at < 'infinity') AS queued
-FROM (SELECT subject, turn_at, due_at FROM jetbox.live_waiting LIMIT 10000) w GROUP BY subject ORDER BY subject`
+SELECT subject, count(*) AS messages FROM (SELECT subject, turn_at, due_at FROM jetbox.live_waiting LIMIT 10000) w
+WHERE turn_at IS NULL AND due_at IS DISTINCT FROM 'infinity' GROUP BY subject ORDER BY subject`
 
 // heldSubject is a subject that has messages in jetbox.waiting.
 type heldSubject struct {
 	Subject  string
 	Messages int64
-	Queued   int64 // the messages that are neither in a stream nor dead letters
 }
 
 // LacksStream reports whether it is certain that no stream accepts subject.
