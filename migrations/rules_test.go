@@ -306,3 +306,16 @@ func TestRules_ApplyToMessagesThatTheRelayIsAddingDuringTheChange(t *testing.T) 
 		t.Errorf("the message is in line %q, want the line of its key", line)
 	}
 }
+
+func TestTakeTurns_AcceptsTheResultOfAMessageThatWasDeferredDuringItsCall(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	backlog(t, db, 1, "", "", "key")
+	must(t, db, giveTurnsSQL+`; SELECT jetbox.await_stream(array_agg(message_id)) FROM jetbox.waiting`)
+	for _, finished := range []bool{false, true} {
+		may := testenv.Value[bool](t, db, `SELECT may FROM jetbox.waiting, jetbox.take_turns(ARRAY[message_id], '{""}', false, CASE WHEN $1 THEN ARRAY[message_id] END)`, finished)
+		if may != finished {
+			t.Errorf("may = %t for a message with finished = %t", may, finished)
+		}
+	}
+}

@@ -303,10 +303,11 @@ BEGIN
 		SELECT w.id, w.turn_at, w.due_at, w.pattern, w.rule_version FROM jetbox.waiting w WHERE w.message_id = k.id LIMIT 1) w ON true;
 END $$;
 
--- is_next reports whether a waiting message is due, and has no earlier message ahead of it in an ordered line.
+-- is_next reports whether a waiting message has no earlier message ahead of it in an ordered line. The message need not be due,
+-- because a new leader may have deferred it during its call.
 CREATE OR REPLACE FUNCTION jetbox.is_next(wanted uuid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
 BEGIN
-	RETURN EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = wanted AND coalesce(w.due_at <= now(), false) AND NOT EXISTS (
+	RETURN EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = wanted AND NOT EXISTS (
 		SELECT FROM jetbox.subject s, jetbox.live_waiting e WHERE s.pattern = w.pattern COLLATE "default" AND s.ordered AND w.line <> ''
 			AND e.pattern = w.pattern AND e.line = w.line AND e.id < w.id OFFSET 0));
 END $$;
