@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -188,5 +189,21 @@ func TestEvery_TakesTheSameInATurkishDatabase(t *testing.T) {
 	var isJSON bool
 	if err := conn.QueryRow(t.Context(), `SELECT time_zone, (SELECT payload IS NOT NULL FROM jetbox.dead_letter) FROM jetbox.repeat`).Scan(&zone, &isJSON); err != nil || zone != "Europe/Istanbul" || !isJSON {
 		t.Errorf("the zone is stored as %s, and the payload as JSON: %t, %v", zone, isJSON, err)
+	}
+}
+
+func TestEvery_KeepsAnOverdueRunIfTheNewExpressionIncludesIt(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `SELECT jetbox.every('a', '@every 20s', 'jobs.a', '1')`)
+	due := time.Now().Add(-20 * time.Second).Truncate(20 * time.Second)
+	must(t, db, `UPDATE jetbox.repeat SET next_at = $1`, due)
+	must(t, db, `SELECT jetbox.every('a', '@every 10s', 'jobs.a', '1')`)
+	times, err := cron.Parse("@every 10s", "UTC")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if next := times.Next(ask[time.Time](t, db, `SELECT since FROM jetbox.repeat`)); !next.Equal(due) {
+		t.Errorf("the next run is for %v, want %v", next, due)
 	}
 }

@@ -237,7 +237,8 @@ BEGIN
 		payload_bytes = NULL, content_type = NULL,
 		by_hand = CASE WHEN r.from_file THEN r.by_hand WHEN excluded.from_file THEN to_json(r) END,
 		next_at = CASE WHEN (r.cron, r.time_zone) = (excluded.cron, excluded.time_zone) THEN r.next_at END,
-		since = CASE WHEN (r.cron, r.time_zone) = (excluded.cron, excluded.time_zone) THEN r.since ELSE excluded.since END
+		since = CASE WHEN (r.cron, r.time_zone) = (excluded.cron, excluded.time_zone) THEN r.since
+			ELSE least(excluded.since, r.next_at - interval '1 millisecond') END -- an overdue run still happens if the new expression includes it
 	WHERE excluded.from_file OR NOT r.from_file;
 	IF NOT FOUND THEN
 		RAISE EXCEPTION 'schedule "%" is declared in jetbox.yaml: change it there, or choose another name', write_repeat.name
@@ -254,7 +255,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 		cron = h.cron, subject = h.subject, payload = h.payload, payload_bytes = h.payload_bytes, content_type = h.content_type,
 		time_zone = h.time_zone, key = h.key, headers = h.headers, overlap = h.overlap, from_file = false, by_hand = NULL, error = NULL,
 		next_at = CASE WHEN (r.cron, r.time_zone) = (h.cron, h.time_zone) THEN r.next_at END,
-		since = CASE WHEN (r.cron, r.time_zone) = (h.cron, h.time_zone) THEN r.since ELSE clock_timestamp() END
+		since = CASE WHEN (r.cron, r.time_zone) = (h.cron, h.time_zone) THEN r.since ELSE least(clock_timestamp(), r.next_at - interval '1 millisecond') END
 	FROM jetbox.repeat old, json_populate_record(NULL::jetbox.repeat, old.by_hand) h
 	WHERE old.from_file AND old.by_hand IS NOT NULL AND old.name <> ALL (names) AND r.name = old.name
 $$;
