@@ -1,6 +1,7 @@
 package outbox_test
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -64,6 +65,43 @@ func TestRelay_RepublishesPurgedJobsWhoseBatchesHaveLeftTheLedger(t *testing.T) 
 		info, err := stream.Info(t.Context())
 		return err == nil && info.State.Msgs == 3
 	})
+}
+
+func TestRelay_RepublishesPurgedJobsOnceIfTheirConsumersHaveLostTheSubject(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for name, consumers := range map[string][]string{"deleted": {"deleted"}, "changed": {"changed"}, "both": {"deleted", "changed"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := newLab(t)
+			l.stream.Retention = jetstream.WorkQueuePolicy
+			stop := l.relay()
+			l.insert(1, 3)
+			l.exec(`SELECT jetbox.enqueue($1, '1')`, l.prefix+".outside")
+			l.waitCaughtUp()
+			stop()
+			stream, err := l.js.Stream(t.Context(), l.stream.Name)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, name := range []string{"changed", "outside"} {
+				_, err := stream.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: name, FilterSubject: l.prefix + "." + name})
+				if err = errors.Join(err, stream.Purge(t.Context())); err != nil {
+					t.Fatal(err)
+				}
+			}
+			l.exec(`INSERT INTO jetbox.consumer (stream, name, confirmed, filters, queue) SELECT $1, unnest($2::text[]), 0, ARRAY[$3], true`,
+				l.stream.Name, consumers, l.prefix+".>")
+			l.exec(`UPDATE jetbox.relay_stream SET settled = (SELECT max(seq) FROM jetbox.relay_batch)`)
+			l.relay()
+			testenv.Eventually(t, "the comparison", func() bool {
+				return ask[bool](l, `SELECT bool_and(confirmed >= settled) FROM jetbox.consumer, jetbox.relay_stream`)
+			})
+			if n := ask[int](l, `SELECT count(*) FROM jetbox.outbox WHERE resend`); n != 3 {
+				t.Errorf("%d jobs were enqueued again, want 3", n)
+			}
+		})
+	}
 }
 
 func TestRelay_MergesScheduledJobsWithTheSameUniqueKey(t *testing.T) {

@@ -17,3 +17,19 @@ const currentSQL = `(
 	AND NOT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = o.message_id AND (o.turn IS NULL OR w.turn_at IS NULL OR w.turn_at > o.created_at) OFFSET 0)
 	AND NOT EXISTS (SELECT FROM jetbox.operator_action a WHERE a.message_id = o.message_id AND a.at > o.created_at AND a.at <= clock_timestamp()
 		AND (a.action = 'redrive' OR a.action = 'try now' AND o.turn IS NULL) OFFSET 0))`
+
+// enqueueLostSQL enqueues the rows of the CTE "lost" again. Several checks can find the same loss on a work queue, for example if the
+// subject has moved to another consumer, so it skips the rows that already have a newer copy.
+//
+// The new row gets at least the created_at of the lost row, even if the clock was set back, because currentSQL compares
+// created_at with turn_at.
+const enqueueLostSQL = `
+INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
+SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, greatest(clock_timestamp(), created_at)
+FROM lost WHERE NOT @any OR id NOT IN (SELECT unnest(ARRAY (
+	SELECT id FROM (
+		SELECT r.id, max(r.id) FILTER (WHERE r.resend) OVER (PARTITION BY r.message_id, r.turn IS NULL) AS newest FROM jetbox.outbox r
+		WHERE r.id >= (SELECT min(id) FROM lost) AND (r.message_id IN (SELECT message_id FROM lost)) IS TRUE
+			AND r.message_id BETWEEN (SELECT message_id FROM lost ORDER BY 1 LIMIT 1) AND (SELECT message_id FROM lost ORDER BY 1 DESC LIMIT 1)) r
+	WHERE id < newest)))
+ORDER BY id`

@@ -94,7 +94,7 @@ func recordConsumers(ctx context.Context, db database.DB, stream string, consume
 	}
 	for _, c := range locals {
 		switch {
-		case c.Confirmed == nil:
+		case c.Confirmed == nil, consumers[c.Name] == nil:
 		case len(c.Filters) > 0:
 			compared = append(compared, c.Filters...)
 		case c.Filters != nil || *c.Confirmed <= from:
@@ -129,14 +129,12 @@ WITH oldest AS MATERIALIZED (
 		AND p.subject !~ @received AND p.subject ~ s.takes AND p.subject !~ ALL (ARRAY (SELECT c.takes FROM jetbox.outside_consumer c WHERE c.stream = @stream))
 ), ended AS MATERIALIZED (
 	SELECT jetbox.ended(ARRAY (SELECT message_id FROM unreceived)) AS id
-)
-INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type, resend, turn, created_at)
-SELECT message_id, subject, key, headers, payload, payload_bytes, content_type, true, turn, greatest(clock_timestamp(), created_at)
-FROM jetbox.outbox o
-WHERE EXISTS (TABLE unreceived) AND o.id BETWEEN (SELECT min(id) FROM unreceived) AND (SELECT max(id) FROM unreceived)
-	AND (o.id IN (SELECT id FROM unreceived)) IS TRUE AND o.message_id NOT IN (TABLE ended)
-	AND NOT EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = o.message_id OFFSET 0) AND ` + currentSQL + `
-ORDER BY id`
+), lost AS MATERIALIZED (
+	SELECT * FROM jetbox.outbox o
+	WHERE EXISTS (TABLE unreceived) AND o.id BETWEEN (SELECT min(id) FROM unreceived) AND (SELECT max(id) FROM unreceived)
+		AND (o.id IN (SELECT id FROM unreceived)) IS TRUE AND o.message_id NOT IN (TABLE ended)
+		AND NOT EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = o.message_id OFFSET 0) AND ` + currentSQL + `
+)` + enqueueLostSQL
 )
 
 // resendUnreceived settles the batches after "from" up to "to". It enqueues their unfinished messages again, except for those whose

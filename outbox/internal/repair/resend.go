@@ -1,0 +1,90 @@
+package repair
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+)
+
+// resendSQL enqueues the current rows of a batch again if the consumer has not finished their messages. On a work queue, any consumer
+// may have finished a message. Nearly all messages are done, which a single index lookup shows, so jetbox.ends is called only for the
+// rest. Messages that are older than the inbox's retention are enqueued too, and a worker turns them into dead letters.
+//
+// If messages were moved to the stream after the batch, the batch's own messages may be among them, because a subject can move to
+// another stream and back. Such messages are skipped here, and are checked when that move is compared.
+const (
+	resendSQL = `
+WITH before AS (
+	SELECT coalesce(prev_snap, snap) AS snap FROM jetbox.relay_batch WHERE stream = @stream AND seq = @seq - 1
+), open AS MATERIALIZED (
+	SELECT o.*
+	FROM jetbox.outbox o, jetbox.relay_batch b
+	WHERE b.stream = @stream AND b.seq = @seq
+		AND o.id BETWEEN @first AND @last AND coalesce(o.xid < nullif(@moved_later, '')::xid8, true)
+		AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND (i.consumer = @consumer OR @any))
+		AND %s
+), ended AS MATERIALIZED (
+	SELECT e.id FROM jetbox.ends(ARRAY (SELECT message_id FROM open), CASE WHEN NOT @any THEN ARRAY[@consumer, '$relay'] END) e WHERE e.ended_as <> 'forgotten'
+), lost AS MATERIALIZED (
+	SELECT * FROM open o WHERE subject ~ @has AND subject ~ @takes AND message_id NOT IN (SELECT id FROM ended) AND ` + currentSQL + `
+)` + enqueueLostSQL
+	// ofPollSQL uses the xid index to find the rows of one poll: those whose transactions have ended since the previous
+	// batch.
+	ofPollSQL = `jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid)
+		AND (o.xid >= coalesce((SELECT pg_snapshot_xmax(snap) FROM before), '0') AND o.xid < pg_snapshot_xmax(b.snap)
+			OR o.xid = ANY (ARRAY (SELECT pg_snapshot_xip(snap) FROM before)))`
+	// ofWindowSQL finds the rows of one batch in a window. A window may have millions of rows, of which each batch
+	// covers an id range. The visibility test uses functions to keep the planner from using the xid index, which would
+	// scan the whole window for each batch.
+	ofWindowSQL = `pg_visible_in_snapshot(o.xid, b.snap) AND NOT pg_visible_in_snapshot(o.xid, b.prev_snap)`
+	// ofMoveSQL finds the outbox rows of the messages that the stream took over from other work queues, including messages
+	// that those queues had lost before the move. It skips messages that have been enqueued again since the move.
+	ofMoveSQL = `o.xid >= b.moved_xid AND o.xid < pg_snapshot_xmax(b.snap) AND jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid)
+		AND o.subject ~ @has AND o.subject ~ @takes
+		AND o.message_id NOT IN (SELECT r.message_id FROM jetbox.outbox r, jetbox.relay_batch m
+			WHERE m.stream = @stream AND m.seq = @seq AND r.resend AND r.xid >= pg_snapshot_xmin(coalesce(m.prev_snap, m.snap))
+				AND NOT jetbox.covers(m.snap, m.prev_snap, m.pos_id, r.id, r.xid))`
+)
+
+// resend enqueues the lost messages of e again. They are then published like any other row.
+func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n int, err error) {
+	maxAge, queue := s.stream.Config.MaxAge, s.stream.Config.Retention == jetstream.WorkQueuePolicy
+	rows := ofPollSQL
+	if !queue { // moves are compared only on work queues
+		e.MovedLater = ""
+	}
+	switch {
+	case e.AfterGap && queue: // the ledger rows before this entry were pruned, so search all ids to include the stragglers of those batches
+		e.First, e.Last = 1, math.MaxInt64
+	case e.Moved && queue:
+		e.First, e.Last, rows = 1, math.MaxInt64, ofMoveSQL
+	case e.InWindow:
+		rows = ofWindowSQL
+	}
+	if e.First == 0 || maxAge > 0 && e.Age > maxAge-time.Second { // messages that the stream dropped because of max_age are not lost
+		return 0, nil
+	}
+	takes := s.filters
+	if len(takes) == 0 {
+		takes = []string{">"}
+	}
+	has := streams.Pattern(streams.Carried(s.stream.Config))
+	if s.had != nil {
+		has = *s.had
+	}
+	tag, err := tx.Exec(ctx, fmt.Sprintf(resendSQL, rows), pgx.StrictNamedArgs{
+		"stream": of.Stream, "seq": e.Seq, "first": e.First, "last": e.Last, "consumer": of.Name,
+		"moved_later": e.MovedLater, "any": queue, "has": has, "takes": cmp.Or(s.takes, streams.Pattern(takes)),
+	})
+	if err != nil {
+		return 0, fmt.Errorf("find missing messages: %w", err)
+	}
+	return int(tag.RowsAffected()), nil
+}
