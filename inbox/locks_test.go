@@ -3,10 +3,12 @@ package inbox_test
 import (
 	"context"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/inbox"
@@ -115,6 +117,36 @@ func TestWorker_CountsNoAttemptBehindALockEvenIfNoConnectionIsFreeToCheckForIt(t
 	cfg.HandlerTimeout, cfg.MaxAttempts, pool.MaxConns = 3*time.Second, 1, 1
 	e.startOn(e.open(pool), e.dial, cfg, inbox.SQLFunction(e.subject("n"), "credit"))
 	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND error ~ 'waiting for a lock, or'`)
+	if err := migration.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(1, "credits", `SELECT sum(credits) FROM account`)
+}
+
+func TestWorker_CountsNoAttemptBehindALockIfPostgresRefusesFurtherConnections(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(accountsSQL)
+	migration := e.holdLock(`LOCK account`)
+	e.publish("n", "1")
+	var full atomic.Bool
+	cfg, pool := e.config(), e.db.Config()
+	cfg.HandlerTimeout, cfg.MaxAttempts = 2*time.Second, 1
+	pool.PrepareConn = func(context.Context, *pgx.Conn) (bool, error) {
+		if full.Load() {
+			return true, &pgconn.PgError{Code: "53300"}
+		}
+		return true, nil
+	}
+	e.startOn(e.open(pool), e.dial, cfg, inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
+		full.Store(true)
+		defer full.Store(false)
+		_, err := tx.Exec(ctx, `SELECT credit(1)`)
+		return nil, err
+	}))
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND error ~ 'waiting for a lock'`)
 	if err := migration.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -87,7 +87,7 @@ func TestWorker_KeepsPrefetchedSuccessorsLockedAfterAFailure(t *testing.T) {
 	e.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ($1, 1)`, e.subject("n"))
 	e.exec(`INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, turn_at)
 		VALUES (1, $1, $2, '', $2, '1', now(), now()), (2, jetbox.uuidv7(), $2, '', $2, '2', now(), NULL)`, head, e.subject("n"))
-	e.exec(`UPDATE jetbox.waiting SET rule_version = (SELECT version FROM jetbox.subject)`)
+	e.exec(`UPDATE jetbox.waiting SET rule_version = (SELECT version FROM jetbox.subject); DELETE FROM jetbox.rule_change`)
 	var unlocked atomic.Int32
 	e.start(e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, _ pgx.Tx, m inbox.Message[int]) (none, error) {
 		if m.ID == head {

@@ -26,6 +26,7 @@ func TestSuccessors_AreNotPrefetchedWhileTheConsumerIsPaused(t *testing.T) {
 			testenv.Exec(t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, turn_at, rule_version)
 				VALUES (1, $1, 'jobs.a', 'k', 'jobs.a', '1', now(), now(), (SELECT version FROM jetbox.subject WHERE pattern = 'jobs.a')),
 					(2, jetbox.uuidv7(), 'jobs.a', 'k', 'jobs.a', '2', now(), NULL, 0)`, id)
+			testenv.Exec(t, db, `DELETE FROM jetbox.rule_change`) // as the relay does before it gives a turn
 			head, err := (&delivery.Stored{MessageID: id, Subject: "jobs.a"}).Delivery(&jetstream.MsgMetadata{}, "given")
 			if err != nil {
 				t.Fatal(err)

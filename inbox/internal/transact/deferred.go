@@ -39,7 +39,7 @@ const sharedTriggerTime = 5 * time.Second
 
 // fireShared runs the deferred constraints and triggers of all calls in a shared transaction.
 func (t *Transaction) fireShared(ctx context.Context) error {
-	watch := t.watchLocks(ctx, sharedTriggerTime)
+	watch := t.watchLocks(ctx, sharedTriggerTime, 0)
 	err := fireDeferred(ctx, t.Tx)
 	if watch.stop(); watch.cancelled {
 		return ErrDeferredBlocked

@@ -1,6 +1,7 @@
 package transact
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,20 +44,22 @@ type lockWatch struct {
 	began    time.Time
 	batch    time.Time     // see Delivery.BatchBegan
 	limit    time.Duration // if not zero, a statement that runs longer counts as blocked
-	timeout  time.Duration // the session's statement_timeout, or zero
+	timeout  time.Duration // the shorter of the handler's timeout and statement_timeout, or zero
 
-	mu         sync.Mutex // guards the fields below, and is held while the cancellation is sent
-	timer      *time.Timer
-	stopped    bool
-	waiting    bool // the result of the last check
-	unanswered bool // the last check timed out, which happens if blocked queries occupy all of a pooler's connections
-	mayWait    bool // the call holds a slot in Postgres.LongWaits
-	cancelled  bool
-	deadlocked bool // the statement was part of a deadlock when it was cancelled
+	mu              sync.Mutex // guards the fields below, and is held while the cancellation is sent
+	timer           *time.Timer
+	stopped         bool
+	waiting         bool // the result of the last check
+	waited          bool // the result of the check before that, because the last check may have run just after a timeout
+	asked, answered bool // the first check has begun, and a check has succeeded
+	unanswered      bool // the last check failed, which happens if blocked queries occupy all connections
+	mayWait         bool // the call holds a slot in Postgres.LongWaits
+	cancelled       bool
+	deadlocked      bool // the statement was part of a deadlock when it was cancelled
 }
 
-func (t *Transaction) watchLocks(ctx context.Context, limit time.Duration) *lockWatch {
-	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now(), batch: t.batchBegan, limit: limit, timeout: t.timeout}
+func (t *Transaction) watchLocks(ctx context.Context, limit, timeout time.Duration) *lockWatch {
+	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now(), batch: t.batchBegan, limit: limit, timeout: min(timeout, cmp.Or(t.timeout, timeout))}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.timer = time.AfterFunc(w.interval(), func() { w.check(ctx) })
@@ -97,6 +100,11 @@ SELECT EXISTS (TABLE blocker), $2 AND EXISTS (SELECT FROM blocker WHERE pid = $1
 func (w *lockWatch) check(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 4*lockCheckInterval)
 	defer cancel()
+	w.mu.Lock()
+	if !w.stopped {
+		w.asked = true
+	}
+	w.mu.Unlock()
 	var blocked, deadlocked bool
 	err := w.postgres.Pool.QueryRow(ctx, blockersSQL, w.backend, w.shared).Scan(&blocked, &deadlocked)
 	w.mu.Lock()
@@ -104,7 +112,9 @@ func (w *lockWatch) check(ctx context.Context) {
 	if w.stopped {
 		return
 	}
-	w.waiting, w.unanswered = blocked || w.waiting && err != nil, errors.Is(err, context.DeadlineExceeded)
+	if w.unanswered = err != nil && database.Code(err) != "42501"; !w.unanswered { // without the privilege, no check will ever succeed
+		w.waited, w.waiting, w.answered = w.waiting, blocked, true
+	}
 	if !w.waiting {
 		w.release()
 	}
@@ -157,21 +167,22 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 	if t.mayDefer && !t.shared {
 		after = fireDeferred
 	}
-	watch := t.watchLocks(ctx, 0)
+	watch := t.watchLocks(ctx, 0, ds[0].Handler.Limits.Timeout)
 	results, err := t.calls.Run(ctx, tx, ds, after)
 	watch.stop()
 	if h := ds[0].Handler; watch.deadlocked && !h.TakesBatches() { // a Go batch handler chooses the order of its own locks
 		h.Isolation.NoteDeadlock()
 	}
+	inQuery := database.Code(err) != "" || pgconn.Timeout(err)
 	switch {
 	case t.shared && (watch.cancelled || isTimeout(err) && !errors.Is(err, verdict.ErrTimeout) && ctx.Err() == nil):
 		// A statement_timeout can expire before the first check. Whether a lock caused it becomes clear when the message runs alone.
 		return nil, errors.Join(errBlocked, err)
 	case watch.cancelled && !verdict.BreaksTransaction(err):
 		return nil, fmt.Errorf("%w, and was stopped so that other messages can run", verdict.ErrLocked)
-	case watch.waiting && isTimeout(err):
+	case (watch.waiting || watch.waited) && isTimeout(err):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
-	case watch.unanswered && isTimeout(err):
+	case watch.unanswered && isTimeout(err), watch.asked && !watch.answered && isTimeout(err) && inQuery:
 		return nil, fmt.Errorf("%w, or Postgres is overloaded (no connection was available to check for locks): %w", verdict.ErrLocked, err)
 	}
 	return results, err
