@@ -116,9 +116,13 @@ func isRuled(h *history, j *job, w span) bool {
 
 // isBehindSlowKeys reports whether enough slow jobs with a key are ahead of j in its queue to fill a worker's prefetch buffer.
 func isBehindSlowKeys(h *history, j *job, w span) bool {
+	queued := j.sent
+	if since := (span{j.sent, w.from}); j.ranDuring(since) || h.happened(since, nil, purge) { // a retried or republished job has lost its place
+		queued = w.from
+	}
 	ahead := where(h.jobs, func(o *job) bool {
 		sharesQueue := slices.ContainsFunc(h.lives, func(l life) bool { return l.overlaps(w) && l.queues[o.subject] == l.queues[j.subject] })
-		return o.key != "" && o.handler.takes > 0 && o.sent <= j.sent && o.mayBeUnfinishedAt(w.to) && sharesQueue && !isRuled(h, o, w)
+		return o.key != "" && o.handler.takes > 0 && o.sent <= queued && o.mayBeUnfinishedAt(w.to) && sharesQueue && !isRuled(h, o, w)
 	})
 	return len(ahead) >= 2*capacity
 }

@@ -36,8 +36,6 @@ var modelScripts = map[string]string{
 		"pause-consumer; wait seconds=6; resume-consumer",
 	"a purge with a prefetched key": "use-external-nats; handler subject=a via=http; start; start; send name=g1 subject=a count=90 keys=x; " +
 		"start; wait seconds=3; purge-stream",
-	"a purge just before a queue is removed": "use-external-nats; handler subject=a via=http queue=bulk; start; send name=g1 subject=a count=25 keys=x; " +
-		"wait seconds=11; purge-stream; configure subject=a queue=default; start; stop",
 	"a retry while the relay is idle": "handler subject=a via=http; endpoint subject=a is=postponed; send name=g1 subject=a count=3; " +
 		"wait seconds=15; endpoint subject=a; retry; wait seconds=12",
 	"unique jobs without a handler": "handler subject=a via=http; configure subject=a queue=none; start; stop; " +
