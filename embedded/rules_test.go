@@ -2,6 +2,7 @@ package embedded_test
 
 import (
 	"context"
+	"log/slog"
 	"testing"
 	"time"
 
@@ -195,4 +196,28 @@ func TestRule_AppliesANewLimitPerKeyToTheVeryNextJobs(t *testing.T) {
 	await(t, d.db, "1", succeededSQL)
 	d.exec(`UPDATE jetbox.subject SET at_once_per_key = 1; INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.a', 'k', '1' FROM generate_series(1, 20)`)
 	await(t, d.db, "21", succeededSQL)
+}
+
+func TestRule_KeepsItsChangeInSQLIfTheLeaderHasLostNATS(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d, server := newDeployment(t), testenv.OwnNATS(t)
+	cfg := embedded.Config{NATSURL: server.URL(), Logger: slog.New(slog.DiscardHandler)}
+	cfg.Relay.Subjects = []outbox.Rule{{Pattern: "jobs.a", AtOnce: 20}}
+	stop := start(t, d.db, cfg, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	d.exec(`UPDATE jetbox.subject SET at_once = 1`)
+	if err := server.Stop(); err != nil {
+		t.Fatal(err)
+	}
+	d.await("the leader to step down", `SELECT expires_at < now() FROM jetbox.relay_lease`)
+	stop()
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	start(t, d.db, cfg, record("jobs.a"))
+	d.send("jobs.a", 2)
+	d.awaitHandled("1 2")
+	await(t, d.db, "1", `SELECT at_once FROM jetbox.subject`)
 }

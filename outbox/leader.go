@@ -57,7 +57,7 @@ type leader struct {
 }
 
 // lead connects, waits for the lease, and publishes until ctx is done or something breaks that concerns all streams.
-func (l *leader) lead(ctx context.Context) error {
+func (l *leader) lead(ctx context.Context) (err error) {
 	defer func() {
 		postgres.Close(l.conns...)
 		l.nc.Close() // does nothing if there is none
@@ -79,7 +79,7 @@ func (l *leader) lead(ctx context.Context) error {
 	}
 	err = l.acquire(ctx)
 	if l.lease.Epoch > 0 { // even after an error: the server may have stopped just as the lease was acquired
-		defer func() { _ = l.lease.Release() }() // if the release fails, the lease expires
+		defer func() { _ = l.lease.Release(err != nil && ctx.Err() == nil) }() // if the release fails, the lease expires
 	}
 	if err == nil {
 		err = l.program.mayLead(ctx, conn) // a configuration may have been stored while this relay was waiting

@@ -33,7 +33,7 @@ type Lease struct {
 	Rules atomic.Pointer[[]string]  // the contents of jetbox.subject at the last renewal
 	took  atomic.Int64              // see CommitTime
 
-	AfterCrash bool // the previous leader did not release the lease
+	AfterCrash bool // the previous leader crashed, or stepped down after an error
 }
 
 // CommitTime estimates how long a commit takes, from the recent renewals. It follows a faster renewal immediately and a slower one
@@ -208,14 +208,14 @@ func (l *Lease) Wake(ctx context.Context) error {
 
 const releaseLeaseSQL = `
 WITH released AS (
-	UPDATE jetbox.relay_lease SET expires_at = 'epoch', rests_until = 'epoch'
+	UPDATE jetbox.relay_lease SET expires_at = CASE WHEN $3 THEN timestamptz 'epoch' + '1 second' ELSE 'epoch' END, rests_until = 'epoch'
 	WHERE epoch = $1 AND owner = $2
 	RETURNING epoch)
 SELECT pg_notify('jetbox_lease', '') FROM released`
 
-// Release gives up the lease, so that a standby can take over immediately.
-func (l *Lease) Release() error {
+// Release gives up the lease, so that a standby can take over immediately. If failed is true, the next leader sees AfterCrash.
+func (l *Lease) Release(failed bool) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	return database.Exec(ctx, l.Conn, "release the lease", releaseLeaseSQL, l.Epoch, l.Owner)
+	return database.Exec(ctx, l.Conn, "release the lease", releaseLeaseSQL, l.Epoch, l.Owner, failed)
 }

@@ -86,7 +86,7 @@ func TestLease_PassesAtOnceWhenItIsGivenBack(t *testing.T) {
 	waiting, done := make(chan struct{}), make(chan error, 1)
 	go func() { done <- second.Acquire(t.Context(), func(Obstacle) { close(waiting) }) }()
 	<-waiting
-	if err := first.Release(); err != nil {
+	if err := first.Release(false); err != nil {
 		t.Fatal(err)
 	}
 	select {
