@@ -14,6 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -80,11 +81,8 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 	if err := warnAboutSubscribers(ctx, w, conn, f.Subject, "cancellation"); err != nil {
 		return err
 	}
-	if merged, err := operator.CountMerged(ctx, conn, f); err != nil {
-		return fmt.Errorf("count the merged jobs: %w", err)
-	} else if merged > 0 {
-		_, _ = fmt.Fprintf(w.stderr, "warning: %s merged into the matching jobs because of a unique_key, and will not run either, regardless of the filter\n",
-			words.Count(merged, "other job was", "other jobs were"))
+	if err := warnAboutSelection(ctx, w, conn, f); err != nil {
+		return err
 	}
 	if c.DryRun || !c.Yes {
 		n, err := operator.CountCancellable(ctx, conn, f)
@@ -132,6 +130,28 @@ func (c cancelCommand) cancelMatches(ctx context.Context, w console, conn *pgx.C
 		return err
 	}
 	return c.say(w, cancelledMany{"cancel", false, n}, "cancelled "+messages(n))
+}
+
+// warnAboutSelection warns if cancelling by f affects more or fewer jobs than the filter suggests.
+func warnAboutSelection(ctx context.Context, w console, conn *pgx.Conn, f jobfilter.Filter) error {
+	merged, err := operator.CountMerged(ctx, conn, f)
+	if err != nil {
+		return fmt.Errorf("count the merged jobs: %w", err)
+	}
+	if merged > 0 {
+		_, _ = fmt.Fprintf(w.stderr, "warning: %s merged into the matching jobs because of a unique_key, and will not run either, regardless of the filter\n",
+			words.Count(merged, "other job was", "other jobs were"))
+	}
+	if f.Error == "" || f.Status != "" {
+		return nil
+	}
+	f.Status = jobfilter.Running
+	running, err := operator.CountCancellable(ctx, conn, f)
+	if running > 0 {
+		_, _ = fmt.Fprintf(w.stderr, "warning: skipping %s running again after this error; to cancel running jobs, repeat the command with --status running\n",
+			words.Count(running, "job that is", "jobs that are"))
+	}
+	return err
 }
 
 // poolLike returns a pool whose connections have the same configuration as conn.
