@@ -235,7 +235,7 @@ func saysNo(res *http.Response) bool {
 // judge says what an answer's status means: nil is done.
 func (h *HTTP) judge(res *http.Response, msg inbox.Message[[]byte]) error {
 	code := res.StatusCode
-	err := fmt.Errorf("answered %d %s", code, http.StatusText(code))
+	err := fmt.Errorf("answered %d %s", code, cmp.Or(http.StatusText(code), "(nonstandard status)"))
 	after := retryAfter(res.Header.Get("Retry-After"))
 	switch {
 	case code >= 200 && code < 300:

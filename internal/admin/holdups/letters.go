@@ -137,13 +137,25 @@ func (f Facts) died() (list []Holdup) {
 			if !g.Alike {
 				h.Next = "Compare the errors with jetbox dead list --each. " + h.Next
 			}
-			if slices.ContainsFunc(f.Died, func(other deadletter.Group) bool { return other.Subject == g.Subject && other.Reason != g.Reason }) {
-				h.Command += " --error " + words.Quoted(g.Reason)
-			}
+			h = f.onlyGroup(h, g, f.Dead > read)
 		}
 		list = append(list, unlessHopeless(h, g.Newest, g.Example))
 	}
 	return list
+}
+
+// onlyGroup narrows the command in h, which redrives a whole subject, to the dead letters of g. The argument "more" means that f.Died
+// does not cover all dead letters.
+func (f Facts) onlyGroup(h Holdup, g deadletter.Group, more bool) Holdup {
+	others := slices.DeleteFunc(slices.Clone(f.Died), func(o deadletter.Group) bool { return o.Subject != g.Subject || o.Reason == g.Reason })
+	switch {
+	case slices.ContainsFunc(others, func(o deadletter.Group) bool { return strings.Contains(o.Reason, g.Reason) }):
+		h.Next += " by ID, because other dead letters contain the same error text. To list the IDs"
+		h.Command = "jetbox dead list --each --subject " + words.Quoted(g.Subject)
+	case more || len(others) > 0:
+		h.Command += " --error " + words.Quoted(g.Reason)
+	}
+	return h
 }
 
 // responded returns a sentence that quotes an endpoint's error response, or "" if the response was empty.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
 func TestFind_SaysWhatMendsAnError(t *testing.T) {
@@ -147,5 +148,20 @@ func TestFind_SummarizesTheErrorsThatItDoesNotList(t *testing.T) {
 	got := holdups.Find(f)
 	if len(got) != 4 || got[3].What != "There are 2 more errors." || !strings.HasPrefix(got[3].Why, "100 messages on jobs.d and jobs.e") {
 		t.Errorf("got %+v, want three errors and a summary of the other two", got)
+	}
+}
+
+func TestFind_AdvisesNoRedriveThatIncludesOtherDeadLetters(t *testing.T) {
+	t.Parallel()
+	group := func(reason string) deadletter.Group {
+		return deadletter.Group{Subject: "jobs.a", Reason: reason, Newest: reason, Letters: 2, Alike: true}
+	}
+	for want, groups := range map[string][]deadletter.Group{
+		"jetbox dead list --each --subject jobs.a":             {group("refused"), group("refused for good")},
+		"jetbox dead redrive --subject jobs.a --error refused": {group("refused")}, // the other two are too old to be reported
+	} {
+		if got := about(holdups.Facts{Dead: 4, Died: groups}, holdups.DeadLetters); len(got) == 0 || got[0].Command != want {
+			t.Errorf("Find = %+v, want the command %s", got, want)
+		}
 	}
 }
