@@ -154,6 +154,31 @@ func TestWorker_CountsNoAttemptBehindALockIfPostgresRefusesFurtherConnections(t 
 	e.wantCount(1, "credits", `SELECT sum(credits) FROM account`)
 }
 
+func TestWorker_CountsNoAttemptBehindALockIfATimeoutClosesTheConnection(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(accountsSQL)
+	migration := e.holdLock(`LOCK account`)
+	e.publish("n", "1")
+	pool, err := pgxpool.ParseConfig(testenv.StartPgBouncer(t, e.db.Config().ConnConfig, "session", 20, "query_timeout = 3").URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := e.config()
+	cfg.MaxAttempts = 1
+	e.startOn(e.open(pool), e.dial, cfg, inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[int]) (any, error) {
+		_, err := tx.Exec(ctx, `SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; UPDATE public.account SET credits = 1 WHERE id = 1`)
+		return nil, err
+	}))
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0 AND error ~ 'waiting for a lock.*08P01'`)
+	if err := migration.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(1, "credits", `SELECT sum(credits) FROM account`)
+}
+
 func TestWorker_RunsOtherMessagesWhileManyWaitForOneLock(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -180,7 +181,7 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 		return nil, errors.Join(errBlocked, err)
 	case watch.cancelled && !verdict.BreaksTransaction(err):
 		return nil, fmt.Errorf("%w, and was stopped so that other messages can run", verdict.ErrLocked)
-	case (watch.waiting || watch.waited) && isTimeout(err):
+	case (watch.waiting || watch.waited) && (isTimeout(err) || isFatalTimeout(err)):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
 	case watch.unanswered && isTimeout(err), watch.asked && !watch.answered && isTimeout(err) && inQuery:
 		return nil, fmt.Errorf("%w, or Postgres is overloaded (no connection was available to check for locks): %w", verdict.ErrLocked, err)
@@ -191,4 +192,10 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 // isTimeout reports whether a call was ended by its own timeout or by statement_timeout.
 func isTimeout(err error) bool {
 	return (database.Code(err) == "57014" || errors.Is(err, verdict.ErrTimeout)) && !errors.Is(err, verdict.ErrAbandoned) && !errors.Is(err, verdict.ErrCancelled)
+}
+
+// isFatalTimeout reports whether the connection was closed because of transaction_timeout or PgBouncer's query_timeout.
+func isFatalTimeout(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (e.Code == "25P04" || e.Code == "08P01" && strings.Contains(e.Message, "timeout"))
 }

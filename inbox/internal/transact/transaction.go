@@ -262,7 +262,7 @@ func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err err
 		err := t.conn.QueryRow(ctx, `SELECT current_setting('transaction_read_only') = 'off'`).Scan(&writable)
 		return err == nil && writable
 	})
-	if o == nil {
+	if o == nil || errors.Is(err, verdict.ErrLocked) {
 		return err
 	}
 	if o.Blames {
