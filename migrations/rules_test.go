@@ -319,3 +319,25 @@ func TestTakeTurns_AcceptsTheResultOfAMessageThatWasDeferredDuringItsCall(t *tes
 		}
 	}
 }
+
+func TestDeclaration_ReleasesAMessageThatIsBeingParkedForLackOfItsHandler(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	backlog(t, db, 1, "", "", "key")
+	must(t, db, `SELECT jetbox.note_unhandled('JOBS', '', '{jobs.a}', '{""}', '10 minutes')`)
+	released := make(chan error, 1)
+	err := pgx.BeginFunc(t.Context(), db, func(relay pgx.Tx) error {
+		must(t, relay, `SELECT jetbox.park(array_agg(message_id), NULL) FROM jetbox.waiting`)
+		go func() {
+			_, err := db.Exec(t.Context(), `SELECT jetbox.release_unhandled(jsonb_populate_record(NULL::jetbox.worker_handlers, '{"subjects": "^jobs"}'))`)
+			released <- err
+		}()
+		testenv.Eventually(t, "the release to wait or end", func() bool {
+			return len(released) > 0 || count(t, db, `SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'`) > 0
+		})
+		return nil
+	})
+	if err = errors.Join(err, <-released); err != nil || !ask[bool](t, db, `SELECT due_at <= now() FROM jetbox.waiting`) {
+		t.Errorf("the message is still parked (error: %v)", err)
+	}
+}

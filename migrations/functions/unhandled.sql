@@ -75,16 +75,18 @@ $$;
 CREATE OR REPLACE FUNCTION jetbox.release_unhandled(d jetbox.worker_handlers) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	handled jetbox.unhandled;
+	ends timestamptz[];
 BEGIN
 	FOR handled IN DELETE FROM jetbox.unhandled u
 		WHERE u.subject ~ d.subjects AND CASE WHEN u.stream = coalesce(d.stream, u.stream) THEN u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)
 			ELSE EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.name = d.stream AND u.subject ~ s.takes) END -- the subject has moved to this stream
 		RETURNING u.*
 	LOOP
-		PERFORM jetbox.reschedule_parked(handled.until), jetbox.announce();
+		ends := ends || handled.until;
 		-- The turns that are still in the stream have not counted toward their limits, so the worker must exchange them for new ones.
 		UPDATE jetbox.waiting w SET rule_version = -1 WHERE handled.consumer = '' AND w.turn_at IS NOT NULL AND w.subject = handled.subject;
 	END LOOP;
+	PERFORM jetbox.release_parked(ends) WHERE ends IS NOT NULL;
 END $$;
 
 -- Workers of schema 130 write to jetbox.worker_handlers directly. After a rollback, their handlers must release the messages too.
