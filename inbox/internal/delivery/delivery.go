@@ -168,7 +168,7 @@ func (d *Delivery) Blame(err error) error {
 	if d.Handler.Limits.expired(d.FailingFor) {
 		return err
 	}
-	return d.Handler.Judge.Blame(d.Attempt, err, d.Deferral)
+	return d.Handler.Judge.Blame(verdict.Attempt{Message: d.Env.ID, Number: d.Attempt, FailingFor: d.FailingFor}, err, d.Deferral)
 }
 
 // AsReceived returns a copy of d with the payload that NATS delivered. For a large message, that payload is only a

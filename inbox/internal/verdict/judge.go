@@ -120,7 +120,7 @@ func (j *Judge) blameNobody(err error, metBefore bool) error {
 
 // Blame returns the error of a failed attempt, wrapped in a BusyError if the handler is failing with the same error for
 // all messages.
-func (j *Judge) Blame(attempt int, err error, last Deferral) error {
+func (j *Judge) Blame(attempt Attempt, err error, last Deferral) error {
 	err = j.streak.blame(attempt, err, last)
 	j.noteBusy(err)
 	return err

@@ -24,7 +24,9 @@ func TestJudge_BlamesTheHandlerOnlyWhenItFailsForAllAlike(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		j := newJudge()
-		fail := func(i int) error { return j.Blame(1, fmt.Errorf("no route to order %d", 10_000+i), Deferral{}) }
+		fail := func(i int) error {
+			return j.Blame(Attempt{Number: 1}, fmt.Errorf("no route to order %d", 10_000+i), Deferral{})
+		}
 		for i := range manyAlike {
 			if err := fail(i); Is[*BusyError](err) {
 				t.Fatalf("failure %d counts as none", i+1)
@@ -72,7 +74,7 @@ func TestJudge_CountsAttemptsWhileTooManyMessagesWait(t *testing.T) {
 	j := newJudge()
 	j.SetSaturated(true)
 	for range 2 * manyAlike {
-		if err := j.Blame(1, errors.New("down"), Deferral{}); Is[*BusyError](err) {
+		if err := j.Blame(Attempt{Number: 1}, errors.New("down"), Deferral{}); Is[*BusyError](err) {
 			t.Fatal("a failure counts as none")
 		}
 	}
@@ -223,11 +225,33 @@ func TestJudge_RetriesEveryMessageSoonHoweverManyTimeOutBehindLocks(t *testing.T
 	synctest.Test(t, func(t *testing.T) {
 		j := newJudge()
 		for i := range 2000 {
-			err := j.Blame(1, j.Interpret(&pgconn.PgError{Code: "55P03", Routine: "ProcessInterrupts"}, true, ""), Deferral{})
+			err := j.Blame(Attempt{Number: 1}, j.Interpret(&pgconn.PgError{Code: "55P03", Routine: "ProcessInterrupts"}, true, ""), Deferral{})
 			if delay := j.RetryDelay(1, err); !Is[*BusyError](err) || delay > 4*time.Second {
 				t.Fatalf("timeout %d is a %T with a delay of %v, want a BusyError and a few seconds", i, err, delay)
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
 	})
+}
+
+func TestJudge_CountsMessagesThatFirstFailedInAnotherProcess(t *testing.T) {
+	t.Parallel()
+	opens := func(messages int, sinceSuccess time.Duration) (opened bool) {
+		synctest.Test(t, func(*testing.T) {
+			j := newJudge()
+			j.Done("")
+			time.Sleep(sinceSuccess)
+			for i := range 3 * messages {
+				a := Attempt{Message: uuid.UUID{byte(i % messages)}, Number: min(1+i, 2), FailingFor: time.Minute}
+				opened = Is[*BusyError](j.Blame(a, errors.New("down"), Deferral{}))
+			}
+		})
+		return opened
+	}
+	if !opens(150, time.Hour) {
+		t.Error("the retries of 150 messages do not open the breaker")
+	}
+	if opens(50, time.Hour) || opens(150, time.Second) {
+		t.Error("the breaker counts a message twice, or counts messages that were failing while others succeeded")
+	}
 }

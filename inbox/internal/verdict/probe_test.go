@@ -155,7 +155,7 @@ func TestJudge_MakesFewCallsWhileEveryKeyIsRefused(t *testing.T) {
 func TestJudge_WakesMessagesIfNoProbeIsLeftForABrokenHandler(t *testing.T) {
 	t.Parallel()
 	for name, fail := range map[string]func(*Judge) error{
-		"the same error":  func(j *Judge) error { return j.Blame(1, errors.New("broken"), Deferral{}) },
+		"the same error":  func(j *Judge) error { return j.Blame(Attempt{Number: 1}, errors.New("broken"), Deferral{}) },
 		"a missing table": func(j *Judge) error { return j.Interpret(&pgconn.PgError{Code: "42P01"}, false, "") },
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -183,7 +183,7 @@ func TestJudge_ContinuesAStreakThatAnotherWorkerHasCounted(t *testing.T) {
 		j.Done("")
 		time.Sleep(time.Second)
 		counts := func(failure, deferredFor string) bool {
-			return !Is[*BusyError](j.Blame(3, errors.New(failure), Deferral{time.Now(), deferredFor}))
+			return !Is[*BusyError](j.Blame(Attempt{Number: 3}, errors.New(failure), Deferral{time.Now(), deferredFor}))
 		}
 		if !counts("500", "429") {
 			t.Error("a failure after a busy response does not count")

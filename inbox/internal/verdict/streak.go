@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/google/uuid"
 )
 
 // When a broken handler is deployed, many messages fail with the same error and none succeeds. The messages are not at
@@ -13,8 +15,7 @@ import (
 // message that has not yet failed with this error still runs immediately. If it succeeds, the error must be specific to
 // certain messages, and their attempts count again.
 
-// manyAlike is how many consecutive messages must fail their first attempt with the same error before the handler is
-// considered broken.
+// manyAlike is how many consecutive messages must fail with the same error before the handler is considered broken.
 const manyAlike = 100
 
 // streak counts the messages that have failed with the same error since the last success.
@@ -26,8 +27,16 @@ type streak struct {
 
 	succeededAt atomic.Int64 // the time of the last success, in Unix nanoseconds
 
-	kind  string // the kind of error that the messages failed with; breaker.mu guards kind and limit
-	limit int64
+	kind    string // the kind of error that the messages failed with; breaker.mu guards this field and the following ones
+	limit   int64
+	counted map[uuid.UUID]bool // the messages that n includes
+}
+
+// Attempt identifies a failed attempt.
+type Attempt struct {
+	Message    uuid.UUID
+	Number     int
+	FailingFor time.Duration // the time since the message first failed
 }
 
 // Deferral records when and why a message was last deferred by any worker. It is the zero value if an attempt has failed since then.
@@ -45,7 +54,7 @@ func kindOf(text string) string {
 }
 
 // blame returns the error of a failed attempt, wrapped in a BusyError if the handler is considered broken.
-func (s *streak) blame(attempt int, err error, last Deferral) error {
+func (s *streak) blame(a Attempt, err error, last Deferral) error {
 	if Is[*PermanentError](err) || Is[*BusyError](err) || Is[Refusal](err) { // the error is already classified
 		return err
 	}
@@ -54,23 +63,37 @@ func (s *streak) blame(attempt int, err error, last Deferral) error {
 	// If a message was deferred and nothing has succeeded since, the handler is still broken. That also holds if the streak was counted
 	// by another worker or before a restart, or if the error has changed while the breaker was open.
 	continues := last.At.After(time.Unix(0, s.succeededAt.Load())) && (kindOf(last.Error) == kind || s.breaker.trips > 0)
-	if (attempt == 1 || continues) && kind != s.kind {
+	if (a.Number == 1 || continues) && kind != s.kind {
 		s.kind, s.limit = kind, manyAlike
 		s.n.Store(0)
 	}
 	if continues {
 		s.n.Store(max(s.n.Load(), s.limit+1))
-	} else if attempt == 1 { // count each message only once
-		s.n.Add(1)
+	} else if kind == s.kind {
+		s.count(a)
 	}
 	broken := kind == s.kind && s.n.Load() > s.limit
 	s.breaker.mu.Unlock()
-	if !broken || s.saturated.Load() || s.countFirst && attempt == 1 {
+	if !broken || s.saturated.Load() || s.countFirst && a.Number == 1 {
 		return err
 	}
 	err = &BusyError{error: err, closed: true, alike: true}
 	s.breaker.trip(err)
 	return err
+}
+
+// count adds a message to the streak, unless it has been counted already. A retry can extend a streak, because another process may have
+// made the first attempt. It does not count if another message has succeeded since it first failed. The caller must hold breaker.mu.
+func (s *streak) count(a Attempt) {
+	n := s.n.Load()
+	if n > s.limit || a.Number > 1 && (n == 0 || s.counted[a.Message] || a.FailingFor > time.Since(time.Unix(0, s.succeededAt.Load()))) {
+		return
+	}
+	if n == 0 {
+		s.counted = map[uuid.UUID]bool{}
+	}
+	s.counted[a.Message] = true
+	s.n.Add(1)
 }
 
 // done ends the streak after a success. If the streak had tripped the breaker, the success suggests that the error was
