@@ -1,4 +1,4 @@
-// Package streamplan works out which streams a relay needs, and what it has to change in NATS to get them. It makes no changes
+// Package streamplan works out which streams a relay needs, and what the relay has to change in NATS. The package makes no changes
 // itself, so "jetbox doctor" can use it too.
 package streamplan
 
@@ -88,7 +88,7 @@ func Plan(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, want []jets
 
 const currentSQL = `SELECT coalesce(array_agg(name), '{}') FROM jetbox.relay_stream`
 
-// Preview is like Plan, but takes the streams as jetbox.yaml declares them, and first completes them as a relay would.
+// Preview is like Plan, but takes the streams as jetbox.yaml declares them, and first applies the additions that a relay would make.
 func Preview(ctx context.Context, db *pgx.Conn, js jetstream.JetStream, declared []jetstream.StreamConfig) ([]string, error) {
 	var expected []string
 	if err := db.QueryRow(ctx, currentSQL).Scan(&expected); err != nil {

@@ -65,7 +65,7 @@ func FindUndeclared(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream,
 	return p, nil
 }
 
-// Overlapping returns the undeclared streams that have subjects of declared streams. It returns an error for each such
+// Overlapping returns the undeclared streams that share subjects with declared streams. It returns an error for each such
 // stream that jetbox may not change.
 func (p Undeclared) Overlapping(want []jetstream.StreamConfig) (list []jetstream.StreamConfig, err error) {
 	for _, info := range p.List {

@@ -29,7 +29,7 @@ import (
 
 const (
 	lockCheckInterval = 250 * time.Millisecond // the usual interval in a shared transaction; well below the default deadlock_timeout
-	crowdedInterval   = 20 * time.Millisecond  // the shortest interval while no further call may wait
+	crowdedInterval   = 20 * time.Millisecond  // the shortest interval while no more calls are allowed to wait for a lock
 	longWait          = time.Second            // a blocked call that has been running this long needs a slot in Postgres.LongWaits
 	batchWait         = 3 * time.Second        // no call may wait for a lock once a batch of several messages has been running this long
 )
@@ -52,7 +52,7 @@ type lockWatch struct {
 	stopped         bool
 	waiting         bool // the result of the last check
 	waited          bool // the result of the check before that, because the last check may have run just after a timeout
-	asked, answered bool // the first check has begun, and a check has succeeded
+	asked, answered bool // whether any check has started, and whether any check has succeeded
 	unanswered      bool // the last check failed, which happens if blocked queries occupy all connections
 	mayWait         bool // the call holds a slot in Postgres.LongWaits
 	cancelled       bool

@@ -39,7 +39,7 @@ func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 }
 
 // Interpret returns the error of a failed call, wrapped in a BusyError if a database object that the handler needs is
-// missing or locked. A BusyError trips a circuit breaker, unless a lock has caused it. metBefore reports whether the message has
+// missing or locked. A BusyError trips a circuit breaker, unless it was caused by a lock. metBefore reports whether the message has
 // failed or been deferred before. key is the key of the message, or empty if it has none or the call had several messages.
 func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 	if isLockWait(err) {

@@ -29,7 +29,7 @@ type streak struct {
 
 	kind    string // the kind of error that the messages failed with; breaker.mu guards this field and the following ones
 	limit   int64
-	counted map[uuid.UUID]bool // the messages that n includes
+	counted map[uuid.UUID]bool // the messages that have been counted in n
 }
 
 // Attempt identifies a failed attempt.
@@ -83,7 +83,8 @@ func (s *streak) blame(a Attempt, err error, last Deferral) error {
 }
 
 // count adds a message to the streak, unless it has been counted already. A retry can extend a streak, because another process may have
-// made the first attempt. It does not count if another message has succeeded since it first failed. The caller must hold breaker.mu.
+// made the first attempt. A retry is not counted if another message has succeeded since the retried message first failed.
+// The caller must hold breaker.mu.
 func (s *streak) count(a Attempt) {
 	n := s.n.Load()
 	if n > s.limit || a.Number > 1 && (n == 0 || s.counted[a.Message] || a.FailingFor > time.Since(time.Unix(0, s.succeededAt.Load()))) {

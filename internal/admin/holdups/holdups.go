@@ -87,7 +87,7 @@ func Find(f Facts) []Holdup {
 		return []Holdup{f.copyOfOriginal()}
 	}
 	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.subjectPauses(), f.untaken(), f.unhandled(), f.streamless(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.backlogs(), f.growth(), f.behind(), f.standIns())
-	if slices.ContainsFunc(list, func(h Holdup) bool { return h.Check == ReadOnly }) { // no worker can work in such a database
+	if slices.ContainsFunc(list, func(h Holdup) bool { return h.Check == ReadOnly }) { // workers cannot process messages in a read-only database
 		list = slices.DeleteFunc(list, func(h Holdup) bool { return h.Check == NoWorker || h.Check == WorkerStuck })
 	}
 	if f.Embedded || f.hasNeverRun() {

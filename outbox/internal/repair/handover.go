@@ -23,7 +23,7 @@ func (c *Comparison) hasLostSubjects(of confirmed, s settled, err error) bool {
 	return lost && !c.OwnBroker && of.Took == nil && of.UpTo != nil && s.stream.Config.Retention == jetstream.WorkQueuePolicy
 }
 
-// catchUpSQL returns the last settled batch, and a regular expression for the subjects that no consumer outside this database has had.
+// catchUpSQL returns the last settled batch, and a regular expression for the subjects that have never had a consumer outside this database.
 const catchUpSQL = `SELECT (` + settledSQL + `), concat('^', string_agg('(?!' || takes || ')', '')) FROM jetbox.outside_consumer WHERE stream = $1`
 
 // catchUp compares the settled batches after the consumer's checkpoint. It checks all local subjects, because the consumer's former
