@@ -269,6 +269,10 @@ func obeysOrderAndLimits(h *history, report reporter) {
 			// Around a relay failover or the end of a pause, a twin that is already due may be sent to a worker before any
 			// relay has read the new job.
 			unread := o.due < j.sent && h.happened(span{j.sent, j.sent}.widened(slack, slack), nil, stopProcess, resume, resumeRelay)
+			// A paused relay reads nothing, but a twin that it has already published can still start.
+			unread = unread || len(o.runs) > 0 && slices.ContainsFunc(h.periods(pauseRelay, resumeRelay), func(p period) bool {
+				return p.possibly.covers(span{j.sent, o.runs[0].from})
+			})
 			// A debounced job replaces its twin's payload, which is no longer possible once the twin is in the stream.
 			inStream := j.messages.longest > 0 && o.due < j.sent
 			// If the twin's scheduled time has already passed, a scheduled job is merged only at its own time.
