@@ -27,7 +27,7 @@ END $$;
 -- park reschedules the messages in ids for the time that parked_until returns. The argument "consumer" names the consumer that
 -- postponed them, and is NULL if the caller is the relay. A consumer also parks the messages whose rule has changed (rules.sql).
 --
--- The table lock makes a concurrent release_parked wait for this transaction, so that it sees the parked messages.
+-- The table lock makes a concurrent end_parking wait for this transaction, so that it sees the parked messages.
 CREATE OR REPLACE FUNCTION jetbox.park(ids uuid[], consumer text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -54,9 +54,9 @@ BEGIN
 	UPDATE jetbox.postponed p SET due_at = coalesce(jetbox.paused_until(p.subject, p.key), now()) WHERE p.due_at = old_end;
 END $$;
 
--- release_parked calls reschedule_parked for each of the given times. The first pass does most of the work without blocking other
+-- end_parking calls reschedule_parked for each of the given times. The first pass does most of the work without blocking other
 -- transactions. The second pass, under the lock, finds the messages that were parked in the meantime.
-CREATE OR REPLACE FUNCTION jetbox.release_parked(old_ends timestamptz[]) RETURNS void LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION jetbox.end_parking(old_ends timestamptz[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
 	PERFORM jetbox.reschedule_parked(e) FROM unnest(old_ends) e;
 	LOCK TABLE jetbox.subject_pause IN EXCLUSIVE MODE;
@@ -82,7 +82,7 @@ BEGIN
 	IF old_end IS NULL THEN
 		RETURN false;
 	END IF;
-	PERFORM jetbox.release_parked(ARRAY[old_end]);
+	PERFORM jetbox.end_parking(ARRAY[old_end]);
 	RETURN true;
 END $$;
 
@@ -100,6 +100,6 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.parked_until(text, text, text), jetbox.park(uuid[], text), jetbox.reschedule_parked(timestamptz),
-	jetbox.release_parked(timestamptz[]), jetbox.set_subject_pause(text, text, text, text, interval, text) FROM PUBLIC;
+	jetbox.end_parking(timestamptz[]), jetbox.set_subject_pause(text, text, text, text, interval, text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.park(uuid[], text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.set_subject_pause(text, text, text, text, interval, text) TO jetbox_api, jetbox_operator;

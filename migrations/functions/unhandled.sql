@@ -86,7 +86,7 @@ BEGIN
 		-- The turns that are still in the stream have not counted toward their limits, so the worker must exchange them for new ones.
 		UPDATE jetbox.waiting w SET rule_version = -1 WHERE handled.consumer = '' AND w.turn_at IS NOT NULL AND w.subject = handled.subject;
 	END LOOP;
-	PERFORM jetbox.release_parked(ends) WHERE ends IS NOT NULL;
+	PERFORM jetbox.end_parking(ends) WHERE ends IS NOT NULL;
 END $$;
 
 -- Workers of schema 130 write to jetbox.worker_handlers directly. After a rollback, their handlers must release the messages too.
