@@ -73,8 +73,9 @@ func TestRun_WaitsForAPostgresThatIsNotThereYet(t *testing.T) {
 	t.Cleanup(db.Close)
 	done := make(chan struct{})
 	work := inbox.Handle("jobs.n", func(context.Context, inbox.Message[int]) (any, error) { close(done); return nil, nil })
+	dir := t.TempDir() // created first, so that it is removed only after the program has stopped
 	testenv.Start(t, func(ctx context.Context) error {
-		return embedded.Run(ctx, db, embedded.Config{Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)}, work)
+		return embedded.Run(ctx, db, embedded.Config{Dir: dir, Logger: slog.New(slog.DiscardHandler)}, work)
 	})
 	time.Sleep(time.Until(there))
 	testenv.Exec(t, db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.n', '1')`)
