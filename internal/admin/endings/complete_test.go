@@ -60,7 +60,7 @@ var places = map[string]string{
 	"is_withdrawn":                         "paused",
 	"take_turns":                           "ordered key",
 	"inbox/internal/running/running.go":    "stopped",
-	"outbox/internal/repair/compare.go":    "comparison",
+	"outbox/internal/repair/resend.go":     "comparison",
 	"outbox/internal/repair/wayback.go":    "way back after a loss",
 	"outbox/internal/repair/moved.go":      "", // tested in package embedded
 	"outbox/internal/repair/stragglers.go": "", // tested in its own package
