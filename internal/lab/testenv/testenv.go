@@ -32,8 +32,14 @@ func Main(m *testing.M) {
 		code = max(code, 1)
 	}
 	if code == 0 {
-		// nats.go 1.55 leaks this goroutine if a publisher is closed just as it starts.
-		if err := goleak.Find(goleak.IgnoreAnyFunction("github.com/nats-io/nats.go/jetstream.(*jetStream).resetPendingAcksOnReconnect")); err != nil {
+		err := goleak.Find(
+			// nats.go 1.55 leaks this goroutine if a publisher is closed just as it starts.
+			goleak.IgnoreAnyFunction("github.com/nats-io/nats.go/jetstream.(*jetStream).resetPendingAcksOnReconnect"),
+			// nats-server 2.15 occasionally leaves a file store open after it has shut down. A server that is still running has other goroutines.
+			goleak.IgnoreTopFunction("github.com/nats-io/nats-server/v2/server.(*fileStore).flushStreamStateLoop"),
+			goleak.IgnoreTopFunction("github.com/nats-io/nats-server/v2/server/ats.Register.func1"),
+		)
+		if err != nil {
 			fmt.Fprintln(os.Stderr, "testenv: leaked goroutines:", err)
 			code = 1
 		}
