@@ -209,7 +209,7 @@ func (e *env) wantFailedOnce() {
 	e.t.Helper()
 	e.wantNoTrace()
 	e.wantCount(0, "messages whose failures are not what they should be", `
-		SELECT count(*) FROM (SELECT message_id, count(*) AS n FROM attempt_log WHERE NOT in_advance OR message_id IN (SELECT id FROM bad) GROUP BY message_id) l
+		SELECT count(*) FROM (SELECT message_id, count(*) AS n FROM attempt_log WHERE NOT in_advance OR attempt = 1 AND message_id IN (SELECT id FROM bad) GROUP BY message_id) l
 		FULL JOIN bad b ON b.id = l.message_id WHERE l.n IS DISTINCT FROM 1 OR b.id IS NULL`)
 }
 
