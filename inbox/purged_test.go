@@ -61,7 +61,7 @@ func TestWorker_RunsPrefetchedMessagesThatHaveExpiredInTheStream(t *testing.T) {
 	e := newEnvOn(t, jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy, MaxAge: 5 * time.Second})
 	calls, release := e.holdKeyedBacklog()
 	e.eventuallySettled()
-	time.Sleep(1500 * time.Millisecond) // the worker checks its consumer twice a second
+	time.Sleep(1500 * time.Millisecond) // the worker checks its consumer twice per second
 	release()
 	testenv.Eventually(t, "all five calls", func() bool { return calls.Load() == 5 })
 }
