@@ -202,7 +202,7 @@ func (l *leader) assemble(ctx context.Context) error {
 	}
 	l.streams = declared.New(l.cfg.Streams)
 	l.owner = &ownership.Owner{NC: l.nc, JS: l.js, Streams: l.streams, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Busy: l.health.fail}
-	l.giver = &turns.Giver{Conn: turnsConn, JS: l.js, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger}
+	l.giver = &turns.Giver{Conn: turnsConn, JS: l.js, Streams: l.streams, Standby: l.cfg.PublishAfterStandby, Waiting: l.waiting, Log: l.cfg.Logger, Rules: &l.lease.Rules}
 	l.upkeep = &upkeep{
 		conn: conn, js: l.js, cfg: l.cfg, m: l.m, streams: l.streams, owner: l.owner,
 		settings: &settings{program: l.program, leader: l.cfg.Owner, conn: conn, log: l.cfg.Logger},

@@ -181,6 +181,6 @@ END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.refile(uuid[]), jetbox.refile_changed(), jetbox.rules_for_new_rows(), jetbox.exempt_paused(text[], text), jetbox.follow_rule() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.subject_rules(), jetbox.rules_for_new_rows(), jetbox.exempt_paused(text[], text) TO jetbox_relay;
-GRANT SELECT ON jetbox.rule TO jetbox_relay;
+GRANT SELECT ON jetbox.rule, jetbox.rule_change TO jetbox_relay;
 GRANT SELECT ON jetbox.start_check TO jetbox_worker;
 GRANT SELECT (pattern, ordered) ON jetbox.subject TO jetbox_worker; -- for jetbox doctor

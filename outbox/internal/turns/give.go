@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -18,7 +19,9 @@ import (
 )
 
 const (
-	giveTurnsSQL = `SELECT more, at_work, waiting FROM jetbox.give_turns(CASE $1::bigint WHEN 0 THEN 'infinity' ELSE 'epoch'::timestamptz + $1 * interval '1 microsecond' END)`
+	// giveTurnsSQL also returns the rules if they have changed.
+	giveTurnsSQL = `SELECT more, at_work, waiting, CASE WHEN EXISTS (SELECT FROM jetbox.rule_change) THEN jetbox.subject_rules() END
+		FROM jetbox.give_turns(CASE $1::bigint WHEN 0 THEN 'infinity' ELSE 'epoch'::timestamptz + $1 * interval '1 microsecond' END)`
 	// endKnownSQL releases the turns of messages that have already ended.
 	endKnownSQL = `SELECT jetbox.end_known_turns()`
 	// lookAgainSQL rechecks keys whose next turn may have been missed. It checks a limited number of keys, and returns a
@@ -35,6 +38,9 @@ type Giver struct {
 	Standby string          // the standby that must have flushed a row before it is published; empty means none
 	Waiting <-chan struct{} // signaled when new messages are waiting for their turn
 	Log     *slog.Logger
+	// Rules is the publishers' copy of the rules. The Giver updates it after a change, so that each turn is published under the
+	// rule that it was given under.
+	Rules *atomic.Pointer[[]string]
 
 	subscribed map[string]bool // the subject patterns of the streams that have subscribers; see findSubscribed
 }
@@ -51,8 +57,7 @@ func (g *Giver) Run(ctx context.Context) error {
 	var mended time.Time
 	var pattern, line *string
 	for {
-		var more, atWork, waiting bool
-		err := g.Conn.QueryRow(ctx, giveTurnsSQL, declared.ReadUntil(g.Streams)).Scan(&more, &atWork, &waiting)
+		more, atWork, waiting, err := g.give(ctx)
 		if err == nil && atWork {
 			err = g.pass(ctx)
 		}
@@ -100,6 +105,16 @@ func (g *Giver) Run(ctx context.Context) error {
 		case <-time.After(pause):
 		}
 	}
+}
+
+// give calls jetbox.give_turns, and returns its results.
+func (g *Giver) give(ctx context.Context) (more, atWork, waiting bool, err error) {
+	var rules []string
+	err = g.Conn.QueryRow(ctx, giveTurnsSQL, declared.ReadUntil(g.Streams)).Scan(&more, &atWork, &waiting, &rules)
+	if rules != nil {
+		g.Rules.Store(&rules)
+	}
+	return more, atWork, waiting, err
 }
 
 // pass finds the messages that have just been given their turn. If their stream's pipeline is working through a
