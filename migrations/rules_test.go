@@ -341,3 +341,17 @@ func TestDeclaration_ReleasesAMessageThatIsBeingParkedForLackOfItsHandler(t *tes
 		t.Errorf("the message is still parked (error: %v)", err)
 	}
 }
+
+func TestSetSubjectPause_DoesNotWaitForATransactionThatHasRunAnalyze(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	err := pgx.BeginFunc(t.Context(), db, func(app pgx.Tx) error {
+		must(t, app, `ANALYZE jetbox.subject_pause, jetbox.waiting, jetbox.waiting_line`)
+		must(t, db, `SET LOCAL lock_timeout = '5s';
+			SELECT jetbox.set_subject_pause('jobs.a', '', '', '^jobs.a$', length, 'test') FROM unnest('{1h, 0}'::interval[]) length`)
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -27,11 +27,12 @@ END $$;
 -- park reschedules the messages in ids for the time that parked_until returns. The argument "consumer" names the consumer that
 -- postponed them, and is NULL if the caller is the relay. A consumer also parks the messages whose rule has changed (rules.sql).
 --
--- The table lock makes a concurrent end_parking wait for this transaction, so that it sees the parked messages.
+-- The lock makes a concurrent end_parking wait for this transaction, so that it sees the parked messages. It is on a dummy view, as in lock_turns.
+CREATE OR REPLACE VIEW jetbox.parking_lock AS SELECT 1 AS one;
 CREATE OR REPLACE FUNCTION jetbox.park(ids uuid[], consumer text) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
-	LOCK TABLE jetbox.subject_pause IN ROW SHARE MODE;
+	LOCK TABLE jetbox.parking_lock IN ROW SHARE MODE;
 	PERFORM jetbox.refile(ids) WHERE park.consumer IS NOT NULL;
 	WITH parked AS (
 		UPDATE jetbox.waiting w SET due_at = jetbox.parked_until(w.subject, w.key, park.consumer)
@@ -59,7 +60,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.end_parking(old_ends timestamptz[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
 	PERFORM jetbox.reschedule_parked(e) FROM unnest(old_ends) e;
-	LOCK TABLE jetbox.subject_pause IN EXCLUSIVE MODE;
+	LOCK TABLE jetbox.parking_lock IN EXCLUSIVE MODE;
 	PERFORM jetbox.reschedule_parked(e) FROM unnest(old_ends) e;
 	PERFORM jetbox.announce();
 END $$;
@@ -71,7 +72,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = of
 DECLARE
 	old_end timestamptz;
 BEGIN
-	LOCK TABLE jetbox.subject_pause IN SHARE ROW EXCLUSIVE MODE;
+	LOCK TABLE jetbox.parking_lock IN SHARE ROW EXCLUSIVE MODE;
 	DELETE FROM jetbox.subject_pause p WHERE p.until < now();
 	DELETE FROM jetbox.subject_pause p WHERE (p.pattern, p.key, p.holder) = ($1, $2, $3) RETURNING p.until INTO old_end;
 	INSERT INTO jetbox.subject_pause (pattern, key, holder, expression, until, actor)
