@@ -36,6 +36,16 @@ const (
 
 var errBlocked = errors.New("a handler was waiting for a lock in a shared transaction")
 
+// checkState says whether the checks of a lockWatch are reaching Postgres.
+type checkState int
+
+const (
+	notChecked checkState = iota
+	firstCheckPending
+	lastCheckAnswered
+	lastCheckFailed // happens if blocked queries occupy all connections
+)
+
 // lockWatch periodically checks whether the running statement of a transaction is waiting for a lock.
 type lockWatch struct {
 	postgres *Postgres
@@ -47,16 +57,15 @@ type lockWatch struct {
 	limit    time.Duration // if not zero, a statement that runs longer counts as blocked
 	timeout  time.Duration // the shorter of the handler's timeout and statement_timeout, or zero
 
-	mu              sync.Mutex // guards the fields below, and is held while the cancellation is sent
-	timer           *time.Timer
-	stopped         bool
-	waiting         bool // the result of the last check
-	waited          bool // the result of the check before that, because the last check may have run just after a timeout
-	asked, answered bool // whether any check has started, and whether any check has succeeded
-	unanswered      bool // the last check failed, which happens if blocked queries occupy all connections
-	mayWait         bool // the call holds a slot in Postgres.LongWaits
-	cancelled       bool
-	deadlocked      bool // the statement was part of a deadlock when it was cancelled
+	mu         sync.Mutex // guards the fields below, and is held while the cancellation is sent
+	timer      *time.Timer
+	stopped    bool
+	checks     checkState
+	waiting    bool // the result of the last check
+	waited     bool // the result of the check before that, because the last check may have run just after a timeout
+	mayWait    bool // the call holds a slot in Postgres.LongWaits
+	cancelled  bool
+	deadlocked bool // the statement was part of a deadlock when it was cancelled
 }
 
 func (t *Transaction) watchLocks(ctx context.Context, limit, timeout time.Duration) *lockWatch {
@@ -102,8 +111,8 @@ func (w *lockWatch) check(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 4*lockCheckInterval)
 	defer cancel()
 	w.mu.Lock()
-	if !w.stopped {
-		w.asked = true
+	if !w.stopped && w.checks == notChecked {
+		w.checks = firstCheckPending
 	}
 	w.mu.Unlock()
 	var blocked, deadlocked bool
@@ -113,8 +122,9 @@ func (w *lockWatch) check(ctx context.Context) {
 	if w.stopped {
 		return
 	}
-	if w.unanswered = err != nil && database.Code(err) != "42501"; !w.unanswered { // without the privilege, no check will ever succeed
-		w.waited, w.waiting, w.answered = w.waiting, blocked, true
+	w.checks = lastCheckFailed
+	if err == nil || database.Code(err) == "42501" { // without the privilege, no check will ever succeed
+		w.waited, w.waiting, w.checks = w.waiting, blocked, lastCheckAnswered
 	}
 	if !w.waiting {
 		w.release()
@@ -183,7 +193,7 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 		return nil, fmt.Errorf("%w, and was stopped so that other messages can run", verdict.ErrLocked)
 	case (watch.waiting || watch.waited) && (isTimeout(err) || isFatalTimeout(err)):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
-	case watch.unanswered && isTimeout(err), watch.asked && !watch.answered && isTimeout(err) && inQuery:
+	case isTimeout(err) && (watch.checks == lastCheckFailed || watch.checks == firstCheckPending && inQuery):
 		return nil, fmt.Errorf("%w, or Postgres is overloaded (no connection was available to check for locks): %w", verdict.ErrLocked, err)
 	}
 	return results, err
