@@ -235,7 +235,7 @@ func TestFind_ExplainsThatABacklogIsMovingToPostgresAfterItsFirstRule(t *testing
 
 func TestFind_NamesTheBusyQueueThatUsesUpALimit(t *testing.T) {
 	t.Parallel()
-	for unstarted, want := range map[int64]string{0: "receives more messages than its limits allow", 2: "behind other jobs of consumer worker-bulk"} {
+	for unstarted, want := range map[int64]string{0: "is waiting for its limits", 2: "behind other jobs of consumer worker-bulk"} {
 		f := holdups.Facts{Subjects: []holdups.SubjectStatus{{Waiting: 100, AtWork: 2, Unstarted: unstarted, LimitedFor: time.Minute}}}
 		f.Outbox.Leader, f.Subjects[0].Pattern, f.Subjects[0].AtOnce = "relay", "jobs.api.>", 2
 		f.Streams = []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{

@@ -255,7 +255,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.relay()
 			l.worker(free)
 			l.enqueue("jobs.a", 600)
-		}, holdups.Limited, []string{"jobs.a receives more messages than its limits allow: 1 per second.", "messages are waiting", "jobs.a"}},
+		}, holdups.Limited, []string{"The backlog of jobs.a is waiting for its limits: 1 per second.", "messages are waiting", "jobs.a"}},
 		"unanswered messages use up a concurrency limit": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 2)`)
 			l.relay()

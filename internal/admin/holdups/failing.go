@@ -265,7 +265,10 @@ func (f Facts) failure(g Failing) Holdup {
 		h.What = what
 		h.Why = messages + " on " + subjects + choose(g.Messages == 1, " is waiting", " are waiting") + " for it (for up to " + words.Span(f.At.Sub(g.Since)) + ")" + again + ". Error: " + g.Newest + "."
 	}
-	h.Why += responded(g.Response)
+	h.Why += responded(g.Response, g.Messages)
+	if age := f.At.Sub(g.Last); age > lasting {
+		h.Why += " The last failure was " + words.Ago(age) + "."
+	}
 	if g.Waits {
 		h.Check = HandlerWaits
 		if service(g.Newest) == "" {

@@ -71,7 +71,7 @@ func (f Facts) keys() (list []Holdup) {
 				}
 			}
 		}
-		h.Why += responded(k.Response)
+		h.Why += responded(k.Response, k.Keys)
 		list = append(list, unlessHopeless(h, k.Reason, k.Letter))
 	}
 	return list
@@ -107,7 +107,7 @@ func (f *Facts) readDied(ctx context.Context, conn *pgx.Conn) (err error) {
 
 // died reports recent dead letters that do not block other messages.
 func (f Facts) died() (list []Holdup) {
-	var read int64
+	var read, omitted int64
 	for _, g := range f.Died {
 		read += g.Letters
 	}
@@ -115,7 +115,11 @@ func (f Facts) died() (list []Holdup) {
 		held := func(k HeldKeys) bool {
 			return streams.Covers(k.Pattern, g.Subject) && (strings.Contains(g.Newest, k.Reason) || strings.Contains(k.Reason, g.Newest))
 		}
-		if len(list) == diedGroups || slices.ContainsFunc(f.Held, held) {
+		if slices.ContainsFunc(f.Held, held) {
+			continue
+		}
+		if len(list) == diedGroups {
+			omitted += g.Letters
 			continue
 		}
 		fix := remedy(g.Newest)
@@ -127,12 +131,12 @@ func (f Facts) died() (list []Holdup) {
 		}
 		h := Holdup{
 			Level: Stopped, Check: DeadLetters, Consumer: g.Consumer, Subject: g.Subject, Messages: g.Letters, Error: g.Reason,
-			What: "A message on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response),
+			What: "A message on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response, g.Letters),
 			Next: fix + ", then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
 		}
 		if g.Letters > 1 {
 			h.What = choose(read == amongDied, "At least ", "") + words.Number(g.Letters) + " messages on " + g.Subject + " are dead letters."
-			h.Why = "They failed with " + choose(g.Alike, "“", "errors that differ in their numbers, such as “") + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response)
+			h.Why = "They failed with " + choose(g.Alike, "“", "errors that differ in their numbers, such as “") + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response, g.Letters)
 			h.Next, h.Command = fix+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
 			if !g.Alike {
 				h.Next = "Compare the errors with jetbox dead list --each. " + h.Next
@@ -140,6 +144,12 @@ func (f Facts) died() (list []Holdup) {
 			h = f.onlyGroup(h, g, f.Dead > read)
 		}
 		list = append(list, unlessHopeless(h, g.Newest, g.Example))
+	}
+	if omitted > 0 {
+		list = append(list, Holdup{
+			Level: Stopped, Check: DeadLetters, Messages: omitted, What: "There are more dead letters.", Next: "List them", Command: "jetbox dead list",
+			Why: choose(read == amongDied, "At least ", "") + words.Count(omitted, "message has", "messages have") + " failed on other subjects or with other errors.",
+		})
 	}
 	return list
 }
@@ -158,7 +168,7 @@ func (f Facts) onlyGroup(h Holdup, g deadletter.Group, more bool) Holdup {
 	return h
 }
 
-// responded returns a sentence that quotes an endpoint's error response, or "" if the response was empty.
-func responded(response string) string {
-	return choose(response == "", "", " The endpoint said: “"+response+"”.")
+// responded returns a sentence that quotes an endpoint's error response to one of n messages, or "" if the response was empty.
+func responded(response string, n int64) string {
+	return choose(response == "", "", choose(n == 1, " The", " For one of them, the")+" endpoint said: “"+response+"”.")
 }

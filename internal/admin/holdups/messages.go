@@ -11,7 +11,7 @@ import (
 
 // This file has the checks for limits, stalled keys, old transactions and growing backlogs.
 
-// limits reports subjects that receive more messages than their limits allow, unless another problem explains the backlog.
+// limits reports subjects whose backlog is waiting for their limits, unless another problem explains the backlog.
 func (f Facts) limits() (list []Holdup) {
 	changesRule := func(t Transaction) bool { return t.Table == "subject" }
 	if len(f.relay())+len(f.broker()) > 0 || slices.ContainsFunc(f.Transactions, changesRule) {
@@ -23,8 +23,8 @@ func (f Facts) limits() (list []Holdup) {
 			continue
 		}
 		h := Holdup{
-			Level: Slow, Check: Limited, Subject: s.Pattern, What: s.Pattern + " receives more messages than its limits allow: " + s.Rules() + ".",
-			Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message is waiting", " messages are waiting") + ", and the limits have been delaying them for " + words.Span(s.LimitedFor) + ".",
+			Level: Slow, Check: Limited, Subject: s.Pattern, What: "The backlog of " + s.Pattern + " is waiting for its limits: " + s.Rules() + ".",
+			Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message is waiting", " messages are waiting") + ", and the oldest has been due for " + words.Span(s.LimitedFor) + ".",
 			Next: "Raise the limit in jetbox.yaml or jetbox.subject, if your systems can handle the load", Messages: s.Waiting,
 		}
 		if s.AtOnce+s.AtOncePerKey > 0 && 2*s.Unanswered > s.AtWork {

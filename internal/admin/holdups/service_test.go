@@ -165,3 +165,24 @@ func TestFind_AdvisesNoRedriveThatIncludesOtherDeadLetters(t *testing.T) {
 		}
 	}
 }
+
+func TestFind_CountsTheDeadLettersThatItDoesNotDescribe(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{Dead: 10}
+	for _, reason := range []string{"a", "b", "c", "d", "e"} {
+		f.Died = append(f.Died, deadletter.Group{Subject: "jobs.a", Letters: 2, Reason: reason, Newest: reason})
+	}
+	if got := about(f, holdups.DeadLetters); len(got) != 4 || got[3].Messages != 4 || got[3].Command != "jetbox dead list" {
+		t.Errorf("problems = %+v, want three groups and a summary of four dead letters", got)
+	}
+}
+
+func TestFind_SaysHowOldAnErrorIs(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	failed := now.Add(-20 * time.Minute)
+	f := holdups.Facts{At: now, Failing: []holdups.Failing{{Subjects: []string{"jobs.a"}, Messages: 50, Newest: "no", Since: failed, Last: failed}}}
+	if got := about(f, holdups.OneError); len(got) != 1 || !strings.Contains(got[0].Why, "The last failure was 20 min") {
+		t.Errorf("problems = %+v, want one that says when the last failure was", got)
+	}
+}
