@@ -200,19 +200,39 @@ func TestRuleChange_DoesNotLetALockedMessageBeOvertaken(t *testing.T) {
 	}
 }
 
-func TestRuleChange_KeepsADeadLetterInItsLineWhileItsRuleIsOverridden(t *testing.T) {
+func TestRuleChange_LetsADeadLetterBlockItsKeyAgainAfterARollback(t *testing.T) {
+	t.Parallel()
+	const addRule = `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.>', true)`
+	for change, rollback := range map[string]string{
+		`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 5)`: `DELETE FROM jetbox.subject WHERE pattern = 'jobs.a'`,
+		`UPDATE jetbox.subject SET ordered = false, at_once = 5`:             `UPDATE jetbox.subject SET ordered = true`,
+		`DELETE FROM jetbox.subject`:                                         addRule,
+	} {
+		db := testenv.Database(t)
+		must(t, db, addRule)
+		arrive(t, db, "jobs.>", "key", "due_at", "'infinity'")
+		for _, step := range []string{change, giveTurnsSQL, rollback, giveTurnsSQL} {
+			must(t, db, step)
+		}
+		arrive(t, db, "jobs.>", "key", "due_at", "now()")
+		must(t, db, giveTurnsSQL)
+		if n := count(t, db, hasTurnSQL); n != 0 {
+			t.Errorf("after the rollback of %s, %d messages overtook the dead letter", change, n)
+		}
+	}
+}
+
+func TestRedrive_GivesNoTurnToADeadLetterWhoseRuleHasBeenRemoved(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	must(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.>', true)`)
-	arrive(t, db, "jobs.>", "key", "due_at", "'infinity'")
-	must(t, db, `INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 5)`)
-	must(t, db, giveTurnsSQL)
-	must(t, db, `DELETE FROM jetbox.subject WHERE pattern = 'jobs.a'`)
-	must(t, db, giveTurnsSQL)
-	arrive(t, db, "jobs.>", "key", "due_at", "now()")
-	must(t, db, giveTurnsSQL)
-	if n := count(t, db, hasTurnSQL); n != 0 {
-		t.Errorf("%d messages overtook the dead letter", n)
+	must(t, db, `SELECT jetbox.maintain_inbox('14 days', '14 days'); INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
+	id := arrive(t, db, "jobs.a", "key", "due_at", "now()")
+	must(t, db, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, reason) VALUES ($1, 'w', 'jobs.a', '1', 'no')`, id)
+	for _, step := range []string{`DELETE FROM jetbox.subject`, giveTurnsSQL, `DELETE FROM jetbox.dead_letter`} {
+		must(t, db, step)
+	}
+	if n := count(t, db, `SELECT FROM jetbox.waiting`); n != 0 {
+		t.Error("the message is waiting for a turn, although its redriven copy is published directly")
 	}
 }
 

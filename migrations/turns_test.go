@@ -512,6 +512,16 @@ func TestSchedules_DoNotWaitForAConsumerThatIsGone(t *testing.T) {
 	}
 }
 
+func TestSchedules_WaitForARunWhoseHandlerIsRemovedWhileItIsRunning(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	id := ask[string](t, db, `INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, expires_at)
+		VALUES (jetbox.uuidv7(), 'w', 'jobs.old', 'w', 1, now() + interval '1 hour') RETURNING message_id::text`)
+	if !ask[bool](t, db, `SELECT jetbox.is_under_way('jobs.new', $1)`, id) {
+		t.Error("the next run would overlap this one")
+	}
+}
+
 func TestRunNow_LeavesARunUnderWayToItsSchedule(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -230,7 +230,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		return false, fmt.Errorf("look up the leader's program: %w", err)
 	case name == s.name && (differs || streams != s.streams):
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
-			"the leader, except for new schedules, new rule patterns and new subjects of a subscription. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
+			"the leader, except for a subject's first schedules, new rule patterns and new subjects of a subscription. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		if !superseded {
 			err = cmp.Or(s.write(ctx, "announce the new subjects", expectSubjectsSQL, s.subjects, streams), s.addSchedules(ctx), s.addRules(ctx))
 		}

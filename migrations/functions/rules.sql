@@ -11,7 +11,8 @@
 -- a line of its own.
 CREATE OR REPLACE VIEW jetbox.rule AS
 SELECT s.pattern, s.version, row_number() OVER (ORDER BY length(s.pattern) DESC, length(translate(s.pattern, '*>', '')) DESC, s.pattern) AS precedence,
-	s.ordered OR s.fair OR num_nonnulls(s.at_once_per_key, s.per_second_per_key) > 0 AS per_key, s.ordered AND NOT s.skip_dead AS blocks_on_dead
+	s.ordered OR s.fair OR num_nonnulls(s.at_once_per_key, s.per_second_per_key) > 0 AS per_key, s.ordered AND NOT s.skip_dead AS blocks_on_dead,
+	s.ordered
 FROM jetbox.subject s;
 
 -- start_check lists what a worker has to check before it starts a message: the paused subjects, and the rules in the order of their
@@ -23,9 +24,10 @@ FROM jetbox.subject_pause p WHERE p.until > clock_timestamp()
 UNION ALL
 SELECT 'rule', r.pattern, '', r.version, r.precedence, ARRAY (SELECT s.name FROM jetbox.relay_stream s WHERE s.queue) FROM jetbox.rule r;
 
--- refile moves the messages in ids to the lines of the rules that apply to them now. A dead letter is removed if no rule for its
--- subject lets it block its key. Locked rows are skipped, because their messages are either running or will be checked by a worker
--- before they start. in_order is false if a skipped message has no turn and belongs in an ordered line, where it could be overtaken.
+-- refile moves the messages in ids to the lines of the rules that apply to them now. A dead letter is removed only because of skip_dead.
+-- Otherwise it stays, so that it blocks its key again if an ordered rule is restored. Locked rows are skipped, because their messages are
+-- either running or will be checked by a worker before they start. in_order is false if a skipped message has no turn and belongs in an
+-- ordered line, where it could be overtaken.
 DROP FUNCTION IF EXISTS jetbox.refile(uuid[]);
 CREATE OR REPLACE FUNCTION jetbox.refile(ids uuid[], OUT in_order boolean) LANGUAGE plpgsql AS $$
 BEGIN
@@ -33,13 +35,13 @@ BEGIN
 		SELECT w.* FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
 			SELECT w.message_id, w.subject, w.key, w.pattern, w.line, w.turn_at FROM jetbox.waiting w WHERE w.message_id = k.id OFFSET 0) w
 	), applies AS MATERIALIZED (
-		SELECT s.subject, coalesce(r.pattern, '') AS pattern, r.per_key, r.may_block
+		SELECT s.subject, coalesce(r.pattern, '') AS pattern, r.per_key, r.ordered AND NOT r.may_block AS skips_dead
 		FROM (SELECT DISTINCT m.subject FROM message m) s LEFT JOIN LATERAL (
 			SELECT r.*, bool_or(r.blocks_on_dead) OVER () AS may_block FROM jetbox.rule r
 			WHERE jetbox.matches(s.subject, ARRAY[r.pattern]) ORDER BY r.precedence LIMIT 1) r ON true
 	), misfiled AS MATERIALIZED (
 		SELECT m.message_id, m.pattern AS old_pattern, m.line AS old_line, m.turn_at, a.pattern, l.line, w.id IS NULL AS skipped,
-			a.may_block IS NOT TRUE AND w.due_at = 'infinity' AS obsolete
+			a.skips_dead AND w.due_at = 'infinity' AS obsolete
 		FROM message m JOIN applies a USING (subject) CROSS JOIN LATERAL (
 			SELECT l.line FROM (SELECT CASE WHEN a.per_key THEN coalesce(m.key, '') ELSE '' END AS line) l
 			WHERE (m.pattern, m.line) <> (a.pattern COLLATE "C", l.line COLLATE "C") OFFSET 0) l
@@ -137,9 +139,8 @@ BEGIN
 	END LOOP;
 END $$;
 
--- follow_rule records that a rule has been added, changed or removed, and makes give_turns check its lines again. Dead letters that
--- no longer block their keys are removed. The dead letters of a deleted rule are handled later, by jetbox.refile, because the
--- transaction may still add a replacement rule.
+-- follow_rule records that a rule has been added, changed or removed, and makes give_turns check its lines again. If the rule now has
+-- skip_dead, its dead letters are removed from their lines.
 CREATE OR REPLACE FUNCTION jetbox.follow_rule() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -162,7 +163,7 @@ BEGIN
 		INSERT INTO jetbox.waiting_line VALUES ('', '', now());
 		PERFORM jetbox.announce();
 	END IF;
-	DELETE FROM jetbox.waiting w WHERE w.pattern = NEW.pattern AND w.due_at = 'infinity'
+	DELETE FROM jetbox.waiting w WHERE NEW.ordered AND w.pattern = NEW.pattern AND w.due_at = 'infinity'
 		AND NOT EXISTS (SELECT FROM jetbox.rule r WHERE r.blocks_on_dead AND jetbox.matches(w.subject, ARRAY[r.pattern]));
 	INSERT INTO jetbox.waiting_line SELECT DISTINCT w.pattern, w.line, now() FROM jetbox.live_waiting w WHERE w.pattern = OLD.pattern;
 	RETURN NULL;

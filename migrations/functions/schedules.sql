@@ -283,9 +283,9 @@ $$;
 
 -- is_under_way reports whether a run of a schedule may still have its effect. Only inboxes tell. If no
 -- consumer that takes the subject was seen for a day, or the inbox has forgotten the run, it counts as done. So does a run on the
--- schedule's former subject if that subject has no handler any more.
+-- schedule's former subject if that subject has no handler any more. A run that is listed as running is always under way.
 CREATE OR REPLACE FUNCTION jetbox.is_under_way(subject text, message_id uuid) RETURNS boolean LANGUAGE sql STABLE AS $$
-	SELECT jetbox.inbox_covers(jetbox.inbox_day(message_id))
+	SELECT EXISTS (SELECT FROM jetbox.at_work r WHERE r.message_id = $2) OR jetbox.inbox_covers(jetbox.inbox_day(message_id))
 		AND EXISTS (SELECT FROM jetbox.consumer c JOIN jetbox.relay_stream s ON s.name = c.stream
 			WHERE subject ~ s.takes AND c.seen_at > now() - interval '1 day' AND (coalesce(c.filters, '{}') = '{}' OR EXISTS (
 				SELECT FROM unnest(c.filters) f WHERE f ~ '^[A-Za-z0-9_.*>-]+$' AND subject ~ ('^' || replace(replace(replace(f, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$'))))

@@ -9,7 +9,7 @@
 --   due_at in the future               waits for its time
 --   due_at <= now(), turn_at IS NULL   waits for its turn
 --   turn_at IS NOT NULL                has its turn: it is in the stream, or a worker runs it
---   due_at = 'infinity'                a dead letter that blocks its ordered key
+--   due_at = 'infinity'                a dead letter, which blocks its key while the rule is ordered
 --
 -- jetbox.waiting_line says which lines the relay has to look at, and when. Every change after which another message of a line may be
 -- published inserts a row there. So the relay's work depends on the number of changes, and not on how many lines or messages wait.
@@ -356,6 +356,8 @@ BEGIN
 		PERFORM jetbox.end_turns(ARRAY[OLD.message_id]);
 		RETURN NULL;
 	ELSIF TG_OP = 'DELETE' THEN
+		-- Without a rule, the relay publishes a redriven message directly, so a turn would publish it twice.
+		DELETE FROM jetbox.waiting w WHERE w.message_id = OLD.message_id AND w.due_at = 'infinity' AND w.pattern = '';
 		WITH freed AS (
 			UPDATE jetbox.waiting w SET due_at = now() WHERE w.message_id = OLD.message_id AND w.due_at = 'infinity' RETURNING w.pattern, w.line)
 		INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM freed;

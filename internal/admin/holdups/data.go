@@ -251,7 +251,7 @@ WITH subject AS (
 		coalesce(per_second, 0) AS per_second, coalesce(per_second_per_key, 0) AS per_second_per_key, from_file
 	FROM jetbox.subject
 	UNION ALL
-	SELECT '', false, false, false, 0, 0, 0, 0, false WHERE EXISTS (SELECT FROM jetbox.live_waiting WHERE pattern = '')
+	SELECT '', false, false, false, 0, 0, 0, 0, false WHERE EXISTS (SELECT FROM jetbox.live_waiting WHERE pattern = '' AND due_at IS DISTINCT FROM 'infinity')
 )
 SELECT s.*, w.waiting, turns.*, coalesce(now() - w.oldest, '0') AS limited_for, coalesce(now() - w.missed, '0') AS missed_for
 FROM subject s CROSS JOIN LATERAL (SELECT s.at_once + s.at_once_per_key + s.per_second + s.per_second_per_key > 0 AS has) lim

@@ -122,7 +122,7 @@ func (f Facts) orSelectQueue(h Holdup, subjects ...string) Holdup {
 			if !d.Dead() && streams.Overlap([]string{pattern}, subjects) {
 				h.Next, h.Command = "The handler is in queue "+queue+", which no worker is running. Start a process with --queues "+queue, ""
 				if slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Queue == queue && f.Works(c) }) {
-					h.Next = "The workers for queue " + queue + " do not have this handler. Restart all workers with the same jetbox.yaml"
+					h.Next = "The running workers disagree about whether this handler is in queue " + queue + ". Restart all workers with the same jetbox.yaml"
 				}
 				return h
 			}
