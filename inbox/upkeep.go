@@ -97,9 +97,8 @@ func (w *queueWorker) keepInbox(ctx context.Context) {
 	}
 }
 
-// wakeMessages resumes the deferred messages of each handler that has recovered, until ctx is done. A broken handler may recover for
-// only some keys, and the usual probes miss those keys if they are behind another key's backlog. For such a handler, wakeMessages
-// therefore also probes a random key every five seconds.
+// wakeMessages resumes the deferred messages of each handler that has recovered, until ctx is done. A handler may recover for
+// only some messages, so wakeMessages also probes it with random ones every five seconds.
 func (w *queueWorker) wakeMessages(ctx context.Context) {
 	s, failed := store.Store{Consumer: w.cfg.Consumer}, false
 	for second := 1; wait.Sleep(ctx, time.Second); second++ {
@@ -111,8 +110,8 @@ func (w *queueWorker) wakeMessages(ctx context.Context) {
 			errs = append(errs, h.Judge.Wake(func(most int, keys []string) (int, error) {
 				return s.Wake(ctx, w.postgres.Pool, h.Subject, most, keys)
 			}))
-			if second%5 == 0 && h.Judge.IsBroken() {
-				errs = append(errs, s.ProbeKey(ctx, w.postgres.Pool, h.Subject))
+			if n, requested := h.Judge.Probes(); second%5 == 0 && n > 0 {
+				errs = append(errs, s.Probe(ctx, w.postgres.Pool, h.Subject, n, requested))
 			}
 		}
 		err := errors.Join(errs...)

@@ -61,6 +61,31 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 	SELECT * FROM jetbox.take_postponed($1, $2)
 $$;
 
+-- deferred lists the messages that are waiting in Postgres because a circuit breaker has deferred them. asleep means that a message
+-- was deferred for a long time, and relies on wake or probe to run sooner. consumers are the names from same_queue.
+CREATE OR REPLACE FUNCTION jetbox.deferred(consumer text, consumers text[], subjects text) RETURNS TABLE (id uuid, key text, busy_key text, asleep boolean)
+LANGUAGE sql STABLE AS $$
+	SELECT f.message_id, m.key, coalesce(f.busy_key, ''), f.retry_at > f.failed_at + interval '5 minutes' FROM jetbox.failed_attempt f CROSS JOIN LATERAL (
+		SELECT w.key FROM jetbox.waiting w WHERE w.message_id = f.message_id AND w.subject ~ $3
+		UNION ALL SELECT p.key FROM jetbox.postponed p WHERE p.message_id = f.message_id AND p.consumer = $1 AND p.subject ~ $3 LIMIT 1) m
+	WHERE f.consumer = ANY ($2) AND f.attempt = 0 AND f.retry_at > now()
+$$;
+
+-- end_deferrals makes deferred messages due. If requested is true, they count as requested retries, which pass an open circuit breaker.
+CREATE OR REPLACE FUNCTION jetbox.end_deferrals(consumer text, consumers text[], ids uuid[], requested boolean) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+	ids := ARRAY (SELECT f.message_id FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND f.consumer = ANY (consumers) AND f.attempt = 0
+		FOR UPDATE SKIP LOCKED); -- another worker is waking the locked rows
+	UPDATE jetbox.failed_attempt f SET retry_at = now(), retried_at = CASE WHEN requested THEN clock_timestamp() END
+	WHERE f.message_id = ANY (ids) AND f.consumer = ANY (consumers) AND f.attempt = 0;
+	UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = ANY (ids) AND p.consumer = $1;
+	WITH woken AS (
+		UPDATE jetbox.waiting w SET due_at = now() WHERE w.message_id = ANY (ids) AND w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity'
+		RETURNING w.pattern, w.line)
+	INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, now() FROM woken;
+	PERFORM jetbox.announce() WHERE ids <> '{}';
+END $$;
+
 -- wake makes a limited number of deferred messages due, oldest first, and returns how many it found.
 --
 -- If keys is NULL, it selects the messages that were deferred for a long time. Otherwise it selects those that were deferred for one of
@@ -68,47 +93,26 @@ $$;
 -- still be open.
 CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int, keys text[]) RETURNS int
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
-#variable_conflict use_column
 DECLARE
-	names CONSTANT text[] := jetbox.same_queue(wake.consumer);
-	found CONSTANT uuid[] := ARRAY (
-		SELECT f.message_id FROM jetbox.failed_attempt f
-		WHERE f.consumer = ANY (names) AND f.attempt = 0 AND f.retry_at > now()
-			AND CASE WHEN keys IS NULL THEN f.retry_at > f.failed_at + interval '5 minutes' ELSE coalesce(f.busy_key, '') = ANY (keys) END
-			AND (EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = f.message_id AND w.subject ~ subjects OFFSET 0)
-				OR EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = f.message_id AND p.consumer = wake.consumer AND p.subject ~ subjects OFFSET 0))
-		ORDER BY f.message_id LIMIT most FOR UPDATE SKIP LOCKED); -- another worker is waking the locked rows
+	names CONSTANT text[] := jetbox.same_queue(consumer);
+	ids CONSTANT uuid[] := ARRAY (SELECT d.id FROM jetbox.deferred(consumer, names, subjects) d
+		WHERE CASE WHEN keys IS NULL THEN d.asleep ELSE d.busy_key = ANY (keys) END ORDER BY d.id LIMIT most);
 BEGIN
-	UPDATE jetbox.failed_attempt f SET retry_at = now(), retried_at = CASE WHEN keys IS NOT NULL THEN clock_timestamp() END
-	WHERE f.message_id = ANY (found) AND f.consumer = ANY (names) AND f.attempt = 0;
-	UPDATE jetbox.postponed p SET due_at = now() WHERE p.message_id = ANY (found) AND p.consumer = wake.consumer;
-	WITH woken AS (
-		UPDATE jetbox.waiting w SET due_at = now() WHERE w.message_id = ANY (found) AND w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity'
-		RETURNING w.pattern, w.line)
-	INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, now() FROM woken;
-	PERFORM jetbox.announce() WHERE found <> '{}';
-	RETURN cardinality(found);
+	PERFORM jetbox.end_deferrals(consumer, names, ids, keys IS NOT NULL);
+	RETURN cardinality(ids);
 END $$;
 
--- probe_key requests an immediate retry for one deferred message of a random key, if the deferred messages have several keys. It
--- examines only the newest deferred messages.
-CREATE OR REPLACE FUNCTION jetbox.probe_key(consumer text, subjects text) RETURNS void
+-- probe makes a random sample of the newest deferred messages due, with as many different keys as possible. If requested is false,
+-- it considers only the messages that were deferred for a long time.
+DROP FUNCTION IF EXISTS jetbox.probe_key(text, text);
+CREATE OR REPLACE FUNCTION jetbox.probe(consumer text, subjects text, most int, requested boolean) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
 	names CONSTANT text[] := jetbox.same_queue(consumer);
-	ids CONSTANT uuid[] := ARRAY (SELECT DISTINCT ON (d.key) d.message_id FROM (
-		SELECT f.message_id, w.key FROM jetbox.failed_attempt f CROSS JOIN LATERAL (
-			SELECT w.key FROM jetbox.waiting w
-			WHERE w.message_id = f.message_id AND coalesce(w.subject ~ subjects AND w.turn_at IS NULL AND w.due_at < 'infinity', false) OFFSET 0) w
-		WHERE f.consumer = ANY (names) AND f.attempt = 0 AND f.retry_at > now() AND f.busy_key IS NULL ORDER BY f.message_id DESC LIMIT 10000) d
-		ORDER BY d.key, d.message_id);
-	id CONSTANT uuid := ids[1 + floor(random() * cardinality(ids))];
 BEGIN
-	IF cardinality(ids) > 1 THEN
-		-- This comes first, because send_again would otherwise also end the pauses that a busy service has asked for.
-		UPDATE jetbox.failed_attempt f SET retry_at = now(), retried_at = clock_timestamp() WHERE f.message_id = id AND f.consumer = ANY (names) AND f.attempt = 0;
-		PERFORM jetbox.send_again(id);
-	END IF;
+	PERFORM jetbox.end_deferrals(consumer, names, ARRAY (
+		SELECT d.id FROM (SELECT * FROM jetbox.deferred(consumer, names, subjects) d WHERE d.busy_key = '' AND (requested OR d.asleep) ORDER BY d.id DESC LIMIT 10000) d
+		ORDER BY row_number() OVER (PARTITION BY d.key ORDER BY random()) + random() LIMIT most), requested);
 END $$;
 
 -- The workers of the previous release call wake without keys.
@@ -116,10 +120,11 @@ CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int) R
 	SELECT jetbox.wake($1, $2, $3, NULL)
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]), jetbox.probe_key(text, text),
+REVOKE EXECUTE ON FUNCTION jetbox.deferred(text, text[], text), jetbox.end_deferrals(text, text[], uuid[], boolean) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]), jetbox.probe_key(text, text),
+GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) TO jetbox_worker;
 

@@ -137,9 +137,9 @@ func (s Store) Wake(ctx context.Context, db database.DB, subject string, most in
 	return found, nil
 }
 
-// ProbeKey retries one deferred message of a subject immediately. jetbox.probe_key describes how it is chosen.
-func (s Store) ProbeKey(ctx context.Context, db database.DB, subject string) error {
+// Probe makes a random sample of a subject's deferred messages due. Judge.Probes explains the last two arguments.
+func (s Store) Probe(ctx context.Context, db database.DB, subject string, n int, requested bool) error {
 	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "retry a deferred message of "+subject, `SELECT jetbox.probe_key($1, $2)`, s.Consumer, streams.Pattern([]string{subject}))
+		return database.Exec(ctx, tx, "retry deferred messages of "+subject, `SELECT jetbox.probe($1, $2, $3, $4)`, s.Consumer, streams.Pattern([]string{subject}), n, requested)
 	})
 }

@@ -42,6 +42,7 @@ type breaker struct {
 	rate      int64           // the redeliveries per window: starts at the successes per window before the trip, and grows by one for each deferred message
 	trips     int             // consecutive trips without a success
 	probes    int             // how many more messages are redelivered early to probe the failing service
+	crowded   bool            // more messages were deferred before the last trip than could become probes
 	probed    map[string]bool // the kinds of error for which a probe has been scheduled since the last trip
 	probe     uuid.UUID       // the message that was admitted while the breaker is half-open
 	probedAt  time.Time       // when probe was admitted, or zero if no probe is in flight
@@ -67,6 +68,7 @@ const (
 	longestPause = time.Minute
 	longestSleep = time.Hour
 	firstProbes  = 1000 // the number of messages that are retried early while the service's capacity is unknown
+	fewestProbes = 10   // that number after a long outage
 	// probeTimeout is the time after which a running probe counts as accepted. A service refuses a call quickly, whereas
 	// the call that it accepts may take hours.
 	probeTimeout = 10 * time.Second
@@ -86,7 +88,8 @@ func (b *breaker) trip(err error) {
 	if successes > 0 {
 		b.trips = 0
 	}
-	b.probes = max(firstProbes>>b.trips, 10)
+	b.crowded = b.probes < 0
+	b.probes = max(firstProbes>>b.trips, fewestProbes)
 	b.trips++
 	// A broken handler or a missing database object may affect only some messages, so a probe must not block the others.
 	b.probing.Store(successes == 0 && !e.closed)
@@ -213,6 +216,9 @@ func (b *breaker) isDown() bool {
 	return b.trips > 1
 }
 
+// isStillOpen reports whether the breaker is open, and the service is considered down.
+func (b *breaker) isStillOpen() bool { return b.isDown() && b.cause() != nil }
+
 // worksInPart reports whether the breaker blocks only one kind of error, and other calls may have succeeded recently.
 func (b *breaker) worksInPart() bool {
 	b.mu.Lock()
@@ -231,14 +237,24 @@ func (b *breaker) isFirstOfItsKind(e *BusyError) bool {
 	return len(b.probed) > before
 }
 
+// becomesProbe reports whether a message that is deferred because of e is redelivered early. If there are more messages than probes,
+// one failed probe per trip makes room for another message. The caller must hold b.mu.
+func (b *breaker) becomesProbe(e *BusyError) bool {
+	first := b.isFirstOfItsKind(e)
+	if b.crowded && !first && !e.NotCalled {
+		b.crowded = false
+		return false
+	}
+	b.probes--
+	return first || b.probes >= 0
+}
+
 // wait returns the delay for a message that is deferred because of e.
 func (b *breaker) wait(e *BusyError) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.trips > 1 && !b.scope.isKeyed() { // Judge.Wake cannot tell when a key has recovered
-		if b.probes--; !b.isFirstOfItsKind(e) && b.probes < 0 {
-			return longestSleep/2 + rand.N(longestSleep/2)
-		}
+	if b.trips > 1 && !b.scope.isKeyed() && !b.becomesProbe(e) { // Judge.Wake cannot tell when a key has recovered
+		return longestSleep/2 + rand.N(longestSleep/2)
 	}
 	now := time.Now()
 	if b.next = b.next.Add(b.window / time.Duration(max(b.rate, 1))); b.next.Before(b.closesAt) {

@@ -3,6 +3,7 @@ package verdict
 import (
 	"errors"
 	"log/slog"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -64,4 +65,34 @@ func TestBreaker_LetsManyPassSoonAfterALongQuietTime(t *testing.T) {
 			t.Errorf("the last of 200 messages waits for %s, and the handler has asked for 5s", last)
 		}
 	})
+}
+
+// The oldest 20 messages are always refused. The others would succeed, and one of them is made due during each pause.
+func TestBreaker_ReplacesProbesThatAreAlwaysRefused(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j, due := newJudge(), make([]bool, 20) // whether each candidate for the probe would succeed
+		for round := 0; !due[0]; round++ {
+			if round == 30 {
+				t.Fatal("all 30 probes were messages that are always refused")
+			}
+			staysProbe := j.RetryDelay(1, j.Interpret(Busy(5*time.Second, nil), true, "")) < time.Minute
+			if n, _ := j.Probes(); n > 0 && round > 10 {
+				due = append(due, true)
+			}
+			due = slices.DeleteFunc(due[1:], func(bool) bool { return j.RetryDelay(1, j.Blocks(Candidate{}, failedWith(""))) > time.Minute })
+			if staysProbe {
+				due = append(due, false)
+			}
+			time.Sleep(6 * time.Second)
+		}
+	})
+}
+
+func TestKindOf_IsTheSameForAllGatewayErrors(t *testing.T) {
+	t.Parallel()
+	kind := func(status string) string { return kindOf("http example.com: answered " + status) }
+	if gateway := kind("502 Bad Gateway"); gateway != kind("503 Service Unavailable") || gateway == kind("500 Internal Server Error") {
+		t.Errorf("the kind %q must include 503, but not 500", gateway)
+	}
 }

@@ -19,9 +19,10 @@ type Judge struct {
 	keys       keyBreakers
 	streak     streak // counts consecutive messages that failed with the same kind of error
 
-	asleep atomic.Bool // some messages may have been deferred for a long time
-	works  atomic.Bool // the handler has never been busy, or a message has succeeded since it was last busy
-	woken  int         // how many messages the last Wake requested
+	ending sync.RWMutex // keeps a concurrent failure from undoing the recovery that a success has recorded
+	asleep atomic.Bool  // some messages may have been deferred for a long time
+	works  atomic.Bool  // the handler has never been busy, or a message has succeeded since it was last busy
+	woken  int          // how many messages the last Wake requested
 
 	recovered sync.Map // the keys for which a requested retry has closed a breaker; "" stands for the whole handler
 }
@@ -121,6 +122,8 @@ func (j *Judge) blameNobody(err error, metBefore bool) error {
 // Blame returns the error of a failed attempt, wrapped in a BusyError if the handler is failing with the same error for
 // all messages.
 func (j *Judge) Blame(attempt Attempt, err error, last Deferral) error {
+	j.ending.Lock()
+	defer j.ending.Unlock()
 	err = j.streak.blame(attempt, err, last)
 	j.noteBusy(err)
 	return err
@@ -148,6 +151,8 @@ func (j *Judge) Done(key string) {
 	if j.keys.inARow.Load() > 0 {
 		j.keys.inARow.Store(0)
 	}
+	j.ending.RLock()
+	defer j.ending.RUnlock()
 	j.streak.done()
 	j.works.Store(true)
 }
@@ -205,8 +210,17 @@ func (j *Judge) wakeSleepers(wake Waker) error {
 	return err
 }
 
-// IsBroken reports whether the handler keeps failing with the same error for all messages, and its service has not asked for a pause.
-func (j *Judge) IsBroken() bool { return j.streak.breaker.isDown() && j.breaker.cause() == nil }
+// Probes returns how many random deferred messages should be made due, so that a breaker does not keep probing with messages that
+// always fail. If requested is true, they may bypass the breaker, because the handler is broken and has not asked for a delay.
+func (j *Judge) Probes() (n int, requested bool) {
+	switch {
+	case j.streak.breaker.isDown() && j.breaker.cause() == nil && !j.streak.asksForDelay.Load():
+		return fewestProbes, true
+	case j.streak.breaker.isStillOpen(), j.breaker.isStillOpen(), j.keys.others.isStillOpen():
+		return 1, false
+	}
+	return 0, false
+}
 
 // SetSaturated makes attempts count even if the handler fails for all messages. It is set while so many retries are pending that
 // NATS may soon deliver no other messages.

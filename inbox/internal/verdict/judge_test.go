@@ -255,3 +255,15 @@ func TestJudge_CountsMessagesThatFirstFailedInAnotherProcess(t *testing.T) {
 		t.Error("the breaker counts a message twice, or counts messages that were failing while others succeeded")
 	}
 }
+
+func TestJudge_StaysRecoveredIfAProbeFailedAtTheSameTimeAsAnotherSucceeded(t *testing.T) {
+	t.Parallel()
+	j, failure := newJudge(), errors.New("no")
+	if err := j.Blame(Attempt{Number: 1}, failure, Deferral{At: time.Now(), Error: "no"}); !Is[*BusyError](err) {
+		t.Fatalf("the breaker has not opened: %v", err)
+	}
+	j.Done("")
+	if err := j.Blame(Attempt{Number: 1}, failure, Deferral{At: time.Now().Add(time.Millisecond), Error: "no"}); Is[*BusyError](err) {
+		t.Error("the breaker has opened again")
+	}
+}

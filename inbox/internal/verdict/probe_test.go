@@ -181,7 +181,7 @@ func TestJudge_ContinuesAStreakThatAnotherWorkerHasCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j := newJudge()
 		j.Done("")
-		time.Sleep(time.Second)
+		time.Sleep(2 * recordingTime)
 		counts := func(failure, deferredFor string) bool {
 			return !Is[*BusyError](j.Blame(Attempt{Number: 3}, errors.New(failure), Deferral{time.Now(), deferredFor}))
 		}

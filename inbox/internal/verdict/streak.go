@@ -18,6 +18,10 @@ import (
 // manyAlike is how many consecutive messages must fail with the same error before the handler is considered broken.
 const manyAlike = 100
 
+// recordingTime allows for the delay between a failure and the recording of its deferral. A deferral that was recorded this soon
+// after a success may be the result of a failure before that success.
+const recordingTime = 3 * time.Second
+
 // streak counts the messages that have failed with the same error since the last success.
 type streak struct {
 	breaker    breaker // blocks the messages that have already failed with this error
@@ -25,7 +29,8 @@ type streak struct {
 	countFirst bool
 	saturated  atomic.Bool // attempts count again, because so many retries are pending that NATS may soon deliver nothing else
 
-	succeededAt atomic.Int64 // the time of the last success, in Unix nanoseconds
+	asksForDelay atomic.Bool  // the last failure specified its retry delay
+	succeededAt  atomic.Int64 // the time of the last success, in Unix nanoseconds
 
 	kind    string // the kind of error that the messages failed with; breaker.mu guards this field and the following ones
 	limit   int64
@@ -45,8 +50,9 @@ type Deferral struct {
 	Error string
 }
 
-// changing matches the parts of an error that differ from message to message, such as IDs.
-var changing = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}|\b[0-9]{4,}\b`)
+// changing matches the parts of an error that differ from message to message, such as IDs, and the status codes between which a
+// proxy alternates while the service behind it is down.
+var changing = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}|\b[0-9]{4,}\b|answered 50[234] .*`)
 
 // kindOf masks the parts of an error's text that differ from message to message. It keeps SQLSTATE codes, even if they look like IDs.
 func kindOf(text string) string {
@@ -62,7 +68,7 @@ func (s *streak) blame(a Attempt, err error, last Deferral) error {
 	kind := kindOf(err.Error())
 	// If a message was deferred and nothing has succeeded since, the handler is still broken. That also holds if the streak was counted
 	// by another worker or before a restart, or if the error has changed while the breaker was open.
-	continues := last.At.After(time.Unix(0, s.succeededAt.Load())) && (kindOf(last.Error) == kind || s.breaker.trips > 0)
+	continues := last.At.After(time.Unix(0, s.succeededAt.Load()).Add(recordingTime)) && (kindOf(last.Error) == kind || s.breaker.trips > 0)
 	if (a.Number == 1 || continues) && kind != s.kind {
 		s.kind, s.limit = kind, manyAlike
 		s.n.Store(0)
@@ -77,6 +83,7 @@ func (s *streak) blame(a Attempt, err error, last Deferral) error {
 	if !broken || s.saturated.Load() || s.countFirst && a.Number == 1 {
 		return err
 	}
+	s.asksForDelay.Store(Is[*RetryError](err))
 	err = &BusyError{error: err, closed: true, alike: true}
 	s.breaker.trip(err)
 	return err
