@@ -169,6 +169,9 @@ func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
 		d.await("the worker", `SELECT count(*) = 1 FROM jetbox.worker_session`)
 		d.awaitPublished()
 		stop() // a graceful stop finishes any messages that the worker has received
+		// From now on, the job is a retry that is due.
+		d.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at)
+			SELECT message_id, 'worker', 1, 'failed', now() FROM jetbox.outbox ORDER BY id DESC LIMIT 1 ON CONFLICT DO NOTHING`)
 	}
 	stop = d.start(renamed, record("jobs.a"))
 	d.await("the worker", `SELECT count(*) = 1 FROM jetbox.worker_session`)

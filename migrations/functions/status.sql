@@ -34,7 +34,8 @@ BEGIN
 		SELECT jetbox.explain_unhandled(s.subject), NULL WHERE s.place = 'stream' AND s.subject IN (SELECT u.subject FROM jetbox.unhandled u WHERE u.consumer = '')
 		UNION ALL
 		SELECT 'consumer ' || c.name || ' to be resumed', CASE WHEN c.paused_until < now() + interval '1 year' THEN c.paused_until END FROM jetbox.consumer c
-		WHERE s.place = 'stream' AND s.state = 'waiting' AND c.paused_until > now() AND c.queue AND (
+		WHERE s.place = 'stream' AND (s.state = 'waiting' OR s.state = 'retrying' AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = s.id AND f.retry_at > now()))
+			AND c.paused_until > now() AND c.queue AND (
 			SELECT (d.stream, d.consumer) = (c.stream, c.name) FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND s.subject ~ d.subjects
 			ORDER BY d.since DESC LIMIT 1) -- the newest configuration receives the subject
 		UNION ALL

@@ -171,6 +171,9 @@ type Alive struct {
 // Dead reports whether the process's heartbeat is overdue.
 func (a Alive) Dead() bool { return a.Silent > beatEvery+30*time.Second }
 
+// IsReportingTrouble reports whether the daemon has an error and is still running. Such a daemon sends frequent heartbeats.
+func (a Alive) IsReportingTrouble() bool { return a.Details.Trouble != "" && a.Silent < 8*beatAgain }
+
 const listSQL = `
 SELECT name, kind, host, version, started_at, seen_at, clock_timestamp() - seen_at AS silent, details
 FROM jetbox.daemon ORDER BY kind, host, started_at LIMIT 500`

@@ -247,3 +247,16 @@ func TestFind_NamesTheBusyQueueThatUsesUpALimit(t *testing.T) {
 		}
 	}
 }
+
+func TestFind_DoesNotCallAWorkerRunningAfterItsErrorReportsHaveStopped(t *testing.T) {
+	t.Parallel()
+	for silent, want := range map[time.Duration]bool{time.Second: true, 30 * time.Second: false} {
+		found := holdups.Find(holdups.Facts{
+			Daemons: []daemon.Alive{{Kind: "worker", Silent: silent, Details: daemon.Details{Stream: "JOBS", Consumer: "worker", Trouble: "no NATS"}}},
+			Streams: []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Stream: "JOBS", Name: "worker", Waiting: 20}}}},
+		})
+		if slices.ContainsFunc(found, func(h holdups.Holdup) bool { return strings.Contains(h.Why, "A worker is running") }) != want {
+			t.Errorf("after %s of silence: problems = %+v", silent, found)
+		}
+	}
+}

@@ -22,6 +22,7 @@ type Failing struct {
 	Subjects []string
 	Error    string    // the error's first line without variable numbers, or the name of the service
 	Newest   string    // the most recent error, verbatim
+	Mixed    bool      // the messages have failed with different errors
 	Response string    // the endpoint's response in the most recent attempt
 	Since    time.Time // the time of the first recorded failure
 	Last     time.Time
@@ -70,14 +71,14 @@ WITH recent AS (
 	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason, subject,
 		(array_agg(error ORDER BY failed_at DESC))[1] AS newest, (array_agg(whole ORDER BY failed_at DESC))[1] AS whole, min(first_at) AS since, max(failed_at) AS last,
 		count(*) AS messages, max(retry_at) AS until, bool_and(attempt = 0) AS waits, (array_agg(message_id ORDER BY right(message_id::text, 12)))[:8] AS examples,
-		array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys
+		array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys, count(DISTINCT ` + PlainError + `) > 1 AS mixed
 	FROM latest GROUP BY 1, 2, 3
 )
 SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.consumer,
 	CASE WHEN g.subject IS NOT NULL THEN ARRAY[g.subject] ELSE
 		ARRAY (SELECT DISTINCT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL ORDER BY 1) END AS subjects,
 	g.reason, g.newest, least(g.since, (SELECT min(f.failed_at) FROM jetbox.failed_attempt f WHERE f.message_id = ANY (g.examples) AND f.consumer = g.consumer)),
-	g.last, g.messages, g.until, g.waits, g.keys, g.only_keys, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
+	g.last, g.messages, g.until, g.waits, g.keys, g.only_keys, g.mixed, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
 FROM grouped g ORDER BY g.messages DESC`
 
 // CallError is an SQL expression that returns the error column with the prefix deadletter.NotCalled removed.
@@ -93,7 +94,7 @@ const HasError = `(` + deadletter.ErrorSQL + ` OR (SELECT strpos(` + PlainError 
 
 func (f *Facts) scanFailing(rows pgx.Rows) error {
 	var g Failing
-	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Keys, &g.OnlyKeys, &g.Example, &g.Response}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Keys, &g.OnlyKeys, &g.Mixed, &g.Example, &g.Response}, func() error {
 		f.Failing = append(f.Failing, g)
 		return nil
 	})
@@ -207,6 +208,7 @@ func mergeFailing(groups []Failing) (merged []Failing) {
 		m := &merged[i]
 		m.Subjects = slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.Subjects, g.Subjects))))
 		m.Messages, m.Done.Messages, m.Waits = m.Messages+g.Messages, m.Done.Messages+g.Done.Messages, m.Waits && g.Waits
+		m.Mixed = m.Mixed || g.Mixed || service(m.Newest) != service(g.Newest)
 		if g.Since.Before(m.Since) {
 			m.Since = g.Since
 		}
@@ -263,7 +265,8 @@ func (f Facts) failure(g Failing) Holdup {
 	}
 	if what := service(g.Newest); what != "" {
 		h.What = what
-		h.Why = messages + " on " + subjects + choose(g.Messages == 1, " is waiting", " are waiting") + " for it (for up to " + words.Span(f.At.Sub(g.Since)) + ")" + again + ". Error: " + g.Newest + "."
+		h.Why = messages + " on " + subjects + choose(g.Messages == 1, " is waiting", " are waiting") + " for it (for up to " + words.Span(f.At.Sub(g.Since)) + ")" + again +
+			choose(g.Mixed, ". Their errors vary. The latest is: ", ". Error: ") + g.Newest + "."
 	}
 	h.Why += responded(g.Response, g.Messages)
 	if age := f.At.Sub(g.Last); age > lasting {

@@ -166,7 +166,7 @@ func (f Facts) orMend(h Holdup) Holdup {
 			h.Next = "Fix the error, and restart the worker"
 			return h
 		}
-		if same && w.Trouble != "" && !d.Dead() && !slices.ContainsFunc(f.Consumers(), works) {
+		if same && d.IsReportingTrouble() && !slices.ContainsFunc(f.Consumers(), works) {
 			h.Why += " A worker is running, but reports an error: " + strings.ReplaceAll(w.Trouble, "\n", "; ") + "."
 			h.Next, h.Command = "Fix the error. The worker then recovers automatically", ""
 			return h

@@ -276,7 +276,7 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 	}
 	c.Metrics.Resent.Add(float64(resent))
 	c.Log.LogAttrs(ctx, slog.LevelError, "published messages are gone from the stream although this consumer has not processed "+
-		"them, so they are being republished",
+		"them, or a restore has undone their effects, so they are being republished",
 		slog.String("stream", of.Stream), slog.String("consumer", of.Name), slog.Int("messages", resent))
 	return nil
 }
