@@ -95,6 +95,13 @@ var controls = map[string]func(*history, *job){
 
 	"rule 5: a concurrency limit is exceeded": func(h *history, _ *job) { h.addEvent(setRule, 1, rule{atOnce: 1}); h.addJob(25.5, 26) },
 	"rule 5: an ordered job is overtaken":     func(h *history, _ *job) { h.addEvent(setRule, 1, rule{ordered: true}); h.addJob(23, 24) },
+	"rule 5: a job passes a dead letter with its ordered key": func(h *history, j *job) {
+		diesWith(j, rejected)
+		h.addEvent(setRule, 1, rule{ordered: true})
+		h.addEvent(setRule, 30, rule{})
+		h.addEvent(setRule, 35, rule{ordered: true})
+		h.addJob(45, 46).origin = second(44)
+	},
 	"rule 5: a rate limit is exceeded": func(h *history, _ *job) {
 		h.addEvent(setRule, 1, rule{perSecond: 2})
 		for range 6 {

@@ -242,6 +242,7 @@ func staysCancelledOrPaused(h *history, report reporter) {
 
 // obeysOrderAndLimits checks rule 5.
 func obeysOrderAndLimits(h *history, report reporter) {
+	deadLettersBlockTheirKeys(h, report)
 	for _, p := range h.periods(setRule, setRule) {
 		inForce := p.certainly.widened(-2*time.Second-slack, -tickInterval) // a rule takes effect within two seconds
 		runs := where(h.runsOf(p.filter.subject), func(r run) bool { return inForce.covers(span{r.from, r.from}) })
@@ -314,4 +315,28 @@ func overtaken(h *history, subject string, s span) *job {
 		}
 	}
 	return nil
+}
+
+// deadLettersBlockTheirKeys checks the part of rule 5 that spans changes of the rule: a job that has died under an ordered rule blocks
+// its key whenever the subject is ordered.
+func deadLettersBlockTheirKeys(h *history, report reporter) {
+	periods := h.periods(setRule, setRule)
+	isOrdered := func(j *job, s span) bool {
+		return slices.ContainsFunc(periods, func(p period) bool {
+			return p.rule.ordered && p.filter.selects(j) && p.certainly.widened(-2*time.Second-slack, -tickInterval).covers(s)
+		})
+	}
+	jobs := where(h.jobs, func(j *job) bool { return j.key != "" && j.due == j.sent && !j.messages.uniqueKey && len(j.runs) > 0 })
+	for _, j := range jobs {
+		death, died := j.sighted(dead)
+		if !died || j.forgotten || !isOrdered(j, span{j.sent, max(death.changed, j.runs[0].to)}) {
+			continue
+		}
+		for _, later := range jobs {
+			if start := later.runs[0].from; later.subject == j.subject && later.key == j.key && later.origin > j.sent &&
+				isOrdered(later, span{start, start}) && !h.happened(span{j.sent, start + slack}, nil, redrive, discard, cancel) {
+				report("a job passes a dead letter with its ordered key", later, j.name)
+			}
+		}
+	}
 }
