@@ -113,7 +113,7 @@ func TestRule_KeepsAKeyBlockedIfItIsReplacedInOneTransaction(t *testing.T) {
 	d.awaitHandled("1")
 	d.exec(`DELETE FROM jetbox.subject`)
 	d.awaitHandled("1 2")
-	await(t, d.db, "0", `SELECT count(*) FROM jetbox.waiting`)
+	await(t, d.db, "0", `SELECT count(*) FROM jetbox.waiting WHERE due_at < 'infinity'`)
 }
 
 func TestFailover_KeepsARuleThatAStandbyStillDeclares(t *testing.T) {
@@ -220,4 +220,40 @@ func TestRule_KeepsItsChangeInSQLIfTheLeaderHasLostNATS(t *testing.T) {
 	d.send("jobs.a", 2)
 	d.awaitHandled("1 2")
 	await(t, d.db, "1", `SELECT at_once FROM jetbox.subject`)
+}
+
+func TestDeployment_RunsAScheduleOnceWhileItIsRenamedTogetherWithItsProgram(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	run := func(name string) (stop func()) {
+		cfg := embedded.Config{Worker: inbox.WorkerConfig{Consumer: name}}
+		cfg.Relay.Repeat = []outbox.Repeat{{Name: name, Cron: "@every 1s", Subject: "jobs.a", Queue: true}}
+		stop = start(t, d.db, cfg, succeed("jobs.a"))
+		d.await("three scheduled times", `SELECT count(*) = 1 FROM jetbox.repeat WHERE name = $1 AND next_at > since + '3 seconds'`, name)
+		return stop
+	}
+	stopOld := run("old")
+	run("new")
+	stopOld()
+	await(t, d.db, "new", `SELECT string_agg(name, ' ') FROM jetbox.repeat WHERE last_at IS NOT NULL`)
+	await(t, d.db, "0", `SELECT count(DISTINCT message_id) - count(DISTINCT headers ->> 'Scheduled-At') FROM jetbox.outbox`)
+}
+
+func TestDeployment_KeepsTheRuleOfARemovedHandlerBeyondTheTimeout(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	cfg := embedded.Config{Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.old", Ordered: true, PerSecond: 0.001}}}}
+	stop := start(t, d.db, cfg, record("jobs.a"), record("jobs.old"))
+	d.send("jobs.old", 1)
+	d.awaitHandled("1")
+	d.send("jobs.old", 2)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
+	stop()
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	await(t, d.db, "0", `SELECT count(*) FROM jetbox.worker_handlers WHERE 'jobs.old' = ANY (known)`)
+	// The removal of the second rule shows that the relay has checked both.
+	d.exec(`UPDATE jetbox.former_handler SET until = now(); INSERT INTO jetbox.subject (pattern, at_once, from_file, standby_lock) VALUES ('jobs.unused', 1, true, 1)`)
+	await(t, d.db, "jobs.old", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
 }

@@ -559,3 +559,13 @@ func TestRenewWaiting_NoticesADumpThatBeginsDuringItsTransaction(t *testing.T) {
 		t.Errorf("has_old_snapshots = %t, %v, want true", noticed, err)
 	}
 }
+
+func TestEvery_AcceptsAnUnchangedScheduleThatHasMovedToTheFile(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	const everySQL = `SELECT jetbox.every('a', '@daily', 'jobs.a', '1');`
+	must(t, db, everySQL+`SELECT jetbox.write_repeat('a', '@daily', 'jobs.a', '1', 'UTC', NULL, NULL, 'skip', from_file => true);`+everySQL)
+	if !ask[bool](t, db, `SELECT from_file FROM jetbox.repeat`) {
+		t.Error("the schedule no longer belongs to the file")
+	}
+}

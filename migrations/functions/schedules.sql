@@ -221,8 +221,8 @@ BEGIN
 	-- Skip the update if nothing has changed. The relay updates the row for every run, so a needless update would delay a run, and could
 	-- cause a serialization failure under REPEATABLE READ.
 	IF EXISTS (SELECT FROM jetbox.repeat r WHERE r.name = $1 AND num_nonnulls(r.error, r.payload_bytes, r.content_type) = 0
-		AND (r.cron, r.subject, r.payload::text, r.time_zone, r.key, r.headers::text, r.overlap, r.from_file)
-			IS NOT DISTINCT FROM ($2, $3, $4::text, $5, $6, $7::text, $8, $9)) THEN
+		AND (r.cron, r.subject, r.payload::text, r.time_zone, r.key, r.headers::text, r.overlap) IS NOT DISTINCT FROM ($2, $3, $4::text, $5, $6, $7::text, $8)
+		AND (r.from_file = $9 OR r.by_hand IS NOT NULL)) THEN -- an older application may still declare a schedule that has moved to the file
 		RETURN;
 	END IF;
 	INSERT INTO jetbox.repeat AS r (name, cron, subject, payload, time_zone, key, headers, overlap, from_file, message_id, paused)

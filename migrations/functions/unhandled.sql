@@ -67,7 +67,9 @@ $$;
 -- explain_unhandled describes what a message on a subject without a handler is waiting for. It is NULL for other subjects.
 CREATE OR REPLACE FUNCTION jetbox.explain_unhandled(subject text) RETURNS text
 LANGUAGE sql STABLE SET enable_seqscan = on SET jit = off AS $$
-	SELECT 'a worker, because there is no handler for subject ' || u.subject || coalesce(' (did you mean ' || u.suggestion || '?)', '')
+	SELECT 'a worker, because there is no handler for subject ' || u.subject || CASE
+		WHEN EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.stream <> u.stream AND u.subject = ANY (d.known)) THEN ' on stream ' || u.stream
+		ELSE coalesce(' (did you mean ' || u.suggestion || '?)', '') END
 	FROM jetbox.unhandled u WHERE u.subject = $1 AND jetbox.is_current(u) LIMIT 1
 $$;
 

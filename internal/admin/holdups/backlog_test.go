@@ -260,3 +260,16 @@ func TestFind_DoesNotCallAWorkerRunningAfterItsErrorReportsHaveStopped(t *testin
 		}
 	}
 }
+
+func TestFind_SaysThatAHandlerIsWaitingForAnotherStream(t *testing.T) {
+	t.Parallel()
+	found := holdups.Find(holdups.Facts{
+		KnownHandlers: []holdups.KnownHandler{{Stream: "NEW", Pattern: "jobs.n"}},
+		Unhandled:     []holdups.Unhandled{{Stream: "JOBS", Subject: "jobs.n", Suggestion: "jobs.a", Parked: 1}},
+	})
+	if !slices.ContainsFunc(found, func(h holdups.Holdup) bool {
+		return h.Subject == "jobs.n" && strings.HasPrefix(h.Next, "Finish the deployment")
+	}) {
+		t.Errorf("problems = %+v, want advice to finish the deployment", found)
+	}
+}

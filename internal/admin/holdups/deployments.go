@@ -108,12 +108,16 @@ type KnownHandler struct{ Stream, Pattern string }
 
 const knownHandlersSQL = `SELECT DISTINCT d.stream, pattern FROM jetbox.worker_handlers d, unnest(d.known) pattern`
 
-// orStopped takes a problem h that reports a subject without a handler. If a stopped worker has a handler for the subject, it changes h
-// to advise starting that worker. The argument "where" says where the messages are waiting, such as "in Postgres".
+// orStopped takes a problem h that reports a subject without a handler. It corrects h if there is a handler, but its worker
+// is stopped or reads another stream. The argument "where" says where the messages are waiting, such as "in Postgres".
 func (f Facts) orStopped(h Holdup, where string) Holdup {
 	if slices.ContainsFunc(f.KnownHandlers, func(k KnownHandler) bool { return k.Stream == h.Stream && streams.Covers(k.Pattern, h.Subject) }) {
 		h.Check, h.What = NoWorker, "No running worker has a handler for "+h.Subject+"."
 		h.Why, h.Next = waits(h.Messages, 0, where), "Start the worker that has this handler"
+	} else if i := slices.IndexFunc(f.KnownHandlers, func(k KnownHandler) bool { return k.Pattern == h.Subject }); i >= 0 {
+		other := f.KnownHandlers[i].Stream
+		h.What = "The worker that has a handler for " + h.Subject + " reads stream " + other + " instead of " + h.Stream + "."
+		h.Why, h.Next = waits(h.Messages, 0, where), "Finish the deployment that moves the subject to stream "+other+", or correct worker.stream"
 	}
 	return h
 }

@@ -119,9 +119,18 @@ func run(ctx context.Context, conn *pgx.Conn, log *slog.Logger, list []repeat) e
 
 // enqueueRepeatsSQL moves schedules on and enqueues their messages. It skips a schedule that another transaction changes, and one whose
 // next_at another relay has changed.
+//
+// If two programs declare schedules that differ only in their names, only the older schedule enqueues a message. This happens while a
+// deployment is renaming both a program and its schedule.
 const enqueueRepeatsSQL = `
-WITH mine AS (
-	SELECT r.name, s.due, s.next, s.id, s.place,
+WITH declared AS MATERIALIZED (
+	SELECT r.name, r.since, array_agg(p.name) AS programs, (r.cron, r.time_zone, r.subject, r.key, r.payload, r.headers)::text AS definition
+	FROM jetbox.program p, jsonb_object_keys(p.schedules) AS s (name) JOIN jetbox.repeat r USING (name)
+	WHERE NOT r.paused AND (SELECT count(*) > 1 FROM jetbox.program) GROUP BY r.name
+), duplicate AS (
+	SELECT d.name FROM declared d JOIN declared older USING (definition) WHERE older.since < d.since AND NOT older.programs && d.programs
+), mine AS (
+	SELECT r.name, CASE WHEN r.name NOT IN (TABLE duplicate) THEN s.due END AS due, s.next, s.id, s.place,
 		overlap = 'skip' AND last_at IS NOT NULL AND due IS NOT NULL AND jetbox.is_under_way(subject, message_id) AS busy
 	FROM unnest(@names::text[], @since::timestamptz[], @was::timestamptz[], @due::timestamptz[], @next::timestamptz[], @ids::uuid[])
 		WITH ORDINALITY AS s (name, since, was, due, next, id, place)
