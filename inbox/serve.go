@@ -78,6 +78,8 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	batches.Outside = calls.Queue
 	runInSlots(open, &processors, w.slots.batches, func() { batches.Run(work, check) })
 	runInSlots(open, &processors, w.slots.calls, func() { calls.Run(work, check) })
+	processors.Go(func() { batches.Sweep(work) })
+	processors.Go(func() { calls.Sweep(work) })
 	keep, done := context.WithCancel(context.WithoutCancel(work)) // a message is not redelivered until its handler has really stopped
 	keepers.Go(func() { c.KeepAll(keep) })
 	var watchers sync.WaitGroup

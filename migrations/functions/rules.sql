@@ -139,6 +139,16 @@ BEGIN
 	END LOOP;
 END $$;
 
+-- yield_turns gives the turns of messages that a worker cannot start yet the rule version -2, which exempt_paused explains.
+CREATE OR REPLACE FUNCTION jetbox.yield_turns(ids uuid[]) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	WITH yielded AS (
+		UPDATE jetbox.waiting w SET rule_version = -2, unstarted = false WHERE w.message_id = ANY (ARRAY (
+			SELECT o.message_id FROM jetbox.waiting o WHERE o.message_id = ANY (ids) AND coalesce(o.turn_at IS NOT NULL AND o.rule_version <> -2, false) FOR UPDATE SKIP LOCKED))
+		RETURNING w.pattern, w.line)
+	INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, now() FROM yielded
+$$;
+
 -- follow_rule records that a rule has been added, changed or removed, and makes give_turns check its lines again. If the rule now has
 -- skip_dead, its dead letters are removed from their lines.
 CREATE OR REPLACE FUNCTION jetbox.follow_rule() RETURNS trigger
@@ -180,7 +190,9 @@ EXCEPTION WHEN lock_not_available THEN
 	RETURN NULL;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.refile(uuid[]), jetbox.refile_changed(), jetbox.rules_for_new_rows(), jetbox.exempt_paused(text[], text), jetbox.follow_rule() FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.refile(uuid[]), jetbox.refile_changed(), jetbox.rules_for_new_rows(), jetbox.exempt_paused(text[], text), jetbox.follow_rule(),
+	jetbox.yield_turns(uuid[]) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.yield_turns(uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.subject_rules(), jetbox.rules_for_new_rows(), jetbox.exempt_paused(text[], text) TO jetbox_relay;
 GRANT SELECT ON jetbox.rule, jetbox.rule_change TO jetbox_relay;
 GRANT SELECT ON jetbox.start_check TO jetbox_worker;

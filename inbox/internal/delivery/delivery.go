@@ -40,6 +40,7 @@ type Delivery struct {
 	Noted       bool // this attempt has been recorded in Postgres as unfinished
 	PassedOn    bool // the delivery has moved from the queue of batches to the queue of external calls
 	WithoutRule bool // the message has a turn, but no rule limits its key
+	MustWait    bool // the message must not start, and is parked in Postgres unless it has ended
 	Blocked     bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
 	MayBlock    bool // a deferred constraint of this message's batch waited for a lock, and this message may be the cause
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery

@@ -35,8 +35,11 @@ type Queue struct {
 // chain holds the waiting messages of one key, or a single message without a key.
 type chain struct {
 	ds      []*delivery.Delivery
-	running bool // a running batch contains messages of this key
+	running []*delivery.Delivery // the messages of this key in a running batch
+	started time.Time            // when that batch was dispatched
 }
+
+func (c *chain) isRunning() bool { return len(c.running) > 0 }
 
 // New returns a queue for n processors. A batch has at most limit messages.
 func New(n, limit int) *Queue {
@@ -74,7 +77,7 @@ func (q *Queue) Put(d *delivery.Delivery) {
 	if key != "" {
 		q.keys[key] = c
 	}
-	if !c.running {
+	if !c.isRunning() {
 		q.waiting++
 		if len(c.ds) == 0 {
 			q.line = append(q.line, c)
@@ -128,10 +131,10 @@ func (q *Queue) Finish(batch []*delivery.Delivery) {
 	q.busy, q.unfinished = q.busy-1, q.unfinished-1
 	for _, d := range batch {
 		c := q.keys[keyOf(d)]
-		if c == nil || !c.running {
+		if c == nil || !c.isRunning() {
 			continue // d has no key, or an earlier message in the batch had the same key
 		}
-		c.running = false
+		c.running = nil
 		if len(c.ds) > 0 {
 			q.line, q.waiting = append(q.line, c), q.waiting+len(c.ds)
 		} else {
@@ -182,17 +185,19 @@ func (q *Queue) isWorthATransaction(h *delivery.Handler, n int) bool {
 
 // fill builds a batch. If only some messages of a key fit, the rest wait until the batch has finished.
 func (q *Queue) fill() (batch []*delivery.Delivery) {
-	bytes, work := 0, time.Duration(0)
+	bytes, work, now := 0, time.Duration(0), time.Now()
 	full := func() bool { return len(batch) >= q.limit || bytes >= 4<<20 || work >= soon }
 	for len(q.line) > 0 && !full() {
 		var c *chain
 		c, q.line = shift(q.line)
 		q.waiting -= len(c.ds)
-		for c.running = true; len(c.ds) > 0 && !full(); {
+		first := len(batch)
+		for len(c.ds) > 0 && !full() {
 			var d *delivery.Delivery
 			d, c.ds = shift(c.ds)
 			batch, bytes, work = append(batch, d), bytes+len(d.Msg.Data()), work+duration(d)
 		}
+		c.running, c.started = batch[first:], now
 	}
 	return batch
 }

@@ -3,6 +3,7 @@ package store
 import (
 	"slices"
 
+	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
@@ -50,5 +51,12 @@ func (s Store) Park(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.
 		s.noteUnhandled(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.State == delivery.OnHold }))
 		s.schedule(b, ds, 0, parked)
 		b.Queue(parkSQL, delivery.IDs(ds), s.Consumer)
+	}
+}
+
+// YieldTurns stops the turns of the messages in ids from counting toward their limits. These messages need new turns before they start.
+func (s Store) YieldTurns(b *pgx.Batch, ids []uuid.UUID) {
+	if len(ids) > 0 {
+		b.Queue(`SELECT jetbox.yield_turns($1::text[]::uuid[])`, uuid.UUIDs(ids).Strings())
 	}
 }

@@ -28,8 +28,9 @@ func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.De
 	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
 }
 
-// LoadSuccessors is like Load for messages that are prefetched from Postgres, and so have no turn of their own.
-func (s Store) LoadSuccessors(b *pgx.Batch, ds []*delivery.Delivery) { s.newLoad(ds).read(b, nil, nil) }
+// Peek is like Load, but does not take any turns. It is for messages that are prefetched from Postgres and so have no turn of their own,
+// and for messages that are not about to start.
+func (s Store) Peek(b *pgx.Batch, ds []*delivery.Delivery) { s.newLoad(ds).read(b, nil, nil) }
 
 // IsPlain reports whether the statements that Load needs for ds are independent of the transaction's settings.
 func IsPlain(ds []*delivery.Delivery) bool {
@@ -159,6 +160,8 @@ func (l *load) stateOf(d *delivery.Delivery) delivery.State {
 		return state
 	}
 	switch {
+	case d.MustWait:
+		return delivery.OnHold
 	case l.Worker == nil, d.Finished && !d.IsUnhandled(), d.Answered && d.Handler != nil && d.Handler.Outside:
 	case isPaused(l.checks, "cancellation", d):
 		d.BeingCancelled = true

@@ -93,7 +93,7 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 		}
 	}
 	var b pgx.Batch
-	s.Inbox.LoadSuccessors(&b, behind) // a replay can bring back messages that are already done
+	s.Inbox.Peek(&b, behind) // a replay can bring back messages that are already done
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, nil, fmt.Errorf("prefetch successors: %w", err)
 	}

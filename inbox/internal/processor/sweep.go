@@ -1,0 +1,58 @@
+package processor
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+// Sweep keeps the messages that wait behind slow handlers from blocking other messages, until the context Open is done. Such
+// messages fill the prefetch buffer, and may hold turns. Sweep settles those that have been paused or cancelled or have a new
+// rule, and frees the turns of those that are waiting for another subject.
+func (p *Processor) Sweep(ctx context.Context) {
+	for interval := time.Second; wait.Sleep(p.Open, interval); {
+		settled, err := p.sweep(ctx, interval)
+		if err != nil && p.Open.Err() == nil {
+			p.Log.LogAttrs(ctx, slog.LevelDebug, "could not check the prefetched messages, will retry", slog.Any("error", err))
+		}
+		if interval = min(2*interval, time.Second); settled {
+			interval = 5 * time.Millisecond // the rest of the backlog is about to arrive
+		}
+	}
+}
+
+// sweep checks the messages that have been waiting for at least the given time, and reports whether it has settled any.
+func (p *Processor) sweep(ctx context.Context, waited time.Duration) (settled bool, err error) {
+	copies := p.Queue.Delayed(waited)
+	if len(copies) == 0 {
+		return false, nil
+	}
+	err = transact.Pipeline(p.Open, p.Postgres.Pool, func(b *pgx.Batch) {
+		p.Inbox.Peek(b, copies)
+		p.Inbox.YieldTurns(b, p.Queue.YieldTurns())
+	})
+	if err != nil {
+		return false, err
+	}
+	ids := map[uuid.UUID]bool{}
+	for _, d := range copies {
+		if (d.State == delivery.Done || d.State == delivery.OnHold && !d.BeingCancelled) && !p.Calls.Has(d.Env.ID, time.Now()) {
+			ids[d.Env.ID] = true
+		}
+	}
+	ds := p.Queue.Remove(ids)
+	if len(ds) == 0 {
+		return false, nil
+	}
+	if err = p.process(ctx, ds); err != nil {
+		p.postpone(ctx, ds, err)
+	}
+	return err == nil, nil
+}

@@ -1,0 +1,85 @@
+package queue
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+)
+
+const (
+	// longRun is how long a key must have been running before the messages behind it give up their turns.
+	longRun = 3 * time.Second
+	// mostYielded limits the number of such messages per key. Each of them lets another message into the queue, and that message may
+	// have the same key.
+	mostYielded = 8
+)
+
+// chains returns all chains. The caller must hold q.mu.
+func (q *Queue) chains() []*chain {
+	running := slices.DeleteFunc(slices.Collect(maps.Values(q.keys)), func(c *chain) bool { return !c.isRunning() })
+	return append(running, q.line...)
+}
+
+// canLeave reports whether d can be settled without waiting for the running messages of c.
+func (c *chain) canLeave(d *delivery.Delivery) bool {
+	return !d.Finished && !slices.ContainsFunc(c.running, func(o *delivery.Delivery) bool { return o.Env.ID == d.Env.ID })
+}
+
+// Delayed returns copies of the deliveries that have been waiting for at least the given time.
+func (q *Queue) Delayed(atLeast time.Duration) (copies []*delivery.Delivery) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, c := range q.chains() {
+		for _, d := range c.ds {
+			if time.Since(d.Arrived) >= atLeast && c.canLeave(d) {
+				copies = append(copies, &delivery.Delivery{Message: d.Message, Handler: d.Handler})
+			}
+		}
+	}
+	return copies
+}
+
+// Remove removes and returns the deliveries with the given IDs that are still waiting, and marks them with MustWait.
+func (q *Queue) Remove(ids map[uuid.UUID]bool) (removed []*delivery.Delivery) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, c := range q.chains() {
+		c.ds = slices.DeleteFunc(c.ds, func(d *delivery.Delivery) bool {
+			if !ids[d.Env.ID] || !c.canLeave(d) {
+				return false
+			}
+			if !c.isRunning() {
+				q.waiting--
+			}
+			d.MustWait, removed = true, append(removed, d)
+			return true
+		})
+	}
+	isEmpty := func(c *chain) bool { return len(c.ds) == 0 && !c.isRunning() }
+	q.line = slices.DeleteFunc(q.line, isEmpty)
+	maps.DeleteFunc(q.keys, func(_ string, c *chain) bool { return isEmpty(c) })
+	return removed
+}
+
+// YieldTurns returns the IDs of the messages that hold a turn while they wait for a slow message with the same key on another subject.
+// It marks their deliveries with MustWait, so the caller can let other messages use these turns.
+func (q *Queue) YieldTurns() (ids []uuid.UUID) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, c := range q.keys {
+		if !c.isRunning() || time.Since(c.started) < longRun {
+			continue
+		}
+		ds := delivery.Those(c.ds, func(d *delivery.Delivery) bool {
+			return d.HasTurn() && !d.WithoutRule && !d.Finished && !slices.ContainsFunc(c.running, func(o *delivery.Delivery) bool { return o.Subject() == d.Subject() })
+		})
+		for _, d := range ds[:min(len(ds), mostYielded)] {
+			d.MustWait, ids = true, append(ids, d.Env.ID)
+		}
+	}
+	return ids
+}
