@@ -68,6 +68,6 @@ func (c retryCommand) Run(ctx context.Context, w console) error {
 		if done.Gone > 0 {
 			_, _ = fmt.Fprintf(w.stderr, "%s no longer in the outbox, and will be retried at the original time\n", words.Count(done.Gone, "message is", "messages are"))
 		}
-		return c.say(w, done, messages(done.Messages)+" queued for an immediate retry; to check for pauses and new failures: "+c.command("status"))
+		return c.say(w, done, messages(done.Messages)+" queued for an immediate retry, in addition to any that were already due; to check for pauses and new failures: "+c.command("status"))
 	})
 }

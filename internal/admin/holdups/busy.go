@@ -40,7 +40,10 @@ func (f Facts) remedyFor(g Failing) string {
 	default:
 		// Recommend changing the existing rule, because a separate rule for the subject would override it.
 		if i := slices.IndexFunc(f.Subjects, unlimited.isUnder); i >= 0 {
-			return "Check the state of " + host + " and your quota. If it accepts some calls but not this rate, add per_second to the rule for " + f.Subjects[i].Pattern
+			pattern := f.Subjects[i].Pattern
+			others := slices.DeleteFunc(unlimited.Subjects, func(subject string) bool { return streams.Covers(pattern, subject) })
+			return "Check the state of " + host + " and your quota. If it accepts some calls but not this rate, add per_second to the rule for " + pattern +
+				choose(len(others) > 0, ", and set it for "+words.Subjects(others, "")+" too", "")
 		}
 	}
 	return remedy(g.Newest)

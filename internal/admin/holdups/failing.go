@@ -137,7 +137,7 @@ func (f *Facts) readSucceeded(ctx context.Context, conn *pgx.Conn) error {
 
 // failures finds errors that several messages have in common, and errors that a single message keeps getting.
 func (f Facts) failures() (list []Holdup) {
-	groups := slices.DeleteFunc(mergeFailing(f.Failing), func(g Failing) bool { return g.Messages < many && !away(g.Newest) && f.lasts(g) < lasting })
+	groups := slices.DeleteFunc(f.mergeFailing(f.Failing), func(g Failing) bool { return g.Messages < many && !away(g.Newest) && f.lasts(g) < lasting })
 	for i, g := range groups {
 		if i == 3 && len(groups) > 4 {
 			return append(list, otherFailures(groups[i:]))
@@ -192,13 +192,13 @@ func (f Facts) lacksWorker(g Failing) bool {
 }
 
 // mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered
-// is not combined with a subject that is still failing. A group whose handler is busy for particular keys is never combined,
+// or is paused is not combined with a subject that is still failing. A group whose handler is busy for particular keys is never combined,
 // and a group that is deferred for a long time is not combined with a group whose failures count as attempts.
-func mergeFailing(groups []Failing) (merged []Failing) {
+func (f Facts) mergeFailing(groups []Failing) (merged []Failing) {
 	for _, g := range groups {
 		i := slices.IndexFunc(merged, func(m Failing) bool {
 			return m.Consumer == g.Consumer && m.Error == g.Error && (m.Done.Messages > 0) == (g.Done.Messages > 0) && !m.isThrottled() && !g.isThrottled() &&
-				(m.Waits == g.Waits || !m.isAsleep() && !g.isAsleep()) &&
+				(m.Waits == g.Waits || !m.isAsleep() && !g.isAsleep()) && f.isPaused(m) == f.isPaused(g) &&
 				(g.Done.Messages == 0 || !isStillFailing(groups, g.Error)) // the advice for a partial recovery selects a single subject
 		})
 		if i < 0 {
@@ -209,6 +209,9 @@ func mergeFailing(groups []Failing) (merged []Failing) {
 		m.Subjects = slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.Subjects, g.Subjects))))
 		m.Messages, m.Done.Messages, m.Waits = m.Messages+g.Messages, m.Done.Messages+g.Done.Messages, m.Waits && g.Waits
 		m.Mixed = m.Mixed || g.Mixed || service(m.Newest) != service(g.Newest)
+		if g.Last.After(m.Last) {
+			m.Last, m.Newest, m.Response = g.Last, g.Newest, g.Response
+		}
 		if g.Since.Before(m.Since) {
 			m.Since = g.Since
 		}

@@ -186,3 +186,17 @@ func TestFind_SaysHowOldAnErrorIs(t *testing.T) {
 		t.Errorf("problems = %+v, want one that says when the last failure was", got)
 	}
 }
+
+func TestFind_DescribesAllSubjectsThatShareAnError(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{At: time.Now(), Subjects: make([]holdups.SubjectStatus, 1)}
+	f.Subjects[0].Pattern = "jobs.b"
+	for i, subject := range []string{"jobs.a", "jobs.b"} {
+		last := f.At.Add(time.Duration(i-1) * time.Hour)
+		f.Failing = append(f.Failing, holdups.Failing{Subjects: []string{subject}, Messages: 50, Newest: "http a.example: answered 429 Too Many Requests", Last: last})
+	}
+	got := about(f, holdups.OneError)
+	if len(got) != 1 || strings.Contains(got[0].Why, "The last failure") || !strings.Contains(got[0].Next, "rule for jobs.b, and set it for jobs.a") {
+		t.Errorf("problems = %+v, want a current failure with advice for both subjects", got)
+	}
+}

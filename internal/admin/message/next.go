@@ -135,6 +135,8 @@ func (s Status) processing(f holdups.Facts) Next {
 		return s.untilTaken(busy, f)
 	case value(s.Attempts) > 0:
 		return s.attempt(f)
+	case c.Waiting == 0 && slices.Contains(f.Busy, c.Name): // a worker has prefetched the message
+		return Next{For: "a running job that has the same key or occupies a slot of consumer " + c.Name}
 	}
 	return Next{For: "delivery to consumer " + c.Name}
 }

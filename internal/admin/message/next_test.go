@@ -48,6 +48,9 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 		"consumer mailer to be resumed, in 1 min": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
 			f.Streams[0].Consumers[0].Paused, f.Streams[0].Consumers[0].Resumes = true, time.Minute
 		}},
+		"a running job that has the same key or occupies a slot of consumer mailer": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
+			f.Busy = []string{"mailer"}
+		}},
 		"a worker (consumer mailer has none)": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
 			f.Streams[0].Consumers[0].Asks = false
 		}},
