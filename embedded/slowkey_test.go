@@ -10,6 +10,7 @@ import (
 	"github.com/jetboxhq/jetbox/embedded"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -66,6 +67,29 @@ func TestLimit_IsNotUsedUpByAJobThatWaitsForItsKeyOnAnotherSubject(t *testing.T)
 	d.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ('jobs.slow', 'k', '0')`)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.at_work`)
 	d.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ('jobs.a', 'k', '2'), ('jobs.a', 'other', '1')`)
+	d.awaitHandled("1")
+	release()
+	d.awaitHandled("1 2")
+}
+
+func TestLimit_IsNotUsedUpByASuspectThatWaitsForAnotherSuspect(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newDeployment(t)
+	hanging, release := context.WithCancel(t.Context())
+	defer release()
+	cfg := embedded.Config{Worker: inbox.WorkerConfig{Consumer: "w", HandlerTimeout: time.Hour}}
+	cfg.Relay.Subjects = []outbox.Rule{{Pattern: "jobs.a", AtOnce: 1}}
+	start(t, d.db, cfg, record("jobs.a"), inbox.Handle("jobs.slow", func(context.Context, inbox.Message[int]) (any, error) {
+		<-hanging.Done()
+		return nil, nil
+	}))
+	const suspectSQL = `WITH job AS (INSERT INTO jetbox.outbox (subject, payload) VALUES ($1, '2') RETURNING message_id)
+		INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) SELECT message_id, 'w', 1, $2 FROM job`
+	d.exec(suspectSQL, "jobs.slow", deadletter.Uncounted)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.at_work`)
+	d.exec(suspectSQL, "jobs.a", deadletter.Uncounted)
+	d.send("jobs.a", 1)
 	d.awaitHandled("1")
 	release()
 	d.awaitHandled("1 2")

@@ -10,6 +10,7 @@
 package delivery
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -18,6 +19,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -42,6 +44,7 @@ type Delivery struct {
 	WithoutRule bool // the message has a turn, but no rule limits its key
 	MustWait    bool // the message must not start, and is parked in Postgres unless it has ended
 	Blocked     bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
+	Called      bool // the handler has been called for this delivery, although the call may have been rolled back
 	MayBlock    bool // a deferred constraint of this message's batch waited for a lock, and this message may be the cause
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 
@@ -88,6 +91,7 @@ func (d *Delivery) Screen() {
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
 		d.Refuse(fmt.Errorf("%s failed; the last error was: %s", words.Count(int64(d.Attempt-1), "attempt", "attempts"), verdict.Line(d.LastError, MaxReason)))
+	case d.DeferIfLocked():
 	default:
 		if why := d.Handler.Blocks(d); why != nil {
 			d.Finish(nil, why)
@@ -147,7 +151,8 @@ func (d *Delivery) IsSuspect() bool { return d.broken >= maxBroken-1 }
 // so any redelivery of it is suspicious. After the loss of an embedded server, d.AfterCrash is used instead of the
 // count.
 func (d *Delivery) Unaccounted() bool {
-	return !d.WasReturned && (d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered()) || d.AfterCrash || d.Uncounted
+	return !d.WasReturned && (d.Meta.NumDelivered > uint64(d.Attempt) || d.HasTurn() && d.Redelivered()) || d.AfterCrash ||
+		d.Uncounted || d.LastError == deadletter.Unfinished
 }
 
 // NeverCrashed reports whether it is certain that no delivery of d has crashed a worker or broken its connection to Postgres.
@@ -190,4 +195,17 @@ func (d *Delivery) Attrs(err error) []slog.Attr {
 		attrs = append(attrs, slog.Any("error", err))
 	}
 	return attrs
+}
+
+// KeyOrID identifies d for verdict.LockWaits.
+func (d *Delivery) KeyOrID() string { return cmp.Or(d.Env.Key, d.Env.ID.String()) }
+
+// DeferIfLocked finishes d without a call if it would probably wait for a lock, and reports whether it has done so.
+func (d *Delivery) DeferIfLocked() bool {
+	why := d.Handler.Judge.LockWaits.Defers(d.KeyOrID, d.WasDeferred)
+	if why == nil || d.Called || d.Handler.Limits.expired(d.FailingFor) {
+		return false
+	}
+	d.Finish(nil, why)
+	return true
 }

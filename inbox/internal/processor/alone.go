@@ -66,7 +66,10 @@ func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
 // it starts.
 func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 	if d.IsSuspect() {
-		if err := p.isolate(ctx, d); err != nil {
+		if err := p.isolate(ctx, d); errors.Is(err, errOtherSuspect) && d.HasTurn() && d.Head == nil && !d.Finished {
+			d.MustWait = true // return the turn, so that other messages can use it
+			return p.settleAlone(ctx, d)
+		} else if err != nil {
 			return err
 		}
 		defer func() { <-p.Bounds.suspect }()

@@ -195,9 +195,13 @@ func (p *Processor) findBlocked(ctx context.Context, ds []*delivery.Delivery) er
 		if d.Blocked = d.Blocked || len(ds) == 1; d.Blocked {
 			continue
 		}
-		d.MayBlock = true
+		d.MayBlock, d.Called = true, false
+		began := time.Now()
 		if err := p.runFrom(ctx, transact.WithSavepoints, []*delivery.Delivery{d}); err != nil {
 			return err
+		}
+		if d.Blocked {
+			d.Handler.Judge.LockWaits.Waited(time.Since(began))
 		}
 	}
 	return nil

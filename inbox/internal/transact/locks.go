@@ -190,7 +190,7 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 		// A statement_timeout can expire before the first check. Whether a lock caused it becomes clear when the message runs alone.
 		return nil, errors.Join(errBlocked, err)
 	case watch.cancelled && !verdict.BreaksTransaction(err):
-		return nil, fmt.Errorf("%w, and was stopped so that other messages can run", verdict.ErrLocked)
+		return nil, verdict.ErrLockWaitStopped
 	case (watch.waiting || watch.waited) && (isTimeout(err) || isFatalTimeout(err)):
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
 	case isTimeout(err) && (watch.checks == lastCheckFailed || watch.checks == firstCheckPending && inQuery):

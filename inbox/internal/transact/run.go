@@ -31,7 +31,7 @@ func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough f
 	calls := plan(ds, t.Mode)
 	for len(calls) > 0 && err == nil && (!t.progressed || t.hasRoomFor(calls[0][0].Handler) && !enough()) {
 		var again [][]*delivery.Delivery
-		again, err = t.call(ctx, t.notBehind(calls[0]))
+		again, err = t.call(ctx, t.admit(calls[0]))
 		if calls = calls[1:]; len(again) > 0 {
 			calls = slices.Concat(again, calls)
 		}
@@ -53,13 +53,22 @@ func (t *Transaction) hasRoomFor(h *delivery.Handler) bool {
 	return t.savepoints < maxSavepoints && t.changed == isolation.None && (!t.called || h.Isolation.Scope() == isolation.None)
 }
 
-// notBehind returns ds without the prefetched successors of messages that have failed or are blocked.
-func (t *Transaction) notBehind(ds []*delivery.Delivery) []*delivery.Delivery {
-	return delivery.Those(ds, func(d *delivery.Delivery) bool {
-		return d.Head == nil || !slices.ContainsFunc(t.failed, func(f *delivery.Delivery) bool {
+// admit returns ds without the prefetched successors of messages that have failed or are blocked. It also defers and omits the
+// messages that would probably wait for a lock.
+func (t *Transaction) admit(ds []*delivery.Delivery) []*delivery.Delivery {
+	admitted := make([]*delivery.Delivery, 0, len(ds))
+	for _, d := range ds {
+		switch {
+		case d.Head != nil && slices.ContainsFunc(t.failed, func(f *delivery.Delivery) bool {
 			return f.Position < d.Position && (d.Env.Key != "" && f.Env.Key == d.Env.Key || f.Blocked && cmp.Or(f.Head, f) == d.Head)
-		})
-	})
+		}):
+		case d.DeferIfLocked():
+			t.finish(d)
+		default:
+			admitted = append(admitted, d)
+		}
+	}
+	return admitted
 }
 
 // call runs one handler for ds, and returns the calls for the messages that still have to run.
@@ -92,11 +101,11 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 		t.changed = max(t.changed, scope)
 	}
 	if err != nil {
-		return t.undoCall(ctx, ds, err)
+		return t.undoCall(ctx, ds, err, time.Since(began))
 	}
 	for i, result := range results {
 		// Clear any failure left over from a transaction that was rolled back.
-		ds[i].Result, ds[i].Failure = result, nil
+		ds[i].Result, ds[i].Failure, ds[i].Called = result, nil, true
 		t.finish(ds[i])
 	}
 	return nonEmpty(ds[len(results):]), nil
@@ -104,17 +113,22 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 
 // undoCall rolls back a call that has failed with err, if t has savepoints, and returns the calls to make instead. If it is known
 // which message failed, all the other messages run again. Otherwise each message runs again in a separate call.
-func (t *Transaction) undoCall(ctx context.Context, ds []*delivery.Delivery, err error) ([][]*delivery.Delivery, error) {
+func (t *Transaction) undoCall(ctx context.Context, ds []*delivery.Delivery, err error, took time.Duration) ([][]*delivery.Delivery, error) {
 	i := 0
 	culprit, known := errors.AsType[*verdict.Culprit](err)
 	if known {
 		i = culprit.Index
 	}
 	ds[i].Handler.Isolation.NoteFailure(err)
+	for _, d := range ds[:i+1] {
+		d.Called = true
+	}
 	blocked := errors.Is(err, errBlocked)
 	if blocked {
 		ds[i].Blocked = known || len(ds) == 1
+		ds[i].Handler.Judge.LockWaits.Waited(took)
 	} else {
+		ds[i].Handler.Judge.LockWaits.Failed(ds[i].KeyOrID(), err, took)
 		err = ds[i].Handler.Judge.Interpret(err, ds[i].HasFailedBefore(), delivery.KeyOf(ds))
 	}
 	if t.Mode == Together || !t.holds(err) {

@@ -14,6 +14,8 @@ import (
 
 // Judge classifies the failures of one handler. It is safe for concurrent use.
 type Judge struct {
+	LockWaits LockWaits
+
 	retryDelay RetryDelay
 	breaker    breaker // open while the service that the handler calls is busy
 	keys       keyBreakers
@@ -141,6 +143,7 @@ func (j *Judge) CountFirst() { j.streak.countFirst = true }
 
 // Done records that the handler has processed a message with the given key successfully.
 func (j *Judge) Done(key string) {
+	j.LockWaits.succeeded()
 	j.accept(key)
 	if own, _ := j.keys.of(key); own != nil {
 		own.successes.Add(1)

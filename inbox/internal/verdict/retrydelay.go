@@ -44,7 +44,7 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	busy, isBusy := errors.AsType[*BusyError](err)
 	switch {
 	case isBusy && isLockWait(err):
-		return 2*FirstPause + rand.N(2*FirstPause)
+		return j.LockWaits.retryDelay()
 	case isBusy && busy.behindProbe:
 		return FirstPause + rand.N(FirstPause)
 	case isBusy && busy.alike:
