@@ -257,3 +257,17 @@ func TestDeployment_KeepsTheRuleOfARemovedHandlerBeyondTheTimeout(t *testing.T) 
 	d.exec(`UPDATE jetbox.former_handler SET until = now(); INSERT INTO jetbox.subject (pattern, at_once, from_file, standby_lock) VALUES ('jobs.unused', 1, true, 1)`)
 	await(t, d.db, "jobs.old", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
 }
+
+func TestDeployment_KeepsTheRuleOfARemovedHandlerWhoseJobsAreStillInTheOutbox(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	cfg := embedded.Config{Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.old", Ordered: true}, {Pattern: "jobs.unused", AtOnce: 1}}}}
+	stop := start(t, d.db, cfg, record("jobs.a"), record("jobs.old"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	stop()
+	d.send("jobs.old", 2)
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	await(t, d.db, "jobs.old", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
+}

@@ -142,8 +142,9 @@ const (
 	dropStandbyRulesSQL = `
 WITH dropped AS (DELETE FROM jetbox.subject WHERE pattern IN (
 	SELECT s.pattern FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
-		AND NOT EXISTS (SELECT FROM (SELECT DISTINCT subject FROM (SELECT w.subject FROM jetbox.live_waiting w WHERE w.pattern = s.pattern LIMIT 1000) w OFFSET 0) w
-			WHERE jetbox.matches(w.subject, ARRAY (SELECT f.pattern FROM jetbox.former_handler f WHERE f.until > now() UNION SELECT unnest(d.known) FROM jetbox.worker_handlers d
+		AND NOT EXISTS (SELECT FROM (SELECT DISTINCT subject FROM ((SELECT w.subject FROM jetbox.live_waiting w WHERE w.pattern = s.pattern LIMIT 1000)
+				UNION ALL SELECT jetbox.unpublished_subjects(10000)) w OFFSET 0) w
+			WHERE jetbox.matches(w.subject, ARRAY[s.pattern]) AND jetbox.matches(w.subject, ARRAY (SELECT f.pattern FROM jetbox.former_handler f WHERE f.until > now() UNION SELECT unnest(d.known) FROM jetbox.worker_handlers d
 					UNION SELECT unnest(array_remove(c.has_handled, '>')) FROM jetbox.consumer c))
 				AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND w.subject ~ d.subjects AND NOT EXISTS (
 					SELECT FROM jetbox.worker_handlers o WHERE jetbox.is_live(o) AND (o.stream, o.program) = (d.stream, d.program) AND NOT o.fallback

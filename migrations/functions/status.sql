@@ -101,7 +101,7 @@ CREATE FUNCTION jetbox.left_to_do(subjects text DEFAULT '', OUT in_outbox bigint
 	OUT behind_dead_letters bigint, OUT for_answer bigint, OUT for_attempt bigint, OUT paused bigint, OUT for_handler bigint)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
-	in_outbox := jetbox.count_unpublished(100000);
+	in_outbox := (SELECT count(*) FROM jetbox.unpublished_subjects(100000));
 	WITH held AS (
 		SELECT h.behind, h.obstacle, count(*) AS n FROM unnest('{waiting,postponed,awaited}'::text[]) AS p (place) CROSS JOIN LATERAL (
 			SELECT CASE WHEN h.place = 'waiting' THEN h.behind END AS behind, jetbox.obstacle(h.place, h.waits_for, h.until) AS obstacle
@@ -130,22 +130,23 @@ BEGIN
 	SELECT concat_ws(' ', s.last_value, s.is_called, (SELECT sum(p.seq) FROM jetbox.relay_position p)) INTO mark FROM jetbox.outbox_id_seq s;
 END $$;
 
--- count_unpublished counts the rows of the outbox that the relay has yet to publish, up to the limit in the argument "most". It uses
+-- unpublished_subjects returns the subject of each outbox row that the relay has yet to publish, for up to "most" rows. It uses
 -- the index on xid to read only the transactions that the relay's positions do not cover.
-CREATE OR REPLACE FUNCTION jetbox.count_unpublished(most int) RETURNS bigint LANGUAGE sql STABLE AS $$
+CREATE OR REPLACE FUNCTION jetbox.unpublished_subjects(most int) RETURNS SETOF text LANGUAGE sql STABLE AS $$
 	WITH position AS (
 		SELECT p.takes, coalesce(p.prev_snap, p.snap, '1:1:') AS since, p.snap, p.prev_snap, p.pos_id FROM jetbox.relay_position p
 		UNION ALL
 		SELECT '', '1:1:', NULL, NULL, NULL WHERE NOT EXISTS (SELECT FROM jetbox.relay_stream)
 	)
-	SELECT count(*) FROM (SELECT FROM position p CROSS JOIN LATERAL (
+	SELECT o.subject FROM position p CROSS JOIN LATERAL (
 		SELECT o.id, o.xid, o.subject FROM jetbox.outbox o WHERE o.xid >= pg_snapshot_xmax(p.since)
 		UNION ALL
 		SELECT o.id, o.xid, o.subject FROM jetbox.outbox o WHERE o.xid = ANY (ARRAY (SELECT pg_snapshot_xip(p.since)))) o
-		WHERE o.subject ~ p.takes AND jetbox.covers(p.snap, p.prev_snap, p.pos_id, o.id, o.xid) IS NOT TRUE LIMIT most) o
+		WHERE o.subject ~ p.takes AND jetbox.covers(p.snap, p.prev_snap, p.pos_id, o.id, o.xid) IS NOT TRUE LIMIT most
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.job_status(uuid[], bigint), jetbox.left_to_do(text), jetbox.count_unpublished(int) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.job_status(uuid[], bigint), jetbox.left_to_do(text), jetbox.unpublished_subjects(int) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.unpublished_subjects(int) TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.job_status(uuid[], bigint), jetbox.message_status(uuid) TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.left_to_do(text) TO jetbox_worker, jetbox_api, jetbox_operator;
 GRANT SELECT ON jetbox.outbox_status TO jetbox_api, jetbox_operator;
