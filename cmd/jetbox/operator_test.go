@@ -264,7 +264,7 @@ func TestStatus_TellsWhetherAnyoneWorks(t *testing.T) {
 	t.Parallel()
 	i := install(t, shoutYAML)
 	execute(t, i.db, shoutSQL)
-	if got := succeed(t, i.with(nil), "status"); !strings.Contains(got, "none running") || !strings.Contains(got, "there is no consumer worker") {
+	if got := succeed(t, i.with(nil), "status"); !strings.Contains(got, "none active") || !strings.Contains(got, "there is no consumer worker") {
 		t.Errorf("status = %s, want neither relay nor worker", got)
 	}
 	if got := succeed(t, i.with(vars{"NATS_URL": "nats://127.0.0.1:1"}), "status"); !strings.Contains(got, "unknown: unreachable") {

@@ -214,7 +214,7 @@ func relayState(s inspect.OutboxStatus, resume string) string {
 		}
 		return "paused" + until + "; to resume: " + resume
 	case s.Leader == "":
-		return "none running"
+		return "none active"
 	}
 	return fmt.Sprintf("%s is the leader (epoch %d)", s.Leader, s.Epoch)
 }

@@ -100,6 +100,9 @@ func connect(url string, opts []nats.Option) (*nats.Conn, error) {
 	if !first && isSilence(again) { // the server has not answered a TLS handshake either, so TLS is not the problem
 		return nil, fmt.Errorf("the server accepts connections but does not respond: %w", err)
 	}
+	if _, plain := errors.AsType[tls.RecordHeaderError](again); plain && !first { // the server was only slow
+		return greet(url, false, opts)
+	}
 	if again != nil {
 		return nil, again
 	}

@@ -1,6 +1,8 @@
 package natsconn_test
 
 import (
+	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"net"
@@ -113,4 +115,29 @@ func TestDial_DoesNotBlameTLSForAServerThatHangs(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "does not respond") || strings.Contains(err.Error(), "tls") {
 		t.Errorf("Dial = %v, want an error that says that the server does not respond", err)
 	}
+}
+
+// silentOnce dials a server that never responds on the first attempt, and the requested address afterwards.
+type silentOnce struct {
+	net.Dialer
+	silent string
+}
+
+func (d *silentOnce) Dial(network, address string) (net.Conn, error) {
+	address, d.silent = cmp.Or(d.silent, address), ""
+	return d.DialContext(context.Background(), network, address)
+}
+
+func TestDial_ConnectsToAServerThatRecoversFromAStall(t *testing.T) {
+	t.Parallel()
+	hung, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hung.Close()
+	conn, err := natsconn.Config{URL: testenv.NATSURL(t)}.Dial("test", "", nats.SetCustomDialer(&silentOnce{silent: hung.Addr().String()}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn.Close()
 }

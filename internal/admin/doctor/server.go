@@ -30,7 +30,7 @@ WHERE n.nspname = 'jetbox' AND p.proname = 'end_turns' AND p.proacl IS NULL AND 
 	// reset_val is the session's initial value. The current value may differ, because jetbox changes some settings for its own
 	// statements, but not for handlers. Durations are in milliseconds.
 	{"the settings", `
-SELECT level, name, format('%s is %s: %s', name, reset_val, why), fix
+SELECT level, name, format('%s is %s: %s', name, reset_val, why), replace(fix, 'CURRENT_USER', quote_ident(session_user))
 FROM pg_settings JOIN (VALUES
 	('warning', 'synchronous_commit', 'off', NULL, 'jobs are still committed synchronously, but a crash can undo an operator''s most recent changes',
 		'ALTER ROLE CURRENT_USER RESET synchronous_commit; or the same with ALTER DATABASE'),

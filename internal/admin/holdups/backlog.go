@@ -10,8 +10,10 @@ import (
 )
 
 // A subject's backlog is reported if it has at least largeBacklog messages, and the oldest has been waiting for backlogAge.
+// Once it has delayed another subject for a minute, smallBacklog messages are enough.
 const (
 	largeBacklog = 1000
+	smallBacklog = 20
 	backlogAge   = 10 * time.Second
 )
 
@@ -30,7 +32,9 @@ func (f Facts) backlogs() (list []Holdup) {
 				continue
 			}
 			large, delayed := subjects[0], subjects[len(subjects)-1]
-			if n := s.BySubject[large]; n >= largeBacklog && c.Waiting >= largeBacklog && n >= 10*s.BySubject[delayed] {
+			n := s.BySubject[large]
+			backlog := min(n, c.Waiting)
+			if backlog >= largeBacklog && n >= 10*s.BySubject[delayed] || backlog >= smallBacklog && f.hasWaited(delayed, time.Minute) && n >= 3*s.BySubject[delayed] {
 				list = append(list, Holdup{
 					Level: Slow, Check: SharedQueue, Stream: s.Name, Consumer: c.Name, Subject: delayed, Messages: s.BySubject[delayed],
 					What: "A backlog of " + large + " is delaying " + delayed + ".",
@@ -47,4 +51,9 @@ func (f Facts) backlogs() (list []Holdup) {
 // a stream keeps cancelled jobs until it has delivered them.
 func (f Facts) isFinished(subject string) bool {
 	return f.Activity != nil && !slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.Subject == subject && a.Waiting > 0 })
+}
+
+// hasWaited reports whether a job of subject has been waiting for at least d.
+func (f Facts) hasWaited(subject string, d time.Duration) bool {
+	return slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.Subject == subject && a.Oldest != nil && f.At.Sub(*a.Oldest) >= d })
 }

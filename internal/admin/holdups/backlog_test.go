@@ -36,6 +36,20 @@ func TestFind_SuggestsAQueueOnlyWhenABacklogDelaysAnotherSubject(t *testing.T) {
 	}
 }
 
+func TestFind_ReportsASmallBacklogOnceItHasDelayedAnotherSubjectForAMinute(t *testing.T) {
+	t.Parallel()
+	for waited, want := range map[time.Duration]int{time.Second: 0, time.Minute: 1} {
+		f := holdups.Facts{At: time.Now(), Streams: []holdups.Stream{{
+			Name: "JOBS", Oldest: time.Hour, Consumers: []holdups.Consumer{{Name: "worker", Asks: true, Waiting: 210}},
+			BySubject: map[string]int64{"jobs.export": 200, "jobs.mail": 10},
+		}}}
+		f.Activity = []holdups.Activity{{Subject: "jobs.export", Waiting: 200}, {Subject: "jobs.mail", Waiting: 10, Oldest: new(f.At.Add(-waited))}}
+		if got := about(f, holdups.SharedQueue); len(got) != want {
+			t.Errorf("after %s: problems = %+v, want %d", waited, got, want)
+		}
+	}
+}
+
 func TestFind_DoesNotReportCancelledJobsAsABacklog(t *testing.T) {
 	t.Parallel()
 	for waiting, want := range map[int64]bool{0: false, 20_000: true} {
