@@ -5,6 +5,8 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/embedded"
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -176,4 +179,32 @@ func TestPause_HoldsWhenAnExternalNATSReturnsWithOlderFiles(t *testing.T) {
 		return err == nil && c.CachedInfo().Paused && c.CachedInfo().NumPending == 1
 	})
 	d.awaitHandled("1")
+}
+
+func TestPause_IsReportedForTheConsumerThatInheritsItOnAnExternalNATS(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d, server := newDeployment(t), testenv.OwnNATS(t)
+	cfg := embedded.Config{NATSURL: server.URL(), Logger: slog.New(slog.DiscardHandler)}
+	stop := start(t, d.db, cfg, record("jobs.a"))
+	js, err := jetstream.New(testenv.Dial(t, server.URL()))
+	if err = errors.Join(err, operator.PauseConsumer(t.Context(), d.db, js, "ada", "JOBS", "worker", time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	stop()
+	cfg.Worker.Consumer = "renamed"
+	start(t, d.db, cfg, record("jobs.a"))
+	d.send("jobs.a", 1)
+	await(t, d.db, "consumer renamed to be resumed", `SELECT coalesce(waits_for, '') FROM jetbox.job_status(ARRAY (SELECT message_id FROM jetbox.outbox))`)
+	conn, err := d.db.Acquire(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Release()
+	facts, err := holdups.Read(t.Context(), conn.Conn(), js, nil, []jetstream.StreamConfig{{Name: "JOBS"}})
+	if found := holdups.Find(facts); err != nil || !slices.ContainsFunc(found, func(h holdups.Holdup) bool {
+		return h.Consumer == "renamed" && strings.HasPrefix(h.Why, "ada paused it")
+	}) {
+		t.Errorf("problems = %+v, %v, want one that says who paused the consumer", found, err)
+	}
 }

@@ -186,7 +186,7 @@ func (r brokerReport) workers() string {
 	case r.Requests > 0:
 		state = "listening"
 	case r.InFlight > 0:
-		state = "busy, or has stopped since the last delivery"
+		state = "not requesting messages"
 	}
 	return fmt.Sprintf("%s (%d in flight, %d waiting)", state, r.InFlight, r.Waiting)
 }

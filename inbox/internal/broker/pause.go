@@ -47,17 +47,19 @@ func (b *Broker) newConsumerConfig(ctx context.Context, want plan) (jetstream.Co
 // syncPause pauses or resumes a consumer on an embedded NATS server, so that it matches the pause recorded in Postgres.
 // The server's files may date from the last time that its process was the leader, so the server may have missed a pause
 // or resume command since then. Consumers on an external server are left unchanged, because that server misses no
-// commands, and its operator may also pause consumers with other tools.
+// commands, and its operator may also pause consumers with other tools. On either kind of server, an inherited pause is recorded.
 func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *jetstream.ConsumerInfo) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	if embedded, err := b.cfg.Registry.IsEmbedded(ctx); err != nil || !embedded {
+	embedded, err := b.cfg.Registry.IsEmbedded(ctx)
+	if err != nil || !embedded && !info.Paused {
 		return err
 	}
 	p, unrelated, err := b.recordedPause(ctx)
 	switch {
 	case err != nil:
 		return err
+	case !embedded && (p == nil || !streams.HasPause(info, p.Until)): // paused with another tool
 	case p != nil && p.Own:
 		if streams.HasPause(info, p.Until) {
 			return nil

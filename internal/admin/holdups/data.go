@@ -67,12 +67,19 @@ func ReadPausedConsumers(ctx context.Context, conn *pgx.Conn) ([]Consumer, error
 	return pgx.CollectRows(rows, pgx.RowToStructByNameLax[Consumer])
 }
 
+// pausesSQL lists the pause commands that have not been undone, newest first. A command also applies to the consumers
+// that have taken over the paused consumer's subjects.
 const pausesSQL = `
-SELECT coalesce(consumer, '') AS consumer, actor, at FROM (
+SELECT name AS consumer, actor, at FROM (
 	SELECT DISTINCT ON (a.consumer) a.* FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 1000) a
 	WHERE a.action IN ('pause', 'resume') AND (a.consumer IS NOT NULL OR a.details ->> 'what' = 'relay')
 	ORDER BY a.consumer, a.id DESC) latest
-WHERE action = 'pause'`
+CROSS JOIN LATERAL (
+	SELECT coalesce(latest.consumer, '') AS name
+	UNION
+	SELECT heir.name FROM jetbox.consumer c JOIN jetbox.consumer heir ON heir.stream = c.stream AND (heir.filters && c.filters OR heir.paused_until = c.paused_until)
+	WHERE c.name = latest.consumer AND c.queue AND c.paused_until > now()) affected
+WHERE action = 'pause' ORDER BY at DESC`
 
 // readOnlySQL detects a database that is read-only for everyone. It ignores the settings of a single role or session.
 const readOnlySQL = `
