@@ -21,6 +21,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/running"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -44,7 +45,7 @@ type queueWorker struct {
 
 	connection atomic.Pointer[broker.Connection] // nil while the worker is not connected
 	trouble    atomic.Pointer[error]             // why there is no connection
-	hasParked  atomic.Bool                       // paused messages have been moved to Postgres since the last poll for postponed messages
+	hasParked  atomic.Bool                       // messages have been parked or woken since the last poll for postponed messages
 }
 
 // newQueueWorker returns the worker for one queue.
@@ -61,9 +62,11 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
 		postgres:  &transact.Postgres{Pool: db, LongWaits: make(chan struct{}, max(1, cfg.Concurrency/2)), Patience: cfg.AckWait, Log: log},
 	}
+	lockDebt := &verdict.LockDebt{}
 	for _, h := range w.admission.Handlers {
 		h.Worker = declaration.Program
 		if !h.Outside {
+			h.Judge.LockWaits.LockDebt = lockDebt
 			w.postgres.LongestCall = max(w.postgres.LongestCall, h.Limits.Timeout)
 		}
 	}

@@ -108,7 +108,11 @@ func (w *queueWorker) wakeMessages(ctx context.Context) {
 		var errs []error
 		for _, h := range w.admission.Handlers {
 			errs = append(errs, h.Judge.Wake(func(most int, keys []string) (int, error) {
-				return s.Wake(ctx, w.postgres.Pool, h.Subject, most, keys)
+				found, err := s.Wake(ctx, w.postgres.Pool, h.Subject, most, keys)
+				if found > 0 {
+					w.hasParked.Store(true)
+				}
+				return found, err
 			}))
 			if n, requested := h.Judge.Probes(); second%5 == 0 && n > 0 {
 				errs = append(errs, s.Probe(ctx, w.postgres.Pool, h.Subject, n, requested))

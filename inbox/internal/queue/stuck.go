@@ -20,7 +20,8 @@ const (
 // it processes many messages in one call.
 func duration(d *delivery.Delivery) time.Duration {
 	h := d.Handler
-	if h == nil || h.Outside || !h.Single && h.LookUp == nil || h.Skips.Prevail() || h.Judge.IsBlocked(d.Env.Key) {
+	if h == nil || h.Outside || !h.Single && h.LookUp == nil || h.Skips.Prevail() ||
+		h.Judge.IsBlocked(d.Env.Key) || h.Judge.LockWaits.Defers(d.KeyOrID, true) != nil {
 		return 0
 	}
 	if known := h.Speed.Of(1); known > 0 {

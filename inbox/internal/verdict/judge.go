@@ -32,6 +32,7 @@ type Judge struct {
 // NewJudge returns a Judge for one handler. It logs when the handler's messages are deferred and when they resume.
 func NewJudge(log *slog.Logger, retryDelay RetryDelay) *Judge {
 	j := &Judge{retryDelay: retryDelay, breaker: breaker{log: log}, streak: streak{breaker: breaker{log: log}}}
+	j.LockWaits.LockDebt = &LockDebt{}
 	j.keys.all = map[string]*breaker{}
 	j.keys.others.log, j.keys.others.scope = log, otherKeys
 	j.keys.refused.log, j.keys.refused.scope = slog.New(slog.DiscardHandler), refusedKeys
@@ -195,10 +196,11 @@ func (j *Judge) wakeRecovered(wake Waker) error {
 }
 
 func (j *Judge) wakeSleepers(wake Waker) error {
-	lacksProbe := j.breaker.lacksProbe() || j.streak.breaker.lacksProbe() || j.keys.others.lacksProbe()
+	congested, lacksProbe := j.LockWaits.state()
+	lacksProbe = lacksProbe || j.breaker.lacksProbe() || j.streak.breaker.lacksProbe() || j.keys.others.lacksProbe()
 	works := j.works.Load() && !j.keys.others.probing.Load()
 	worksInPart := j.breaker.cause() != nil && j.breaker.worksInPart()
-	if !worksInPart && (!works && !lacksProbe || j.IsBlocked("")) {
+	if congested || !worksInPart && (!works && !lacksProbe || j.IsBlocked("")) {
 		j.woken = 0
 		return nil
 	}

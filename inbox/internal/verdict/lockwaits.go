@@ -11,19 +11,27 @@ import (
 // ErrLockWaitStopped is the error of a call that was not allowed to keep waiting for a lock.
 var ErrLockWaitStopped = fmt.Errorf("%w, and was stopped so that other messages can run", ErrLocked)
 
-// LockWaits keeps a backlog that is blocked by a lock from occupying its queue. Only a call can tell whether a message is
-// blocked, and each blocked call wastes tens of milliseconds. That time adds to a debt, which shrinks in real time. While the debt
-// is high, messages are deferred without a call, beginning with those that are most likely to be blocked.
-//
-// A message is identified by its key if it has one, and otherwise by its ID. The zero value is ready for use.
-type LockWaits struct {
+// LockDebt is the time that the handlers of one queue have recently wasted on blocked calls. It shrinks in real time.
+type LockDebt struct {
 	recent atomic.Bool // a call was blocked recently; otherwise the mutex is not needed
 
-	mu        sync.Mutex
-	paidAt    time.Time       // when the debt will have shrunk to zero
-	failing   time.Time       // when the first call was blocked after the last success, or zero
-	blocked   map[string]bool // the messages that were deferred because their own call was blocked
-	lastRetry time.Time       // when the most recently deferred message is due, not counting jitter
+	mu     sync.Mutex
+	since  time.Time // when the debt was last zero
+	paidAt time.Time // when the debt will have shrunk to zero
+}
+
+// LockWaits keeps a handler's backlog from occupying its queue while a lock blocks that backlog. Only a call can tell whether a
+// message is blocked, and each blocked call wastes tens of milliseconds. While the queue's debt is high, messages are therefore
+// deferred without a call, beginning with those that are most likely to be blocked.
+//
+// A message is identified by its key if it has one, and otherwise by its ID.
+type LockWaits struct {
+	*LockDebt // its mutex also guards the fields below
+
+	lastWait, lastSuccess time.Time
+	lastProbe             time.Time       // when the last of the messages that are retried soon is due
+	lastSleep             time.Time       // when a message was last deferred for a long time
+	blocked               map[string]bool // the messages that were deferred because their own call was blocked
 }
 
 const (
@@ -32,7 +40,8 @@ const (
 	newDebt     = 4 * time.Second // the same for new messages
 	// failingTime is how long no call must have succeeded. It is longer than a batch takes, because batches often wait for each other.
 	failingTime = 2 * time.Second
-	mostBlocked = 10_000 // limits the size of LockWaits.blocked
+	lockProbe   = 2 * time.Second // a handler is called again this long after its last blocked call, whatever the debt
+	mostBlocked = 10_000          // limits the size of LockWaits.blocked
 )
 
 // Waited records that a call was stopped after waiting for a lock for the given time.
@@ -40,11 +49,12 @@ func (l *LockWaits) Waited(took time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	const leastCost, mostCost = 50 * time.Millisecond, 500 * time.Millisecond
-	debt := min(max(time.Until(l.paidAt), 0), newDebt)
-	l.paidAt = time.Now().Add(debt + min(max(2*took, leastCost), mostCost))
-	if l.failing.IsZero() {
-		l.failing = time.Now()
+	now := time.Now()
+	debt := min(l.paidAt.Sub(now), newDebt+mostCost)
+	if debt <= 0 {
+		debt, l.since = 0, now
 	}
+	l.lastWait, l.paidAt = now, now.Add(debt+min(max(2*took, leastCost), mostCost))
 	l.recent.Store(true)
 }
 
@@ -69,7 +79,7 @@ func (l *LockWaits) succeeded() {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.failing = time.Time{}
+	l.lastSuccess = time.Now()
 	if time.Since(l.paidAt) > longestPause {
 		l.blocked = nil
 		l.recent.Store(false)
@@ -83,18 +93,34 @@ func (l *LockWaits) Defers(message func() string, isRetry bool) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	debt, failing := time.Until(l.paidAt), !l.failing.IsZero() && time.Since(l.failing) > failingTime
+	if time.Since(l.lastWait) > lockProbe {
+		return nil
+	}
+	debt, failing := time.Until(l.paidAt), min(time.Since(l.lastSuccess), time.Since(l.since)) > failingTime
 	if debt > blockedDebt && l.blocked[message()] || failing && (debt > newDebt || isRetry && debt > retriedDebt) {
 		return &BusyError{error: ErrLockWaitStopped, NotCalled: true}
 	}
 	return nil
 }
 
-// retryDelay returns the delay of a deferred message. It spreads out a large backlog, so that at most 1,000 retries are due per second.
+// retryDelay returns the delay of a message that was deferred without a call. Only 50 such messages per second are retried soon,
+// because each retry has a cost. The others are deferred for a long time, and Judge.Wake resumes them.
 func (l *LockWaits) retryDelay() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delay := min(max(time.Until(l.lastRetry)+time.Millisecond, 2*FirstPause), MaxRetryDelay)
-	l.lastRetry = time.Now().Add(delay)
-	return delay + rand.N(2*FirstPause)
+	delay := max(time.Until(l.lastProbe)+time.Second/50, lockProbe)
+	if delay > 2*lockProbe {
+		l.lastSleep = time.Now()
+		return MaxRetryDelay + time.Minute + rand.N(MaxRetryDelay)
+	}
+	l.lastProbe = time.Now().Add(delay)
+	return delay
+}
+
+// state reports whether messages have just been deferred for a long time, so that waking them would be pointless. lacksProbe
+// means that no message has tested the lock for a while, which happens if the messages that were retried soon have been cancelled.
+func (l *LockWaits) state() (congested, lacksProbe bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return time.Since(l.lastSleep) < 2*lockProbe, l.lastWait.After(l.lastSuccess) && time.Since(l.lastSleep) < 3*MaxRetryDelay && time.Since(l.lastWait) > probeTimeout
 }

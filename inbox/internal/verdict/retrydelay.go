@@ -43,8 +43,11 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 	}
 	busy, isBusy := errors.AsType[*BusyError](err)
 	switch {
-	case isBusy && isLockWait(err):
+	case isBusy && isLockWait(err) && busy.NotCalled:
+		j.asleep.Store(true)
 		return j.LockWaits.retryDelay()
+	case isBusy && isLockWait(err):
+		return 2*FirstPause + rand.N(2*FirstPause)
 	case isBusy && busy.behindProbe:
 		return FirstPause + rand.N(FirstPause)
 	case isBusy && busy.alike:
