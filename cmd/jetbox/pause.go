@@ -166,6 +166,9 @@ func (p *consumerPlace) pause(ctx context.Context, conn *pgx.Conn, d time.Durati
 	if errors.Is(err, locate.ErrNoLeader) {
 		return operator.RecordPause(ctx, conn, actor(), p.stream, p.name, d)
 	}
+	if err != nil && d > 0 {
+		return fmt.Errorf("pausing a consumer needs NATS, unlike pausing a subject: %w", err)
+	}
 	if err != nil {
 		return err
 	}

@@ -106,7 +106,11 @@ func (f Facts) howToAccept(subject string) string {
 // KnownHandler is a handler that was declared by a running worker, or by the last worker of a program that has stopped.
 type KnownHandler struct{ Stream, Pattern string }
 
-const knownHandlersSQL = `SELECT DISTINCT d.stream, pattern FROM jetbox.worker_handlers d, unnest(d.known) pattern`
+// knownHandlersSQL omits the stopped workers of a program that has since moved to another stream.
+const knownHandlersSQL = `
+SELECT DISTINCT d.stream, pattern FROM jetbox.worker_handlers d, unnest(d.known) pattern
+WHERE jetbox.is_live(d) OR d.stream IN (SELECT name FROM jetbox.relay_stream)
+	OR NOT EXISTS (SELECT FROM jetbox.worker_handlers o WHERE o.program = d.program AND o.stream <> d.stream AND o.since > d.since)`
 
 // orStopped takes a problem h that reports a subject without a handler. It corrects h if there is a handler, but its worker
 // is stopped or reads another stream. The argument "where" says where the messages are waiting, such as "in Postgres".

@@ -26,6 +26,7 @@ type Failing struct {
 	Response string    // the endpoint's response in the most recent attempt
 	Since    time.Time // the time of the first recorded failure
 	Last     time.Time
+	Uncalled bool // Last is the time of a deferral without a call, and the last call failed much earlier
 	Messages int64
 	Until    *time.Time // the latest retry time in the group, if known
 	Waits    bool       // whether the handler has responded that it is busy, which does not count as an attempt
@@ -53,13 +54,13 @@ type succeeded struct {
 // It examines the newest 2,000 attempts, which takes 0.1 s. With 20,000 it took a second, and callers timed out on a busy machine.
 const failingSQL = `
 WITH recent AS (
-	SELECT message_id, consumer, attempt, failed_at, retry_at, busy_key, job_subject AS subject, ` + CallError + ` AS error,
+	SELECT message_id, consumer, attempt, failed_at, retry_at, busy_key, job_subject AS subject, ` + CallError + ` AS error, error <> ` + CallError + ` AS uncalled,
 		CASE WHEN consumer IN (SELECT c.name FROM jetbox.consumer c WHERE c.queue) THEN '' ELSE consumer END AS reader
 	FROM (SELECT * FROM jetbox.failure WHERE coalesce(retry_at, failed_at) > now() - interval '10 minutes' LIMIT 50000) f
 	ORDER BY failed_at DESC LIMIT 2000
 ), latest AS (
 	SELECT DISTINCT ON (message_id, reader) message_id, consumer, jetbox.shorten(split_part(error, E'\n', 1), 200) AS error, error AS whole, retry_at, attempt, failed_at, busy_key, subject,
-		min(failed_at) OVER (PARTITION BY message_id, reader) AS first_at
+		uncalled, min(failed_at) OVER (PARTITION BY message_id, reader) AS first_at
 	FROM recent r
 	WHERE NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND (r.reader IN ('', i.consumer) OR i.consumer = '$relay') OFFSET 0)
 		AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = r.message_id AND r.reader IN ('', d.consumer) OFFSET 0)
@@ -71,14 +72,15 @@ WITH recent AS (
 	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason, subject,
 		(array_agg(error ORDER BY failed_at DESC))[1] AS newest, (array_agg(whole ORDER BY failed_at DESC))[1] AS whole, min(first_at) AS since, max(failed_at) AS last,
 		count(*) AS messages, max(retry_at) AS until, bool_and(attempt = 0) AS waits, (array_agg(message_id ORDER BY right(message_id::text, 12)))[:8] AS examples,
-		array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys, count(DISTINCT ` + PlainError + `) > 1 AS mixed
+		array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys, count(DISTINCT ` + PlainError + `) > 1 AS mixed,
+		coalesce(max(failed_at) FILTER (WHERE NOT uncalled) < max(failed_at) - interval '10 seconds', true) AS uncalled
 	FROM latest GROUP BY 1, 2, 3
 )
 SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.consumer,
 	CASE WHEN g.subject IS NOT NULL THEN ARRAY[g.subject] ELSE
 		ARRAY (SELECT DISTINCT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL ORDER BY 1) END AS subjects,
 	g.reason, g.newest, least(g.since, (SELECT min(f.failed_at) FROM jetbox.failed_attempt f WHERE f.message_id = ANY (g.examples) AND f.consumer = g.consumer)),
-	g.last, g.messages, g.until, g.waits, g.keys, g.only_keys, g.mixed, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
+	g.last, g.messages, g.until, g.waits, g.keys, g.only_keys, g.mixed, g.uncalled, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
 FROM grouped g ORDER BY g.messages DESC`
 
 // CallError is an SQL expression that returns the error column with the prefix deadletter.NotCalled removed.
@@ -94,7 +96,7 @@ const HasError = `(` + deadletter.ErrorSQL + ` OR (SELECT strpos(` + PlainError 
 
 func (f *Facts) scanFailing(rows pgx.Rows) error {
 	var g Failing
-	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Keys, &g.OnlyKeys, &g.Mixed, &g.Example, &g.Response}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Keys, &g.OnlyKeys, &g.Mixed, &g.Uncalled, &g.Example, &g.Response}, func() error {
 		f.Failing = append(f.Failing, g)
 		return nil
 	})
@@ -210,7 +212,7 @@ func (f Facts) mergeFailing(groups []Failing) (merged []Failing) {
 		m.Messages, m.Done.Messages, m.Waits = m.Messages+g.Messages, m.Done.Messages+g.Done.Messages, m.Waits && g.Waits
 		m.Mixed = m.Mixed || g.Mixed || service(m.Newest) != service(g.Newest)
 		if g.Last.After(m.Last) {
-			m.Last, m.Newest, m.Response = g.Last, g.Newest, g.Response
+			m.Last, m.Uncalled, m.Newest, m.Response = g.Last, g.Uncalled, g.Newest, g.Response
 		}
 		if g.Since.Before(m.Since) {
 			m.Since = g.Since
@@ -272,7 +274,9 @@ func (f Facts) failure(g Failing) Holdup {
 			choose(g.Mixed, ". Their errors vary. The latest is: ", ". Error: ") + g.Newest + "."
 	}
 	h.Why += responded(g.Response, g.Messages)
-	if age := f.At.Sub(g.Last); age > lasting {
+	if g.Uncalled {
+		h.Why += " This error is from an earlier call, and newer messages were deferred without a call."
+	} else if age := f.At.Sub(g.Last); age > lasting {
 		h.Why += " The last failure was " + words.Ago(age) + "."
 	}
 	if g.Waits {

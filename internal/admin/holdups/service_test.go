@@ -185,6 +185,10 @@ func TestFind_SaysHowOldAnErrorIs(t *testing.T) {
 	if got := about(f, holdups.OneError); len(got) != 1 || !strings.Contains(got[0].Why, "The last failure was 20 min") {
 		t.Errorf("problems = %+v, want one that says when the last failure was", got)
 	}
+	f.Failing[0].Uncalled = true
+	if got := about(f, holdups.OneError); len(got) != 1 || strings.Contains(got[0].Why, "The last failure") || !strings.Contains(got[0].Why, "earlier call") {
+		t.Errorf("problems = %+v, want one that does not describe a deferral as a failure", got)
+	}
 }
 
 func TestFind_DescribesAllSubjectsThatShareAnError(t *testing.T) {
