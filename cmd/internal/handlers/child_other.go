@@ -9,3 +9,6 @@ import (
 )
 
 func childAttr() *syscall.SysProcAttr { return process.Apart() }
+
+// killOnExit does nothing, because only Linux supports it.
+func killOnExit(int) (kill func()) { return func() {} }
