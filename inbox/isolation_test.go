@@ -285,7 +285,7 @@ func TestWorker_ReadsAtomicFunctionsWithoutLockingTheirTables(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	e.exec(`CREATE TABLE public.archive (n int);
-		CREATE FUNCTION public.archived() RETURNS bigint LANGUAGE sql BEGIN ATOMIC SELECT count(*) FROM public.archive; END;
+		CREATE FUNCTION public.archived(m jetbox.message) RETURNS bigint LANGUAGE sql BEGIN ATOMIC SELECT count(*) FROM public.archive; END;
 		CREATE FUNCTION public.brief(m jetbox.message) RETURNS text LANGUAGE sql RETURN set_config('app.tenant', lower(m.subject), true);
 		CREATE FUNCTION public.lasting(m jetbox.message) RETURNS text LANGUAGE sql RETURN set_config('app.tenant', true::text, NOT true)`)
 	tx, err := e.db.Begin(t.Context())
@@ -299,7 +299,8 @@ func TestWorker_ReadsAtomicFunctionsWithoutLockingTheirTables(t *testing.T) {
 	cfg, log := e.journaled()
 	e.publish("brief", "1")
 	e.publish("lasting", "1")
-	e.start(cfg, inbox.SQLFunction(e.subject("brief"), "public.brief"), inbox.SQLFunction(e.subject("lasting"), "public.lasting"))
+	e.start(cfg, inbox.SQLFunction(e.subject("brief"), "public.brief"), inbox.SQLFunction(e.subject("lasting"), "public.lasting"),
+		inbox.SQLFunction(e.subject("archived"), "public.archived"))
 	e.eventuallySettled()
 	if !log.has("runs in its own transaction", "set_config in brief()") || !log.has("the session is reset", "other than true in lasting()") {
 		t.Error("the worker did not tell a local setting from a setting for the session")

@@ -51,9 +51,11 @@ SELECT CASE
 	WHEN p.proretset OR p.prokind <> 'f' THEN ' does not return a single value'
 	WHEN NOT has_function_privilege(p.oid, 'EXECUTE') THEN
 		format(': role %2$s is not allowed to call it: GRANT EXECUTE ON FUNCTION %1$s(jetbox.message) TO %2$s', $1::text, current_user)
-	ELSE '' END, coalesce(p.oid::regproc::text, ''), coalesce(p.prorettype = 'void'::regtype, false),
-	coalesce(CASE WHEN p.prokind = 'f' THEN pg_get_functiondef(p.oid) END, '')
+	ELSE '' END, coalesce(p.oid::regproc::text, ''), coalesce(p.prorettype = 'void'::regtype, false), coalesce(p.oid, 0)
 FROM (SELECT coalesce(to_regprocedure($1 || '(jetbox.message)'), to_regprocedure($2 || '(jetbox.message)')) AS oid) f LEFT JOIN pg_proc p ON p.oid = f.oid`
+
+// sourceSQL needs a timeout, because reading a BEGIN ATOMIC body locks its tables, which a migration may have locked already.
+const sourceSQL = `SELECT coalesce(pg_get_functiondef($1), '') FROM set_config('lock_timeout', '200ms', true)`
 
 // sqlCall is a statement that calls a function for a set of messages, and whose rights it has, if not the worker's.
 type sqlCall struct {
@@ -91,12 +93,13 @@ var (
 
 func (c *sqlCall) find(ctx context.Context, tx pgx.Tx, function string) error {
 	var problem, name, text string
+	var oid uint32
 	var void bool
 	quoted := function
 	if !strings.Contains(function, `"`) {
 		quoted = `"` + strings.ReplaceAll(function, ".", `"."`) + `"`
 	}
-	err := tx.QueryRow(ctx, functionSQL, function, quoted).Scan(&problem, &name, &void, &text)
+	err := tx.QueryRow(ctx, functionSQL, function, quoted).Scan(&problem, &name, &void, &oid)
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" {
 		return fmt.Errorf("%w %s: %s: GRANT USAGE ON that schema", ErrFunction, function, e.Message)
 	}
@@ -106,13 +109,19 @@ func (c *sqlCall) find(ctx context.Context, tx pgx.Tx, function string) error {
 	case problem != "":
 		return fmt.Errorf("%w %s%s", ErrFunction, function, problem)
 	}
+	// If the source is locked, assume that the function enqueues messages and accepts any payload.
+	err = tx.QueryRow(ctx, sourceSQL, oid).Scan(&text)
+	locked := database.IsLockTimeout(err)
+	if err != nil && !locked {
+		return fmt.Errorf("read function %s: %w", function, err)
+	}
 	c.needsJSON = readsPayload.MatchString(text) && !answersToNULL.MatchString(text)
 	// Postgres rejects a set-returning function in COALESCE, so each message has one result even if the function is replaced.
 	result, enter, leave := "to_json(coalesce(%s))::text", "", ""
 	if void {
 		result = "CASE WHEN coalesce(%s) IS NULL THEN NULL::text END"
 	}
-	if enqueues.MatchString(text) {
+	if locked || enqueues.MatchString(text) {
 		enter, leave = enterSQL, leaveSQL
 	}
 	c.sql = "SELECT n, " + fmt.Sprintf(result, name+"("+messageSQL+")") + fmt.Sprintf(setSQL, enter) + leave

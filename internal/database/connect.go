@@ -68,11 +68,28 @@ func limitSetUp(cfg *pgconn.Config) {
 	}
 }
 
+// AwaitSession makes a new connection fail with ErrNoSession unless it answers a query within ConnectTimeout. The user of a pool can
+// then retry with an existing connection. Unlike limitSetUp, it adds no AfterConnect hook, which would prevent session resets.
+func AwaitSession(cfg *pgconn.Config) {
+	validate := cfg.ValidateConnect
+	cfg.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		err := conn.Ping(ctx)
+		if pgconn.Timeout(err) {
+			return ErrNoSession
+		}
+		if err != nil || validate == nil {
+			return err
+		}
+		return validate(ctx, conn)
+	}
+}
+
 // OpenSession opens a connection that has a session of its own, with the settings of LastingSessions, or returns
 // ErrPooler. It does not change cfg.
 func OpenSession(ctx context.Context, cfg *pgx.ConnConfig, settings map[string]string) (*pgx.Conn, error) {
 	cfg = cfg.Copy()
 	LastingDriver(cfg)
+	AwaitSession(&cfg.Config)
 	LastingSessions(&cfg.Config, settings)
 	return connect(ctx, cfg)
 }

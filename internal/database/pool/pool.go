@@ -33,6 +33,7 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 			mode.Store(int32(conn.Config().DefaultQueryExecMode))
 			_ = conn.Close(ctx) // nothing was written, so the error does not matter
 		}
+		database.AwaitSession(&next.Config)
 		next.DefaultQueryExecMode = pgx.QueryExecMode(mode.Load())
 		return nil
 	}
