@@ -208,3 +208,24 @@ func TestPause_IsReportedForTheConsumerThatInheritsItOnAnExternalNATS(t *testing
 		t.Errorf("problems = %+v, %v, want one that says who paused the consumer", found, err)
 	}
 }
+
+func TestPause_DoesNotSpreadToAQueueThatWasBrieflyMergedWithThePausedOne(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d, server := newDeployment(t), testenv.OwnNATS(t)
+	deploy := func(queueOfA, queueOfB string, only ...string) (stop func()) {
+		cfg := embedded.Config{NATSURL: server.URL(), Logger: slog.New(slog.DiscardHandler)}
+		cfg.Worker.Queues, cfg.Worker.OnlyQueues = map[string]inbox.Queue{queueOfA: {}, queueOfB: {}}, only
+		return start(t, d.db, cfg, record("jobs.a").InQueue(queueOfA), record("jobs.b").InQueue(queueOfB))
+	}
+	stop := deploy("a", "b")
+	js, err := jetstream.New(testenv.Dial(t, server.URL()))
+	if err = errors.Join(err, operator.PauseConsumer(t.Context(), d.db, js, "test", "JOBS", "worker-a", time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	stop()
+	deploy("merged", "merged")()
+	deploy("a", "b", "b")
+	d.send("jobs.b", 1)
+	d.awaitHandled("1")
+}

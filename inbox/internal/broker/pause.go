@@ -1,8 +1,10 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -11,20 +13,21 @@ import (
 )
 
 // recordedPause returns the pause to apply when the consumer is created: its own pause, or else the pause of the
-// consumer whose subjects it takes over. It returns nil if there is no such pause. In that case, it also reports whether
-// an unrelated consumer is paused.
-func (b *Broker) recordedPause(ctx context.Context) (_ *Pause, unrelated bool, err error) {
+// consumer whose subjects it takes over. It returns nil if there is no such pause. It also returns the current pauses of
+// unrelated consumers.
+func (b *Broker) recordedPause(ctx context.Context) (applies *Pause, unrelated []Pause, err error) {
 	pauses, err := b.cfg.Registry.Pauses(ctx, b.cfg.Consumer)
 	if err != nil {
-		return nil, false, fmt.Errorf("consumer: %w", err)
+		return nil, nil, fmt.Errorf("consumer: %w", err)
 	}
 	for _, p := range pauses {
 		if p.Own || streams.Overlap(p.Filters, b.cfg.FilterSubjects) {
-			return &p, false, nil
+			applies = cmp.Or(applies, &p)
+		} else if p.Until.After(time.Now()) {
+			unrelated = append(unrelated, p)
 		}
-		unrelated = unrelated || p.Until.After(time.Now())
 	}
-	return nil, unrelated, nil
+	return applies, unrelated, nil
 }
 
 // newConsumerConfig returns the configuration with which a missing consumer is created, including any recorded pause.
@@ -34,7 +37,10 @@ func (b *Broker) newConsumerConfig(ctx context.Context, want plan) (jetstream.Co
 		cfg.Metadata[streams.QueueOfKey] = b.cfg.DefaultConsumer
 	}
 	cfg.PauseUntil = b.paused
-	p, _, err := b.recordedPause(ctx)
+	p, unrelated, err := b.recordedPause(ctx)
+	if p != nil && p.Own && b.paused != nil && slices.ContainsFunc(unrelated, func(o Pause) bool { return o.Until.Sub(*b.paused).Abs() < time.Millisecond }) {
+		cfg.PauseUntil = nil // an aborted deployment had merged this queue with a paused one
+	}
 	if p != nil && p.Until.After(time.Now()) {
 		cfg.PauseUntil = later(cfg.PauseUntil, &p.Until)
 	}
@@ -69,7 +75,7 @@ func (b *Broker) syncPause(ctx context.Context, js jetstream.JetStream, info *je
 		}
 	case info.Paused:
 		return b.cfg.Registry.AdoptPause(ctx, b.cfg.Consumer, Pause{Filters: streams.Filters(info.Config), Until: *info.Config.PauseUntil})
-	case unrelated: // record that this consumer is not paused, so that it does not inherit the unrelated pause on another server
+	case p == nil && len(unrelated) > 0: // record that this consumer is not paused, so that it does not inherit the unrelated pause on another server
 		return b.cfg.Registry.AdoptPause(ctx, b.cfg.Consumer, Pause{Filters: streams.Filters(info.Config), Until: time.Unix(0, 0)})
 	}
 	return nil

@@ -145,7 +145,7 @@ func (f Facts) failures() (list []Holdup) {
 			return append(list, otherFailures(groups[i:]))
 		}
 		h := f.failure(g)
-		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 && len(g.Keys) == 0 && !f.isPaused(g) { // the successes may be those of other keys
+		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 && len(g.Keys) == 0 && !f.isPartlyPaused(g) { // the successes may be those of other keys
 			h = f.recovery(g)
 		}
 		h.Level, h.Consumer, h.Messages, h.Error, h.Example = Slow, g.Consumer, g.Messages, g.Error, g.Example.String()
@@ -250,8 +250,10 @@ func (f Facts) failure(g Failing) Holdup {
 	switch {
 	case f.isPaused(g):
 		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject" + choose(g.Waits, "", ", if any attempts are left")
-	case !g.Waits && slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Paused && slices.ContainsFunc(g.Subjects, c.Takes) }):
-		again += " when the consumer is resumed, if any attempts are left"
+	case slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Paused && slices.ContainsFunc(g.Subjects, c.Takes) }):
+		again += " when the consumer is resumed" + choose(g.Waits, "", ", if any attempts are left")
+	case f.isPartlyPaused(g):
+		again += ", but paused messages wait until their pause ends"
 	case g.Until == nil || !g.Until.After(f.At):
 	case g.Waits && g.Messages > 1 && g.Until.Sub(f.At) > LongWait:
 		again += " as soon as one of them succeeds"
@@ -300,6 +302,11 @@ func (f Facts) isPaused(g Failing) bool {
 	return len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, func(subject string) bool { return f.PauseOf(subject, "") == nil })
 }
 
+// isPartlyPaused reports whether a pause may apply to some messages of g.
+func (f Facts) isPartlyPaused(g Failing) bool {
+	return len(g.Subjects) > 0 && slices.ContainsFunc(f.SubjectPauses, func(p SubjectPause) bool { return streams.Overlap([]string{p.Pattern}, g.Subjects) })
+}
+
 // recovery reports that the cause of a group's failures is gone, and estimates when its messages will be processed.
 func (f Facts) recovery(g Failing) Holdup {
 	subjects := words.Subjects(g.Subjects, "A subject")
@@ -314,9 +321,6 @@ func (f Facts) recovery(g Failing) Holdup {
 	}
 	if g.Waits {
 		h.Check = HandlerWaits
-	}
-	if slices.ContainsFunc(f.SubjectPauses, func(p SubjectPause) bool { return streams.Overlap([]string{p.Pattern}, g.Subjects) }) {
-		h.Next = "Paused messages also wait until the pause ends. To retry the others now"
 	}
 	if g.Messages > 1 {
 		h.Why = choose(f.MoreRetrying, "At least "+words.Number(g.Messages)+" remaining", "The remaining "+words.Number(g.Messages)) + " messages will be processed"

@@ -53,7 +53,7 @@ var remedies = []struct {
 	{regexp.MustCompile(call + `answered 404 `), "Check that the path in jetbox.yaml still exists on $1"},
 	{regexp.MustCompile(call + `answered 429 `), "Check the state of $1 and your quota. If it accepts some calls but not this rate, set per_second for the subject in jetbox.yaml"},
 	{regexp.MustCompile(call + `.*certificate has expired`), "Renew the certificate of $1"},
-	{regexp.MustCompile(`ValidateConnect failed: timeout`), "Postgres accepted the connection but did not answer. If you connect through a pooler, increase its pool size"},
+	{regexp.MustCompile(`ValidateConnect failed: (timeout|the server accepted)`), "Postgres accepted the connection but did not answer. If you connect through a pooler, increase its pool size"},
 	{regexp.MustCompile(isAway), "Restore the service"},
 	{regexp.MustCompile(`standby (\S+) is not connected`), "Start standby $1, or start the relay without --publish-after-standby"},
 	{regexp.MustCompile(`^exec (\S+): fork/exec \S+: permission denied`), "Make $1 executable for the worker's user, for example with chmod a+rx"},

@@ -204,3 +204,13 @@ func TestFind_DescribesAllSubjectsThatShareAnError(t *testing.T) {
 		t.Errorf("problems = %+v, want a current failure with advice for both subjects", got)
 	}
 }
+
+func TestFind_PromisesNeitherARecoveryNorARetryTimeForAPausedKey(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{At: time.Now(), SubjectPauses: []holdups.SubjectPause{{Pattern: "jobs.a", Key: "bad"}}}
+	f.Failing = []holdups.Failing{{Subjects: []string{"jobs.a"}, Messages: 130, Newest: "no", Waits: true, Last: f.At, Until: new(f.At.Add(time.Minute))}}
+	f.Failing[0].Done.Messages = 1
+	if got := about(f, holdups.HandlerWaits); len(got) != 1 || strings.Contains(got[0].What, "again") || !strings.Contains(got[0].Why, "until their pause ends") {
+		t.Errorf("problems = %+v, want a failure whose retries wait for the pause", got)
+	}
+}
