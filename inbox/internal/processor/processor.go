@@ -182,7 +182,9 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 		if err != nil {
 			return err
 		}
-		ds = append(t.Unstarted, later...)
+		var surplus []*delivery.Delivery
+		ds, surplus = queue.Trim(append(t.Unstarted, later...))
+		p.Broker.GiveBack(ctx, surplus, 0)
 	}
 	return nil
 }
@@ -282,7 +284,9 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, err error) {
 	batch = delivery.Those(batch, func(d *delivery.Delivery) bool { return p.Outside == nil || !d.PassedOn })
 	if p.Open.Err() != nil {
-		if ctx.Err() != nil && !errors.Is(err, errOpenAnswer) || errors.Is(err, errInterrupted) {
+		if p.Postgres.HasFailed() && !errors.Is(err, errInterrupted) && len(batch) == 1 && batch[0].Finished && batch[0].Failure == nil {
+			p.Log.LogAttrs(ctx, slog.LevelWarn, "Postgres was unavailable during the shutdown, so a finished call could not be recorded and will be repeated", batch[0].Attrs(err)...)
+		} else if ctx.Err() != nil && !errors.Is(err, errOpenAnswer) || errors.Is(err, errInterrupted) {
 			p.Log.LogAttrs(ctx, slog.LevelWarn, "a handler was interrupted by shutdown, and its messages will be redelivered: "+
 				"increase SHUTDOWN_TIMEOUT (in Go, DrainTimeout) to let it finish",
 				slog.String("subject", batch[0].Subject()), slog.Int("messages", len(batch)))
