@@ -36,6 +36,9 @@ func (f Facts) limits() (list []Holdup) {
 		} else if consumer != "" {
 			h.What = "The limit of " + s.Pattern + " is used up by " + words.Count(s.Unstarted, "message that is", "messages that are") + " waiting behind other jobs of consumer " + consumer + "."
 			h.Check, h.Consumer, h.Next = SharedQueue, consumer, "Add capacity to that consumer's queue, or give the handlers of "+s.Pattern+" their own queue"
+		} else if s.PerSecond > 0 && s.Unstarted >= max(1, int64(s.PerSecond)) && s.AtWork > s.Unstarted {
+			h.What = "The backlog of " + s.Pattern + " is waiting for running jobs to finish, and is not reaching its rate limit."
+			h.Check, h.Next, h.Command = HandlerSlow, "Check whether the running jobs are hanging", "jetbox list --status running"
 		}
 		list = append(list, h)
 	}
