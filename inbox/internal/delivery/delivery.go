@@ -200,7 +200,7 @@ func (d *Delivery) Attrs(err error) []slog.Attr {
 // KeyOrID identifies d for verdict.LockWaits.
 func (d *Delivery) KeyOrID() string { return cmp.Or(d.Env.Key, d.Env.ID.String()) }
 
-// DeferIfLocked finishes d without a call if it would probably wait for a lock, and reports whether it has done so.
+// DeferIfLocked finishes d without calling the handler if the call would probably wait for a lock. It reports whether d was deferred.
 func (d *Delivery) DeferIfLocked() bool {
 	why := d.Handler.Judge.LockWaits.Defers(d.KeyOrID, d.WasDeferred)
 	if why == nil || d.Called || d.Handler.Limits.expired(d.FailingFor) {

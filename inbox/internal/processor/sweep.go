@@ -13,9 +13,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// Sweep keeps the messages that wait behind slow handlers from blocking other messages, until the context Open is done. Such
-// messages fill the prefetch buffer, and may hold turns. Sweep settles those that have been paused or cancelled or have a new
-// rule, and frees the turns of those that are waiting for another subject.
+// Sweep periodically checks the messages that are waiting behind slow handlers, until p.Open is done. These messages can block
+// other messages, because they fill the prefetch buffer and may hold turns. Sweep settles a message if it has been paused or
+// cancelled or has a new rule, and frees its turn if it is waiting for another subject.
 func (p *Processor) Sweep(ctx context.Context) {
 	for interval := time.Second; wait.Sleep(p.Open, interval); {
 		settled, err := p.sweep(ctx, interval)

@@ -42,7 +42,7 @@ type breaker struct {
 	rate      int64           // the redeliveries per window: starts at the successes per window before the trip, and grows by one for each deferred message
 	trips     int             // consecutive trips without a success
 	probes    int             // how many more messages are redelivered early to probe the failing service
-	crowded   bool            // more messages were deferred before the last trip than could become probes
+	crowded   bool            // before the last trip, the deferred messages outnumbered the available probes
 	probed    map[string]bool // the kinds of error for which a probe has been scheduled since the last trip
 	probe     uuid.UUID       // the message that was admitted while the breaker is half-open
 	probedAt  time.Time       // when probe was admitted, or zero if no probe is in flight
@@ -68,7 +68,7 @@ const (
 	longestPause = time.Minute
 	longestSleep = time.Hour
 	firstProbes  = 1000 // the number of messages that are retried early while the service's capacity is unknown
-	fewestProbes = 10   // that number after a long outage
+	fewestProbes = 10   // the minimum number of early retries, which is reached after a long outage
 	// probeTimeout is the time after which a running probe counts as accepted. A service refuses a call quickly, whereas
 	// the call that it accepts may take hours.
 	probeTimeout = 10 * time.Second

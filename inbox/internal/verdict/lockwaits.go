@@ -29,7 +29,7 @@ type LockWaits struct {
 	*LockDebt // its mutex also guards the fields below
 
 	lastWait, lastSuccess time.Time
-	lastProbe             time.Time       // when the last of the messages that are retried soon is due
+	lastProbe             time.Time       // the latest due time of the messages with a short retry delay
 	lastSleep             time.Time       // when a message was last deferred for a long time
 	blocked               map[string]bool // the messages that were deferred because their own call was blocked
 }
@@ -38,7 +38,8 @@ const (
 	blockedDebt = time.Second     // above this debt, messages that are known to be blocked are deferred
 	retriedDebt = 2 * time.Second // above this debt, other retries are deferred too, unless calls are succeeding
 	newDebt     = 4 * time.Second // the same for new messages
-	// failingTime is how long no call must have succeeded. It is longer than a batch takes, because batches often wait for each other.
+	// failingTime is the time without a successful call after which a handler counts as failing. It is longer than a batch takes,
+	// because batches often wait for each other.
 	failingTime = 2 * time.Second
 	lockProbe   = 2 * time.Second // a handler is called again this long after its last blocked call, whatever the debt
 	mostBlocked = 10_000          // limits the size of LockWaits.blocked
@@ -86,7 +87,7 @@ func (l *LockWaits) succeeded() {
 	}
 }
 
-// Defers returns the error with which a message is deferred without a call, or nil.
+// Defers returns an error if the message should be deferred without calling the handler, and nil otherwise.
 func (l *LockWaits) Defers(message func() string, isRetry bool) error {
 	if !l.recent.Load() {
 		return nil

@@ -26,7 +26,7 @@ type Failing struct {
 	Response string    // the endpoint's response in the most recent attempt
 	Since    time.Time // the time of the first recorded failure
 	Last     time.Time
-	Uncalled bool // Last is the time of a deferral without a call, and the last call failed much earlier
+	Uncalled bool // Last is when a message was deferred without calling the handler; the last call failed much earlier
 	Messages int64
 	Until    *time.Time // the latest retry time in the group, if known
 	Waits    bool       // whether the handler has responded that it is busy, which does not count as an attempt
