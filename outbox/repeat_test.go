@@ -42,6 +42,22 @@ func TestRepeat_RunsOnceForAllTimesOfAnOutage(t *testing.T) {
 }
 
 // People deploy each day, and each deployment defines all schedules again.
+func TestRepeat_GivesTheRunsOfTwoInstallationsDifferentIDs(t *testing.T) {
+	t.Parallel()
+	run := func() string {
+		l := newLab(t)
+		l.exec(`UPDATE jetbox.relay_lease SET installation = gen_random_uuid()`) // test databases are copies of one template
+		l.exec(`SELECT jetbox.every('report', '@monthly', $1, '1')`, l.prefix+".x")
+		l.exec(`UPDATE jetbox.repeat SET next_at = date_trunc('month', now(), 'UTC')`)
+		l.relay()
+		testenv.Eventually(t, "a run", func() bool { return len(l.dueTimes(l.prefix+".x")) > 0 })
+		return ask[string](l, `SELECT message_id::text FROM jetbox.repeat`)
+	}
+	if first, second := run(), run(); first == second {
+		t.Errorf("both runs have the ID %s", first)
+	}
+}
+
 func TestRepeat_KeepsItsNextTimeWhenItIsDefinedAgain(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -167,7 +167,7 @@ func (p *consumerPlace) pause(ctx context.Context, conn *pgx.Conn, d time.Durati
 		return operator.RecordPause(ctx, conn, actor(), p.stream, p.name, d)
 	}
 	if err != nil && d > 0 {
-		return fmt.Errorf("pausing a consumer needs NATS, unlike pausing a subject: %w", err)
+		return fmt.Errorf("pausing a consumer requires NATS (pausing a subject does not): %w", err)
 	}
 	if err != nil {
 		return err

@@ -66,11 +66,13 @@ type repeat struct {
 	NextAt   *time.Time // nil: not computed yet
 	Now      time.Time  // by the database's clock
 
+	Installation string // identifies the database, and survives a restore
+
 	times cron.Schedule
 }
 
 const dueRepeatsSQL = `
-SELECT name, cron, time_zone, since, next_at, now() AS now FROM jetbox.repeat
+SELECT name, cron, time_zone, since, next_at, now() AS now, (SELECT installation::text FROM jetbox.relay_lease) AS installation FROM jetbox.repeat
 WHERE NOT paused AND (next_at <= now() OR next_at IS NULL AND error IS NULL)
 ORDER BY next_at, name`
 
@@ -156,7 +158,7 @@ func enqueue(ctx context.Context, conn *pgx.Conn, list []repeat) error {
 	for i, r := range list {
 		names[i], since[i], was[i] = r.Name, r.Since, r.NextAt
 		if due[i], next[i] = r.step(); due[i] != nil {
-			ids[i] = repeatID(r.Name, *due[i], r.Now)
+			ids[i] = repeatID(r.Installation, r.Name, *due[i], r.Now)
 		}
 	}
 	return database.Exec(ctx, conn, "run schedules", enqueueRepeatsSQL, pgx.StrictNamedArgs{
@@ -166,8 +168,9 @@ func enqueue(ctx context.Context, conn *pgx.Conn, list []repeat) error {
 
 // repeatID is the same whenever a schedule runs for the same time. If Postgres fails over and forgets a run, it runs
 // again, and the inbox knows the message. The ID carries the time due, or today if that is more than a day ago.
-func repeatID(name string, due, now time.Time) uuid.UUID {
-	hash := sha256.Sum256(fmt.Appendf(nil, "%s %d", name, due.Unix()))
+// It differs between installations, because they may send it to the same service as an idempotency key.
+func repeatID(installation, name string, due, now time.Time) uuid.UUID {
+	hash := sha256.Sum256(fmt.Appendf(nil, "%s %s %d", installation, name, due.Unix()))
 	const day = 24 * time.Hour
 	if now.Sub(due) > day {
 		due = now.Truncate(day)
