@@ -17,7 +17,7 @@ func Trim(unstarted []*delivery.Delivery) (kept, surplus []*delivery.Delivery) {
 			continue
 		}
 		kept = append(kept, d)
-		if d.Handler != nil && d.Handler.Speed.Of(1) >= slow {
+		if d.Handler != nil && d.Handler.Speed.Of(1) >= 10*slow { // a brief overload must not cause redeliveries
 			work += duration(d)
 		}
 	}
