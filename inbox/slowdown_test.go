@@ -2,6 +2,7 @@ package inbox_test
 
 import (
 	"context"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,10 +16,17 @@ import (
 func TestWorker_SpreadsALargeBatchOverAllSlotsWhenItsHandlerBecomesSlow(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
+	t.Run("without keys", func(t *testing.T) { testSlowdown(t, func(int) string { return "" }) })
+	t.Run("with keys", func(t *testing.T) { testSlowdown(t, func(i int) string { return strconv.Itoa(i % 250) }) })
+}
+
+func testSlowdown(t *testing.T, key func(int) string) {
+	t.Helper()
+	t.Parallel()
 	e := newEnv(t)
 	const messages = 500
-	for range messages {
-		e.publish("n", "1")
+	for i := range messages {
+		e.publish("n", "1", withKey(key(i)))
 	}
 	var calls, running atomic.Int32
 	var spread atomic.Bool

@@ -73,18 +73,21 @@ func NewBounds(suspect chan struct{}) *Bounds {
 // Run processes batches until the context Open is done. It calls the function "after" when each batch has ended.
 func (p *Processor) Run(ctx context.Context, after func()) {
 	for batch := p.Queue.Take(p.Open.Done()); batch != nil; batch = p.Queue.Take(p.Open.Done()) {
-		p.finish(ctx, batch, p.process(ctx, batch))
+		err := p.process(ctx, batch)
+		delay := cancellationDelay(batch)
+		p.finish(ctx, batch, err)
 		after()
-		p.yieldToCancellation(batch)
+		if delay > 0 {
+			wait.Sleep(p.Serving, delay)
+		}
 	}
 }
 
-// yieldToCancellation slows the worker down while a bulk cancellation has paused the messages of batch. Moving a whole backlog to
+// cancellationDelay slows the worker down while a bulk cancellation has paused the messages of batch. Moving a whole backlog to
 // Postgres would compete with the cancellation, and the messages can be skipped much faster once the cancellation has committed.
-func (p *Processor) yieldToCancellation(batch []*delivery.Delivery) {
-	if n := len(delivery.Those(batch, func(d *delivery.Delivery) bool { return !d.PassedOn && d.BeingCancelled })); n > 0 {
-		wait.Sleep(p.Serving, min(time.Duration(n)*5*time.Millisecond, 2*time.Second))
-	}
+func cancellationDelay(batch []*delivery.Delivery) time.Duration {
+	n := len(delivery.Those(batch, func(d *delivery.Delivery) bool { return !d.PassedOn && d.BeingCancelled }))
+	return min(time.Duration(n)*5*time.Millisecond, 2*time.Second)
 }
 
 // finish unblocks the messages that are queued behind batch. If err is not nil, it first postpones the unsettled deliveries.
@@ -92,7 +95,32 @@ func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err 
 	if err != nil {
 		p.postpone(ctx, batch, err)
 	}
-	p.Queue.Finish(batch)
+	surplus := delivery.Those(batch, func(d *delivery.Delivery) bool { return err == nil && d.Surplus })
+	for _, d := range surplus {
+		d.Surplus, d.BatchBegan = false, time.Time{}
+	}
+	p.Queue.Finish(batch, surplus...)
+	if len(surplus) > 0 && p.Open.Err() != nil { // the stopping worker may already have emptied the queue
+		p.Broker.GiveBack(ctx, p.Queue.Empty(), delivery.Handover)
+	}
+}
+
+// longBatch is how long a batch may keep starting messages. It is reached if a handler has become slower since the batch was formed.
+const longBatch = 3 * time.Second
+
+// withoutSurplus returns the remaining messages of a batch that it should still run. After longBatch, it marks the messages that
+// have not been tried as Surplus and omits them, so that they can be spread over all processors.
+func withoutSurplus(ds []*delivery.Delivery) []*delivery.Delivery {
+	if len(ds) == 0 || ds[0].BatchBegan.IsZero() || time.Since(ds[0].BatchBegan) < longBatch {
+		return ds
+	}
+	for i, d := range slices.Backward(ds) {
+		if d.Called || d.PassedOn {
+			return ds[:i+1]
+		}
+		d.Surplus = true
+	}
+	return nil
 }
 
 // process settles every delivery of batch. It returns an error if processing cannot continue at the moment.
@@ -163,7 +191,7 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 			if err := p.runChain(ctx, ds[0]); err != nil {
 				return err
 			}
-			ds = ds[1:]
+			ds = withoutSurplus(ds[1:])
 			continue
 		}
 		now, later := p.Successors.LeaveRoom(ds)
@@ -182,9 +210,7 @@ func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*deliv
 		if err != nil {
 			return err
 		}
-		var surplus []*delivery.Delivery
-		ds, surplus = queue.Trim(append(t.Unstarted, later...))
-		p.Broker.GiveBack(ctx, surplus, 0)
+		ds = withoutSurplus(append(t.Unstarted, later...))
 	}
 	return nil
 }

@@ -124,11 +124,20 @@ func (q *Queue) Committing() (committed func()) {
 // ObserveOverhead records how long a transaction took to begin and to commit.
 func (q *Queue) ObserveOverhead(took time.Duration) { q.overhead.Learn(1, took) }
 
-// Finish marks a batch as finished, and unblocks the messages that were waiting for its keys.
-func (q *Queue) Finish(batch []*delivery.Delivery) {
+// Finish marks a batch as finished, and unblocks the messages that were waiting for its keys. The messages of the batch
+// that are listed in unstarted return to the queue, ahead of later messages with the same key.
+func (q *Queue) Finish(batch []*delivery.Delivery, unstarted ...*delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.busy, q.unfinished = q.busy-1, q.unfinished-1
+	end := len(q.line)
+	for _, d := range slices.Backward(unstarted) {
+		if c := q.keys[keyOf(d)]; c != nil {
+			c.ds = slices.Insert(c.ds, 0, d)
+		} else {
+			q.line, q.waiting = slices.Insert(q.line, end, &chain{ds: []*delivery.Delivery{d}}), q.waiting+1
+		}
+	}
 	for _, d := range batch {
 		c := q.keys[keyOf(d)]
 		if c == nil || !c.isRunning() {

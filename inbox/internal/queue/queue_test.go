@@ -63,7 +63,11 @@ func TestQueue_HandOutEachMessageOnceAndAKeysInOrder(t *testing.T) {
 				if rapid.Bool().Draw(t, "committed") {
 					q.Committing()()
 				}
-				q.Finish(running[i])
+				unstarted := running[i][rapid.IntRange(1, len(running[i])).Draw(t, "started"):]
+				for _, d := range slices.Backward(unstarted) {
+					put, last[d.Env.Key] = put+1, d.Attempt-1
+				}
+				q.Finish(running[i], unstarted...)
 				running = slices.Delete(running, i, i+1)
 			}
 		}
