@@ -30,7 +30,7 @@ func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	cfg = cfg.Copy()
 	OwnDriver(cfg)
 	OwnSessions(&cfg.Config)
-	limitSetUp(&cfg.Config)
+	AwaitSession(&cfg.Config)
 	conn, err := connect(ctx, cfg)
 	if err != nil || cfg.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement {
 		return conn, err
@@ -50,26 +50,8 @@ func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 // ErrNoSession means that the first query on a new connection timed out.
 var ErrNoSession = errors.New("the server accepted the connection but did not answer a query: if it is a connection pooler, its pool is probably full")
 
-// limitSetUp applies ConnectTimeout to the first queries of a connection too. A pooler accepts clients even if it has no session
-// for them, and then keeps them waiting for minutes.
-func limitSetUp(cfg *pgconn.Config) {
-	setUp, timeout := cfg.AfterConnect, cfg.ConnectTimeout
-	if timeout == 0 {
-		return
-	}
-	cfg.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-		limited, cancel := context.WithTimeout(ctx, timeout)
-		defer cancel()
-		err := setUp(limited, conn)
-		if err != nil && limited.Err() != nil && ctx.Err() == nil {
-			return ErrNoSession
-		}
-		return err
-	}
-}
-
-// AwaitSession makes a new connection fail with ErrNoSession unless it answers a query within ConnectTimeout. The user of a pool can
-// then retry with an existing connection. Unlike limitSetUp, it adds no AfterConnect hook, which would prevent session resets.
+// AwaitSession makes a new connection fail with ErrNoSession unless it answers a query within ConnectTimeout. A pooler accepts
+// clients even if it has no session for them, and then keeps them waiting for minutes.
 func AwaitSession(cfg *pgconn.Config) {
 	validate := cfg.ValidateConnect
 	cfg.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {

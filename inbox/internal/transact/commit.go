@@ -13,6 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/database/pool"
 )
 
 // Pipeline calls queue to fill a batch, and runs the batch in its own transaction, in a single round trip.
@@ -26,7 +27,7 @@ func Load(ctx context.Context, db *pgxpool.Pool, inbox store.Store, ds []*delive
 }
 
 func pipeline(ctx context.Context, db *pgxpool.Pool, needsSettings bool, queue func(*pgx.Batch)) error {
-	conn, err := db.Acquire(ctx)
+	conn, err := pool.Acquire(ctx, db)
 	if err != nil {
 		return fmt.Errorf("connect to Postgres: %w", err)
 	}

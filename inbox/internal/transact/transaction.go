@@ -23,6 +23,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/database/pool"
 )
 
 // Mode determines how a transaction runs its messages. If the transaction fails, they run again in the next mode. See
@@ -83,7 +84,7 @@ const idleMargin = 30 * time.Second
 
 // Begin starts a transaction for ds, and loads their inbox state in the same round trip.
 func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
-	conn, err := p.Pool.Acquire(ctx)
+	conn, err := pool.Acquire(ctx, p.Pool)
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres: %w", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // New returns a pool whose connections may go through any pooler. It does no I/O, and does not change cfg. The
@@ -39,6 +40,31 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 	}
 	dropReadOnly(cfg)
 	return pgxpool.NewWithConfig(ctx, cfg)
+}
+
+// slowConnect is how long Acquire waits for a new connection before it looks for an existing one.
+const slowConnect = 250 * time.Millisecond
+
+// Acquire is like db.Acquire, but stops waiting for a slow new connection when an existing one becomes free. A full pooler keeps
+// new connections waiting until they time out.
+func Acquire(ctx context.Context, db *pgxpool.Pool) (*pgxpool.Conn, error) {
+	for {
+		waiting, cancel := context.WithCancel(ctx)
+		watch := time.AfterFunc(slowConnect, func() {
+			for wait.Sleep(waiting, slowConnect/10) {
+				if s := db.Stat(); s.ConstructingConns() > 0 && s.IdleConns() > 0 {
+					cancel()
+				}
+			}
+		})
+		conn, err := db.Acquire(waiting)
+		abandoned := err != nil && waiting.Err() != nil && ctx.Err() == nil
+		watch.Stop()
+		cancel()
+		if !abandoned {
+			return conn, err
+		}
+	}
 }
 
 // dropReadOnly makes the pool replace a read-only session one second after its first use. A session keeps the

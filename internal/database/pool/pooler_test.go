@@ -10,9 +10,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/database/pool"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-func TestNew_DoesNotHandOutAConnectionForWhichAPoolerHasNoSession(t *testing.T) {
+func TestPool_UsesOnlyItsExistingConnectionsWhileAPoolerIsFull(t *testing.T) {
 	t.Parallel()
 	cfg, err := pgxpool.ParseConfig(testenv.StartPgBouncer(t, testenv.Database(t).Config().ConnConfig, "session", 1).URL)
 	if err != nil {
@@ -31,5 +32,21 @@ func TestNew_DoesNotHandOutAConnectionForWhichAPoolerHasNoSession(t *testing.T) 
 	defer only.Release()
 	if err := db.Ping(t.Context()); !errors.Is(err, database.ErrNoSession) {
 		t.Errorf("a second connection returned %v, want ErrNoSession", err)
+	}
+
+	acquired := make(chan error)
+	go func() {
+		conn, err := pool.Acquire(t.Context(), db)
+		if err == nil {
+			conn.Release()
+		}
+		acquired <- err
+	}()
+	if err := wait.Until(t.Context(), time.Minute, func() (bool, error) { return db.Stat().ConstructingConns() > 0, nil }); err != nil {
+		t.Fatal(err)
+	}
+	only.Release()
+	if err := <-acquired; err != nil {
+		t.Errorf("Acquire returned %v, want the connection that has become free", err)
 	}
 }
