@@ -160,13 +160,15 @@ func ParsePlace(text string) (*Place, error) {
 // endpoint, or empty for any other error. The handler has redacted that text and put it below the error's first line, so that errors
 // with the same cause form one group.
 const (
-	ResponseSQL  = `coalesce(jetbox.shorten(regexp_replace(substring(`
-	ResponseEnd  = ` FROM '^http \S+: answered [^\n]*\n(.*)$'), '\s+', ' ', 'g'), 200), '')`
-	lastResponse = ResponseSQL + `d.errors -> -1 ->> 'error'` + ResponseEnd
+	ResponseSQL = `coalesce(jetbox.shorten(regexp_replace(substring(`
+	ResponseEnd = ` FROM '^http \S+: answered [^\n]*\n(.*)$'), '\s+', ' ', 'g'), 200), '')`
 )
 
+// LastResponseSQL is the endpoint's response to the last attempt of the dead letter d, unless d has died for another reason.
+const LastResponseSQL = ResponseSQL + `CASE WHEN d.reason LIKE '%: answered %' THEN d.errors -> -1 ->> 'error' END` + ResponseEnd
+
 const summaryColumns = `d.message_id, d.consumer, d.subject, coalesce(d.key, '') AS key, d.reason, d.attempts, d.died_at,
-	coalesce(d.followed, jetbox.has_followed(d.message_id, d.consumer)) AS followed, ` + lastResponse + ` AS response`
+	coalesce(d.followed, jetbox.has_followed(d.message_id, d.consumer)) AS followed, ` + LastResponseSQL + ` AS response`
 
 const listSQL = `SELECT ` + summaryColumns + ` FROM jetbox.dead_letter d
 WHERE` + filterSQL + `
@@ -218,7 +220,7 @@ WITH exact AS MATERIALIZED (
 	FROM (SELECT * FROM jetbox.dead_letter ORDER BY died_at DESC LIMIT nullif(@among, 0)) d
 	WHERE` + filterSQL + `
 	GROUP BY consumer, subject, reason)
-SELECT g.*, (SELECT ` + lastResponse + ` FROM jetbox.dead_letter d WHERE d.message_id = g.example AND d.consumer = g.consumer) AS response FROM (
+SELECT g.*, (SELECT ` + LastResponseSQL + ` FROM jetbox.dead_letter d WHERE d.message_id = g.example AND d.consumer = g.consumer) AS response FROM (
 SELECT consumer, subject, plain AS reason, (array_agg(real ORDER BY last DESC))[1] AS newest, min(real) = max(real) AS alike,
 	sum(letters)::bigint AS letters, min(first) AS first, max(last) AS last, (array_agg(example ORDER BY last DESC))[1] AS example
 FROM exact

@@ -24,7 +24,7 @@ WITH letter AS (
 	SELECT id, message_id, pattern, line FROM jetbox.waiting WHERE due_at = 'infinity' AND pattern IN (SELECT s.pattern FROM jetbox.subject s WHERE s.ordered AND NOT s.skip_dead) LIMIT 101
 ), held AS (
 	SELECT l.*, b.n, (SELECT regexp_replace(split_part(d.reason, E'\n', 1), '` + deadletter.AttemptPrefix + `', '') FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS reason,
-		(SELECT ` + deadletter.ResponseSQL + `d.errors -> -1 ->> 'error'` + deadletter.ResponseEnd + ` FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS response
+		(SELECT ` + deadletter.LastResponseSQL + ` FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS response
 	FROM letter l CROSS JOIN LATERAL (SELECT count(*) AS n FROM (
 		SELECT FROM jetbox.live_waiting w WHERE w.pattern = l.pattern AND w.line = l.line AND w.id > l.id
 			AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = w.message_id OFFSET 0)
