@@ -97,14 +97,45 @@ func TestCancelMany_SkipsOnlyTheJobThatAnOpenTransactionHasAnswered(t *testing.T
 	}
 }
 
-func TestSchedule_KeepsItsPauseIfARollbackRestoresIt(t *testing.T) {
+func TestSchedule_KeepsItsPauseAndLastRunWhenItIsRenamedOrRestored(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	for _, action := range []string{"pause", "resume"} {
-		must(t, db, `INSERT INTO jetbox.operator_action (actor, action, details) VALUES ('test', $1, '{"schedule": "report"}')`, action)
-		must(t, db, `SELECT jetbox.drop_repeats('{}'); SELECT jetbox.write_repeat('report', '@daily', 'jobs.a', '1', 'UTC', NULL, NULL, 'skip', true)`)
-		if paused := ask[bool](t, db, `SELECT paused FROM jetbox.repeat`); paused != (action == "pause") {
-			t.Errorf("paused = %t after %s", paused, action)
+	deploy := func(name, payload string) (state string) {
+		must(t, db, `DELETE FROM jetbox.program`)
+		must(t, db, `INSERT INTO jetbox.program (name, schedules, rules, streams, started_at) VALUES ('shop', jsonb_build_object($1::text, 1), '{}', '', now())`, name)
+		must(t, db, `SELECT jetbox.write_repeat($1, '@daily', 'jobs.a', $2::text::json, 'UTC', NULL, NULL, 'skip', true)`, name, payload)
+		must(t, db, `SELECT jetbox.drop_repeats(ARRAY[$1])`, name)
+		return ask[string](t, db, `SELECT concat_ws(' ', paused, last_at || ' ' || message_id) FROM jetbox.repeat`)
+	}
+	deploy("report", "1")
+	for _, paused := range []bool{true, false} {
+		must(t, db, `UPDATE jetbox.repeat SET paused = $1, last_at = now(), message_id = jetbox.uuidv7()`, paused)
+		want := deploy("report", "1")
+		for _, step := range []struct{ name, payload, want string }{{"renamed", "1", want}, {"report", "1", want}, {"unrelated", "2", "f"}, {"report", "1", want}} {
+			if got := deploy(step.name, step.payload); got != step.want {
+				t.Errorf("schedule %s has the state %q, want %q", step.name, got, step.want)
+			}
 		}
+	}
+}
+
+func TestSchedule_SkipsRunsWhileARenamedStreamHasNoConsumer(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, renamedSQL+`; DELETE FROM jetbox.consumer WHERE stream = 'WORK'; SELECT jetbox.maintain_inbox('14 days', '14 days');
+		INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects, known, fallback) VALUES (gen_random_uuid(), 'JOBS', 'worker', '', '{jobs.a}', false)`)
+	if !ask[bool](t, db, `SELECT jetbox.is_under_way('jobs.a', jetbox.uuidv7())`) {
+		t.Error("an unfinished run does not prevent the next one")
+	}
+}
+
+func TestUnhandledTimeout_DoesNotRunWhileTheRemovedQueueIsPaused(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.consumer (stream, name, queue, has_handled, paused_until, seen_at) VALUES
+			('JOBS', 'worker-mail', true, '{jobs.mail,jobs.moved}', now() + interval '1 hour', now() - interval '1 hour'), ('JOBS', 'worker', true, '{jobs.moved}', NULL, now());
+		SELECT jetbox.note_unhandled('JOBS', '', '{jobs.mail,jobs.moved}', '{"",""}', '0')`)
+	if got := ask[string](t, db, `SELECT string_agg(subject, ' ') FROM jetbox.unhandled WHERE jetbox.unhandled_since(stream, 'worker', subject) IS NOT NULL`); got != "jobs.moved" {
+		t.Errorf("the timeout is running for %s, want only jobs.moved", got)
 	}
 }

@@ -217,6 +217,8 @@ CREATE OR REPLACE FUNCTION jetbox.write_repeat(
 	name text, cron text, subject text, payload json, time_zone text, key text, headers json, overlap text, from_file boolean
 ) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 #variable_conflict use_column
+DECLARE
+	former record;
 BEGIN
 	-- Skip the update if nothing has changed. The relay updates the row for every run, so a needless update would delay a run, and could
 	-- cause a serialization failure under REPEATABLE READ.
@@ -225,12 +227,18 @@ BEGIN
 		AND (r.from_file = $9 OR r.by_hand IS NOT NULL)) THEN -- an older application may still declare a schedule that has moved to the file
 		RETURN;
 	END IF;
-	INSERT INTO jetbox.repeat AS r (name, cron, subject, payload, time_zone, key, headers, overlap, from_file, message_id, paused)
+	-- A schedule keeps its pause and its last run if a deployment renames it or a rollback restores it.
+	SELECT f.* INTO former FROM (
+		SELECT r.paused, r.last_at, r.message_id, now() AS removed_at FROM jetbox.repeat r
+		WHERE r.from_file AND (r.cron, r.subject, r.payload::text, r.time_zone, r.key, r.headers::text) IS NOT DISTINCT FROM ($2, $3, $4::text, $5, $6, $7::text)
+			AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? r.name)
+			AND EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? $1)
+		UNION ALL SELECT o.paused, o.last_at, o.message_id, o.removed_at FROM jetbox.former_repeat o WHERE o.name = $1) f
+	WHERE $9 AND f.removed_at > now() - interval '30 days' ORDER BY f.removed_at DESC LIMIT 1;
+	INSERT INTO jetbox.repeat AS r (name, cron, subject, payload, time_zone, key, headers, overlap, from_file, message_id, last_at, paused)
 	VALUES (write_repeat.name, write_repeat.cron, write_repeat.subject, write_repeat.payload, write_repeat.time_zone,
-		write_repeat.key, write_repeat.headers, write_repeat.overlap, write_repeat.from_file, jetbox.uuidv7(), coalesce((
-			-- A schedule that a rollback restores keeps its pause.
-			SELECT a.action = 'pause' FROM jetbox.operator_action a
-			WHERE $9 AND a.at > now() - interval '30 days' AND a.message_id IS NULL AND a.details ->> 'schedule' = $1 ORDER BY a.at DESC LIMIT 1), false))
+		write_repeat.key, write_repeat.headers, write_repeat.overlap, write_repeat.from_file,
+		coalesce(former.message_id, jetbox.uuidv7()), former.last_at, coalesce(former.paused, false))
 	ON CONFLICT (name) DO UPDATE SET
 		cron = excluded.cron, subject = excluded.subject, payload = excluded.payload, time_zone = excluded.time_zone,
 		key = excluded.key, headers = excluded.headers, overlap = excluded.overlap, from_file = excluded.from_file, error = NULL,
@@ -250,7 +258,9 @@ END $$;
 -- made before the file had one of the same name.
 CREATE OR REPLACE FUNCTION jetbox.drop_repeats(names text[]) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	DELETE FROM jetbox.repeat WHERE from_file AND by_hand IS NULL AND name <> ALL (names);
+	DELETE FROM jetbox.former_repeat WHERE removed_at < now() - interval '30 days' OR name IN (SELECT r.name FROM jetbox.repeat r);
+	WITH removed AS (DELETE FROM jetbox.repeat WHERE from_file AND by_hand IS NULL AND name <> ALL (names) RETURNING name, paused, last_at, message_id)
+	INSERT INTO jetbox.former_repeat TABLE removed;
 	UPDATE jetbox.repeat r SET
 		cron = h.cron, subject = h.subject, payload = h.payload, payload_bytes = h.payload_bytes, content_type = h.content_type,
 		time_zone = h.time_zone, key = h.key, headers = h.headers, overlap = h.overlap, from_file = false, by_hand = NULL, error = NULL,
@@ -282,11 +292,13 @@ CREATE OR REPLACE FUNCTION jetbox.scheduled_at(headers json, due timestamptz) RE
 $$;
 
 -- is_under_way reports whether a run of a schedule may still have its effect. Only inboxes tell. If no
--- consumer that takes the subject was seen for a day, or the inbox has forgotten the run, it counts as done. So does a run on the
+-- handler or consumer for the subject was seen for a day, or the inbox has forgotten the run, it counts as done. So does a run on the
 -- schedule's former subject if that subject has no handler any more. A run that is listed as running is always under way.
 CREATE OR REPLACE FUNCTION jetbox.is_under_way(subject text, message_id uuid) RETURNS boolean LANGUAGE sql STABLE AS $$
 	SELECT EXISTS (SELECT FROM jetbox.at_work r WHERE r.message_id = $2) OR jetbox.inbox_covers(jetbox.inbox_day(message_id))
-		AND EXISTS (SELECT FROM jetbox.consumer c JOIN jetbox.relay_stream s ON s.name = c.stream
+		AND EXISTS (SELECT FROM jetbox.worker_handlers d -- a new or renamed stream has no consumer yet
+			WHERE d.seen_at > now() - interval '1 day' AND NOT d.fallback AND jetbox.matches(subject, array_remove(d.known, '>'))
+			UNION ALL SELECT FROM jetbox.consumer c JOIN jetbox.relay_stream s ON s.name = c.stream
 			WHERE subject ~ s.takes AND c.seen_at > now() - interval '1 day' AND (coalesce(c.filters, '{}') = '{}' OR EXISTS (
 				SELECT FROM unnest(c.filters) f WHERE f ~ '^[A-Za-z0-9_.*>-]+$' AND subject ~ ('^' || replace(replace(replace(f, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$'))))
 		AND NOT EXISTS (SELECT FROM jetbox.ended(ARRAY[message_id]))
