@@ -93,10 +93,13 @@ DECLARE
 		FROM pg_locks JOIN public.existing ON oid = relation
 		WHERE pid = pg_backend_pid() AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'));
 	late text;
+	stack text;
 BEGIN
+	GET DIAGNOSTICS stack = PG_CONTEXT;
 	IF tg_event = 'ddl_command_start' THEN
 		PERFORM set_config('test.held', held::text, true);
-	ELSIF current_setting('lock_timeout') = '10ms' THEN
+	ELSIF current_setting('lock_timeout') = '10ms'
+		AND stack !~ '"ALTER VIEW \S+ OWNER TO' THEN -- this statement takes a lock in advance, and may happen to have 10 ms left
 		SELECT min(l) INTO late FROM unnest(held) l WHERE NOT ARRAY[l, l || ' exclusively'] && current_setting('test.held')::text[];
 		ASSERT late IS NULL, format('%s locks %s', tg_tag, late);
 	END IF;
