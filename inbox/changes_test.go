@@ -130,3 +130,18 @@ func TestWorker_WritesNothingWhileADumpIsBeingRestored(t *testing.T) {
 	testenv.Eventually(t, "the worker to wait", func() bool { return log.has("waiting for a restore to finish") })
 	e.wantCount(0, "rows", `SELECT count(*) FROM (SELECT FROM jetbox.progress_key UNION ALL SELECT FROM jetbox.inbox_retention) r`)
 }
+
+func TestSQLFunction_IsCalledInItsConfiguredSchemaAfterTheSearchPathHasChanged(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE FUNCTION public.quote(m jetbox.message) RETURNS int LANGUAGE sql RETURN 1`)
+	e.start(e.config(), inbox.SQLFunction(e.subject("n"), "public.quote"))
+	e.publish("n", "1")
+	e.eventuallySettled()
+	// The default search path begins with the user's own schema.
+	e.exec(`CREATE SCHEMA AUTHORIZATION CURRENT_USER; CREATE FUNCTION quote(m jetbox.message) RETURNS int LANGUAGE sql RETURN 2`)
+	e.db.Reset() // existing connections have already resolved the name
+	e.publish("n", "1")
+	e.eventuallySettled()
+	e.wantCount(2, "results of public.quote", `SELECT count(*) FROM jetbox.inbox WHERE result::text = '1'`)
+}

@@ -44,14 +44,16 @@ func SQLFunctionAs(role, subject, function string) Handler {
 	}}
 }
 
-// functionSQL finds a function as a call would, or else one with capitals in its name, which $2 quotes.
+// functionSQL finds a function as a call would, or else one with capitals in its name, which $2 quotes. The name that it
+// returns includes the schema if $1 does, because the search path can change while the worker is running.
 const functionSQL = `
 SELECT CASE
 	WHEN p.oid IS NULL THEN '(jetbox.message) does not exist'
 	WHEN p.proretset OR p.prokind <> 'f' THEN ' does not return a single value'
 	WHEN NOT has_function_privilege(p.oid, 'EXECUTE') THEN
 		format(': role %2$s is not allowed to call it: GRANT EXECUTE ON FUNCTION %1$s(jetbox.message) TO %2$s', $1::text, current_user)
-	ELSE '' END, coalesce(p.oid::regproc::text, ''), coalesce(p.prorettype = 'void'::regtype, false), coalesce(p.oid, 0)
+	ELSE '' END, concat(CASE WHEN cardinality(parse_ident($1)) > 1 THEN p.pronamespace::regnamespace || '.' END, quote_ident(p.proname)),
+	coalesce(p.prorettype = 'void'::regtype, false), coalesce(p.oid, 0)
 FROM (SELECT coalesce(to_regprocedure($1 || '(jetbox.message)'), to_regprocedure($2 || '(jetbox.message)')) AS oid) f LEFT JOIN pg_proc p ON p.oid = f.oid`
 
 // sourceSQL needs a timeout, because reading a BEGIN ATOMIC body locks its tables, which a migration may have locked already.
