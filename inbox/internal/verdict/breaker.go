@@ -62,6 +62,15 @@ const (
 // isKeyed reports whether the messages are blocked because their own key has been refused.
 func (s scope) isKeyed() bool { return s == oneKey || s == refusedKeys }
 
+// longestGap limits the time between two redeliveries, because a few successes before a trip do not prove a low capacity. The limit
+// is higher for a single key, because many keys may be refused at the same time.
+func (s scope) longestGap() time.Duration {
+	if s == oneKey {
+		return 100 * time.Millisecond
+	}
+	return 20 * time.Millisecond
+}
+
 const (
 	// FirstPause is how long the breaker initially blocks calls if a BusyError specifies no delay.
 	FirstPause   = time.Second
@@ -257,7 +266,7 @@ func (b *breaker) wait(e *BusyError) time.Duration {
 		return longestSleep/2 + rand.N(longestSleep/2)
 	}
 	now := time.Now()
-	if b.next = b.next.Add(b.window / time.Duration(max(b.rate, 1))); b.next.Before(b.closesAt) {
+	if b.next = b.next.Add(min(b.window/time.Duration(max(b.rate, 1)), b.scope.longestGap())); b.next.Before(b.closesAt) {
 		b.next = b.closesAt
 	}
 	b.rate++

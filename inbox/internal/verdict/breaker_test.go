@@ -61,7 +61,7 @@ func TestBreaker_LetsManyPassSoonAfterALongQuietTime(t *testing.T) {
 		for range 200 {
 			last = g.wait(&BusyError{NotCalled: true})
 		}
-		if last > 75*time.Second {
+		if last > 10*time.Second {
 			t.Errorf("the last of 200 messages waits for %s, and the handler has asked for 5s", last)
 		}
 	})
