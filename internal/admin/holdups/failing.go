@@ -87,12 +87,14 @@ FROM grouped g ORDER BY g.messages DESC`
 const CallError = `regexp_replace(error, '^` + deadletter.NotCalled + `', '')`
 
 // PlainError is an SQL expression that normalizes the error column by replacing the numbers, timestamps and IDs that vary between
-// messages. It preserves SQLSTATE codes.
-const PlainError = `regexp_replace(error, '[0-9a-f]{8}-[0-9a-f-]{27}|[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]+Z?|(?<!SQLSTATE )\m[0-9]{4,}\M', 'N', 'g')`
+// messages. It preserves SQLSTATE codes and the addresses of endpoints.
+const PlainError = `regexp_replace(error, '[0-9a-f]{8}-[0-9a-f-]{27}|[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]+Z?|(?<!SQLSTATE |^http \S+)\m[0-9]{4,}\M', 'N', 'g')`
 
 // HasError is an SQL condition that is true if the error column contains the argument @reason, either literally or in the normalized form
-// that jetbox status shows.
-const HasError = `(` + deadletter.ErrorSQL + ` OR (SELECT strpos(` + PlainError + `, @reason) > 0 FROM (SELECT jetbox.shorten(split_part(error, E'\n', 1), 200) AS error) line))`
+// that jetbox status shows. It also accepts N for a port, as earlier releases printed it.
+const HasError = `(` + deadletter.ErrorSQL + ` OR (
+	SELECT strpos(plain, @reason) > 0 OR strpos(regexp_replace(plain, '(?<!SQLSTATE )\m[0-9]{4,}\M', 'N', 'g'), @reason) > 0
+	FROM (SELECT ` + PlainError + ` AS plain FROM (SELECT jetbox.shorten(split_part(error, E'\n', 1), 200) AS error) line OFFSET 0) normalized))`
 
 func (f *Facts) scanFailing(rows pgx.Rows) error {
 	var g Failing
@@ -290,6 +292,9 @@ func (f Facts) failure(g Failing) Holdup {
 	}
 	if g.isThrottled() {
 		h.What = "The handler of " + subjects + " is busy for " + nameKeys(g.Keys) + "."
+	}
+	if i := slices.IndexFunc(f.Subjects, func(s SubjectStatus) bool { return s.Ordered && s.Waiting > g.Messages && g.isUnder(s) }); i >= 0 {
+		h.Why += " The rule for " + f.Subjects[i].Pattern + " is ordered, so later messages with the same key have to wait too."
 	}
 	if g.Done.Messages > 0 {
 		h.Why += " Other messages on " + subjects + " have succeeded since then."

@@ -6,8 +6,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 func TestFind_SaysWhatMendsAnError(t *testing.T) {
@@ -53,6 +56,7 @@ func TestFind_NamesTheCauseOfARefusal(t *testing.T) {
 		"despite the subject's rate limit":     func(*holdups.Facts, *holdups.Failing) {},
 		"80 messages were deferred because of": func(*holdups.Facts, *holdups.Failing) {},
 		"busy for key “acme”.":                 func(_ *holdups.Facts, g *holdups.Failing) { g.Keys, g.Done.Messages = []string{"acme"}, 10 },
+		"jobs.* is ordered":                    func(f *holdups.Facts, g *holdups.Failing) { f.Subjects[0].Ordered, g.Messages = true, 70 },
 		"retried after the pause of their subject": func(f *holdups.Facts, _ *holdups.Failing) {
 			f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.>"}}
 		},
@@ -212,5 +216,15 @@ func TestFind_PromisesNeitherARecoveryNorARetryTimeForAPausedKey(t *testing.T) {
 	f.Failing[0].Done.Messages = 1
 	if got := about(f, holdups.HandlerWaits); len(got) != 1 || strings.Contains(got[0].What, "again") || !strings.Contains(got[0].Why, "until their pause ends") {
 		t.Errorf("problems = %+v, want a failure whose retries wait for the pause", got)
+	}
+}
+
+func TestPlainError_KeepsThePortAlthoughAFilterMayOmitIt(t *testing.T) {
+	t.Parallel()
+	var got string
+	err := testenv.Database(t).QueryRow(t.Context(), `SELECT `+holdups.PlainError+` FROM concat('http shop:9001: no order 12345') AS error WHERE `+holdups.HasError,
+		pgx.NamedArgs{"reason": "http shop:N: no order N"}).Scan(&got)
+	if want := "http shop:9001: no order N"; err != nil || got != want {
+		t.Errorf("got %q and %v, want %q", got, err, want)
 	}
 }
