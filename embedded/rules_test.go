@@ -72,6 +72,22 @@ func TestDeployment_RemovesTheRulesOfAnAbortedRenameThatAddedAHandler(t *testing
 	await(t, d.db, "0", `SELECT count(*) FROM jetbox.subject`)
 }
 
+func TestDeployment_RestoresARuleThatAnAbortedRenameHasChanged(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	run := func(consumer string, limit int) (stop func()) {
+		cfg := embedded.Config{Worker: inbox.WorkerConfig{Consumer: consumer}}
+		cfg.Relay.Subjects = []outbox.Rule{{Pattern: "jobs.a", AtOnce: limit}}
+		stop = start(t, d.db, cfg, record("jobs.a"))
+		d.await("the limit", `SELECT count(*) = 1 FROM jetbox.subject WHERE at_once = $1`, limit)
+		return stop
+	}
+	run("old", 1)
+	run("new", 5)()
+	await(t, d.db, "1", `SELECT at_once FROM jetbox.subject`)
+}
+
 func TestProgram_LeavesNoJobWaitingOnceItIsRetired(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
@@ -236,7 +252,7 @@ func TestDeployment_RunsAScheduleOnceWhileItIsRenamedTogetherWithItsProgram(t *t
 	stopOld := run("old")
 	run("new")
 	stopOld()
-	await(t, d.db, "new", `SELECT string_agg(name, ' ') FROM jetbox.repeat WHERE last_at IS NOT NULL`)
+	await(t, d.db, "new", `SELECT string_agg(name, ' ') FROM jetbox.repeat WHERE last_at > since + '2 seconds'`)
 	await(t, d.db, "0", `SELECT count(DISTINCT message_id) - count(DISTINCT headers ->> 'Scheduled-At') FROM jetbox.outbox`)
 }
 

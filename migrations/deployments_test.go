@@ -101,12 +101,13 @@ func TestSchedule_KeepsItsPauseAndLastRunWhenItIsRenamedOrRestored(t *testing.T)
 	t.Parallel()
 	db := testenv.Database(t)
 	deploy := func(name, payload string) (state string) {
-		must(t, db, `DELETE FROM jetbox.program`)
+		must(t, db, `DELETE FROM jetbox.program WHERE name = 'shop'`)
 		must(t, db, `INSERT INTO jetbox.program (name, schedules, rules, streams, started_at) VALUES ('shop', jsonb_build_object($1::text, 1), '{}', '', now())`, name)
 		must(t, db, `SELECT jetbox.write_repeat($1, '@daily', 'jobs.a', $2::text::json, 'UTC', NULL, NULL, 'skip', true)`, name, payload)
 		must(t, db, `SELECT jetbox.drop_repeats(ARRAY[$1])`, name)
 		return ask[string](t, db, `SELECT concat_ws(' ', paused, last_at || ' ' || message_id) FROM jetbox.repeat`)
 	}
+	must(t, db, `INSERT INTO jetbox.program (name, schedules, rules, streams, started_at) VALUES ('former name', '{"report": 1}', '{}', '', now())`)
 	deploy("report", "1")
 	for _, paused := range []bool{true, false} {
 		must(t, db, `UPDATE jetbox.repeat SET paused = $1, last_at = now(), message_id = jetbox.uuidv7()`, paused)

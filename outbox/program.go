@@ -139,7 +139,8 @@ type conflict struct{ Program, Kind, Name string }
 // counts as renamed if it started after this program and was never the leader, as happens in an aborted deployment.
 const stoppedRivalSQL = `
 WITH renamed AS (
-	UPDATE jetbox.program p SET schedules = '{}', rules = '{}'
+	UPDATE jetbox.program p SET schedules = '{}', rules = p.rules - ARRAY ( -- claimSQL removes the others, so that they do not look like changes made in SQL
+		SELECT jsonb_object_keys(p.rules) EXCEPT SELECT jsonb_object_keys(rules) FROM jetbox.program WHERE name = $1)
 	WHERE CASE WHEN p.name <> $1 AND (p.schedules, p.rules) <> ('{}', '{}') AND EXISTS (
 		SELECT FROM jetbox.worker_handlers old JOIN jetbox.worker_handlers own USING (stream) JOIN jetbox.relay_stream s ON s.name = stream AND s.queue
 		WHERE old.program = p.name AND own.program = $1 AND jetbox.is_live(own) AND NOT own.fallback

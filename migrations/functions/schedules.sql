@@ -231,8 +231,7 @@ BEGIN
 	SELECT f.* INTO former FROM (
 		SELECT r.paused, r.last_at, r.message_id, now() AS removed_at FROM jetbox.repeat r
 		WHERE r.from_file AND (r.cron, r.subject, r.payload::text, r.time_zone, r.key, r.headers::text) IS NOT DISTINCT FROM ($2, $3, $4::text, $5, $6, $7::text)
-			AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? r.name)
-			AND EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? $1)
+			AND EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? $1 AND NOT p.schedules ? r.name)
 		UNION ALL SELECT o.paused, o.last_at, o.message_id, o.removed_at FROM jetbox.former_repeat o WHERE o.name = $1) f
 	WHERE $9 AND f.removed_at > now() - interval '30 days' ORDER BY f.removed_at DESC LIMIT 1;
 	INSERT INTO jetbox.repeat AS r (name, cron, subject, payload, time_zone, key, headers, overlap, from_file, message_id, last_at, paused)
