@@ -55,6 +55,26 @@ func TestRateLimit_RefillsAsMessagesStartHoweverLongTheyRun(t *testing.T) {
 	}
 }
 
+func TestRateLimit_RefundsTheTokenOfAMessageThatIsCancelledBeforeItStarts(t *testing.T) {
+	t.Parallel()
+	for column, line := range map[string]string{"per_second": "", "per_second_per_key": "key"} {
+		for _, delivery := range []string{startAllSQL, ``} {
+			db := testenv.Database(t)
+			must(t, db, `INSERT INTO jetbox.subject (pattern, `+column+`) VALUES ('jobs.a', 0.001);
+				INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '^jobs', true)`)
+			backlog(t, db, 3, "jobs.a", line, "key")
+			must(t, db, giveTurnsSQL)
+			must(t, db, `SELECT jetbox.cancel_many(ARRAY[message_id], ARRAY[subject], '{w}') FROM jetbox.waiting WHERE turn_at IS NOT NULL;
+				UPDATE jetbox.inbox SET processed_at = now() - interval '1 minute'; `+delivery)
+			must(t, db, `SELECT jetbox.end_known_turns()`)
+			must(t, db, giveTurnsSQL)
+			if got := ask[string](t, db, `SELECT count(turn_at) || ' of ' || count(*) FROM jetbox.waiting`); got != "1 of 2" {
+				t.Errorf("%s, delivered: %t: %s messages have their turn, want 1 of 2", column, delivery != "", got)
+			}
+		}
+	}
+}
+
 func TestRateLimit_CountsATurnAsStartedWhileItsTransactionIsOpen(t *testing.T) {
 	t.Parallel()
 	const unstartedSQL = `SELECT jetbox.count_unstarted('jobs.a', NULL, '{}')`

@@ -59,11 +59,14 @@ CREATE OR REPLACE FUNCTION jetbox.note_starts(unhandled text[]) RETURNS void LAN
 DECLARE
 	s record;
 BEGIN
-	FOR s IN SELECT r.pattern, r.unstarted, f.refunds FROM jetbox.subject r CROSS JOIN LATERAL (SELECT ARRAY (
-			SELECT l.ctid FROM jetbox.live_waiting_line l WHERE r.per_second IS NOT NULL AND l.pattern = r.pattern AND l.look_at = 'epoch') AS refunds OFFSET 0) f
+	FOR s IN SELECT r.pattern, r.unstarted, r.per_second_per_key, f.refunds FROM jetbox.subject r CROSS JOIN LATERAL (SELECT ARRAY (
+			SELECT l.ctid FROM jetbox.live_waiting_line l WHERE (r.per_second IS NOT NULL OR r.per_second_per_key < 1) AND l.pattern = r.pattern AND l.look_at = 'epoch') AS refunds OFFSET 0) f
 		WHERE r.unstarted > coalesce(r.per_second, 0) / 10 OR f.refunds <> '{}' FOR NO KEY UPDATE OF r SKIP LOCKED
 	LOOP
-		WITH refunded AS (DELETE FROM jetbox.waiting_line l WHERE l.ctid = ANY (s.refunds))
+		WITH refunded AS (DELETE FROM jetbox.waiting_line l WHERE l.ctid = ANY (s.refunds) RETURNING l.line), keys AS (
+			UPDATE jetbox.waiting_pace p SET unstarted = jetbox.count_unstarted(s.pattern, p.line, unhandled),
+				paid_until = jetbox.bucket_consume(s.per_second_per_key, jetbox.bucket_reserve(s.per_second_per_key, p.paid_until, p.unstarted), -1)
+			WHERE s.per_second_per_key < 1 AND p.pattern = s.pattern AND p.line IN (TABLE refunded))
 		UPDATE jetbox.subject r SET unstarted = c.n,
 			paid_until = coalesce(jetbox.bucket_consume(r.per_second, jetbox.bucket_reserve(r.per_second, r.paid_until, r.unstarted), -cardinality(s.refunds)), r.paid_until)
 		FROM jetbox.count_unstarted(s.pattern, NULL, unhandled) AS c (n) WHERE r.pattern = s.pattern AND (c.n <> s.unstarted OR s.refunds <> '{}');
@@ -87,7 +90,25 @@ BEGIN
 	WHERE w.message_id = ANY (ids) AND EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = w.pattern COLLATE "default" AND s.per_second IS NOT NULL OFFSET 0);
 END $$;
 
+-- refund_unused refunds the tokens of the messages in ids that were cancelled or paused before they could start. This matters only
+-- below one per second, because other buckets refill within a second.
+CREATE OR REPLACE FUNCTION jetbox.refund_unused(ids uuid[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+	slow CONSTANT text[] := ARRAY (SELECT s.pattern FROM jetbox.subject s WHERE least(s.per_second, s.per_second_per_key) < 1);
+BEGIN
+	IF slow <> '{}' THEN
+		WITH unused AS (
+			UPDATE jetbox.waiting w SET unstarted = false, rule_version = -2 -- the message must not start even if its pause ends now
+			WHERE w.message_id = ANY (ids)
+				AND CASE WHEN w.turn_at IS NOT NULL AND w.unstarted AND w.pattern = ANY (slow)
+					THEN jetbox.is_withdrawn(w.message_id, w.subject)
+						OR jetbox.paused_until(w.subject, w.key) IS NOT NULL AND NOT jetbox.is_answered(w.message_id) AND jetbox.is_queue(w.subject) END
+			RETURNING w.pattern, w.line)
+		INSERT INTO jetbox.waiting_line SELECT pattern, line, 'epoch' FROM unused;
+	END IF;
+END $$;
+
 GRANT EXECUTE ON FUNCTION jetbox.refund_tokens(uuid[]) TO jetbox_worker;
 REVOKE EXECUTE ON FUNCTION jetbox.refund_tokens(uuid[]), jetbox.bucket_empty_at(float8, timestamptz), jetbox.bucket_tokens(float8, timestamptz), jetbox.bucket_consume(float8, timestamptz, int),
 	jetbox.bucket_reserve(float8, timestamptz, int), jetbox.count_unstarted(text, text, text[]), jetbox.note_starts(text[]),
-	jetbox.note_key_starts(jetbox.subject, text[], text[]) FROM PUBLIC;
+	jetbox.note_key_starts(jetbox.subject, text[], text[]), jetbox.refund_unused(uuid[]) FROM PUBLIC;

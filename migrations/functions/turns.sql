@@ -106,7 +106,7 @@ BEGIN
 		RETURN;
 	END IF;
 	entries := ARRAY (SELECT l.ctid FROM jetbox.live_waiting_line l WHERE l.pattern = wanted AND l.look_at <= now()
-		AND (l.look_at > 'epoch' OR s.per_second IS NULL) ORDER BY l.look_at LIMIT greatest(most, 100)); -- refunds are left to note_starts
+		AND (l.look_at > 'epoch' OR s.per_second IS NULL AND coalesce(s.per_second_per_key, 1) >= 1) ORDER BY l.look_at LIMIT greatest(most, 100)); -- refunds are left to note_starts
 	IF entries = '{}' THEN
 		RETURN;
 	END IF;
@@ -271,7 +271,12 @@ DROP FUNCTION IF EXISTS jetbox.take_turns(uuid[], text[]), jetbox.take_turns(uui
 CREATE OR REPLACE FUNCTION jetbox.take_turns(ids uuid[], givers text[], ends_here boolean DEFAULT false, finished uuid[] DEFAULT NULL, unhandled uuid[] DEFAULT '{}')
 RETURNS TABLE (id uuid, may boolean, rule text, version bigint)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+	limited CONSTANT boolean := EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted);
 BEGIN
+	IF limited THEN
+		PERFORM jetbox.refund_unused(ids);
+	END IF;
 	IF EXISTS (SELECT FROM jetbox.relay_dropped) THEN -- a stream has a max_age
 		PERFORM jetbox.end_turns(ARRAY (SELECT e.id FROM jetbox.ends(ids) e WHERE e.ended_as = 'expired'));
 	END IF;
@@ -285,7 +290,7 @@ BEGIN
 		UPDATE jetbox.waiting w SET unique_key = NULL WHERE w.message_id = ANY (ids)
 			AND coalesce(w.unique_key IS NOT NULL AND w.turn_at IS NOT NULL AND w.message_id <> ALL (unhandled), false);
 	END IF;
-	IF NOT EXISTS (SELECT FROM jetbox.live_waiting w WHERE w.turn_at IS NOT NULL AND w.unstarted) THEN
+	IF NOT limited THEN
 		NULL; -- no rate limit is in use
 	ELSIF ends_here THEN
 		PERFORM FROM jetbox.waiting w WHERE w.message_id = ANY (ids) AND coalesce(w.turn_at IS NOT NULL AND w.unstarted, false) FOR NO KEY UPDATE;

@@ -9,12 +9,13 @@
 CREATE OR REPLACE FUNCTION jetbox.end_known_turns() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
-	ended CONSTANT uuid[] := ARRAY (
+	ended uuid[] := ARRAY (
 		SELECT e.id FROM jetbox.ends(ARRAY (SELECT o.message_id FROM jetbox.live_waiting o WHERE o.turn_at IS NOT NULL ORDER BY o.turn_at LIMIT 2000)) e
 		WHERE e.ended_as <> 'forgotten' AND NOT (e.ended_as = 'cancelled' AND (e.ended_at BETWEEN now() - interval '2 seconds' AND clock_timestamp()
 			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = e.id AND r.expires_at > now()))));
 BEGIN
-	PERFORM jetbox.end_turns(ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ended) FOR UPDATE SKIP LOCKED)) WHERE ended <> '{}';
+	ended := ARRAY (SELECT w.message_id FROM jetbox.waiting w WHERE w.message_id = ANY (ended) FOR UPDATE SKIP LOCKED);
+	PERFORM jetbox.refund_unused(ended), jetbox.end_turns(ended) WHERE ended <> '{}';
 	-- A turn that a worker passed on is freed when its carrier is redelivered. If the stream has been lost since, that will not happen.
 	-- The turn is then freed as soon as no worker lists the message as running, and otherwise after the handler's timeout.
 	WITH lost AS (
