@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/admin/doctor"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -176,7 +177,7 @@ func (p *consumerPlace) reportQueues(ctx context.Context, js jetstream.JetStream
 }
 
 // workers describes whether any worker is processing the consumer's messages, as far as NATS can tell.
-func (r brokerReport) workers() string {
+func (r brokerReport) workers(jobs holdups.Activity) string {
 	state := "none connected"
 	switch {
 	case r.Error != "":
@@ -188,5 +189,9 @@ func (r brokerReport) workers() string {
 	case r.InFlight > 0:
 		state = "not requesting messages"
 	}
-	return fmt.Sprintf("%s (%d in flight, %d waiting)", state, r.InFlight, r.Waiting)
+	text := fmt.Sprintf("%s (%d in flight, %d waiting)", state, r.InFlight, r.Waiting)
+	if int64(r.InFlight) > jobs.Waiting+jobs.Running+jobs.Retrying {
+		text += "; NATS also counts the obsolete messages of cancelled and retried jobs"
+	}
+	return text
 }

@@ -161,10 +161,10 @@ func (r statusReport) print(w io.Writer, now time.Time, f upDatabaseFlags, c con
 		_, _ = fmt.Fprintln(table, line[0]+"\t"+line[1]) // Flush returns the error
 	}
 	if len(r.Queues) == 0 || c.Consumer != "" {
-		_, _ = fmt.Fprintln(table, "workers\t"+r.Broker.workers())
+		_, _ = fmt.Fprintln(table, "workers\t"+r.Broker.workers(r.Jobs))
 	}
 	writeRows(table, "\nQUEUE\tCONSUMER\tWORKERS", r.Queues, func(q queueReport) string {
-		return q.Queue + "\t" + q.Consumer + "\t" + q.workers()
+		return q.Queue + "\t" + q.Consumer + "\t" + q.workers(r.Jobs)
 	})
 	writeRows(table, "\nCONSUMER\tPROCESSED\tPER SECOND (LAST MINUTE)\tRETRYING\tNEXT ATTEMPT\tDEAD LETTERS", r.Inbox, func(c consumerReport) string {
 		return fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%d", c.Consumer, count(c.Processed, r.Capped), words.Rate(c.ProcessedPerSecond), c.Retrying, clock(c.NextAttemptAt), c.DeadLetters)

@@ -24,6 +24,7 @@ type Activity struct {
 	Dead      int64      `json:"dead"`
 	PerSecond float64    `json:"done_per_second"`
 	Oldest    *time.Time `json:"-"` // when the oldest unfinished job was enqueued; nil if none was found
+	Lingering bool       `json:"-"` // an unfinished job has been in a stream for several seconds
 }
 
 // Jobs returns the totals of f.Activity.
@@ -82,6 +83,8 @@ WITH start AS MATERIALIZED (
 ), held AS MATERIALIZED (
 	SELECT h.* FROM unnest('{batch,waiting,postponed,awaited,stream,dead_letter}'::text[]) AS p (place) CROSS JOIN LATERAL (
 		SELECT message_id, subject, place, enqueued_at FROM jetbox.held_job h WHERE h.place = p.place LIMIT @most) h
+	WHERE h.place <> 'stream' OR NOT EXISTS ( -- a cancelled job keeps its turn for a while
+		SELECT FROM jetbox.inbox i WHERE i.message_id = h.message_id AND i.day = jetbox.inbox_day(h.message_id) OFFSET 0)
 ), retrying AS (
 	SELECT message_id, subject FROM held
 	WHERE place NOT IN ('awaited', 'dead_letter') AND (message_id IN (SELECT unnest(ARRAY (SELECT message_id FROM jetbox.failure LIMIT @most)))) IS TRUE
@@ -96,7 +99,8 @@ WITH start AS MATERIALIZED (
 	) AS r (subject, n) GROUP BY subject
 )
 SELECT subject, sum(sampled)::bigint AS sampled, sum(held)::bigint AS held, sum(running)::bigint AS running, sum(retrying)::bigint AS retrying,
-	sum(dead)::bigint AS dead, min(oldest) AS oldest, sum(cancelled)::bigint AS cancelled, sum(unpublished)::bigint AS unpublished
+	sum(dead)::bigint AS dead, min(oldest) AS oldest, sum(cancelled)::bigint AS cancelled, sum(unpublished)::bigint AS unpublished,
+	coalesce(subject IN (SELECT s.subject FROM sample s WHERE s.place = 'stream' AND s.since < now() - interval '3 seconds'), false) AS lingering
 FROM (
 	SELECT subject, count(*), 0, 0, 0, 0, min(since), 0, count(*) FILTER (WHERE place = 'outbox') FROM sample GROUP BY subject
 	UNION ALL SELECT subject, 0, count(*) FILTER (WHERE place <> 'stream'), count(*) FILTER (WHERE place = 'awaited'), 0, 0, min(enqueued_at), 0, 0
@@ -117,6 +121,7 @@ type subjectCounts struct {
 	Unpublished             int64 // the part of Sampled that the relay has not published yet
 	Cancelled               int64 // cancelled jobs in the examined parts of the outbox
 	Held                    int64 // unfinished jobs that are in Postgres and not in a stream
+	Lingering               bool  // as in Activity
 	Running, Retrying, Dead int64
 	Oldest                  *time.Time
 }
@@ -133,8 +138,10 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 	}
 	inStreams := map[string]int64{}
 	for _, s := range f.Streams {
+		// NATS also counts cancelled jobs and obsolete copies, so the samples are preferred if they are complete or the workers are idle.
+		idle := len(s.Consumers) > 0 && s.Waiting() == 0 && len(s.Untaken)+len(f.Busy) == 0
 		for subject, n := range s.BySubject {
-			if counts[""].Sampled > 0 { // NATS also counts cancelled jobs, so the samples are preferred if they are complete
+			if counts[""].Sampled > 0 && (!idle || counts[subject] != nil && counts[subject].Lingering) {
 				inStreams[subject] += n
 				counts[subject] = cmp.Or(counts[subject], &subjectCounts{})
 			}
@@ -155,6 +162,7 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 		running := min(c.Running, notRetrying) // the workers' counts may be a few seconds old
 		f.Activity = append(f.Activity, Activity{
 			Subject: subject, Waiting: notRetrying - running, Running: running, Retrying: c.Retrying, Dead: c.Dead, PerSecond: rates[subject], Oldest: c.Oldest,
+			Lingering: c.Lingering,
 		})
 	}
 	slices.SortFunc(f.Activity, func(a, b Activity) int { return strings.Compare(a.Subject, b.Subject) })

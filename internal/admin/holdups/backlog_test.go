@@ -287,3 +287,15 @@ func TestFind_SaysThatAHandlerIsWaitingForAnotherStream(t *testing.T) {
 		t.Errorf("problems = %+v, want advice to finish the deployment", found)
 	}
 }
+
+func TestFind_BlamesNoWorkerForTheObsoleteMessagesOfFinishedJobs(t *testing.T) {
+	t.Parallel()
+	for unfinished := range 2 {
+		f := holdups.Facts{At: time.Now(), Activity: []holdups.Activity{{Subject: "jobs.a", Lingering: unfinished > 0}}}
+		f.Outbox.Leader = "relay-1"
+		f.Streams = []holdups.Stream{{Consumers: []holdups.Consumer{{Name: "worker", Asks: true, InHand: 80, Oldest: time.Minute, Stands: time.Minute}}}}
+		if got := holdups.Find(f); len(got) != unfinished {
+			t.Errorf("with %d unfinished jobs: problems = %+v", unfinished, got)
+		}
+	}
+}

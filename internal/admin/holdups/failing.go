@@ -147,7 +147,7 @@ func (f Facts) failures() (list []Holdup) {
 			return append(list, otherFailures(groups[i:]))
 		}
 		h := f.failure(g)
-		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 && len(g.Keys) == 0 && !f.isPartlyPaused(g) { // the successes may be those of other keys
+		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 && (len(g.Keys) == 0 || f.isOverdue(g)) && !f.isPartlyPaused(g) { // the successes may be those of other keys
 			h = f.recovery(g)
 		}
 		h.Level, h.Consumer, h.Messages, h.Error, h.Example = Slow, g.Consumer, g.Messages, g.Error, g.Example.String()
@@ -227,6 +227,9 @@ func (f Facts) mergeFailing(groups []Failing) (merged []Failing) {
 	return merged
 }
 
+// isOverdue reports whether all retries of g have been due for a while, so that something other than the error is delaying them.
+func (f Facts) isOverdue(g Failing) bool { return g.Until != nil && f.At.Sub(*g.Until) > lasting }
+
 // isAsleep reports whether messages in g have been deferred with a long delay. They are retried early if their handler recovers.
 func (g Failing) isAsleep() bool {
 	return g.Waits && g.Until != nil && g.Until.Sub(g.Last) > LongWait
@@ -281,7 +284,8 @@ func (f Facts) failure(g Failing) Holdup {
 	if g.Uncalled {
 		h.Why += " This error is from an earlier call, and newer messages were deferred without a call."
 	} else if age := f.At.Sub(g.Last); age > lasting {
-		h.Why += " The last failure was " + words.Ago(age) + "."
+		h.Why += " The last failure was " + words.Ago(age) + "." +
+			choose(f.isPaused(g) || f.isOverdue(g), " No retry has finished since then, so the error may be out of date.", "")
 	}
 	if g.Waits {
 		h.Check = HandlerWaits

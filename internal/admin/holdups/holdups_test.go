@@ -160,7 +160,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				return tag.RowsAffected() == 2
 			})
 			return release
-		}, "The backlog of jobs.a is waiting for its limits: 1 concurrently. 2 messages are waiting, and the oldest has been due for 2 min"},
+		}, "The backlog of jobs.a is waiting for its limits: 1 concurrently. 2 messages are waiting, and the oldest has been due for at least 2 min"},
 		holdups.Missed: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()

@@ -24,7 +24,7 @@ func (f Facts) limits() (list []Holdup) {
 		}
 		h := Holdup{
 			Level: Slow, Check: Limited, Subject: s.Pattern, What: "The backlog of " + s.Pattern + " is waiting for its limits: " + s.Rules() + ".",
-			Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message is waiting", " messages are waiting") + ", and the oldest has been due for " + words.Span(s.LimitedFor) + ".",
+			Why:  words.Capped(s.Waiting, SubjectCap) + choose(s.Waiting == 1, " message is waiting", " messages are waiting") + ", and the oldest has been due for at least " + words.Span(s.LimitedFor) + ".",
 			Next: "Raise the limit in jetbox.yaml or jetbox.subject, if your systems can handle the load", Messages: s.Waiting,
 		}
 		if s.AtOnce+s.AtOncePerKey > 0 && 2*s.Unanswered > s.AtWork {

@@ -57,6 +57,9 @@ func TestFind_NamesTheCauseOfARefusal(t *testing.T) {
 		"80 messages were deferred because of": func(*holdups.Facts, *holdups.Failing) {},
 		"busy for key “acme”.":                 func(_ *holdups.Facts, g *holdups.Failing) { g.Keys, g.Done.Messages = []string{"acme"}, 10 },
 		"jobs.* is ordered":                    func(f *holdups.Facts, g *holdups.Failing) { f.Subjects[0].Ordered, g.Messages = true, 70 },
+		"working again": func(f *holdups.Facts, g *holdups.Failing) {
+			g.Keys, g.Done.Messages, g.Until = []string{"acme"}, 10, new(f.At.Add(-time.Minute))
+		},
 		"retried after the pause of their subject": func(f *holdups.Facts, _ *holdups.Failing) {
 			f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.>"}}
 		},

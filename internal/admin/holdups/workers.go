@@ -49,7 +49,7 @@ func (f Facts) workers() (list []Holdup) {
 				Why:  waiting + " No worker is connected to consumer " + c.Name + ".",
 				Next: nextStartWorker, Command: startWorker, Messages: held,
 			}), c.Subjects...)))
-		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= f.ackTimeout() && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0:
+		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= f.ackTimeout() && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0 && f.mayHoldJobs(c):
 			list = append(list, Holdup{
 				Level: Stopped, Check: WorkerStuck, Stream: c.Stream, Consumer: c.Name, What: "A worker for " + words.Subjects(c.Subjects, c.Stream) + " has received messages, but is not running any.",
 				Why: waiting + " The worker has crashed, or Postgres is rejecting its connections or queries.", Next: "Check the worker's log for the error", Messages: held,
@@ -57,6 +57,12 @@ func (f Facts) workers() (list []Holdup) {
 		}
 	}
 	return list
+}
+
+// mayHoldJobs reports whether the unacknowledged messages of c may be unfinished jobs. If a job is cancelled or retried early, its
+// obsolete message stays unacknowledged until NATS redelivers it.
+func (f Facts) mayHoldJobs(c Consumer) bool {
+	return len(f.Activity) == 0 || slices.ContainsFunc(f.Activity, func(a Activity) bool { return c.Takes(a.Subject) && a.Lingering })
 }
 
 // ackTimeout returns how long a working consumer may go without acknowledging its oldest message. On a subject with a rule, a
