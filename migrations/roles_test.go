@@ -60,3 +60,17 @@ func TestNotice_SaysIfTheSchemaBelongsToAnotherRole(t *testing.T) {
 		t.Errorf("after the fix, Notice = %q, %v, want no notice", text, err)
 	}
 }
+
+func TestUp_LetsHandlersCallTheirHelpersWhateverTheDefaultPrivileges(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	db := testenv.EmptyDatabase(t)
+	conn := connect(t, db)
+	change(t, conn, `ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC`)
+	if _, err := migrations.Up(t.Context(), db); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := conn.Exec(t.Context(), `SET ROLE jetbox_producer; SELECT jetbox.declined('1'), jetbox.progress(NULL::jetbox.message, 50, 'half')`); err != nil {
+		t.Error(err)
+	}
+}

@@ -14,3 +14,5 @@ BEGIN
 		result := CASE WHEN json_typeof(result -> 'jetbox.declined') <> 'null' THEN result -> 'jetbox.declined' END;
 	END IF;
 END $$;
+
+GRANT EXECUTE ON FUNCTION jetbox.declined(json) TO PUBLIC; -- a handler can have any role, and the default privileges may not include this
