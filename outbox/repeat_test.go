@@ -1,7 +1,9 @@
 package outbox_test
 
 import (
+	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -108,8 +110,12 @@ func TestRepeat_IsAsItWasBeforeTheConfigurationHadItsName(t *testing.T) {
 	})
 	testenv.Eventually(t, "the configuration's schedule", func() bool { return ask[string](l, list) == "report @yearly 1 t t" })
 	stop()
-	l.relay()
+	var log strings.Builder
+	stop = l.relay(func(c *outbox.RelayConfig) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 	testenv.Eventually(t, "the schedule of before", func() bool { return ask[string](l, list) == before })
+	if stop(); !strings.Contains(log.String(), `jetbox.repeat" schedule=report`) {
+		t.Errorf("the log does not name the restored schedule:\n%s", &log)
+	}
 }
 
 func berlin(t *testing.T) *time.Location {

@@ -119,10 +119,29 @@ func (s *settings) keptEdits(ctx context.Context) (kept []string, err error) {
 	return kept, err
 }
 
+const restoredSQL = `
+SELECT 'rule' AS kind, pattern AS name FROM jetbox.subject s
+WHERE from_file AND by_hand IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
+UNION ALL
+SELECT 'schedule', name FROM jetbox.repeat r
+WHERE from_file AND by_hand IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? r.name)`
+
+// logRestored warns about the rules and schedules that are about to revert to the definitions that were created in SQL.
+func (s *settings) logRestored(ctx context.Context) error {
+	return s.transact(ctx, func(tx pgx.Tx) error {
+		restored, err := database.Collect[struct{ Kind, Name string }](ctx, tx, "find the replaced rules and schedules", restoredSQL)
+		for _, r := range restored {
+			s.log.LogAttrs(ctx, slog.LevelWarn, "this rule or schedule is no longer configured, so the version that was created in SQL applies again: "+
+				"to remove it, delete it from jetbox.subject or jetbox.repeat", slog.String(r.Kind, r.Name))
+		}
+		return err
+	})
+}
+
 // writeRules writes the configured rules, skipping any that the database rejects.
 func (s *settings) writeRules(ctx context.Context) error {
 	edited, err := s.keptEdits(ctx)
-	patterns, errs := []string{}, []error{err, s.claim(ctx)}
+	patterns, errs := []string{}, []error{err, s.claim(ctx), s.logRestored(ctx)}
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
 		if !slices.Contains(edited, r.Pattern) {
