@@ -145,3 +145,24 @@ func TestSQLFunction_IsCalledInItsConfiguredSchemaAfterTheSearchPathHasChanged(t
 	e.eventuallySettled()
 	e.wantCount(2, "results of public.quote", `SELECT count(*) FROM jetbox.inbox WHERE result::text = '1'`)
 }
+
+func TestSQLFunction_UsesNoAttemptIfItIsRecreatedDuringTheCall(t *testing.T) {
+	t.Parallel()
+	const createSQL = `CREATE FUNCTION note(m jetbox.message) RETURNS json LANGUAGE sql AS $$
+		INSERT INTO effect (message_id) VALUES (m.message_id) RETURNING to_json(n) $$`
+	e := newEnv(t)
+	e.exec(createSQL)
+	cfg := e.config()
+	cfg.MaxAttempts = 1
+	migration := e.holdLock(`LOCK effect; DROP FUNCTION note; ` + createSQL)
+	e.start(cfg, inbox.SQLFunction(e.subject("n"), "public.note"))
+	e.publish("n", "1")
+	testenv.Eventually(t, "the call to wait", func() bool {
+		return query[bool](e, `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation' AND query ~ 'note')`)
+	})
+	if err := migration.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallySettled()
+	e.wantCount(1, "effects", `SELECT count(*) FROM effect`)
+}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -196,10 +197,13 @@ func Explain(err error) error {
 	return err
 }
 
+// droppedObject matches the internal errors of a statement whose function, type or table has been replaced by a migration.
+var droppedObject = regexp.MustCompile(`^(cache lookup failed for|could not open relation with OID) `)
+
 // IsStale reports that a session's prepared statement is gone or does not fit the schema. A new session has none.
 func IsStale(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && (e.Code == "26000" || e.Code == "42P05" || e.Code == "08P01" || e.Code == "0A000" && e.Routine == "RevalidateCachedQuery" ||
-		e.Code == "XX000" && strings.HasPrefix(e.Message, "cache lookup failed for type") || // a variable's type has been replaced
+		e.Code == "XX000" && droppedObject.MatchString(e.Message) ||
 		e.Code == "42804" && strings.HasPrefix(e.Routine, "plpgsql_param_eval")) // the type of a record's field has changed
 }
