@@ -145,8 +145,18 @@ CREATE OR REPLACE FUNCTION jetbox.unpublished_subjects(most int) RETURNS SETOF t
 		WHERE o.subject ~ p.takes AND jetbox.covers(p.snap, p.prev_snap, p.pos_id, o.id, o.xid) IS NOT TRUE LIMIT most
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.job_status(uuid[], bigint), jetbox.left_to_do(text), jetbox.unpublished_subjects(int) FROM PUBLIC;
+-- blocked_tables lists the tables whose rows the relay may be waiting for, with the transactions that last locked those rows.
+CREATE OR REPLACE FUNCTION jetbox.blocked_tables() RETURNS TABLE (name text, locker xid)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	SELECT DISTINCT * FROM (
+		(SELECT 'scheduled', xmax FROM jetbox.scheduled WHERE run_at < now() - interval '5 seconds' ORDER BY run_at LIMIT 100)
+		UNION ALL (SELECT 'repeat', xmax FROM jetbox.repeat WHERE NOT paused AND next_at < now() - interval '5 seconds' LIMIT 100)
+		UNION ALL SELECT 'subject', xmax FROM jetbox.subject WHERE xmax IN (SELECT backend_xid FROM pg_stat_activity WHERE application_name NOT LIKE 'jetbox relay %')
+	) AS r (name, locker) WHERE r.locker <> '0'
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.blocked_tables(), jetbox.job_status(uuid[], bigint), jetbox.left_to_do(text), jetbox.unpublished_subjects(int) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.unpublished_subjects(int) TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.job_status(uuid[], bigint), jetbox.message_status(uuid) TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.job_status(uuid[], bigint), jetbox.message_status(uuid), jetbox.blocked_tables() TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.left_to_do(text) TO jetbox_worker, jetbox_api, jetbox_operator;
 GRANT SELECT ON jetbox.outbox_status TO jetbox_api, jetbox_operator;

@@ -424,3 +424,26 @@ func TestFind_NamesATransactionThatBlocksScheduledJobs(t *testing.T) {
 		}
 	}
 }
+
+func TestFind_NamesABlockingTransactionWhoseAgeIsHidden(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	testenv.Exec(t, db, `SELECT jetbox.schedule('jobs.a', '1', now() - interval '1 minute'), jetbox.every('x', '@daily', 'jobs.a', '1');
+		UPDATE jetbox.repeat SET next_at = now() - interval '1 minute'; INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 1)`)
+	for _, table := range []string{"scheduled", "repeat", "subject"} {
+		var f holdups.Facts
+		read := func(operator pgx.Tx) (err error) {
+			if _, err = operator.Exec(t.Context(), `SET LOCAL ROLE jetbox_operator`); err == nil {
+				f, err = holdups.OldTransactions(t.Context(), operator.Conn(), time.Hour)
+			}
+			return err
+		}
+		err := pgx.BeginFunc(t.Context(), db, func(tx pgx.Tx) error {
+			_, err := tx.Exec(t.Context(), `DELETE FROM jetbox.`+table)
+			return errors.Join(err, pgx.BeginFunc(t.Context(), db, read))
+		})
+		if err != nil || len(f.Transactions) != 1 || f.Transactions[0].Table != table {
+			t.Errorf("found %+v (error: %v), want the transaction that has locked jetbox.%s", f.Transactions, err, table)
+		}
+	}
+}

@@ -34,24 +34,31 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
-// transactionsSQL finds old transactions that have written jobs or schedules, or that are idle and have answered a job. It also finds
-// transactions that have written to jetbox.subject and are more than a few seconds old, unless they belong to a relay. The query reads
-// pg_locks only if a write transaction has been open for that long, because doing so briefly blocks all sessions.
+// transactionsSQL finds old transactions that have written jobs or schedules, or that are idle and have answered a job. A few seconds
+// are enough if the transaction has changed a rule, or has locked a row that is overdue. These two cases are also found if this role
+// may not see the transaction's age. The query reads pg_locks only if there is a suspect, because doing so briefly blocks all sessions.
 const transactionsSQL = `
-SELECT 'role ' || a.usename AS owner, clock_timestamp() - a.xact_start AS age, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end, l.table
-FROM (SELECT * FROM pg_stat_activity a WHERE a.datname = current_database() AND a.backend_xid IS NOT NULL AND a.xact_start < now() - least($1::interval, '4 seconds') OFFSET 0) a CROSS JOIN LATERAL (
-	SELECT c.relname::text AS table FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
-	WHERE l.pid = a.pid AND l.mode = 'RowExclusiveLock' AND (l.relation = 'jetbox.subject'::regclass AND a.application_name NOT LIKE 'jetbox relay %'
-		OR a.xact_start < now() - $1::interval AND (l.relation = ANY ('{jetbox.outbox, jetbox.scheduled, jetbox.repeat}'::regclass[])
-			OR l.relation = 'jetbox.awaited'::regclass AND a.state = 'idle in transaction' AND a.state_change < now() - $1::interval / 2))
-	ORDER BY c.relname <> 'subject', c.relname = 'outbox', c.relname LIMIT 1) l
-UNION ALL
-SELECT 'role ' || p.owner || ' (prepared)', clock_timestamp() - p.prepared, 'ROLLBACK PREPARED ' || quote_literal(p.gid), l.table
-FROM (SELECT * FROM pg_prepared_xacts p WHERE p.database = current_database() AND p.prepared < now() - $1::interval OFFSET 0) p CROSS JOIN LATERAL (
-	SELECT c.relname::text AS table FROM pg_locks own JOIN pg_locks l USING (virtualtransaction) JOIN pg_class c ON c.oid = l.relation
-	WHERE own.transactionid = p.transaction AND own.pid IS NULL AND l.mode = 'RowExclusiveLock'
-		AND l.relation = ANY ('{jetbox.outbox, jetbox.scheduled, jetbox.repeat, jetbox.awaited, jetbox.subject}'::regclass[]) LIMIT 1) l
-LIMIT 5`
+WITH writer (xid, owner, started, idle, "end", is_relay) AS (
+	SELECT backend_xid, 'role ' || usename, xact_start, state = 'idle in transaction' AND state_change < now() - $1::interval / 2,
+		'SELECT pg_terminate_backend(' || pid || ')', application_name LIKE 'jetbox relay %'
+	FROM pg_stat_activity WHERE datname = current_database() AND backend_xid IS NOT NULL
+	UNION ALL
+	SELECT transaction, 'role ' || owner || ' (prepared)', prepared, true, 'ROLLBACK PREPARED ' || quote_literal(gid), false
+	FROM pg_prepared_xacts WHERE database = current_database()
+), blocked AS MATERIALIZED (
+	SELECT * FROM jetbox.blocked_tables()
+), suspect AS MATERIALIZED (
+	SELECT w.*, t.* FROM writer w, unnest('{subject, awaited, repeat, scheduled, outbox}'::text[]) WITH ORDINALITY AS t (name, rank)
+	WHERE w.started < now() - $1::interval AND (t.name <> 'awaited' OR w.idle)
+		OR NOT w.is_relay AND coalesce(w.started < now() - interval '4 seconds', true) AND (t.name = 'subject' AND w.started IS NOT NULL
+			OR EXISTS (SELECT FROM blocked b WHERE b.name = t.name AND age(w.xid) >= age(b.locker))) -- the locker may be a subtransaction
+), lock AS MATERIALIZED (
+	SELECT * FROM pg_locks WHERE EXISTS (TABLE suspect)
+)
+SELECT DISTINCT ON (s.end) s.owner, coalesce(clock_timestamp() - s.started, '0') AS age, s.end, s.name AS table
+FROM suspect s JOIN lock own ON own.transactionid = s.xid AND own.mode = 'ExclusiveLock'
+JOIN lock l ON l.virtualtransaction = own.virtualtransaction AND l.mode = 'RowExclusiveLock' AND l.relation = to_regclass('jetbox.' || s.name)
+ORDER BY s.end, s.rank LIMIT 5`
 
 const minutesSQL = `
 SELECT minute, pending, waiting, enqueued, done FROM jetbox.flow_minute

@@ -94,8 +94,8 @@ type Pause struct {
 type Transaction struct {
 	Table string // the table that it has written to
 	Owner string
-	Age   time.Duration
-	End   string // the statement that terminates it
+	Age   time.Duration // zero if this role may not see it
+	End   string        // the statement that terminates it
 }
 
 // Minute is a sample of the backlog, for the dashboard's charts.

@@ -113,7 +113,7 @@ var uncommitted = map[string]string{
 func (f Facts) transactions() (list []Holdup) {
 	for _, t := range f.Transactions {
 		list = append(list, Holdup{
-			Level: Slow, Check: OldTransaction, What: "A transaction of " + t.Owner + " has been open for " + words.Span(t.Age) + ".",
+			Level: Slow, Check: OldTransaction, What: "A transaction of " + t.Owner + choose(t.Age == 0, " is still open.", " has been open for "+words.Span(t.Age)+"."),
 			Why: uncommitted[t.Table], Next: "Commit it, or abort it with", Command: t.End,
 		})
 	}
