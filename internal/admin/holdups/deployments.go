@@ -121,7 +121,7 @@ func (f Facts) orStopped(h Holdup, where string) Holdup {
 	} else if i := slices.IndexFunc(f.KnownHandlers, func(k KnownHandler) bool { return k.Pattern == h.Subject }); i >= 0 {
 		other := f.KnownHandlers[i].Stream
 		h.What = "The worker that has a handler for " + h.Subject + " reads stream " + other + " instead of " + h.Stream + "."
-		h.Why, h.Next = waits(h.Messages, 0, where), "Finish the deployment that moves the subject to stream "+other+", or correct worker.stream"
+		h.Why, h.Next = waits(h.Messages, 0, where), "If a deployment is changing the streams, check that its jetbox.yaml has this handler, and finish it. Otherwise correct worker.stream"
 	}
 	return h
 }
@@ -152,7 +152,7 @@ func (f Facts) orRemovedQueue(c Consumer, h Holdup) Holdup {
 func noHandler(stream, subject, suggestion string, n int64) Holdup {
 	h := Holdup{
 		Level: Stopped, Check: NoConsumer, Stream: stream, Subject: subject, What: "No worker has a handler for " + subject + ".", Messages: n,
-		Why:  waits(n, 0, "for a handler") + " Messages without a handler become dead letters after worker.unhandled_timeout, which is one hour by default.",
+		Why:  waits(n, 0, "for a handler") + " Messages without a handler become dead letters after worker.unhandled_timeout, which is one hour by default, unless their subject or former queue is paused.",
 		Next: "Add a handler for " + subject + " to jetbox.yaml or your Go program, and restart the worker",
 	}
 	if suggestion != "" {
