@@ -97,6 +97,22 @@ func TestQueues_GoBackToTheOldWorkerWhenADeploymentIsAborted(t *testing.T) {
 	e.wantCount(3, "effects", `SELECT count(*) FROM effect`)
 }
 
+func TestWorker_ChangesItsConsumerOnlyAfterAnotherWorkersLockHasExpired(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	for _, queues := range [][]string{nil, {"bulk"}} { // create the consumer, and then move a subject
+		export := e.effect("export")
+		for _, queue := range queues {
+			export = export.InQueue(queue)
+		}
+		locked := query[time.Time](e, `SELECT now() WHERE jetbox.lock_consumers($1, gen_random_uuid())`, e.stream)
+		e.join(e.withQueues(queues...), e.effect("mail"), export)()
+		e.wantCount(1, "expired locks", `SELECT count(*) WHERE now() > $1::timestamptz + interval '3 seconds'`, locked)
+		e.wantCount(0, "remaining locks", `SELECT count(*) FROM jetbox.consumer_lock`)
+	}
+}
+
 func TestQueues_DoNotRepeatARunningCallWhenItsHandlerMoves(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -118,6 +118,18 @@ BEGIN
 	RETURN NULL;
 END $$;
 
+-- lock_consumers tries to take the lock on a stream's consumers, and reports whether it has succeeded. The lock expires after three seconds.
+CREATE OR REPLACE FUNCTION jetbox.lock_consumers(stream text, holder uuid) RETURNS boolean
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	DELETE FROM jetbox.consumer_lock l WHERE l.stream = $1 AND l.taken_at NOT BETWEEN clock_timestamp() - interval '3 seconds' AND clock_timestamp();
+	WITH taken AS (INSERT INTO jetbox.consumer_lock VALUES ($1, $2, clock_timestamp()) ON CONFLICT DO NOTHING RETURNING 1) SELECT EXISTS (TABLE taken)
+$$;
+
+CREATE OR REPLACE FUNCTION jetbox.unlock_consumers(holder uuid) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	DELETE FROM jetbox.consumer_lock l WHERE l.holder = $1
+$$;
+
 -- is_work_queue reports whether a stream is a work queue. The result is NULL if no relay of this database publishes to it.
 CREATE OR REPLACE FUNCTION jetbox.is_work_queue(stream text) RETURNS boolean
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
@@ -125,6 +137,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]), jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.expire_declarations(), jetbox.retire_program(), jetbox.is_work_queue(text) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.lock_consumers(text, uuid), jetbox.unlock_consumers(uuid) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.lock_consumers(text, uuid), jetbox.unlock_consumers(uuid) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.matches(text, text[]), jetbox.is_live(jetbox.worker_handlers) TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]) TO jetbox_relay;

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/layout"
@@ -20,6 +21,7 @@ type Broker struct {
 	joined    bool // an earlier connection has already set up the consumer
 	owner     streams.Owner
 	paused    *time.Time // when the inherited pause ends, if this consumer replaces a paused consumer
+	lock      uuid.UUID  // not zero while this worker holds the lock on the stream's consumers
 	workQueue *bool      // nil until NATS has been asked for the stream's retention policy
 }
 
@@ -79,6 +81,10 @@ type Registry interface {
 	// TakeOver records that a consumer is new, and that it receives the messages whose stream sequence is greater than
 	// the argument floor. Other workers may still be processing some of these messages.
 	TakeOver(ctx context.Context, consumer string, floor uint64) error
+	// Lock tries to take the lock on the stream's consumers, and reports whether it has succeeded.
+	Lock(ctx context.Context, holder uuid.UUID) (bool, error)
+	// Unlock releases that lock.
+	Unlock(ctx context.Context, holder uuid.UUID) error
 	// IsEmbedded reports whether the database is served by an embedded NATS server.
 	IsEmbedded(ctx context.Context) (bool, error)
 	// Pauses returns the consumer's own pause, if it has one, followed by the pauses of the consumers that it may be

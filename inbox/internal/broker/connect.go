@@ -55,25 +55,8 @@ func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (consumer jet
 			return nil, p, err
 		}
 	}
-	// Try several times, because a worker that is starting at the same moment may create another overlapping consumer.
-	for attempt := 0; ; attempt++ {
-		if p, err = b.readPlan(ctx, js); err != nil {
-			return nil, p, err
-		}
-		if len(p.Filters) == 0 {
-			return nil, p, ErrDisplaced
-		}
-		if consumer, err = b.ensureConsumer(ctx, js, p); !overlaps(err) || attempt == 10 {
-			break
-		}
-		if err = b.makeRoom(ctx, js, p, err); err != nil {
-			break
-		}
-	}
-	if err != nil {
-		if consumer, err = b.useAsItIs(ctx, js, p, err); err != nil {
-			return nil, p, err
-		}
+	if consumer, p, err = b.adapt(ctx, js); err != nil {
+		return nil, p, err
 	}
 	b.paused = nil
 	if err := b.syncPause(ctx, js, consumer.CachedInfo()); err != nil {
@@ -82,6 +65,32 @@ func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (consumer jet
 	if info := consumer.CachedInfo(); info.TimeStamp.Sub(info.Created) <= time.Minute {
 		err = b.cfg.Registry.TakeOver(ctx, b.cfg.Consumer, info.AckFloor.Stream)
 	}
+	return consumer, p, err
+}
+
+// adapt makes the consumer match the workers' declarations, and returns it.
+func (b *Broker) adapt(ctx context.Context, js jetstream.JetStream) (consumer jetstream.Consumer, p plan, err error) {
+	defer b.unlock(ctx)
+	for conflicts := 0; err == nil; {
+		if p, err = b.readPlan(ctx, js); err != nil {
+			return nil, p, err
+		}
+		if len(p.Filters) == 0 {
+			return nil, p, ErrDisplaced
+		}
+		switch consumer, err = b.ensureConsumer(ctx, js, p); {
+		case err == nil:
+			return consumer, p, nil
+		case errors.Is(err, errNeedsLock):
+			if err = b.tryLock(ctx); err != nil {
+				return nil, p, err
+			}
+		case overlaps(err) && conflicts < 10: // a worker of the previous release takes no lock, and may create another overlapping consumer
+			conflicts++
+			err = b.makeRoom(ctx, js, p, err)
+		}
+	}
+	consumer, err = b.useAsItIs(ctx, js, p, err)
 	return consumer, p, err
 }
 

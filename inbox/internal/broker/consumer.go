@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -31,6 +32,9 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream, p p
 	info, err := streams.CheckConsumer(ctx, js, b.cfg.Stream, b.cfg.Consumer)
 	if err != nil {
 		return nil, err
+	}
+	if info == nil && b.lock == uuid.Nil {
+		return nil, errNeedsLock
 	}
 	if info == nil {
 		cfg, err := b.newConsumerConfig(ctx, p)
@@ -79,6 +83,9 @@ func (b *Broker) update(ctx context.Context, js jetstream.JetStream, have jetstr
 	postpone := renew && slices.Contains(p.Outdated, b.cfg.Consumer) && !streams.Gained(want.FilterSubjects, took) && b.isWorkQueue(ctx, js, p)
 	if have.AckWait == want.AckWait && (!renew || same && postpone) {
 		return js.Consumer(ctx, b.cfg.Stream, b.cfg.Consumer)
+	}
+	if b.lock == uuid.Nil {
+		return nil, errNeedsLock
 	}
 	if postpone {
 		want.Metadata = map[string]string{recreateKey: "true"}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
 
@@ -68,4 +69,18 @@ func (c Consumers) TakeOver(ctx context.Context, consumer string, floor uint64) 
 	return database.Transact(ctx, c.DB, func(tx pgx.Tx) error {
 		return database.Exec(ctx, tx, "record the new consumer", takeOverSQL, c.Stream, consumer, int64(floor))
 	})
+}
+
+// Lock implements [broker.Registry]. The statement commits without another round trip, so a frozen worker cannot block the others.
+func (c Consumers) Lock(ctx context.Context, holder uuid.UUID) (locked bool, err error) {
+	err = c.DB.QueryRow(ctx, `SELECT jetbox.lock_consumers($1, $2)`, c.Stream, holder).Scan(&locked)
+	if err != nil && database.Code(err) != "40001" { // under a stricter isolation level, a conflict is a serialization failure
+		return false, fmt.Errorf("lock the stream's consumers: %w", err)
+	}
+	return locked && err == nil, nil
+}
+
+// Unlock implements [broker.Registry].
+func (c Consumers) Unlock(ctx context.Context, holder uuid.UUID) error {
+	return database.Exec(ctx, c.DB, "unlock the stream's consumers", `SELECT jetbox.unlock_consumers($1)`, holder)
 }

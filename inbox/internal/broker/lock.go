@@ -1,0 +1,46 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+// Only one worker at a time changes the consumers of a stream, because nats-server can corrupt a consumer that is deleted and created
+// concurrently. The lock is a row in Postgres that expires, so it occupies no connection, and a frozen worker cannot keep it.
+
+var errNeedsLock = errors.New("the consumer can be changed only under the stream's lock")
+
+// tryLock waits briefly for the lock, and sets b.lock if it succeeds. Either way, the caller must check the consumer again, because
+// another worker may have made the change.
+func (b *Broker) tryLock(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	holder := uuid.New()
+	err := wait.Until(ctx, time.Second/2, func() (bool, error) { return b.cfg.Registry.Lock(ctx, holder) })
+	if errors.Is(err, wait.ErrLate) {
+		return nil
+	}
+	if err == nil {
+		b.lock = holder
+	}
+	return err
+}
+
+// unlock releases the lock if this worker holds it.
+func (b *Broker) unlock(ctx context.Context) {
+	if b.lock == uuid.Nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	if err := b.cfg.Registry.Unlock(ctx, b.lock); err != nil {
+		b.cfg.Log.LogAttrs(ctx, slog.LevelDebug, "could not release the lock on the stream's consumers, so it will expire instead", slog.Any("error", err))
+	}
+	b.lock = uuid.Nil
+}
