@@ -100,7 +100,9 @@ WITH start AS MATERIALIZED (
 )
 SELECT subject, sum(sampled)::bigint AS sampled, sum(held)::bigint AS held, sum(running)::bigint AS running, sum(retrying)::bigint AS retrying,
 	sum(dead)::bigint AS dead, min(oldest) AS oldest, sum(cancelled)::bigint AS cancelled, sum(unpublished)::bigint AS unpublished,
-	coalesce(subject IN (SELECT s.subject FROM sample s WHERE s.place = 'stream' AND s.since < now() - interval '3 seconds'), false) AS lingering
+	coalesce(subject IN (SELECT s.subject FROM sample s WHERE s.place = 'stream' AND s.since < now() - interval '3 seconds'), false) AS lingering,
+	coalesce(subject IN (SELECT s.subject FROM sample s WHERE s.state = 'retrying'
+		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = s.id AND f.retry_at > now() OFFSET 0)), false) AS retry_is_due
 FROM (
 	SELECT subject, count(*), 0, 0, 0, 0, min(since), 0, count(*) FILTER (WHERE place = 'outbox') FROM sample GROUP BY subject
 	UNION ALL SELECT subject, 0, count(*) FILTER (WHERE place <> 'stream'), count(*) FILTER (WHERE place = 'awaited'), 0, 0, min(enqueued_at), 0, 0
@@ -122,6 +124,7 @@ type subjectCounts struct {
 	Cancelled               int64 // cancelled jobs in the examined parts of the outbox
 	Held                    int64 // unfinished jobs that are in Postgres and not in a stream
 	Lingering               bool  // as in Activity
+	RetryIsDue              bool  // a job in Retrying may have started too recently to be listed as running
 	Running, Retrying, Dead int64
 	Oldest                  *time.Time
 }
@@ -159,6 +162,10 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 		}
 		unpublished := int64(math.Round(scale * float64(c.Unpublished)))
 		notRetrying := max(0, c.Held+unpublished+max(c.Sampled-c.Unpublished, inStreams[subject])-c.Retrying)
+		if c.RetryIsDue {
+			started := min(max(0, c.Running-notRetrying), c.Retrying)
+			notRetrying, c.Retrying = notRetrying+started, c.Retrying-started
+		}
 		running := min(c.Running, notRetrying) // the workers' counts may be a few seconds old
 		f.Activity = append(f.Activity, Activity{
 			Subject: subject, Waiting: notRetrying - running, Running: running, Retrying: c.Retrying, Dead: c.Dead, PerSecond: rates[subject], Oldest: c.Oldest,

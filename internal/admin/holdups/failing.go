@@ -293,6 +293,9 @@ func (f Facts) failure(g Failing) Holdup {
 			h.What = subjects + choose(len(g.Subjects) > 1, " are waiting for their handlers to recover.", " is waiting for its handler to recover.")
 		}
 		h.Why += " This does not count as an attempt."
+		if g.Until != nil && g.Until.Sub(f.At) > time.Minute && !f.isPaused(g) {
+			h.Next = strings.Replace(h.Next, " automatic.", " automatic, and jetbox retry ends the wait early.", 1)
+		}
 	}
 	if g.isThrottled() {
 		h.What = "The handler of " + subjects + " is busy for " + nameKeys(g.Keys) + "."
