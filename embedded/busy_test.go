@@ -3,14 +3,18 @@ package embedded_test
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/embedded"
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -51,4 +55,41 @@ func TestRetry_EndsTheBusyPauseOfAWorkerThatReceivesNoRetriedJob(t *testing.T) {
 	}
 	d.send("jobs.a", 1)
 	await(t, d.db, "1", succeededSQL)
+}
+
+func TestRedrive_EndsTheBusyPause(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{}, inbox.Handle("jobs.a", busyForZero))
+	d.send("jobs.a", 0)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
+	d.exec(`INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, reason) VALUES (jetbox.uuidv7(), 'worker', 'jobs.a', '1', 'over quota')`)
+	if _, err := operator.Redrive(t.Context(), d.db, "test", deadletter.Filter{}, 10); err != nil {
+		t.Fatal(err)
+	}
+	await(t, d.db, "1", succeededSQL)
+}
+
+func TestStatus_CountsShortRetriesAsRunning(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	var slow atomic.Bool
+	start(t, d.db, embedded.Config{Worker: inbox.WorkerConfig{Calls: 2, MaxAttempts: 1000}}, inbox.Handle("jobs.a", func(context.Context, inbox.Message[int]) (any, error) {
+		if slow.Load() {
+			time.Sleep(time.Second / 2)
+		}
+		return nil, inbox.RetryAfter(time.Second, errors.New("not yet"))
+	}))
+	d.exec(`SELECT jetbox.enqueue('jobs.a', '1') FROM generate_series(1, 20)`)
+	await(t, d.db, "20", `SELECT count(DISTINCT message_id) FROM jetbox.failure`)
+	slow.Store(true)
+	testenv.Eventually(t, "2 running and 18 retrying jobs", func() bool {
+		var f holdups.Facts
+		if err := d.db.AcquireFunc(t.Context(), func(c *pgxpool.Conn) error { return f.ReadActivity(t.Context(), c.Conn()) }); err != nil {
+			t.Fatal(err)
+		}
+		return f.Jobs().Running == 2 && f.Jobs().Retrying == 18
+	})
 }

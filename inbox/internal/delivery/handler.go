@@ -78,13 +78,18 @@ func (l Limits) expired(d time.Duration) bool { return l.GiveUpAfter > 0 && d >=
 // Blocks returns the error of the circuit breaker that blocks a call for ds, or nil. A message that has been failing
 // for as long as GiveUpAfter allows gets its last attempt even while a breaker is open.
 func (h *Handler) Blocks(ds ...*Delivery) error {
-	if slices.ContainsFunc(ds, func(d *Delivery) bool { return h.Limits.expired(d.FailingFor) }) {
-		return nil
-	}
 	c := verdict.Candidate{ID: ds[0].Env.ID, Key: KeyOf(ds), RetriedAt: ds[0].RetriedAt, ResumedAt: ds[0].ResumedAt}
-	return h.Judge.Blocks(c, func() []string {
+	isLast := slices.ContainsFunc(ds, func(d *Delivery) bool { return h.Limits.expired(d.FailingFor) })
+	if isLast {
+		c.ResumedAt = time.Now() // make the call a probe, so that its success closes the breaker
+	}
+	why := h.Judge.Blocks(c, func() []string {
 		return Column(ds, func(d *Delivery) string { return cmp.Or(d.Deferral.Error, d.LastError) })
 	})
+	if isLast {
+		return nil
+	}
+	return why
 }
 
 // KeyOf returns the key that all deliveries in ds share, or "" if their keys differ.

@@ -93,7 +93,9 @@ const tooOld = "its ID is older than the inbox retention: enqueue the payload as
 
 func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	return change(ctx, db, actor, audit.Redrive, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
+		var keys, subjects []string
 		for _, l := range once(letters) {
+			keys, subjects = append(keys, l.Key), append(subjects, l.Subject)
 			m := enqueue.Message{ID: l.MessageID, Subject: l.Subject, Key: l.Key, ContentType: l.ContentType, Bytes: l.PayloadBytes}
 			if l.Payload != nil {
 				m.Payload = l.Payload
@@ -107,7 +109,7 @@ func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 				return err
 			}
 		}
-		return nil
+		return database.Exec(ctx, tx, "end the pauses of busy handlers", requestSQL, keys, subjects)
 	})
 }
 

@@ -99,7 +99,8 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 	return did, err
 }
 
-const requestSQL = `INSERT INTO jetbox.retry_request (key, pattern) VALUES ($1, $2) ON CONFLICT DO NOTHING`
+// requestSQL has a limit, because workers read these rows for every message while a breaker is open.
+const requestSQL = `INSERT INTO jetbox.retry_request (key, pattern) SELECT DISTINCT * FROM unnest($1::text[], $2::text[]) LIMIT 20 ON CONFLICT DO NOTHING`
 
 // endBusyPauses asks the workers to end the circuit breaker pauses of the busy handlers that f selects, even if none of their
 // jobs is waiting. It does nothing if f has conditions other than the subject and the key, because those conditions select
@@ -109,5 +110,5 @@ func endBusyPauses(ctx context.Context, db database.DB, f jobfilter.Filter) erro
 	if rest.Subject, rest.Key = "", ""; !rest.IsZero() {
 		return nil
 	}
-	return database.Exec(ctx, db, "operator: end the pauses of busy handlers", requestSQL, f.Key, cmp.Or(f.Subject, ">"))
+	return database.Exec(ctx, db, "operator: end the pauses of busy handlers", requestSQL, []string{f.Key}, []string{cmp.Or(f.Subject, ">")})
 }

@@ -1,0 +1,28 @@
+package delivery
+
+import (
+	"errors"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+)
+
+func TestBlocks_EndsWhenALastAttemptSucceeds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var delay verdict.RetryDelay
+		h := &Handler{Judge: verdict.NewJudge(slog.New(slog.DiscardHandler), delay), Limits: Limits{GiveUpAfter: time.Second}}
+		_ = h.Judge.Interpret(verdict.Busy(time.Minute, errors.New("over quota")), false, "") // only the open breaker matters
+		time.Sleep(time.Second)
+		if fresh, last := h.Blocks(&Delivery{}), h.Blocks(&Delivery{History: History{FailingFor: time.Second}}); fresh == nil || last != nil {
+			t.Fatalf("a new message got %v and a last attempt got %v, want only the new message to be blocked", fresh, last)
+		}
+		h.Judge.Done("")
+		if err := h.Blocks(&Delivery{}); err != nil {
+			t.Errorf("a new message is still blocked: %v", err)
+		}
+	})
+}
