@@ -65,7 +65,6 @@ func (h Handler) Ready(worker Limits, retryDelay verdict.RetryDelay, log *slog.L
 	h.Skips = &Skips{}
 	if h.Limits.GiveUpAfter > 0 && h.Limits.MaxAttempts == 0 {
 		h.Limits.MaxAttempts = math.MaxInt32
-		h.Judge.CountFirst()
 	}
 	h.Limits.MaxAttempts = cmp.Or(h.Limits.MaxAttempts, worker.MaxAttempts)
 	h.Limits.Timeout = cmp.Or(h.Limits.Timeout, worker.Timeout)

@@ -138,10 +138,6 @@ func (j *Judge) noteBusy(err error) {
 	}
 }
 
-// CountFirst makes a message's first attempt count even if the handler is failing for all messages. It is used with
-// GiveUpAfter, which is measured from the first failed attempt.
-func (j *Judge) CountFirst() { j.streak.countFirst = true }
-
 // Done records that the handler has processed a message with the given key successfully.
 func (j *Judge) Done(key string) {
 	j.LockWaits.succeeded()

@@ -24,10 +24,9 @@ const recordingTime = 3 * time.Second
 
 // streak counts the messages that have failed with the same error since the last success.
 type streak struct {
-	breaker    breaker // blocks the messages that have already failed with this error
-	n          atomic.Int64
-	countFirst bool
-	saturated  atomic.Bool // attempts count again, because so many retries are pending that NATS may soon deliver nothing else
+	breaker   breaker // blocks the messages that have already failed with this error
+	n         atomic.Int64
+	saturated atomic.Bool // attempts count again, because so many retries are pending that NATS may soon deliver nothing else
 
 	asksForDelay atomic.Bool  // the last failure specified its retry delay
 	succeededAt  atomic.Int64 // the time of the last success, in Unix nanoseconds
@@ -80,7 +79,7 @@ func (s *streak) blame(a Attempt, err error, last Deferral) error {
 	}
 	broken := kind == s.kind && s.n.Load() > s.limit
 	s.breaker.mu.Unlock()
-	if !broken || s.saturated.Load() || s.countFirst && a.Number == 1 {
+	if !broken || s.saturated.Load() {
 		return err
 	}
 	s.asksForDelay.Store(Is[*RetryError](err))
