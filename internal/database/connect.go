@@ -55,7 +55,10 @@ var ErrNoSession = errors.New("the server accepted the connection but did not an
 func AwaitSession(cfg *pgconn.Config) {
 	validate := cfg.ValidateConnect
 	cfg.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-		err := conn.Ping(ctx)
+		results, err := conn.Exec(ctx, `SELECT pg_catalog.current_setting('idle_session_timeout', true)`).ReadAll()
+		if err == nil && len(results) > 0 && len(results[0].Rows) > 0 {
+			conn.CustomData()[idleKey], _ = time.ParseDuration(string(results[0].Rows[0][0])) // only units of a minute or more can fail to parse
+		}
 		if pgconn.Timeout(err) {
 			return ErrNoSession
 		}
@@ -64,6 +67,15 @@ func AwaitSession(cfg *pgconn.Config) {
 		}
 		return validate(ctx, conn)
 	}
+}
+
+const idleKey = "jetbox.idle_timeout"
+
+// MayHaveTimedOut reports whether a connection that has been idle for the given time is close to its idle_session_timeout. It knows
+// only timeouts below a minute, of connections that were opened with AwaitSession.
+func MayHaveTimedOut(conn *pgconn.PgConn, idle time.Duration) bool {
+	timeout, _ := conn.CustomData()[idleKey].(time.Duration)
+	return timeout > 0 && idle > timeout/2
 }
 
 // OpenSession opens a connection that has a session of its own, with the settings of LastingSessions, or returns

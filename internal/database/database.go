@@ -182,6 +182,9 @@ func (e *explained) Unwrap() error { return e.error }
 
 // Explain adds to err what a person can do about it, if we know more than Postgres says.
 func Explain(err error) error {
+	if _, connecting := errors.AsType[*pgconn.ConnectError](err); connecting {
+		err = realCause{err}
+	}
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if _, done := errors.AsType[*explained](err); !ok || done {
 		return err

@@ -38,6 +38,11 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 		next.DefaultQueryExecMode = pgx.QueryExecMode(mode.Load())
 		return nil
 	}
+	if cfg.ShouldPing == nil {
+		cfg.ShouldPing = func(_ context.Context, p pgxpool.ShouldPingParams) bool {
+			return p.IdleDuration > time.Second || database.MayHaveTimedOut(p.Conn.PgConn(), p.IdleDuration)
+		}
+	}
 	dropReadOnly(cfg)
 	return pgxpool.NewWithConfig(ctx, cfg)
 }

@@ -50,3 +50,23 @@ func TestPool_UsesOnlyItsExistingConnectionsWhileAPoolerIsFull(t *testing.T) {
 		t.Errorf("Acquire returned %v, want the connection that has become free", err)
 	}
 }
+
+func TestPool_ReplacesAConnectionAfterAShortIdleTimeout(t *testing.T) {
+	t.Parallel()
+	other := testenv.Database(t)
+	cfg := other.Config()
+	cfg.ConnConfig.AfterConnect = nil // this hook would turn the timeout off
+	cfg.ConnConfig.RuntimeParams["idle_session_timeout"] = "800ms"
+	db, err := pool.New(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	pid := testenv.Value[int](t, db, `SELECT pg_backend_pid()`)
+	testenv.Eventually(t, "the timeout", func() bool {
+		return testenv.Value[int](t, other, `SELECT count(*) FROM pg_stat_activity WHERE pid = $1`, pid) == 0
+	})
+	if err := db.Ping(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
