@@ -64,12 +64,17 @@ const minutesSQL = `
 SELECT minute, pending, waiting, enqueued, done FROM jetbox.flow_minute
 WHERE minute > now() - interval '61 minutes' ORDER BY minute`
 
+// pausedConsumersSQL includes a removed queue while no other queue has its handlers, because its pause would return with them.
 const pausedConsumersSQL = `
-SELECT c.stream, c.name, true AS paused, least(c.paused_until, now() + interval '100 years') - now() AS resumes FROM jetbox.consumer c
-WHERE c.paused_until > now() AND EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name)) ORDER BY 1, 2`
+SELECT c.stream, c.name, true AS paused, least(c.paused_until, now() + interval '100 years') - now() AS resumes, removed
+FROM jetbox.consumer c, LATERAL (SELECT NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name)) AS removed) r
+WHERE c.paused_until > now() AND (NOT removed OR c.queue AND c.stream IN (SELECT name FROM jetbox.relay_stream) AND EXISTS (
+	SELECT FROM unnest(c.has_handled) s WHERE s <> '>' AND jetbox.matches(s, c.filters)
+		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.matches(s, d.known))))
+ORDER BY 1, 2`
 
 // ReadPausedConsumers returns the workers' consumers whose pause is recorded in Postgres.
-func ReadPausedConsumers(ctx context.Context, conn *pgx.Conn) ([]Consumer, error) {
+func ReadPausedConsumers(ctx context.Context, conn database.Querier) ([]Consumer, error) {
 	rows, _ := conn.Query(ctx, pausedConsumersSQL) // CollectRows returns the query's error
 	return pgx.CollectRows(rows, pgx.RowToStructByNameLax[Consumer])
 }

@@ -143,7 +143,7 @@ func (f Facts) orRemovedQueue(c Consumer, h Holdup) Holdup {
 	}
 	if h.Messages > 0 && c.Queue != "" && c.Queue != streams.DefaultQueue && len(f.KnownHandlers) > 0 && !slices.ContainsFunc(f.KnownHandlers, known) {
 		h.Next, h.Command = "No worker has the handlers of queue "+c.Queue+" any more. Deploy them again, or cancel these messages with jetbox cancel. "+
-			"Otherwise they become dead letters after worker.unhandled_timeout", ""
+			"Otherwise they become dead letters after worker.unhandled_timeout"+choose(c.Paused, ", counted from the end of the pause", ""), ""
 	}
 	return h
 }

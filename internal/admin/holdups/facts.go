@@ -146,6 +146,7 @@ type Consumer struct {
 	Stands       time.Duration // the time since the ack floor last advanced, or zero if nothing is unacknowledged
 	Floor        int64         // the stream sequence number up to which the consumer has finished all messages
 	Paused       bool
+	Removed      bool          // no worker has this queue any more, but its pause is still recorded
 	Resumes      time.Duration // the remaining duration of the pause
 }
 

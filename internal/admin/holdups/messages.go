@@ -77,7 +77,7 @@ func (f Facts) stoppedSubjects() (patterns []string) {
 	for _, h := range slices.Concat(f.workers(), f.untaken()) {
 		if i := slices.IndexFunc(consumers, func(c Consumer) bool { return c.Stream == h.Stream && c.Name == h.Consumer }); i >= 0 && len(consumers[i].Subjects) > 0 {
 			patterns = append(patterns, consumers[i].Subjects...)
-		} else {
+		} else if i >= 0 || h.Check != ConsumerPaused { // a paused consumer that does not exist has no subjects
 			patterns = append(patterns, cmp.Or(h.Subject, ">"))
 		}
 	}

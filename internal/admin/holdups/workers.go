@@ -18,7 +18,7 @@ func (f Facts) workers() (list []Holdup) {
 	}
 	for _, c := range f.recorded { // a new server has no consumer for a stopped queue, so the queue's messages match no consumer
 		if slices.ContainsFunc(f.Streams, func(s Stream) bool {
-			return s.Name == c.Stream && len(s.Untaken) > 0 && !slices.ContainsFunc(s.Consumers, func(o Consumer) bool { return o.Name == c.Name })
+			return s.Name == c.Stream && (len(s.Untaken) > 0 || c.Removed) && !slices.ContainsFunc(s.Consumers, func(o Consumer) bool { return o.Name == c.Name })
 		}) {
 			consumers = append(consumers, c)
 		}
@@ -31,6 +31,9 @@ func (f Facts) workers() (list []Holdup) {
 		}
 		if jobs := f.Jobs(); f.Activity != nil && held > jobs.Waiting+jobs.Running+jobs.Retrying {
 			waiting += " Some of them will not run on this consumer, for example because they were cancelled."
+		}
+		if c.Removed {
+			waiting = "Its queue has been removed, but the pause will apply to any new queue that has one of its handlers."
 		}
 		switch {
 		case c.Paused:

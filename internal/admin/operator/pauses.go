@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
+	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -26,10 +28,6 @@ func PauseRelay(ctx context.Context, db database.DB, actor string, d time.Durati
 
 const setPauseSQL = `SELECT jetbox.set_pause($1, $2, $3, $4)`
 
-const isPausedSQL = `
-SELECT EXISTS (SELECT FROM jetbox.consumer c JOIN jetbox.worker_handlers d ON (d.stream, d.consumer) = (c.stream, c.name)
-	WHERE c.stream = $1 AND c.name = $2 AND c.paused_until > now())`
-
 // PauseConsumer stops the delivery of a consumer's messages for d, or resumes it if d is zero. The pause is recorded in
 // Postgres first, so that it survives the loss of the NATS server. If NATS refuses the change, the record is reverted.
 func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, actor, stream, consumer string, d time.Duration) error {
@@ -37,12 +35,12 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 		return fmt.Errorf("%s consumer %s of stream %s: %w: %w", pauseAction(d), consumer, stream, ErrBroker, err)
 	}
 	c, err := js.Consumer(ctx, stream, consumer)
-	if d == 0 && errors.Is(err, jetstream.ErrConsumerNotFound) { // a new server has no consumer for a stopped queue, but the queue's pause is still recorded
-		var paused bool
-		if err := db.QueryRow(ctx, isPausedSQL, stream, consumer).Scan(&paused); err != nil {
+	if d == 0 && errors.Is(err, jetstream.ErrConsumerNotFound) { // a stopped or removed queue may have no consumer, but its pause is still recorded
+		paused, err := holdups.ReadPausedConsumers(ctx, db)
+		if err != nil {
 			return fmt.Errorf("look up the pause of consumer %s: %w", consumer, err)
 		}
-		if paused {
+		if slices.ContainsFunc(paused, func(p holdups.Consumer) bool { return p.Stream == stream && p.Name == consumer }) {
 			return RecordPause(ctx, db, actor, stream, consumer, 0)
 		}
 	}

@@ -61,3 +61,18 @@ func TestPauseConsumer_ResumesAStoppedQueueThatHasNoConsumer(t *testing.T) {
 		t.Errorf("resuming returned %v, want the pause to end", err)
 	}
 }
+
+func TestResume_EndsThePauseOfARemovedQueue(t *testing.T) {
+	t.Parallel()
+	db, stream := testenv.Database(t), testenv.Stream(t, jetstream.StreamConfig{}).Name
+	js, err := jetstream.New(testenv.NATS(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testenv.Exec(t, db, `WITH s AS (INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ($1, '^jobs', true))
+		INSERT INTO jetbox.consumer (stream, name, queue, filters, has_handled, paused_until) VALUES ($1, 'bulk', true, '{jobs.a}', '{jobs.a}', now() + '1 hour')`, stream)
+	err = operator.PauseConsumer(t.Context(), db, js, someone, stream, "bulk", 0)
+	if paused := testenv.Value[bool](t, db, `SELECT paused_until > now() FROM jetbox.consumer`); err != nil || paused {
+		t.Errorf("resuming returned %v, and paused is %t", err, paused)
+	}
+}
