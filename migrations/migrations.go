@@ -214,6 +214,9 @@ DO $$ BEGIN
 		INSERT INTO jetbox.migration (version_id, is_applied)
 		SELECT v, true FROM generate_series(0, (jetbox.schema_state() ->> 'version')::int) v
 		WHERE NOT EXISTS (SELECT FROM jetbox.migration);
+		-- Logical replication does not copy sequences.
+		PERFORM setval(s, id) FROM pg_get_serial_sequence('jetbox.migration', 'id') AS s, (SELECT max(id) AS id FROM jetbox.migration) m
+		WHERE CASE WHEN has_sequence_privilege(s, 'UPDATE') THEN id > coalesce(pg_sequence_last_value(s), 0) END;
 	END IF;
 END $$`
 

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/migrations"
 )
 
 // A restore sets the outbox's id sequence only after it has loaded the rows. A message that is inserted before the
@@ -144,5 +145,17 @@ func TestAdoptOutbox_AdvancesSequencesThatWereNotCopied(t *testing.T) {
 	must(t, db, `SELECT jetbox.adopt_outbox()`)
 	if id := testenv.Value[int](t, db, `INSERT INTO jetbox.operator_action (actor, action) VALUES ('test', 'resume') RETURNING id`); id != 6 {
 		t.Errorf("the next entry has the ID %d, want 6", id)
+	}
+}
+
+func TestUp_AdvancesItsSequenceAfterLogicalReplication(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `ALTER TABLE jetbox.migration ALTER id RESTART`)
+	if _, err := migrations.Up(t.Context(), db.Config().ConnConfig); err != nil {
+		t.Fatal(err)
+	}
+	if !ask[bool](t, db, `SELECT nextval(pg_get_serial_sequence('jetbox.migration', 'id')) > max(id) FROM jetbox.migration`) {
+		t.Error("the next migration would get an ID that is already in use")
 	}
 }

@@ -73,3 +73,12 @@ func TestRelay_GoesOnWhenItsPauseIsOver(t *testing.T) {
 		t.Errorf("status = %+v, %v, want no pause and a message in the last minute", s, err)
 	}
 }
+
+func TestRelay_AdvancesTheSequencesOfAReplicatedDatabaseEvenWhilePaused(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	l.pause(time.Hour)
+	l.exec(`INSERT INTO jetbox.operator_action (id, actor, action) OVERRIDING SYSTEM VALUE VALUES (100, 'test', 'pause')`)
+	l.relay()
+	testenv.Eventually(t, "the sequence", func() bool { return ask[int](l, `SELECT last_value FROM jetbox.operator_action_id_seq`) == 100 })
+}

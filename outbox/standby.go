@@ -29,8 +29,9 @@ func (l *leader) acquire(ctx context.Context) error {
 // standBy runs while the relay is waiting for the lease. It measures the lag only during a pause, because at other times
 // the leader measures it.
 func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
+	s := &settings{program: l.program, conn: l.lease.Conn, log: l.cfg.Logger}
 	if o.Leader != l.sharedWith {
-		done, err := (&settings{program: l.program, conn: l.lease.Conn, log: l.cfg.Logger}).writeAsStandby(ctx, o.Leader)
+		done, err := s.writeAsStandby(ctx, o.Leader)
 		if done {
 			l.sharedWith = o.Leader
 		} else if err != nil && ctx.Err() == nil {
@@ -48,6 +49,8 @@ func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 	l.m.Waiting.WithLabelValues("").Set(0)
 	if o.Paused && !l.paused {
 		l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay is paused", slog.String("owner", l.cfg.Owner))
+		// If the database was replicated during the pause, no leader does this, and resuming needs the audit log's sequence.
+		_ = s.write(ctx, "advance the sequences", `SELECT jetbox.advance_sequences()`) // a lost connection also ends the wait for the lease
 	}
 	l.paused = o.Paused
 }

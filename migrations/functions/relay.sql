@@ -103,11 +103,7 @@ BEGIN
 	WHERE o.tableoid = late.child AND o.ctid = late.place;
 	PERFORM set_config('jetbox.adopting', 'off', true);
 	UPDATE jetbox.outbox SET xid = pg_current_xact_id();
-	PERFORM setval(s.name, s.id) FROM (VALUES -- logical replication does not copy sequences
-		(pg_get_serial_sequence('jetbox.scheduled', 'id'), (SELECT max(id) FROM jetbox.scheduled)),
-		(pg_get_serial_sequence('jetbox.operator_action', 'id'), (SELECT max(id) FROM jetbox.operator_action)),
-		(pg_get_serial_sequence('jetbox.rule_change', 'id'), (SELECT max(id) FROM jetbox.rule_change))) AS s (name, id)
-	WHERE s.id > nextval(s.name);
+	PERFORM jetbox.advance_sequences();
 	IF NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = 'jetbox.scheduled'::regclass AND contype = 'p') THEN -- the restore could not make it
 		ALTER TABLE jetbox.scheduled REPLICA IDENTITY FULL; -- for the UPDATE, where a publication has the table
 		UPDATE jetbox.scheduled SET id = DEFAULT WHERE ctid = ANY (ARRAY (
@@ -115,6 +111,16 @@ BEGIN
 		ALTER TABLE jetbox.scheduled REPLICA IDENTITY DEFAULT, ADD PRIMARY KEY (id);
 	END IF;
 END $$;
+
+-- advance_sequences moves identity sequences past the IDs in their tables, because logical replication does not copy sequences.
+CREATE OR REPLACE FUNCTION jetbox.advance_sequences() RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	SELECT count(setval(s.name, s.id)) FROM (VALUES
+		(pg_get_serial_sequence('jetbox.scheduled', 'id'), (SELECT max(id) FROM jetbox.scheduled)),
+		(pg_get_serial_sequence('jetbox.operator_action', 'id'), (SELECT max(id) FROM jetbox.operator_action)),
+		(pg_get_serial_sequence('jetbox.rule_change', 'id'), (SELECT max(id) FROM jetbox.rule_change))) AS s (name, id)
+	WHERE s.id > coalesce(pg_sequence_last_value(s.name), 0)
+$$;
 
 -- summarize_outbox lets the BRIN of one child of the ring cover its pages from
 -- block on, at most a quarter of a gigabyte of them, and returns where to go on:
@@ -216,3 +222,5 @@ $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.discarded_rows() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.discarded_rows() TO jetbox_relay;
+REVOKE EXECUTE ON FUNCTION jetbox.advance_sequences() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.advance_sequences() TO jetbox_relay;
