@@ -152,14 +152,12 @@ SELECT EXISTS (TABLE renamed) OR EXISTS (SELECT FROM (` + conflictsSQL + ` OFFSE
 // reclaim writes the configuration again after another program has stopped, if that program declared parts of it differently or
 // was this program under another name. It also removes the schedules of standbys that have stopped.
 func (s *settings) reclaim(ctx context.Context) error {
-	var stopped, obsolete bool
-	if err := s.conn.QueryRow(ctx, stoppedRivalSQL+`, EXISTS (`+obsoleteRepeatsSQL+`)`, s.name).Scan(&stopped, &obsolete); err != nil {
+	var stopped bool
+	if err := s.conn.QueryRow(ctx, stoppedRivalSQL, s.name).Scan(&stopped); err != nil {
 		return fmt.Errorf("look for conflicts with stopped programs: %w", err)
 	}
-	if s.incomplete = s.incomplete || stopped; obsolete && !s.incomplete {
-		return s.dropSchedules(ctx)
-	}
-	return s.writeRest(ctx)
+	s.incomplete = s.incomplete || stopped
+	return cmp.Or(s.dropObsoleteSchedules(ctx), s.writeRest(ctx))
 }
 
 // releasedSQL finds the schedules and rules that this program no longer declares but another running program still

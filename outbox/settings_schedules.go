@@ -53,6 +53,15 @@ func (s *settings) writeEach(ctx context.Context, sql string, schedules []Repeat
 	return err
 }
 
+// dropObsoleteSchedules removes the schedules of standbys that have stopped.
+func (s *settings) dropObsoleteSchedules(ctx context.Context) error {
+	obsolete, err := database.Collect[struct{ Name string }](ctx, s.conn, "look for obsolete schedules", obsoleteRepeatsSQL+` LIMIT 1`)
+	if len(obsolete) == 0 || s.incomplete {
+		return err
+	}
+	return s.dropSchedules(ctx)
+}
+
 func (s *settings) dropSchedules(ctx context.Context) error {
 	names := []string{}
 	for _, r := range s.schedules {

@@ -74,6 +74,7 @@ func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 		return wait.UnlessDone(ctx, err)
 	}
 	whenDue := []*duty{
+		{name: "remove the schedules of stopped processes", do: u.settings.dropObsoleteSchedules}, // their handlers may be gone
 		{name: "enqueue scheduled messages", do: u.enqueueDue},
 		{name: "check batches", do: u.countBatches},
 		{name: "expire overdue answers", do: u.endWaits},
