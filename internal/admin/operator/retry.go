@@ -70,7 +70,7 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 		// replaces the old one.
 		Copied bool
 	}
-	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
+	retry := func(tx pgx.Tx) error {
 		list, err := database.Collect[sent](ctx, tx, "operator: retry", retrySQL, r.args(limit))
 		if err != nil {
 			return err
@@ -95,7 +95,13 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 			did.Last = uuid.Nil
 		}
 		return audit.Record(ctx, tx, lines...)
-	})
+	}
+	// A worker that is recording failures locks the same rows in another order, so repeat the transaction after a deadlock.
+	for range 5 {
+		if err = database.Transact(ctx, db, retry); database.Code(err) != "40P01" {
+			break
+		}
+	}
 	return did, err
 }
 
