@@ -147,7 +147,7 @@ func (f Facts) failures() (list []Holdup) {
 			return append(list, otherFailures(groups[i:]))
 		}
 		h := f.failure(g)
-		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 && (len(g.Keys) == 0 || f.isOverdue(g)) && !f.isPartlyPaused(g) { // the successes may be those of other keys
+		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 && (len(g.Keys) == 0 || f.isOverdue(g) && f.isLimited(g)) && !f.isPartlyPaused(g) { // the successes may be those of other keys
 			h = f.recovery(g)
 		}
 		h.Level, h.Consumer, h.Messages, h.Error, h.Example = Slow, g.Consumer, g.Messages, g.Error, g.Example.String()
@@ -229,6 +229,11 @@ func (f Facts) mergeFailing(groups []Failing) (merged []Failing) {
 
 // isOverdue reports whether all retries of g have been due for a while, so that something other than the error is delaying them.
 func (f Facts) isOverdue(g Failing) bool { return g.Until != nil && f.At.Sub(*g.Until) > lasting }
+
+// isLimited reports whether a limit is delaying messages on the subjects of g.
+func (f Facts) isLimited(g Failing) bool {
+	return f.Outbox.PausedUntil == nil && slices.ContainsFunc(f.Subjects, func(s SubjectStatus) bool { return s.LimitedFor > 0 && g.isUnder(s) })
+}
 
 // isAsleep reports whether messages in g have been deferred with a long delay. They are retried early if their handler recovers.
 func (g Failing) isAsleep() bool {
@@ -337,7 +342,7 @@ func (f Facts) recovery(g Failing) Holdup {
 	if g.Messages > 1 {
 		h.Why = choose(f.MoreRetrying, "At least "+words.Number(g.Messages)+" remaining", "The remaining "+words.Number(g.Messages)) + " messages will be processed"
 	}
-	if slices.ContainsFunc(f.Subjects, func(s SubjectStatus) bool { return s.LimitedFor > 0 && g.isUnder(s) }) {
+	if f.isLimited(g) {
 		h.Why, h.Next, h.Command = h.Why+" as fast as the subject's limits allow.", "No action is needed", ""
 	} else if left := f.follows(g); left > 0 {
 		h.Why += " within " + words.Span(left) + "."

@@ -262,7 +262,8 @@ func (f Facts) broker() (list []Holdup) {
 		refused := strings.Contains(strings.ToLower(f.NATS), "authorization")
 		return []Holdup{{
 			Level: Stopped, Check: NATSAway, What: choose(refused, "NATS rejected the credentials.", "NATS is unreachable."), Why: f.pending("New messages will stay in the outbox.") + " Error: " + f.NATS + ".",
-			Next: choose(refused, remedy(f.NATS), "Check that the server is running and that NATS_URL is correct"), Messages: f.Outbox.Pending,
+			Next: choose(refused, remedy(f.NATS), "Check that the server is running and that NATS_URL is correct") +
+				choose(errors.Is(f.away, locate.ErrUnset), ". If you use jetbox up, check its log, because it has not announced its embedded server", ""), Messages: f.Outbox.Pending,
 		}}
 	}
 	for _, s := range f.Streams {

@@ -55,7 +55,7 @@ func TestPool_ReplacesAConnectionAfterAShortIdleTimeout(t *testing.T) {
 	t.Parallel()
 	other := testenv.Database(t)
 	cfg := other.Config()
-	cfg.ConnConfig.AfterConnect = nil // this hook would turn the timeout off
+	cfg.AfterConnect = nil // this hook would turn the timeout off
 	cfg.ConnConfig.RuntimeParams["idle_session_timeout"] = "800ms"
 	db, err := pool.New(t.Context(), cfg)
 	if err != nil {
