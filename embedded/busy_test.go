@@ -93,3 +93,18 @@ func TestStatus_CountsShortRetriesAsRunning(t *testing.T) {
 		return f.Jobs().Running == 2 && f.Jobs().Retrying == 18
 	})
 }
+
+func TestRetry_IsRepeatedAfterADeadlock(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{}, inbox.Handle("jobs.a", busyForZero))
+	d.send("jobs.a", 0)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
+	d.exec(`CREATE SEQUENCE tries;
+		CREATE FUNCTION deadlock() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE deadlock_detected; END';
+		CREATE TRIGGER deadlock BEFORE INSERT ON jetbox.operator_action FOR EACH ROW WHEN (nextval('tries') = 1) EXECUTE FUNCTION deadlock()`)
+	if did, err := operator.Retry(t.Context(), d.db, "test", operator.Retrying{}, 10); err != nil || did.Messages != 1 {
+		t.Errorf("Retry = %+v, %v, want one message", did, err)
+	}
+}

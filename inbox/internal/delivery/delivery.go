@@ -46,6 +46,7 @@ type Delivery struct {
 	Blocked     bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
 	Called      bool // the handler has been called for this delivery, although the call may have been rolled back
 	MayBlock    bool // a deferred constraint of this message's batch waited for a lock, and this message may be the cause
+	CallFailed  bool // the message was part of a failed call, so a new batch would have to search for the culprit again
 	Surplus     bool // the message's batch has taken too long, so the message returns to the queue
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 

@@ -115,7 +115,7 @@ func withoutSurplus(ds []*delivery.Delivery) []*delivery.Delivery {
 		return ds
 	}
 	for i, d := range slices.Backward(ds) {
-		if d.Called || d.PassedOn {
+		if d.Called || d.CallFailed || d.PassedOn {
 			return ds[:i+1]
 		}
 		d.Surplus = true

@@ -120,8 +120,8 @@ func (t *Transaction) undoCall(ctx context.Context, ds []*delivery.Delivery, err
 		i = culprit.Index
 	}
 	ds[i].Handler.Isolation.NoteFailure(err)
-	for _, d := range ds[:i+1] {
-		d.Called = true
+	for n, d := range ds {
+		d.Called, d.CallFailed = d.Called || n <= i, true
 	}
 	blocked := errors.Is(err, errBlocked)
 	if blocked {
