@@ -92,3 +92,21 @@ func TestAnswer_ThatAFailoverHasLostIsNotReplacedByTheReply(t *testing.T) {
 	e.eventuallySettled()
 	e.wantCount(1, "results of the second call", `SELECT count(*) FROM jetbox.inbox WHERE result::text = '2'`)
 }
+
+func TestAnswer_ThatIsStillOpenOccupiesNoConnectionOfAHandlerThatAnswersLater(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	id, tx := e.enqueueAndBegin()
+	cfg, log := e.journaled()
+	e.start(cfg, inbox.Handle(e.subject("pay"), func(ctx context.Context, _ inbox.Message[[]byte]) (any, error) {
+		_, err := tx.Exec(ctx, declineSQL, id)
+		return nil, err
+	}).AnswersLater(time.Hour))
+	e.publish("pay", `{}`, withID(id))
+	testenv.Eventually(t, "the worker to poll", func() bool { return log.has("has answered its job is still open") })
+	if err := tx.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+}

@@ -184,7 +184,7 @@ func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unli
 		p.keepCursor(ctx, d)
 		return unlist, fmt.Errorf("%w: %w: %w", transact.ErrHalt, errInterrupted, d.Failure)
 	}
-	if hasFailed(d) {
+	if hasFailed(d) || d.AnswersLater() {
 		return unlist, p.awaitOpenAnswer(ctx, d)
 	}
 	return unlist, nil

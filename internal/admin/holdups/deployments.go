@@ -121,7 +121,7 @@ func (f Facts) orStopped(h Holdup, where string) Holdup {
 	} else if i := slices.IndexFunc(f.KnownHandlers, func(k KnownHandler) bool { return k.Pattern == h.Subject }); i >= 0 {
 		other := f.KnownHandlers[i].Stream
 		h.What = "The worker that has a handler for " + h.Subject + " reads stream " + other + " instead of " + h.Stream + "."
-		h.Why, h.Next = waits(h.Messages, 0, where), "If a deployment is changing the streams, check that its jetbox.yaml has this handler, and finish it. Otherwise correct worker.stream"
+		h.Why, h.Next = waits(h.Messages, 0, where), "Finish the deployment that changes the streams, if its jetbox.yaml has this handler. Otherwise correct worker.stream"
 	}
 	return h
 }
