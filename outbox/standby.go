@@ -49,7 +49,8 @@ func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 	l.m.Waiting.WithLabelValues("").Set(0)
 	if o.Paused && !l.paused {
 		l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay is paused", slog.String("owner", l.cfg.Owner))
-		// If the database was replicated during the pause, no leader does this, and resuming needs the audit log's sequence.
+		// If the database was replicated during the pause, there is no leader to advance the sequences. Resuming the relay
+		// needs the audit log's sequence to be up to date.
 		_ = s.write(ctx, "advance the sequences", `SELECT jetbox.advance_sequences()`) // a lost connection also ends the wait for the lease
 	}
 	l.paused = o.Paused

@@ -71,8 +71,8 @@ func AwaitSession(cfg *pgconn.Config) {
 
 const idleKey = "jetbox.idle_timeout"
 
-// MayHaveTimedOut reports whether a connection that has been idle for the given time is close to its idle_session_timeout. It knows
-// only timeouts below a minute, of connections that were opened with AwaitSession.
+// MayHaveTimedOut reports whether a connection that has been idle for the given time is close to its idle_session_timeout. It detects
+// only timeouts shorter than a minute, and only on connections that were opened with AwaitSession.
 func MayHaveTimedOut(conn *pgconn.PgConn, idle time.Duration) bool {
 	timeout, _ := conn.CustomData()[idleKey].(time.Duration)
 	return timeout > 0 && idle > timeout/2

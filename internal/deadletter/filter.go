@@ -164,7 +164,7 @@ const (
 	ResponseEnd = ` FROM '^http \S+: answered [^\n]*\n(.*)$'), '\s+', ' ', 'g'), 200), '')`
 )
 
-// LastResponseSQL is the endpoint's response to the last attempt of the dead letter d, unless d has died for another reason.
+// LastResponseSQL is the endpoint's response to the last attempt of the dead letter d, unless d was dead-lettered for another reason.
 const LastResponseSQL = ResponseSQL + `CASE WHEN d.reason LIKE '%: answered %' THEN d.errors -> -1 ->> 'error' END` + ResponseEnd
 
 const summaryColumns = `d.message_id, d.consumer, d.subject, coalesce(d.key, '') AS key, d.reason, d.attempts, d.died_at,

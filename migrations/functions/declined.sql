@@ -15,4 +15,4 @@ BEGIN
 	END IF;
 END $$;
 
-GRANT EXECUTE ON FUNCTION jetbox.declined(json) TO PUBLIC; -- a handler can have any role, and the default privileges may not include this
+GRANT EXECUTE ON FUNCTION jetbox.declined(json) TO PUBLIC; -- a handler can run as any role, and the default privileges may not grant EXECUTE

@@ -91,7 +91,7 @@ BEGIN
 END $$;
 
 -- refund_unused refunds the tokens of the messages in ids that were cancelled or paused before they could start. This matters only
--- below one per second, because other buckets refill within a second.
+-- for rate limits below one per second, because other buckets refill within a second.
 CREATE OR REPLACE FUNCTION jetbox.refund_unused(ids uuid[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	slow CONSTANT text[] := ARRAY (SELECT s.pattern FROM jetbox.subject s WHERE least(s.per_second, s.per_second_per_key) < 1);

@@ -227,7 +227,7 @@ BEGIN
 		AND (r.from_file = $9 OR r.by_hand IS NOT NULL)) THEN -- an older application may still declare a schedule that has moved to the file
 		RETURN;
 	END IF;
-	-- A schedule keeps its pause and its last run if a deployment renames it or a rollback restores it.
+	-- A schedule keeps its pause state and its last run if a deployment renames it or a rollback restores it.
 	SELECT f.* INTO former FROM (
 		SELECT r.paused, r.last_at, r.message_id, now() AS removed_at FROM jetbox.repeat r
 		WHERE r.from_file AND (r.cron, r.subject, r.payload::text, r.time_zone, r.key, r.headers::text) IS NOT DISTINCT FROM ($2, $3, $4::text, $5, $6, $7::text)

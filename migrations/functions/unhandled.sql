@@ -7,8 +7,8 @@
 -- Once the timeout has passed for a subject that is still in the work queue, a worker's consumer receives that subject too, so that
 -- the worker can create the dead letters.
 
--- unhandled_pause returns the end of the pause that suspends a subject's timeout, or NULL if there is none. This is a pause of the
--- subject itself, or of the consumer that most recently had a handler for it.
+-- unhandled_pause returns the end of the pause that suspends a subject's timeout, or NULL if there is none. The pause can be on the
+-- subject itself, or on the consumer that most recently had a handler for it.
 CREATE OR REPLACE FUNCTION jetbox.unhandled_pause(stream text, subject text) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$
 	SELECT greatest(jetbox.paused_until($2, ''), (

@@ -14,7 +14,7 @@ import (
 // Only one worker at a time changes the consumers of a stream, because nats-server can corrupt a consumer that is deleted and created
 // concurrently. The lock is a row in Postgres that expires, so it occupies no connection, and a frozen worker cannot keep it.
 
-var errNeedsLock = errors.New("the consumer can be changed only under the stream's lock")
+var errNeedsLock = errors.New("the consumer can be changed only while holding the stream's lock")
 
 // tryLock waits briefly for the lock, and sets b.lock if it succeeds. Either way, the caller must check the consumer again, because
 // another worker may have made the change.

@@ -108,7 +108,7 @@ func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err 
 // longBatch is how long a batch may keep starting messages. It is reached if a handler has become slower since the batch was formed.
 const longBatch = 3 * time.Second
 
-// withoutSurplus returns the remaining messages of a batch that it should still run. After longBatch, it marks the messages that
+// withoutSurplus returns the remaining messages that a batch should still run. After longBatch, it marks the messages that
 // have not been tried as Surplus and omits them, so that they can be spread over all processors.
 func withoutSurplus(ds []*delivery.Delivery) []*delivery.Delivery {
 	if len(ds) == 0 || ds[0].BatchBegan.IsZero() || time.Since(ds[0].BatchBegan) < longBatch {

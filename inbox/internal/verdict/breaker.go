@@ -62,8 +62,8 @@ const (
 // isKeyed reports whether the messages are blocked because their own key has been refused.
 func (s scope) isKeyed() bool { return s == oneKey || s == refusedKeys }
 
-// longestGap limits the time between two redeliveries, because a few successes before a trip do not prove a low capacity. The limit
-// is higher for a single key, because many keys may be refused at the same time.
+// longestGap limits the time between two redeliveries, because a low success count before the breaker trips does not prove that
+// capacity is low. The limit is higher for a single key, because many keys may be refused at the same time.
 func (s scope) longestGap() time.Duration {
 	if s == oneKey {
 		return 100 * time.Millisecond

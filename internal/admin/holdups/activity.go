@@ -123,7 +123,7 @@ type subjectCounts struct {
 	Unpublished             int64 // the part of Sampled that the relay has not published yet
 	Cancelled               int64 // cancelled jobs in the examined parts of the outbox
 	Held                    int64 // unfinished jobs that are in Postgres and not in a stream
-	Lingering               bool  // as in Activity
+	Lingering               bool  // see Activity.Lingering
 	RetryIsDue              bool  // a job in Retrying may have started too recently to be listed as running
 	Running, Retrying, Dead int64
 	Oldest                  *time.Time

@@ -34,9 +34,9 @@ SELECT coalesce(array_agg(DISTINCT consumer), '{}') FROM (
 	UNION ALL
 	SELECT consumer FROM (SELECT * FROM jetbox.failed_attempt WHERE coalesce(retry_at, failed_at) > now() - interval '10 seconds' LIMIT 1000) f) b`
 
-// transactionsSQL finds old transactions that have written jobs or schedules, or that are idle and have answered a job. A few seconds
-// are enough if the transaction has changed a rule, or has locked a row that is overdue. These two cases are also found if this role
-// may not see the transaction's age. The query reads pg_locks only if there is a suspect, because doing so briefly blocks all sessions.
+// transactionsSQL finds old transactions that have written jobs or schedules, or that are idle and have answered a job. A transaction
+// that has changed a rule or locked an overdue row is reported after only a few seconds, and also if the current role cannot see its age.
+// The query reads pg_locks only if there is a candidate transaction, because doing so briefly blocks all sessions.
 const transactionsSQL = `
 WITH writer (xid, owner, started, idle, "end", is_relay) AS (
 	SELECT backend_xid, 'role ' || usename, xact_start, state = 'idle in transaction' AND state_change < now() - $1::interval / 2,
@@ -64,7 +64,8 @@ const minutesSQL = `
 SELECT minute, pending, waiting, enqueued, done FROM jetbox.flow_minute
 WHERE minute > now() - interval '61 minutes' ORDER BY minute`
 
-// pausedConsumersSQL includes a removed queue while no other queue has its handlers, because its pause would return with them.
+// pausedConsumersSQL includes a removed queue as long as no other queue has its handlers, because the pause would apply again if
+// those handlers were redeployed.
 const pausedConsumersSQL = `
 SELECT c.stream, c.name, true AS paused, least(c.paused_until, now() + interval '100 years') - now() AS resumes, removed
 FROM jetbox.consumer c, LATERAL (SELECT NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name)) AS removed) r

@@ -94,7 +94,7 @@ type Pause struct {
 type Transaction struct {
 	Table string // the table that it has written to
 	Owner string
-	Age   time.Duration // zero if this role may not see it
+	Age   time.Duration // zero if the current role is not allowed to see it
 	End   string        // the statement that terminates it
 }
 

@@ -96,7 +96,7 @@ func Retry(ctx context.Context, db database.DB, actor string, r Retrying, limit 
 		}
 		return audit.Record(ctx, tx, lines...)
 	}
-	// A worker that is recording failures locks the same rows in another order, so repeat the transaction after a deadlock.
+	// A worker that is recording failures locks the same rows in a different order, so retry the transaction after a deadlock.
 	for range 5 {
 		if err = database.Transact(ctx, db, retry); database.Code(err) != "40P01" {
 			break
