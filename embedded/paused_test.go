@@ -229,3 +229,20 @@ func TestPause_DoesNotSpreadToAQueueThatWasBrieflyMergedWithThePausedOne(t *test
 	d.send("jobs.b", 1)
 	d.awaitHandled("1")
 }
+
+func TestPause_OfARemovedQueueDoesNotSpreadToANewDefaultQueue(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d, server := newDeployment(t), testenv.OwnNATS(t)
+	cfg := embedded.Config{NATSURL: server.URL(), Worker: inbox.WorkerConfig{Queues: map[string]inbox.Queue{"a": {}}}}
+	stop := start(t, d.db, cfg, record("jobs.a").InQueue("a"))
+	js, err := jetstream.New(testenv.Dial(t, server.URL()))
+	if err = errors.Join(err, operator.PauseConsumer(t.Context(), d.db, js, "test", "JOBS", "worker-a", time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	stop()
+	cfg.Worker = inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}}
+	start(t, d.db, cfg, record("jobs.b"))
+	d.send("jobs.b", 1)
+	d.awaitHandled("1")
+}

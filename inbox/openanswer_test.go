@@ -102,7 +102,7 @@ func TestAnswer_ThatIsStillOpenOccupiesNoConnectionOfAHandlerThatAnswersLater(t 
 	e.start(cfg, inbox.Handle(e.subject("pay"), func(ctx context.Context, _ inbox.Message[[]byte]) (any, error) {
 		_, err := tx.Exec(ctx, declineSQL, id)
 		return nil, err
-	}).AnswersLater(time.Hour))
+	}).Limit(inbox.Limits{AnswerWithin: time.Hour}))
 	e.publish("pay", `{}`, withID(id))
 	testenv.Eventually(t, "the worker to poll", func() bool { return log.has("has answered its job is still open") })
 	if err := tx.Commit(t.Context()); err != nil {

@@ -76,7 +76,7 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 	w.broker = broker.New(broker.Config{
 		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, DefaultConsumer: declaration.Program, FilterSubjects: cfg.FilterSubjects,
 		AckWait: cfg.AckWait, Capacity: capacity, MaxCapacity: maxCapacity, OwnStream: cfg.OwnStream, Metrics: m, Log: log,
-		Declare: w.declare, Registry: store.Consumers{DB: db, Stream: cfg.Stream},
+		Handled: declaration.Handled, Declare: w.declare, Registry: store.Consumers{DB: db, Stream: cfg.Stream},
 		Crowd: func(crowded bool) {
 			for _, h := range w.admission.Handlers {
 				h.Judge.SetSaturated(crowded)

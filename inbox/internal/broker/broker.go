@@ -35,6 +35,7 @@ type Config struct {
 	Stream         string
 	Consumer       string
 	FilterSubjects []string // the subjects that this worker asks for; the consumer's subjects also depend on the other workers
+	Handled        []string // the subjects of this queue's handlers
 	AckWait        time.Duration
 	Capacity       int // the normal limit on messages in flight
 	MaxCapacity    int // a higher limit on messages in flight, which applies while the worker is processing them quickly

@@ -48,7 +48,9 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 			b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "workers of an older version of jetbox use a consumer whose subjects are changing, and may repeat calls or "+
 				"delay jobs: finish the upgrade soon", slog.String("consumer", other.Name))
 		}
-		replaced, b.paused = append(replaced, other.Name), later(b.paused, other.Config.PauseUntil)
+		if replaced = append(replaced, other.Name); b.inheritsPause(takes) {
+			b.paused = later(b.paused, other.Config.PauseUntil)
+		}
 	}
 	for _, name := range replaced {
 		b.cfg.Log.LogAttrs(ctx, slog.LevelInfo, "replacing another consumer and taking over its messages", slog.String("stream", b.cfg.Stream), slog.String("replaced", name))

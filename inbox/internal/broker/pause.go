@@ -21,13 +21,19 @@ func (b *Broker) recordedPause(ctx context.Context) (applies *Pause, unrelated [
 		return nil, nil, fmt.Errorf("consumer: %w", err)
 	}
 	for _, p := range pauses {
-		if p.Own || streams.Overlap(p.Filters, b.cfg.FilterSubjects) {
+		if p.Own || b.inheritsPause(p.Filters) {
 			applies = cmp.Or(applies, &p)
 		} else if p.Until.After(time.Now()) {
 			unrelated = append(unrelated, p)
 		}
 	}
 	return applies, unrelated, nil
+}
+
+// inheritsPause reports whether this queue has a handler for one of a paused consumer's subjects. Merely receiving such a subject does
+// not count, because a default queue also receives the subjects of removed handlers.
+func (b *Broker) inheritsPause(subjects []string) bool {
+	return len(b.cfg.Handled) > 0 && streams.Overlap(subjects, b.cfg.Handled)
 }
 
 // newConsumerConfig returns the configuration with which a missing consumer is created, including any recorded pause.
