@@ -55,7 +55,7 @@ func (f Facts) workers() (list []Holdup) {
 		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= f.ackTimeout() && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0 && f.mayHoldJobs(c):
 			list = append(list, Holdup{
 				Level: Stopped, Check: WorkerStuck, Stream: c.Stream, Consumer: c.Name, What: "A worker for " + words.Subjects(c.Subjects, c.Stream) + " has received messages, but is not running any.",
-				Why: waiting + " The worker has crashed, or Postgres is rejecting its connections or queries. A job also waits while a transaction that has answered it is open.",
+				Why:  waiting + " The worker has crashed, or Postgres is rejecting its connections or queries. A job also waits while a transaction that has answered it is open.",
 				Next: "Check the worker's log for the error", Messages: held,
 			})
 		}
