@@ -73,7 +73,8 @@ func (c Consumers) TakeOver(ctx context.Context, consumer string, floor uint64) 
 
 // Lock implements [broker.Registry]. The statement commits without another round trip, so a frozen worker cannot block the others.
 func (c Consumers) Lock(ctx context.Context, holder uuid.UUID) (locked bool, err error) {
-	err = c.DB.QueryRow(ctx, `SELECT jetbox.lock_consumers($1, $2)`, c.Stream, holder.String()).Scan(&locked) // pgx would cache a slow encoding for uuid.UUID
+	// The ID is sent as text, because pgx would cache a slow encoding for uuid.UUID.
+	err = c.DB.QueryRow(ctx, `SELECT jetbox.lock_consumers($1, $2)`, c.Stream, holder.String()).Scan(&locked)
 	if err != nil && database.Code(err) != "40001" { // under a stricter isolation level, a conflict is a serialization failure
 		return false, fmt.Errorf("lock the stream's consumers: %w", err)
 	}
