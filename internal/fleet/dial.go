@@ -132,10 +132,15 @@ const serverSQL = `SELECT url, certificate, relay_token, worker_token, operator_
 // The inbox prefix selects the NATS user: _INBOX_worker logs in as the worker, _INBOX_operator and _INBOX_doctor as the
 // operator, and any other prefix as the relay. The connection fails if the role of db may not use that user.
 func Server(ctx context.Context, db database.DB) func(name, inboxPrefix string, more ...nats.Option) (*nats.Conn, error) {
+	return serverOtherThan(ctx, db, address{})
+}
+
+// serverOtherThan implements Server, but returns nil if the leader's address is still failed.
+func serverOtherThan(ctx context.Context, db database.DB, failed address) func(string, string, ...nats.Option) (*nats.Conn, error) {
 	var at address
 	var relay, worker, operator string
 	err := db.QueryRow(ctx, serverSQL).Scan(&at.URL, &at.Certificate, &relay, &worker, &operator)
-	if err != nil || at.URL == "" || cmp.Or(relay, worker, operator) == "" {
+	if err != nil || at.URL == "" || at == failed || cmp.Or(relay, worker, operator) == "" {
 		return nil
 	}
 	tokens := map[string]string{"_INBOX_worker": worker, "_INBOX_operator": operator, "_INBOX_doctor": operator}
@@ -145,7 +150,13 @@ func Server(ctx context.Context, db database.DB) func(name, inboxPrefix string, 
 			return nil, fmt.Errorf("this Postgres role is not allowed to connect to the embedded NATS server as %q: "+
 				"commands need jetbox_operator or jetbox_api, and a worker needs jetbox_worker", name)
 		}
-		return login.dial(name, inboxPrefix, more...)
+		nc, err := login.dial(name, inboxPrefix, more...)
+		if err != nil { // a frozen leader may have been replaced before the connection timed out
+			if successor := serverOtherThan(ctx, db, at); successor != nil {
+				return successor(name, inboxPrefix, more...)
+			}
+		}
+		return nc, err
 	}
 }
 

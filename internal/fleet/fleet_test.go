@@ -203,3 +203,23 @@ func TestStandAside_HasMembersWaitForANATSOfTheirOwn(t *testing.T) {
 	}
 	testenv.Eventually(t, "the end of the connection", conn.IsClosed)
 }
+
+func TestServer_FollowsAFailoverWhileItIsConnecting(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	a, leave := join(t, db, "a", "")
+	b, _ := join(t, db, "b", "")
+	lead(t, db, a)
+	dial(t, b)
+	connect := Server(t.Context(), db)
+	lead(t, db, b)
+	leave()
+	if err := a.Close(); err != nil {
+		t.Fatal(err)
+	}
+	testenv.Eventually(t, "a connection to the server of b", func() bool {
+		conn, err := connect("jetbox test", "")
+		defer conn.Close()
+		return err == nil && strings.HasSuffix(conn.ConnectedUrlRedacted(), strings.TrimPrefix(b.Address(), "nats://"))
+	})
+}
