@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
-	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // New returns a pool whose connections may go through any pooler. It does no I/O, and does not change cfg. The
@@ -20,6 +19,7 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 	database.OwnDriver(cfg.ConnConfig)
 	hook := cfg.BeforeConnect
 	var mode atomic.Int32 // the query mode that database.Open has chosen, or zero before the first connection
+	var pooler fullPooler
 	cfg.BeforeConnect = func(ctx context.Context, next *pgx.ConnConfig) error {
 		if hook != nil {
 			if err := hook(ctx, next); err != nil {
@@ -36,7 +36,7 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 		}
 		database.AwaitSession(&next.Config)
 		next.DefaultQueryExecMode = pgx.QueryExecMode(mode.Load())
-		return nil
+		return pooler.admit(ctx, &next.Config)
 	}
 	if cfg.ShouldPing == nil {
 		cfg.ShouldPing = func(_ context.Context, p pgxpool.ShouldPingParams) bool {
@@ -44,32 +44,9 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 		}
 	}
 	dropReadOnly(cfg)
-	return pgxpool.NewWithConfig(ctx, cfg)
-}
-
-// slowConnect is how long Acquire waits for a new connection before it looks for an existing one.
-const slowConnect = 250 * time.Millisecond
-
-// Acquire is like db.Acquire, but stops waiting for a slow new connection when an existing one becomes free. A full pooler keeps
-// new connections waiting until they time out.
-func Acquire(ctx context.Context, db *pgxpool.Pool) (*pgxpool.Conn, error) {
-	for {
-		waiting, cancel := context.WithCancel(ctx)
-		watch := time.AfterFunc(slowConnect, func() {
-			for wait.Sleep(waiting, slowConnect/10) {
-				if s := db.Stat(); s.ConstructingConns() > 0 && s.IdleConns() > 0 {
-					cancel()
-				}
-			}
-		})
-		conn, err := db.Acquire(waiting)
-		abandoned := err != nil && waiting.Err() != nil && ctx.Err() == nil
-		watch.Stop()
-		cancel()
-		if !abandoned {
-			return conn, err
-		}
-	}
+	db, err := pgxpool.NewWithConfig(ctx, cfg)
+	pooler.db.Store(db)
+	return db, err
 }
 
 // dropReadOnly makes the pool replace a read-only session one second after its first use. A session keeps the

@@ -1,7 +1,11 @@
 package pool_test
 
 import (
+	"context"
 	"errors"
+	"net"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,6 +24,11 @@ func TestPool_UsesOnlyItsExistingConnectionsWhileAPoolerIsFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg.ConnConfig.ConnectTimeout = 5 * time.Second
+	var dials atomic.Int32
+	cfg.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		dials.Add(1)
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}
 	db, err := pool.New(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -32,6 +41,16 @@ func TestPool_UsesOnlyItsExistingConnectionsWhileAPoolerIsFull(t *testing.T) {
 	defer only.Release()
 	if err := db.Ping(t.Context()); !errors.Is(err, database.ErrNoSession) {
 		t.Errorf("a second connection returned %v, want ErrNoSession", err)
+	}
+
+	before := dials.Load()
+	var pings sync.WaitGroup
+	for range 3 {
+		pings.Go(func() { _ = db.Ping(t.Context()) }) // the error was checked above
+	}
+	pings.Wait()
+	if n := dials.Load() - before; n > 1 { // the driver may still have been cancelling the second connection's query
+		t.Errorf("the pool opened %d more connections to the full pooler", n)
 	}
 
 	acquired := make(chan error)
