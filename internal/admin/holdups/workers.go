@@ -49,7 +49,7 @@ func (f Facts) workers() (list []Holdup) {
 		case held > 0 && !f.Works(c):
 			list = append(list, f.orMend(f.orSelectQueue(f.orRemoved(c, Holdup{
 				Level: Stopped, Check: NoWorker, Stream: c.Stream, Consumer: c.Name, What: "No worker is processing " + words.Subjects(c.Subjects, c.Stream) + ".",
-				Why:  waiting + " No worker is connected to consumer " + c.Name + ".",
+				Why:  waiting + " No worker is connected to consumer " + c.Name + ", or its workers are not responding.",
 				Next: nextStartWorker, Command: startWorker, Messages: held,
 			}), c.Subjects...)))
 		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= f.ackTimeout() && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0 && f.mayHoldJobs(c):
