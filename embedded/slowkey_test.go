@@ -74,12 +74,25 @@ func TestLimit_IsNotUsedUpByAJobThatWaitsForItsKeyOnAnotherSubject(t *testing.T)
 
 func TestLimit_IsNotUsedUpByASuspectThatWaitsForAnotherSuspect(t *testing.T) {
 	t.Parallel()
+	d, release := overtakeSuspect(t, outbox.Rule{Pattern: "jobs.a", AtOnce: 1})
+	release()
+	d.awaitHandled("1 2")
+}
+
+func TestRateLimit_IsNotUsedUpByASuspectThatWaitsForAnotherSuspect(t *testing.T) {
+	t.Parallel()
+	overtakeSuspect(t, outbox.Rule{Pattern: "jobs.a", PerSecond: 0.002})
+}
+
+// overtakeSuspect checks that job 1 runs under rule, although job 2 is ahead of it and is waiting for another suspect. That
+// suspect runs until release is called.
+func overtakeSuspect(t *testing.T, rule outbox.Rule) (_ deployment, release func()) {
+	t.Helper()
 	testenv.Slow(t)
 	d := newDeployment(t)
 	hanging, release := context.WithCancel(t.Context())
-	defer release()
 	cfg := embedded.Config{Worker: inbox.WorkerConfig{Consumer: "w", HandlerTimeout: time.Hour}}
-	cfg.Relay.Subjects = []outbox.Rule{{Pattern: "jobs.a", AtOnce: 1}}
+	cfg.Relay.Subjects = []outbox.Rule{rule}
 	start(t, d.db, cfg, record("jobs.a"), inbox.Handle("jobs.slow", func(context.Context, inbox.Message[int]) (any, error) {
 		<-hanging.Done()
 		return nil, nil
@@ -91,6 +104,5 @@ func TestLimit_IsNotUsedUpByASuspectThatWaitsForAnotherSuspect(t *testing.T) {
 	d.exec(suspectSQL, "jobs.a", deadletter.Uncounted)
 	d.send("jobs.a", 1)
 	d.awaitHandled("1")
-	release()
-	d.awaitHandled("1 2")
+	return d, release
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
+	"github.com/jetboxhq/jetbox/inbox/internal/processor"
 	"github.com/jetboxhq/jetbox/inbox/internal/running"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 )
@@ -26,7 +27,7 @@ type Worker struct {
 	budget   transact.Budget
 	detector *isolation.Detector
 	listing  *running.Connection
-	suspect  chan struct{} // see processor.NewBounds
+	suspect  *processor.SuspectLock
 }
 
 // NewWorker returns a worker that runs handlers. If several handlers match a subject, the first one is used.
@@ -43,7 +44,7 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 	if err != nil {
 		return nil, fmt.Errorf("inbox: %w", err)
 	}
-	w := &Worker{db: db, detector: &isolation.Detector{DB: db, Log: cfg.Logger}, listing: &running.Connection{Pool: db}, suspect: make(chan struct{}, 1)}
+	w := &Worker{db: db, detector: &isolation.Detector{DB: db, Log: cfg.Logger}, listing: &running.Connection{Pool: db}, suspect: processor.NewSuspectLock()}
 	plans, declared := cfg.planQueues(handlers), cfg.declaration(handlers, scope)
 	for _, plan := range plans {
 		q, err := newQueueWorker(w, dial, plan, plan.declaration(declared))

@@ -87,7 +87,8 @@ CREATE OR REPLACE FUNCTION jetbox.refund_tokens(ids uuid[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
 	INSERT INTO jetbox.waiting_line SELECT w.pattern, w.line, 'epoch' FROM jetbox.waiting w
-	WHERE w.message_id = ANY (ids) AND EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = w.pattern COLLATE "default" AND s.per_second IS NOT NULL OFFSET 0);
+	WHERE w.message_id = ANY (ids) AND EXISTS (
+		SELECT FROM jetbox.subject s WHERE s.pattern = w.pattern COLLATE "default" AND (s.per_second IS NOT NULL OR s.per_second_per_key < 1) OFFSET 0);
 END $$;
 
 -- refund_unused refunds the tokens of the messages in ids that were cancelled or paused before they could start. This matters only

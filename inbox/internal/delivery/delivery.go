@@ -50,6 +50,9 @@ type Delivery struct {
 	Surplus     bool // the message's batch has taken too long, so the message returns to the queue
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 
+	// BehindSuspect is set with MustWait if another crash suspect is running. The message's next turn is then delayed, because it
+	// would otherwise keep taking the turns of the messages behind it.
+	BehindSuspect bool
 	// BatchBegan is when the delivery's batch began to run. It is zero if the batch has no other messages.
 	BatchBegan time.Time
 }

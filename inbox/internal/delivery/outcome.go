@@ -119,6 +119,9 @@ func (d *Delivery) Conclude() {
 		return
 	}
 	d.Outcome = Decide(&d.History, &d.Run, d.Handler.Limits, d.Handler.Judge.RetryDelay)
+	if d.BehindSuspect { // only one of the waiting suspects can run next, so spread them out
+		d.Outcome.Delay = AskAgain + rand.N(LongDelay)
+	}
 }
 
 // IsLastAttempt reports whether the failure of d makes it a dead letter.

@@ -66,13 +66,14 @@ func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
 // it starts.
 func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 	if d.IsSuspect() {
-		if err := p.isolate(ctx, d); errors.Is(err, errOtherSuspect) && d.HasTurn() && d.Head == nil && !d.Finished {
-			d.MustWait = true // return the turn, so that other messages can use it
+		if err := p.Bounds.suspect.acquire(p.Open); errors.Is(err, errOtherSuspect) && d.HasTurn() && d.Head == nil && !d.Finished {
+			d.MustWait, d.BehindSuspect = true, true // return the turn, so that other messages can use it
 			return p.settleAlone(ctx, d)
 		} else if err != nil {
 			return err
 		}
-		defer func() { <-p.Bounds.suspect }()
+		defer p.Bounds.suspect.release()
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "this message may have caused a crash, so other suspected messages are waiting while it runs", d.Attrs(nil)...)
 	}
 	// After a Postgres error, record the attempt before making an external call, to check that the call's result can be written too.
 	if d.Unaccounted() && d.State == delivery.New && !d.Finished || p.Postgres.HasFailed() && d.RunsOutside() {
@@ -93,22 +94,6 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 		p.removeAttempt(ctx, d)
 	}
 	return err
-}
-
-var errOtherSuspect = fmt.Errorf("%w: another message that may crash the worker is running", transact.ErrHalt)
-
-// isolate acquires the lock that ensures that only one suspect runs at a time. It gives up after a second, because the running
-// suspect may take hours, and d would occupy a slot in its queue for all that time.
-func (p *Processor) isolate(ctx context.Context, d *delivery.Delivery) error {
-	select {
-	case p.Bounds.suspect <- struct{}{}:
-		p.Log.LogAttrs(ctx, slog.LevelWarn, "this message may have caused a crash, so other suspected messages are waiting while it runs", d.Attrs(nil)...)
-		return nil
-	case <-time.After(time.Second):
-		return errOtherSuspect
-	case <-p.Open.Done():
-		return transact.ErrHalt
-	}
 }
 
 // noteAttempt records an attempt before it starts.

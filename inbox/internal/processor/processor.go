@@ -60,13 +60,12 @@ type Broker interface {
 
 // Bounds protects the worker's process from messages that could crash it or exhaust its memory.
 type Bounds struct {
-	suspect chan struct{}       // a lock that is held while running a message that may crash the worker
+	suspect *SuspectLock
 	memory  *semaphore.Weighted // limits the total bytes of payloads that are too large for NATS
 }
 
-// NewBounds returns the Bounds of one queue. The suspect channel must have a capacity of one. All queues of a worker share that
-// channel, because a crash interrupts all of them.
-func NewBounds(suspect chan struct{}) *Bounds {
+// NewBounds returns the Bounds of one queue.
+func NewBounds(suspect *SuspectLock) *Bounds {
 	return &Bounds{suspect: suspect, memory: semaphore.NewWeighted(largestPayload)}
 }
 

@@ -106,7 +106,7 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 	p.Inbox.EndPayloads(b, s.done)
 	p.releaseTurns(b, s)
 	p.Inbox.ScheduleRetries(b, s.retried, s.parked)
-	p.Inbox.RefundTokens(b, s.retried)
+	p.Inbox.RefundTokens(b, s.nak)
 	p.Inbox.Park(b, s.paused, s.parked)
 }
 

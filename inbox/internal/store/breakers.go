@@ -30,12 +30,12 @@ func (l *load) findRetryRequests(b *pgx.Batch) {
 
 const refundSQL = `SELECT jetbox.refund_tokens($1)`
 
-// RefundTokens refunds the rate limit tokens of the deliveries in ds that a circuit breaker has deferred without calling the
-// handler.
+// RefundTokens refunds the rate limit tokens of the deliveries in ds whose handler was not called, because of a circuit breaker or
+// another crash suspect.
 func (s Store) RefundTokens(b *pgx.Batch, ds []*delivery.Delivery) {
 	ds = delivery.Those(ds, func(d *delivery.Delivery) bool {
 		busy, ok := errors.AsType[*verdict.BusyError](d.Failure)
-		return ok && busy.NotCalled && d.HasTurn()
+		return (ok && busy.NotCalled || d.BehindSuspect) && d.HasTurn()
 	})
 	if len(ds) > 0 {
 		b.Queue(refundSQL, delivery.IDs(ds))
