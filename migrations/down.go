@@ -1,6 +1,7 @@
 package migrations
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -67,6 +68,15 @@ BEGIN
 	END LOOP;
 END $$`
 
+// dependentsSQL lists the application's objects that depend directly on jetbox. An error of removeSQL names only those that block one of its
+// statements. A rule, trigger or default has no schema of its own, so the schema of its table or view counts.
+const dependentsSQL = `
+SELECT coalesce(string_agg(DISTINCT concat(o.type, ' ', o.identity, ' depends on ', r.type, ' ', r.identity), ', '), '')
+FROM pg_depend d LEFT JOIN pg_depend part ON (part.classid, part.objid) = (d.classid, d.objid) AND part.deptype IN ('a', 'i') AND part.refclassid = 'pg_class'::regclass,
+	pg_identify_object(d.refclassid, d.refobjid, 0) r, pg_identify_object(coalesce(part.refclassid, d.classid), coalesce(part.refobjid, d.objid), 0) whole,
+	pg_identify_object(CASE part.deptype WHEN 'i' THEN part.refclassid ELSE d.classid END, CASE part.deptype WHEN 'i' THEN part.refobjid ELSE d.objid END, d.objsubid) o
+WHERE d.deptype = 'n' AND d.refobjid >= 16384 AND r.schema = 'jetbox' AND whole.schema <> 'jetbox'`
+
 // Down removes the schema jetbox with all that is in it, if to is 0, and returns how many files it has undone. Nothing has to be undone
 // for an older jetbox, down to the second release: it works with the schema as it is.
 func Down(ctx context.Context, db *pgx.ConnConfig, to int64) (int, error) {
@@ -112,10 +122,14 @@ func remove(ctx context.Context, db *pgx.ConnConfig) error {
 			case len(list) > 0:
 				return fmt.Errorf("nothing was removed: %s", leadOut(list))
 			}
+			var dependents string
+			if err := tx.QueryRow(ctx, dependentsSQL).Scan(&dependents); err != nil {
+				return fmt.Errorf("find the objects that depend on jetbox: %w", err)
+			}
 			err = run(ctx, tx, lockAllSQL+";"+removeSQL)
 			if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "2BP01" { // dependent_objects_still_exist
 				return fmt.Errorf("nothing was removed, because some of the application's objects depend on jetbox: %s. Drop them, and try again",
-					strings.ReplaceAll(e.Detail, "\n", ", "))
+					cmp.Or(dependents, strings.ReplaceAll(e.Detail, "\n", ", ")))
 			}
 			return err
 		})

@@ -164,8 +164,10 @@ func TestDown_UndoesNothingForAnOlderJetbox(t *testing.T) {
 	}
 	conn := connect(t, db)
 	change(t, conn, `CREATE FUNCTION handle(m jetbox.message) RETURNS json LANGUAGE sql AS 'SELECT m.payload'`)
-	if _, err := migrations.Down(t.Context(), db, 0); err == nil || !strings.Contains(err.Error(), "depends on type jetbox.message") {
-		t.Errorf("Down with a handler = %v, want an error that says that it depends on the schema", err)
+	change(t, conn, `CREATE VIEW letters AS SELECT subject FROM jetbox.dead_letter`)
+	const want = ": function public.handle(jetbox.message) depends on type jetbox.message, view public.letters depends on table jetbox.dead_letter. Drop"
+	if _, err := migrations.Down(t.Context(), db, 0); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("Down with a handler and a view = %v, want an error that names both", err)
 	}
 	if err := migrations.Check(t.Context(), conn); err != nil {
 		t.Errorf("Check after that = %v, want a schema as before", err)
