@@ -238,6 +238,24 @@ func TestRule_KeepsItsChangeInSQLIfTheLeaderHasLostNATS(t *testing.T) {
 	await(t, d.db, "1", `SELECT at_once FROM jetbox.subject`)
 }
 
+func TestRule_KeepsItsChangeInSQLIfANewerProcessLeadsAfterAPause(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	cfg := embedded.Config{Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.a", AtOnce: 20}}}}
+	stop := start(t, d.db, cfg, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	d.exec(`UPDATE jetbox.subject SET at_once = 1; UPDATE jetbox.relay_lease SET paused_until = now() + '1 hour'`)
+	d.await("the leader to step down", `SELECT expires_at < '2000-01-01' FROM jetbox.relay_lease`)
+	stop()
+	d.exec(`UPDATE jetbox.relay_lease SET paused_until = NULL`)
+	start(t, d.db, cfg, record("jobs.a"))
+	d.send("jobs.a", 2)
+	d.awaitHandled("1 2")
+	await(t, d.db, "1", `SELECT at_once FROM jetbox.subject`)
+}
+
 func TestDeployment_RunsAScheduleOnceWhileItIsRenamedTogetherWithItsProgram(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -79,7 +79,7 @@ func (l *leader) lead(ctx context.Context) (err error) {
 	}
 	err = l.acquire(ctx)
 	if l.lease.Epoch > 0 { // even after an error: the server may have stopped just as the lease was acquired
-		defer func() { _ = l.lease.Release(err != nil && ctx.Err() == nil) }() // if the release fails, the lease expires
+		defer func() { _ = l.lease.Release(ctx.Err() == nil) }() // if the release fails, the lease expires
 	}
 	if err == nil {
 		err = l.program.mayLead(ctx, conn) // a configuration may have been stored while this relay was waiting
@@ -87,8 +87,8 @@ func (l *leader) lead(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if l.lease.AfterCrash {
-		l.program.firstXID = 1 // keep all rules that have been changed in SQL, because this restart was unplanned
+	if l.lease.Unplanned {
+		l.program.firstXID = 1 // keep all rules that have been changed in SQL, because this is not a deployment
 	}
 	l.m.Active.Set(1)
 	defer l.m.Active.Set(0)

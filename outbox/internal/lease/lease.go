@@ -33,7 +33,7 @@ type Lease struct {
 	Rules atomic.Pointer[[]string]  // the contents of jetbox.subject at the last renewal
 	took  atomic.Int64              // see CommitTime
 
-	AfterCrash bool // the previous leader crashed, or stepped down after an error
+	Unplanned bool // the previous leader crashed, or stepped down because of an error or a pause
 }
 
 // CommitTime estimates how long a commit takes, from the recent renewals. It follows a faster renewal immediately and a slower one
@@ -116,7 +116,7 @@ func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
 	asked := time.Now()
 	var o Obstacle
 	var epoch int64
-	err := l.Conn.QueryRow(ctx, takeLeaseSQL, pgx.StrictNamedArgs{"owner": l.Owner, "ttl": l.TTL}).Scan(&epoch, &o.Leader, &o.Paused, &o.Resting, &o.Left, &l.AfterCrash, nil)
+	err := l.Conn.QueryRow(ctx, takeLeaseSQL, pgx.StrictNamedArgs{"owner": l.Owner, "ttl": l.TTL}).Scan(&epoch, &o.Leader, &o.Paused, &o.Resting, &o.Left, &l.Unplanned, nil)
 	if errors.Is(err, pgx.ErrNoRows) { // the table has been emptied
 		return &o, database.Exec(ctx, l.Conn, "initialize the lease", setUpLeaseSQL)
 	}
@@ -213,9 +213,9 @@ WITH released AS (
 	RETURNING epoch)
 SELECT pg_notify('jetbox_lease', '') FROM released`
 
-// Release gives up the lease, so that a standby can take over immediately. If failed is true, the next leader sees AfterCrash.
-func (l *Lease) Release(failed bool) error {
+// Release gives up the lease, so that a standby can take over immediately. The next leader sees the argument as Unplanned.
+func (l *Lease) Release(unplanned bool) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	return database.Exec(ctx, l.Conn, "release the lease", releaseLeaseSQL, l.Epoch, l.Owner, failed)
+	return database.Exec(ctx, l.Conn, "release the lease", releaseLeaseSQL, l.Epoch, l.Owner, unplanned)
 }
