@@ -35,11 +35,15 @@ func (f Facts) backlogs() (list []Holdup) {
 			n := s.BySubject[large]
 			backlog := min(n, c.Waiting)
 			if backlog >= largeBacklog && n >= 10*s.BySubject[delayed] || backlog >= smallBacklog && f.hasWaited(delayed, time.Minute) && n >= 3*s.BySubject[delayed] {
+				next := "Give " + large + " its own queue: in jetbox.yaml, add `queues: {bulk: {}}` under worker and `queue: bulk` to its handler"
+				if f.isUnhandled(s.Name, large) {
+					next = "Wait until the worker has moved the backlog to Postgres, which it is doing because " + large + " has no handler"
+				}
 				list = append(list, Holdup{
 					Level: Slow, Check: SharedQueue, Stream: s.Name, Consumer: c.Name, Subject: delayed, Messages: s.BySubject[delayed],
 					What: "A backlog of " + large + " is delaying " + delayed + ".",
 					Why:  fmt.Sprintf("They share a queue, in which %s messages on %s are waiting.", words.Number(n), large),
-					Next: "Give " + large + " its own queue: in jetbox.yaml, add `queues: {bulk: {}}` under worker and `queue: bulk` to its handler",
+					Next: next,
 				})
 			}
 		}

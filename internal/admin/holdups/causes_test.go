@@ -185,6 +185,18 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.exec(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1`, login)
 			l.enqueue("jobs.a", 2)
 		}, holdups.WorkerStuck, []string{"A worker for jobs.a has received messages, but is not running any.", "2 messages are waiting", "Postgres is rejecting its connections", "Check the worker's log"}},
+		"an open transaction has answered a job that has not started": {func(l *lab) {
+			l.relay()
+			l.enqueue("jobs.a", 1)
+			tx, err := l.db.Begin(l.t.Context())
+			l.must(err)
+			l.t.Cleanup(func() { _ = tx.Rollback(context.Background()) })
+			_, err = tx.Exec(l.t.Context(), `SET LOCAL application_name = shop; SELECT jetbox.answer(message_id) FROM jetbox.outbox`)
+			l.must(err)
+			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{}, inbox.Handle("jobs.a", func(context.Context, inbox.Message[int]) (any, error) { return nil, nil }))
+			l.must(err)
+			l.start(w.Run)
+		}, holdups.OldTransaction, []string{" s.", "It has called jetbox.answer", "SELECT pg_terminate_backend("}},
 		"an endpoint works again": {func(l *lab) {
 			var works atomic.Bool
 			l.relay()

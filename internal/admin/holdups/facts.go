@@ -230,7 +230,7 @@ func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away erro
 		return f, nil
 	}
 	err = unlessBlocked(ctx, conn.Config(), func(ctx context.Context) error {
-		errs := []error{readRefused(ctx, conn, f.Streams)}
+		errs := []error{readRefused(ctx, conn, f.Streams), f.readAnswering(ctx, conn)}
 		for i := range f.Streams {
 			errs = append(errs, f.Streams[i].leaveOutFinished(ctx, conn))
 		}

@@ -52,15 +52,20 @@ func (f Facts) workers() (list []Holdup) {
 				Why:  waiting + " No worker is connected to consumer " + c.Name + ", or its workers are not responding.",
 				Next: nextStartWorker, Command: startWorker, Messages: held,
 			}), c.Subjects...)))
-		case c.InHand > 0 && c.Oldest >= lasting && c.Stands >= f.ackTimeout() && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0 && f.mayHoldJobs(c):
+		case f.isStuck(c) && !f.hasOpenAnswer():
 			list = append(list, Holdup{
 				Level: Stopped, Check: WorkerStuck, Stream: c.Stream, Consumer: c.Name, What: "A worker for " + words.Subjects(c.Subjects, c.Stream) + " has received messages, but is not running any.",
-				Why:  waiting + " The worker has crashed, or Postgres is rejecting its connections or queries. A job also waits while a transaction that has answered it is open.",
+				Why:  waiting + " The worker has crashed, or Postgres is rejecting its connections or queries.",
 				Next: "Check the worker's log for the error", Messages: held,
 			})
 		}
 	}
 	return list
+}
+
+// isStuck reports whether a worker has received jobs from c, but has not run any for a while.
+func (f Facts) isStuck(c Consumer) bool {
+	return c.InHand > 0 && c.Oldest >= lasting && c.Stands >= f.ackTimeout() && !slices.Contains(f.Busy, c.Name) && len(f.Locks) == 0 && f.mayHoldJobs(c)
 }
 
 // mayHoldJobs reports whether the unacknowledged messages of c may be unfinished jobs. If a job is cancelled or retried early, its
