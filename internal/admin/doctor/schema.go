@@ -108,8 +108,10 @@ WITH shared AS (
 SELECT 'warning', 'shared_roles',
 	format('the roles of jetbox are also used in other databases of this cluster, such as %I, whose users can connect to %I and have the same privileges on its messages',
 		(SELECT min(datname) FROM others), current_database()),
-	format('as the owner of the database, add its other users to the GRANT and run: GRANT CONNECT ON DATABASE %1$I TO %2$I; REVOKE CONNECT ON DATABASE %1$I FROM %3$s',
-		current_database(), session_user, string_agg(DISTINCT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END, ', '))
+	format('as the owner of the database, add any missing users to the GRANT and run: GRANT CONNECT ON DATABASE %1$I TO %2$s; REVOKE CONNECT ON DATABASE %1$I FROM %3$s',
+		current_database(), (SELECT string_agg(quote_ident(u.rolname), ', ' ORDER BY u.rolname) FROM pg_roles u WHERE u.rolname = session_user OR u.rolcanlogin AND NOT u.rolsuper AND u.oid IN (
+			SELECT s.refobjid FROM pg_shdepend s JOIN pg_database here ON here.oid = s.dbid WHERE here.datname = current_database())),
+		string_agg(DISTINCT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END, ', '))
 FROM pg_database d, aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) a
 WHERE d.datname = current_database() AND a.privilege_type = 'CONNECT' AND (a.grantee = 0 OR a.grantee IN (SELECT oid FROM shared))
 HAVING count(*) > 0 AND EXISTS (SELECT FROM others)`},
