@@ -138,30 +138,41 @@ func pauseAction(d time.Duration) string {
 	return audit.Resume
 }
 
-const otherPausesSQL = `SELECT name, filters FROM jetbox.consumer WHERE stream = $1 AND name <> $2 AND queue AND paused_until IS NOT NULL`
+const otherPausesSQL = `
+SELECT name, filters, paused_until AS until FROM jetbox.consumer WHERE stream = $1 AND name <> $2 AND queue AND paused_until IS NOT NULL`
 
 // pauseReplaced copies the pause state of c to the paused consumers that c has replaced, which no longer exist in NATS. Otherwise, if a
-// rollback recreated such a consumer, it would be paused again even though the pause has since been lifted.
+// rollback recreated such a consumer, it would be paused again even though the pause has since been lifted. A consumer that was split
+// stays paused for as long as any of its successors is.
 func pauseReplaced(ctx context.Context, db database.DB, js jetstream.JetStream, c *jetstream.ConsumerInfo, until time.Time) error {
 	type other struct {
 		Name    string
 		Filters []string
+		Until   time.Time
 	}
 	others, err := database.Collect[other](ctx, db, "list paused consumers", otherPausesSQL, c.Stream, c.Name)
+	var replaced, existing []other
 	for _, o := range others {
-		if !streams.Overlap(o.Filters, streams.Filters(c.Config)) {
-			continue
+		switch found, failed := js.Consumer(ctx, c.Stream, o.Name); {
+		case failed == nil:
+			o.Filters = streams.Filters(found.CachedInfo().Config)
+			existing = append(existing, o)
+		case !errors.Is(failed, jetstream.ErrConsumerNotFound):
+			return fmt.Errorf("check whether consumer %s has been replaced: %w", o.Name, failed)
+		case streams.Overlap(o.Filters, streams.Filters(c.Config)):
+			replaced = append(replaced, o)
 		}
-		_, failed := js.Consumer(ctx, c.Stream, o.Name)
-		if errors.Is(failed, jetstream.ErrConsumerNotFound) {
-			failed = database.Transact(ctx, db, func(tx pgx.Tx) error {
-				_, err := tx.Exec(ctx, setPauseSQL, c.Stream, o.Name, until, o.Filters)
-				return err
-			})
+	}
+	for _, o := range replaced {
+		end := until
+		for _, successor := range existing {
+			if successor.Until.After(end) && streams.Overlap(o.Filters, successor.Filters) {
+				end = successor.Until
+			}
 		}
-		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("update the pause of the former consumer %s: %w", o.Name, failed))
-		}
+		err = errors.Join(err, database.Transact(ctx, db, func(tx pgx.Tx) error {
+			return database.Exec(ctx, tx, "update the pause of the former consumer "+o.Name, setPauseSQL, c.Stream, o.Name, end, o.Filters)
+		}))
 	}
 	return err
 }
