@@ -209,23 +209,75 @@ func TestPause_IsReportedForTheConsumerThatInheritsItOnAnExternalNATS(t *testing
 	}
 }
 
+// twoHandlers deploys the handlers of jobs.a and jobs.b in changing queues, on an external NATS.
+type twoHandlers struct {
+	deployment
+	js jetstream.JetStream
+}
+
+func newTwoHandlers(t *testing.T) twoHandlers {
+	js, err := jetstream.New(testenv.Dial(t, testenv.OwnNATS(t).URL()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return twoHandlers{newDeployment(t), js}
+}
+
+func (d twoHandlers) deploy(queueOfA, queueOfB string, only ...string) (stop func()) {
+	cfg := embedded.Config{NATSURL: d.js.Conn().ConnectedUrl(), Logger: slog.New(slog.DiscardHandler)}
+	cfg.Worker.Queues, cfg.Worker.OnlyQueues = map[string]inbox.Queue{queueOfA: {}, queueOfB: {}}, only
+	return start(d.t, d.db, cfg, record("jobs.a").InQueue(queueOfA), record("jobs.b").InQueue(queueOfB))
+}
+
+func (d twoHandlers) pause(consumer string, length time.Duration) {
+	d.t.Helper()
+	if err := operator.PauseConsumer(d.t.Context(), d.db, d.js, "test", "JOBS", consumer, length); err != nil {
+		d.t.Fatal(err)
+	}
+}
+
+func TestPause_SurvivesTheRollbackOfASplitIfOnePartIsStillPaused(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newTwoHandlers(t)
+	stop := d.deploy("both", "both")
+	d.pause("worker-both", time.Hour)
+	stop()
+	d.deploy("a", "b")()
+	d.pause("worker-a", 0)
+	d.deploy("both", "both")
+	d.send("jobs.b", 1)
+	await(t, d.db, "consumer worker-both to be resumed", `SELECT coalesce(waits_for, '') FROM jetbox.job_status(ARRAY (SELECT message_id FROM jetbox.outbox))`)
+	d.pause("worker-both", 0)
+	d.awaitHandled("1")
+}
+
+func TestDeployment_LeavesTheBacklogOfARemovedQueueOutOfTheDefaultQueue(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newTwoHandlers(t)
+	d.deploy("a", "b")()
+	d.send("jobs.b", 2)
+	cfg := embedded.Config{NATSURL: d.js.Conn().ConnectedUrl(), Worker: inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}}}
+	stop := start(t, d.db, cfg, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.unhandled`)
+	await(t, d.db, "0", `SELECT count(*) FROM jetbox.waiting`)
+	stop()
+	start(t, d.db, cfg, record("jobs.a"), record("jobs.b"))
+	d.awaitHandled("1 2")
+}
+
 func TestPause_DoesNotSpreadToAQueueThatWasBrieflyMergedWithThePausedOne(t *testing.T) {
 	t.Parallel()
 	testenv.Slow(t)
-	d, server := newDeployment(t), testenv.OwnNATS(t)
-	deploy := func(queueOfA, queueOfB string, only ...string) (stop func()) {
-		cfg := embedded.Config{NATSURL: server.URL(), Logger: slog.New(slog.DiscardHandler)}
-		cfg.Worker.Queues, cfg.Worker.OnlyQueues = map[string]inbox.Queue{queueOfA: {}, queueOfB: {}}, only
-		return start(t, d.db, cfg, record("jobs.a").InQueue(queueOfA), record("jobs.b").InQueue(queueOfB))
-	}
-	stop := deploy("a", "b")
-	js, err := jetstream.New(testenv.Dial(t, server.URL()))
-	if err = errors.Join(err, operator.PauseConsumer(t.Context(), d.db, js, "test", "JOBS", "worker-a", time.Hour)); err != nil {
-		t.Fatal(err)
-	}
+	d := newTwoHandlers(t)
+	stop := d.deploy("a", "b")
+	d.pause("worker-a", time.Hour)
 	stop()
-	deploy("merged", "merged")()
-	deploy("a", "b", "b")
+	d.deploy("merged", "merged")()
+	d.deploy("a", "b", "b")
 	d.send("jobs.b", 1)
 	d.awaitHandled("1")
 }

@@ -55,6 +55,15 @@ LANGUAGE sql AS $$
 		WHERE s.server = '' AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.worker = s.worker) FOR UPDATE SKIP LOCKED)
 $$;
 
+-- abandoned_subjects returns the subjects whose handler was recently removed together with its queue. Their messages stay in the
+-- stream until their timeout, because a queue that received them would have to park that whole backlog before it could run its own messages.
+CREATE OR REPLACE FUNCTION jetbox.abandoned_subjects(stream text) RETURNS text[]
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
+	SELECT ARRAY (SELECT f.pattern FROM jetbox.former_handler f WHERE f.until > now() AND EXISTS (
+		SELECT FROM jetbox.consumer c WHERE c.stream = $1 AND f.pattern = ANY (c.has_handled)
+			AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name))) ORDER BY 1)
+$$;
+
 -- declare_queue stores or renews a declaration, which is given as a JSON object with the columns of jetbox.worker_handlers. It also
 -- releases the messages that have been waiting for its handlers, and registers the consumer unless the object has the key "streamless".
 --
@@ -137,8 +146,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]), jetbox.forget_declarations(), jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.expire_declarations(), jetbox.retire_program(), jetbox.is_work_queue(text) FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.lock_consumers(text, uuid), jetbox.unlock_consumers(uuid) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.lock_consumers(text, uuid), jetbox.unlock_consumers(uuid) TO jetbox_worker;
+REVOKE EXECUTE ON FUNCTION jetbox.abandoned_subjects(text), jetbox.lock_consumers(text, uuid), jetbox.unlock_consumers(uuid) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.abandoned_subjects(text), jetbox.lock_consumers(text, uuid), jetbox.unlock_consumers(uuid) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uuid), jetbox.is_work_queue(text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.matches(text, text[]), jetbox.is_live(jetbox.worker_handlers) TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]) TO jetbox_relay;

@@ -50,8 +50,10 @@ const (
 SELECT since, contested, jetbox.is_work_queue($2), jetbox.overdue_subjects($2),
 	ARRAY (SELECT d.consumer FROM jetbox.worker_handlers d WHERE d.stream IS NULL AND jetbox.is_live(d))
 FROM jetbox.declare_queue($1::text::jsonb)`
+	// declarationsSQL adds a declaration with the lowest precedence, which reserves the subjects of removed queues.
 	declarationsSQL = `
-SELECT consumer, program, filters, handled, scope, ack_wait, fallback, since, jetbox.is_live(d) AS live FROM jetbox.worker_handlers d WHERE stream = $1`
+SELECT consumer, program, filters, handled, scope, ack_wait, fallback, since, jetbox.is_live(d) AS live FROM jetbox.worker_handlers d WHERE stream = $1
+UNION ALL SELECT '', '', '{}', jetbox.abandoned_subjects($1), '{}', '0', true, 'epoch', false`
 )
 
 // Declare stores or renews d, registers its consumer, and returns the declarations of all workers of its stream.
