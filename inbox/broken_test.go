@@ -194,3 +194,15 @@ func TestWorker_ContinuesToDeferAndProbeAfterARestart(t *testing.T) {
 	})
 	e.wantCount(counted, "attempts", countedSQL)
 }
+
+func TestWorker_DefersNewMessagesIfTheirHandlerWasBrokenBeforeARestart(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	cfg := e.config()
+	cfg.MaxAttempts = 1
+	e.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at, job_subject) VALUES (gen_random_uuid(), $1, 0, $2, now(), $3)`,
+		cfg.Consumer, errTest.Error(), e.subject("n"))
+	e.publish("n", `1`)
+	e.start(cfg, inbox.HandleTx(e.subject("n"), func(context.Context, pgx.Tx, inbox.Message[[]byte]) (none, error) { return none{}, errTest }))
+	e.eventuallyCount(2, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0`)
+}

@@ -56,7 +56,7 @@ func (w *queueWorker) lookUp(ctx context.Context) error {
 	if err := db.QueryRow(ctx, progress.KeySQL).Scan(&w.calls.Key); err != nil {
 		return fmt.Errorf("read the signing key for progress tokens: %w", err)
 	}
-	var errs []error
+	errs := []error{store.Store{Consumer: w.cfg.Consumer}.RestoreBreakers(ctx, db, w.admission.Handlers)}
 	for _, h := range w.admission.Handlers {
 		if h.LookUp != nil {
 			var err error

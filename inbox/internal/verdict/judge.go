@@ -132,6 +132,14 @@ func (j *Judge) Blame(attempt Attempt, err error, last Deferral) error {
 	return err
 }
 
+// Inherit tells the Judge about the handler's latest deferral before this worker started. If a message fails with the same error before
+// any has succeeded, the handler is still considered broken.
+func (j *Judge) Inherit(last Deferral) {
+	j.streak.breaker.mu.Lock()
+	defer j.streak.breaker.mu.Unlock()
+	j.streak.inherited = last
+}
+
 func (j *Judge) noteBusy(err error) {
 	if busy, ok := errors.AsType[*BusyError](err); ok && busy.Key == "" {
 		j.works.Store(false)
