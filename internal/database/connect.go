@@ -55,9 +55,12 @@ var ErrNoSession = errors.New("the server accepted the connection but did not an
 func AwaitSession(cfg *pgconn.Config) {
 	validate := cfg.ValidateConnect
 	cfg.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-		results, err := conn.Exec(ctx, `SELECT pg_catalog.current_setting('idle_session_timeout', true)`).ReadAll()
+		results, err := conn.Exec(ctx, `SELECT pg_catalog.current_setting('idle_session_timeout', true), pg_catalog.current_setting('transaction_read_only')`).ReadAll()
 		if err == nil && len(results) > 0 && len(results[0].Rows) > 0 {
 			conn.CustomData()[idleKey], _ = time.ParseDuration(string(results[0].Rows[0][0])) // only units of a minute or more can fail to parse
+			if string(results[0].Rows[0][1]) == "on" {
+				err = endOutdatedSession(ctx, conn)
+			}
 		}
 		if pgconn.Timeout(err) {
 			return ErrNoSession
@@ -90,6 +93,9 @@ func OpenSession(ctx context.Context, cfg *pgx.ConnConfig, settings map[string]s
 
 func connect(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	conn, err := pgx.ConnectConfig(ctx, cfg)
+	for tries := 0; errors.Is(err, errOutdatedSession) && tries < 100; tries++ {
+		conn, err = pgx.ConnectConfig(ctx, cfg)
+	}
 	if errors.Is(err, ErrPooler) {
 		return nil, ErrPooler
 	}
