@@ -165,6 +165,10 @@ const versionSQL = `SELECT coalesce(max(version_id), 0) FROM jetbox.migration WH
 // readVersion returns the version that jetbox.migration records, or 0 if that table does not exist.
 func readVersion(ctx context.Context, db database.DB) (version int64, err error) {
 	err = db.QueryRow(ctx, versionSQL).Scan(&version)
+	if database.IsForbidden(err) {
+		return 0, fmt.Errorf("read the schema version: %w: connect as the owner of the schema jetbox, or as a member of its roles. "+
+			"After pg_restore --no-owner, the owner is the user who ran the restore", err)
+	}
 	if code := database.Code(err); err != nil && code != "42P01" && code != "3F000" { // no such table or schema
 		return 0, fmt.Errorf("read the schema version: %w", err)
 	}

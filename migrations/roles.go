@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -104,17 +103,22 @@ func source(name string, ownerOnly bool) string {
 	return adapt(up, ownerOnly)
 }
 
-// grantRoles gives an up-to-date owner-only installation its roles, if they all exist or the user may create them. It
-// repeats the GRANT and REVOKE statements of all files in order, and skips those for objects that a later file has dropped. This also
+// grantRoles gives an up-to-date owner-only installation its roles, if they all exist or the user may create them. This also
 // repairs a database that was restored without privileges, in which PUBLIC may call every function.
 func grantRoles(ctx context.Context, tx pgx.Tx) error {
 	r, err := readRoles(ctx, tx)
 	if err != nil || r.granted || len(r.missing) > 0 && !r.mayCreate {
 		return err
 	}
-	if err := run(ctx, tx, source(rolesFile, false)); err != nil {
-		return fmt.Errorf("create jetbox's roles: %w", err)
+	if err := run(ctx, tx, grantRolesSQL()); err != nil {
+		return fmt.Errorf("grant privileges to jetbox's roles: %w", err)
 	}
+	return nil
+}
+
+// grantRolesSQL creates the roles, and repeats the GRANT and REVOKE statements of all files in order. It skips the statements for objects
+// that a later file has dropped.
+func grantRolesSQL() string {
 	all := ""
 	for _, m := range numbered() {
 		all += source(m.File, false)
@@ -123,11 +127,16 @@ func grantRoles(ctx context.Context, tx pgx.Tx) error {
 	for _, name := range functions {
 		all += source(name, false)
 	}
-	for _, grant := range anyGrant.FindAllString(all+saveStateSQL, -1) {
-		err := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { return run(ctx, tx, grant) })
-		if err != nil && !slices.Contains([]string{"42P01", "42703", "42883"}, database.Code(err)) { // no such table, column or function
-			return fmt.Errorf("grant privileges to jetbox's roles: %w", err)
-		}
-	}
-	return nil
+	return source(rolesFile, false) + `DO $$
+DECLARE
+	statement text;
+BEGIN
+	FOREACH statement IN ARRAY string_to_array($grants$` + strings.Join(anyGrant.FindAllString(all+saveStateSQL, -1), "\n") + `$grants$, ';') LOOP
+		BEGIN
+			EXECUTE statement;
+		EXCEPTION WHEN undefined_table OR undefined_column OR undefined_function THEN
+			NULL;
+		END;
+	END LOOP;
+END $$`
 }

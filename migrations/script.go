@@ -131,9 +131,11 @@ const needsRolesSQL = `IF to_regrole('jetbox_relay') IS NULL
 		USING HINT = 'Generate the script with --owner-only. For a new installation, an administrator can also create the roles first.';
 END IF;`
 
+const hasRolesSQL = `EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl) WHERE nspname = 'jetbox' AND grantee = to_regrole('jetbox_relay'))`
+
 // needsNoRolesSQL makes an owner-only script fail if jetbox was installed with roles, because these roles would get no
 // privileges on the new tables and functions.
-const needsNoRolesSQL = `IF EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl) WHERE nspname = 'jetbox' AND grantee = to_regrole('jetbox_relay')) THEN
+const needsNoRolesSQL = `IF ` + hasRolesSQL + ` THEN
 	RAISE EXCEPTION 'jetbox was not migrated: it was installed with roles, and this script would not grant them their new privileges'
 		USING HINT = 'Generate the script without --owner-only.';
 END IF;`
@@ -161,6 +163,9 @@ func scriptSteps(opts ScriptOptions) (string, error) {
 		return "", err
 	}
 	fmt.Fprintf(&b, "\n-- Record the version and the checksums, which the daemons check when they start.\n%s;\n", executeSQL(save))
+	if !opts.OwnerOnly {
+		fmt.Fprintf(&b, "\n-- Grant the privileges again if they are missing, as after pg_restore --no-acl.\nIF NOT %s THEN\n%s;\nEND IF;\n", hasRolesSQL, executeSQL(grantRolesSQL()))
+	}
 
 	objects := ours()
 	known := slices.Sorted(maps.Keys(objects))

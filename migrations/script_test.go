@@ -136,6 +136,18 @@ func TestScript_CreatesTheSameSchemaAsUp(t *testing.T) {
 	}
 }
 
+func TestScript_RepairsARestoreWithoutPrivileges(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	db := testenv.Database(t).Config().ConnConfig
+	want := dump(t, db)
+	change(t, connect(t, db), `REVOKE ALL ON jetbox.outbox FROM jetbox_producer; REVOKE ALL ON SCHEMA jetbox FROM jetbox_relay`)
+	if err := applyWithPsql(t, db, script(t, migrations.ScriptOptions{})); err != nil {
+		t.Fatal(err)
+	}
+	wantSameDump(t, slices.Sorted(slices.Values(dump(t, db))), slices.Sorted(slices.Values(want)))
+}
+
 func TestScript_ChangesNeitherACurrentSchemaNorTheSettingsOfItsTransaction(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
