@@ -299,3 +299,14 @@ func TestFind_BlamesNoWorkerForTheObsoleteMessagesOfFinishedJobs(t *testing.T) {
 		}
 	}
 }
+
+func TestFind_ReportsARecoveryIfOnlyALimitDelaysTheRetries(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{At: time.Now(), Subjects: []holdups.SubjectStatus{{Waiting: 35, LimitedFor: time.Minute}}}
+	f.Outbox.Leader, f.Subjects[0].Pattern, f.Subjects[0].AtOnce = "relay", "jobs.a", 1
+	f.Failing = []holdups.Failing{{Subjects: []string{"jobs.a"}, Messages: 35, Until: new(f.At.Add(-time.Minute)), Newest: "http a.example: answered 500 Internal Server Error"}}
+	f.Failing[0].Done.Messages = 45
+	if found := holdups.Find(f); len(found) != 1 || found[0].What != "a.example is working again." || !strings.Contains(found[0].Why, "limits allow") {
+		t.Errorf("problems = %+v, want a recovery that names the limits", found)
+	}
+}

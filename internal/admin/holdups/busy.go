@@ -36,7 +36,7 @@ func (f Facts) remedyFor(g Failing) string {
 	case g.isThrottled():
 		return "Check the quota that " + host + " applies to " + choose(len(g.Keys) == 1, "this key", "these keys")
 	case len(g.Subjects) > 0 && len(unlimited.Subjects) == 0:
-		return host + " is refusing calls despite the subject's rate limit. Check its state and your quota, and lower per_second if it accepts some calls"
+		return "Check the state of " + host + " and your quota. If it still refuses some calls under the subject's rate limit, lower per_second"
 	default:
 		// Recommend changing the existing rule, because a separate rule for the subject would override it.
 		if i := slices.IndexFunc(f.Subjects, unlimited.isUnder); i >= 0 {

@@ -23,7 +23,7 @@ func (f Facts) failures() (list []Holdup) {
 			return append(list, otherFailures(groups[i:]))
 		}
 		h := f.failure(g)
-		if (away(g.Newest) || g.Waits) && g.Done.Messages > 0 && (len(g.Keys) == 0 || f.isOverdue(g) && f.isLimited(g)) && !f.isPartlyPaused(g) { // the successes may be those of other keys
+		if f.hasRecovered(g) {
 			h = f.recovery(g)
 		}
 		h.Level, h.Consumer, h.Messages, h.Error, h.Example = Slow, g.Consumer, g.Messages, g.Error, g.Example.String()
@@ -41,6 +41,13 @@ func (f Facts) failures() (list []Holdup) {
 		list = append(list, h)
 	}
 	return list
+}
+
+// hasRecovered reports whether the successes since the last failure of g show that its cause is gone. They do if the error affected all
+// messages, or if all retries are due and only a limit is delaying them.
+func (f Facts) hasRecovered(g Failing) bool {
+	affectsAll := (away(g.Newest) || g.Waits) && len(g.Keys) == 0
+	return g.Done.Messages > 0 && !f.isPartlyPaused(g) && (affectsAll || f.isOverdue(g) && f.isLimited(g))
 }
 
 // otherFailures summarizes the groups that are not reported individually.
@@ -134,6 +141,8 @@ func (f Facts) lasts(g Failing) time.Duration {
 func (f Facts) failure(g Failing) Holdup {
 	again := " and will be retried"
 	switch {
+	case strings.HasPrefix(g.Newest, "the answer is final: "):
+		again = " and will become " + choose(g.Messages == 1, "a dead letter", "dead letters") + " as soon as a worker with the handler is available"
 	case f.isPaused(g):
 		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject" + choose(g.Waits, "", ", if any attempts are left")
 	case slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Paused && slices.ContainsFunc(g.Subjects, c.Takes) }):
@@ -149,7 +158,7 @@ func (f Facts) failure(g Failing) Holdup {
 	subjects := words.Subjects(g.Subjects, "A subject")
 	messages := choose(f.MoreRetrying, "At least ", "") + words.Count(g.Messages, "message", "messages")
 	automatic := choose(g.Messages == 1, ". The retry is automatic", ". Retries are automatic")
-	if g.Waits && g.Until != nil && g.Until.Sub(f.At) > time.Minute && !f.isPaused(g) {
+	if g.Until != nil && g.Until.Sub(f.At) > time.Minute && !f.isPaused(g) {
 		automatic += ", and jetbox retry ends the wait early"
 	}
 	h := Holdup{
@@ -170,7 +179,7 @@ func (f Facts) failure(g Failing) Holdup {
 		h.Why += " This error is from an earlier call, and newer messages were deferred without a call."
 	} else if age := f.At.Sub(g.Last); age > lasting {
 		h.Why += " The last failure was " + words.Ago(age) + "." +
-			choose(f.isPaused(g) || f.isOverdue(g), " No retry has finished since then, so the error may be out of date.", "")
+			choose(g.Done.Messages == 0 && (f.isPaused(g) || f.isOverdue(g)), " No retry has finished since then, so the error may be out of date.", "")
 	}
 	if g.Waits {
 		h.Check = HandlerWaits
@@ -210,7 +219,7 @@ func (f Facts) recovery(g Failing) Holdup {
 	}
 	if host := called(g.Newest); isStillFailing(f.Failing, g.Error) {
 		h.Command += " --subject " + words.Quoted(g.Subjects[0])
-	} else if host != "" {
+	} else if host != "" && !slices.ContainsFunc(f.Failing, func(o Failing) bool { return called(o.Newest) == host && !f.hasRecovered(o) }) {
 		h.What = host + " is working again."
 	}
 	if g.Waits {

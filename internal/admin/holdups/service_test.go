@@ -53,7 +53,7 @@ func TestFind_NamesTheCauseOfARefusal(t *testing.T) {
 	t.Parallel()
 	const refusal = "http billing.example: answered 429 Too Many Requests"
 	for want, change := range map[string]func(*holdups.Facts, *holdups.Failing){
-		"despite the subject's rate limit":     func(*holdups.Facts, *holdups.Failing) {},
+		"under the subject's rate limit":       func(*holdups.Facts, *holdups.Failing) {},
 		"80 messages were deferred because of": func(*holdups.Facts, *holdups.Failing) {},
 		"busy for key “acme”.":                 func(_ *holdups.Facts, g *holdups.Failing) { g.Keys, g.Done.Messages = []string{"acme"}, 10 },
 		"jobs.* is ordered":                    func(f *holdups.Facts, g *holdups.Failing) { f.Subjects[0].Ordered, g.Messages = true, 70 },
