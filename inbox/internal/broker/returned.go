@@ -2,6 +2,7 @@ package broker
 
 import (
 	"sync"
+	"time"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -12,6 +13,7 @@ import (
 type returned struct {
 	mu         sync.Mutex
 	deliveries map[uint64]uint64 // the delivery count, by stream sequence number
+	lastDue    time.Time         // when the message that pace last delayed is due
 }
 
 // add remembers d, unless one of its deliveries may have ended in a crash.
@@ -26,6 +28,16 @@ func (r *returned) add(d *delivery.Delivery) {
 		r.deliveries = map[uint64]uint64{}
 	}
 	r.deliveries[d.Meta.Sequence.Stream] = d.Meta.NumDelivered
+}
+
+// pace returns the redelivery delay for a message that keeps reaching workers without its handler, because the workers that have one
+// are busy. It spreads such redeliveries over up to ten seconds, so that a backlog does not circulate at full speed.
+func (r *returned) pace(now time.Time) time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delay := min(max(r.lastDue.Sub(now), 0)+4*time.Millisecond, 10*time.Second)
+	r.lastDue = now.Add(delay)
+	return delay
 }
 
 // HasReturned reports whether this worker has returned all earlier deliveries of d to NATS. It forgets d, so it must be called

@@ -23,6 +23,9 @@ func (c *Connection) Terminate(ctx context.Context, d *delivery.Delivery, outcom
 // Redeliver asks NATS to redeliver d after delay.
 func (c *Connection) Redeliver(ctx context.Context, d *delivery.Delivery, outcome string, delay time.Duration) {
 	c.returned.add(d)
+	if d.Handler == nil && d.Meta.NumDelivered > 10 && delay > delivery.Handover {
+		delay = max(delay, c.returned.pace(time.Now()))
+	}
 	c.settle(ctx, d, outcome, func() error { return d.Msg.NakWithDelay(delay) })
 }
 
