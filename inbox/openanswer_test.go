@@ -110,3 +110,16 @@ func TestAnswer_ThatIsStillOpenOccupiesNoConnectionOfAHandlerThatAnswersLater(t 
 	}
 	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
 }
+
+func TestAnswer_ReplacesATransactionalHandlerThatHasNotStarted(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	id := query[uuid.UUID](e, `SELECT jetbox.enqueue($1, '{}')`, e.subject("pay"))
+	e.exec(declineSQL, id)
+	e.start(e.config(), inbox.HandleTx(e.subject("pay"), func(context.Context, pgx.Tx, inbox.Message[[]byte]) (none, error) {
+		t.Error("the handler was called")
+		return none{}, nil
+	}))
+	e.publish("pay", `{}`, withID(id))
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox WHERE ended_as = 'declined'`)
+}

@@ -126,7 +126,7 @@ func (d *Delivery) LatestAttempt() int {
 
 // MustRunAlone reports whether d needs a transaction of its own.
 func (d *Delivery) MustRunAlone() bool {
-	return !d.Finished && (d.Handler.Outside || d.IsLarge() || d.IsSuspect() || d.Unaccounted() || d.Handler.needsOwnTransaction())
+	return !d.Finished && (d.Handler.Outside || d.EndsWithAnswer() || d.IsLarge() || d.IsSuspect() || d.Unaccounted() || d.Handler.needsOwnTransaction())
 }
 
 // RunsOutside reports whether d's handler still has to be called, outside of a transaction.
@@ -134,6 +134,9 @@ func (d *Delivery) RunsOutside() bool { return !d.Finished && d.State == New && 
 
 // AnswersLater reports whether d's handler only starts the work, so that d is not done until an external answer arrives.
 func (d *Delivery) AnswersLater() bool { return d.Handler != nil && d.Handler.Limits.AnswerWithin > 0 }
+
+// EndsWithAnswer reports whether d has an answer that replaces the call of its handler.
+func (d *Delivery) EndsWithAnswer() bool { return d.Answered && d.Handler != nil && !d.AnswersLater() }
 
 // maxBroken is how many consecutive transactions must lose their connection while running a message before the message is
 // blamed for it.

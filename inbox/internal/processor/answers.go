@@ -31,7 +31,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 			if d.Failure != nil {
 				failedToStart = append(failedToStart, d)
 			}
-		case d.Handler.Outside && (d.Answered || hasFailed(d)):
+		case d.Answered, d.Handler.Outside && hasFailed(d):
 			mayHaveResult = append(mayHaveResult, d)
 		}
 	}
@@ -95,7 +95,7 @@ func (p *Processor) readResults(ctx context.Context, ds []*delivery.Delivery) er
 
 // finishIfAnswered finishes d with its answer, if it has one, so that its handler is not called.
 func (p *Processor) finishIfAnswered(ctx context.Context, d *delivery.Delivery) error {
-	if !d.Answered || !d.RunsOutside() || d.AnswersLater() {
+	if !d.EndsWithAnswer() || d.Finished || d.State != delivery.New {
 		return nil
 	}
 	return p.readResults(ctx, []*delivery.Delivery{d})
