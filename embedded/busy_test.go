@@ -57,6 +57,33 @@ func TestRetry_EndsTheBusyPauseOfAWorkerThatReceivesNoRetriedJob(t *testing.T) {
 	await(t, d.db, "1", succeededSQL)
 }
 
+func TestRetry_RunsAJobOnceAlthoughTwoWorkersReceiveACopy(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	var calls atomic.Int32
+	const jobs = 40
+	for range 2 {
+		start(t, d.db, embedded.Config{}, inbox.Handle("jobs.a", func(_ context.Context, m inbox.Message[int]) (any, error) {
+			calls.Add(1)
+			if m.Attempt < 3 { // after the second failure, both copies are due at the same time
+				return nil, inbox.RetryAfter(4*time.Second, errors.New("not yet"))
+			}
+			time.Sleep(time.Second)
+			return nil, nil
+		}))
+	}
+	d.exec(`SELECT jetbox.enqueue('jobs.a', '1') FROM generate_series(1, $1)`, jobs)
+	d.await("the first attempts", `SELECT count(*) = $1 FROM jetbox.failed_attempt WHERE attempt = 1`, jobs)
+	if _, err := operator.RetryAll(t.Context(), d.db, "test", jobfilter.Filter{}, nil); err != nil {
+		t.Fatal(err)
+	}
+	d.await("all jobs", `(`+succeededSQL+`) = $1`, jobs)
+	if calls.Load() != 3*jobs {
+		t.Errorf("the handler was called %d times, want %d", calls.Load(), 3*jobs)
+	}
+}
+
 func TestRedrive_EndsTheBusyPause(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -58,6 +58,28 @@ BEGIN
 	FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND jetbox.shares_history(consumer_name, f.consumer) AND f.retry_at > clock_timestamp();
 END $$;
 
+-- claim_retries reserves the next call of each failed message in ids for one copy of that message, and returns the messages that another
+-- copy has reserved. A retry by an operator publishes a second copy, and both copies may then reach different workers at the same time.
+-- A claim ends with the next failure, or after five seconds. By then the call is listed in jetbox.running.
+CREATE OR REPLACE FUNCTION jetbox.claim_retries(consumer_name text, ids uuid[], copies bigint[]) RETURNS SETOF uuid
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+	latest record;
+BEGIN
+	FOR latest IN SELECT k.id, k.copy, f.ctid FROM unnest(ids, copies) AS k (id, copy) CROSS JOIN LATERAL (
+		SELECT f.ctid FROM jetbox.failed_attempt f WHERE f.message_id = k.id AND f.retry_at IS NOT NULL AND jetbox.shares_history(consumer_name, f.consumer)
+		ORDER BY f.failed_at DESC, f.attempt LIMIT 1) f
+	LOOP
+		UPDATE jetbox.failed_attempt SET claimed_by = latest.copy, claimed_at = clock_timestamp() WHERE ctid = (
+			SELECT f.ctid FROM jetbox.failed_attempt f WHERE f.ctid = latest.ctid
+				AND (f.claimed_by <> latest.copy AND f.claimed_at BETWEEN greatest(f.failed_at, clock_timestamp() - interval '5 seconds') AND clock_timestamp()) IS NOT TRUE
+			FOR NO KEY UPDATE SKIP LOCKED);
+		IF NOT FOUND THEN
+			RETURN NEXT latest.id;
+		END IF;
+	END LOOP;
+END $$;
+
 -- earlier_turns returns the IDs of the messages whose delivered copy is outdated, because the message was given a new turn in a later
 -- outbox row. outbox_ids contains the row that each copy was published from.
 CREATE OR REPLACE FUNCTION jetbox.earlier_turns(ids uuid[], outbox_ids bigint[]) RETURNS SETOF uuid
@@ -78,5 +100,5 @@ BEGIN
 	WHERE jetbox.matches(k.subject, ARRAY[r.pattern]) GROUP BY k.id;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.retry_requests(uuid[], text[], text[]), jetbox.earlier_turns(uuid[], bigint[]) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.retry_requests(uuid[], text[], text[]), jetbox.earlier_turns(uuid[], bigint[]), jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;
+REVOKE EXECUTE ON FUNCTION jetbox.claim_retries(text, uuid[], bigint[]), jetbox.retry_requests(uuid[], text[], text[]), jetbox.earlier_turns(uuid[], bigint[]) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.claim_retries(text, uuid[], bigint[]), jetbox.retry_requests(uuid[], text[], text[]), jetbox.earlier_turns(uuid[], bigint[]), jetbox.load_messages(text, uuid[], date[], uuid[], interval, text, uuid), jetbox.early_messages(text, uuid[], interval, text) TO jetbox_worker;

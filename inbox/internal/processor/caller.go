@@ -63,7 +63,7 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 			c.finish(ctx, batch, c.process(ctx, batch))
 		case d.Rule != nil && d.Rule.Pattern == "" && d.Env.Key != "" && !d.WithoutRule: // the relay had not yet noticed that the rule was removed
 			c.finish(ctx, batch, nil)
-			d.WithoutRule = true // the queue must serialize the message with other messages that have the same key
+			d.WithoutRule, d.MayBeEarly = true, true // the queue must serialize the message with other messages that have the same key
 			c.Queue.Put(d)
 		case d.HasTurn(), d.IsLarge(), d.IsSuspect(), d.Unaccounted(), c.Postgres.HasFailed():
 			c.finish(ctx, batch, c.runChain(ctx, d))

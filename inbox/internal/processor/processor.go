@@ -240,7 +240,7 @@ func (p *Processor) findBlocked(ctx context.Context, ds []*delivery.Delivery) er
 func (p *Processor) passOn(ds []*delivery.Delivery) (here []*delivery.Delivery) {
 	for _, d := range ds {
 		if p.Outside != nil && d.RunsOutside() {
-			d.PassedOn = true
+			d.PassedOn, d.MayBeEarly = true, true // another copy may start while this one is queued
 			p.Outside.Put(d)
 		} else {
 			here = append(here, d)

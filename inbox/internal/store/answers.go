@@ -99,16 +99,6 @@ func (l *load) readLineage(b *pgx.Batch) {
 	}
 }
 
-const openAnswersSQL = `SELECT * FROM jetbox.open_answers($1)`
-
-// findOpenAnswers holds back the deliveries that an earlier call has answered in a transaction that is still open.
-func (l *load) findOpenAnswers(b *pgx.Batch) {
-	ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool { return d.MayBeEarly && d.RunsOutside() })
-	if len(ds) > 0 {
-		Ask(b, ds, func(d *delivery.Delivery) { l.learn(d, delivery.Fact{Kind: "running"}) }, nil, openAnswersSQL, delivery.IDs(ds))
-	}
-}
-
 const beingAnsweredSQL = `SELECT jetbox.is_being_answered($1)`
 
 // IsBeingAnswered reports whether a transaction that is still open has answered d.

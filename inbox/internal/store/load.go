@@ -22,7 +22,7 @@ func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.De
 	l.takeTurns(b)
 	l.dropEarlierTurns(b)
 	l.findHandlers(b)
-	l.findOpenAnswers(b)
+	l.claimCalls(b)
 	l.readLineage(b)
 	l.refuseForgotten(b)
 	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
@@ -99,6 +99,17 @@ func (l *load) dropEarlierTurns(b *pgx.Batch) {
 	}
 }
 
+const claimCallsSQL = `SELECT * FROM jetbox.open_answers($2) UNION SELECT * FROM jetbox.claim_retries($1, $2, $3)`
+
+// claimCalls holds back an external call if another copy of its message is starting one, or if a transaction that is still open has
+// answered the message.
+func (l *load) claimCalls(b *pgx.Batch) {
+	if ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool { return d.MayBeEarly && d.RunsOutside() && !d.MustWait }); len(ds) > 0 {
+		copies := delivery.Column(ds, func(d *delivery.Delivery) uint64 { return d.Meta.Sequence.Stream })
+		Ask(b, ds, func(d *delivery.Delivery) { l.learn(d, delivery.Fact{Kind: "running"}) }, nil, claimCallsSQL, l.Consumer, delivery.IDs(ds), copies)
+	}
+}
+
 const loadSQL = `
 SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, $3, $4, $5, $6, $7)`
 
@@ -153,7 +164,7 @@ func (l *load) learn(d *delivery.Delivery, f delivery.Fact) {
 	}
 }
 
-// stateOf returns the state of a delivery that has not ended. A finished call, or an answered job of an external handler, is
+// stateOf returns the state of a delivery that has not ended. A finished call, or an answered job whose handler need not run, is
 // recorded even during a pause.
 func (l *load) stateOf(d *delivery.Delivery) delivery.State {
 	if state, waits := l.waits[d]; waits {
@@ -162,7 +173,7 @@ func (l *load) stateOf(d *delivery.Delivery) delivery.State {
 	switch {
 	case d.MustWait:
 		return delivery.OnHold
-	case l.Worker == nil, d.Finished && !d.IsUnhandled(), d.Answered && d.Handler != nil && d.Handler.Outside:
+	case l.Worker == nil, d.Finished && !d.IsUnhandled(), d.EndsWithAnswer(), d.Answered && d.Handler != nil && d.Handler.Outside:
 	case isPaused(l.checks, "cancellation", d):
 		d.BeingCancelled = true
 		return delivery.OnHold
