@@ -69,6 +69,7 @@ func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
 	db = db.Copy()
 	db.ConnConfig.OnNotice = inbox.OnNotice
 	db.MaxConns = int32(cfg.Connections())
+	db.MaxConnIdleTime = min(db.MaxConnIdleTime, 2*time.Minute) // after a burst, leave the connections to the application
 	return db
 }
 
