@@ -52,7 +52,7 @@ const (
 const followed = `coalesce(followed, jetbox.has_followed(message_id, consumer))`
 
 // AttemptPrefix is a regular expression for the part of a reason that precedes the handler's error.
-const AttemptPrefix = `^attempt [0-9]+ (of [0-9]+ failed|failed, and the message has been failing for [^:]+): `
+const AttemptPrefix = `^(attempt [0-9]+ (of [0-9]+ failed|failed, and the message has been failing for [^:]+)|the handler was still busy after [^:]+): `
 
 // ReasonSQL is true if the column reason contains a text, either literally or as Groups shows it, or if the last attempt's error
 // contains it. ReasonArgs returns its arguments.

@@ -98,7 +98,7 @@ func reasonToGiveUp(h *History, failure error, l Limits) error {
 		return failure
 	case h.Attempt >= l.MaxAttempts && !verdict.Is[*verdict.BusyError](failure):
 		return fmt.Errorf("attempt %d of %d failed: %w", h.Attempt, max(h.Attempt, l.MaxAttempts), failure)
-	case l.expired(h.FailingFor) && h.WasDeferred:
+	case l.expired(h.FailingFor) && h.WasDeferred && verdict.Is[*verdict.BusyError](failure):
 		return fmt.Errorf("the handler was still busy after %s: %w", words.Span(l.GiveUpAfter), failure)
 	case l.expired(h.FailingFor):
 		return fmt.Errorf("attempt %d failed, and the message has been failing for %s: %w", h.Attempt, words.Span(h.FailingFor), failure)

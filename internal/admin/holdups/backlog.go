@@ -32,6 +32,9 @@ func (f Facts) backlogs() (list []Holdup) {
 				continue
 			}
 			large, delayed := subjects[0], subjects[len(subjects)-1]
+			if slices.ContainsFunc(f.Overdue, func(o Overdue) bool { return o.Consumer == c.Name && o.Subject != large && f.blocking(o) != nil }) {
+				continue // the backlog is itself waiting behind hanging calls
+			}
 			n := s.BySubject[large]
 			backlog := min(n, c.Waiting)
 			if backlog >= largeBacklog && n >= 10*s.BySubject[delayed] || backlog >= smallBacklog && f.hasWaited(delayed, time.Minute) && n >= 3*s.BySubject[delayed] {

@@ -310,3 +310,16 @@ func TestFind_ReportsARecoveryIfOnlyALimitDelaysTheRetries(t *testing.T) {
 		t.Errorf("problems = %+v, want a recovery that names the limits", found)
 	}
 }
+
+func TestFind_SuggestsATypoOnlyForASubjectThatNeverHadAHandler(t *testing.T) {
+	t.Parallel()
+	for handled, want := range map[string]bool{"jobs.mail1": true, "jobs.mail2": false} {
+		found := holdups.Find(holdups.Facts{EverHandled: []string{handled}, Streams: []holdups.Stream{{
+			Name: "JOBS", Subjects: []string{"jobs.>"}, Consumers: []holdups.Consumer{{Subjects: []string{"jobs.mail1"}}},
+			Untaken: []holdups.Untaken{{Subject: "jobs.mail2", Messages: 1}},
+		}}})
+		if slices.ContainsFunc(found, func(h holdups.Holdup) bool { return strings.Contains(h.Next, "Did you mean") }) != want {
+			t.Errorf("after a handler for %s: problems = %+v", handled, found)
+		}
+	}
+}

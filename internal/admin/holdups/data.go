@@ -129,6 +129,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(overdueSQL, lasting).Query(into(&f.Overdue))
 	b.Queue(busySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Busy) })
 	b.Queue(transactionsSQL, oldTransaction).Query(into(&f.Transactions))
+	b.Queue(everHandledSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.EverHandled) })
 	b.Queue(locksSQL).Query(into(&f.Locks))
 	b.Queue(heldKeysSQL).Query(into(&f.Held))
 	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))

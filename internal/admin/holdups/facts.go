@@ -43,7 +43,8 @@ type Facts struct {
 	Unhandled     []Unhandled
 	held          []heldSubject
 	KnownHandlers []KnownHandler
-	Original      string // set if the database is a copy that is waiting for its original's streams
+	EverHandled   []string // the subjects that have had a handler, and so are not misspelled
+	Original      string   // set if the database is a copy that is waiting for its original's streams
 	Daemons       []daemon.Alive
 	Minutes       []Minute // the samples of the last hour, oldest first
 	Standby       bool     // the database is a standby

@@ -143,6 +143,8 @@ func (f Facts) failure(g Failing) Holdup {
 	switch {
 	case strings.HasPrefix(g.Newest, "the answer is final: "):
 		again = " and will become " + choose(g.Messages == 1, "a dead letter", "dead letters") + " as soon as a worker with the handler is available"
+	case f.hasLostHandler(g):
+		again += " if the handler is deployed again"
 	case f.isPaused(g):
 		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject" + choose(g.Waits, "", ", if any attempts are left")
 	case slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Paused && slices.ContainsFunc(g.Subjects, c.Takes) }):

@@ -150,6 +150,8 @@ func (f Facts) died() (list []Holdup) {
 			Level: Stopped, Check: DeadLetters, Messages: omitted, What: "There are more dead letters.", Next: "List them", Command: "jetbox dead list",
 			Why: choose(read == amongDied, "At least ", "") + words.Count(omitted, "message has", "messages have") + " failed on other subjects or with other errors.",
 		})
+	} else if read == amongDied && f.Dead > read && len(list) > 0 {
+		list[len(list)-1].Why += " Only the newest " + words.Number(read) + " dead letters were examined. Older ones may have other subjects or errors: see jetbox dead list."
 	}
 	return list
 }
@@ -163,7 +165,7 @@ func (f Facts) onlyGroup(h Holdup, g deadletter.Group, more bool) Holdup {
 		h.Next += " by ID, because other dead letters contain the same error text. To list the IDs"
 		h.Command = "jetbox dead list --each --subject " + words.Quoted(g.Subject)
 	case more || len(others) > 0:
-		h.Command += " --error " + words.Quoted(g.Reason)
+		h.Command += " --error " + words.Quoted(choose(g.Alike && len(g.Newest) <= 200, g.Newest, g.Reason))
 	}
 	return h
 }

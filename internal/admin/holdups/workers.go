@@ -105,13 +105,13 @@ func (f Facts) untaken() (list []Holdup) {
 			if slices.ContainsFunc(f.parked(), func(p Unhandled) bool { return p.Stream == s.Name && p.Subject == u.Subject }) {
 				continue
 			}
-			suggestion := s.meant(u.Subject)
-			if i := slices.IndexFunc(f.Unhandled, func(o Unhandled) bool { return o.Subject == u.Subject }); i >= 0 {
-				suggestion = f.Unhandled[i].Suggestion // empty if the subject has had a handler
-			}
-			h := noHandler(s.Name, u.Subject, suggestion, u.Messages)
+			wasHandled := slices.Contains(f.EverHandled, u.Subject)
+			h := noHandler(s.Name, u.Subject, choose(wasHandled, "", s.meant(u.Subject)), u.Messages)
 			if !f.isUnhandled(s.Name, u.Subject) { // the subject may be meant for a consumer that has not been created yet
 				h.What, h.Why = "No consumer receives "+u.Subject+".", waits(u.Messages, 0, "in stream "+s.Name)
+				if wasHandled {
+					h.Next += ". If worker.subjects leaves the subject to another consumer, start that consumer instead"
+				}
 			}
 			h = f.orSelectQueue(f.orStopped(h, "in stream "+s.Name), u.Subject)
 			if !streams.AnyCovers(s.Subjects, u.Subject) {
