@@ -84,6 +84,20 @@ func TestRetry_RunsAJobOnceAlthoughTwoWorkersReceiveACopy(t *testing.T) {
 	}
 }
 
+func TestSuccess_ResumesTheJobsThatWereDeferredBeforeARestart(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	stop := start(t, d.db, embedded.Config{}, inbox.Handle("jobs.a", busyForZero))
+	d.send("jobs.a", 0)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
+	stop()
+	d.exec(`UPDATE jetbox.failed_attempt SET retry_at = failed_at + '4 minutes'`) // a new worker resumes longer deferrals in any case
+	start(t, d.db, embedded.Config{}, succeed("jobs.a"))
+	d.send("jobs.a", 1)
+	await(t, d.db, "2", succeededSQL)
+}
+
 func TestRedrive_EndsTheBusyPause(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

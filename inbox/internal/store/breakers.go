@@ -33,22 +33,24 @@ func (l *load) findRetryRequests(b *pgx.Batch) {
 		retryRequestsSQL, delivery.IDs(ds), delivery.Column(ds, (*delivery.Delivery).Subject), keys)
 }
 
-// lastDeferralsSQL finds the subjects whose latest failure was a deferral, oldest first. It examines only a sample.
-const lastDeferralsSQL = `
-SELECT job_subject AS subject, error FROM (
-	SELECT DISTINCT ON (consumer, job_subject) * FROM (
-		SELECT consumer, job_subject, attempt, failed_at, left(error, 1000) AS error FROM jetbox.failed_attempt
-		WHERE job_subject IS NOT NULL AND retry_at IS NOT NULL LIMIT 50000) f
-	ORDER BY consumer, job_subject, failed_at DESC, attempt) f
-WHERE attempt = 0 AND jetbox.shares_history($1, consumer) ORDER BY failed_at`
+// deferralsSQL summarizes the deferred messages of each subject, from a sample. error is empty unless the subject's latest failure was a deferral.
+const deferralsSQL = `
+SELECT job_subject AS subject, (array_agg(CASE attempt WHEN 0 THEN left(error, 1000) ELSE '' END ORDER BY failed_at DESC, attempt))[1] AS error,
+	array_agg(DISTINCT coalesce(busy_key, '')) FILTER (WHERE attempt = 0 AND retry_at > now()) AS keys
+FROM (SELECT * FROM jetbox.failed_attempt WHERE job_subject IS NOT NULL AND retry_at IS NOT NULL LIMIT 50000) f
+GROUP BY consumer, job_subject HAVING bool_or(attempt = 0) AND jetbox.shares_history($1, min(consumer)) ORDER BY max(failed_at)`
 
-// RestoreBreakers passes the latest deferral of each handler to its Judge, so that a restart does not close a circuit breaker.
+// RestoreBreakers tells the Judge of each handler which messages were deferred before this worker started.
 func (s Store) RestoreBreakers(ctx context.Context, db database.DB, handlers []*delivery.Handler) error {
+	type deferrals struct {
+		Subject, Error string
+		Keys           []string
+	}
 	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		found, err := database.Collect[struct{ Subject, Error string }](ctx, tx, "look up the deferred messages", lastDeferralsSQL, s.Consumer)
+		found, err := database.Collect[deferrals](ctx, tx, "look up the deferred messages", deferralsSQL, s.Consumer)
 		for _, f := range found {
 			if i := slices.IndexFunc(handlers, func(h *delivery.Handler) bool { return streams.Covers(h.Subject, f.Subject) }); i >= 0 {
-				handlers[i].Judge.Inherit(verdict.Deferral{At: time.Now(), Error: strings.TrimPrefix(f.Error, deadletter.NotCalled)})
+				handlers[i].Judge.Inherit(strings.TrimPrefix(f.Error, deadletter.NotCalled), f.Keys)
 			}
 		}
 		return err

@@ -26,6 +26,7 @@ type Judge struct {
 	works  atomic.Bool  // the handler has never been busy, or a message has succeeded since it was last busy
 	woken  int          // how many messages the last Wake requested
 
+	inherited inherited
 	recovered sync.Map // the keys for which a requested retry has closed a breaker; "" stands for the whole handler
 }
 
@@ -127,17 +128,12 @@ func (j *Judge) blameNobody(err error, metBefore bool) error {
 func (j *Judge) Blame(attempt Attempt, err error, last Deferral) error {
 	j.ending.Lock()
 	defer j.ending.Unlock()
+	if last.At.IsZero() && j.isStillBroken(err) {
+		last = Deferral{At: time.Now(), Error: err.Error()}
+	}
 	err = j.streak.blame(attempt, err, last)
 	j.noteBusy(err)
 	return err
-}
-
-// Inherit tells the Judge about the handler's latest deferral before this worker started. If a message fails with the same error before
-// any has succeeded, the handler is still considered broken.
-func (j *Judge) Inherit(last Deferral) {
-	j.streak.breaker.mu.Lock()
-	defer j.streak.breaker.mu.Unlock()
-	j.streak.inherited = last
 }
 
 func (j *Judge) noteBusy(err error) {
@@ -149,6 +145,7 @@ func (j *Judge) noteBusy(err error) {
 // Done records that the handler has processed a message with the given key successfully.
 func (j *Judge) Done(key string) {
 	j.LockWaits.succeeded()
+	j.releaseInherited(key)
 	j.accept(key)
 	if own, _ := j.keys.of(key); own != nil {
 		own.successes.Add(1)

@@ -31,10 +31,9 @@ type streak struct {
 	asksForDelay atomic.Bool  // the last failure specified its retry delay
 	succeededAt  atomic.Int64 // the time of the last success, in Unix nanoseconds
 
-	kind      string // the kind of error that the messages failed with; breaker.mu guards this field and the following ones
-	limit     int64
-	inherited Deferral           // see Judge.Inherit
-	counted   map[uuid.UUID]bool // the messages that have been counted in n
+	kind    string // the kind of error that the messages failed with; breaker.mu guards this field and the following ones
+	limit   int64
+	counted map[uuid.UUID]bool // the messages that have been counted in n
 }
 
 // Attempt identifies a failed attempt.
@@ -66,9 +65,6 @@ func (s *streak) blame(a Attempt, err error, last Deferral) error {
 	}
 	s.breaker.mu.Lock()
 	kind := kindOf(err.Error())
-	if last.At.IsZero() && s.succeededAt.Load() == 0 && kindOf(s.inherited.Error) == kind {
-		last = s.inherited
-	}
 	// If a message was deferred and nothing has succeeded since, the handler is still broken. That also holds if the streak was counted
 	// by another worker or before a restart, or if the error has changed while the breaker was open.
 	continues := last.At.After(time.Unix(0, s.succeededAt.Load()).Add(recordingTime)) && (kindOf(last.Error) == kind || s.breaker.trips > 0)
