@@ -157,11 +157,17 @@ func TestWorker_CountsNoAttemptBehindALockIfPostgresRefusesFurtherConnections(t 
 func TestWorker_CountsNoAttemptBehindALockIfATimeoutClosesTheConnection(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
+	t.Run("free pool", func(t *testing.T) { timeOutInPgBouncer(t, "session", 20) })
+	t.Run("full pool", func(t *testing.T) { timeOutInPgBouncer(t, "transaction", 1) })
+}
+
+func timeOutInPgBouncer(t *testing.T, mode string, size int) {
+	t.Parallel()
 	e := newEnv(t)
 	e.exec(accountsSQL)
 	migration := e.holdLock(`LOCK account`)
 	e.publish("n", "1")
-	pool, err := pgxpool.ParseConfig(testenv.StartPgBouncer(t, e.db.Config().ConnConfig, "session", 20, "query_timeout = 3").URL)
+	pool, err := pgxpool.ParseConfig(testenv.StartPgBouncer(t, e.db.Config().ConnConfig, mode, size, "query_timeout = 3").URL)
 	if err != nil {
 		t.Fatal(err)
 	}

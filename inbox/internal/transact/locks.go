@@ -184,16 +184,16 @@ func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) (
 	if h := ds[0].Handler; watch.deadlocked && !h.TakesBatches() { // a Go batch handler chooses the order of its own locks
 		h.Isolation.NoteDeadlock()
 	}
-	inQuery := database.Code(err) != "" || pgconn.Timeout(err)
+	inQuery, timedOut := database.Code(err) != "" || pgconn.Timeout(err), isTimeout(err) || isFatalTimeout(err)
 	switch {
 	case t.shared && (watch.cancelled || isTimeout(err) && !errors.Is(err, verdict.ErrTimeout) && ctx.Err() == nil):
 		// A statement_timeout can expire before the first check. Whether a lock caused it becomes clear when the message runs alone.
 		return nil, errors.Join(errBlocked, err)
 	case watch.cancelled && !verdict.BreaksTransaction(err):
 		return nil, verdict.ErrLockWaitStopped
-	case (watch.waiting || watch.waited) && (isTimeout(err) || isFatalTimeout(err)):
+	case (watch.waiting || watch.waited) && timedOut:
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)
-	case isTimeout(err) && (watch.checks == lastCheckFailed || watch.checks == firstCheckPending && inQuery):
+	case timedOut && (watch.checks == lastCheckFailed || watch.checks == firstCheckPending && inQuery):
 		return nil, fmt.Errorf("%w, or Postgres is overloaded (no connection was available to check for locks): %w", verdict.ErrLocked, err)
 	}
 	return results, err
