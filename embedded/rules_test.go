@@ -169,6 +169,28 @@ func TestDeployment_RunsANewScheduleWhileAStandbyDeclaresIt(t *testing.T) {
 	await(t, d.db, "old", namesSQL)
 }
 
+func TestDeployment_ReplacesTheScheduleAndTheRuleOfAnEarlierCanary(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	d.send("jobs.a", 1)
+	d.awaitHandled("1")
+	canary := func(cron, pattern string) (stop func()) {
+		var cfg embedded.Config
+		cfg.Relay.Repeat = []outbox.Repeat{{Name: "new", Cron: cron, Subject: "jobs.a"}}
+		cfg.Relay.Subjects = []outbox.Rule{{Pattern: pattern, PerSecond: 0.001}}
+		stop = start(t, d.db, cfg, record("jobs.a"), record("jobs.api.mail"))
+		await(t, d.db, cron+" "+pattern, `SELECT coalesce(string_agg(cron || ' ' || pattern, ', '), '') FROM jetbox.repeat, jetbox.subject`)
+		return stop
+	}
+	abort := canary("@weekly", "jobs.api.mail")
+	d.exec(`SELECT jetbox.enqueue('jobs.api.mail', '2') FROM generate_series(1, 5)`)
+	await(t, d.db, "4", `SELECT count(*) FROM jetbox.waiting`)
+	abort()
+	canary("@daily", "jobs.api.>")
+}
+
 func TestDeployment_KeepsTheRuleOfARemovedHandlerThatIsStillDraining(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

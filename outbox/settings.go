@@ -173,15 +173,23 @@ WITH dropped AS (DELETE FROM jetbox.subject WHERE pattern IN (
 		THEN pg_try_advisory_xact_lock(hashtext('jetbox.standby'), s.standby_lock) END
 	FOR UPDATE SKIP LOCKED))
 SELECT EXISTS (SELECT FROM jetbox.subject WHERE standby_lock IS NOT NULL)`
+	// dropCoveredRulesSQL deletes the rules that dropStandbyRulesSQL has kept, if a new rule in $1 covers them. They would override the new rule.
+	dropCoveredRulesSQL = `
+DELETE FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND s.pattern <> ALL ($1) AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
+		AND jetbox.matches(replace(s.pattern, '>', '>.>'), ARRAY (SELECT n.pattern FROM jetbox.subject n WHERE n.standby_lock IS NOT NULL AND n.pattern = ANY ($1)))
+	THEN pg_try_advisory_xact_lock(hashtext('jetbox.standby'), s.standby_lock) END`
 )
 
 // addRules writes the rules that the leader does not have. Each rule stays in effect while any standby that declares it is
 // connected. A new process runs its handlers before it becomes the leader, and they must not run without their rules.
 func (s *settings) addRules(ctx context.Context) error {
 	var errs []error
+	var patterns []string
 	for _, r := range s.rules {
+		patterns = append(patterns, r.Pattern)
 		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, true)))
 	}
+	errs = append(errs, s.write(ctx, "remove the rules that have been replaced", dropCoveredRulesSQL, patterns))
 	return cmp.Or(append(errs, s.write(ctx, "wake the leader", `SELECT jetbox.announce()`))...)
 }
 

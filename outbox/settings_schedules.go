@@ -28,8 +28,10 @@ SELECT r.name FROM jetbox.repeat r WHERE CASE WHEN r.from_file AND NOT EXISTS (S
 	writeRepeatSQL  = `
 SELECT jetbox.write_repeat(@name, @cron, @subject, @payload::text::json, @time_zone, @key, @headers::json,
 	CASE WHEN @queue::boolean THEN 'queue' ELSE 'skip' END, from_file => true)`
+	// addRepeatSQL replaces an existing schedule only if another standby has added it.
 	addRepeatSQL = writeRepeatSQL + `
-WHERE NOT EXISTS (SELECT FROM jetbox.repeat WHERE name = @name) AND @subject NOT IN (` + scheduledSubjectsSQL + `)`
+WHERE coalesce((SELECT r.from_file AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? r.name) FROM jetbox.repeat r WHERE r.name = @name),
+	@subject NOT IN (` + scheduledSubjectsSQL + `))`
 )
 
 // writeSchedules writes the configured schedules, skipping any that the database rejects.
