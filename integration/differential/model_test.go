@@ -38,6 +38,8 @@ var modelScripts = map[string]string{
 		"start; wait seconds=3; purge-stream",
 	"a retry while the relay is idle": "handler subject=a via=http; endpoint subject=a is=postponed; send name=g1 subject=a count=3; " +
 		"wait seconds=15; endpoint subject=a; retry; wait seconds=12",
+	"a new rate limit on retries": "handler subject=a via=http does=fails-twice; send name=g1 subject=a count=20; wait seconds=4; " +
+		"rule subject=a per-second=2; wait seconds=10",
 	"unique jobs without a handler": "handler subject=a via=http; configure subject=a queue=none; start; stop; " +
 		"send name=g1 subject=a count=1 unique=true; wait seconds=3; send name=g2 subject=a count=1 unique=true; wait seconds=3; " +
 		"configure subject=a queue=default; start; stop",

@@ -89,6 +89,7 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settl
 	}
 	s.inChain = t.Mode == transact.Alone
 	p.queueWrites(&b, s, attempts)
+	p.Inbox.ReleaseClaims(&b, t.Finished)
 	defer p.Queue.Committing()() // another batch may begin while this one commits
 	return s, t.Commit(ctx, &b)
 }

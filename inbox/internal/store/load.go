@@ -99,17 +99,6 @@ func (l *load) dropEarlierTurns(b *pgx.Batch) {
 	}
 }
 
-const claimCallsSQL = `SELECT * FROM jetbox.open_answers($2) UNION SELECT * FROM jetbox.claim_retries($1, $2, $3)`
-
-// claimCalls holds back an external call if another copy of its message is starting one, or if a transaction that is still open has
-// answered the message.
-func (l *load) claimCalls(b *pgx.Batch) {
-	if ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool { return d.MayBeEarly && d.RunsOutside() && !d.MustWait }); len(ds) > 0 {
-		copies := delivery.Column(ds, func(d *delivery.Delivery) uint64 { return d.Meta.Sequence.Stream })
-		Ask(b, ds, func(d *delivery.Delivery) { l.learn(d, delivery.Fact{Kind: "running"}) }, nil, claimCallsSQL, l.Consumer, delivery.IDs(ds), copies)
-	}
-}
-
 const loadSQL = `
 SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, $3, $4, $5, $6, $7)`
 

@@ -1,0 +1,36 @@
+package store
+
+import (
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+)
+
+const claimCallsSQL = `SELECT * FROM jetbox.open_answers($2) UNION SELECT * FROM jetbox.claim_retries($1, $2, $3)`
+
+// claimCalls holds back an external call if another copy of its message is starting one, or if a transaction that is still open has
+// answered the message.
+func (l *load) claimCalls(b *pgx.Batch) {
+	if ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool { return d.MayBeEarly && d.RunsOutside() && !d.MustWait }); len(ds) > 0 {
+		Ask(b, ds, func(d *delivery.Delivery) { l.learn(d, delivery.Fact{Kind: "running"}) }, nil, claimCallsSQL, l.Consumer, delivery.IDs(ds), copies(ds))
+	}
+}
+
+const releaseClaimsSQL = `
+UPDATE jetbox.failed_attempt SET claimed_by = NULL WHERE ctid = ANY (ARRAY (
+	SELECT f.ctid FROM jetbox.failed_attempt f WHERE f.message_id = ANY ($1::uuid[]) AND f.claimed_by = ANY ($2::bigint[]) FOR NO KEY UPDATE SKIP LOCKED))`
+
+// ReleaseClaims releases the claims of the deliveries in ds that had to wait instead of starting their call. Otherwise they would
+// delay the next copies of their messages.
+func (s Store) ReleaseClaims(b *pgx.Batch, ds []*delivery.Delivery) {
+	ds = delivery.Those(ds, func(d *delivery.Delivery) bool {
+		return d.State != delivery.New && d.HasFailedBefore() && d.Handler != nil && d.Handler.Outside
+	})
+	if len(ds) > 0 {
+		b.Queue(releaseClaimsSQL, delivery.IDs(ds), copies(ds))
+	}
+}
+
+func copies(ds []*delivery.Delivery) []uint64 {
+	return delivery.Column(ds, func(d *delivery.Delivery) uint64 { return d.Meta.Sequence.Stream })
+}
