@@ -118,7 +118,7 @@ func (p *consumerPlace) missing(err error) error {
 		if consumer, isQueue := p.queues[p.name]; isQueue && consumer != p.name {
 			return mistakes{fmt.Errorf("there is no consumer %s on stream %s: for the queue %s, specify the consumer %s", p.name, p.stream, p.name, consumer)}
 		}
-		return mistakes{fmt.Errorf("there is no consumer %s on stream %s: a worker creates the consumer once its queue has subjects, and another consumer replaces it if a deployment moves those subjects or changes worker.consumer. To pause jobs whichever queue they are in, use jetbox pause subject", p.name, p.stream)}
+		return mistakes{fmt.Errorf("there is no consumer %s on stream %s: a worker creates the consumer once its queue has subjects, and another consumer replaces it if a deployment moves those subjects or changes worker.consumer", p.name, p.stream)}
 	}
 	if f, is := doctor.JetStreamOff(err); is {
 		return mistakes{fmt.Errorf("%s: %s", f.Found, f.Fix)}

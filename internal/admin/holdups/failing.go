@@ -140,15 +140,17 @@ func (f Facts) lasts(g Failing) time.Duration {
 // failure describes a group of failing messages.
 func (f Facts) failure(g Failing) Holdup {
 	again := " and will be retried"
+	// A worker records its own last failure as a dead letter at once, so only a crash or an answer can have used up the attempts.
+	proviso := choose(g.Waits || called(g.Newest) != "", "", ", if any attempts are left")
 	switch {
 	case strings.HasPrefix(g.Newest, "the answer is final: "):
 		again = " and will become " + choose(g.Messages == 1, "a dead letter", "dead letters") + " as soon as a worker with the handler is available"
 	case f.hasLostHandler(g):
 		again += " if the handler is deployed again"
 	case f.isPaused(g):
-		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject" + choose(g.Waits, "", ", if any attempts are left")
+		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject" + proviso
 	case slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Paused && slices.ContainsFunc(g.Subjects, c.Takes) }):
-		again += " when the consumer is resumed" + choose(g.Waits, "", ", if any attempts are left")
+		again += " when the consumer is resumed" + proviso
 	case f.isPartlyPaused(g):
 		again += ", but paused messages wait until their pause ends"
 	case g.Until == nil || !g.Until.After(f.At):

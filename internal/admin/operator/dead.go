@@ -124,8 +124,8 @@ func change(
 		if err != nil || len(letters) == 0 {
 			return err
 		}
-		out.Letters = len(letters)
-		out.Last = slices.MaxFunc(letters, func(a, b deadletter.Full) int { return a.Place().Compare(b.Place()) }).Place()
+		slices.SortFunc(letters, func(a, b deadletter.Full) int { return a.Place().Compare(b.Place()) })
+		out.Letters, out.Last = len(letters), letters[len(letters)-1].Place()
 		for _, l := range once(letters) {
 			out.Messages = append(out.Messages, l.MessageID)
 		}
