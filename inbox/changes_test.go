@@ -90,6 +90,22 @@ func TestSQLFunction_UsesTheNewTypeOfAVariableSoonEvenIfTheOldTypeCausesNoError(
 	}
 }
 
+func TestSQLFunction_UsesTheNewSearchPathOfItsDatabase(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE SCHEMA app; CREATE TABLE app.sale (total int);
+		CREATE FUNCTION sell(m jetbox.message) RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO sale VALUES (1); END'`)
+	pool := e.db.Config()
+	pool.MaxConns, pool.AfterConnect = 1, nil
+	delete(pool.ConnConfig.RuntimeParams, "search_path")
+	e.startOn(e.open(pool), e.dial, e.config(), inbox.SQLFunction(e.subject("n"), "public.sell"))
+	e.publish("n", "1")
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0`)
+	e.exec(`ALTER DATABASE ` + pool.ConnConfig.Database + ` SET search_path = app`)
+	e.eventuallyCount(1, `SELECT count(*) FROM app.sale`)
+}
+
 func TestSQLFunction_FailsWithAClearErrorIfItIsReplacedByOneThatReturnsASet(t *testing.T) {
 	t.Parallel()
 	for _, returns := range []string{"int", "void"} {

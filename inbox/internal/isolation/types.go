@@ -8,10 +8,14 @@ import (
 
 // A session resolves the types of a PL/pgSQL function's variables on the function's first call, and keeps them even if a migration
 // changes those types. The function would then round or reject valid values, so the worker replaces its connections after such a change.
+// It also does so after ALTER DATABASE or ALTER ROLE has changed a setting such as search_path, because only new sessions get the new value.
 
-// typesSQL returns a checksum of all domains and enums, and of the column types of the tables that are named in $1.
+// typesSQL returns a checksum of these settings, of all domains and enums, and of the column types of the tables that are named in $1.
 const typesSQL = `
 SELECT coalesce(sum(pg_catalog.hashtext(definition)), 0) FROM (
+	SELECT setconfig::text FROM pg_catalog.pg_db_role_setting WHERE (setrole = 0 OR pg_catalog.pg_get_userbyid(setrole) = session_user)
+		AND setdatabase IN (0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()))
+	UNION ALL
 	SELECT concat(oid, typname) FROM pg_catalog.pg_type WHERE oid >= 16384 AND typtype IN ('d', 'e')
 	UNION ALL
 	SELECT concat_ws(' ', a.attname, a.atttypid, a.atttypmod) FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid
