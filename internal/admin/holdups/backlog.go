@@ -24,9 +24,11 @@ func (f Facts) backlogs() (list []Holdup) {
 			if s.Oldest < backlogAge || !f.Works(c) {
 				continue
 			}
-			subjects := slices.DeleteFunc(slices.Sorted(maps.Keys(s.BySubject)), func(subject string) bool {
-				return !c.Takes(subject) || f.PauseOf(subject, "") != nil || f.isFinished(subject)
-			})
+			if h, ok := f.clearing(s, c); ok {
+				list = append(list, h)
+				continue
+			}
+			subjects := slices.DeleteFunc(slices.Sorted(maps.Keys(s.BySubject)), func(subject string) bool { return !c.Takes(subject) || f.isSkipped(s, subject) })
 			slices.SortStableFunc(subjects, func(a, b string) int { return int(s.BySubject[b] - s.BySubject[a]) })
 			if len(subjects) < 2 {
 				continue
@@ -38,20 +40,42 @@ func (f Facts) backlogs() (list []Holdup) {
 			n := s.BySubject[large]
 			backlog := min(n, c.Waiting)
 			if backlog >= largeBacklog && n >= 10*s.BySubject[delayed] || backlog >= smallBacklog && f.hasWaited(delayed, time.Minute) && n >= 3*s.BySubject[delayed] {
-				next := "Give " + large + " its own queue: in jetbox.yaml, add `queues: {bulk: {}}` under worker and `queue: bulk` to its handler"
-				if f.isUnhandled(s.Name, large) {
-					next = "Wait until the worker has moved the backlog to Postgres, which it is doing because " + large + " has no handler"
-				}
 				list = append(list, Holdup{
 					Level: Slow, Check: SharedQueue, Stream: s.Name, Consumer: c.Name, Subject: delayed, Messages: s.BySubject[delayed],
 					What: "A backlog of " + large + " is delaying " + delayed + ".",
 					Why:  fmt.Sprintf("They share a queue, in which %s messages on %s are waiting.", words.Number(n), large),
-					Next: next,
+					Next: "Give " + large + " its own queue: in jetbox.yaml, add `queues: {bulk: {}}` under worker and `queue: bulk` to its handler",
 				})
 			}
 		}
 	}
 	return list
+}
+
+// clearing reports whether jobs have been waiting behind a large backlog that the workers of c are removing without running it.
+func (f Facts) clearing(s Stream, c Consumer) (h Holdup, ok bool) {
+	var skipped int64
+	var delayed []string
+	for subject, n := range s.BySubject {
+		switch {
+		case !c.Takes(subject):
+		case f.isSkipped(s, subject):
+			skipped += n
+		case f.hasWaited(subject, backlogAge):
+			delayed, h.Messages = append(delayed, subject), h.Messages+n
+		}
+	}
+	slices.Sort(delayed)
+	h.Level, h.Check, h.Stream, h.Consumer = Slow, SharedQueue, s.Name, c.Name
+	h.What = "Jobs on " + words.Subjects(delayed, "other subjects") + " share their queue with a backlog that is being cleared."
+	h.Why = words.Number(skipped) + " messages in that queue are cancelled, are paused or have no handler."
+	h.Next = "No action is needed. The workers remove these messages from the stream as they reach them"
+	return h, len(delayed) > 0 && skipped >= max(largeBacklog, 10*h.Messages)
+}
+
+// isSkipped reports whether workers remove the messages of subject from s without running them.
+func (f Facts) isSkipped(s Stream, subject string) bool {
+	return f.PauseOf(subject, "") != nil || f.isFinished(subject) || f.isUnhandled(s.Name, subject)
 }
 
 // isFinished reports whether subject is known to have no waiting jobs. The stream's message count does not show this, because

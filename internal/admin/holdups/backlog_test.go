@@ -323,3 +323,28 @@ func TestFind_SuggestsATypoOnlyForASubjectThatNeverHadAHandler(t *testing.T) {
 		}
 	}
 }
+
+func TestFind_ReportsAJobThatHasBeenWaitingBehindCancelledJobs(t *testing.T) {
+	t.Parallel()
+	found := holdups.Find(holdups.Facts{
+		At: time.Now(), Activity: []holdups.Activity{{Subject: "jobs.mail", Waiting: 1, Oldest: new(time.Now().Add(-time.Minute))}},
+		Streams: []holdups.Stream{{
+			Name: "JOBS", Oldest: time.Minute, Consumers: []holdups.Consumer{{Name: "worker", Asks: true, Waiting: 20_001}},
+			BySubject: map[string]int64{"jobs.export": 20_000, "jobs.mail": 1},
+		}},
+	})
+	if !slices.ContainsFunc(found, func(h holdups.Holdup) bool {
+		return strings.HasPrefix(h.Why, "20,000 messages in that queue are cancelled")
+	}) {
+		t.Errorf("problems = %+v, want the cancelled backlog", found)
+	}
+}
+
+func TestFind_DoesNotHideDeadLettersBehindOneThatBlocksAKey(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{Dead: 31, Held: []holdups.HeldKeys{{Pattern: "jobs.>", Keys: 1, Reason: "forbidden"}}}
+	f.Outbox.Leader, f.Died = "relay", []deadletter.Group{{Subject: "jobs.b", Letters: 30, Reason: "forbidden", Newest: "forbidden"}}
+	if got := holdups.Find(f); len(got) != 2 || got[1].Messages != 30 {
+		t.Errorf("problems = %+v, want the blocked key and the other dead letters", got)
+	}
+}

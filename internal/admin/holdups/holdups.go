@@ -88,7 +88,7 @@ func Find(f Facts) []Holdup {
 	}
 	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.subjectPauses(), f.untaken(), f.unhandled(), f.streamless(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.backlogs(), f.growth(), f.behind(), f.standIns())
 	if slices.ContainsFunc(list, func(h Holdup) bool { return h.Check == ReadOnly }) { // workers cannot process messages in a read-only database
-		list = slices.DeleteFunc(list, func(h Holdup) bool { return h.Check == NoWorker || h.Check == WorkerStuck })
+		list = slices.DeleteFunc(list, blamesWorker)
 	}
 	if f.Embedded || f.hasNeverRun() {
 		for i, h := range list {
@@ -99,6 +99,8 @@ func Find(f Facts) []Holdup {
 	slices.SortStableFunc(list, func(a, b Holdup) int { return strings.Compare(b.Level, a.Level) })
 	return list
 }
+
+func blamesWorker(h Holdup) bool { return h.Check == NoWorker || h.Check == WorkerStuck }
 
 func (f Facts) relay() []Holdup {
 	switch o := f.Outbox; {
@@ -114,7 +116,7 @@ func (f Facts) relay() []Holdup {
 			Level: Stopped, Check: RelayTrouble, What: "The relay cannot publish.",
 			Why: f.pending("New messages will stay in the outbox.") + " It reports: " + f.trouble(o.Leader) + ".", Next: remedy(f.trouble(o.Leader)) + ". The relay then recovers automatically", Messages: o.Pending,
 		}}
-	case o.Leader == "" && (f.Standby || f.ReadOnly != ""):
+	case f.ReadOnly != "" && !f.Standby && slices.ContainsFunc(f.workers(), blamesWorker), o.Leader == "" && (f.Standby || f.ReadOnly != ""):
 		return []Holdup{f.readOnly()}
 	case o.Leader == "":
 		return []Holdup{f.orRelay(Holdup{
@@ -151,7 +153,8 @@ func (f Facts) orRelay(h Holdup) Holdup {
 		return h
 	}
 	h.What = "No relay is the leader."
-	h.Why += " A relay on " + d.Host + " sent its last heartbeat " + words.Ago(d.Silent) + ". Heartbeats are a minute apart, so it may have been running since then."
+	h.Why += " A relay on " + d.Host + " sent its last heartbeat " + words.Ago(d.Silent) + "." +
+		choose(d.Silent > lasting, " Heartbeats are a minute apart, so it may have been running since then.", "")
 	h.Next = "Check its log, or start another relay"
 	if says := f.trouble(d.Name); says != "" {
 		// Report this relay's error instead of advising to start a relay, because a new relay would have the same problem.

@@ -113,7 +113,8 @@ func (f Facts) died() (list []Holdup) {
 	}
 	for _, g := range f.Died {
 		held := func(k HeldKeys) bool {
-			return streams.Covers(k.Pattern, g.Subject) && (strings.Contains(g.Newest, k.Reason) || strings.Contains(k.Reason, g.Newest))
+			return (g.Letters <= k.Keys || k.Keys > 1 && k.Reason != "") && // otherwise the advice for k omits some of these letters
+				streams.Covers(k.Pattern, g.Subject) && (strings.Contains(g.Newest, k.Reason) || strings.Contains(k.Reason, g.Newest))
 		}
 		if slices.ContainsFunc(f.Held, held) {
 			continue
