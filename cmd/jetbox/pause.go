@@ -19,7 +19,7 @@ import (
 )
 
 type pauseCommand struct {
-	Subject  pauseSubjectCommand  `cmd:"" help:"Pause the messages on a subject. No attempts are counted during the pause, and other subjects are not delayed." example:"jetbox pause subject jobs.mail --for 2h"`
+	Subject  pauseSubjectCommand  `cmd:"" help:"Pause the messages on a subject. No attempts are counted during the pause, and other subjects keep running." example:"jetbox pause subject jobs.mail --for 2h"`
 	Consumer pauseConsumerCommand `cmd:"" help:"Pause the delivery of messages to a consumer's workers." example:"jetbox pause consumer worker --for 10m"`
 	Relay    pauseRelayCommand    `cmd:"" help:"Stop the relay from publishing." example:"jetbox pause relay --for 10m"`
 }

@@ -15,7 +15,10 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-const maxRefillWait = 3 * time.Second
+const (
+	maxRefillWait = 3 * time.Second
+	maxSkipped    = 1024 // the upper limit of inflight.skipped
+)
 
 // inflight tracks the unacknowledged deliveries. Their number limits how many more the worker requests from NATS.
 type inflight struct {
@@ -27,6 +30,7 @@ type inflight struct {
 	all     map[jetstream.Msg]*delivery.Delivery
 	bytes   int
 	settled recentCount
+	skipped int // grows while deliveries are settled without running, as after a bulk cancellation, and shrinks quickly otherwise
 }
 
 // newInflight returns an inflight that is limited to 32 MB of payloads. While a handler runs, the worker holds up to
@@ -52,6 +56,11 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 		delete(f.all, d.Msg)
 		f.bytes -= len(d.Msg.Data())
 		f.settled.add(time.Now())
+		if d.State == delivery.New || d.State == delivery.NotNow {
+			f.skipped = f.skipped * 3 / 4
+		} else {
+			f.skipped = min(f.skipped+1, maxSkipped)
+		}
 		wait.Signal(f.freed)
 	}
 	return ok
@@ -67,7 +76,7 @@ func (f *inflight) waitForRoom(ctx context.Context, backlogged func() bool) (roo
 		var plenty bool
 		limited, cancel := context.WithTimeout(ctx, maxRefillWait)
 		f.wait(limited, func() bool {
-			limit := min(f.limit+f.settled.at(time.Now()), f.maxLimit)
+			limit := max(min(f.limit+f.settled.at(time.Now()), f.maxLimit), f.skipped/4) // skipped deliveries need no call slot
 			room = limit - len(f.all)
 			plenty = room > 0 && room >= limit/2
 			return plenty

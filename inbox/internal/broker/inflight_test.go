@@ -43,6 +43,22 @@ func TestInflight_AsksOnlyForWhatThereIsRoomFor(t *testing.T) {
 	})
 }
 
+func TestInflight_AsksForMoreOnlyWhileDeliveriesAreSkipped(t *testing.T) {
+	t.Parallel()
+	f := newInflight(2, 2)
+	roomAfter := func(n int, state delivery.State) int {
+		for range n {
+			d := &delivery.Delivery{Message: delivery.Message{Msg: &fakeMsg{}}, History: delivery.History{State: state}}
+			f.add(d)
+			f.remove(d)
+		}
+		return f.waitForRoom(t.Context(), new(atomic.Bool).Load)
+	}
+	if skipping, running := roomAfter(2000, delivery.Done), roomAfter(20, delivery.New); skipping != 256 || running != 2 {
+		t.Errorf("the room is %d while skipping and %d afterwards, want 256 and 2", skipping, running)
+	}
+}
+
 func TestInflight_WaitsWhileTooManyBytesAreInHand(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
