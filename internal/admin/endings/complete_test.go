@@ -89,7 +89,7 @@ var places = map[string]string{
 	"set_result":                             "",
 	"send_again":                             "",
 	"internal/admin/holdups/data.go":         "",
-	"internal/admin/holdups/failing.go":      "",
+	"internal/admin/holdups/attempts.go":     "",
 	"internal/admin/holdups/letters.go":      "",
 	"internal/admin/holdups/activity.go":     "",
 	"internal/admin/message/filter.go":       "",
