@@ -19,8 +19,15 @@ BEGIN
 		RAISE EXCEPTION 'the payload of the batch''s final message is larger than 899000 bytes' USING ERRCODE = 'check_violation',
 			CONSTRAINT = 'payload_is_at_most_899000_bytes', SCHEMA = 'jetbox', TABLE = 'batch';
 	END IF;
-	WITH here AS MATERIALIZED (
-		SELECT o.message_id, min(o.subject) AS subject FROM jetbox.outbox o WHERE o.xid = pg_current_xact_id() GROUP BY o.message_id
+	-- The members are usually the transaction's newest rows. Reading all of its rows for each batch would take quadratic time.
+	WITH newest AS MATERIALIZED (
+		SELECT o.message_id, o.subject FROM jetbox.outbox o WHERE o.xid BETWEEN pg_current_xact_id() AND pg_current_xact_id() -- with =, Postgres would ignore the ORDER BY
+		ORDER BY o.xid DESC LIMIT 2 * coalesce(cardinality(message_ids), 0) + 20
+	), here AS MATERIALIZED (
+		SELECT o.message_id, min(o.subject) AS subject FROM (
+			TABLE newest UNION ALL SELECT o.message_id, o.subject FROM jetbox.outbox o
+			WHERE o.xid = pg_current_xact_id() AND EXISTS (SELECT unnest(message_ids) EXCEPT SELECT newest.message_id FROM newest)) o
+		GROUP BY o.message_id
 	), members AS MATERIALIZED (
 		SELECT m.id, coalesce(h.subject, (SELECT s.subject FROM jetbox.scheduled s WHERE s.message_id = m.id LIMIT 1)) AS subject, h.subject IS NULL AS scheduled
 		FROM (SELECT DISTINCT id FROM unnest(message_ids) id) m LEFT JOIN here h ON h.message_id = m.id
