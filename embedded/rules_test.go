@@ -169,6 +169,21 @@ func TestDeployment_RunsANewScheduleWhileAStandbyDeclaresIt(t *testing.T) {
 	await(t, d.db, "old", namesSQL)
 }
 
+func TestDeployment_RunsAScheduleThatBecameDueWhileItWasBeingRenamed(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	run := func(name string) (stop func()) {
+		stop = start(t, d.db, embedded.Config{Relay: outbox.RelayConfig{Repeat: []outbox.Repeat{{Name: name, Cron: "@yearly", Subject: "jobs.a"}}}}, succeed("jobs.a"))
+		d.await("the next time of "+name, `SELECT bool_and(name = $1 AND next_at > now()) FROM jetbox.repeat`, name)
+		return stop
+	}
+	run("old")()
+	d.exec(`UPDATE jetbox.repeat SET next_at = now()`)
+	run("new")
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.outbox`)
+}
+
 func TestDeployment_ReplacesTheScheduleAndTheRuleOfAnEarlierCanary(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -227,17 +227,19 @@ BEGIN
 		AND (r.from_file = $9 OR r.by_hand IS NOT NULL)) THEN -- an older application may still declare a schedule that has moved to the file
 		RETURN;
 	END IF;
-	-- A schedule keeps its pause state and its last run if a deployment renames it or a rollback restores it.
+	-- A schedule keeps its pause state and its last run if a deployment renames it or a rollback restores it. A renamed schedule
+	-- also keeps its next run, which may be overdue, unless another program still runs it under the old name.
 	SELECT f.* INTO former FROM (
-		SELECT r.paused, r.last_at, r.message_id, now() AS removed_at FROM jetbox.repeat r
+		SELECT r.paused, r.last_at, r.message_id, now() AS removed_at, kept.since, kept.next_at
+		FROM jetbox.repeat r LEFT JOIN LATERAL (SELECT r.since, r.next_at WHERE NOT EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? r.name)) kept ON true
 		WHERE r.from_file AND (r.cron, r.subject, r.payload::text, r.time_zone, r.key, r.headers::text) IS NOT DISTINCT FROM ($2, $3, $4::text, $5, $6, $7::text)
 			AND EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? $1 AND NOT p.schedules ? r.name)
-		UNION ALL SELECT o.paused, o.last_at, o.message_id, o.removed_at FROM jetbox.former_repeat o WHERE o.name = $1) f
+		UNION ALL SELECT o.paused, o.last_at, o.message_id, o.removed_at, NULL, NULL FROM jetbox.former_repeat o WHERE o.name = $1) f
 	WHERE $9 AND f.removed_at > now() - interval '30 days' ORDER BY f.removed_at DESC LIMIT 1;
-	INSERT INTO jetbox.repeat AS r (name, cron, subject, payload, time_zone, key, headers, overlap, from_file, message_id, last_at, paused)
+	INSERT INTO jetbox.repeat AS r (name, cron, subject, payload, time_zone, key, headers, overlap, from_file, message_id, last_at, paused, since, next_at)
 	VALUES (write_repeat.name, write_repeat.cron, write_repeat.subject, write_repeat.payload, write_repeat.time_zone,
 		write_repeat.key, write_repeat.headers, write_repeat.overlap, write_repeat.from_file,
-		coalesce(former.message_id, jetbox.uuidv7()), former.last_at, coalesce(former.paused, false))
+		coalesce(former.message_id, jetbox.uuidv7()), former.last_at, coalesce(former.paused, false), coalesce(former.since, clock_timestamp()), former.next_at)
 	ON CONFLICT (name) DO UPDATE SET
 		cron = excluded.cron, subject = excluded.subject, payload = excluded.payload, time_zone = excluded.time_zone,
 		key = excluded.key, headers = excluded.headers, overlap = excluded.overlap, from_file = excluded.from_file, error = NULL,
@@ -245,7 +247,7 @@ BEGIN
 		by_hand = CASE WHEN r.from_file THEN r.by_hand WHEN excluded.from_file THEN to_json(r) END,
 		next_at = CASE WHEN (r.cron, r.time_zone) = (excluded.cron, excluded.time_zone) THEN r.next_at END,
 		since = CASE WHEN (r.cron, r.time_zone) = (excluded.cron, excluded.time_zone) THEN r.since
-			ELSE least(excluded.since, r.next_at - interval '1 millisecond') END -- an overdue run still happens if the new expression includes it
+			ELSE least(clock_timestamp(), r.next_at - interval '1 millisecond') END -- an overdue run still happens if the new expression includes it
 	WHERE excluded.from_file OR NOT r.from_file;
 	IF NOT FOUND THEN
 		RAISE EXCEPTION 'schedule "%" is declared in jetbox.yaml: change it there, or choose another name', write_repeat.name
