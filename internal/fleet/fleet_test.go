@@ -219,7 +219,10 @@ func TestServer_FollowsAFailoverWhileItIsConnecting(t *testing.T) {
 	}
 	testenv.Eventually(t, "a connection to the server of b", func() bool {
 		conn, err := connect("jetbox test", "")
+		if err != nil {
+			return false
+		}
 		defer conn.Close()
-		return err == nil && strings.HasSuffix(conn.ConnectedUrlRedacted(), strings.TrimPrefix(b.Address(), "nats://"))
+		return strings.HasSuffix(conn.ConnectedUrlRedacted(), strings.TrimPrefix(b.Address(), "nats://"))
 	})
 }
