@@ -73,6 +73,8 @@ const (
 	notDoneSQL = `NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id)
 	AND i.ended_as IS NULL AND i.cancelled IS NOT TRUE AND i.consumer <> '$relay' OFFSET 0)`
 	consumerSQL = `EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = o.message_id AND f.consumer = @consumer
+	UNION ALL SELECT FROM jetbox.at_work r WHERE r.message_id = o.message_id AND r.consumer = @consumer
+	UNION ALL SELECT FROM jetbox.awaited a WHERE a.message_id = o.message_id AND a.consumer = @consumer AND a.attempt > 0
 	UNION ALL SELECT FROM jetbox.dead_letter d WHERE d.message_id = o.message_id AND d.consumer = @consumer
 	UNION ALL SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.consumer = @consumer AND i.subject <> '')`
 )

@@ -180,13 +180,17 @@ func (s Status) attempt(f holdups.Facts) Next {
 	return Next{text + why, s.RunAt}
 }
 
-// consumer returns the consumer in which the message has failed. If the message has not failed, it returns the first consumer
-// that matches the subject.
-func (s Status) consumer(f holdups.Facts) *holdups.Consumer {
+// consumer returns the consumer in which the message has failed. If the message has not failed, or its subject has moved since, it
+// returns the first consumer that matches the subject.
+func (s Status) consumer(f holdups.Facts) (first *holdups.Consumer) {
 	for _, c := range f.Consumers() {
-		if c.Name == value(s.Consumer) || value(s.Consumer) == "" && c.Takes(value(s.Subject)) {
+		takes := streams.FiltersTake(f.SubjectsOf(c), value(s.Subject))
+		if c.Name == value(s.Consumer) && (takes || s.Subject == nil) {
 			return &c
 		}
+		if takes && first == nil {
+			first = &c
+		}
 	}
-	return nil
+	return first
 }

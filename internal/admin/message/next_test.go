@@ -43,6 +43,7 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 		"free space in stream JOBS":         {message.Status{Status: "queued", Subject: new("jobs.a")}, func(f *holdups.Facts) { f.Streams[0].Full = true }},
 		"stream JOBS, which does not exist": {message.Status{Status: "queued", Subject: new("jobs.a")}, func(f *holdups.Facts) { f.Streams[0].Gone = true }},
 		"delivery to consumer mailer":       {message.Status{Status: "sent", Subject: new("jobs.email")}, nil},
+		"delivery to consumer rest":         {message.Status{Status: "sent", Subject: new("jobs.a"), Consumer: new("mailer")}, nil},
 		"a consumer (none matches jobs.c)":  {message.Status{Status: "sent", Subject: new("jobs.c")}, nil},
 		"subject jobs.a to be resumed":      {message.Status{Status: "sent", Subject: new("jobs.a"), WaitsFor: new("subject jobs.a to be resumed")}, nil},
 		"consumer mailer to be resumed, in 1 min": {message.Status{Status: "sent", Subject: new("jobs.email")}, func(f *holdups.Facts) {
