@@ -92,7 +92,7 @@ func TestSuccess_ResumesTheJobsThatWereDeferredBeforeARestart(t *testing.T) {
 	d.send("jobs.a", 0)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
 	stop()
-	d.exec(`UPDATE jetbox.failed_attempt SET retry_at = failed_at + '4 minutes'`) // a new worker resumes longer deferrals in any case
+	d.exec(`UPDATE jetbox.failed_attempt SET retry_at = failed_at + '4 minutes'`) // a new worker always resumes jobs that are deferred for longer
 	start(t, d.db, embedded.Config{}, succeed("jobs.a"))
 	d.send("jobs.a", 1)
 	await(t, d.db, "2", succeededSQL)

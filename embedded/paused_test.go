@@ -209,7 +209,7 @@ func TestPause_IsReportedForTheConsumerThatInheritsItOnAnExternalNATS(t *testing
 	}
 }
 
-// twoHandlers deploys the handlers of jobs.a and jobs.b in changing queues, on an external NATS.
+// twoHandlers deploys the handlers of jobs.a and jobs.b on an external NATS server. Each deployment can assign them to different queues.
 type twoHandlers struct {
 	deployment
 	js jetstream.JetStream

@@ -68,8 +68,8 @@ BEGIN
 	END LOOP;
 END $$`
 
-// dependentsSQL lists the application's objects that depend directly on jetbox. An error of removeSQL names only those that block one of its
-// statements. A rule, trigger or default has no schema of its own, so the schema of its table or view counts.
+// dependentsSQL lists the application's objects that depend directly on jetbox. An error from removeSQL names only the objects that block
+// the failing statement. A rule, trigger or default has no schema of its own, so the schema of its table or view is used.
 const dependentsSQL = `
 SELECT coalesce(string_agg(DISTINCT concat(o.type, ' ', o.identity, ' depends on ', r.type, ' ', r.identity), ', '), '')
 FROM pg_depend d LEFT JOIN pg_depend part ON (part.classid, part.objid) = (d.classid, d.objid) AND part.deptype IN ('a', 'i') AND part.refclassid = 'pg_class'::regclass,

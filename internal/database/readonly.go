@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-var errOutdatedSession = errors.New("the connection pooler provided a session from a time when the database was read-only")
+var errOutdatedSession = errors.New("the connection pooler reused a session that was opened while the database was read-only")
 
 // outdatedSQL terminates its own session if that session is read-only because of a setting that has since been removed.
 const outdatedSQL = `

@@ -135,7 +135,7 @@ func Server(ctx context.Context, db database.DB) func(name, inboxPrefix string, 
 	return serverOtherThan(ctx, db, address{})
 }
 
-// serverOtherThan implements Server, but returns nil if the leader's address is still failed.
+// serverOtherThan implements Server, but returns nil if the leader still has the address that failed.
 func serverOtherThan(ctx context.Context, db database.DB, failed address) func(string, string, ...nats.Option) (*nats.Conn, error) {
 	var at address
 	var relay, worker, operator string

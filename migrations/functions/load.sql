@@ -60,7 +60,7 @@ END $$;
 
 -- claim_retries reserves the next call of each failed message in ids for one copy of that message, and returns the messages that another
 -- copy has reserved. A retry by an operator publishes a second copy, and both copies may then reach different workers at the same time.
--- A claim ends when its worker releases it, with the next failure, or after five seconds. By then the call is listed in jetbox.running.
+-- A claim ends when its worker releases it, when the message fails again, or after five seconds. By then the call is listed in jetbox.running.
 CREATE OR REPLACE FUNCTION jetbox.claim_retries(consumer_name text, ids uuid[], copies bigint[]) RETURNS SETOF uuid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE

@@ -55,7 +55,7 @@ func TestInflight_AsksForMoreOnlyWhileDeliveriesAreSkipped(t *testing.T) {
 		return f.waitForRoom(t.Context(), new(atomic.Bool).Load)
 	}
 	if skipping, running := roomAfter(2000, delivery.Done), roomAfter(20, delivery.New); skipping != 256 || running != 2 {
-		t.Errorf("the room is %d while skipping and %d afterwards, want 256 and 2", skipping, running)
+		t.Errorf("free capacity is %d while skipping and %d afterwards, want 256 and 2", skipping, running)
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 type returned struct {
 	mu         sync.Mutex
 	deliveries map[uint64]uint64 // the delivery count, by stream sequence number
-	lastDue    time.Time         // when the message that pace last delayed is due
+	lastDue    time.Time         // the redelivery time of the last message delayed by pace
 }
 
 // add remembers d, unless one of its deliveries may have ended in a crash.

@@ -135,7 +135,7 @@ func (d *Delivery) RunsOutside() bool { return !d.Finished && d.State == New && 
 // AnswersLater reports whether d's handler only starts the work, so that d is not done until an external answer arrives.
 func (d *Delivery) AnswersLater() bool { return d.Handler != nil && d.Handler.Limits.AnswerWithin > 0 }
 
-// EndsWithAnswer reports whether d has an answer that replaces the call of its handler.
+// EndsWithAnswer reports whether d has an answer that finishes it without a handler call.
 func (d *Delivery) EndsWithAnswer() bool { return d.Answered && d.Handler != nil && !d.AnswersLater() }
 
 // maxBroken is how many consecutive transactions must lose their connection while running a message before the message is

@@ -8,7 +8,7 @@ import (
 
 const claimCallsSQL = `SELECT * FROM jetbox.open_answers($2) UNION SELECT * FROM jetbox.claim_retries($1, $2, $3)`
 
-// claimCalls holds back an external call if another copy of its message is starting one, or if a transaction that is still open has
+// claimCalls delays an external call if another copy of its message is starting the same call, or if an uncommitted transaction has
 // answered the message.
 func (l *load) claimCalls(b *pgx.Batch) {
 	if ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool { return d.MayBeEarly && d.RunsOutside() && !d.MustWait }); len(ds) > 0 {

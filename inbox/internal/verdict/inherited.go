@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// inherited describes the messages that were deferred before this worker started. Circuit breakers are kept in memory, so it stands in
-// for the breakers of the previous process.
+// inherited describes the messages that were deferred before this worker started. Circuit breakers are kept in memory, so a restart
+// loses them. This state substitutes for the breakers of the previous process.
 type inherited struct {
 	kind atomic.Pointer[string] // the kind of error of the latest deferral, or nil if no messages were deferred
 	keys sync.Map

@@ -17,8 +17,8 @@ WHERE l.relation = 'jetbox.awaited'::regclass AND l.mode = 'RowExclusiveLock' AN
 	AND a.usename IS NOT NULL AND coalesce(a.xact_start < clock_timestamp() - interval '2 seconds', true)
 ORDER BY age(a.backend_xid) DESC LIMIT 1`
 
-// readAnswering looks for an uncommitted answer if a worker seems to be stuck, because a worker does not start a job that has one.
-// It does not look otherwise, because reading pg_locks briefly blocks all sessions.
+// readAnswering looks for an uncommitted answer if a worker seems to be stuck, because a worker does not start a job with such an answer.
+// The check is skipped otherwise, because reading pg_locks briefly blocks all sessions.
 func (f *Facts) readAnswering(ctx context.Context, conn *pgx.Conn) error {
 	if f.hasOpenAnswer() || !slices.ContainsFunc(f.Consumers(), f.isStuck) {
 		return nil

@@ -68,7 +68,7 @@ func (f Facts) clearing(s Stream, c Consumer) (h Holdup, ok bool) {
 	slices.Sort(delayed)
 	h.Level, h.Check, h.Stream, h.Consumer = Slow, SharedQueue, s.Name, c.Name
 	h.What = "Jobs on " + words.Subjects(delayed, "other subjects") + " share their queue with a backlog that is being cleared."
-	h.Why = words.Number(skipped) + " messages in that queue are cancelled, are paused or have no handler."
+	h.Why = words.Number(skipped) + " messages in that queue are cancelled or paused, or have no handler."
 	h.Next = "No action is needed. The workers remove these messages from the stream as they reach them"
 	return h, len(delayed) > 0 && skipped >= max(largeBacklog, 10*h.Messages)
 }

@@ -140,7 +140,7 @@ func (f Facts) lasts(g Failing) time.Duration {
 // failure describes a group of failing messages.
 func (f Facts) failure(g Failing) Holdup {
 	again := " and will be retried"
-	// A worker records its own last failure as a dead letter at once, so only a crash or an answer can have used up the attempts.
+	// A worker creates a dead letter as soon as the last attempt fails, so these messages can be out of attempts only after a crash or an answer.
 	proviso := choose(g.Waits || called(g.Newest) != "", "", ", if any attempts are left")
 	switch {
 	case strings.HasPrefix(g.Newest, "the answer is final: "):

@@ -154,7 +154,7 @@ func (f Facts) orRelay(h Holdup) Holdup {
 	}
 	h.What = "No relay is the leader."
 	h.Why += " A relay on " + d.Host + " sent its last heartbeat " + words.Ago(d.Silent) + "." +
-		choose(d.Silent > lasting, " Heartbeats are a minute apart, so it may have been running since then.", "")
+		choose(d.Silent > lasting, " Heartbeats are a minute apart, so it may have kept running after that.", "")
 	h.Next = "Check its log, or start another relay"
 	if says := f.trouble(d.Name); says != "" {
 		// Report this relay's error instead of advising to start a relay, because a new relay would have the same problem.

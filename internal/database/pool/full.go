@@ -22,8 +22,8 @@ type fullPooler struct {
 
 const growEvery = 15 * time.Second
 
-// admit prepares cfg for a new connection. If no attempt is due, it fails as slowly as an attempt would, which gives Acquire
-// time to find an existing connection.
+// admit prepares cfg for a new connection. It waits until the next attempt is allowed, and fails only after the connect
+// timeout, which gives Acquire time to find an existing connection.
 func (p *fullPooler) admit(ctx context.Context, cfg *pgconn.Config) error {
 	for start := time.Now(); !p.mayTry(); {
 		if time.Since(start) > cfg.ConnectTimeout || !wait.Sleep(ctx, slowConnect) {

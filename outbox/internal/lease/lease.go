@@ -213,7 +213,7 @@ WITH released AS (
 	RETURNING epoch)
 SELECT pg_notify('jetbox_lease', '') FROM released`
 
-// Release gives up the lease, so that a standby can take over immediately. The next leader sees the argument as Unplanned.
+// Release gives up the lease, so that a standby can take over immediately. unplanned sets the next leader's Unplanned field.
 func (l *Lease) Release(unplanned bool) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
