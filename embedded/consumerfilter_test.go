@@ -21,7 +21,7 @@ func TestCancel_FindsAJobByItsConsumerDuringItsFirstAttempt(t *testing.T) {
 	}))
 	d.send("jobs.a", 1)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.at_work`)
-	if _, err := operator.CancelAll(t.Context(), d.db, "test", jobfilter.Filter{Consumer: "worker"}, nil); err != nil {
+	if _, err := operator.CancelAll(t.Context(), d.db, "test", jobfilter.Filter{Consumer: "worker"}, nil, func(int64) {}); err != nil {
 		t.Fatal(err)
 	}
 	await(t, d.db, "1", `SELECT count(DISTINCT message_id) FROM jetbox.inbox WHERE cancelled`)

@@ -66,7 +66,7 @@ func searched(page message.Found) string {
 
 func jobRow(j message.ListedJob) string {
 	attempts := strconv.Itoa(j.Attempts)
-	if j.State == jobfilter.Done || j.State == "cancelled" { // the attempt count is not kept once a job has succeeded
+	if j.State == jobfilter.Done || j.State == jobfilter.Cancelled { // the attempt count is not kept once a job has succeeded or been cancelled
 		attempts = "-"
 	}
 	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.State, clock(&j.EnqueuedAt), attempts, harmless(j.Error))
