@@ -182,15 +182,15 @@ func (s Status) attempt(f holdups.Facts) Next {
 
 // consumer returns the consumer in which the message has failed. If the message has not failed, or its subject has moved since, it
 // returns the first consumer that matches the subject.
-func (s Status) consumer(f holdups.Facts) (first *holdups.Consumer) {
-	for _, c := range f.Consumers() {
-		takes := streams.FiltersTake(f.SubjectsOf(c), value(s.Subject))
-		if c.Name == value(s.Consumer) && (takes || s.Subject == nil) {
-			return &c
-		}
-		if takes && first == nil {
-			first = &c
-		}
+func (s Status) consumer(f holdups.Facts) *holdups.Consumer {
+	all := f.Consumers()
+	takes := func(c holdups.Consumer) bool { return streams.FiltersTake(f.SubjectsOf(c), value(s.Subject)) }
+	i := slices.IndexFunc(all, func(c holdups.Consumer) bool { return c.Name == value(s.Consumer) })
+	if first := slices.IndexFunc(all, takes); first >= 0 && (i < 0 || !takes(all[i])) {
+		i = first
 	}
-	return first
+	if i < 0 {
+		return nil
+	}
+	return &all[i]
 }
