@@ -22,7 +22,7 @@ BEGIN
 	-- The members are usually the transaction's newest rows. Reading all of its rows for each batch would take quadratic time.
 	WITH newest AS MATERIALIZED (
 		SELECT o.message_id, o.subject FROM jetbox.outbox o WHERE o.xid BETWEEN pg_current_xact_id() AND pg_current_xact_id() -- with =, Postgres would ignore the ORDER BY
-		ORDER BY o.xid DESC LIMIT 2 * coalesce(cardinality(message_ids), 0) + 20
+		ORDER BY o.xid DESC LIMIT coalesce(cardinality(message_ids), 0) + 300 -- the index returns equal keys only roughly in reverse order
 	), here AS MATERIALIZED (
 		SELECT o.message_id, min(o.subject) AS subject FROM (
 			TABLE newest UNION ALL SELECT o.message_id, o.subject FROM jetbox.outbox o
