@@ -96,7 +96,7 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(msg.Payload), &out, io.MultiWriter(&log, inbox.Log(ctx))
 	cmd.SysProcAttr = childAttr()
-	cmd.WaitDelay = time.Second // for its output: a process that it left behind may hold on to that
+	cmd.WaitDelay = time.Second // a process that the command has left behind may keep stdin or stderr open
 	quiet, err := hearProgress(ctx, cmd)
 	if err != nil {
 		return nil, fmt.Errorf("exec %s: %w", e.path, err)
@@ -126,7 +126,8 @@ func (e *Exec) run(ctx context.Context, cmd *exec.Cmd) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := cmd.Start(); err != nil {
+	finishOutput, err := startAndCopyStdout(cmd)
+	if err != nil {
 		return err
 	}
 	defer killOnExit(cmd.Process.Pid)()
@@ -135,7 +136,8 @@ func (e *Exec) run(ctx context.Context, cmd *exec.Cmd) error {
 		defer close(stopped)
 		stopGroup(cmd, e.grace)
 	})
-	err := cmd.Wait()
+	err = cmd.Wait()
+	finishOutput()
 	if !undo() {
 		<-stopped
 		return ctx.Err()
