@@ -69,7 +69,7 @@ func TestRetry_RunsAJobOnceAlthoughTwoWorkersReceiveACopy(t *testing.T) {
 			if m.Attempt < 3 { // after the second failure, both copies are due at the same time
 				return nil, inbox.RetryAfter(4*time.Second, errors.New("not yet"))
 			}
-			time.Sleep(time.Second)
+			time.Sleep(time.Second) // long enough for the other copy to arrive during the call
 			return nil, nil
 		}))
 	}

@@ -47,7 +47,7 @@ type succeeded struct {
 // On a work queue, a message can move to another consumer while its earlier attempts stay recorded under the old consumer. The
 // query therefore treats all consumers of work queues as a single reader, whose name is the empty string.
 //
-// It examines the newest 2,000 attempts, which takes 0.1 s. With 20,000 it took a second, and callers timed out on a busy machine.
+// It examines only the newest 2,000 attempts, which takes 0.1 s. A larger sample could make callers time out on a busy machine.
 const failingSQL = `
 WITH recent AS (
 	SELECT message_id, consumer, attempt, failed_at, retry_at, busy_key, job_subject AS subject, ` + CallError + ` AS error, error <> ` + CallError + ` AS uncalled,

@@ -137,8 +137,8 @@ func (f Facts) lasts(g Failing) time.Duration {
 	return f.At.Sub(g.Since)
 }
 
-// failure describes a group of failing messages.
-func (f Facts) failure(g Failing) Holdup {
+// outlook returns a clause that says what happens next to the messages of g, such as " and will be retried within 5 s".
+func (f Facts) outlook(g Failing) string {
 	again := " and will be retried"
 	// A worker creates a dead letter as soon as the last attempt fails, so these messages can be out of attempts only after a crash or an answer.
 	proviso := choose(g.Waits || called(g.Newest) != "", "", ", if any attempts are left")
@@ -159,6 +159,12 @@ func (f Facts) failure(g Failing) Holdup {
 	default:
 		again += " within " + words.Span(g.Until.Sub(f.At))
 	}
+	return again
+}
+
+// failure describes a group of failing messages.
+func (f Facts) failure(g Failing) Holdup {
+	again := f.outlook(g)
 	subjects := words.Subjects(g.Subjects, "A subject")
 	messages := choose(f.MoreRetrying, "At least ", "") + words.Count(g.Messages, "message", "messages")
 	automatic := choose(g.Messages == 1, ". The retry is automatic", ". Retries are automatic")
