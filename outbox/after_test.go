@@ -8,6 +8,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -151,6 +152,9 @@ func TestBatch_CountsAMemberThatIsRedrivenAsItEndsInTheEnd(t *testing.T) {
 	l.exec(killSQL, members[1].ID.String(), l.prefix+".x")
 	testenv.Eventually(t, "two dead ones", func() bool { return ask[int](l, `SELECT dead FROM jetbox.batch WHERE message_id = $1`, id) == 2 })
 	redrive(members[0].ID)
+	if k, err := message.ReadKin(t.Context(), l.db, id); err != nil || k.Batch.Dead != 1 {
+		t.Errorf("progress after a redrive = %+v, %v, want one dead member", k.Batch, err)
+	}
 	l.end(members[2].ID)
 	testenv.Eventually(t, "an open one", func() bool { return ask[string](l, `SELECT concat_ws(' ', done, dead) FROM jetbox.batch`) == "1 1" })
 	if got := l.last(); len(got) > 0 {

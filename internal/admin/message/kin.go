@@ -55,10 +55,19 @@ type Kin struct {
 }
 
 const (
-	kinSQL   = `SELECT led_to, id, subject, coalesce(enqueued_at, 'epoch') AS at FROM jetbox.kin($1)`
+	kinSQL = `SELECT led_to, id, subject, coalesce(enqueued_at, 'epoch') AS at FROM jetbox.kin($1)`
+
+	// batchSQL rechecks the dead members of open batches, because the relay notices a redrive only when all other members have ended.
 	batchSQL = `
-SELECT message_id AS id, subject, created_at, total, done, dead, cancelled, expired, coalesce(ended_at, clock_timestamp()) AS counted_at
-FROM jetbox.batch WHERE message_id = $1 OR message_id IN (SELECT batch FROM jetbox.batch_member WHERE message_id = $1)`
+SELECT message_id AS id, subject, created_at, total, b.done + r.done AS done, b.dead - cardinality(m.ids) + r.dead AS dead,
+	b.cancelled + r.cancelled AS cancelled, expired, coalesce(b.ended_at, clock_timestamp()) AS counted_at
+FROM jetbox.batch b, LATERAL (
+	SELECT ARRAY (SELECT runs_as FROM jetbox.batch_member WHERE batch = b.message_id AND state = 'dead' AND batch = $1 AND b.ended_at IS NULL) AS ids OFFSET 0
+) m, LATERAL (
+	SELECT count(*) FILTER (WHERE ended_as = 'done') AS done, count(*) FILTER (WHERE ended_as = 'dead') AS dead,
+		count(*) FILTER (WHERE ended_as = 'cancelled') AS cancelled FROM jetbox.ends(m.ids)
+) r
+WHERE message_id = $1 OR message_id IN (SELECT batch FROM jetbox.batch_member WHERE message_id = $1)`
 )
 
 // ReadKin returns all related messages that are still recorded. It is more expensive than ReadStatus, because CameFrom and LedTo
