@@ -92,10 +92,41 @@ func TestSuccess_ResumesTheJobsThatWereDeferredBeforeARestart(t *testing.T) {
 	d.send("jobs.a", 0)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
 	stop()
-	d.exec(`UPDATE jetbox.failed_attempt SET retry_at = failed_at + '4 minutes'`) // a new worker always resumes jobs that are deferred for longer
 	start(t, d.db, embedded.Config{}, succeed("jobs.a"))
 	d.send("jobs.a", 1)
 	await(t, d.db, "2", succeededSQL)
+}
+
+func TestRestart_DoesNotShortenTheDelayThatABusyHandlerHasRequested(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	start(t, d.db, embedded.Config{}, inbox.Handle("jobs.a", func(context.Context, inbox.Message[int]) (any, error) {
+		return nil, inbox.Busy(time.Hour, errors.New("over quota"))
+	}))
+	d.send("jobs.a", 0)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
+	const wakeSQL = `SELECT jetbox.wake(consumer, '.', 10, NULL) FROM jetbox.failed_attempt` // every worker calls this when it starts
+	if n := testenv.Value[int](t, d.db, wakeSQL); n != 0 {
+		t.Errorf("a new worker would resume %d jobs, want 0", n)
+	}
+}
+
+func TestRecovery_ResumesDeferredJobsAlthoughGiveUpAfterIsShort(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	var recovered atomic.Bool
+	start(t, d.db, embedded.Config{}, inbox.Handle("jobs.a", func(context.Context, inbox.Message[int]) (any, error) {
+		if recovered.Load() {
+			return nil, nil
+		}
+		return nil, inbox.Busy(time.Second, errors.New("over quota"))
+	}).Limit(inbox.Limits{GiveUpAfter: 4 * time.Minute}))
+	d.exec(`SELECT jetbox.enqueue('jobs.a', '1') FROM generate_series(1, 200)`)
+	d.await("a long deferral", `SELECT count(*) > 0 FROM jetbox.waiting WHERE due_at > now() + '2 minutes'`)
+	recovered.Store(true)
+	await(t, d.db, "200", succeededSQL)
 }
 
 func TestRedrive_EndsTheBusyPause(t *testing.T) {

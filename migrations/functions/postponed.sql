@@ -65,7 +65,8 @@ $$;
 -- was deferred for a long time, and relies on wake or probe to run sooner. consumers are the names from same_queue.
 CREATE OR REPLACE FUNCTION jetbox.deferred(consumer text, consumers text[], subjects text) RETURNS TABLE (id uuid, key text, busy_key text, asleep boolean)
 LANGUAGE sql STABLE AS $$
-	SELECT f.message_id, m.key, coalesce(f.busy_key, ''), f.retry_at > f.failed_at + interval '5 minutes' FROM jetbox.failed_attempt f CROSS JOIN LATERAL (
+	SELECT f.message_id, m.key, coalesce(f.busy_key, ''), coalesce(f.asleep, f.retry_at > f.failed_at + interval '5 minutes')
+	FROM jetbox.failed_attempt f CROSS JOIN LATERAL (
 		SELECT w.key FROM jetbox.waiting w WHERE w.message_id = f.message_id AND w.subject ~ $3
 		UNION ALL SELECT p.key FROM jetbox.postponed p WHERE p.message_id = f.message_id AND p.consumer = $1 AND p.subject ~ $3 LIMIT 1) m
 	WHERE f.consumer = ANY ($2) AND f.attempt = 0 AND f.retry_at > now()

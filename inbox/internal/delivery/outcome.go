@@ -14,6 +14,7 @@ import (
 type Outcome struct {
 	Kind   Kind
 	Delay  time.Duration // the redelivery delay; if Kind is Awaiting, the delay starts when the answer becomes overdue
+	Asleep bool          // the message is deferred, and should run before Delay has passed if its handler recovers
 	Reason error         // why the message becomes a dead letter; set only if Kind is Dead
 }
 
@@ -52,13 +53,16 @@ var errNoAnswer = errors.New("timed out waiting for an answer")
 // Decide returns the outcome of the run r for a message with the history h. It has no side effects other than calling backoff,
 // at most once.
 func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
-	delayAfter := func(err error) time.Duration {
-		delay := backoff(h.Attempt, err)
+	delayed := func(kind Kind, err error) Outcome {
+		o := Outcome{Kind: kind, Delay: backoff(h.Attempt, err)}
+		if o.Delay == verdict.UntilWoken {
+			o.Asleep, o.Delay = true, verdict.SleepTime(err)
+		}
 		if left := l.GiveUpAfter - h.FailingFor; left > 0 {
 			// Shorten the delay if necessary, so that the last attempt starts when GiveUpAfter has passed.
-			return min(delay, left)
+			o.Delay = min(o.Delay, left)
 		}
-		return delay
+		return o
 	}
 	switch {
 	case h.State == Done:
@@ -80,15 +84,15 @@ func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 		// becomes a dead letter immediately.
 		return Outcome{Kind: Awaiting}
 	case r.Failure == nil:
-		return Outcome{Kind: Awaiting, Delay: delayAfter(errNoAnswer)}
+		return delayed(Awaiting, errNoAnswer)
 	}
 	if reason := reasonToGiveUp(h, r.Failure, l); reason != nil {
 		return Outcome{Kind: Dead, Reason: reason}
 	}
 	if verdict.Is[*verdict.BusyError](r.Failure) {
-		return Outcome{Kind: Deferred, Delay: delayAfter(r.Failure)}
+		return delayed(Deferred, r.Failure)
 	}
-	return Outcome{Kind: Retry, Delay: delayAfter(r.Failure)}
+	return delayed(Retry, r.Failure)
 }
 
 // reasonToGiveUp returns why failure makes the message a dead letter, or nil if the message runs again.

@@ -16,11 +16,11 @@ import (
 // attemptsSQL records attempts. It preserves the time of a message's first deferral, because GiveUpAfter is counted from
 // that time.
 const attemptsSQL = `
-INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key, job_subject)
-SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, ''), subject
-FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[], $6::text[], $7::text[]) AS k (id, attempt, error, delay, key, subject) ORDER BY id
+INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key, job_subject, asleep)
+SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, ''), subject, asleep
+FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[], $6::text[], $7::text[], $8::bool[]) AS k (id, attempt, error, delay, key, subject, asleep) ORDER BY id
 ON CONFLICT (message_id, consumer, attempt) DO UPDATE
-SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at, busy_key = excluded.busy_key,
+SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at, busy_key = excluded.busy_key, asleep = excluded.asleep,
 	deferred_since = CASE f.attempt WHEN 0 THEN coalesce(f.deferred_since, f.failed_at) END`
 
 // RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays. That record
@@ -31,7 +31,7 @@ func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Deli
 		text = deadletter.Unfinished
 	}
 	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{text}, []*time.Duration{nil},
-		[]string{""}, []string{deadletter.Text(d.Subject())})
+		[]string{""}, []string{deadletter.Text(d.Subject())}, []bool{false})
 }
 
 // RecordFailures records the error of each of ds, and the time of its next attempt.
@@ -58,7 +58,8 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 			}
 		}
 	}
-	b.Queue(attemptsSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays, keys, subjects)
+	asleep := delivery.Column(ds, func(d *delivery.Delivery) bool { return d.Outcome.Asleep })
+	b.Queue(attemptsSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays, keys, subjects, asleep)
 }
 
 const removeAttemptSQL = `

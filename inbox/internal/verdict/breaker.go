@@ -263,7 +263,7 @@ func (b *breaker) wait(e *BusyError) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.trips > 1 && !b.scope.isKeyed() && !b.becomesProbe(e) { // Judge.Wake cannot tell when a key has recovered
-		return longestSleep/2 + rand.N(longestSleep/2)
+		return UntilWoken
 	}
 	now := time.Now()
 	if b.next = b.next.Add(min(b.window/time.Duration(max(b.rate, 1)), b.scope.longestGap())); b.next.Before(b.closesAt) {

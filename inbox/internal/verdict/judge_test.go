@@ -104,8 +104,9 @@ func TestJudge_HasFewOfManyMessagesComeWhileTheHandlerIsAwayAndWakesTheOthers(t 
 		due := make([]time.Time, messages)
 		came := 0
 		for end := time.Now().Add(30 * time.Minute); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+			now := time.Now()
 			for i, at := range due {
-				if time.Now().Before(at) {
+				if now.Before(at) {
 					continue
 				}
 				came++

@@ -2,7 +2,6 @@ package verdict
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -112,7 +111,7 @@ func (l *LockWaits) retryDelay() time.Duration {
 	delay := max(time.Until(l.lastProbe)+time.Second/50, lockProbe)
 	if delay > 2*lockProbe {
 		l.lastSleep = time.Now()
-		return MaxRetryDelay + time.Minute + rand.N(MaxRetryDelay)
+		return UntilWoken
 	}
 	l.lastProbe = time.Now().Add(delay)
 	return delay

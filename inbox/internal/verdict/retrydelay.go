@@ -10,6 +10,17 @@ import (
 // MaxRetryDelay is the maximum retry delay for handlers that have no GiveUpAfter.
 const MaxRetryDelay = 5 * time.Minute
 
+// UntilWoken is the retry delay of a message that should wait until Judge.Wake resumes it.
+const UntilWoken = 100 * 365 * 24 * time.Hour
+
+// SleepTime returns how long a message that was deferred with err and UntilWoken waits if nothing resumes it.
+func SleepTime(err error) time.Duration {
+	if isLockWait(err) {
+		return MaxRetryDelay + time.Minute + rand.N(MaxRetryDelay)
+	}
+	return longestSleep/2 + rand.N(longestSleep/2)
+}
+
 // LongestDelay returns the maximum retry delay for a handler with the given GiveUpAfter. The maximum is 1/24 of
 // GiveUpAfter, but at least MaxRetryDelay. For example, three days give a maximum of three hours. A message therefore gets
 // about 50 attempts, however long GiveUpAfter is.
