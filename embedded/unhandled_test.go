@@ -139,3 +139,15 @@ func TestRollback_EndsTheJobsThatRemainInAStreamWithoutTheirSubject(t *testing.T
 	start(t, d.db, cfg, record("jobs.a"))
 	await(t, d.db, "mail.send", `SELECT coalesce(min(subject), '') FROM jetbox.dead_letter`)
 }
+
+func TestRateLimit_DoesNotDelayTheDeadLettersOfJobsWithoutAHandler(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newDeployment(t)
+	d.start(embedded.Config{
+		Logger: slog.New(slog.DiscardHandler), Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.b", PerSecond: 0.25}}},
+		Worker: inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}, UnhandledTimeout: time.Second},
+	}, record("jobs.a"))
+	d.exec(`SELECT jetbox.enqueue('jobs.b', '0') FROM generate_series(1, 30)`) // two minutes' worth of tokens
+	await(t, d.db, "30", `SELECT count(*) FROM jetbox.dead_letter`)
+}

@@ -120,6 +120,7 @@ func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction,
 	var b pgx.Batch
 	b.Queue(database.OursSQL)
 	p.Inbox.RecordFailures(&b, delivery.Those(s.failed, wasAttempted))
+	p.Inbox.RefundTokens(&b, s.dead)
 	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, fmt.Errorf("record attempts: %w", err)
 	}

@@ -60,10 +60,13 @@ func (s Store) RestoreBreakers(ctx context.Context, db database.DB, handlers []*
 const refundSQL = `SELECT jetbox.refund_tokens($1)`
 
 // RefundTokens refunds the rate limit tokens of the deliveries in ds whose handler was not called, because of a circuit breaker or
-// another crash suspect.
+// another crash suspect. A dead letter without a handler is refunded only if its turn is recent, because its bucket has kept refilling.
 func (s Store) RefundTokens(b *pgx.Batch, ds []*delivery.Delivery) {
 	ds = delivery.Those(ds, func(d *delivery.Delivery) bool {
 		busy, ok := errors.AsType[*verdict.BusyError](d.Failure)
+		if d.Outcome.Kind == delivery.Dead {
+			return d.HasTurn() && d.IsUnhandled() && time.Since(d.Meta.Timestamp) < time.Second
+		}
 		return (ok && busy.NotCalled || d.BehindSuspect) && d.HasTurn()
 	})
 	if len(ds) > 0 {
