@@ -298,3 +298,19 @@ func TestPause_OfARemovedQueueDoesNotSpreadToANewDefaultQueue(t *testing.T) {
 	d.send("jobs.b", 1)
 	d.awaitHandled("1")
 }
+
+func TestPause_FollowsOnlyItsOwnHandlersInAnEarlyRollback(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	for _, filters := range [][]string{nil, {"jobs.b"}} { // the possible values until the relay has checked the consumer
+		d := newTwoHandlers(t)
+		d.deploy("a", "b")()
+		d.deploy("x", "y")()
+		d.exec(`UPDATE jetbox.consumer SET filters = $1, paused_until = 'epoch' WHERE name = 'worker-a'`, filters)
+		d.pause("worker-y", time.Hour)
+		d.deploy("a", "b")
+		await(t, d.db, "worker-b worker-y", `SELECT string_agg(name, ' ' ORDER BY name) FROM jetbox.consumer WHERE paused_until > now()`)
+		d.send("jobs.a", 1)
+		d.awaitHandled("1")
+	}
+}

@@ -70,7 +70,7 @@ const pausedConsumersSQL = `
 SELECT c.stream, c.name, true AS paused, least(c.paused_until, now() + interval '100 years') - now() AS resumes, removed
 FROM jetbox.consumer c, LATERAL (SELECT NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name)) AS removed) r
 WHERE c.paused_until > now() AND (NOT removed OR c.queue AND c.stream IN (SELECT name FROM jetbox.relay_stream) AND EXISTS (
-	SELECT FROM unnest(c.has_handled) s WHERE s <> '>' AND jetbox.matches(s, c.filters)
+	SELECT FROM unnest(c.has_handled) s WHERE s <> '>' AND s = ANY (jetbox.pause_subjects(c))
 		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.matches(s, d.known))))
 ORDER BY 1, 2`
 

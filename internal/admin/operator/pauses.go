@@ -139,7 +139,7 @@ func pauseAction(d time.Duration) string {
 }
 
 const otherPausesSQL = `
-SELECT name, filters, paused_until AS until FROM jetbox.consumer WHERE stream = $1 AND name <> $2 AND queue AND paused_until IS NOT NULL`
+SELECT name, jetbox.pause_subjects(c) AS filters, paused_until AS until FROM jetbox.consumer c WHERE stream = $1 AND name <> $2 AND queue AND paused_until IS NOT NULL`
 
 // pauseReplaced copies the pause state of c to the paused consumers that c has replaced, which no longer exist in NATS. Otherwise, if a
 // rollback recreated such a consumer, it would be paused again even though the pause has since been lifted. A consumer that was split
@@ -171,7 +171,7 @@ func pauseReplaced(ctx context.Context, db database.DB, js jetstream.JetStream, 
 			}
 		}
 		err = errors.Join(err, database.Transact(ctx, db, func(tx pgx.Tx) error {
-			return database.Exec(ctx, tx, "update the pause of the former consumer "+o.Name, setPauseSQL, c.Stream, o.Name, end, o.Filters)
+			return database.Exec(ctx, tx, "update the pause of the former consumer "+o.Name, recordPauseSQL, c.Stream, o.Name, end)
 		}))
 	}
 	return err
