@@ -209,6 +209,7 @@ func (l *leader) assemble(ctx context.Context) error {
 		losses:   repair.Losses{JS: l.js, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m},
 		comparison: &repair.Comparison{
 			Conn: conn, JS: l.js, Retention: l.cfg.Retention, Grace: l.cfg.ConfirmGrace, Moves: !l.cfg.VerifyStreams, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m,
+			Elected: time.Now(),
 		},
 		keeper: partitions.NewKeeper(conn, l.cfg.Retention, l.cfg.Logger),
 		atRest: l.atRest, rules: l.lease.Rules.Load, uncovered: l.uncovered, waiting: l.waiting,

@@ -57,6 +57,7 @@ type Comparison struct {
 	Grace     time.Duration // the minimum age of a published message before it is compared
 	Moves     bool          // the relay moves messages between streams, so it completes the moves that it has announced
 	OwnBroker bool          // the value of RelayConfig.OwnBroker
+	Elected   time.Time     // when this relay became the leader
 	Log       *slog.Logger
 	Metrics   *metrics.Relay
 	Complete  bool // all published messages have been compared
@@ -121,7 +122,9 @@ func (c *Comparison) consumer(ctx context.Context, of confirmed) error {
 		tooEarly := func(e entry) bool {
 			return e.StreamSeq > s.upTo && streams.IsOf(s.stream, e.Created) || e.Moved && c.formerLeft && of.Took == nil
 		}
-		if n := slices.IndexFunc(entries, tooEarly); n >= 0 {
+		if n := slices.IndexFunc(entries, tooEarly); n == 0 {
+			return c.lookAhead(ctx, of, s)
+		} else if n > 0 {
 			entries = entries[:n]
 		}
 		if len(entries) == 0 {
@@ -153,6 +156,8 @@ type settled struct {
 	upTo    int64
 	had     *string // the stream's subject pattern, if the stream no longer exists
 	takes   string  // if not empty, a regular expression that selects the subjects instead of filters
+	drained bool    // all of the consumer's messages have been delivered
+	partial bool    // some subjects are left out, so the checkpoint must not advance
 }
 
 func (c *Comparison) settled(ctx context.Context, of confirmed) (s settled, err error) {
@@ -169,7 +174,7 @@ func (c *Comparison) settled(ctx context.Context, of confirmed) (s settled, err 
 	if info.Cluster == nil && stream.Cluster != nil && stream.Cluster.Name != "" || info.Cluster != nil && info.Cluster.Leader == "" {
 		return s, streams.ErrNoLeader
 	}
-	s = settled{stream: stream, filters: streams.Filters(info.Config), upTo: int64(info.AckFloor.Stream)}
+	s = settled{stream: stream, filters: streams.Filters(info.Config), upTo: int64(info.AckFloor.Stream), drained: info.NumPending == 0}
 	if stream.Config.Retention == jetstream.WorkQueuePolicy && stream.Config.Discard == jetstream.DiscardNew {
 		// A purge does not always advance the ack floor. A stream that discards old messages is excluded, because republishing
 		// those messages would only make it discard others.
@@ -259,7 +264,11 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 		if resent > 0 && !c.hasWaited {
 			return errTooSoon
 		}
-		return database.Exec(ctx, tx, "save the checkpoint", confirmedSQL, of.Stream, of.Name, entries[len(entries)-1].Seq, resent, s.filters)
+		checkpoint := entries[len(entries)-1].Seq
+		if s.partial {
+			checkpoint = *of.UpTo
+		}
+		return database.Exec(ctx, tx, "save the checkpoint", confirmedSQL, of.Stream, of.Name, checkpoint, resent, s.filters)
 	})
 	if errors.Is(err, errTooSoon) {
 		c.hasWaited = true
