@@ -123,3 +123,40 @@ func TestAnswer_ReplacesATransactionalHandlerThatHasNotStarted(t *testing.T) {
 	e.publish("pay", `{}`, withID(id))
 	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox WHERE ended_as = 'declined'`)
 }
+
+func TestAnswer_AndATransactionalHandlerNeverBothTakeEffect(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for effects, end := range []func(pgx.Tx, context.Context) error{pgx.Tx.Commit, pgx.Tx.Rollback} {
+		e := newEnv(t)
+		id, answering := e.enqueueAndBegin()
+		if _, err := answering.Exec(t.Context(), declineSQL, id); err != nil {
+			t.Fatal(err)
+		}
+		e.start(e.config(), inbox.HandleTx(e.subject("pay"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) (none, error) {
+			_, err := tx.Exec(ctx, `SELECT jetbox.enqueue('jobs.effect', '{}')`)
+			return none{}, err
+		}))
+		e.publish("pay", `{}`, withID(id))
+		e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0`)
+		if err := end(answering, t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+		e.wantCount(effects, "effects of the handler", `SELECT count(*) FROM jetbox.outbox WHERE subject = 'jobs.effect'`)
+		e.wantCount(1-effects, "recorded answers", `SELECT count(*) FROM jetbox.inbox WHERE ended_as = 'declined'`)
+	}
+}
+
+func TestAnswer_InTheHandlersOwnTransactionDoesNotBlockTheJob(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	id := query[uuid.UUID](e, `SELECT jetbox.enqueue($1, '{}')`, e.subject("pay"))
+	e.start(e.config(), inbox.HandleTx(e.subject("pay"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) (none, error) {
+		_, err := tx.Exec(ctx, `SELECT jetbox.answer($1)`, id)
+		return none{}, err
+	}))
+	e.publish("pay", `{}`, withID(id))
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+}

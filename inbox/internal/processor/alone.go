@@ -232,15 +232,18 @@ func (p *Processor) trySettleAlone(ctx context.Context, d *delivery.Delivery) er
 	})
 }
 
-// transactAlone runs a transaction for d. If another transaction has answered d meanwhile, it waits for that transaction to
-// end and then retries.
+// transactAlone runs a transaction for d. If another transaction has answered d meanwhile, that answer takes precedence.
 func (p *Processor) transactAlone(ctx context.Context, d *delivery.Delivery) error {
 	for {
 		_, err := p.transact(ctx, transact.Alone, []*delivery.Delivery{d})
 		if !store.MissedAnswer(err) || errors.Is(err, transact.ErrHalt) {
 			return err
 		}
-		if err := p.awaitOpenAnswer(ctx, d); err != nil {
+		resolve := p.yieldToAnswer
+		if d.Handler.Outside {
+			resolve = p.awaitOpenAnswer
+		}
+		if err := resolve(ctx, d); err != nil {
 			return err
 		}
 	}

@@ -31,7 +31,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 			if d.Failure != nil {
 				failedToStart = append(failedToStart, d)
 			}
-		case d.Answered, d.Handler.Outside && hasFailed(d):
+		case d.Answered && (d.Finished || d.Failure != nil), d.Handler.Outside && hasFailed(d): // for a success in this transaction, see ExcludeAnswers
 			mayHaveResult = append(mayHaveResult, d)
 		}
 	}
@@ -84,6 +84,19 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 			return errOpenAnswer
 		}
 	}
+}
+
+// yieldToAnswer is called after the changes of a transactional handler have been rolled back because d has an answer. It finishes d with
+// that answer, or defers d if the answer is not committed yet.
+func (p *Processor) yieldToAnswer(ctx context.Context, d *delivery.Delivery) error {
+	open, err := store.IsBeingAnswered(ctx, p.Postgres.Pool, d)
+	if open {
+		d.Finish(nil, verdict.Busy(0, fmt.Errorf("%w: another transaction is answering or cancelling the job", verdict.ErrLocked)))
+	} else if err == nil {
+		err = p.readResults(ctx, []*delivery.Delivery{d})
+		d.SelfAnswers = err == nil && !d.Finished // the answer was rolled back too
+	}
+	return verdict.AsOutage(err)
 }
 
 // readResults finishes each answered delivery in ds with the result of its answer.
