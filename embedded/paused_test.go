@@ -314,3 +314,16 @@ func TestPause_FollowsOnlyItsOwnHandlersInAnEarlyRollback(t *testing.T) {
 		d.awaitHandled("1")
 	}
 }
+
+func TestResume_IsRecordedWhileTheStreamIsMissing(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newTwoHandlers(t)
+	d.deploy("a", "b")()
+	d.pause("worker-a", time.Hour)
+	if err := d.js.DeleteStream(t.Context(), "JOBS"); err != nil {
+		t.Fatal(err)
+	}
+	d.pause("worker-a", 0)
+	await(t, d.db, "0", `SELECT count(*) FROM jetbox.consumer WHERE paused_until > now()`)
+}

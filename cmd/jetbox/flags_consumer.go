@@ -118,6 +118,9 @@ func (p *consumerPlace) missing(err error) error {
 		if consumer, isQueue := p.queues[p.name]; isQueue && consumer != p.name {
 			return mistakes{fmt.Errorf("there is no consumer %s on stream %s: for the queue %s, specify the consumer %s", p.name, p.stream, p.name, consumer)}
 		}
+		if errors.Is(err, jetstream.ErrStreamNotFound) {
+			return mistakes{fmt.Errorf("there is no consumer %s on stream %s, because NATS has no such stream: check its name, or try again once the relay has created it", p.name, p.stream)}
+		}
 		return mistakes{fmt.Errorf("there is no consumer %s on stream %s: a worker creates the consumer once its queue has subjects, and another consumer replaces it if a deployment moves those subjects or changes worker.consumer", p.name, p.stream)}
 	}
 	if f, is := doctor.JetStreamOff(err); is {

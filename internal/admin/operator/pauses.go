@@ -35,7 +35,8 @@ func PauseConsumer(ctx context.Context, db database.DB, js jetstream.JetStream, 
 		return fmt.Errorf("%s consumer %s of stream %s: %w: %w", pauseAction(d), consumer, stream, ErrBroker, err)
 	}
 	c, err := js.Consumer(ctx, stream, consumer)
-	if d == 0 && errors.Is(err, jetstream.ErrConsumerNotFound) { // a stopped or removed queue may have no consumer, but its pause is still recorded
+	// A pause is still recorded if its queue is stopped or removed, or if NATS has just lost its data.
+	if d == 0 && (errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound)) {
 		paused, err := holdups.ReadPausedConsumers(ctx, db)
 		if err != nil {
 			return fmt.Errorf("look up the pause of consumer %s: %w", consumer, err)
