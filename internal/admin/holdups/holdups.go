@@ -239,11 +239,11 @@ func (f Facts) pending(otherwise string) string {
 	return waits(f.Outbox.Pending, f.Outbox.OldestPendingAge, "to be published")
 }
 
-// waits returns a sentence such as "3 messages are waiting in stream JOBS (the oldest for 2 min)."
+// waits returns a sentence such as "3 messages are waiting in stream JOBS (the oldest for at least 2 min)."
 func waits(n int64, oldest time.Duration, where string) string {
 	text := words.Count(n, "message is waiting", "messages are waiting") + " " + where
 	if oldest >= time.Second {
-		text += " (" + choose(n == 1, "", "the oldest ") + "for " + words.Span(oldest) + ")"
+		text += " (" + choose(n == 1, "", "the oldest ") + "for at least " + words.Span(oldest) + ")"
 	}
 	return text + "."
 }

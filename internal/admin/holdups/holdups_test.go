@@ -365,7 +365,7 @@ func TestFind_SeesMessagesOfASubjectThatTheirStreamHasLost(t *testing.T) {
 func TestFind_NamesARelayThatIsBehindWithoutAnotherCause(t *testing.T) {
 	t.Parallel()
 	f := holdups.Facts{At: time.Now(), Outbox: outbox.Status{Leader: "r", Pending: 7, OldestPendingAge: time.Hour}}
-	if got := holdups.Find(f); len(got) != 1 || got[0].Check != holdups.Behind || got[0].Why != "7 messages are waiting to be published (the oldest for 1 h)." {
+	if got := holdups.Find(f); len(got) != 1 || got[0].Check != holdups.Behind || got[0].Why != "7 messages are waiting to be published (the oldest for at least 1 h)." {
 		t.Errorf("found %+v, want the relay", got)
 	}
 	f.Streams = []holdups.Stream{{Name: "JOBS", Full: true}}
