@@ -103,6 +103,7 @@ func TestWorker_HasAllComeThatWaitForABusyHandlerOnceItWorks(t *testing.T) {
 	const waits = `SELECT count(*) FROM jetbox.postponed WHERE due_at > now() + interval '5 minutes'`
 	testenv.Eventually(t, "six messages in Postgres", func() bool { return query[int](e, waits) == 6 })
 	stop()
+	e.exec(`UPDATE jetbox.failed_attempt SET asleep = true`) // as if the circuit breaker had chosen the delay, rather than the handler
 	work := func(context.Context, inbox.Message[[]byte]) (none, error) { return none{}, nil }
 	e.start(cfg, inbox.Handle(e.subject("n"), work), inbox.Handle(e.subject("other"), work))
 	e.eventuallyCount(6, `SELECT count(*) FROM jetbox.inbox`)
