@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
+
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
@@ -87,6 +89,44 @@ func TestSQLFunction_UsesTheNewTypeOfAVariableSoonEvenIfTheOldTypeCausesNoError(
 			e.exec(tt.migration)
 			testenv.Eventually(t, "ten results with the new type", func() bool { return quotes() == 10 })
 		})
+	}
+}
+
+func TestSQLFunction_UsesTheNewTypeOfAColumnBehindAPooler(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for _, mode := range []string{"session", "transaction"} {
+		for name, body := range map[string]string{
+			"variable": `DECLARE t sale.total%TYPE; BEGIN SELECT total INTO t FROM sale; RETURN t; END`,
+			"row":      `BEGIN RETURN (SELECT total FROM sales()); END`,
+		} {
+			t.Run(mode+" "+name, func(t *testing.T) {
+				t.Parallel()
+				e := newEnv(t)
+				e.exec(`CREATE TABLE sale AS SELECT 1 AS total;
+					CREATE FUNCTION sales() RETURNS SETOF sale LANGUAGE plpgsql AS 'BEGIN RETURN QUERY TABLE sale; END';
+					CREATE FUNCTION quote(m jetbox.message) RETURNS numeric LANGUAGE plpgsql AS '` + body + `'`)
+				pool, err := pgxpool.ParseConfig(testenv.StartPgBouncer(t, e.db.Config().ConnConfig, mode, 10).URL + "&default_query_exec_mode=cache_describe")
+				if err != nil {
+					t.Fatal(err)
+				}
+				cfg := e.config()
+				cfg.MaxAttempts = 1
+				e.startOn(e.open(pool), e.dial, cfg, inbox.SQLFunction(e.subject("n"), "public.quote"))
+				for _, want := range []string{"1", "1.25"} {
+					testenv.Eventually(t, "ten results of "+want, func() bool {
+						e.exec(`DELETE FROM jetbox.inbox`)
+						for range 10 {
+							e.publish("n", "1")
+							e.eventuallySettled()
+						}
+						return query[int](e, `SELECT count(*) FROM jetbox.inbox WHERE result::text = $1`, want) == 10
+					})
+					e.exec(`ALTER TABLE sale ALTER total TYPE numeric USING 1.25`)
+				}
+				e.wantCount(0, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
+			})
+		}
 	}
 }
 

@@ -207,6 +207,10 @@ var droppedObject = regexp.MustCompile(`^(cache lookup failed for|could not open
 func IsStale(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && (e.Code == "26000" || e.Code == "42P05" || e.Code == "08P01" || e.Code == "0A000" && e.Routine == "RevalidateCachedQuery" ||
-		e.Code == "XX000" && droppedObject.MatchString(e.Message) ||
-		e.Code == "42804" && strings.HasPrefix(e.Routine, "plpgsql_param_eval")) // the type of a record's field has changed
+		e.Code == "XX000" && droppedObject.MatchString(e.Message) || HasOutdatedType(e))
+}
+
+// HasOutdatedType reports whether e occurred because a session has cached the former type of a row's field.
+func HasOutdatedType(e *pgconn.PgError) bool {
+	return e.Code == "42804" && (strings.HasPrefix(e.Routine, "plpgsql_param_eval") || e.Routine == "CheckVarSlotCompatibility" || e.Routine == "ExecEvalFieldSelect")
 }

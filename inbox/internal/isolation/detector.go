@@ -23,7 +23,8 @@ type Detector struct {
 	Log *slog.Logger
 
 	catalog atomic.Pointer[catalog]
-	expired atomic.Bool // the next Refresh must query Postgres
+	renewal atomic.Pointer[renewal] // nil if no session has become outdated
+	expired atomic.Bool             // the next Refresh must query Postgres
 
 	mu      sync.Mutex // held during Refresh
 	checked time.Time
@@ -180,16 +181,18 @@ func (d *Detector) Refresh(ctx context.Context) error {
 		return fmt.Errorf("check whether functions or triggers have changed: %w", err)
 	}
 	if types != d.types && d.version != "" {
-		d.DB.Reset()
+		d.renewSessions()
 	}
 	if d.types = types; version != d.version {
 		definitions, err := database.Collect[definition](ctx, d.DB, "read functions and triggers", sourcesSQL)
 		if err != nil {
 			return err
 		}
-		d.tables = typeSources(definitions)
+		if d.tables = typeSources(definitions); d.version == "" && len(d.tables) > 0 {
+			d.outdateSessions() // a migration may have run while no worker was watching
+		}
 		if old := d.catalog.Swap(newCatalog(definitions)); old != nil && d.missedChange(old) {
-			d.DB.Reset()
+			d.renewSessions()
 		}
 	}
 	d.checked, d.version = began, version

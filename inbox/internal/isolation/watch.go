@@ -10,6 +10,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // Watcher tracks the changes that one handler makes to its session. It is safe for concurrent use. A nil Watcher
@@ -42,7 +44,11 @@ func (w *Watcher) MayDefer() bool { return w != nil && w.Detector.catalog.Load()
 // NoteFailure is called after a call has failed with err. If an outdated type may have caused the failure, the detector checks the
 // types before the next batch, so that the next attempt gets a new session.
 func (w *Watcher) NoteFailure(err error) {
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok && w != nil && strings.HasPrefix(e.Code, "22") && strings.Contains(e.Where, "PL/pgSQL") {
+	switch e, ok := errors.AsType[*pgconn.PgError](err); {
+	case !ok || w == nil:
+	case database.HasOutdatedType(e):
+		w.Detector.outdateSessions()
+	case (strings.HasPrefix(e.Code, "22") || e.Code == "42804") && strings.Contains(e.Where, "PL/pgSQL"):
 		w.Detector.expired.Store(true)
 	}
 }

@@ -84,6 +84,24 @@ const idleMargin = 30 * time.Second
 
 // Begin starts a transaction for ds, and loads their inbox state in the same round trip.
 func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
+	i := slices.IndexFunc(ds, func(d *delivery.Delivery) bool { return d.Handler != nil && !d.Handler.Outside && !d.Finished })
+	for {
+		t, err := p.begin(ctx, inbox, calls, mode, ds)
+		if err != nil || i < 0 {
+			return t, err
+		}
+		outdated, err := ds[i].Handler.Isolation.IsOutdated(ctx, t.Tx, t.backend)
+		if err == nil && !outdated {
+			return t, nil
+		}
+		t.conn.Release() // closes the connection during its transaction, which makes a pooler discard the session
+		if err != nil {
+			return nil, fmt.Errorf("check the age of the session: %w", err)
+		}
+	}
+}
+
+func (p *Postgres) begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
 	conn, err := pool.Acquire(ctx, p.Pool)
 	if err != nil {
 		return nil, fmt.Errorf("connect to Postgres: %w", err)

@@ -123,7 +123,7 @@ func letOperate(conn *pgx.Conn) string {
 
 // Schema converts an error from migrations.Check to a finding with the appropriate fix.
 func Schema(conn *pgx.Conn, err error) Finding {
-	f := Finding{Error, "schema", err.Error(), "jetbox migrate up (run it as the owner of the database)"}
+	f := Finding{Error, "schema", err.Error(), "jetbox migrate up (run it as the user that installs jetbox)"}
 	switch {
 	case database.IsForbidden(err):
 		f.Fix = letOperate(conn)

@@ -23,7 +23,7 @@ SELECT 'warning', 'superuser', 'role ' || rolname || ' is a superuser, so it byp
 FROM pg_roles WHERE rolname = session_user AND rolsuper AND NOT @private`},
 
 	{"the grants", `
-SELECT 'error', 'grants', 'jetbox''s privileges are missing, for example after a restore with --no-acl', 'jetbox migrate up (run it as the owner of the database)'
+SELECT 'error', 'grants', 'jetbox''s privileges are missing, for example after a restore with --no-acl', 'jetbox migrate up (run it as the user that installs jetbox)'
 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
 WHERE n.nspname = 'jetbox' AND p.proname = 'end_turns' AND p.proacl IS NULL AND to_regrole('jetbox_producer') IS NOT NULL`},
 
