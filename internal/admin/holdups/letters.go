@@ -135,8 +135,8 @@ func (f Facts) died() (list []Holdup) {
 			What: "A message on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response, g.Letters),
 			Next: fix + ", then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
 		}
-		if g.Letters > 1 {
-			h.What = choose(read == amongDied, "At least ", "") + words.Number(g.Letters) + " messages on " + g.Subject + " are dead letters."
+		if g.Letters > 1 || read == amongDied && f.Dead > read {
+			h.What = choose(read == amongDied, "At least ", "") + words.Count(g.Letters, "message on "+g.Subject+" is a dead letter.", "messages on "+g.Subject+" are dead letters.")
 			h.Why = "They failed with " + choose(g.Alike, "“", "errors that differ in their numbers, such as “") + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response, g.Letters)
 			h.Next, h.Command = fix+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
 			if !g.Alike {
