@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -170,6 +171,9 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 	p.Metrics.Committed(s.succeeded, took)
 	for _, d := range s.succeeded {
 		d.Handler.Judge.Done(d.Env.Key)
+		if d.HasFailedBefore() {
+			d.Handler.Judge.Overcame(cmp.Or(d.Deferral.Error, d.LastError))
+		}
 	}
 	for _, d := range slices.Concat(s.ack, s.nak) {
 		if d.Handler != nil {

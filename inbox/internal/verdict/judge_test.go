@@ -268,3 +268,24 @@ func TestJudge_StaysRecoveredIfAProbeFailedAtTheSameTimeAsAnotherSucceeded(t *te
 		t.Error("the breaker has opened again")
 	}
 }
+
+func TestJudge_ReopensTheBreakerUnlessOnlyOtherMessagesKeepSucceeding(t *testing.T) {
+	t.Parallel()
+	for lastError, want := range map[string]int{"down": 10, "": 1 + mostRelapses} { // the last error of the messages that succeed
+		j, opened := newJudge(), 0
+		for outage := range 10 {
+			var err error
+			for i := range 150 {
+				err = j.Blame(Attempt{Message: uuid.UUID{byte(i)}, Number: 1 + outage, FailingFor: time.Minute}, errors.New("down"), Deferral{})
+			}
+			if Is[*BusyError](err) {
+				opened++
+			}
+			j.Done("")
+			j.Overcame(lastError)
+		}
+		if opened != want {
+			t.Errorf("with successes after %q, the breaker opened %d times, want %d", lastError, opened, want)
+		}
+	}
+}

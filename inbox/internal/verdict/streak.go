@@ -18,6 +18,13 @@ import (
 // manyAlike is how many consecutive messages must fail with the same error before the handler is considered broken.
 const manyAlike = 100
 
+// An endpoint that is down may still accept a call now and then. For the first mostRelapses recoveries, the breaker therefore opens again
+// as easily as before, and for relapseTime it also counts the messages that had failed before the recovery.
+const (
+	mostRelapses = 3
+	relapseTime  = 10 * time.Minute
+)
+
 // recordingTime allows for the delay between a failure and the recording of its deferral. A deferral that was recorded this soon
 // after a success may be the result of a failure before that success.
 const recordingTime = 3 * time.Second
@@ -31,9 +38,11 @@ type streak struct {
 	asksForDelay atomic.Bool  // the last failure specified its retry delay
 	succeededAt  atomic.Int64 // the time of the last success, in Unix nanoseconds
 
-	kind    string // the kind of error that the messages failed with; breaker.mu guards this field and the following ones
-	limit   int64
-	counted map[uuid.UUID]bool // the messages that have been counted in n
+	kind        string // the kind of error that the messages failed with; breaker.mu guards this field and the following ones
+	limit       int64
+	recoveries  int                // how often a success has closed the breaker since a message last succeeded after this kind of error
+	recoveredAt time.Time          // when a success last closed the breaker
+	counted     map[uuid.UUID]bool // the messages that have been counted in n
 }
 
 // Attempt identifies a failed attempt.
@@ -69,7 +78,7 @@ func (s *streak) blame(a Attempt, err error, last Deferral) error {
 	// by another worker or before a restart, or if the error has changed while the breaker was open.
 	continues := last.At.After(time.Unix(0, s.succeededAt.Load()).Add(recordingTime)) && (kindOf(last.Error) == kind || s.breaker.trips > 0)
 	if (a.Number == 1 || continues) && kind != s.kind {
-		s.kind, s.limit = kind, manyAlike
+		s.kind, s.limit, s.recoveries, s.recoveredAt = kind, manyAlike, 0, time.Time{}
 		s.n.Store(0)
 	}
 	if continues {
@@ -89,11 +98,13 @@ func (s *streak) blame(a Attempt, err error, last Deferral) error {
 }
 
 // count adds a message to the streak, unless it has been counted already. A retry can extend a streak, because another process may have
-// made the first attempt. A retry is not counted if another message has succeeded since the retried message first failed.
-// The caller must hold breaker.mu.
+// made the first attempt. A retry is not counted if another message has succeeded since the retried message first failed, except
+// in a relapse. The caller must hold breaker.mu.
 func (s *streak) count(a Attempt) {
 	n := s.n.Load()
-	if n > s.limit || a.Number > 1 && (n == 0 || s.counted[a.Message] || a.FailingFor > time.Since(time.Unix(0, s.succeededAt.Load()))) {
+	relapse := s.recoveries <= mostRelapses && time.Since(s.recoveredAt) < relapseTime
+	predates := n == 0 || a.FailingFor > time.Since(time.Unix(0, s.succeededAt.Load()))
+	if n > s.limit || a.Number > 1 && (n > 0 && s.counted[a.Message] || predates && !relapse) {
 		return
 	}
 	if n == 0 {
@@ -103,7 +114,7 @@ func (s *streak) count(a Attempt) {
 	s.n.Add(1)
 }
 
-// done ends the streak after a success. If the streak had tripped the breaker, the success suggests that the error was
+// done ends the streak after a success. If successes keep closing the breaker, the error is probably
 // specific to certain messages, so the threshold for the next streak is raised.
 func (s *streak) done() {
 	s.succeededAt.Store(time.Now().UnixNano())
@@ -113,8 +124,20 @@ func (s *streak) done() {
 	s.breaker.mu.Lock()
 	defer s.breaker.mu.Unlock()
 	if s.n.Swap(0) > s.limit {
-		s.limit = min(10*s.limit, math.MaxInt32)
+		if s.recoveries, s.recoveredAt = s.recoveries+1, time.Now(); s.recoveries > mostRelapses {
+			s.limit = min(10*s.limit, math.MaxInt32)
+		}
 		s.breaker.closesAt, s.breaker.pause, s.breaker.window, s.breaker.next, s.breaker.trips = time.Now(), 0, 0, time.Time{}, 0
 		s.breaker.log.Info("the handler has recovered")
+	}
+}
+
+// Overcame records that a message has succeeded after failing with lastError, which shows that this error is not specific to messages.
+func (j *Judge) Overcame(lastError string) {
+	s := &j.streak
+	s.breaker.mu.Lock()
+	defer s.breaker.mu.Unlock()
+	if s.recoveries > 0 && kindOf(lastError) == s.kind {
+		s.recoveries, s.limit = 0, manyAlike
 	}
 }
