@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -168,7 +169,7 @@ func (d *Detector) Refresh(ctx context.Context) error {
 	began := time.Now()
 	var version string
 	var types int64
-	err := d.DB.QueryRow(ctx, versionSQL, d.tables).Scan(&version, &types)
+	err := database.Transact(ctx, d.DB, func(tx pgx.Tx) error { return tx.QueryRow(ctx, versionSQL, d.tables).Scan(&version, &types) })
 	if database.IsForbidden(err) {
 		if d.catalog.Swap(newCatalog(nil)) == nil {
 			d.Log.LogAttrs(ctx, slog.LevelWarn, "cannot detect functions and triggers that change a handler's session: "+
@@ -184,7 +185,11 @@ func (d *Detector) Refresh(ctx context.Context) error {
 		d.renewSessions()
 	}
 	if d.types = types; version != d.version {
-		definitions, err := database.Collect[definition](ctx, d.DB, "read functions and triggers", sourcesSQL)
+		var definitions []definition
+		err := database.Transact(ctx, d.DB, func(tx pgx.Tx) (err error) {
+			definitions, err = database.Collect[definition](ctx, tx, "read functions and triggers", sourcesSQL)
+			return err
+		})
 		if err != nil {
 			return err
 		}

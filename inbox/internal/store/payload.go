@@ -25,7 +25,9 @@ FROM jetbox.payload($1)`
 // ReadPayload returns the large payload to which a message refers, or nil if there is none.
 func ReadPayload(ctx context.Context, db database.DB, reference []byte) (*delivery.Payload, error) {
 	var p delivery.Payload
-	err := db.QueryRow(ctx, payloadSQL, strings.ToValidUTF8(strings.ReplaceAll(string(reference), "\x00", ""), "")).Scan(&p.Body, &p.ContentType)
+	err := database.Transact(ctx, db, func(tx pgx.Tx) error {
+		return tx.QueryRow(ctx, payloadSQL, strings.ToValidUTF8(strings.ReplaceAll(string(reference), "\x00", ""), "")).Scan(&p.Body, &p.ContentType)
+	})
 	if errors.Is(err, pgx.ErrNoRows) {
 		return nil, nil
 	}
