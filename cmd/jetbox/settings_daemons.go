@@ -117,7 +117,7 @@ func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Wo
 	}
 	cfg := s.worker
 	cfg.Metrics, cfg.Traces = s.metrics, s.traces
-	if cfg.Fallback {
+	if s.builtin() {
 		s.withholdBuiltins(ctx, pool)
 	}
 	return inbox.NewWorker(pool, s.dialFor(db.ConnConfig, "worker"), cfg, s.handlers...)

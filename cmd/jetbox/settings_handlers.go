@@ -54,10 +54,11 @@ func (s *settings) makeHandlers() {
 }
 
 // ownHandlersSQL returns the subjects of the handlers that other processes have declared, excluding the built-in handlers.
-const ownHandlersSQL = `SELECT ARRAY (SELECT unnest(known) FROM jetbox.worker_handlers WHERE NOT known @> $1)`
+// A process that has most of the built-in subjects is assumed to run the built-in handlers.
+const ownHandlersSQL = `SELECT ARRAY (SELECT unnest(known) FROM jetbox.worker_handlers WHERE (SELECT count(*) FROM unnest(known) s WHERE s = ANY ($1)) < 3)`
 
-// withholdBuiltins removes the built-in handlers whose subjects have a user-defined handler, so that a process that lacks its
-// jetbox.yaml does not complete the user's jobs.
+// withholdBuiltins removes the built-in handlers whose subjects have a user-defined handler, so that a process without
+// handlers does not complete the user's jobs.
 func (s *settings) withholdBuiltins(ctx context.Context, db *pgxpool.Pool) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
