@@ -26,6 +26,7 @@ type Failing struct {
 	Messages int64
 	Until    *time.Time // the latest retry time in the group, if known
 	Waits    bool       // whether the handler has responded that it is busy, which does not count as an attempt
+	Sleeps   bool       // a circuit breaker has deferred some of the messages for a long time
 	Keys     []string   // the keys for which the handler is busy, if it is not busy for all messages
 	OnlyKeys bool       // every message of the group has one of Keys
 	Example  uuid.UUID
@@ -67,7 +68,8 @@ WITH recent AS (
 ), grouped AS (
 	SELECT consumer, CASE WHEN error ~ $1 THEN substring(error FROM 'http (\S+): ') ELSE ` + PlainError + ` END AS reason, subject,
 		(array_agg(error ORDER BY failed_at DESC))[1] AS newest, (array_agg(whole ORDER BY failed_at DESC))[1] AS whole, min(first_at) AS since, max(failed_at) AS last,
-		count(*) AS messages, max(retry_at) AS until, bool_and(attempt = 0) AS waits, (array_agg(message_id ORDER BY right(message_id::text, 12)))[:8] AS examples,
+		count(*) AS messages, max(retry_at) AS until, bool_and(attempt = 0) AS waits, coalesce(bool_or(attempt = 0 AND retry_at > now() + interval '5 minutes'), false) AS sleeps,
+		(array_agg(message_id ORDER BY right(message_id::text, 12)))[:8] AS examples,
 		array_remove(array_agg(DISTINCT busy_key), NULL) AS keys, bool_and(busy_key IS NOT NULL) AS only_keys, count(DISTINCT ` + PlainError + `) > 1 AS mixed,
 		coalesce(max(failed_at) FILTER (WHERE NOT uncalled) < max(failed_at) - interval '10 seconds', true) AS uncalled
 	FROM latest GROUP BY 1, 2, 3
@@ -76,7 +78,7 @@ SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.co
 	CASE WHEN g.subject IS NOT NULL THEN ARRAY[g.subject] ELSE
 		ARRAY (SELECT DISTINCT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL ORDER BY 1) END AS subjects,
 	g.reason, g.newest, least(g.since, (SELECT min(f.failed_at) FROM jetbox.failed_attempt f WHERE f.message_id = ANY (g.examples) AND f.consumer = g.consumer)),
-	g.last, g.messages, g.until, g.waits, g.keys, g.only_keys, g.mixed, g.uncalled, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
+	g.last, g.messages, g.until, g.waits, g.sleeps, g.keys, g.only_keys, g.mixed, g.uncalled, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
 FROM grouped g ORDER BY g.messages DESC`
 
 // CallError is an SQL expression that returns the error column with the prefix deadletter.NotCalled removed.
@@ -94,7 +96,7 @@ const HasError = `(` + deadletter.ErrorSQL + ` OR (
 
 func (f *Facts) scanFailing(rows pgx.Rows) error {
 	var g Failing
-	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Keys, &g.OnlyKeys, &g.Mixed, &g.Uncalled, &g.Example, &g.Response}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&f.Retrying, &f.MoreRetrying, &g.Consumer, &g.Subjects, &g.Error, &g.Newest, &g.Since, &g.Last, &g.Messages, &g.Until, &g.Waits, &g.Sleeps, &g.Keys, &g.OnlyKeys, &g.Mixed, &g.Uncalled, &g.Example, &g.Response}, func() error {
 		f.Failing = append(f.Failing, g)
 		return nil
 	})

@@ -95,6 +95,7 @@ func (f Facts) mergeFailing(groups []Failing) (merged []Failing) {
 		m := &merged[i]
 		m.Subjects = slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.Subjects, g.Subjects))))
 		m.Messages, m.Done.Messages, m.Waits = m.Messages+g.Messages, m.Done.Messages+g.Done.Messages, m.Waits && g.Waits
+		m.Sleeps = m.Sleeps || g.Sleeps
 		m.Mixed = m.Mixed || g.Mixed || service(m.Newest) != service(g.Newest)
 		if g.Last.After(m.Last) {
 			m.Last, m.Uncalled, m.Newest, m.Response = g.Last, g.Uncalled, g.Newest, g.Response
@@ -151,10 +152,12 @@ func (f Facts) outlook(g Failing) string {
 		again += " after the pause of " + choose(g.Messages == 1, "its", "their") + " subject" + proviso
 	case slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Paused && slices.ContainsFunc(g.Subjects, c.Takes) }):
 		again += " when the consumer is resumed" + proviso
+	case f.Outbox.PausedUntil != nil:
+		again += ", but retries with long delays wait until the relay is resumed"
 	case f.isPartlyPaused(g):
 		again += ", but paused messages wait until their pause ends"
 	case g.Until == nil || !g.Until.After(f.At):
-	case g.Waits && g.Messages > 1 && g.Until.Sub(f.At) > LongWait:
+	case (g.Waits || g.Sleeps) && g.Messages > 1 && g.Until.Sub(f.At) > LongWait:
 		again += " as soon as one of them succeeds"
 	default:
 		again += " within " + words.Span(g.Until.Sub(f.At))
