@@ -329,6 +329,24 @@ func TestDeployment_KeepsTheRuleOfARemovedHandlerBeyondTheTimeout(t *testing.T) 
 	await(t, d.db, "jobs.old", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
 }
 
+func TestRollback_KeepsTheRuleIfOnlyTheHandlerHasReturned(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	d := newDeployment(t)
+	stop := start(t, d.db, embedded.Config{Relay: outbox.RelayConfig{Subjects: []outbox.Rule{{Pattern: "jobs.old", PerSecond: 0.001}}}}, record("jobs.a"), record("jobs.old"))
+	d.send("jobs.old", 1)
+	d.awaitHandled("1")
+	d.send("jobs.old", 2)
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
+	stop()
+	start(t, d.db, embedded.Config{}, record("jobs.a"))
+	await(t, d.db, "1", `SELECT count(*) FROM jetbox.former_handler`)
+	// This is what a restarted worker declares. The removal of the second rule shows that the relay has checked both.
+	d.exec(`UPDATE jetbox.program SET started_at = now() - interval '1 minute'; UPDATE jetbox.worker_handlers SET known = '{jobs.a,jobs.old}', subjects = '^jobs';
+		INSERT INTO jetbox.subject (pattern, at_once, from_file, standby_lock) VALUES ('jobs.unused', 1, true, 1)`)
+	await(t, d.db, "jobs.old", `SELECT string_agg(pattern, ' ') FROM jetbox.subject`)
+}
+
 func TestDeployment_KeepsTheRuleOfARemovedHandlerWhoseJobsAreStillInTheOutbox(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

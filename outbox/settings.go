@@ -158,6 +158,7 @@ const (
 	// dropStandbyRulesSQL keeps any rule that a program has declared in the meantime, because a leader of an earlier release does not clear
 	// standby_lock. It also keeps a rule whose messages have lost their handler, or are losing it in a deployment, so that they are
 	// still in order when the handler returns. It does not keep such a rule if it would also apply to the remaining handlers.
+	// If a worker brings the handler back, the rule stays for another ten minutes, so that the relay can be rolled back after the worker.
 	dropStandbyRulesSQL = `
 WITH dropped AS (DELETE FROM jetbox.subject WHERE pattern IN (
 	SELECT s.pattern FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)
@@ -167,7 +168,9 @@ WITH dropped AS (DELETE FROM jetbox.subject WHERE pattern IN (
 					UNION SELECT unnest(array_remove(c.has_handled, '>')) FROM jetbox.consumer c))
 				AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND w.subject ~ d.subjects AND NOT EXISTS (
 					SELECT FROM jetbox.worker_handlers o WHERE jetbox.is_live(o) AND (o.stream, o.program) = (d.stream, d.program) AND NOT o.fallback
-						AND NOT jetbox.matches(w.subject, o.known)))
+						AND NOT jetbox.matches(w.subject, o.known))
+					AND NOT EXISTS (SELECT FROM jetbox.former_handler f WHERE f.until > now() AND jetbox.matches(w.subject, ARRAY[f.pattern])
+						AND d.since > greatest(now() - interval '10 minutes', (SELECT max(started_at) FROM jetbox.program) + interval '3 seconds')))
 				AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND NOT d.fallback AND w.subject !~ d.subjects
 					AND jetbox.share_subjects(ARRAY[s.pattern], d.handled)))
 		THEN pg_try_advisory_xact_lock(hashtext('jetbox.standby'), s.standby_lock) END
