@@ -22,12 +22,19 @@ SELECT coalesce(payload_bytes, convert_to(payload::text, 'UTF8')),
 	coalesce(content_type, CASE WHEN payload IS NULL THEN 'application/octet-stream' ELSE '' END)
 FROM jetbox.payload($1)`
 
+// batcher is a pool or a transaction.
+type batcher interface {
+	SendBatch(context.Context, *pgx.Batch) pgx.BatchResults
+}
+
 // ReadPayload returns the large payload to which a message refers, or nil if there is none.
-func ReadPayload(ctx context.Context, db database.DB, reference []byte) (*delivery.Payload, error) {
+func ReadPayload(ctx context.Context, db batcher, reference []byte) (*delivery.Payload, error) {
 	var p delivery.Payload
-	err := database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, payloadSQL, strings.ToValidUTF8(strings.ReplaceAll(string(reference), "\x00", ""), "")).Scan(&p.Body, &p.ContentType)
-	})
+	var b pgx.Batch // an explicit transaction would be idle while the payload is decoded, and could time out
+	b.Queue(database.OursSQL)
+	b.Queue(payloadSQL, strings.ToValidUTF8(strings.ReplaceAll(string(reference), "\x00", ""), "")).QueryRow(func(row pgx.Row) error { return row.Scan(&p.Body, &p.ContentType) })
+	b.Queue(database.TheirsSQL)
+	err := db.SendBatch(ctx, &b).Close()
 	if errors.Is(err, pgx.ErrNoRows) {
 		return nil, nil
 	}
