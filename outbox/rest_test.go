@@ -8,8 +8,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/outbox"
+	"github.com/jetboxhq/jetbox/outbox/internal/relaytest"
 )
 
 // waitAtRest returns once the relay is at rest.
@@ -18,6 +20,24 @@ func (l *lab) waitAtRest() {
 	testenv.Eventually(l.t, "the relay to be at rest", func() bool {
 		return ask[bool](l, `SELECT rests_until > now() AND expires_at < now() FROM jetbox.relay_lease`)
 	})
+}
+
+func TestStatus_NamesAnIdleLeaderOnlyWhileItIsConnected(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newLab(t)
+	conn := relaytest.Connect(t, l.db)
+	l.exec(`UPDATE jetbox.relay_lease SET owner = 'killed', expires_at = now(), rests_until = now() + interval '30 seconds'`)
+	if s, err := inspect.ReadOutboxStatus(t.Context(), conn); err != nil || s.Leader != "" {
+		t.Errorf("the leader is %q, %v, want none", s.Leader, err)
+	}
+	l.relay()
+	l.insert(0, 1)
+	l.waitCaughtUp()
+	l.waitAtRest()
+	if s, err := inspect.ReadOutboxStatus(t.Context(), conn); err != nil || s.Leader == "" {
+		t.Errorf("the leader is %q, %v, want the idle relay", s.Leader, err)
+	}
 }
 
 // queries counts what goes to Postgres.

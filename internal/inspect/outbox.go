@@ -76,13 +76,14 @@ type OutboxStatus struct {
 }
 
 // outboxStatusSQL compares the lease's expiry with the start time of the statement instead of the current time, because on a busy
-// machine the lease in the statement's snapshot can expire before the statement reads it.
+// machine the lease in the statement's snapshot can expire before the statement reads it. An idle relay is alive while it holds the doorbell lock.
 const outboxStatusSQL = unsentSQL + `
 SELECT lag.*,
 	(SELECT coalesce(sum(n), 0) FROM newest),
 	(SELECT max(published_at) FROM newest),
 	(SELECT count(*) FROM (SELECT FROM jetbox.scheduled LIMIT @cap) s),
-	coalesce((SELECT owner FROM jetbox.relay_lease WHERE greatest(expires_at, rests_until) > statement_timestamp()), ''),
+	coalesce((SELECT owner FROM jetbox.relay_lease WHERE expires_at > statement_timestamp() OR CASE WHEN rests_until > statement_timestamp()
+		THEN pg_is_in_recovery() OR NOT pg_try_advisory_xact_lock_shared(116983976849272) END), ''),
 	coalesce((SELECT epoch FROM jetbox.relay_lease), 0),
 	(SELECT paused_until FROM jetbox.relay_lease WHERE paused_until > statement_timestamp()),
 	(SELECT coalesce(sum(n), 0) / 60.0 FROM newest WHERE published_at > clock_timestamp() - interval '1 minute')::float8

@@ -77,7 +77,7 @@ WITH recent AS (
 SELECT (SELECT count(*) FROM latest), (SELECT count(*) = 2000 FROM recent), g.consumer,
 	CASE WHEN g.subject IS NOT NULL THEN ARRAY[g.subject] ELSE
 		ARRAY (SELECT DISTINCT s.subject FROM unnest(g.examples) AS e (id), jetbox.message_status(e.id) s WHERE s.subject IS NOT NULL ORDER BY 1) END AS subjects,
-	g.reason, g.newest, least(g.since, (SELECT min(f.failed_at) FROM jetbox.failed_attempt f WHERE f.message_id = ANY (g.examples) AND f.consumer = g.consumer)),
+	g.reason, g.newest, least(g.since, (SELECT min(coalesce(f.deferred_since, f.failed_at)) FROM jetbox.failed_attempt f WHERE f.message_id = ANY (g.examples) AND f.consumer = g.consumer)),
 	g.last, g.messages, g.until, g.waits, g.sleeps, g.keys, g.only_keys, g.mixed, g.uncalled, g.examples[1], ` + deadletter.ResponseSQL + `g.whole` + deadletter.ResponseEnd + `
 FROM grouped g ORDER BY g.messages DESC`
 
