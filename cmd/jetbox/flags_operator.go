@@ -41,7 +41,7 @@ func (f operatorFlags) connected(ctx context.Context, w console, fn func(*pgx.Co
 	if err != nil {
 		return err
 	}
-	return errors.Join(fn(conn), conn.Close(context.WithoutCancel(ctx)))
+	return errors.Join(fn(conn), database.Close(ctx, conn))
 }
 
 // show prints rows as a table, or as one JSON object per line.

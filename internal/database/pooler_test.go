@@ -108,3 +108,41 @@ func TestConnect_ReportsAFullPoolAfterTheConnectTimeout(t *testing.T) {
 		t.Errorf("Connect = %v, want ErrNoSession and ErrUnreachable", err)
 	}
 }
+
+func TestClose_WaitsUntilAPoolerHasCancelledTheQuery(t *testing.T) {
+	t.Parallel()
+	conn, err := database.Open(t.Context(), parse(t, testenv.StartPgBouncer(t, testenv.EmptyDatabase(t), "session", 2).URL))
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	if _, err := conn.Exec(ctx, `SELECT pg_sleep(60)`); err == nil {
+		t.Fatal("the query was not interrupted")
+	}
+	began := time.Now()
+	if err := database.Close(ctx, conn); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case <-conn.PgConn().CleanupDone():
+	default:
+		if time.Since(began) < time.Second { // Close may give up on a busy machine
+			t.Error("Close has returned during the cancel request")
+		}
+	}
+}
+
+func TestTransact_OutlastsAShortIdleTimeout(t *testing.T) {
+	t.Parallel()
+	cfg := testenv.EmptyDatabase(t)
+	cfg.RuntimeParams["idle_in_transaction_session_timeout"] = "10"
+	conn, err := pgx.ConnectConfig(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = database.Transact(t.Context(), conn, func(pgx.Tx) error { time.Sleep(100 * time.Millisecond); return nil })
+	if err = errors.Join(err, conn.Close(t.Context())); err != nil {
+		t.Error(err)
+	}
+}

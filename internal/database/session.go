@@ -135,8 +135,11 @@ func Transact(ctx context.Context, db DB, do func(pgx.Tx) error) error {
 	return err
 }
 
-// beginSQL is one round trip: pgx sends statements without arguments together.
-var beginSQL = `BEGIN ISOLATION LEVEL READ COMMITTED; ` + OursSQL
+// beginSQL is one round trip: pgx sends statements without arguments together. It also overrides the application's timeouts for
+// transactions if they are shorter than five seconds.
+var beginSQL = `BEGIN ISOLATION LEVEL READ COMMITTED; ` + OursSQL + `;
+SELECT set_config(name, value, true) FROM (VALUES ('transaction_timeout', '0'), ('idle_in_transaction_session_timeout', '5s')) AS s (name, value)
+WHERE current_setting(name, true)::interval BETWEEN '1 ms' AND '4999 ms'`
 
 // BeginShared begins a transaction in which handlers of the application run, too.
 var BeginShared = pgx.TxOptions{IsoLevel: pgx.ReadCommitted}

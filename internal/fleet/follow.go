@@ -46,7 +46,7 @@ func (m *Member) listen(ctx context.Context) error {
 		return err
 	}
 	// The error is ignored, because the connection has no open transaction.
-	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
+	defer func() { _ = database.Close(ctx, conn) }()
 	if err := database.Exec(ctx, conn, "join the fleet", joinSQL, m.own.lockName(), appName); err != nil {
 		return err
 	}

@@ -131,7 +131,7 @@ func (c *Conn) leave(ctx context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.users.Add(-1) == 0 && c.conn != nil {
-		_ = c.conn.Close(ctx) // the server notices a closed socket too
+		_ = database.Close(ctx, c.conn) // the server notices a closed socket too
 	}
 }
 

@@ -107,7 +107,7 @@ func findBlocker(ctx context.Context, db *pgx.ConnConfig) *BlockedError {
 	if err != nil {
 		return nil
 	}
-	defer func() { _ = conn.Close(ctx) }() // the connection was only used for reading
+	defer func() { _ = database.Close(ctx, conn) }() // the connection was only used for reading
 	found, err := database.Collect[Lock](ctx, conn, "find an exclusive lock", exclusiveSQL)
 	if err != nil || len(found) == 0 {
 		return nil

@@ -5,7 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"time"
+	"sync"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -57,9 +57,9 @@ func onPrimary(ctx context.Context, conn *pgconn.PgConn) error {
 
 // Close closes connections within a second.
 func Close(conns ...*pgx.Conn) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
+	var closing sync.WaitGroup
 	for _, conn := range conns {
-		conn.Close(ctx) // best effort: the server notices a closed socket too
+		closing.Go(func() { _ = database.Close(context.Background(), conn) }) // the server notices a closed socket too
 	}
+	closing.Wait()
 }
