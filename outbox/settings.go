@@ -158,7 +158,7 @@ const (
 	// dropStandbyRulesSQL keeps any rule that a program has declared in the meantime, because a leader of an earlier release does not clear
 	// standby_lock. It also keeps a rule whose messages have lost their handler, or are losing it in a deployment, so that they are
 	// still in order when the handler returns. It does not keep such a rule if it would also apply to the remaining handlers.
-	// If a worker brings the handler back, the rule stays for another ten minutes, so that the relay can be rolled back after the worker.
+	// If a worker registers the handler again, the rule is kept for another ten minutes, so that the relay can be rolled back after the worker.
 	dropStandbyRulesSQL = `
 WITH dropped AS (DELETE FROM jetbox.subject WHERE pattern IN (
 	SELECT s.pattern FROM jetbox.subject s WHERE CASE WHEN s.standby_lock IS NOT NULL AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.rules ? s.pattern)

@@ -74,7 +74,7 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 	}
 	conn, err := upDatabaseFlags{c.databaseFlags, c.DataDir}.connect(ctx, s.env, "doctor", 0)
 	if err == nil {
-		defer func() { _ = database.Close(ctx, conn) }() // it has only read
+		defer func() { _ = database.Close(ctx, conn) }() // the connection was only used for reading
 		found, err = doctor.Examine(ctx, conn, cfg)
 	}
 	if errors.Is(err, database.ErrNoSession) {

@@ -8,7 +8,7 @@ import (
 )
 
 // Close closes conn, even if ctx is done. If a query was interrupted, pgx cancels it in the background. Behind a pooler, Close waits
-// for that, because PgBouncer 1.18 crashes if a client exits during its cancel request.
+// for the cancellation to finish, because PgBouncer 1.18 crashes if a client exits during its cancel request.
 func Close(ctx context.Context, conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()

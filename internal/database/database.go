@@ -210,7 +210,7 @@ func IsStale(err error) bool {
 		e.Code == "XX000" && droppedObject.MatchString(e.Message) || HasOutdatedType(e))
 }
 
-// HasOutdatedType reports whether e occurred because a session has cached the former type of a row's field.
+// HasOutdatedType reports whether e occurred because a session has cached the old type of a row's field.
 func HasOutdatedType(e *pgconn.PgError) bool {
 	return e.Code == "42804" && (strings.HasPrefix(e.Routine, "plpgsql_param_eval") || e.Routine == "CheckVarSlotCompatibility" || e.Routine == "ExecEvalFieldSelect")
 }

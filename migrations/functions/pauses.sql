@@ -2,7 +2,7 @@
 
 -- pause_subjects returns the subjects that a consumer's pause follows when their handlers move.
 --
--- The column filters is not enough. It includes subjects without a handler, and until the relay has checked a new consumer, it is NULL
+-- The filters column is not sufficient. It includes subjects without a handler, and until the relay has checked a new consumer, it is NULL
 -- or a copy from another consumer. If has_handled contains '>', its earlier handlers are unknown.
 CREATE OR REPLACE FUNCTION jetbox.pause_subjects(c jetbox.consumer) RETURNS text[]
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$

@@ -18,7 +18,7 @@ type renewal struct {
 
 func (d *Detector) outdateSessions() { d.renewal.Store(&renewal{at: time.Now()}) }
 
-// renewSessions makes all further handler calls run in new sessions.
+// renewSessions ensures that all subsequent handler calls run in new sessions.
 func (d *Detector) renewSessions() {
 	d.outdateSessions()
 	d.DB.Reset()

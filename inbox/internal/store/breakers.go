@@ -60,7 +60,8 @@ func (s Store) RestoreBreakers(ctx context.Context, db database.DB, handlers []*
 const refundSQL = `SELECT jetbox.refund_tokens($1)`
 
 // RefundTokens refunds the rate limit tokens of the deliveries in ds whose handler was not called, because of a circuit breaker or
-// another crash suspect. A dead letter without a handler is refunded only if its turn is recent, because its bucket has kept refilling.
+// another crash suspect. If a message becomes a dead letter because it has no handler, its token is refunded only if it received its
+// turn recently, because the token bucket has been refilling since then.
 func (s Store) RefundTokens(b *pgx.Batch, ds []*delivery.Delivery) {
 	ds = delivery.Those(ds, func(d *delivery.Delivery) bool {
 		busy, ok := errors.AsType[*verdict.BusyError](d.Failure)

@@ -94,7 +94,7 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 		if err == nil && !outdated {
 			return t, nil
 		}
-		t.conn.Release() // closes the connection during its transaction, which makes a pooler discard the session
+		t.conn.Release() // closes the connection while its transaction is open, which makes a pooler discard the session
 		if err != nil {
 			return nil, fmt.Errorf("check the age of the session: %w", err)
 		}

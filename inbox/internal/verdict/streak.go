@@ -19,7 +19,7 @@ import (
 const manyAlike = 100
 
 // An endpoint that is down may still accept a call now and then. For the first mostRelapses recoveries, the breaker therefore opens again
-// as easily as before, and for relapseTime it also counts the messages that had failed before the recovery.
+// at the same threshold. For relapseTime after each of these recoveries, it also counts the messages that had failed before the recovery.
 const (
 	mostRelapses = 3
 	relapseTime  = 10 * time.Minute
@@ -40,7 +40,7 @@ type streak struct {
 
 	kind        string // the kind of error that the messages failed with; breaker.mu guards this field and the following ones
 	limit       int64
-	recoveries  int                // how often a success has closed the breaker since a message last succeeded after this kind of error
+	recoveries  int                // the number of times a success has closed the breaker; reset when a message that failed with this kind of error succeeds
 	recoveredAt time.Time          // when a success last closed the breaker
 	counted     map[uuid.UUID]bool // the messages that have been counted in n
 }
@@ -99,7 +99,7 @@ func (s *streak) blame(a Attempt, err error, last Deferral) error {
 
 // count adds a message to the streak, unless it has been counted already. A retry can extend a streak, because another process may have
 // made the first attempt. A retry is not counted if another message has succeeded since the retried message first failed, except
-// in a relapse. The caller must hold breaker.mu.
+// shortly after a recovery (see mostRelapses). The caller must hold breaker.mu.
 func (s *streak) count(a Attempt) {
 	n := s.n.Load()
 	relapse := s.recoveries <= mostRelapses && time.Since(s.recoveredAt) < relapseTime
@@ -132,7 +132,8 @@ func (s *streak) done() {
 	}
 }
 
-// Overcame records that a message has succeeded after failing with lastError, which shows that this error is not specific to messages.
+// Overcame records that a message has succeeded after failing with lastError, which shows that the error was not caused by
+// the message itself.
 func (j *Judge) Overcame(lastError string) {
 	s := &j.streak
 	s.breaker.mu.Lock()

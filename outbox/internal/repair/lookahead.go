@@ -19,7 +19,8 @@ const mostSubjects = 200
 // lookAhead compares the batches behind an unacknowledged message of a work queue, so that one long job does not delay the recovery from
 // a restore. It checks only the subjects that have no messages in the stream.
 //
-// These batches will be compared again, so lookAhead runs only shortly after an election. Every restore or failover causes one.
+// These batches will be compared again later, so lookAhead runs only for a short time after a leader election. Every restore or failover
+// causes an election.
 func (c *Comparison) lookAhead(ctx context.Context, of confirmed, s settled) error {
 	if c.OwnBroker || !s.drained || time.Since(c.Elected) > c.Grace+time.Minute ||
 		s.stream.Config.Retention != jetstream.WorkQueuePolicy || s.stream.State.NumSubjects > mostSubjects {
