@@ -94,7 +94,7 @@ func (t tokens) is(i int, words ...string) bool {
 // startsStatement reports whether token i is the first word of a statement, in SQL, in PL/pgSQL or in a string that is executed.
 func (t tokens) startsStatement(i int) bool {
 	return t.is(i-1, "", ";", "$", "begin", "then", "else", "loop") ||
-		t.is(i-1, "'") && (t.is(i-2, "execute") || t.is(i-3, "format") || t.is(i-3, ":") && t.is(i-2, "="))
+		t.is(i-1, "'") && (t.is(i-2, "execute") || t.is(i-3, "format") || t.is(i-6, "concat_ws") || t.is(i-3, ":") && t.is(i-2, "="))
 }
 
 // change returns the longest-lasting change that t makes directly. It does not examine the functions that t calls.
