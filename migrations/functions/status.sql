@@ -31,7 +31,7 @@ BEGIN
 	LEFT JOIN LATERAL (
 		SELECT * FROM jetbox.waits_for(s.id) WHERE s.place NOT IN ('scheduled', 'outbox', 'stream')
 		UNION ALL
-		SELECT jetbox.explain_unhandled(s.subject), NULL WHERE s.place = 'stream' AND s.subject IN (SELECT u.subject FROM jetbox.unhandled u WHERE u.consumer = '')
+		SELECT jetbox.explain_unhandled(s.subject), NULL WHERE s.place = 'stream' AND s.state <> 'running' AND s.subject IN (SELECT u.subject FROM jetbox.unhandled u WHERE u.consumer = '')
 		UNION ALL
 		SELECT 'consumer ' || c.name || ' to be resumed', CASE WHEN c.paused_until < now() + interval '1 year' THEN c.paused_until END FROM jetbox.consumer c
 		WHERE s.place = 'stream' AND (s.state = 'waiting' OR s.state = 'retrying' AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = s.id AND f.retry_at > now()))

@@ -348,3 +348,16 @@ func TestFind_DoesNotHideDeadLettersBehindOneThatBlocksAKey(t *testing.T) {
 		t.Errorf("problems = %+v, want the blocked key and the other dead letters", got)
 	}
 }
+
+func TestFind_DoesNotAskForTheHandlerOfAJobThatAStoppingWorkerIsRunning(t *testing.T) {
+	t.Parallel()
+	for waiting := range 2 {
+		f := holdups.Facts{
+			At: time.Now(), Embedded: true, Activity: []holdups.Activity{{Subject: "jobs.old", Running: 1, Waiting: int64(waiting)}},
+			Streams: []holdups.Stream{{Consumers: []holdups.Consumer{{}}, Untaken: []holdups.Untaken{{Subject: "jobs.old", Messages: 1}}}},
+		}
+		if got := about(f, holdups.NoConsumer); len(got) != waiting {
+			t.Errorf("with %d waiting jobs, Find = %+v", waiting, got)
+		}
+	}
+}

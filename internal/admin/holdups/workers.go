@@ -102,7 +102,7 @@ func (f Facts) untaken() (list []Holdup) {
 			continue
 		}
 		for _, u := range s.Untaken {
-			if slices.ContainsFunc(f.parked(), func(p Unhandled) bool { return p.Stream == s.Name && p.Subject == u.Subject }) {
+			if f.hasOnlyObsoleteCopies(u.Subject) || slices.ContainsFunc(f.parked(), func(p Unhandled) bool { return p.Stream == s.Name && p.Subject == u.Subject }) {
 				continue
 			}
 			wasHandled := slices.Contains(f.EverHandled, u.Subject)
@@ -123,6 +123,12 @@ func (f Facts) untaken() (list []Holdup) {
 		}
 	}
 	return list
+}
+
+// hasOnlyObsoleteCopies reports whether all messages of subject on the embedded server belong to running or finished jobs. A new leader
+// republishes the jobs that the old leader is still running, even if their handler has been removed.
+func (f Facts) hasOnlyObsoleteCopies(subject string) bool {
+	return f.Embedded && slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.Subject == subject && a.Waiting+a.Retrying == 0 })
 }
 
 // orOtherStream replaces the advice in h if all known workers read other streams, because another such worker would not help.
