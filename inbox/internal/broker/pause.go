@@ -45,7 +45,7 @@ func (b *Broker) newConsumerConfig(ctx context.Context, want plan) (jetstream.Co
 	cfg.PauseUntil = b.paused
 	p, unrelated, err := b.recordedPause(ctx)
 	if (p == nil || p.Own) && b.paused != nil && slices.ContainsFunc(unrelated, func(o Pause) bool { return o.Until.Sub(*b.paused).Abs() < time.Millisecond }) {
-		cfg.PauseUntil = nil // the pause belongs to other handlers, although the replaced consumer also received this queue's subjects
+		cfg.PauseUntil = nil // the replaced consumer was paused for handlers that this queue does not have
 	}
 	if p != nil && p.Until.After(time.Now()) {
 		cfg.PauseUntil = later(cfg.PauseUntil, &p.Until)
