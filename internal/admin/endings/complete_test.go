@@ -93,6 +93,7 @@ var places = map[string]string{
 	"internal/admin/holdups/letters.go":      "",
 	"internal/admin/holdups/activity.go":     "",
 	"internal/admin/message/filter.go":       "",
+	"internal/admin/message/kin.go":          "", // tested in package outbox
 	"internal/admin/message/status.go":       "",
 	"internal/admin/operator/retry.go":       "",
 	"cmd/jetbox/nextsteps.go":                "",
