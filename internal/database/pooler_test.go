@@ -141,7 +141,7 @@ func TestTransact_OutlastsAShortIdleTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = database.Transact(t.Context(), conn, func(pgx.Tx) error { time.Sleep(100 * time.Millisecond); return nil })
+	err = database.Transact(t.Context(), conn, func(pgx.Tx) error { time.Sleep(100 * time.Millisecond); return nil }) // stays idle for longer than the timeout
 	if err = errors.Join(err, conn.Close(t.Context())); err != nil {
 		t.Error(err)
 	}

@@ -136,6 +136,11 @@ func (d *Delivery) RunsOutside() bool { return !d.Finished && d.State == New && 
 // AnswersLater reports whether d's handler only starts the work, so that d is not done until an external answer arrives.
 func (d *Delivery) AnswersLater() bool { return d.Handler != nil && d.Handler.Limits.AnswerWithin > 0 }
 
+// MayRunInTransaction reports whether d has a transactional handler that may still be called.
+func (d *Delivery) MayRunInTransaction() bool {
+	return d.Handler != nil && !d.Handler.Outside && !d.Finished
+}
+
 // EndsWithAnswer reports whether d has an answer that finishes it without a handler call.
 func (d *Delivery) EndsWithAnswer() bool { return d.Answered && d.Handler != nil && !d.AnswersLater() }
 

@@ -251,7 +251,7 @@ func (p *Processor) passOn(ds []*delivery.Delivery) (here []*delivery.Delivery) 
 
 // transact runs ds in one transaction, and settles them if it commits.
 func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) (t *transact.Transaction, err error) {
-	if slices.ContainsFunc(ds, func(d *delivery.Delivery) bool { return d.Handler != nil && !d.Handler.Outside && !d.Finished }) {
+	if slices.ContainsFunc(ds, (*delivery.Delivery).MayRunInTransaction) {
 		release, err := p.Postgres.Share.Acquire(p.Open)
 		if err != nil {
 			return nil, transact.ErrHalt

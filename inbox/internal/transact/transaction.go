@@ -84,7 +84,7 @@ const idleMargin = 30 * time.Second
 
 // Begin starts a transaction for ds, and loads their inbox state in the same round trip.
 func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
-	i := slices.IndexFunc(ds, func(d *delivery.Delivery) bool { return d.Handler != nil && !d.Handler.Outside && !d.Finished })
+	i := slices.IndexFunc(ds, (*delivery.Delivery).MayRunInTransaction)
 	for {
 		t, err := p.begin(ctx, inbox, calls, mode, ds)
 		if err != nil || i < 0 {
