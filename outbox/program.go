@@ -13,6 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
+	"github.com/jetboxhq/jetbox/outbox/internal/lease"
 )
 
 // Several programs may share a database, and only one relay is the leader. Each program lists its schedules and rules in
@@ -54,6 +56,8 @@ func (p program) mayLead(ctx context.Context, conn *pgx.Conn) error {
 	if p.name != fallbackProgram {
 		return nil
 	}
+	ctx, stop := wait.Drain(ctx, lease.Grace)
+	defer stop()
 	var declared string
 	if err := conn.QueryRow(ctx, latestStreamsSQL, p.name, p.streams).Scan(&declared); err != nil {
 		return fmt.Errorf("look up the declared streams: %w", err)

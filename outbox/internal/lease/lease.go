@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // ErrFenced means that this relay has lost the lease, so its state may be out of date.
@@ -19,6 +20,10 @@ var ErrFenced = errors.New("this relay is no longer the leader")
 
 // ErrLost means that the lease could not be renewed in time.
 var ErrLost = fmt.Errorf("the lease could not be renewed in time: %w", ErrFenced)
+
+// Grace is how long a query on the lease's connection may continue after the relay has been told to stop. Interrupting the query closes
+// the connection. The lease can then not be released, so the next leader has to wait for it to expire, and mistakes the stop for a crash.
+const Grace = 2 * time.Second
 
 // Lease is the permission to publish. The database's clock alone decides when it expires. The process uses its own
 // monotonic clock to stop publishing before then.
@@ -113,6 +118,11 @@ const setUpLeaseSQL = `SELECT jetbox.set_up_lease()`
 
 // take tries to acquire the lease, and returns nil if it succeeds.
 func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	ctx, stop := wait.Drain(ctx, Grace)
+	defer stop()
 	asked := time.Now()
 	var o Obstacle
 	var epoch int64
@@ -174,6 +184,8 @@ func (l *Lease) Renew(ctx context.Context, rest time.Duration) (due time.Duratio
 	if l.rests || !l.Valid() { // an idle relay's lease stays reserved for it, even if the lease expires during this query
 		end = asked.Add(l.TTL)
 	}
+	ctx, stop := wait.Drain(ctx, Grace)
+	defer stop()
 	ctx, cancel := context.WithDeadlineCause(ctx, end, ErrLost)
 	defer cancel()
 	var rules []string
@@ -215,7 +227,7 @@ SELECT pg_notify('jetbox_lease', '') FROM released`
 
 // Release gives up the lease, so that a standby can take over immediately. unplanned sets the next leader's Unplanned field.
 func (l *Lease) Release(unplanned bool) error {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), Grace)
 	defer cancel()
 	return database.Exec(ctx, l.Conn, "release the lease", releaseLeaseSQL, l.Epoch, l.Owner, unplanned)
 }

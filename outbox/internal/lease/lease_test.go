@@ -176,3 +176,49 @@ func TestLease_OfARelayAtRestIsRenewedThoughItRunsOutMeanwhile(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestLease_IsReleasedIfTheRelayStopsDuringAQuery(t *testing.T) {
+	t.Parallel()
+	for _, during := range []string{"election", "renewal"} {
+		t.Run(during, func(t *testing.T) {
+			t.Parallel()
+			a, b := relaytest.ConnectTwo(t)
+			first, next := &Lease{Conn: a, Owner: "first", TTL: time.Hour}, &Lease{Conn: b, Owner: "next", TTL: time.Hour}
+			query := func(ctx context.Context) error { return first.Acquire(ctx, func(Obstacle) {}) }
+			if during == "renewal" {
+				if err := query(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				query = func(ctx context.Context) error {
+					_, _, err := first.Renew(ctx, 0)
+					return err
+				}
+			}
+			if err := errors.Join(cancelWhileBlocked(t, b, query), first.Release(false)); err != nil {
+				t.Fatal(err)
+			}
+			if o, err := next.take(t.Context()); o != nil || err != nil || next.Unplanned {
+				t.Errorf("take = %v, %v, with Unplanned = %t, want an immediate, planned takeover", o, err, next.Unplanned)
+			}
+		})
+	}
+}
+
+// cancelWhileBlocked locks the lease's row on conn, and cancels the context of query while query is waiting for that lock.
+func cancelWhileBlocked(t *testing.T, conn *pgx.Conn, query func(context.Context) error) error {
+	t.Helper()
+	if _, err := conn.Exec(t.Context(), `BEGIN; SELECT FROM jetbox.relay_lease FOR UPDATE`); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- query(ctx) }()
+	testenv.Eventually(t, "the query to block", func() (blocked bool) {
+		const sql = `SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))`
+		return conn.QueryRow(ctx, sql).Scan(&blocked) == nil && blocked
+	})
+	cancel()
+	_, err := conn.Exec(t.Context(), `SELECT pg_sleep(0.05); ROLLBACK`)
+	return errors.Join(err, <-done)
+}
