@@ -2,6 +2,7 @@ package inbox_test
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -159,4 +160,50 @@ func TestAnswer_InTheHandlersOwnTransactionDoesNotBlockTheJob(t *testing.T) {
 	}))
 	e.publish("pay", `{}`, withID(id))
 	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+}
+
+func TestAnswer_IsExcludedWhileAHandlerRerunsAfterARolledBackAnswer(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	id := query[uuid.UUID](e, `SELECT jetbox.enqueue($1, '{}')`, e.subject("pay"))
+	var calls atomic.Int32
+	var answered atomic.Bool
+	e.start(e.config(), inbox.HandleTx(e.subject("pay"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) (none, error) {
+		if calls.Add(1) <= 2 { // once in a batch, and once alone
+			_, err := tx.Exec(ctx, declineSQL, id)
+			return none{}, err
+		}
+		_, err := e.db.Exec(ctx, `SET LOCAL lock_timeout = '100ms'; SELECT jetbox.answer('`+id.String()+`')`)
+		answered.CompareAndSwap(false, err == nil)
+		_, err = tx.Exec(ctx, `SELECT jetbox.enqueue('jobs.effect', '{}')`)
+		return none{}, err
+	}))
+	e.publish("pay", `{}`, withID(id))
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+	if handled := query[bool](e, `SELECT count(*) > 0 FROM jetbox.outbox WHERE subject = 'jobs.effect'`); handled == answered.Load() {
+		t.Errorf("handled = %t and answered = %t, want exactly one of them", handled, answered.Load())
+	}
+}
+
+func TestAnswer_OverridesAPermanentFailureOfATransactionalHandler(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for dead, end := range []func(pgx.Tx, context.Context) error{pgx.Tx.Commit, pgx.Tx.Rollback} {
+		e := newEnv(t)
+		id, answering := e.enqueueAndBegin()
+		if _, err := answering.Exec(t.Context(), declineSQL, id); err != nil {
+			t.Fatal(err)
+		}
+		e.start(e.config(), inbox.HandleTx(e.subject("pay"), func(context.Context, pgx.Tx, inbox.Message[[]byte]) (none, error) {
+			return none{}, inbox.Permanent(errors.New("unknown card"))
+		}))
+		e.publish("pay", `{}`, withID(id))
+		e.eventuallyCount(1, `SELECT (SELECT count(*) FROM jetbox.failed_attempt) + count(*) FROM jetbox.dead_letter`)
+		if err := end(answering, t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		e.eventuallyCount(1, `SELECT (SELECT count(*) FROM jetbox.inbox) + count(*) FROM jetbox.dead_letter`)
+		e.wantCount(dead, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
+	}
 }

@@ -31,7 +31,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 			if d.Failure != nil {
 				failedToStart = append(failedToStart, d)
 			}
-		case d.Answered && (d.Finished || d.Failure != nil), d.Handler.Outside && hasFailed(d): // for a success in this transaction, see ExcludeAnswers
+		case d.Answered && (d.Finished || d.Failure != nil), d.Handler.Outside && hasFailed(d): // for the other outcomes, see mayMissAnswer
 			mayHaveResult = append(mayHaveResult, d)
 		}
 	}
@@ -56,6 +56,29 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 		return fmt.Errorf("check for early answers: %w", err)
 	}
 	return nil
+}
+
+// mayMissAnswer reports whether d, which is about to end, could have an answer that the transaction has not checked for.
+func mayMissAnswer(d *delivery.Delivery) bool {
+	switch {
+	case d.Outcome.Kind == delivery.Dead:
+		return wasAttempted(d) && d.Handler != nil && !d.Handler.Outside && !d.AnswersLater()
+	case d.Handler.Outside:
+		return !d.Answered
+	default:
+		return !d.Finished && !d.SelfAnswers
+	}
+}
+
+// excludeOtherAnswers checks for answers before running a handler that answers its own job. A check afterwards would find the
+// handler's own answer.
+func (p *Processor) excludeOtherAnswers(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) error {
+	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.SelfAnswers && !d.Finished }); len(ds) == 0 {
+		return nil
+	}
+	var b pgx.Batch
+	p.Inbox.ExcludeAnswers(&b, ds)
+	return tx.SendBatch(ctx, &b).Close()
 }
 
 // hasFailed reports whether d is about to be recorded as a failed attempt or a dead letter.
@@ -92,6 +115,9 @@ func (p *Processor) yieldToAnswer(ctx context.Context, d *delivery.Delivery) err
 	open, err := store.IsBeingAnswered(ctx, p.Postgres.Pool, d)
 	if open {
 		d.Finish(nil, verdict.Busy(0, fmt.Errorf("%w: another transaction is answering or cancelling the job", verdict.ErrLocked)))
+		if d.IsLastAttempt() { // GiveUpAfter has passed, so d cannot be deferred
+			return p.awaitOpenAnswer(ctx, d)
+		}
 	} else if err == nil {
 		err = p.readResults(ctx, []*delivery.Delivery{d})
 		d.SelfAnswers = err == nil && !d.Finished // the answer was rolled back too

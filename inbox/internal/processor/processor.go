@@ -284,6 +284,9 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 		todo, t.Finished, err = append(todo, along...), append(t.Finished, settled...), failure
 	}
 	if err == nil {
+		err = p.excludeOtherAnswers(ctx, t.Tx, todo)
+	}
+	if err == nil {
 		err = t.Run(ctx, todo, enough)
 	}
 	var s *settlement

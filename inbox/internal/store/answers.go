@@ -71,19 +71,12 @@ func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool
 
 const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
 
-// ExcludeAnswers makes the transaction fail if one of the successful calls in ds has an answer that the worker has not seen, or may
-// have had one that Postgres has lost.
+// ExcludeAnswers makes the transaction fail if one of ds has an answer, or may have had one that Postgres has lost. Later answers wait
+// until the transaction has ended.
 func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
-	if ds = delivery.Those(ds, mayMissAnswer); len(ds) > 0 {
+	if len(ds) > 0 {
 		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Lineage }))
 	}
-}
-
-func mayMissAnswer(d *delivery.Delivery) bool {
-	if d.Handler.Outside {
-		return !d.Answered
-	}
-	return !d.Finished && !d.SelfAnswers
 }
 
 // MissedAnswer reports whether [Store.ExcludeAnswers] has found an answer.
