@@ -28,6 +28,7 @@ func TestNew_ReplacesSessionsThatBeganInReadOnlyMode(t *testing.T) {
 func TestNew_ReplacesTheReadOnlySessionsThatAPoolerHasKept(t *testing.T) {
 	t.Parallel()
 	owner := testenv.Database(t)
+	setReadOnly(t, owner, "on") // before PgBouncer opens its first session, which would otherwise stay writable
 	cfg, err := pgxpool.ParseConfig(testenv.StartPgBouncer(t, owner.Config().ConnConfig, "session", 10).URL)
 	if err != nil {
 		t.Fatal(err)
