@@ -197,7 +197,7 @@ func (a *App) Run(ctx context.Context) (err error) {
 	if a.started.Swap(true) {
 		return errors.New("embedded: Run was already called: create another App with New")
 	}
-	defer a.pool.Close()
+	defer pool.Close(a.pool)
 	a.role, err = node.Schema{
 		DB:      a.db,
 		Waiting: func(err error) { a.log.LogAttrs(ctx, slog.LevelWarn, "waiting for Postgres", slog.Any("error", err)) },

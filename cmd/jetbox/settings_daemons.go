@@ -58,7 +58,7 @@ func (s *settings) pool(ctx context.Context, db *pgxpool.Config, conns int32) (*
 	db.MaxConns = conns
 	opened, err := pool.New(ctx, db)
 	if err == nil {
-		s.release = append(s.release, opened.Close)
+		s.release = append(s.release, func() { pool.Close(opened) })
 	}
 	return opened, err
 }

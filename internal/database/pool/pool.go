@@ -49,6 +49,20 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 	return db, err
 }
 
+// Close closes db, but waits for at most a second. pgx waits 15 seconds for a session that does not respond, which would exceed the
+// shutdown timeout.
+func Close(db *pgxpool.Pool) {
+	closed := make(chan struct{})
+	go func() {
+		defer close(closed)
+		db.Close()
+	}()
+	select {
+	case <-closed:
+	case <-time.After(time.Second):
+	}
+}
+
 // dropReadOnly makes the pool replace a read-only session one second after its first use. A session keeps the
 // default_transaction_read_only that its database or role had when it began, even if that setting has since been removed.
 func dropReadOnly(cfg *pgxpool.Config) {
