@@ -149,17 +149,22 @@ func TestAnswer_AndATransactionalHandlerNeverBothTakeEffect(t *testing.T) {
 	}
 }
 
-func TestAnswer_InTheHandlersOwnTransactionDoesNotBlockTheJob(t *testing.T) {
+func TestAnswer_InTheHandlersOwnTransactionIsTheResult(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
 	id := query[uuid.UUID](e, `SELECT jetbox.enqueue($1, '{}')`, e.subject("pay"))
 	e.start(e.config(), inbox.HandleTx(e.subject("pay"), func(ctx context.Context, tx pgx.Tx, _ inbox.Message[[]byte]) (none, error) {
-		_, err := tx.Exec(ctx, `SELECT jetbox.answer($1)`, id)
+		_, err := tx.Exec(ctx, declineSQL+`, jetbox.enqueue('jobs.effect', '{}')`, id)
 		return none{}, err
-	}))
+	}).Then("jobs.ship").OnDeclined("jobs.sorry"))
 	e.publish("pay", `{}`, withID(id))
 	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)
+	const want = `jobs.effect {}, jobs.sorry "answer"`
+	if got := query[string](e, `SELECT string_agg(subject || ' ' || payload, ', ' ORDER BY subject) FROM jetbox.outbox WHERE subject LIKE 'jobs.%'`); got != want {
+		t.Errorf("the new jobs are %s, want %s", got, want)
+	}
+	e.wantCount(0, "leftover answers", `SELECT count(*) FROM jetbox.awaited`)
 }
 
 func TestAnswer_IsExcludedWhileAHandlerRerunsAfterARolledBackAnswer(t *testing.T) {
@@ -205,5 +210,33 @@ func TestAnswer_OverridesAPermanentFailureOfATransactionalHandler(t *testing.T) 
 		}
 		e.eventuallyCount(1, `SELECT (SELECT count(*) FROM jetbox.inbox) + count(*) FROM jetbox.dead_letter`)
 		e.wantCount(dead, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
+	}
+}
+
+func TestAnswer_ThatIsOpenDoesNotBlockTheBatchOfAHandlerThatAnswersLater(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for _, failure := range []error{nil, inbox.Permanent(errors.New("unknown card"))} {
+		e := newEnv(t)
+		id, answering := e.enqueueAndBegin()
+		if _, err := answering.Exec(t.Context(), declineSQL, id); err != nil {
+			t.Fatal(err)
+		}
+		e.publish("pay", `true`, withID(id))
+		for range 20 {
+			e.publish("pay", `false`)
+		}
+		e.start(e.config(), inbox.HandleTx(e.subject("pay"), func(_ context.Context, _ pgx.Tx, m inbox.Message[bool]) (none, error) {
+			if m.Payload {
+				return none{}, failure
+			}
+			return none{}, nil
+		}).Limit(inbox.Limits{AnswerWithin: time.Hour}))
+		e.eventuallyCount(1, `SELECT count(*) FROM jetbox.failed_attempt WHERE attempt = 0`)
+		e.eventuallyCount(20, `SELECT count(*) FROM jetbox.awaited`)
+		if err := answering.Commit(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox WHERE ended_as = 'declined'`)
 	}
 }

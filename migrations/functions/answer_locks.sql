@@ -18,6 +18,15 @@ BEGIN
 	DELETE FROM jetbox.awaited a WHERE a.ctid = ANY (locks);
 END $$;
 
+-- try_lock_answers is like lock_answers, but raises JB004 after a short wait, so that an open answer cannot block a worker's whole batch.
+CREATE OR REPLACE FUNCTION jetbox.try_lock_answers(ids uuid[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '50ms' AS $$
+BEGIN
+	PERFORM jetbox.lock_answers(ids);
+EXCEPTION WHEN lock_not_available THEN
+	RAISE EXCEPTION 'another transaction is answering or cancelling one of these messages' USING ERRCODE = 'JB004';
+END $$;
+
 -- answers_are_used reports whether jetbox.answer has ever been called, even in a transaction that is still open. Until then, workers
 -- can skip lock_answers for successful calls.
 CREATE OR REPLACE FUNCTION jetbox.answers_are_used() RETURNS boolean LANGUAGE sql AS $$
@@ -119,7 +128,8 @@ BEGIN
 		USING ERRCODE = 'object_in_use';
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.try_lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean) FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.answers_are_used(), jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.has_open_answer(uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.try_lock_answers(uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean) TO jetbox_api, jetbox_operator;

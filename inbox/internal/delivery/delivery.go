@@ -48,6 +48,7 @@ type Delivery struct {
 	MayBlock    bool // a deferred constraint of this message's batch waited for a lock, and this message may be the cause
 	CallFailed  bool // the message was part of a failed call, so a new batch would have to search for the culprit again
 	Surplus     bool // the message's batch has taken too long, so the message returns to the queue
+	AnswerRaced bool // a transaction for this delivery has been rolled back because of a concurrent answer
 	SelfAnswers bool // the handler seems to answer its own job in the worker's transaction
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 

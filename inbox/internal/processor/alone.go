@@ -239,11 +239,7 @@ func (p *Processor) transactAlone(ctx context.Context, d *delivery.Delivery) err
 		if !store.MissedAnswer(err) || errors.Is(err, transact.ErrHalt) {
 			return err
 		}
-		resolve := p.yieldToAnswer
-		if d.Handler.Outside {
-			resolve = p.awaitOpenAnswer
-		}
-		if err := resolve(ctx, d); err != nil {
+		if err := p.yieldToAnswer(ctx, d); err != nil {
 			return err
 		}
 	}

@@ -23,25 +23,30 @@ import (
 // that the work was started, so it replaces the handler's error. There is one exception: after a successful answer, a
 // transactional handler is still retried if the message has an attempt left, because its own effects were rolled back.
 func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transaction) error {
-	var failedToStart, mayHaveResult []*delivery.Delivery
+	var failedToStart, mayHaveResult, selfAnswered []*delivery.Delivery
 	for _, d := range t.Finished {
 		switch {
 		case d.State != delivery.New || d.Handler == nil:
 		case d.AnswersLater():
-			if d.Failure != nil {
+			if hasFailed(d) || d.Failure != nil && !d.AnswerRaced { // a deferral need not wait for an open answer
 				failedToStart = append(failedToStart, d)
 			}
 		case d.Answered && (d.Finished || d.Failure != nil), d.Handler.Outside && hasFailed(d): // for the other outcomes, see mayMissAnswer
 			mayHaveResult = append(mayHaveResult, d)
+		case d.SelfAnswers && d.Failure == nil:
+			selfAnswered = append(selfAnswered, d)
 		}
 	}
-	if len(failedToStart)+len(mayHaveResult) == 0 {
+	if len(failedToStart)+len(mayHaveResult)+len(selfAnswered) == 0 {
 		return nil
 	}
 	var b pgx.Batch
 	b.Queue(database.OursSQL)
 	if len(mayHaveResult) > 0 {
 		p.Inbox.EarlyResults(&b, mayHaveResult, slices.ContainsFunc(mayHaveResult, hasFailed))
+	}
+	if len(selfAnswered) > 0 {
+		p.Inbox.OwnResults(&b, selfAnswered)
 	}
 	if len(failedToStart) > 0 {
 		p.Inbox.EarlyAnswers(&b, failedToStart, func(d *delivery.Delivery, failure error) {
@@ -109,16 +114,23 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 	}
 }
 
-// yieldToAnswer is called after the changes of a transactional handler have been rolled back because d has an answer. It finishes d with
-// that answer, or defers d if the answer is not committed yet.
+// yieldToAnswer is called after d's transaction has been rolled back because d has an answer. If the answer is not committed yet, it
+// defers d, unless that would repeat an external call.
 func (p *Processor) yieldToAnswer(ctx context.Context, d *delivery.Delivery) error {
+	d.AnswerRaced = true
+	if d.Handler.Outside {
+		if d.Failure != nil && !hasFailed(d) { // d is already being deferred
+			return nil
+		}
+		return p.awaitOpenAnswer(ctx, d)
+	}
 	open, err := store.IsBeingAnswered(ctx, p.Postgres.Pool, d)
 	if open {
 		d.Finish(nil, verdict.Busy(0, fmt.Errorf("%w: another transaction is answering or cancelling the job", verdict.ErrLocked)))
 		if d.IsLastAttempt() { // GiveUpAfter has passed, so d cannot be deferred
 			return p.awaitOpenAnswer(ctx, d)
 		}
-	} else if err == nil {
+	} else if err == nil && !d.AnswersLater() {
 		err = p.readResults(ctx, []*delivery.Delivery{d})
 		d.SelfAnswers = err == nil && !d.Finished // the answer was rolled back too
 	}

@@ -13,6 +13,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
+// tryLockAnswersSQL precedes the functions that would otherwise wait indefinitely for an open answer.
+const tryLockAnswersSQL = `SELECT jetbox.try_lock_answers($1)`
+
 const awaitSQL = `SELECT jetbox.await_answers($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)`
 
 // Await records that the handlers of ds have started asynchronous work. The messages are stored in jetbox.awaited
@@ -35,6 +38,9 @@ func (s Store) Await(b *pgx.Batch, ds []*delivery.Delivery) {
 			s.RemoveAttempt(b, d)
 		}
 	}
+	if !ds[0].Handler.Outside || len(ds) > 1 { // a single external call has just been checked with IsBeingAnswered
+		b.Queue(tryLockAnswersSQL, delivery.IDs(ds))
+	}
 	b.Queue(awaitSQL, slices.Concat([]any{s.Consumer}, args, []any{within, delays, next, traces, declined})...)
 }
 
@@ -45,6 +51,7 @@ const answeredEarlySQL = `SELECT id, error FROM jetbox.answered_early($1, $2)`
 // error otherwise. Once the query has run, a session that submits an answer is blocked until this transaction has
 // ended.
 func (s Store) EarlyAnswers(b *pgx.Batch, ds []*delivery.Delivery, answered func(d *delivery.Delivery, failure error)) {
+	b.Queue(tryLockAnswersSQL, delivery.IDs(ds))
 	var text string
 	Ask(b, ds, func(d *delivery.Delivery) {
 		var failure error
@@ -69,6 +76,15 @@ func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool
 	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds), mustLock)
 }
 
+// OwnResults replaces the results of ds with the answers that their handlers have given in this transaction. It does not mark the
+// deliveries as finished, because their handlers must run again if the transaction is rolled back.
+func (s Store) OwnResults(b *pgx.Batch, ds []*delivery.Delivery) {
+	var result *string
+	var declined bool
+	Ask(b, ds, func(d *delivery.Delivery) { d.Result, d.Declined = result, declined },
+		[]any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds), false)
+}
+
 const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
 
 // ExcludeAnswers makes the transaction fail if one of ds has an answer, or may have had one that Postgres has lost. Later answers wait
@@ -79,7 +95,7 @@ func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	}
 }
 
-// MissedAnswer reports whether [Store.ExcludeAnswers] has found an answer.
+// MissedAnswer reports whether a transaction has failed because of an answer that the worker had not seen.
 func MissedAnswer(err error) bool { return database.Code(err) == "JB004" }
 
 // MayHaveLostAnswer reports whether [Store.ExcludeAnswers] has detected a failover or restore of Postgres.
@@ -111,7 +127,7 @@ const forgetAnswersSQL = `SELECT jetbox.forget_answers($1, $2)`
 
 // ForgetAnswers removes the early answers of ds. All of these messages must have finished.
 func (s Store) ForgetAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
-	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Answered }); len(ds) > 0 {
+	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Answered || d.SelfAnswers }); len(ds) > 0 {
 		b.Queue(forgetAnswersSQL, s.Consumer, delivery.IDs(ds))
 	}
 }
