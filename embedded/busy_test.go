@@ -122,7 +122,7 @@ func TestUpgrade_ResumesAJobWhoseDeferralThePreviousReleaseHasExtended(t *testin
 	d.send("jobs.a", 1)
 	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
 	stop()
-	d.exec(`UPDATE jetbox.failed_attempt SET retry_at = now() + interval '1 hour'`) // as a worker of schema 130 does
+	d.exec(`UPDATE jetbox.failed_attempt SET retry_at = now() + interval '1 hour'`) // simulates a worker built for schema version 130
 	d.start(embedded.Config{}, record("jobs.a"))
 	d.awaitHandled("1")
 }

@@ -28,7 +28,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 		switch {
 		case d.State != delivery.New || d.Handler == nil:
 		case d.AnswersLater():
-			if hasFailed(d) || d.Failure != nil && !d.AnswerRaced { // a deferral need not wait for an open answer
+			if hasFailed(d) || d.Failure != nil && !d.AnswerRaced { // d can be deferred without waiting for an uncommitted answer
 				failedToStart = append(failedToStart, d)
 			}
 		case d.Answered && (d.Finished || d.Failure != nil), d.Handler.Outside && hasFailed(d): // for the other outcomes, see mayMissAnswer
@@ -63,7 +63,8 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 	return nil
 }
 
-// mayMissAnswer reports whether d, which is about to end, could have an answer that the transaction has not checked for.
+// mayMissAnswer reports whether d, whose final outcome is about to be recorded, could have an answer that the transaction has not
+// checked for.
 func mayMissAnswer(d *delivery.Delivery) bool {
 	switch {
 	case d.Outcome.Kind == delivery.Dead:

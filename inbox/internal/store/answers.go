@@ -13,7 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// tryLockAnswersSQL precedes the functions that would otherwise wait indefinitely for an open answer.
+// tryLockAnswersSQL is queued before calls to SQL functions that would otherwise block indefinitely on an uncommitted answer.
 const tryLockAnswersSQL = `SELECT jetbox.try_lock_answers($1)`
 
 const awaitSQL = `SELECT jetbox.await_answers($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)`
@@ -87,8 +87,8 @@ func (s Store) OwnResults(b *pgx.Batch, ds []*delivery.Delivery) {
 
 const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
 
-// ExcludeAnswers makes the transaction fail if one of ds has an answer, or may have had one that Postgres has lost. Later answers wait
-// until the transaction has ended.
+// ExcludeAnswers makes the transaction fail if any delivery in ds has an answer, or if Postgres may have lost its answer. Later
+// answers are blocked until the transaction has ended.
 func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) > 0 {
 		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Lineage }))

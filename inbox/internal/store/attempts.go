@@ -14,7 +14,8 @@ import (
 )
 
 // attemptsSQL records attempts. It preserves the time of a message's first deferral, because GiveUpAfter is counted from
-// that time. It leaves asleep NULL for a short delay, because a worker of schema 130 may extend the delay without updating that column.
+// that time. If the delay is short, it stores NULL instead of false in the asleep column, because a worker built for schema
+// version 130 may extend the delay without updating that column.
 const attemptsSQL = `
 INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key, job_subject, asleep)
 SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, ''), subject, CASE WHEN asleep OR delay > '5 minutes' THEN asleep END

@@ -49,8 +49,8 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 	return db, err
 }
 
-// Close closes db, but waits for at most a second. pgx waits 15 seconds for a session that does not respond, which would exceed the
-// shutdown timeout.
+// Close closes db, but returns after at most one second. By itself, pgx waits 15 seconds for an unresponsive session, which would
+// exceed the shutdown timeout.
 func Close(db *pgxpool.Pool) {
 	closed := make(chan struct{})
 	go func() {

@@ -21,8 +21,9 @@ var ErrFenced = errors.New("this relay is no longer the leader")
 // ErrLost means that the lease could not be renewed in time.
 var ErrLost = fmt.Errorf("the lease could not be renewed in time: %w", ErrFenced)
 
-// Grace is how long a query on the lease's connection may continue after the relay has been told to stop. Interrupting the query closes
-// the connection. The lease can then not be released, so the next leader has to wait for it to expire, and mistakes the stop for a crash.
+// Grace is how long a query on the lease's connection may continue after the relay has been told to stop. Interrupting the query would
+// close the connection and prevent the relay from releasing the lease. The next leader would then have to wait for the lease to expire,
+// and would mistake the shutdown for a crash.
 const Grace = 2 * time.Second
 
 // Lease is the permission to publish. The database's clock alone decides when it expires. The process uses its own
