@@ -40,7 +40,7 @@ BEGIN
 	RETURN CASE WHEN NOT pg_is_in_recovery() AND jetbox.answers_are_used() THEN jetbox.lineage() END;
 END $$;
 
--- exclude_answers is called in the transaction that records the replies of successful calls. It makes later answers wait, so that they
+-- exclude_answers is called in the transaction that records the outcomes of handlers. It makes later answers wait, so that they
 -- fail after the commit. It raises JB004 if one of ids has an answer, committed or not, because the answer overrides the reply. It raises
 -- JB005 if Postgres has failed over during a call, because an answer may have been lost together with the handler's changes.
 CREATE OR REPLACE FUNCTION jetbox.exclude_answers(consumer_name text, ids uuid[], lineages text[]) RETURNS void

@@ -133,11 +133,6 @@ BEGIN
 			RETURN true;
 		END IF;
 		IF jetbox.answer_early(message_id, consumer, result, NULL) THEN
-			-- An answered message need not wait for its next attempt, its debounce or the end of a pause. end_waits makes it due
-			-- later, because updating its row in jetbox.waiting here would block the relay until this transaction ends.
-			UPDATE jetbox.awaited a SET until = now() WHERE a.message_id = answer.message_id AND a.early
-				AND (EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = a.message_id AND w.due_at > now()) OR jetbox.failed_since_snapshot(a.message_id));
-			PERFORM jetbox.announce() WHERE FOUND;
 			RETURN false;
 		END IF;
 	END LOOP;
@@ -284,7 +279,7 @@ BEGIN
 END $$;
 
 -- answer_early stores an answer until the handler has finished. It returns false if the handler has finished in the
--- meantime. It raises an error if the message already has an answer, or has ended for every consumer that could be
+-- meantime. It raises an error if the message already has an answer that cannot be replaced, or has ended for every consumer that could be
 -- waiting for one.
 CREATE OR REPLACE FUNCTION jetbox.answer_early(id uuid, consumer_name text, result json, error text) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -318,6 +313,9 @@ BEGIN
 		RETURN true; -- that attempt has already failed, and the next one has not started
 	END IF;
 	PERFORM jetbox.adopt_answers(name, ARRAY[id]) FROM unnest(open) name;
+	-- A result replaces an early failure that is not final, because that failure would only cause another attempt.
+	DELETE FROM jetbox.awaited a
+	WHERE answer_early.error IS NULL AND a.message_id = id AND a.consumer = ANY (open) AND a.early AND a.error NOT LIKE 'the answer is final: %';
 	IF current_setting('transaction_isolation') <> 'read committed' THEN
 		PERFORM jetbox.check_snapshot(id, CASE open WHEN '{""}' THEN open || jetbox.consumer_names() ELSE open END);
 	END IF;
@@ -334,6 +332,13 @@ BEGIN
 	END IF;
 	IF n = 0 AND EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = ANY (open) AND (a.early OR a.error IS NOT NULL)) THEN
 		RAISE EXCEPTION 'message % has already been answered', id USING ERRCODE = 'JB002', HINT = 'This answer had no effect.';
+	END IF;
+	IF error IS NULL OR error LIKE 'the answer is final: %' THEN
+		-- The message need not wait for its next attempt or its debounce, and a result also bypasses a pause. end_waits makes it due
+		-- later, because updating its row in jetbox.waiting here would block the relay until this transaction ends.
+		UPDATE jetbox.awaited a SET until = now() WHERE a.message_id = answer_early.id AND a.early
+			AND (EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = a.message_id AND w.due_at > now()) OR jetbox.failed_since_snapshot(a.message_id));
+		PERFORM jetbox.announce() WHERE FOUND;
 	END IF;
 	RETURN n = cardinality(open);
 END $$;
@@ -399,8 +404,8 @@ DECLARE
 	n int := 0;
 BEGIN
 	FOR this IN SELECT * FROM jetbox.awaited a WHERE a.until <= now() ORDER BY a.until LIMIT 1000 FOR UPDATE SKIP LOCKED LOOP
-		IF this.early AND this.error IS NULL AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[this.message_id]))
-			AND EXISTS (SELECT FROM jetbox.states(ARRAY[this.message_id])) THEN -- no worker has recorded the result yet
+		IF this.early AND (this.error IS NULL OR this.error LIKE 'the answer is final: %') AND NOT EXISTS (SELECT FROM jetbox.ends(ARRAY[this.message_id]))
+			AND EXISTS (SELECT FROM jetbox.states(ARRAY[this.message_id])) THEN -- no worker has recorded the answer yet
 			UPDATE jetbox.awaited a SET until = now() + interval '7 days' WHERE a.message_id = this.message_id AND a.consumer = this.consumer;
 			PERFORM jetbox.send_again(w.message_id) FROM jetbox.waiting w WHERE w.message_id = this.message_id AND w.due_at > now() AND w.due_at < 'infinity';
 			CONTINUE;

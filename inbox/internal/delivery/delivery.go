@@ -48,7 +48,7 @@ type Delivery struct {
 	MayBlock    bool // a deferred constraint of this message's batch waited for a lock, and this message may be the cause
 	CallFailed  bool // the message was part of a failed call, so a new batch would have to search for the culprit again
 	Surplus     bool // the message's batch has taken too long, so the message returns to the queue
-	AnswerRaced bool // a transaction for this delivery has been rolled back because of a concurrent answer
+	AnswerRaced bool // a transaction for this delivery has been rolled back because of an answer
 	SelfAnswers bool // the handler seems to answer its own job in the worker's transaction
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 
@@ -94,7 +94,7 @@ func (d *Delivery) Screen() {
 	case d.Finished:
 	case d.Answered && d.AnswersLater() && (d.Handler.Outside || d.HadLastAttempt()):
 		d.Finish(nil, nil) // the answer is final, and an earlier call may have started the work, even on another NATS server
-	case d.hasFinalAnswer():
+	case d.HasFinalAnswer():
 		d.Refuse(errors.New(verdict.Line(d.LastError, MaxReason)))
 	case d.HadLastAttempt():
 		d.Refuse(fmt.Errorf("%s failed; the last error was: %s", words.Count(int64(d.Attempt-1), "attempt", "attempts"), verdict.Line(d.LastError, MaxReason)))
@@ -120,7 +120,7 @@ func (d *Delivery) HadLastAttempt() bool {
 // LatestAttempt returns the number of the last attempt that was actually made. If d was refused because of the outcome
 // of its previous attempt, the result is the number of that previous attempt.
 func (d *Delivery) LatestAttempt() int {
-	if d.IsRefused() && d.Handler != nil && (d.hasFinalAnswer() || d.HadLastAttempt()) {
+	if d.IsRefused() && d.Handler != nil && (d.HasFinalAnswer() || d.HadLastAttempt()) {
 		return max(d.Attempt-1, 1)
 	}
 	return d.Attempt

@@ -119,4 +119,5 @@ func (d *Delivery) Learn(f Fact) {
 // HasFailedBefore reports whether the message failed or was deferred before this delivery.
 func (h *History) HasFailedBefore() bool { return h.WasDeferred || h.Attempt > 1 }
 
-func (h *History) hasFinalAnswer() bool { return strings.HasPrefix(h.LastError, finalPrefix) }
+// HasFinalAnswer reports whether jetbox.answer_failed has reported a final failure.
+func (h *History) HasFinalAnswer() bool { return strings.HasPrefix(h.LastError, finalPrefix) }

@@ -169,7 +169,7 @@ func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unli
 		p.keepCursor(ctx, d)
 		return unlist, fmt.Errorf("%w: %w: %w", transact.ErrHalt, errInterrupted, d.Failure)
 	}
-	if hasFailed(d) || d.AnswersLater() {
+	if d.Failure != nil || d.AnswersLater() {
 		return unlist, p.awaitOpenAnswer(ctx, d)
 	}
 	return unlist, nil

@@ -63,12 +63,11 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 	return nil
 }
 
-// mayMissAnswer reports whether d, whose final outcome is about to be recorded, could have an answer that the transaction has not
-// checked for.
+// mayMissAnswer reports whether d could have an answer that overrides its outcome, and that the transaction has not checked for.
 func mayMissAnswer(d *delivery.Delivery) bool {
 	switch {
-	case d.Outcome.Kind == delivery.Dead:
-		return wasAttempted(d) && d.Handler != nil && !d.Handler.Outside && !d.AnswersLater()
+	case d.Failure != nil:
+		return wasAttempted(d) && d.Handler != nil && !d.Handler.Outside && !d.AnswersLater() && (hasFailed(d) || d.Called && !d.AnswerRaced)
 	case d.Handler.Outside:
 		return !d.Answered
 	default:
@@ -115,8 +114,8 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 	}
 }
 
-// yieldToAnswer is called after d's transaction has been rolled back because d has an answer. If the answer is not committed yet, it
-// defers d, unless that would repeat an external call.
+// yieldToAnswer is called after d's transaction has been rolled back because d has an answer. It finishes d with a committed answer,
+// and defers d if the answer is still open. It waits instead if deferring is impossible or would repeat an external call.
 func (p *Processor) yieldToAnswer(ctx context.Context, d *delivery.Delivery) error {
 	d.AnswerRaced = true
 	if d.Handler.Outside {

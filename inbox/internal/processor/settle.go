@@ -132,7 +132,7 @@ func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction,
 // other transaction has finished a message that is about to become a dead letter. Together, these ensure that a message
 // gets only one final outcome.
 func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
-	p.Inbox.ExcludeAnswers(b, delivery.Those(slices.Concat(s.done, s.dead), mayMissAnswer))
+	p.Inbox.ExcludeAnswers(b, delivery.Those(slices.Concat(s.done, s.failed), mayMissAnswer))
 	// Refused messages are not checked, because the inbox may have no partition for them.
 	p.Inbox.Check(b, delivery.Those(s.dead, wasAttempted))
 	p.Inbox.Record(b, s.done)
@@ -144,7 +144,7 @@ func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
 func (p *Processor) updateLeftovers(b *pgx.Batch, s *settlement) {
 	ended := slices.Concat(s.earlier, s.done, s.dead)
 	p.Inbox.Forget(b, ended)
-	p.Inbox.ForgetAnswers(b, s.done)
+	p.Inbox.ForgetAnswers(b, s.done, s.dead)
 	p.Inbox.KeepLogs(b, s.succeeded, s.failed)
 	p.Inbox.EndPostponed(b, append(ended, s.awaiting...))
 	p.Inbox.KeepCursors(b, s.failed, func(d *delivery.Delivery) *string { return d.StoppedAt })

@@ -88,7 +88,7 @@ func (s Store) OwnResults(b *pgx.Batch, ds []*delivery.Delivery) {
 const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
 
 // ExcludeAnswers makes the transaction fail if any delivery in ds has an answer, or if Postgres may have lost its answer. Later
-// answers are blocked until the transaction has ended.
+// answers are blocked until the transaction has ended, unless jetbox.answer has never been called before.
 func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) > 0 {
 		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Lineage }))
@@ -125,9 +125,12 @@ func IsBeingAnswered(ctx context.Context, db database.DB, d *delivery.Delivery) 
 
 const forgetAnswersSQL = `SELECT jetbox.forget_answers($1, $2)`
 
-// ForgetAnswers removes the early answers of ds. All of these messages must have finished.
-func (s Store) ForgetAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
-	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Answered || d.SelfAnswers }); len(ds) > 0 {
+// ForgetAnswers removes the early answers that have ended the given messages.
+func (s Store) ForgetAnswers(b *pgx.Batch, done, dead []*delivery.Delivery) {
+	ds := slices.Concat(
+		delivery.Those(done, func(d *delivery.Delivery) bool { return d.Answered || d.SelfAnswers }),
+		delivery.Those(dead, func(d *delivery.Delivery) bool { return d.HasFinalAnswer() && !d.Answered }))
+	if len(ds) > 0 {
 		b.Queue(forgetAnswersSQL, s.Consumer, delivery.IDs(ds))
 	}
 }
