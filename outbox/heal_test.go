@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -104,6 +105,24 @@ func TestRelay_PublishesAgainWhatADeletedStreamHeld(t *testing.T) {
 			}
 			l.holdsAgain(10)
 		})
+	}
+}
+
+func TestRelay_LetsNATSFinishDeletingAStreamBeforeRecreatingIt(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	l := newLab(t)
+	l.relay()
+	l.insert(0, 1)
+	l.waitCaughtUp()
+	deleted := time.Now()
+	if err := l.js.DeleteStream(t.Context(), l.stream.Name); err != nil {
+		t.Fatal(err)
+	}
+	l.insert(1, 1) // makes the relay notice the deletion immediately
+	l.holdsAgain(2)
+	if waited := time.Since(deleted); waited < streams.DeletionTime {
+		t.Errorf("the stream was back after %v, want at least %v", waited, streams.DeletionTime)
 	}
 }
 

@@ -82,6 +82,9 @@ func storesNothing(err error) bool {
 // messages that it has lost. In that case, runPipeline only starts a new generation, so that the next pipeline uses new
 // IDs.
 func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuck bool) error {
+	if !l.cfg.VerifyStreams {
+		streams.AwaitDeletion(ctx, l.js, s.Config.Name) // before Begin, which delays messages with a unique key in all streams
+	}
 	s.Begin()
 	defer s.Progress.Until.Store(declared.CaughtUp)
 	if err := streams.Ensure(ctx, l.js, []jetstream.StreamConfig{s.Config}, l.cfg.VerifyStreams); err != nil {
