@@ -78,3 +78,30 @@ func TestAnswer_CommitsSynchronouslyWhateverTheSessionsSetting(t *testing.T) {
 		t.Errorf("synchronous_commit = %s after an answer", got)
 	}
 }
+
+func TestAnswer_WaitsForAWorkersCommitEvenIfItIsTheFirstInTheDatabase(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '', true);
+		SELECT jetbox.see_consumer('JOBS', 'worker');
+		CREATE TABLE job AS SELECT jetbox.enqueue('jobs.a', '1') AS id`)
+	worker, err := db.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer worker.Rollback(t.Context())
+	must(t, worker, `SELECT jetbox.exclude_answers('worker', ARRAY[id], '{}') FROM job;
+		INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT id, 'worker', jetbox.inbox_day(id), 'jobs.a' FROM job`)
+	const answer = `SELECT jetbox.answer(id) FROM job`
+	for _, which := range []string{"first", "second"} {
+		if _, err := db.Exec(t.Context(), `SET LOCAL lock_timeout = '100ms'; `+answer); !database.IsLockTimeout(err) {
+			t.Fatalf("the %s answer returned %v, want it to wait for the worker", which, err)
+		}
+	}
+	if err := worker.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := db.Exec(t.Context(), answer); database.Code(err) != "JB002" {
+		t.Errorf("the answer after the worker's commit returned %v, want JB002", err)
+	}
+}

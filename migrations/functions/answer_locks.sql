@@ -33,6 +33,17 @@ CREATE OR REPLACE FUNCTION jetbox.answers_are_used() RETURNS boolean LANGUAGE sq
 	SELECT pg_sequence_last_value('jetbox.answer_hint') IS NOT NULL
 $$;
 
+-- start_using_answers makes answers_are_used true, and waits for the workers' open transactions that have skipped lock_answers.
+-- Every answer calls it until jetbox.answer_hint is positive, which shows that another answer has already finished waiting.
+CREATE OR REPLACE FUNCTION jetbox.start_using_answers() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+	PERFORM setval('jetbox.answer_hint', 0) WHERE NOT jetbox.answers_are_used();
+	PERFORM pg_advisory_xact_lock(hashtext('jetbox.answer'));
+	RAISE SQLSTATE 'JB999'; -- releases the lock
+EXCEPTION WHEN SQLSTATE 'JB999' THEN
+	NULL;
+END $$;
+
 -- answer_lineage returns a value that changes when Postgres fails over or is restored. A worker reads it before a call, and passes it to
 -- exclude_answers. It is NULL on a standby, and until jetbox.answer is first called.
 CREATE OR REPLACE FUNCTION jetbox.answer_lineage() RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
@@ -46,6 +57,8 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.exclude_answers(consumer_name text, ids uuid[], lineages text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '20ms' AS $$
 BEGIN
+	-- start_using_answers waits for this lock. If the lock is unavailable, answers have just come into use.
+	PERFORM pg_try_advisory_xact_lock_shared(hashtext('jetbox.answer')) WHERE NOT jetbox.answers_are_used();
 	IF jetbox.answers_are_used() THEN
 		IF EXISTS (SELECT FROM jetbox.early_results(consumer_name, ids, must_lock => true)) THEN
 			RAISE lock_not_available;
@@ -129,7 +142,7 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.try_lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean) FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.answers_are_used(), jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.has_open_answer(uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.answers_are_used(), jetbox.start_using_answers(), jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.has_open_answer(uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.try_lock_answers(uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean) TO jetbox_api, jetbox_operator;

@@ -193,8 +193,8 @@ DECLARE
 	last_row CONSTANT tid := format('(%s,0)', coalesce(hint >> 3, 0) + 4);
 	subject text;
 BEGIN
-	IF hint IS NULL THEN
-		PERFORM setval('jetbox.answer_hint', 0); -- for answers_are_used
+	IF coalesce(hint, 0) = 0 THEN
+		PERFORM jetbox.start_using_answers();
 	END IF;
 	SELECT o.subject INTO subject FROM jetbox.outbox o
 	WHERE ((o.id >> 24) & 7) = (hint & 7) AND o.ctid > first_row AND o.ctid < last_row AND uuid_cmp(o.message_id, id) = 0;

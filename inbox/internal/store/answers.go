@@ -88,7 +88,7 @@ func (s Store) OwnResults(b *pgx.Batch, ds []*delivery.Delivery) {
 const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
 
 // ExcludeAnswers makes the transaction fail if any delivery in ds has an answer, or if Postgres may have lost its answer. Later
-// answers are blocked until the transaction has ended, unless jetbox.answer has never been called before.
+// answers are blocked until the transaction has ended.
 func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) > 0 {
 		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Lineage }))
