@@ -132,7 +132,8 @@ func TestSteps_ACircleOfTwoServicesEnds(t *testing.T) {
 			must(t, db, `INSERT INTO jetbox.outbox (message_id, subject, payload, came_from)
 				SELECT (left(message_id::text, -3) || '000')::uuid, 'jobs.1', '1', message_id FROM jetbox.outbox ORDER BY id DESC LIMIT 1`)
 			must(t, db, then, ask[string](t, db, newest), 0)
-			if ends := count(t, db, `SELECT FROM jetbox.dead_letter WHERE reason LIKE '%form a cycle%'`) == 1; ends != (name == "then") {
+			// An earlier ID may have ended in zeros by chance, so there can be more than one dead letter.
+			if ends := count(t, db, `SELECT FROM jetbox.dead_letter WHERE reason LIKE '%form a cycle%'`) > 0; ends != (name == "then") {
 				t.Errorf("it ends: %t", ends)
 			}
 		})
