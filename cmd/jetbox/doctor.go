@@ -79,7 +79,7 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 	}
 	if errors.Is(err, database.ErrNoSession) {
 		found = append(found, mistake("postgres", err, "raise the pooler's pool size, or connect directly to Postgres"))
-	} else if database.Code(err) == "53300" {
+	} else if database.IsOutOfConnections(err) {
 		found = append(found, mistake("postgres", err, "raise max_connections or the CONNECTION LIMIT, or run fewer processes"))
 	} else if err != nil {
 		found = append(found, mistake("postgres", err, "check DATABASE_URL, and that the server is running and accepts this role"))

@@ -120,6 +120,9 @@ func IsRowSecurity(err error) bool {
 // IsLockTimeout reports that a statement gave up waiting for another session's lock.
 func IsLockTimeout(err error) bool { return Code(err) == "55P03" }
 
+// IsOutOfConnections reports whether Postgres has refused a connection because of a connection limit.
+func IsOutOfConnections(err error) bool { return Code(err) == "53300" }
+
 // BrokenRule is the constraint by which Postgres refused a row, and empty for any other error.
 func BrokenRule(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "23514" {

@@ -76,7 +76,7 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 		p.Log.LogAttrs(ctx, slog.LevelWarn, "this message may have caused a crash, so other suspected messages will wait while it runs", d.Attrs(nil)...)
 	}
 	// After a Postgres error, record the attempt before making an external call, to check that the call's result can be written too.
-	if d.Unaccounted() && d.State == delivery.New && !d.Finished || p.Postgres.HasFailed() && d.RunsOutside() {
+	if d.Unaccounted() && d.State == delivery.New && !d.Finished || p.Postgres.MayRejectWrites() && d.RunsOutside() {
 		if err := p.noteAttempt(ctx, d); err != nil {
 			return err
 		}

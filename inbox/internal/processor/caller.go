@@ -65,7 +65,7 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 			c.finish(ctx, batch, nil)
 			d.WithoutRule, d.MayBeEarly = true, true // the queue must serialize the message with other messages that have the same key
 			c.Queue.Put(d)
-		case d.HasTurn(), d.IsLarge(), d.IsSuspect(), d.Unaccounted(), c.Postgres.HasFailed():
+		case d.HasTurn(), d.IsLarge(), d.IsSuspect(), d.Unaccounted(), c.Postgres.MayRejectWrites():
 			c.finish(ctx, batch, c.runChain(ctx, d))
 		default:
 			c.callAndRecord(ctx, batch, &recording)

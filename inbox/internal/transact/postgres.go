@@ -29,6 +29,8 @@ type Postgres struct {
 
 	outage  atomic.Pointer[outage] // the current outage, or nil if there is none
 	renewed atomic.Int64           // when Renew last dropped the pool's connections, in Unix nanoseconds
+	refused atomic.Int64           // when a refused connection was last logged, in Unix nanoseconds
+	warned  atomic.Bool            // the current outage has been logged
 }
 
 // outage is the error that is blocking messages, and the time at which it last occurred.
@@ -61,32 +63,42 @@ func (p *Postgres) Insist(open context.Context, try func() error) error {
 // Renew resets the pool if err can only be fixed by reconnecting. It does so at most once per second, because every batch fails
 // on a standby until a new primary is available.
 func (p *Postgres) Renew(err error) {
-	if !verdict.NeedsNewConnections(err) {
-		return
-	}
-	now, last := time.Now().UnixNano(), p.renewed.Load()
-	if now-last > int64(time.Second) && p.renewed.CompareAndSwap(last, now) {
+	if verdict.NeedsNewConnections(err) && isDue(&p.renewed, time.Second) {
 		p.Pool.Reset()
 	}
 }
 
+// isDue reports whether interval has passed since the time in last. If so, it sets last to the current time.
+func isDue(last *atomic.Int64, interval time.Duration) bool {
+	now, then := time.Now().UnixNano(), last.Load()
+	return now-then > int64(interval) && last.CompareAndSwap(then, now)
+}
+
 // NoteOutage logs the start and the end of an outage, rather than each delayed message. A nil error means that Postgres
-// is working.
+// is working. A shortage of connections is logged at most once per minute, because the open connections keep working.
 func (p *Postgres) NoteOutage(err error) {
 	if err == nil {
-		if p.outage.Swap(nil) != nil {
+		p.outage.Store(nil)
+		if p.warned.Swap(false) {
 			p.Log.Info("Postgres is available again")
 		}
 		return
 	}
 	err = database.Explain(err)
-	if p.outage.Swap(&outage{err, time.Now()}) == nil {
+	p.outage.Store(&outage{err, time.Now()})
+	if (!database.IsOutOfConnections(err) || isDue(&p.refused, time.Minute)) && !p.warned.Swap(true) {
 		p.Log.Warn("Postgres returned an error, so messages are waiting", slog.Any("error", err))
 	}
 }
 
 // HasFailed reports whether an outage has been recorded and no write has succeeded since.
 func (p *Postgres) HasFailed() bool { return p.outage.Load() != nil }
+
+// MayRejectWrites is like HasFailed, but ignores a shortage of connections, which only delays writes.
+func (p *Postgres) MayRejectWrites() bool {
+	o := p.outage.Load()
+	return o != nil && !database.IsOutOfConnections(o.err)
+}
 
 // Outage returns an error while an outage is blocking messages.
 func (p *Postgres) Outage() error {

@@ -69,10 +69,10 @@ SELECT 'warning', 'hidden_transactions',
 WHERE NOT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE')
 UNION ALL
 SELECT 'warning', 'old_transaction',
-	format('%s, has been open for %s s: it blocks vacuum and can block migrations, and any messages that it has sent are not published yet', who, round(extract(epoch FROM now() - since))),
+	format('%s has been open for %s s: it blocks vacuum and can block migrations, and any messages that it has sent are not published yet', who, round(extract(epoch FROM now() - since))),
 	'commit it, or run ' || fix
 FROM (
-	SELECT format('transaction of %s, pid %s', coalesce(usename, '?'), pid), xact_start, format('SELECT pg_terminate_backend(%s)', pid)
+	SELECT format('transaction of %s, pid %s,', coalesce(usename, '?'), pid), xact_start, format('SELECT pg_terminate_backend(%s)', pid)
 	FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datname = current_database() AND backend_type = 'client backend'
 	UNION ALL
 	SELECT 'prepared transaction of ' || owner, prepared, 'ROLLBACK PREPARED ' || quote_literal(gid)
