@@ -152,3 +152,4 @@ GRANT EXECUTE ON FUNCTION jetbox.declare_queue(jsonb), jetbox.withdraw_queue(uui
 GRANT EXECUTE ON FUNCTION jetbox.matches(text, text[]), jetbox.is_live(jetbox.worker_handlers) TO jetbox_worker, jetbox_relay, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.share_subjects(text[], text[]) TO jetbox_relay;
 GRANT INSERT, UPDATE ON jetbox.former_handler TO jetbox_relay; -- see expectSubjectsSQL in package outbox
+GRANT SELECT ON jetbox.former_handler TO jetbox_api, jetbox_operator;

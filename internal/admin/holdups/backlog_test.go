@@ -66,6 +66,33 @@ func TestFind_DoesNotReportCancelledJobsAsABacklog(t *testing.T) {
 	}
 }
 
+func TestFind_DoesNotReportARecoveryForJobsThatNoWorkerCanRetry(t *testing.T) {
+	t.Parallel()
+	for want, tt := range map[string]struct {
+		hasWorker bool
+		removed   []string
+	}{
+		"No action is needed":                {true, nil},
+		"Inspect an example: jetbox show":    {false, nil},
+		"no longer has a handler for jobs.b": {true, []string{"jobs.b"}},
+	} {
+		f := holdups.Facts{
+			Streams: []holdups.Stream{{Name: "JOBS", Consumers: []holdups.Consumer{{Name: "worker", Asks: tt.hasWorker}}}},
+			Removed: tt.removed,
+		}
+		for _, subject := range []string{"jobs.a", "jobs.b"} {
+			g := holdups.Failing{Consumer: "worker", Subjects: []string{subject}, Error: "busy", Newest: "busy", Messages: 5, Waits: true}
+			g.Done.Messages = 1
+			f.Failing = append(f.Failing, g)
+		}
+		found := holdups.Find(f)
+		i := slices.IndexFunc(found, func(h holdups.Holdup) bool { return strings.Contains(h.Next+": "+h.Command, want) })
+		if i < 0 || strings.Contains(found[i].What, "working again") != (want == "No action is needed") {
+			t.Errorf("problems = %+v, want the advice %q", found, want)
+		}
+	}
+}
+
 func TestFind_SaysWhatTheRetriesOfFailedJobsAreWaitingFor(t *testing.T) {
 	t.Parallel()
 	for want, tt := range map[string]struct {

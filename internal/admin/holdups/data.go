@@ -138,6 +138,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(unhandledSQL, SubjectCap+1).Query(into(&f.Unhandled))
 	b.Queue(heldSQL).Query(into(&f.held))
 	b.Queue(knownHandlersSQL).Query(into(&f.KnownHandlers))
+	b.Queue(removedSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Removed) })
 	b.Queue(originalSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Original) })
 	b.Queue(minutesSQL).Query(into(&f.Minutes))
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {

@@ -112,6 +112,8 @@ SELECT DISTINCT d.stream, pattern FROM jetbox.worker_handlers d, unnest(d.known)
 WHERE jetbox.is_live(d) OR d.stream IN (SELECT name FROM jetbox.relay_stream)
 	OR NOT EXISTS (SELECT FROM jetbox.worker_handlers o WHERE o.program = d.program AND o.stream <> d.stream AND o.since > d.since)`
 
+const removedSQL = `SELECT ARRAY (SELECT pattern FROM jetbox.former_handler)`
+
 const everHandledSQL = `SELECT ARRAY (SELECT DISTINCT unnest(has_handled) FROM jetbox.consumer)`
 
 // orStopped takes a problem h that reports a subject without a handler. It corrects h if there is a handler, but its worker

@@ -43,6 +43,7 @@ type Facts struct {
 	Unhandled     []Unhandled
 	held          []heldSubject
 	KnownHandlers []KnownHandler
+	Removed       []string // the subjects whose handlers were removed at some point
 	EverHandled   []string // the subjects that have had a handler, and so are not misspelled
 	Original      string   // set if the database is a copy that is waiting for its original's streams
 	Daemons       []daemon.Alive

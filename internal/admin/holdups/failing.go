@@ -23,7 +23,7 @@ func (f Facts) failures() (list []Holdup) {
 			return append(list, otherFailures(groups[i:]))
 		}
 		h := f.failure(g)
-		if f.hasRecovered(g) {
+		if f.hasRecovered(g) && !f.hasLostHandler(g) && !f.lacksWorker(g) {
 			h = f.recovery(g)
 		}
 		h.Level, h.Consumer, h.Messages, h.Error, h.Example = Slow, g.Consumer, g.Messages, g.Error, g.Example.String()
@@ -37,6 +37,7 @@ func (f Facts) failures() (list []Holdup) {
 			h.Next = "Retries resume when a worker with their handler is running. Inspect an example"
 		case strings.HasPrefix(g.Newest, deadletter.Unfinished) && !g.Waits:
 			h.Next = "Each worker runs these messages one at a time, to find out whether one of them causes the crashes. Check the workers' logs, and inspect an example"
+			h.Command = "jetbox show " + h.Example
 		}
 		list = append(list, h)
 	}
@@ -67,7 +68,7 @@ func (f Facts) hasLostHandler(g Failing) bool {
 	if len(g.Subjects) != 1 || slices.ContainsFunc(f.KnownHandlers, func(k KnownHandler) bool { return streams.Covers(k.Pattern, g.Subjects[0]) }) {
 		return false
 	}
-	return slices.ContainsFunc(f.Unhandled, func(u Unhandled) bool { return u.Subject == g.Subjects[0] }) ||
+	return streams.AnyCovers(f.Removed, g.Subjects[0]) || slices.ContainsFunc(f.Unhandled, func(u Unhandled) bool { return u.Subject == g.Subjects[0] }) ||
 		slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Name == g.Consumer }) &&
 			!slices.ContainsFunc(f.Consumers(), func(c Consumer) bool { return c.Takes(g.Subjects[0]) })
 }
@@ -79,13 +80,13 @@ func (f Facts) lacksWorker(g Failing) bool {
 }
 
 // mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered
-// or is paused is not combined with a subject that is still failing. A group whose handler is busy for particular keys is never combined,
+// or is paused is not combined with a subject that is still failing. A group whose handler was removed or is busy for particular keys is never combined,
 // and a group that is deferred for a long time is not combined with a group whose failures count as attempts.
 func (f Facts) mergeFailing(groups []Failing) (merged []Failing) {
 	for _, g := range groups {
 		i := slices.IndexFunc(merged, func(m Failing) bool {
 			return m.Consumer == g.Consumer && m.Error == g.Error && (m.Done.Messages > 0) == (g.Done.Messages > 0) && !m.isThrottled() && !g.isThrottled() &&
-				(m.Waits == g.Waits || !m.isAsleep() && !g.isAsleep()) && f.isPaused(m) == f.isPaused(g) &&
+				(m.Waits == g.Waits || !m.isAsleep() && !g.isAsleep()) && f.isPaused(m) == f.isPaused(g) && !f.hasLostHandler(m) && !f.hasLostHandler(g) &&
 				(g.Done.Messages == 0 || !isStillFailing(groups, g.Error)) // the advice for a partial recovery selects a single subject
 		})
 		if i < 0 {
