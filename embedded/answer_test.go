@@ -24,7 +24,7 @@ func TestAnswer_ThatCommitsAfterABusyReplyFinishesTheJob(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = answering.Rollback(context.Background()) }) // fails after the commit
+		t.Cleanup(func() { _ = answering.Rollback(context.Background()) }) // fails harmlessly if the transaction has committed
 		called, answered := make(chan struct{}, 100), make(chan struct{})
 		reply := func(context.Context, inbox.Message[int]) (any, error) {
 			called <- struct{}{}

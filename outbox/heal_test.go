@@ -122,7 +122,7 @@ func TestRelay_LetsNATSFinishDeletingAStreamBeforeRecreatingIt(t *testing.T) {
 	l.insert(1, 1) // makes the relay notice the deletion immediately
 	l.holdsAgain(2)
 	if waited := time.Since(deleted); waited < streams.DeletionTime {
-		t.Errorf("the stream was back after %v, want at least %v", waited, streams.DeletionTime)
+		t.Errorf("the stream was recreated after %v, want at least %v", waited, streams.DeletionTime)
 	}
 }
 

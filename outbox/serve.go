@@ -83,7 +83,8 @@ func storesNothing(err error) bool {
 // IDs.
 func (l *leader) runPipeline(ctx, work context.Context, s *declared.Stream, stuck bool) error {
 	if !l.cfg.VerifyStreams {
-		streams.AwaitDeletion(ctx, l.js, s.Config.Name) // before Begin, which delays messages with a unique key in all streams
+		// Wait before calling Begin, because Begin delays messages with a unique key in every stream, not just this one.
+		streams.AwaitDeletion(ctx, l.js, s.Config.Name)
 	}
 	s.Begin()
 	defer s.Progress.Until.Store(declared.CaughtUp)

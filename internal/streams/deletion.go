@@ -13,7 +13,8 @@ import (
 // DeletionTime is how long NATS is given to finish deleting a stream.
 const DeletionTime = 3 * time.Second
 
-// AwaitDeletion waits for DeletionTime if a stream is missing. Call it before Ensure, which reports any other error.
+// AwaitDeletion waits for DeletionTime if the stream does not exist. It ignores other lookup errors. Call it before Ensure, which
+// reports them.
 //
 // NATS releases a stream's name before it removes the stream's directory, and tells only the deleting client when it has
 // finished. A stream that is created in between loses its directory, and stops storing messages (nats-server 2.15.2).

@@ -33,8 +33,8 @@ CREATE OR REPLACE FUNCTION jetbox.answers_are_used() RETURNS boolean LANGUAGE sq
 	SELECT pg_sequence_last_value('jetbox.answer_hint') IS NOT NULL
 $$;
 
--- start_using_answers makes answers_are_used true, and waits for the workers' open transactions that have skipped lock_answers.
--- Every answer calls it until jetbox.answer_hint is positive, which shows that another answer has already finished waiting.
+-- start_using_answers makes answers_are_used return true, and waits for any open worker transactions that skipped lock_answers.
+-- jetbox.answer calls it until jetbox.answer_hint is positive, which shows that another answer has already finished waiting.
 CREATE OR REPLACE FUNCTION jetbox.start_using_answers() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
 	PERFORM setval('jetbox.answer_hint', 0) WHERE NOT jetbox.answers_are_used();
@@ -57,7 +57,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.exclude_answers(consumer_name text, ids uuid[], lineages text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '20ms' AS $$
 BEGIN
-	-- start_using_answers waits for this lock. If the lock is unavailable, answers have just come into use.
+	-- start_using_answers waits for this lock. If the lock is unavailable, jetbox.answer has just been called for the first time.
 	PERFORM pg_try_advisory_xact_lock_shared(hashtext('jetbox.answer')) WHERE NOT jetbox.answers_are_used();
 	IF jetbox.answers_are_used() THEN
 		IF EXISTS (SELECT FROM jetbox.early_results(consumer_name, ids, must_lock => true)) THEN

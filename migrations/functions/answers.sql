@@ -334,8 +334,8 @@ BEGIN
 		RAISE EXCEPTION 'message % has already been answered', id USING ERRCODE = 'JB002', HINT = 'This answer had no effect.';
 	END IF;
 	IF error IS NULL OR error LIKE 'the answer is final: %' THEN
-		-- The message need not wait for its next attempt or its debounce, and a result also bypasses a pause. end_waits makes it due
-		-- later, because updating its row in jetbox.waiting here would block the relay until this transaction ends.
+		-- The message need not wait for its next attempt or its debounce, and a result also bypasses a pause. Making the message due is
+		-- left to end_waits, because updating its row in jetbox.waiting here would block the relay until this transaction ends.
 		UPDATE jetbox.awaited a SET until = now() WHERE a.message_id = answer_early.id AND a.early
 			AND (EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = a.message_id AND w.due_at > now()) OR jetbox.failed_since_snapshot(a.message_id));
 		PERFORM jetbox.announce() WHERE FOUND;

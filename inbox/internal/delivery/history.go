@@ -119,5 +119,5 @@ func (d *Delivery) Learn(f Fact) {
 // HasFailedBefore reports whether the message failed or was deferred before this delivery.
 func (h *History) HasFailedBefore() bool { return h.WasDeferred || h.Attempt > 1 }
 
-// HasFinalAnswer reports whether jetbox.answer_failed has reported a final failure.
+// HasFinalAnswer reports whether the message's last error is a final failure from jetbox.answer_failed.
 func (h *History) HasFinalAnswer() bool { return strings.HasPrefix(h.LastError, finalPrefix) }

@@ -63,7 +63,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 	return nil
 }
 
-// mayMissAnswer reports whether d could have an answer that overrides its outcome, and that the transaction has not checked for.
+// mayMissAnswer reports whether d could have an answer that the transaction has not checked for and that would override d's outcome.
 func mayMissAnswer(d *delivery.Delivery) bool {
 	switch {
 	case d.Failure != nil:
@@ -114,8 +114,9 @@ func (p *Processor) awaitOpenAnswer(ctx context.Context, d *delivery.Delivery) e
 	}
 }
 
-// yieldToAnswer is called after d's transaction has been rolled back because d has an answer. It finishes d with a committed answer,
-// and defers d if the answer is still open. It waits instead if deferring is impossible or would repeat an external call.
+// yieldToAnswer is called after d's transaction has been rolled back because d has an answer. If the answer has been committed,
+// yieldToAnswer finishes d with it. If the answering transaction is still open, yieldToAnswer defers d, or waits for that transaction
+// if deferring is impossible or would repeat an external call.
 func (p *Processor) yieldToAnswer(ctx context.Context, d *delivery.Delivery) error {
 	d.AnswerRaced = true
 	if d.Handler.Outside {

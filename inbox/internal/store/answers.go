@@ -125,7 +125,7 @@ func IsBeingAnswered(ctx context.Context, db database.DB, d *delivery.Delivery) 
 
 const forgetAnswersSQL = `SELECT jetbox.forget_answers($1, $2)`
 
-// ForgetAnswers removes the early answers that have ended the given messages.
+// ForgetAnswers removes the early answers that determined the outcomes of the given messages.
 func (s Store) ForgetAnswers(b *pgx.Batch, done, dead []*delivery.Delivery) {
 	ds := slices.Concat(
 		delivery.Those(done, func(d *delivery.Delivery) bool { return d.Answered || d.SelfAnswers }),

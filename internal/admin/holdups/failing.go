@@ -80,8 +80,8 @@ func (f Facts) lacksWorker(g Failing) bool {
 }
 
 // mergeFailing combines the groups that differ only in their subject, and sorts the result by size. A subject that has recovered
-// or is paused is not combined with a subject that is still failing. A group whose handler was removed or is busy for particular keys is never combined,
-// and a group that is deferred for a long time is not combined with a group whose failures count as attempts.
+// or is paused is not combined with a subject that is still failing. A group whose handler was removed or is busy for particular keys
+// is never combined, and a group that is deferred for a long time is not combined with a group whose failures count as attempts.
 func (f Facts) mergeFailing(groups []Failing) (merged []Failing) {
 	for _, g := range groups {
 		i := slices.IndexFunc(merged, func(m Failing) bool {

@@ -23,7 +23,7 @@ var ErrLost = fmt.Errorf("the lease could not be renewed in time: %w", ErrFenced
 
 // Grace is how long a query on the lease's connection may continue after the relay has been told to stop. Interrupting the query would
 // close the connection and prevent the relay from releasing the lease. The next leader would then have to wait for the lease to expire,
-// and would mistake the shutdown for a crash. Grace is also the timeout of the release itself.
+// and would mistake the shutdown for a crash. Grace is also the timeout for releasing the lease.
 const Grace = 2 * time.Second
 
 // Lease is the permission to publish. The database's clock alone decides when it expires. The process uses its own
