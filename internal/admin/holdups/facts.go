@@ -43,7 +43,7 @@ type Facts struct {
 	Unhandled     []Unhandled
 	held          []heldSubject
 	KnownHandlers []KnownHandler
-	Removed       []string // the subjects whose handlers were removed at some point
+	Removed       []string // subjects that a deployment has left without a handler or stream, possibly only for a while
 	EverHandled   []string // the subjects that have had a handler, and so are not misspelled
 	Original      string   // set if the database is a copy that is waiting for its original's streams
 	Daemons       []daemon.Alive
