@@ -89,7 +89,7 @@ func TestAnswer_WaitsForAWorkersCommitEvenIfItIsTheFirstInTheDatabase(t *testing
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer worker.Rollback(t.Context())
+	defer func() { _ = worker.Rollback(t.Context()) }() // fails after the commit
 	must(t, worker, `SELECT jetbox.exclude_answers('worker', ARRAY[id], '{}') FROM job;
 		INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT id, 'worker', jetbox.inbox_day(id), 'jobs.a' FROM job`)
 	const answer = `SELECT jetbox.answer(id) FROM job`
