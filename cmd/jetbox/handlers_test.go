@@ -57,7 +57,7 @@ worker:
   max_attempts: 4
   handlers:
     - {subject: PREFIX.sql, sql: public.shout, role: jetbox_producer}
-    - {subject: PREFIX.slow, exec: [sh, -c, 'echo soon >&2; sleep 600'], timeout: 200ms, max_attempts: 2}
+    - {subject: PREFIX.slow, exec: [sh, -c, 'echo soon >&2; sleep 600'], timeout: 1s, max_attempts: 2}
     - subject: PREFIX.http
       http: URL/hook
       headers: {X-Team: billing}
@@ -106,7 +106,7 @@ func TestWorker_RunsHandlersInSQLAndOverHTTPAndAsCommands(t *testing.T) {
 	want := strings.Join([]string{
 		`exec="bad">1 exec /bin/sh: exit status 1: no (to retry such failures, exit with 75 or set final_codes: [])`, `exec="done">"done"`, `exec="later">"done"`,
 		`http="bad">1 http ` + endpoint.Listener.Addr().String() + `: answered 422 Unprocessable Entity`,
-		`http="busy">"busy"`, `http="fine">"fine"`, `slow=1>2 attempt 2 of 2 failed: handler timeout after 200ms: exec /bin/sh: handler timeout: soon`, `sql="a">"jetbox_producer A"`,
+		`http="busy">"busy"`, `http="fine">"fine"`, `slow=1>2 attempt 2 of 2 failed: handler timeout after 1s: exec /bin/sh: handler timeout: soon`, `sql="a">"jetbox_producer A"`,
 	}, " ")
 	testenv.Eventually(t, "every end", func() bool { return one[int](t, i.db, endedSQL) == 8 })
 	if got := strings.ReplaceAll(one[string](t, i.db, endingsSQL), "/usr/bin/sh", "/bin/sh"); got != want {

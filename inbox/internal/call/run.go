@@ -106,7 +106,7 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 	case <-ctx.Done():
 		select {
 		case o = <-ended:
-		case <-time.After(h.Limits.Grace + min(limit, 2*time.Second)):
+		case <-time.After(h.Limits.Grace + min(limit+h.Limits.Grace, 2*time.Second)):
 			c.stuck.Add(1)
 			go func() {
 				<-ended
