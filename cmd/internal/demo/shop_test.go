@@ -25,6 +25,16 @@ func TestFlow_ReturnsThoughWorkersAreSlowerThanCustomers(t *testing.T) {
 	var enough, closed atomic.Bool
 	var g errgroup.Group
 	g.Go(func() error { return s.trade(t.Context(), &enough) })
+	err := wait.Until(t.Context(), patience, func() (bool, error) {
+		n, err := s.number(t.Context(), `SELECT count(*) FROM shop.orders`)
+		return n > 300, err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.db.Exec(t.Context(), fulfilSQL); err != nil { // the backlog is measured from the latest effect
+		t.Fatal(err)
+	}
 	g.Go(func() error {
 		for !closed.Load() {
 			if _, err := s.db.Exec(t.Context(), fulfilSQL); err != nil {
@@ -34,13 +44,6 @@ func TestFlow_ReturnsThoughWorkersAreSlowerThanCustomers(t *testing.T) {
 		}
 		return nil
 	})
-	err := wait.Until(t.Context(), patience, func() (bool, error) {
-		n, err := s.number(t.Context(), `SELECT coalesce((`+backlogSQL+`), 0)`)
-		return n > 300, err
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	if err := s.flow(t.Context()); err != nil {
 		t.Error(err)
 	}
