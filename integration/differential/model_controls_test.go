@@ -177,6 +177,23 @@ func TestRules_AcceptWhatTheSpecificationAllows(t *testing.T) {
 	}
 }
 
+func TestRules_LetOnlyScheduledJobsLoseTheirPlaceWhileTheRelayIsPaused(t *testing.T) {
+	t.Parallel()
+	for delay, want := range map[float64]bool{0: false, 2: true} {
+		h, j := correctHistory()
+		j.sent, j.due = second(10), second(10+delay)
+		startsAt(j, 50)
+		h.addEvent(pauseRelay, 9, rule{})
+		h.addEvent(resumeRelay, 22, rule{})
+		for range 2 * capacity {
+			h.addJob(45, 46).handler.takes = time.Second
+		}
+		if got := isBehindSlowKeys(h, j, during(30, 40)); got != want {
+			t.Errorf("with a delay of %v seconds, isBehindSlowKeys = %t", delay, got)
+		}
+	}
+}
+
 // An instruction with the argument "secretly" is left out of the history, so its consequences look like faults of jetbox. This
 // shows that what the test records from real processes is enough to find them.
 func TestModel_NoticesWhatHappensBehindItsBack(t *testing.T) {

@@ -120,6 +120,11 @@ func isBehindSlowKeys(h *history, j *job, w span) bool {
 	if since := (span{j.sent, w.from}); j.ranDuring(since) || h.happened(since, nil, purge) { // a retried or republished job has lost its place
 		queued = w.from
 	}
+	for _, p := range h.periods(pauseRelay, resumeRelay) {
+		if j.due > j.sent && p.possibly.overlaps(span{j.sent, j.due}) { // a paused relay does not enqueue scheduled jobs
+			queued = max(queued, p.possibly.to)
+		}
+	}
 	ahead := where(h.jobs, func(o *job) bool {
 		sharesQueue := slices.ContainsFunc(h.lives, func(l life) bool { return l.overlaps(w) && l.queues[o.subject] == l.queues[j.subject] })
 		return o.key != "" && o.handler.takes > 0 && o.sent <= queued && o.mayBeUnfinishedAt(w.to) && sharesQueue && !isRuled(h, o, w)
