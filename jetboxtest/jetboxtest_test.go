@@ -208,6 +208,30 @@ func TestRun_ContinuesAfterAnAnswerThatIsAFailure(t *testing.T) {
 	}
 }
 
+func TestRun_DoesNotBlockTheFirstAnswerOfAnotherTest(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	pay := inbox.On("jobs.second", anything).Limit(inbox.Limits{AnswerWithin: time.Hour})
+	open := map[pgx.Tx]any{}
+	for range 2 {
+		tx, err := db.Begin(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = tx.Rollback(context.Background()) })
+		enqueue(t, tx, first.Message(1), second.Message(2))
+		open[tx] = jetboxtest.RequireEnqueued(t, tx, second).ID
+		want(t, jetboxtest.Run(t, tx, jetboxtest.Options{}, inbox.OnTx(first, double), pay), "jobs.first done 1 2", "jobs.second awaited 1")
+	}
+	for tx, id := range open {
+		var ended bool
+		const answer = `SELECT jetbox.answer($1) FROM set_config('lock_timeout', '2s', true)`
+		if err := tx.QueryRow(t.Context(), answer, id).Scan(&ended); err != nil || !ended {
+			t.Fatalf("jetbox.answer returned %t, %v, want the job to end", ended, err)
+		}
+	}
+}
+
 // recorder is a fake test that records errors instead of failing.
 type recorder struct {
 	testing.TB

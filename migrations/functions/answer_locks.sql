@@ -28,14 +28,17 @@ EXCEPTION WHEN lock_not_available THEN
 END $$;
 
 -- answers_are_used reports whether jetbox.answer has ever been called, even in a transaction that is still open. Until then, workers
--- can skip lock_answers for successful calls.
+-- can skip lock_answers for successful calls, which costs more than recording them.
 CREATE OR REPLACE FUNCTION jetbox.answers_are_used() RETURNS boolean LANGUAGE sql AS $$
 	SELECT pg_sequence_last_value('jetbox.answer_hint') IS NOT NULL
 $$;
 
 -- start_using_answers makes answers_are_used return true, and waits for any open worker transactions that skipped lock_answers.
 -- jetbox.answer calls it until jetbox.answer_hint is positive, which shows that another answer has already finished waiting.
-CREATE OR REPLACE FUNCTION jetbox.start_using_answers() RETURNS void LANGUAGE plpgsql AS $$
+--
+-- A transaction that stays open after it has recorded a job, as that of a test does, must call it first. That transaction then
+-- locks only its own jobs, instead of blocking the first answer to any job.
+CREATE OR REPLACE FUNCTION jetbox.start_using_answers() RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
 	PERFORM setval('jetbox.answer_hint', 0) WHERE NOT jetbox.answers_are_used();
 	PERFORM pg_advisory_xact_lock(hashtext('jetbox.answer'));
@@ -144,5 +147,5 @@ END $$;
 REVOKE EXECUTE ON FUNCTION jetbox.lock_answers(uuid[]), jetbox.try_lock_answers(uuid[]), jetbox.first_open_answer(uuid[]), jetbox.answered(uuid[], boolean) FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.answers_are_used(), jetbox.start_using_answers(), jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.has_open_answer(uuid[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.answer_lineage(), jetbox.exclude_answers(text, uuid[], text[]), jetbox.is_being_answered(uuid), jetbox.open_answers(uuid[]) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.try_lock_answers(uuid[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.try_lock_answers(uuid[]), jetbox.start_using_answers() TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.answered(uuid[], boolean) TO jetbox_api, jetbox_operator;

@@ -26,6 +26,7 @@ func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delive
 	var first pgx.Batch
 	var role string
 	ds := []*delivery.Delivery{d}
+	first.Queue(`SELECT jetbox.start_using_answers()`) // tx stays open, and must not block the answers of other tests
 	inbox.Load(&first, ds)
 	first.Queue(`SELECT current_setting('role')`).QueryRow(func(row pgx.Row) error { return row.Scan(&role) })
 	first.Queue(`SAVEPOINT attempt`)

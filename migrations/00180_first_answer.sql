@@ -1,0 +1,2 @@
+-- +goose Up
+-- Workers may call jetbox.start_using_answers: see functions/answer_locks.sql.
