@@ -94,6 +94,8 @@ func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
 		return false
 	}
 	err := c.checks.do(d, true, func(ds []*delivery.Delivery) error {
+		ctx, done := c.Postgres.Interruptible(ctx)
+		defer done()
 		return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
 	})
 	if err != nil || c.finishIfAnswered(ctx, d) != nil {
@@ -135,6 +137,8 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 
 // record commits the results of successful calls in one transaction, and acknowledges their messages.
 func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
+	ctx, done := c.Postgres.Interruptible(ctx)
+	defer done()
 	if err := c.readResults(ctx, ds); err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -26,6 +27,8 @@ type Postgres struct {
 	Log       *slog.Logger
 
 	LongestCall time.Duration // the longest timeout of the handlers that run in a transaction
+
+	statements sync.Map // maps the contexts that Interruptible has returned to their cancel functions
 
 	outage  atomic.Pointer[outage] // the current outage, or nil if there is none
 	renewed atomic.Int64           // when Renew last dropped the pool's connections, in Unix nanoseconds

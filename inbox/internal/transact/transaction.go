@@ -84,6 +84,8 @@ const idleMargin = 30 * time.Second
 
 // Begin starts a transaction for ds, and loads their inbox state in the same round trip.
 func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
+	ctx, done := p.Interruptible(ctx)
+	defer done()
 	i := slices.IndexFunc(ds, (*delivery.Delivery).MayRunInTransaction)
 	for {
 		t, err := p.begin(ctx, inbox, calls, mode, ds)
@@ -239,6 +241,8 @@ func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
 
 // Commit sends the statements in the batch "last" together with the COMMIT, in one round trip.
 func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
+	ctx, done := t.postgres.Interruptible(ctx)
+	defer done()
 	conn, reusable := t.Tx.Conn(), t.changed != isolation.Session
 	committed := queueCommit(last)
 	if !reusable {
