@@ -112,21 +112,6 @@ func TestRestart_DoesNotShortenTheDelayThatABusyHandlerHasRequested(t *testing.T
 	}
 }
 
-func TestUpgrade_ResumesAJobWhoseDeferralThePreviousReleaseHasExtended(t *testing.T) {
-	testenv.Slow(t)
-	t.Parallel()
-	d := newDeployment(t)
-	stop := d.start(embedded.Config{}, inbox.Handle("jobs.a", func(context.Context, inbox.Message[int]) (any, error) {
-		return nil, inbox.Busy(3*time.Minute, errors.New("over quota"))
-	}))
-	d.send("jobs.a", 1)
-	await(t, d.db, "1", `SELECT count(*) FROM jetbox.waiting`)
-	stop()
-	d.exec(`UPDATE jetbox.failed_attempt SET retry_at = now() + interval '1 hour'`) // simulates a worker built for schema version 130
-	d.start(embedded.Config{}, record("jobs.a"))
-	d.awaitHandled("1")
-}
-
 func TestRecovery_ResumesDeferredJobsAlthoughGiveUpAfterIsShort(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

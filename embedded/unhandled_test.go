@@ -110,15 +110,6 @@ func TestRun_GivesAnOldProcessTheRestOfAPatternThatANewQueueHasSplit(t *testing.
 	d.awaitHandled("1 2")
 }
 
-func TestRun_ReleasesParkedJobsForAWorkerOfSchema130(t *testing.T) {
-	t.Parallel()
-	d := newDeployment(t)
-	d.exec(`SELECT jetbox.note_unhandled('JOBS', 'worker', '{jobs.a,jobs.b}', '{NULL,NULL}', '1 hour')`)
-	await(t, d.db, "2", `SELECT count(*) FROM jetbox.unhandled`)
-	d.exec(`INSERT INTO jetbox.worker_handlers (worker, consumer, subjects) VALUES (gen_random_uuid(), 'worker', '^(jobs[.]a)$')`)
-	await(t, d.db, "jobs.b", `SELECT string_agg(subject, ' ') FROM jetbox.unhandled`)
-}
-
 func TestRollback_EndsTheJobsThatRemainInAStreamWithoutTheirSubject(t *testing.T) {
 	t.Parallel()
 	testenv.Slow(t)

@@ -205,27 +205,3 @@ func TestHandler_GetsItsGraceWithinTheDrainTimeout(t *testing.T) {
 	stop()
 	e.wantNoTrace()
 }
-
-func TestWorker_RecreatesItsConsumerOnlyAfterTheWorkersOfSchema130HaveStopped(t *testing.T) {
-	testenv.Slow(t)
-	t.Parallel()
-	e := newEnv(t)
-	cfg := e.withQueues()
-	cfg.FilterSubjects = nil
-	e.publish("new", "") // the consumer skips this message
-	e.publish("old", "")
-	stop := e.join(cfg, e.effect("old"))
-	e.eventuallyCount(1, `SELECT count(*) FROM effect`)
-	stop()
-	created := e.consumerInfo().Created
-	e.exec(`INSERT INTO jetbox.worker_handlers (worker, consumer, subjects) VALUES (gen_random_uuid(), 'w', '[.]old$')`)
-
-	e.join(cfg, e.effect("old"), e.effect("new"))
-	e.publish("new", "")
-	testenv.Eventually(t, "the new handler to run", func() bool { return query[int](e, `SELECT count(*) FROM effect`) >= 2 })
-	if !e.consumerInfo().Created.Equal(created) {
-		t.Error("the consumer was recreated while an old worker was using it")
-	}
-	e.exec(`DELETE FROM jetbox.worker_handlers WHERE stream IS NULL`)
-	e.eventuallyCount(3, `SELECT count(*) FROM effect`)
-}

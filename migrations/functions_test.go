@@ -326,8 +326,8 @@ func TestKnown_TellsWhatIsDoneDeadOrTriedByConsumer(t *testing.T) {
 		t.Fatal(err)
 	}
 	const askSQL = `
-		SELECT string_agg(right(id::text, 1) || ' ' || state, ', ' ORDER BY id, state)
-		FROM jetbox.known('w', ARRAY(SELECT ('00000000-0000-0000-0000-00000000000' || n)::uuid FROM generate_series(1, 6) n),
+		SELECT string_agg(right(id::text, 1) || ' ' || kind, ', ' ORDER BY id, kind)
+		FROM jetbox.inbox_state('w', ARRAY(SELECT ('00000000-0000-0000-0000-00000000000' || n)::uuid FROM generate_series(1, 6) n),
 			array_fill(current_date, '{6}'))`
 	var got string
 	if err := db.QueryRow(t.Context(), askSQL).Scan(&got); err != nil || got != "1 done, 3 dead, 3 tried, 5 tried" {

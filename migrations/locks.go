@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
-
-	"github.com/pressly/goose/v3/lock"
 )
 
 // lockTablesSQL is a PL/pgSQL block that takes all the table locks of a migration step before the step changes anything.
@@ -99,43 +97,11 @@ var lockAllSQL = "DO $locks$ " + fmt.Sprintf(lockTablesSQL,
 // migratorLock is the ID of the advisory lock that serializes migrators.
 const migratorLock = `hashtext('jetbox.migrations')`
 
-// awaitOldMigratorSQL is a PL/pgSQL block for a session that holds migratorLock. Its parameters are the function that
-// tries an advisory lock, goose's default lock ID, and versionSQL.
-//
-// Releases up to schema version 130 take migratorLock only when they start, and hold goose's default lock while they
-// apply numbered files. An application that is running its own goose migrations holds that lock too, and may be waiting
-// for this migration. So the block waits only for as long as the holder is visibly changing jetbox's schema.
-const awaitOldMigratorSQL = `DECLARE
-	give_up CONSTANT timestamptz := clock_timestamp() + interval '5 minutes';
-	active_at timestamptz := clock_timestamp();
-	seen bigint;
-BEGIN
-	IF to_regclass('jetbox.migration') IS NOT NULL THEN
-		seen := (%[3]s);
-	END IF;
-	WHILE seen BETWEEN 1 AND 129 AND clock_timestamp() < least(active_at + interval '2 seconds', give_up) LOOP
-		EXIT WHEN %[1]s(%[2]d);
-		PERFORM pg_sleep(0.02);
-		IF seen <> (%[3]s) OR EXISTS (
-			SELECT FROM pg_locks goose JOIN pg_locks other USING (pid, database) JOIN pg_class c ON c.oid = other.relation
-			WHERE goose.locktype = 'advisory' AND (goose.classid::bigint << 32 | goose.objid::bigint) = %[2]d AND goose.granted
-				AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND c.relnamespace = 'jetbox'::regnamespace)
-		THEN
-			seen := (%[3]s);
-			active_at := clock_timestamp();
-		END IF;
-	END LOOP;
-END`
-
-func awaitOldMigrator(tryLock string) string {
-	return fmt.Sprintf(awaitOldMigratorSQL, tryLock, lock.DefaultLockID, versionSQL)
-}
-
 // sessionLocker is the lock that goose holds while it applies numbered files.
 type sessionLocker struct{}
 
 func (sessionLocker) SessionLock(ctx context.Context, conn *sql.Conn) error {
-	_, err := conn.ExecContext(ctx, "SELECT pg_advisory_lock("+migratorLock+"); DO $$ "+awaitOldMigrator("pg_try_advisory_lock")+" $$")
+	_, err := conn.ExecContext(ctx, "SELECT pg_advisory_lock("+migratorLock+")")
 	return err
 }
 

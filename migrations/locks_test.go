@@ -3,7 +3,6 @@ package migrations_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -120,29 +119,6 @@ func TestMigration_RunsWhileTheApplicationHoldsGoosesLock(t *testing.T) {
 	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
 		change(t, connect(t, db), takeGooseLockSQL)
 		if err := <-migrate(); err != nil {
-			t.Error(err)
-		}
-	})
-}
-
-// The old migrator holds goose's lock and applies the next file, which the new one would fail to apply again.
-func TestMigration_WaitsForAMigratorOfAnOlderRelease(t *testing.T) {
-	testenv.Slow(t)
-	t.Parallel()
-	withEachMigrator(t, func(t *testing.T, db *pgx.ConnConfig, migrate func() <-chan error) {
-		old, observer := connect(t, db), connect(t, db)
-		next, err := os.ReadFile("00100_pauses_and_sessions.sql")
-		if err != nil {
-			t.Fatal(err)
-		}
-		change(t, old, takeGooseLockSQL)
-		change(t, old, "BEGIN;"+string(next)+"INSERT INTO jetbox.migration (version_id, is_applied) VALUES (100, true)")
-		done := migrate()
-		testenv.Eventually(t, "the migration to wait for longer than it would for an application", func() bool {
-			return count(t, observer, pausedSQL+` AND query_start < now() - interval '2.5 seconds'`) > 0
-		})
-		change(t, old, "COMMIT; SELECT pg_advisory_unlock_all()")
-		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	})

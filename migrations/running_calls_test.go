@@ -11,6 +11,11 @@ import (
 	"github.com/jetboxhq/jetbox/migrations"
 )
 
+// unusedByTheLatestRelease lists the functions that the latest release has only for the daemons of the release before it.
+const unusedByTheLatestRelease = `ARRAY['jetbox.known(text, uuid[], date[])', 'jetbox.open_session(uuid, text, text)',
+	'jetbox.record_for_others(text, uuid[], date[])', 'jetbox.release_for_old_worker()', 'jetbox.take_over(text, text)',
+	'jetbox.wake(text, text, int)', 'jetbox.without_paused(uuid[])']`
+
 // A function that waits for a lock of the migration continues afterwards with its old body, and may call any other function.
 func TestUp_KeepsEveryFunctionOfTheLatestReleaseCallable(t *testing.T) {
 	t.Parallel()
@@ -18,7 +23,7 @@ func TestUp_KeepsEveryFunctionOfTheLatestReleaseCallable(t *testing.T) {
 	db := testenv.Stored(t, "..", releases[len(releases)-1])
 	conn := connect(t, db)
 	change(t, conn, `CREATE TEMP TABLE released AS SELECT oid::regprocedure::text AS signature, proname, pronargs, proargtypes::oid[]
-		FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace`)
+		FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace AND oid <> ALL (`+unusedByTheLatestRelease+`::regprocedure[])`)
 	if _, err := migrations.Up(t.Context(), db); err != nil {
 		t.Fatal(err)
 	}

@@ -48,7 +48,6 @@ func Script(opts ScriptOptions) (string, error) {
 		"{latest}", fmt.Sprint(Latest()),
 		"{create schema}", strings.TrimSpace(schemaSQL),
 		"{version}", versionSQL,
-		"{await old migrator}", awaitOldMigrator("pg_try_advisory_xact_lock"),
 		"{check roles}", rolesCheck,
 		"{pause}", fmt.Sprint(pause.Seconds()),
 		"{timeout}", fmt.Sprint(patience.Seconds()),
@@ -87,7 +86,6 @@ IF to_regclass('jetbox.migration') IS NULL THEN
 	);
 	INSERT INTO jetbox.migration (version_id, is_applied) VALUES (0, true);
 END IF;
-{await old migrator};
 installed := ({version});
 IF to_regprocedure('jetbox.schema_state()') IS NOT NULL THEN
 	checksums := jetbox.schema_state() -> 'files';

@@ -120,7 +120,7 @@ func (p *performance) list(ctx context.Context) (map[string]string, error) {
 		if err := json.Unmarshal(line, &listed); err != nil {
 			return nil, fmt.Errorf("parse the output of jetbox list: %w", err)
 		}
-		states[listed.ID] = cmp.Or(listed.State, listed.Status) // schema 130 has only the status
+		states[listed.ID] = listed.State
 	}
 	return states, nil
 }

@@ -110,25 +110,6 @@ func TestDial_FindsTheLeaderAgainAfterPostgresHasClosedAllSessions(t *testing.T)
 	lead(t, db, b)
 }
 
-// A process built for schema version 96 holds no lock, and is recognized by the name of its session.
-func TestServer_FindsALeaderOfThePreviousReleaseOnlyWhileItIsConnected(t *testing.T) {
-	t.Parallel()
-	db := testenv.Database(t)
-	join(t, db, "new", "")
-	testenv.Exec(t, db, `INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1, 'old', $1, 'secret')`, "nats://"+freeAddress(t))
-	if Server(t.Context(), db) != nil {
-		t.Error("found a leader that is not connected")
-	}
-	_, err := as(t, db, "jetbox_relay").Exec(t.Context(), `SELECT set_config('application_name', $1, false)`, appName)
-	must(t, err)
-	if Server(t.Context(), db) == nil {
-		t.Error("did not find the leader")
-	}
-	if Server(t.Context(), as(t, db, "jetbox_api")) != nil {
-		t.Error("jetbox_api got a token, but this leader accepts only the relay's token")
-	}
-}
-
 func TestRoles_GetOnlyTheirOwnTokens(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -32,10 +32,8 @@ func (m *Member) follow(ctx context.Context) {
 }
 
 // joinSQL takes the lock that tells jetbox.live_broker that this process is connected to this database. The lock is
-// shared, so an earlier session of this process that Postgres has not yet closed cannot block it. The session sets its
-// application_name only after it has the lock, because the view assumes that a named session without a lock belongs to a
-// process built for schema version 96. The notification makes the other members read the address again, in case this
-// process is the leader and has reconnected.
+// shared, so an earlier session of this process that Postgres has not yet closed cannot block it. The notification makes
+// the other members read the address again, in case this process is the leader and has reconnected.
 const joinSQL = `
 WITH locked AS MATERIALIZED (SELECT pg_advisory_lock_shared(1784832610, hashtext($1)))
 SELECT set_config('application_name', $2, false), pg_notify('jetbox_broker', '') FROM locked`

@@ -4,9 +4,7 @@
 -- the database. A row without a URL means that the leader uses an external NATS.
 --
 -- Each process proves that it is connected by holding an advisory lock. The lock's key is a hash of the row that the
--- process writes to jetbox.broker if it becomes the leader (internal/fleet/follow.go). Processes built for schema
--- version 96 take no lock and accept only the relay's token. A row that such a process has written is valid while any
--- such process is connected.
+-- process writes to jetbox.broker if it becomes the leader (internal/fleet/follow.go).
 --
 -- Each token column is empty unless the current role may use that token. The worker and operator tokens are hashes of
 -- the relay's token. The NATS server computes the same hashes (internal/fleet/logins.go).
@@ -26,8 +24,6 @@ SELECT b.epoch, b.owner, b.url, b.certificate, b.cut_off,
 FROM jetbox.broker b,
 	LATERAL (SELECT has_column_privilege('jetbox.broker'::regclass, 'token', 'SELECT') AS trusted) reader,
 	LATERAL (SELECT EXISTS (SELECT FROM member_lock l WHERE l.objid = hashtext(b.owner || b.url || b.token || b.certificate)::oid) AS locked) leader
-WHERE b.url = '' OR leader.locked OR b.locked_epoch <> b.epoch AND EXISTS (
-	SELECT FROM pg_stat_activity a
-	WHERE a.datname = current_database() AND a.application_name = 'jetbox member' AND a.pid NOT IN (SELECT pid FROM member_lock));
+WHERE b.url = '' OR leader.locked;
 
 GRANT SELECT ON jetbox.live_broker TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator;

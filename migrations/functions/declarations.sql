@@ -24,7 +24,7 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
 $$;
 
 -- is_live reports whether the process that made a declaration is running. A declaration that expires far in the future was
--- renewed before the clock was set back. Workers of the previous release renew only seen_at, once per minute.
+-- renewed before the clock was set back.
 CREATE OR REPLACE FUNCTION jetbox.is_live(d jetbox.worker_handlers) RETURNS boolean
 LANGUAGE sql STABLE AS $$
 	SELECT coalesce(d.expires_at, d.seen_at + interval '90 seconds') BETWEEN now() AND now() + interval '3 minutes'
@@ -90,7 +90,7 @@ BEGIN
 		coalesce(bool_or(d.config IS DISTINCT FROM mine.config AND (d.program = mine.program OR d.consumer = ANY (mine.consumers)
 			OR jetbox.share_subjects(d.handled, mine.handled))), false)
 	INTO since, contested
-	FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND coalesce(d.stream, mine.stream) = mine.stream;
+	FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND d.stream = mine.stream;
 	mine.since := since;
 	mine.seen_at := clock_timestamp();
 	mine.expires_at := clock_timestamp() + CASE WHEN contested THEN interval '7 seconds' ELSE interval '90 seconds' END;

@@ -190,15 +190,6 @@ BEGIN
 	END IF;
 END $$;
 
--- known is inbox_state for the workers of the previous release, which expect the cursor in the column error.
-DROP FUNCTION IF EXISTS jetbox.known(text, uuid[], date[]);
-CREATE FUNCTION jetbox.known(consumer_name text, ids uuid[], days date[])
-RETURNS TABLE (id uuid, state text, attempt int, error text, trying interval, tried interval) LANGUAGE plpgsql STABLE AS $$
-BEGIN
-	RETURN QUERY SELECT s.id, s.kind, s.attempt, s.error || s.cursor, CASE s.attempt WHEN 0 THEN '0' ELSE s.failing_for END, s.failure_span
-	FROM jetbox.inbox_state(consumer_name, ids, days) s WHERE s.kind NOT IN ('scheduled', 'retried', 'deferred');
-END $$;
-
 -- message_uuid is the ID in a Jetbox-Message-Id or Nats-Msg-Id header. The relay adds "#..."
 -- to the latter when it publishes a message again. An ID that is no UUID becomes a UUID of
 -- its SHA-256, as in package wire.
@@ -389,8 +380,7 @@ REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.out
 	jetbox.fail(text, text, text, text, bytea, json, int, interval) FROM PUBLIC;
 GRANT SELECT (name) ON jetbox.consumer TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.keep_inbox() TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.inbox_facts(text, uuid[], date[]), jetbox.inbox_state(text, uuid[], date[]),
-	jetbox.known(text, uuid[], date[]) TO jetbox_worker;
+GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.inbox_facts(text, uuid[], date[]), jetbox.inbox_state(text, uuid[], date[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_weeks() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator, jetbox_producer;
 GRANT EXECUTE ON FUNCTION jetbox.inbox_covers(date), jetbox.inbox_day(uuid) TO jetbox_relay, jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),

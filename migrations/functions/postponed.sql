@@ -4,7 +4,7 @@
 -- inbox/internal/store/retry.go describes all the places where a retry can wait, and defines the thresholds.
 --
 -- A message of a work queue goes into jetbox.waiting, from where the relay publishes it again. Any other message goes into
--- jetbox.postponed if its delay exceeds own_after, or if it came from there. The default of own_after is for workers of the previous release.
+-- jetbox.postponed if its delay exceeds own_after, or if it came from there.
 DROP FUNCTION IF EXISTS jetbox.postpone(uuid[], text[], text[], text[], text[], bytea[], text[], text[], interval[]),
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[]);
 CREATE OR REPLACE FUNCTION jetbox.postpone(consumer text, ids uuid[], subjects text[], keys text[], headers text[], payloads text[], bytes bytea[], content_types text[],
@@ -116,16 +116,11 @@ BEGIN
 		ORDER BY row_number() OVER (PARTITION BY d.key ORDER BY random()) + random() LIMIT most), requested);
 END $$;
 
--- The workers of the previous release call wake without keys.
-CREATE OR REPLACE FUNCTION jetbox.wake(consumer text, subjects text, most int) RETURNS int LANGUAGE sql AS $$
-	SELECT jetbox.wake($1, $2, $3, NULL)
-$$;
-
 REVOKE EXECUTE ON FUNCTION jetbox.deferred(text, text[], text), jetbox.end_deferrals(text, text[], uuid[], boolean) FROM PUBLIC;
-REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
+REVOKE EXECUTE ON FUNCTION jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int), jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
+GRANT EXECUTE ON FUNCTION jetbox.wake(text, text, int, text[]), jetbox.probe(text, text, int, boolean),
 	jetbox.postpone(text, uuid[], text[], text[], text[], text[], bytea[], text[], text[], bigint[], timestamptz[], interval[], interval),
 	jetbox.take_postponed(text, int), jetbox.take_postponed(text, int, text) TO jetbox_worker;
 

@@ -41,17 +41,7 @@ $$;
 
 -- record_for_others keeps the other consumers from doing the messages: if two transactions run one message, only one
 -- of them can commit. These rows have no subject, because their consumer has done nothing.
-CREATE OR REPLACE FUNCTION jetbox.record_for_others(consumer_name text, ids uuid[], days date[]) RETURNS void
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	INSERT INTO jetbox.inbox (message_id, consumer, day, subject)
-	SELECT k.id, n.name, k.day, ''
-	FROM unnest(ids, days) AS k (id, day), unnest(jetbox.same_queue(consumer_name)) AS n (name)
-	WHERE n.name <> consumer_name
-	ORDER BY k.id, n.name
-$$;
-
--- If the argument "subjects" is given, record_for_others skips the consumers that have never had a handler for a message, and so cannot
--- be running it.
+-- It skips the consumers that have never had a handler for a message, and so cannot be running it.
 CREATE OR REPLACE FUNCTION jetbox.record_for_others(consumer_name text, ids uuid[], days date[], subjects text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 DECLARE
@@ -65,12 +55,7 @@ BEGIN
 END $$;
 
 -- take_over notes that a consumer has got its subjects a moment ago.
-CREATE OR REPLACE FUNCTION jetbox.take_over(stream text, name text) RETURNS void
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	UPDATE jetbox.consumer c SET took_over_at = now() WHERE c.stream = $1 AND c.name = $2
-$$;
-
--- take_over also has the relay compare the consumer's inbox from here on: floor is the last message of the stream that is not for it. If the
+-- It also has the relay compare the consumer's inbox from here on: floor is the last message of the stream that is not for it. If the
 -- relay found that out by itself, a failover within these seconds could undo effects that nobody has compared.
 CREATE OR REPLACE FUNCTION jetbox.take_over(stream text, name text, floor bigint) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
@@ -94,7 +79,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	SELECT c.stream, c.name FROM jetbox.consumer c JOIN jetbox.former_stream f ON f.name = c.stream
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shared(text, uuid[]), jetbox.record_for_others(text, uuid[], date[]),
-	jetbox.record_for_others(text, uuid[], date[], text[]), jetbox.take_over(text, text), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shares_history(text, text), jetbox.shared(text, uuid[]), jetbox.record_for_others(text, uuid[], date[]),
-	jetbox.record_for_others(text, uuid[], date[], text[]), jetbox.take_over(text, text), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() TO jetbox_worker;
+REVOKE EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shared(text, uuid[]),
+	jetbox.record_for_others(text, uuid[], date[], text[]), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.is_queue(text), jetbox.same_queue(text), jetbox.shares_history(text, text), jetbox.shared(text, uuid[]),
+	jetbox.record_for_others(text, uuid[], date[], text[]), jetbox.take_over(text, text, bigint), jetbox.unseen(text, text), jetbox.former_consumers() TO jetbox_worker;

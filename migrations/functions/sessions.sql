@@ -39,18 +39,6 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit =
 		AND EXISTS (SELECT FROM jetbox.worker_handlers d WHERE d.worker = s.worker AND jetbox.is_live(d))
 $$;
 
--- This form of open_session is for the workers of the previous release. It returns false and does nothing if NATS is external.
-CREATE OR REPLACE FUNCTION jetbox.open_session(worker uuid, stream text, server text) RETURNS boolean
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-BEGIN
-	IF NOT jetbox.nats_is_embedded() THEN
-		RETURN false;
-	END IF;
-	DELETE FROM jetbox.worker_session s WHERE s.worker = open_session.worker OR s.stream = open_session.stream AND s.crashed_before <> open_session.server;
-	INSERT INTO jetbox.worker_session (worker, stream, server) VALUES (open_session.worker, open_session.stream, open_session.server);
-	RETURN true;
-END $$;
-
 -- close_session removes a worker's session. If the worker has lost its NATS server, the other workers have lost that
 -- server too, so the time that they have to close their sessions starts now. After a crash of the leader, that time
 -- passes while the leader's lease is expiring anyway, so it does not delay the failover.
@@ -92,9 +80,9 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enabl
 	SELECT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = $1 AND (w.pattern = '' OR w.turn_at IS NULL))
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.open_session(uuid, text, text, text, text, text[]), jetbox.rival_sessions(uuid),
+REVOKE EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text, text, text, text[]), jetbox.rival_sessions(uuid),
 	jetbox.close_session(uuid, text, boolean),
 	jetbox.other_sessions(text, text, interval, interval), jetbox.note_suspects(uuid, text, timestamptz), jetbox.is_postponed(uuid) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text), jetbox.open_session(uuid, text, text, text, text, text[]), jetbox.rival_sessions(uuid),
+GRANT EXECUTE ON FUNCTION jetbox.open_session(uuid, text, text, text, text, text[]), jetbox.rival_sessions(uuid),
 	jetbox.close_session(uuid, text, boolean),
 	jetbox.other_sessions(text, text, interval, interval), jetbox.note_suspects(uuid, text, timestamptz), jetbox.is_postponed(uuid) TO jetbox_worker;

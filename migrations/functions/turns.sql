@@ -18,10 +18,7 @@
 
 -- rules.sql decides which rule applies to a message, and rates.sql has the token buckets of the rate limits.
 
--- A call of give_turns that began before an upgrade from schema 130 finishes with its old body, which calls the new functions.
--- It needs without_paused, and the defaults of the argument unhandled. next_turns has already left out the paused messages.
 DROP FUNCTION IF EXISTS jetbox.subject_budget(jetbox.subject, int), jetbox.next_turns(text, int, timestamptz, boolean);
-CREATE OR REPLACE FUNCTION jetbox.without_paused(ids uuid[]) RETURNS uuid[] LANGUAGE sql AS $$ SELECT ids $$;
 
 -- subject_budget returns how many messages the rate limit and the concurrency limit of the rule s allow to start now. The result
 -- does not exceed the argument most. Turns on the subjects in unhandled do not count, because no worker can start them.
@@ -383,7 +380,7 @@ BEGIN
 END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.subject_budget(jetbox.subject, int, text[]), jetbox.cannot_start(uuid, text, text), jetbox.is_withdrawn(uuid, text), jetbox.set_aside(text, text[], uuid[]),
-	jetbox.lock_turns(), jetbox.without_paused(uuid[]), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean, uuid[], uuid[]),
+	jetbox.lock_turns(), jetbox.next_turns(text, int, timestamptz, boolean, text[]), jetbox.give_turns(timestamptz), jetbox.take_turns(uuid[], text[], boolean, uuid[], uuid[]),
 	jetbox.is_next(uuid), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[], boolean), jetbox.hold_or_free_key(), jetbox.analyze_waiting() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.give_turns(timestamptz), jetbox.analyze_waiting() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.take_turns(uuid[], text[], boolean, uuid[], uuid[]), jetbox.end_turns(uuid[]), jetbox.give_back(uuid[], interval[], boolean) TO jetbox_worker;

@@ -59,7 +59,7 @@ $$;
 CREATE OR REPLACE FUNCTION jetbox.find_handlers(stream text, consumer text, subjects text[]) RETURNS TABLE (subject text, elsewhere boolean, waited interval)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	SELECT s.subject,
-		EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND coalesce(d.stream, $1) = $1 AND s.subject ~ d.subjects AND jetbox.shares_history($2, d.consumer)),
+		EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND d.stream = $1 AND s.subject ~ d.subjects AND jetbox.shares_history($2, d.consumer)),
 		coalesce(clock_timestamp() - jetbox.unhandled_since($1, $2, s.subject), '0')
 	FROM (SELECT DISTINCT unnest(subjects)) AS s (subject)
 $$;
@@ -89,7 +89,7 @@ DECLARE
 	ends timestamptz[];
 BEGIN
 	FOR handled IN DELETE FROM jetbox.unhandled u
-		WHERE u.subject ~ d.subjects AND CASE WHEN u.stream = coalesce(d.stream, u.stream) THEN u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)
+		WHERE u.subject ~ d.subjects AND CASE WHEN u.stream = d.stream THEN u.consumer = '' OR jetbox.shares_history(d.consumer, u.consumer)
 			ELSE EXISTS (SELECT FROM jetbox.relay_stream s WHERE s.name = d.stream AND u.subject ~ s.takes) END -- the subject has moved to this stream
 		RETURNING u.*
 	LOOP
@@ -98,14 +98,6 @@ BEGIN
 		UPDATE jetbox.waiting w SET rule_version = -1 WHERE handled.consumer = '' AND w.turn_at IS NOT NULL AND w.subject = handled.subject;
 	END LOOP;
 	PERFORM jetbox.end_parking(ends) WHERE ends IS NOT NULL;
-END $$;
-
--- Workers of schema 130 write to jetbox.worker_handlers directly. After a rollback, their handlers must release the messages too.
-CREATE OR REPLACE FUNCTION jetbox.release_for_old_worker() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
-BEGIN
-	PERFORM jetbox.release_unhandled(NEW);
-	RETURN NULL;
 END $$;
 
 -- assign_subjects adds subjects to the live declarations that have a handler for them. The relay calls it for subjects that no
@@ -164,7 +156,7 @@ $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.widen_scopes(text, text[]), jetbox.await_stream(uuid[]), jetbox.retry_streamless(), jetbox.unhandled_pause(text, text) FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.note_unhandled(text, text, text[], text[], interval), jetbox.unhandled_since(text, text, text), jetbox.find_handlers(text, text, text[]),
-	jetbox.overdue_subjects(text), jetbox.release_unhandled(jetbox.worker_handlers), jetbox.release_for_old_worker() FROM PUBLIC;
+	jetbox.overdue_subjects(text), jetbox.release_unhandled(jetbox.worker_handlers) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.note_unhandled(text, text, text[], text[], interval) TO jetbox_worker, jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.find_handlers(text, text, text[]), jetbox.overdue_subjects(text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.widen_scopes(text, text[]), jetbox.await_stream(uuid[]), jetbox.retry_streamless() TO jetbox_relay;

@@ -131,9 +131,6 @@ CREATE OR REPLACE TRIGGER ring AFTER INSERT ON jetbox.operator_action
 SELECT jetbox.set_up_lease();
 SELECT jetbox.maintain_inbox('14 days', '14 days') WHERE NOT EXISTS (SELECT FROM jetbox.inbox_weeks());
 
-CREATE OR REPLACE TRIGGER release_for_old_worker AFTER INSERT OR UPDATE ON jetbox.worker_handlers
-	FOR EACH ROW WHEN (NEW.stream IS NULL) EXECUTE FUNCTION jetbox.release_for_old_worker();
-
 CREATE OR REPLACE TRIGGER expire_declarations AFTER UPDATE OF owner ON jetbox.broker
 	FOR EACH ROW WHEN (OLD.url <> '' AND NEW.url <> '' AND OLD.owner <> NEW.owner) EXECUTE FUNCTION jetbox.expire_declarations();
 

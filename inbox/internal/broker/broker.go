@@ -63,7 +63,6 @@ type Declared struct {
 	Overdue   []string // the subjects whose messages have waited too long for a handler
 	WorkQueue *bool    // nil if Postgres does not know the stream's retention policy
 	Contested bool     // another running worker has a conflicting configuration
-	Outdated  []string // the consumers that have running workers of the previous release, which declare no subjects
 }
 
 // DefaultAckWait is the AckWait of a worker that does not configure one.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -85,7 +84,7 @@ func (b *Broker) adapt(ctx context.Context, js jetstream.JetStream) (consumer je
 			if err = b.tryLock(ctx); err != nil {
 				return nil, p, err
 			}
-		case overlaps(err) && conflicts < 10: // a worker of the previous release takes no lock, and may create another overlapping consumer
+		case overlaps(err) && conflicts < 10: // the lock can expire, and another worker may then create an overlapping consumer again
 			conflicts++
 			err = b.makeRoom(ctx, js, p, err)
 		}
@@ -126,7 +125,7 @@ func (b *Broker) Follow(ctx context.Context, c *Connection) error {
 		}
 		next, err := b.readPlan(ctx, c.js)
 		switch {
-		case err == nil && !next.Equal(c.plan.Consumer), err == nil && c.allows.Metadata[recreateKey] != "" && !slices.Contains(next.Outdated, b.cfg.Consumer):
+		case err == nil && !next.Equal(c.plan.Consumer):
 			return ErrChanged
 		case err == nil:
 			p = next

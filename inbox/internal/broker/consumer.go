@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -63,7 +62,7 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream, p p
 	return b.update(ctx, js, have, p)
 }
 
-// recreateKey is set in the metadata of a consumer that has gained subjects without being recreated.
+// recreateKey marks a consumer that a worker of schema 160 has given more subjects without recreating it.
 const recreateKey = "jetbox.recreate"
 
 // update applies the configuration that p requires to the consumer. The argument "have" is its current configuration.
@@ -75,28 +74,21 @@ const recreateKey = "jetbox.recreate"
 func (b *Broker) update(ctx context.Context, js jetstream.JetStream, have jetstream.ConsumerConfig, p plan) (jetstream.Consumer, error) {
 	took := streams.Filters(have)
 	want := have
-	want.AckWait, want.FilterSubject, want.FilterSubjects = p.AckWait, "", p.filtersFor(b.cfg.Consumer, took)
+	want.AckWait, want.FilterSubject, want.FilterSubjects = p.AckWait, "", p.Filters
 	same := slices.Equal(took, want.FilterSubjects)
 	renew := !same || have.Metadata[recreateKey] != ""
-	// Workers of the previous release cannot hand over their calls. So if the consumer only gains subjects, it is not recreated
-	// until those workers have stopped.
-	postpone := renew && slices.Contains(p.Outdated, b.cfg.Consumer) && !streams.Gained(want.FilterSubjects, took) && b.isWorkQueue(ctx, js, p)
-	if have.AckWait == want.AckWait && (!renew || same && postpone) {
+	if have.AckWait == want.AckWait && !renew {
 		return js.Consumer(ctx, b.cfg.Stream, b.cfg.Consumer)
 	}
 	if b.lock == uuid.Nil {
 		return nil, errNeedsLock
-	}
-	if postpone {
-		want.Metadata = map[string]string{recreateKey: "true"}
-		maps.Copy(want.Metadata, have.Metadata)
 	}
 	// Update first in any case, so that the consumer is not deleted if NATS refuses the new configuration.
 	c, err := b.put(ctx, js, want, js.CreateOrUpdateConsumer)
 	if err == nil && !same {
 		b.cfg.Log.LogAttrs(ctx, slog.LevelInfo, "changing the consumer's subjects", slog.String("stream", b.cfg.Stream), slog.Any("from", took), slog.Any("to", want.FilterSubjects))
 	}
-	if (err == nil && renew && !postpone || hasLostDirectory(err)) && b.isWorkQueue(ctx, js, p) {
+	if (err == nil && renew || hasLostDirectory(err)) && b.isWorkQueue(ctx, js, p) {
 		return b.recreate(ctx, js, want)
 	}
 	return c, err

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -39,14 +38,6 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 		}
 		if err := b.mayReplace(ctx, other, refusal); err != nil {
 			return fmt.Errorf("consumer: replace an overlapping consumer: %w", err)
-		}
-		if slices.Contains(p.Outdated, other.Name) && streams.Gained(p.Filters, takes) && !b.isSibling(other) {
-			return fmt.Errorf("consumer %s has some of this worker's subjects, and its workers run an older version of jetbox: "+
-				"this worker is waiting until they have been upgraded or stopped", other.Name)
-		}
-		if slices.Contains(p.Outdated, other.Name) {
-			b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "workers of an older version of jetbox use a consumer whose subjects are changing, and may repeat calls or "+
-				"delay jobs: finish the upgrade soon", slog.String("consumer", other.Name))
 		}
 		if replaced = append(replaced, other.Name); b.inheritsPause(takes) {
 			b.paused = later(b.paused, other.Config.PauseUntil)

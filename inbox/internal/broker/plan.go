@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -69,14 +68,4 @@ func (p plan) renewAfter() time.Duration {
 		return RenewContested
 	}
 	return renewSettled
-}
-
-// filtersFor returns the subjects that a consumer must have, given its current subjects. Workers of the previous release
-// declare no subjects, so the consumer keeps its subjects while they use it, unless another consumer needs them.
-func (p plan) filtersFor(consumer string, have []string) []string {
-	if !slices.Contains(p.Outdated, consumer) {
-		return p.Filters
-	}
-	outdated := layout.Declaration{Consumer: consumer, Filters: have, Live: true}
-	return layout.Derive(consumer, append(slices.Clone(p.All), outdated), p.Overdue, p.WorkQueue != nil && *p.WorkQueue).Filters
 }

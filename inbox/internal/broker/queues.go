@@ -12,11 +12,6 @@ import (
 // isNamedQueue reports whether the consumer belongs to a queue other than the default one.
 func (b *Broker) isNamedQueue() bool { return b.cfg.DefaultConsumer != b.cfg.Consumer }
 
-// isSibling reports whether other is the consumer of another queue of the same worker.
-func (b *Broker) isSibling(other *jetstream.ConsumerInfo) bool {
-	return other.Name == b.cfg.DefaultConsumer || other.Config.Metadata[streams.QueueOfKey] == b.cfg.DefaultConsumer
-}
-
 // checkWorkQueue rejects a named queue on a stream that retains acknowledged messages. The queue's consumer would start at
 // the beginning of such a stream, and rerun messages that the default queue has already processed.
 func (b *Broker) checkWorkQueue(ctx context.Context, js jetstream.JetStream) error {

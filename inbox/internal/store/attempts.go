@@ -14,11 +14,10 @@ import (
 )
 
 // attemptsSQL records attempts. It preserves the time of a message's first deferral, because GiveUpAfter is counted from
-// that time. If the delay is short, it stores NULL instead of false in the asleep column, because a worker built for schema
-// version 130 may extend the delay without updating that column.
+// that time.
 const attemptsSQL = `
 INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key, job_subject, asleep)
-SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, ''), subject, CASE WHEN asleep OR delay > '5 minutes' THEN asleep END
+SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, ''), subject, asleep
 FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[], $6::text[], $7::text[], $8::bool[]) AS k (id, attempt, error, delay, key, subject, asleep) ORDER BY id
 ON CONFLICT (message_id, consumer, attempt) DO UPDATE
 SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at, busy_key = excluded.busy_key, asleep = excluded.asleep,

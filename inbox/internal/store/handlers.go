@@ -46,10 +46,7 @@ func (i Interval) MarshalText() ([]byte, error) {
 }
 
 const (
-	declareSQL = `
-SELECT since, contested, jetbox.is_work_queue($2), jetbox.overdue_subjects($2),
-	ARRAY (SELECT d.consumer FROM jetbox.worker_handlers d WHERE d.stream IS NULL AND jetbox.is_live(d))
-FROM jetbox.declare_queue($1::text::jsonb)`
+	declareSQL = `SELECT since, contested, jetbox.is_work_queue($2), jetbox.overdue_subjects($2) FROM jetbox.declare_queue($1::text::jsonb)`
 	// declarationsSQL adds a declaration with the lowest precedence, which reserves the subjects of removed queues.
 	declarationsSQL = `
 SELECT consumer, program, filters, handled, scope, ack_wait, fallback, since, jetbox.is_live(d) AS live FROM jetbox.worker_handlers d WHERE stream = $1
@@ -63,7 +60,7 @@ func (d *Declaration) Declare(ctx context.Context, db database.DB) (all broker.D
 		return all, fmt.Errorf("encode the worker's declaration: %w", err)
 	}
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, declareSQL, string(text), d.Stream).Scan(&d.Since, &all.Contested, &all.WorkQueue, &all.Overdue, &all.Outdated); err != nil {
+		if err := tx.QueryRow(ctx, declareSQL, string(text), d.Stream).Scan(&d.Since, &all.Contested, &all.WorkQueue, &all.Overdue); err != nil {
 			return fmt.Errorf("declare the worker's handlers: %w", err)
 		}
 		all.All, err = database.Collect[layout.Declaration](ctx, tx, "read the other workers' handlers", declarationsSQL, d.Stream)
