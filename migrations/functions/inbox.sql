@@ -130,6 +130,7 @@ $$;
 --   scheduled a retry was scheduled after the attempt with the given number
 --   retried   an immediate retry has been requested since then. failing_for is the age of that request.
 --   deferred  the message has been deferred since its last failed attempt. error is the reason, and failing_for is the age of the deferral.
+--   snoozed   the handler has snoozed the message. That is recorded as attempt -1, and is not a failure.
 --   awaited   the message is waiting for an answer from outside
 --   answered  its answer arrived before the handler finished. error is empty if the work succeeded.
 --   cursor    an earlier attempt has saved a cursor, which is in the column cursor
@@ -163,10 +164,12 @@ BEGIN
 		RETURN QUERY SELECT k.id, 'tried', last.attempt, last.error, '', clock_timestamp() - first.at, CASE last.attempt WHEN 0 THEN '0' ELSE last.failed_at - first.at END
 		FROM unnest(ids) AS k (id) CROSS JOIN LATERAL (
 			SELECT f.attempt, f.error, f.failed_at FROM jetbox.failed_attempt f
-			WHERE f.message_id = k.id AND f.consumer = ANY (names) ORDER BY f.attempt DESC, f.failed_at DESC LIMIT 1) AS last
+			WHERE f.message_id = k.id AND f.consumer = ANY (names) AND f.attempt >= 0 ORDER BY f.attempt DESC, f.failed_at DESC LIMIT 1) AS last
 		CROSS JOIN LATERAL ( -- attempt 0 records a deferral, which may have come before or after the first failure
 			SELECT min(coalesce(f.deferred_since, f.failed_at)) AS at FROM jetbox.failed_attempt f
-			WHERE f.message_id = k.id AND f.consumer = ANY (names)) AS first;
+			WHERE f.message_id = k.id AND f.consumer = ANY (names) AND f.attempt >= 0) AS first;
+		RETURN QUERY SELECT f.message_id, 'snoozed', 0, '', '', interval '0', interval '0' FROM jetbox.failed_attempt f
+		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) AND f.attempt < 0;
 		RETURN QUERY SELECT f.message_id, 'scheduled', max(f.attempt), '', '', interval '0', interval '0' FROM jetbox.failed_attempt f
 		WHERE f.message_id = ANY (ids) AND f.consumer = ANY (names) AND f.retry_at >= f.failed_at GROUP BY f.message_id;
 		RETURN QUERY SELECT f.message_id, 'retried', 0, '', '', clock_timestamp() - max(f.retried_at), interval '0' FROM jetbox.failed_attempt f
@@ -371,7 +374,7 @@ BEGIN
 		(SELECT jsonb_object_agg(h.key, h.value) FROM jsonb_each(flat) h WHERE h.key !~* '^(nats-|jetbox-)' AND h.key <> 'Content-Type'),
 		parsed, CASE WHEN parsed IS NULL THEN body END, flat ->> 'Content-Type', reason,
 		coalesce(jsonb_agg(jsonb_build_object('attempt', a.attempt, 'at', a.failed_at, 'error', a.error) ORDER BY a.attempt), '[]'), count(*)
-	FROM attempts a
+	FROM attempts a WHERE a.attempt >= 0
 	ON CONFLICT ON CONSTRAINT dead_letter_pkey DO NOTHING;
 END $$;
 
