@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
@@ -57,6 +58,8 @@ type Config struct {
 	NATSOptions []nats.Option
 	// TraceURL is the address of a trace in your tracing tool, with {id} in place of the trace ID.
 	TraceURL string
+	// Metrics receives the gauges for unfinished and overdue jobs, and for schedules. Each scrape may query Postgres. Nil means no metrics.
+	Metrics prometheus.Registerer
 	// Logger receives errors. Nil means slog.Default().
 	Logger *slog.Logger
 }
@@ -118,6 +121,11 @@ func (h *Handler) start(ctx context.Context, db *pgxpool.Pool) error {
 	})
 	if err != nil {
 		return err
+	}
+	if cfg.Metrics != nil {
+		if err := cfg.Metrics.Register(facts); err != nil {
+			return fmt.Errorf("register metrics: %w", err)
+		}
 	}
 	jobs.Mount(h.mux)
 	h.mux.Handle("/", pages)

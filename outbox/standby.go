@@ -45,6 +45,7 @@ func (l *leader) standBy(ctx context.Context, o lease.Obstacle) {
 		l.health.recoverAll() // a standby relay counts as healthy
 	}
 	l.m.MeasureLag(ctx, l.lease.Conn, o.Paused)
+	l.m.Retrying.Set(0)
 	l.m.Waiting.Reset()
 	l.m.Waiting.WithLabelValues("").Set(0)
 	if o.Paused && !l.paused {

@@ -86,6 +86,9 @@ func (s *settings) newAPIServer(ctx context.Context, f apiFlags, db *pgxpool.Con
 	consumers := s.consumers()
 	dial := s.dialOperator(pages)
 	d.facts = &holdups.Watcher{DB: pages, Dial: dial, Streams: s.relay.Streams, Logger: s.log, APIPrefix: s.nats.APIPrefix()}
+	if err := s.queried.Register(d.facts); err != nil {
+		return nil, fmt.Errorf("register the metrics about jobs: %w", err)
+	}
 	d.api, err = api.New(d.pool, api.Config{
 		DefaultSubject: s.subject, Consumers: consumers, Facts: d.facts, HidePayloads: s.hide,
 		Open: d.open, AnyHost: f.InsecureListen, Version: version(), Logger: s.log,

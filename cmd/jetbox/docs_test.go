@@ -143,7 +143,7 @@ func registered(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 	descs := make(chan *prometheus.Desc)
-	go func() { s.metrics.Describe(descs); close(descs) }()
+	go func() { s.metrics.Describe(descs); s.queried.Describe(descs); close(descs) }()
 	names := map[string]string{}
 	for desc := range descs {
 		m := described.FindStringSubmatch(desc.String())

@@ -136,6 +136,9 @@ func unreachableNATS(err error) doctor.Finding {
 // heldUp finds what keeps messages from going on. If none waits, it is no mistake that no relay runs yet.
 func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away error, relay outbox.RelayConfig) (found []doctor.Finding, err error) {
 	facts, err := holdups.Read(ctx, conn, js, away, relay.Streams)
+	if err == nil {
+		err = facts.ReadActivity(ctx, conn)
+	}
 	if f, is := doctor.Unseen(conn, "blocked or delayed messages", err); is {
 		return []doctor.Finding{f}, nil
 	}
@@ -150,7 +153,8 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 	}
 	for _, h := range holdups.Find(facts) {
 		idle := h.Messages == 0 && slices.Contains([]string{holdups.NoRelay, holdups.NATSAway, holdups.StreamGone}, h.Check)
-		if !idle && h.Check != holdups.DeadLetters { // these are no mistake of the installation, and scripts build on the exit code
+		backlog := h.Check == holdups.Growing && h.Subject != ""
+		if !idle && !backlog && h.Check != holdups.DeadLetters { // these are no mistake of the installation, and scripts build on the exit code
 			fix := step(h, upDatabaseFlags{c.databaseFlags, c.DataDir}, consumerFlags{natsFlags: c.natsFlags, Config: c.Config})
 			found = append(found, doctor.Finding{Level: doctor.Warning, Check: h.Check, Found: h.What + " " + h.Why, Fix: fix})
 		}

@@ -236,7 +236,7 @@ func TestStatus_UsesTheRecordedStreamsWithoutAFile(t *testing.T) {
 	noFile := vars{"DATABASE_URL": i.vars["DATABASE_URL"], "NATS_URL": i.vars["NATS_URL"]}
 	testenv.Eventually(t, "status to report the message in the declared stream", func() bool {
 		_, got, _ := invoke(t, noFile, "status")
-		return strings.Contains(got, "No worker is processing stream "+strings.ToUpper(i.prefix)) && !strings.Contains(got, "JOBS")
+		return strings.Contains(got, "No worker is processing "+i.prefix+".") && !strings.Contains(got, "JOBS")
 	})
 }
 

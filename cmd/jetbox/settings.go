@@ -50,6 +50,7 @@ type settings struct {
 	mistakes []error
 	log      *slog.Logger
 	metrics  *prometheus.Registry
+	queried  *prometheus.Registry // the metrics that query Postgres, which only a scrape should do
 	httpAddr string
 	nats     natsconn.Config
 	fleet    *fleet.Member // in place of nats; nil: NATS runs by itself
@@ -79,7 +80,7 @@ func (f daemonFlags) settings(w console) *settings {
 
 // read returns jetbox.yaml too, and leaves to use what it says.
 func (f daemonFlags) read(w console) (*settings, config.File) {
-	s := &settings{env: newEnvironment(w.environ), environ: w.environ, metrics: telemetry.NewRegistry(version())}
+	s := &settings{env: newEnvironment(w.environ), environ: w.environ, metrics: telemetry.NewRegistry(version()), queried: prometheus.NewRegistry()}
 	s.httpAddr = httpAddr(s.env.or(f.HTTPAddr, "HTTP_ADDR"))
 	s.note(checkAddr(s.httpAddr))
 	var err error

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/telemetry"
 	"github.com/jetboxhq/jetbox/inbox"
@@ -154,7 +155,7 @@ func (s *settings) dialFor(db *pgx.ConnConfig, part string) func() (*nats.Conn, 
 // serve runs services, together with an HTTP server that reports the health of the given parts.
 func (s *settings) serve(ctx context.Context, parts []daemon.Part, services ...daemon.Service) error {
 	mux := http.NewServeMux()
-	daemon.HandleHealth(mux, s.metrics, parts...)
+	daemon.HandleHealth(mux, prometheus.Gatherers{s.metrics, s.queried}, parts...)
 	if s.api != nil {
 		s.api.Mount(mux)
 		mux.Handle("/", s.pages)

@@ -31,6 +31,18 @@ groups:
           description: Run jetbox status. A dead letter may be blocking its key, or the subject's limit may be too low for the incoming rate.
           runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
 
+      # jetbox up and jetbox api export the first metric. The second is the relay's, for installations that run neither.
+      - alert: JetboxJobsAreOverdue
+        expr: |
+          max by (subject) (jetbox_oldest_overdue_job_age_seconds) > 900
+          or (max(min_over_time(outbox_waiting_messages_for_retry[1h])) > 0 unless on () jetbox_unfinished_jobs)
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Jobs{{ with $labels.subject }} on {{ . }}{{ end }} have been overdue or failing for more than 15 minutes."
+          description: Run jetbox status. It shows the cause and the last error of each subject.
+          runbook_url: https://github.com/jetboxhq/jetbox/blob/main/docs/operations.md#alerts
+
       - alert: JetboxSubscriptionGap
         expr: outbox_subscription_gap > 0
         for: 1m

@@ -3,16 +3,17 @@
 -- The messages at work for more than a second. A worker that has died says nothing more, and its messages leave
 -- this list after ten seconds at most.
 CREATE OR REPLACE VIEW jetbox.at_work AS
-SELECT r.message_id, r.consumer, r.subject, r.worker, r.attempt, r.started_at, r.percent, r.note
+SELECT r.message_id, r.consumer, r.subject, r.worker, r.attempt, r.started_at, r.percent, r.note, r.timeout
 FROM jetbox.running r
 WHERE r.subject IS NOT NULL AND r.expires_at > clock_timestamp() AND NOT EXISTS (
 	SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND i.consumer = r.consumer OFFSET 0);
 
 -- failure lists the rows of failed_attempt that users see. A worker records some attempts before they start, with an error that begins
 -- with deadletter.Unfinished. Such an attempt is hidden while it is running, or is too recent to be listed as running.
+-- A negative attempt is a snooze, which is not a failure.
 CREATE OR REPLACE VIEW jetbox.failure AS
 SELECT f.message_id, f.consumer, f.attempt, f.error, f.failed_at, f.retry_at, f.busy_key, f.job_subject FROM jetbox.failed_attempt f
-WHERE CASE WHEN f.retry_at IS NOT NULL THEN true
+WHERE f.attempt >= 0 AND CASE WHEN f.retry_at IS NOT NULL THEN true
 	WHEN f.failed_at > now() - interval '2 seconds' AND starts_with(f.error, 'the worker died') THEN false
 	ELSE NOT EXISTS (SELECT FROM jetbox.at_work r WHERE (r.message_id, r.attempt) = (f.message_id, f.attempt) OFFSET 0) END;
 

@@ -307,6 +307,12 @@ CREATE OR REPLACE FUNCTION jetbox.is_under_way(subject text, message_id uuid) RE
 			AND (SELECT NOT bool_or(jetbox.matches(o.subject, d.known) OR o.subject ~ d.subjects) FROM jetbox.worker_handlers d))
 $$;
 
+-- last_success returns when a run of a schedule last succeeded, given the schedule's columns message_id and succeeded_at. Store
+-- the result in succeeded_at whenever message_id is replaced.
+CREATE OR REPLACE FUNCTION jetbox.last_success(last_run uuid, succeeded_at timestamptz) RETURNS timestamptz LANGUAGE sql STABLE AS $$
+	SELECT greatest(succeeded_at, (SELECT max(e.ended_at) FROM jetbox.ends(ARRAY[last_run]) e WHERE e.ended_as = 'done'))
+$$;
+
 -- run_now puts a schedule's message into the outbox at once, beside its times, and returns the
 -- message's ID: NULL where there is no such schedule. The schedule remembers this run as its last
 -- one, unless another one is under way. Who calls it need not read payloads.
@@ -315,7 +321,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	WITH run AS MATERIALIZED (
 		SELECT *, jetbox.uuidv7() AS id FROM jetbox.repeat WHERE name = wanted FOR UPDATE
 	), noted AS (
-		UPDATE jetbox.repeat r SET last_at = now(), message_id = run.id FROM run
+		UPDATE jetbox.repeat r SET last_at = now(), message_id = run.id, succeeded_at = jetbox.last_success(r.message_id, r.succeeded_at) FROM run
 		WHERE r.name = run.name AND (run.last_at IS NULL OR NOT jetbox.is_under_way(run.subject, run.message_id))
 	)
 	INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type)

@@ -151,7 +151,7 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) (err error)
 	var moved []*delivery.Delivery
 	var subjects, notes []string
 	var attempts []int
-	var ages []time.Duration
+	var ages, timeouts []time.Duration
 	var percents []float32
 	for id, now := range long {
 		now.progress, now.cursor = now.call.Progress(id), now.call.Cursor()
@@ -169,6 +169,7 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) (err error)
 		}
 		due, subjects, attempts = append(due, now.message.ID()), append(subjects, now.message.Subject()), append(attempts, now.message.Attempt)
 		ages, percents, notes = append(ages, time.Since(now.call.Began)), append(percents, now.progress.Percent), append(notes, now.progress.Note)
+		timeouts = append(timeouts, now.message.Handler.Limits.Timeout)
 		if row.call != now.call { // any existing row is from a crashed worker or an earlier attempt
 			gone = append(gone, now.message.ID())
 		}
@@ -182,7 +183,7 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) (err error)
 		b.Queue(unlistSQL, l.Consumer, gone)
 	}
 	if len(due) > 0 {
-		b.Queue(listSQL, l.Consumer, workerName(), listedFor, due, subjects, attempts, ages, percents, notes)
+		b.Queue(listSQL, l.Consumer, workerName(), listedFor, due, subjects, attempts, ages, percents, notes, timeouts)
 	}
 	store.Store{Consumer: l.Consumer}.KeepCursors(&b, moved, func(d *delivery.Delivery) *string { return long[d.Env.ID].cursor })
 	if len(long) > 0 && time.Since(l.asked) >= time.Second {
@@ -209,10 +210,10 @@ func (l *List) write(ctx context.Context, long map[uuid.UUID]listed) (err error)
 const unlistSQL = `DELETE FROM jetbox.running WHERE consumer = $1 AND worker <> '' AND message_id = ANY ($2::uuid[])`
 
 const listSQL = `
-INSERT INTO jetbox.running AS r (message_id, consumer, subject, worker, attempt, started_at, expires_at, percent, note)
-SELECT id, $1, subject, $2, attempt, clock_timestamp() - age, clock_timestamp() + $3::interval, nullif(percent, -1), nullif(note, '')
-FROM unnest($4::uuid[], $5::text[], $6::int[], $7::interval[], $8::real[], $9::text[]) AS l (id, subject, attempt, age, percent, note) ORDER BY id
-ON CONFLICT (message_id, consumer) DO UPDATE SET subject = excluded.subject, worker = excluded.worker, attempt = excluded.attempt,
+INSERT INTO jetbox.running AS r (message_id, consumer, subject, worker, attempt, started_at, expires_at, percent, note, timeout)
+SELECT id, $1, subject, $2, attempt, clock_timestamp() - age, clock_timestamp() + $3::interval, nullif(percent, -1), nullif(note, ''), timeout
+FROM unnest($4::uuid[], $5::text[], $6::int[], $7::interval[], $8::real[], $9::text[], $10::interval[]) AS l (id, subject, attempt, age, percent, note, timeout) ORDER BY id
+ON CONFLICT (message_id, consumer) DO UPDATE SET subject = excluded.subject, worker = excluded.worker, attempt = excluded.attempt, timeout = excluded.timeout,
 	started_at = CASE r.worker WHEN '' THEN excluded.started_at ELSE r.started_at END, expires_at = excluded.expires_at,
 	percent = coalesce(excluded.percent, r.percent), note = coalesce(excluded.note, r.note)`
 

@@ -26,7 +26,15 @@ func findHoldups(f holdups.Facts) (list []holdup) {
 
 // Key identifies the problem across refreshes, even when its counts change.
 func (h holdup) Key() string {
-	return strings.Join([]string{h.Check, h.Stream, h.Consumer, h.Subject, h.MessageKey, h.Error}, " ")
+	return strings.Join([]string{h.Check, h.Stream, h.Consumer, h.Subject, h.MessageKey, h.errorKey()}, " ")
+}
+
+// errorKey tells a subject's groups of dead letters apart. A failing subject has only one problem, whose error may change.
+func (h holdup) errorKey() string {
+	if h.Check == holdups.DeadLetters {
+		return h.Error
+	}
+	return ""
 }
 
 // Word returns the problem's severity level as a label, and Tone returns the style in which the label is displayed.
@@ -86,32 +94,26 @@ func (h holdup) letters() string {
 	return url.Values{"consumer": {h.Consumer}, "subject": {h.Subject}, "reason": {h.Error}, "whole": {"1"}}.Encode()
 }
 
-// Recovers reports whether the messages will be processed without any intervention.
-func (h holdup) Recovers() bool { return strings.HasPrefix(h.Command, "jetbox retry ") }
-
 // Next returns the advice. If its last sentence refers to an example message, that sentence becomes the link text.
 func (h holdup) Next() (parts struct{ Text, Link string }) {
 	parts.Text = h.Holdup.Next
-	if i := strings.LastIndex(parts.Text, ". "); i > 0 && h.Example != "" && !h.Recovers() {
+	if i := strings.LastIndex(parts.Text, ". "); i > 0 && h.Example != "" {
 		parts.Text, parts.Link = parts.Text[:i+1], parts.Text[i+2:]
 	}
 	return parts
 }
 
-// Retry returns the action that immediately retries all messages with this error, or nil if the problem is not about failing
+// Retry returns the action that immediately retries the subject's failing messages, or nil if the problem is not about failing
 // messages.
 func (h holdup) Retry() *ask {
-	if h.Example == "" {
+	if h.Error == "" || h.Example == "" {
 		return nil
 	}
-	what := words.Count(h.Messages, "message", "messages")
-	if h.Subject != "" {
-		what += " on " + h.Subject
-	}
+	what := words.Count(h.Messages, "message", "messages") + " on " + h.Subject
 	a := ask{
 		ID: checksum(h.Key()), Of: what + ": " + h.What,
 		To: ".", Do: "retry", Label: "Retry now", Question: "Retry " + what + " now?", Confirm: "Retry now", Main: true,
-		Text: "This counts as an attempt for each message. A message that fails again is retried later, or becomes a dead letter if that was its last attempt.", Form: map[string]string{"consumer": h.Consumer, "error": h.Error},
+		Text: "This counts as an attempt for each message. A message that fails again is retried later, or becomes a dead letter if that was its last attempt.", Form: map[string]string{"subject": h.Subject},
 	}
 	if h.Check == holdups.HandlerWaits {
 		a.Text = "Messages keep waiting if the handler is still busy. This does not count as an attempt."
@@ -119,10 +121,10 @@ func (h holdup) Retry() *ask {
 	return &a
 }
 
-// retry immediately retries all messages that failed with the error in the form.
+// retry immediately retries the failed messages of the subject in the form.
 func (d *Dashboard) retry(v *visit) (answer, error) {
-	f := jobfilter.Filter{Consumer: v.r.PostFormValue("consumer"), Error: v.r.PostFormValue("error")}
-	if f.Error == "" {
+	f := jobfilter.Filter{Subject: v.r.PostFormValue("subject")}
+	if f.Subject == "" {
 		return answer{}, errIncomplete
 	}
 	defer d.cfg.Facts.Forget()

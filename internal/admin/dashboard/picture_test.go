@@ -29,7 +29,7 @@ func TestPicture(t *testing.T) {
 	b := open(t, startChromium(t))
 	run(b, chromedp.EmulateViewport(1240, 1010, chromedp.EmulateScale(2)))
 	b.visit(i.url)
-	b.see("jobs.invoice is failing with the same error.")
+	b.see("jobs.invoice is failing.")
 	for n := range 12 * 40 { // simulates a steady flow of orders
 		i.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ('jobs.order.placed', $1, '{}')`, fmt.Sprint(8000+n))
 		time.Sleep(20 * time.Millisecond)

@@ -29,7 +29,7 @@ func pointAtAButton(t *testing.T, i *installation, b *browser) {
 		SELECT id, 'worker', 'jobs.film', 'api-2/17', 1, now() - interval '1 minute' * n, now() + interval '1 hour' FROM unnest($1::uuid[]) WITH ORDINALITY AS m (id, n)`, []string{first.String(), second.String()})
 	b.visit(i.url)
 	b.see("Running now")
-	b.see("No worker is processing stream JOBS.")
+	b.see("No worker is processing jobs.")
 	button := `[popovertarget="cancel-` + first.String() + `"]`
 	x, y := b.centre(button)
 	run(b, chromedp.MouseEvent(input.DispatchMouseEventTypeMouseMoved, x, y))

@@ -141,7 +141,7 @@ func tryAllNow(t *testing.T, i *installation, b *browser) {
 	}
 	attempts := func() int { return query[int](i, `SELECT count(*) FROM jetbox.failed_attempt`) }
 	b.visit(i.url)
-	b.see("jobs.invoice is failing with the same error. 3 messages failed with")
+	b.see("jobs.invoice is failing. 3 messages have been failing")
 	run(b, chromedp.Focus(chromedp.CSS(`#holdups [popovertarget^="retry-"]`)))
 	run(b, chromedp.KeyEvent(kb.Enter))
 	b.see("Retry 3 messages on jobs.invoice now?")
@@ -190,7 +190,7 @@ func withoutJavaScript(_ *testing.T, i *installation, b *browser) {
 	id := i.enqueue("jobs.echo", `{}`)
 	b.withoutScripts()
 	b.visit(i.url)
-	b.reload("No worker is processing stream JOBS.")
+	b.reload("No worker is processing jobs.")
 	b.reload("in the stream")
 	b.click("Waiting")
 	b.click("jobs.echo")

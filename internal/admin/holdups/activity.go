@@ -24,7 +24,30 @@ type Activity struct {
 	Dead      int64      `json:"dead"`
 	PerSecond float64    `json:"done_per_second"`
 	Oldest    *time.Time `json:"-"` // when the oldest unfinished job was enqueued; nil if none was found
-	Lingering bool       `json:"-"` // an unfinished job has been in a stream for several seconds
+	Delays    `json:"-"`
+}
+
+// Delays are the facts about a subject from which the rule in jobs.go finds out whether its jobs are stuck, and why.
+type Delays struct {
+	Due         int64      `db:"-"` // jobs that are waiting for something other than a time, a batch or the relay
+	DueSince    *time.Time // since when the oldest overdue job has been due; nil if no job is overdue
+	Lingering   bool       // an overdue job is waiting for a worker
+	Rule        string     // the pattern of the rule under which overdue jobs are waiting for their turn, or ""
+	Awaiting    int64      // jobs that are waiting for an answer
+	LongRunning string     // the ID of a job that has been running for several seconds, or ""
+	TimedOut    string     // the ID of a job that is still running after its timeout, or ""
+	Streamless  bool       `db:"-"` // no stream of the latest leader accepts the subject
+	Unhandled   bool       // no running worker has a handler for the subject
+	Suggestion  string     // a similar subject that has a handler, or ""
+	Failing     Failing    `db:"-"`
+}
+
+// overdueFor returns the time since the given moment, or zero if it is nil.
+func (f Facts) overdueFor(since *time.Time) time.Duration {
+	if since == nil {
+		return 0
+	}
+	return max(0, f.At.Sub(*since))
 }
 
 // Jobs returns the totals of f.Activity.
@@ -63,7 +86,8 @@ const (
 // just after each consumer's position, where that consumer's oldest jobs are. If these samples do not cover all unfinished jobs, the
 // remaining counts come from NATS and from the relay's backlog. There may be too many held jobs for jetbox.states, so they are counted per table.
 //
-// In the row with an empty subject, the column "sampled" is zero if the samples are complete.
+// In the row with an empty subject, the column "sampled" is zero if the samples are complete, and "oldest" is when the sample of the
+// newest rows begins.
 const activitySQL = `
 WITH start AS MATERIALIZED (
 	SELECT coalesce((SELECT b.last_id FROM jetbox.relay_batch b WHERE b.stream = c.stream AND b.stream_seq <= c.floor AND b.last_id IS NOT NULL ORDER BY b.seq DESC LIMIT 1),
@@ -71,7 +95,7 @@ WITH start AS MATERIALIZED (
 	FROM unnest(@streams::text[], @floors::bigint[]) AS c (stream, floor)
 	UNION SELECT last_value - @sample FROM jetbox.outbox_id_seq
 ), examined AS MATERIALIZED (
-	SELECT DISTINCT o.* FROM start s CROSS JOIN LATERAL (SELECT id, message_id, subject FROM jetbox.outbox WHERE id > s.id AND id <= s.id + @sample OFFSET 0) o
+	SELECT DISTINCT o.* FROM start s CROSS JOIN LATERAL (SELECT id, message_id, subject, created_at FROM jetbox.outbox WHERE id > s.id AND id <= s.id + @sample OFFSET 0) o
 ), sample AS MATERIALIZED (
 	SELECT s.* FROM (
 		SELECT array_agg(DISTINCT o.message_id) AS ids, coalesce(min(o.id), (SELECT min(id) FROM start)) AS from_id FROM (
@@ -82,7 +106,7 @@ WITH start AS MATERIALIZED (
 	WHERE s.place IN ('outbox', 'stream') AND s.state <> 'published'
 ), held AS MATERIALIZED (
 	SELECT h.* FROM unnest('{batch,waiting,postponed,awaited,stream,dead_letter}'::text[]) AS p (place) CROSS JOIN LATERAL (
-		SELECT message_id, subject, place, enqueued_at FROM jetbox.held_job h WHERE h.place = p.place LIMIT @most) h
+		SELECT message_id, subject, place, enqueued_at, waits_for, since, until FROM jetbox.held_job h WHERE h.place = p.place LIMIT @most) h
 	WHERE h.place <> 'stream' OR NOT EXISTS ( -- a cancelled job keeps its turn for a while
 		SELECT FROM jetbox.inbox i WHERE i.message_id = h.message_id AND i.day = jetbox.inbox_day(h.message_id) OFFSET 0)
 ), retrying AS (
@@ -97,24 +121,44 @@ WITH start AS MATERIALIZED (
 		UNION ALL
 		SELECT c.key, sum(c.value::bigint) FROM jetbox.running_count r, jsonb_each_text(r.by_subject) c WHERE r.expires_at > now() GROUP BY c.key
 	) AS r (subject, n) GROUP BY subject
+), overdue AS (
+	SELECT subject, min(since) AS since, bool_or(for_worker) AS for_worker, max(rule) AS rule FROM (
+		SELECT subject, greatest(since, (SELECT max(f.retry_at) FROM jetbox.failed_attempt f WHERE f.message_id = id)), -- the end of a snooze
+			place = 'stream', '' FROM sample WHERE state = 'waiting'
+		UNION ALL SELECT subject, until + interval '5 seconds', true, '' FROM held WHERE place = 'postponed' -- workers poll that table every five seconds
+		UNION ALL SELECT subject, since, false, '' FROM held WHERE waits_for IN ('handler', 'stream')
+		UNION ALL (SELECT subject, due_at, false, pattern COLLATE "default" FROM jetbox.live_waiting WHERE turn_at IS NULL AND due_at <= now() LIMIT @most)
+	) AS o (subject, since, for_worker, rule) WHERE since < now() - @lasting::interval GROUP BY subject
+), counts AS (
+	SELECT subject, sum(sampled)::bigint AS sampled, sum(held)::bigint AS held, sum(running)::bigint AS running, sum(retrying)::bigint AS retrying,
+		sum(dead)::bigint AS dead, min(oldest) AS oldest, sum(cancelled)::bigint AS cancelled, sum(unpublished)::bigint AS unpublished, sum(later)::bigint AS later
+	FROM (
+		SELECT subject, count(*), 0, 0, 0, 0, min(since), 0, count(*) FILTER (WHERE place = 'outbox'), 0 FROM sample GROUP BY subject
+		UNION ALL SELECT subject, 0, count(*) FILTER (WHERE place <> 'stream'), count(*) FILTER (WHERE place = 'awaited'), 0, 0, min(enqueued_at), 0, 0,
+				count(*) FILTER (WHERE waits_for IN ('time', 'batch'))
+			FROM held WHERE place <> 'dead_letter' GROUP BY subject
+		UNION ALL SELECT subject, 0, 0, n, 0, 0, NULL, 0, 0, 0 FROM running
+		UNION ALL SELECT subject, 0, 0, 0, count(*), 0, NULL, 0, 0, 0 FROM retrying GROUP BY subject
+		UNION ALL SELECT subject, 0, 0, 0, 0, count(*), NULL, 0, 0, 0 FROM held WHERE place = 'dead_letter' GROUP BY subject
+		UNION ALL SELECT '', count(*), 0, 0, 0, 0, (SELECT min(created_at) FROM examined WHERE id > (SELECT last_value - @sample FROM jetbox.outbox_id_seq)), 0, 0, 0
+			FROM start WHERE id < (SELECT last_value - 2 * @sample FROM jetbox.outbox_id_seq)
+		UNION ALL SELECT subject, 0, 0, 0, 0, 0, NULL, count(*) FILTER (WHERE EXISTS (
+				SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) AND i.cancelled OFFSET 0)), 0, 0
+			FROM examined o GROUP BY subject
+	) AS c (subject, sampled, held, running, retrying, dead, oldest, cancelled, unpublished, later)
+	GROUP BY subject
 )
-SELECT subject, sum(sampled)::bigint AS sampled, sum(held)::bigint AS held, sum(running)::bigint AS running, sum(retrying)::bigint AS retrying,
-	sum(dead)::bigint AS dead, min(oldest) AS oldest, sum(cancelled)::bigint AS cancelled, sum(unpublished)::bigint AS unpublished,
-	coalesce(subject IN (SELECT s.subject FROM sample s WHERE s.place = 'stream' AND s.since < now() - interval '3 seconds'), false) AS lingering,
-	coalesce(subject IN (SELECT s.subject FROM sample s WHERE s.state = 'retrying'
+SELECT c.*, o.since AS due_since, coalesce(o.for_worker, false) AS lingering, coalesce(o.rule, '') AS rule, coalesce(a.awaiting, 0) AS awaiting,
+	coalesce(r.long_running, '') AS long_running, coalesce(r.timed_out, '') AS timed_out, u.subject IS NOT NULL AS unhandled, coalesce(u.suggestion, '') AS suggestion,
+	coalesce(c.subject IN (SELECT s.subject FROM sample s WHERE s.state = 'retrying'
 		AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = s.id AND f.retry_at > now() OFFSET 0)), false) AS retry_is_due
-FROM (
-	SELECT subject, count(*), 0, 0, 0, 0, min(since), 0, count(*) FILTER (WHERE place = 'outbox') FROM sample GROUP BY subject
-	UNION ALL SELECT subject, 0, count(*) FILTER (WHERE place <> 'stream'), count(*) FILTER (WHERE place = 'awaited'), 0, 0, min(enqueued_at), 0, 0
-		FROM held WHERE place <> 'dead_letter' GROUP BY subject
-	UNION ALL SELECT subject, 0, 0, n, 0, 0, NULL, 0, 0 FROM running
-	UNION ALL SELECT subject, 0, 0, 0, count(*), 0, NULL, 0, 0 FROM retrying GROUP BY subject
-	UNION ALL SELECT subject, 0, 0, 0, 0, count(*), NULL, 0, 0 FROM held WHERE place = 'dead_letter' GROUP BY subject
-	UNION ALL SELECT '', count(*), 0, 0, 0, 0, NULL, 0, 0 FROM start WHERE id < (SELECT last_value - 2 * @sample FROM jetbox.outbox_id_seq)
-	UNION ALL SELECT subject, 0, 0, 0, 0, 0, NULL, count(*), 0 FROM examined o WHERE EXISTS (
-		SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) AND i.cancelled OFFSET 0) GROUP BY subject
-) AS c (subject, sampled, held, running, retrying, dead, oldest, cancelled, unpublished)
-GROUP BY subject`
+FROM counts c LEFT JOIN overdue o USING (subject)
+LEFT JOIN (SELECT subject, count(*) AS awaiting FROM held WHERE place = 'awaited' GROUP BY subject) a USING (subject)
+LEFT JOIN (SELECT subject, min(suggestion) AS suggestion FROM jetbox.unhandled u WHERE jetbox.is_current(u) GROUP BY subject) u USING (subject)
+LEFT JOIN (
+	SELECT subject, min(message_id::text) FILTER (WHERE started_at < now() - @lasting::interval) AS long_running,
+		min(message_id::text) FILTER (WHERE started_at + timeout < now() - @lasting::interval) AS timed_out
+	FROM jetbox.at_work GROUP BY subject) r USING (subject)`
 
 // subjectCounts is a row of activitySQL.
 type subjectCounts struct {
@@ -123,10 +167,11 @@ type subjectCounts struct {
 	Unpublished             int64 // the part of Sampled that the relay has not published yet
 	Cancelled               int64 // cancelled jobs in the examined parts of the outbox
 	Held                    int64 // unfinished jobs that are in Postgres and not in a stream
-	Lingering               bool  // see Activity.Lingering
+	Later                   int64 // the part of Held that is waiting for a time or a batch, and has not failed
 	RetryIsDue              bool  // a job in Retrying may have started too recently to be listed as running
 	Running, Retrying, Dead int64
 	Oldest                  *time.Time
+	Delays
 }
 
 // ReadActivity sets f.Activity. With a large backlog, its figures are estimates, because they combine samples from Postgres and NATS.
@@ -139,17 +184,15 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 	if err != nil {
 		return err
 	}
-	inStreams := map[string]int64{}
-	for _, s := range f.Streams {
-		// NATS also counts cancelled jobs and obsolete copies, so the samples are preferred if they are complete or the workers are idle.
-		idle := len(s.Consumers) > 0 && s.Waiting() == 0 && len(s.Untaken)+len(f.Busy) == 0
-		for subject, n := range s.BySubject {
-			if counts[""].Sampled > 0 && (!idle || counts[subject] != nil && counts[subject].Lingering) {
-				inStreams[subject] += n
-				counts[subject] = cmp.Or(counts[subject], &subjectCounts{})
-			}
-		}
+	failing, err := database.Collect[Failing](ctx, conn, "find the failing jobs", failingSQL)
+	if err != nil {
+		return err
 	}
+	for _, g := range failing {
+		counts[g.Subject] = cmp.Or(counts[g.Subject], &subjectCounts{Retrying: g.Jobs})
+		counts[g.Subject].Failing = g
+	}
+	inStreams := f.countInStreams(counts)
 	delete(counts, "")
 	for subject := range rates {
 		counts[subject] = cmp.Or(counts[subject], &subjectCounts{})
@@ -167,13 +210,53 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 			notRetrying, c.Retrying = notRetrying+started, c.Retrying-started
 		}
 		running := min(c.Running, notRetrying) // the workers' counts may be a few seconds old
-		f.Activity = append(f.Activity, Activity{
-			Subject: subject, Waiting: notRetrying - running, Running: running, Retrying: c.Retrying, Dead: c.Dead, PerSecond: rates[subject], Oldest: c.Oldest,
-			Lingering: c.Lingering,
-		})
+		a := Activity{Subject: subject, Waiting: notRetrying - running, Running: running, Retrying: c.Retrying, Dead: c.Dead, Oldest: c.Oldest, Delays: c.Delays}
+		a.Streamless = f.lacksStream(subject)
+		if a.Due = max(0, a.Waiting+a.Retrying-unpublished); !a.Streamless {
+			a.Due = max(0, a.Due-c.Later)
+		}
+		var recent bool
+		if a.PerSecond, recent = rates[subject]; recent || a.Waiting+a.Running+a.Retrying+a.Dead+a.Failing.Jobs > 0 || a.TimedOut != "" {
+			f.Activity = append(f.Activity, a)
+		}
 	}
 	slices.SortFunc(f.Activity, func(a, b Activity) int { return strings.Compare(a.Subject, b.Subject) })
 	return nil
+}
+
+// lacksStream reports whether all streams of the latest leader have been read, and none of them accepts subject.
+func (f Facts) lacksStream(subject string) bool {
+	for _, name := range f.current {
+		if !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Name == name && !s.Gone && !streams.AnyCovers(s.carried(), subject) }) {
+			return false
+		}
+	}
+	return len(f.current) > 0
+}
+
+// countInStreams returns the number of messages in the streams, for the subjects that the samples of the outbox do not cover. It
+// adds missing subjects to counts.
+func (f Facts) countInStreams(counts map[string]*subjectCounts) map[string]int64 {
+	inStreams, samples := map[string]int64{}, counts[""]
+	for _, s := range f.Streams {
+		for subject, n := range s.BySubject {
+			c, sampled := counts[subject]
+			// NATS also counts cancelled jobs and obsolete copies, so the samples are preferred if they are complete or the workers are idle.
+			idle := s.Waiting() == 0 && len(f.Busy) == 0 && slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return c.Takes(subject) })
+			if samples.Sampled == 0 && sampled || idle && !(sampled && c.Lingering) {
+				continue
+			}
+			inStreams[subject] += n
+			if !sampled { // these messages are older than the newest sample, or another program has published them
+				c = &subjectCounts{}
+				counts[subject] = c
+			}
+			if !sampled && samples.Sampled > 0 && f.overdueFor(samples.Oldest) > lasting {
+				c.DueSince, c.Lingering = samples.Oldest, true
+			}
+		}
+	}
+	return inStreams
 }
 
 // unpublishedPerSampled returns the factor that scales the number of unpublished jobs in the samples up to the whole backlog.
@@ -204,7 +287,7 @@ func countJobs(ctx context.Context, conn *pgx.Conn, f Facts) (map[string]*subjec
 	counts := map[string]*subjectCounts{}
 	return counts, database.ReadByIndex(ctx, conn, func(tx pgx.Tx) error {
 		rows, err := database.Collect[subjectCounts](ctx, tx, "count jobs by subject", activitySQL,
-			pgx.StrictNamedArgs{"streams": streams, "floors": floors, "sample": sampleRows, "most": countedRows})
+			pgx.StrictNamedArgs{"streams": streams, "floors": floors, "sample": sampleRows, "most": countedRows, "lasting": lasting})
 		for _, r := range rows {
 			counts[r.Subject] = &r
 		}

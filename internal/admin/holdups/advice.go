@@ -37,12 +37,8 @@ func (f Facts) forEmbedded(h Holdup) Holdup {
 	}
 	h.Command = "jetbox up"
 	switch {
-	case h.Check == Growing:
-		h.Next, h.Command = "Raise the worker's concurrency, or start another jetbox up process with its own --data-dir", ""
-	case h.Next == nextStartWorker && h.Consumer != "" && len(f.KnownHandlers) > 0:
-		h.Next, h.Command = "If a process has just stopped, another one takes over within seconds. Otherwise, start a process that has handlers for these messages", ""
 	case h.Next == nextStartWorker:
-		h.Next, h.Command = "Add a handler for these messages to jetbox.yaml or to your Go program, and restart it", ""
+		h.Next, h.Command = "Start a process that has a handler for these messages, in jetbox.yaml or in your Go program", ""
 	case h.Next == nextStartRelay || h.Check == StreamGone:
 		h.Next = "Start the Go program that embeds jetbox, or run"
 	}

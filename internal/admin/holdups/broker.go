@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -54,17 +52,12 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 	info := s.CachedInfo()
 	found := Stream{
 		Name: want.Name, Subjects: streams.Carried(want), Full: full(info), Messages: int64(info.State.Msgs), Replicas: max(1, info.Config.Replicas),
-		Events: info.Config.Retention == jetstream.LimitsPolicy,
-	}
-	// The first message gives the age of the backlog only in a work queue, where every stored message is unfinished. Other
-	// streams also retain finished messages.
-	if info.Config.Retention == jetstream.WorkQueuePolicy && info.State.Msgs > 0 {
-		found.Oldest = info.TimeStamp.Sub(info.State.FirstTime)
+		Queue: info.Config.Retention == jetstream.WorkQueuePolicy, allConsumers: info.State.Consumers,
 	}
 	found.lacks, found.Fix = streams.Untaken(info.Config, want)
 	found.StandIn = !streams.StandsIn(info.Config).IsZero()
 	found.has, found.Floor = info.Config.Subjects, int64(info.State.FirstSeq)-1
-	if info.Config.Retention == jetstream.WorkQueuePolicy && info.State.Msgs > 0 && info.State.NumSubjects <= maxSubjects {
+	if found.Queue && info.State.Msgs > 0 && info.State.NumSubjects <= maxSubjects {
 		if found.BySubject, err = countBySubject(ctx, s); err != nil {
 			return found, err
 		}
@@ -80,20 +73,7 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 			Asks: c.NumWaiting > 0, Quiet: quiet(c), Stands: stands(c), Paused: c.Paused, Resumes: c.PauseRemaining,
 		})
 	}
-	if len(found.Consumers) == 1 {
-		found.Consumers[0].Oldest = found.Oldest
-	}
-	if err := consumers.Err(); err != nil {
-		return found, err
-	}
-	if len(found.Consumers) < info.State.Consumers { // a consumer that is not listed (a subscriber's, or one without a leader) may receive the other subjects
-		return found, nil
-	}
-	if len(found.Consumers) == 0 && info.Config.Retention == jetstream.LimitsPolicy { // this stream retains messages for subscribers that may be added later
-		return found, nil
-	}
-	found.Untaken, err = untaken(ctx, s, info, found.Consumers)
-	return found, err
+	return found, consumers.Err()
 }
 
 var fullError = regexp.MustCompile(`maximum (messages|bytes) exceeded`)
@@ -129,36 +109,6 @@ func sinceLast(info *jetstream.ConsumerInfo, times ...*time.Time) time.Duration 
 		}
 	}
 	return info.TimeStamp.Sub(last)
-}
-
-// untaken returns up to five subjects that have messages in the stream but no consumer. Counting messages by subject can
-// be expensive, so it does that in only two cases. The first is that the consumers do not cover all of the stream's
-// subjects. The second is that a work queue has more messages than its consumers account for, which can happen after a
-// subject was removed from the stream.
-func untaken(ctx context.Context, s jetstream.Stream, info *jetstream.StreamInfo, consumers []Consumer) ([]Untaken, error) {
-	taken := func(subject string) bool {
-		return slices.ContainsFunc(consumers, func(c Consumer) bool { return c.Takes(subject) })
-	}
-	left := int64(info.State.Msgs)
-	for _, c := range consumers {
-		left -= c.Waiting + c.InHand
-	}
-	more := info.Config.Retention == jetstream.WorkQueuePolicy && left > 0 && info.State.NumSubjects <= maxSubjects
-	if info.State.Msgs == 0 || !more && !slices.ContainsFunc(info.Config.Subjects, func(p string) bool { return !taken(p) }) {
-		return nil, nil
-	}
-	counts, err := countBySubject(ctx, s)
-	if err != nil {
-		return nil, err
-	}
-	var list []Untaken
-	for subject, n := range counts {
-		if !taken(subject) {
-			list = append(list, Untaken{subject, n})
-		}
-	}
-	slices.SortFunc(list, func(a, b Untaken) int { return strings.Compare(a.Subject, b.Subject) })
-	return list[:min(len(list), 5)], nil
 }
 
 func countBySubject(ctx context.Context, s jetstream.Stream) (map[string]int64, error) {

@@ -62,7 +62,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.must(err)
 			l.start(w.Run)
 			l.enqueue("jobs.invioce", 2)
-		}, holdups.NoConsumer, []string{"No consumer receives jobs.invioce.", "Did you mean jobs.invoice?", "jetbox cancel"}},
+		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.invioce.", "Did you mean jobs.invoice?", "jetbox cancel"}},
 		"the leader has no stream for a handler": {func(l *lab) {
 			l.relay()
 			l.worker(func() error { return nil })
@@ -76,31 +76,41 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 				return inbox.RetryAfter(time.Minute, errors.New("http billing.example: dial tcp 192.0.2.7:443: connect: connection refused"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.OneError, []string{"billing.example is unreachable.", "1 message on jobs.a is waiting for it"}},
+		}, holdups.OneError, []string{"jobs.a is failing.", "1 message has been failing", "Restore the service on billing.example"}},
 		"one customer violates a constraint": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
 				return inbox.RetryAfter(10*time.Second, errors.New("new row violates check constraint (SQLSTATE 23514)"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.OneError, []string{"jobs.a is failing with the same error.", "1 message failed with “new row violates check constraint", "jetbox show "}},
+		}, holdups.OneError, []string{"jobs.a is failing.", "was “new row violates check constraint", "jetbox show "}},
 		"a service accepts calls and does not answer": {func(l *lab) {
 			l.relay()
-			var calls atomic.Int32
-			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{BatchSize: 1, HandlerTimeout: time.Hour, DrainTimeout: time.Millisecond}, inbox.Handle("jobs.a", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
-				if calls.Add(1) > 4 {
-					<-ctx.Done()
-				}
-				return nil, ctx.Err()
-			}))
-			l.must(err)
-			l.start(w.Run)
-			// Wait until the worker is ready, so that the startup time does not count toward the handler's usual duration.
-			l.polling()
-			l.enqueue("jobs.a", 4)
-			testenv.Eventually(l.t, "the first messages to be done", func() bool { return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.inbox`) == 4 })
+			l.callingWorker(inbox.WorkerConfig{Calls: 2, HandlerTimeout: time.Hour}, func(ctx context.Context) { <-ctx.Done() })
 			l.enqueue("jobs.a", 3)
-		}, holdups.HandlerSlow, []string{"jobs.a is taking longer than usual.", "3 messages have been running for up to ", "none has finished in that time", "jetbox show "}},
+		}, holdups.HandlerSlow, []string{"The handler of jobs.a is slow.", "1 message is waiting to start", "calls setting", "jetbox show "}},
+		"a call ignores its timeout": {func(l *lab) {
+			l.relay()
+			l.callingWorker(inbox.WorkerConfig{HandlerTimeout: time.Hour}, func(ctx context.Context) { <-ctx.Done() })
+			l.enqueue("jobs.a", 1)
+			testenv.Eventually(l.t, "the call to be listed", func() bool { return testenv.Value[bool](l.t, l.db, `SELECT EXISTS (TABLE jetbox.at_work)`) })
+			l.exec(`UPDATE jetbox.running SET started_at = started_at - interval '59 minutes'`)
+			if got := l.holdups(); len(got) > 0 {
+				l.t.Errorf("found %+v before the timeout", got)
+			}
+			l.exec(`UPDATE jetbox.running SET started_at = started_at - interval '2 minutes'`)
+		}, holdups.HandlerSlow, []string{"is still running after its timeout", "jetbox show "}},
+		"another subject occupies the queue": {func(l *lab) {
+			l.relay()
+			l.callingWorker(inbox.WorkerConfig{Calls: 1, HandlerTimeout: time.Hour}, func(ctx context.Context) { <-ctx.Done() })
+			l.enqueue("jobs.a", 1)
+			l.enqueue("jobs.b", 2)
+		}, holdups.SharedQueue, []string{"jobs.b is waiting behind the backlog of queue default.", "2 messages are waiting to start (the oldest for at least"}},
+		"another program has published to a work queue": {func(l *lab) {
+			l.relay()
+			js := l.jetStream()
+			testenv.Eventually(l.t, "the stream", func() bool { _, err := js.Publish(l.t.Context(), "jobs.a", []byte("1")); return err == nil })
+		}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "1 message is waiting"}},
 		"a certificate has expired": {func(l *lab) {
 			l.relay()
 			var calls atomic.Int64
@@ -110,12 +120,12 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 					now.UTC().Format(time.RFC3339)+" is after 2026-01-02T03:04:05Z"))
 			})
 			l.enqueue("jobs.a", 3)
-		}, holdups.OneError, []string{"3 messages failed with", "Renew the certificate of billing.example"}},
+		}, holdups.OneError, []string{"3 messages have been failing", "Renew the certificate of billing.example"}},
 		"the worker was never started": {func(l *lab) {
 			l.relay()
 			l.enqueue("jobs.a", 2)
 			l.enqueue("jobs.b", 1)
-		}, holdups.NoWorker, []string{"No worker is processing stream JOBS.", "3 messages are waiting", "Start a worker", "jetbox worker"}},
+		}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "2 messages are waiting", "Start a worker", "jetbox worker"}},
 		"the database is read-only": {func(l *lab) {
 			l.enqueue("jobs.a", 2)
 			l.exec(`DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_read_only = on', current_database()); END $$`)
@@ -127,14 +137,14 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 				return inbox.Busy(time.Second, errors.New("function shop.ship(jetbox.message) does not exist (SQLSTATE 42883)"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.HandlerWaits, []string{"jobs.a is waiting for its handler to recover.", "Create the function shop.ship(jetbox.message)"}},
+		}, holdups.HandlerWaits, []string{"jobs.a is failing.", "do not count as attempts", "Create the function shop.ship(jetbox.message)"}},
 		"an endpoint takes nothing for ten minutes": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
 				return inbox.Busy(10*time.Minute, errors.New("http billing.example: answered 503 Service Unavailable"))
 			})
 			l.enqueue("jobs.a", 3)
-		}, holdups.HandlerWaits, []string{"billing.example", "3 messages", "will be retried as soon as one of them succeeds."}},
+		}, holdups.HandlerWaits, []string{"billing.example", "3 messages"}},
 		"a token has expired": {func(l *lab) {
 			l.relay()
 			l.worker(func() error { return inbox.Permanent(errors.New("http billing.example: answered 401 Unauthorized")) })
@@ -147,7 +157,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.must(err)
 			l.start(w.Run)
 			l.enqueue("jobs.gift", 1)
-		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.gift.", "1 message is waiting", "restart the worker"}},
+		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.gift.", "1 message is waiting", "Deploy a handler"}},
 		"an ordered key has no handler": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.gift', true)`)
 			l.relay()
@@ -184,7 +194,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.exec(`ALTER ROLE ` + login + ` NOLOGIN`)
 			l.exec(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1`, login)
 			l.enqueue("jobs.a", 2)
-		}, holdups.WorkerStuck, []string{"A worker for jobs.a has received messages, but is not running any.", "2 messages are waiting", "Postgres is rejecting its connections", "Check the worker's log"}},
+		}, holdups.WorkerStuck, []string{"A worker for jobs.a has received messages, but is not running any.", "2 messages are waiting", "rejected connection to Postgres", "Check the worker's log"}},
 		"an open transaction has answered a job that has not started": {func(l *lab) {
 			l.relay()
 			l.enqueue("jobs.a", 1)
@@ -197,22 +207,6 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.must(err)
 			l.start(w.Run)
 		}, holdups.OldTransaction, []string{" s.", "It has called jetbox.answer", "SELECT pg_terminate_backend("}},
-		"an endpoint works again": {func(l *lab) {
-			var works atomic.Bool
-			l.relay()
-			l.worker(func() error {
-				if works.Load() {
-					return nil
-				}
-				return inbox.RetryAfter(4*time.Minute, errors.New("http billing.example: answered 502 Bad Gateway"))
-			})
-			l.enqueue("jobs.a", 2)
-			testenv.Eventually(l.t, "two messages to fail", func() bool {
-				return testenv.Value[int](l.t, l.db, `SELECT count(*) FROM jetbox.failed_attempt WHERE retry_at IS NOT NULL`) == 2
-			})
-			works.Store(true)
-			l.enqueue("jobs.a", 1)
-		}, holdups.OneError, []string{"billing.example is working again.", "The remaining 2 messages will be processed within ", "jetbox retry --error billing.example"}},
 		"dead letters hold up keys for one reason": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
@@ -276,7 +270,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.must(err)
 			l.start(w.Run)
 			l.enqueue("jobs.a", 5)
-		}, holdups.Limited, []string{"used up by 2 messages that are waiting for an answer"}},
+		}, holdups.Limited, []string{"waiting for its limits", "2 messages are waiting for an answer"}},
 		"somebody has paused the consumer": {func(l *lab) {
 			l.relay()
 			l.worker(free)
@@ -343,24 +337,24 @@ func TestFind_CountsNoCancelledMessageThatNobodyTakes(t *testing.T) {
 	l.must(err)
 	l.start(w.Run)
 	l.enqueue("jobs.invioce", 2)
-	says := func(want string) {
+	says := func(want int64) {
 		t.Helper()
-		testenv.Eventually(t, want, func() bool {
-			found := ""
+		testenv.Eventually(t, "the number of messages", func() bool {
+			var found int64
 			for _, h := range l.holdups() {
 				if h.Check == holdups.NoConsumer {
-					found = h.Why
+					found = h.Messages
 				}
 			}
 			return found == want
 		})
 	}
-	says("2 messages are waiting in stream JOBS.")
+	says(2)
 	rows, err := l.db.Query(t.Context(), `SELECT message_id FROM jetbox.outbox ORDER BY id`)
 	l.must(err)
 	ids, err := pgx.CollectRows(rows, pgx.RowTo[uuid.UUID])
 	l.must(err)
-	for i, want := range []string{"1 message is waiting in stream JOBS.", ""} {
+	for i, want := range []int64{1, 0} {
 		l.must(operator.Cancel(t.Context(), l.db, "ada", ids[i], "worker"))
 		says(want)
 	}
@@ -382,21 +376,6 @@ func (l *lab) openReport(sql string) {
 	l.t.Cleanup(func() { _ = report.Rollback(context.Background()) })
 	_, err = report.Exec(l.t.Context(), `SET LOCAL application_name = 'report-of-the-month'; `+sql)
 	l.must(err)
-}
-
-func TestFind_DoesNotGiveTheDelayOfDeferredJobsAsTheRetryTimeOfOthers(t *testing.T) {
-	t.Parallel()
-	now := time.Now()
-	failing := func(subject string, waits bool, delay time.Duration) holdups.Failing {
-		return holdups.Failing{Subjects: []string{subject}, Error: "no", Newest: "no", Since: now, Last: now, Messages: 5, Waits: waits, Until: new(now.Add(delay))}
-	}
-	f := holdups.Facts{At: now, Failing: []holdups.Failing{failing("jobs.a", true, time.Hour), failing("jobs.b", false, 2*time.Minute)}}
-	if got := about(f, holdups.OneError); len(got) != 1 || !strings.Contains(got[0].Why, "within 2 min") {
-		t.Errorf("Find = %+v, want the retry time of jobs.b", got)
-	}
-	if got := about(f, holdups.HandlerWaits); len(got) != 1 || !strings.Contains(got[0].Why, "as soon as one of them succeeds") {
-		t.Errorf("Find = %+v, want no retry time for jobs.a", got)
-	}
 }
 
 func TestFind_DoesNotBlameWorkersForAReadOnlyDatabase(t *testing.T) {
@@ -458,4 +437,15 @@ func TestFind_NamesABlockingTransactionWhoseAgeIsHidden(t *testing.T) {
 			t.Errorf("found %+v (error: %v), want the transaction that has locked jetbox.%s", f.Transactions, err, table)
 		}
 	}
+}
+
+// callingWorker starts a worker that calls handle for all subjects, outside of a transaction.
+func (l *lab) callingWorker(cfg inbox.WorkerConfig, handle func(context.Context)) {
+	cfg.DrainTimeout = time.Millisecond
+	w, err := inbox.NewWorker(l.db, l.dial, cfg, inbox.On("jobs.>", func(ctx context.Context, _ inbox.Message[int]) (any, error) {
+		handle(ctx)
+		return nil, ctx.Err()
+	}))
+	l.must(err)
+	l.start(w.Run)
 }

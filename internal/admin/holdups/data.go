@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -102,6 +101,12 @@ FROM pg_settings WHERE name = 'default_transaction_read_only'`
 
 const streamNamesSQL = `SELECT ARRAY (SELECT name FROM jetbox.former_stream), ARRAY (SELECT name FROM jetbox.relay_stream)`
 
+const handlersSQL = `SELECT ARRAY (SELECT DISTINCT unnest(known) FROM jetbox.worker_handlers)`
+
+// originalSQL returns the database that this database was copied from, until a relay has become the leader here. After that, the relay
+// reports the problem itself.
+const originalSQL = `SELECT CASE WHEN jetbox.original() <> '' AND jetbox.copied_from() <> '' THEN jetbox.original() ELSE '' END`
+
 func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	if f.Embedded, err = locate.IsEmbedded(ctx, conn); err != nil {
 		return f, err
@@ -125,21 +130,16 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(countsSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.At, &f.Enqueued, &f.Done, &f.Dead) })
 	b.Queue(readOnlySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Standby, &f.ReadOnly) })
 	b.Queue(streamNamesSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.past, &f.current) })
-	b.Queue(failingSQL, isAway).Query(f.scanFailing)
-	b.Queue(overdueSQL, lasting).Query(into(&f.Overdue))
 	b.Queue(busySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Busy) })
 	b.Queue(transactionsSQL, oldTransaction).Query(into(&f.Transactions))
-	b.Queue(everHandledSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.EverHandled) })
 	b.Queue(locksSQL).Query(into(&f.Locks))
 	b.Queue(heldKeysSQL).Query(into(&f.Held))
 	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))
 	b.Queue(pausesSQL).Query(into(&f.Pauses))
 	b.Queue(subjectPausesSQL, SubjectCap+1).Query(into(&f.SubjectPauses))
-	b.Queue(unhandledSQL, SubjectCap+1).Query(into(&f.Unhandled))
-	b.Queue(heldSQL).Query(into(&f.held))
-	b.Queue(knownHandlersSQL).Query(into(&f.KnownHandlers))
-	b.Queue(removedSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Removed) })
+	b.Queue(handlersSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Handlers) })
 	b.Queue(originalSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Original) })
+	b.Queue(successesSQL, maxLabelled).Query(into(&f.Successes))
 	b.Queue(minutesSQL).Query(into(&f.Minutes))
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return f, fmt.Errorf("read tables: %w", err)
@@ -179,52 +179,6 @@ func readRefused(ctx context.Context, conn *pgx.Conn, list []Stream) error {
 	return nil
 }
 
-// cancelledSQL counts recently cancelled messages by subject.
-const cancelledSQL = `
-WITH recent AS (SELECT message_id, details FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 10000) a WHERE action = 'cancel')
-SELECT subject, sum(n)::bigint AS messages FROM (
-	SELECT i.subject, 1 AS n FROM (SELECT DISTINCT message_id FROM recent) c
-	CROSS JOIN LATERAL (SELECT i.subject FROM jetbox.inbox i WHERE i.message_id = c.message_id LIMIT 1) i
-	UNION ALL
-	SELECT s.key, s.value::bigint FROM recent, jsonb_each_text(details -> 'subjects') s) c -- bulk cancellations
-WHERE subject = ANY ($1) GROUP BY subject`
-
-// unfinishedSQL counts the recent unfinished messages of those subjects in $1 that used to have a handler on the stream $2. It leaves out
-// the messages that a worker has parked, which are reported separately.
-const unfinishedSQL = `
-WITH recent AS MATERIALIZED (
-	SELECT DISTINCT message_id, subject FROM jetbox.outbox WHERE id > (SELECT last_value - 10000 FROM jetbox.outbox_id_seq) AND subject = ANY ($1)
-), unfinished AS MATERIALIZED (
-	SELECT subject FROM recent WHERE message_id NOT IN (SELECT jetbox.ended(ARRAY (SELECT message_id FROM recent)))
-		AND NOT EXISTS (SELECT FROM jetbox.held_job h WHERE h.place = 'postponed' AND h.message_id = recent.message_id OFFSET 0))
-SELECT s AS subject, (SELECT count(*) FROM unfinished u WHERE u.subject = s) AS messages FROM unnest($1::text[]) s
-WHERE EXISTS (SELECT FROM jetbox.consumer c WHERE c.stream = $2 AND jetbox.matches(s, c.has_handled))`
-
-// leaveOutFinished removes finished messages from the counts in s.Untaken. A cancelled message stays in the stream until a consumer
-// receives it, and a stream with the "limits" retention policy also keeps completed messages.
-func (s *Stream) leaveOutFinished(ctx context.Context, conn *pgx.Conn) error {
-	var subjects []string
-	for _, u := range s.Untaken {
-		subjects = append(subjects, u.Subject)
-	}
-	if len(subjects) == 0 {
-		return nil
-	}
-	var unfinished []Untaken
-	cancelled, err := database.Collect[Untaken](ctx, conn, "count cancelled messages", cancelledSQL, subjects)
-	if err == nil && s.Events {
-		unfinished, err = database.Collect[Untaken](ctx, conn, "count unfinished messages", unfinishedSQL, subjects, s.Name)
-	}
-	for _, c := range cancelled {
-		s.Untaken[slices.Index(subjects, c.Subject)].Messages -= c.Messages
-	}
-	for _, u := range unfinished {
-		s.Untaken[slices.Index(subjects, u.Subject)] = u
-	}
-	s.Untaken = slices.DeleteFunc(s.Untaken, func(u Untaken) bool { return u.Messages <= 0 })
-	return err
-}
-
 const isMinuteKeptSQL = `SELECT EXISTS (SELECT FROM jetbox.flow_minute WHERE minute = date_trunc('minute', now()))`
 
 // isMinuteKept reports whether any process has called keepMinute in this minute. It returns false if the query fails, and the
@@ -256,17 +210,13 @@ type SubjectStatus struct {
 	FromFile       bool `json:"from_file"`
 	// Waiting counts the messages that are waiting for their turn, and AtWork the messages that hold a turn. Both are capped at
 	// SubjectCap.
-	Waiting    int64         `json:"waiting"`
-	AtWork     int64         `json:"at_work"`
-	Unanswered int64         `json:"-"` // how many of the running messages are waiting for an external answer
-	Unstarted  int64         `json:"-"` // how many messages have held a turn for several seconds, but are not running
-	LimitedFor time.Duration `json:"-"` // how long a limit has been delaying a message that is otherwise ready
-	MissedFor  time.Duration `json:"-"` // how long a message of an ordered key has been due without being blocked
+	Waiting int64 `json:"waiting"`
+	AtWork  int64 `json:"at_work"`
+	Missed  bool  `json:"-"` // the rule only orders its messages, and the next message of a key has been due for a minute
 }
 
-// subjectsSQL reads a bounded number of waiting messages per rule. It infers why a message is still waiting although it is due and
-// no earlier message of its ordered key blocks it: if the rule has a limit, the limit is the cause; otherwise, the relay has missed
-// the message. Messages that have neither a rule nor a unique key are not counted, because they are only waiting for a retry.
+// subjectsSQL reads a bounded number of waiting messages per rule. Messages that have neither a rule nor a unique key are not counted,
+// because they are only waiting for a retry.
 const subjectsSQL = `
 WITH subject AS (
 	SELECT pattern, ordered, skip_dead, fair, coalesce(at_once, 0) AS at_once, coalesce(at_once_per_key, 0) AS at_once_per_key,
@@ -275,21 +225,15 @@ WITH subject AS (
 	UNION ALL
 	SELECT '', false, false, false, 0, 0, 0, 0, false WHERE EXISTS (SELECT FROM jetbox.live_waiting WHERE pattern = '' AND due_at IS DISTINCT FROM 'infinity')
 )
-SELECT s.*, w.waiting, turns.*, coalesce(now() - w.oldest, '0') AS limited_for, coalesce(now() - w.missed, '0') AS missed_for
-FROM subject s CROSS JOIN LATERAL (SELECT s.at_once + s.at_once_per_key + s.per_second + s.per_second_per_key > 0 AS has) lim
-CROSS JOIN LATERAL (
-	SELECT count(*) FILTER (WHERE s.pattern <> '' OR w.unique_key IS NOT NULL) AS at_work, count(*) FILTER (WHERE w.awaited) AS unanswered,
-		count(*) FILTER (WHERE w.turn_at < now() - interval '3 seconds' AND NOT w.awaited
-			AND NOT EXISTS (SELECT FROM jetbox.at_work r WHERE r.message_id = w.message_id OFFSET 0)) AS unstarted
-	FROM (SELECT w.message_id, w.unique_key, w.turn_at, EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id AND NOT a.early OFFSET 0) AS awaited
-		FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) w) turns
-CROSS JOIN LATERAL (
-	SELECT count(*) FILTER (WHERE counts) AS waiting, min(due_at) FILTER (WHERE lim.has AND due_at <= now() AND NOT (s.ordered AND w.line <> '' AND EXISTS (
-		SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.id < w.id))) AS oldest,
-		min(due_at) FILTER (WHERE s.ordered AND NOT lim.has AND due_at <= now()
+SELECT s.*, w.*, (
+	SELECT count(*) FILTER (WHERE s.pattern <> '' OR w.unique_key IS NOT NULL)
+	FROM (SELECT w.unique_key FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NOT NULL LIMIT @cap + 1) w) AS at_work
+FROM subject s CROSS JOIN LATERAL (
+	SELECT count(*) FILTER (WHERE s.pattern <> '' OR w.unique_key IS NOT NULL) AS waiting,
+		count(*) FILTER (WHERE s.ordered AND s.at_once + s.at_once_per_key + s.per_second + s.per_second_per_key = 0 AND due_at < now() - interval '1 minute'
 			AND NOT EXISTS (SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.id < w.id)
-			AND NOT EXISTS (SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.turn_at IS NOT NULL)) AS missed
-	FROM (SELECT w.id, w.line, w.due_at, s.pattern <> '' OR w.unique_key IS NOT NULL AS counts FROM jetbox.live_waiting w
+			AND NOT EXISTS (SELECT FROM jetbox.live_waiting d WHERE d.pattern = s.pattern AND d.line = w.line AND d.turn_at IS NOT NULL)) > 0 AS missed
+	FROM (SELECT w.id, w.line, w.due_at, w.unique_key FROM jetbox.live_waiting w
 		WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND w.due_at IS DISTINCT FROM 'infinity' LIMIT @cap + 1) w) w
 ORDER BY s.pattern = '', s.pattern LIMIT 100`
 

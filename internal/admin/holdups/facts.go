@@ -24,13 +24,9 @@ import (
 type Facts struct {
 	At            time.Time // according to the database's clock
 	Outbox        inspect.OutboxStatus
-	Retrying      int64 // messages that will be retried
-	MoreRetrying  bool  // Retrying is only a lower bound
 	Dead          int64 // the number of dead letters; only a lower bound if it exceeds DeadCap
-	Failing       []Failing
 	Transactions  []Transaction
 	Locks         []Lock
-	Overdue       []Overdue
 	Subjects      []SubjectStatus // the subjects that have a rule
 	Held          []HeldKeys
 	Subscriptions []outbox.SubscriptionStatus
@@ -40,12 +36,9 @@ type Facts struct {
 	Pauses        []Pause
 	recorded      []Consumer // the consumers that are paused according to Postgres
 	SubjectPauses []SubjectPause
-	Unhandled     []Unhandled
-	held          []heldSubject
-	KnownHandlers []KnownHandler
-	Removed       []string // subjects that a deployment has left without a handler or stream, possibly only for a while
-	EverHandled   []string // the subjects that have had a handler, and so are not misspelled
+	Handlers      []string // the subjects of the handlers of all running programs, and of the last process of each stopped program
 	Original      string   // set if the database is a copy that is waiting for its original's streams
+	Successes     []Success
 	Daemons       []daemon.Alive
 	Minutes       []Minute // the samples of the last hour, oldest first
 	Standby       bool     // the database is a standby
@@ -57,7 +50,7 @@ type Facts struct {
 	EnqueuedPerSecond, PublishedPerSecond float64
 
 	// Activity has the subjects with unfinished jobs, dead letters or recently finished jobs, sorted by subject. It is nil unless
-	// ReadActivity has succeeded.
+	// ReadActivity has succeeded, and Find reports no subject without it.
 	Activity []Activity
 
 	// Embedded is set if the database is served by jetbox up or package embedded.
@@ -78,8 +71,7 @@ const (
 	SubjectCap     = DeadCap          // the limit when counting the messages of a subject with a rule
 	heldCap        = 100              // the limit when counting keys that are blocked by dead letters
 	maxSubjects    = 10_000           // a work queue with more subjects is not searched for leftover messages
-	many           = 3                // an error is reported immediately if this many messages share it
-	lasting        = 5 * time.Second  // how long a message must be failing or stalled to be reported
+	lasting        = 5 * time.Second  // a job that has been due for this long and has not started is overdue
 	Forever        = daemon.Forever   // a longer pause counts as indefinite
 	oldTransaction = time.Minute      // the age at which an open transaction that has written to the outbox is reported
 	patience       = 2 * time.Second  // the timeout for NATS, and how long Read runs before it checks for a blocking lock
@@ -116,20 +108,20 @@ type Stream struct {
 	Subjects   []string
 	Gone, Full bool
 	Messages   int64
-	Oldest     time.Duration // the age of the oldest waiting message, or zero if unknown
+	Queue      bool // whether the stream is a work queue
 	Replicas   int
-	Events     bool             // whether the retention policy is "limits", which allows other services to subscribe
 	StandIn    bool             // whether this is an in-memory substitute for a stream whose files NATS may still have
 	Floor      int64            // the sequence number just before the stream's first message
 	BySubject  map[string]int64 // the number of messages per subject; only for a work queue with at most maxSubjects subjects
 	Consumers  []Consumer
-	Untaken    []Untaken
 	Refused    []Untaken // subjects whose messages stay in Postgres, because another program's stream does not accept them
 	Fix        string    // the change to jetbox.yaml that would fix Refused
 	has, lacks []string
+
+	allConsumers int // includes subscribers, and consumers without a leader, which Consumers does not list
 }
 
-// Untaken is a subject that no consumer receives, with the number of its messages.
+// Untaken is a subject that a stream does not accept, with the number of its messages.
 type Untaken struct {
 	Subject  string
 	Messages int64
@@ -142,7 +134,6 @@ type Consumer struct {
 	Subjects     []string      // if empty, the consumer receives all subjects
 	Waiting      int64         // messages that have not been delivered yet
 	InHand       int64         // unacknowledged messages, including those waiting for a retry
-	Oldest       time.Duration // the age of the oldest message, or zero if unknown
 	Asks         bool          // a worker is waiting for messages
 	Quiet        time.Duration // the time since the last delivery or acknowledgement
 	Stands       time.Duration // the time since the ack floor last advanced, or zero if nothing is unacknowledged
@@ -217,7 +208,7 @@ func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away erro
 		if f, err = readDatabase(ctx, conn); err != nil {
 			return err
 		}
-		return errors.Join(f.readDied(ctx, conn), f.readSucceeded(ctx, conn), f.readUsual(ctx, conn))
+		return f.readDied(ctx, conn)
 	})
 	if err != nil {
 		return f, fmt.Errorf("check for problems: %w", err)
@@ -232,11 +223,7 @@ func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away erro
 		return f, nil
 	}
 	err = unlessBlocked(ctx, conn.Config(), func(ctx context.Context) error {
-		errs := []error{readRefused(ctx, conn, f.Streams), f.readAnswering(ctx, conn)}
-		for i := range f.Streams {
-			errs = append(errs, f.Streams[i].leaveOutFinished(ctx, conn))
-		}
-		return errors.Join(errs...)
+		return errors.Join(readRefused(ctx, conn, f.Streams), f.readAnswering(ctx, conn))
 	})
 	if err != nil {
 		return f, fmt.Errorf("check for problems: %w", err)

@@ -86,7 +86,9 @@ func Find(f Facts) []Holdup {
 	if f.Original != "" { // the streams and consumers belong to the original
 		return []Holdup{f.copyOfOriginal()}
 	}
-	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(), f.broker(), f.subscriptions(), f.workers(), f.subjectPauses(), f.untaken(), f.unhandled(), f.streamless(), f.unconsumed(), f.failures(), f.overdue(), f.keys(), f.died(), f.limits(), f.missed(), f.transactions(), f.backlogs(), f.growth(), f.behind(), f.standIns())
+	jobs := f.jobs()
+	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(jobs), f.broker(), f.refused(), f.subscriptions(), f.unconsumed(), f.pauses(), jobs, f.eventConsumers(jobs),
+		f.keys(), f.died(), f.transactions(), f.behind(), f.standIns())
 	if slices.ContainsFunc(list, func(h Holdup) bool { return h.Check == ReadOnly }) { // workers cannot process messages in a read-only database
 		list = slices.DeleteFunc(list, blamesWorker)
 	}
@@ -100,14 +102,25 @@ func Find(f Facts) []Holdup {
 	return list
 }
 
+// copyOfOriginal describes the problem that a copied database is connected to the original's NATS server.
+func (f Facts) copyOfOriginal() Holdup {
+	name, _, _ := strings.Cut(f.Original, "@")
+	return Holdup{
+		Level: Stopped, Check: Copy, What: "This database is a copy of database " + name + ", and uses the same NATS.", Messages: f.Outbox.Pending,
+		Why:  f.pending("New messages will stay in the outbox.") + " Its daemons are waiting, so that they do not run the original's jobs.",
+		Next: "Give the copy a NATS server of its own. If the copy replaces the original, stop the original's daemons, and then run", Command: streams.TakeOverCommand,
+	}
+}
+
 func blamesWorker(h Holdup) bool { return h.Check == NoWorker || h.Check == WorkerStuck }
 
-func (f Facts) relay() []Holdup {
+// relay reports why no relay is publishing. jobs are the problems of the subjects.
+func (f Facts) relay(jobs []Holdup) []Holdup {
 	switch o := f.Outbox; {
 	case o.PausedUntil != nil:
 		return []Holdup{{
 			Level: Stopped, Check: RelayPaused, What: "The relay is paused" + f.until(*o.PausedUntil) + ".",
-			Why: f.whoPaused("") + f.pending("New messages stay in the outbox.") + choose(len(f.held) > 0, " Messages that are waiting for their turn are not released.", "") +
+			Why: f.whoPaused("") + f.pending("New messages stay in the outbox.") + choose(len(f.Subjects) > 0, " Messages that are waiting for their turn are not released.", "") +
 				choose(errors.Is(f.away, locate.ErrPaused), " Published messages are waiting too, because the embedded NATS server was stopped during the pause.", ""),
 			Next: "Resume it with", Command: "jetbox resume relay", Messages: o.Pending,
 		}}
@@ -116,7 +129,7 @@ func (f Facts) relay() []Holdup {
 			Level: Stopped, Check: RelayTrouble, What: "The relay cannot publish.",
 			Why: f.pending("New messages will stay in the outbox.") + " It reports: " + f.trouble(o.Leader) + ".", Next: remedy(f.trouble(o.Leader)) + ". The relay then recovers automatically", Messages: o.Pending,
 		}}
-	case f.ReadOnly != "" && !f.Standby && slices.ContainsFunc(f.workers(), blamesWorker), o.Leader == "" && (f.Standby || f.ReadOnly != ""):
+	case f.ReadOnly != "" && !f.Standby && slices.ContainsFunc(jobs, blamesWorker), o.Leader == "" && (f.Standby || f.ReadOnly != ""):
 		return []Holdup{f.readOnly()}
 	case o.Leader == "":
 		return []Holdup{f.orRelay(Holdup{
@@ -125,6 +138,11 @@ func (f Facts) relay() []Holdup {
 		})}
 	}
 	return nil
+}
+
+// isPublishing reports whether a relay is the leader and can reach NATS.
+func (f Facts) isPublishing() bool {
+	return f.Outbox.Leader != "" && f.Outbox.PausedUntil == nil && f.NATS == ""
 }
 
 // readOnly returns the problem to report for a read-only database. It ignores the errors that processes have reported, because
@@ -301,6 +319,35 @@ func (f Facts) broker() (list []Holdup) {
 		}
 	}
 	return list
+}
+
+// refused reports the subjects that a stream does not accept, although they are declared.
+func (f Facts) refused() (list []Holdup) {
+	for _, s := range f.Streams {
+		for _, u := range s.Refused {
+			list = append(list, Holdup{
+				Level: Stopped, Check: StreamRefuses, Stream: s.Name, Subject: u.Subject,
+				What: "Stream " + s.Name + " does not accept " + u.Subject + ", because another program has set its subjects.",
+				Why:  waits(u.Messages, 0, "in Postgres"), Next: "To change the stream, " + s.Fix + ", and restart the relay", Messages: u.Messages,
+			})
+		}
+	}
+	return list
+}
+
+// behind reports a leader whose backlog is growing or old, although nothing visible blocks it.
+func (f Facts) behind() []Holdup {
+	o, before := f.Outbox, f.ago(5*time.Minute)
+	h := Holdup{Level: Slow, Check: Behind, What: "The relay is falling behind.", Why: f.pending(""), Next: "Check the relay's log and the write latency of NATS", Messages: o.Pending}
+	switch {
+	case !f.isPublishing() || slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
+		return nil
+	case before != nil && o.Pending >= 1000 && o.Pending > before.Pending+before.Pending/5: // a smaller difference may be a fluctuation
+		h.Check, h.What = Growing, "Messages are arriving faster than the relay can publish them."
+	case o.OldestPendingAge < time.Minute:
+		return nil
+	}
+	return []Holdup{h}
 }
 
 // standIns reports the streams that have been replaced by an in-memory stand-in. Their messages are processed as usual.

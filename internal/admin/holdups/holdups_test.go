@@ -107,7 +107,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				_, err := l.jetStream().CreateConsumer(l.t.Context(), "JOBS", jetstream.ConsumerConfig{Durable: "other", FilterSubject: "jobs.b"})
 				l.must(err)
 			}
-		}, "No consumer receives jobs.b. 4 messages are waiting"},
+		}, "4 messages are waiting"},
 		holdups.OneError: {func(l *lab) func() {
 			l.relay()
 			broken := make(chan struct{})
@@ -121,7 +121,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 12)
 			return func() { close(broken) }
-		}, "jobs.a is failing with the same error. 12 messages failed with “billing is away”"},
+		}, "jobs.a is failing. 12 messages have been failing"},
 		holdups.HandlerWaits: {func(l *lab) func() {
 			l.relay()
 			var free atomic.Bool
@@ -133,7 +133,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 12)
 			return func() { free.Store(true) }
-		}, "jobs.a is waiting for its handler to recover. 12 messages were deferred because of “billing is away”"},
+		}, "jobs.a is failing. 12 messages have been failing"},
 		holdups.HeldKey: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
@@ -160,7 +160,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				return tag.RowsAffected() == 2
 			})
 			return release
-		}, "The backlog of jobs.a is waiting for its limits: 1 concurrently. 2 messages are waiting, and the oldest has been due for at least 2 min"},
+		}, "The backlog of jobs.a is waiting for its limits: 1 concurrently. 2 messages are waiting to start (the oldest for at least 2 min"},
 		holdups.Missed: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
@@ -177,14 +177,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				return tag.RowsAffected() == 2
 			})
 			return func() { l.must(change.Rollback(l.t.Context())) }
-		}, "The messages of one key on jobs.a are stalled, although nothing is blocking them. The first message has been due for 2 min"},
-		holdups.Growing: {func(l *lab) func() {
-			l.exec(`INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done) VALUES (now() - interval '6 minutes', 0, '{"JOBS": 10}', 0, 0)`)
-			l.relay()
-			release := l.hangingWorker()
-			l.enqueue("jobs.a", 30_000) // more than the consumer delivers without acknowledgements
-			return func() { release(); l.exec(`DELETE FROM jetbox.flow_minute`) }
-		}, "Messages are arriving faster than the workers of stream JOBS can process them. 10 messages were waiting a few minutes ago"},
+		}, "The relay has not released the next message of a key on jobs.a. 2 messages are waiting to start (the oldest for at least 2 min"},
 	} {
 		t.Run(check, func(t *testing.T) {
 			t.Parallel()
@@ -233,9 +226,11 @@ func TestFind_LeavesOutWhatIsCancelled(t *testing.T) {
 	l.enqueue("jobs.a", 12)
 	l.enqueue("jobs.b", 12)
 	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'worker', 1, 'billing is away', now() + interval '1 hour' FROM jetbox.outbox`)
-	says("jobs.a and jobs.b are failing with the same error. 24 messages")
+	says("jobs.b is failing. 12 messages")
 	cancel(`SELECT message_id FROM jetbox.outbox WHERE subject = 'jobs.b'`)
-	says("jobs.a is failing with the same error. 12 messages")
+	if got := about(l.facts(), holdups.OneError); len(got) != 1 || got[0].Subject != "jobs.a" || got[0].Messages != 12 {
+		t.Errorf("found %+v, want only the 12 messages of jobs.a", got)
+	}
 
 	l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.c', true)`)
 	l.enqueue("jobs.c", 3)
@@ -276,12 +271,12 @@ func TestFind_IgnoresTheAttemptsThatAMovedMessageLeftBehind(t *testing.T) {
 func TestFind_NamesWhatFailsNowBesideManyThatWaitForLong(t *testing.T) {
 	t.Parallel()
 	l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}
-	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, failed_at, retry_at)
-		SELECT gen_random_uuid(), 'worker', 0, 'billing is away', now() - interval '1 minute', now() + interval '1 hour' FROM generate_series(1, 25000)`)
+	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, job_subject, attempt, error, failed_at, retry_at)
+		SELECT gen_random_uuid(), 'worker', 'jobs.b', 0, 'billing is away', now() - interval '1 minute', now() + interval '1 hour' FROM generate_series(1, 25000)`)
 	l.enqueue("jobs.a", 12)
 	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'worker', 1, 'no paper', now() + interval '1 hour' FROM jetbox.outbox`)
 	got := l.holdups()
-	for _, want := range []string{"At least 1,988 messages were deferred because of “billing is away”", "jobs.a is failing with the same error. At least 12 messages"} {
+	for _, want := range []string{"jobs.b is failing. At least 2,000 messages", "jobs.a is failing. 12 messages"} {
 		if !slices.ContainsFunc(got, func(h holdups.Holdup) bool { return strings.Contains(h.What+" "+h.Why, want) }) {
 			t.Errorf("found %+v, want %s", got, want)
 		}
@@ -375,5 +370,16 @@ func TestFind_NamesARelayThatIsBehindWithoutAnotherCause(t *testing.T) {
 	f.Streams, f.Outbox.OldestPendingAge = nil, time.Second
 	if got := holdups.Find(f); len(got) > 0 {
 		t.Errorf("found %+v, want nothing", got)
+	}
+}
+
+func TestFind_NamesARelayWhoseBacklogIsGrowing(t *testing.T) {
+	t.Parallel()
+	for before, want := range map[int64]int{100: 1, 4900: 0} {
+		f := holdups.Facts{At: time.Now(), Outbox: outbox.Status{Leader: "r", Pending: 5000}}
+		f.Minutes = []holdups.Minute{{Minute: f.At.Add(-6 * time.Minute), Pending: before}}
+		if got := about(f, holdups.Growing); len(got) != want {
+			t.Errorf("after a backlog of %d: found %+v, want %d problems", before, got, want)
+		}
 	}
 }

@@ -2,6 +2,7 @@ package holdups_test
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -123,7 +124,14 @@ func (l *lab) facts() holdups.Facts {
 	var f holdups.Facts
 	l.must(l.db.AcquireFunc(l.t.Context(), func(c *pgxpool.Conn) (err error) {
 		f, err = holdups.Read(l.t.Context(), c.Conn(), js, away, []jetstream.StreamConfig{l.stream})
-		return err
+		if err != nil {
+			return err
+		}
+		return f.ReadActivity(l.t.Context(), c.Conn())
 	}))
 	return f
+}
+
+func about(f holdups.Facts, check string) []holdups.Holdup {
+	return slices.DeleteFunc(holdups.Find(f), func(h holdups.Holdup) bool { return h.Check != check })
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/lab/proxy"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -26,7 +27,7 @@ func TestFind_AdvisesNoSeparateDaemonOrServerForTheEmbeddedNATS(t *testing.T) {
 	for want, f := range map[string]holdups.Facts{
 		"or run: jetbox up":                      {NATS: "connection refused"},
 		"of the leader, host/1, is unreachable.": {NATS: "timed out", Outbox: leader},
-		"Add a handler":                          {Outbox: leader, Streams: idle},
+		"Start a process that has a handler":     {Outbox: leader, Streams: idle},
 	} {
 		f.Embedded = true
 		got := holdups.Find(f)
@@ -95,5 +96,25 @@ func TestRead_WaitsForAPostgresThatIsOnlySlow(t *testing.T) {
 	})
 	if err != nil {
 		t.Errorf("Read = %v after %v, want the facts", err, time.Since(start))
+	}
+}
+
+func TestFind_DoesNotBlameNATSIfPostgresRefusesTheRelay(t *testing.T) {
+	t.Parallel()
+	for _, leader := range []string{"", "r"} {
+		f := holdups.Facts{NATS: "unreachable", Daemons: []daemon.Alive{{Name: "r", Kind: "relay", Details: daemon.Details{Trouble: "connect to Postgres: too many connections"}}}}
+		f.Outbox.Leader = leader
+		if found := holdups.Find(f); len(found) != 1 || !strings.Contains(found[0].Why, "too many connections") {
+			t.Errorf("problems = %+v, want only the relay's error", found)
+		}
+	}
+}
+
+func TestFind_ExplainsAMissingStreamDuringTheSwitchToAnExternalNATS(t *testing.T) {
+	t.Parallel()
+	f := holdups.Facts{Embedded: true, Streams: []holdups.Stream{{Name: "JOBS", Gone: true}}}
+	f.Outbox.Leader = "old"
+	if got := about(f, holdups.StreamGone); len(got) != 1 || got[0].Level != holdups.Slow || !strings.Contains(got[0].Next, "finish the deployment") {
+		t.Errorf("Find = %+v, want advice to finish the deployment", got)
 	}
 }

@@ -18,6 +18,8 @@ import (
 
 // Watcher caches Facts. It polls Postgres and NATS at most every two seconds, regardless of the number of callers. Without callers,
 // it polls every five minutes for the charts, unless another process has already stored that minute's sample.
+//
+// It is also a Prometheus collector, and each scrape counts as a caller.
 type Watcher struct {
 	DB        *pgxpool.Pool
 	Dial      func() (*nats.Conn, error)

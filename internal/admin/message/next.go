@@ -71,8 +71,6 @@ func (s Status) publishing(f holdups.Facts) Next {
 		return Next{For: "NATS: " + f.Off.Found}
 	case f.NATS != "":
 		return Next{For: "NATS, which is unreachable"}
-	case waits == itsTime && s.Subject != nil && f.LacksStream(*s.Subject):
-		return Next{For: "a relay that has a stream for its subject"}
 	case busy != "" && waits == itsTime:
 		return s.untilTaken(busy, f)
 	case value(s.Attempts) > 0 && (waits == itsTime || waits == itsTurn):
@@ -152,10 +150,13 @@ func (s Status) busy() string {
 	return "its handler to recover (" + why + ")"
 }
 
+// longWait is the retry delay above which a deferred message is expected to run earlier than scheduled.
+const longWait = 5 * time.Minute
+
 // untilTaken implements Await for a message whose handler is busy. It omits a distant retry time, because the message is retried
 // earlier, as soon as the handler completes any message.
 func (s Status) untilTaken(busy string, f holdups.Facts) Next {
-	if s.RunAt != nil && s.RunAt.Sub(f.At) > holdups.LongWait {
+	if s.RunAt != nil && s.RunAt.Sub(f.At) > longWait {
 		return Next{For: busy}
 	}
 	return Next{busy, s.RunAt}

@@ -31,12 +31,19 @@ SELECT s.pattern, (SELECT count(*) FROM (
 	SELECT FROM jetbox.live_waiting w WHERE w.pattern = s.pattern AND w.turn_at IS NULL AND coalesce(w.due_at, '-infinity') <= now() LIMIT $1) w)
 FROM (SELECT pattern FROM jetbox.subject UNION ALL SELECT '') s`
 
-// MeasureWaiting updates the gauge for messages that are waiting for their turn. It keeps the previous values if the
+const retryingSQL = `
+SELECT count(*) FROM (SELECT DISTINCT message_id FROM jetbox.failed_attempt LIMIT $1) f
+WHERE EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = f.message_id AND w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity' OFFSET 0)`
+
+// MeasureWaiting updates the gauges for messages that are waiting for their turn or for a retry. It keeps the previous values if a
 // query fails.
 func (m *Relay) MeasureWaiting(ctx context.Context, conn *pgx.Conn) {
 	found := map[string]float64{}
 	var pattern string
 	var n float64
+	if err := conn.QueryRow(ctx, retryingSQL, inspect.CountedAtMost).Scan(&n); err == nil {
+		m.Retrying.Set(n)
+	}
 	rows, _ := conn.Query(ctx, waitingSQL, inspect.CountedAtMost) // ForEachRow returns the query's error
 	if _, err := pgx.ForEachRow(rows, []any{&pattern, &n}, func() error { found[pattern] = n; return nil }); err != nil {
 		return

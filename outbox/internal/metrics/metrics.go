@@ -22,6 +22,7 @@ type Relay struct {
 	pending   prometheus.Gauge
 	oldest    prometheus.Gauge
 	Waiting   *prometheus.GaugeVec
+	Retrying  prometheus.Gauge
 
 	subscriptions subscriptions
 }
@@ -63,6 +64,8 @@ func New() *Relay {
 				"The subject label is the rule's pattern, or empty for unique keys. At most 100,000 are counted per subject, and none while " +
 				"the relay is paused.",
 		}, []string{"subject"}),
+		Retrying: gauge("outbox_waiting_messages_for_retry",
+			"Number of messages that are waiting in Postgres for the relay to publish their next attempt. At most 100,000 are counted."),
 		subscriptions: newSubscriptions(),
 	}
 }
@@ -73,7 +76,7 @@ func (m *Relay) Register(reg prometheus.Registerer) error {
 		return nil
 	}
 	for _, c := range []prometheus.Collector{
-		m.Active, m.Published, m.Dead, m.Failures, m.Duration, m.Size, m.polls, m.wakeups, m.Rewinds, m.Resent, m.pending, m.oldest, m.Waiting,
+		m.Active, m.Published, m.Dead, m.Failures, m.Duration, m.Size, m.polls, m.wakeups, m.Rewinds, m.Resent, m.pending, m.oldest, m.Waiting, m.Retrying,
 		m.subscriptions.imported, m.subscriptions.lag, m.subscriptions.lagAge, m.subscriptions.hasGap, m.subscriptions.stalled,
 	} {
 		if err := reg.Register(c); err != nil {

@@ -143,7 +143,7 @@ WITH declared AS MATERIALIZED (
 	UPDATE jetbox.repeat r SET next_at = next,
 		skipped_at = CASE WHEN busy THEN due ELSE skipped_at END,
 		last_at = CASE WHEN busy OR due IS NULL THEN last_at ELSE due END,
-		message_id = CASE WHEN busy OR due IS NULL THEN message_id ELSE mine.id END
+		message_id = CASE WHEN busy OR due IS NULL THEN message_id ELSE mine.id END, succeeded_at = jetbox.last_success(message_id, succeeded_at)
 	FROM mine WHERE r.name = mine.name
 	RETURNING r.*, place, busy OR due IS NULL AS silent
 )

@@ -2,6 +2,8 @@ package holdups
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -58,21 +60,45 @@ func (f Facts) PauseOf(subject, key string) *SubjectPause {
 	return nil
 }
 
-func (f Facts) subjectPauses() (list []Holdup) {
-	for _, p := range f.SubjectPauses {
-		why := "It was paused by " + p.Actor + " " + words.Ago(f.At.Sub(p.PausedAt)) + "."
-		if p.Cancelling {
-			why += " The pause belongs to a cancellation that is still running or was killed."
+// pauses reports each pause of a consumer or a subject, with the subjects whose jobs are waiting for it to end.
+func (f Facts) pauses() (list []Holdup) {
+	consumers := slices.DeleteFunc(f.Consumers(), func(c Consumer) bool { return !c.Paused })
+	for _, c := range f.recorded { // the embedded server may be unavailable, or may not have the consumer of a stopped queue
+		if !slices.ContainsFunc(f.Consumers(), func(o Consumer) bool { return o.Stream == c.Stream && o.Name == c.Name }) {
+			consumers = append(consumers, c)
 		}
-		if p.Parked > 0 {
-			why += " At least " + words.Number(min(p.Parked, SubjectCap)) + choose(p.Parked == 1, " message is", " messages are") + " waiting."
+	}
+	for _, c := range consumers {
+		n, waiting := f.dueOn(f.SubjectsOf(c))
+		list = append(list, Holdup{
+			Level: Stopped, Check: ConsumerPaused, Stream: c.Stream, Consumer: c.Name, What: "Consumer " + c.Name + " is paused" + f.until(f.At.Add(c.Resumes)) + ".",
+			Why: f.whoPaused(c.Name) + waiting, Next: "Resume it with", Command: "jetbox resume consumer --stream " + c.Stream + " --consumer " + c.Name, Messages: n,
+		})
+	}
+	for _, p := range f.SubjectPauses {
+		n, waiting := f.dueOn([]string{p.Pattern})
+		if p.Key != "" {
+			n, waiting = p.Parked, "At least "+waits(min(p.Parked, SubjectCap), 0, "with this key")
 		}
 		list = append(list, Holdup{
 			Level: Stopped, Check: SubjectPaused, Subject: p.Pattern, MessageKey: p.Key, What: "The " + p.Name() + " is paused" + f.until(p.Until) + ".",
-			Why: why, Next: choose(p.Cancelling, "The pause will end automatically. "+
+			Why: "It was paused by " + p.Actor + " " + words.Ago(f.At.Sub(p.PausedAt)) + ". " +
+				choose(p.Cancelling, "The pause belongs to a cancellation that is still running or was killed. ", "") + waiting,
+			Next: choose(p.Cancelling, "The pause will end automatically. "+
 				"If the cancelling process was killed more than ten seconds ago, you can end the pause with", "Resume it with"),
-			Command: "jetbox " + p.ResumeArguments(), Messages: p.Parked,
+			Command: "jetbox " + p.ResumeArguments(), Messages: n,
 		})
 	}
 	return list
+}
+
+// dueOn counts the jobs that are ready to run on the subjects that match patterns, and describes them in a sentence.
+func (f Facts) dueOn(patterns []string) (n int64, text string) {
+	var subjects []string
+	for _, a := range f.Activity {
+		if a.Due > 0 && streams.AnyCovers(patterns, a.Subject) {
+			n, subjects = n+a.Due, append(subjects, a.Subject)
+		}
+	}
+	return n, choose(n == 0, "New messages will wait.", waits(n, 0, "on "+strings.Join(subjects[:min(len(subjects), maxStuck)], ", ")))
 }

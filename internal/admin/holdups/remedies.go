@@ -1,47 +1,9 @@
 package holdups
 
-import (
-	"regexp"
-	"strings"
-)
+import "regexp"
 
-// These patterns classify the errors of HTTP handlers. They are also used in SQL, so they must be valid in Postgres too.
-const (
-	call        = `^(?:handler timeout after \S+: )?http (\S+): `
-	unreachable = call + `.*(?:connection refused|connection reset|no such host|timeout|deadline exceeded|unreachable|no route to host|EOF)`
-	gateway     = call + `answered 50[234] `
-	isAway      = unreachable + `|` + gateway
-)
-
-var (
-	ofCall        = regexp.MustCompile(call)
-	ofUnreachable = regexp.MustCompile(unreachable)
-	ofAway        = regexp.MustCompile(isAway)
-	ofAnswer      = regexp.MustCompile(call + `answered (5\d\d .*)$`)
-)
-
-// away reports whether err is a network or proxy error, which means that the whole service is unavailable.
-func away(err string) bool { return ofAway.MatchString(err) }
-
-// called returns the service that an HTTP handler's error names, or "" for other errors.
-func called(err string) string {
-	if m := ofCall.FindStringSubmatch(err); m != nil {
-		return m[1]
-	}
-	return ""
-}
-
-// service takes the text of a handler's error and returns a sentence that says which service is failing and how. It
-// returns "" if the error does not indicate an outage.
-func service(err string) string {
-	if ofUnreachable.MatchString(err) {
-		return called(err) + choose(strings.HasPrefix(err, "handler timeout"), " is not responding in time.", " is unreachable.")
-	}
-	if m := ofAnswer.FindStringSubmatch(err); m != nil {
-		return m[1] + " is responding with " + m[2] + "."
-	}
-	return ""
-}
+// call matches the beginning of an HTTP handler's error, and captures the endpoint's host.
+const call = `^http (\S+): `
 
 // remedies has the advice for errors that can be recognized by their text.
 var remedies = []struct {
@@ -54,11 +16,12 @@ var remedies = []struct {
 	{regexp.MustCompile(call + `answered 429 `), "Check the state of $1 and your quota. If it accepts some calls but not this rate, set per_second for the subject in jetbox.yaml"},
 	{regexp.MustCompile(call + `.*certificate has expired`), "Renew the certificate of $1"},
 	{regexp.MustCompile(`ValidateConnect failed: (timeout|the server accepted)`), "Postgres accepted the connection but did not answer. If you connect through a pooler, increase its pool size"},
-	{regexp.MustCompile(isAway), "Restore the service"},
+	{regexp.MustCompile(call + `(?:answered 50[234] |.*(?:connection refused|connection reset|no such host|unreachable|no route to host|EOF))`), "Restore the service on $1"},
+	{regexp.MustCompile(`was waiting for a lock|due to lock timeout`), "Wait for the transaction that holds the lock, such as a migration, or end it"},
+	{regexp.MustCompile(`^handler timeout`), "Lower the handler's calls setting if its calls overload a service, or raise its timeout"},
 	{regexp.MustCompile(`standby (\S+) is not connected`), "Start standby $1, or start the relay without --publish-after-standby"},
 	{regexp.MustCompile(`^exec (\S+): fork/exec \S+: permission denied`), "Make $1 executable for the worker's user, for example with chmod a+rx"},
 	{regexp.MustCompile(`^exec .*[Nn]o space left on device`), "Free up disk space on the worker's machine"},
-	{regexp.MustCompile(`was waiting for a lock|due to lock timeout`), "Wait for the transaction that holds the lock, such as a migration, or end it"},
 	{regexp.MustCompile(`canceling statement due to statement timeout`), "Raise statement_timeout for the worker's role, or speed up the handler's query"},
 	{regexp.MustCompile(`exceeds temp_file_limit`), "Raise temp_file_limit or work_mem for the worker's role, or sort less data in the handler"},
 	{regexp.MustCompile(`reached maximum value of sequence "(.*)" \(2147483647\)`), "Change sequence $1 and its column to bigint"},

@@ -1,0 +1,249 @@
+package holdups
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/words"
+)
+
+// This file has the rule for jobs. A subject is reported if it has jobs that are overdue, are failing or cannot run at all. The
+// report gives their number, their age, the last error, and the first of the causes below that applies.
+
+// maxStuck is the number of subjects that are reported individually.
+const maxStuck = 50
+
+// causes are tried in this order, after a pause. Each returns the zero Holdup if it does not apply.
+var causes = []func(Facts, subject) Holdup{Facts.noStream, Facts.noWorker, Facts.noHandler, Facts.failing, Facts.limited, Facts.slow, Facts.backlog}
+
+// subject is the input of the rule: a subject's jobs, and where they are delivered.
+type subject struct {
+	Activity
+	stream   *Stream   // nil if the stream could not be read
+	consumer *Consumer // nil if no consumer receives the subject
+}
+
+// jobs applies the rule to all subjects. It leaves out the paused ones, because the report of their pause names them.
+func (f Facts) jobs() (list []Holdup) {
+	for _, a := range f.Activity {
+		if s := f.locate(a); !f.isPaused(s) {
+			list = append(list, f.diagnose(s)...)
+		}
+	}
+	if len(list) <= maxStuck {
+		return list
+	}
+	slices.SortStableFunc(list, func(a, b Holdup) int { return cmp.Compare(b.Messages, a.Messages) })
+	rest := Holdup{
+		Level: list[maxStuck].Level, Check: list[maxStuck].Check, What: words.Count(int64(len(list)-maxStuck), "more subject has", "more subjects have") + " overdue or failing jobs.",
+		Why: "Only the subjects with the most jobs are listed.", Next: "List the jobs", Command: "jetbox list",
+	}
+	for _, h := range list[maxStuck:] {
+		rest.Messages += h.Messages
+	}
+	return append(list[:maxStuck], rest)
+}
+
+// locate finds the stream and the consumer of a subject. A stream that still has its messages comes before the one that accepts it now.
+func (f Facts) locate(a Activity) subject {
+	s := subject{Activity: a}
+	for i, stream := range f.Streams {
+		if stream.BySubject[a.Subject] > 0 || s.stream == nil && !stream.Gone && streams.AnyCovers(stream.carried(), a.Subject) {
+			s.stream = &f.Streams[i]
+		}
+	}
+	if s.stream != nil {
+		if i := slices.IndexFunc(s.stream.Consumers, func(c Consumer) bool { return c.Takes(a.Subject) }); i >= 0 {
+			s.consumer = &s.stream.Consumers[i]
+		}
+	}
+	return s
+}
+
+// isPaused reports whether all jobs of a subject are paused.
+func (f Facts) isPaused(s subject) bool {
+	return f.PauseOf(s.Subject, "") != nil || s.consumer != nil && s.consumer.Paused
+}
+
+// diagnose returns the problem of a subject, or nothing if the subject is healthy.
+func (f Facts) diagnose(s subject) []Holdup {
+	if s.Due+s.Failing.Jobs == 0 && s.TimedOut == "" {
+		return nil
+	}
+	for _, cause := range causes {
+		h := cause(f, s)
+		if h.Check == "" {
+			continue
+		}
+		h.Subject, h.Messages = s.Subject, cmp.Or(h.Messages, max(s.Due, s.Failing.Jobs))
+		h.Why = strings.TrimSpace(f.describe(s) + " " + h.Why)
+		if s.stream != nil {
+			h.Stream = s.stream.Name
+		}
+		if s.consumer != nil {
+			h.Consumer = s.consumer.Name
+		}
+		h.Consumer = cmp.Or(h.Consumer, s.Failing.Consumer)
+		return []Holdup{h}
+	}
+	return nil
+}
+
+// describe returns the facts that are reported whatever the cause is.
+func (f Facts) describe(s subject) string {
+	var facts []string
+	if n := s.Due - s.Failing.Jobs; n > 0 {
+		facts = append(facts, waits(n, f.overdueFor(s.DueSince), "to start"))
+	}
+	if g := s.Failing; g.Jobs > 0 {
+		facts = append(facts, choose(g.Capped, "At least ", "")+words.Count(g.Jobs, "message has", "messages have")+" been failing for up to "+words.Span(f.At.Sub(g.Since))+".",
+			"The last error, "+words.Ago(f.At.Sub(g.Last))+", was “"+g.Error+"”."+responded(g.Response, g.Jobs))
+	}
+	if s.Awaiting > 0 {
+		facts = append(facts, words.Count(s.Awaiting, "message is", "messages are")+" waiting for an answer.")
+	}
+	if s.TimedOut != "" {
+		facts = append(facts, "Message "+s.TimedOut+" is still running after its timeout, because its handler has not returned.")
+	}
+	return strings.Join(facts, " ")
+}
+
+func (f Facts) noStream(s subject) Holdup {
+	leftBehind := s.stream != nil && (s.stream.Past || !streams.AnyCovers(s.stream.carried(), s.Subject)) && (s.consumer == nil || !f.Works(*s.consumer))
+	if s.Due == 0 || !s.Streamless && !leftBehind {
+		return Holdup{}
+	}
+	return Holdup{
+		Level: Stopped, Check: NoConsumer, What: "No stream accepts " + s.Subject + ".",
+		Next: "Add " + s.Subject + " to a stream in jetbox.yaml, and restart the relay. To check the file first", Command: "jetbox doctor",
+	}
+}
+
+func (f Facts) noWorker(s subject) Holdup {
+	h := Holdup{Level: Stopped, Check: NoWorker, What: "No worker is processing " + s.Subject + ".", Next: nextStartWorker, Command: startWorker}
+	switch {
+	case s.stream == nil || s.Due == 0 || f.lacksHandler(s):
+		return Holdup{}
+	case s.consumer == nil && len(s.stream.Consumers) < s.stream.allConsumers: // a consumer that is not listed may receive the subject
+		return Holdup{}
+	case s.consumer == nil || s.Unhandled || !f.Works(*s.consumer):
+		return f.withWorkerReports(h, s)
+	case s.Lingering && f.isIdle(*s.consumer):
+		h.Check, h.What = WorkerStuck, "A worker for "+s.Subject+" has received messages, but is not running any."
+		h.Next, h.Command = "Check the worker's log for an error, such as a rejected connection to Postgres", ""
+		return h
+	}
+	return Holdup{}
+}
+
+// lacksHandler reports whether no program, running or stopped, has a handler for s. A consumer that is not a worker's may receive the
+// subject without any declaration.
+func (f Facts) lacksHandler(s subject) bool {
+	return !streams.AnyCovers(f.Handlers, s.Subject) && (s.Unhandled || s.stream != nil && s.consumer == nil && len(f.Handlers) > 0)
+}
+
+// isIdle reports whether c has unacknowledged messages, but has neither run nor finished any for several seconds.
+func (f Facts) isIdle(c Consumer) bool {
+	return c.InHand > 0 && c.Stands >= lasting && !slices.Contains(f.Busy, c.Name) &&
+		!slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.PerSecond > 0 && c.Takes(a.Subject) })
+}
+
+// withWorkerReports adds what the workers' heartbeats say about s to h, which advises to start a worker.
+func (f Facts) withWorkerReports(h Holdup, s subject) Holdup {
+	for _, d := range f.Daemons {
+		w := d.Details
+		if w.Stream == s.stream.Name && (s.consumer == nil || w.Consumer == s.consumer.Name) && (w.Ended || d.IsReportingTrouble()) {
+			h.Why = choose(w.Ended, "The last worker exited "+words.Ago(d.Silent), "A worker is running, but reports an error") + ": " + strings.ReplaceAll(w.Trouble, "\n", "; ") + "."
+			h.Next, h.Command = choose(w.Ended, "Fix the error, and restart the worker", "Fix the error. The worker then recovers automatically"), ""
+			return h
+		}
+		for pattern, queue := range w.Unselected {
+			if !d.Dead() && streams.Covers(pattern, s.Subject) {
+				h.Next, h.Command = "Its handler is in queue "+queue+". Start a process with --queues "+queue, ""
+			}
+		}
+	}
+	return h
+}
+
+func (f Facts) noHandler(s subject) Holdup {
+	if !f.lacksHandler(s) {
+		return Holdup{}
+	}
+	return Holdup{
+		Level: Stopped, Check: NoConsumer, What: "No worker has a handler for " + s.Subject + "." + choose(s.Suggestion == "", "", " Did you mean "+s.Suggestion+"?"),
+		Next:    "Deploy a handler before worker.unhandled_timeout makes them dead letters, or cancel them with",
+		Command: "jetbox cancel --subject " + words.Quoted(s.Subject),
+	}
+}
+
+func (Facts) failing(s subject) Holdup {
+	g := s.Failing
+	if g.Jobs == 0 {
+		return Holdup{}
+	}
+	return Holdup{
+		Level: Slow, Check: choose(g.Deferred, HandlerWaits, OneError), What: s.Subject + " is failing.", Messages: g.Jobs, Error: g.Filter, Example: g.Example,
+		Why: choose(g.Deferred, "These failures do not count as attempts.", ""), Next: remedy(g.Error) + ". Inspect an example", Command: "jetbox show " + g.Example,
+	}
+}
+
+// limited does not apply while the relay gives no turns, or if a dead letter blocks a key, because other checks report that.
+func (f Facts) limited(s subject) Holdup {
+	i := slices.IndexFunc(f.Subjects, func(r SubjectStatus) bool { return r.Pattern == s.Rule })
+	if s.Rule == "" || i < 0 || !f.isPublishing() || slices.ContainsFunc(f.Held, func(k HeldKeys) bool { return k.Pattern == s.Rule }) {
+		return Holdup{}
+	}
+	h := Holdup{
+		Level: Slow, Check: Limited, What: "The backlog of " + s.Subject + " is waiting for its limits: " + f.Subjects[i].Rules() + ".",
+		Next: "Change the rule for " + s.Rule + " if your systems can handle more, or check the jobs that are ahead", Command: "jetbox list --subject " + words.Quoted(s.Rule),
+	}
+	if f.Subjects[i].Missed {
+		h.Level, h.Check, h.What = Stopped, Missed, "The relay has not released the next message of a key on "+s.Subject+"."
+		h.Next, h.Command = "Check the relay's log for errors, such as a lock on jetbox.subject", ""
+	}
+	return h
+}
+
+func (Facts) slow(s subject) Holdup {
+	example := cmp.Or(s.TimedOut, choose(s.Lingering, s.LongRunning, ""))
+	if example == "" {
+		return Holdup{}
+	}
+	return Holdup{
+		Level: Slow, Check: HandlerSlow, What: "The handler of " + s.Subject + " is slow.", Messages: max(1, s.Due), Example: example,
+		Next: "Check whether it is hanging, and whether its calls setting suits it. Inspect a running message", Command: "jetbox show " + example,
+	}
+}
+
+func (f Facts) backlog(s subject) Holdup {
+	if !s.Lingering || s.consumer == nil {
+		return Holdup{}
+	}
+	shared := slices.ContainsFunc(f.Activity, func(a Activity) bool {
+		return a.Subject != s.Subject && s.consumer.Takes(a.Subject) && s.stream.BySubject[a.Subject] > 0
+	})
+	return Holdup{
+		Level: Slow, Check: choose(shared, SharedQueue, Growing), What: s.Subject + " is waiting behind the backlog of queue " + s.consumer.Queue + ".",
+		Next: "Add workers, or give urgent subjects a queue of their own. To see what is running", Command: "jetbox list --status running",
+	}
+}
+
+// eventConsumers reports the consumers of event streams that have messages but no worker. The rule cannot see these messages,
+// because a job counts as finished as soon as one consumer has finished it.
+func (f Facts) eventConsumers(reported []Holdup) (list []Holdup) {
+	for _, s := range f.Streams {
+		for _, c := range s.Consumers {
+			named := slices.ContainsFunc(reported, func(h Holdup) bool { return h.Stream == s.Name && h.Consumer == c.Name })
+			if n := c.Waiting + c.InHand; !s.Queue && n > 0 && !c.Paused && !f.Works(c) && !named {
+				list = append(list, Holdup{
+					Level: Stopped, Check: NoWorker, Stream: s.Name, Consumer: c.Name, What: "No worker is connected to consumer " + c.Name + ".",
+					Why: waits(n, 0, "in stream "+s.Name), Next: nextStartWorker, Command: startWorker, Messages: n,
+				})
+			}
+		}
+	}
+	return list
+}
