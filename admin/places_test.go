@@ -59,9 +59,10 @@ var placeSQL = map[string]string{
 	"patient":      `UPDATE jetbox.awaited SET until = now() + '1 hour'`,
 	"batch": `, m AS (INSERT INTO jetbox.batch_member SELECT id, jetbox.uuidv7(), 'jobs.member', jetbox.uuidv7(), false FROM j)
 		INSERT INTO jetbox.batch (message_id, subject, key, payload, total) SELECT id, subject, key, payload, 1 FROM j`,
-	"unhandled": `, w AS (UPDATE jetbox.waiting SET due_at = now() + '2 hours')
+	"unhandled": `, w AS (UPDATE jetbox.waiting SET due_at = now() + '2 hours', parked_for = 'handler')
 		INSERT INTO jetbox.unhandled (stream, subject, consumer, until) VALUES ('S', 'jobs.a', 'worker', now() + '2 hours')`,
-	"pause": `, w AS (UPDATE jetbox.waiting SET due_at = now() + '2 hours'), p AS (UPDATE jetbox.postponed SET due_at = now() + '2 hours')
+	"pause": `, w AS (UPDATE jetbox.waiting SET due_at = now() + '2 hours', parked_for = 'pause'),
+		p AS (UPDATE jetbox.postponed SET due_at = now() + '2 hours', parked_for = 'pause')
 		INSERT INTO jetbox.subject_pause VALUES ('jobs.a', '', '', '^jobs[.]a$', now() + '2 hours', 'ada')`,
 }
 

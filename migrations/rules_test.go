@@ -373,7 +373,7 @@ func TestDeclaration_ReleasesAMessageThatIsBeingParkedForLackOfItsHandler(t *tes
 	err := pgx.BeginFunc(t.Context(), db, func(relay pgx.Tx) error {
 		must(t, relay, `SELECT jetbox.park(array_agg(message_id), NULL) FROM jetbox.waiting`)
 		go func() {
-			_, err := db.Exec(t.Context(), `SELECT jetbox.release_unhandled(jsonb_populate_record(NULL::jetbox.worker_handlers, '{"subjects": "^jobs"}'))`)
+			_, err := db.Exec(t.Context(), `SELECT jetbox.release_unhandled(jsonb_populate_record(NULL::jetbox.worker_handlers, '{"stream": "JOBS", "subjects": "^jobs"}'))`)
 			released <- err
 		}()
 		testenv.Eventually(t, "the release to wait or end", func() bool {

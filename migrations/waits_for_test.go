@@ -109,8 +109,8 @@ func TestMessageStatus_NamesAMissingHandlerOrStream(t *testing.T) {
 	for _, step := range []struct{ sql, want string }{
 		{`SELECT jetbox.note_unhandled('JOBS', '', '{jobs.a}', '{}', '1 hour')`, "a worker, because there is no handler for subject jobs.a"},
 		{`SELECT jetbox.await_stream(array_agg(message_id)) FROM jetbox.waiting`, "a stream that accepts subject jobs.a"},
-		{`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'w', 1, 'x', due_at FROM jetbox.waiting`, "its time"},
-		{`UPDATE jetbox.failed_attempt SET retry_at = now() - interval '1 second'`, "a stream that accepts subject jobs.a"},
+		{`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'w', 1, 'x', now() FROM jetbox.waiting`, "a stream that accepts subject jobs.a"},
+		{`SELECT jetbox.give_back(array_agg(message_id), '{1 hour}') FROM jetbox.waiting`, "its time"},
 	} {
 		must(t, db, step.sql)
 		if got := testenv.Value[string](t, db, `SELECT waits_for FROM jetbox.message_status($1)`, id); got != step.want {
@@ -134,5 +134,21 @@ func TestMessageStatus_NamesAnOpenTransactionThatChangesTheRule(t *testing.T) {
 	})
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestHeldJob_KeepsTheReasonForWaitingWhateverTheDueTimeIs(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	wait(t, db, "", "", "due_at", "now()")
+	for _, step := range []struct{ sql, want string }{
+		{`SELECT jetbox.set_subject_pause('jobs.a', '', '', '^jobs[.]a$', '1 hour', 'ada'); SELECT jetbox.park(array_agg(message_id), NULL) FROM jetbox.waiting`, "pause"},
+		{`UPDATE jetbox.waiting SET due_at = due_at - interval '1 minute'`, "pause"}, // as when the clock is set back
+		{`SELECT jetbox.give_back(array_agg(message_id), '{1 hour}') FROM jetbox.waiting; UPDATE jetbox.waiting SET due_at = (SELECT until FROM jetbox.subject_pause)`, "time"},
+	} {
+		must(t, db, step.sql)
+		if got := testenv.Value[string](t, db, `SELECT waits_for FROM jetbox.held_job`); got != step.want {
+			t.Errorf("after %s the job waits for %q, want %q", step.sql, got, step.want)
+		}
 	}
 }

@@ -33,7 +33,7 @@ BEGIN
 		SELECT m.id, postpone.consumer, m.due_at, m.stream, m.seq, m.stored_at, m.subject, nullif(m.key, ''), m.header::json, m.payload::json, m.body, nullif(m.content_type, '')
 		FROM m WHERE NOT m.by_relay AND (m.delay > own_after
 			OR EXISTS (SELECT FROM jetbox.postponed p WHERE p.message_id = m.id AND p.consumer = postpone.consumer OFFSET 0)) ORDER BY m.id
-		ON CONFLICT (message_id, consumer) DO UPDATE SET due_at = excluded.due_at
+		ON CONFLICT (message_id, consumer) DO UPDATE SET due_at = excluded.due_at, parked_for = NULL
 		RETURNING message_id)
 	SELECT message_id FROM kept UNION ALL SELECT message_id FROM own;
 	PERFORM jetbox.announce() WHERE '1 minute' > ANY (delays); -- an idle relay polls only once per minute
@@ -43,7 +43,7 @@ END $$;
 -- after ten minutes unless it has ended, in case its worker dies.
 CREATE OR REPLACE FUNCTION jetbox.take_postponed(consumer text, most int) RETURNS SETOF jetbox.postponed
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
-	UPDATE jetbox.postponed p SET due_at = clock_timestamp() + interval '10 minutes'
+	UPDATE jetbox.postponed p SET due_at = clock_timestamp() + interval '10 minutes', parked_for = NULL
 	WHERE p.consumer = take_postponed.consumer AND p.message_id = ANY (ARRAY (
 		SELECT d.message_id FROM jetbox.postponed d WHERE d.consumer = take_postponed.consumer AND d.due_at <= clock_timestamp()
 		ORDER BY d.due_at LIMIT most FOR UPDATE SKIP LOCKED))

@@ -16,6 +16,7 @@
 --               turn      ordering or a limit
 --               pause     the end of its subject's pause
 --               handler   a handler for its subject (unhandled.sql)
+--               stream    a stream that accepts its subject
 --               retry     the time of its next attempt
 --               worker    a worker that receives it from the stream, or finishes it
 --               answer    an answer from another system
@@ -57,11 +58,7 @@ FROM (
 	FROM jetbox.awaited WHERE NOT early
 	UNION ALL
 	SELECT p.message_id, p.subject, p.key, p.headers, p.payload, p.payload_bytes, p.content_type, NULL AS came_from,
-		'postponed' AS place, 5, CASE
-			WHEN p.due_at IN (SELECT s.until FROM jetbox.subject_pause s WHERE s.until > now()) THEN 'pause'
-			WHEN p.due_at IN (SELECT u.until FROM jetbox.unhandled u) THEN 'handler'
-			ELSE 'retry'
-		END,
+		'postponed' AS place, 5, coalesce(CASE WHEN p.due_at > now() THEN p.parked_for END, 'retry'),
 		p.stored_at, p.due_at, NULL AS behind
 	FROM jetbox.postponed p
 	UNION ALL
@@ -72,8 +69,7 @@ FROM (
 		CASE
 			WHEN w.turn_at IS NOT NULL THEN 'worker'
 			WHEN w.due_at IS NULL OR w.due_at <= now() THEN 'turn'
-			WHEN w.due_at IN (SELECT s.until FROM jetbox.subject_pause s) THEN 'pause'
-			WHEN w.due_at IN (SELECT u.until FROM jetbox.unhandled u) THEN 'handler'
+			WHEN w.parked_for IS NOT NULL THEN w.parked_for
 			WHEN EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id OFFSET 0) THEN 'retry'
 			ELSE 'time'
 		END,
@@ -181,10 +177,7 @@ LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET e
 BEGIN
 	SELECT CASE
 			WHEN pause.until IS NOT NULL THEN concat('subject ', pause.pattern, ' with key ' || nullif(pause.key, ''), ' to be resumed')
-			WHEN h.waits_for = 'time' AND EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = wanted AND w.unique_key IS NULL) -- see retry_streamless
-				OR h.waits_for = 'retry' AND h.place = 'waiting' AND h.until > (SELECT max(f.retry_at) FROM jetbox.failed_attempt f WHERE f.message_id = wanted) + '9 seconds'
-					AND NOT EXISTS (SELECT FROM jetbox.waiting w WHERE w.message_id = wanted AND w.rule_version = -2) -- see exempt_paused
-				THEN 'a stream that accepts subject ' || h.subject
+			WHEN h.waits_for = 'stream' THEN 'a stream that accepts subject ' || h.subject
 			WHEN h.waits_for IN ('time', 'retry') THEN 'its time'
 			WHEN h.waits_for = 'answer' THEN 'its answer'
 			WHEN h.waits_for = 'handler' THEN jetbox.explain_unhandled(h.subject)

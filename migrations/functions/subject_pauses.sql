@@ -4,8 +4,8 @@
 --     as it would for a long retry delay, but without recording an attempt.
 --   - give_turns parks a paused message instead of giving it a turn.
 --
--- The due_at of a parked message is exactly the end of its pause. A pause with a time limit therefore ends without any action, and
--- set_subject_pause can tell parked messages from those that are waiting for a retry.
+-- The column parked_for records why a message is parked. Its due_at is the end of its pause, so a pause with a time limit ends without
+-- any action.
 
 -- paused_until returns the end of the longest pause that applies to a message, or NULL if the message is not paused.
 CREATE OR REPLACE FUNCTION jetbox.paused_until(subject text, key text) RETURNS timestamptz
@@ -15,16 +15,25 @@ BEGIN
 		WHERE p.until > clock_timestamp() AND p.key IN ('', paused_until.key) AND paused_until.subject ~ p.expression);
 END $$;
 
--- parked_until returns when a message that a consumer has parked is due: at the end of its pause, when its subject is next checked
--- for a handler (unhandled.sql), or else now.
-CREATE OR REPLACE FUNCTION jetbox.parked_until(subject text, key text, consumer text) RETURNS timestamptz
+-- parking returns until when and why a consumer has to park a message: until the end of its pause, or until its subject is next
+-- checked for a handler (unhandled.sql). If neither applies, until is now and the reason is NULL.
+CREATE OR REPLACE FUNCTION jetbox.parking(subject text, key text, consumer text, OUT until timestamptz, OUT reason text)
 LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
 BEGIN
-	RETURN coalesce(jetbox.paused_until(subject, key),
-		(SELECT max(u.until) FROM jetbox.unhandled u WHERE u.subject = $1 AND u.consumer = coalesce($3, u.consumer) AND u.until > clock_timestamp()), now());
+	until := jetbox.paused_until(subject, key);
+	IF until IS NOT NULL THEN
+		reason := 'pause';
+	ELSE
+		SELECT coalesce(max(u.until), now()), max('handler'::text) INTO until, reason FROM jetbox.unhandled u
+		WHERE u.subject = $1 AND u.consumer = coalesce($3, u.consumer) AND u.until > clock_timestamp();
+	END IF;
 END $$;
 
--- park reschedules the messages in ids for the time that parked_until returns. The argument "consumer" names the consumer that
+CREATE OR REPLACE FUNCTION jetbox.parked_until(subject text, key text, consumer text) RETURNS timestamptz LANGUAGE sql STABLE AS $$
+	SELECT (jetbox.parking(subject, key, consumer)).until
+$$;
+
+-- park reschedules the messages in ids as the function parking says. The argument "consumer" names the consumer that
 -- postponed them, and is NULL if the caller is the relay. A consumer also parks the messages whose rule has changed (rules.sql).
 --
 -- The lock makes a concurrent end_parking wait for this transaction, so that it sees the parked messages. It is on a dummy view, as in lock_turns.
@@ -35,11 +44,11 @@ BEGIN
 	LOCK TABLE jetbox.parking_lock IN ROW SHARE MODE;
 	PERFORM jetbox.refile(ids) WHERE park.consumer IS NOT NULL;
 	WITH parked AS (
-		UPDATE jetbox.waiting w SET due_at = jetbox.parked_until(w.subject, w.key, park.consumer)
+		UPDATE jetbox.waiting w SET (due_at, parked_for) = (SELECT * FROM jetbox.parking(w.subject, w.key, park.consumer))
 		WHERE w.message_id = ANY (ids) AND coalesce(w.turn_at IS NULL AND w.due_at < 'infinity', false)
 		RETURNING w.pattern, w.line, w.due_at)
 	INSERT INTO jetbox.waiting_line SELECT pattern, line, due_at FROM parked UNION SELECT pattern, line, now() FROM parked;
-	UPDATE jetbox.postponed p SET due_at = jetbox.parked_until(p.subject, p.key, park.consumer)
+	UPDATE jetbox.postponed p SET (due_at, parked_for) = (SELECT * FROM jetbox.parking(p.subject, p.key, park.consumer))
 	WHERE p.message_id = ANY (ids) AND p.consumer = park.consumer;
 	PERFORM jetbox.announce() WHERE park.consumer IS NOT NULL;
 END $$;
@@ -49,10 +58,12 @@ CREATE OR REPLACE FUNCTION jetbox.reschedule_parked(old_end timestamptz) RETURNS
 BEGIN
 	DELETE FROM jetbox.waiting_line l WHERE l.look_at = old_end;
 	WITH moved AS (
-		UPDATE jetbox.waiting w SET due_at = coalesce(jetbox.paused_until(w.subject, w.key), now()) WHERE w.due_at = old_end AND w.turn_at IS NULL
+		UPDATE jetbox.waiting w SET (due_at, parked_for) = (SELECT coalesce(max(e), now()), max('pause'::text) FROM jetbox.paused_until(w.subject, w.key) e WHERE e IS NOT NULL)
+		WHERE w.due_at = old_end AND w.turn_at IS NULL
 		RETURNING w.pattern, w.line, w.due_at)
 	INSERT INTO jetbox.waiting_line SELECT DISTINCT pattern, line, due_at FROM moved;
-	UPDATE jetbox.postponed p SET due_at = coalesce(jetbox.paused_until(p.subject, p.key), now()) WHERE p.due_at = old_end;
+	UPDATE jetbox.postponed p SET (due_at, parked_for) = (SELECT coalesce(max(e), now()), max('pause'::text) FROM jetbox.paused_until(p.subject, p.key) e WHERE e IS NOT NULL)
+	WHERE p.due_at = old_end;
 END $$;
 
 -- end_parking calls reschedule_parked for each of the given times. The first pass does most of the work without blocking other
@@ -100,7 +111,7 @@ BEGIN
 		LIMIT most) parked);
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.parked_until(text, text, text), jetbox.park(uuid[], text), jetbox.reschedule_parked(timestamptz),
+REVOKE EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.parking(text, text, text), jetbox.parked_until(text, text, text), jetbox.park(uuid[], text), jetbox.reschedule_parked(timestamptz),
 	jetbox.end_parking(timestamptz[]), jetbox.set_subject_pause(text, text, text, text, interval, text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.park(uuid[], text) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.count_parked(timestamptz, int), jetbox.set_subject_pause(text, text, text, text, interval, text) TO jetbox_api, jetbox_operator;

@@ -339,7 +339,7 @@ CREATE OR REPLACE FUNCTION jetbox.give_back(ids uuid[], delays interval[], keep_
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
 	RETURN QUERY WITH failed AS (
-		UPDATE jetbox.waiting w SET turn_at = NULL, unique_key = CASE WHEN keep_keys THEN w.unique_key END, due_at = clock_timestamp() + delay
+		UPDATE jetbox.waiting w SET turn_at = NULL, unique_key = CASE WHEN keep_keys THEN w.unique_key END, due_at = clock_timestamp() + delay, parked_for = NULL
 		FROM unnest(ids, delays) AS f (id, delay) WHERE w.message_id = f.id AND w.due_at < 'infinity'
 		RETURNING w.message_id, w.pattern, w.line, w.due_at
 	), looks AS (

@@ -129,21 +129,19 @@ CREATE OR REPLACE FUNCTION jetbox.await_stream(ids uuid[]) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	SELECT FROM jetbox.give_back(ids, ARRAY (
 		SELECT greatest('10 seconds', CASE WHEN k.id NOT IN (SELECT r.message_id FROM jetbox.running r) THEN (SELECT coalesce(min(d.timeout) / 6, '1 minute') FROM jetbox.worker_handlers d) END)
-		FROM unnest(ids) AS k (id)))
+		FROM unnest(ids) AS k (id)));
+	UPDATE jetbox.waiting w SET parked_for = 'stream' WHERE w.message_id = ANY (ids) AND w.due_at < 'infinity'
 $$;
 
 -- retry_streamless ends the delay of the messages that await_stream has deferred. A new leader may have a stream for them, so
--- it calls this function after its election, and then hourly. The messages are found by elimination: their delay is not due to
--- a debounce, a pause, a missing handler or a retry.
+-- it calls this function after its election, and then hourly.
 --
 -- An event without a rule returns to the outbox as a plain message, because there may be no consumer in this database to end its turn.
 CREATE OR REPLACE FUNCTION jetbox.retry_streamless() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 	WITH streamless AS MATERIALIZED (
 		SELECT w.message_id, w.pattern = '' AND NOT jetbox.is_queue(w.subject) AS is_plain
-		FROM jetbox.waiting w WHERE w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity' AND w.unique_key IS NULL
-			AND w.due_at NOT IN (SELECT p.until FROM jetbox.subject_pause p UNION ALL SELECT u.until FROM jetbox.unhandled u)
-			AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = w.message_id AND f.retry_at > now() OFFSET 0)
+		FROM jetbox.waiting w WHERE w.parked_for = 'stream' AND w.turn_at IS NULL AND w.due_at > now() AND w.due_at < 'infinity'
 		FOR UPDATE SKIP LOCKED
 	), plain AS (
 		DELETE FROM jetbox.waiting w USING streamless s WHERE w.message_id = s.message_id AND s.is_plain RETURNING w.*

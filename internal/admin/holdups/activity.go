@@ -212,9 +212,7 @@ func (f *Facts) ReadActivity(ctx context.Context, conn *pgx.Conn) error {
 		running := min(c.Running, notRetrying) // the workers' counts may be a few seconds old
 		a := Activity{Subject: subject, Waiting: notRetrying - running, Running: running, Retrying: c.Retrying, Dead: c.Dead, Oldest: c.Oldest, Delays: c.Delays}
 		a.Streamless = f.lacksStream(subject)
-		if a.Due = max(0, a.Waiting+a.Retrying-unpublished); !a.Streamless {
-			a.Due = max(0, a.Due-c.Later)
-		}
+		a.Due = max(0, a.Waiting+a.Retrying-unpublished-c.Later)
 		var recent bool
 		if a.PerSecond, recent = rates[subject]; recent || a.Waiting+a.Running+a.Retrying+a.Dead+a.Failing.Jobs > 0 || a.TimedOut != "" {
 			f.Activity = append(f.Activity, a)
