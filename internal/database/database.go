@@ -98,12 +98,25 @@ func Clock(ctx context.Context, db DB) (now time.Time, err error) {
 	return now, nil
 }
 
-// Code is the SQLSTATE of a Postgres error, and empty for any other.
+// Ping checks that the server answers. Unlike conn.Ping, it runs no statement and starts no transaction.
+func Ping(ctx context.Context, conn *pgx.Conn) error {
+	p := conn.PgConn().StartPipeline(ctx)
+	return errors.Join(p.Sync(), p.Close())
+}
+
+// Code is the SQLSTATE of a Postgres error, and empty for any other. For an error of PgBouncer, it is the code that Postgres
+// uses in the same situation.
 func Code(err error) string {
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return e.Code
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok {
+		return ""
 	}
-	return ""
+	for _, p := range poolerErrors {
+		if isFromPooler(e) && p.message.MatchString(e.Message) {
+			return p.code
+		}
+	}
+	return e.Code
 }
 
 // IsForbidden reports that the login lacks a privilege.
@@ -192,8 +205,11 @@ func Explain(err error) error {
 	if _, done := errors.AsType[*explained](err); !ok || done {
 		return err
 	}
-	if e.Code == "08P01" && strings.Contains(e.Message, "statement pooling") { // PgBouncer uses this code for all of its errors
+	if isFromPooler(e) && strings.Contains(e.Message, "statement pooling") {
 		return &explained{err, "jetbox needs transactions: use a URL that points directly to Postgres, or to a pooler in session or transaction mode"}
+	}
+	if isFromPooler(e) && IsOutOfConnections(e) {
+		return &explained{err, "the connection pooler is full or cannot reach Postgres: raise its limits, or lower worker.concurrency"}
 	}
 	for _, a := range advices {
 		if e.Code == a.code && (len(a.routines) == 0 || slices.Contains(a.routines, e.Routine)) {
@@ -209,7 +225,7 @@ var droppedObject = regexp.MustCompile(`^(cache lookup failed for|could not open
 // IsStale reports that a session's prepared statement is gone or does not fit the schema. A new session has none.
 func IsStale(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (e.Code == "26000" || e.Code == "42P05" || e.Code == "08P01" || e.Code == "0A000" && e.Routine == "RevalidateCachedQuery" ||
+	return ok && (e.Code == "26000" || e.Code == "42P05" || e.Code == "08P01" && !isFromPooler(e) || e.Code == "0A000" && e.Routine == "RevalidateCachedQuery" ||
 		e.Code == "XX000" && droppedObject.MatchString(e.Message) || HasOutdatedType(e))
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strconv"
 	"sync"
 	"time"
@@ -15,6 +16,20 @@ import (
 // ErrPooler means that a connection shares its session with other clients, although it needs one of its own.
 var ErrPooler = errors.New("the database URL points to a connection pooler in transaction or statement mode, such as PgBouncer, " +
 	"but the relay and migrations need a session of their own: use a URL that points directly to Postgres, or to a pooler in session mode")
+
+// isFromPooler reports whether e comes from PgBouncer, which uses one code for all of its errors. Postgres also names the routine
+// that raised an error.
+func isFromPooler(e *pgconn.PgError) bool { return e.Code == "08P01" && e.Routine == "" }
+
+// poolerErrors maps PgBouncer's messages, which are never translated, to the codes of Postgres.
+var poolerErrors = []struct {
+	code    string
+	message *regexp.Regexp
+}{
+	{"53300", regexp.MustCompile(`no more connections allowed|connections exceeded|query_wait_timeout|too many (clients|connections)|remaining connection slots`)},
+	{"57P03", regexp.MustCompile(`cannot connect|login has been failing|client_login_timeout|server down|shutting down|database system is|does not allow connections|is disabled`)},
+	{"57P01", regexp.MustCompile(`server conn crashed|connect (failed|timeout)|terminating connection`)},
+}
 
 const (
 	// witnesses is the number of additional connections that a probe opens. If a load balancer spreads connections over up to this many

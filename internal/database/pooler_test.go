@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
@@ -144,5 +145,46 @@ func TestTransact_OutlastsAShortIdleTimeout(t *testing.T) {
 	err = database.Transact(t.Context(), conn, func(pgx.Tx) error { time.Sleep(100 * time.Millisecond); return nil }) // stays idle for longer than the timeout
 	if err = errors.Join(err, conn.Close(t.Context())); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestCode_OfAFullPoolerIsThatOfAFullServer(t *testing.T) {
+	t.Parallel()
+	cfg := parse(t, testenv.StartPgBouncer(t, testenv.EmptyDatabase(t), "transaction", 2, "max_client_conn = 2").URL)
+	var err error
+	testenv.Eventually(t, "PgBouncer to refuse a connection", func() bool {
+		var conn *pgx.Conn
+		if conn, err = pgx.ConnectConfig(t.Context(), cfg); err == nil {
+			t.Cleanup(func() { _ = conn.Close(context.Background()) })
+		}
+		return err != nil
+	})
+	if !database.IsOutOfConnections(err) || database.IsStale(err) {
+		t.Errorf("%v has the code %s, want 53300 and no stale statement", err, database.Code(err))
+	}
+	if _, err := database.Connect(t.Context(), cfg, 0); !errors.Is(err, database.ErrUnreachable) {
+		t.Errorf("Connect = %v, want an error that is worth retrying", err)
+	}
+}
+
+func TestCode_TranslatesOnlyTheOutagesOfAPooler(t *testing.T) {
+	t.Parallel()
+	for message, want := range map[string]string{
+		"query_wait_timeout": "53300",
+		"client connections exceeded (max_db_client_connections)":             "53300",
+		"server login has been failing, try again later (server_login_retry)": "57P03",
+		"client_login_timeout (server down)":                                  "57P03",
+		"pgbouncer cannot connect to server":                                  "57P03",
+		"the database system is starting up":                                  "57P03",
+		"server conn crashed?":                                                "57P01",
+		"password authentication failed":                                      "08P01",
+		"no such database: app":                                               "08P01",
+	} {
+		if err := (&pgconn.PgError{Code: "08P01", Message: message}); database.Code(err) != want || database.IsStale(err) {
+			t.Errorf("%q has the code %s, want %s and no stale statement", message, database.Code(err), want)
+		}
+	}
+	if !database.IsStale(&pgconn.PgError{Code: "08P01", Routine: "exec_bind_message"}) {
+		t.Error("a statement whose parameters Postgres has rejected is not stale")
 	}
 }
