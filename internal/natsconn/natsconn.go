@@ -78,7 +78,7 @@ func (c Config) Dial(name, inboxPrefix string, more ...nats.Option) (*nats.Conn,
 	if inboxPrefix != "" {
 		opts = append(opts, nats.CustomInboxPrefix(inboxPrefix))
 	}
-	conn, err := connect(c.url(), append(opts, more...))
+	conn, err := connect(c.url(), append(append(opts, more...), dropSilentServers))
 	if err != nil {
 		return nil, fmt.Errorf("connect to NATS at %s: %w", c.Redacted(), err)
 	}

@@ -39,8 +39,9 @@ func New(ctx context.Context, cfg *pgxpool.Config) (*pgxpool.Pool, error) {
 		return pooler.admit(ctx, &next.Config)
 	}
 	if cfg.ShouldPing == nil {
-		cfg.ShouldPing = func(_ context.Context, p pgxpool.ShouldPingParams) bool {
-			return p.IdleDuration > time.Second || database.MayHaveTimedOut(p.Conn.PgConn(), p.IdleDuration)
+		cfg.ShouldPing = func(ctx context.Context, p pgxpool.ShouldPingParams) bool {
+			doubtful := p.IdleDuration > time.Second || database.MayHaveTimedOut(p.Conn.PgConn(), p.IdleDuration)
+			return doubtful && database.Ping(ctx, p.Conn) != nil // the pool's own ping costs a transaction, so it only confirms a failure
 		}
 	}
 	dropReadOnly(cfg)

@@ -179,7 +179,7 @@ func (p *Proxy) pump(l *link, d Direction) {
 
 // pass writes b in direction d once it is no longer held. It returns false if the link has been closed.
 func (p *Proxy) pass(l *link, d Direction, b []byte) bool {
-	if d == ToClient {
+	if d == ToClient && !bytes.Equal(b, transactionEnd) { // by itself, that message answers a ping that starts no transaction
 		p.transactions.Add(int64(bytes.Count(b, transactionEnd)))
 	}
 	p.mu.Lock()

@@ -124,6 +124,8 @@ func (l *Lease) take(ctx context.Context) (*Obstacle, error) {
 	}
 	ctx, stop := wait.Drain(ctx, Grace)
 	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, wait.MaxSilence)
+	defer cancel()
 	asked := time.Now()
 	var o Obstacle
 	var epoch int64
@@ -208,6 +210,18 @@ func (l *Lease) Renew(ctx context.Context, rest time.Duration) (due time.Duratio
 		l.Rules.Store(&rules)
 	}
 	return due, paused, nil
+}
+
+// Ping checks that Postgres answers while the relay is idle. At other times the renewals do that.
+func (l *Lease) Ping(ctx context.Context) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.rests {
+		return nil
+	}
+	ctx, stop := wait.Drain(ctx, Grace)
+	defer stop()
+	return database.Ping(ctx, l.Conn)
 }
 
 // Wake renews the lease if more than half of it has elapsed, which happens only when the relay was idle.
