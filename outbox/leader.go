@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -13,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/streamplan"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
@@ -37,6 +39,7 @@ type leader struct {
 	dial      Dialer
 	m         *metrics.Relay
 	health    *health
+	startup   *sync.Once
 	connected bool // the relay was at least once, to streams as they are declared
 
 	nc         *nats.Conn
@@ -72,6 +75,7 @@ func (l *leader) lead(ctx context.Context) (err error) {
 	if err := l.program.mayLead(ctx, conn); err != nil {
 		return err
 	}
+	l.startup.Do(func() { l.warnOfPublications(ctx, conn) })
 	l.lease = &lease.Lease{Conn: conn, Owner: l.cfg.Owner, TTL: l.cfg.Lease}
 	if err := l.connectNATS(ctx); err != nil {
 		l.m.MeasureLag(ctx, conn, true) // it grows while no relay publishes
@@ -104,6 +108,17 @@ func (l *leader) lead(ctx context.Context) (err error) {
 	l.cfg.Logger.LogAttrs(ctx, slog.LevelInfo, "relay became the leader", slog.String("owner", l.cfg.Owner), slog.Int64("epoch", l.lease.Epoch))
 	l.health.recover("")
 	return l.Run(ctx)
+}
+
+// warnOfPublications logs the publications whose subscribers will stop at the inbox's next partition.
+func (l *leader) warnOfPublications(ctx context.Context, conn *pgx.Conn) {
+	list, err := database.Collect[struct{ Found, Fix string }](ctx, conn, "check the publications", database.FragilePublicationsSQL)
+	if err != nil { // the relay works without this check
+		l.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "could not check the publications", slog.Any("error", err))
+	}
+	for _, p := range list {
+		l.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, p.Found, slog.String("fix", p.Fix))
+	}
 }
 
 // connectNATS also finds out whether the streams can be made what is declared. It leaves them to the relay that leads.
@@ -273,6 +288,8 @@ func (l *leader) Run(ctx context.Context) error {
 		g.Go(func() error { return l.cfg.Lead(beating, l.lease.Epoch) })
 	}
 	g.Go(func() error { return l.watch(beating) })
+	g.Go(func() error { return natsconn.Watch(beating, l.nc) })
+	g.Go(func() error { return wait.Silence(beating, "Postgres", l.lease.Ping) })
 	g.Go(func() error { return l.bell.Run(reading) })
 	g.Go(func() error { return l.upkeep.Run(reading, due) })
 	g.Go(func() error { return l.giver.Run(reading) })

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -23,6 +24,7 @@ type Relay struct {
 	m       *metrics.Relay
 	health  *health
 	program program
+	startup sync.Once // for the warnings that are logged once
 
 	connected bool // at least once, to streams as they are declared
 }
@@ -76,7 +78,7 @@ func (r *Relay) Ready(context.Context) error {
 
 func newLeader(r *Relay) *leader {
 	return &leader{
-		cfg: r.cfg, program: r.program, db: r.db, dial: r.dial, m: r.m, health: r.health, connected: r.connected,
+		cfg: r.cfg, program: r.program, db: r.db, dial: r.dial, m: r.m, health: r.health, startup: &r.startup, connected: r.connected,
 		uncovered: make(chan struct{}, 1), waiting: make(chan struct{}, 1),
 	}
 }

@@ -88,6 +88,8 @@ WHERE (p.puballtables OR EXISTS (SELECT FROM pg_publication_rel WHERE prpubid = 
 	AND (p.pubupdate OR p.pubdelete) AND (c.relreplident = 'n' OR c.relreplident IN ('d', 'i') AND NOT EXISTS (
 	SELECT FROM pg_index i WHERE i.indrelid = c.oid AND CASE c.relreplident WHEN 'd' THEN i.indisprimary ELSE i.indisreplident END))`},
 
+	{"logical replication", `SELECT 'warning', 'replicated_inbox', p.* FROM (` + database.FragilePublicationsSQL + `) p`},
+
 	{"foreign triggers", `
 SELECT 'warning', 'foreign_trigger', format('trigger %I ON %s does not belong to jetbox: if it fails, jetbox cannot write to that table', t.tgname, c.oid::regclass),
 	format('DROP TRIGGER %I ON %s', t.tgname, c.oid::regclass)
