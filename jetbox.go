@@ -111,8 +111,6 @@ func NewID(at time.Time) uuid.UUID { return uuidv7.At(at, uuid.New()) }
 const scheduleSQL = `INSERT INTO jetbox.scheduled (` + enqueue.Names + `, run_at) SELECT *, $11::timestamptz ` + enqueue.From
 
 // Schedule enqueues msgs at runAt, according to the database's clock, if tx commits. It returns the ID of each message.
-// The inbox is partitioned by the timestamp in a message's ID, so if runAt is more than a day away, leave the ID unset
-// or use [ScheduledID].
 func Schedule(ctx context.Context, tx pgx.Tx, runAt time.Time, msgs ...Message) ([]uuid.UUID, error) {
 	msgs = slices.Clone(msgs)
 	for i := range msgs {
@@ -152,6 +150,21 @@ func CancelScheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID) error {
 		return fmt.Errorf("jetbox: cancel a scheduled message: %w", err)
 	}
 	if tag.RowsAffected() == 0 {
+		return ErrNotScheduled
+	}
+	return nil
+}
+
+const rescheduleSQL = `SELECT jetbox.reschedule($1, $2)`
+
+// Reschedule moves a scheduled message to runAt as part of tx. The message keeps its ID. Like [CancelScheduled],
+// Reschedule returns [ErrNotScheduled] if the message is not scheduled, or has already been enqueued.
+func Reschedule(ctx context.Context, tx pgx.Tx, id uuid.UUID, runAt time.Time) error {
+	var moved bool
+	if err := tx.QueryRow(ctx, rescheduleSQL, id, runAt).Scan(&moved); err != nil {
+		return fmt.Errorf("jetbox: reschedule a message: %w", err)
+	}
+	if !moved {
 		return ErrNotScheduled
 	}
 	return nil

@@ -130,14 +130,14 @@ func Payload(ctx context.Context, tx pgx.Tx, msg jetstream.Msg) (body []byte, co
 // commit. If that worker commits first, this fails on the primary key.
 const cancelSQL = `
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject)
-SELECT DISTINCT $1::uuid, consumer, $2::date, $3::text FROM unnest($4::text[]) AS c (consumer) ORDER BY consumer`
+SELECT DISTINCT $1::uuid, consumer, jetbox.inbox_day($1), $2::text FROM unnest($3::text[]) AS c (consumer) ORDER BY consumer`
 
 // Cancel makes consumers skip a message, as part of tx. What a handler has done outside of Postgres stays.
 func Cancel(ctx context.Context, tx pgx.Tx, id uuid.UUID, subject string, consumers ...string) error {
 	if len(consumers) == 0 {
 		return errors.New("inbox: cancel: at least one consumer is required")
 	}
-	if _, err := tx.Exec(ctx, cancelSQL, pgtype.UUID{Bytes: id, Valid: true}, delivery.DayOf(id), subject, consumers); err != nil {
+	if _, err := tx.Exec(ctx, cancelSQL, pgtype.UUID{Bytes: id, Valid: true}, subject, consumers); err != nil {
 		return fmt.Errorf("inbox: cancel: %w", store.Explain(err))
 	}
 	return nil

@@ -180,8 +180,7 @@ func (c WorkerConfig) validate(handlers []Handler) error {
 		check(!seen[h.Subject], "subject %s has more than one handler", h.Subject)
 		seen[h.Subject] = true
 		check(h.Limits.MaxAttempts >= 0, "handler for %s: MaxAttempts %d is negative", h.Subject, h.Limits.MaxAttempts)
-		check(h.Limits.GiveUpAfter >= 0 && h.Limits.GiveUpAfter <= c.Retention,
-			"handler for %s: GiveUpAfter %v is not between 0 and %v, which is how long the inbox remembers a message (Retention)", h.Subject, h.Limits.GiveUpAfter, c.Retention)
+		check(h.Limits.GiveUpAfter >= 0, "handler for %s: GiveUpAfter %v is negative", h.Subject, h.Limits.GiveUpAfter)
 		check(h.Limits.Timeout >= 0 && h.Limits.Timeout <= day, "handler for %s: Timeout %v is not between 0 and 24h", h.Subject, h.Limits.Timeout)
 		check(h.Limits.Grace >= 0 && h.Limits.Grace <= max(c.DrainTimeout, 0), "handler for %s: Grace %v is not between 0 and DrainTimeout", h.Subject, h.Limits.Grace)
 		check(h.Limits.AnswerWithin >= 0 && h.Limits.AnswerWithin <= c.Retention/2,

@@ -165,12 +165,15 @@ func TestWorker_DoesNotRunADeadMessageAgain(t *testing.T) {
 	if runs.Load() != 1 {
 		t.Errorf("handler ran %d times, want 1", runs.Load())
 	}
-	// An operator who deletes the letter may have it run again.
-	e.exec(`DELETE FROM jetbox.dead_letter`)
+	e.exec(redriveSQL)
 	e.publish("n", "good", replayed(id, 2))
 	e.eventuallySettled()
 	e.wantEffects(1)
 }
+
+// redriveSQL removes the dead letters as a redrive does. The test publishes their messages again.
+const redriveSQL = `WITH letter AS (DELETE FROM jetbox.dead_letter RETURNING message_id, consumer)
+	INSERT INTO jetbox.operator_action (actor, action, message_id, consumer) SELECT 'test', 'redrive', * FROM letter`
 
 // explosive panics when it is decoded.
 type explosive struct{}
@@ -202,7 +205,7 @@ func TestWorker_MakesADeadLetterOfARedrivenMessageAgain(t *testing.T) {
 		if l := e.letter(id); l.Attempts != 2 || len(l.Errors) != 2 {
 			t.Errorf("after redrive %d: %d attempts with %d errors, want 2", redrive, l.Attempts, len(l.Errors))
 		}
-		e.exec(`DELETE FROM jetbox.dead_letter WHERE message_id = $1`, id)
+		e.exec(redriveSQL)
 		e.publish("n", "bad", replayed(id, redrive+1))
 	}
 	e.eventuallySettled()

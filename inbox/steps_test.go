@@ -79,7 +79,7 @@ func TestHandler_HasAWayBackFromADeadLetterAndTakesItOnce(t *testing.T) {
 	id := e.publish("pay", `{"total": 30}`, withKey("ada"))
 	e.publish("pay", "\x00", func(e *wire.Envelope) { e.ContentType = "image/png" })
 	e.eventuallySettled()
-	e.exec(`DELETE FROM jetbox.dead_letter`) // as a redrive does
+	e.exec(redriveSQL)
 	e.publish("pay", `{"total": 30}`, replayed(id, 1))
 	e.eventuallySettled()
 	e.wantCount(2, "messages on the way back", `SELECT count(DISTINCT message_id) FROM jetbox.outbox WHERE subject = 'jobs.refund'`)

@@ -72,7 +72,7 @@ func (w *queueWorker) refreshDays(ctx context.Context) error {
 	if err := database.CheckRestored(ctx, w.postgres.Pool); err != nil {
 		return err
 	}
-	days, refused, err := store.Maintain(ctx, w.postgres.Pool, w.cfg.Retention)
+	days, refused, err := store.Maintain(ctx, w.postgres.Pool, w.declaration, w.cfg.Retention)
 	if err != nil {
 		return err
 	}

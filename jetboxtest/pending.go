@@ -121,21 +121,18 @@ func recordMerged(ctx context.Context, db DB, g group) error {
 	return nil
 }
 
-// releaseSQL moves a scheduled message to the outbox. Like "jetbox schedule run", it gives the message a new ID if the
-// timestamp in the old ID is so far in the future that the inbox may have no partition for it yet.
+// releaseSQL moves a scheduled message to the outbox.
 const releaseSQL = `
 WITH due AS (DELETE FROM jetbox.scheduled WHERE message_id = $1 RETURNING *)
 INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type)
-SELECT CASE WHEN run_at > now() + interval '7 days' THEN jetbox.uuidv7() ELSE message_id END, subject, key, headers, payload, payload_bytes, content_type
-FROM due RETURNING message_id`
+SELECT message_id, subject, key, headers, payload, payload_bytes, content_type FROM due`
 
 func release(ctx context.Context, db DB, g group) error {
 	for i := range g {
 		if g[i].RunAt == nil {
 			continue
 		}
-		err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return tx.QueryRow(ctx, releaseSQL, g[i].ID).Scan(&g[i].ID) })
-		if err != nil {
+		if err := exec(ctx, db, "enqueue a scheduled message", releaseSQL, g[i].ID); err != nil {
 			return err
 		}
 	}

@@ -314,8 +314,8 @@ func TestKnown_TellsWhatIsDoneDeadOrTriedByConsumer(t *testing.T) {
 	const givenSQL = `
 		WITH done AS (
 			INSERT INTO jetbox.inbox (message_id, consumer, day, subject) VALUES
-				('00000000-0000-0000-0000-000000000001', 'w', current_date, 's'),
-				('00000000-0000-0000-0000-000000000002', 'audit', current_date, 's')),
+				('00000000-0000-0000-0000-000000000001', 'w', '-infinity', 's'),
+				('00000000-0000-0000-0000-000000000002', 'audit', '-infinity', 's')),
 		tried AS (
 			INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error) VALUES
 				('00000000-0000-0000-0000-000000000003', 'w', 1, 'e'), ('00000000-0000-0000-0000-000000000005', 'w', 1, 'e'),
@@ -327,8 +327,7 @@ func TestKnown_TellsWhatIsDoneDeadOrTriedByConsumer(t *testing.T) {
 	}
 	const askSQL = `
 		SELECT string_agg(right(id::text, 1) || ' ' || kind, ', ' ORDER BY id, kind)
-		FROM jetbox.inbox_state('w', ARRAY(SELECT ('00000000-0000-0000-0000-00000000000' || n)::uuid FROM generate_series(1, 6) n),
-			array_fill(current_date, '{6}'))`
+		FROM jetbox.inbox_state('w', ARRAY(SELECT ('00000000-0000-0000-0000-00000000000' || n)::uuid FROM generate_series(1, 6) n), NULL)`
 	var got string
 	if err := db.QueryRow(t.Context(), askSQL).Scan(&got); err != nil || got != "1 done, 3 dead, 3 tried, 5 tried" {
 		t.Errorf("known: %q, %v, want 1 done, 3 dead and tried, 5 tried", got, err)

@@ -147,7 +147,10 @@ func TestBatch_CountsAMemberThatIsRedrivenAsItEndsInTheEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.relay()
-	redrive := func(id uuid.UUID) { l.exec(`DELETE FROM jetbox.dead_letter WHERE message_id = $1`, id) }
+	redrive := func(id uuid.UUID) {
+		l.exec(`WITH letter AS (DELETE FROM jetbox.dead_letter WHERE message_id = $1 RETURNING message_id, consumer)
+			INSERT INTO jetbox.operator_action (actor, action, message_id, consumer) SELECT 'test', 'redrive', * FROM letter`, id)
+	}
 	l.exec(killSQL, members[0].ID.String(), l.prefix+".x")
 	l.exec(killSQL, members[1].ID.String(), l.prefix+".x")
 	testenv.Eventually(t, "two dead ones", func() bool { return ask[int](l, `SELECT dead FROM jetbox.batch WHERE message_id = $1`, id) == 2 })

@@ -103,8 +103,8 @@ func (c deadShowCommand) Run(ctx context.Context, w console) error {
 const currentIDsSQL = `
 SELECT array_agg(coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.message_id = id LIMIT 1), id)) FROM unnest($1::uuid[]) AS id`
 
-// currentIDs returns the current ID of each job. It differs from the given ID if the job was assigned a new ID, as happens to
-// the final job of a batch that took many days.
+// currentIDs returns the current ID of each job. It differs from the given ID if the job was assigned a new ID, as earlier
+// releases did with the final job of a batch that took many days.
 func currentIDs(ctx context.Context, conn *pgx.Conn, ids ...uuid.UUID) (current []uuid.UUID, err error) {
 	if err := conn.QueryRow(ctx, currentIDsSQL, ids).Scan(&current); err != nil {
 		return nil, fmt.Errorf("look up the message IDs: %w", err)
@@ -178,10 +178,10 @@ func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 			}
 		}
 		var out deadChanged
-		line, why := d.did,
-			"the outbox rejected them, or their IDs are older than the inbox retention: send their payloads as new messages"
+		const tooOld = "they arrived with IDs older than the inbox retention and may already have run: add --force to run them anyway"
+		line, why := d.did, "the outbox rejected them, or "+tooOld
 		if c.DryRun {
-			line, why = d.wouldDo, "their IDs are older than the inbox retention"
+			line, why = d.wouldDo, tooOld
 			out, err = d.pretend(ctx, conn, f, fits)
 		} else {
 			out, err = d.repeat(ctx, w, conn, f)
@@ -276,6 +276,7 @@ func messages(n int64) string { return words.Count(n, "message", "messages") }
 type deadRedriveCommand struct {
 	deadChoice
 	SkipFollowed bool `help:"Skip dead letters whose on_dead message was sent. A redrive does not undo that message's effects, such as a refund."`
+	Force        bool `help:"Also redrive messages that arrived with an ID older than the inbox retention. They may already have run."`
 	Yes          bool `help:"Do not ask for confirmation, even if an on_dead message has already been sent."`
 }
 
@@ -288,11 +289,11 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
 		"redrive", "would redrive %s",
 		"%s redriven; to see any that fail again: " + c.command("dead list"),
 		func(ctx context.Context, db database.DB, f deadletter.Filter) (deadletter.Filter, error) {
-			f.Unfollowed = c.SkipFollowed
+			f.Unfollowed, f.Force = c.SkipFollowed, c.Force
 			return operator.Redrivable(ctx, db, f)
 		},
 		func(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (operator.Outcome, error) {
-			f.Unfollowed = c.SkipFollowed
+			f.Unfollowed, f.Force = c.SkipFollowed, c.Force
 			return operator.Redrive(ctx, db, actor, f, limit)
 		},
 		func(n deadletter.Count) string {

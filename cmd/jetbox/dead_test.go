@@ -17,7 +17,7 @@ func TestDead_DryRunCountsWhatWouldChange(t *testing.T) {
 			VALUES (jetbox.uuidv7_at(now() - make_interval(years => $1)), 'w', 'jobs.a', '1', 5, 'no')`, age)
 	}
 	for verb, want := range map[string]struct{ stdout, stderr string }{
-		"redrive": {"would redrive 2 messages\n", "1 of the dead letters remain: their IDs are older than the inbox retention\n"},
+		"redrive": {"would redrive 2 messages\n", "1 of the dead letters remain: they arrived with IDs older than the inbox retention and may already have run: add --force to run them anyway\n"},
 		"discard": {"would discard 3 messages\n", ""},
 	} {
 		code, stdout, stderr := invoke(t, i.with(nil), "dead", verb, "--all", "--dry-run")

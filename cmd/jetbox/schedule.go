@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/alecthomas/kong"
 	"github.com/google/uuid"
@@ -11,6 +12,8 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/admin/typed"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/outbox"
 )
@@ -18,6 +21,7 @@ import (
 type scheduleCommand struct {
 	List   scheduleListCommand `cmd:"" help:"List cron schedules, and scheduled messages in the order in which they are due." example:"jetbox schedule list --subject jobs.email"`
 	Run    scheduleChange      `cmd:"" help:"Run a schedule or a scheduled message now." example:"jetbox schedule run nightly-report"`
+	Move   scheduleMoveCommand `cmd:"" help:"Move a scheduled message to another time. It keeps its ID." example:"jetbox schedule move 01890a5d-ac96-774b-bcce-b302099a8057 2h"`
 	Pause  scheduleChange      `cmd:"" help:"Pause schedules. Runs that fall in the pause are skipped." example:"jetbox schedule pause nightly-report"`
 	Resume scheduleChange      `cmd:"" help:"Resume paused schedules, starting with their next scheduled run." example:"jetbox schedule resume nightly-report"`
 	Cancel scheduleChange      `cmd:"" help:"Remove schedules, or cancel scheduled messages." example:"jetbox schedule cancel nightly-report"`
@@ -56,6 +60,35 @@ func scheduleLine(of any) string {
 	}
 	r := of.(operator.Repeating)
 	return fmt.Sprintf("%s\t%s\t%s\t%s %s\t%s\t%s", clock(r.NextAt), r.Name, r.Subject, r.Cron, r.TimeZone, clock(r.LastAt), r.State())
+}
+
+type scheduleMoveCommand struct {
+	operatorFlags
+	ID   uuid.UUID `arg:"" help:"The message's ID, a UUID."`
+	Time string    `arg:"" help:"The new time: a duration from now, such as 2h or 30d, or a time such as 2027-03-01T09:00:00Z."`
+}
+
+func (c scheduleMoveCommand) Run(ctx context.Context, w console) error {
+	in, noDuration := typed.Duration(c.Time)
+	at, noTime := time.Parse(time.RFC3339, c.Time)
+	if noDuration != nil && noTime != nil {
+		return mistakes{fmt.Errorf("the time is %q: expected a duration such as 2h, or a time such as 2027-03-01T09:00:00Z", c.Time)}
+	}
+	return c.with(ctx, w, func(conn *pgx.Conn) (err error) {
+		if noDuration == nil {
+			if at, err = database.Clock(ctx, conn); err != nil {
+				return err
+			}
+			at = at.Add(in)
+		}
+		err = operator.Reschedule(ctx, conn, actor(), c.ID, at)
+		if _, wrongState := errors.AsType[*operator.StateError](err); wrongState {
+			return fmt.Errorf("message %s is not scheduled, or has already been enqueued", c.ID)
+		} else if err != nil {
+			return err
+		}
+		return c.say(w, map[string]any{"moved": c.ID, "run_at": at}, fmt.Sprintf("moved: %s, to %s", c.ID, clock(&at)))
+	})
 }
 
 type scheduleChange struct {
@@ -99,7 +132,7 @@ func changeSchedule(ctx context.Context, conn *pgx.Conn, verb, name string) (don
 	case verb == "cancel":
 		return "cancelled", sent, operator.CancelSchedule(ctx, conn, actor(), name)
 	case noID == nil:
-		sent, err = operator.RunNow(ctx, conn, actor(), id)
+		sent, err = id, operator.RunNow(ctx, conn, actor(), id)
 	default:
 		sent, err = operator.RunSchedule(ctx, conn, actor(), name)
 	}

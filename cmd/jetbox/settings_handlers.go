@@ -17,7 +17,6 @@ import (
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/cmd/internal/handlers"
 	"github.com/jetboxhq/jetbox/inbox"
-	"github.com/jetboxhq/jetbox/internal/words"
 )
 
 // builtin reports whether the built-in handlers are used, which is the case if jetbox.yaml defines no handlers.
@@ -41,10 +40,6 @@ func (s *settings) makeHandlers() {
 		if h.Answers == "" && h.Timeout > config.Duration(24*time.Hour) {
 			err = errors.Join(err, fmt.Errorf("timeout applies to a single call and must be at most one day: use give_up_after to set how long a message is retried"))
 			h.Timeout = 0
-		}
-		if remembers := s.worker.Retention; time.Duration(h.GiveUpAfter) > remembers {
-			err = errors.Join(err, fmt.Errorf("give_up_after is longer than the inbox retention of %s: raise INBOX_RETENTION or worker.retention", words.Span(remembers)))
-			h.GiveUpAfter = 0
 		}
 		if err != nil {
 			s.note(fmt.Errorf("%s: handler for %s: %w", h.At(), h.Subject, err))

@@ -58,11 +58,6 @@ func TestRun_NamesEachMistake(t *testing.T) {
 			vars{"DATABASE_URL": somewhere},
 			"INBOX_RETENTION is 336h0m0s, but stream JOBS has max_age 720h0m0s",
 		},
-		"a handler tries for longer than the inbox remembers": {
-			[]string{"worker", "--config", yaml(t, "worker: {handlers: [{subject: jobs.a, exec: [cat], give_up_after: 15d}]}")},
-			vars{"DATABASE_URL": somewhere},
-			"yaml:1:22: handler for jobs.a: give_up_after is longer than the inbox retention of 14 days: raise INBOX_RETENTION",
-		},
 		"log level":    {[]string{"worker"}, vars{"DATABASE_URL": somewhere, "LOG_LEVEL": "loud"}, `LOG_LEVEL: "loud" is not`},
 		"streams mode": {[]string{"relay", "--streams", "maybe"}, vars{"DATABASE_URL": somewhere}, `"maybe" is not ensure or verify`},
 		"lease":        {[]string{"relay", "--config", yaml(t, "relay: {lease: 5ms}")}, vars{"DATABASE_URL": somewhere}, "lease 5ms"},

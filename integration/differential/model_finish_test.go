@@ -40,8 +40,30 @@ func (p *performance) finish(ctx context.Context) error {
 	if err := errors.Join(p.awaitEnds(ctx, 45*time.Second, help), p.look(ctx)); err != nil {
 		return err
 	}
+	if err := p.sendLateDuplicates(ctx); err != nil {
+		return err
+	}
 	// A graceful shutdown lets any duplicate that is still running finish.
 	return errors.Join(stop(ctx, p.installation), p.sight(ctx))
+}
+
+const lateDuplicatesSQL = `
+INSERT INTO jetbox.outbox (message_id, subject, key, payload, resend)
+SELECT id, subject, key, json_build_object('name', name), true FROM app.sent WHERE id = ANY ($1::uuid[])`
+
+// sendLateDuplicates publishes another copy of each job that has outlived the inbox's retention and ended, and gives the copies time to run.
+func (p *performance) sendLateDuplicates(ctx context.Context) error {
+	var ids []string
+	for _, j := range where(p.jobs, func(j *job) bool { return j.outlived && final(j.ending()) }) {
+		ids = append(ids, j.id)
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	if err := inOrder(ageInbox, execute(lateDuplicatesSQL, ids))(ctx, p.installation); err != nil {
+		return err
+	}
+	return p.clock.sleep(ctx, 2*slack)
 }
 
 // remedies returns the instructions that end all pauses and rules, and that leave one kind of process with all handlers.

@@ -41,7 +41,8 @@ type job struct {
 	// origin is the time from which a filter must select the job. For a job that another job has enqueued, it is when the original job
 	// was sent. For an event, it is when the event was first seen in the database.
 	origin    moment
-	forgotten bool // it is older than the inbox's retention
+	forgotten bool // it is older than the inbox's retention, and Postgres has not held it since
+	outlived  bool // it was unfinished or a dead letter when the inbox's retention expired
 
 	seen    []sighting
 	runs    []run // the calls of a SQL handler are visible only if they were committed
@@ -141,7 +142,7 @@ func (j *job) mayBeUnfinishedAt(t moment) bool {
 	})
 }
 
-// expired reports whether the job was unfinished or a dead letter when the inbox's retention expired. No rule applies to such a job.
+// expired reports whether the job was sent with an ID that was already older than the inbox's retention. No rule applies to such a job.
 func (j *job) expired() bool {
 	return j.forgotten && !slices.ContainsFunc(j.seen, func(s sighting) bool { return final(s.status) && s.status != dead })
 }

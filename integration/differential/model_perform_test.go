@@ -309,7 +309,10 @@ func (p *performance) passDays(ctx context.Context) error {
 		return err
 	}
 	for _, j := range p.jobs {
-		j.forgotten = j.messages.age > 0
+		if j.messages.age > 0 && !j.forgotten {
+			j.outlived = (!final(j.ending()) || j.ending() == dead) && j.subject != publishedSubject && j.subject != importedSubject
+			j.forgotten = !j.outlived
+		}
 	}
 	if err := inOrder(ageLedger, ageInbox)(ctx, p.installation); err != nil {
 		return err

@@ -30,6 +30,8 @@ var modelSeeds = []uint64{1030, 1045, 1074, 1081, 1084, 1108, 1109, 1156}
 
 // modelScripts cover combinations that few seeds produce.
 var modelScripts = map[string]string{
+	"jobs that outlive the retention": "handler subject=a via=http; handler subject=b via=sql; endpoint subject=a is=rejected; pause subject=b; " +
+		"send name=g1 subject=a count=3 age=240h; send name=g2 subject=b count=3 keys=x age=240h; wait seconds=3; days-pass; endpoint subject=a; redrive; resume subject=b",
 	"a unique job behind its key": "handler subject=a via=http; send name=g1 subject=a count=12 keys=x; wait seconds=1; " +
 		"send name=g2 subject=a count=1 keys=x unique=true; wait seconds=2; send name=g3 subject=a count=1 keys=x unique=true",
 	"a consumer pause with a prefetched key": "handler subject=a via=http; send name=g1 subject=a count=12 keys=x; wait seconds=1; " +

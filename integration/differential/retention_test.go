@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // passRetentions returns the steps that advance time beyond the retention periods of the outbox, the ledger and the inbox.
@@ -83,10 +85,15 @@ const ageInboxSQL = `
 SELECT first_day > today - 9 OR $1 AND EXISTS (SELECT FROM jetbox.outbox JOIN jetbox.inbox i USING (message_id) WHERE i.day < first_day + 7)
 FROM jetbox.maintain_inbox('2 days', '14 days'), CAST(now() AT TIME ZONE 'UTC' AS date) today`
 
+const undefinedTable = "42P01"
+
 // ageInbox removes the messages with old IDs from the inbox. The inbox derives a message's age from its ID, which
 // cannot be backdated, so ageInbox runs the inbox's maintenance with a short retention instead. Each maintenance run
 // drops at most one weekly partition.
 func ageInbox(ctx context.Context, in *installation) error {
+	if err := in.exec(ctx, `DELETE FROM jetbox.retention_request`); err != nil && database.Code(err) != undefinedTable { // schema 160 has no such table
+		return err
+	}
 	runs := 0
 	err := in.poll(ctx, "the inbox to drop its old partitions", func() (bool, error) {
 		runs++

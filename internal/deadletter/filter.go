@@ -28,8 +28,9 @@ type Filter struct {
 	Whole      bool        // Reason is all that Groups shows: the letters of one group
 	Before     time.Time   // died before; zero is any time. Letters with a time to come are older: the clock was ahead
 	Except     []uuid.UUID // not these
-	From       uuid.UUID   // but for letters of a relay, no UUIDv7 that is lower; zero is any
+	From       uuid.UUID   // no UUIDv7 that is lower, unless it is pinned or a letter of the relay; zero is any
 	Old        bool        // only those that From leaves out
+	Force      bool        // a redrive does not set From
 	Unfollowed bool        // on_dead has sent no message for them
 	Start      Place       // neither older nor before it: see Summary.Place; zero is any
 
@@ -78,7 +79,7 @@ const filterSQL = ` (coalesce(@ids::uuid[], '{}') = '{}' OR message_id = ANY (@i
 	AND message_id <> ALL (@except::uuid[])
 	AND NOT (@unfollowed AND ` + followed + `)
 	AND (@before::timestamptz IS NULL OR died_at < @before OR died_at > clock_timestamp())
-	AND (message_id >= @from::uuid OR consumer = '$relay' OR get_byte(uuid_send(message_id), 6) >> 4 <> 7) <> @old`
+	AND (message_id >= @from::uuid OR consumer = '$relay' OR jetbox.inbox_day(message_id) = '-infinity') <> @old`
 
 func (f Filter) args() pgx.StrictNamedArgs {
 	subject := ""

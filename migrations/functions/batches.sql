@@ -122,7 +122,7 @@ BEGIN
 END $$;
 
 -- follow_scheduled updates members that were scheduled for later. If a member's row in jetbox.scheduled is gone, it was
--- enqueued, run early under another ID, or deleted. A deleted member counts as cancelled.
+-- enqueued, possibly under another ID (see renamed_job), or deleted. A deleted member counts as cancelled.
 CREATE OR REPLACE FUNCTION jetbox.follow_scheduled(batches uuid[], ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -155,8 +155,7 @@ BEGIN
 	UPDATE jetbox.batch_member m SET state = NULL
 	WHERE m.batch = ended AND m.state = 'dead' AND NOT EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = m.runs_as OFFSET 0);
 	GET DIAGNOSTICS again = ROW_COUNT;
-	UPDATE jetbox.batch t SET dead = t.dead - again, look_at = now(), ended_at = CASE WHEN again = 0 THEN now() END,
-		sent_as = CASE WHEN t.created_at < now() - coalesce((SELECT r.retention FROM jetbox.inbox_retention r), '14 days') / 2 THEN jetbox.uuidv7() ELSE t.message_id END
+	UPDATE jetbox.batch t SET dead = t.dead - again, look_at = now(), ended_at = CASE WHEN again = 0 THEN now() END
 	WHERE t.message_id = ended RETURNING * INTO b;
 	-- An earlier release cancels the final message in the inbox, under its first ID.
 	IF again > 0 OR EXISTS (SELECT FROM jetbox.ended(ARRAY[ended])) THEN
@@ -166,7 +165,8 @@ BEGIN
 	-- Edit the payload as text, because json can contain escapes, such as an unpaired surrogate, that make the JSON
 	-- functions fail.
 	b.payload := left(rtrim(b.payload::text, E' \t\r\n'), -1) || CASE WHEN b.payload::text ~ '^[[:space:]]*[{][[:space:]]*[}]' THEN '' ELSE ', ' END || '"batch": ' || numbers || '}';
-	PERFORM jetbox.enqueue_or_bury(b.sent_as, b.subject, b.key, b.headers, b.payload, b.came_from);
+	PERFORM jetbox.pin_ids(ARRAY[ended]);
+	PERFORM jetbox.enqueue_or_bury(ended, b.subject, b.key, b.headers, b.payload, b.came_from);
 END $$;
 
 -- forget_batches deletes the batches that ended longer ago than the inbox's retention.

@@ -44,7 +44,7 @@ $$;
 -- inbox's retention.
 CREATE OR REPLACE FUNCTION jetbox.withdraw_batches(ids uuid[]) RETURNS SETOF uuid
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
-	UPDATE jetbox.batch b SET ended_at = now(), sent_as = NULL WHERE b.message_id = ANY (ids) AND b.ended_at IS NULL RETURNING b.message_id
+	UPDATE jetbox.batch b SET ended_at = now() WHERE b.message_id = ANY (ids) AND b.ended_at IS NULL RETURNING b.message_id
 $$;
 
 -- release_cancelled removes jobs from the tables in which they were waiting, after they have been cancelled for the given
@@ -98,12 +98,12 @@ DECLARE
 	names CONSTANT text[] := jetbox.consumer_names(consumers);
 	days CONSTANT date[] := ARRAY (SELECT d.day FROM (SELECT DISTINCT jetbox.inbox_day(k.id) AS day FROM unnest(ids) AS k (id) OFFSET 0) d WHERE jetbox.inbox_covers(d.day));
 	answered CONSTANT uuid[] := ARRAY (SELECT jetbox.answered(ids, skip_running => true));
-	withdrawn CONSTANT uuid[] := ARRAY (SELECT jetbox.withdraw_batches(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(answered))));
+	withdrawn uuid[] := ARRAY (SELECT jetbox.withdraw_batches(ARRAY (SELECT unnest(ids) EXCEPT SELECT unnest(answered))));
 	cancelled_ids uuid[];
 BEGIN
-	RETURN QUERY WITH unscheduled AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) RETURNING s.message_id)
-	SELECT DISTINCT u.message_id, false FROM unscheduled u WHERE jetbox.inbox_day(u.message_id) <> ALL (days)
-	UNION ALL SELECT unnest(withdrawn), false;
+	WITH unscheduled AS (DELETE FROM jetbox.scheduled s WHERE s.message_id = ANY (ids) RETURNING s.message_id)
+	SELECT withdrawn || array_agg(DISTINCT u.message_id) INTO withdrawn FROM unscheduled u WHERE jetbox.inbox_day(u.message_id) <> ALL (days);
+	RETURN QUERY SELECT unnest(withdrawn), false;
 
 	-- Insert the rows in the same order as workers do, to avoid deadlocks with them.
 	WITH written AS (

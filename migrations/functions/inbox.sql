@@ -19,100 +19,11 @@ BEGIN
 	RETURN NULL;
 END $$;
 
--- maintain_inbox makes weekly partitions from the newest existing one (at first
--- from the retention's start) to ahead from now, drops those whose whole week is
--- older than retention, and returns the first day that still has a partition
--- and the first that has none. It never makes a partition again that was
--- dropped: an older duplicate must be refused, not taken for new.
---
--- The inbox keeps the record of a finished message for as long as the outbox has that message, even beyond the retention.
--- The relay may still publish it again, as it does after a long stop, and it must then be recognized as a duplicate.
---
--- It also deletes what has no partition to be dropped with: foreign IDs, and attempts at
--- messages that never came back.
-CREATE OR REPLACE FUNCTION jetbox.maintain_inbox(retention interval, ahead interval)
-RETURNS TABLE (first_day date, end_day date)
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-DECLARE
-	today date := (now() AT TIME ZONE 'UTC')::date;
-	old date;
-BEGIN
-	IF least(retention, ahead) < interval '0' THEN
-		RAISE EXCEPTION 'retention (%) and ahead (%) must not be negative', retention, ahead USING ERRCODE = 'invalid_parameter_value';
-	END IF;
-	-- One at a time. Anybody could hold an advisory lock and keep workers from starting.
-	LOCK TABLE ONLY jetbox.inbox IN SHARE UPDATE EXCLUSIVE MODE;
-	INSERT INTO jetbox.inbox_retention AS r (retention) VALUES (maintain_inbox.retention)
-	ON CONFLICT ON CONSTRAINT inbox_retention_pkey DO UPDATE SET retention = excluded.retention WHERE r.retention <> excluded.retention;
-	SELECT min(w), max(w) + 7 INTO first_day, end_day FROM jetbox.inbox_weeks() w;
-	IF end_day IS NULL THEN
-		first_day := date_trunc('week', today - retention)::date;
-		end_day := first_day;
-	END IF;
-	-- If the clock has jumped ahead, now() would delete too much: keep what is as young as the oldest partition.
-	DELETE FROM jetbox.failed_attempt WHERE failed_at < least(now() - retention, first_day);
-	DELETE FROM jetbox.run_log WHERE written_at < least(now() - retention, first_day);
-	DELETE FROM jetbox.inbox WHERE day = '-infinity' AND processed_at < least(now() - retention, first_day, (
-		SELECT min(o.created_at) FROM generate_series(0::bigint, 7) AS p (n) -- the first row of each partition of the outbox
-		CROSS JOIN LATERAL (SELECT o.created_at FROM jetbox.outbox o WHERE ((o.id >> 24) & 7) = p.n LIMIT 1) o));
-	DELETE FROM jetbox.postponed WHERE due_at < least(now() - retention, first_day); -- nobody works for its consumer
-	DELETE FROM jetbox.kept_cursor WHERE kept_at < least(now() - retention, first_day);
-	DELETE FROM jetbox.running WHERE expires_at < now();
-	WHILE end_day <= today + ahead LOOP
-		EXECUTE format('CREATE TABLE jetbox.inbox_%s (LIKE jetbox.inbox INCLUDING DEFAULTS INCLUDING CONSTRAINTS)',
-			to_char(end_day, 'YYYYMMDD'));
-		EXECUTE format('ALTER TABLE jetbox.inbox ATTACH PARTITION jetbox.inbox_%s FOR VALUES FROM (%L) TO (%L)',
-			to_char(end_day, 'YYYYMMDD'), end_day, end_day + 7);
-		end_day := end_day + 7;
-	END LOOP;
-	-- One week a call: a clock that jumps ahead for an hour is to take no more.
-	SELECT min(w) INTO old FROM jetbox.inbox_weeks() w WHERE w + 7 <= today - retention;
-	IF old IS NOT NULL AND NOT jetbox.outbox_has_finished(old) THEN
-		-- Every worker queues behind us while we wait for the lock. Where workers are
-		-- busy all the time there is no other way, so after a day we wait longer.
-		PERFORM set_config('lock_timeout', CASE WHEN old + 8 <= today - retention THEN '2s' ELSE '50ms' END, true);
-		BEGIN
-			EXECUTE format('DROP TABLE jetbox.inbox_%s', to_char(old, 'YYYYMMDD'));
-			first_day := old + 7;
-		EXCEPTION WHEN lock_not_available THEN
-			NULL; -- the next call tries again
-		END;
-	END IF;
-	RETURN NEXT;
-END $$;
-
--- outbox_has_finished reports whether the outbox has a message that is recorded in the inbox's partition for the given week.
-CREATE OR REPLACE FUNCTION jetbox.outbox_has_finished(week date) RETURNS boolean
-LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
-DECLARE
-	low CONSTANT uuid := rpad(lpad(to_hex((week - date '1970-01-01') * 86400000::bigint), 12, '0'), 32, '0');
-	high CONSTANT uuid := rpad(lpad(to_hex((week + 7 - date '1970-01-01') * 86400000::bigint), 12, '0'), 32, '0');
-BEGIN
-	RETURN EXISTS (SELECT FROM jetbox.outbox o WHERE o.message_id >= low AND o.message_id < high
-		AND EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = o.message_id AND i.day = jetbox.inbox_day(o.message_id) OFFSET 0));
-END $$;
-
--- keep_inbox is the same, as it was last asked for.
-CREATE OR REPLACE FUNCTION jetbox.keep_inbox() RETURNS void
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET lock_timeout = '2s' AS $$
-	SELECT jetbox.maintain_inbox(coalesce((SELECT retention FROM jetbox.inbox_retention), '14 days'), '14 days')
-$$;
-
--- inbox_weeks lists the first day of each weekly partition. jetbox.ends calls it for each message that has ended, so it is in PL/pgSQL,
--- which keeps the plan.
-CREATE OR REPLACE FUNCTION jetbox.inbox_weeks() RETURNS SETOF date
-LANGUAGE plpgsql STABLE SET search_path = jetbox, pg_temp AS $$
-BEGIN
-	RETURN QUERY SELECT to_date(substr(c.relname, 7), 'YYYYMMDD')
-	FROM pg_catalog.pg_inherits i JOIN pg_catalog.pg_class c ON c.oid = i.inhrelid
-	WHERE i.inhparent = 'jetbox.inbox'::pg_catalog.regclass AND c.relname ~ '^inbox_[0-9]{8}$';
-END $$;
-
 -- inbox_facts is a cheap check of which kinds of fact inbox_state might return. Postgres inlines it into the caller's statement.
 CREATE OR REPLACE FUNCTION jetbox.inbox_facts(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (ended uuid[], attempts boolean, answers boolean, cursors boolean, other_consumers boolean) LANGUAGE sql STABLE AS $$
-	SELECT ARRAY (SELECT k.id FROM unnest(ids, days) AS k (id, day)
-			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
+	SELECT ARRAY (SELECT k.id FROM unnest(ids) AS k (id)
+			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = jetbox.inbox_day(k.id) OFFSET 0)
 			UNION ALL SELECT d.message_id FROM jetbox.dead_letter d WHERE d.message_id = ANY (ids)) AS ended,
 		EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids)) AS attempts,
 		EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = ANY (ids)) AS answers,
@@ -120,7 +31,7 @@ RETURNS TABLE (ended uuid[], attempts boolean, answers boolean, cursors boolean,
 		EXISTS (SELECT FROM jetbox.consumer c WHERE c.name <> consumer_name) AS other_consumers
 $$;
 
--- inbox_state returns what the inbox knows about the messages ids, whose partition keys are in days. A new message has no row. Other
+-- inbox_state returns what the inbox knows about the messages ids. It ignores days, which workers of schema 160 pass. A new message has no row. Other
 -- messages have one row for each kind of fact that applies:
 --
 --   done      consumer_name, or another consumer of the same work queue, has finished the message
@@ -206,18 +117,6 @@ BEGIN
 	hash := substr(sha256(decode('c7100a56f41e5800a60a78f35d5508f5', 'hex') || convert_to(header, 'UTF8')), 1, 16);
 	RETURN encode(set_byte(set_byte(hash, 6, get_byte(hash, 6) & 15 | 128), 8, get_byte(hash, 8) & 63 | 128), 'hex');
 END $$;
-
--- inbox_day is the partition key of an ID.
-CREATE OR REPLACE FUNCTION jetbox.inbox_day(id uuid) RETURNS date LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-	SELECT CASE WHEN get_byte(uuid_send(id), 6) >> 4 = 7 AND get_byte(uuid_send(id), 8) >> 6 = 2
-		THEN date '1970-01-01' + (('x' || encode(substr(uuid_send(id), 1, 6), 'hex'))::bit(48)::bigint / 86400000)::int
-		ELSE '-infinity' END
-$$;
-
--- inbox_covers reports whether the inbox can tell if a message of that day was processed.
-CREATE OR REPLACE FUNCTION jetbox.inbox_covers(day date) RETURNS boolean LANGUAGE sql STABLE AS $$
-	SELECT day = '-infinity' OR to_regclass('jetbox.inbox_' || to_char(date_trunc('week', day::timestamp), 'YYYYMMDD')) IS NOT NULL
-$$;
 
 -- Consumers in any language. claim makes a transaction's effects those of one message, and
 -- fail says what to do with a message whose transaction failed. examples/node shows both.
@@ -378,13 +277,9 @@ BEGIN
 	ON CONFLICT ON CONSTRAINT dead_letter_pkey DO NOTHING;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.outbox_has_finished(date), jetbox.keep_inbox(),
-	jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),
+REVOKE EXECUTE ON FUNCTION jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),
 	jetbox.fail(text, text, text, text, bytea, json, int, interval) FROM PUBLIC;
 GRANT SELECT (name) ON jetbox.consumer TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.keep_inbox() TO jetbox_relay;
-GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.inbox_facts(text, uuid[], date[]), jetbox.inbox_state(text, uuid[], date[]) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.inbox_weeks() TO jetbox_relay, jetbox_worker, jetbox_api, jetbox_operator, jetbox_producer;
-GRANT EXECUTE ON FUNCTION jetbox.inbox_covers(date), jetbox.inbox_day(uuid) TO jetbox_relay, jetbox_producer, jetbox_worker, jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.inbox_facts(text, uuid[], date[]), jetbox.inbox_state(text, uuid[], date[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.claim(text, text, text, json, text), jetbox.set_result(text, text, json),
 	jetbox.fail(text, text, text, text, bytea, json, int, interval) TO jetbox_consumer;

@@ -7,6 +7,9 @@
 --   later      its next attempt is more than long_delay away; failing_for is the remaining time
 --   postponed  its next attempt is not due, and the message is waiting in Postgres
 --
+-- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. days is NULL, except from the workers
+-- of schema 160. They would make a dead letter of a pinned ID (retention.sql), so it is reported as running, and they leave it to a newer worker.
+--
 -- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance,
 -- whose error begins with the argument "unfinished", has not ended. A worker records a call's outcome before it stops listing the call,
 -- so the running calls are read first. In the opposite order, both could be missed.
@@ -27,7 +30,8 @@ BEGIN
 	END IF;
 	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
 			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
-		EXISTS (SELECT FROM jetbox.start_check) AS checks
+		EXISTS (SELECT FROM jetbox.start_check) AS checks,
+		ARRAY (SELECT k.id FROM unnest(ids) AS k (id) WHERE jetbox.id_day(k.id) NOT IN ('-infinity', current_date - 1, current_date)) AS unusual
 	INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days) f;
 	IF exist.history AND early <> '{}' THEN
 		RETURN QUERY SELECT e.id, e.kind, 0, '', '', e.remaining, interval '0', '', '', 0::bigint, NULL::text[]
@@ -35,6 +39,11 @@ BEGIN
 	END IF;
 	IF exist.history THEN
 		RETURN QUERY SELECT s.*, '', '', 0::bigint, NULL::text[] FROM jetbox.inbox_state(consumer_name, ids, days) s;
+	END IF;
+	IF exist.unusual <> '{}' THEN -- This comes after inbox_state, because a record may expire in between.
+		RETURN QUERY SELECT k.id, CASE WHEN days IS NULL THEN 'forgotten' ELSE 'running' END, 0, '', '', interval '10 seconds', interval '0', '', '', 0::bigint, NULL::text[]
+		FROM unnest(exist.unusual) AS k (id), jetbox.look_up_day(k.id) AS day
+		WHERE CASE WHEN days IS NULL THEN NOT jetbox.inbox_covers(day) ELSE day = '-infinity' END;
 	END IF;
 	IF exist.checks THEN
 		RETURN QUERY SELECT NULL::uuid, c.kind, 0, '', '', interval '0', interval '0', c.pattern, c.key, c.version, c.work_queues

@@ -41,7 +41,7 @@ $$;
 
 -- record_for_others keeps the other consumers from doing the messages: if two transactions run one message, only one
 -- of them can commit. These rows have no subject, because their consumer has done nothing.
--- It skips the consumers that have never had a handler for a message, and so cannot be running it.
+-- It skips the consumers that have never had a handler for a message, and so cannot be running it. days is ignored.
 CREATE OR REPLACE FUNCTION jetbox.record_for_others(consumer_name text, ids uuid[], days date[], subjects text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = on SET jit = off AS $$
 DECLARE
@@ -51,7 +51,7 @@ BEGIN
 		SELECT DISTINCT s.subject, c.name FROM (SELECT DISTINCT unnest(subjects)) AS s (subject), jetbox.consumer c
 		WHERE c.name = ANY (others) AND jetbox.matches(s.subject, c.has_handled))
 	INSERT INTO jetbox.inbox (message_id, consumer, day, subject)
-	SELECT k.id, r.name, k.day, '' FROM unnest(ids, days, subjects) AS k (id, day, subject) JOIN rival r USING (subject) ORDER BY k.id, r.name;
+	SELECT k.id, r.name, jetbox.inbox_day(k.id), '' FROM unnest(ids, subjects) AS k (id, subject) JOIN rival r USING (subject) ORDER BY k.id, r.name;
 END $$;
 
 -- take_over notes that a consumer has got its subjects a moment ago.

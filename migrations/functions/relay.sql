@@ -170,6 +170,7 @@ $$;
 -- last: it publishes them after all. It may remove no other letters.
 CREATE OR REPLACE FUNCTION jetbox.remove_letters(first bigint, last bigint, ids uuid[]) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	SELECT set_config('jetbox.republished', 'on', true); -- these letters do not count as discarded
 	DELETE FROM jetbox.dead_letter WHERE consumer = '$relay' AND outbox_id BETWEEN first AND last AND message_id = ANY (ids)
 $$;
 

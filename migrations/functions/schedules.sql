@@ -40,6 +40,12 @@ CREATE OR REPLACE FUNCTION jetbox.schedule(
 	SELECT jetbox.schedule(subject, payload, run_at, key::text, headers, message_id)
 $$;
 
+-- reschedule moves a scheduled message to another time. It returns false if the message is not scheduled, or has already been enqueued.
+CREATE OR REPLACE FUNCTION jetbox.reschedule(message_id uuid, run_at timestamptz) RETURNS boolean
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	WITH moved AS (UPDATE jetbox.scheduled s SET run_at = $2 WHERE s.message_id = $1 RETURNING s.id) SELECT count(*) > 0 FROM moved
+$$;
+
 -- next_scheduled returns when the next message is due, or the next answer is late. It returns NULL if there is none, and
 -- while someone locks the table: the caller must renew the relay's lease.
 CREATE OR REPLACE FUNCTION jetbox.next_scheduled() RETURNS timestamptz
@@ -54,8 +60,7 @@ END $$;
 -- returns whether there may be more. It leaves alone what an application is about to cancel.
 --
 -- When a message with a unique_key is due, the messages with the same key that were scheduled while it was waiting are released too, so
--- that the relay merges them into it. A message stays scheduled if the timestamp in its ID is too far in the future for the inbox to
--- record the merge.
+-- that the relay merges them into it. That does not apply to an ordered key, because they would overtake its other messages.
 --
 -- A message that the outbox refuses becomes a dead letter. Otherwise it would be in the way of all that
 -- are due later. Such a message breaks a rule, because a restore without triggers has let it in, or a
@@ -342,8 +347,8 @@ END $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.write_repeat(text, text, text, json, text, text, json, text, boolean), jetbox.drop_repeats(text[]),
 	jetbox.every(text, text, text, json, text, text, json, text),
-	jetbox.every(jetbox.other_text, text, text, jsonb, text, anycompatible, jsonb, text), jetbox.run_now(text) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.schedule(text, json, timestamptz, text, json, uuid),
+	jetbox.every(jetbox.other_text, text, text, jsonb, text, anycompatible, jsonb, text), jetbox.run_now(text), jetbox.reschedule(uuid, timestamptz) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.reschedule(uuid, timestamptz), jetbox.schedule(text, json, timestamptz, text, json, uuid),
 	jetbox.schedule(jetbox.other_text, jsonb, timestamptz, anycompatible, jsonb, uuid),
 	jetbox.schedule(text, json, timestamptz, anycompatible, json, uuid),
 	jetbox.every(text, text, text, json, text, text, json, text),

@@ -29,8 +29,8 @@ END $$;
 DROP FUNCTION IF EXISTS jetbox.step_id(uuid, text, boolean);
 
 -- had_step reports whether the on_dead step of a message was already sent, under an ID from an earlier half-life. That
--- happens when its dead letter was redriven and it has died again. IDs that the inbox no longer covers are not checked,
--- because the message itself would then be too old to redrive.
+-- happens when its dead letter was redriven and it has died again. The inbox may have forgotten the step by then, so the
+-- audit entry of a redrive records it too.
 CREATE OR REPLACE FUNCTION jetbox.had_step(came_from uuid, consumer text, half_lives int) RETURNS boolean
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -43,7 +43,8 @@ BEGIN
 			RETURN true;
 		END IF;
 	END LOOP;
-	RETURN false;
+	RETURN EXISTS (SELECT FROM jetbox.operator_action a
+		WHERE a.message_id = came_from AND a.action = 'redrive' AND a.details @> '{"followed": true}' AND had_step.consumer IN ('', a.consumer));
 END $$;
 
 -- step_owner returns the consumer name that goes into the ID of a step. It is empty on a work queue, where a message
@@ -108,6 +109,9 @@ DECLARE
 	name CONSTANT text := jetbox.step_owner(consumer);
 	step record;
 BEGIN
+	-- A job that ran long before its scheduled time passes a timestamp from the future on to its step.
+	PERFORM jetbox.pin_ids(array_agg(jetbox.step_id(s.id, name, s.on_dead, 0))) FROM unnest(ids, on_dead) AS s (id, on_dead)
+	WHERE jetbox.id_day(s.id) > current_date + 1 HAVING count(*) > 0;
 	IF NOT true = ANY (on_dead) AND NOT EXISTS (SELECT FROM unnest(ids, subjects) AS s (id, subject) WHERE jetbox.circle(s.id, false, s.subject) IS NOT NULL) THEN
 		BEGIN
 			INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, came_from)

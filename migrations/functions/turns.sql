@@ -353,11 +353,7 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.hold_or_free_key() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
-	IF TG_OP = 'DELETE' AND NOT jetbox.inbox_covers(jetbox.inbox_day(OLD.message_id)) THEN -- no worker would take it
-		UPDATE jetbox.waiting w SET due_at = now() WHERE w.message_id = OLD.message_id;
-		PERFORM jetbox.end_turns(ARRAY[OLD.message_id]);
-		RETURN NULL;
-	ELSIF TG_OP = 'DELETE' THEN
+	IF TG_OP = 'DELETE' THEN
 		-- Without a rule, the relay publishes a redriven message directly, so a turn would publish it twice.
 		DELETE FROM jetbox.waiting w WHERE w.message_id = OLD.message_id AND w.due_at = 'infinity' AND w.pattern = '';
 		WITH freed AS (
@@ -368,9 +364,6 @@ BEGIN
 	WITH held AS (
 		UPDATE jetbox.waiting w SET turn_at = NULL, due_at = 'infinity'
 		FROM jetbox.subject s WHERE w.message_id = NEW.message_id AND s.pattern = w.pattern AND s.ordered AND NOT s.skip_dead AND w.line <> ''
-			-- Of several consecutive messages that are too old to be redriven, only the last one blocks the key.
-			AND (jetbox.inbox_covers(jetbox.inbox_day(w.message_id)) OR (SELECT jetbox.inbox_covers(jetbox.inbox_day(n.message_id)) FROM jetbox.live_waiting n
-				WHERE n.pattern = w.pattern AND n.line = w.line AND n.id > w.id ORDER BY n.id LIMIT 1) IS NOT FALSE)
 		RETURNING w.pattern, w.line)
 	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM held; -- one before it may have come late
 	IF NOT FOUND THEN

@@ -89,7 +89,7 @@ CREATE OR REPLACE TRIGGER check_message BEFORE INSERT ON jetbox.batch
 -- These tables hold jobs that have not reached the outbox yet. These jobs must also survive a crash.
 CREATE OR REPLACE TRIGGER commit_durably BEFORE INSERT ON jetbox.batch
 	FOR EACH STATEMENT EXECUTE FUNCTION jetbox.commit_durably();
-CREATE OR REPLACE TRIGGER commit_durably BEFORE INSERT OR DELETE ON jetbox.scheduled
+CREATE OR REPLACE TRIGGER commit_durably BEFORE INSERT OR DELETE OR UPDATE OF run_at ON jetbox.scheduled
 	FOR EACH STATEMENT EXECUTE FUNCTION jetbox.commit_durably();
 
 -- Triggers fire in the order of their names: the ID is there when it is checked.
@@ -121,6 +121,20 @@ CREATE OR REPLACE TRIGGER follow_rule AFTER INSERT OR DELETE OR UPDATE OF patter
 CREATE OR REPLACE TRIGGER hold_or_free_key AFTER INSERT OR UPDATE OR DELETE ON jetbox.dead_letter
 	FOR EACH ROW EXECUTE FUNCTION jetbox.hold_or_free_key();
 
+-- A constraint trigger cannot be replaced.
+DROP TRIGGER IF EXISTS settle_deleted ON jetbox.dead_letter;
+CREATE CONSTRAINT TRIGGER settle_deleted AFTER DELETE ON jetbox.dead_letter INITIALLY DEFERRED
+	FOR EACH ROW WHEN (current_setting('jetbox.republished', true) IS DISTINCT FROM 'on') EXECUTE FUNCTION jetbox.discard_deleted();
+CREATE OR REPLACE TRIGGER discard_all BEFORE TRUNCATE ON jetbox.dead_letter
+	FOR EACH STATEMENT EXECUTE FUNCTION jetbox.discard_all();
+
+CREATE OR REPLACE TRIGGER pin_unscheduled AFTER DELETE ON jetbox.scheduled REFERENCING OLD TABLE AS unscheduled
+	FOR EACH STATEMENT EXECUTE FUNCTION jetbox.pin_unscheduled();
+
+-- The rows of a restore are not checked, because their pins may be restored after them.
+CREATE OR REPLACE TRIGGER check_pin BEFORE INSERT ON jetbox.inbox_foreign
+	FOR EACH ROW WHEN (jetbox.id_day(NEW.message_id) > '-infinity' AND NEW.processed_at >= now()) EXECUTE FUNCTION jetbox.check_pin();
+
 CREATE OR REPLACE TRIGGER mark_cancelled AFTER INSERT ON jetbox.operator_action
 	FOR EACH ROW WHEN (NEW.action IN ('cancel', 'discard') AND NEW.message_id IS NOT NULL) EXECUTE FUNCTION jetbox.mark_cancelled();
 
@@ -129,7 +143,7 @@ CREATE OR REPLACE TRIGGER ring AFTER INSERT ON jetbox.operator_action
 	FOR EACH STATEMENT EXECUTE FUNCTION jetbox.ring();
 
 SELECT jetbox.set_up_lease();
-SELECT jetbox.maintain_inbox('14 days', '14 days') WHERE NOT EXISTS (SELECT FROM jetbox.inbox_weeks());
+SELECT jetbox.maintain_inbox(NULL, '14 days') WHERE NOT EXISTS (SELECT FROM jetbox.inbox_weeks());
 
 CREATE OR REPLACE TRIGGER expire_declarations AFTER UPDATE OF owner ON jetbox.broker
 	FOR EACH ROW WHEN (OLD.url <> '' AND NEW.url <> '' AND OLD.owner <> NEW.owner) EXECUTE FUNCTION jetbox.expire_declarations();

@@ -9,7 +9,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wire"
@@ -41,9 +40,6 @@ func (a *Admission) Admit(d *Delivery) {
 func (a *Admission) objection(d *Delivery) error {
 	if d.Handler == nil {
 		return a.unhandled(d.Subject())
-	}
-	if !a.Days.Load().Cover(d.Day) {
-		return verdict.ErrForgotten
 	}
 	// The subject must be valid text, because it is stored in the inbox.
 	why := CheckText("subject", d.Subject())
@@ -81,14 +77,9 @@ func (d *Delivery) IsUnhandled() bool {
 // Days is the date range that the inbox has partitions for, from First (inclusive) to End (exclusive).
 type Days struct{ First, End time.Time }
 
-// Cover reports whether the inbox can tell if a message from the given day was processed.
-func (d *Days) Cover(day pgtype.Date) bool {
-	return d == nil || day.InfinityModifier != pgtype.Finite || (!day.Time.Before(d.First) && day.Time.Before(d.End))
-}
-
 // Lack reports whether the inbox is missing a partition for the given day that should have been created by now.
 func (d *Days) Lack(day pgtype.Date) bool {
-	return !d.Cover(day) && !day.Time.Before(d.End) && day.Time.Before(time.Now().Add(24*time.Hour))
+	return d != nil && day.InfinityModifier == pgtype.Finite && !day.Time.Before(d.End) && day.Time.Before(time.Now().Add(24*time.Hour))
 }
 
 // CheckText returns an error if Postgres would reject s as a text value.

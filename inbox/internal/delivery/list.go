@@ -28,11 +28,6 @@ func Column[T any](ds []*Delivery, of func(*Delivery) T) []T {
 // IDs returns the IDs of ds.
 func IDs(ds []*Delivery) []pgtype.UUID { return Column(ds, (*Delivery).ID) }
 
-// Dates returns the partition keys of ds.
-func Dates(ds []*Delivery) []pgtype.Date {
-	return Column(ds, func(d *Delivery) pgtype.Date { return d.Day })
-}
-
 // Args returns the columns of jetbox.message for ds: id, subject, key, headers, payload, payload_bytes, content_type and
 // attempt. It also returns the payload column separately, with nil for each message that uses payload_bytes.
 func Args(ds []*Delivery) (args []any, payloads []*string) {

@@ -17,7 +17,7 @@ type Message struct {
 	Msg     jetstream.Msg
 	Meta    *jetstream.MsgMetadata
 	Env     wire.Envelope
-	Day     pgtype.Date // the partition key in the inbox
+	Day     pgtype.Date // the day in the message's ID; see DayOf
 	Arrived time.Time
 
 	Head      *Delivery // the delivery that this one was prefetched with, or nil if it was not prefetched
@@ -42,7 +42,7 @@ func PlaceOf(meta *jetstream.MsgMetadata) string {
 	return wire.PlaceID(meta.Stream, meta.Sequence.Stream, meta.Timestamp)
 }
 
-// DayOf returns the partition key of the inbox: the UTC day of a UUIDv7, or -infinity for any other ID.
+// DayOf returns the UTC day of a UUIDv7, or -infinity for any other ID.
 func DayOf(id uuid.UUID) pgtype.Date {
 	at, ok := uuidv7.Time(id)
 	if !ok {
@@ -61,10 +61,10 @@ func (d *Delivery) Subject() string { return d.Msg.Subject() }
 func (d *Delivery) Redelivered() bool { return d.Meta.NumDelivered > 1 }
 
 // MayPredate reports whether the message may have been enqueued before t. It always returns true if the message's ID
-// contains no timestamp.
+// contains no timestamp, or that of a scheduled time in the future.
 func (d *Delivery) MayPredate(t time.Time) bool {
 	enqueued, known := uuidv7.Time(d.Env.ID)
-	return !known || enqueued.Before(t)
+	return !known || enqueued.Before(t) || enqueued.After(d.Arrived.Add(time.Minute))
 }
 
 // HasTurn reports whether the message has waited in Postgres for its turn.

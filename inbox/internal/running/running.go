@@ -219,7 +219,7 @@ ON CONFLICT (message_id, consumer) DO UPDATE SET subject = excluded.subject, wor
 
 // cancelledSQL finds the running messages that have ended in the meantime, because they were cancelled or another
 // worker finished them first.
-const cancelledSQL = `SELECT id FROM jetbox.inbox_state($1, $2, $3) WHERE kind IN ('done', 'dead', 'awaited')`
+const cancelledSQL = `SELECT id FROM jetbox.inbox_state($1, $2, NULL) WHERE kind IN ('done', 'dead', 'awaited')`
 
 func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUID]listed) {
 	var ds []*delivery.Delivery
@@ -232,5 +232,5 @@ func (l *List) askCancelled(ctx context.Context, b *pgx.Batch, long map[uuid.UUI
 		}
 		l.Log.LogAttrs(ctx, slog.LevelInfo, "stopping a handler because its message was cancelled or another worker has finished it", slog.String("message_id", d.Env.ID.String()))
 		long[d.Env.ID].call.Cancel()
-	}, nil, cancelledSQL, l.Consumer, delivery.IDs(ds), delivery.Dates(ds))
+	}, nil, cancelledSQL, l.Consumer, delivery.IDs(ds))
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
@@ -24,7 +25,6 @@ func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.De
 	l.findHandlers(b)
 	l.claimCalls(b)
 	l.readLineage(b)
-	l.refuseForgotten(b)
 	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
 }
 
@@ -100,7 +100,7 @@ func (l *load) dropEarlierTurns(b *pgx.Batch) {
 }
 
 const loadSQL = `
-SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, $3, $4, $5, $6, $7)`
+SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, NULL, $3, $4, $5, $6)`
 
 // read queues the last query of a Load, and then decides the state of each delivery. early lists the deliveries that may have arrived
 // too early, as they do after a NATS failover or when their consumer has been replaced.
@@ -110,7 +110,7 @@ func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.De
 	if cause != nil {
 		causeID = cause.ID()
 	}
-	b.Queue(loadSQL, l.Consumer, delivery.IDs(l.ds), delivery.Dates(l.ds), delivery.IDs(early), longRetry, deadletter.Unfinished, causeID).Query(func(rows pgx.Rows) error {
+	b.Queue(loadSQL, l.Consumer, delivery.IDs(l.ds), delivery.IDs(early), longRetry, deadletter.Unfinished, causeID).Query(func(rows pgx.Rows) error {
 		byID := make(map[uuid.UUID]*delivery.Delivery, len(l.ds))
 		for _, d := range l.ds {
 			byID[d.Env.ID] = d
@@ -141,6 +141,8 @@ func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.De
 func (l *load) learn(d *delivery.Delivery, f delivery.Fact) {
 	fromStream := !d.HasTurn() && !d.Postponed // otherwise Postgres has released the message, so it is due
 	switch {
+	case f.Kind == "forgotten" && d.Handler != nil:
+		d.Refuse(verdict.ErrForgotten)
 	case f.Kind == "postponed" && fromStream:
 		l.waits[d] = delivery.Parked
 	case f.Kind == "running", f.Kind == "delayed" && fromStream,

@@ -39,21 +39,21 @@ type Worker struct {
 // the COMMIT durable.
 const recordSQL = `
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, ended_as)
-SELECT id, $1, day, subject, result::json, ended_as
-FROM unnest($2::uuid[], $3::date[], $4::text[], $5::text[], $6::text[]) AS k (id, day, subject, result, ended_as) ORDER BY id`
+SELECT id, $1, jetbox.inbox_day(id), subject, result::json, ended_as
+FROM unnest($2::uuid[], $3::text[], $4::text[], $5::text[]) AS k (id, subject, result, ended_as) ORDER BY id`
 
 var declined = "declined"
 
 // sharedSQL records messages as processed on behalf of other consumers of the work queue. Another consumer may still be
 // running such a message if the message's subject belonged to that consumer until recently. With this record, only one
 // of the two consumers' workers can commit the message.
-const sharedSQL = `SELECT jetbox.record_for_others($1, $2, $3, $4)`
+const sharedSQL = `SELECT jetbox.record_for_others($1, $2, NULL, $3)`
 
 // Record inserts the IDs and results of processed messages. It fails if another transaction has already recorded one of
 // them.
 func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery) {
 	if shared := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Shared }); len(shared) > 0 {
-		b.Queue(sharedSQL, s.Consumer, delivery.IDs(shared), delivery.Dates(shared), delivery.Column(shared, (*delivery.Delivery).Subject))
+		b.Queue(sharedSQL, s.Consumer, delivery.IDs(shared), delivery.Column(shared, (*delivery.Delivery).Subject))
 	}
 	results := delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Result })
 	ends := delivery.Column(ds, func(d *delivery.Delivery) *string {
@@ -62,7 +62,7 @@ func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery) {
 		}
 		return nil
 	})
-	b.Queue(recordSQL, s.Consumer, delivery.IDs(ds), delivery.Dates(ds), delivery.Column(ds, (*delivery.Delivery).Subject), results, ends)
+	b.Queue(recordSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, (*delivery.Delivery).Subject), results, ends)
 }
 
 // Statements for the savepoint in the worker's transactions. Only the latest savepoint is ever used.

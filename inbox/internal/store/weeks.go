@@ -8,10 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
-	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
@@ -20,14 +18,19 @@ var ErrNoWeek = errors.New("the inbox has no partition for today")
 
 // maintainSQL creates and drops partitions. It returns the date range that the inbox then covers, from first_day
 // (inclusive) to end_day (exclusive).
-const maintainSQL = `SELECT first_day, end_day FROM jetbox.maintain_inbox($1, '14 days')`
+const maintainSQL = `SELECT first_day, end_day FROM jetbox.maintain_inbox(NULL, '14 days')`
 
-// Maintain creates and drops inbox partitions, and returns the date range that the inbox covers. If Postgres refuses to
+const requestRetentionSQL = `SELECT jetbox.request_retention($1, $2, $3)`
+
+// Maintain requests a retention for a worker, creates and drops inbox partitions, and returns their date range. If Postgres refuses to
 // create a partition but the partition for today exists, the worker can continue. In that case, the result "refused" is
 // the error from Postgres, and err is nil.
-func Maintain(ctx context.Context, db database.DB, retention time.Duration) (days delivery.Days, refused, err error) {
+func Maintain(ctx context.Context, db database.DB, of *Declaration, retention time.Duration) (days delivery.Days, refused, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, maintainSQL, retention).Scan(&days.First, &days.End)
+		if err := database.Exec(ctx, tx, "request the retention", requestRetentionSQL, of.Program, of.Known, retention); err != nil {
+			return err
+		}
+		return tx.QueryRow(ctx, maintainSQL).Scan(&days.First, &days.End)
 	})
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Where != "" {
 		days, refused, err = makeDo(ctx, db, err)
@@ -59,19 +62,4 @@ func makeDo(ctx context.Context, db database.DB, why error) (days delivery.Days,
 		return days, nil, fmt.Errorf("%w, and creating it failed: %w", ErrNoWeek, why)
 	}
 	return days, why, nil
-}
-
-const forgottenSQL = `SELECT id FROM unnest($1::uuid[], $2::date[]) AS m (id, day) WHERE NOT jetbox.inbox_covers(day)`
-
-// refuseForgotten prevents the external call for a message if another process has dropped its inbox partition since this worker
-// last called Maintain, because the outcome could not be recorded. The retention is at least a day, so messages from the last
-// day need no check.
-func (l *load) refuseForgotten(b *pgx.Batch) {
-	yesterday := time.Now().Add(-24 * time.Hour)
-	ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool {
-		return d.Handler != nil && d.RunsOutside() && d.Day.InfinityModifier == pgtype.Finite && d.Day.Time.Before(yesterday)
-	})
-	if len(ds) > 0 {
-		Ask(b, ds, func(d *delivery.Delivery) { d.Refuse(verdict.ErrForgotten) }, nil, forgottenSQL, delivery.IDs(ds), delivery.Dates(ds))
-	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/jetboxhq/jetbox/internal/admin/api"
-	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
 func TestDelete_CancelsOnlyWhatHasNotEnded(t *testing.T) {
@@ -30,18 +30,16 @@ func TestDelete_CancelsOnlyWhatHasNotEnded(t *testing.T) {
 	}
 }
 
-// A message that is scheduled for next month gets a new ID if it runs now, because the inbox has no partition yet for the
-// timestamp in its original ID.
-func TestRunNow_KeepsTheJobForItsClient(t *testing.T) {
+// Earlier releases gave a job a new ID if it ran long before its scheduled time.
+func TestRenamedJob_IsFoundByItsClient(t *testing.T) {
 	t.Parallel()
 	s := open(t)
 	later := `{"subject": "jobs.a", "payload": 1, "run_at": "` + time.Now().AddDate(0, 0, 30).Format(time.RFC3339) + `"}`
 	post := func() answer { return s.do("POST", "/jobs", later, "Idempotency-Key: k") }
 	id := post().field("id")
-	now, err := operator.RunNow(t.Context(), s.db, "ada", uuid.MustParse(id))
-	if err != nil || now.String() == id {
-		t.Fatalf("RunNow = %s, %v, want another ID than %s", now, err, id)
-	}
+	now := testenv.Value[uuid.UUID](t, s.db, `WITH renamed AS (UPDATE jetbox.scheduled SET message_id = jetbox.uuidv7() RETURNING message_id), audited AS (
+		INSERT INTO jetbox.operator_action (actor, action, message_id, details) SELECT 'ada', 'run now', $1, jsonb_build_object('runs_as', message_id) FROM renamed)
+		TABLE renamed`, id)
 	is := func(status string) {
 		t.Helper()
 		for _, a := range []answer{s.do("GET", "/jobs/"+id, ""), post()} {

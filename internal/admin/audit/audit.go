@@ -24,6 +24,7 @@ const (
 	RunNow  = "run now"
 	TryNow  = "try now"
 
+	Reschedule      = "reschedule"
 	RecreateStreams = "recreate streams"
 	TakeOverStreams = "take over streams"
 	AcceptGap       = "accept gap"

@@ -152,11 +152,6 @@ func (d *Dashboard) cancel(ctx context.Context, db database.DB, actor string, id
 	return operator.Cancel(ctx, db, actor, id, d.cfg.Consumers...)
 }
 
-func runNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) error {
-	_, err := operator.RunNow(ctx, db, actor, id)
-	return err
-}
-
 // changeLetters is the signature of operator.Redrive and operator.Discard.
 type changeLetters func(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (operator.Outcome, error)
 

@@ -97,7 +97,7 @@ func (d *Dashboard) routes() []route {
 		{"GET /state", api.ScopeRead, d.withFacts(state)},
 
 		{"POST /messages/{id}/cancel", api.ScopeProduce, d.change(d.cancel)},
-		{"POST /messages/{id}/run", api.ScopeOperate, d.change(runNow)},
+		{"POST /messages/{id}/run", api.ScopeOperate, d.change(operator.RunNow)},
 		{"POST /messages/{id}/try", api.ScopeOperate, d.change(operator.TryNow)},
 		{"POST /messages/{id}/redrive", api.ScopeOperate, d.change(changeLetters(operator.Redrive).ofOne)},
 		{"POST /messages/{id}/discard", api.ScopeOperate, d.change(changeLetters(operator.Discard).ofOne)},

@@ -77,8 +77,11 @@ var places = map[string]string{
 	"inbox_facts":                            "",
 	"inbox_state":                            "",
 	"kin":                                    "",
-	"known":                                  "",
-	"maintain_inbox":                         "",
+	"last_success":                           "",
+	"discard_all":                            "",
+	"discard_deleted":                        "", // tested in package migrations
+	"drop_week":                              "",
+	"unpin_ids":                              "",
 	"job_status":                             "",
 	"outbox_has_finished":                    "",
 	"outbox/internal/repair/settled.go":      "", // tested in package outbox

@@ -3,7 +3,6 @@ package operator
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -11,7 +10,6 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -37,8 +35,8 @@ type Refusal struct {
 }
 
 // Redrive re-enqueues the dead letters that match f, with their original IDs. It handles at most limit letters, in one
-// transaction. Consumers that have already processed a message skip it. Letters whose IDs are older than the inbox retention
-// are left alone: a worker would reject them, and the resulting dead letter would replace their original errors.
+// transaction. Consumers that have already processed a message skip it. Unless f.Force is set, letters that the inbox
+// has forgotten are left alone, because their messages may have been processed long ago.
 func Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	var out Outcome
 	fit, err := Redrivable(ctx, db, f)
@@ -78,8 +76,11 @@ func Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 	return out, err
 }
 
-// Redrivable narrows f to the dead letters whose IDs are recent enough for Redrive.
+// Redrivable narrows f to the dead letters that Redrive accepts.
 func Redrivable(ctx context.Context, db database.DB, f deadletter.Filter) (deadletter.Filter, error) {
+	if f.Force {
+		return f, nil
+	}
 	oldest, err := inspect.Oldest(ctx, db)
 	if err != nil {
 		return f, fmt.Errorf("operator: redrive: %w", err)
@@ -89,13 +90,19 @@ func Redrivable(ctx context.Context, db database.DB, f deadletter.Filter) (deadl
 }
 
 // tooOld is the reason that Redrive gives when it is asked for a specific dead letter whose ID is too old.
-const tooOld = "its ID is older than the inbox retention: enqueue the payload as a new message"
+const tooOld = "it arrived with an ID older than the inbox retention, so it may already have run: to run it anyway, use jetbox dead redrive --force"
+
+const pinSQL = `SELECT jetbox.pin_ids($1)`
 
 func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	return change(ctx, db, actor, audit.Redrive, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
 		var keys, subjects []string
+		var ids []uuid.UUID
 		for _, l := range once(letters) {
 			keys, subjects = append(keys, l.Key), append(subjects, l.Subject)
+			if f.Force || l.Consumer != deadletter.Relay { // the relay's letters are redriven at any age, and left to the workers to judge
+				ids = append(ids, l.MessageID)
+			}
 			m := enqueue.Message{ID: l.MessageID, Subject: l.Subject, Key: l.Key, ContentType: l.ContentType, Bytes: l.PayloadBytes}
 			if l.Payload != nil {
 				m.Payload = l.Payload
@@ -108,6 +115,9 @@ func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 			if err := control.EnqueueAgain(ctx, tx, m); err != nil {
 				return err
 			}
+		}
+		if err := database.Exec(ctx, tx, "pin the IDs", pinSQL, ids); err != nil {
+			return err
 		}
 		return database.Exec(ctx, tx, "end the pauses of busy handlers", requestSQL, keys, subjects)
 	})
@@ -138,7 +148,7 @@ func change(
 				l = withoutErrorTexts(l)
 			}
 			entries[i] = audit.Entry{Actor: actor, Action: action, MessageID: &l.MessageID, Consumer: &l.Consumer, Details: audit.Details(map[string]any{
-				"reason": l.Reason, "errors": l.Errors, "attempts": l.Attempts, "died_at": l.DiedAt, "subject": l.Subject, "outbox_id": l.OutboxID,
+				"reason": l.Reason, "errors": l.Errors, "attempts": l.Attempts, "died_at": l.DiedAt, "subject": l.Subject, "outbox_id": l.OutboxID, "followed": l.Followed,
 			})}
 		}
 		return audit.Record(ctx, tx, entries...)
@@ -171,24 +181,9 @@ func once(letters []deadletter.Full) (list []deadletter.Full) {
 	return list
 }
 
-const endTurnsSQL = `SELECT jetbox.end_turns($1)`
-
 // Discard permanently deletes up to limit of the dead letters that match f. The messages do not run again, even after a replay. The
 // audit log retains neither payloads nor errors.
 func Discard(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
-	return change(ctx, db, actor, audit.Discard, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
-		ids := make([]uuid.UUID, len(letters))
-		for i, l := range letters {
-			// Make the consumer skip the message if it is redelivered. The savepoint keeps the transaction usable if the inbox
-			// rejects the row.
-			err := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error {
-				return inbox.Cancel(ctx, tx, l.MessageID, l.Subject, l.Consumer)
-			})
-			if err != nil && !errors.Is(err, inbox.ErrSettled) && !errors.Is(err, inbox.ErrForgotten) {
-				return err
-			}
-			ids[i] = l.MessageID
-		}
-		return database.Exec(ctx, tx, "unblock the keys of discarded messages", endTurnsSQL, ids)
-	})
+	// A trigger records the cancellation: see migrations/functions/dead_letters.sql.
+	return change(ctx, db, actor, audit.Discard, f, limit, func(pgx.Tx, []deadletter.Full) error { return nil })
 }

@@ -48,7 +48,7 @@ func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, con
 	if err != nil {
 		return err
 	}
-	// Use the current ID, because RunNow may have given the message a new one.
+	// Use the current ID, because an earlier release may have given the message a new one.
 	id = s.ID
 	if err := database.Exec(ctx, db, "operator: ask running handlers to stop", stopSQL, id); err != nil {
 		return err
@@ -122,7 +122,7 @@ func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers [
 			return id, err
 		}
 	}
-	// The status is read again, because the message may have received a new ID when it left its schedule or its batch.
+	// The status is read again, because the message may have left its schedule or its batch in the meantime.
 	s, err := message.ReadStatus(ctx, tx, id)
 	if err != nil {
 		return id, err
@@ -147,33 +147,27 @@ func cancelUnscheduled(ctx context.Context, tx pgx.Tx, id uuid.UUID, consumers [
 	return s.ID, err
 }
 
-// runScheduledSQL makes a scheduled message due now. A message that was scheduled more than a week ahead gets a new ID, because the
-// inbox has no partition yet for the timestamp in its current ID.
-const runScheduledSQL = `
-WITH due AS (
-	UPDATE jetbox.scheduled SET run_at = clock_timestamp(),
-		message_id = CASE WHEN run_at > now() + interval '7 days' THEN jetbox.uuidv7() ELSE message_id END
-	WHERE message_id = $1 RETURNING message_id)
-SELECT message_id FROM due, jetbox.move_payload($1, message_id) -- a payload that is too large for NATS is stored under the ID`
+// RunNow makes a scheduled message due immediately.
+func RunNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) error {
+	return reschedule(ctx, db, audit.Entry{Actor: actor, Action: audit.RunNow, MessageID: &id}, nil)
+}
 
-// RunNow makes a scheduled message due immediately, and returns its ID. The message gets a new ID if the inbox has no partition
-// yet for the timestamp in its old ID. Looking up the old ID then returns the status under the new ID.
-func RunNow(ctx context.Context, db database.DB, actor string, id uuid.UUID) (now uuid.UUID, err error) {
-	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, runScheduledSQL, id).Scan(&now); err != nil {
+// Reschedule moves a scheduled message to another time. It returns a StateError if the message is not scheduled.
+func Reschedule(ctx context.Context, db database.DB, actor string, id uuid.UUID, at time.Time) error {
+	return reschedule(ctx, db, audit.Entry{Actor: actor, Action: audit.Reschedule, MessageID: &id, Details: audit.Details(map[string]any{"run_at": at})}, &at)
+}
+
+const rescheduleSQL = `SELECT jetbox.reschedule($1, coalesce($2, clock_timestamp()))`
+
+func reschedule(ctx context.Context, db database.DB, e audit.Entry, at *time.Time) error {
+	return audit.Do(ctx, db, e, func(tx pgx.Tx) error {
+		var moved bool
+		if err := tx.QueryRow(ctx, rescheduleSQL, e.MessageID, at).Scan(&moved); err != nil || moved {
 			return err
 		}
-		did := []audit.Entry{{Actor: actor, Action: audit.RunNow, MessageID: &now}}
-		if now != id {
-			did = append(did, audit.Entry{Actor: actor, Action: audit.RunNow, MessageID: &id, Details: audit.Details(map[string]any{"runs_as": now})})
-		}
-		return audit.Record(ctx, tx, did...)
+		s, err := message.ReadStatus(ctx, tx, *e.MessageID)
+		return errors.Join(err, &StateError{s})
 	})
-	if errors.Is(err, pgx.ErrNoRows) {
-		s, statusErr := message.ReadStatus(ctx, db, id)
-		return id, errors.Join(statusErr, &StateError{s})
-	}
-	return now, err
 }
 
 const sendAgainSQL = `SELECT jetbox.send_again($1)`

@@ -1,0 +1,37 @@
+-- A dead letter that is deleted counts as discarded, however it was deleted, unless the same transaction enqueues its message again.
+
+-- discard_deleted runs when the transaction commits. It makes the consumer skip the message if it is delivered again, and unblocks its key.
+CREATE OR REPLACE FUNCTION jetbox.discard_deleted() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+	action CONSTANT text := (SELECT a.action FROM jetbox.operator_action a
+		WHERE a.message_id = OLD.message_id AND a.consumer = OLD.consumer AND a.at = now() AND a.action IN ('redrive', 'discard') LIMIT 1);
+BEGIN
+	IF action = 'redrive' THEN
+		RETURN NULL;
+	ELSIF action IS NULL THEN
+		IF EXISTS (SELECT FROM jetbox.scheduled s WHERE s.message_id = OLD.message_id)
+			OR EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = OLD.message_id AND d.consumer = OLD.consumer)
+			OR EXISTS (SELECT FROM jetbox.outbox o WHERE o.xid = pg_current_xact_id() AND uuid_cmp(o.message_id, OLD.message_id) = 0) THEN -- = would use the BRIN index
+			RETURN NULL;
+		END IF;
+		INSERT INTO jetbox.operator_action (actor, action, message_id, consumer, details) VALUES (session_user, 'discard', OLD.message_id, OLD.consumer,
+			jsonb_build_object('reason', '(the dead letter was deleted with SQL)', 'attempts', OLD.attempts, 'died_at', OLD.died_at, 'subject', OLD.subject, 'outbox_id', OLD.outbox_id));
+	END IF;
+	INSERT INTO jetbox.inbox (message_id, consumer, day, subject, ended_as, cancelled)
+	SELECT OLD.message_id, OLD.consumer, day, OLD.subject, 'cancelled', true FROM jetbox.inbox_day(OLD.message_id) day WHERE jetbox.inbox_covers(day)
+	ON CONFLICT DO NOTHING;
+	PERFORM jetbox.end_turns(ARRAY[OLD.message_id]);
+	RETURN NULL;
+END $$;
+
+-- discard_all precedes a TRUNCATE, which fires no row triggers.
+CREATE OR REPLACE FUNCTION jetbox.discard_all() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	SET CONSTRAINTS jetbox.settle_deleted IMMEDIATE;
+	DELETE FROM jetbox.dead_letter;
+	SET CONSTRAINTS jetbox.settle_deleted DEFERRED;
+	RETURN NULL;
+END $$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.discard_deleted(), jetbox.discard_all() FROM PUBLIC;
