@@ -80,7 +80,8 @@ BEGIN
 			WHERE d.unique_key IS NOT NULL ORDER BY d.subject, d.unique_key, d.id) d
 		CROSS JOIN LATERAL (
 			SELECT t.id FROM jetbox.scheduled t
-			WHERE t.subject = d.subject AND t.unique_key = d.unique_key AND t.id > d.id AND t.run_at > d.run_at AND jetbox.inbox_covers(jetbox.inbox_day(t.message_id))
+			WHERE t.subject = d.subject AND t.unique_key = d.unique_key AND t.id > d.id AND t.run_at > d.run_at
+				AND (t.key IS NULL OR (SELECT r.ordered FROM jetbox.rule r WHERE jetbox.matches(d.subject, ARRAY[r.pattern]) ORDER BY r.precedence LIMIT 1) IS NOT TRUE)
 			FOR UPDATE SKIP LOCKED) t) later
 	WHERE s.id = later.id;
 	BEGIN

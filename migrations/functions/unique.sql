@@ -9,6 +9,9 @@
 -- row that names the target, and are deleted from jetbox.waiting. With a longest_wait (a debounce), the target also
 -- takes the payload of the newest message, and its due time moves later.
 --
+-- On an ordered key, a message is merged only with its direct predecessor in the line, so that it overtakes no other message. Such
+-- neighbors form a run, which is named by the id of its first row. All other messages have no run.
+--
 -- Merging loses no change. An application commits a change together with its message, and relies on a handler starting
 -- after that COMMIT. So a message may be merged only into one whose handler has not started. When a worker starts a
 -- message, take_turns updates and thereby locks its row. FOR UPDATE SKIP LOCKED skips such a row, and after the
@@ -22,10 +25,16 @@ BEGIN
 	WITH found AS MATERIALIZED (
 		SELECT id, message_id, jetbox.inbox_day(message_id) AS day, pattern, line, subject, unique_key, wait, longest_wait, arrived_at
 		FROM jetbox.waiting WHERE due_at IS NULL ORDER BY arrived_at, id LIMIT most
+	), neighbors AS (
+		SELECT f.*, o.ordered, p.message_id AS previous, o.ordered AND coalesce(p.message_id <> lag(f.message_id) OVER (PARTITION BY f.line, f.subject, f.unique_key ORDER BY f.id), true) AS starts_run
+		FROM found f CROSS JOIN LATERAL (SELECT f.line <> '' AND f.pattern IN (SELECT s.pattern FROM jetbox.subject s WHERE s.ordered) AS ordered OFFSET 0) o
+		LEFT JOIN LATERAL (
+			SELECT p.message_id FROM jetbox.live_waiting p WHERE o.ordered AND p.pattern = f.pattern AND p.line = f.line AND p.id < f.id ORDER BY p.id DESC LIMIT 1) p ON true
 	), new AS MATERIALIZED (
-		SELECT w.*, e.ended_as IS NOT DISTINCT FROM 'merged' AS was_merged, e.id IS NULL AND d.covered
+		SELECT w.*, max(w.id) FILTER (WHERE w.starts_run) OVER (PARTITION BY w.line, w.subject, w.unique_key ORDER BY w.id) AS run,
+			e.ended_as IS NOT DISTINCT FROM 'merged' AS was_merged, e.id IS NULL AND d.covered
 			AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) AS may_merge -- otherwise it is a replay, is already answered, or is outside the inbox's range
-		FROM found w JOIN (SELECT day, jetbox.inbox_covers(day) AS covered FROM (SELECT DISTINCT day FROM found) d) d USING (day)
+		FROM neighbors w JOIN (SELECT day, jetbox.inbox_covers(day) AS covered FROM (SELECT DISTINCT day FROM found) d) d USING (day)
 		LEFT JOIN jetbox.ends(ARRAY (SELECT message_id FROM found)) e ON e.id = w.message_id
 	), ended AS MATERIALIZED ( -- cancelled, or done and replayed
 		SELECT jetbox.ended(ARRAY (SELECT w.message_id FROM (SELECT DISTINCT subject, unique_key FROM found) f
@@ -34,14 +43,15 @@ BEGIN
 		SELECT n.*, row_number() OVER a = 1 AND may_merge AS is_first, first_value(longest_wait) OVER z AS longest,
 			CASE WHEN first_value(longest_wait) OVER z IS NOT NULL THEN first_value(message_id) OVER z END AS last,
 			CASE WHEN first_value(longest_wait) OVER z IS NOT NULL THEN first_value(arrived_at + coalesce(wait, '0')) OVER z ELSE arrived_at + coalesce(wait, '0') END AS due
-		FROM new n WINDOW a AS (PARTITION BY may_merge, subject, unique_key ORDER BY id),
-			z AS (PARTITION BY may_merge, subject, unique_key ORDER BY longest_wait IS NULL, id DESC)
+		FROM new n WINDOW a AS (PARTITION BY may_merge, subject, unique_key, run ORDER BY id),
+			z AS (PARTITION BY may_merge, subject, unique_key, run ORDER BY longest_wait IS NULL, id DESC)
 	), placed AS MATERIALIZED (
 		SELECT g.*, w.message_id AS waits, w.arrived_at AS since,
-			first_value(coalesce(w.message_id, g.message_id)) OVER (PARTITION BY may_merge, g.subject, g.unique_key ORDER BY g.id) AS target
+			first_value(coalesce(w.message_id, g.message_id)) OVER (PARTITION BY may_merge, g.subject, g.unique_key, g.run ORDER BY g.id) AS target
 		FROM grouped g LEFT JOIN LATERAL (
 			SELECT w.message_id, w.arrived_at FROM jetbox.waiting w
 			WHERE g.is_first AND w.subject = g.subject AND w.unique_key = g.unique_key AND w.due_at < 'infinity' AND NOT (g.last IS NOT NULL AND w.turn_at IS NOT NULL)
+				AND (NOT g.ordered OR w.message_id = g.previous)
 				AND w.message_id NOT IN (SELECT id FROM ended) AND jetbox.inbox_covers(jetbox.inbox_day(w.message_id))
 				AND NOT EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = w.message_id OFFSET 0) -- it is already answered, so it may never run
 				-- Skip a target that the stream may drop, or has just dropped, because of max_age.
