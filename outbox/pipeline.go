@@ -33,6 +33,7 @@ type pipeline struct {
 	stream    *declared.Stream
 	reader    *read.Reader
 	back      *repair.WayBack // nil unless lost messages are being republished
+	queued    repair.Queued
 	discarded repair.Discarded
 	publisher *publish.Publisher
 	ledger    *ledger.Ledger
@@ -67,7 +68,7 @@ func (p *pipeline) Run(ctx, work context.Context) error {
 		return p.reader.Flush(stages)
 	})
 	g.Go(func() error { return pass(stages, read, encoded, p.Encode) })
-	g.Go(func() error { return pass(stages, encoded, published, p.publisher.Publish) })
+	g.Go(func() error { return pass(stages, encoded, published, p.Publish) })
 	g.Go(func() error { return p.record(stages, published) })
 	g.Go(func() error { return p.PublishTurns(reading, stages) })
 	err := g.Wait()
@@ -121,7 +122,17 @@ func (p *pipeline) Encode(ctx context.Context, b *records.Batch) error {
 			return err
 		}
 	}
+	defer p.queued.Skip(b)
 	return p.publisher.Encode(b)
+}
+
+// Publish stores the messages of b in the stream.
+func (p *pipeline) Publish(ctx context.Context, b *records.Batch) error {
+	if err := p.publisher.Publish(ctx, b); err != nil {
+		return err
+	}
+	p.stream.Sent.Store(&declared.Sent{Position: b.After, Generation: p.stream.Generation.Load()})
+	return nil
 }
 
 // PublishTurns publishes messages whose turn has come, ahead of the backlog.

@@ -156,7 +156,11 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 	}
 	queue := to.CachedInfo().Config.Retention == jetstream.WorkQueuePolicy
 	var back *repair.WayBack
+	var queued repair.Queued
 	if queue {
+		if queued, err = repair.ReadQueued(ctx, ledgerConn, s, led.Seq, to.CachedInfo()); err != nil {
+			return nil, err
+		}
 		if back, err = l.wayBack(ctx, led, at); err != nil {
 			return nil, err
 		}
@@ -183,7 +187,7 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 		rd.Backlog = &s.Backlog
 	}
 	return &pipeline{
-		stream: s, reader: rd, back: back, discarded: discarded, publisher: pub, ledger: led,
+		stream: s, reader: rd, back: back, queued: queued, discarded: discarded, publisher: pub, ledger: led,
 		bell: l.bell, lease: l.lease, health: l.health, m: l.m, log: l.cfg.Logger, uncovered: l.uncovered, waiting: l.waiting,
 	}, nil
 }

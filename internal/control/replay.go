@@ -12,6 +12,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/inspect"
 )
 
+// Replayed is the value of the column "reason" in the ledger row that starts an operator's replay.
+const Replayed = "an operator asked for a replay"
+
 // ReplayFrom specifies where a replay starts. Exactly one field must be set.
 type ReplayFrom struct {
 	Since  time.Time // replay the batches that were recorded at or after this time
@@ -118,7 +121,7 @@ func StartReplay(ctx context.Context, tx pgx.Tx, r Replay) error {
 		return err
 	}
 	for stream, after := range r.After {
-		err := Rewind(ctx, tx, stream, after, "an operator asked for a replay")
+		err := Rewind(ctx, tx, stream, after, Replayed)
 		if database.Code(err) == "23505" {
 			return ErrReplayRaced
 		}

@@ -62,6 +62,7 @@ var places = map[string]string{
 	"inbox/internal/running/running.go":    "stopped",
 	"outbox/internal/repair/resend.go":     "comparison",
 	"outbox/internal/repair/wayback.go":    "way back after a loss",
+	"outbox/internal/repair/queued.go":     "", // tested in package embedded
 	"outbox/internal/repair/moved.go":      "", // tested in package embedded
 	"outbox/internal/repair/stragglers.go": "", // tested in its own package
 	"outbox/internal/ledger/untaken.go":    "untaken",

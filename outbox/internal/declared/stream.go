@@ -28,8 +28,15 @@ type Stream struct {
 	Backlog    atomic.Pointer[string]  // during a backlog, the snapshot up to which messages with a turn have been published
 	Turned     chan []records.Row      // messages that have their turn and skip ahead of the backlog
 	Refusal    atomic.Pointer[Refusal] // set while messages with a turn are waiting for the stream to accept their subject
+	Sent       atomic.Pointer[Sent]    // how far messages have been published, which may be further than the ledger says
 
 	stop atomic.Pointer[context.CancelCauseFunc] // cancels the running pipeline, if any
+}
+
+// Sent is a position up to which messages have been published in one generation.
+type Sent struct {
+	records.Position
+	Generation int64
 }
 
 // Refusal holds the subjects that a stream had in NATS when it did not accept a message.

@@ -1,0 +1,69 @@
+package repair
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/jetboxhq/jetbox/internal/control"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/outbox/internal/declared"
+	"github.com/jetboxhq/jetbox/outbox/internal/records"
+)
+
+// Queued is a set of outbox ids: the unfinished jobs that were still in a work queue when an operator's replay began. A second copy
+// of such a job could start while the first is running. If one has been lost after all, the comparison with the inbox finds it.
+type Queued map[int64]bool
+
+// queuedSQL returns no rows unless the newest row of the ledger starts a replay. The stream may still hold the batches that end at or
+// after its first message, and what the previous pipeline published after its last recorded batch.
+const queuedSQL = `
+WITH before AS MATERIALIZED (
+	SELECT b.* FROM jetbox.relay_batch r JOIN jetbox.relay_batch b ON b.stream = r.stream AND b.seq = r.seq - 1
+	WHERE r.stream = @stream AND r.seq = @seq AND r.reason = '` + control.Replayed + `'
+), recorded AS (
+	SELECT b.*, min(b.first_id) OVER () AS from_id FROM before, jetbox.relay_batch b
+	WHERE b.stream = @stream AND b.n > 0 AND b.stream_created = @created AND b.stream_seq >= @first_seq
+	ORDER BY pg_snapshot_xmax(b.snap) DESC, b.pos_id DESC, b.seq DESC LIMIT 1
+), queued AS MATERIALIZED (
+	SELECT o.* FROM recorded b CROSS JOIN LATERAL (SELECT o.id, o.message_id, o.subject FROM jetbox.outbox o
+		WHERE o.id >= b.from_id AND jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid) OFFSET 0) o
+	UNION
+	SELECT o.* FROM before b CROSS JOIN LATERAL (SELECT o.id, o.message_id, o.subject FROM jetbox.outbox o
+		WHERE b.generation = @generation AND o.xid >= pg_snapshot_xmin(coalesce(b.prev_snap, b.snap)) AND jetbox.covers(b.snap, b.prev_snap, b.pos_id, o.id, o.xid) IS NOT TRUE
+			AND jetbox.covers(@snap::text::pg_snapshot, nullif(@prev::text, '')::pg_snapshot, @pos, o.id, o.xid) OFFSET 0) o
+)
+SELECT q.id FROM queued q
+WHERE q.subject IN (SELECT s.subject FROM (SELECT DISTINCT subject FROM queued OFFSET 0) s WHERE EXISTS (SELECT FROM jetbox.readers(s.subject)))
+	AND NOT EXISTS (SELECT FROM jetbox.ended(ARRAY (SELECT message_id FROM queued)) AS e (id) WHERE e.id = q.message_id)`
+
+// ReadQueued returns the jobs that a replay must not publish again. seq is the newest row of the stream's ledger.
+func ReadQueued(ctx context.Context, db database.Querier, s *declared.Stream, seq int64, info *jetstream.StreamInfo) (Queued, error) {
+	sent := s.Sent.Load()
+	if sent == nil {
+		sent = &declared.Sent{Position: records.Position{Snap: records.Genesis}}
+	}
+	rows, _ := db.Query(ctx, queuedSQL, pgx.StrictNamedArgs{ // ForEachRow returns the query's error
+		"stream": s.Config.Name, "seq": seq, "created": streams.Incarnation(info).UnixNano(), "first_seq": int64(info.State.FirstSeq),
+		"generation": sent.Generation, "snap": sent.Snap, "prev": sent.Prev, "pos": sent.Pos,
+	})
+	queued, id := Queued{}, int64(0)
+	if _, err := pgx.ForEachRow(rows, []any{&id}, func() error { queued[id] = true; return nil }); err != nil {
+		return nil, fmt.Errorf("find the jobs that are still in the stream: %w", err)
+	}
+	return queued, nil
+}
+
+// Skip removes the queued jobs from the messages of an encoded batch. Their rows stay, so the ledger counts them as published.
+func (q Queued) Skip(b *records.Batch) {
+	n := 0
+	for i, r := range b.From {
+		if !q[r.ID] {
+			b.Msgs[n], b.From[n], n = b.Msgs[i], r, n+1
+		}
+	}
+	b.Msgs, b.From = b.Msgs[:n], b.From[:n]
+}
