@@ -57,6 +57,8 @@ BEGIN
 	END IF;
 	-- These messages no longer have a carrier, an unacknowledged message in the stream that holds their turn.
 	UPDATE jetbox.waiting w SET carrier = NULL, carried_until = NULL WHERE w.message_id = ANY (ids) AND w.carrier IS NOT NULL;
+	INSERT INTO jetbox.waiting_line SELECT DISTINCT w.pattern, w.line, now() FROM jetbox.waiting w -- the key's next message may run
+	WHERE w.message_id = ANY (ids) AND EXISTS (SELECT FROM jetbox.subject s WHERE s.pattern = w.pattern COLLATE "default" AND s.fair OFFSET 0);
 	FOR this IN SELECT a.* FROM jetbox.awaited a WHERE a.message_id = ANY (ids) AND a.consumer = await_answers.consumer AND a.early ORDER BY a.message_id LOOP
 		IF this.error IS NULL THEN
 			PERFORM jetbox.end_wait(this.message_id, this.consumer, this.result);

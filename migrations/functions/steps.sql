@@ -117,6 +117,7 @@ BEGIN
 			INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, came_from)
 			SELECT jetbox.step_id(s.id, name, false, jetbox.half_lives(s.id)), s.subject, s.key, s.headers::json, s.payload::json, s.id
 			FROM unnest(ids, subjects, keys, headers, payloads) WITH ORDINALITY AS s (id, subject, key, headers, payload, n) ORDER BY s.n;
+			PERFORM jetbox.pass_dead_letters(name, ids, on_dead);
 			RETURN;
 		EXCEPTION WHEN OTHERS THEN
 			IF jetbox.may_pass(SQLSTATE) THEN
@@ -136,6 +137,25 @@ BEGIN
 		PERFORM jetbox.enqueue_or_bury(jetbox.step_id(step.id, name, step.on_dead, step.half_lives), step.subject, step.key, step.headers::json, step.payload::json, step.id,
 			jetbox.circle(step.id, step.on_dead, step.subject));
 	END LOOP;
+	PERFORM jetbox.pass_dead_letters(name, ids, on_dead);
+END $$;
+
+-- pass_dead_letters puts a new on_dead step just ahead of the dead letter that blocks its ordered key, and does the same for the steps
+-- that follow from it. The key's other messages keep waiting. The relay skips the step's outbox row, because the step is already in its line.
+CREATE OR REPLACE FUNCTION jetbox.pass_dead_letters(consumer text, ids uuid[], on_dead boolean[]) RETURNS void
+LANGUAGE plpgsql SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	WITH blocked AS MATERIALIZED (
+		SELECT p.*, jetbox.step_id(k.id, consumer, k.on_dead, jetbox.half_lives(k.id)) AS step FROM unnest(ids, on_dead) AS k (id, on_dead)
+		CROSS JOIN LATERAL (SELECT p.id, p.pattern, p.line FROM jetbox.waiting p WHERE p.message_id = k.id OFFSET 0) p
+		WHERE p.line <> '' AND EXISTS (SELECT FROM jetbox.live_waiting d WHERE d.pattern = p.pattern AND d.line = p.line AND d.turn_at IS NULL AND d.due_at = 'infinity' AND d.id >= p.id OFFSET 0)
+	), held AS (
+		INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, headers, payload, payload_bytes, content_type, due_at)
+		SELECT b.id - 1, o.message_id, b.pattern, b.line, o.subject, o.key, o.headers, o.payload, o.payload_bytes, o.content_type, now()
+		FROM (SELECT * FROM jetbox.outbox o WHERE EXISTS (TABLE blocked) AND o.xid = pg_current_xact_id() OFFSET 0) o JOIN blocked b ON b.step = o.message_id
+		WHERE o.key = b.line AND b.pattern = (SELECT r.pattern FROM jetbox.rule r WHERE jetbox.matches(o.subject, ARRAY[r.pattern]) ORDER BY r.precedence LIMIT 1)
+		ON CONFLICT DO NOTHING RETURNING pattern, line)
+	INSERT INTO jetbox.waiting_line SELECT pattern, line, now() FROM held;
 END $$;
 
 -- enqueue_or_bury enqueues a message that has no caller to report an error to. It becomes a dead letter instead if the
@@ -172,7 +192,7 @@ $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.step_owner(text), jetbox.has_followed(uuid, text), jetbox.half_lives(uuid), jetbox.half_life(), jetbox.born(uuid), jetbox.step_id(uuid, text, boolean, int), jetbox.had_step(uuid, text, int),
 	jetbox.rounds(uuid, text, int), jetbox.circle(uuid, boolean, text), jetbox.take_steps(text, uuid[], boolean[], text[], text[], text[], text[]),
-	jetbox.enqueue_or_bury(uuid, text, text, json, json, uuid, text), jetbox.may_pass(text) FROM PUBLIC;
+	jetbox.pass_dead_letters(text, uuid[], boolean[]), jetbox.enqueue_or_bury(uuid, text, text, json, json, uuid, text), jetbox.may_pass(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.take_steps(text, uuid[], boolean[], text[], text[], text[], text[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.may_pass(text) TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.has_followed(uuid, text) TO jetbox_api, jetbox_operator;

@@ -83,6 +83,7 @@ CREATE OR REPLACE FUNCTION jetbox.next_turns(wanted text, most int, read_until t
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
 	s jetbox.subject;
+	only_fair boolean;
 	check_parked boolean;
 	check_cancelled boolean;
 	entries tid[];
@@ -95,8 +96,9 @@ BEGIN
 	IF s.ordered AND EXISTS (SELECT FROM jetbox.rule_change c WHERE c.pattern = wanted) THEN
 		RETURN; -- earlier messages of a key may still be in the line of another rule
 	END IF;
-	IF s.fair THEN -- Messages without a key share one turn.
-		s.at_once_per_key := coalesce(s.at_once_per_key, 1);
+	only_fair := coalesce(s.fair AND s.at_once_per_key IS NULL, false);
+	IF only_fair THEN -- Each key has one turn, apart from its messages that are waiting for an answer. Messages without a key share one.
+		s.at_once_per_key := 1;
 	END IF;
 	most := jetbox.subject_budget(s, most, unhandled);
 	IF most <= 0 THEN
@@ -141,7 +143,8 @@ BEGIN
 			WHERE NOT coalesce(s.ordered AND l.line <> '', false) AND w.pattern = wanted AND w.line = l.line AND w.turn_at IS NULL AND w.due_at <= now()
 			ORDER BY w.due_at, w.id
 			LIMIT CASE WHEN l.line = '' AND NOT s.fair THEN most ELSE greatest(0, least(most, l.tokens, s.at_once_per_key
-				- (SELECT count(*) FROM jetbox.live_waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL AND a.subject <> ALL (unhandled)))) END
+				- (SELECT count(*) FROM jetbox.live_waiting a WHERE a.pattern = wanted AND a.line = l.line AND a.turn_at IS NOT NULL AND a.subject <> ALL (unhandled)
+					AND NOT (only_fair AND EXISTS (SELECT FROM jetbox.awaited v WHERE v.message_id = a.message_id AND NOT v.early OFFSET 0))))) END
 			FOR UPDATE SKIP LOCKED) free) w -- a worker has locked what it takes along
 		CROSS JOIN LATERAL (SELECT CASE WHEN w.is_next AND (check_parked OR check_cancelled AND EXISTS (
 				SELECT FROM jetbox.inbox e WHERE e.message_id = w.message_id AND e.day = jetbox.inbox_day(w.message_id) OFFSET 0))
@@ -221,12 +224,14 @@ BEGIN
 		EXIT WHEN NOT FOUND;
 		SELECT * INTO these FROM jetbox.next_turns(here, most, read_until, merged, unhandled);
 		chosen := chosen || these.ids;
+		PERFORM jetbox.promote_queues(s, these.ids, read_until) FROM jetbox.subject s
+		WHERE here ~ '[*>]' AND s.pattern = here COLLATE "default" AND num_nonnulls(s.at_once, s.per_second) > 0;
 		more := more OR these.looked > 0;
 		here := here || chr(1);
 	END LOOP;
 	IF chosen <> '{}' THEN
 		WITH mine AS (
-			UPDATE jetbox.waiting w SET turn_at = now(), (rule_version, unstarted) = (
+			UPDATE jetbox.waiting w SET turn_at = now(), promoted = false, (rule_version, unstarted) = (
 				SELECT coalesce(min(s.version), 0), coalesce(bool_or(s.per_second IS NOT NULL OR s.per_second_per_key IS NOT NULL AND w.line <> ''), false)
 				FROM jetbox.subject s WHERE s.pattern = w.pattern COLLATE "default")
 			WHERE w.message_id = ANY (chosen) AND coalesce(w.turn_at IS NULL AND w.due_at <= now(), false) -- it may be dead by now

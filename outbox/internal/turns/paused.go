@@ -20,7 +20,8 @@ const (
 	pausedQueuesSQL = `
 SELECT c.stream, c.name, c.paused_until AS until FROM jetbox.consumer c
 WHERE c.queue AND c.paused_until > now() AND (SELECT bool_and(d.stream IS NOT NULL) FROM jetbox.worker_handlers d WHERE d.consumer = c.name)`
-	exemptSQL = `SELECT jetbox.exempt_paused($1, $2)`
+	stoppedSQL = `SELECT jetbox.stopped_subjects()`
+	exemptSQL  = `SELECT jetbox.exempt_paused($1, $2)`
 	// startsListed is how long a paused queue needs to stop starting messages and to list its calls in jetbox.running.
 	startsListed = 4 * time.Second
 )
@@ -30,7 +31,7 @@ type pausedQueue struct {
 	Until        time.Time
 }
 
-// PausedQueues keeps paused queues from using up the limits that they share with other queues.
+// PausedQueues keeps paused queues, and queues that no worker runs, from using up the limits that they share with other queues.
 type PausedQueues struct {
 	Conn *pgx.Conn
 	JS   jetstream.JetStream
@@ -56,6 +57,16 @@ func (p *PausedQueues) Release(ctx context.Context) error {
 			if seen[q] = cmp.Or(p.firstSeen[q], time.Now()); time.Since(seen[q]) > startsListed {
 				filters = append(filters, streams.Filters(c.CachedInfo().Config)...)
 			}
+		}
+	}
+	var stopped []string
+	if err := p.Conn.QueryRow(ctx, stoppedSQL).Scan(&stopped); err != nil {
+		return fmt.Errorf("list the subjects that no worker runs: %w", err)
+	}
+	for _, subject := range stopped {
+		q := pausedQueue{Name: subject}
+		if seen[q] = cmp.Or(p.firstSeen[q], time.Now()); time.Since(seen[q]) > startsListed {
+			filters = append(filters, subject)
 		}
 	}
 	if p.firstSeen = seen; len(filters) == 0 {
