@@ -46,7 +46,8 @@ type WorkerConfig struct {
 	BatchSize int
 	// Concurrency is how many batches run at once, each on a connection to Postgres: see Connections. Zero means 8.
 	Concurrency int
-	// Calls is how many handlers made with On run at once. Zero means 32.
+	// Calls is the maximum number of concurrent calls of the handlers created with On. A handler gets fewer while its calls time out or
+	// are busy. Zero means 32, and that each handler starts with four concurrent calls, unless its timeout is above 30 s.
 	Calls int
 	// Queues declares named queues, to which [Handler.InQueue] assigns handlers. Each queue uses a consumer of its own, named after
 	// Consumer and the queue, as in worker-bulk. The stream must be a work queue.
@@ -92,7 +93,9 @@ type WorkerConfig struct {
 const (
 	day                = 24 * time.Hour
 	defaultConcurrency = 8 // more gain nothing on two cores, and with fewer HandleTx waits for Postgres
+	defaultCalls       = 32
 	defaultAttempts    = 5
+	defaultTimeout     = 30 * time.Second
 	maxBatchSize       = 10_000
 )
 
@@ -128,11 +131,10 @@ func (c WorkerConfig) withDefaults(handlers []Handler) WorkerConfig {
 	c.Consumer = cmp.Or(c.Consumer, "worker")
 	c.BatchSize = cmp.Or(c.BatchSize, 500)
 	c.Concurrency = cmp.Or(c.Concurrency, defaultConcurrency)
-	c.Calls = cmp.Or(c.Calls, 32)
 	c.MaxAttempts = cmp.Or(c.MaxAttempts, defaultAttempts)
 	c.RetryDelay = cmp.Or(c.RetryDelay, time.Second)
 	c.AckWait = cmp.Or(c.AckWait, broker.DefaultAckWait)
-	c.HandlerTimeout = cmp.Or(c.HandlerTimeout, 30*time.Second)
+	c.HandlerTimeout = cmp.Or(c.HandlerTimeout, defaultTimeout)
 	c.Retention = cmp.Or(c.Retention, 14*day)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, 25*time.Second)
 	c.UnhandledTimeout = cmp.Or(c.UnhandledTimeout, time.Hour)
@@ -162,7 +164,7 @@ func (c WorkerConfig) validate(handlers []Handler) error {
 	name("Consumer", c.Consumer)
 	check(c.BatchSize > 0 && c.BatchSize <= maxBatchSize, "BatchSize %d is not between 1 and 10000", c.BatchSize)
 	check(c.Concurrency > 0, "Concurrency %d is negative", c.Concurrency)
-	check(c.Calls > 0, "Calls %d is negative", c.Calls)
+	check(c.Calls >= 0, "Calls %d is negative", c.Calls)
 	check(c.MaxAttempts > 0, "MaxAttempts %d is negative", c.MaxAttempts)
 	check(c.RetryDelay > 0, "RetryDelay %v is negative", c.RetryDelay)
 	check(c.AckWait >= 100*time.Millisecond, "AckWait %v is less than 100ms", c.AckWait)

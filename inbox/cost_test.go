@@ -131,7 +131,7 @@ func TestSQLFunction_BlamesTheMessageThatFailed(t *testing.T) {
 }
 
 // The worker itself refuses a result, after the call: by then later messages have run.
-func TestSQLFunction_IsolatesAResultThatIsTooLarge(t *testing.T) {
+func TestSQLFunction_IsolatesAResultThatIsTooLargeForItsNextStep(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	e.exec(`CREATE FUNCTION public.handle(m jetbox.message) RETURNS text LANGUAGE plpgsql AS $$
@@ -151,9 +151,9 @@ func TestSQLFunction_IsolatesAResultThatIsTooLarge(t *testing.T) {
 		}
 		return "good"
 	})
-	e.start(e.config(), inbox.SQLFunction(e.subject("n"), "public.handle"))
+	e.start(e.config(), inbox.SQLFunction(e.subject("n"), "public.handle").Then("jobs.next"))
 	e.eventuallySettled()
-	contains(t, "reason", e.letter(big).Reason, "result has 1000002 bytes, which exceeds the limit of")
+	contains(t, "reason", e.letter(big).Reason, "larger than 900000 bytes", "next step jobs.next")
 	e.wantEffects(199)
 	e.wantCount(199, "rows in the inbox", `SELECT count(*) FROM jetbox.inbox`)
 }

@@ -230,7 +230,7 @@ func TestWorker_FindsASlowMessageOfASetInFewSteps(t *testing.T) {
 	}
 }
 
-func TestWorker_LeavesAHandlerThatIgnoresItsContext(t *testing.T) {
+func TestWorker_EndsTheTransactionOfAHandlerThatIgnoresItsContextAndRetriesItOnceItHasReturned(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	e := newEnv(t)
@@ -239,34 +239,37 @@ func TestWorker_LeavesAHandlerThatIgnoresItsContext(t *testing.T) {
 		e.publish("n", "good")
 	}
 	cfg := e.config()
-	cfg.HandlerTimeout, cfg.MaxAttempts, cfg.Concurrency = 200*time.Millisecond, 2, 1
+	cfg.HandlerTimeout, cfg.MaxAttempts = time.Second, 2
 	release := make(chan struct{})
-	zombies := make(chan error, 10)
 	var good, bad atomic.Int32
-	stop := e.start(cfg, inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (none, error) {
-		if string(m.Payload) == "bad" {
-			bad.Add(1)
-			<-release
-			_, err := tx.Exec(context.Background(), effectSQL, m.ID, "zombie")
-			zombies <- err
-			return none{}, nil
+	e.start(cfg, inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (none, error) {
+		if string(m.Payload) == "good" {
+			good.Add(1)
+		} else if bad.Add(1) > 1 {
+			return none{}, errTest
 		}
-		good.Add(1)
 		_, err := tx.Exec(ctx, effectSQL, m.ID, "")
+		if string(m.Payload) == "bad" {
+			<-release
+			if _, err := tx.Exec(context.Background(), effectSQL, m.ID, "zombie"); err == nil {
+				t.Error("a handler that was abandoned could still write")
+			}
+		}
 		return none{}, err
 	}))
-	e.eventuallySettled()
-	contains(t, "reason", e.letter(id).Reason, "attempt 2 of 2", "ignored its context")
-	stop()
-	close(release)
-	for range bad.Load() {
-		if err := <-zombies; err == nil {
-			t.Error("a handler that was abandoned could still write")
-		}
+	e.eventuallyCount(3, `SELECT count(*) FROM effect`)
+	e.eventuallyCount(1, `SELECT count(*) FROM jetbox.running`)
+	e.eventuallyCount(0, `SELECT count(*) FROM pg_locks WHERE relation = 'effect'::regclass AND mode = 'RowExclusiveLock'
+		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`)
+	if n := bad.Load(); n != 1 {
+		t.Errorf("the handler was called %d times while its first call was running", n)
 	}
+	close(release)
+	e.eventuallySettled()
+	contains(t, "the first error", e.letter(id).Errors[0].Error, "ignored its context")
 	e.wantEffects(3)
 	if good.Load() != 3 {
-		t.Errorf("the others ran %d times, want 3: one left behind has gone on", good.Load())
+		t.Errorf("the other messages ran %d times, want 3", good.Load())
 	}
 }
 
@@ -286,30 +289,6 @@ func TestWorker_AsksForARetryPolicyOfTheUsersOwn(t *testing.T) {
 	contains(t, "reason", e.letter(id).Reason, "attempt 3 of 3")
 	if first, second := <-asked, <-asked; first != "1 true" || second != "2 true" || len(asked) > 0 {
 		t.Errorf("asked for the delay after %q and %q, and %d times more", first, second, len(asked))
-	}
-}
-
-// Go cannot stop such a handler. Only the end of the process does.
-func TestRun_EndsWhenTooManyHandlersIgnoreTheirContext(t *testing.T) {
-	testenv.Slow(t)
-	t.Parallel()
-	e := newEnv(t)
-	for range 3 {
-		e.publish("n", "")
-	}
-	cfg := e.config()
-	cfg.HandlerTimeout, cfg.Concurrency, cfg.Calls = 50*time.Millisecond, 1, 2
-	release := make(chan struct{})
-	defer close(release)
-	w, err := inbox.NewWorker(e.db, e.dial, cfg, inbox.Handle(e.subject("n"), func(context.Context, inbox.Message[[]byte]) (none, error) {
-		<-release
-		return none{}, nil
-	}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := w.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "still running after their context was cancelled") {
-		t.Errorf("Run = %v, want what to do about it", err)
 	}
 }
 

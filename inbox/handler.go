@@ -42,7 +42,7 @@ func HandleBatch[T, R any](subject string, fn func(ctx context.Context, tx pgx.T
 		for i, d := range ds {
 			var err error
 			if msgs[i], err = newMessage[T](d); err != nil {
-				return nil, verdict.Refuse(err)
+				return nil, verdict.BlameOne(i, err) // a newer version of the program may be able to decode it
 			}
 		}
 		results, err := fn(ctx, handlerTx{tx}, msgs)

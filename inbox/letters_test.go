@@ -212,15 +212,15 @@ func TestWorker_MakesADeadLetterOfARedrivenMessageAgain(t *testing.T) {
 	e.wantCount(0, "effects", `SELECT count(*) FROM effect`)
 }
 
-func TestWorker_RefusesAResultThatIsTooLarge(t *testing.T) {
+func TestWorker_TruncatesAResultThatIsTooLarge(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
-	id := e.publish("n", "")
+	e.publish("n", "")
 	e.start(e.config(), inbox.HandleTx(e.subject("n"), func(context.Context, pgx.Tx, inbox.Message[[]byte]) (string, error) {
-		return strings.Repeat("x", 1_000_000), nil
+		return "a" + strings.Repeat("ü", 500_000), nil // it is cut in the middle of a character
 	}))
 	e.eventuallySettled()
-	contains(t, "reason", e.letter(id).Reason, "result has 1000002 bytes, which exceeds the limit of 900000")
+	e.wantCount(1, "truncated results", `SELECT count(*) FROM jetbox.inbox WHERE result->>'truncated' = 'true' AND result->>'beginning' = 'a' || repeat('ü', 49999)`)
 }
 
 func TestWorker_CountsWhatEachAttemptSaid(t *testing.T) {

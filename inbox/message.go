@@ -101,9 +101,5 @@ func encodeOne(result any) (*string, error) {
 	case !utf8.Valid(text):
 		return nil, errors.New("the result is not valid UTF-8")
 	}
-	s := string(text)
-	if err := delivery.CheckResult(&s); err != nil {
-		return nil, err
-	}
-	return &s, nil
+	return new(string(text)), nil
 }

@@ -19,9 +19,6 @@ import (
 // Middleware may replace the error, for example with [Permanent], but cannot suppress it: if the middleware returns
 // nil, the handler's error still applies. If the middleware returns nil without calling next, the messages succeed
 // without a result.
-//
-// If one message fails, the worker calls the handlers again for all messages that shared its transaction, so middleware
-// can see one attempt more than once. Use [WorkerConfig.OnFailure] to report errors.
 type Middleware func(ctx context.Context, c Call, next func(context.Context) error) error
 
 // Call describes one call of a handler.

@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 )
 
-// maxRuns limits how often Process runs a message whose handler keeps returning Busy.
+// maxRuns limits how often Process runs a message whose handler keeps returning Busy or Snooze.
 const maxRuns = 1000
 
 // Process runs m as a worker with this configuration would, but without NATS, and retries it immediately until it stops
@@ -46,6 +46,8 @@ func (c WorkerConfig) Process(ctx context.Context, db interface {
 		if runs == maxRuns {
 			return o, fmt.Errorf("inbox: a message on subject %s has not finished after %d runs: %w", m.Subject, runs, o.Err)
 		}
-		waited += d.Outcome.Delay
+		if d.Outcome.Kind != delivery.Snoozed || d.HasFailedBefore() {
+			waited += d.Outcome.Delay
+		}
 	}
 }

@@ -37,6 +37,7 @@ func (h Handler) queueName() string { return cmp.Or(h.queue, DefaultQueue) }
 type queuePlan struct {
 	name     string
 	cfg      WorkerConfig // the worker's configuration, with the queue's own consumer, subjects and capacity
+	callsSet bool         // cfg.Calls is not the default
 	handlers []Handler
 	handled  []string // the part of cfg.FilterSubjects that the handlers match
 }
@@ -71,7 +72,8 @@ func (c WorkerConfig) planQueues(handlers []Handler) (plans []queuePlan) {
 		p.cfg.Consumer = streams.QueueConsumer(c.Consumer, name)
 		p.cfg.FilterSubjects = queueFilters(c.FilterSubjects, own, others, name == DefaultQueue)
 		p.handled = layout.Intersect(p.cfg.FilterSubjects, own)
-		p.cfg.Calls, p.cfg.Concurrency = cmp.Or(capacity.Calls, c.Calls), cmp.Or(capacity.Concurrency, c.Concurrency)
+		p.callsSet = capacity.Calls != 0 || c.Calls != 0
+		p.cfg.Calls, p.cfg.Concurrency = cmp.Or(capacity.Calls, c.Calls, defaultCalls), cmp.Or(capacity.Concurrency, c.Concurrency)
 		p.cfg.BatchSize = cmp.Or(capacity.BatchSize, c.BatchSize)
 		if len(p.cfg.FilterSubjects) > 0 { // a consumer without filters would receive everything
 			plans = append(plans, p)

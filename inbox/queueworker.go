@@ -58,14 +58,17 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 	log := cfg.Logger.With(slog.String("consumer", cfg.Consumer))
 	capacity, maxCapacity := cfg.capacity(handlers)
 	w := &queueWorker{
-		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, calls: &call.Calls{}, bounds: processor.NewBounds(parent.suspect),
+		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, bounds: processor.NewBounds(parent.suspect),
+		calls:     &call.Calls{Hold: time.Hour, Log: log},
 		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
 		postgres:  &transact.Postgres{Pool: db, LongWaits: make(chan struct{}, max(1, cfg.Concurrency/2)), Patience: cfg.AckWait, Log: log},
 	}
 	lockDebt := &verdict.LockDebt{}
 	for _, h := range w.admission.Handlers {
 		h.Worker = declaration.Program
-		if !h.Outside {
+		if h.Outside {
+			h.Window = delivery.NewWindow(cfg.Calls, plan.callsSet || h.Limits.Timeout > defaultTimeout, h.Limits.Timeout)
+		} else {
 			h.Judge.LockWaits.LockDebt = lockDebt
 			w.postgres.LongestCall = max(w.postgres.LongestCall, h.Limits.Timeout)
 		}
@@ -131,7 +134,7 @@ func (w *queueWorker) run(ctx context.Context) error {
 	upkeep.Go(func() { w.list.Count(ctx) })
 	return w.persist(ctx, "the worker's NATS session ended, will reconnect", func() (over bool, err error) {
 		finish, err := w.serve(ctx, work)
-		over = errors.Is(err, ErrConsumer) || errors.Is(err, errAllAbandoned)
+		over = errors.Is(err, ErrConsumer)
 		switch {
 		case finish == nil:
 		case over || ctx.Err() != nil:

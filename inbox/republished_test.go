@@ -84,19 +84,19 @@ func TestWorker_KeepsPrefetchedSuccessorsLockedAfterAFailure(t *testing.T) {
 	e := newEnv(t)
 	e.declare(true)
 	head := uuid.Must(uuid.NewV7())
-	e.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ($1, 1)`, e.subject("n"))
+	e.exec(`INSERT INTO jetbox.subject (pattern, fair) VALUES ($1, true)`, e.subject("n"))
 	e.exec(`INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, turn_at)
 		VALUES (1, $1, $2, '', $2, '1', now(), now()), (2, jetbox.uuidv7(), $2, '', $2, '2', now(), NULL)`, head, e.subject("n"))
 	e.exec(`UPDATE jetbox.waiting SET rule_version = (SELECT version FROM jetbox.subject); DELETE FROM jetbox.rule_change`)
 	var unlocked atomic.Int32
-	e.start(e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, _ pgx.Tx, m inbox.Message[int]) (none, error) {
-		if m.ID == head {
-			return none{}, errTest
+	e.start(e.config(), inbox.HandleBatch(e.subject("n"), func(ctx context.Context, _ pgx.Tx, ms []inbox.Message[int]) ([]none, error) {
+		if ms[0].ID == head {
+			return nil, errTest
 		}
 		var n int32
 		err := e.db.QueryRow(ctx, `SELECT count(*) FROM (SELECT FROM jetbox.waiting WHERE id = 2 FOR UPDATE SKIP LOCKED) w`).Scan(&n)
 		unlocked.Add(n)
-		return none{}, err
+		return make([]none, len(ms)), err
 	}))
 	e.publish("n", "1", withID(head), func(m *wire.Envelope) { m.Turn = uuid.NewString() })
 	testenv.Eventually(t, "the successor to be done", func() bool { return query[int](e, `SELECT count(*) FROM jetbox.inbox`) == 1 })

@@ -21,11 +21,8 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
-// errAllAbandoned stops a worker when the number of abandoned handlers reaches its concurrency limit.
-var errAllAbandoned = errors.New("inbox: too many handlers are still running after their context was cancelled: restart the worker")
-
 // interruptions are the errors after which the worker abandons its connection and reconnects.
-var interruptions = []error{broker.ErrSilent, broker.ErrChanged, broker.ErrClosed, broker.ErrLost, errAllAbandoned}
+var interruptions = []error{broker.ErrSilent, broker.ErrChanged, broker.ErrClosed, broker.ErrLost}
 
 // slots are semaphores that limit concurrency across all of the worker's connections.
 type slots struct{ batches, calls chan struct{} }
@@ -70,14 +67,9 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	calls := processor.NewCaller(w.newProcessor(ctx, open, c, s, w.cfg.Calls, 1), batches.Queue, w.cfg.Calls)
 	ctx, stop := context.WithCancelCause(ctx)
 	var processors, keepers sync.WaitGroup
-	check := func() {
-		if w.calls.Stuck() >= w.cfg.Concurrency+w.cfg.Calls {
-			stop(errAllAbandoned)
-		}
-	}
 	batches.Outside = calls.Queue
-	runInSlots(open, &processors, w.slots.batches, func() { batches.Run(work, check) })
-	runInSlots(open, &processors, w.slots.calls, func() { calls.Run(work, check) })
+	runInSlots(open, &processors, w.slots.batches, func() { batches.Run(work) })
+	runInSlots(open, &processors, w.slots.calls, func() { calls.Run(work) })
 	processors.Go(func() { batches.Sweep(work) })
 	processors.Go(func() { calls.Sweep(work) })
 	keep, done := context.WithCancel(context.WithoutCancel(work)) // a message is not redelivered until its handler has really stopped

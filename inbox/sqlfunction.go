@@ -202,12 +202,7 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 		return nil, explainSet(err)
 	}
 	for i, r := range results {
-		if results[i], ds[i].Declined = readDeclined(r); ds[i].Declined {
-			r = results[i]
-		}
-		if err := delivery.CheckResult(r); err != nil {
-			return nil, verdict.BlameOne(i, Permanent(err))
-		}
+		results[i], ds[i].Declined = readDeclined(r)
 	}
 	return results, nil
 }

@@ -21,9 +21,9 @@ func On[T, R any](subject jetbox.Subject[T], fn func(ctx context.Context, msg Me
 // OnTx returns a handler for effects in the database. What fn writes through tx happens exactly once for each message whose subject
 // matches, because the same transaction records the message as processed, with R as its JSON result. The worker commits tx.
 //
-// Many messages share one transaction. If fn fails for one of them, the transaction is rolled back, and fn is called again for each of
-// them, this time with savepoints. Only the message that failed uses up an attempt. Anything that fn does outside tx can therefore
-// happen more than once.
+// During a burst, many messages share one transaction, and each has a savepoint. fn is called once per attempt, and only after the previous
+// message with the same key has been committed. An attempt is repeated if the transaction cannot be committed, or if one of fn's
+// statements was cancelled because it kept the other messages waiting. Effects outside tx therefore happen at least once.
 //
 // Each statement of fn takes a round trip to Postgres. [OnBatch] with a pgx.Batch needs only one round trip for many messages.
 //

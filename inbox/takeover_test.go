@@ -52,6 +52,9 @@ func TestWorker_CommitsOnlyOnceWhileItsConsumerIsRenamed(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
 	e.declare(true)
+	// Hide the old worker's call, so that the new worker runs the message at the same time.
+	e.exec(`CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+		CREATE TRIGGER skip BEFORE INSERT ON jetbox.running FOR EACH ROW EXECUTE FUNCTION skip()`)
 	begun, goOn := make(chan struct{}, 1), make(chan struct{})
 	slow := inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[[]byte]) (none, error) {
 		_, err := tx.Exec(ctx, effectSQL, m.ID, "old")

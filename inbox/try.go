@@ -105,6 +105,8 @@ func outcomeOf(d *delivery.Delivery) Outcome {
 		o.Verdict = Awaited
 	case delivery.Dead:
 		o.Verdict = Dead
+	case delivery.Snoozed:
+		o.Verdict, o.After = Retry, d.Outcome.Delay
 	case delivery.Retry, delivery.Deferred:
 		o.Verdict = Retry
 		if e, ok := errors.AsType[*verdict.RetryError](d.Failure); ok {

@@ -61,7 +61,6 @@ func TestEncode_TakesWhatPostgresCanStore(t *testing.T) {
 		"bad raw bytes": {json.RawMessage(`{`), "", "encode"},
 		"not UTF-8":     {json.RawMessage("\"\xff\""), "", "not valid UTF-8"},
 		"a channel":     {make(chan int), "", "unsupported type"},
-		"too large":     {strings.Repeat("x", delivery.MaxResult), "", "exceeds the limit"},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {

@@ -48,7 +48,7 @@ func TestWorker_BatchesWhatHasArrived(t *testing.T) {
 	e.start(cfg, e.effect("n"))
 	e.eventuallySettled()
 	e.wantEffects(200)
-	if n := query[int](e, `SELECT count(DISTINCT xmin::text) FROM effect`); n > 100 {
+	if n := query[int](e, `SELECT count(DISTINCT xmin::text) FROM jetbox.inbox`); n > 100 {
 		t.Errorf("200 waiting messages took %d transactions", n)
 	}
 }
@@ -284,7 +284,9 @@ func TestHandle_RunsManyAtOnce(t *testing.T) {
 	for range n {
 		e.publish("call", "")
 	}
-	e.start(e.config(), inbox.Handle(e.subject("call"), func(ctx context.Context, _ inbox.Message[[]byte]) (none, error) {
+	cfg := e.config()
+	cfg.Calls = n
+	e.start(cfg, inbox.Handle(e.subject("call"), func(ctx context.Context, _ inbox.Message[[]byte]) (none, error) {
 		if inside.Add(1) == n {
 			close(all)
 		}

@@ -5,6 +5,7 @@ package call
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -12,7 +13,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
@@ -21,15 +22,14 @@ import (
 
 // Calls is the set of a worker's running handler calls. The zero value is an empty set.
 type Calls struct {
-	Key   []byte       // the key that signs progress tokens
-	stuck atomic.Int32 // the number of handlers that are still running after their timeout
+	Key []byte // the key that signs progress tokens
+	// Hold is how long a call that ignores its timeout keeps its message from running again.
+	Hold time.Duration
+	Log  *slog.Logger // needed only if Hold is set
 
 	mu  sync.Mutex
 	all map[*Call]struct{}
 }
-
-// Stuck returns the number of abandoned handlers that are still running.
-func (c *Calls) Stuck() int { return int(c.stuck.Load()) }
 
 // Expose marks the calls that are currently running, so that Longer returns them regardless of their duration.
 func (c *Calls) Expose() {
@@ -95,10 +95,10 @@ type Progress struct {
 	Note    string
 }
 
-func (c *Calls) begin(ds []*delivery.Delivery, tx pgx.Tx, cancel context.CancelFunc) *Call {
+func (c *Calls) begin(ds []*delivery.Delivery, conn *pgconn.PgConn, cancel context.CancelFunc) *Call {
 	this := &Call{of: c, Messages: ds, Began: time.Now(), cancel: cancel}
-	if tx != nil && tx.Conn() != nil {
-		tx.Conn().PgConn().CustomData()[onConn] = this
+	if conn != nil {
+		conn.CustomData()[onConn] = this
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
@@ -19,18 +20,16 @@ var (
 	errNotStarted = errors.New("the worker is no longer starting handler calls")
 )
 
-type outcome struct {
-	results []*string
-	err     error
-}
-
 // After is a hook that runs after a handler has succeeded. It shares the handler's timeout, and its error fails the call.
 type After func(context.Context, pgx.Tx) error
 
-// Run calls the handler of ds in tx. The argument "after" may be nil.
-func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery, after After) ([]*string, error) {
-	call, results, err := c.run(ctx, context.Background(), tx, ds, after)
-	call.unlist()
+// Run calls the handler of ds in tx, which is a transaction on conn. The argument "after" may be nil. If the error is an [Overdue], the
+// caller must end the transaction and then call its Await.
+func (c *Calls) Run(ctx context.Context, conn *pgconn.PgConn, tx pgx.Tx, ds []*delivery.Delivery, after After) ([]*string, error) {
+	call, results, err := c.run(ctx, context.Background(), conn, tx, ds, after)
+	if !verdict.Is[*Overdue](err) {
+		call.unlist()
+	}
 	return results, err
 }
 
@@ -41,24 +40,31 @@ func (c *Calls) Run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery, aft
 // the outcome. Until the outcome is committed, only this list prevents another delivery of the message from calling the
 // handler again.
 func (c *Calls) RunOutside(ctx, open context.Context, d *delivery.Delivery) (unlist func()) {
-	call, results, err := c.run(ctx, open, nil, []*delivery.Delivery{d}, nil)
+	h := d.Handler
+	concurrent := h.Window.Running()
+	call, results, err := c.run(ctx, open, nil, nil, []*delivery.Delivery{d}, nil)
 	switch {
 	case errors.Is(err, errNotStarted):
+		return call.unlist
 	case err != nil:
 		call.failed.Store(true)
-		d.Finish(nil, d.Blame(d.Handler.Judge.Interpret(err, d.HasFailedBefore(), d.Env.Key)))
+		d.Finish(nil, d.Blame(h.Judge.Interpret(err, d.HasFailedBefore(), d.Env.Key)))
 	default:
 		d.Finish(results[0], nil)
+	}
+	if busy, ok := errors.AsType[*verdict.BusyError](err); !ok {
+		h.Window.Grow(concurrent, call.duration())
+	} else if h.Judge.IsBlocked("") { // one key that is over its quota must not slow down the others
+		h.Window.Shrink(busy.After)
 	}
 	return call.unlist
 }
 
 // run registers a call and runs the handler in its own goroutine. That way, a panic or Goexit becomes an error, and a
 // handler that ignores its context can be abandoned, since Go cannot stop it.
-func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Delivery, after After) (call *Call, _ []*string, err error) {
-	h := ds[0].Handler
-	limit := h.Limits.Timeout
-	ctx, cancel := context.WithTimeoutCause(delivery.Traced(ctx, ds), limit, verdict.ErrTimeout)
+func (c *Calls) run(work, open context.Context, conn *pgconn.PgConn, tx pgx.Tx, ds []*delivery.Delivery, after After) (call *Call, _ []*string, err error) {
+	limits := ds[0].Handler.Limits
+	ctx, cancel := context.WithTimeoutCause(delivery.Traced(work, ds), limits.Timeout, verdict.ErrTimeout)
 	defer cancel()
 	// Pass copies, because an abandoned handler may still read the deliveries while the worker retries them.
 	copies, own := make([]delivery.Delivery, len(ds)), make([]*delivery.Delivery, len(ds))
@@ -66,8 +72,12 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 		copies[i], own[i] = *d, &copies[i]
 		copies[i].Declined = false
 	}
-	call = c.begin(own, tx, cancel)
-	defer func() { call.ended.Store(new(time.Now())) }()
+	call = c.begin(own, conn, cancel)
+	defer func() {
+		if !verdict.Is[*Overdue](err) {
+			call.ended.Store(new(time.Now()))
+		}
+	}()
 	// Check for cancellation only after the call has been registered, so that Expose sees every call that starts.
 	if open.Err() != nil {
 		return call, nil, errNotStarted
@@ -78,54 +88,66 @@ func (c *Calls) run(ctx, open context.Context, tx pgx.Tx, ds []*delivery.Deliver
 			ds[0].Log, ds[0].StoppedAt = call.Log.text(), call.Cursor()
 		}
 	}()
-	ended := make(chan outcome, 1)
-	go func() {
-		o := outcome{err: errGoexit}
-		defer func() {
-			if v := recover(); v != nil {
-				o = outcome{err: PanicError(v)}
-			}
-			ended <- o
-		}()
-		ctx := context.WithValue(ctx, key{}, call)
-		if len(own) == 1 {
-			ctx = cause.With(ctx, own[0].Env.ID)
-		}
-		results, err := h.Call(ctx, tx, own)
-		if err == nil && after != nil {
-			err = after(ctx, tx)
-		}
-		if err != nil {
-			_ = err.Error() // if the Error method panics, recover from it in this goroutine
-		}
-		o = outcome{results, err}
-	}()
 	var o outcome
-	select {
-	case o = <-ended:
-	case <-ctx.Done():
-		select {
-		case o = <-ended:
-		case <-time.After(h.Limits.Grace + min(limit+h.Limits.Grace, 2*time.Second)):
-			c.stuck.Add(1)
-			go func() {
-				<-ended
-				c.stuck.Add(-1)
-			}()
-			return call, nil, fmt.Errorf("%w: %w", verdict.ErrTimeout, verdict.ErrAbandoned)
-		}
+	returned := make(chan struct{})
+	go func() {
+		defer close(returned)
+		call.invoke(ctx, tx, after, &o)
+	}()
+	if err := call.await(work, ctx, ds[0], returned); err != nil {
+		return call, nil, err
 	}
 	for i, d := range ds {
 		d.Declined = o.err == nil && copies[i].Declined
 	}
 	if o.err != nil && errors.Is(context.Cause(ctx), verdict.ErrTimeout) {
 		which := ""
-		if h.Limits.AnswerWithin > limit {
+		if limits.AnswerWithin > limits.Timeout {
 			which = " (the call itself is limited by the worker's handler_timeout; the handler's timeout limits only the wait for its answer)"
 		}
-		o.err = fmt.Errorf("%w after %v%s: %w", verdict.ErrTimeout, limit, which, o.err)
+		o.err = fmt.Errorf("%w after %v%s: %w", verdict.ErrTimeout, limits.Timeout, which, o.err)
 	}
 	return call, o.results, o.err
+}
+
+type outcome struct {
+	results []*string
+	err     error
+}
+
+// invoke runs the handler, and stores how it has ended in o.
+func (c *Call) invoke(ctx context.Context, tx pgx.Tx, after After, o *outcome) {
+	o.err = errGoexit
+	defer func() {
+		if v := recover(); v != nil {
+			*o = outcome{err: PanicError(v)}
+		}
+	}()
+	ctx = context.WithValue(ctx, key{}, c)
+	if len(c.Messages) == 1 {
+		ctx = cause.With(ctx, c.Messages[0].Env.ID)
+	}
+	results, err := c.Messages[0].Handler.Call(ctx, tx, c.Messages)
+	if err == nil {
+		err = fitResults(c.Messages, results)
+	}
+	if err == nil && after != nil {
+		err = after(ctx, tx)
+	}
+	if err != nil {
+		_ = err.Error() // if the Error method panics, recover from it in this goroutine
+	}
+	*o = outcome{results, err}
+}
+
+// fitResults replaces each result with the form in which it is stored.
+func fitResults(ds []*delivery.Delivery, results []*string) (err error) {
+	for i := range results {
+		if results[i], err = ds[i].FitResult(results[i]); err != nil {
+			return verdict.BlameOne(i, err)
+		}
+	}
+	return nil
 }
 
 // PanicError returns the error for a recovered panic, with the top of its stack.

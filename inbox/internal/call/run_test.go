@@ -24,7 +24,7 @@ func TestRun_LetsAHandlerWithAShortTimeoutReturnAfterItsGracePeriod(t *testing.T
 				time.Sleep(grace + late)
 				return nil, ctx.Err()
 			}
-			_, err := new(Calls).Run(t.Context(), nil, []*delivery.Delivery{{Handler: h}}, nil)
+			_, err := new(Calls).Run(t.Context(), nil, nil, []*delivery.Delivery{{Handler: h}}, nil)
 			if errors.Is(err, verdict.ErrAbandoned) != wantAbandoned {
 				t.Errorf("a handler that returned %s after its grace period failed with: %v", late, err)
 			}

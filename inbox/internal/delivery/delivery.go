@@ -14,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"time"
 
 	"go.opentelemetry.io/otel/trace"
 
@@ -43,20 +42,18 @@ type Delivery struct {
 	PassedOn    bool // the delivery has moved from the queue of batches to the queue of external calls
 	WithoutRule bool // the message has a turn, but no rule limits its key
 	MustWait    bool // the message must not start, and is parked in Postgres unless it has ended
-	Blocked     bool // the handler waited for a lock in a shared transaction, so the message runs alone after the rest of its batch
+	Alone       bool // the message needs a transaction of its own, and so a batch of its own
 	Called      bool // the handler has been called for this delivery, although the call may have been rolled back
-	MayBlock    bool // a deferred constraint of this message's batch waited for a lock, and this message may be the cause
-	CallFailed  bool // the message was part of a failed call, so a new batch would have to search for the culprit again
-	Surplus     bool // the message's batch has taken too long, so the message returns to the queue
 	AnswerRaced bool // a transaction for this delivery has been rolled back because of an answer
 	SelfAnswers bool // the handler seems to answer its own job in the worker's transaction
+	CallSize    int  // if not zero, a call has failed for an unknown message, so calls for this one have at most this many messages
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 
 	// BehindSuspect is set with MustWait if another crash suspect is running. The message's next turn is then delayed, because it
 	// would otherwise keep taking the turns of the messages behind it.
 	BehindSuspect bool
-	// BatchBegan is when the delivery's batch began to run. It is zero if the batch has no other messages.
-	BatchBegan time.Time
+	// LeaveWindow ends the admission of an external call to its handler's Window. It is set by the queue.
+	LeaveWindow func()
 }
 
 // Run is the result of running a message.
@@ -126,9 +123,9 @@ func (d *Delivery) LatestAttempt() int {
 	return d.Attempt
 }
 
-// MustRunAlone reports whether d needs a transaction of its own.
+// MustRunAlone reports whether d needs some preparation or an external call before its transaction, which it therefore cannot share.
 func (d *Delivery) MustRunAlone() bool {
-	return !d.Finished && (d.Handler.Outside || d.EndsWithAnswer() || d.IsLarge() || d.IsSuspect() || d.Unaccounted() || d.Handler.needsOwnTransaction())
+	return !d.Finished && (d.Handler.Outside || d.EndsWithAnswer() || d.IsLarge() || d.IsSuspect() || d.Unaccounted())
 }
 
 // RunsOutside reports whether d's handler still has to be called, outside of a transaction.
@@ -177,7 +174,7 @@ func (d *Delivery) NeverCrashed() bool {
 
 // OnRecord reports whether jetbox.failed_attempt may have rows for d.
 func (d *Delivery) OnRecord() bool {
-	return d.HasFailedBefore() || d.Uncounted || d.Noted || d.Failure != nil
+	return d.HasFailedBefore() || d.WasSnoozed || d.Uncounted || d.Noted || d.Failure != nil
 }
 
 // IsRefused reports whether d becomes a dead letter without an attempt.
@@ -223,4 +220,16 @@ func (d *Delivery) DeferIfLocked() bool {
 	}
 	d.Finish(nil, why)
 	return true
+}
+
+// Without returns the deliveries in ds that are not in others.
+func Without(ds, others []*Delivery) []*Delivery {
+	if len(others) == 0 {
+		return ds
+	}
+	excluded := make(map[*Delivery]bool, len(others))
+	for _, d := range others {
+		excluded[d] = true
+	}
+	return Those(ds, func(d *Delivery) bool { return !excluded[d] })
 }

@@ -33,6 +33,7 @@ type Handler struct {
 	OwnTransaction bool               // each message runs in a transaction of its own
 	Worker         string             // set by the worker: its consumer name, which is the same for all of its queues
 	Isolation      *isolation.Watcher // set by the worker for handlers that run in its transactions
+	Window         *Window            // set by the worker for handlers that run outside of them
 
 	// The following fields are set by Ready.
 	Judge  *verdict.Judge // classifies the handler's failures
@@ -43,6 +44,10 @@ type Handler struct {
 
 // TakesBatches reports whether the handler's own code receives several messages per call.
 func (h *Handler) TakesBatches() bool { return !h.Single && h.Function == "" }
+
+// IsGoTx reports whether the handler is Go code that runs in the worker's transaction, one message at a time. Such code can also read the
+// database through other connections, and can have effects outside of it, so it would notice if its calls overlapped or were repeated.
+func (h *Handler) IsGoTx() bool { return h != nil && h.Single && !h.Outside }
 
 // CallFunc calls a handler for ds and returns one result per delivery. A slow SQL function may process only the first
 // few deliveries, in which case there are fewer results.
@@ -77,7 +82,7 @@ func (l Limits) expired(d time.Duration) bool { return l.GiveUpAfter > 0 && d >=
 // Blocks returns the error of the circuit breaker that blocks a call for ds, or nil. A message that has been failing
 // for as long as GiveUpAfter allows gets its last attempt even while a breaker is open.
 func (h *Handler) Blocks(ds ...*Delivery) error {
-	c := verdict.Candidate{ID: ds[0].Env.ID, Key: KeyOf(ds), RetriedAt: ds[0].RetriedAt, ResumedAt: ds[0].ResumedAt}
+	c := verdict.Candidate{Key: KeyOf(ds), RetriedAt: ds[0].RetriedAt, ResumedAt: ds[0].ResumedAt}
 	isLast := slices.ContainsFunc(ds, func(d *Delivery) bool { return h.Limits.expired(d.FailingFor) })
 	if isLast {
 		c.ResumedAt = time.Now() // make the call a probe, so that its success closes the breaker
@@ -99,9 +104,9 @@ func KeyOf(ds []*Delivery) string {
 	return ds[0].Env.Key
 }
 
-// needsOwnTransaction reports whether each message must run in a transaction of its own. A Go batch handler that changes
+// NeedsOwnTransaction reports whether each message must run in a transaction of its own. A Go batch handler that changes
 // its session does not need this, because the messages in one call are meant to share their session state.
-func (h *Handler) needsOwnTransaction() bool {
+func (h *Handler) NeedsOwnTransaction() bool {
 	return h.OwnTransaction || !h.TakesBatches() && (h.Isolation.Scope() > isolation.None || h.Isolation.HasDeadlocked())
 }
 
@@ -117,6 +122,10 @@ func (h *Handler) Label() string {
 // compromise. Smaller calls need more round trips, but if a larger call fails, more messages have to be run again one
 // by one.
 const Few = 8
+
+// MaxSavepoints is how many savepoints the worker sets in one transaction. Postgres caches 64 subtransactions per session, and
+// exceeding that slows down the whole server. The rest is left to the handlers.
+const MaxSavepoints = 60
 
 // Speed is a moving average of a handler's duration per message.
 type Speed struct{ nanos atomic.Int64 }

@@ -20,6 +20,7 @@ type History struct {
 	FailureSpan time.Duration // the time from the first failure or deferral to the latest failed attempt
 	DueIn       time.Duration // the time until the next attempt, if the message has arrived too early
 	WasDeferred bool          // the message was deferred because its handler was busy, and no attempt has failed
+	WasSnoozed  bool          // the handler has snoozed the message before
 	Uncounted   bool          // the next attempt repeats an attempt that a crash has interrupted
 	RetriedAt   time.Time     // when an immediate retry was requested, or zero if none has been requested since the last failure or deferral
 	ResumedAt   time.Time     // when a retry was last requested for this subject and key; loaded only while a circuit breaker is open
@@ -58,6 +59,8 @@ const (
 const (
 	// WhileBusy is the attempt number of the row that records a deferral. A deferral does not count as an attempt.
 	WhileBusy = 0
+	// WhileSnoozed is the attempt number of the row that records when a snooze ends. A snooze is not a failure.
+	WhileSnoozed = -1
 	// finalPrefix starts the error text of an external answer that reports a permanent failure.
 	finalPrefix = "the answer is final: "
 )
@@ -102,6 +105,8 @@ func (d *Delivery) Learn(f Fact) {
 		d.RetriedAt = time.Now().Add(-f.FailingFor)
 	case f.Kind == "deferred":
 		d.Deferral = verdict.Deferral{At: time.Now().Add(-f.FailingFor), Error: strings.TrimPrefix(f.Error, deadletter.NotCalled)}
+	case f.Kind == "snoozed":
+		d.WasSnoozed = true
 	case f.Kind == "shared":
 		d.Shared = true
 	case f.Kind == "tried" && !d.Noted:

@@ -28,6 +28,7 @@ const (
 	Awaiting         // the handler has started the work, and the message is waiting for an external answer
 	Retry            // the attempt failed, and another one follows after Delay
 	Deferred         // the handler is busy; the message runs again after Delay, and no attempt is counted
+	Snoozed          // the handler has asked to be called again after Delay, and no attempt is counted
 	Dead             // the message becomes a dead letter
 	Duplicate        // the message had already been processed
 	AlreadyDead      // the message was already a dead letter
@@ -89,6 +90,9 @@ func Decide(h *History, r *Run, l Limits, backoff verdict.RetryDelay) Outcome {
 	if reason := reasonToGiveUp(h, r.Failure, l); reason != nil {
 		return Outcome{Kind: Dead, Reason: reason}
 	}
+	if snooze, ok := errors.AsType[verdict.Snooze](r.Failure); ok {
+		return Outcome{Kind: Snoozed, Delay: time.Duration(snooze)}
+	}
 	if verdict.Is[*verdict.BusyError](r.Failure) {
 		return delayed(Deferred, r.Failure)
 	}
@@ -100,6 +104,7 @@ func reasonToGiveUp(h *History, failure error, l Limits) error {
 	switch {
 	case verdict.Is[*verdict.PermanentError](failure), verdict.Is[verdict.Refusal](failure):
 		return failure
+	case verdict.Is[verdict.Snooze](failure):
 	case h.Attempt >= l.MaxAttempts && !verdict.Is[*verdict.BusyError](failure):
 		return fmt.Errorf("attempt %d of %d failed: %w", h.Attempt, max(h.Attempt, l.MaxAttempts), failure)
 	case l.expired(h.FailingFor) && h.WasDeferred && verdict.Is[*verdict.BusyError](failure):

@@ -1,8 +1,12 @@
 package delivery
 
 import (
+	"encoding/json"
 	"fmt"
+	"strings"
 
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
@@ -28,10 +32,34 @@ func (d *Delivery) Payload() Payload {
 // payload of the next step.
 const MaxResult = 900_000
 
-// CheckResult returns an error if result is larger than MaxResult.
-func CheckResult(result *string) error {
-	if result != nil && len(*result) > MaxResult {
-		return fmt.Errorf("the result has %d bytes, which exceeds the limit of %d", len(*result), MaxResult)
+// truncatedSize is how much of an oversized result is kept. Escaping can make it six times as long, which is still below MaxResult.
+const truncatedSize = 100_000
+
+// NextStep returns the subject of the step that follows if d is done, or "" if there is none.
+func (d *Delivery) NextStep() string {
+	if d.Declined {
+		return d.Handler.OnDeclined
 	}
-	return nil
+	return d.Handler.Then
+}
+
+// FitResult returns result in the form in which it is stored. A result that is larger than MaxResult is replaced by an object that
+// contains its beginning. If a next step needs that result as its payload, FitResult returns a permanent error instead.
+func (d *Delivery) FitResult(result *string) (*string, error) {
+	if result == nil || len(*result) <= MaxResult {
+		return result, nil
+	}
+	if next := d.NextStep(); next != "" && !d.AnswersLater() {
+		return nil, verdict.Permanent(fmt.Errorf("the result is larger than %d bytes, so it cannot be the payload of the next step %s: "+
+			"store it elsewhere and return a reference to it", MaxResult, next))
+	}
+	text := *result
+	if json.Unmarshal([]byte(text), &text) != nil { // only a string is unquoted
+		text = *result
+	}
+	marked, err := wire.JSON(struct {
+		Truncated bool   `json:"truncated"`
+		Beginning string `json:"beginning"`
+	}{true, deadletter.Text(strings.ToValidUTF8(text[:min(len(text), truncatedSize)], ""))})
+	return new(string(marked)), err
 }

@@ -30,7 +30,7 @@ type Watcher struct {
 // source. For a Go handler, it is derived from all the statements that the handler has sent since the worker started.
 func (w *Watcher) Scope() Scope {
 	switch {
-	case w == nil:
+	case w == nil, w.Detector.catalog.Load() == nil: // the queue may ask before the first batch has loaded the catalog
 		return None
 	case w.Call != "":
 		return w.inspect(w.Call)

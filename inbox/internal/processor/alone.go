@@ -25,13 +25,19 @@ import (
 // runChain runs the given delivery in its own transaction, and then runs each successor to which the turn is passed. The
 // first message stays unacknowledged until this chain ends.
 func (p *Processor) runChain(ctx context.Context, first *delivery.Delivery) error {
+	if err := p.runAlone(ctx, first); err != nil {
+		return err
+	}
+	return p.followChain(ctx, first)
+}
+
+// followChain is the part of runChain that follows the transaction of the first message.
+func (p *Processor) followChain(ctx context.Context, first *delivery.Delivery) error {
 	last := first
-	for d := first; d != nil; d = d.Next {
+	for d := first.Next; d != nil; d = d.Next {
 		d.Lineage = first.Lineage
 		if err := p.runAlone(ctx, d); err != nil {
-			if d != first {
-				p.releaseTurn(ctx, first)
-			}
+			p.releaseTurn(ctx, first)
 			return err
 		}
 		last = d

@@ -88,7 +88,7 @@ func (p *Processor) excludeOtherAnswers(ctx context.Context, tx pgx.Tx, ds []*de
 
 // hasFailed reports whether d is about to be recorded as a failed attempt or a dead letter.
 func hasFailed(d *delivery.Delivery) bool {
-	return d.Failure != nil && (d.IsLastAttempt() || !verdict.Is[*verdict.BusyError](d.Failure))
+	return verdict.IsAttempt(d.Failure) || d.Failure != nil && d.IsLastAttempt()
 }
 
 var errOpenAnswer = fmt.Errorf("%w: a transaction that has answered the job is still open", transact.ErrHalt)

@@ -40,16 +40,18 @@ type Caller struct {
 
 // NewCaller returns a Caller for n concurrent calls. The batches of p's queue must contain a single message.
 func NewCaller(p *Processor, batches *queue.Queue, n int) *Caller {
+	p.Queue.UseWindows()
 	return &Caller{Processor: p, batches: batches, records: group{interval: recordEvery}, unrecorded: make(chan struct{}, 2*n)}
 }
 
-// Run runs one call at a time until the context Open is done, and calls the function "after" when each call has ended.
-// It returns once the results of all these calls have been recorded.
-func (c *Caller) Run(ctx context.Context, after func()) {
+// Run runs one call at a time until the context Open is done. It returns once the results of all these calls have been recorded.
+func (c *Caller) Run(ctx context.Context) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	for batch := c.Queue.Take(c.Open.Done()); batch != nil; batch = c.Queue.Take(c.Open.Done()) {
-		switch d := batch[0]; {
+		d := batch[0]
+		leaveWindow := d.LeaveWindow
+		switch {
 		case d.Handler.Skips.Prevail() && !d.PassedOn && !d.WithoutRule && c.Open.Err() == nil:
 			// The message will probably be skipped, and skipping is cheaper in a batch. If the message has to run after
 			// all, the batch processor returns it to the queue of external calls. Messages marked WithoutRule are excluded,
@@ -60,7 +62,8 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 			c.Broker.Redeliver(ctx, d, delivery.OutcomeReturned, delivery.AskAgain)
 			c.Queue.Finish(batch)
 		case !c.mayStart(ctx, d):
-			c.finish(ctx, batch, c.process(ctx, batch))
+			_, _, err := c.process(ctx, batch) // it leaves nothing of a single message
+			c.finish(ctx, batch, err)
 		case d.Rule != nil && d.Rule.Pattern == "" && d.Env.Key != "" && !d.WithoutRule: // the relay had not yet noticed that the rule was removed
 			c.finish(ctx, batch, nil)
 			d.WithoutRule, d.MayBeEarly = true, true // the queue must serialize the message with other messages that have the same key
@@ -70,7 +73,7 @@ func (c *Caller) Run(ctx context.Context, after func()) {
 		default:
 			c.callAndRecord(ctx, batch, &recording)
 		}
-		after()
+		leaveWindow()
 	}
 }
 

@@ -5,10 +5,8 @@ package processor
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -69,13 +67,12 @@ func NewBounds(suspect *SuspectLock) *Bounds {
 	return &Bounds{suspect: suspect, memory: semaphore.NewWeighted(largestPayload)}
 }
 
-// Run processes batches until the context Open is done. It calls the function "after" when each batch has ended.
-func (p *Processor) Run(ctx context.Context, after func()) {
+// Run processes batches until the context Open is done.
+func (p *Processor) Run(ctx context.Context) {
 	for batch := p.Queue.Take(p.Open.Done()); batch != nil; batch = p.Queue.Take(p.Open.Done()) {
-		err := p.process(ctx, batch)
-		delay := cancellationDelay(batch)
-		p.finish(ctx, batch, err)
-		after()
+		own, unstarted, err := p.process(ctx, batch)
+		delay := cancellationDelay(own)
+		p.finish(ctx, own, err, unstarted...)
 		if delay > 0 {
 			wait.Sleep(p.Serving, delay)
 		}
@@ -89,222 +86,85 @@ func cancellationDelay(batch []*delivery.Delivery) time.Duration {
 	return min(time.Duration(n)*5*time.Millisecond, 2*time.Second)
 }
 
-// finish unblocks the messages that are queued behind batch. If err is not nil, it first postpones the unsettled deliveries.
-func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err error) {
+// finish unblocks the messages that are queued behind batch, and returns its unstarted messages to the queue. If err is not nil, it
+// postpones all unsettled deliveries instead.
+func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err error, unstarted ...*delivery.Delivery) {
 	if err != nil {
 		p.postpone(ctx, batch, err)
+		unstarted = nil
 	}
-	surplus := delivery.Those(batch, func(d *delivery.Delivery) bool { return err == nil && d.Surplus })
-	for _, d := range surplus {
-		d.Surplus, d.BatchBegan = false, time.Time{}
+	p.Queue.Finish(batch, unstarted...)
+	if len(unstarted) > 0 {
+		p.giveBackIfClosed(ctx)
 	}
-	p.Queue.Finish(batch, surplus...)
-	if len(surplus) > 0 && p.Open.Err() != nil { // the stopping worker may already have emptied the queue
+}
+
+// giveBackIfClosed is called after messages have returned to the queue, which the stopping worker may already have emptied.
+func (p *Processor) giveBackIfClosed(ctx context.Context) {
+	if p.Open.Err() != nil {
 		p.Broker.GiveBack(ctx, p.Queue.Empty(), delivery.Handover)
 	}
 }
 
-// longBatch is how long a batch may keep starting messages. It is reached if a handler has become slower since the batch was formed.
-const longBatch = 3 * time.Second
-
-// withoutSurplus returns the remaining messages that a batch should still run. After longBatch, it marks the messages that
-// have not been tried as Surplus and omits them, so that they can be spread over all processors.
-func withoutSurplus(ds []*delivery.Delivery) []*delivery.Delivery {
-	if len(ds) == 0 || ds[0].BatchBegan.IsZero() || time.Since(ds[0].BatchBegan) < longBatch {
-		return ds
-	}
-	for i, d := range slices.Backward(ds) {
-		if d.Called || d.CallFailed || d.PassedOn {
-			return ds[:i+1]
-		}
-		d.Surplus = true
-	}
-	return nil
-}
-
-// process settles every delivery of batch. It returns an error if processing cannot continue at the moment.
-func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) error {
+// process runs batch in one shared transaction. It returns the messages that still belong to the batch, and among them those that have to
+// return to the queue, where any free processor can take them. It returns an error if processing cannot continue at the moment.
+//
+// Each call has a savepoint, so a failed message is rolled back alone. The transaction can still fail as a whole, if a message breaks
+// the connection or a deferred constraint fails. Each of its messages then runs again in a transaction of its own.
+func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) (own, unstarted []*delivery.Delivery, err error) {
 	if err := p.Postgres.Insist(p.Open, func() error { return verdict.AsOutage(p.BeforeBatch(ctx)) }); err != nil {
-		return err
+		return batch, nil, err
 	}
-	if now := time.Now(); len(batch) > 1 {
-		for _, d := range batch {
-			d.BatchBegan = now
-		}
+	if p.Open.Err() != nil {
+		return batch, nil, transact.ErrHalt
 	}
-	for len(batch) > 0 {
-		var careful, first, copies []*delivery.Delivery
-		seen := make(map[uuid.UUID]bool, len(batch))
-		for _, d := range batch {
-			switch {
-			case seen[d.Env.ID]: // another delivery of the same message
-				copies = append(copies, d)
-			case d.Redelivered() || d.Finished:
-				// Keep redelivered and finished messages out of the transaction of the new messages. A redelivered
-				// message may fail again and abort that transaction. A finished message already has its result, and
-				// only needs to be recorded.
-				careful = append(careful, d)
-			default:
-				first = append(first, d)
-			}
-			seen[d.Env.ID] = true
-		}
-		if len(first) == 1 && !first[0].HasTurn() { // a single message gains nothing from running without savepoints
-			careful, first = append(careful, first...), nil
-		}
-		if err := p.runFrom(ctx, transact.WithSavepoints, careful); err != nil {
-			return err
-		}
-		if err := p.runFrom(ctx, transact.Together, first); err != nil {
-			return err
-		}
-		for _, d := range delivery.Those(batch, func(d *delivery.Delivery) bool { return !d.PassedOn && d.Blocked }) {
-			d.Blocked = false
-			if err := p.runFrom(ctx, transact.Alone, []*delivery.Delivery{d}); err != nil {
-				return err
-			}
-		}
-		batch = copies
+	first := batch[0]
+	if len(batch) == 1 && first.Alone && p.Outside != nil {
+		return batch, nil, p.runOwn(ctx, first)
 	}
-	return nil
+	distinct, _ := p.Successors.LeaveRoom(withoutCopies(batch))
+	r, err := p.transact(ctx, transact.Shared, distinct)
+	own = delivery.Without(batch, r.returned)
+	switch {
+	case errors.Is(err, transact.ErrHalt):
+		return own, nil, err
+	case err != nil:
+		p.Metrics.Rollbacks.Inc()
+		for _, d := range r.started {
+			d.Alone, d.Called = true, false
+		}
+		r.started = nil
+	}
+	unstarted = delivery.Without(own, r.started)
+	switch {
+	case len(batch) == 1 && len(unstarted) == 1:
+		return own, nil, p.runOwn(ctx, first)
+	case len(batch) == 1 && first.Next != nil:
+		return own, nil, p.followChain(ctx, first)
+	}
+	return own, unstarted, nil
 }
 
-// runFrom runs ds in the given mode. If a transaction fails, none of its messages has had an effect, so they run again
-// in the next mode:
-//
-// 1. Together: one transaction for all messages, without savepoints. Most messages succeed, and one COMMIT for hundreds
-// of them is cheap. If one fails, Postgres aborts the whole transaction.
-// 2. WithSavepoints: one transaction with a savepoint before each call. A failed message is rolled back alone, and the
-// rest commit. The transaction can still fail as a whole, if a message breaks the connection or a deferred constraint
-// fails at the COMMIT. The error then does not identify the message.
-// 3. Alone: one transaction per message, so that a failure affects no other message.
-//
-// A handler may therefore be called several times for a message, but only the effects of one call are committed. Messages
-// that are marked as Blocked are not run again here, so the caller must run them.
-func (p *Processor) runFrom(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) error {
-	for len(ds) > 0 {
-		if p.Open.Err() != nil {
-			return transact.ErrHalt
-		}
-		if mode == transact.Alone {
-			if err := p.runChain(ctx, ds[0]); err != nil {
-				return err
-			}
-			ds = withoutSurplus(ds[1:])
-			continue
-		}
-		now, later := p.Successors.LeaveRoom(ds)
-		t, err := p.transact(ctx, mode, now)
-		switch {
-		case errors.Is(err, transact.ErrHalt):
-			return err
-		case errors.Is(err, transact.ErrDeferredBlocked):
-			err = p.findBlocked(ctx, t.Undone)
-		case err != nil:
-			p.Metrics.Rollbacks.Inc()
-			err = p.runFrom(ctx, t.Mode+1, delivery.Those(t.Undone, func(d *delivery.Delivery) bool { return !d.Blocked }))
-		default:
-			err = p.runFrom(ctx, transact.Alone, p.passOn(t.SetAside))
-		}
-		if err != nil {
-			return err
-		}
-		ds = withoutSurplus(append(t.Unstarted, later...))
-	}
-	return nil
-}
-
-// findBlocked is called after a deferred constraint of ds has waited for a lock. It runs each message separately, and marks a
-// message as Blocked if it waits for a lock again.
-func (p *Processor) findBlocked(ctx context.Context, ds []*delivery.Delivery) error {
-	p.Metrics.Rollbacks.Inc()
-	for _, d := range ds {
-		if d.Blocked = d.Blocked || len(ds) == 1; d.Blocked {
-			continue
-		}
-		d.MayBlock, d.Called = true, false
-		began := time.Now()
-		if err := p.runFrom(ctx, transact.WithSavepoints, []*delivery.Delivery{d}); err != nil {
-			return err
-		}
-		if d.Blocked {
-			d.Handler.Judge.LockWaits.Waited(time.Since(began))
-		}
-	}
-	return nil
-}
-
-// passOn moves external calls to the Outside queue and returns the remaining deliveries. While a handler is busy, its
-// external calls are put into this Processor's queue of batches, so that one transaction can defer many of them. Once
-// the handler has recovered, they must run individually again.
-func (p *Processor) passOn(ds []*delivery.Delivery) (here []*delivery.Delivery) {
-	for _, d := range ds {
-		if p.Outside != nil && d.RunsOutside() {
-			d.PassedOn, d.MayBeEarly = true, true // another copy may start while this one is queued
-			p.Outside.Put(d)
-		} else {
-			here = append(here, d)
-		}
-	}
-	return here
-}
-
-// transact runs ds in one transaction, and settles them if it commits.
-func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*delivery.Delivery) (t *transact.Transaction, err error) {
-	if slices.ContainsFunc(ds, (*delivery.Delivery).MayRunInTransaction) {
-		release, err := p.Postgres.Share.Acquire(p.Open)
-		if err != nil {
-			return nil, transact.ErrHalt
-		}
-		defer release()
-	}
-	var overhead time.Duration
-	err = p.Postgres.Insist(p.Open, func() error {
-		beginning := time.Now()
-		t, err = p.Postgres.Begin(ctx, p.Inbox, p.Calls, mode, ds)
-		overhead = time.Since(beginning)
-		return verdict.AsOutage(err)
+// withoutCopies returns the first delivery of each message in batch.
+func withoutCopies(batch []*delivery.Delivery) []*delivery.Delivery {
+	seen := make(map[uuid.UUID]bool, len(batch))
+	return delivery.Those(batch, func(d *delivery.Delivery) bool {
+		isCopy := seen[d.Env.ID]
+		seen[d.Env.ID] = true
+		return !isCopy
 	})
-	if err != nil {
-		// The error is ErrHalt, so runFrom does not use the nil transaction.
-		return nil, err
+}
+
+// runOwn runs a message that cannot share a transaction, or moves it to the Outside queue if it is an external call. While a handler is
+// busy, its external calls are put into the queue of batches, so that one transaction can defer many of them. Once the handler has
+// recovered, they must run individually again.
+func (p *Processor) runOwn(ctx context.Context, d *delivery.Delivery) error {
+	if p.Outside == nil || !d.RunsOutside() {
+		return p.runChain(ctx, d)
 	}
-	for _, d := range ds {
-		d.Next = nil
-	}
-	start := time.Now()
-	enough := func() bool { return time.Since(start) > successors.SlowBatch || p.Open.Err() != nil }
-	todo, later := p.Successors.LeaveRoom(t.Triage(ds))
-	t.Unstarted = later
-	if mode != transact.Alone {
-		along, settled, failure := p.Successors.TakeAlong(ctx, t.Tx, todo)
-		if len(along) > 0 {
-			t.KeepLocks()
-		}
-		todo, t.Finished, err = append(todo, along...), append(t.Finished, settled...), failure
-	}
-	if err == nil {
-		err = p.excludeOtherAnswers(ctx, t.Tx, todo)
-	}
-	if err == nil {
-		err = t.Run(ctx, todo, enough)
-	}
-	var s *settlement
-	if err == nil {
-		committing := time.Now()
-		s, err = p.commit(ctx, t)
-		p.Queue.ObserveOverhead(overhead + time.Since(committing))
-	}
-	if err != nil {
-		err = t.Undo(ctx, ds, err)
-		p.Postgres.Renew(err)
-		if ctx.Err() != nil {
-			err = fmt.Errorf("%w: %w", transact.ErrHalt, err)
-		}
-		return t, err
-	}
-	p.settle(ctx, s, time.Since(start))
-	return t, nil
+	d.Alone, d.PassedOn, d.MayBeEarly = false, true, true // another copy may start while this one is queued
+	p.Outside.Put(d)
+	return nil
 }
 
 // postpone returns the unsettled deliveries of batch to NATS: immediately if the worker is stopping, and otherwise with

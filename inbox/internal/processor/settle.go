@@ -30,7 +30,7 @@ type settlement struct {
 
 	ack, nak, term []*delivery.Delivery
 	parked         map[*delivery.Delivery]bool // messages that now wait in Postgres, and so are acknowledged instead of redelivered
-	inChain        bool                        // the caller is runChain, which runs the message that the turn is passed to
+	inChain        bool                        // the caller runs the message that the turn is passed to
 }
 
 // newSettlement decides the outcome of each of ds.
@@ -43,7 +43,7 @@ func newSettlement(ds []*delivery.Delivery) *settlement {
 			s.done, s.ack = append(s.done, d), append(s.ack, d)
 		case delivery.Awaiting:
 			s.awaiting, s.ack = append(s.awaiting, d), append(s.ack, d)
-		case delivery.Retry, delivery.Deferred:
+		case delivery.Retry, delivery.Deferred, delivery.Snoozed:
 			s.retried, s.nak = append(s.retried, d), append(s.nak, d)
 		case delivery.Dead:
 			s.dead, s.term = append(s.dead, d), append(s.term, d)
@@ -75,7 +75,7 @@ func wasAttempted(d *delivery.Delivery) bool { return !d.IsRefused() }
 
 // commit records the outcome of each finished delivery of t, and commits the outcomes together with the handlers'
 // effects. If no message has failed, all the writes and the COMMIT take a single round trip.
-func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settlement, error) {
+func (p *Processor) commit(ctx context.Context, t *transact.Transaction, single bool) (*settlement, error) {
 	var b pgx.Batch
 	if err := t.Reclaim(ctx, &b); err != nil {
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
@@ -88,7 +88,7 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction) (*settl
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
-	s.inChain = t.Mode == transact.Alone
+	s.inChain = t.Mode == transact.Alone || single && len(s.done) == 1 && s.done[0].Handler.IsGoTx()
 	p.queueWrites(&b, s, attempts)
 	p.Inbox.ReleaseClaims(&b, t.Finished)
 	defer p.Queue.Committing()() // another batch may begin while this one commits
@@ -187,8 +187,8 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 	}
 	for _, d := range s.retried {
 		level := slog.LevelWarn
-		if d.Outcome.Kind == delivery.Deferred {
-			level = slog.LevelDebug // the circuit breaker logs the cause, once for all messages
+		if d.Outcome.Kind != delivery.Retry {
+			level = slog.LevelDebug // a snooze is normal, and the circuit breaker logs the cause of deferrals once for all messages
 		}
 		p.Log.LogAttrs(ctx, level, "handler failed, will retry", d.Attrs(d.Failure)...)
 	}

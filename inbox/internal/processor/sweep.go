@@ -51,8 +51,13 @@ func (p *Processor) sweep(ctx context.Context, waited time.Duration) (settled bo
 	if len(ds) == 0 {
 		return false, nil
 	}
-	if err = p.process(ctx, ds); err != nil {
+	ds, unstarted, err := p.process(ctx, ds) // no handler is called, so nothing returns to the queue meanwhile
+	if err != nil {
 		p.postpone(ctx, ds, err)
 	}
+	for _, d := range unstarted {
+		p.Queue.Put(d)
+	}
+	p.giveBackIfClosed(ctx)
 	return err == nil, nil
 }

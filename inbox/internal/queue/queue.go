@@ -2,6 +2,7 @@
 package queue
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -17,8 +18,9 @@ const joinWait = 5 * time.Millisecond
 // Queue groups deliveries into batches. Only one batch at a time contains messages of a given key, which keeps them in
 // order.
 type Queue struct {
-	limit   int // the maximum number of messages in a batch
-	batches chan []*delivery.Delivery
+	limit    int // the maximum number of messages in a batch
+	batches  chan []*delivery.Delivery
+	windowed bool // each batch is one external call, which its handler's window has to admit
 
 	overhead delivery.Speed // how long a transaction takes, excluding the time spent in its handlers
 
@@ -52,6 +54,10 @@ func New(n, limit int) *Queue {
 	q.late.Stop()
 	return q
 }
+
+// UseWindows makes a queue of external calls hold back a message while its handler's window is full. The processor that takes a message
+// must call its LeaveWindow. UseWindows must be called before the first Put.
+func (q *Queue) UseWindows() { q.windowed = true }
 
 // keyOf returns the key that serializes d: deliveries with the same key run one after another. It returns "" if d can
 // run concurrently with any other delivery. If an external call holds a turn under a rule, the turn already guarantees the
@@ -125,23 +131,16 @@ func (q *Queue) Committing() (committed func()) {
 func (q *Queue) ObserveOverhead(took time.Duration) { q.overhead.Learn(1, took) }
 
 // Finish marks a batch as finished, and unblocks the messages that were waiting for its keys. The messages of the batch
-// that are listed in unstarted return to the queue, ahead of later messages with the same key.
+// that are listed in unstarted return to the front of the queue.
 func (q *Queue) Finish(batch []*delivery.Delivery, unstarted ...*delivery.Delivery) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.busy, q.unfinished = q.busy-1, q.unfinished-1
-	end := len(q.line)
-	for _, d := range slices.Backward(unstarted) {
-		if c := q.keys[keyOf(d)]; c != nil {
-			c.ds = slices.Insert(c.ds, 0, d)
-		} else {
-			q.line, q.waiting = slices.Insert(q.line, end, &chain{ds: []*delivery.Delivery{d}}), q.waiting+1
-		}
-	}
+	q.putBack(unstarted)
 	for _, d := range batch {
 		c := q.keys[keyOf(d)]
 		if c == nil || !c.isRunning() {
-			continue // d has no key, or an earlier message in the batch had the same key
+			continue // d has no key, or its key has already been unblocked
 		}
 		c.running = nil
 		if len(c.ds) > 0 {
@@ -151,6 +150,41 @@ func (q *Queue) Finish(batch []*delivery.Delivery, unstarted ...*delivery.Delive
 		}
 	}
 	q.begin()
+}
+
+// Return takes back unstarted messages of a batch that is still running, except those whose key has other messages in that batch. It
+// returns the messages that it has taken, which no longer belong to the batch.
+func (q *Queue) Return(unstarted []*delivery.Delivery) (taken []*delivery.Delivery) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	perKey := map[string]int{}
+	for _, d := range unstarted {
+		perKey[keyOf(d)]++
+	}
+	taken = delivery.Those(unstarted, func(d *delivery.Delivery) bool {
+		c := q.keys[keyOf(d)]
+		return c == nil || len(c.running) == perKey[keyOf(d)]
+	})
+	q.putBack(taken)
+	q.begin()
+	return taken
+}
+
+// putBack inserts messages of a running batch at the front of the line, in order, and unblocks their keys.
+func (q *Queue) putBack(ds []*delivery.Delivery) {
+	if len(ds) == 0 {
+		return
+	}
+	var front []*chain
+	for _, d := range slices.Backward(ds) {
+		c := cmp.Or(q.keys[keyOf(d)], &chain{})
+		if c.isRunning() || len(c.ds) == 0 {
+			front, q.waiting, c.running = append(front, c), q.waiting+len(c.ds), nil
+		}
+		c.ds, q.waiting = slices.Insert(c.ds, 0, d), q.waiting+1
+	}
+	slices.Reverse(front)
+	q.line = append(front, q.line...)
 }
 
 // SetPaused stops or resumes dispatching batches.
@@ -173,13 +207,34 @@ func (q *Queue) begin() {
 	for q.idle > 0 && q.waiting > 0 && !q.paused {
 		first := q.line[0].ds[0]
 		age := time.Since(first.Arrived)
-		if q.busy > 0 && q.waiting < q.limit && age < joinWait && !q.isWorthATransaction(first.Handler, q.waiting) {
+		if q.busy > 0 && q.waiting < q.limit && age < joinWait && !runsAlone(first) && !q.isWorthATransaction(first.Handler, q.waiting) {
 			q.late.Reset(joinWait - age)
+			return
+		}
+		if q.windowed && !q.admit() {
 			return
 		}
 		q.idle, q.busy, q.unfinished = q.idle-1, q.busy+1, q.unfinished+1
 		q.batches <- q.fill()
 	}
+}
+
+// admit moves the first message whose handler's window has room to the front of the line, and reports whether there is such a message.
+func (q *Queue) admit() bool {
+	var full *delivery.Handler
+	for i, c := range q.line {
+		d := c.ds[0]
+		if d.Handler == full {
+			continue
+		}
+		if d.LeaveWindow = d.Handler.Window.Enter(); d.LeaveWindow != nil {
+			copy(q.line[1:], q.line[:i])
+			q.line[0] = c
+			return true
+		}
+		full = d.Handler
+	}
+	return false
 }
 
 // isWorthATransaction reports whether running h for n messages is expected to take longer than the overhead of a
@@ -193,22 +248,22 @@ func (q *Queue) isWorthATransaction(h *delivery.Handler, n int) bool {
 }
 
 // fill builds a batch. If only some messages of a key fit, the rest wait until the batch has finished.
-func (q *Queue) fill() (batch []*delivery.Delivery) {
-	bytes, work, now := 0, time.Duration(0), time.Now()
-	full := func() bool { return len(batch) >= q.limit || bytes >= 4<<20 || work >= soon }
-	for len(q.line) > 0 && !full() {
+func (q *Queue) fill() []*delivery.Delivery {
+	b, now := batch{limit: q.limit}, time.Now()
+	for len(q.line) > 0 && b.hasRoomFor(q.line[0].ds[0]) {
 		var c *chain
 		c, q.line = shift(q.line)
 		q.waiting -= len(c.ds)
-		first := len(batch)
-		for len(c.ds) > 0 && !full() {
+		first := len(b.ds)
+		for more := true; more; {
 			var d *delivery.Delivery
 			d, c.ds = shift(c.ds)
-			batch, bytes, work = append(batch, d), bytes+len(d.Msg.Data()), work+duration(d)
+			b.add(d)
+			more = len(c.ds) > 0 && b.hasRoomFor(c.ds[0]) && !callsGoTx(d) && !callsGoTx(c.ds[0])
 		}
-		c.running, c.started = batch[first:], now
+		c.running, c.started = b.ds[first:], now
 	}
-	return batch
+	return slices.Clip(b.ds)
 }
 
 // shift removes and returns the first element of s, and clears its slot so that it can be garbage collected.

@@ -79,6 +79,17 @@ func TestQueue_HandOutEachMessageOnceAndAKeysInOrder(t *testing.T) {
 				q.Put(waiting(rapid.SampledFrom([]string{"", "a", "b", "c"}).Draw(t, "key"), n, joinWait))
 			},
 			"take": func(*rapid.T) { take() },
+			"return": func(t *rapid.T) {
+				if len(running) == 0 {
+					return
+				}
+				i := rapid.IntRange(0, len(running)-1).Draw(t, "batch")
+				taken := q.Return(running[i][rapid.IntRange(1, len(running[i])).Draw(t, "started"):])
+				for _, d := range slices.Backward(taken) {
+					put, last[d.Env.Key] = put+1, d.Attempt-1
+				}
+				running[i] = delivery.Without(running[i], taken)
+			},
 			"rest": func(*rapid.T) { rest() },
 		})
 		for rounds := 0; put > 0 && rounds < 1000; rounds++ {

@@ -20,8 +20,7 @@ const (
 // it processes many messages in one call.
 func duration(d *delivery.Delivery) time.Duration {
 	h := d.Handler
-	if h == nil || h.Outside || !h.Single && h.LookUp == nil || h.Skips.Prevail() ||
-		h.Judge.IsBlocked(d.Env.Key) || h.Judge.LockWaits.Defers(d.KeyOrID, true) != nil {
+	if !isCalled(d) || !h.Single && h.LookUp == nil {
 		return 0
 	}
 	if known := h.Speed.Of(1); known > 0 {

@@ -53,9 +53,11 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 		attempts[i], errs[i], delays[i] = d.Attempt, deadletter.Text(text[:min(len(text), 8192)]), d.Outcome.Delay
 		if d.Outcome.Kind == delivery.Deferred {
 			attempts[i] = delivery.WhileBusy
-			if d.Noted {
-				s.RemoveAttempt(b, d)
-			}
+		} else if d.Outcome.Kind == delivery.Snoozed {
+			attempts[i] = delivery.WhileSnoozed
+		}
+		if d.Noted && attempts[i] != d.Attempt {
+			s.RemoveAttempt(b, d)
 		}
 	}
 	asleep := delivery.Column(ds, func(d *delivery.Delivery) bool { return d.Outcome.Asleep })

@@ -24,7 +24,7 @@ UPDATE jetbox.failed_attempt SET claimed_by = NULL WHERE ctid = ANY (ARRAY (
 // delay the next copies of their messages.
 func (s Store) ReleaseClaims(b *pgx.Batch, ds []*delivery.Delivery) {
 	ds = delivery.Those(ds, func(d *delivery.Delivery) bool {
-		return d.State != delivery.New && d.HasFailedBefore() && d.Handler != nil && d.Handler.Outside
+		return d.State != delivery.New && d.OnRecord() && d.Handler != nil && d.Handler.Outside
 	})
 	if len(ds) > 0 {
 		b.Queue(releaseClaimsSQL, delivery.IDs(ds), copies(ds))

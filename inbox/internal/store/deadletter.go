@@ -13,7 +13,7 @@ import (
 
 const failuresSQL = `
 SELECT DISTINCT ON (message_id, attempt) message_id, attempt, failed_at, error FROM jetbox.failed_attempt
-WHERE message_id = ANY ($2::uuid[]) AND jetbox.shares_history($1, consumer) ORDER BY message_id, attempt, failed_at DESC`
+WHERE message_id = ANY ($2::uuid[]) AND attempt >= 0 AND jetbox.shares_history($1, consumer) ORDER BY message_id, attempt, failed_at DESC`
 
 // AddDeadLetters inserts ds into jetbox.dead_letter together with their recorded attempts. It returns the number of
 // attempts in each dead letter.

@@ -19,7 +19,7 @@ const stepsSQL = `SELECT jetbox.take_steps($1, $2, $3, $4, $5, $6, $7)`
 // TakeSteps enqueues the next step of each message that is done or has become a dead letter, if its handler defines such
 // a step. attempts is the result of AddDeadLetters.
 func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts map[*delivery.Delivery]int) {
-	done = delivery.Those(done, func(d *delivery.Delivery) bool { return after(d) != "" })
+	done = delivery.Those(done, func(d *delivery.Delivery) bool { return d.NextStep() != "" })
 	dead = delivery.Those(dead, func(d *delivery.Delivery) bool { return d.Handler != nil && d.Handler.OnDead != "" })
 	ds := slices.Concat(done, dead)
 	if len(ds) == 0 {
@@ -29,7 +29,7 @@ func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts
 	from, onDead, subjects := make([]pgtype.UUID, n), make([]bool, n), make([]string, n)
 	keys, headers, payloads := make([]*string, n), make([]*string, n), make([]string, n)
 	for i, d := range ds {
-		from[i], onDead[i], subjects[i], payloads[i] = d.ID(), i >= len(done), after(d), "null"
+		from[i], onDead[i], subjects[i], payloads[i] = d.ID(), i >= len(done), d.NextStep(), "null"
 		if onDead[i] {
 			subjects[i], payloads[i] = d.Handler.OnDead, deathNotice(d, attempts[d])
 		} else if d.Result != nil {
@@ -43,14 +43,6 @@ func (s Store) TakeSteps(b *pgx.Batch, done, dead []*delivery.Delivery, attempts
 		headers[i] = d.StepHeaders()
 	}
 	b.Queue(stepsSQL, s.Consumer, from, onDead, subjects, keys, headers, payloads)
-}
-
-// after returns the subject of the next step of a message that is done.
-func after(d *delivery.Delivery) string {
-	if d.Declined {
-		return d.Handler.OnDeclined
-	}
-	return d.Handler.Then
 }
 
 // deathNotice returns the payload of the message that Handler.OnDead sends about d.

@@ -40,9 +40,9 @@ func leaveRoom(ds []*delivery.Delivery, size, most int) (now, later []*delivery.
 	switch {
 	case len(leading) <= most && len(ds) <= max(1, size/2):
 		return ds, nil
-	case len(free) > 0:
+	case !ds[0].HasSuccessors:
 		return free, leading
 	}
 	most = min(most, len(leading))
-	return slices.Clip(leading[:most]), leading[most:] // Clip is needed because the caller appends to both slices
+	return slices.Clip(leading[:most]), append(leading[most:], free...) // Clip is needed because the caller appends to both slices
 }

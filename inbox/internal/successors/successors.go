@@ -4,7 +4,8 @@
 //
 // Only one message of an ordered key is in the stream at a time. The worker that receives it prefetches the key's next
 // messages from jetbox.waiting, and runs them in the same transaction. If one fails, it is rolled back, and the later
-// ones do not run.
+// ones do not run. A Go handler that takes one message at a time must see the committed effects of the previous message, so for such a
+// handler the worker passes the turn from one transaction to the next instead.
 package successors
 
 import (
@@ -68,7 +69,7 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 	most, quick := s.BatchSize-len(ds), s.BatchSize
 	for _, d := range ds {
 		if h := d.Handler; d.HasSuccessors && !d.AnswersLater() {
-			heads[d.Env.ID], asked, singly = d, append(asked, d), append(singly, h.Single || h.LookUp != nil)
+			heads[d.Env.ID], asked, singly = d, append(asked, d), append(singly, h.LookUp != nil)
 			most, quick = min(most, h.Speed.Within(SlowBatch)), min(quick, h.Speed.Within(fairTime))
 		}
 	}
@@ -110,7 +111,7 @@ func runnable(behind []*delivery.Delivery) (along, settled []*delivery.Delivery)
 		case ended[d.Head]:
 		case d.State == delivery.Done:
 			settled = append(settled, d)
-		case d.State != delivery.New, d.Finished, d.AnswersLater(), d.MustRunAlone(), d.HadLastAttempt():
+		case d.State != delivery.New, d.Finished, d.AnswersLater(), d.MustRunAlone(), d.HadLastAttempt(), d.Handler.IsGoTx(), d.Handler.NeedsOwnTransaction():
 			ended[d.Head] = true
 		default:
 			along = append(along, d)
@@ -148,18 +149,22 @@ func (s *Successors) ShowTurns(b *pgx.Batch, ran []*delivery.Delivery) {
 }
 
 // PassTurn ends the turn of d, which is done, and passes it directly to the next message. Once b has been committed,
-// d.Next is set to that message. PassTurn does nothing and returns false unless d was an external call with a turn.
+// d.Next is set to that message. PassTurn does nothing and returns false unless d has a turn, and was an external call or a Go handler's
+// only message in its transaction.
 func (s *Successors) PassTurn(b *pgx.Batch, d *delivery.Delivery) bool {
-	if !d.Handler.Outside || d.AnswersLater() || !d.HasTurn() {
+	if !d.Handler.Outside && !d.Handler.IsGoTx() || d.AnswersLater() || !d.HasTurn() {
 		return false
 	}
-	head := cmp.Or(d.Head, d)
+	head, subjects, limit := cmp.Or(d.Head, d), s.FilterSubjects, passFor
+	if head.Handler.IsGoTx() { // the chain occupies one of the few slots for transactions, so it must be short and make no external calls
+		subjects, limit = []string{d.Subject()}, SlowBatch
+	}
 	age := time.Since(head.Arrived)
-	if age > passFor {
+	if age > limit {
 		return false
 	}
 	lasts := d.Handler.Limits.Timeout + s.AckWait
-	b.Queue(passTurnSQL, d.ID(), head.ID(), s.Stream, streams.Pattern(s.FilterSubjects), lasts, age < fairTime, s.Inbox.Consumer).Query(func(rows pgx.Rows) error {
+	b.Queue(passTurnSQL, d.ID(), head.ID(), s.Stream, streams.Pattern(subjects), lasts, age < fairTime, s.Inbox.Consumer).Query(func(rows pgx.Rows) error {
 		found, err := pgx.CollectRows(rows, pgx.RowToStructByName[successor])
 		if err == nil && len(found) > 0 {
 			d.Next, err = s.follow(head, &found[0])

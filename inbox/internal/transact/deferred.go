@@ -2,9 +2,7 @@ package transact
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -12,10 +10,6 @@ import (
 // Deferred constraints and triggers normally run during the COMMIT, which must never be cancelled. They can wait for locks
 // just like a handler, so the worker runs them earlier: as part of the call if the transaction has a single message, and
 // otherwise after the last call.
-
-// ErrDeferredBlocked means that a deferred constraint or trigger was waiting for a lock in a shared transaction. It is unknown
-// which message has caused the wait.
-var ErrDeferredBlocked = errors.New("a deferred constraint or trigger was waiting for a lock in a shared transaction")
 
 // fireDeferred runs the pending deferred constraints and triggers. As during the COMMIT, they run with the worker's role and
 // without a statement_timeout.
@@ -33,16 +27,13 @@ func fireDeferred(ctx context.Context, tx pgx.Tx) error {
 	return nil
 }
 
-// sharedTriggerTime is how long deferred triggers may run in a shared transaction. After that, they are treated as blocked, so that the
-// slow message ends up in its own transaction, where its handler's timeout applies.
-const sharedTriggerTime = 5 * time.Second
-
-// fireShared runs the deferred constraints and triggers of all calls in a shared transaction.
+// fireShared runs the deferred constraints and triggers of all calls in a shared transaction. If they are blocked or slow, the
+// transaction fails, so that the message that is responsible ends up in its own transaction, where its handler's timeout applies.
 func (t *Transaction) fireShared(ctx context.Context) error {
-	watch := t.watchLocks(ctx, sharedTriggerTime, 0)
+	watch := t.watch(ctx, &lockWatch{shared: true, limit: slowCall})
 	err := fireDeferred(ctx, t.Tx)
-	if watch.stop(); watch.cancelled {
-		return ErrDeferredBlocked
+	if watch.stop(); watch.cancelled != nil && err != nil {
+		return watch.cancelled
 	}
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
@@ -19,22 +20,27 @@ import (
 
 // A call that waits for a lock in a shared transaction delays the other messages, and keeps their locks held. The transaction
 // can then deadlock with the application, even if no single message would. Such a call is therefore cancelled, and its
-// message runs again in its own transaction. A lock_timeout would be simpler, but EXCEPTION WHEN OTHERS in a handler would
-// catch its error, whereas it does not catch a cancellation.
+// message runs again in its own transaction. So is a call whose statements are slow. A lock_timeout would be simpler, but EXCEPTION WHEN
+// OTHERS in a handler would catch its error, whereas it does not catch a cancellation.
 //
 // A message in its own transaction may wait for a lock, but occupies one of the queue's slots while it does. The number of
 // long waits is therefore limited. Once the limit is reached, further blocked calls are cancelled, and their messages are deferred.
-// A blocked message is also deferred once its batch has been running for a few seconds, because the rest of the batch is waiting for it,
-// and so are later messages with any of the batch's keys.
+//
+// A Go handler may have effects outside the transaction, which a second call would repeat. So it may wait for a lock as if it were alone,
+// until slowCall has passed or it is part of a deadlock. Only its statements are cancelled, never its context.
 
 const (
 	lockCheckInterval = 250 * time.Millisecond // the usual interval in a shared transaction; well below the default deadlock_timeout
 	crowdedInterval   = 20 * time.Millisecond  // the shortest interval while no more calls are allowed to wait for a lock
 	longWait          = time.Second            // a blocked call that has been running this long needs a slot in Postgres.LongWaits
-	batchWait         = 3 * time.Second        // no call may wait for a lock once a batch of several messages has been running this long
+	slowCall          = 3 * time.Second        // how long the statements of a call may delay the other messages of its transaction
 )
 
-var errBlocked = errors.New("a handler was waiting for a lock in a shared transaction")
+var (
+	errInterrupted = errors.New("a handler was interrupted in a shared transaction")
+	errBlocked     = fmt.Errorf("%w, because it was waiting for a lock", errInterrupted)
+	errSlow        = fmt.Errorf("%w, because it was slow", errInterrupted)
+)
 
 // checkState says whether the checks of a lockWatch are reaching Postgres.
 type checkState int
@@ -51,25 +57,29 @@ type lockWatch struct {
 	postgres *Postgres
 	conn     *pgconn.PgConn
 	backend  uint32
-	shared   bool
+	shared   bool // the statement delays other messages
+	patient  bool // the statement may wait for a lock although it is shared
 	began    time.Time
-	batch    time.Time     // see Delivery.BatchBegan
-	limit    time.Duration // if not zero, a statement that runs longer counts as blocked
+	limit    time.Duration // if not zero, the statements of a call that runs longer are cancelled
+	onSlow   func()        // if not nil, it is called once after longWait
 	timeout  time.Duration // the shorter of the handler's timeout and statement_timeout, or zero
 
 	mu         sync.Mutex // guards the fields below, and is held while the cancellation is sent
 	timer      *time.Timer
 	stopped    bool
 	checks     checkState
-	waiting    bool // the result of the last check
-	waited     bool // the result of the check before that, because the last check may have run just after a timeout
-	mayWait    bool // the call holds a slot in Postgres.LongWaits
-	cancelled  bool
-	deadlocked bool // the statement was part of a deadlock when it was cancelled
+	waiting    bool  // the result of the last check
+	waited     bool  // the result of the check before that, because the last check may have run just after a timeout
+	mayWait    bool  // the call holds a slot in Postgres.LongWaits
+	active     bool  // the last check found a running statement
+	cancelled  error // errBlocked or errSlow if a statement has been cancelled
+	deadlocked bool  // the statement was part of a deadlock when it was cancelled
 }
 
-func (t *Transaction) watchLocks(ctx context.Context, limit, timeout time.Duration) *lockWatch {
-	w := &lockWatch{postgres: t.postgres, conn: t.Tx.Conn().PgConn(), backend: t.backend, shared: t.shared, began: time.Now(), batch: t.batchBegan, limit: limit, timeout: min(timeout, cmp.Or(t.timeout, timeout))}
+// watch completes w, and starts its checks.
+func (t *Transaction) watch(ctx context.Context, w *lockWatch) *lockWatch {
+	w.postgres, w.conn, w.backend, w.began = t.postgres, t.Tx.Conn().PgConn(), t.backend, time.Now()
+	w.timeout = min(w.timeout, cmp.Or(t.timeout, w.timeout))
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.timer = time.AfterFunc(w.interval(), func() { w.check(ctx) })
@@ -79,13 +89,10 @@ func (t *Transaction) watchLocks(ctx context.Context, limit, timeout time.Durati
 // isCrowded reports whether the limit on long lock waits has been reached.
 func (w *lockWatch) isCrowded() bool { return len(w.postgres.LongWaits) == cap(w.postgres.LongWaits) }
 
-// delaysBatch reports whether other messages have waited too long for the call's batch to end.
-func (w *lockWatch) delaysBatch() bool { return !w.batch.IsZero() && time.Since(w.batch) > batchWait }
-
 // interval returns the time until the next check. The checks of a message in its own transaction become less frequent over time.
 func (w *lockWatch) interval() time.Duration {
 	shortest := lockCheckInterval / 3
-	if w.isCrowded() || w.delaysBatch() {
+	if w.isCrowded() {
 		shortest = crowdedInterval
 	} else if w.shared {
 		shortest = lockCheckInterval
@@ -93,17 +100,19 @@ func (w *lockWatch) interval() time.Duration {
 		shortest = min(shortest, max(w.timeout/8, time.Millisecond))
 	}
 	interval := max(shortest, time.Since(w.began)/2)
-	if w.shared {
+	if w.shared || w.onSlow != nil {
 		return min(interval, lockCheckInterval)
 	}
 	return interval
 }
 
-// blockersSQL reports whether a backend is waiting for a lock, and, if $2 is true, whether it is part of a deadlock.
+// blockersSQL reports whether a backend is waiting for a lock, whether it is part of a deadlock if $2 is true, and whether it is
+// running a statement if $3 is true. A backend whose state is hidden counts as running one.
 const blockersSQL = `
 WITH RECURSIVE blocker (pid) AS (
 	SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids($1)) UNION SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) FROM blocker)
-SELECT EXISTS (TABLE blocker), $2 AND EXISTS (SELECT FROM blocker WHERE pid = $1)`
+SELECT EXISTS (TABLE blocker), $2 AND EXISTS (SELECT FROM blocker WHERE pid = $1),
+	$3 AND NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity($1) WHERE state LIKE 'idle%')`
 
 // check cancels the statement if it is waiting for a lock and is not allowed to wait. If the query or the cancellation fails, the
 // call keeps waiting, and the next check tries again.
@@ -114,9 +123,15 @@ func (w *lockWatch) check(ctx context.Context) {
 	if !w.stopped && w.checks == notChecked {
 		w.checks = firstCheckPending
 	}
+	if !w.stopped && w.onSlow != nil && time.Since(w.began) > longWait {
+		w.onSlow()
+		w.onSlow = nil
+	}
 	w.mu.Unlock()
 	var blocked, deadlocked bool
-	err := w.postgres.Pool.QueryRow(ctx, blockersSQL, w.backend, w.shared).Scan(&blocked, &deadlocked)
+	late := w.limit > 0 && time.Since(w.began) > w.limit
+	active := late // remains unchanged if the query fails
+	err := w.postgres.Pool.QueryRow(ctx, blockersSQL, w.backend, w.shared, late).Scan(&blocked, &deadlocked, &active)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.stopped {
@@ -129,14 +144,20 @@ func (w *lockWatch) check(ctx context.Context) {
 	if !w.waiting {
 		w.release()
 	}
-	if blocked && (w.shared || w.delaysBatch() || !w.admit()) || w.limit > 0 && time.Since(w.began) > w.limit {
-		w.cancelled, w.deadlocked = true, deadlocked
+	var why error
+	if blocked && (deadlocked || late || w.shared && !w.patient || !w.admit()) {
+		why = errBlocked
+	} else if active && w.active { // a single short statement may follow a long call to another system, which must not be repeated
+		why = errSlow
+	}
+	if w.active = active; why != nil {
+		w.cancelled, w.deadlocked = why, deadlocked
 		_ = w.conn.CancelRequest(ctx)
 	}
 	w.timer.Reset(w.interval())
 }
 
-// admit reports whether a message in its own transaction may continue to wait. It takes a slot in Postgres.LongWaits if
+// admit reports whether a call may continue to wait. It takes a slot in Postgres.LongWaits if
 // the call needs one.
 func (w *lockWatch) admit() bool {
 	if w.mayWait || time.Since(w.began) < longWait && !w.isCrowded() {
@@ -167,29 +188,45 @@ func (w *lockWatch) release() {
 	}
 }
 
-// runHandler calls the handler of ds. If the call was cancelled because it waited for a lock, it fails with errBlocked in a shared
-// transaction, and otherwise with verdict.ErrLocked. A call that waited until it timed out also fails with verdict.ErrLocked.
-func (t *Transaction) runHandler(ctx context.Context, ds []*delivery.Delivery) ([]*string, error) {
-	tx := ds[0].Handler.Isolation.Watch(t.Tx)
-	if t.backend == 0 {
-		return t.calls.Run(ctx, tx, ds, nil)
+// runHandler calls the handler of ds. If the call was cancelled because it delayed other messages, it fails with errInterrupted. It fails
+// with verdict.ErrLocked if it was cancelled while it waited for a lock on its own, or waited until it timed out.
+func (t *Transaction) runHandler(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
+	h, conn := ds[0].Handler, t.Tx.Conn().PgConn()
+	if tx = h.Isolation.Watch(tx); t.backend == 0 {
+		return t.calls.Run(ctx, conn, tx, ds, nil)
 	}
 	var after call.After
 	if t.mayDefer && !t.shared {
 		after = fireDeferred
 	}
-	watch := t.watchLocks(ctx, 0, ds[0].Handler.Limits.Timeout)
-	results, err := t.calls.Run(ctx, tx, ds, after)
+	watch := &lockWatch{shared: t.shared, timeout: h.Limits.Timeout}
+	if t.shared {
+		watch.onSlow = t.OnSlowCall
+	}
+	if h.IsGoTx() { // onSlow frees the messages behind it, so the call delays only those before it
+		watch.shared, watch.patient = t.hasEffects, true
+	}
+	if t.hasEffects || h.LookUp != nil && (len(ds) > 1 || t.shared && t.lockedRows) {
+		watch.limit = min(slowCall, h.Limits.Timeout/2) // a timeout would close the connection
+	}
+	t.watch(ctx, watch)
+	results, err := t.calls.Run(ctx, conn, tx, ds, after)
 	watch.stop()
-	if h := ds[0].Handler; watch.deadlocked && !h.TakesBatches() { // a Go batch handler chooses the order of its own locks
+	if watch.deadlocked && !h.TakesBatches() { // a Go batch handler chooses the order of its own locks
 		h.Isolation.NoteDeadlock()
 	}
+	if errors.Is(err, verdict.ErrAbandoned) {
+		return nil, err
+	}
+	cancelled := watch.cancelled != nil && (err != nil || conn.TxStatus() == 'E') // otherwise the cancellation has missed
 	inQuery, timedOut := database.Code(err) != "" || pgconn.Timeout(err), isTimeout(err) || isFatalTimeout(err)
 	switch {
-	case t.shared && (watch.cancelled || isTimeout(err) && !errors.Is(err, verdict.ErrTimeout) && ctx.Err() == nil):
+	case watch.shared && cancelled:
+		return nil, errors.Join(watch.cancelled, err)
+	case watch.shared && isTimeout(err) && !errors.Is(err, verdict.ErrTimeout) && ctx.Err() == nil:
 		// A statement_timeout can expire before the first check. Whether a lock caused it becomes clear when the message runs alone.
 		return nil, errors.Join(errBlocked, err)
-	case watch.cancelled && !verdict.BreaksTransaction(err):
+	case cancelled && !verdict.BreaksTransaction(err):
 		return nil, verdict.ErrLockWaitStopped
 	case (watch.waiting || watch.waited) && timedOut:
 		return nil, fmt.Errorf("%w: %w", verdict.ErrLocked, err)

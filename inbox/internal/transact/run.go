@@ -12,45 +12,32 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
-	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
-	"github.com/jetboxhq/jetbox/internal/database"
 )
-
-// maxSavepoints is the number of subtransactions that Postgres caches per session. Exceeding it slows down the whole
-// server.
-const maxSavepoints = 64
 
 // Run calls the handlers for ds. It stops early if at least one message has finished and the function "enough" returns
 // true, and then leaves the remaining messages unstarted. After an error, t cannot be committed.
 func (t *Transaction) Run(ctx context.Context, ds []*delivery.Delivery, enough func() bool) (err error) {
-	if t.Mode == Together && len(ds) == 1 { // a single message gains nothing from running without savepoints
-		t.Mode, t.fresh = WithSavepoints, false
-	}
-	t.shared = t.shared || len(ds) > 1 // successors may have been prefetched
-	calls := plan(ds, t.Mode)
-	for len(calls) > 0 && err == nil && (!t.progressed || t.hasRoomFor(calls[0][0].Handler) && !enough()) {
-		var again [][]*delivery.Delivery
-		again, err = t.call(ctx, t.admit(calls[0]))
-		if calls = calls[1:]; len(again) > 0 {
-			calls = slices.Concat(again, calls)
+	defer t.leavePending()
+	t.shared, t.pending = t.shared || len(ds) > 1, plan(ds) // successors may have been prefetched
+	for len(t.pending) > 0 && (!t.progressed || t.hasRoomFor(t.pending[0][0].Handler) && !enough()) {
+		next := t.admit(t.pending[0])
+		t.pending = t.pending[1:]
+		if err := t.call(ctx, next); err != nil {
+			return err
 		}
 	}
-	if err == nil && t.shared && t.mayDefer {
-		err = t.fireShared(ctx)
+	if t.shared && t.mayDefer {
+		return t.fireShared(ctx)
 	}
-	if err == nil || t.Mode > Together {
-		rest := slices.Concat(calls...)
-		t.Unstarted = append(t.Unstarted, slices.DeleteFunc(rest, func(d *delivery.Delivery) bool { return d.Head != nil })...)
-	}
-	return err
+	return nil
 }
 
 // hasRoomFor reports whether h can be called in t after the handlers that have already run. A call that changes the
 // session must be the last call in its transaction. If h is already known to change the session, its call must be the
 // only one in the transaction.
 func (t *Transaction) hasRoomFor(h *delivery.Handler) bool {
-	return t.savepoints < maxSavepoints && t.changed == isolation.None && (!t.called || h.Isolation.Scope() == isolation.None)
+	return !t.full && t.savepoints+1 < delivery.MaxSavepoints && t.changed == isolation.None && (!t.called || h.Isolation.Scope() == isolation.None)
 }
 
 // admit returns ds without the prefetched successors of messages that have failed or are blocked. It also defers and omits the
@@ -60,7 +47,7 @@ func (t *Transaction) admit(ds []*delivery.Delivery) []*delivery.Delivery {
 	for _, d := range ds {
 		switch {
 		case d.Head != nil && slices.ContainsFunc(t.failed, func(f *delivery.Delivery) bool {
-			return f.Position < d.Position && (d.Env.Key != "" && f.Env.Key == d.Env.Key || f.Blocked && cmp.Or(f.Head, f) == d.Head)
+			return f.Position < d.Position && (d.Env.Key != "" && f.Env.Key == d.Env.Key || f.Alone && cmp.Or(f.Head, f) == d.Head)
 		}):
 		case d.DeferIfLocked():
 			t.finish(d)
@@ -71,10 +58,10 @@ func (t *Transaction) admit(ds []*delivery.Delivery) []*delivery.Delivery {
 	return admitted
 }
 
-// call runs one handler for ds, and returns the calls for the messages that still have to run.
-func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again [][]*delivery.Delivery, err error) {
+// call runs one handler for ds. If some of them still have to run afterwards, it adds calls for them to t.pending.
+func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) error {
 	if len(ds) == 0 {
-		return nil, nil
+		return nil
 	}
 	h := ds[0].Handler
 	if why := h.Blocks(ds...); why != nil { // the circuit breaker has opened since Triage
@@ -82,17 +69,21 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 			d.Finish(nil, why)
 			t.finish(d)
 		}
-		return nil, nil
+		return nil
 	}
-	if t.Mode > Together && !t.fresh {
-		t.savepoints++
-		if err := database.Exec(ctx, t.Tx, "savepoint", store.SavepointSQL); err != nil {
-			return nil, err
+	tx := &savepointTx{Tx: t.Tx, ctx: ctx, isSet: t.fresh}
+	if !h.IsGoTx() { // one round trip for many messages is cheap
+		if err := tx.set(ctx); err != nil {
+			return err
 		}
 	}
-	t.fresh, t.called, t.mayDefer = false, true, t.mayDefer || h.Isolation.MayDefer()
+	t.called, t.mayDefer = true, t.mayDefer || h.Isolation.MayDefer()
 	began := time.Now()
-	results, err := t.runHandler(ctx, ds)
+	results, err := t.runHandler(ctx, tx, ds)
+	if errors.Is(err, verdict.ErrAbandoned) { // the handler may still be using tx
+		return t.blame(ds, err)
+	}
+	t.fresh, t.savepoints = false, t.savepoints+tx.savepoints
 	if err == nil {
 		h.Speed.Learn(len(results), time.Since(began))
 		err = intact(t.Tx)
@@ -101,63 +92,94 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) (again 
 		t.changed = max(t.changed, scope)
 	}
 	if err != nil {
-		return t.undoCall(ctx, ds, err, time.Since(began))
+		return t.undoCall(ctx, tx, ds, err, time.Since(began))
 	}
+	t.hasEffects = true
 	for i, result := range results {
 		// Clear any failure left over from a transaction that was rolled back.
 		ds[i].Result, ds[i].Failure, ds[i].Called = result, nil, true
 		t.finish(ds[i])
 	}
-	return nonEmpty(ds[len(results):]), nil
+	t.callNext(ds[len(results):])
+	return nil
 }
 
-// undoCall rolls back a call that has failed with err, if t has savepoints, and returns the calls to make instead. If it is known
-// which message failed, all the other messages run again. Otherwise each message runs again in a separate call.
-func (t *Transaction) undoCall(ctx context.Context, ds []*delivery.Delivery, err error, took time.Duration) ([][]*delivery.Delivery, error) {
-	i := 0
-	culprit, known := errors.AsType[*verdict.Culprit](err)
-	if known {
-		i = culprit.Index
-	}
-	ds[i].Handler.Isolation.NoteFailure(err)
-	for n, d := range ds {
-		d.Called, d.CallFailed = d.Called || n <= i, true
-	}
-	blocked := errors.Is(err, errBlocked)
-	if blocked {
-		ds[i].Blocked = known || len(ds) == 1
-		ds[i].Handler.Judge.LockWaits.Waited(took)
-	} else {
-		ds[i].Handler.Judge.LockWaits.Failed(ds[i].KeyOrID(), err, took)
-		err = ds[i].Handler.Judge.Interpret(err, ds[i].HasFailedBefore(), delivery.KeyOf(ds))
-	}
-	if t.Mode == Together || !t.holds(err) {
-		return nil, err
-	}
-	if err := database.Exec(ctx, t.Tx, "undo", store.UndoSQL); err != nil {
-		return nil, err
-	}
-	t.fresh = true
-	if !known && len(ds) > 1 {
-		return slices.Collect(slices.Chunk(ds, 1)), nil
-	}
-	if blocked {
-		t.failed = append(t.failed, ds[i]) // its successors must not run
-	} else {
-		ds[i].Failure = ds[i].Blame(err)
-		t.finish(ds[i])
-	}
-	return nonEmpty(ds[:i], ds[i+1:]), nil
+// callNext inserts calls before the pending ones.
+func (t *Transaction) callNext(calls ...[]*delivery.Delivery) {
+	t.pending = slices.Insert(t.pending, 0, slices.DeleteFunc(calls, func(ds []*delivery.Delivery) bool { return len(ds) == 0 })...)
 }
 
-func nonEmpty(calls ...[]*delivery.Delivery) [][]*delivery.Delivery {
-	return slices.DeleteFunc(calls, func(ds []*delivery.Delivery) bool { return len(ds) == 0 })
+// blame sets t.Culprit after a call for ds has broken the transaction, and returns err.
+func (t *Transaction) blame(ds []*delivery.Delivery, err error) error {
+	if len(ds) == 1 && !errors.Is(err, errInterrupted) && !errors.Is(err, verdict.ErrCancelled) {
+		t.Culprit = ds[0]
+	}
+	return err
 }
 
-// holds reports whether the transaction can continue from its last savepoint after err.
-func (t *Transaction) holds(err error) bool {
-	conn := t.Tx.Conn().PgConn()
-	return !verdict.BreaksTransaction(err) && !conn.IsClosed() && !conn.IsBusy() && conn.TxStatus() != 'I'
+// undoCall rolls back a call that has failed with err. If it is known which message has failed, the other messages of the call run
+// again. Otherwise all of them run again in smaller calls.
+func (t *Transaction) undoCall(ctx context.Context, tx *savepointTx, ds []*delivery.Delivery, err error, took time.Duration) error {
+	i, known := 0, len(ds) == 1
+	if culprit, ok := errors.AsType[*verdict.Culprit](err); ok {
+		i, known = culprit.Index, true
+	}
+	d, judge := ds[i], ds[i].Handler.Judge
+	d.Handler.Isolation.NoteFailure(err)
+	for _, d := range ds[:i+1] {
+		d.Called = true
+	}
+	switch {
+	case errors.Is(err, errBlocked):
+		judge.LockWaits.Waited(took)
+	case errors.Is(err, errSlow):
+		d.Handler.Speed.Learn(1, took)
+	default:
+		judge.LockWaits.Failed(d.KeyOrID(), err, took)
+		err = judge.Interpret(err, d.HasFailedBefore(), delivery.KeyOf(ds))
+	}
+	// Only a transaction of its own can tell whether such an error is an outage, or is caused by the message.
+	unclear := verdict.BreaksTransaction(err)
+	if unclear && !t.shared || !tx.canUndo() {
+		return t.blame(ds, err)
+	}
+	if err := tx.undo(ctx); err != nil {
+		return err
+	}
+	t.fresh, t.full = tx.isSet, unclear
+	switch {
+	case unclear && !known:
+		t.isolate(ds...)
+	case !known:
+		size := 1
+		if len(ds) > delivery.Few {
+			size = delivery.Few
+		}
+		for _, d := range ds {
+			d.CallSize = size
+		}
+		t.callNext(plan(ds)...)
+	case unclear, errors.Is(err, errInterrupted):
+		progressed := t.progressed || unclear || i == 0 // otherwise the messages before d have to run first
+		t.isolate(d)
+		t.progressed = progressed
+		t.callNext(ds[:i], ds[i+1:])
+	default:
+		d.Failure = d.Blame(err)
+		t.finish(d)
+		t.callNext(ds[:i], ds[i+1:])
+	}
+	return nil
+}
+
+// isolate leaves each of ds for a transaction of its own. Their prefetched successors must not run in t.
+func (t *Transaction) isolate(ds ...*delivery.Delivery) {
+	t.progressed, t.failed = true, append(t.failed, ds...)
+	for _, d := range ds {
+		if d.Alone = true; d.Head == nil {
+			t.Unstarted = append(t.Unstarted, d)
+		}
+	}
 }
 
 var (
@@ -181,15 +203,20 @@ func intact(tx pgx.Tx) error {
 }
 
 // plan groups ds into as few calls as possible, while preserving the order of each key.
-func plan(ds []*delivery.Delivery, m Mode) (calls [][]*delivery.Delivery) {
-	open := map[*delivery.Handler]int{} // for each handler, the index of the call that its messages may join
-	latest := map[string]int{}          // for each key, the index of the last call that contains a message with that key
+func plan(ds []*delivery.Delivery) (calls [][]*delivery.Delivery) {
+	type group struct {
+		handler *delivery.Handler
+		size    int
+	}
+	open := map[group]int{}    // for each group, the index of the call that its messages may join
+	latest := map[string]int{} // for each key, the index of the last call that contains a message with that key
 	for _, d := range ds {
-		at, ok := open[d.Handler]
-		if !ok || len(calls[at]) >= most(d.Handler, m) || (d.Env.Key != "" && at < latest[d.Env.Key]) {
+		g := group{d.Handler, callSize(d)}
+		at, ok := open[g]
+		if !ok || len(calls[at]) >= g.size || (d.Env.Key != "" && at < latest[d.Env.Key]) {
 			at = len(calls)
 			calls = append(calls, nil)
-			open[d.Handler] = at
+			open[g] = at
 		}
 		calls[at] = append(calls[at], d)
 		if d.Env.Key != "" {
@@ -199,12 +226,14 @@ func plan(ds []*delivery.Delivery, m Mode) (calls [][]*delivery.Delivery) {
 	return calls
 }
 
-// most returns the maximum number of messages in one call of h.
-func most(h *delivery.Handler, m Mode) int {
+// callSize returns the maximum number of messages in the call for d.
+func callSize(d *delivery.Delivery) int {
 	switch {
-	case h.Single:
+	case d.Handler.Single:
 		return 1
-	case m > Together && h.LookUp == nil: // a message has failed, and h cannot report which one
+	case d.CallSize > 0:
+		return d.CallSize
+	case d.HasFailedBefore() && d.Handler.LookUp == nil: // d may fail again, and its handler cannot report which message has failed
 		return delivery.Few
 	}
 	return math.MaxInt

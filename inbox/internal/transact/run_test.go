@@ -20,7 +20,7 @@ func TestPlan_KeepsEachKeysOrderInAsFewCallsAsItTakes(t *testing.T) {
 			return d
 		})).Draw(t, "deliveries")
 		var ran []*delivery.Delivery
-		for _, call := range plan(ds, Together) {
+		for _, call := range plan(ds) {
 			ran = append(ran, call...)
 			if call[0].Handler.Single && len(call) != 1 {
 				t.Fatalf("%d messages for a handler that takes one", len(call))
@@ -61,7 +61,7 @@ func TestPlan_JoinsWhatNothingKeepsApart(t *testing.T) {
 		d.Env.Key = fmt.Sprint(i / 2)
 		ds = append(ds, d)
 	}
-	if n := len(plan(ds, Together)); n != 2 {
+	if n := len(plan(ds)); n != 2 {
 		t.Errorf("%d calls, want 2", n)
 	}
 }

@@ -1,4 +1,4 @@
-// Package transact runs messages in one transaction, with or without savepoints, and retries during Postgres outages.
+// Package transact runs messages in one transaction, with a savepoint before each call, and retries during Postgres outages.
 // Receiving and acknowledging messages is up to the caller.
 package transact
 
@@ -26,15 +26,13 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database/pool"
 )
 
-// Mode determines how a transaction runs its messages. If the transaction fails, they run again in the next mode. See
-// runFrom in package processor for the reasons.
+// Mode determines how a transaction runs its messages.
 type Mode int
 
 // The modes, in the order in which they are tried.
 const (
-	Together       Mode = iota // many messages share a transaction without savepoints
-	WithSavepoints             // many messages share a transaction, and a failed message is rolled back alone
-	Alone                      // each message has a transaction of its own
+	Shared Mode = iota // any number of messages share the transaction, and a failed call is rolled back alone
+	Alone              // the transaction has one message, which the caller has prepared and which is to blame if it fails
 )
 
 // Transaction runs messages, and tracks which of them it has finished.
@@ -43,13 +41,18 @@ type Transaction struct {
 	Mode Mode
 
 	Finished  []*delivery.Delivery // messages that have run or need not run, so their outcome can be decided
-	SetAside  []*delivery.Delivery // messages that need a transaction of their own
-	Unstarted []*delivery.Delivery // messages that were left for the next transaction
-	Undone    []*delivery.Delivery // set if the transaction has failed: all of its messages except those in Unstarted
+	Unstarted []*delivery.Delivery // messages that are left for another transaction
+	Culprit   *delivery.Delivery   // the message whose call has broken the transaction, if that is known
 
+	// OnSlowCall, if set, is called when a call has been running for a second. Run does not use the transaction meanwhile.
+	OnSlowCall func()
+
+	pending    [][]*delivery.Delivery // the calls that Run has yet to make
 	failed     []*delivery.Delivery
-	progressed bool            // at least one message that had to run has finished
+	progressed bool            // at least one message that had to run has finished, or was found to need its own transaction
 	called     bool            // a handler has been called in Tx
+	hasEffects bool            // a call has succeeded, so Tx holds its changes and locks
+	full       bool            // no further call may start
 	mayDefer   bool            // a handler may have queued deferred constraints or triggers
 	changed    isolation.Scope // how long the handlers' changes to the session last
 	postgres   *Postgres
@@ -57,9 +60,9 @@ type Transaction struct {
 	calls      *call.Calls
 	backend    uint32        // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of BeginIn
 	timeout    time.Duration // the session's statement_timeout, or zero
-	batchBegan time.Time     // see Delivery.BatchBegan
-	shared     bool          // the transaction has several messages, or the rest of a batch is waiting for it
-	savepoints int           // the number of savepoints that the call method has set; zero in mode Together
+	shared     bool          // the transaction has several messages
+	lockedRows bool          // taking the messages' turns has locked rows, so no other transaction can take these turns
+	savepoints int           // the number of savepoints that have been set after the first
 	fresh      bool          // nothing has happened since the last savepoint
 }
 
@@ -124,27 +127,28 @@ func (p *Postgres) begin(ctx context.Context, inbox store.Store, calls *call.Cal
 	if len(ds) == 1 && !ds[0].HasTurn() { // such a message has no successors, so no other handler will run in this transaction
 		only = ds[0]
 	}
+	var lockedRows bool
 	if store.IsPlain(ds) {
 		inbox.LoadFor(&b, ds, only)
 	} else {
 		b.Queue(database.OursSQL)
 		inbox.LoadFor(&b, ds, only)
 		b.Queue(database.TheirsSQL)
+		if len(ds) > 1 {
+			b.Queue(`SELECT pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL`).QueryRow(func(row pgx.Row) error { return row.Scan(&lockedRows) })
+		}
 	}
-	if mode > Together {
-		b.Queue(store.SavepointSQL)
-	}
+	b.Queue(store.SavepointSQL)
 	results := conn.SendBatch(ctx, &b)
 	tx, err := results.Tx(), results.Close()
 	if err != nil {
 		conn.Release() // Release closes a connection that is still in a transaction
 		return nil, fmt.Errorf("begin a transaction: %w", err)
 	}
-	shared := len(ds) > 1 || mode < Alone && ds[0].MayBlock
 	timeout := time.Duration(seconds * float64(time.Second))
 	return &Transaction{
 		Tx: tx, Mode: mode, postgres: p, conn: conn, calls: calls, backend: backend,
-		timeout: timeout, batchBegan: ds[0].BatchBegan, shared: shared, fresh: true,
+		timeout: timeout, shared: len(ds) > 1, lockedRows: lockedRows, fresh: true,
 	}, nil
 }
 
@@ -170,20 +174,45 @@ func teachUUID(conn *pgx.Conn) {
 // previous savepoint, and release the row locks that the transaction has acquired since that savepoint.
 func (t *Transaction) KeepLocks() { t.fresh = false }
 
-// Triage returns the deliveries in ds whose handler has to run in t. It finishes the others, or sets them aside.
+// Triage returns the deliveries in ds whose handler has to run in t. It finishes the others, or adds them to t.Unstarted.
+//
+// A Go handler's message counts as running until it has been committed, so it shares t with no other message of its key, and no
+// successors are prefetched for it.
 func (t *Transaction) Triage(ds []*delivery.Delivery) (todo []*delivery.Delivery) {
+	closed := map[string]bool{} // has an entry for each key in todo, which is true if no further message may join
 	for _, d := range ds {
 		d.Screen()
-		switch {
+		isClosed, hasKey := closed[d.Env.Key]
+		switch h := d.Handler; {
 		case d.State != delivery.New, d.Finished:
 			t.finish(d)
-		case t.Mode < Alone && d.MustRunAlone():
-			t.SetAside = append(t.SetAside, d)
+		case t.Mode == Shared && (d.MustRunAlone() || t.shared && h.NeedsOwnTransaction()):
+			d.Alone, t.Unstarted = true, append(t.Unstarted, d)
+		case isClosed || hasKey && h.IsGoTx():
+			closed[d.Env.Key], t.Unstarted = true, append(t.Unstarted, d)
 		default:
+			if d.Env.Key != "" {
+				closed[d.Env.Key] = h.IsGoTx()
+			}
+			d.HasSuccessors = d.HasSuccessors && !h.IsGoTx() && !h.NeedsOwnTransaction()
 			todo = append(todo, d)
 		}
 	}
 	return todo
+}
+
+// HandBack offers the messages that have not started to the function take, which returns those that it has taken. They no longer belong to t.
+func (t *Transaction) HandBack(take func([]*delivery.Delivery) []*delivery.Delivery) (taken []*delivery.Delivery) {
+	t.leavePending()
+	taken = take(delivery.Those(t.Unstarted, func(d *delivery.Delivery) bool { return !t.lockedRows || !d.HasTurn() }))
+	t.Unstarted = delivery.Without(t.Unstarted, taken)
+	return taken
+}
+
+// leavePending moves the messages of the pending calls to t.Unstarted. Prefetched successors simply stay in Postgres.
+func (t *Transaction) leavePending() {
+	t.Unstarted = append(t.Unstarted, delivery.Those(slices.Concat(t.pending...), func(d *delivery.Delivery) bool { return d.Head == nil })...)
+	t.pending = nil
 }
 
 func (t *Transaction) finish(d *delivery.Delivery) {
@@ -225,14 +254,14 @@ var reclaimSQL = database.OursForGoodSQL + `, pg_catalog.set_config('role', $1, 
 // In mode Alone, the role is always restored in a separate round trip, because the worker falls back to that mode when
 // preparing a statement has failed.
 func (t *Transaction) Reclaim(ctx context.Context, last *pgx.Batch) error {
-	if t.changed != isolation.None && t.Mode > Together { // releasing the savepoint undoes a handler's SET TRANSACTION READ ONLY, which cannot be reset
+	if t.changed != isolation.None { // releasing the savepoint undoes a handler's SET TRANSACTION READ ONLY, which cannot be reset
 		if err := database.Exec(ctx, t.Tx, "release the handler's savepoint", store.ReleaseSQL); err != nil {
 			return err
 		}
 	}
 	role := t.Tx.Conn().PgConn().CustomData()[roleKey]
 	// Failures are recorded before the final batch is sent, and recording them needs the worker's role.
-	if !t.called || t.Mode < Alone && t.changed == isolation.None && len(t.failed) == 0 {
+	if !t.called || t.Mode == Shared && t.changed == isolation.None && len(t.failed) == 0 {
 		last.Queue(reclaimSQL, role)
 		return nil
 	}
@@ -262,10 +291,9 @@ func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 	return nil
 }
 
-// Undo rolls back the transaction of ds after err. It returns err, wrapped in a verdict.Outage if Postgres itself has
+// Undo rolls back the transaction after err. ds are the messages that it had started. It returns err, wrapped in a verdict.Outage if Postgres itself has
 // failed.
 func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err error) error {
-	t.Undone = delivery.Those(ds, func(d *delivery.Delivery) bool { return !slices.Contains(t.Unstarted, d) })
 	if errors.Is(err, verdict.ErrAbandoned) { // the abandoned handler is still using the connection, so close its socket
 		return errors.Join(err, t.conn.Hijack().PgConn().Conn().Close())
 	}
@@ -289,7 +317,7 @@ func (t *Transaction) Undo(ctx context.Context, ds []*delivery.Delivery, err err
 		return err
 	}
 	if o.Blames {
-		for _, d := range t.Undone {
+		for _, d := range ds {
 			d.CountBroken()
 		}
 	}

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/google/uuid"
 )
 
 // breaker is a circuit breaker that blocks the calls of a handler while the service that the handler calls is busy. It
@@ -18,18 +16,17 @@ import (
 // accepted before it became busy. The rate then grows, because the earlier rate may have been limited by demand rather
 // than by the service. If the rate gets too high, the breaker trips again.
 //
-// If no call has succeeded since the previous trip, the breaker is half-open after its pause: it admits one message as
-// a probe, and blocks the others until that call has ended.
+// After the pause, the handler's delivery.Window limits how many calls test the service.
 //
 // If the breaker trips repeatedly without a success in between, the service is considered down. Some messages are then
-// redelivered early as candidates for the probe, and their number shrinks with each trip. The other messages are
+// redelivered early as probes, and their number shrinks with each trip. The other messages are
 // deferred for a long time, because each redelivery has a cost. Judge.Wake makes the deferred messages due early once
 // the service has recovered.
 type breaker struct {
 	log       *slog.Logger
 	scope     scope
 	successes atomic.Int64 // the number of successful calls since the breaker last tripped
-	probing   atomic.Bool  // the breaker is half-open once closesAt has passed
+	probing   atomic.Bool  // the service has refused every call since the last two trips, or since a requested retry
 
 	mu        sync.Mutex
 	why       error
@@ -44,8 +41,6 @@ type breaker struct {
 	probes    int             // how many more messages are redelivered early to probe the failing service
 	crowded   bool            // before the last trip, the deferred messages outnumbered the available probes
 	probed    map[string]bool // the kinds of error for which a probe has been scheduled since the last trip
-	probe     uuid.UUID       // the message that was admitted while the breaker is half-open
-	probedAt  time.Time       // when probe was admitted, or zero if no probe is in flight
 	retried   bool            // a requested retry has ended the pause, so the deferred messages are not due yet
 }
 
@@ -78,8 +73,9 @@ const (
 	longestSleep = time.Hour
 	firstProbes  = 1000 // the number of messages that are retried early while the service's capacity is unknown
 	fewestProbes = 10   // the minimum number of early retries, which is reached after a long outage
-	// probeTimeout is the time after which a running probe counts as accepted. A service refuses a call quickly, whereas
-	// the call that it accepts may take hours.
+	// longestSharedPause limits the pause that holds back healthy messages too, so that they run soon after another process has succeeded.
+	longestSharedPause = 15 * time.Second
+	// probeTimeout is how long after the end of a pause the breaker expects a message to have tested the service.
 	probeTimeout = 10 * time.Second
 )
 
@@ -100,9 +96,8 @@ func (b *breaker) trip(err error) {
 	b.crowded = b.probes < 0
 	b.probes = max(firstProbes>>b.trips, fewestProbes)
 	b.trips++
-	// A broken handler or a missing database object may affect only some messages, so a probe must not block the others.
 	b.probing.Store(successes == 0 && !e.closed)
-	b.trippedAt, b.probedAt, b.retried = time.Now(), time.Time{}, false
+	b.trippedAt, b.retried = time.Now(), false
 	if closedFor > longestPause {
 		// The breaker has been closed for a long time. The average rate of successes over such a period says nothing
 		// about the service's capacity, so discard the count and the previous pause.
@@ -132,6 +127,9 @@ func (b *breaker) trip(err error) {
 // nextPause returns how long calls are blocked after the refusal e.
 func (b *breaker) nextPause(e *BusyError, successes int64) time.Duration {
 	backoff := min(max(2*b.pause, FirstPause), longestPause)
+	if !b.scope.isKeyed() {
+		backoff = min(backoff, longestSharedPause)
+	}
 	switch {
 	case e.After > 0 && (b.scope == allMessages || b.scope == oneKey): // a delay for one key says nothing about other keys
 		return e.After
@@ -145,8 +143,8 @@ func (b *breaker) nextPause(e *BusyError, successes int64) time.Duration {
 	return backoff
 }
 
-// admit returns nil if the message of c may be called, and otherwise the reason for deferring it. It may be called
-// repeatedly for the same message. A retry that was requested after the last trip ends the pause, and becomes the probe.
+// admit returns nil if the message of c may be called, and otherwise the reason for deferring it.
+// A retry that was requested after the last trip ends the pause.
 func (b *breaker) admit(c Candidate) *BusyError {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -158,14 +156,8 @@ func (b *breaker) admit(c Candidate) *BusyError {
 		b.closesAt, b.next, b.retried = now, now, true
 		b.probing.Store(true)
 	}
-	switch {
-	case now.Before(b.closesAt):
+	if now.Before(b.closesAt) {
 		return &BusyError{error: b.why, NotCalled: true, by: b}
-	case !b.probing.Load():
-	case b.probedAt.IsZero():
-		b.probe, b.probedAt = c.ID, now
-	case b.probe != c.ID && now.Sub(b.probedAt) < probeTimeout:
-		return &BusyError{error: b.why, NotCalled: true, behindProbe: true}
 	}
 	return nil
 }
@@ -178,15 +170,7 @@ func (b *breaker) spares(lastErrors func() []string) bool {
 	return b.kind != "" && time.Now().Before(b.closesAt) && slices.ContainsFunc(lastErrors(), func(text string) bool { return kindOf(text) != b.kind })
 }
 
-// vacate allows another message to become the probe. It is called when another breaker has deferred the current probe, or was tripped
-// by it.
-func (b *breaker) vacate() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.probedAt = time.Time{}
-}
-
-// accept ends the half-open state after a call that the service has not refused. It reports whether deferred messages
+// accept is called after a call that the service has not refused. It reports whether deferred messages
 // are still waiting for the end of a pause that a requested retry has cut short.
 func (b *breaker) accept() (early bool) {
 	if !b.probing.Load() {
@@ -200,12 +184,12 @@ func (b *breaker) accept() (early bool) {
 }
 
 // lacksProbe reports whether the breaker's pause ended a while ago, and no message has tested the service since. That happens if the
-// candidates for the probe have been cancelled, or were deferred for a long time after a requested retry.
+// probes have been cancelled, or were deferred for a long time after a requested retry.
 func (b *breaker) lacksProbe() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	down := b.trips > 1 && b.successes.Load() == 0
-	return (down || b.probing.Load()) && min(time.Since(b.probedAt), time.Since(b.closesAt)) > probeTimeout
+	return (down || b.probing.Load()) && time.Since(b.closesAt) > probeTimeout
 }
 
 // cause returns the error that tripped the breaker while it is open, and nil otherwise.

@@ -54,10 +54,9 @@ type BusyError struct {
 	closed bool          // the handler is broken or lacks a database object, so its earlier throughput is irrelevant
 	alike  bool          // the handler is failing with the same error for all messages
 
-	Key         string   // the message's key, if the handler is busy for that key rather than for all messages
-	NotCalled   bool     // a circuit breaker has deferred the message, and the error is that of an earlier call
-	by          *breaker // the breaker that chooses the delay; nil means the handler's own
-	behindProbe bool     // the message is waiting only for the result of a probe
+	Key       string   // the message's key, if the handler is busy for that key rather than for all messages
+	NotCalled bool     // a circuit breaker has deferred the message, and the error is that of an earlier call
+	by        *breaker // the breaker that chooses the delay; nil means the handler's own
 }
 
 // Busy wraps err to indicate that the handler cannot accept messages for the duration d. err may be nil.
@@ -66,6 +65,15 @@ func Busy(d time.Duration, err error) error {
 }
 
 func (e *BusyError) Unwrap() error { return e.error }
+
+// Snooze is the error of a handler that wants to be called again for the same message after this delay. It is not a failure: it
+// uses no attempt, and says nothing about the handler's other messages.
+type Snooze time.Duration
+
+func (s Snooze) Error() string { return "the job was snoozed for " + time.Duration(s).String() }
+
+// IsAttempt reports whether a call that has returned err counts as a failed attempt.
+func IsAttempt(err error) bool { return err != nil && !Is[*BusyError](err) && !Is[Snooze](err) }
 
 // Refusal is an error that makes a message a dead letter without another attempt.
 type Refusal struct{ error }

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -24,6 +23,7 @@ type Judge struct {
 	ending sync.RWMutex // keeps a concurrent failure from undoing the recovery that a success has recorded
 	asleep atomic.Bool  // some messages may have been deferred for a long time
 	works  atomic.Bool  // the handler has never been busy, or a message has succeeded since it was last busy
+	wokeAt time.Time    // when Wake last looked for messages that were deferred for a long time
 	woken  int          // how many messages the last Wake requested
 
 	inherited inherited
@@ -58,12 +58,10 @@ func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 	}
 	if !busy.closed && key != "" {
 		if own := j.keys.refuse(key, err); own != nil {
-			j.vacate()
 			return &BusyError{error: err, After: busy.After, Key: key, by: own}
 		}
 	}
 	j.breaker.trip(err)
-	j.vacate()
 	j.noteBusy(err)
 	return err
 }
@@ -73,14 +71,6 @@ func (j *Judge) Interpret(err error, metBefore bool, key string) error {
 func (j *Judge) Defer(err error, failingFor time.Duration) error {
 	err = RetryAfter(min(failingFor/2, longestPause), err)
 	return j.Interpret(&BusyError{error: err, After: time.Second, closed: true}, false, "")
-}
-
-// vacate clears the probe of each shared breaker after a call has been refused. That call may have been the probe of a breaker that it
-// did not trip.
-func (j *Judge) vacate() {
-	for _, b := range j.shared() {
-		b.vacate()
-	}
 }
 
 // shared returns the breakers for a busy service that apply to more than one key.
@@ -196,6 +186,9 @@ func (j *Judge) wakeRecovered(wake Waker) error {
 	return err
 }
 
+// wakeInterval is how often a handler that succeeds looks for the messages that other processes have deferred.
+const wakeInterval = 5 * time.Second
+
 func (j *Judge) wakeSleepers(wake Waker) error {
 	congested, lacksProbe := j.LockWaits.state()
 	lacksProbe = lacksProbe || j.breaker.lacksProbe() || j.streak.breaker.lacksProbe() || j.keys.others.lacksProbe()
@@ -205,13 +198,17 @@ func (j *Judge) wakeSleepers(wake Waker) error {
 		j.woken = 0
 		return nil
 	}
-	if !j.asleep.Swap(false) {
+	// Other processes may have deferred messages too, so keep looking for as long as the handler succeeds here.
+	succeeds := time.Since(time.Unix(0, j.streak.succeededAt.Load())) < 6*wakeInterval
+	if !j.asleep.Swap(false) && (!succeeds || time.Since(j.wokeAt) < wakeInterval) {
 		return nil
 	}
-	j.woken = max(2*j.woken, firstProbes)
+	j.woken, j.wokeAt = max(2*j.woken, firstProbes), time.Now()
 	found, err := wake(j.woken, nil)
 	if err != nil || found == j.woken {
 		j.asleep.Store(true)
+	} else {
+		j.woken = 0
 	}
 	return err
 }
@@ -241,7 +238,6 @@ func (j *Judge) IsBlocked(key string) bool {
 
 // Candidate describes a call that is about to start.
 type Candidate struct {
-	ID        uuid.UUID // identifies the call if it becomes a probe
 	Key       string    // the message's key; see Interpret
 	RetriedAt time.Time // when an immediate retry was requested, or zero
 	ResumedAt time.Time // when a retry was requested for any message with the same subject and key, or zero
@@ -263,18 +259,13 @@ func (j *Judge) Blocks(c Candidate, lastErrors func() []string) error {
 	if j.breaker.spares(lastErrors) {
 		breakers = breakers[:len(breakers)-1]
 	}
-	for i, b := range breakers {
-		busy := b.admit(c)
-		if busy == nil {
-			continue
+	for _, b := range breakers {
+		if busy := b.admit(c); busy != nil {
+			if b.scope.isKeyed() {
+				busy.Key = c.Key
+			}
+			return busy
 		}
-		for _, passed := range breakers[:i] {
-			passed.vacate()
-		}
-		if b.scope.isKeyed() {
-			busy.Key = c.Key
-		}
-		return busy
 	}
 	return nil
 }

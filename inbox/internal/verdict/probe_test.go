@@ -8,14 +8,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // admitted offers n messages of key to j at the same time, and returns how many may be called.
 func admitted(j *Judge, key string, n int, retriedAt time.Time) (calls int) {
 	for range n {
-		if j.Blocks(Candidate{ID: uuid.New(), Key: key, RetriedAt: retriedAt}, failedWith("")) == nil {
+		if j.Blocks(Candidate{Key: key, RetriedAt: retriedAt}, failedWith("")) == nil {
 			calls++
 		}
 	}
@@ -25,41 +24,6 @@ func admitted(j *Judge, key string, n int, retriedAt time.Time) (calls int) {
 // refuse records a busy response for key, and returns the delay of the refused message.
 func refuse(j *Judge, key string, after time.Duration) time.Duration {
 	return j.RetryDelay(1, j.Interpret(Busy(after, nil), false, key))
-}
-
-func TestJudge_AdmitsOneProbeAtATimeUntilACallSucceeds(t *testing.T) {
-	t.Parallel()
-	for _, key := range []string{"", "a"} {
-		synctest.Test(t, func(t *testing.T) {
-			j := newJudge()
-			for range 3 {
-				time.Sleep(refuse(j, key, time.Minute))
-				if n := admitted(j, key, 32, time.Time{}); n != 1 {
-					t.Fatalf("key %q: %d calls after the pause, want 1", key, n)
-				}
-			}
-			if d := j.RetryDelay(1, j.Blocks(Candidate{Key: key}, failedWith(""))); d < FirstPause || d > 2*FirstPause {
-				t.Errorf("key %q: a message waits %v for the probe, want 1 to 2 s", key, d)
-			}
-			j.Done(key)
-			if n := admitted(j, key, 32, time.Time{}); n != 32 {
-				t.Errorf("key %q: %d calls after a success, want 32", key, n)
-			}
-		})
-	}
-}
-
-func TestJudge_DoesNotWaitForTheEndOfALongProbe(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		j := newJudge()
-		time.Sleep(refuse(j, "", 0))
-		admitted(j, "", 1, time.Time{})
-		time.Sleep(probeTimeout)
-		if n := admitted(j, "", 32, time.Time{}); n != 32 {
-			t.Errorf("%d calls while the probe is running, want 32", n)
-		}
-	})
 }
 
 func TestJudge_ProbesWithAnotherMessageThanTheOneThatWasRefused(t *testing.T) {
@@ -82,13 +46,13 @@ func TestJudge_LetsARequestedRetryThroughAndThenWakesTheOtherMessages(t *testing
 			refuse(j, key, 200*time.Second)
 			time.Sleep(time.Second)
 			requested := time.Now()
-			if n := admitted(j, key, 5, requested); n != 1 {
-				t.Fatalf("key %q: %d calls for five retries, want 1", key, n)
+			if n := admitted(j, key, 5, requested); n != 5 {
+				t.Fatalf("key %q: %d calls for five retries, want 5", key, n)
 			}
 			refuse(j, key, 200*time.Second)
 			time.Sleep(time.Second)
-			if old, fresh := admitted(j, key, 5, requested), admitted(j, key, 5, time.Now()); old != 0 || fresh != 1 {
-				t.Fatalf("key %q: %d calls for retries from before the refusal, and %d for new ones, want 0 and 1", key, old, fresh)
+			if old, fresh := admitted(j, key, 5, requested), admitted(j, key, 5, time.Now()); old != 0 || fresh != 5 {
+				t.Fatalf("key %q: %d calls for retries from before the refusal, and %d for new ones, want 0 and 5", key, old, fresh)
 			}
 			j.Done(key)
 			var woken []string
@@ -115,8 +79,8 @@ func TestJudge_ProbesAHealthyKeySoonAfterSeveralKeysWereRefused(t *testing.T) {
 			}
 			time.Sleep(delay)
 		}
-		if n := admitted(j, "good", 5, time.Time{}); n != 1 {
-			t.Fatalf("%d probes, want 1", n)
+		if n := admitted(j, "good", 5, time.Time{}); n != 5 {
+			t.Fatalf("%d of 5 calls for a healthy key are admitted after the pause", n)
 		}
 		j.Done("good")
 		if good, bad := admitted(j, "other", 5, time.Time{}), admitted(j, "7", 5, time.Time{}); good != 5 || bad != 0 {
@@ -137,7 +101,7 @@ func TestJudge_MakesFewCallsWhileEveryKeyIsRefused(t *testing.T) {
 						continue
 					}
 					key := strconv.Itoa(i % keys)
-					err := j.Blocks(Candidate{ID: uuid.New(), Key: key}, failedWith(""))
+					err := j.Blocks(Candidate{Key: key}, failedWith(""))
 					if err == nil {
 						calls++
 						err = j.Interpret(Busy(0, nil), false, key)
@@ -237,6 +201,44 @@ func TestJudge_BacksOffWhileAMessageKeepsDeadlocking(t *testing.T) {
 		}
 		if calls > 25 {
 			t.Errorf("%d calls in ten minutes, want at most 25", calls)
+		}
+	})
+}
+
+func TestJudge_KeepsWakingTheMessagesOfOtherProcessesWhileItsHandlerSucceeds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j := newJudge()
+		wakesInAMinute := func(everySecond func()) (n int) {
+			for range 60 {
+				everySecond()
+				time.Sleep(time.Second)
+				if err := j.Wake(func(int, []string) (int, error) { n++; return 0, nil }); err != nil {
+					t.Fatal(err)
+				}
+			}
+			return n
+		}
+		if n := wakesInAMinute(func() { j.Done("") }); n != 12 {
+			t.Errorf("%d queries in a minute of successes, want one every five seconds", n)
+		}
+		wakesInAMinute(func() {})
+		if n := wakesInAMinute(func() {}); n != 0 {
+			t.Errorf("%d queries in an idle minute, want none", n)
+		}
+	})
+}
+
+func TestJudge_PausesAllMessagesBrieflyUnlessTheHandlerAsksForMore(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		j := newJudge()
+		for range 20 {
+			delay := refuse(j, "", 0)
+			if delay > 17*time.Second {
+				t.Fatalf("a message waits %v, although another process may have succeeded meanwhile", delay)
+			}
+			time.Sleep(delay)
 		}
 	})
 }

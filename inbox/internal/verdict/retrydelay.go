@@ -59,8 +59,6 @@ func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
 		return j.LockWaits.retryDelay()
 	case isBusy && isLockWait(err):
 		return 2*FirstPause + rand.N(2*FirstPause)
-	case isBusy && busy.behindProbe:
-		return FirstPause + rand.N(FirstPause)
 	case isBusy && busy.alike:
 		return max(j.await(&j.streak.breaker, busy), asked)
 	case isBusy && busy.closed:

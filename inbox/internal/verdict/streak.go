@@ -69,7 +69,7 @@ func kindOf(text string) string {
 
 // blame returns the error of a failed attempt, wrapped in a BusyError if the handler is considered broken.
 func (s *streak) blame(a Attempt, err error, last Deferral) error {
-	if Is[*PermanentError](err) || Is[*BusyError](err) || Is[Refusal](err) { // the error is already classified
+	if Is[*PermanentError](err) || !IsAttempt(err) || Is[Refusal](err) { // the error is already classified
 		return err
 	}
 	s.breaker.mu.Lock()

@@ -1,0 +1,78 @@
+package call
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+)
+
+// Libraries such as net/smtp take no context, so their calls keep running after a timeout. Such a call keeps its message, because a
+// retry would overlap with it, and because it may still succeed.
+
+// KeepTransaction is how long the transaction of such a call stays open, with its locks, so that a late success can be committed.
+const KeepTransaction = 20 * time.Second
+
+// Overdue is the error of a transactional handler that is still running after KeepTransaction.
+type Overdue struct {
+	error
+	// Await blocks until the handler has returned, Calls.Hold has passed, or the worker stops.
+	Await func()
+}
+
+func (o *Overdue) Unwrap() error { return o.error }
+
+var errAbandoned = fmt.Errorf("%w: %w", verdict.ErrTimeout, verdict.ErrAbandoned)
+
+// await waits until the channel "returned" is closed, and returns an error if it gives up before that. ctx is the context of the call for
+// d, and work is done when the worker can wait no longer.
+func (c *Call) await(work, ctx context.Context, d *delivery.Delivery, returned <-chan struct{}) error {
+	select {
+	case <-returned:
+	case <-ctx.Done():
+	}
+	h, timedOut := d.Handler, errors.Is(context.Cause(ctx), verdict.ErrTimeout)
+	if timedOut && h.Window.Running() > 1 { // a call that times out on its own says nothing about concurrency
+		h.Window.Shrink(0)
+	}
+	if ctx.Err() == nil || closesWithin(context.Background(), returned, h.Limits.Grace+min(h.Limits.Timeout+h.Limits.Grace, 2*time.Second)) {
+		return nil
+	}
+	if !timedOut || c.of.Hold == 0 {
+		return errAbandoned
+	}
+	c.Report(uuid.Nil, -1, "the handler has timed out, but is ignoring its context")
+	c.of.Log.LogAttrs(ctx, slog.LevelWarn, "a handler is still running after its timeout, so its job is not retried until it returns: "+
+		"pass its context to everything that it calls", d.Attrs(nil)...)
+	if leave := cmp.Or(d.Head, d).LeaveWindow; leave != nil { // the handler's other messages must not wait for this call
+		leave()
+	}
+	switch {
+	case h.Outside && closesWithin(work, returned, c.of.Hold), !h.Outside && closesWithin(work, returned, KeepTransaction):
+		return nil
+	case h.Outside:
+		return errAbandoned
+	}
+	return &Overdue{errAbandoned, func() {
+		closesWithin(work, returned, c.of.Hold)
+		c.unlist()
+	}}
+}
+
+// closesWithin reports whether c is closed before the timeout has passed or ctx is done.
+func closesWithin(ctx context.Context, c <-chan struct{}, timeout time.Duration) bool {
+	select {
+	case <-c:
+		return true
+	case <-ctx.Done():
+	case <-time.After(timeout):
+	}
+	return false
+}

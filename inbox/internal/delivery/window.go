@@ -1,0 +1,92 @@
+package delivery
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// firstWindow is the initial size of a window that does not start fully open.
+	firstWindow = 4
+	// reopenAfter is how long after its last timeout or busy reply a window has at least its initial size again. Without that, a window
+	// would stay small for as long as its calls are running, or for good if they need most of their timeout.
+	reopenAfter = time.Minute
+)
+
+// Window limits the concurrent external calls of one handler, like the congestion window of TCP. It is safe for concurrent use. A nil
+// Window is unlimited.
+type Window struct {
+	initial, most int
+	timeout       time.Duration
+
+	mu        sync.Mutex
+	size      int
+	running   int
+	reopensAt time.Time // zero unless the window has recently shrunk
+}
+
+// NewWindow returns a window for calls with the given timeout. It never admits more than most calls, and starts at that size if open is true.
+func NewWindow(most int, open bool, timeout time.Duration) *Window {
+	initial := most
+	if !open {
+		initial = min(most, firstWindow)
+	}
+	return &Window{initial: initial, most: most, timeout: timeout, size: initial}
+}
+
+// Enter admits a call, and returns the function that ends it, which may be called repeatedly. It returns nil if the window is full.
+func (w *Window) Enter() (leave func()) {
+	if w == nil {
+		return func() {}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.running >= w.size && !w.reopensAt.IsZero() && time.Now().After(w.reopensAt) {
+		w.size, w.reopensAt = max(w.size, w.initial), time.Time{}
+	}
+	if w.running >= w.size {
+		return nil
+	}
+	w.running++
+	return sync.OnceFunc(func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.running--
+	})
+}
+
+// Running returns the number of admitted calls.
+func (w *Window) Running() int {
+	if w == nil {
+		return 0
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.running
+}
+
+// Grow is called when a call has ended without a busy reply. The argument "concurrent" is the result of Running at the start of that call.
+//
+// An overloaded service takes twice as long for twice as many calls. The window therefore grows by one only if the call would still have
+// ended within three quarters of its timeout, had its duration grown in proportion.
+func (w *Window) Grow(concurrent int, took time.Duration) {
+	if w == nil {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.size < w.most && took < w.timeout && took.Seconds()*float64(w.size+1) <= 0.75*w.timeout.Seconds()*float64(concurrent) {
+		w.size++
+	}
+}
+
+// Shrink is called after a timeout, or after a busy reply that pauses the handler for the given time. It halves the number of
+// concurrent calls.
+func (w *Window) Shrink(pause time.Duration) {
+	if w == nil {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.size, w.reopensAt = max(1, min(w.size, w.running)/2), time.Now().Add(pause+reopenAfter)
+}

@@ -1,0 +1,74 @@
+package delivery
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// room returns how many more calls w admits.
+func room(w *Window) (n int) {
+	for leave := w.Enter(); leave != nil; leave = w.Enter() {
+		defer leave()
+		n++
+	}
+	return n
+}
+
+// settle runs rounds of concurrent calls, and returns the final size of w. took returns the duration of a call that is the nth in flight.
+func settle(w *Window, took func(n int) time.Duration) int {
+	for range 50 {
+		for n := range room(w) {
+			w.Grow(n+1, took(n+1))
+		}
+	}
+	return room(w)
+}
+
+func TestWindow_GrowsOnlyAsFarAsTheCallsEndInTime(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		took func(n int) time.Duration
+		want int
+	}{
+		"quick calls":                      {func(int) time.Duration { return time.Millisecond }, 32},
+		"slow calls that run in parallel":  {func(int) time.Duration { return 15 * time.Second }, 32},
+		"a server that runs one at a time": {func(n int) time.Duration { return time.Duration(n) * 2 * time.Second }, 11},
+		"calls that time out":              {func(int) time.Duration { return 30 * time.Second }, firstWindow},
+	} {
+		if got := settle(NewWindow(32, false, 30*time.Second), tt.took); got != tt.want {
+			t.Errorf("%s: the window has the size %d, want %d", name, got, tt.want)
+		}
+	}
+}
+
+func TestWindow_NeverExceedsItsLimit(t *testing.T) {
+	t.Parallel()
+	if first, open := room(NewWindow(2, false, time.Minute)), room(NewWindow(50, true, time.Minute)); first != 2 || open != 50 {
+		t.Errorf("the windows admit %d and %d calls, want 2 and 50", first, open)
+	}
+}
+
+func TestWindow_ShrinksToOneProbeAndReopensAMinuteAfterThePause(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := NewWindow(8, true, time.Hour)
+		var leaves []func()
+		for range 8 {
+			leaves = append(leaves, w.Enter())
+		}
+		for _, leave := range leaves {
+			w.Shrink(5 * time.Minute)
+			leave()
+			leave() // has no effect
+		}
+		time.Sleep(5*time.Minute + time.Second)
+		if w.Enter() == nil || room(w) != 0 {
+			t.Fatal("the window does not admit exactly one call after the pause")
+		}
+		time.Sleep(reopenAfter)
+		if n := room(w); n != 7 {
+			t.Errorf("the window admits %d calls beside a long probe, want 7", n)
+		}
+	})
+}

@@ -1,0 +1,57 @@
+package inbox_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+func TestSnooze_UsesNoAttemptAndDoesNotStartTheTimeToGiveUp(t *testing.T) {
+	t.Parallel()
+	e := newEnv(t)
+	e.publish("n", `1`)
+	var calls atomic.Int32
+	e.start(e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[int]) (int, error) {
+		_, err := tx.Exec(ctx, effectSQL, m.ID, "")
+		switch n := calls.Add(1); {
+		case n <= 4:
+			return 0, inbox.Snooze(50 * time.Millisecond)
+		case n == 5:
+			return 0, errTest
+		}
+		return m.Attempt, err
+	}).Limit(inbox.Limits{MaxAttempts: 2, GiveUpAfter: 100 * time.Millisecond}))
+	e.eventuallySettled()
+	e.wantEffects(1)
+	e.wantCount(2, "the successful attempt", `SELECT result::text::int FROM jetbox.inbox`)
+	e.wantNoTrace()
+}
+
+func TestSnooze_HoldsBackNoOtherMessageAndIsNoFailure(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	const snoozed = 150 // more than it takes to open the circuit breaker for a broken handler
+	e.publishNumbers(snoozed+1, noKey)
+	var seen attempts
+	cfg := e.config()
+	cfg.OnFailure = func(_ context.Context, f inbox.Failure) { t.Errorf("OnFailure was called with %v", f.Err) }
+	e.start(cfg, inbox.Handle(e.subject("n"), func(_ context.Context, m inbox.Message[int]) (none, error) {
+		if seen.add(m); m.Payload < snoozed {
+			return none{}, inbox.Snooze(time.Hour)
+		}
+		return none{}, nil
+	}))
+	e.eventuallySettled()
+	e.wantCount(1, "finished messages", `SELECT count(*) FROM jetbox.inbox`)
+	e.wantCount(snoozed, "messages that wait for an hour", `SELECT count(*) FROM jetbox.postponed WHERE due_at - now() BETWEEN '50 minutes' AND '1 hour'`)
+	e.wantCount(0, "failures", `SELECT count(*) FROM jetbox.failure`)
+	e.wantCount(0, "messages that a recovery would wake", `SELECT jetbox.wake('w', '.', 1000, NULL) + jetbox.wake('w', '.', 1000, '{""}')`)
+	seen.wantEachOnce(t)
+}

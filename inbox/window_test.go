@@ -1,0 +1,72 @@
+package inbox_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+func TestWindow_StartsSmallUnlessCallsOrALongTimeoutIsSet(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		calls, want int
+		timeout     time.Duration
+	}{
+		"defaults":       {want: 4},
+		"calls":          {calls: 32, want: 12},
+		"a long timeout": {timeout: time.Minute, want: 12},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.publishNumbers(12, noKey)
+			e.publish("other", "1")
+			var running atomic.Int32
+			gate := make(chan struct{})
+			cfg := e.config()
+			cfg.Calls = tt.calls
+			e.start(cfg, inbox.Handle(e.subject("n"), func(ctx context.Context, _ inbox.Message[int]) (none, error) {
+				running.Add(1)
+				select {
+				case <-gate:
+				case <-ctx.Done():
+				}
+				return none{}, nil
+			}).Limit(inbox.Limits{Timeout: tt.timeout}),
+				inbox.Handle(e.subject("other"), func(context.Context, inbox.Message[int]) (none, error) { return none{}, nil }))
+			e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`) // a full window does not hold back another handler
+			testenv.Eventually(t, "the window to fill", func() bool { return int(running.Load()) >= tt.want })
+			if n := int(running.Load()); n != tt.want {
+				t.Errorf("%d calls are running, want %d", n, tt.want)
+			}
+			close(gate)
+			e.eventuallySettled()
+		})
+	}
+}
+
+func TestWindow_ShrinksUntilCallsStopTimingOut(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.publishNumbers(32, noKey)
+	var running atomic.Int32
+	cfg := e.config()
+	cfg.Calls, cfg.MaxAttempts = 32, 3
+	e.start(cfg, inbox.Handle(e.subject("n"), func(ctx context.Context, _ inbox.Message[int]) (none, error) {
+		running.Add(1)
+		defer running.Add(-1)
+		for work := 0.0; work < 1; work += 0.05 / float64(running.Load()) { // the calls share one processor, and each needs 200 ms of it
+			if time.Sleep(10 * time.Millisecond); ctx.Err() != nil {
+				return none{}, ctx.Err()
+			}
+		}
+		return none{}, nil
+	}).Limit(inbox.Limits{Timeout: 2 * time.Second}))
+	e.eventuallySettled()
+	e.wantCount(32, "finished messages", `SELECT count(*) FROM jetbox.inbox`)
+}
