@@ -97,7 +97,7 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 		header, signWith, missing := s.proof(h)
 		cfg := handlers.HTTPConfig{
 			URL: h.HTTP, Header: header, SignWith: signWith, AllowPrivate: h.AllowPrivate, RetryDelay: s.worker.RetryDelay, Patient: h.GiveUpAfter > 0,
-			Logger: s.log,
+			Final: numbers(h.FinalStatuses), Logger: s.log,
 		}
 		if s.fromFile(h) {
 			cfg.Again = func() (http.Header, []string, error) { return s.proof(h) }
@@ -108,17 +108,9 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 		}
 		return inbox.Handle(h.Subject, endpoint.Call), errors.Join(err, missing)
 	case len(h.Exec) > 0:
-		cfg := handlers.ExecConfig{Command: h.Exec, Environ: s.environ, Pass: h.Env, Grace: s.grace()}
-		if h.FinalCodes != nil {
-			cfg.Final = []int{}
-		}
-		for _, code := range h.FinalCodes {
-			cfg.Final = append(cfg.Final, int(code))
-		}
-		for _, code := range h.DeclinedCodes {
-			cfg.Declined = append(cfg.Declined, int(code))
-		}
-		command, err := handlers.NewExec(cfg)
+		command, err := handlers.NewExec(handlers.ExecConfig{
+			Command: h.Exec, Environ: s.environ, Pass: h.Env, Final: numbers(h.FinalCodes), Declined: numbers(h.DeclinedCodes), Grace: s.grace(),
+		})
 		return inbox.Handle(h.Subject, command.Call), err
 	}
 	function := inbox.SQLFunctionAs(h.Role, h.Subject, h.SQL)
@@ -126,6 +118,18 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 		function = function.OwnTransaction()
 	}
 	return function, nil
+}
+
+// numbers converts a list of statuses. It keeps the difference between a missing list and an empty one.
+func numbers[T ~int](statuses []T) []int {
+	if statuses == nil {
+		return nil
+	}
+	list := make([]int, len(statuses))
+	for i, status := range statuses {
+		list[i] = int(status)
+	}
+	return list
 }
 
 // fromFile reports whether any of h's secrets is read from a file, and may therefore be rotated while the worker is running.

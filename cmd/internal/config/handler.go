@@ -33,6 +33,7 @@ type Handler struct {
 	HeadersFromEnv map[string]string `yaml:"headers_from_env"` // header: variable
 	SignWith       string            `yaml:"sign_with"`        // a variable
 	AllowPrivate   bool              `yaml:"allow_private"`
+	FinalStatuses  []HTTPStatus      `yaml:"final_statuses"` // nil if the key is missing
 
 	Exec          []string `yaml:"exec"`
 	Env           []string `yaml:"env"`
@@ -50,6 +51,19 @@ func (s *Status) UnmarshalText(text []byte) error {
 		return fmt.Errorf("%q is not an exit status from 1 to 255", text)
 	}
 	*s = Status(n)
+	return nil
+}
+
+// HTTPStatus is the status of an HTTP response that reports a failure.
+type HTTPStatus int
+
+// UnmarshalText reads a number such as 422.
+func (s *HTTPStatus) UnmarshalText(text []byte) error {
+	n, err := strconv.Atoi(string(text))
+	if err != nil || n < 300 || n > 599 {
+		return fmt.Errorf("%q is not an HTTP status from 300 to 599", text)
+	}
+	*s = HTTPStatus(n)
 	return nil
 }
 
@@ -81,6 +95,7 @@ func (h Handler) check(m *mistakes) {
 	wrong(h.HTTP == "" && len(h.HeadersFromEnv) > 0, "headers_from_env cannot be used with %s", kinds[0])
 	wrong(h.HTTP == "" && h.SignWith != "", "sign_with cannot be used with %s", kinds[0])
 	wrong(h.HTTP == "" && h.AllowPrivate, "allow_private cannot be used with %s", kinds[0])
+	wrong(h.HTTP == "" && h.FinalStatuses != nil, "final_statuses cannot be used with %s", kinds[0])
 	wrong(h.SQL == "" && h.Role != "", "role cannot be used with %s", kinds[0])
 	wrong(h.SQL == "" && h.OwnTransaction, "own_transaction cannot be used with %s", kinds[0])
 }

@@ -9,7 +9,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"fmt"
 	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
@@ -32,8 +31,8 @@ func declined(ctx context.Context, answer []byte) (json.RawMessage, error) {
 func result(answer []byte) (json.RawMessage, error) {
 	text := bytes.TrimSpace(answer)
 	switch {
-	case len(answer) > maxResult:
-		return nil, inbox.Permanent(fmt.Errorf("the result is larger than %d bytes: store it elsewhere and return a reference to it", maxResult))
+	case len(answer) > maxResult: // the output is incomplete, and the worker will mark it as truncated
+		return wire.JSON(string(answer))
 	case len(text) == 0:
 		return nil, nil
 	case !utf8.Valid(text):

@@ -84,9 +84,7 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	// Linux ends the command with the thread that started it.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	ctx, end := context.WithCancel(ctx)
-	defer end()
-	out, log := window{size: maxResult + 1, tooMuch: end}, window{size: stderrWindow, slide: true}
+	out, log := window{size: maxResult + 1}, window{size: stderrWindow, slide: true}
 	tracing.Inject(ctx, msg.Headers)
 	cmd := exec.Command(e.path, e.args...)
 	cmd.Env = slices.Concat(e.env, metadataOf(msg))
@@ -103,9 +101,6 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	}
 	err = e.run(ctx, cmd)
 	quiet()
-	if out.written > maxOutput {
-		return result(out.kept)
-	}
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && ctx.Err() == nil && slices.Contains(e.declined, exit.ExitCode()) {
 		return declined(ctx, out.kept)
 	}
@@ -212,30 +207,3 @@ const maxLog = 2048
 // stderrWindow is how much of stderr is redacted. It is larger than maxLog, so that truncating the output does not leave
 // part of a secret.
 const stderrWindow = 8 * maxLog
-
-// maxOutput is what a command may write to stdout before it is ended: its result is too large by far.
-const maxOutput = 16 << 20
-
-// window keeps the first size bytes that are written to it, or the last if it slides. The command can always write.
-type window struct {
-	size    int
-	slide   bool
-	tooMuch func() // nil: any number of bytes may come
-	kept    []byte
-	written int
-}
-
-func (w *window) Write(p []byte) (int, error) {
-	if w.written += len(p); w.written > maxOutput && w.tooMuch != nil {
-		w.tooMuch()
-	}
-	if w.slide {
-		w.kept = append(w.kept, p[max(0, len(p)-w.size):]...)
-		w.kept = w.kept[max(0, len(w.kept)-w.size):]
-	} else {
-		w.kept = append(w.kept, p[:min(len(p), w.size-len(w.kept))]...)
-	}
-	return len(p), nil
-}
-
-func (w *window) String() string { return strings.TrimSpace(strings.ToValidUTF8(string(w.kept), "")) }

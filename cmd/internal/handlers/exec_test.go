@@ -47,8 +47,6 @@ func TestExec_TakesItsVerdictFromTheExitStatus(t *testing.T) {
 		"exit 255":                 {"permanent", "", "exit status 255"},
 		"kill -SEGV $$":            {"retry", "", "segmentation fault"},
 		"kill -KILL $$":            {"retry", "", "signal: killed"},
-		"head -c 900001 /dev/zero": {"permanent", "", "larger than 900000 bytes"},
-		"cat /dev/zero":            {"permanent", "", "larger than 900000 bytes"}, // it would never end
 		"head -c 99999 /dev/zero >&2; echo end >&2; exit 1":        {"permanent", "", "end"},
 		"seq 10000 >&2; exit 75":                                   {"retry", "", "exit status 75: 10000\n"},
 		`printf 'Traceback (…):\n  File\nKeyError\n' >&2; exit 75`: {"retry", "", "exit status 75: KeyError\nTraceback"},
@@ -61,6 +59,18 @@ func TestExec_TakesItsVerdictFromTheExitStatus(t *testing.T) {
 			t.Errorf("%s: %d bytes of %.300v, want %q", text, len(err.Error()), err, want.err)
 		}
 		secretive(t, err)
+	}
+}
+
+func TestExec_RunsToItsEndHoweverMuchItWrites(t *testing.T) {
+	t.Parallel()
+	const write = `head -c 20000000 /dev/zero | tr '\0' x; `
+	got, err := script(t, write).Call(t.Context(), message())
+	if err != nil || len(got) <= maxResult || len(got) > maxResult+10 {
+		t.Errorf("Call returned %d bytes and %v, want just enough for the worker to mark the result as truncated", len(got), err)
+	}
+	if _, err := script(t, write+"exit 75").Call(t.Context(), message()); err == nil || !strings.Contains(err.Error(), "exit status 75") {
+		t.Errorf("Call = %v, want the status with which the command has ended", err)
 	}
 }
 

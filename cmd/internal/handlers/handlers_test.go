@@ -40,6 +40,8 @@ func verdict(err error) string {
 			return "retry after"
 		case "*verdict.BusyError":
 			return "busy"
+		case "verdict.Snooze":
+			return "snooze"
 		}
 	}
 	if err == nil {
@@ -65,8 +67,10 @@ func TestResult_KeepsJSONAndTextAndBytes(t *testing.T) {
 			t.Errorf("%s: result = %.100s, %v, want %.100s", name, got, err, tt.want)
 		}
 	}
-	if _, err := result(make([]byte, maxResult+1)); verdict(err) != "permanent" || !strings.Contains(err.Error(), "larger than 900000 bytes") {
-		t.Errorf("too large: %v, want a permanent error with the limit", err)
+	for _, filler := range []string{" ", "\xff"} {
+		if got, err := result([]byte(strings.Repeat(filler, maxResult+1))); err != nil || len(got) <= maxResult {
+			t.Errorf("incomplete output of %q became %d bytes (%v), so the worker would not mark it as truncated", filler, len(got), err)
+		}
 	}
 }
 

@@ -10,8 +10,6 @@ import (
 	"io"
 	"log/slog"
 	"maps"
-	"math"
-	"math/rand/v2"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -32,6 +30,7 @@ type HTTPConfig struct {
 	Header       http.Header   // goes with each request, over headers of the message
 	SignWith     []string      // secrets of Standard Webhooks: a request has a signature for each; none means no signature
 	AllowPrivate bool          // a public name may resolve to a private address
+	Final        []int         // the statuses that make a job a dead letter; nil means most 3xx and 4xx statuses
 	RetryDelay   time.Duration // the worker's; zero means 1 s
 	Patient      bool          // the worker tries for longer than any deployment takes, and chooses all delays
 	Logger       *slog.Logger  // nil: slog.Default()
@@ -44,6 +43,7 @@ type HTTPConfig struct {
 type HTTP struct {
 	url   string
 	host  string
+	final []int
 	delay time.Duration // zero: the worker chooses it
 	proof atomic.Pointer[proof]
 	again func() (http.Header, []string, error)
@@ -63,7 +63,7 @@ func NewHTTP(cfg HTTPConfig) (*HTTP, error) {
 	}
 	g := guard{private: cfg.AllowPrivate || saysPrivate(u.Hostname())}
 	h := &HTTP{
-		url: u.String(), host: u.Host, delay: cmp.Or(cfg.RetryDelay, time.Second), again: cfg.Again, log: cmp.Or(cfg.Logger, slog.Default()),
+		url: u.String(), host: u.Host, final: cfg.Final, delay: cmp.Or(cfg.RetryDelay, time.Second), again: cfg.Again, log: cmp.Or(cfg.Logger, slog.Default()),
 		client: &http.Client{
 			Transport:     g.transport(),
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -144,8 +144,9 @@ func (h *HTTP) post(ctx context.Context, to string, msg inbox.Message[[]byte], p
 		return nil, nil, err
 	}
 	defer res.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(res.Body, maxResult+1)) // read whole, a connection serves again
-	return res, body, err
+	body := window{size: maxResult + 1}
+	_, err = io.Copy(&body, res.Body) // read to the end, because the endpoint may work for as long as it writes
+	return res, body.kept, err
 }
 
 // moved is where res sends the same request, if that is the same host. A 301 or 302 means that only if nothing but the
@@ -223,75 +224,4 @@ func parseURL(text string) (*url.URL, error) {
 		return u, guard{private: true}.check(a)
 	}
 	return u, nil
-}
-
-// saysNo reports whether the endpoint has ended the job with a no, whatever its status is. A server that has failed knows nothing.
-func saysNo(res *http.Response) bool {
-	value := res.Header.Get("Jetbox-Declined")
-	no, err := strconv.ParseBool(value)
-	return value != "" && (no || err != nil) && res.StatusCode < 500
-}
-
-// judge says what an answer's status means: nil is done.
-func (h *HTTP) judge(res *http.Response, msg inbox.Message[[]byte]) error {
-	code := res.StatusCode
-	err := fmt.Errorf("answered %d %s", code, cmp.Or(http.StatusText(code), "(nonstandard status)"))
-	after := retryAfter(res.Header.Get("Retry-After"))
-	switch {
-	case code >= 200 && code < 300:
-		return nil
-	case code == http.StatusTooManyRequests, code == http.StatusServiceUnavailable && after > 0:
-		return inbox.Busy(after, err)
-	case code >= 300 && code < 400:
-		return inbox.Permanent(fmt.Errorf("%w: only redirects to the same host are followed, so configure the final URL%s", err, elsewhere(res)))
-	case after > 0 && (code >= 500 || slices.Contains(passing, code)):
-		return inbox.RetryAfter(after, err)
-	case slices.Contains(passing, code), code == http.StatusUnauthorized && h.again != nil: // the new secret may not be in its file yet
-		return h.away(msg, err)
-	case code < 500:
-		return inbox.Permanent(err)
-	}
-	return err
-}
-
-// passing are answers that may have nothing to do with the message: those of a proxy during a deployment, and 409 while
-// the first request with an Idempotency-Key still runs.
-var passing = []int{
-	http.StatusNotFound, http.StatusProxyAuthRequired, http.StatusRequestTimeout, http.StatusConflict, http.StatusMisdirectedRequest,
-	http.StatusLocked, http.StatusTooEarly,
-	http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout,
-}
-
-// away is err for an endpoint that may be back after a while.
-func (h *HTTP) away(msg inbox.Message[[]byte], err error) error {
-	if h.delay == 0 {
-		return err
-	}
-	return inbox.RetryAfter(patience(h.delay, msg.Attempt), err)
-}
-
-// patience is the delay after an attempt that failed because the endpoint is away: four times as long as the one before.
-func patience(first time.Duration, attempt int) time.Duration {
-	d := min(first, maxRetryAfter)
-	for ; attempt > 1 && d < maxRetryAfter; attempt-- {
-		d = min(4*d, maxRetryAfter)
-	}
-	return d/2 + rand.N(d/2+1)
-}
-
-// maxRetryAfter bounds what an endpoint may ask for, as the worker does its own
-// delays: messages that wait take the places of others, of every subject.
-const maxRetryAfter = 5 * time.Minute
-
-// retryAfter parses the Retry-After header, which contains a number of seconds or a date. The standard allows only whole
-// seconds, but some rate limiters send a fraction. It returns zero for an invalid value and for a date in the past.
-func retryAfter(text string) time.Duration {
-	if seconds, err := strconv.ParseFloat(text, 64); err == nil && seconds >= 0 && !math.IsInf(seconds, 0) {
-		return time.Duration(min(seconds, maxRetryAfter.Seconds()) * float64(time.Second))
-	}
-	at, err := http.ParseTime(text)
-	if err != nil {
-		return 0
-	}
-	return min(max(time.Until(at), 0), maxRetryAfter)
 }

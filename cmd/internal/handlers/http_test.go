@@ -4,12 +4,16 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/jetboxhq/jetbox/inbox"
 )
 
 // endpoint answers with answer, at an address that the test may dial.
@@ -62,11 +66,11 @@ func TestHTTP_TakesItsVerdictFromTheStatus(t *testing.T) {
 	for status, want := range map[int]string{
 		200: "done", 202: "done", 204: "done",
 		301: "permanent", 302: "permanent", 307: "permanent", 304: "permanent",
-		400: "permanent", 401: "permanent", 410: "permanent", 422: "permanent",
-		404: "retry after", 407: "retry after", 421: "retry after", 408: "retry after", 409: "retry after", 423: "retry after", 425: "retry after",
+		400: "permanent", 403: "permanent", 410: "permanent", 422: "permanent",
+		401: "retry after", 404: "retry after", 407: "retry after", 421: "retry after", 408: "retry after", 409: "retry after", 423: "retry after", 425: "retry after",
 		502: "retry after", 503: "retry after", 504: "retry after", 500: "retry", 429: "busy",
-		1404: "retry after", 1429: "busy", 1500: "retry after", 1503: "busy", // with Retry-After
-		2500: "retry", 2503: "retry after", // with a time that is over: the worker's own delay holds
+		1302: "retry after", 1403: "retry after", 1404: "retry after", 1429: "busy", 1500: "retry after", 1503: "busy", // with Retry-After
+		2403: "retry", 2500: "retry", 2503: "retry after", // with a time that is over: the worker's own delay holds
 	} {
 		h := endpoint(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Location", "/elsewhere")
@@ -103,20 +107,63 @@ func TestHTTP_WarnsOnceOfAWebPageThatEndsMessages(t *testing.T) {
 	}
 }
 
-func TestRetryAfter_IsSecondsOrADateWithinFiveMinutes(t *testing.T) {
+// respond returns the error of a call whose endpoint responds with status and the given pairs of header names and values.
+func respond(t *testing.T, final []int, status int, header ...string) error {
+	t.Helper()
+	_, err := endpoint(t, func(w http.ResponseWriter, _ *http.Request) {
+		for pair := range slices.Chunk(header, 2) {
+			w.Header().Set(pair[0], pair[1])
+		}
+		w.WriteHeader(status)
+	}, func(c *HTTPConfig) { c.Final = final }).Call(t.Context(), message())
+	return err
+}
+
+func TestHTTP_RetriesEveryFailureThatIsNotInFinalStatuses(t *testing.T) {
+	t.Parallel()
+	final := []int{404, 422, 501}
+	for status, want := range map[int]string{
+		200: "done", 302: "retry", 400: "retry", 403: "retry", 404: "permanent", 422: "permanent", 429: "busy", 501: "permanent", 502: "retry after",
+	} {
+		if got := verdict(respond(t, final, status)); got != want {
+			t.Errorf("%d: %s, want %s", status, got, want)
+		}
+	}
+	if got := verdict(respond(t, []int{}, 422)); got != "retry" {
+		t.Errorf("422 with an empty list: %s, want retry", got)
+	}
+	if got := verdict(respond(t, final, 422, "Retry-After", "3600")); got != "retry after" {
+		t.Errorf("422 with Retry-After: %s, want retry after", got)
+	}
+}
+
+func TestHTTP_SnoozesAJobWhateverTheStatusIs(t *testing.T) {
+	t.Parallel()
+	for _, status := range []int{200, 409, 503} {
+		if err := respond(t, nil, status, "Jetbox-Snooze", "7200"); !errors.Is(err, inbox.Snooze(2*time.Hour)) {
+			t.Errorf("%d: %v, want a snooze of two hours", status, err)
+		}
+	}
+	if err := respond(t, nil, 200, "Jetbox-Snooze", "later"); verdict(err) != "retry" || !errors.Is(err, errSnooze) {
+		t.Errorf("an invalid header: %v, want a failed attempt that names the header", err)
+	}
+}
+
+func TestParseDelay_AcceptsSecondsOrADate(t *testing.T) {
 	t.Parallel()
 	date := func(d time.Duration) string { return time.Now().Add(d).UTC().Format(http.TimeFormat) }
+	const longest = math.MaxInt32 * time.Second
 	for text, want := range map[string]struct{ from, to time.Duration }{
-		"0": {0, 0}, "7": {7 * time.Second, 7 * time.Second}, "99999": {5 * time.Minute, 5 * time.Minute},
-		"12.5": {12500 * time.Millisecond, 12500 * time.Millisecond}, "99999999999999999999": {5 * time.Minute, 5 * time.Minute},
-		date(-time.Minute): {0, 0}, date(48 * time.Hour): {5 * time.Minute, 5 * time.Minute}, date(time.Minute): {20 * time.Second, time.Minute},
+		"0": {0, 0}, "7": {7 * time.Second, 7 * time.Second}, "12.5": {12500 * time.Millisecond, 12500 * time.Millisecond},
+		"99999999999999999999": {longest, longest},
+		date(-time.Minute):     {0, 0}, date(48 * time.Hour): {47 * time.Hour, 48 * time.Hour},
 	} {
-		if got := retryAfter(text); got < want.from || got > want.to {
+		if got, ok := parseDelay(text); !ok || got < want.from || got > want.to {
 			t.Errorf("%s: %v, want %v to %v", text, got, want.from, want.to)
 		}
 	}
 	for _, text := range []string{"", "-1", "NaN", "Inf", "soon"} {
-		if retryAfter(text) != 0 {
+		if delay, ok := parseDelay(text); ok || delay != 0 {
 			t.Errorf("%q passes for a delay", text)
 		}
 	}
@@ -167,7 +214,7 @@ func TestHTTP_FollowsARedirectThatSendsTheSameRequestToTheSameHost(t *testing.T)
 
 func TestPatience_IsFourTimesAsLongEachTimeAndAtMostFiveMinutes(t *testing.T) {
 	t.Parallel()
-	for attempt, longest := range map[int]time.Duration{1: time.Second, 2: 4 * time.Second, 4: 64 * time.Second, 5: 256 * time.Second, 6: maxRetryAfter, 1000: maxRetryAfter} {
+	for attempt, longest := range map[int]time.Duration{1: time.Second, 2: 4 * time.Second, 4: 64 * time.Second, 5: 256 * time.Second, 6: maxPause, 1000: maxPause} {
 		if got := patience(time.Second, attempt); got < longest/2 || got > longest {
 			t.Errorf("after attempt %d: %v, want %v to %v", attempt, got, longest/2, longest)
 		}
