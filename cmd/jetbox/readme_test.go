@@ -37,6 +37,7 @@ func TestReadme_HasAGoExampleThatCompiles(t *testing.T) {
 
 import (
 	"context"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
