@@ -8,6 +8,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/migrations"
 )
 
 func TestMaintainInbox_RemembersAFinishedJobWhileTheOutboxHasIt(t *testing.T) {
@@ -166,5 +167,27 @@ func TestRetention_IsTheLongestThatAProgramHasRequested(t *testing.T) {
 		if got := ask[string](t, db, `SELECT retention::text FROM jetbox.inbox_retention`); got != step.want {
 			t.Errorf("after %s, the retention is %s, want %s", step.what, got, step.want)
 		}
+	}
+}
+
+func TestUp_PinsOnlyTheOldJobsThatAreKnownToBeUnfinished(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	db := testenv.Stored(t, "..", "c4424f3")
+	conn := connect(t, db)
+	change(t, conn, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, key, reason, attempts) VALUES
+			(jetbox.uuidv7_at('2009-01-01'), 'worker', 'jobs.a', 'failed', 'broken', 5),
+			(jetbox.uuidv7_at('2009-01-01'), 'worker', 'jobs.a', 'refused', 'its ID is too old or too new to know whether it was processed', 0);
+		INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, key, due_at) VALUES
+			(1, jetbox.uuidv7_at('2009-01-01'), '', '', 'jobs.a', 'paused', now()),
+			(2, jetbox.uuidv7_at('2009-01-01'), 'jobs.a', '', 'jobs.a', 'perhaps replayed', now())`)
+	if _, err := migrations.Up(t.Context(), db); err != nil {
+		t.Fatal(err)
+	}
+	var got string
+	err := conn.QueryRow(t.Context(), `SELECT string_agg(key, ', ' ORDER BY key) FROM jetbox.held_job JOIN jetbox.pinned_id USING (message_id)
+		WHERE jetbox.id_day(message_id) < '2010-01-01'`).Scan(&got)
+	if err != nil || got != "failed, paused" {
+		t.Errorf("the pinned jobs are %q, %v, want the failed and the paused one", got, err)
 	}
 }

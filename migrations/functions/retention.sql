@@ -211,7 +211,7 @@ $$;
 
 REVOKE EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.outbox_has_finished(date), jetbox.keep_inbox(), jetbox.pin_ids(uuid[]), jetbox.pin_unscheduled(),
 	jetbox.check_pin(), jetbox.is_retained(uuid), jetbox.request_retention(text, text[], interval), jetbox.unpin_ids(date, date), jetbox.delete_expired(timestamptz, date),
-	jetbox.drop_week(date) FROM PUBLIC;
+	jetbox.drop_week(date), jetbox.look_up_day(uuid) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.keep_inbox() TO jetbox_relay;
 GRANT EXECUTE ON FUNCTION jetbox.maintain_inbox(interval, interval), jetbox.request_retention(text, text[], interval) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.pin_ids(uuid[]) TO jetbox_api, jetbox_operator;

@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 
+	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/words"
@@ -24,7 +25,8 @@ WITH letter AS (
 	SELECT id, message_id, pattern, line FROM jetbox.waiting WHERE due_at = 'infinity' AND pattern IN (SELECT s.pattern FROM jetbox.subject s WHERE s.ordered AND NOT s.skip_dead) LIMIT 101
 ), held AS (
 	SELECT l.*, b.n, (SELECT regexp_replace(split_part(d.reason, E'\n', 1), '` + deadletter.AttemptPrefix + `', '') FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS reason,
-		(SELECT ` + deadletter.LastResponseSQL + ` FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS response
+		(SELECT ` + deadletter.LastResponseSQL + ` FROM jetbox.dead_letter d WHERE d.message_id = l.message_id LIMIT 1) AS response,
+		EXISTS (SELECT FROM jetbox.dead_letter d WHERE d.message_id = l.message_id AND d.followed) AS followed
 	FROM letter l CROSS JOIN LATERAL (SELECT count(*) AS n FROM (
 		SELECT FROM jetbox.live_waiting w WHERE w.pattern = l.pattern AND w.line = l.line AND w.id > l.id
 			AND NOT EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = w.message_id OFFSET 0)
@@ -33,7 +35,8 @@ WITH letter AS (
 )
 SELECT pattern, count(*) AS keys, sum(n)::bigint AS messages,
 	(array_agg(line ORDER BY n DESC, id))[1] AS key, (array_agg(message_id ORDER BY n DESC, id))[1] AS letter,
-	CASE WHEN min(reason) = max(reason) THEN min(reason) ELSE '' END AS reason, coalesce((array_agg(response ORDER BY n DESC, id))[1], '') AS response
+	CASE WHEN min(reason) = max(reason) THEN min(reason) ELSE '' END AS reason, coalesce((array_agg(response ORDER BY n DESC, id))[1], '') AS response,
+	bool_or(followed) AS followed
 FROM held GROUP BY pattern ORDER BY messages DESC LIMIT 20`
 
 // HeldKeys summarizes the keys of an ordered subject that are blocked by dead letters.
@@ -45,6 +48,7 @@ type HeldKeys struct {
 	Letter   uuid.UUID // the dead letter that blocks Key
 	Reason   string    // the reason that all these letters share, or "" if their reasons differ
 	Response string    // the endpoint's response to the last attempt of Letter
+	Followed bool      // the on_dead step of one of these letters has been sent
 }
 
 // keys reports dead letters that block later messages with the same key.
@@ -71,6 +75,10 @@ func (f Facts) keys() (list []Holdup) {
 				}
 			}
 		}
+		if k.Followed {
+			h.Next = "An on_dead step has been sent, and a redrive would not undo it. Discard each dead letter whose step has replaced its job, and redrive the others"
+			h.Command = "jetbox dead show " + k.Letter.String()
+		}
 		h.Why += responded(k.Response, k.Keys)
 		list = append(list, unlessHopeless(h, k.Reason, k.Letter))
 	}
@@ -78,12 +86,14 @@ func (f Facts) keys() (list []Holdup) {
 }
 
 // hopeless matches the reasons of dead letters that would fail again after a redrive, whatever has been fixed.
-var hopeless = regexp.MustCompile(`^(its ID is too old or too new|its large payload is not in this database|the outbox refuses this event)`)
+var hopeless = regexp.MustCompile(`^(its large payload is not in this database|the outbox refuses this event)`)
 
 // unlessHopeless returns h unchanged, unless reason shows that a redrive would fail again. In that case, it replaces the
 // advice to redrive with advice to discard the dead letter.
 func unlessHopeless(h Holdup, reason string, letter uuid.UUID) Holdup {
-	if hopeless.MatchString(reason) {
+	if strings.HasPrefix(reason, inbox.ErrForgotten.Error()) {
+		h.Next, h.Command = "The job may already have run. Discard the dead letter if it has, and otherwise force a redrive", "jetbox dead redrive --force "+letter.String()
+	} else if hopeless.MatchString(reason) {
 		h.Next, h.Command = "A redrive would fail again. Check jetbox dead list for similar dead letters. Send a new message for any work that is still needed. "+
 			"It will run after the messages that are already waiting. Then discard the dead letter", "jetbox dead discard "+letter.String()
 	}

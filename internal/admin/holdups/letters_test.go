@@ -54,3 +54,17 @@ func TestFind_CountsTheDeadLettersThatItDoesNotDescribe(t *testing.T) {
 		t.Errorf("problems = %+v, want three groups and a summary of four dead letters", got)
 	}
 }
+
+func TestFind_AdvisesNoPlainRedriveOfAJobThatWasRefundedOrMayHaveRun(t *testing.T) {
+	t.Parallel()
+	for want, held := range map[string]holdups.HeldKeys{
+		"jetbox dead show ":            {Keys: 1, Reason: "no funds", Followed: true},
+		"jetbox dead redrive --force ": {Keys: 1, Reason: "its ID is too old or too new to know whether it was processed"},
+	} {
+		f := holdups.Facts{Dead: 1, Held: []holdups.HeldKeys{held}}
+		f.Outbox.Leader = "relay"
+		if got := holdups.Find(f); len(got) != 1 || !strings.HasPrefix(got[0].Command, want) {
+			t.Errorf("problems = %+v, want the command %s", got, want)
+		}
+	}
+}
