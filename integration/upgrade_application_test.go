@@ -35,6 +35,7 @@ var applicationSQL = []string{
 	`SELECT * FROM jetbox.fail('app', $1::text, 'jobs.a', 'no', '1', '{}', 1)`,
 	`SELECT jetbox.progress('app', $1::text, 'jobs.a', 50)`,
 	`SELECT * FROM jetbox.message_status($1::text::uuid)`,
+	`SELECT * FROM jetbox.job_status(ARRAY[$1::text::uuid])`,
 	`SELECT * FROM jetbox.payload($1::text)`,
 	`SELECT jetbox.see_consumer('JOBS', $1::text)`,
 	`SELECT jetbox.lineage(), jetbox.nats_is_embedded(), $1::text`,
