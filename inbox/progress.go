@@ -46,10 +46,13 @@ func ProgressToken(ctx context.Context) string { return call.Of(ctx).Token(progr
 
 // ResultToken returns a token with which another service can answer the current message, through POST /jobs/ID/result or
 // POST /jobs/ID/failure of the jobs API. The token permits nothing else. The result is empty unless ctx belongs to a
-// handler that has Limits.AnswerWithin set.
+// handler that has Limits.AnswerWithin set. A result counts for any attempt, but a failure only for the attempt that issued the token.
 func ResultToken(ctx context.Context) string {
 	if c := call.Of(ctx); c != nil && c.Messages[0].AnswersLater() {
-		return c.Token(progress.ResultToken)
+		return c.Token(func(key []byte, consumer string, id uuid.UUID) string {
+			// The attempt is signed as part of the consumer's name, which the API passes on to jetbox.answer_failed.
+			return progress.ResultToken(key, fmt.Sprintf("%s/%d", consumer, c.Messages[0].Attempt), id)
+		})
 	}
 	return ""
 }

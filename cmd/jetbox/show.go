@@ -47,7 +47,9 @@ func (c showCommand) Run(ctx context.Context, w console) error {
 				state += " into " + into
 			}
 			_, _ = fmt.Fprintf(w.stdout, "%s is %s\n", c.ID, state)
-			if r := status.Running; r != nil {
+			if r := status.Running; r != nil && r.Worker == "" {
+				_, _ = fmt.Fprintf(w.stdout, "It has been waiting for its answer since %s, attempt %d. %s\n", clock(&r.Since), r.Attempt, harmless(r.Progress()))
+			} else if r != nil {
 				_, _ = fmt.Fprintf(w.stdout, "Worker %s has been running it since %s, attempt %d. %s\n", harmless(r.Worker), clock(&r.Since), r.Attempt, harmless(r.Progress()))
 			} else if status.State == jobfilter.Published {
 				_, _ = fmt.Fprintln(w.stdout, "Only other services receive it, and they record their progress in their own databases.")

@@ -118,6 +118,7 @@ BEGIN
 	IF current_setting('synchronous_commit') IN ('off', 'local') THEN -- a crash must not undo the answer after the handler has replied
 		PERFORM set_config('synchronous_commit', 'on', true);
 	END IF;
+	consumer := split_part(consumer, '/', 1); -- a result counts for any attempt: see answer_failed
 	IF day <> current_date THEN
 		message_id := jetbox.answerable_id(message_id);
 		day := jetbox.inbox_day(message_id);
@@ -257,16 +258,27 @@ END $$;
 -- answer_failed reports that the work that the handler started has failed. This counts as a failed attempt, so the
 -- message is retried or becomes a dead letter according to its handler's settings. If final is true, it becomes a dead
 -- letter immediately.
+--
+-- consumer may end in a slash and the number of the attempt that has failed, as it does in a result token. If that attempt is over and
+-- the next one is due, the failure is ignored, and the result is false.
 CREATE OR REPLACE FUNCTION jetbox.answer_failed(message_id uuid, error text, final boolean DEFAULT false, consumer text DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
 	why CONSTANT text := CASE WHEN final THEN 'the answer is final: ' ELSE '' END || jetbox.shorten(coalesce(nullif(error, ''), 'the answer gave no reason'), 8000);
+	of_attempt CONSTANT int := nullif(split_part(consumer, '/', 2), '');
 BEGIN
+	consumer := split_part(consumer, '/', 1);
 	IF current_setting('synchronous_commit') IN ('off', 'local') THEN
 		PERFORM set_config('synchronous_commit', 'on', true);
 	END IF;
 	message_id := coalesce((SELECT r.runs_as FROM jetbox.renamed_job r WHERE r.message_id = answer_failed.message_id LIMIT 1), message_id);
 	LOOP
+		IF EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = answer_failed.message_id AND jetbox.shares_history(answer_failed.consumer, f.consumer)
+				AND (f.attempt > of_attempt OR f.attempt = of_attempt AND f.retry_at <= clock_timestamp()))
+			OR EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = answer_failed.message_id AND jetbox.shares_history(answer_failed.consumer, a.consumer)
+				AND NOT a.early AND a.attempt <> of_attempt) THEN
+			RETURN false;
+		END IF;
 		UPDATE jetbox.awaited a SET until = now(), error = why, retry_after = CASE WHEN final THEN '0' ELSE a.retry_after END
 		WHERE a.message_id = answer_failed.message_id AND (jetbox.shares_history(coalesce(answer_failed.consumer, a.consumer), a.consumer) OR jetbox.is_queue(a.subject))
 			AND NOT a.early AND a.error IS NULL;

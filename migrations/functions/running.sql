@@ -35,9 +35,15 @@ BEGIN
 		RAISE EXCEPTION 'jetbox.progress cannot be called in the transaction that claimed the message' USING ERRCODE = 'invalid_transaction_state',
 			HINT = 'Call it on another connection, because other sessions see only committed changes. In a SQL handler of jetbox worker, call jetbox.progress(m, percent, note).';
 	END IF;
-	IF EXISTS (SELECT FROM jetbox.inbox_state(progress.consumer, ARRAY[this], ARRAY[jetbox.inbox_day(this)]) k WHERE k.kind IN ('done', 'dead', 'awaited')) THEN
+	IF EXISTS (SELECT FROM jetbox.inbox_state(progress.consumer, ARRAY[this], ARRAY[jetbox.inbox_day(this)]) k WHERE k.kind IN ('done', 'dead')) THEN
 		DELETE FROM jetbox.running r WHERE r.message_id = this AND r.consumer = progress.consumer;
 		RETURN false;
+	END IF;
+	-- No worker lists a job that is waiting for its answer, so its progress lasts as long as the wait. An open answer is not waited for.
+	IF EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = this AND NOT a.early AND jetbox.shares_history(progress.consumer, a.consumer)) THEN
+		UPDATE jetbox.awaited a SET percent = coalesce(far, a.percent), note = coalesce(jetbox.shorten(progress.note, 200), a.note) WHERE a.ctid = ANY (ARRAY (
+			SELECT o.ctid FROM jetbox.awaited o WHERE o.message_id = this AND NOT o.early AND jetbox.shares_history(progress.consumer, o.consumer) FOR NO KEY UPDATE SKIP LOCKED));
+		RETURN true;
 	END IF;
 	DELETE FROM jetbox.running r WHERE r.message_id = this AND r.consumer = progress.consumer AND r.expires_at <= clock_timestamp();
 	SELECT r.stop, r.said_at > clock_timestamp() - interval '900 milliseconds' AS just_said INTO had

@@ -158,6 +158,10 @@ func (a *API) routes() {
 	} {
 		paths[path].Post.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{"application/json": {Schema: body}}}
 	}
+	for _, path := range []string{"/jobs/{id}/result", "/jobs/{id}/failure"} {
+		responses := paths[path].Post.Responses
+		responses["202"] = &huma.Response{Description: "The answer has not ended the attempt", Content: responses["200"].Content}
+	}
 	events := paths["/jobs/{id}/events"].Get.Responses
 	events["200"] = &huma.Response{
 		Description: "One event named status for each change, with the same data as GET /jobs/{id}. The stream ends when the job finishes",

@@ -63,3 +63,56 @@ func TestProgress_IsForTheMessageOfItsToken(t *testing.T) {
 		t.Errorf("after it was cancelled: %d %s, want 409 job_has_ended", a.code, a.body)
 	}
 }
+
+// awaiting returns a job whose given attempt is waiting for its answer, and the key that signs its tokens.
+func (s server) awaiting(attempt int) (id uuid.UUID, key []byte) {
+	s.t.Helper()
+	id = uuid.MustParse(s.post(job))
+	s.execute(`INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until) VALUES ($1, 'worker', 'jobs.a', $2, now() + interval '1 hour')`, id, attempt)
+	if err := s.db.QueryRow(s.t.Context(), progress.KeySQL).Scan(&key); err != nil {
+		s.t.Fatal(err)
+	}
+	return id, key
+}
+
+func TestProgress_IsAcceptedWhileAJobWaitsForItsAnswer(t *testing.T) {
+	t.Parallel()
+	s := open(t)
+	id, key := s.awaiting(1)
+	path, token := "/jobs/"+id.String(), "Authorization: Bearer "+progress.Token(key, "worker", id)
+	for _, body := range []string{`{"percent": 40, "cursor": "400"}`, `{"note": "page 12"}`} {
+		if a := s.do("POST", path+"/progress", body, token); a.code != http.StatusNoContent {
+			t.Fatalf("%s: %d %s, want 204", body, a.code, a.body)
+		}
+	}
+	if a := s.do("GET", path, ""); !strings.Contains(a.body, `"percent":40,"note":"page 12"`) {
+		t.Errorf("GET = %s, want the progress", a.body)
+	}
+	if s.count(`SELECT count(*) FROM jetbox.kept_cursor WHERE cursor = '400'`) != 1 || s.count(`SELECT count(*) FROM jetbox.running`) != 0 {
+		t.Error("want the cursor to be saved, and no row in jetbox.running that would delay the next attempt")
+	}
+	s.do("DELETE", path, "")
+	if a := s.do("POST", path+"/progress", `{"percent": 50}`, token); a.code != http.StatusConflict {
+		t.Errorf("after the cancellation: %d %s, want 409", a.code, a.body)
+	}
+}
+
+func TestResultToken_FailsOnlyItsOwnAttempt(t *testing.T) {
+	t.Parallel()
+	s := open(t)
+	for _, tt := range []struct {
+		issuedFor, path string
+		code, waiting   int
+	}{
+		{"worker/1", "failure", http.StatusAccepted, 1},
+		{"worker/2", "failure", http.StatusOK, 0},
+		{"worker", "failure", http.StatusOK, 0}, // a token of the previous release
+		{"worker/1", "result", http.StatusOK, 0},
+	} {
+		id, key := s.awaiting(2)
+		a := s.do("POST", "/jobs/"+id.String()+"/"+tt.path, `{"error": "no"}`, "Authorization: Bearer "+progress.ResultToken(key, tt.issuedFor, id))
+		if n := s.count(`SELECT count(*) FROM jetbox.awaited WHERE message_id = $1 AND error IS NULL`, id); a.code != tt.code || n != tt.waiting {
+			t.Errorf("a %s for %s got %d %s and left %d waiting, want %d and %d", tt.path, tt.issuedFor, a.code, a.body, n, tt.code, tt.waiting)
+		}
+	}
+}

@@ -123,12 +123,18 @@ func (s Status) CanTry() bool {
 	return s.Status == Sent && value(s.Attempts) > 0 && !s.answersLater() || s.Status == Queued && s.RunAt != nil
 }
 
+// runningSQL lists the running handlers, and the jobs that have reported progress while they are waiting for their answer.
+const runningSQL = `(
+	SELECT message_id, subject, consumer, worker, attempt, started_at, percent, note FROM jetbox.at_work
+	UNION ALL
+	SELECT message_id, subject, consumer, '', attempt, since, percent, note FROM jetbox.awaited WHERE percent IS NOT NULL OR note IS NOT NULL) r`
+
 // statusSQL is the start of a query for the Status of jobs. The caller appends the function's arguments and the alias s.
 const statusSQL = `
 SELECT s.id, s.state, s.status, s.subject, s.consumer, ` + inspect.ResultSQL + `,
 	s.declined, s.reason, s.errors, s.attempts, s.run_at, s.changed_at, s.waits_for,
 	(SELECT json_build_object('consumer', r.consumer, 'worker', r.worker, 'attempt', r.attempt, 'since', r.started_at, 'percent', r.percent, 'note', r.note)
-		FROM jetbox.at_work r WHERE s.state = 'running' AND r.message_id = s.id ORDER BY r.started_at LIMIT 1) AS running,
+		FROM ` + runningSQL + ` WHERE s.state = 'running' AND r.message_id = s.id ORDER BY r.started_at LIMIT 1) AS running,
 	EXISTS (SELECT FROM jetbox.batch b WHERE b.message_id = s.id OFFSET 0) OR EXISTS (SELECT FROM jetbox.batch_member m WHERE m.message_id = s.id OFFSET 0) AS in_batch,
 	(SELECT h.key FROM jetbox.held_job h WHERE s.state = 'retrying' AND h.message_id = s.id LIMIT 1) AS held_key
 FROM jetbox.job_status`
@@ -164,7 +170,7 @@ func Ended(ctx context.Context, db database.DB, ids []uuid.UUID) (map[uuid.UUID]
 // Running describes the attempt that is in progress. It is recorded only for attempts that take more than a second.
 type Running struct {
 	Consumer string    `json:"consumer"`
-	Worker   string    `json:"worker"`
+	Worker   string    `json:"worker" doc:"Empty if the job is waiting for its answer"`
 	Attempt  int       `json:"attempt"`
 	Since    time.Time `json:"since"`
 	Percent  *float32  `json:"percent,omitempty" doc:"The progress that the handler has reported"`
@@ -191,7 +197,7 @@ type AtWork struct {
 }
 
 const atWorkSQL = `
-SELECT message_id AS id, subject, consumer, worker, attempt, started_at AS since, percent, note FROM jetbox.at_work
+SELECT message_id AS id, subject, consumer, worker, attempt, started_at AS since, percent, note FROM ` + runningSQL + `
 ORDER BY started_at, message_id LIMIT $1`
 
 // ListAtWork returns the messages that have been running for more than a second, longest first.
