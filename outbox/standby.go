@@ -6,13 +6,14 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/jetboxhq/jetbox/internal/natsconn"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/outbox/internal/lease"
 )
 
 // acquire waits for the lease. A relay with a server of its own leaves the election as soon as that server stops, because
-// it could not publish if it won.
+// it could not publish if it won. Any other relay does so when NATS goes silent.
 func (l *leader) acquire(ctx context.Context) error {
 	g, waiting := errgroup.WithContext(ctx)
 	watching, done := context.WithCancel(waiting)
@@ -20,6 +21,7 @@ func (l *leader) acquire(ctx context.Context) error {
 		defer done()
 		return l.lease.Acquire(waiting, func(o lease.Obstacle) { l.standBy(waiting, o) })
 	})
+	g.Go(func() error { return natsconn.Watch(watching, l.nc) })
 	if l.cfg.OwnBroker {
 		g.Go(func() error { return l.watch(watching) })
 	}

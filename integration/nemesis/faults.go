@@ -7,6 +7,8 @@ import (
 	"os"
 	"syscall"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // on is what a kind of fault strikes.
@@ -53,6 +55,7 @@ var faults = map[string]kind{
 	"nats-kill":   {on: aServer, inject: endServer(syscall.SIGKILL)},
 	"nats-stop":   {on: aServer, inject: endServer(syscall.SIGTERM)},
 	"nats-freeze": {on: aServer, inject: freezeServer},
+	"nats-silent": {on: aServer, servers: 3, longest: flowAgain, inject: silenceServer},
 
 	"nats-rollback":   {on: aServer, servers: 1, inject: rollBackStore},
 	"stream-delete":   {on: theStream, unorders: true, inject: deleteStream},
@@ -92,6 +95,7 @@ var faults = map[string]kind{
 	"link-slow":       {on: aLink, inject: slowLink},
 	"link-slice":      {on: aLink, inject: sliceLink},
 	"link-hole":       {on: aLink, inject: holeLinks},
+	"link-silent":     {on: aLink, longest: wait.MaxSilence + 3*time.Second, inject: holeLinks}, // long enough for the daemon to step aside
 	"link-half-hole":  {on: aLink, inject: halfHoleLink},
 	"commit-not-sent": {on: aPostgresLink, inject: loseCommits(toServer)},
 	"commit-unheard":  {on: aPostgresLink, inject: loseCommits(toClient)},

@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/lab/proxy"
@@ -94,4 +96,31 @@ func loseCommits(d proxy.Direction) func(context.Context, *lab, fault) error {
 		}
 		return nil
 	}
+}
+
+// flowAgain is how soon jobs must flow again while one server of three is silent.
+const flowAgain = 30 * time.Second
+
+// flowingSQL counts the effects of the messages that were committed after the snapshot $1.
+const flowingSQL = `
+SELECT count(*) FROM nemesis.truth t JOIN nemesis.effect USING (id) WHERE NOT pg_visible_in_snapshot(t.xmin::text::xid8, $1::text::pg_snapshot)`
+
+// silenceServer freezes a server until new jobs flow without it. It fails if that takes all of flowAgain. Random plans allow less
+// time, and so require nothing, because their other faults may stop the flow too.
+func silenceServer(ctx context.Context, l *lab, f fault) error {
+	if err := l.servers[f.Target].signal(syscall.SIGSTOP); err != nil {
+		return err
+	}
+	var since string
+	stalled := until(ctx, f.For, func(ctx context.Context) (bool, error) {
+		if since == "" {
+			return false, l.db.QueryRow(ctx, `SELECT pg_current_snapshot()::text`).Scan(&since)
+		}
+		n, err := l.count(ctx, flowingSQL, since)
+		return n >= 100, err
+	})
+	if err := l.servers[f.Target].signal(syscall.SIGCONT); err != nil || stalled == nil || f.For < flowAgain {
+		return err
+	}
+	return fmt.Errorf("jobs did not flow again within %v", flowAgain)
 }

@@ -98,6 +98,17 @@ func TestJetbox_LosesAndDoublesNothingWhileItsStreamIsRenamed(t *testing.T) {
 	}
 }
 
+func TestJetbox_FlowsAgainWithAnyOneOfThreeServersFrozen(t *testing.T) {
+	t.Parallel()
+	p := plan{Servers: 3, WorkQueue: true}
+	for _, server := range p.serverNames() {
+		p.Faults = append(p.Faults, fault{Kind: "nats-silent", Target: server, For: flowAgain})
+	}
+	if r := suffers(t, p, options{each: true}); r.failed() {
+		t.Errorf("violated: %s; kept in %s", list(r.violations), r.dir)
+	}
+}
+
 func TestJetbox_LosesNothingWhenTheRetentionPassesDuringAPause(t *testing.T) {
 	t.Parallel()
 	r := suffers(t, plan{WorkQueue: true, Faults: []fault{{Kind: "retention", Target: "consumer", For: 4 * time.Second}}}, options{})
