@@ -103,15 +103,14 @@ func (c Config) checkSubjects(handlers []inbox.Handler) error {
 
 // App is the relay, the worker and the NATS server of one process.
 type App struct {
-	db      *pgxpool.Config // the configuration of the application's pool
-	role    string          // the role that the application's AfterConnect hook switches to; set before anything connects
-	pool    *pgxpool.Pool
-	nats    node.NATS
-	relay   *outbox.Relay
-	worker  node.AfterRules
-	ready   func(context.Context) error // the worker's readiness check
-	log     *slog.Logger
-	started atomic.Bool
+	db       *pgxpool.Config // the configuration of the application's pool
+	role     string          // the role that the application's AfterConnect hook switches to; set before anything connects
+	cfg      Config
+	handlers []inbox.Handler
+	nats     node.NATS
+	relay    *outbox.Relay
+	ready    func(context.Context) error // the worker's readiness check; set before the relay starts
+	started  atomic.Bool
 }
 
 // New checks the configuration, including its schedules, its rules and the subjects of the handlers, and returns an App. It does no I/O.
@@ -141,27 +140,21 @@ func newApp(db *pgxpool.Pool, cfg Config, handlers []inbox.Handler) (_ *App, err
 		return nil, errors.New("embedded: the pool is nil: pass one from pgxpool.New")
 	}
 	cfg = cfg.withDefaults()
-	a := &App{db: db.Config(), log: cfg.Logger}
+	a := &App{db: db.Config(), handlers: slices.Clone(handlers)}
 	cfg.Relay.BeforeConnect = a.beforeConnect
 	if a.nats, err = chooseNATS(a.db.ConnConfig, cfg); err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
-	a.relay, err = outbox.NewRelay(a.db.ConnConfig, a.nats.Dial("relay"), a.nats.RelayConfig(a.db.ConnConfig, cfg.Relay))
-	if err != nil {
+	cfg.Relay = a.nats.RelayConfig(a.db.ConnConfig, cfg.Relay)
+	if a.relay, err = outbox.NewRelay(a.db.ConnConfig, a.nats.Dial("relay"), cfg.Relay); err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
-	own := node.WorkerPool(a.db, cfg.Worker)
-	own.BeforeConnect, own.MinConns, own.MinIdleConns = a.beforeConnect, 0, 0
-	if a.pool, err = pool.New(context.Background(), own); err != nil {
+	a.cfg = cfg
+	// This worker only checks the configuration. Run creates the real one, because its size depends on the server.
+	cfg.Worker.Metrics = nil
+	if _, err := inbox.NewWorker(db, a.nats.Dial("worker"), cfg.Worker, handlers...); err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
-	worker, err := inbox.NewWorker(a.pool, a.nats.Dial("worker"), cfg.Worker, handlers...)
-	if err != nil {
-		a.pool.Close()
-		return nil, fmt.Errorf("embedded: %w", err)
-	}
-	a.worker = node.AfterRules{Worker: worker, Relay: a.relay, Config: cfg.Relay}
-	a.ready = a.nats.WorkerReady(worker, a.pool, cfg.Relay, cfg.Worker.Stream)
 	return a, nil
 }
 
@@ -197,10 +190,13 @@ func (a *App) Run(ctx context.Context) (err error) {
 	if a.started.Swap(true) {
 		return errors.New("embedded: Run was already called: create another App with New")
 	}
-	defer pool.Close(a.pool)
+	var limit int
 	a.role, err = node.Schema{
-		DB:      a.db,
-		Waiting: func(err error) { a.log.LogAttrs(ctx, slog.LevelWarn, "waiting for Postgres", slog.Any("error", err)) },
+		DB:    a.db,
+		Limit: &limit,
+		Waiting: func(err error) {
+			a.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "waiting for Postgres", slog.Any("error", err))
+		},
 		Migrate: func(ctx context.Context, db *pgx.ConnConfig) error {
 			_, err := migrations.Up(ctx, db)
 			return err
@@ -209,6 +205,19 @@ func (a *App) Run(ctx context.Context) (err error) {
 	if err != nil || ctx.Err() != nil {
 		return wait.UnlessDone(ctx, fmt.Errorf("embedded: %w", err))
 	}
+	standby, leader := node.RelayConnections(a.cfg.Relay)
+	own := node.WorkerPool(a.db, node.FitWorker(ctx, &a.cfg.Worker, limit, standby+leader, a.cfg.Logger))
+	own.BeforeConnect, own.MinConns, own.MinIdleConns = a.beforeConnect, 0, 0
+	db, err := pool.New(ctx, own)
+	if err != nil {
+		return fmt.Errorf("embedded: %w", err)
+	}
+	defer pool.Close(db)
+	worker, err := inbox.NewWorker(db, a.nats.Dial("worker"), a.cfg.Worker, a.handlers...)
+	if err != nil {
+		return fmt.Errorf("embedded: %w", err)
+	}
+	a.ready = a.nats.WorkerReady(worker, db, a.cfg.Relay, a.cfg.Worker.Stream)
 	if member := a.nats.Fleet; member != nil {
 		if err := member.Start(); err != nil {
 			return fmt.Errorf("embedded: %w", err)
@@ -218,7 +227,7 @@ func (a *App) Run(ctx context.Context) (err error) {
 	return a.nats.Run(ctx, func(ctx context.Context) error {
 		g, ctx := errgroup.WithContext(ctx)
 		g.Go(func() error { return a.relay.Run(ctx) })
-		g.Go(func() error { return a.worker.Run(ctx) })
+		g.Go(func() error { return node.AfterRules{Worker: worker, Relay: a.relay, Config: a.cfg.Relay}.Run(ctx) })
 		return g.Wait()
 	})
 }

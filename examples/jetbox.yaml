@@ -97,7 +97,7 @@ worker:
   # consumer and subjects that do not overlap.
   # subjects: [jobs.email, jobs.invoice, jobs.thumbnail, jobs.card]
   batch: 500 # the maximum number of messages per transaction
-  concurrency: 8 # how many batches run concurrently, each on its own Postgres connection
+  concurrency: 8 # how many batches run concurrently, each on its own Postgres connection; the default is lower on a small database
   calls: 32 # how many HTTP requests and commands run concurrently
   handler_timeout: 30s # an attempt fails if the handler takes longer than this
   ack_wait: 30s # how long NATS waits for an unresponsive worker before it redelivers a message (ACK_WAIT)

@@ -73,15 +73,17 @@ type apiServer struct {
 }
 
 // newAPIServer returns the API and the dashboard, and has serve mount them.
-func (s *settings) newAPIServer(ctx context.Context, f apiFlags, db *pgxpool.Config, addr net.Addr) (*apiServer, error) {
+func (s *settings) newAPIServer(ctx context.Context, f apiFlags, db *pgxpool.Config, addr net.Addr) (_ *apiServer, err error) {
 	tcp, ok := addr.(*net.TCPAddr)
 	d := &apiServer{addr: addr, open: f.InsecureListen || f.LocalPort || ok && tcp.IP.IsLoopback()}
-	pages, err := s.pool(ctx, db, dashboard.MaxConns) // of its own: who looks keeps no job waiting
-	if err != nil {
-		return nil, err
-	}
-	if d.pool, err = s.pool(ctx, db, api.MaxConns); err != nil {
-		return nil, err
+	pages := s.sharedPool
+	if d.pool = pages; pages == nil {
+		if pages, err = s.pool(ctx, db, dashboard.MaxConns); err != nil { // of its own: who looks keeps no job waiting
+			return nil, err
+		}
+		if d.pool, err = s.pool(ctx, db, api.MaxConns); err != nil {
+			return nil, err
+		}
 	}
 	consumers := s.consumers()
 	dial := s.dialOperator(pages)

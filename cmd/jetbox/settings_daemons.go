@@ -105,12 +105,16 @@ func (s *settings) newRelay(db *pgx.ConnConfig) (*outbox.Relay, error) {
 	return outbox.NewRelay(db, s.dialFor(db, "relay"), s.broker().RelayConfig(db, cfg))
 }
 
-func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Worker, error) {
-	s.workerPool = int32(s.worker.Connections())
-	if setsPoolSize(db) {
-		s.workerPool = max(s.workerPool, db.MaxConns)
+// sizeWorker fits the worker into the connection limit of Postgres, of which the rest of the process uses others.
+func (s *settings) sizeWorker(ctx context.Context, db *pgxpool.Config, limit, others int) {
+	if s.workerPool = db.MaxConns; !setsPoolSize(db) {
+		s.workerPool = int32(node.FitWorker(ctx, &s.worker, limit, others, s.log))
 	}
-	db = node.WorkerPool(db, s.worker)
+}
+
+func (s *settings) newWorker(ctx context.Context, db *pgxpool.Config) (*inbox.Worker, error) {
+	s.workerPool = cmp.Or(s.workerPool, int32(s.worker.Connections()))
+	db = node.WorkerPool(db, int(s.workerPool))
 	db.ConnConfig.AfterConnect = nil // handlers get the database's default session settings
 	pool, err := s.pool(ctx, db, s.workerPool)
 	if err != nil {
@@ -168,6 +172,7 @@ func (s *settings) serve(ctx context.Context, parts []daemon.Part, services ...d
 		slog.String("version", version()), slog.String("http_addr", s.port.Addr.String()), slog.String("nats", nats))
 	s.port.Handler = mux
 	err := daemon.Run(ctx, append(services, s.port)...)
+	s.port.Close() // only now, because the endpoints of running calls report to the API until the worker has drained
 	s.lastTraces()
 	if err == nil {
 		s.log.LogAttrs(context.WithoutCancel(ctx), slog.LevelInfo, "stopped")
@@ -204,16 +209,20 @@ func (s *settings) relayBeat(db *pgx.ConnConfig, relay *outbox.Relay) daemon.Hea
 		}
 		return nil
 	}
-	own := 2          // for the lease and this heartbeat
-	if s.api != nil { // jetbox up also serves the API, and follows the leader's NATS server
+	own, asLeader := node.RelayConnections(s.relay)
+	switch {
+	case s.sharedPool != nil:
+		own += int(s.sharedPool.Stat().MaxConns())
+	case s.api != nil:
 		own += api.MaxConns + dashboard.MaxConns + 1
+	default:
+		own++ // for this heartbeat
 	}
-	asLeader := 3 + 2*max(len(s.relay.Streams), 1) + len(s.relay.Subscriptions)
 	return s.beat(db, s.relay.Owner, "relay", trouble, func() daemon.Details {
 		return daemon.Details{PerSecond: published(), Connections: own, AsLeader: asLeader}
 	})
 }
 
 func (s *settings) beat(db *pgx.ConnConfig, name, kind string, trouble func() error, details func() daemon.Details) daemon.Heartbeat {
-	return daemon.Heartbeat{DB: db, Name: name, Kind: kind, Host: host(), Version: version(), Details: details, Trouble: trouble, Logger: s.log}
+	return daemon.Heartbeat{DB: db, Pool: s.sharedPool, Name: name, Kind: kind, Host: host(), Version: version(), Details: details, Trouble: trouble, Logger: s.log}
 }

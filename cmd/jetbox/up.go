@@ -19,7 +19,9 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/postgres"
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
+	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
 	"github.com/jetboxhq/jetbox/internal/datadir"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/localenv"
@@ -72,16 +74,25 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	}
 	s.fleet = own.fleet
 	s.warnOfStreams(ctx)
-	if err := prepare(ctx, w, own.db); err != nil {
+	limit, err := prepare(ctx, w, own.db)
+	if err != nil {
 		return wait.UnlessDone(ctx, err)
+	}
+	others, err := s.fitOthers(ctx, own.db, limit)
+	if err != nil {
+		return err
 	}
 	relay, err := s.newRelay(own.db.ConnConfig)
 	if err != nil {
 		return err
 	}
+	s.sizeWorker(ctx, own.db, limit, others)
 	worker, err := s.newWorker(ctx, own.db)
 	if err != nil {
 		return err
+	}
+	if s.sharedPool != nil && !node.SetsConcurrency(s.worker) { // otherwise the worker is smaller too, and has logged that
+		s.log.LogAttrs(ctx, slog.LevelInfo, "Postgres has a low connection limit, so the API and the dashboard share one pool", slog.Int("limit", limit))
 	}
 	d, err := s.newAPIServer(ctx, c.apiFlags, own.db, s.port.Addr)
 	if err != nil {
@@ -112,6 +123,19 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	return s.broker().Run(ctx, func(ctx context.Context) error { return s.serve(ctx, parts, services...) })
 }
 
+// fitOthers returns how many connections the process needs besides the worker's. If the process would take more than half of limit,
+// it opens one small pool for the API, the dashboard and the heartbeats.
+func (s *settings) fitOthers(ctx context.Context, db *pgxpool.Config, limit int) (n int, err error) {
+	standby, leader := node.RelayConnections(s.relay)
+	relay, separate := standby+leader, api.MaxConns+dashboard.MaxConns+2 // each of the two heartbeats has a connection
+	if setsPoolSize(db) || node.SetsConcurrency(s.worker) || relay+separate+s.worker.Connections() < limit/2 {
+		return relay + separate, nil
+	}
+	shared := min(max((limit/2-relay)/3, 1), api.MaxConns)
+	s.sharedPool, err = s.pool(ctx, db, int32(shared))
+	return relay + shared, err
+}
+
 // warnOfStreams names the streams that the NATS inside this process is not right for.
 func (s *settings) warnOfStreams(ctx context.Context) {
 	for _, c := range s.relay.Streams {
@@ -136,17 +160,17 @@ func (s *settings) checkAdvertise(address string, natsNamed bool) {
 	}
 }
 
-// prepare waits for the database, and migrates it if necessary.
-func prepare(ctx context.Context, w console, db *pgxpool.Config) error {
+// prepare waits for the database, migrates it if necessary, and returns how many connections it allows.
+func prepare(ctx context.Context, w console, db *pgxpool.Config) (limit int, err error) {
 	const timeout = 15 * time.Second
-	_, err := node.Schema{
-		DB: db, Timeout: timeout,
+	_, err = node.Schema{
+		DB: db, Timeout: timeout, Limit: &limit,
 		Waiting: func(error) {
 			_, _ = fmt.Fprintf(w.stderr, "waiting up to %s for Postgres at %s, port %d\n", words.Span(timeout), db.ConnConfig.Host, db.ConnConfig.Port)
 		},
 		Migrate: func(ctx context.Context, db *pgx.ConnConfig) error { return migrateUp(ctx, w, db, false) },
 	}.Prepare(ctx)
-	return err
+	return limit, err
 }
 
 // servers are what jetbox up runs on. It starts those that no URL names.

@@ -2,7 +2,10 @@ package main
 
 import (
 	"context"
+	"errors"
+	"sync/atomic"
 
+	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 )
 
@@ -23,11 +26,22 @@ func (c workerCommand) Run(ctx context.Context, w console) error {
 	if err := s.start(ctx); err != nil {
 		return err
 	}
-	worker, err := s.newWorker(ctx, db)
-	if err != nil {
-		return err
-	}
-	lives := daemon.Together{worker, s.workerBeats(db.ConnConfig, worker)}
+	var started atomic.Pointer[inbox.Worker]
+	service := &daemon.WhenMigrated{DB: db.ConnConfig, Role: "jetbox_worker", Logger: s.log, IsReady: func(ctx context.Context) error {
+		if worker := started.Load(); worker != nil {
+			return worker.Ready(ctx)
+		}
+		return errors.New("the worker is starting")
+	}}
+	lives := daemon.Together{daemon.Func(func(ctx context.Context) error { // the worker's size depends on the server
+		s.sizeWorker(ctx, db, service.Limit, 1) // the heartbeats have a connection
+		worker, err := s.newWorker(ctx, db)
+		if err != nil {
+			return err
+		}
+		started.Store(worker)
+		return daemon.Run(ctx, worker, s.workerBeats(db.ConnConfig, worker))
+	})}
 	if c.UntilEmpty {
 		var stop context.CancelFunc
 		ctx, stop = context.WithCancel(ctx)
@@ -37,6 +51,6 @@ func (c workerCommand) Run(ctx context.Context, w console) error {
 			Stream: s.worker.Stream, Consumers: s.consumers(), Logger: s.log, Stop: stop,
 		})
 	}
-	service := &daemon.WhenMigrated{DB: db.ConnConfig, Role: "jetbox_worker", Logger: s.log, Service: lives, IsReady: worker.Ready}
+	service.Service = lives
 	return s.serve(ctx, []daemon.Part{{Name: "worker", Ready: service.Ready}}, service)
 }

@@ -151,3 +151,17 @@ func answered(err error) bool {
 	code := Code(err)
 	return code != "" && !strings.HasPrefix(code, "57P") && !strings.HasPrefix(code, "53")
 }
+
+// connectionLimitSQL returns the lowest of the limits of the server, the database and the role. The last two do not apply to a superuser.
+const connectionLimitSQL = `
+SELECT least(current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int - coalesce(current_setting('reserved_connections', true)::int, 0),
+	CASE WHEN NOT r.rolsuper THEN least(nullif(r.rolconnlimit, -1), nullif(d.datconnlimit, -1)) END)
+FROM pg_catalog.pg_roles r, pg_catalog.pg_database d WHERE r.rolname = session_user AND d.datname = current_database()`
+
+// ConnectionLimit returns how many connections Postgres allows the user of db.
+func ConnectionLimit(ctx context.Context, db DB) (limit int, err error) {
+	if err := db.QueryRow(ctx, connectionLimitSQL).Scan(&limit); err != nil {
+		return 0, fmt.Errorf("read the connection limit: %w", err)
+	}
+	return limit, nil
+}

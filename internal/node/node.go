@@ -64,11 +64,11 @@ func (n NATS) RelayConfig(db *pgx.ConnConfig, cfg outbox.RelayConfig) outbox.Rel
 	return cfg
 }
 
-// WorkerPool returns a copy of db that suits a worker with the configuration cfg.
-func WorkerPool(db *pgxpool.Config, cfg inbox.WorkerConfig) *pgxpool.Config {
+// WorkerPool returns a copy of db that suits a worker, with size connections.
+func WorkerPool(db *pgxpool.Config, size int) *pgxpool.Config {
 	db = db.Copy()
 	db.ConnConfig.OnNotice = inbox.OnNotice
-	db.MaxConns = int32(cfg.Connections())
+	db.MaxConns = int32(size)
 	db.MaxConnIdleTime = min(db.MaxConnIdleTime, 2*time.Minute) // after a burst, leave the connections to the application
 	return db
 }

@@ -20,6 +20,7 @@ type Schema struct {
 	Timeout time.Duration // how long to wait for Postgres; zero means indefinitely
 	Waiting func(error)   // called once if Postgres is unreachable
 	Migrate func(context.Context, *pgx.ConnConfig) error
+	Limit   *int // receives the number of connections that Postgres allows
 }
 
 // Prepare waits for Postgres, and calls Migrate if the schema is out of date. A current schema therefore needs no DDL privileges.
@@ -67,6 +68,9 @@ func (s Schema) try(ctx context.Context) (role string, err error) {
 			return "", fmt.Errorf("look up the current role: %w", err)
 		}
 		UseRole(db, role)
+	}
+	if *s.Limit, err = database.ConnectionLimit(ctx, conn); err != nil {
+		return "", err
 	}
 	if err = migrations.Check(ctx, conn); errors.Is(err, migrations.ErrVersion) {
 		err = s.Migrate(ctx, db)

@@ -23,6 +23,12 @@ type Service interface {
 	Run(ctx context.Context) error
 }
 
+// Func is a function that serves as a Service.
+type Func func(ctx context.Context) error
+
+// Run calls f.
+func (f Func) Run(ctx context.Context) error { return f(ctx) }
+
 // Together combines several services into one.
 type Together []Service
 
@@ -59,6 +65,7 @@ type WhenMigrated struct {
 	Logger  *slog.Logger
 	Service Service
 	IsReady func(context.Context) error // the readiness check of Service
+	Limit   int                         // the number of connections that Postgres allows; set before Service runs
 
 	lacks atomic.Pointer[error] // why the service has not started yet
 }
@@ -107,6 +114,9 @@ func (w *WhenMigrated) check(ctx context.Context) error {
 		if err := database.RequireSession(ctx, conn); err != nil {
 			return err
 		}
+	}
+	if w.Limit, err = database.ConnectionLimit(ctx, conn); err != nil {
+		return err
 	}
 	err = database.Explain(migrations.Check(ctx, conn))
 	if database.IsForbidden(err) {

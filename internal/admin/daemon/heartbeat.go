@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/wait"
@@ -24,9 +25,10 @@ const (
 // Heartbeat is a Service that maintains a daemon's row in jetbox.daemon, for the dashboard and jetbox status.
 type Heartbeat struct {
 	DB      *pgx.ConnConfig
-	Conn    *Conn  // shared with the other heartbeats of the process; nil means a connection of its own
-	Name    string // unique among all processes
-	Kind    string // relay or worker
+	Conn    *Conn         // shared with the other heartbeats of the process; nil means a connection of its own
+	Pool    *pgxpool.Pool // used instead of a connection, unless it is nil
+	Name    string        // unique among all processes
+	Kind    string        // relay or worker
 	Host    string
 	Version string
 	Details func() Details
@@ -144,6 +146,10 @@ func (h Heartbeat) exec(ctx context.Context, c *Conn, sql string, args ...any) (
 			h.Logger.LogAttrs(ctx, slog.LevelDebug, "writing the heartbeat failed", slog.Any("error", err))
 		}
 	}()
+	if h.Pool != nil {
+		_, err = h.Pool.Exec(ctx, sql, args...)
+		return true, err
+	}
 	if connected = c.conn != nil; connected {
 		if _, err = c.conn.Exec(ctx, sql, args...); !c.conn.IsClosed() {
 			return true, err

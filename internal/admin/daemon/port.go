@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"sync/atomic"
 )
 
 // Port is a daemon's HTTP server. It answers health checks while the daemon is still starting, because waiting for Postgres or running
@@ -13,11 +14,12 @@ type Port struct {
 	Addr    net.Addr
 	Handler http.Handler // must be set before Run is called
 
-	started context.Context // done when Run has been called
-	start   context.CancelFunc
-	stop    context.CancelFunc
-	ended   chan struct{} // closed when err has been set
-	err     error
+	started  context.Context // done when Run has been called
+	start    context.CancelFunc
+	stop     context.CancelFunc
+	ended    chan struct{} // closed when err has been set
+	err      error
+	draining atomic.Bool // Run has returned
 }
 
 // Open starts serving on addr. Calling it before any service starts detects a port conflict early. The caller must call Close.
@@ -46,7 +48,13 @@ func (p *Port) serve(ctx context.Context, w http.ResponseWriter, r *http.Request
 			return
 		}
 	}
+	draining := p.draining.Load()
+	if draining {
+		w.Header().Set("Connection", "close")
+	}
 	switch {
+	case draining && r.URL.Path == "/readyz":
+		writeJSON(w, http.StatusServiceUnavailable, report{Parts: map[string]string{"process": "stopping"}})
 	case p.started.Err() != nil:
 		p.Handler.ServeHTTP(w, r)
 	case r.URL.Path == "/healthz":
@@ -56,12 +64,17 @@ func (p *Port) serve(ctx context.Context, w http.ResponseWriter, r *http.Request
 	}
 }
 
-// Run passes requests to Handler until ctx is done or the server fails.
+// Run starts passing requests to Handler, and returns when ctx is done or the server fails. From then on /readyz fails, but other
+// requests are served until Close is called.
 func (p *Port) Run(ctx context.Context) error {
 	p.start()
-	defer context.AfterFunc(ctx, p.stop)()
-	<-p.ended
-	return p.err
+	defer p.draining.Store(true)
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-p.ended:
+		return p.err
+	}
 }
 
 // Close stops the server and waits for it to shut down.

@@ -46,4 +46,7 @@ func TestPort_AnswersHealthChecksAndHoldsOtherRequestsWhileTheDaemonStarts(t *te
 	if err := <-ended; err != nil {
 		t.Errorf("Run = %v", err)
 	}
+	if job, ready := status("/jobs"), status("/readyz"); job != http.StatusAccepted || ready != http.StatusServiceUnavailable {
+		t.Errorf("while the daemon drains, /jobs = %d and /readyz = %d, want 202 and 503", job, ready)
+	}
 }
