@@ -41,7 +41,8 @@ type queueWorker struct {
 	slots     slots
 	broker    *broker.Broker
 
-	declaration *store.Declaration
+	declaration  *store.Declaration
+	pingPostgres func(context.Context) error
 
 	connection atomic.Pointer[broker.Connection] // nil while the worker is not connected
 	trouble    atomic.Pointer[error]             // why there is no connection
@@ -59,9 +60,10 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 	capacity, maxCapacity := cfg.capacity(handlers)
 	w := &queueWorker{
 		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, bounds: processor.NewBounds(parent.suspect),
-		calls:     &call.Calls{Hold: time.Hour, Log: log},
-		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
-		postgres:  &transact.Postgres{Pool: db, LongWaits: make(chan struct{}, max(1, cfg.Concurrency/2)), Patience: cfg.AckWait, Log: log},
+		calls:        &call.Calls{Hold: time.Hour, Log: log},
+		pingPostgres: parent.pingPostgres,
+		admission:    &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
+		postgres:     &transact.Postgres{Pool: db, LongWaits: make(chan struct{}, max(1, cfg.Concurrency/2)), Patience: cfg.AckWait, Log: log},
 	}
 	lockDebt := &verdict.LockDebt{}
 	for _, h := range w.admission.Handlers {
@@ -151,7 +153,7 @@ func (w *queueWorker) run(ctx context.Context) error {
 // each new kind of error.
 func (w *queueWorker) persist(ctx context.Context, what string, try func() (over bool, err error)) error {
 	delays := backoff.NewExponentialBackOff()
-	delays.InitialInterval, delays.MaxInterval = 100*time.Millisecond, 10*time.Second
+	delays.InitialInterval, delays.MaxInterval = 100*time.Millisecond, 5*time.Second
 	var before error
 	for ctx.Err() == nil {
 		start := time.Now()

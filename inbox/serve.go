@@ -17,12 +17,14 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/queue"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/successors"
+	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // interruptions are the errors after which the worker abandons its connection and reconnects.
-var interruptions = []error{broker.ErrSilent, broker.ErrChanged, broker.ErrClosed, broker.ErrLost}
+var interruptions = []error{broker.ErrSilent, broker.ErrChanged, broker.ErrClosed, broker.ErrLost, wait.ErrCutOff}
 
 // slots are semaphores that limit concurrency across all of the worker's connections.
 type slots struct{ batches, calls chan struct{} }
@@ -77,10 +79,15 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	var watchers sync.WaitGroup
 	watchers.Go(func() { stop(c.Watch(ctx, batches.Queue, calls.Queue)) })
 	watchers.Go(func() { stop(w.broker.Follow(ctx, c)) })
+	stepAside := func(err error) {
+		stop(err)
+		halt()
+	}
+	watchers.Go(func() { c.WatchServer(ctx, stepAside) })
+	watchers.Go(func() { w.watchPostgres(ctx, stepAside) })
 	keepers.Go(func() {
 		if err := c.AwaitClose(open); err != nil { // the messages that are still queued will be redelivered
-			stop(err)
-			halt()
+			stepAside(err)
 		}
 	})
 
@@ -136,6 +143,11 @@ func (w *queueWorker) newProcessor(serving, open context.Context, c *broker.Conn
 		Postpone: min(w.cfg.RetryDelay, verdict.MaxRetryDelay), Metrics: w.metrics, Log: w.log, Open: open, Serving: serving, Drain: w.cfg.DrainTimeout,
 		AfterFailure: w.cfg.report, HasParked: &w.hasParked,
 		BeforeBatch: func(ctx context.Context) error {
+			ctx, done := w.postgres.Interruptible(ctx)
+			defer done()
+			if open.Err() != nil {
+				return transact.ErrHalt
+			}
 			if w.detector != nil {
 				if err := w.detector.Refresh(ctx); err != nil {
 					return err
