@@ -139,7 +139,9 @@ var controls = map[string]control{
 	"sends-the-last-message-again": {
 		bug: "a batch forgets that its final message was sent",
 		sql: trigger("BEFORE UPDATE", "jetbox.batch", `
-			IF NEW.ended_at IS NOT NULL AND random() < 0.5 THEN NEW.ended_at := NULL; NEW.sent_as := jetbox.uuidv7(); END IF; RETURN NEW;`),
+			INSERT INTO jetbox.outbox (subject, payload) SELECT NEW.subject, json_build_object('batch', json_build_object('id', NEW.message_id,
+				'total', NEW.total, 'done', NEW.done, 'dead', NEW.dead, 'cancelled', NEW.cancelled, 'expired', NEW.expired))
+			WHERE NEW.ended_at IS NOT NULL AND OLD.ended_at IS NULL AND random() < 0.5; RETURN NEW;`),
 	},
 	"gives-turns-to-all": {
 		bug: "a message gets its turn while its predecessor is still running",
