@@ -11,6 +11,9 @@ import (
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
+// maxDropRounds limits the work of one call of EndDropped. The next call continues where this one stopped.
+const maxDropRounds = 20
+
 const endDroppedSQL = `SELECT jetbox.end_dropped($1, $2, $3, $4)`
 
 // EndDropped finds the messages that a stream dropped because of max_age before a worker processed them, and marks them
@@ -25,7 +28,7 @@ func EndDropped(ctx context.Context, db database.DB, js jetstream.JetStream, str
 		maxAge = &info.Config.MaxAge
 	}
 	created := []int64{streams.Incarnation(info).UnixNano(), info.Created.UnixNano()}
-	for more, rounds := true, 0; more && rounds < maxRounds; rounds++ {
+	for more, rounds := true, 0; more && rounds < maxDropRounds; rounds++ {
 		if err := db.QueryRow(ctx, endDroppedSQL, stream, maxAge, int64(info.State.FirstSeq), created).Scan(&more); err != nil {
 			return fmt.Errorf("record the expired messages of stream %s: %w", stream, err)
 		}
