@@ -110,8 +110,8 @@ func TestPause_SurvivesTheRollbackOfAStreamsRenameAndIsRefusedToOtherDatabases(t
 	if err := operator.PauseConsumer(t.Context(), other, js, "test", "OLD", "worker", 0); !errors.Is(err, operator.ErrForeign) {
 		t.Errorf("resuming from another database = %v, want ErrForeign", err)
 	}
-	if c, err := js.Consumer(t.Context(), "OLD", "worker"); err != nil || !c.CachedInfo().Paused {
-		t.Errorf("the consumer is not paused after the rollback (error: %v)", err)
+	if !testenv.Value[bool](t, db, `SELECT jetbox.queue_paused_until('OLD', 'worker') IS NOT NULL`) {
+		t.Error("the consumer is not paused after the rollback")
 	}
 }
 
@@ -171,17 +171,12 @@ func TestPause_HoldsWhenAnExternalNATSReturnsWithOlderFiles(t *testing.T) {
 	})
 
 	start(t, d.db, cfg, record("jobs.a"))
-	if js, err = jetstream.New(testenv.Dial(t, server.URL())); err != nil {
-		t.Fatal(err)
-	}
-	testenv.Eventually(t, "the republished job to wait in the paused consumer", func() bool {
-		c, err := js.Consumer(t.Context(), "JOBS", "worker")
-		return err == nil && c.CachedInfo().Paused && c.CachedInfo().NumPending == 1
-	})
+	d.awaitPublished()
+	await(t, d.db, "consumer worker to be resumed", `SELECT coalesce(max(waits_for), '') FROM jetbox.job_status(ARRAY (SELECT message_id FROM jetbox.outbox))`)
 	d.awaitHandled("1")
 }
 
-func TestPause_IsReportedForTheConsumerThatInheritsItOnAnExternalNATS(t *testing.T) {
+func TestPause_HoldsAndIsReportedAfterItsConsumerIsRenamed(t *testing.T) {
 	t.Parallel()
 	testenv.Slow(t)
 	d, server := newDeployment(t), testenv.OwnNATS(t)
@@ -195,7 +190,7 @@ func TestPause_IsReportedForTheConsumerThatInheritsItOnAnExternalNATS(t *testing
 	cfg.Worker.Consumer = "renamed"
 	start(t, d.db, cfg, record("jobs.a"))
 	d.send("jobs.a", 1)
-	await(t, d.db, "consumer renamed to be resumed", `SELECT coalesce(waits_for, '') FROM jetbox.job_status(ARRAY (SELECT message_id FROM jetbox.outbox))`)
+	await(t, d.db, "consumer worker to be resumed", `SELECT coalesce(waits_for, '') FROM jetbox.job_status(ARRAY (SELECT message_id FROM jetbox.outbox))`)
 	conn, err := d.db.Acquire(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -203,7 +198,7 @@ func TestPause_IsReportedForTheConsumerThatInheritsItOnAnExternalNATS(t *testing
 	defer conn.Release()
 	facts, err := holdups.Read(t.Context(), conn.Conn(), js, nil, []jetstream.StreamConfig{{Name: "JOBS"}})
 	if found := holdups.Find(facts); err != nil || !slices.ContainsFunc(found, func(h holdups.Holdup) bool {
-		return h.Consumer == "renamed" && strings.HasPrefix(h.Why, "ada paused it")
+		return h.Consumer == "worker" && strings.HasPrefix(h.Why, "It was paused by ada")
 	}) {
 		t.Errorf("problems = %+v, %v, want one that says who paused the consumer", found, err)
 	}
@@ -306,10 +301,10 @@ func TestPause_FollowsOnlyItsOwnHandlersInAnEarlyRollback(t *testing.T) {
 		d := newTwoHandlers(t)
 		d.deploy("a", "b")()
 		d.deploy("x", "y")()
-		d.exec(`UPDATE jetbox.consumer SET filters = $1, paused_until = 'epoch' WHERE name = 'worker-a'`, filters)
+		d.exec(`UPDATE jetbox.consumer SET filters = $1 WHERE name = 'worker-a'`, filters)
 		d.pause("worker-y", time.Hour)
 		d.deploy("a", "b")
-		await(t, d.db, "worker-b worker-y", `SELECT string_agg(name, ' ' ORDER BY name) FROM jetbox.consumer WHERE paused_until > now()`)
+		await(t, d.db, "worker-b", `SELECT string_agg(DISTINCT consumer, ' ') FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND jetbox.queue_paused_until(stream, consumer) IS NOT NULL`)
 		d.send("jobs.a", 1)
 		d.awaitHandled("1")
 	}
@@ -325,5 +320,50 @@ func TestResume_IsRecordedWhileTheStreamIsMissing(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.pause("worker-a", 0)
-	await(t, d.db, "0", `SELECT count(*) FROM jetbox.consumer WHERE paused_until > now()`)
+	await(t, d.db, "0", `SELECT count(*) FROM jetbox.subject_pause`)
+}
+
+func TestPause_FollowsAHandlerToAnExistingQueueAndEndsWithThatQueuesResume(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	d := newTwoHandlers(t)
+	d.deploy("a", "b")()
+	d.pause("worker-a", time.Hour)
+	d.send("jobs.a", 2)
+	d.deploy("b", "b")
+	d.send("jobs.b", 1)
+	d.awaitHandled("1")
+	await(t, d.db, "pause", `SELECT coalesce(max(waits_for), '') FROM jetbox.held_job`)
+	d.pause("worker-b", 0)
+	d.awaitHandled("1 2")
+	await(t, d.db, "0", `SELECT count(*) FROM jetbox.subject_pause`)
+}
+
+func TestPause_LeavesTheBacklogInTheStreamWithoutPausingNATS(t *testing.T) {
+	t.Parallel()
+	testenv.Slow(t)
+	for name, retention := range map[string]jetstream.RetentionPolicy{"work queue": jetstream.WorkQueuePolicy, "events": jetstream.LimitsPolicy} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := newTwoHandlers(t)
+			cfg := embedded.Config{NATSURL: d.js.Conn().ConnectedUrl()}
+			cfg.Relay.Streams = []jetstream.StreamConfig{{Name: "JOBS", Subjects: []string{"jobs.>"}, Retention: retention}}
+			start(t, d.db, cfg, record("jobs.a"))
+			awaitConsumer := func(what string, is func(*jetstream.ConsumerInfo) bool) {
+				testenv.Eventually(t, what, func() bool {
+					c, err := d.js.Consumer(t.Context(), "JOBS", "worker")
+					return err == nil && is(c.CachedInfo())
+				})
+			}
+			awaitConsumer("the worker to fetch", func(c *jetstream.ConsumerInfo) bool { return c.NumWaiting > 0 })
+			d.pause("worker", time.Hour)
+			d.send("jobs.a", 1)
+			awaitConsumer("the worker to stop fetching", func(c *jetstream.ConsumerInfo) bool { return c.NumWaiting == 0 && !c.Paused })
+			d.send("jobs.a", 1)
+			awaitConsumer("the job to wait in the stream", func(c *jetstream.ConsumerInfo) bool { return c.NumPending == 1 })
+			await(t, d.db, "0", `SELECT count(*) FROM jetbox.inbox`)
+			d.pause("worker", 0)
+			d.awaitHandled("1 1")
+		})
+	}
 }

@@ -138,7 +138,7 @@ func TestRun_DoesNotReviveAMessageThatOutlivedItsMaxAgeWhileNothingRan(t *testin
 	d.send("jobs.a", 2)
 	d.awaitPublished()
 	stop()
-	d.exec(`UPDATE jetbox.relay_batch SET published_at = published_at - interval '2 hours'; UPDATE jetbox.consumer SET paused_until = 'epoch'`)
+	d.exec(`UPDATE jetbox.relay_batch SET published_at = published_at - interval '2 hours'; DELETE FROM jetbox.subject_pause`)
 	d.send("jobs.a", 3)
 	d.start(cfg, record("jobs.a"))
 	d.awaitHandled("1 3")
@@ -165,7 +165,7 @@ func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
 	for _, cfg := range []embedded.Config{cfg, {}, renamed} {
 		stop = d.start(cfg, record("jobs.a"))
 		d.await("the job's status to name the pause", `SELECT count(*) > 0 FROM jetbox.job_status(ARRAY (SELECT message_id FROM jetbox.outbox))
-			WHERE waits_for = 'consumer ' || coalesce(nullif($1, ''), 'worker') || ' to be resumed'`, cfg.Worker.Consumer)
+			WHERE waits_for = 'consumer worker to be resumed'`)
 		d.await("the worker", `SELECT count(*) = 1 FROM jetbox.worker_session`)
 		d.awaitPublished()
 		stop() // a graceful stop finishes any messages that the worker has received
@@ -184,8 +184,7 @@ func TestRun_KeepsAPauseUntilItIsLiftedWhicheverServerLeads(t *testing.T) {
 	}
 	stop()
 	d.send("jobs.a", 3)
-	d.start(cfg, record("jobs.a")) // this server still has the paused consumer
-	d.exec(pauseSQL, "worker", -time.Hour)
+	d.start(cfg, record("jobs.a"))
 	d.awaitHandled("1 2 3")
 }
 
@@ -468,8 +467,10 @@ func TestRun_DoesNotPauseAnExistingQueueThatTakesOverFromAPausedOne(t *testing.T
 	d.start(defaultFirst, record("jobs.mail"), record("jobs.export").InQueue("bulk"))
 	d.send("jobs.mail", 3)
 	d.awaitHandled("1 2 3")
-	d.start(withBulk, record("jobs.mail"), record("jobs.export").InQueue("bulk")) // the old pause must not come back
+	d.start(withBulk, record("jobs.mail"), record("jobs.export").InQueue("bulk"))
 	d.send("jobs.export", 4)
+	d.await("the pause to hold", `SELECT count(*) > 0 FROM jetbox.job_status(ARRAY (SELECT message_id FROM jetbox.outbox)) WHERE waits_for = 'consumer worker-bulk to be resumed'`)
+	d.exec(`SELECT jetbox.pause_queue('JOBS', 'worker-bulk', now(), 'test')`)
 	d.awaitHandled("1 2 3 4")
 }
 

@@ -164,36 +164,3 @@ func TestWorker_WaitsWhileTheOriginalOfItsDatabaseIsAtWork(t *testing.T) {
 	e.wantEffects(1)
 }
 
-func TestWorker_StaysPausedWhenItsConsumerGetsAnotherNameOrStream(t *testing.T) {
-	t.Parallel()
-	for name, rename := range map[string]func(*env, *inbox.WorkerConfig){
-		"consumer": func(_ *env, cfg *inbox.WorkerConfig) { cfg.Consumer = "renamed" },
-		"stream": func(e *env, cfg *inbox.WorkerConfig) {
-			e.exec(`INSERT INTO jetbox.former_stream (name, takes, queue, confirmed) VALUES ($1, 'x', true, 0)`, e.stream)
-			cfg.Stream = testenv.Stream(e.t, jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy}).Name
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			e := newEnv(t)
-			stop := e.start(e.config(), e.effect("n"))
-			e.publish("n", "")
-			e.eventuallySettled()
-			stop()
-			until := time.Now().Add(time.Hour).Truncate(time.Second)
-			if _, err := e.js.PauseConsumer(t.Context(), e.stream, "w", until); err != nil {
-				t.Fatal(err)
-			}
-			cfg := e.config()
-			rename(e, &cfg)
-			e.startReady(testenv.AsOthers(t, e.db), cfg, e.effect("n"))
-			c, err := e.js.Consumer(t.Context(), cfg.Stream, cfg.Consumer)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if info := c.CachedInfo(); !info.Paused || !info.Config.PauseUntil.Equal(until) {
-				t.Errorf("the new consumer is paused: %v, until %v, want %v", info.Paused, info.Config.PauseUntil, until)
-			}
-		})
-	}
-}

@@ -16,9 +16,26 @@ func TestSetPause_AlsoAppliesAfterTheRenameOfAStreamIsRolledBack(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
 	must(t, db, renamedSQL)
-	must(t, db, `SELECT jetbox.set_pause('WORK', 'worker', now() + interval '1 hour', '{jobs.a}')`)
-	if got := ask[string](t, db, `SELECT string_agg(stream, ' ' ORDER BY stream) FROM jetbox.consumer WHERE paused_until > now()`); got != "JOBS WORK" {
+	must(t, db, `INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects, handled)
+			SELECT gen_random_uuid(), stream, name, '', CASE stream WHEN 'THEIRS' THEN '{mail.a}'::text[] ELSE '{jobs.a}' END FROM jetbox.consumer;
+		SELECT jetbox.set_pause('WORK', 'worker', now() + interval '1 hour', '{jobs.a}')`)
+	if got := ask[string](t, db, `SELECT string_agg(stream, ' ' ORDER BY stream) FROM jetbox.consumer WHERE jetbox.queue_paused_until(stream, name) > now()`); got != "JOBS WORK" {
 		t.Errorf("the consumers of %s are paused, want JOBS and WORK", got)
+	}
+}
+
+func TestPauseQueue_OnAnEventStreamAppliesOnlyToItsConsumer(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('ORDERS', '^orders[.]', false);
+		INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects, handled) SELECT gen_random_uuid(), 'ORDERS', c, '', '{orders.>}' FROM unnest('{billing,mail}'::text[]) c;
+		SELECT jetbox.pause_queue('ORDERS', 'mail', now() + interval '1 hour', 'ada')`)
+	const pausedSQL = `SELECT concat_ws(' ', jetbox.queue_paused_until('ORDERS', $1) IS NOT NULL, (jetbox.parking('orders.placed', '', $1)).reason,
+		(SELECT pattern FROM jetbox.load_messages($1, '{}', '{}', '{}', '0', '', NULL) WHERE kind = 'pause'))`
+	for consumer, want := range map[string]string{"mail": "t pause orders.>", "billing": "f"} {
+		if got := testenv.Value[string](t, db, pausedSQL, consumer); got != want {
+			t.Errorf("consumer %s: got %q, want %q", consumer, got, want)
+		}
 	}
 }
 
@@ -133,8 +150,7 @@ func TestSchedule_SkipsRunsWhileARenamedStreamHasNoConsumer(t *testing.T) {
 func TestUnhandledTimeout_DoesNotRunWhileTheRemovedQueueIsPaused(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)
-	must(t, db, `INSERT INTO jetbox.consumer (stream, name, queue, has_handled, paused_until, seen_at) VALUES
-			('JOBS', 'worker-mail', true, '{jobs.mail,jobs.moved}', now() + interval '1 hour', now() - interval '1 hour'), ('JOBS', 'worker', true, '{jobs.moved}', NULL, now());
+	must(t, db, `SELECT jetbox.store_queue_pause('JOBS', 'worker-mail', 'queue', '{jobs.mail}', now() + interval '1 hour', 'ada');
 		SELECT jetbox.note_unhandled('JOBS', '', '{jobs.mail,jobs.moved}', '{"",""}', '0')`)
 	if got := ask[string](t, db, `SELECT string_agg(subject, ' ') FROM jetbox.unhandled WHERE jetbox.unhandled_since(stream, 'worker', subject) IS NOT NULL`); got != "jobs.moved" {
 		t.Errorf("the timeout is running for %s, want only jobs.moved", got)

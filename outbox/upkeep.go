@@ -56,11 +56,10 @@ func (u *upkeep) duties() []*duty {
 		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
 		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
 		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.noteUnhandled, last: began},
-		{name: "release the limits of paused queues", every: lookEvery, atRest: time.Minute, do: (&turns.PausedQueues{Conn: u.conn, JS: u.js}).Release, last: began},
+		{name: "release the limits of paused queues", every: lookEvery, atRest: time.Minute, do: (&turns.PausedQueues{Conn: u.conn}).Release, last: began},
 		{name: "retry the messages without a stream", every: time.Hour, do: u.retryStreamless},
 		{name: "check whether streams have gained subjects", every: lookEvery, do: u.retryRefused, last: began},
 		{name: "look for subscribers", every: lookEvery, do: u.noteEvents, last: began},
-		{name: "restore pauses", every: lookEvery, atRest: time.Minute, do: u.restorePauses, last: began},
 		{name: "delete undeclared streams", every: time.Minute, do: u.RemovePast, last: began},
 		{name: "delete unused payloads", every: time.Minute, do: u.sweepPayloads, last: began},
 		{name: "clean up the outbox", every: time.Minute, atRest: hourly, do: u.tidy},
@@ -176,17 +175,6 @@ func (u *upkeep) lookForLosses(ctx context.Context) error {
 		return err
 	}
 	return nil
-}
-
-func (u *upkeep) restorePauses(ctx context.Context) error {
-	if !u.cfg.OwnBroker {
-		return nil
-	}
-	var errs []error
-	for _, s := range u.streams {
-		errs = append(errs, repair.RestorePauses(ctx, u.conn, u.js, s.Config.Name))
-	}
-	return errors.Join(errs...)
 }
 
 // endDropped notes what each stream has dropped for its age.

@@ -283,8 +283,7 @@ func TestStatus_SaysThatAPausedRelayKeepsTheEmbeddedServerFromStarting(t *testin
 	i := withOrders(t)
 	execute(t, i.db, `UPDATE jetbox.relay_lease SET epoch = 2, paused_until = now() + '1 hour';
 		INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1, 'stopped', 'nats://stopped', '');
-		INSERT INTO jetbox.consumer (stream, name, paused_until) VALUES ('JOBS', 'w', now() + '1 hour');
-		INSERT INTO jetbox.worker_handlers (worker, stream, consumer, subjects) VALUES (gen_random_uuid(), 'JOBS', 'w', '')`)
+		SELECT jetbox.store_queue_pause('JOBS', 'w', 'queue', '{jobs.a}', now() + '1 hour', 'ada')`)
 	if _, got, _ := invoke(t, i.with(map[string]string{"NATS_URL": ""}), "status"); !strings.Contains(got, "Published messages are waiting too") ||
 		!strings.Contains(got, "Consumer w is paused") || strings.Contains(got, "start jetbox up") {
 		t.Errorf("status = %q, want the two pauses as the only causes", got)

@@ -8,19 +8,21 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 type pauseCommand struct {
 	Subject  pauseSubjectCommand  `cmd:"" help:"Pause the messages on a subject. No attempts are counted during the pause, and other subjects keep running." example:"jetbox pause subject jobs.mail --for 2h"`
-	Consumer pauseConsumerCommand `cmd:"" help:"Pause the delivery of messages to a consumer's workers." example:"jetbox pause consumer worker --for 10m"`
+	Consumer pauseConsumerCommand `cmd:"" help:"Pause the subjects that a queue has now, or the delivery of messages to another consumer." example:"jetbox pause consumer worker --for 10m"`
 	Relay    pauseRelayCommand    `cmd:"" help:"Stop the relay from publishing." example:"jetbox pause relay --for 10m"`
 }
 
@@ -149,29 +151,59 @@ func (c resumeConsumerCommand) set(ctx context.Context, w console, d time.Durati
 			done.Action = audit.Pause
 			line = fmt.Sprintf("consumer %s of stream %s is paused%s; to resume: %s", place.name, place.stream, pauseLength(d), c.command("resume consumer")+c.asFlags())
 		}
-		if err := c.say(w, done, line); err != nil || d > 0 {
+		switch err := c.say(w, done, line); {
+		case err != nil || d > 0 && c.Consumer != "":
 			return err
+		case d > 0:
+			return c.listRunning(ctx, w, conn)
 		}
-		others, err := holdups.ReadPausedConsumers(ctx, conn)
-		for _, o := range others {
-			_, _ = fmt.Fprintf(w.stderr, "consumer %s is still paused; to resume: %s\n", o.Name, c.command("resume consumer --stream "+o.Stream+" --consumer "+o.Name))
-		}
-		return err
+		return c.listPaused(ctx, w, conn)
 	})
 }
 
-// pause applies the pause in NATS and Postgres, or only in Postgres if the embedded server is not running.
+// pause pauses or resumes the consumer. Resuming it needs an external NATS server, which may have a pause of its own.
 func (p *consumerPlace) pause(ctx context.Context, conn *pgx.Conn, d time.Duration) error {
-	nc, js, err := p.open(ctx, conn)
-	if errors.Is(err, locate.ErrNoLeader) {
-		return operator.RecordPause(ctx, conn, actor(), p.stream, p.name, d)
+	nc, js, away := p.open(ctx, conn)
+	stopped := errors.Is(away, locate.ErrNoLeader)
+	if away != nil && !stopped && d == 0 {
+		return away
 	}
-	if err != nil && d > 0 {
-		return fmt.Errorf("pausing a consumer requires NATS (pausing a subject does not): %w", err)
-	}
-	if err != nil {
+	defer nc.Close() // does nothing if there is none
+	err := operator.PauseConsumer(ctx, conn, js, actor(), p.stream, p.name, d)
+	switch {
+	case !errors.Is(err, operator.ErrNeedsNATS):
 		return err
+	case stopped:
+		return jetstream.ErrConsumerNotFound
 	}
-	defer nc.Close()
-	return operator.PauseConsumer(ctx, conn, js, actor(), p.stream, p.name, d)
+	return fmt.Errorf("%w: %w", operator.ErrNeedsNATS, away)
+}
+
+const runningQueuesSQL = `
+SELECT stream, consumer FROM jetbox.worker_handlers WHERE handled <> '{}' AND jetbox.queue_paused_until(stream, consumer) IS NULL GROUP BY 1, 2 ORDER BY 1, 2`
+
+// listRunning names the queues that are not paused.
+func (c resumeConsumerCommand) listRunning(ctx context.Context, w console, conn *pgx.Conn) error {
+	queues, err := database.Collect[struct{ Stream, Consumer string }](ctx, conn, "list the queues that keep running", runningQueuesSQL)
+	for _, q := range queues {
+		_, _ = fmt.Fprintf(w.stderr, "consumer %s keeps running; to pause it too: %s\n", q.Consumer, c.commandFor("pause", q.Stream, q.Consumer))
+	}
+	return err
+}
+
+// listPaused names the queues that are still paused.
+func (c resumeConsumerCommand) listPaused(ctx context.Context, w console, conn *pgx.Conn) error {
+	pauses, err := holdups.ReadSubjectPauses(ctx, conn)
+	for _, p := range pauses {
+		if p.Consumer != "" {
+			_, _ = fmt.Fprintf(w.stderr, "%s is still paused; to resume: %s\n", p.Name(), c.commandFor("resume", p.Stream, p.Consumer))
+		}
+	}
+	return err
+}
+
+// commandFor returns the command that pauses or resumes another consumer.
+func (c resumeConsumerCommand) commandFor(verb, stream, consumer string) string {
+	c.Stream, c.Consumer = stream, consumer
+	return c.command(verb+" consumer") + c.asFlags()
 }

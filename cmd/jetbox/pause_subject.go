@@ -48,7 +48,7 @@ func (c pauseSubjectCommand) Run(ctx context.Context, w console) error {
 func (c resumeSubjectCommand) Run(ctx context.Context, w console) error {
 	return c.set(ctx, w, 0, func(p holdups.SubjectPause, remaining []holdups.SubjectPause) error {
 		for _, other := range remaining {
-			if streams.Overlap([]string{other.Pattern}, []string{p.Pattern}) && (other.Key == "" || p.Key == "" || other.Key == p.Key) {
+			if streams.Overlap(other.Subjects, []string{p.Pattern}) && (other.Key == "" || p.Key == "" || other.Key == p.Key) {
 				why := ""
 				if other.Cancelling {
 					why = " by a cancellation that is running or was killed"

@@ -31,4 +31,13 @@ func TestCommands_DistinguishTheQueuesInTheFile(t *testing.T) {
 	if code, _, stderr := invoke(t, v, "pause", "consumer", "bulk"); code != exitUsage || !strings.Contains(stderr, "specify the consumer worker-bulk") {
 		t.Errorf("pause consumer bulk = %d %q, want the name of the queue's consumer", code, stderr)
 	}
+	v["JETBOX_DATA_DIR"] = t.TempDir()
+	launch(t, v, "up", "--queues", "default")
+	testenv.Eventually(t, "the default queue", func() bool {
+		_, stdout, _ := invoke(t, v, "status")
+		return regexp.MustCompile(`default +worker +listening`).MatchString(stdout)
+	})
+	if code, _, stderr := invoke(t, v, "pause", "consumer"); code != exitOK || !strings.Contains(stderr, "consumer worker-bulk keeps running") {
+		t.Errorf("pause consumer = %d %q, want it to name the other queue", code, stderr)
+	}
 }

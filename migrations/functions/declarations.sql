@@ -77,12 +77,6 @@ DECLARE
 	is_new CONSTANT boolean := NOT EXISTS (SELECT FROM jetbox.consumer c WHERE (c.stream, c.name) = (mine.stream, mine.consumer));
 BEGIN
 	PERFORM jetbox.see_consumer(mine.stream, mine.consumer) WHERE NOT declaration ? 'streamless';
-	-- When a queue is added back to the configuration, clear its old pause if an unpaused queue has been running all of its subjects.
-	-- Do this for all queues of the configuration at once, because forget_declarations below may delete the unpaused queue's declaration.
-	UPDATE jetbox.consumer c SET paused_until = 'epoch' WHERE c.stream = mine.stream AND c.name = ANY (mine.consumers || mine.consumer) AND c.paused_until > now() AND c.queue
-		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name))
-		AND EXISTS (SELECT FROM jetbox.worker_handlers d JOIN jetbox.consumer other ON (other.stream, other.name) = (d.stream, d.consumer)
-			WHERE d.stream = c.stream AND other.paused_until <= now() AND d.handled @> CASE c.name WHEN mine.consumer THEN mine.handled ELSE nullif(jetbox.pause_subjects(c), '{}') END);
 	UPDATE jetbox.consumer c SET has_handled = ARRAY (
 		SELECT DISTINCT unnest(mine.handled || CASE WHEN is_new AND c.has_handled = '{>}' THEN '{}' ELSE c.has_handled END))
 	WHERE (c.stream, c.name) = (mine.stream, mine.consumer) AND NOT c.has_handled @> mine.handled;

@@ -47,7 +47,7 @@ BEGIN
 	END IF;
 	IF exist.checks THEN
 		RETURN QUERY SELECT NULL::uuid, c.kind, 0, '', '', interval '0', interval '0', c.pattern, c.key, c.version, c.work_queues
-		FROM jetbox.start_check c ORDER BY c.precedence;
+		FROM jetbox.start_check c WHERE coalesce(c.only_for, consumer_name) = consumer_name ORDER BY c.precedence;
 	END IF;
 END $$;
 

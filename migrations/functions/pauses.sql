@@ -1,60 +1,91 @@
--- Pauses of consumers. NATS enforces a pause, and jetbox.consumer.paused_until keeps it across the loss of the NATS server.
-
--- pause_subjects returns the subjects that a consumer's pause follows when their handlers move.
+-- Pauses of queues. A pause is one row of jetbox.subject_pause, with the subjects that the queue had when it was paused. It is enforced
+-- like the pause of a subject (subject_pauses.sql), so it holds wherever a deployment moves those subjects. The row's holder is:
 --
--- The filters column is not sufficient. It includes subjects without a handler, and until the relay has checked a new consumer, it is NULL
--- or a copy from another consumer. If has_handled contains '>', its earlier handlers are unknown.
-CREATE OR REPLACE FUNCTION jetbox.pause_subjects(c jetbox.consumer) RETURNS text[]
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	SELECT coalesce(array_agg(DISTINCT subject), c.has_handled) FROM (
-		SELECT h FROM unnest(c.has_handled) h WHERE h <> '>' AND (c.filters IS NULL OR jetbox.matches(h, c.filters))
-		UNION ALL SELECT unnest(c.filters) WHERE '>' = ANY (c.has_handled)
-		UNION ALL SELECT unnest(d.handled) FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name)) AS s (subject)
+--   queue     on a work queue, where the pause applies to whichever consumer receives the subjects
+--   consumer  on other streams, where it applies only to the named consumer; its expression matches nothing
+--
+-- Parking a message writes about six times as much WAL as leaving it in the stream, so a worker stops fetching while all of its
+-- subjects are paused.
+
+-- queue_subjects returns the subjects for which a consumer's workers have handlers. If they have left no declaration, it returns the
+-- subjects that they have handled and that no other worker has taken over. It is NULL for a consumer that is not a worker's.
+CREATE OR REPLACE FUNCTION jetbox.queue_subjects(stream text, consumer text) RETURNS text[] LANGUAGE sql STABLE AS $$
+	SELECT coalesce(
+		(SELECT array_remove(array_agg(DISTINCT h), NULL) FROM jetbox.worker_handlers d LEFT JOIN unnest(d.handled) h ON true WHERE (d.stream, d.consumer) = ($1, $2)),
+		(SELECT array_agg(h) FROM jetbox.consumer c, unnest(c.has_handled) h
+		WHERE (c.stream, c.name) = ($1, $2) AND h <> '>' AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.matches(h, d.known))))
 $$;
 
--- set_pause records when a consumer's pause ends, and returns the end time that was recorded before. A time in the past
--- resumes the consumer. The argument "filters" lists the consumer's subjects. A consumer that later replaces this one
--- uses these subjects to find the pause. Nothing is recorded for a consumer that has no inbox in this database.
-CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	-- The program's other queues, and consumers with other subjects, must not inherit this pause, even if they later take over these
-	-- subjects and are recreated on a new server.
-	UPDATE jetbox.consumer c SET paused_until = 'epoch' WHERE c.stream = $1 AND c.name <> $2 AND c.paused_until IS NULL AND $3 > now()
-		AND NOT EXISTS (SELECT FROM jetbox.consumer p WHERE p.stream = $1 AND p.name <> $2 AND p.queue AND p.paused_until > now() -- c must still inherit from p
-			AND jetbox.share_subjects(jetbox.pause_subjects(p), jetbox.pause_subjects(c)))
-		AND EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = ($1, $2) AND (c.name = ANY (d.consumers) OR c.queue AND EXISTS (
-			SELECT FROM jetbox.worker_handlers o WHERE (o.stream, o.consumer) = ($1, c.name) AND NOT jetbox.share_subjects(o.handled, d.handled))));
-	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4) -- rolling back a deployment may restore the former stream
-	WHERE c.name = $2 AND c.confirmed IS NOT NULL AND c.stream NOT IN (SELECT s.name FROM jetbox.relay_stream s) AND $1 IN (SELECT s.name FROM jetbox.relay_stream s);
-	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4)
-	FROM jetbox.consumer old WHERE c.stream = $1 AND c.name = $2 AND old.stream = $1 AND old.name = $2
-	RETURNING old.paused_until
+-- store_queue_pause replaces the row of a queue's pause. If until has passed, it only deletes the row.
+CREATE OR REPLACE FUNCTION jetbox.store_queue_pause(stream text, consumer text, holder text, subjects text[], until timestamptz, actor text) RETURNS void LANGUAGE sql AS $$
+	SELECT jetbox.set_subject_pause($1 || ' ' || $2, '', $3,
+		CASE $3 WHEN 'queue' THEN '^(' || replace(replace(replace(array_to_string($4, '|'), '.', '[.]'), '*', '[^.]+'), '>', '.+') || ')$' ELSE '^$' END, $5 - clock_timestamp(), $6);
+	UPDATE jetbox.subject_pause p SET stream = $1, consumer = $2, subjects = $4 WHERE (p.pattern, p.holder) = ($1 || ' ' || $2, $3)
 $$;
 
--- adopt_pause records a pause that a worker has found in NATS, unless Postgres already has one for the consumer.
-CREATE OR REPLACE FUNCTION jetbox.adopt_pause(stream text, name text, until timestamptz, filters text[]) RETURNS void
-LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	UPDATE jetbox.consumer c SET paused_until = $3, filters = coalesce(c.filters, $4) WHERE c.stream = $1 AND c.name = $2 AND c.paused_until IS NULL
+-- pause_queue pauses a queue until the given time, or resumes it if that time has passed. Resuming a queue also takes its subjects out
+-- of the pauses of other queues, from which they have moved. The result is false if Postgres knows neither the queue nor a pause of it.
+CREATE OR REPLACE FUNCTION jetbox.pause_queue(stream text, consumer text, until timestamptz, actor text) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+DECLARE
+	has CONSTANT text[] := jetbox.queue_subjects($1, $2);
+	own jetbox.subject_pause;
+	other record;
+BEGIN
+	LOCK TABLE jetbox.parking_lock IN SHARE ROW EXCLUSIVE MODE;
+	SELECT * INTO own FROM jetbox.subject_pause p WHERE (p.stream, p.consumer) = ($1, $2) AND p.until > now();
+	IF has IS NULL AND own.holder IS NULL THEN
+		RETURN false;
+	END IF;
+	own.holder := coalesce(own.holder, CASE WHEN jetbox.is_work_queue($1) THEN 'queue' ELSE 'consumer' END);
+	PERFORM jetbox.store_queue_pause($1, $2, own.holder, ARRAY (SELECT DISTINCT unnest(has || own.subjects) ORDER BY 1), $3, $4);
+	FOR other IN SELECT p.*, ARRAY (SELECT s FROM unnest(p.subjects) s WHERE NOT jetbox.matches(replace(s, '>', '>.>'), has)) AS rest
+		FROM jetbox.subject_pause p WHERE $3 <= now() AND own.holder = 'queue' AND p.holder = 'queue'
+	LOOP
+		CONTINUE WHEN other.rest = other.subjects;
+		PERFORM jetbox.store_queue_pause(other.stream, other.consumer, 'queue', other.subjects, 'epoch', other.actor) WHERE other.rest = '{}';
+		PERFORM jetbox.store_queue_pause(other.stream, other.consumer, 'queue', other.rest, other.until, other.actor) WHERE other.rest <> '{}';
+	END LOOP;
+	RETURN true;
+END $$;
+
+-- queue_paused_until returns until when all subjects of a queue are covered by pauses of queues, or NULL if some subject is not.
+CREATE OR REPLACE FUNCTION jetbox.queue_paused_until(stream text, consumer text) RETURNS timestamptz
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
+	SELECT CASE WHEN count(*) = count(s.until) THEN min(s.until) END FROM (
+		SELECT (SELECT max(p.until) FROM jetbox.subject_pause p WHERE p.until > clock_timestamp() AND (p.holder = 'queue' OR (p.stream, p.consumer) = ($1, $2))
+			AND jetbox.matches(replace(h, '>', '>.>'), p.subjects)) AS until
+		FROM unnest(jetbox.queue_subjects($1, $2)) h) s
 $$;
 
--- pauses returns the recorded pauses that may apply to a consumer. The consumer's own pause comes first. It is followed by the pauses of
--- the consumers that it may be replacing, the most recently active first. These are the other consumers of its work queue, and the
--- consumers of streams that are no longer declared.
-CREATE OR REPLACE FUNCTION jetbox.pauses(stream text, name text) RETURNS TABLE (own boolean, filters text[], until timestamptz)
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
-	SELECT c.stream = $1 AND c.name = $2, jetbox.pause_subjects(c), c.paused_until FROM jetbox.consumer c
-	WHERE (c.paused_until > 'epoch' OR c.paused_until = 'epoch' AND c.name = $2) AND (c.stream = $1 AND (c.name = $2 OR c.queue) OR c.stream IN (SELECT f.name FROM jetbox.former_stream f))
-	ORDER BY 1 DESC, c.seen_at DESC
-$$;
-
--- is_paused reports whether a consumer is paused. NATS cannot enforce a pause for the successors that a worker takes directly from
--- jetbox.waiting, so the worker checks this first.
+-- is_paused reports whether a consumer has a pause of its own. Its workers then take no successors from jetbox.waiting.
 CREATE OR REPLACE FUNCTION jetbox.is_paused(stream text, name text) RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
-	RETURN EXISTS (SELECT FROM jetbox.consumer c WHERE c.stream = $1 AND c.name = $2 AND c.paused_until > clock_timestamp());
+	RETURN EXISTS (SELECT FROM jetbox.subject_pause p WHERE (p.stream, p.consumer) = ($1, $2) AND p.until > clock_timestamp());
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.pause_subjects(jetbox.consumer), jetbox.is_paused(text, text), jetbox.set_pause(text, text, timestamptz, text[]), jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION jetbox.pause_subjects(jetbox.consumer), jetbox.set_pause(text, text, timestamptz, text[]) TO jetbox_api, jetbox_operator;
-GRANT EXECUTE ON FUNCTION jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text), jetbox.is_paused(text, text) TO jetbox_worker;
+-- The remaining functions are for the daemons of schema 160, which expect NATS to enforce a pause. They see no pause that they could inherit.
+CREATE OR REPLACE FUNCTION jetbox.pauses(stream text, name text) RETURNS TABLE (own boolean, filters text[], until timestamptz)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+	SELECT true, jetbox.queue_subjects($1, $2), coalesce((SELECT max(p.until) FROM jetbox.subject_pause p WHERE (p.stream, p.consumer) = ($1, $2)), 'epoch')
+$$;
+
+CREATE OR REPLACE FUNCTION jetbox.set_pause(stream text, name text, until timestamptz, filters text[], OUT previous timestamptz)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
+BEGIN
+	SELECT p.until INTO previous FROM jetbox.pauses($1, $2) p;
+	PERFORM jetbox.pause_queue($1, $2, $3, session_user);
+END $$;
+
+CREATE OR REPLACE FUNCTION jetbox.adopt_pause(stream text, name text, until timestamptz, filters text[]) RETURNS void LANGUAGE sql AS '';
+CREATE OR REPLACE FUNCTION jetbox.unhandled_pause(stream text, subject text) RETURNS timestamptz LANGUAGE plpgsql STABLE AS $$ BEGIN RETURN jetbox.paused_until($2, ''); END $$;
+CREATE OR REPLACE FUNCTION jetbox.pause_subjects(c jetbox.consumer) RETURNS text[] LANGUAGE sql STABLE AS 'SELECT c.has_handled';
+
+REVOKE EXECUTE ON FUNCTION jetbox.queue_subjects(text, text), jetbox.store_queue_pause(text, text, text, text[], timestamptz, text), jetbox.pause_queue(text, text, timestamptz, text),
+	jetbox.queue_paused_until(text, text), jetbox.is_paused(text, text), jetbox.pauses(text, text), jetbox.set_pause(text, text, timestamptz, text[]),
+	jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.unhandled_pause(text, text), jetbox.pause_subjects(jetbox.consumer) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.pause_queue(text, text, timestamptz, text), jetbox.queue_paused_until(text, text), jetbox.pause_subjects(jetbox.consumer),
+	jetbox.set_pause(text, text, timestamptz, text[]) TO jetbox_api, jetbox_operator;
+GRANT EXECUTE ON FUNCTION jetbox.queue_paused_until(text, text), jetbox.adopt_pause(text, text, timestamptz, text[]), jetbox.pauses(text, text), jetbox.is_paused(text, text) TO jetbox_worker;
+GRANT SELECT ON jetbox.subject_pause TO jetbox_relay;

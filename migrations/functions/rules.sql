@@ -17,12 +17,13 @@ FROM jetbox.subject s;
 
 -- start_check lists what a worker has to check before it starts a message: the paused subjects, and the rules in the order of their
 -- precedence. work_queues are the streams on which a message without a turn can be given one, by publishing it again. A row of kind
--- 'cancellation' is a subject that is paused while a bulk cancellation is running.
+-- 'cancellation' is a subject that is paused while a bulk cancellation is running. If only_for is set, the row applies only to that consumer.
 CREATE OR REPLACE VIEW jetbox.start_check AS
-SELECT CASE p.holder WHEN '' THEN 'pause' ELSE 'cancellation' END AS kind, p.pattern, p.key, 0::bigint AS version, 0::bigint AS precedence, NULL::text[] AS work_queues
+SELECT CASE WHEN p.holder = '' OR p.consumer IS NOT NULL THEN 'pause' ELSE 'cancellation' END AS kind, unnest(coalesce(p.subjects, ARRAY[p.pattern])) AS pattern, p.key,
+	0::bigint AS version, 0::bigint AS precedence, NULL::text[] AS work_queues, CASE p.holder WHEN 'consumer' THEN p.consumer END AS only_for
 FROM jetbox.subject_pause p WHERE p.until > clock_timestamp()
 UNION ALL
-SELECT 'rule', r.pattern, '', r.version, r.precedence, ARRAY (SELECT s.name FROM jetbox.relay_stream s WHERE s.queue) FROM jetbox.rule r;
+SELECT 'rule', r.pattern, '', r.version, r.precedence, ARRAY (SELECT s.name FROM jetbox.relay_stream s WHERE s.queue), NULL FROM jetbox.rule r;
 
 -- refile moves the messages in ids to the lines of the rules that apply to them now. A dead letter is removed only because of skip_dead.
 -- Otherwise it stays, so that it blocks its key again if an ordered rule is restored. Locked rows are skipped, because their messages are

@@ -176,7 +176,7 @@ CREATE OR REPLACE FUNCTION jetbox.waits_for(wanted uuid, OUT what text, OUT unti
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
 	SELECT CASE
-			WHEN pause.until IS NOT NULL THEN concat('subject ', pause.pattern, ' with key ' || nullif(pause.key, ''), ' to be resumed')
+			WHEN pause.until IS NOT NULL THEN concat(coalesce('consumer ' || pause.consumer, 'subject ' || pause.pattern), ' with key ' || nullif(pause.key, ''), ' to be resumed')
 			WHEN h.waits_for = 'stream' THEN 'a stream that accepts subject ' || h.subject
 			WHEN h.waits_for IN ('time', 'retry') THEN 'its time'
 			WHEN h.waits_for = 'answer' THEN 'its answer'
@@ -190,8 +190,8 @@ BEGIN
 	INTO what, until
 	FROM (SELECT * FROM jetbox.held_job h WHERE h.message_id = wanted ORDER BY h.precedence, h.since DESC LIMIT 1) h
 	LEFT JOIN LATERAL ( -- a pause also applies to the messages that have not been parked yet
-		SELECT p.pattern, p.key, p.until FROM jetbox.subject_pause p
-		WHERE h.waits_for IN ('pause', 'turn', 'retry') AND p.until > now() AND p.key IN ('', h.key) AND h.subject ~ p.expression
+		SELECT p.pattern, p.consumer, p.key, p.until FROM jetbox.subject_pause p
+		WHERE h.waits_for IN ('pause', 'turn', 'retry') AND p.until > now() AND p.key IN ('', h.key) AND (h.subject ~ p.expression OR jetbox.matches(h.subject, p.subjects))
 		ORDER BY p.until DESC LIMIT 1) pause ON true
 	WHERE h.place <> 'scheduled';
 END $$;

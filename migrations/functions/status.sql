@@ -33,11 +33,9 @@ BEGIN
 		UNION ALL
 		SELECT jetbox.explain_unhandled(s.subject), NULL WHERE s.place = 'stream' AND s.state <> 'running' AND s.subject IN (SELECT u.subject FROM jetbox.unhandled u WHERE u.consumer = '')
 		UNION ALL
-		SELECT 'consumer ' || c.name || ' to be resumed', CASE WHEN c.paused_until < now() + interval '1 year' THEN c.paused_until END FROM jetbox.consumer c
+		SELECT 'consumer ' || p.consumer || ' to be resumed', CASE WHEN p.until < now() + interval '1 year' THEN p.until END FROM jetbox.subject_pause p
 		WHERE s.place = 'stream' AND (s.state = 'waiting' OR s.state = 'retrying' AND NOT EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = s.id AND f.retry_at > now()))
-			AND c.paused_until > now() AND c.queue AND (
-			SELECT (d.stream, d.consumer) = (c.stream, c.name) FROM jetbox.worker_handlers d WHERE jetbox.is_live(d) AND s.subject ~ d.subjects
-			ORDER BY d.since DESC LIMIT 1) -- the newest configuration receives the subject
+			AND p.until > now() AND jetbox.matches(s.subject, p.subjects)
 		UNION ALL
 		SELECT 'a worker to record its answer', NULL WHERE s.state = 'retrying' AND jetbox.is_answered(s.id)
 		LIMIT 1) w ON true

@@ -20,7 +20,8 @@ END $$;
 CREATE OR REPLACE FUNCTION jetbox.parking(subject text, key text, consumer text, OUT until timestamptz, OUT reason text)
 LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
 BEGIN
-	until := jetbox.paused_until(subject, key);
+	until := greatest(jetbox.paused_until(subject, key), (
+		SELECT max(p.until) FROM jetbox.subject_pause p WHERE p.holder = 'consumer' AND p.consumer = $3 AND p.until > clock_timestamp() AND jetbox.matches($1, p.subjects)));
 	IF until IS NOT NULL THEN
 		reason := 'pause';
 	ELSE
@@ -90,7 +91,7 @@ BEGIN
 	SELECT $1, $2, $3, $4, clock_timestamp() + length, $6 WHERE length > '0';
 	-- The timeout of a subject without a handler restarts when its pause ends.
 	UPDATE jetbox.unhandled u SET since = coalesce(jetbox.paused_until(u.subject, ''), clock_timestamp()) WHERE u.ctid = ANY (ARRAY (
-		SELECT o.ctid FROM jetbox.unhandled o WHERE ($2, $3) = ('', '') AND o.subject ~ $4 FOR UPDATE SKIP LOCKED));
+		SELECT o.ctid FROM jetbox.unhandled o WHERE $2 = '' AND $3 IN ('', 'queue') AND o.subject ~ $4 FOR UPDATE SKIP LOCKED));
 	IF old_end IS NULL THEN
 		RETURN false;
 	END IF;

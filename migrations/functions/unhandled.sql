@@ -7,15 +7,6 @@
 -- Once the timeout has passed for a subject that is still in the work queue, a worker's consumer receives that subject too, so that
 -- the worker can create the dead letters.
 
--- unhandled_pause returns the end of the pause that suspends a subject's timeout, or NULL if there is none. The pause can be on the
--- subject itself, or on the consumer that most recently had a handler for it.
-CREATE OR REPLACE FUNCTION jetbox.unhandled_pause(stream text, subject text) RETURNS timestamptz
-LANGUAGE sql STABLE AS $$
-	SELECT greatest(jetbox.paused_until($2, ''), (
-		SELECT CASE WHEN c.paused_until > now() THEN c.paused_until END FROM jetbox.consumer c
-		WHERE c.stream = $1 AND c.queue AND jetbox.matches($2, array_remove(c.has_handled, '>')) ORDER BY c.seen_at DESC LIMIT 1))
-$$;
-
 -- note_unhandled records that subjects have messages but no handler, and returns those that had not been recorded before. Rows
 -- that were not renewed in time are deleted first, because their messages have finished or no worker has been running.
 CREATE OR REPLACE FUNCTION jetbox.note_unhandled(stream text, consumer text, subjects text[], suggestions text[], check_after interval) RETURNS SETOF text
@@ -27,10 +18,10 @@ BEGIN
 		INSERT INTO jetbox.unhandled AS u (stream, subject, consumer, suggestion, until, since)
 		SELECT DISTINCT ON (s.subject) $1, s.subject, $2, -- a subject that has had a handler is not misspelled
 			CASE WHEN NOT EXISTS (SELECT FROM jetbox.consumer c WHERE s.subject = ANY (c.has_handled)) THEN nullif(s.suggestion, '') END, clock_timestamp() + check_after,
-			coalesce(jetbox.unhandled_pause($1, s.subject), clock_timestamp()) -- the timeout begins when a pause ends
+			coalesce(jetbox.paused_until(s.subject, ''), clock_timestamp()) -- the timeout begins when a pause ends
 		FROM unnest(subjects, suggestions) AS s (subject, suggestion) ORDER BY s.subject
 		ON CONFLICT ON CONSTRAINT unhandled_pkey DO UPDATE SET until = excluded.until, suggestion = excluded.suggestion,
-			since = CASE WHEN jetbox.unhandled_pause($1, u.subject) IS NULL THEN least(u.since, excluded.since) ELSE excluded.since END
+			since = CASE WHEN jetbox.paused_until(u.subject, '') IS NULL THEN least(u.since, excluded.since) ELSE excluded.since END
 		WHERE u.until <= clock_timestamp()
 		RETURNING u.subject)
 	SELECT n.subject FROM noted n WHERE NOT EXISTS (SELECT FROM jetbox.unhandled u WHERE u.stream = $1 AND u.subject = n.subject);
@@ -152,7 +143,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqsc
 	SELECT FROM (SELECT array_agg(message_id) AS ids, array_agg(interval '0') AS delays FROM streamless WHERE NOT is_plain) w, jetbox.give_back(w.ids, w.delays)
 $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.widen_scopes(text, text[]), jetbox.await_stream(uuid[]), jetbox.retry_streamless(), jetbox.unhandled_pause(text, text) FROM PUBLIC;
+REVOKE EXECUTE ON FUNCTION jetbox.widen_scopes(text, text[]), jetbox.await_stream(uuid[]), jetbox.retry_streamless() FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.assign_subjects(text, text[]), jetbox.note_unhandled(text, text, text[], text[], interval), jetbox.unhandled_since(text, text, text), jetbox.find_handlers(text, text, text[]),
 	jetbox.overdue_subjects(text), jetbox.release_unhandled(jetbox.worker_handlers) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.note_unhandled(text, text, text[], text[], interval) TO jetbox_worker, jetbox_relay;

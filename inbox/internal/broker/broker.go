@@ -20,9 +20,8 @@ type Broker struct {
 	cfg       Config
 	joined    bool // an earlier connection has already set up the consumer
 	owner     streams.Owner
-	paused    *time.Time // when the inherited pause ends, if this consumer replaces a paused consumer
-	lock      uuid.UUID  // not zero while this worker holds the lock on the stream's consumers
-	workQueue *bool      // nil until NATS has been asked for the stream's retention policy
+	lock      uuid.UUID // not zero while this worker holds the lock on the stream's consumers
+	workQueue *bool     // nil until NATS has been asked for the stream's retention policy
 }
 
 // New returns a Broker for one worker.
@@ -87,16 +86,6 @@ type Registry interface {
 	Unlock(ctx context.Context, holder uuid.UUID) error
 	// IsEmbedded reports whether the database is served by an embedded NATS server.
 	IsEmbedded(ctx context.Context) (bool, error)
-	// Pauses returns the consumer's own pause, if it has one, followed by the pauses of the consumers that it may be
-	// replacing.
-	Pauses(ctx context.Context, consumer string) ([]Pause, error)
-	// AdoptPause records a pause that exists only in NATS.
-	AdoptPause(ctx context.Context, consumer string, p Pause) error
-}
-
-// Pause is a pause of a consumer as Postgres has recorded it.
-type Pause struct {
-	Own     bool     // the pause belongs to the worker's own consumer, rather than to a consumer that it may be replacing
-	Filters []string // the subjects of the paused consumer
-	Until   time.Time
+	// IsPaused reports whether all subjects of a consumer are covered by pauses of queues.
+	IsPaused(ctx context.Context, consumer string) (bool, error)
 }

@@ -26,7 +26,11 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 		conn.Close()
 		return nil, fmt.Errorf("open JetStream: %w", err)
 	}
+	var paused bool
 	consumer, p, err := b.join(ctx, js)
+	if err == nil {
+		paused, err = b.readPause(ctx, js, consumer.CachedInfo())
+	}
 	if err != nil {
 		conn.Close()
 		return nil, err
@@ -36,10 +40,12 @@ func (b *Broker) Connect(ctx context.Context) (*Connection, error) {
 		b.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "the consumer has limits in NATS that may slow the worker down", slog.Any("limits", narrow))
 	}
 	b.joined = true
-	return &Connection{
+	c := &Connection{
 		cfg: b.cfg, conn: conn, js: js, consumer: consumer, allows: allows, created: consumer.CachedInfo().Created, plan: p,
 		inflight: newInflight(b.cfg.Capacity, b.cfg.MaxCapacity), enough: make(chan struct{}, 1), Since: time.Now(),
-	}, nil
+	}
+	c.paused.Store(paused)
+	return c, nil
 }
 
 func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (consumer jetstream.Consumer, p plan, err error) {
@@ -55,10 +61,6 @@ func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (consumer jet
 		}
 	}
 	if consumer, p, err = b.adapt(ctx, js); err != nil {
-		return nil, p, err
-	}
-	b.paused = nil
-	if err := b.syncPause(ctx, js, consumer.CachedInfo()); err != nil {
 		return nil, p, err
 	}
 	if info := consumer.CachedInfo(); info.TimeStamp.Sub(info.Created) <= time.Minute {

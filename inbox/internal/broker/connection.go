@@ -34,7 +34,9 @@ type Connection struct {
 	arrived  atomic.Int64 // the number of deliveries since Watch last checked
 
 	backlogged atomic.Bool   // the worker holds messages that it cannot start soon
-	enough     chan struct{} // signaled when backlogged becomes true
+	enough     chan struct{} // signaled when backlogged or paused becomes true
+	paused     atomic.Bool   // all subjects of the queue are paused
+	hasParked  atomic.Bool   // a message has been parked since Watch last checked
 }
 
 // Incarnation distinguishes the consumer from earlier and later consumers of the same name.
@@ -79,6 +81,12 @@ func (c *Connection) Read(ctx context.Context, accept func(*delivery.Delivery)) 
 		n := c.inflight.waitForRoom(ctx, c.backlogged.Load)
 		if n == 0 {
 			return nil
+		}
+		if c.paused.Load() {
+			if !wait.Sleep(ctx, watchBusy/5) {
+				return nil
+			}
+			continue
 		}
 		receive := c.pull
 		if c.backlogged.Load() {

@@ -36,9 +36,9 @@ func (b *Broker) ensureConsumer(ctx context.Context, js jetstream.JetStream, p p
 		return nil, errNeedsLock
 	}
 	if info == nil {
-		cfg, err := b.newConsumerConfig(ctx, p)
-		if err != nil {
-			return nil, err
+		cfg := streams.WorkerConsumer(b.owner, b.cfg.Consumer, p.Filters, p.AckWait)
+		if b.isNamedQueue() {
+			cfg.Metadata[streams.QueueOfKey] = b.cfg.DefaultConsumer
 		}
 		c, err := b.put(ctx, js, cfg, js.CreateConsumer)
 		if !errors.Is(err, jetstream.ErrConsumerExists) {

@@ -39,9 +39,7 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 		if err := b.mayReplace(ctx, other, refusal); err != nil {
 			return fmt.Errorf("consumer: replace an overlapping consumer: %w", err)
 		}
-		if replaced = append(replaced, other.Name); b.inheritsPause(takes) {
-			b.paused = later(b.paused, other.Config.PauseUntil)
-		}
+		replaced = append(replaced, other.Name)
 	}
 	for _, name := range replaced {
 		b.cfg.Log.LogAttrs(ctx, slog.LevelInfo, "replacing another consumer and taking over its messages", slog.String("stream", b.cfg.Stream), slog.String("replaced", name))

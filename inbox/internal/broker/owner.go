@@ -36,13 +36,7 @@ func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 			return err
 		}
 	}
-	if err := b.checkOwner(info); err != nil {
-		return err
-	}
-	if info == nil {
-		b.paused, err = b.pausedBefore(ctx, js)
-	}
-	return err
+	return b.checkOwner(info)
 }
 
 // checkCopy returns an error if this database is a copy and the worker may be connected to the NATS of its original. info is nil if
@@ -109,36 +103,4 @@ func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error 
 		"Configure the stream of this worker's own database. If you do want the other database's messages, set worker.stream to %s "+
 		"and do not list it under streams",
 		streams.ErrConsumer, b.cfg.Stream, other, b.cfg.Stream)
-}
-
-// pausedBefore looks for paused consumers that this consumer replaces: consumers with overlapping subjects, on streams
-// that were removed from the configuration. It returns the time at which the last of their pauses ends.
-func (b *Broker) pausedBefore(ctx context.Context, js jetstream.JetStream) (until *time.Time, err error) {
-	former, err := b.cfg.Registry.Former(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("consumer: %w", err)
-	}
-	for stream, consumers := range former {
-		for _, name := range consumers {
-			other, err := js.Consumer(ctx, stream, name)
-			if errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {
-				continue
-			}
-			if err != nil {
-				return nil, fmt.Errorf("consumer: look up %s of stream %s: %w", name, stream, err)
-			}
-			if has := other.CachedInfo().Config; streams.Overlap(streams.Filters(has), b.cfg.FilterSubjects) {
-				until = later(until, has.PauseUntil)
-			}
-		}
-	}
-	return until, nil
-}
-
-// later returns the later of two times. Either may be nil.
-func later(a, b *time.Time) *time.Time {
-	if a == nil || b != nil && b.After(*a) {
-		return b
-	}
-	return a
 }

@@ -12,6 +12,9 @@ import (
 
 // Ack acknowledges d. It must only be called once Postgres has confirmed the commit.
 func (c *Connection) Ack(ctx context.Context, d *delivery.Delivery, outcome string) {
+	if d.Outcome.Kind == delivery.Paused {
+		c.hasParked.Store(true)
+	}
 	c.settle(ctx, d, outcome, d.Msg.Ack)
 }
 

@@ -38,7 +38,9 @@ func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 	checked, silent := time.Now(), 0
 	for wait.Sleep(ctx, min(every, watchBusy)) {
 		busy := c.arrived.Swap(0) > 0 || c.inflight.len() > 0
-		if !busy && !c.backlogged.Load() && time.Since(checked) < every {
+		wasPaused := c.paused.Load()
+		c.followPause(ctx)
+		if !busy && !wasPaused && !c.backlogged.Load() && time.Since(checked) < every {
 			continue
 		}
 		checked = time.Now()
@@ -48,6 +50,7 @@ func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 		}
 		pending := c.conn.IsConnected() // assume that messages are pending if the request timed out on an open connection
 		if err == nil {
+			info.Paused = info.Paused || c.paused.Load()
 			pending = c.observe(info)
 			c.share(ctx, info, backlogs)
 		}
@@ -87,10 +90,10 @@ func (c *Connection) CheckConsumer(ctx context.Context) error {
 	return nil
 }
 
-// IsPaused reports whether the consumer is paused according to NATS.
+// IsPaused reports whether the consumer is paused, in Postgres or in NATS.
 func (c *Connection) IsPaused(ctx context.Context) bool {
 	info, err := c.info(ctx)
-	return err == nil && info.Paused
+	return c.paused.Load() || err == nil && info.Paused
 }
 
 // observe updates the metrics, and reports whether the consumer has messages that NATS could deliver.

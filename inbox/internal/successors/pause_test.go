@@ -22,7 +22,7 @@ func TestSuccessors_AreNotPrefetchedWhileTheConsumerIsPaused(t *testing.T) {
 			t.Parallel()
 			db, id := testenv.Database(t), uuid.Must(uuid.NewV7())
 			testenv.Exec(t, db, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true); INSERT INTO jetbox.relay_stream VALUES ('JOBS', '^jobs')`)
-			testenv.Exec(t, db, `INSERT INTO jetbox.consumer (stream, name, paused_until) VALUES ('JOBS', 'w', CASE WHEN $1 THEN now() + '1 day' ELSE 'epoch' END)`, paused)
+			testenv.Exec(t, db, `SELECT jetbox.store_queue_pause('JOBS', 'w', 'consumer', '{jobs.a}', CASE WHEN $1 THEN now() + '1 day' ELSE 'epoch' END, 'ada')`, paused)
 			testenv.Exec(t, db, `INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, turn_at, rule_version)
 				VALUES (1, $1, 'jobs.a', 'k', 'jobs.a', '1', now(), now(), (SELECT version FROM jetbox.subject WHERE pattern = 'jobs.a')),
 					(2, jetbox.uuidv7(), 'jobs.a', 'k', 'jobs.a', '2', now(), NULL, 0)`, id)

@@ -104,6 +104,8 @@ const Forever = 365 * 24 * time.Hour
 
 const leftSQL = `SELECT in_outbox, for_turn, mark, behind_dead_letters, for_answer, for_attempt, paused, for_handler FROM jetbox.left_to_do($1)`
 
+const pausedSQL = `SELECT coalesce(jetbox.queue_paused_until($1, $2) > now() + $3::interval, false)`
+
 // look counts the remaining messages. It queries Postgres before NATS, so that a message that is published in between is not missed.
 func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
@@ -132,12 +134,16 @@ func (u *UntilEmpty) look(ctx context.Context) (l rest, err error) {
 			return l, fmt.Errorf("query NATS for consumer %s of stream %s: %w", name, u.Stream, err)
 		}
 		info := c.CachedInfo()
-		l.begun += int64(info.NumAckPending)
-		if info.PauseRemaining > Forever {
+		var paused bool
+		if err := u.conn.QueryRow(ctx, pausedSQL, u.Stream, name, Forever).Scan(&paused); err != nil {
+			return l, fmt.Errorf("check whether consumer %s is paused: %w", name, err)
+		}
+		if paused || info.PauseRemaining > Forever {
 			l.paused += int64(info.NumPending)
 		} else {
 			l.inStream += int64(info.NumPending)
 		}
+		l.begun += int64(info.NumAckPending)
 		subjects = append(subjects, streams.Filters(info.Config)...)
 	}
 	if len(subjects) > 0 {

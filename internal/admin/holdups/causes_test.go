@@ -277,7 +277,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.enqueue("jobs.a", 2)
 			testenv.Eventually(l.t, "the consumer", func() bool { _, err := l.jetStream().Consumer(l.t.Context(), "JOBS", "worker"); return err == nil })
 			l.must(operator.PauseConsumer(l.t.Context(), l.db, l.jetStream(), "ada", "JOBS", "worker", time.Hour))
-		}, holdups.ConsumerPaused, []string{"Consumer worker is paused for another", "ada paused it", "jetbox resume consumer --stream JOBS --consumer worker"}},
+		}, holdups.ConsumerPaused, []string{"Consumer worker is paused for another", "paused by ada", "jetbox resume consumer --stream JOBS --consumer worker"}},
 		"the last worker has ended": {func(l *lab) {
 			l.relay()
 			stop := l.worker(free)

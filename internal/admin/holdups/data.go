@@ -63,35 +63,13 @@ const minutesSQL = `
 SELECT minute, pending, waiting, enqueued, done FROM jetbox.flow_minute
 WHERE minute > now() - interval '61 minutes' ORDER BY minute`
 
-// pausedConsumersSQL includes a removed queue as long as no other queue has its handlers, because the pause would apply again if
-// those handlers were redeployed.
-const pausedConsumersSQL = `
-SELECT c.stream, c.name, true AS paused, least(c.paused_until, now() + interval '100 years') - now() AS resumes, removed
-FROM jetbox.consumer c, LATERAL (SELECT NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = (c.stream, c.name)) AS removed) r
-WHERE c.paused_until > now() AND (NOT removed OR c.queue AND c.stream IN (SELECT name FROM jetbox.relay_stream) AND EXISTS (
-	SELECT FROM unnest(c.has_handled) s WHERE s <> '>' AND s = ANY (jetbox.pause_subjects(c))
-		AND NOT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE jetbox.matches(s, d.known))))
-ORDER BY 1, 2`
-
-// ReadPausedConsumers returns the workers' consumers whose pause is recorded in Postgres.
-func ReadPausedConsumers(ctx context.Context, conn database.Querier) ([]Consumer, error) {
-	rows, _ := conn.Query(ctx, pausedConsumersSQL) // CollectRows returns the query's error
-	return pgx.CollectRows(rows, pgx.RowToStructByNameLax[Consumer])
-}
-
-// pausesSQL lists the pause commands that have not been undone, newest first. A command also applies to the consumers
-// that have taken over the paused consumer's subjects.
+// pausesSQL lists the pause commands for the relay and for consumers that have not been undone.
 const pausesSQL = `
-SELECT name AS consumer, actor, at FROM (
+SELECT coalesce(consumer, '') AS consumer, actor, at FROM (
 	SELECT DISTINCT ON (a.consumer) a.* FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 1000) a
 	WHERE a.action IN ('pause', 'resume') AND (a.consumer IS NOT NULL OR a.details ->> 'what' = 'relay')
 	ORDER BY a.consumer, a.id DESC) latest
-CROSS JOIN LATERAL (
-	SELECT coalesce(latest.consumer, '') AS name
-	UNION
-	SELECT heir.name FROM jetbox.consumer c JOIN jetbox.consumer heir ON heir.stream = c.stream AND (heir.filters && c.filters OR heir.paused_until = c.paused_until)
-	WHERE c.name = latest.consumer AND c.queue AND c.paused_until > now()) affected
-WHERE action = 'pause' ORDER BY at DESC`
+WHERE action = 'pause'`
 
 // readOnlySQL detects a database that is read-only for everyone. It ignores the settings of a single role or session.
 const readOnlySQL = `
@@ -121,9 +99,6 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 		return f, err
 	}
 	if f.Subscriptions, err = outbox.ReadSubscriptions(ctx, conn); err != nil {
-		return f, err
-	}
-	if f.recorded, err = ReadPausedConsumers(ctx, conn); err != nil {
 		return f, err
 	}
 	var b pgx.Batch

@@ -34,7 +34,6 @@ type Facts struct {
 	Died          []deadletter.Group // the dead letters of the last 24 hours
 	Busy          []string           // consumers with messages that are running or have just failed
 	Pauses        []Pause
-	recorded      []Consumer // the consumers that are paused according to Postgres
 	SubjectPauses []SubjectPause
 	Handlers      []string // the subjects of the handlers of all running programs, and of the last process of each stopped program
 	Original      string   // set if the database is a copy that is waiting for its original's streams
@@ -139,7 +138,6 @@ type Consumer struct {
 	Stands       time.Duration // the time since the ack floor last advanced, or zero if nothing is unacknowledged
 	Floor        int64         // the stream sequence number up to which the consumer has finished all messages
 	Paused       bool
-	Removed      bool          // no worker has this queue any more, but its pause is still recorded
 	Resumes      time.Duration // the remaining duration of the pause
 }
 
@@ -167,7 +165,11 @@ func (f Facts) Consumers() (list []Consumer) {
 // Works reports whether c has an active worker, that is, one that is waiting for messages, has just received some, or is running
 // some.
 func (f Facts) Works(c Consumer) bool {
-	return !c.Paused && (c.Asks || c.InHand > 0 && (c.Quiet < lasting || slices.Contains(f.Busy, c.Name)))
+	return !c.Paused && f.hasWorker(c)
+}
+
+func (f Facts) hasWorker(c Consumer) bool {
+	return c.Asks || c.InHand > 0 && (c.Quiet < lasting || slices.Contains(f.Busy, c.Name))
 }
 
 // Attempts returns the consumer's maximum number of attempts for subject, or zero if it is unknown.
@@ -243,6 +245,11 @@ func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared [
 	trouble := f.trouble(f.Outbox.Leader)
 	for i, s := range f.Streams {
 		f.Streams[i].Full = s.Full || s.Messages > 0 && fullError.MatchString(trouble) && strings.Contains(trouble, "stream "+s.Name+":")
+		for j, c := range s.Consumers {
+			if p := f.pauseOfConsumer(c.Stream, c.Name); p != nil {
+				s.Consumers[j].Paused, s.Consumers[j].Resumes = true, p.Until.Sub(f.At)
+			}
+		}
 	}
 	return err
 }

@@ -64,7 +64,7 @@ func (f Facts) locate(a Activity) subject {
 
 // isPaused reports whether all jobs of a subject are paused.
 func (f Facts) isPaused(s subject) bool {
-	return f.PauseOf(s.Subject, "") != nil || s.consumer != nil && s.consumer.Paused
+	return f.PauseOf(s.Subject, "") != nil || s.consumer != nil && s.consumer.Paused && !f.HasPause(s.consumer.Stream, s.consumer.Name)
 }
 
 // diagnose returns the problem of a subject, or nothing if the subject is healthy.
@@ -128,7 +128,7 @@ func (f Facts) noWorker(s subject) Holdup {
 		return Holdup{}
 	case s.consumer == nil && len(s.stream.Consumers) < s.stream.allConsumers: // a consumer that is not listed may receive the subject
 		return Holdup{}
-	case s.consumer == nil || s.Unhandled || !f.Works(*s.consumer):
+	case s.consumer == nil || s.Unhandled || !f.hasWorker(*s.consumer):
 		return f.withWorkerReports(h, s)
 	case s.Lingering && f.isIdle(*s.consumer):
 		h.Check, h.What = WorkerStuck, "A worker for "+s.Subject+" has received messages, but is not running any."

@@ -46,7 +46,7 @@ func TestFind_ReportsTheFirstCauseThatApplies(t *testing.T) {
 		{func() { a.Unhandled, f.Handlers = true, nil }, holdups.NoConsumer, "No worker has a handler"},
 		{func() { f.Handlers = []string{"jobs.>"} }, holdups.NoWorker, "no paper"},
 		{func() { a.Streamless = true }, holdups.NoConsumer, "No stream accepts"},
-		{func() { f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.>"}} }, holdups.SubjectPaused, "3 messages are waiting on jobs.a"},
+		{func() { f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.>", Subjects: []string{"jobs.>"}}} }, holdups.SubjectPaused, "3 messages are waiting on jobs.a"},
 		{func() { f.SubjectPauses, c.Paused = nil, true }, holdups.ConsumerPaused, "3 messages are waiting on jobs.a"},
 	} {
 		step.add()

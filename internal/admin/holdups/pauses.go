@@ -11,19 +11,24 @@ import (
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// SubjectPause is a pause that an operator or a bulk cancellation has set for a subject.
+// SubjectPause is a pause that an operator or a bulk cancellation has set for a subject, or the pause of a queue.
 type SubjectPause struct {
-	Pattern    string
-	Key        string // empty if the pause applies to all keys
-	Until      time.Time
-	Actor      string
-	PausedAt   time.Time
-	Cancelling bool  // the pause was set by a bulk cancellation
-	Parked     int64 // the number of messages that are waiting for the pause to end, capped at SubjectCap+1
+	Pattern          string   // empty for a queue
+	Stream, Consumer string   // set only for a queue
+	Subjects         []string // the patterns that are paused
+	Key              string   // empty if the pause applies to all keys
+	Until            time.Time
+	Actor            string
+	PausedAt         time.Time
+	Cancelling       bool  // the pause was set by a bulk cancellation
+	Parked           int64 // the number of messages that are waiting for the pause to end, capped at SubjectCap+1
 }
 
 // Name describes what is paused.
 func (p SubjectPause) Name() string {
+	if p.Consumer != "" {
+		return "consumer " + p.Consumer
+	}
 	if p.Key == "" {
 		return "subject " + p.Pattern
 	}
@@ -32,6 +37,9 @@ func (p SubjectPause) Name() string {
 
 // ResumeArguments returns the arguments of the jetbox command that ends the pause, quoted for a shell.
 func (p SubjectPause) ResumeArguments() string {
+	if p.Consumer != "" {
+		return "resume consumer --stream " + p.Stream + " --consumer " + p.Consumer
+	}
 	arguments := "resume subject " + words.Quoted(p.Pattern)
 	if p.Key != "" {
 		arguments += " --key=" + words.Quoted(p.Key)
@@ -42,10 +50,11 @@ func (p SubjectPause) ResumeArguments() string {
 // subjectPausesSQL returns one pause for each pattern and key. An operator's pause hides those of cancellations, because
 // jetbox resume subject ends it first.
 const subjectPausesSQL = `
-SELECT DISTINCT ON (p.pattern, p.key) p.pattern, p.key, p.until, p.actor, p.paused_at, p.holder <> '' AS cancelling, jetbox.count_parked(p.until, $1) AS parked
+SELECT DISTINCT ON (p.pattern, p.key) CASE WHEN p.consumer IS NULL THEN p.pattern ELSE '' END AS pattern, coalesce(p.stream, '') AS stream, coalesce(p.consumer, '') AS consumer,
+	coalesce(p.subjects, ARRAY[p.pattern]) AS subjects, p.key, p.until, p.actor, p.paused_at, p.holder <> '' AND p.consumer IS NULL AS cancelling, jetbox.count_parked(p.until, $1) AS parked
 FROM jetbox.subject_pause p WHERE p.until > clock_timestamp() ORDER BY p.pattern, p.key, p.holder`
 
-// ReadSubjectPauses returns the current pauses of subjects.
+// ReadSubjectPauses returns the current pauses of subjects and queues.
 func ReadSubjectPauses(ctx context.Context, db database.Querier) ([]SubjectPause, error) {
 	return database.Collect[SubjectPause](ctx, db, "read the paused subjects", subjectPausesSQL, SubjectCap+1)
 }
@@ -53,22 +62,31 @@ func ReadSubjectPauses(ctx context.Context, db database.Querier) ([]SubjectPause
 // PauseOf returns the pause that applies to all messages of subject with the given key, or nil if there is none.
 func (f Facts) PauseOf(subject, key string) *SubjectPause {
 	for _, p := range f.SubjectPauses {
-		if streams.Covers(p.Pattern, subject) && (p.Key == "" || p.Key == key) {
+		if streams.AnyCovers(p.Subjects, subject) && (p.Key == "" || p.Key == key) {
 			return &p
 		}
 	}
 	return nil
 }
 
-// pauses reports each pause of a consumer or a subject, with the subjects whose jobs are waiting for it to end.
-func (f Facts) pauses() (list []Holdup) {
-	consumers := slices.DeleteFunc(f.Consumers(), func(c Consumer) bool { return !c.Paused })
-	for _, c := range f.recorded { // the embedded server may be unavailable, or may not have the consumer of a stopped queue
-		if !slices.ContainsFunc(f.Consumers(), func(o Consumer) bool { return o.Stream == c.Stream && o.Name == c.Name }) {
-			consumers = append(consumers, c)
-		}
+// HasPause reports whether Postgres has a pause for a consumer.
+func (f Facts) HasPause(stream, consumer string) bool {
+	return f.pauseOfConsumer(stream, consumer) != nil
+}
+
+func (f Facts) pauseOfConsumer(stream, consumer string) *SubjectPause {
+	if i := slices.IndexFunc(f.SubjectPauses, func(p SubjectPause) bool { return p.Stream == stream && p.Consumer == consumer }); i >= 0 {
+		return &f.SubjectPauses[i]
 	}
-	for _, c := range consumers {
+	return nil
+}
+
+// pauses reports each pause, in NATS or in Postgres, with the subjects whose jobs are waiting for it to end.
+func (f Facts) pauses() (list []Holdup) {
+	for _, c := range f.Consumers() {
+		if !c.Paused || f.HasPause(c.Stream, c.Name) {
+			continue
+		}
 		n, waiting := f.dueOn(f.SubjectsOf(c))
 		list = append(list, Holdup{
 			Level: Stopped, Check: ConsumerPaused, Stream: c.Stream, Consumer: c.Name, What: "Consumer " + c.Name + " is paused" + f.until(f.At.Add(c.Resumes)) + ".",
@@ -76,12 +94,13 @@ func (f Facts) pauses() (list []Holdup) {
 		})
 	}
 	for _, p := range f.SubjectPauses {
-		n, waiting := f.dueOn([]string{p.Pattern})
+		n, waiting := f.dueOn(p.Subjects)
 		if p.Key != "" {
 			n, waiting = p.Parked, "At least "+waits(min(p.Parked, SubjectCap), 0, "with this key")
 		}
 		list = append(list, Holdup{
-			Level: Stopped, Check: SubjectPaused, Subject: p.Pattern, MessageKey: p.Key, What: "The " + p.Name() + " is paused" + f.until(p.Until) + ".",
+			Level: Stopped, Check: choose(p.Consumer == "", SubjectPaused, ConsumerPaused), Stream: p.Stream, Consumer: p.Consumer, Subject: p.Pattern, MessageKey: p.Key,
+			What: choose(p.Consumer == "", "The "+p.Name(), "Consumer "+p.Consumer) + " is paused" + f.until(p.Until) + ".",
 			Why: "It was paused by " + p.Actor + " " + words.Ago(f.At.Sub(p.PausedAt)) + ". " +
 				choose(p.Cancelling, "The pause belongs to a cancellation that is still running or was killed. ", "") + waiting,
 			Next: choose(p.Cancelling, "The pause will end automatically. "+

@@ -65,7 +65,7 @@ func TestAwait_NamesWhatAMessageWaitsFor(t *testing.T) {
 		"subject jobs.a with key k to be resumed": {
 			message.Status{State: "retrying", Status: "queued", Subject: new("jobs.a"), HeldKey: new("k"), WaitsFor: new("its time"), RunAt: &soon, Errors: full},
 			func(f *holdups.Facts) {
-				f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.a", Key: "k", Until: never}}
+				f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.a", Subjects: []string{"jobs.a"}, Key: "k", Until: never}}
 			},
 		},
 		"attempt 1, which cannot start while another job suspected of causing a crash is running": {

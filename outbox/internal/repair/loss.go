@@ -62,9 +62,6 @@ func (l Losses) Check(ctx context.Context, db database.DB, name string, generati
 		l.Log.LogAttrs(ctx, slog.LevelError, "stream has lost acknowledged messages, so they are being republished",
 			slog.String("stream", name), slog.Int64("recorded_seq", newest.Last), slog.Uint64("has_seq", has.LastSeq), slog.Bool("recreated", recreated))
 		l.Metrics.Rewinds.Inc()
-		if err := RestorePauses(ctx, db, l.JS, name); err != nil { // if NATS restarted from older files, its consumer pauses are out of date too
-			l.Log.LogAttrs(ctx, slog.LevelWarn, "could not restore consumer pauses: run jetbox status to check which consumers are paused", slog.Any("error", err))
-		}
 	}
 	if err == nil && recreated && info.Config.Retention == jetstream.WorkQueuePolicy {
 		// Mark the messages that are older than the stream's max_age as expired before rewinding, so that the rewind does not
