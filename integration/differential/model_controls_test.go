@@ -125,10 +125,16 @@ var controls = map[string]func(*history, *job){
 	"rule 7: status and list count different numbers of dead letters":   func(h *history, j *job) { h.looks[0].before[j.id] = dead },
 
 	"rule 8: status reports a problem although no job is stuck": func(h *history, _ *job) { h.looks[0].status.Problems = []problem{{}} },
-	"rule 8: status is silent about a dead letter":              func(h *history, j *job) { h.looks[0].before[j.id] = dead },
-	"rule 8: status is silent about a stalled job":              waitsUntilTheEnd,
-	"rule 8: status is silent about a paused job":               func(h *history, j *job) { waitsUntilTheEnd(h, j); h.addEvent(pause, 1, rule{}) },
-	"rule 8: status is silent about a job without a handler":    func(h *history, j *job) { waitsUntilTheEnd(h, j); h.lives[0].queues = nil },
+	"rule 8: status names a healthy subject": func(h *history, _ *job) {
+		h.looks[0].status.Problems, h.looks[0].before["other"] = []problem{{Check: "limited", Subject: "jobs.a"}}, "waiting"
+	},
+	"rule 8: status is silent about a dead letter": func(h *history, j *job) { h.looks[0].before[j.id] = dead },
+	"rule 8: status is silent about a stalled job": waitsUntilTheEnd,
+	"rule 8: status is silent about a paused job":  func(h *history, j *job) { waitsUntilTheEnd(h, j); h.addEvent(pause, 1, rule{}) },
+	"rule 8: status is silent about a job without a handler": func(h *history, j *job) {
+		waitsUntilTheEnd(h, j)
+		h.lives[0].queues, h.looks[0].status.Problems = nil, []problem{{Check: "no_consumer", Subject: "jobs.other"}}
+	},
 }
 
 // saturate makes the job wait while other jobs use the whole capacity of the process.
@@ -188,8 +194,8 @@ func TestRules_LetOnlyScheduledJobsLoseTheirPlaceWhileTheRelayIsPaused(t *testin
 		for range 2 * capacity {
 			h.addJob(45, 46).handler.takes = time.Second
 		}
-		if got := isBehindSlowKeys(h, j, during(30, 40)); got != want {
-			t.Errorf("with a delay of %v seconds, isBehindSlowKeys = %t", delay, got)
+		if got := isBehindBacklog(h, j, during(30, 40)); got != want {
+			t.Errorf("with a delay of %v seconds, isBehindBacklog = %t", delay, got)
 		}
 	}
 }

@@ -5,12 +5,15 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // stallLimit is the longest time that a runnable job is allowed to wait.
 const stallLimit = 10 * time.Second
 
-// runsWhenItMay checks rule 6.
+// runsWhenItMay checks rule 6. The rule excludes jobs behind a backlog in their own queue (isBehindBacklog), and jobs behind a lock, which
+// the model never takes.
 func runsWhenItMay(h *history, report reporter) {
 	for _, j := range h.jobs {
 		for t := j.due; j.unfinishedAt(t + stallLimit); t += time.Second {
@@ -29,7 +32,7 @@ func runsWhenItMay(h *history, report reporter) {
 // stalled reports whether the job could have run throughout w, and did not.
 func stalled(h *history, j *job, w span) bool {
 	return j.due <= w.from && j.unfinishedAt(w.to) && !j.ranDuring(w) && h.calm(w) && !h.happened(w, j, cancel, redrive, retry) &&
-		!paused(h, j, w) && !waitsForItself(h, j, w) && !waitsForOtherJobs(h, j, w) && !waitsForItsRule(h, j, w) && !isBehindSlowKeys(h, j, w) && hasWorker(h, j, w)
+		!paused(h, j, w) && !waitsForItself(h, j, w) && !waitsForOtherJobs(h, j, w) && !waitsForItsRule(h, j, w) && !isBehindBacklog(h, j, w) && hasWorker(h, j, w)
 }
 
 // calm reports whether no failover and no recovery overlaps w.
@@ -114,8 +117,8 @@ func isRuled(h *history, j *job, w span) bool {
 	})
 }
 
-// isBehindSlowKeys reports whether enough slow jobs with a key are ahead of j in its queue to fill a worker's prefetch buffer.
-func isBehindSlowKeys(h *history, j *job, w span) bool {
+// isBehindBacklog reports whether enough slow jobs with a key are ahead of j in its queue to fill a worker's prefetch buffer.
+func isBehindBacklog(h *history, j *job, w span) bool {
 	queued := j.sent
 	if since := (span{j.sent, w.from}); j.ranDuring(since) || h.happened(since, nil, purge) { // a retried or republished job has lost its place
 		queued = w.from
@@ -213,19 +216,22 @@ func disagreement(h *history, l look, v jobViews) string {
 	return ""
 }
 
-// statusReportsStuckJobs checks rule 8.
+// statusReportsStuckJobs checks rule 8: status names every stuck subject, and no healthy one.
 func statusReportsStuckJobs(h *history, report reporter) {
 	for _, l := range h.looks {
 		before := span{l.from - stallLimit - slack, l.to}
-		if len(l.status.Problems) > 0 {
-			if allWell(h, l) {
-				report("status reports a problem although no job is stuck", nil, l.status.Problems, "at", l.from)
+		if len(l.status.Problems) > 0 && allWell(h, l) {
+			report("status reports a problem although no job is stuck", nil, l.status.Problems, "at", l.from)
+		}
+		for _, p := range l.status.Problems {
+			if slices.Contains(causeChecks, p.Check) && isHealthy(h, l, p.Subject) {
+				report("status names a healthy subject", nil, p, "at", l.from)
 			}
-			continue
 		}
 		for _, j := range h.jobs {
 			waited := j.subject != publishedSubject && j.due < before.from && j.origin < before.from && j.unfinishedAt(l.to) && !j.ranDuring(before) && h.calm(before)
 			switch {
+			case slices.ContainsFunc(l.status.Problems, func(p problem) bool { return p.explains(j) }):
 			case l.before[j.id] == dead && l.after[j.id] == dead:
 				report("status is silent about a dead letter", j, "at", l.from)
 			case !waited:
@@ -238,6 +244,25 @@ func statusReportsStuckJobs(h *history, report reporter) {
 			}
 		}
 	}
+}
+
+// causeChecks are the checks that report the jobs of one subject, other than pauses and dead letters.
+var causeChecks = []string{"no_consumer", "no_worker", "worker_stuck", "one_error", "handler_waits", "limited", "missed", "handler_slow", "shared_queue", "growing"}
+
+// explains reports whether p names the subject of j, or is about something that all subjects depend on, such as the relay.
+func (p problem) explains(j *job) bool {
+	if p.Subject == "" && p.Check != "consumer_paused" {
+		return true
+	}
+	return streams.Covers(p.Subject, j.subject) || strings.Contains(p.Why, j.subject)
+}
+
+// isHealthy reports whether subject has had jobs, and all of them had certainly ended before l.
+func isHealthy(h *history, l look, subject string) bool {
+	jobs := where(h.jobs, func(j *job) bool { return j.subject == subject && j.sent < l.to })
+	return len(jobs) > 0 && !slices.ContainsFunc(jobs, func(j *job) bool {
+		return !final(l.before[j.id]) || l.before[j.id] != l.after[j.id] || j.ranDuring(l.widened(slack, slack))
+	})
 }
 
 // allWell reports whether nothing could justify a problem: every job has ended without a failure, nothing is paused, and every process

@@ -156,7 +156,8 @@ func diedOfItsOwn(j *job) bool {
 		slices.ContainsFunc(j.answers, func(a answer) bool { return a.failure })
 }
 
-// failsOnlyThroughItsHandler checks rule 2.
+// failsOnlyThroughItsHandler checks rule 2: a job uses an attempt when its own handler fails, except in the cases that the rule
+// lists, and never otherwise.
 func failsOnlyThroughItsHandler(h *history, report reporter) {
 	for _, j := range h.jobs {
 		if s, died := j.sighted(dead); died && !diedOfItsOwn(j) && !h.crashed(span{j.sent, s.changed}) {

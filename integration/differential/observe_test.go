@@ -109,6 +109,7 @@ type status struct {
 type problem struct {
 	Level, Check, Stream, Consumer, Subject string
 	Messages                                int
+	Why                                     string
 }
 
 // withoutReasons replaces all dead-letter problems with a single problem that has no details. jetbox status groups dead
@@ -116,6 +117,9 @@ type problem struct {
 func withoutReasons(problems []problem) []problem {
 	const check = "dead_letters"
 	others := slices.DeleteFunc(slices.Clone(problems), func(p problem) bool { return p.Check == check })
+	for i := range others {
+		others[i].Why = "" // it contains ages
+	}
 	if len(others) < len(problems) {
 		others = append(others, problem{Check: check})
 	}
