@@ -164,14 +164,20 @@ func TestPause_HoldsWhenAnExternalNATSReturnsWithOlderFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.send("jobs.a", 2)
-	await(t, d.db, "2", `SELECT count(*) FROM jetbox.outbox_status WHERE state = 'sent'`)
+	await(t, d.db, "2", `SELECT least(sum(n), 2)::int FROM jetbox.relay_batch`)
 	stop()
 	restart(func() error {
 		return errors.Join(os.RemoveAll(server.StoreDir()), os.CopyFS(server.StoreDir(), os.DirFS(older)))
 	})
 
 	start(t, d.db, cfg, record("jobs.a"))
-	d.awaitPublished()
+	if js, err = jetstream.New(testenv.Dial(t, server.URL())); err != nil {
+		t.Fatal(err)
+	}
+	testenv.Eventually(t, "the job to be republished or parked", func() bool {
+		c, err := js.Consumer(t.Context(), "JOBS", "worker")
+		return err == nil && c.CachedInfo().NumPending+testenv.Value[uint64](t, d.db, `SELECT count(*) FROM jetbox.waiting`) > 0
+	})
 	await(t, d.db, "consumer worker to be resumed", `SELECT coalesce(max(waits_for), '') FROM jetbox.job_status(ARRAY (SELECT message_id FROM jetbox.outbox))`)
 	d.awaitHandled("1")
 }
