@@ -31,7 +31,7 @@ BEGIN
 	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
 			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
 		EXISTS (SELECT FROM jetbox.start_check) AS checks,
-		ARRAY (SELECT k.id FROM unnest(ids) AS k (id) WHERE jetbox.id_day(k.id) NOT IN ('-infinity', current_date - 1, current_date)) AS unusual
+		ARRAY (SELECT k.id FROM unnest(ids) AS k (id) WHERE jetbox.id_day(k.id) NOT IN ('-infinity', current_date - 1, current_date, current_date + 1)) AS unusual
 	INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days) f;
 	IF exist.history AND early <> '{}' THEN
 		RETURN QUERY SELECT e.id, e.kind, 0, '', '', e.remaining, interval '0', '', '', 0::bigint, NULL::text[]
