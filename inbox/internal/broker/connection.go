@@ -132,7 +132,9 @@ func (c *Connection) awaitConsumer(ctx context.Context) error {
 func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Delivery)) error {
 	pulling, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	size := streams.PullWithin(c.allows, c.conn.MaxPayload(), n, 10*time.Second) // Consume repeats its request after this long without a message
+	// Consume repeats its request when it expires. A request that went through a silent server must expire before a relay on that
+	// server has moved to another one. Otherwise the relay's next messages would be sent to it, and be stuck until AckWait has passed.
+	size := streams.PullWithin(c.allows, c.conn.MaxPayload(), n, wait.MaxSilence/2)
 	consuming, err := c.consumer.Consume(func(m jetstream.Msg) { c.receive(ctx, m, accept) },
 		jetstream.StopAfter(n), jetstream.PullExpiry(size.Expires),
 		jetstream.PullMaxMessagesWithBytesLimit(size.Batch, size.MaxBytes),
