@@ -25,12 +25,13 @@ const (
 	postponed   outcome = "postponed" // failed, with a long Retry-After
 	rejected    outcome = "rejected"  // failed permanently
 	busy        outcome = "busy"
+	snoozed     outcome = "snoozed"
 	interrupted outcome = "interrupted" // the caller did not wait for the response
 )
 
 var (
-	statusCodes = map[outcome]int{succeeded: 200, declined: 402, failed: 500, postponed: 500, rejected: 400, busy: 429}
-	retryAfter  = map[outcome]time.Duration{postponed: 5 * time.Minute, busy: 15 * time.Second}
+	statusCodes = map[outcome]int{succeeded: 200, declined: 402, failed: 500, postponed: 500, rejected: 400, busy: 429, snoozed: 202}
+	retryAfter  = map[outcome]time.Duration{postponed: 5 * time.Minute, busy: 15 * time.Second, snoozed: 15 * time.Second}
 )
 
 // explanation is the body of every response that reports a failure.
@@ -48,6 +49,9 @@ type call struct {
 	outcome          outcome
 	terminated       bool // the command received SIGTERM
 	concurrent       int  // how many calls of the subject were running, including this one
+
+	// A transactional Go handler counts the successful calls of its subject that another connection sees as uncommitted.
+	uncommitted, uncommittedWithKey int
 }
 
 // endpoint is the service that HTTP handlers and commands call. It records every call.
@@ -89,10 +93,12 @@ func (e *endpoint) serve(w http.ResponseWriter, r *http.Request) {
 		name: payload.Name, process: r.PathValue("process"), attempt: attempt, cursor: r.Header.Get("Jetbox-Cursor"),
 	}
 	result := e.begin(c)
-	if result == "" {
+	if behavior(r.PathValue("behavior")) == undecodable {
+		result = failed
+	} else if result == "" {
 		result = e.perform(r, behavior(r.PathValue("behavior")), c)
 	} else if r.PathValue("kind") == string(viaCommand) && result != rejected {
-		result = failed // a command can neither be busy nor choose its retry delay
+		result = failed // a command cannot be busy, snooze, or choose its retry delay
 	}
 	if behavior(r.PathValue("behavior")) == answers && result == declined {
 		duration = 0 // see commitAfterReplying
@@ -181,7 +187,9 @@ func respond(w http.ResponseWriter, result outcome, name string) {
 	if result == declined {
 		w.Header().Set("Jetbox-Declined", "true")
 	}
-	if delay := retryAfter[result]; delay > 0 {
+	if delay := retryAfter[result]; result == snoozed {
+		w.Header().Set("Jetbox-Snooze", fmt.Sprint(delay.Seconds()))
+	} else if delay > 0 {
 		w.Header().Set("Retry-After", fmt.Sprint(delay.Seconds()))
 	}
 	w.WriteHeader(statusCodes[result])

@@ -40,10 +40,12 @@ const (
 	savesCursor   behavior = "saves-cursor"   // commands only; also fails twice
 	answers       behavior = "answers"        // not SQL; reports a failure, and commits an answer before or just after that
 	claims        behavior = "claims"         // not SQL; calls jetbox.claim
+	undecodable   behavior = "undecodable"    // not for scripts; see reportUndecodable
+	batches       behavior = "batches"        // SQL only; a Go program uses OnBatch, whose jobs may share a transaction despite a rule
 )
 
 var sqlFunctions = map[behavior]string{
-	succeeds: "app.handle", flaky: "app.flaky", fails: "app.fail", failsFirstJob: "app.fail_first", declines: "app.decline", enqueuesPages: "app.page",
+	succeeds: "app.handle", batches: "app.handle", flaky: "app.flaky", fails: "app.fail", failsFirstJob: "app.fail_first", declines: "app.decline", enqueuesPages: "app.page",
 }
 
 // Commands and requests run long enough that some are in flight when the broker is lost. By default they run for less than
@@ -111,6 +113,8 @@ CREATE TABLE app.sent (id uuid PRIMARY KEY, name text NOT NULL UNIQUE, want text
 	subject text NOT NULL, key text, at timestamptz NOT NULL DEFAULT clock_timestamp());
 CREATE TABLE app.effect (seq bigserial, subject text NOT NULL, key text, name text NOT NULL, detail text NOT NULL,
 	id uuid NOT NULL, attempt int NOT NULL, has_tenant boolean NOT NULL, at timestamptz NOT NULL DEFAULT clock_timestamp());
+CREATE TABLE app.go_call (subject text NOT NULL, key text NOT NULL, id uuid NOT NULL, xid xid8 NOT NULL);
+CREATE TABLE app.observation (id uuid NOT NULL, uncommitted int NOT NULL, uncommitted_with_key int NOT NULL);
 CREATE TABLE app.answer (id uuid NOT NULL, failure boolean NOT NULL, at timestamptz NOT NULL DEFAULT clock_timestamp());
 
 CREATE FUNCTION app.handle(m jetbox.message) RETURNS json LANGUAGE sql AS $$

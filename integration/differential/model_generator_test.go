@@ -173,7 +173,7 @@ func (g *generator) rule() script {
 
 func (g *generator) trouble() script {
 	which := []any{"subject", g.subject(), "key", oneOf(g, "", "x")}
-	return script{instruct(setEndpoint, append(which, "is", oneOf(g, failed, postponed, rejected, busy, busy))...), instruct(setEndpoint, which...)}[:1+g.IntN(2)]
+	return script{instruct(setEndpoint, append(which, "is", oneOf(g, failed, postponed, rejected, busy, snoozed))...), instruct(setEndpoint, which...)}[:1+g.IntN(2)]
 }
 
 func (g *generator) deployment() script {

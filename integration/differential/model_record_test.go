@@ -209,13 +209,14 @@ func (p *performance) complete(ctx context.Context) (*history, error) {
 
 // effects returns the committed calls of the SQL handlers.
 func (p *performance) effects(ctx context.Context) ([]call, error) {
-	rows, err := p.db.Query(ctx, `SELECT id::text, subject, coalesce(key, ''), name, attempt, has_tenant, at FROM app.effect ORDER BY at`)
+	rows, err := p.db.Query(ctx, `SELECT id::text, subject, coalesce(key, ''), name, attempt, has_tenant, at, coalesce(uncommitted, 0), coalesce(uncommitted_with_key, 0)
+		FROM app.effect LEFT JOIN app.observation USING (id) ORDER BY at`)
 	if err != nil {
 		return nil, err
 	}
 	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (call, error) {
 		c := call{outcome: succeeded}
-		err := row.Scan(&c.id, &c.subject, &c.key, &c.name, &c.attempt, &c.hasTenant, &c.began)
+		err := row.Scan(&c.id, &c.subject, &c.key, &c.name, &c.attempt, &c.hasTenant, &c.began, &c.uncommitted, &c.uncommittedWithKey)
 		c.ended = c.began
 		return c, err
 	})

@@ -28,6 +28,9 @@ var (
 // modelSeeds run by default. They were chosen because they are short, and together use nearly every instruction and feature.
 var modelSeeds = []uint64{1030, 1045, 1074, 1081, 1084, 1108, 1109, 1156}
 
+const goHandlerUnderRules = "handler subject=a via=sql does=succeeds; start go=true; stop; rule subject=a ordered=true; wait seconds=5; " +
+	"send name=g1 subject=a count=40 keys=x,y; wait seconds=3"
+
 // modelScripts cover combinations that few seeds produce.
 var modelScripts = map[string]string{
 	"jobs that outlive the retention": "handler subject=a via=http; handler subject=b via=sql; endpoint subject=a is=rejected; pause subject=b; " +
@@ -42,6 +45,10 @@ var modelScripts = map[string]string{
 		"wait seconds=15; endpoint subject=a; retry; wait seconds=12",
 	"a new rate limit on retries": "handler subject=a via=http does=fails-twice; send name=g1 subject=a count=20; wait seconds=4; " +
 		"rule subject=a per-second=2; wait seconds=10",
+	"a Go handler under rules": goHandlerUnderRules + "; rule subject=a at-once=1; wait seconds=5; send name=g2 subject=a count=20; wait seconds=3",
+	"undecodable payloads":     "handler subject=a via=http; start go=true; stop; send name=g1 subject=a count=6; wait seconds=8",
+	"a snoozed key": "handler subject=a via=http; endpoint subject=a key=x is=snoozed; send name=g1 subject=a count=6 keys=x,y; wait seconds=4; " +
+		"start go=true; stop; wait seconds=13; endpoint subject=a key=x",
 	"unique jobs without a handler": "handler subject=a via=http; configure subject=a queue=none; start; stop; " +
 		"send name=g1 subject=a count=1 unique=true; wait seconds=3; send name=g2 subject=a count=1 unique=true; wait seconds=3; " +
 		"configure subject=a queue=default; start; stop",
@@ -72,6 +79,17 @@ func TestModel_RareCombinationsObeyTheRules(t *testing.T) {
 			judge(t, binary, parseScript(text))
 		})
 	}
+}
+
+// A batch handler's jobs share their transaction on purpose, which a handler for single jobs must never observe.
+func TestModel_NoticesOrderedJobsThatShareATransaction(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	found, dir := play(t, binaryUnderTest(t), parseScript(strings.Replace(goHandlerUnderRules, string(succeeds), string(batches), 1)))
+	if !shows(found, "rule 5: an ordered job starts before the previous one is committed") {
+		t.Fatalf("the model has found %v, and its logs are in %s", found, dir)
+	}
+	removeLogs(t, dir)
 }
 
 // judge runs a script, and fails the test if it shows a violation.
