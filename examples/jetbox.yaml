@@ -98,7 +98,7 @@ worker:
   # subjects: [jobs.email, jobs.invoice, jobs.thumbnail, jobs.card]
   batch: 500 # the maximum number of messages per transaction
   concurrency: 8 # how many batches run concurrently, each on its own Postgres connection; the default is lower on a small database
-  calls: 32 # how many HTTP requests and commands run concurrently
+  # calls: 32 # the most concurrent HTTP requests and commands; unless it is set, each handler starts with 4
   handler_timeout: 30s # an attempt fails if the handler takes longer than this
   ack_wait: 30s # how long NATS waits for an unresponsive worker before it redelivers a message (ACK_WAIT)
   max_attempts: 5 # attempts before a message becomes a dead letter, unless its handler sets give_up_after
@@ -125,6 +125,7 @@ worker:
   #     give_up_after: 3d # retry a failing message for this long, instead of up to max_attempts times
   #   - subject: jobs.invoice
   #     http: https://billing.example.com/hook
+  #     final_statuses: [410, 422] # statuses that are not retried; by default, most 3xx and 4xx
   #     headers: {X-Team: billing}
   #     headers_from_env: {Authorization: BILLING_AUTHORIZATION} # or BILLING_AUTHORIZATION_FILE
   #     sign_with: BILLING_SECRET # adds the headers of Standard Webhooks; or BILLING_SECRET_FILE

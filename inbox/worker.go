@@ -68,8 +68,8 @@ func (w *Worker) Prepare(ctx context.Context) error {
 }
 
 // Run processes messages until ctx is done. It then finishes the running handlers, returns the other messages to NATS after a tenth
-// of DrainTimeout, and returns nil. It returns an error only if it cannot recover by itself: the schema or a function is missing, the
-// durable consumer has an unsuitable configuration, or too many handlers ignore their context.
+// of DrainTimeout, and returns nil. It returns an error only if it cannot recover by itself: the schema or a function is missing, or the
+// durable consumer has an unsuitable configuration.
 func (w *Worker) Run(ctx context.Context) error {
 	w.budget.Fit(int(w.db.Stat().MaxConns()))
 	g, ctx := errgroup.WithContext(ctx)
