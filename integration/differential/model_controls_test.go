@@ -83,6 +83,16 @@ var controls = map[string]func(*history, *job){
 		j.handler.does, j.runs = savesCursor, []run{runOf(21, 22, failed), j.runs[0]}
 	},
 
+	"rule 4: a job starts during its snooze": func(_ *history, j *job) { j.runs = []run{runOf(21, 22, snoozed), j.runs[0]} },
+	"rule 5: an ordered job starts before the previous one is committed": func(h *history, j *job) {
+		h.addEvent(setRule, 1, rule{ordered: true})
+		j.runs[0].uncommittedWithKey = 1
+	},
+	"rule 5: a concurrency limit is exceeded by uncommitted jobs": func(h *history, j *job) {
+		h.addEvent(setRule, 1, rule{atOnce: 2})
+		j.runs[0].uncommitted = 2
+	},
+
 	"rule 3: a job runs twice at the same time": func(_ *history, j *job) { j.runs = []run{runOf(21, 30, interrupted), j.runs[0]} },
 	"rule 3: a finished call is repeated":       func(_ *history, j *job) { j.runs = append(j.runs, runOf(30, 31, succeeded)) },
 	"rule 3: a command is killed without SIGTERM": func(_ *history, j *job) {

@@ -53,6 +53,9 @@ func waitsForItself(h *history, j *job, w span) bool {
 		return false
 	}
 	last := earlier[len(earlier)-1]
+	if last.outcome == snoozed {
+		return w.from < last.to+retryAfter[snoozed]
+	}
 	if last.outcome == postponed {
 		return !slices.ContainsFunc(h.events, func(e event) bool {
 			return e.verb == retry && !e.failed && e.filter.selects(j) && e.from > last.to+slack && e.to < w.from

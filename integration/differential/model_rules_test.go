@@ -218,13 +218,17 @@ func neverRunsTwice(h *history, report reporter) {
 // staysCancelledOrPaused checks rule 4.
 func staysCancelledOrPaused(h *history, report reporter) {
 	for _, j := range h.jobs {
-		for _, r := range j.runs {
+		for i, r := range j.runs {
 			for _, e := range h.events {
 				// If a job that may be merged is cancelled with a filter on its payload, rule 1 checks the cancellation instead.
 				if e.verb == cancel && !e.failed && e.filter.selects(j) && (e.filter.payload == "" || !j.messages.uniqueKey) &&
 					j.origin < e.from && r.from > e.to+slack && !h.happened(span{e.from, r.from}, nil, redrive) {
 					report("a cancelled job starts", j, "cancelled at", e.to)
 				}
+			}
+			if before := j.runs[max(i-1, 0)]; i > 0 && before.outcome == snoozed && r.began.Sub(before.ended) < retryAfter[snoozed]-slack &&
+				!h.crashed(before.span) && !h.happened(span{before.from, r.from}, nil, retry, redrive, stopProcess, passDays) {
+				report("a job starts during its snooze", j)
 			}
 			for _, p := range h.periods(pause, resume) {
 				if p.filter.selects(j) && p.certainly.widened(-slack, -tickInterval).covers(span{r.from, r.from}) {
@@ -251,6 +255,11 @@ func obeysOrderAndLimits(h *history, report reporter) {
 			running := where(runs[:i+1], func(o run) bool { return o.outcome != interrupted && o.ended.After(r.began) && !h.crashed(o.span) })
 			if p.rule.atOnce > 0 && len(running) > p.rule.atOnce && !h.happened(r.widened(r.from-running[0].from+slack, 0), nil, cancel) && !h.answeredDuring(running) {
 				report("a concurrency limit is exceeded", nil, len(running), "calls at", r.from)
+			}
+			if calm := !h.crashed(r.span) && !h.happened(r.widened(slack, 0), nil, cancel); calm && p.rule.ordered && r.uncommittedWithKey > 0 {
+				report("an ordered job starts before the previous one is committed", nil, r.name)
+			} else if calm && p.rule.atOnce > 0 && r.uncommitted >= p.rule.atOnce {
+				report("a concurrency limit is exceeded by uncommitted jobs", nil, r.name)
 			}
 			for n, later := range runs[i:] {
 				// A window may contain as many calls as the rate allows, plus a burst of one second's worth. The calls may reach the
