@@ -163,4 +163,3 @@ func TestWorker_WaitsWhileTheOriginalOfItsDatabaseIsAtWork(t *testing.T) {
 	e.eventuallySettled()
 	e.wantEffects(1)
 }
-

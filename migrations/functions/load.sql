@@ -31,7 +31,8 @@ BEGIN
 	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
 			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
 		EXISTS (SELECT FROM jetbox.start_check) AS checks,
-		ARRAY (SELECT k.id FROM unnest(ids) AS k (id) WHERE jetbox.id_day(k.id) NOT IN ('-infinity', current_date - 1, current_date, current_date + 1)) AS unusual
+		ARRAY (SELECT k.id FROM unnest(ids) AS k (id)
+			WHERE (k.id < (SELECT jetbox.first_id(current_date - 1)) OR k.id >= (SELECT jetbox.first_id(current_date + 2))) AND jetbox.id_day(k.id) <> '-infinity') AS unusual
 	INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days) f;
 	IF exist.history AND early <> '{}' THEN
 		RETURN QUERY SELECT e.id, e.kind, 0, '', '', e.remaining, interval '0', '', '', 0::bigint, NULL::text[]

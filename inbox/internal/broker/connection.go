@@ -187,15 +187,20 @@ func (c *Connection) poll(ctx context.Context, n int, accept func(*delivery.Deli
 	return nil
 }
 
-// awaitLull waits until NATS has sent nothing for 20 ms, and gives up after 200 ms. Unsubscribing without this wait
+// awaitLull waits until NATS has had nothing to send for 20 ms, and gives up after a second. Unsubscribing without this wait
 // would cause the messages in transit to be redelivered.
+//
+// Silence alone could mean that the server is stalled. So each round also sends a request that no message fits into, whose
+// reply follows the messages that the server has already assigned to this worker.
 func (c *Connection) awaitLull() {
-	for range 10 {
-		before := c.arrived.Load()
-		time.Sleep(20 * time.Millisecond)
-		if c.arrived.Load() == before {
-			return
+	const lull = 20 * time.Millisecond
+	for until, before := time.Now().Add(time.Second), int64(-1); time.Now().Before(until) && c.arrived.Load() != before; {
+		before = c.arrived.Load()
+		pause := time.After(lull)
+		if reply, err := c.consumer.FetchBytes(1, jetstream.FetchMaxWait(lull)); err == nil { // otherwise only the pause remains
+			<-reply.Messages()
 		}
+		<-pause
 	}
 }
 

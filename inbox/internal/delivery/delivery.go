@@ -128,6 +128,11 @@ func (d *Delivery) MustRunAlone() bool {
 	return !d.Finished && (d.Handler.Outside || d.EndsWithAnswer() || d.IsLarge() || d.IsSuspect() || d.Unaccounted())
 }
 
+// MayPrefetch reports whether the messages that are waiting behind d may run in its transaction.
+func (d *Delivery) MayPrefetch() bool {
+	return d.Head == nil && d.Handler != nil && !d.Handler.Single && !d.Handler.NeedsOwnTransaction()
+}
+
 // RunsOutside reports whether d's handler still has to be called, outside of a transaction.
 func (d *Delivery) RunsOutside() bool { return !d.Finished && d.State == New && d.Handler.Outside }
 

@@ -6,9 +6,13 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-// goTxTime limits the estimated work in a batch that a Go handler's message may join. A slower handler gains nothing from sharing a
-// transaction, and the worker cannot interrupt it in order to commit the messages before it.
-const goTxTime = 100 * time.Millisecond
+const (
+	// slowGoTx is the average duration above which a Go handler's message joins no other messages. Such a handler gains nothing from
+	// sharing a transaction, and the worker cannot interrupt it in order to commit the messages before it.
+	slowGoTx = 50 * time.Millisecond
+	// goTxWork limits the estimated work in a batch that a Go handler's message may join.
+	goTxWork = 250 * time.Millisecond
+)
 
 // batch is a batch that is being filled.
 type batch struct {
@@ -27,7 +31,7 @@ func (b *batch) hasRoomFor(d *delivery.Delivery) bool {
 	case b.alone, d.Alone, len(b.ds) >= b.limit, b.bytes >= 4<<20, b.work >= soon:
 		return false
 	}
-	return !callsGoTx(d) || b.goTx < delivery.MaxSavepoints && b.work+duration(d) <= goTxTime
+	return !callsGoTx(d) || b.goTx < delivery.MaxSavepoints && duration(d) <= slowGoTx && b.work < goTxWork
 }
 
 func (b *batch) add(d *delivery.Delivery) {

@@ -81,7 +81,9 @@ func (l *load) takeTurns(b *pgx.Batch) {
 	})
 	unhandled := delivery.Those(ds, (*delivery.Delivery).IsUnhandled)
 	Ask(b, ds, take, []any{&may, &rule, &version}, takeTurnsSQL, delivery.IDs(ds), turns, !endsLater, delivery.IDs(finished), delivery.IDs(unhandled))
-	Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = d.Head == nil }, nil, leadsSQL, delivery.IDs(ds))
+	if ds = delivery.Those(ds, (*delivery.Delivery).MayPrefetch); len(ds) > 0 {
+		Ask(b, ds, func(d *delivery.Delivery) { d.HasSuccessors = true }, nil, leadsSQL, delivery.IDs(ds))
+	}
 }
 
 const earlierTurnsSQL = `SELECT * FROM jetbox.earlier_turns($1, $2)`

@@ -3,8 +3,10 @@ package transact
 import (
 	"context"
 
+	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -18,6 +20,7 @@ type statements struct {
 	cached    bool                                    // pgx caches the statements of this connection
 	described map[string]*pgconn.StatementDescription // nil for a text that is not a single statement
 	builder   pgx.ExtendedQueryBuilder
+	args      []any // a buffer for isSafe
 }
 
 // maxStatements limits the size of statements.described. It is well below the size of pgx's cache.
@@ -37,7 +40,17 @@ func statementsOf(conn *pgx.Conn) *statements {
 
 func (s *statements) isSafe(q *pgx.QueuedQuery) bool {
 	description := s.described[q.SQL]
-	return description != nil && !hasOptions(q) && s.builder.Build(s.conn.TypeMap(), description, q.Arguments) == nil
+	if description == nil || hasOptions(q) || len(q.Arguments) != len(description.ParamOIDs) {
+		return false
+	}
+	s.args = append(s.args[:0], q.Arguments...)
+	defer clear(s.args)
+	for i, arg := range s.args {
+		if _, ok := arg.(uuid.UUID); ok && description.ParamOIDs[i] == pgtype.UUIDOID {
+			s.args[i] = nil // encoding it cannot fail, and is slow
+		}
+	}
+	return s.builder.Build(s.conn.TypeMap(), description, s.args) == nil
 }
 
 // learn describes the new statements among queries, which are about to run. Nothing may have happened since the last savepoint.

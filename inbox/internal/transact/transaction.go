@@ -176,8 +176,7 @@ func (t *Transaction) KeepLocks() { t.fresh = false }
 
 // Triage returns the deliveries in ds whose handler has to run in t. It finishes the others, or adds them to t.Unstarted.
 //
-// A Go handler's message counts as running until it has been committed, so it shares t with no other message of its key, and no
-// successors are prefetched for it.
+// A Go handler's message counts as running until it has been committed, so it shares t with no other message of its key.
 func (t *Transaction) Triage(ds []*delivery.Delivery) (todo []*delivery.Delivery) {
 	closed := map[string]bool{} // has an entry for each key in todo, which is true if no further message may join
 	for _, d := range ds {
@@ -194,7 +193,6 @@ func (t *Transaction) Triage(ds []*delivery.Delivery) (todo []*delivery.Delivery
 			if d.Env.Key != "" {
 				closed[d.Env.Key] = h.IsGoTx()
 			}
-			d.HasSuccessors = d.HasSuccessors && !h.IsGoTx() && !h.NeedsOwnTransaction()
 			todo = append(todo, d)
 		}
 	}
