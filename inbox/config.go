@@ -46,8 +46,9 @@ type WorkerConfig struct {
 	BatchSize int
 	// Concurrency is how many batches run at once, each on a connection to Postgres: see Connections. Zero means 8.
 	Concurrency int
-	// Calls is the maximum number of concurrent calls of the handlers created with On. A handler gets fewer while its calls time out or
-	// are busy. Zero means 32, and that each handler starts with four concurrent calls, unless its timeout is above 30 s.
+	// Calls is the maximum number of concurrent calls of the handlers created with On. A handler's concurrency is reduced while its calls time
+	// out or report that they are busy. Zero means 32, in which case each handler starts with four concurrent calls, unless its timeout is
+	// above 30 s.
 	Calls int
 	// Queues declares named queues, to which [Handler.InQueue] assigns handlers. Each queue uses a consumer of its own, named after
 	// Consumer and the queue, as in worker-bulk. The stream must be a work queue.

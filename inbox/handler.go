@@ -83,7 +83,7 @@ func Handle[T, R any](subject string, fn func(ctx context.Context, msg Message[T
 type Limits struct {
 	// MaxAttempts is how many attempts a message gets. Zero means the worker's.
 	MaxAttempts int
-	// GiveUpAfter is how long a message that fails is tried again, from its first attempt on.
+	// GiveUpAfter is how long a failing message is retried, measured from its first attempt.
 	// The waits between its attempts grow from the worker's RetryDelay to hours, and use no place in the stream. With
 	// MaxAttempts, the limit that is reached first counts. Without it, any number of attempts may fail. Zero means that
 	// only the number of attempts counts.

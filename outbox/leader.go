@@ -110,7 +110,7 @@ func (l *leader) lead(ctx context.Context) (err error) {
 	return l.Run(ctx)
 }
 
-// warnOfPublications logs the publications whose subscribers will stop at the inbox's next partition.
+// warnOfPublications logs the publications whose subscribers will stop replicating when the inbox gets its next partition.
 func (l *leader) warnOfPublications(ctx context.Context, conn *pgx.Conn) {
 	list, err := database.Collect[struct{ Found, Fix string }](ctx, conn, "check the publications", database.FragilePublicationsSQL)
 	if err != nil { // the relay works without this check

@@ -78,7 +78,7 @@ func (s *settings) newAPIServer(ctx context.Context, f apiFlags, db *pgxpool.Con
 	d := &apiServer{addr: addr, open: f.InsecureListen || f.LocalPort || ok && tcp.IP.IsLoopback()}
 	pages := s.sharedPool
 	if d.pool = pages; pages == nil {
-		if pages, err = s.pool(ctx, db, dashboard.MaxConns); err != nil { // of its own: who looks keeps no job waiting
+		if pages, err = s.pool(ctx, db, dashboard.MaxConns); err != nil { // a separate pool, so that dashboard users delay no jobs
 			return nil, err
 		}
 		if d.pool, err = s.pool(ctx, db, api.MaxConns); err != nil {

@@ -154,7 +154,7 @@ func (c doctorCommand) heldUp(ctx context.Context, conn *pgx.Conn, js jetstream.
 	for _, h := range holdups.Find(facts) {
 		idle := h.Messages == 0 && slices.Contains([]string{holdups.NoRelay, holdups.NATSAway, holdups.StreamGone}, h.Check)
 		backlog := h.Check == holdups.Growing && h.Subject != ""
-		if !idle && !backlog && h.Check != holdups.DeadLetters { // these are no mistake of the installation, and scripts build on the exit code
+		if !idle && !backlog && h.Check != holdups.DeadLetters { // these are not installation errors, and scripts rely on the exit code
 			fix := step(h, upDatabaseFlags{c.databaseFlags, c.DataDir}, consumerFlags{natsFlags: c.natsFlags, Config: c.Config})
 			found = append(found, doctor.Finding{Level: doctor.Warning, Check: h.Check, Found: h.What + " " + h.Why, Fix: fix})
 		}

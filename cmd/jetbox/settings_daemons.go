@@ -105,7 +105,8 @@ func (s *settings) newRelay(db *pgx.ConnConfig) (*outbox.Relay, error) {
 	return outbox.NewRelay(db, s.dialFor(db, "relay"), s.broker().RelayConfig(db, cfg))
 }
 
-// sizeWorker fits the worker into the connection limit of Postgres, of which the rest of the process uses others.
+// sizeWorker fits the worker into the connection limit of Postgres. The argument "others" is the number of connections that the rest of the
+// process uses.
 func (s *settings) sizeWorker(ctx context.Context, db *pgxpool.Config, limit, others int) {
 	if s.workerPool = db.MaxConns; !setsPoolSize(db) {
 		s.workerPool = int32(node.FitWorker(ctx, &s.worker, limit, others, s.log))

@@ -60,7 +60,7 @@ func (s *settings) workerBeats(db *pgx.ConnConfig, worker *inbox.Worker) (beats 
 		if i == 0 && s.sharedPool != nil {
 			connections = int(s.workerPool) + 1 // for the list of running calls
 		} else if i == 0 {
-			connections = int(s.workerPool) + 2 // and for the heartbeats
+			connections = int(s.workerPool) + 2 // for the list of running calls and for the heartbeats
 		}
 		consumer, attempts := streams.QueueConsumer(s.worker.Consumer, queue), s.maxAttempts(queue)
 		processed := telemetry.RateOf(s.metrics, "inbox_processed_messages_total", prometheus.Labels{"consumer": consumer, "outcome": "committed"})

@@ -91,7 +91,7 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 	if err != nil {
 		return err
 	}
-	if s.sharedPool != nil && !node.SetsConcurrency(s.worker) { // otherwise the worker is smaller too, and has logged that
+	if s.sharedPool != nil && !node.SetsConcurrency(s.worker) { // otherwise the worker has been shrunk too, which logs the low limit
 		s.log.LogAttrs(ctx, slog.LevelInfo, "Postgres has a low connection limit, so the API and the dashboard share one pool", slog.Int("limit", limit))
 	}
 	d, err := s.newAPIServer(ctx, c.apiFlags, own.db, s.port.Addr)

@@ -17,8 +17,8 @@ import (
 var ErrPooler = errors.New("the database URL points to a connection pooler in transaction or statement mode, such as PgBouncer, " +
 	"but the relay and migrations need a session of their own: use a URL that points directly to Postgres, or to a pooler in session mode")
 
-// isFromPooler reports whether e comes from PgBouncer, which uses one code for all of its errors. Postgres also names the routine
-// that raised an error.
+// isFromPooler reports whether e comes from PgBouncer, which uses one code for all of its errors. Unlike PgBouncer, Postgres also names the
+// routine that raised an error.
 func isFromPooler(e *pgconn.PgError) bool { return e.Code == "08P01" && e.Routine == "" }
 
 // poolerErrors maps PgBouncer's messages, which are never translated, to the codes of Postgres.

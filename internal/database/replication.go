@@ -1,8 +1,8 @@
 package database
 
-// FragilePublicationsSQL finds the publications whose subscribers stop at the inbox's next partition, because they lack that table. It
-// returns the problem and its remedy. Postgres shows which publications a slot uses only while a subscriber is connected, and only
-// to privileged roles. Otherwise any slot of the built-in logical replication counts.
+// FragilePublicationsSQL finds the publications whose subscribers will stop replicating when the inbox gets its next partition, because
+// they lack that table. It returns the problem and its remedy. Postgres shows which publications a slot uses only while a subscriber is
+// connected, and only to privileged roles. Without that information, the query considers every slot that uses the built-in logical replication.
 const FragilePublicationsSQL = `
 SELECT format('publication %I includes the inbox, which gets a new partition every week: a Postgres subscriber on slot %s lacks that table, '
 		'and then stops replicating all tables', p.pubname, string_agg(s.slot_name::text, ' or ' ORDER BY s.slot_name)) AS found,

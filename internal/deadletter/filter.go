@@ -28,7 +28,7 @@ type Filter struct {
 	Whole      bool        // Reason is all that Groups shows: the letters of one group
 	Before     time.Time   // died before; zero is any time. Letters with a time to come are older: the clock was ahead
 	Except     []uuid.UUID // not these
-	From       uuid.UUID   // no UUIDv7 that is lower, unless it is pinned or a letter of the relay; zero is any
+	From       uuid.UUID   // excludes lower UUIDv7s, except pinned IDs and the relay's letters; zero means no limit
 	Old        bool        // only those that From leaves out
 	Force      bool        // a redrive does not set From
 	Unfollowed bool        // on_dead has sent no message for them

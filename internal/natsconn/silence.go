@@ -16,7 +16,7 @@ func Watch(ctx context.Context, nc *nats.Conn) error {
 	return wait.Silence(ctx, "NATS", nc.FlushWithContext)
 }
 
-// dropSilentServers makes a connection leave a server that has sent nothing for wait.MaxSilence. Pings alone cannot do that while the
+// dropSilentServers makes the client disconnect from a server that has sent nothing for wait.MaxSilence. Pings alone cannot do that while the
 // client is busy: once the socket's buffer is full, a blocked write holds the lock that the pings need. It must be the last option.
 func dropSilentServers(o *nats.Options) error {
 	o.PingInterval, o.MaxPingsOut = wait.MaxSilence/4, max(o.MaxPingsOut, 3)
@@ -41,7 +41,7 @@ func (d watchingDialer) Dial(network, address string) (net.Conn, error) {
 	return watchedConn{conn}, nil
 }
 
-// SkipTLSHandshake passes on the choice of an application's dialer.
+// SkipTLSHandshake delegates to the application's dialer.
 func (d watchingDialer) SkipTLSHandshake() bool {
 	own, ok := d.CustomDialer.(interface{ SkipTLSHandshake() bool })
 	return ok && own.SkipTLSHandshake()

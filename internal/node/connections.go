@@ -19,9 +19,9 @@ func RelayConnections(cfg outbox.RelayConfig) (standby, leader int) {
 	return standby, 3 + 2*max(len(cfg.Streams), 1) + len(cfg.Subscriptions)
 }
 
-// FitWorker returns the size of the worker's pool, such that the process takes at most half of the limit connections that Postgres
-// allows. others is the number of the process's connections that are not the worker's. If the default size does not fit, FitWorker
-// lowers cfg.Concurrency and logs that. It leaves a concurrency that the user has set alone.
+// FitWorker returns the size of the worker's pool, such that the process uses at most half of limit, the number of connections that
+// Postgres allows. The argument "others" is the number of connections that the rest of the process uses. If the default size does not fit,
+// FitWorker lowers cfg.Concurrency and logs that. It never changes a concurrency that the user has set.
 func FitWorker(ctx context.Context, cfg *inbox.WorkerConfig, limit, others int, log *slog.Logger) int {
 	others++ // the list of running calls has a connection outside of the pool
 	size := max(limit/2-others, minPool)

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// MaxSilence is how long a relay or a worker carries on without an answer from NATS or Postgres.
+// MaxSilence is how long a relay or a worker keeps working without an answer from NATS or Postgres.
 const MaxSilence = 10 * time.Second
 
 // ErrCutOff means that a server has not answered for MaxSilence.

@@ -36,8 +36,8 @@ $$;
 -- start_using_answers makes answers_are_used return true, and waits for any open worker transactions that skipped lock_answers.
 -- jetbox.answer calls it until jetbox.answer_hint is positive, which shows that another answer has already finished waiting.
 --
--- A transaction that stays open after it has recorded a job, as that of a test does, must call it first. That transaction then
--- locks only its own jobs, instead of blocking the first answer to any job.
+-- A transaction that stays open after it has recorded a job, such as a test's transaction, must call start_using_answers first. That
+-- transaction then locks only its own jobs, instead of blocking the first answer to any job.
 CREATE OR REPLACE FUNCTION jetbox.start_using_answers() RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
 	PERFORM setval('jetbox.answer_hint', 0) WHERE NOT jetbox.answers_are_used();

@@ -25,7 +25,7 @@ BEGIN
 	RETURN NULL;
 END $$;
 
--- discard_all precedes a TRUNCATE, which fires no row triggers.
+-- discard_all deletes the dead letters before a TRUNCATE, because TRUNCATE fires no row triggers.
 CREATE OR REPLACE FUNCTION jetbox.discard_all() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
 	SET CONSTRAINTS jetbox.settle_deleted IMMEDIATE;

@@ -23,8 +23,8 @@ CREATE OR REPLACE FUNCTION jetbox.store_queue_pause(stream text, consumer text, 
 	UPDATE jetbox.subject_pause p SET stream = $1, consumer = $2, subjects = $4 WHERE (p.pattern, p.holder) = ($1 || ' ' || $2, $3)
 $$;
 
--- pause_queue pauses a queue until the given time, or resumes it if that time has passed. Resuming a queue also takes its subjects out
--- of the pauses of other queues, from which they have moved. The result is false if Postgres knows neither the queue nor a pause of it.
+-- pause_queue pauses a queue until the given time, or resumes it if that time has passed. Resuming a queue also removes its subjects from
+-- the pauses of the queues that they belonged to before. The result is false if Postgres has no record of the queue or of a pause for it.
 CREATE OR REPLACE FUNCTION jetbox.pause_queue(stream text, consumer text, until timestamptz, actor text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 DECLARE
@@ -49,7 +49,7 @@ BEGIN
 	RETURN true;
 END $$;
 
--- queue_paused_until returns until when all subjects of a queue are covered by pauses of queues, or NULL if some subject is not.
+-- queue_paused_until returns the time until which queue pauses cover all subjects of a queue, or NULL if any subject is not covered.
 CREATE OR REPLACE FUNCTION jetbox.queue_paused_until(stream text, consumer text) RETURNS timestamptz
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp SET jit = off AS $$
 	SELECT CASE WHEN count(*) = count(s.until) THEN min(s.until) END FROM (
@@ -65,7 +65,8 @@ BEGIN
 	RETURN EXISTS (SELECT FROM jetbox.subject_pause p WHERE (p.stream, p.consumer) = ($1, $2) AND p.until > clock_timestamp());
 END $$;
 
--- The remaining functions are for the daemons of schema 160, which expect NATS to enforce a pause. They see no pause that they could inherit.
+-- The remaining functions are for the daemons of schema 160, which expect NATS to enforce a pause. The functions report only a consumer's
+-- own pause, so these daemons never copy a pause from another consumer.
 CREATE OR REPLACE FUNCTION jetbox.pauses(stream text, name text) RETURNS TABLE (own boolean, filters text[], until timestamptz)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	SELECT true, jetbox.queue_subjects($1, $2), coalesce((SELECT max(p.until) FROM jetbox.subject_pause p WHERE (p.stream, p.consumer) = ($1, $2)), 'epoch')

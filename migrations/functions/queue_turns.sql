@@ -1,10 +1,11 @@
 -- Queues that share a limit take turns. turns.sql explains the tables.
 
--- promote_queues runs after next_turns has chosen messages under the rule s. It moves as many messages of each other queue to the front,
--- so that they get the next turns. It does nothing after those turns, so the usual order of messages and keys gets its share too.
+-- promote_queues runs after next_turns has chosen messages under the rule s. It moves the same number of messages from every other queue to
+-- the front, so that they get the next turns. It does nothing if any chosen message was itself promoted, so promoted turns alternate with
+-- turns in the usual order of messages and keys.
 --
--- Workers pass their turns on within a line, so a full concurrency limit may never return to next_turns. A message of another queue at
--- the front of the line prevents that. The queue that holds the most turns then counts as the chosen one.
+-- Workers pass their turns on within a line, so while a concurrency limit is fully used, next_turns may never get to choose. A message of
+-- another queue at the front of the line prevents that. The queue that holds the most turns then counts as the chosen one.
 CREATE OR REPLACE FUNCTION jetbox.promote_queues(s jetbox.subject, chosen uuid[], read_until timestamptz) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
 	served text;

@@ -55,8 +55,8 @@ BEGIN
 END $$;
 
 -- take_over notes that a consumer has got its subjects a moment ago.
--- It also has the relay compare the consumer's inbox from here on: floor is the last message of the stream that is not for it. If the
--- relay found that out by itself, a failover within these seconds could undo effects that nobody has compared.
+-- It also sets the position from which the relay compares the consumer's inbox: floor is the last message of the stream that is not meant
+-- for the consumer. If the relay found that out by itself, a failover within these seconds could undo effects that nobody has compared.
 CREATE OR REPLACE FUNCTION jetbox.take_over(stream text, name text, floor bigint) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	UPDATE jetbox.consumer c SET took_over_at = now(), confirmed = coalesce(c.confirmed, least((

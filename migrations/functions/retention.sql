@@ -47,7 +47,7 @@ CREATE OR REPLACE FUNCTION jetbox.first_id(day date) RETURNS uuid LANGUAGE sql I
 	SELECT rpad(lpad(to_hex((day - date '1970-01-01') * 86400000::bigint), 12, '0'), 32, '0')::uuid
 $$;
 
--- pin_ids pins those of ids that have no partition. The caller vouches that the inbox has not lost a record of them, and must commit
+-- pin_ids pins those of ids that have no partition. The caller guarantees that the inbox has not lost a record of them, and must commit
 -- before their messages are published.
 CREATE OR REPLACE FUNCTION jetbox.pin_ids(ids uuid[]) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
@@ -56,7 +56,7 @@ BEGIN
 	WHERE NOT jetbox.inbox_covers(d.day) ORDER BY 1 ON CONFLICT (message_id) DO UPDATE SET needed_at = now();
 END $$;
 
--- pin_unscheduled also covers a job that an application deletes in order to enqueue it at once under the same ID.
+-- pin_unscheduled also covers a job that an application deletes in order to enqueue it immediately under the same ID.
 CREATE OR REPLACE FUNCTION jetbox.pin_unscheduled() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 BEGIN
 	PERFORM jetbox.pin_ids(array_agg(u.message_id)) FROM unscheduled u HAVING count(*) > 0;
@@ -80,8 +80,8 @@ BEGIN
 	RETURN EXISTS (SELECT FROM jetbox.pinned_id p WHERE p.message_id = id) OR EXISTS (SELECT FROM jetbox.held_job h WHERE h.message_id = id);
 END $$;
 
--- request_retention records the retention that a program wants. The longest request applies. A request lapses when it has not been
--- renewed for its own length, or for a day if another configuration of the same consumer may have replaced it.
+-- request_retention records the retention that a program wants. The longest request applies. A request expires if it is not renewed within
+-- the retention that it asks for, or within a day if another configuration of the same consumer may have replaced it.
 CREATE OR REPLACE FUNCTION jetbox.request_retention(consumer text, subjects text[], retention interval) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	LOCK TABLE ONLY jetbox.inbox IN SHARE UPDATE EXCLUSIVE MODE; -- see maintain_inbox
@@ -90,7 +90,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp AS $$
 	DELETE FROM jetbox.retention_request r WHERE r.requested_at < now() - CASE WHEN r.consumer IN ($1, '') THEN '1 day' ELSE r.retention END;
 $$;
 
--- maintain_inbox creates the weekly partitions up to ahead from now, and removes what is older than the longest requested retention. Unless
+-- maintain_inbox creates the weekly partitions up to now() + ahead, and removes what is older than the longest requested retention. Unless
 -- the argument "retention" is NULL, it counts as a request. The results are the first day that has a partition, and the first later day
 -- that has none. A dropped partition is never created again, because an old duplicate would then look new.
 --
@@ -127,7 +127,8 @@ BEGIN
 	PERFORM jetbox.unpin_ids(first_day, end_day);
 	-- If the clock has jumped ahead, now() would delete too much: keep what is as young as the oldest partition.
 	PERFORM jetbox.delete_expired(least(now() - retention, first_day), first_day);
-	-- One week a call: a clock that jumps ahead for an hour is to take no more. inbox_day relies on the last two days in any time zone.
+	-- Drop at most one week per call, to limit the damage if the clock jumps ahead for an hour. Always keep the last two days, because
+	-- inbox_day relies on them in any time zone.
 	SELECT min(w) INTO old FROM jetbox.inbox_weeks() w WHERE w + 7 <= today - greatest(retention, '2 days');
 	IF old IS NOT NULL AND NOT jetbox.outbox_has_finished(old) THEN
 		-- Every worker queues behind us while we wait for the lock. Where workers are
@@ -155,7 +156,7 @@ BEGIN
 		AND NOT EXISTS (SELECT FROM jetbox.inbox twin WHERE (twin.message_id, twin.consumer) = (i.message_id, i.consumer) AND twin.day <> '-infinity' OFFSET 0);
 END $$;
 
--- delete_expired deletes the rows from before the cutoff that have no weekly partition to be dropped with. A record of an ID
+-- delete_expired deletes the rows that are older than the cutoff and are not removed by dropping a weekly partition. A record of an ID
 -- from the future stays pinned until its partition exists, because the ID will not be refused.
 CREATE OR REPLACE FUNCTION jetbox.delete_expired(cutoff timestamptz, first_day date) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
@@ -178,8 +179,8 @@ BEGIN
 	DELETE FROM jetbox.running WHERE expires_at < now();
 END $$;
 
--- drop_week drops a partition, and pins the IDs of that week that Postgres still holds. One statement reads all places, so it finds
--- a job that is moving between them. The records are moved under the lock, when no worker can add another.
+-- drop_week drops a partition, and pins the IDs of that week that Postgres still holds. A single statement reads all tables that can hold a
+-- job, so it finds a job that is moving between them. The records are moved under the lock, when no worker can add another.
 CREATE OR REPLACE FUNCTION jetbox.drop_week(week date) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
 	low CONSTANT uuid := jetbox.first_id(week);

@@ -39,7 +39,8 @@ BEGIN
 		DELETE FROM jetbox.running r WHERE r.message_id = this AND r.consumer = progress.consumer;
 		RETURN false;
 	END IF;
-	-- No worker lists a job that is waiting for its answer, so its progress lasts as long as the wait. An open answer is not waited for.
+	-- No worker lists a job that is waiting for its answer, so its progress lasts as long as the wait. SKIP LOCKED avoids waiting for an
+	-- uncommitted answer.
 	IF EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = this AND NOT a.early AND jetbox.shares_history(progress.consumer, a.consumer)) THEN
 		UPDATE jetbox.awaited a SET percent = coalesce(far, a.percent), note = coalesce(jetbox.shorten(progress.note, 200), a.note) WHERE a.ctid = ANY (ARRAY (
 			SELECT o.ctid FROM jetbox.awaited o WHERE o.message_id = this AND NOT o.early AND jetbox.shares_history(progress.consumer, o.consumer) FOR NO KEY UPDATE SKIP LOCKED));

@@ -15,7 +15,7 @@ BEGIN
 		WHERE p.until > clock_timestamp() AND p.key IN ('', paused_until.key) AND paused_until.subject ~ p.expression);
 END $$;
 
--- parking returns until when and why a consumer has to park a message: until the end of its pause, or until its subject is next
+-- parking returns how long a consumer has to park a message, and why: until the end of its pause, or until its subject is next
 -- checked for a handler (unhandled.sql). If neither applies, until is now and the reason is NULL.
 CREATE OR REPLACE FUNCTION jetbox.parking(subject text, key text, consumer text, OUT until timestamptz, OUT reason text)
 LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$

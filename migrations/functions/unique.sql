@@ -10,7 +10,7 @@
 -- takes the payload of the newest message, and its due time moves later.
 --
 -- On an ordered key, a message is merged only with its direct predecessor in the line, so that it overtakes no other message. Such
--- neighbors form a run, which is named by the id of its first row. All other messages have no run.
+-- neighbors form a run, which is identified by the id of its first row. All other messages have no run.
 --
 -- Merging loses no change. An application commits a change together with its message, and relies on a handler starting
 -- after that COMMIT. So a message may be merged only into one whose handler has not started. When a worker starts a

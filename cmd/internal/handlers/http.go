@@ -145,7 +145,7 @@ func (h *HTTP) post(ctx context.Context, to string, msg inbox.Message[[]byte], p
 	}
 	defer res.Body.Close()
 	body := window{size: maxResult + 1}
-	_, err = io.Copy(&body, res.Body) // read to the end, because the endpoint may work for as long as it writes
+	_, err = io.Copy(&body, res.Body) // read to the end, because the endpoint may still be working while it writes the response
 	return res, body.kept, err
 }
 

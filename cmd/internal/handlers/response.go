@@ -23,7 +23,7 @@ func saysNo(res *http.Response) bool {
 
 var errSnooze = errors.New("the header Jetbox-Snooze is invalid: send a number of seconds, such as 90, or an HTTP date")
 
-// judge returns the error that a response stands for, or nil if the job is done.
+// judge converts a response to an error, or returns nil if the job is done.
 func (h *HTTP) judge(res *http.Response, msg inbox.Message[[]byte]) error {
 	if value := res.Header.Get("Jetbox-Snooze"); value != "" {
 		if delay, ok := parseDelay(value); ok {
@@ -61,7 +61,7 @@ func (h *HTTP) isFinal(code int) bool {
 	return code < 500 && code != http.StatusTooManyRequests && !slices.Contains(passing, code)
 }
 
-// passing lists the statuses that may have nothing to do with the job: a wrong secret, the responses of a proxy during a deployment,
+// passing lists the transient statuses, which may have nothing to do with the job: a wrong secret, the responses of a proxy during a deployment,
 // and 409 while the first request with the same Idempotency-Key is still running.
 var passing = []int{
 	http.StatusUnauthorized, http.StatusNotFound, http.StatusProxyAuthRequired, http.StatusRequestTimeout, http.StatusConflict,

@@ -133,7 +133,8 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 	pulling, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	// Consume repeats its request when it expires. A request that went through a silent server must expire before a relay on that
-	// server has moved to another one. Otherwise the relay's next messages would be sent to it, and be stuck until AckWait has passed.
+	// server has moved to another one. Otherwise NATS would deliver the relay's next messages to that request, and they would be stuck until
+	// AckWait has passed.
 	size := streams.PullWithin(c.allows, c.conn.MaxPayload(), n, wait.MaxSilence/2)
 	consuming, err := c.consumer.Consume(func(m jetstream.Msg) { c.receive(ctx, m, accept) },
 		jetstream.StopAfter(n), jetstream.PullExpiry(size.Expires),
@@ -190,14 +191,14 @@ func (c *Connection) poll(ctx context.Context, n int, accept func(*delivery.Deli
 // awaitLull waits until NATS has had nothing to send for 20 ms, and gives up after a second. Unsubscribing without this wait
 // would cause the messages in transit to be redelivered.
 //
-// Silence alone could mean that the server is stalled. So each round also sends a request that no message fits into, whose
-// reply follows the messages that the server has already assigned to this worker.
+// Silence alone could mean that the server is stalled. So each round also sends a pull request that is too small for any message. Its reply
+// arrives after the messages that the server has already assigned to this worker.
 func (c *Connection) awaitLull() {
 	const lull = 20 * time.Millisecond
 	for until, before := time.Now().Add(time.Second), int64(-1); time.Now().Before(until) && c.arrived.Load() != before; {
 		before = c.arrived.Load()
 		pause := time.After(lull)
-		if reply, err := c.consumer.FetchBytes(1, jetstream.FetchMaxWait(lull)); err == nil { // otherwise only the pause remains
+		if reply, err := c.consumer.FetchBytes(1, jetstream.FetchMaxWait(lull)); err == nil { // if the request fails, rely on the pause alone
 			<-reply.Messages()
 		}
 		<-pause

@@ -11,7 +11,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// A queue's pause is stored in Postgres, and holds because a worker checks it before it starts a message
+// A queue's pause is stored in Postgres, and is enforced by the worker, which checks it before it starts a message
 // (migrations/functions/pauses.sql). This file only keeps the worker from fetching messages that it would have to park.
 
 // readPause reports whether all subjects of the queue are paused. If they are not, it also ends any pause in an embedded NATS server,

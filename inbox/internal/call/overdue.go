@@ -32,14 +32,14 @@ func (o *Overdue) Unwrap() error { return o.error }
 var errAbandoned = fmt.Errorf("%w: %w", verdict.ErrTimeout, verdict.ErrAbandoned)
 
 // await waits until the channel "returned" is closed, and returns an error if it gives up before that. ctx is the context of the call for
-// d, and work is done when the worker can wait no longer.
+// d, and the context "work" is cancelled when the worker can wait no longer.
 func (c *Call) await(work, ctx context.Context, d *delivery.Delivery, returned <-chan struct{}) error {
 	select {
 	case <-returned:
 	case <-ctx.Done():
 	}
 	h, timedOut := d.Handler, errors.Is(context.Cause(ctx), verdict.ErrTimeout)
-	if timedOut && h.Window.Running() > 1 { // a call that times out on its own says nothing about concurrency
+	if timedOut && h.Window.Running() > 1 { // a timeout of the only running call says nothing about concurrency
 		h.Window.Shrink(0)
 	}
 	if ctx.Err() == nil || closesWithin(context.Background(), returned, h.Limits.Grace+min(h.Limits.Timeout+h.Limits.Grace, 2*time.Second)) {

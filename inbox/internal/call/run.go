@@ -115,7 +115,7 @@ type outcome struct {
 	err     error
 }
 
-// invoke runs the handler, and stores how it has ended in o.
+// invoke runs the handler, and stores the outcome in o.
 func (c *Call) invoke(ctx context.Context, tx pgx.Tx, after After, o *outcome) {
 	o.err = errGoexit
 	defer func() {

@@ -46,13 +46,13 @@ type Delivery struct {
 	Called      bool // the handler has been called for this delivery, although the call may have been rolled back
 	AnswerRaced bool // a transaction for this delivery has been rolled back because of an answer
 	SelfAnswers bool // the handler seems to answer its own job in the worker's transaction
-	CallSize    int  // if not zero, a call has failed for an unknown message, so calls for this one have at most this many messages
+	CallSize    int  // if not zero, the maximum size of a call with this message; set after a call has failed without identifying the culprit
 	broken      int  // how many consecutive transactions lost their Postgres connection while running this delivery
 
 	// BehindSuspect is set with MustWait if another crash suspect is running. The message's next turn is then delayed, because it
 	// would otherwise keep taking the turns of the messages behind it.
 	BehindSuspect bool
-	// LeaveWindow ends the admission of an external call to its handler's Window. It is set by the queue.
+	// LeaveWindow releases the slot that an external call holds in its handler's Window. It is set by the queue.
 	LeaveWindow func()
 }
 
@@ -123,7 +123,7 @@ func (d *Delivery) LatestAttempt() int {
 	return d.Attempt
 }
 
-// MustRunAlone reports whether d needs some preparation or an external call before its transaction, which it therefore cannot share.
+// MustRunAlone reports whether d cannot share a transaction, because it needs some preparation or an external call first.
 func (d *Delivery) MustRunAlone() bool {
 	return !d.Finished && (d.Handler.Outside || d.EndsWithAnswer() || d.IsLarge() || d.IsSuspect() || d.Unaccounted())
 }

@@ -33,7 +33,7 @@ type Handler struct {
 	OwnTransaction bool               // each message runs in a transaction of its own
 	Worker         string             // set by the worker: its consumer name, which is the same for all of its queues
 	Isolation      *isolation.Watcher // set by the worker for handlers that run in its transactions
-	Window         *Window            // set by the worker for handlers that run outside of them
+	Window         *Window            // set by the worker for handlers that run outside its transactions
 
 	// The following fields are set by Ready.
 	Judge  *verdict.Judge // classifies the handler's failures
@@ -124,7 +124,7 @@ func (h *Handler) Label() string {
 const Few = 8
 
 // MaxSavepoints is how many savepoints the worker sets in one transaction. Postgres caches 64 subtransactions per session, and
-// exceeding that slows down the whole server. The rest is left to the handlers.
+// exceeding that slows down the whole server. The remaining subtransactions are left for the handlers.
 const MaxSavepoints = 60
 
 // Speed is a moving average of a handler's duration per message.

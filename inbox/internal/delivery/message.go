@@ -61,7 +61,7 @@ func (d *Delivery) Subject() string { return d.Msg.Subject() }
 func (d *Delivery) Redelivered() bool { return d.Meta.NumDelivered > 1 }
 
 // MayPredate reports whether the message may have been enqueued before t. It always returns true if the message's ID
-// contains no timestamp, or that of a scheduled time in the future.
+// contains no timestamp, or if the timestamp is a scheduled time in the future.
 func (d *Delivery) MayPredate(t time.Time) bool {
 	enqueued, known := uuidv7.Time(d.Env.ID)
 	return !known || enqueued.Before(t) || enqueued.After(d.Arrived.Add(time.Minute))

@@ -8,8 +8,8 @@ import (
 const (
 	// firstWindow is the initial size of a window that does not start fully open.
 	firstWindow = 4
-	// reopenAfter is how long after its last timeout or busy reply a window has at least its initial size again. Without that, a window
-	// would stay small for as long as its calls are running, or for good if they need most of their timeout.
+	// reopenAfter is the time without a timeout or busy reply after which a window returns to at least its initial size. Otherwise a window
+	// would stay small for as long as its calls are running, or permanently if they need most of their timeout.
 	reopenAfter = time.Minute
 )
 
@@ -25,7 +25,8 @@ type Window struct {
 	reopensAt time.Time // zero unless the window has recently shrunk
 }
 
-// NewWindow returns a window for calls with the given timeout. It never admits more than most calls, and starts at that size if open is true.
+// NewWindow returns a window for calls with the given timeout. The argument "most" is its maximum size, and also its initial size if open
+// is true.
 func NewWindow(most int, open bool, timeout time.Duration) *Window {
 	initial := most
 	if !open {
@@ -34,7 +35,7 @@ func NewWindow(most int, open bool, timeout time.Duration) *Window {
 	return &Window{initial: initial, most: most, timeout: timeout, size: initial}
 }
 
-// Enter admits a call, and returns the function that ends it, which may be called repeatedly. It returns nil if the window is full.
+// Enter admits a call, and returns an idempotent function that releases the call's slot. It returns nil if the window is full.
 func (w *Window) Enter() (leave func()) {
 	if w == nil {
 		return func() {}
@@ -67,8 +68,8 @@ func (w *Window) Running() int {
 
 // Grow is called when a call has ended without a busy reply. The argument "concurrent" is the result of Running at the start of that call.
 //
-// An overloaded service takes twice as long for twice as many calls. The window therefore grows by one only if the call would still have
-// ended within three quarters of its timeout, had its duration grown in proportion.
+// An overloaded service takes twice as long for twice as many calls. The window therefore grows by one only if the call's duration, scaled
+// up to the new size, is still within three quarters of the timeout.
 func (w *Window) Grow(concurrent int, took time.Duration) {
 	if w == nil {
 		return

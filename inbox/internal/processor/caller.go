@@ -62,7 +62,7 @@ func (c *Caller) Run(ctx context.Context) {
 			c.Broker.Redeliver(ctx, d, delivery.OutcomeReturned, delivery.AskAgain)
 			c.Queue.Finish(batch)
 		case !c.mayStart(ctx, d):
-			_, _, err := c.process(ctx, batch) // it leaves nothing of a single message
+			_, _, err := c.process(ctx, batch) // a single message is never left unstarted
 			c.finish(ctx, batch, err)
 		case d.Rule != nil && d.Rule.Pattern == "" && d.Env.Key != "" && !d.WithoutRule: // the relay had not yet noticed that the rule was removed
 			c.finish(ctx, batch, nil)

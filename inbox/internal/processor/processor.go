@@ -106,8 +106,8 @@ func (p *Processor) giveBackIfClosed(ctx context.Context) {
 	}
 }
 
-// process runs batch in one shared transaction. It returns the messages that still belong to the batch, and among them those that have to
-// return to the queue, where any free processor can take them. It returns an error if processing cannot continue at the moment.
+// process runs batch in one shared transaction. It returns the messages that still belong to the batch, and the subset that has to go back
+// to the queue, where any free processor can take it. It returns an error if processing cannot continue at the moment.
 //
 // Each call has a savepoint, so a failed message is rolled back alone. The transaction can still fail as a whole, if a message breaks
 // the connection or a deferred constraint fails. Each of its messages then runs again in a transaction of its own.

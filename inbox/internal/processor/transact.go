@@ -14,7 +14,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 )
 
-// run says what a transaction has done with its messages. The messages in neither list are unstarted.
+// run records what a transaction has done with its messages. The messages in neither list are unstarted.
 type run struct {
 	started  []*delivery.Delivery // settled if the transaction has committed, and otherwise rolled back
 	returned []*delivery.Delivery // returned to the queue while a slow call was running, so another processor may have them
@@ -62,7 +62,7 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 	return r, nil
 }
 
-// runHandlers calls the handlers of ds and of their prefetched successors, as far as they have to run and fit into t.
+// runHandlers calls the handlers for ds and their prefetched successors. It skips messages that need not run or do not fit into t.
 func (p *Processor) runHandlers(ctx context.Context, t *transact.Transaction, ds []*delivery.Delivery) error {
 	start := time.Now()
 	todo, later := p.Successors.LeaveRoom(t.Triage(ds))

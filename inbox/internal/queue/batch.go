@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// slowGoTx is the average duration above which a Go handler's message joins no other messages. Such a handler gains nothing from
+	// slowGoTx is the average duration above which a Go handler's message is not batched with other messages. Such a handler gains nothing from
 	// sharing a transaction, and the worker cannot interrupt it in order to commit the messages before it.
 	slowGoTx = 50 * time.Millisecond
 	// goTxWork limits the estimated work in a batch that a Go handler's message may join.

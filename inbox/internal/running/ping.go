@@ -25,7 +25,7 @@ func (c *Connection) Ping(ctx context.Context) error {
 		return database.Ping(ctx, c.conn)
 	}
 	c.conn, err = connectAs(ctx, c.Pool)
-	if database.Code(err) != "" { // a refusal does not affect the open connections
+	if database.Code(err) != "" { // Postgres has refused the request, which does not affect the open connections
 		return nil
 	}
 	return err

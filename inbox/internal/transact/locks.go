@@ -20,8 +20,8 @@ import (
 
 // A call that waits for a lock in a shared transaction delays the other messages, and keeps their locks held. The transaction
 // can then deadlock with the application, even if no single message would. Such a call is therefore cancelled, and its
-// message runs again in its own transaction. So is a call whose statements are slow. A lock_timeout would be simpler, but EXCEPTION WHEN
-// OTHERS in a handler would catch its error, whereas it does not catch a cancellation.
+// message runs again in its own transaction. The same applies to a call whose statements are slow. A lock_timeout would be simpler, but
+// EXCEPTION WHEN OTHERS in a handler would catch its error, whereas it does not catch a cancellation.
 //
 // A message in its own transaction may wait for a lock, but occupies one of the queue's slots while it does. The number of
 // long waits is therefore limited. Once the limit is reached, further blocked calls are cancelled, and their messages are deferred.
@@ -58,7 +58,7 @@ type lockWatch struct {
 	conn     *pgconn.PgConn
 	backend  uint32
 	shared   bool // the statement delays other messages
-	patient  bool // the statement may wait for a lock although it is shared
+	patient  bool // the statement may wait for a lock even though it delays other messages
 	began    time.Time
 	limit    time.Duration // if not zero, the statements of a call that runs longer are cancelled
 	onSlow   func()        // if not nil, it is called once after longWait
@@ -76,7 +76,7 @@ type lockWatch struct {
 	deadlocked bool  // the statement was part of a deadlock when it was cancelled
 }
 
-// watch completes w, and starts its checks.
+// watch fills in the remaining fields of w, and starts its periodic checks.
 func (t *Transaction) watch(ctx context.Context, w *lockWatch) *lockWatch {
 	w.postgres, w.conn, w.backend, w.began = t.postgres, t.Tx.Conn().PgConn(), t.backend, time.Now()
 	w.timeout = min(w.timeout, cmp.Or(t.timeout, w.timeout))
@@ -106,8 +106,8 @@ func (w *lockWatch) interval() time.Duration {
 	return interval
 }
 
-// blockersSQL reports whether a backend is waiting for a lock, whether it is part of a deadlock if $2 is true, and whether it is
-// running a statement if $3 is true. A backend whose state is hidden counts as running one.
+// blockersSQL reports whether a backend is waiting for a lock. If $2 is true, it also checks for a deadlock, and if $3 is true, for a
+// running statement. A backend whose state is hidden counts as running one.
 const blockersSQL = `
 WITH RECURSIVE blocker (pid) AS (
 	SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids($1)) UNION SELECT pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) FROM blocker)
@@ -218,7 +218,7 @@ func (t *Transaction) runHandler(ctx context.Context, tx pgx.Tx, ds []*delivery.
 	if errors.Is(err, verdict.ErrAbandoned) {
 		return nil, err
 	}
-	cancelled := watch.cancelled != nil && (err != nil || conn.TxStatus() == 'E') // otherwise the cancellation has missed
+	cancelled := watch.cancelled != nil && (err != nil || conn.TxStatus() == 'E') // otherwise the cancellation did not hit a statement
 	inQuery, timedOut := database.Code(err) != "" || pgconn.Timeout(err), isTimeout(err) || isFatalTimeout(err)
 	switch {
 	case watch.shared && cancelled:

@@ -138,7 +138,7 @@ func (t *Transaction) undoCall(ctx context.Context, tx *savepointTx, ds []*deliv
 		judge.LockWaits.Failed(d.KeyOrID(), err, took)
 		err = judge.Interpret(err, d.HasFailedBefore(), delivery.KeyOf(ds))
 	}
-	// Only a transaction of its own can tell whether such an error is an outage, or is caused by the message.
+	// The message must run in its own transaction to find out whether it caused the error, or an outage did.
 	unclear := verdict.BreaksTransaction(err)
 	if unclear && !t.shared || !tx.canUndo() {
 		return t.blame(ds, err)
@@ -172,7 +172,7 @@ func (t *Transaction) undoCall(ctx context.Context, tx *savepointTx, ds []*deliv
 	return nil
 }
 
-// isolate leaves each of ds for a transaction of its own. Their prefetched successors must not run in t.
+// isolate sets each of ds aside to run in a transaction of its own. Their prefetched successors must not run in t.
 func (t *Transaction) isolate(ds ...*delivery.Delivery) {
 	t.progressed, t.failed = true, append(t.failed, ds...)
 	for _, d := range ds {

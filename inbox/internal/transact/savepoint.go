@@ -20,7 +20,7 @@ type savepointTx struct {
 	savepoints int // how many savepoints the call has added
 }
 
-// set sets the savepoint in a round trip of its own, unless it has been set.
+// set sets the savepoint in a separate round trip, unless it is already set.
 func (t *savepointTx) set(ctx context.Context) error {
 	if t.isSet {
 		return nil
@@ -164,7 +164,7 @@ func (f failure) RewriteQuery(context.Context, *pgx.Conn, string, []any) (string
 	return "", nil, f.err
 }
 
-// batchRows are the rows of the last query of a batch. Closing them closes the batch, whose error is that of the rows.
+// batchRows are the rows of the last query of a batch. Closing them also closes the batch. The rows report the batch's error.
 type batchRows struct {
 	pgx.Rows
 	batch pgx.BatchResults

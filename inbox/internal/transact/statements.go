@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-// statements knows which statements can be sent in one batch with the savepoint that precedes them. In a batch, a statement can fail in
+// statements tracks which statements can be sent in one batch with the savepoint that precedes them. In a batch, a statement can fail in
 // two ways that the savepoint does not cover: pgx prepares new statements before it runs the first one, and it closes the connection if it
 // cannot encode an argument. So a statement is safe only if it has run on this connection before, and its arguments can be encoded.
 type statements struct {
@@ -53,7 +53,8 @@ func (s *statements) isSafe(q *pgx.QueuedQuery) bool {
 	return s.builder.Build(s.conn.TypeMap(), description, s.args) == nil
 }
 
-// learn describes the new statements among queries, which are about to run. Nothing may have happened since the last savepoint.
+// learn describes the new statements among queries, which are about to run. The transaction must have no changes since the last savepoint,
+// because learn may roll back to it.
 func (s *statements) learn(ctx context.Context, queries []*pgx.QueuedQuery) error {
 	for _, q := range queries {
 		if _, known := s.described[q.SQL]; known || !s.cached || hasOptions(q) || len(s.described) >= maxStatements {

@@ -199,7 +199,7 @@ func (t *Transaction) Triage(ds []*delivery.Delivery) (todo []*delivery.Delivery
 	return todo
 }
 
-// HandBack offers the messages that have not started to the function take, which returns those that it has taken. They no longer belong to t.
+// HandBack offers the unstarted messages to the function take. The messages that take returns no longer belong to t.
 func (t *Transaction) HandBack(take func([]*delivery.Delivery) []*delivery.Delivery) (taken []*delivery.Delivery) {
 	t.leavePending()
 	taken = take(delivery.Those(t.Unstarted, func(d *delivery.Delivery) bool { return !t.lockedRows || !d.HasTurn() }))

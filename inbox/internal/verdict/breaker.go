@@ -143,7 +143,7 @@ func (b *breaker) nextPause(e *BusyError, successes int64) time.Duration {
 	return backoff
 }
 
-// admit returns nil if the message of c may be called, and otherwise the reason for deferring it.
+// admit returns nil if the handler may be called for the message of c, and otherwise the reason for deferring it.
 // A retry that was requested after the last trip ends the pause.
 func (b *breaker) admit(c Candidate) *BusyError {
 	b.mu.Lock()

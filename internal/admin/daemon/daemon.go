@@ -23,7 +23,7 @@ type Service interface {
 	Run(ctx context.Context) error
 }
 
-// Func is a function that serves as a Service.
+// Func adapts a function to the Service interface.
 type Func func(ctx context.Context) error
 
 // Run calls f.

@@ -27,10 +27,10 @@ type Activity struct {
 	Delays    `json:"-"`
 }
 
-// Delays are the facts about a subject from which the rule in jobs.go finds out whether its jobs are stuck, and why.
+// Delays holds the facts that the rule in jobs.go uses to decide whether a subject's jobs are stuck, and why.
 type Delays struct {
 	Due         int64      `db:"-"` // jobs that are waiting for something other than a time, a batch or the relay
-	DueSince    *time.Time // since when the oldest overdue job has been due; nil if no job is overdue
+	DueSince    *time.Time // when the oldest overdue job became due; nil if no job is overdue
 	Lingering   bool       // an overdue job is waiting for a worker
 	Rule        string     // the pattern of the rule under which overdue jobs are waiting for their turn, or ""
 	Awaiting    int64      // jobs that are waiting for an answer

@@ -29,7 +29,8 @@ type Failing struct {
 // On a work queue, a message can move to another consumer while its earlier attempts stay recorded under the old consumer. The
 // query therefore treats all consumers of work queues as a single reader, whose name is the empty string.
 //
-// It examines only the newest 2,000 attempts of each subject, among 50,000. A larger sample could make callers time out on a busy machine.
+// It reads at most 50,000 attempts, and examines only the newest 2,000 of those for each subject. A larger sample could make callers time
+// out on a busy machine.
 const failingSQL = `
 WITH recent AS (
 	SELECT * FROM (

@@ -49,7 +49,7 @@ type Facts struct {
 	EnqueuedPerSecond, PublishedPerSecond float64
 
 	// Activity has the subjects with unfinished jobs, dead letters or recently finished jobs, sorted by subject. It is nil unless
-	// ReadActivity has succeeded, and Find reports no subject without it.
+	// ReadActivity has succeeded, and Find reports no subjects while it is nil.
 	Activity []Activity
 
 	// Embedded is set if the database is served by jetbox up or package embedded.

@@ -46,7 +46,8 @@ func (f Facts) jobs() (list []Holdup) {
 	return append(list[:maxStuck], rest)
 }
 
-// locate finds the stream and the consumer of a subject. A stream that still has its messages comes before the one that accepts it now.
+// locate finds the stream and the consumer of a subject. A stream that still holds the subject's messages takes precedence over the stream
+// that accepts the subject now.
 func (f Facts) locate(a Activity) subject {
 	s := subject{Activity: a}
 	for i, stream := range f.Streams {
@@ -91,7 +92,7 @@ func (f Facts) diagnose(s subject) []Holdup {
 	return nil
 }
 
-// describe returns the facts that are reported whatever the cause is.
+// describe returns the facts that are reported regardless of the cause.
 func (f Facts) describe(s subject) string {
 	var facts []string
 	if n := s.Due - s.Failing.Jobs; n > 0 {
@@ -150,7 +151,7 @@ func (f Facts) isIdle(c Consumer) bool {
 		!slices.ContainsFunc(f.Activity, func(a Activity) bool { return a.PerSecond > 0 && c.Takes(a.Subject) })
 }
 
-// withWorkerReports adds what the workers' heartbeats say about s to h, which advises to start a worker.
+// withWorkerReports refines h, whose advice is to start a worker, with what the workers' heartbeats say about s.
 func (f Facts) withWorkerReports(h Holdup, s subject) Holdup {
 	for _, d := range f.Daemons {
 		w := d.Details
@@ -214,7 +215,7 @@ func (Facts) slow(s subject) Holdup {
 	}
 	return Holdup{
 		Level: Slow, Check: HandlerSlow, What: "The handler of " + s.Subject + " is slow.", Messages: max(1, s.Due), Example: example,
-		Next: "Check whether it is hanging, and whether its calls setting suits it. Inspect a running message", Command: "jetbox show " + example,
+		Next: "Check whether the handler is hanging, and whether its calls setting is appropriate. Inspect a running message", Command: "jetbox show " + example,
 	}
 }
 

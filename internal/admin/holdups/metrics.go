@@ -63,7 +63,7 @@ func (w *Watcher) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
-// overdueAge returns for how long a subject has had a job that is overdue or failing.
+// overdueAge returns how long a subject has had a job that is overdue or failing.
 func (f Facts) overdueAge(a Activity) time.Duration {
 	switch {
 	case f.isPaused(f.locate(a)):

@@ -100,7 +100,7 @@ func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 		var ids []uuid.UUID
 		for _, l := range once(letters) {
 			keys, subjects = append(keys, l.Key), append(subjects, l.Subject)
-			if f.Force || l.Consumer != deadletter.Relay { // the relay's letters are redriven at any age, and left to the workers to judge
+			if f.Force || l.Consumer != deadletter.Relay { // the relay's letters are redriven at any age, and the workers decide whether they are too old
 				ids = append(ids, l.MessageID)
 			}
 			m := enqueue.Message{ID: l.MessageID, Subject: l.Subject, Key: l.Key, ContentType: l.ContentType, Bytes: l.PayloadBytes}

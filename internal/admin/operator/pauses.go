@@ -18,7 +18,7 @@ import (
 // UntilResumed is the duration of an indefinite pause. NATS requires every pause to have an end.
 const UntilResumed = 10 * 365 * 24 * time.Hour
 
-// ErrNeedsNATS reports an attempt to pause or resume a consumer that is not a worker's queue without a connection to NATS.
+// ErrNeedsNATS means that there is no connection to NATS, which is needed to pause or resume a consumer that is not a worker's queue.
 var ErrNeedsNATS = errors.New("no worker of this database has this consumer, so only NATS can pause it")
 
 // PauseRelay stops all relays from publishing for d, or resumes them if d is zero.
@@ -29,7 +29,8 @@ func PauseRelay(ctx context.Context, db database.DB, actor string, d time.Durati
 
 const (
 	pauseQueueSQL = `SELECT jetbox.pause_queue($1, $2, now() + $3::interval, $4)`
-	// oldWorkersSQL reports whether a worker of schema 160 is running the queue. It would fetch and park the queue's whole backlog.
+	// oldWorkersSQL reports whether a worker of schema 160 is running the queue. Such a worker would fetch and park the whole backlog of a
+	// paused queue.
 	oldWorkersSQL = `SELECT EXISTS (SELECT FROM jetbox.worker_handlers d WHERE (d.stream, d.consumer) = ($1, $2) AND jetbox.is_live(d) AND d.reads_pauses IS NULL)`
 )
 
