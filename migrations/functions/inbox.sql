@@ -22,8 +22,8 @@ END $$;
 -- inbox_facts is a cheap check of which kinds of fact inbox_state might return. Postgres inlines it into the caller's statement.
 CREATE OR REPLACE FUNCTION jetbox.inbox_facts(consumer_name text, ids uuid[], days date[])
 RETURNS TABLE (ended uuid[], attempts boolean, answers boolean, cursors boolean, other_consumers boolean) LANGUAGE sql STABLE AS $$
-	SELECT ARRAY (SELECT k.id FROM unnest(ids) AS k (id)
-			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = jetbox.inbox_day(k.id) OFFSET 0)
+	SELECT ARRAY (SELECT k.id FROM (SELECT id, jetbox.inbox_day(id) AS day FROM unnest(ids) AS id OFFSET 0) k -- otherwise each partition computes the day again
+			WHERE EXISTS (SELECT FROM jetbox.inbox i WHERE i.message_id = k.id AND i.day = k.day OFFSET 0)
 			UNION ALL SELECT d.message_id FROM jetbox.dead_letter d WHERE d.message_id = ANY (ids)) AS ended,
 		EXISTS (SELECT FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids)) AS attempts,
 		EXISTS (SELECT FROM jetbox.awaited a WHERE a.message_id = ANY (ids)) AS answers,

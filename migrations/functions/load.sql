@@ -30,9 +30,7 @@ BEGIN
 	END IF;
 	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
 			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
-		EXISTS (SELECT FROM jetbox.start_check) AS checks,
-		ARRAY (SELECT k.id FROM unnest(ids) AS k (id)
-			WHERE (k.id < (SELECT jetbox.first_id(current_date - 1)) OR k.id >= (SELECT jetbox.first_id(current_date + 2))) AND jetbox.id_day(k.id) <> '-infinity') AS unusual
+		EXISTS (SELECT FROM jetbox.start_check) AS checks
 	INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days) f;
 	IF exist.history AND early <> '{}' THEN
 		RETURN QUERY SELECT e.id, e.kind, 0, '', '', e.remaining, interval '0', '', '', 0::bigint, NULL::text[]
@@ -41,10 +39,11 @@ BEGIN
 	IF exist.history THEN
 		RETURN QUERY SELECT s.*, '', '', 0::bigint, NULL::text[] FROM jetbox.inbox_state(consumer_name, ids, days) s;
 	END IF;
-	IF exist.unusual <> '{}' THEN -- This comes after inbox_state, because a record may expire in between.
+	-- The days around today always have a partition. This check comes after inbox_state, because a record may expire in between.
+	IF jetbox.first_id(current_date - 1) > ANY (ids) OR jetbox.first_id(current_date + 2) <= ANY (ids) THEN
 		RETURN QUERY SELECT k.id, CASE WHEN days IS NULL THEN 'forgotten' ELSE 'running' END, 0, '', '', interval '10 seconds', interval '0', '', '', 0::bigint, NULL::text[]
-		FROM unnest(exist.unusual) AS k (id), jetbox.look_up_day(k.id) AS day
-		WHERE CASE WHEN days IS NULL THEN NOT jetbox.inbox_covers(day) ELSE day = '-infinity' END;
+		FROM unnest(ids) AS k (id) WHERE CASE WHEN jetbox.id_day(k.id) IN ('-infinity', current_date - 1, current_date, current_date + 1) THEN false
+			WHEN days IS NULL THEN NOT jetbox.inbox_covers(jetbox.look_up_day(k.id)) ELSE jetbox.look_up_day(k.id) = '-infinity' END;
 	END IF;
 	IF exist.checks THEN
 		RETURN QUERY SELECT NULL::uuid, c.kind, 0, '', '', interval '0', interval '0', c.pattern, c.key, c.version, c.work_queues
