@@ -98,7 +98,7 @@ worker:
   # subjects: [jobs.email, jobs.invoice, jobs.thumbnail, jobs.card]
   batch: 500 # the maximum number of messages per transaction
   concurrency: 8 # how many batches run concurrently, each on its own Postgres connection; the default is lower on a small database
-  # calls: 32 # the maximum number of concurrent HTTP requests and commands; if unset, each handler starts with 4
+  calls: 32 # the most concurrent HTTP requests and commands; omit this key to let each handler start with 4
   handler_timeout: 30s # an attempt fails if the handler takes longer than this
   ack_wait: 30s # how long NATS waits for an unresponsive worker before it redelivers a message (ACK_WAIT)
   max_attempts: 5 # attempts before a message becomes a dead letter, unless its handler sets give_up_after

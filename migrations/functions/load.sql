@@ -7,8 +7,9 @@
 --   later      its next attempt is more than long_delay away; failing_for is the remaining time
 --   postponed  its next attempt is not due, and the message is waiting in Postgres
 --
--- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. days is NULL, except from the workers
--- of schema 160. They would make a dead letter of a pinned ID (retention.sql), so it is reported as running, and they leave it to a newer worker.
+-- A row of the kind forgotten means that the inbox cannot tell whether the message has been processed. Only workers of schema 160 pass the
+-- argument "days". They would turn a message with a pinned ID (retention.sql) into a dead letter, so the function tells them that the
+-- message is running, and they leave it to a newer worker.
 --
 -- An attempt whose failure is recorded has ended, even if it is still listed as running. An attempt that was only recorded in advance,
 -- whose error begins with the argument "unfinished", has not ended. A worker records a call's outcome before it stops listing the call,
