@@ -199,7 +199,7 @@ func TestHandler_GetsItsGraceWithinTheDrainTimeout(t *testing.T) {
 		close(began)
 		<-ctx.Done()
 		return none{}, ctx.Err()
-	}).Limit(inbox.Limits{Grace: time.Hour - 100*time.Millisecond, Timeout: time.Hour}))
+	}).Limit(inbox.Limits{Grace: time.Hour - 3*time.Second, Timeout: time.Hour})) // by then the worker has stopped receiving
 	e.publish("n", "")
 	<-began
 	stop()

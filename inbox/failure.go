@@ -25,8 +25,8 @@ func Busy(d time.Duration, err error) error { return verdict.Busy(d, err) }
 
 // Snooze returns an error that makes the worker call the handler again for this job after d, for example to check on something that is not
 // ready yet. It uses no attempt, does not start the Limits.GiveUpAfter period, and holds back only later jobs with the same ordered key.
-// As with any error, the handler's changes in the worker's transaction are rolled back.
-func Snooze(d time.Duration) error { return verdict.Snooze(max(d, 0)) }
+// As with any error, the handler's changes in the worker's transaction are rolled back. A snooze lasts at least one second.
+func Snooze(d time.Duration) error { return verdict.Snooze(max(d, time.Second)) }
 
 var (
 	// ErrSettled means that the consumer has already processed the message.

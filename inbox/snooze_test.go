@@ -17,18 +17,22 @@ func TestSnooze_UsesNoAttemptAndDoesNotStartTheTimeToGiveUp(t *testing.T) {
 	e := newEnv(t)
 	e.publish("n", `1`)
 	var calls atomic.Int32
+	began := time.Now()
 	e.start(e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[int]) (int, error) {
 		_, err := tx.Exec(ctx, effectSQL, m.ID, "")
 		switch n := calls.Add(1); {
-		case n <= 4:
-			return 0, inbox.Snooze(50 * time.Millisecond)
-		case n == 5:
+		case n <= 2:
+			return 0, inbox.Snooze(0) // lasts a second
+		case n == 3:
 			return 0, errTest
 		}
 		return m.Attempt, err
 	}).Limit(inbox.Limits{MaxAttempts: 2, GiveUpAfter: 100 * time.Millisecond}))
 	e.eventuallySettled()
 	e.wantEffects(1)
+	if took := time.Since(began); took < 2*time.Second {
+		t.Errorf("two snoozes took %v, want at least a second each", took)
+	}
 	e.wantCount(2, "the successful attempt", `SELECT result::text::int FROM jetbox.inbox`)
 	e.wantNoTrace()
 }

@@ -60,10 +60,12 @@ func TestWindow_ShrinksUntilCallsStopTimingOut(t *testing.T) {
 	e.start(cfg, inbox.Handle(e.subject("n"), func(ctx context.Context, _ inbox.Message[int]) (none, error) {
 		running.Add(1)
 		defer running.Add(-1)
-		for work := 0.0; work < 1; work += 0.05 / float64(running.Load()) { // the calls share one processor, and each needs 200 ms of it
+		for left := 200 * time.Millisecond; left > 0; { // the calls share one processor, and each needs 200 ms of it
+			began := time.Now()
 			if time.Sleep(10 * time.Millisecond); ctx.Err() != nil {
 				return none{}, ctx.Err()
 			}
+			left -= time.Since(began) / time.Duration(running.Load())
 		}
 		return none{}, nil
 	}).Limit(inbox.Limits{Timeout: 2 * time.Second}))

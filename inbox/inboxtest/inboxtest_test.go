@@ -130,7 +130,7 @@ func TestRun_JudgesAFailureAndUndoesIt(t *testing.T) {
 		"to be tried":     {message(order{13, "ada"}, 1), inbox.Retry, time.Minute},
 		"tried too often": {message(order{13, "ada"}, 5), inbox.Dead, 0},
 		"panic":           {message(order{2, "ada"}, 1), inbox.Retry, 0}, // no traceparent
-		"no JSON":         {inboxtest.Message{Subject: "jobs.order.placed", Payload: []byte("{")}, inbox.Dead, 0},
+		"no JSON":         {inboxtest.Message{Subject: "jobs.order.placed", Payload: []byte("{")}, inbox.Retry, 0},
 		"other subject":   {inboxtest.Message{Subject: "jobs.orders.gone"}, inbox.Dead, 0},
 	} {
 		o := inboxtest.Run(t, tx, h, c.m)

@@ -170,7 +170,8 @@ func (c *Connection) pull(ctx context.Context, n int, accept func(*delivery.Deli
 // poll is like pull, but leaves no request waiting in NATS. A backlogged worker polls, so that it still receives the messages of
 // its other handlers, and so that a waiting request shows that some other worker has free capacity.
 func (c *Connection) poll(ctx context.Context, n int, accept func(*delivery.Delivery)) error {
-	n = streams.PullWithin(c.allows, 0, min(n, 32), 0).Batch // such a request cannot limit the number of bytes
+	n = min(n, 32, max(1, int(8<<20/max(1, c.conn.MaxPayload())))) // such a request cannot limit the number of bytes
+	n = streams.PullWithin(c.allows, 0, n, 0).Batch
 	batch, err := c.consumer.FetchNoWait(n)
 	if err != nil {
 		return err

@@ -132,6 +132,11 @@ func (c *Call) invoke(ctx context.Context, tx pgx.Tx, after After, o *outcome) {
 		err = fitResults(c.Messages, results)
 	}
 	if err == nil && after != nil {
+		if errors.Is(context.Cause(ctx), verdict.ErrTimeout) { // a late success counts, so the hook needs time of its own
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+			defer cancel()
+		}
 		err = after(ctx, tx)
 	}
 	if err != nil {
