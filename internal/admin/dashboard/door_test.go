@@ -264,14 +264,10 @@ func TestDashboard_RunsAMessageOfNextMonthNow(t *testing.T) {
 	i.worker()
 	id := query[uuid.UUID](i, `SELECT jetbox.schedule('jobs.echo', '{}', run_at => now() + interval '30 days')`)
 	got := i.request("POST", "/messages/"+id.String()+"/run", nil)
-	now, err := uuid.Parse(strings.TrimPrefix(got.header.Get("Location"), "../"))
-	if err != nil || now == id {
-		t.Fatalf("run = %d to %s, want another ID", got.code, got.header.Get("Location"))
+	if to := got.header.Get("Location"); to != "../"+id.String() {
+		t.Fatalf("run = %d to %s, want the message's own page", got.code, to)
 	}
-	i.until(now, "done")
-	if got := i.request("GET", "/messages/"+id.String(), nil); got.header.Get("Location") != now.String() {
-		t.Errorf("the page of the old ID = %d to %q, want the new one", got.code, got.header.Get("Location"))
-	}
+	i.until(id, "done")
 }
 
 // Without the operator's action, the message's next attempt would be a minute away.

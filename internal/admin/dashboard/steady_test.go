@@ -24,7 +24,7 @@ func (b *browser) centre(selector string) (x, y float64) {
 func pointAtAButton(t *testing.T, i *installation, b *browser) {
 	i.relay()
 	first, second := i.enqueue("jobs.film", `{}`), i.enqueue("jobs.film", `{}`)
-	i.until(second, "sent")
+	i.until(i.enqueue("jobs.film", `{}`), "sent") // this one waits, so the page has a warning from the start
 	i.exec(`INSERT INTO jetbox.running (message_id, consumer, subject, worker, attempt, started_at, expires_at)
 		SELECT id, 'worker', 'jobs.film', 'api-2/17', 1, now() - interval '1 minute' * n, now() + interval '1 hour' FROM unnest($1::uuid[]) WITH ORDINALITY AS m (id, n)`, []string{first.String(), second.String()})
 	b.visit(i.url)

@@ -188,10 +188,11 @@ func readOnly(t *testing.T, i *installation, b *browser) {
 func withoutJavaScript(_ *testing.T, i *installation, b *browser) {
 	i.relay()
 	id := i.enqueue("jobs.echo", `{}`)
+	i.until(id, "sent")
 	b.withoutScripts()
 	b.visit(i.url)
 	b.reload("No worker is processing jobs.")
-	b.reload("in the stream")
+	b.reload("1 message is waiting to start")
 	b.click("Waiting")
 	b.click("jobs.echo")
 	b.see("a consumer (none matches jobs.echo)")
