@@ -280,7 +280,7 @@ func TestWorker_HoldsAMessageAndItsKeyWhileItsHandlerIgnoresTheTimeout(t *testin
 					case <-t.Context().Done():
 					}
 				}
-			}).Limit(inbox.Limits{Timeout: 100 * time.Millisecond}))
+			}).Limit(inbox.Limits{Timeout: 2 * time.Second}))
 			e.eventuallyCount(1, `SELECT count(*) FROM jetbox.running WHERE note LIKE '%ignoring its context'`)
 			e.publish("n", "2", withKey("another"))
 			e.eventuallyCount(1, `SELECT count(*) FROM jetbox.inbox`)

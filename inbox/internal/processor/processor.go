@@ -131,7 +131,7 @@ func (p *Processor) process(ctx context.Context, batch []*delivery.Delivery) (ow
 	case err != nil:
 		p.Metrics.Rollbacks.Inc()
 		for _, d := range r.started {
-			d.Alone, d.Called = true, false
+			d.Alone, d.Called = true, d.Called && store.MissedAnswer(err) // a message that was called is checked for an answer again
 		}
 		r.started = nil
 	}
