@@ -287,6 +287,10 @@ BEGIN
 			RETURN true;
 		END IF;
 		IF jetbox.answer_early(message_id, consumer, NULL, why) THEN
+			-- The relay may have ended this attempt since the check above.
+			DELETE FROM jetbox.awaited a USING jetbox.failed_attempt f
+			WHERE a.message_id = answer_failed.message_id AND a.early AND a.error = why AND NOT final AND f.message_id = a.message_id
+				AND jetbox.shares_history(answer_failed.consumer, f.consumer) AND f.attempt = of_attempt AND f.retry_at IS NOT NULL;
 			RETURN false;
 		END IF;
 	END LOOP;
