@@ -53,8 +53,6 @@ func withEachMigrator(t *testing.T, test func(t *testing.T, db *pgx.ConnConfig, 
 	}
 }
 
-const pausedSQL = `SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'`
-
 // Two transactions each hold a table that the migration needs, and each then uses all the others. Whichever table the
 // migration has locked by then, one of them forms a cycle with it.
 func TestMigration_YieldsToTransactionsThatLockTablesInAnyOrder(t *testing.T) {
