@@ -31,16 +31,15 @@ func TestRelay_HealsAPurge(t *testing.T) {
 	}
 	worker.stop() // its consumer stays
 	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) SELECT $1, '"a"' FROM generate_series(1, 5)`, i.prefix+".shout")
-	purge(t, testenv.NATS(t), strings.ToUpper(i.prefix), 5)
+	testenv.Eventually(t, "the messages in the stream again", purge(t, testenv.NATS(t), strings.ToUpper(i.prefix), 5))
 	launch(t, i.with(nil), "worker")
 	testenv.Eventually(t, "every message to be processed", func() bool {
 		return one[int](t, i.db, `SELECT count(*) FROM jetbox.inbox`) == 5
 	})
 }
 
-// purge empties the stream once it holds n messages, and waits until the relay
-// has published them again. Nobody may take any meanwhile.
-func purge(t *testing.T, nc *nats.Conn, stream string, n uint64) {
+// purge empties the stream once it holds n messages. The returned function reports whether it holds that many again.
+func purge(t *testing.T, nc *nats.Conn, stream string, n uint64) func() bool {
 	t.Helper()
 	js, err := jetstream.New(nc)
 	if err != nil {
@@ -58,10 +57,10 @@ func purge(t *testing.T, nc *nats.Conn, stream string, n uint64) {
 	if err := s.Purge(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	testenv.Eventually(t, "the messages in the stream again", full)
+	return full
 }
 
-// Its worker is held back meanwhile, as by jetbox pause.
+// The queue is paused meanwhile, so the relay keeps the lost messages in Postgres until it is resumed.
 func TestUp_HealsAPurgeByItself(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()

@@ -3,7 +3,7 @@
 -- The messages at work for more than a second. A worker that has died says nothing more, and its messages leave
 -- this list after ten seconds at most.
 CREATE OR REPLACE VIEW jetbox.at_work AS
-SELECT r.message_id, r.consumer, r.subject, r.worker, r.attempt, r.started_at, r.percent, r.note, r.timeout
+SELECT r.message_id, r.consumer, r.subject, r.worker, r.attempt, r.started_at, r.percent, r.note
 FROM jetbox.running r
 WHERE r.subject IS NOT NULL AND r.expires_at > clock_timestamp() AND NOT EXISTS (
 	SELECT FROM jetbox.inbox i WHERE i.message_id = r.message_id AND i.consumer = r.consumer OFFSET 0);

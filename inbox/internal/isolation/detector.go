@@ -92,7 +92,8 @@ WITH RECURSIVE parsed (catalog, oid, name, tree) AS (
 		UNION ALL SELECT tableoid, oid, polrelid, concat(polqual, polwithcheck) FROM pg_catalog.pg_policy) AS o (catalog, oid, relation, tree)
 	JOIN pg_catalog.pg_class c ON c.oid = o.relation AND c.relkind <> 'm' AND c.relnamespace <> 'jetbox'::regnamespace
 ), fires (relation, function, defers, on_truncate) AS (
-	SELECT tgrelid, tgfoid, tgdeferrable, tgtype & 32 > 0 FROM pg_catalog.pg_trigger WHERE NOT tgisinternal OR tgdeferrable
+	SELECT tgrelid, tgfoid, tgdeferrable, tgtype & 32 > 0 FROM pg_catalog.pg_trigger
+	WHERE (NOT tgisinternal OR tgdeferrable) AND tgname <> 'settle_deleted' -- jetbox's own deferred trigger needs no early check
 	UNION SELECT l.parent, f.function, f.defers, f.on_truncate FROM fires f JOIN (
 		SELECT inhrelid, inhparent, true FROM pg_catalog.pg_inherits
 		UNION ALL SELECT tgconstrrelid, tgrelid, false FROM pg_catalog.pg_trigger WHERE tgisinternal AND tgfoid::regproc::text ~ 'RI_FKey_.*_del'

@@ -158,7 +158,7 @@ LEFT JOIN (SELECT subject, min(suggestion) AS suggestion FROM jetbox.unhandled u
 LEFT JOIN (
 	SELECT subject, min(message_id::text) FILTER (WHERE started_at < now() - @lasting::interval) AS long_running,
 		min(message_id::text) FILTER (WHERE started_at + timeout < now() - @lasting::interval) AS timed_out
-	FROM jetbox.at_work GROUP BY subject) r USING (subject)`
+	FROM jetbox.at_work JOIN (SELECT message_id, consumer, timeout FROM jetbox.running) t USING (message_id, consumer) GROUP BY subject) r USING (subject)`
 
 // subjectCounts is a row of activitySQL.
 type subjectCounts struct {
