@@ -14,7 +14,8 @@ FROM jetbox.consumer c
 CROSS JOIN LATERAL (SELECT coalesce(
 	(SELECT array_agg(DISTINCT h) FROM jetbox.worker_handlers d, unnest(d.handled) h WHERE (d.stream, d.consumer) = (c.stream, c.name)),
 	(SELECT array_agg(h) FROM unnest(c.has_handled) h WHERE c.queue AND h <> '>' AND NOT EXISTS (
-		SELECT FROM jetbox.worker_handlers d, unnest(d.known) k WHERE h ~ ('^' || replace(replace(replace(k, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$')))
+		SELECT FROM jetbox.worker_handlers d, unnest(d.known) k WHERE h ~ ('^' || replace(replace(replace(k, '.', '[.]'), '*', '[^.]+'), '>', '.+') || '$'))),
+	CASE WHEN c.has_handled = '{>}' THEN coalesce(c.filters, '{>}') END -- workers of schema 130 did not record their subjects
 	) AS subjects) s
 LEFT JOIN LATERAL (
 	SELECT a.actor, a.at FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 1000) a WHERE a.action = 'pause' AND a.consumer = c.name ORDER BY a.id DESC LIMIT 1) a ON true
