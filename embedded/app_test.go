@@ -236,8 +236,10 @@ func TestApp_CallsMiddlewareForEveryHandlerAndEachHookOnce(t *testing.T) {
 	stop()
 	var want []string
 	for _, subject := range []string{"jobs.batch", "jobs.on", "jobs.tx"} {
-		for _, call := range []string{`"once" failure false`, `"panic" dead true`, `"panic" failure true`, `7 dead true`,
-			`7 failure false`, `7 failure false`, `7 failure false`, `7 failure false`, `7 failure true`} {
+		for _, call := range []string{
+			`"once" failure false`, `"panic" dead true`, `"panic" failure true`, `7 dead true`,
+			`7 failure false`, `7 failure false`, `7 failure false`, `7 failure false`, `7 failure true`,
+		} {
 			want = append(want, subject+" "+call)
 		}
 	}
