@@ -1,0 +1,41 @@
+// Package failure describes why an attempt has failed: by a type, a message and a trace.
+//
+// The message is the error's text, which everyone who may see jobs can read. The trace can contain user data. It is stored with the
+// handler's log, which only those who may read payloads can see.
+package failure
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// Error adds a type and a trace to an error. Its text is that of Err.
+type Error struct {
+	Type  string // such as KeyError or HTTP 500
+	Err   error
+	Trace string
+}
+
+func (e *Error) Error() string { return e.Err.Error() }
+func (e *Error) Unwrap() error { return e.Err }
+
+// Describe returns the type and the trace of err. Both are empty unless err wraps an [Error] or an error from Postgres.
+func Describe(err error) (kind, trace string) {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return e.Type, e.Trace
+	}
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok {
+		return "", ""
+	}
+	var text strings.Builder
+	for _, field := range [][2]string{{"DETAIL", e.Detail}, {"HINT", e.Hint}, {"CONTEXT", e.Where}} {
+		if field[1] != "" {
+			fmt.Fprintf(&text, "%s: %s\n", field[0], field[1])
+		}
+	}
+	return "SQLSTATE " + e.Code, text.String()
+}
