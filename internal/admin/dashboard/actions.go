@@ -53,7 +53,7 @@ func (f frame) Asks(of any) []ask {
 	case messagePage:
 		list := f.asks(of.Status, of.Key, "")
 		if i := slices.IndexFunc(list, func(a ask) bool { return a.Do == "redrive" }); i >= 0 && of.Followed {
-			list[i].Text = "Its on_dead message was already sent, and a redrive does not undo its effects, such as a refund. " + list[i].Text
+			list[i].Text = "Its on_dead job was already sent, and a redrive does not undo its effects, such as a refund. " + list[i].Text
 		}
 		return list
 	case working:
@@ -89,20 +89,20 @@ func (f frame) asks(s message.Status, key, to string) (list []ask) {
 			list = append(list, a)
 		}
 	}
-	add(api.ScopeProduce, "cancel", "Cancel", "Cancel this message?",
+	add(api.ScopeProduce, "cancel", "Cancel", "Cancel this job?",
 		"No worker will run it. Effects that a handler has already had outside of Postgres are not undone.",
 		message.Scheduled, message.Queued, message.Sent)
-	add(api.ScopeOperate, "run", "Run now", "Run this message now?",
+	add(api.ScopeOperate, "run", "Run now", "Run this job now?",
 		"It is published immediately instead of at its scheduled time.", message.Scheduled)
 	if s.CanTry() {
-		add(api.ScopeOperate, "try", "Retry now", "Retry this message now?",
+		add(api.ScopeOperate, "try", "Retry now", "Retry this job now?",
 			"This counts as an attempt. If it fails, the retry that is already scheduled still takes place.", message.Sent)
-		add(api.ScopeOperate, "try", "Retry now", "Retry this message now?",
-			"The message skips the remaining retry delay and runs as soon as ordering and limits allow.", message.Queued)
+		add(api.ScopeOperate, "try", "Retry now", "Retry this job now?",
+			"The job skips the remaining retry delay and runs as soon as ordering and limits allow.", message.Queued)
 	}
 	add(api.ScopeOperate, "discard", "Discard", "Discard this dead letter?",
 		"It is deleted permanently. The audit log records the discard, but not the payload.", message.Dead)
-	add(api.ScopeOperate, "redrive", "Redrive", "Redrive this message?",
+	add(api.ScopeOperate, "redrive", "Redrive", "Redrive this job?",
 		"It is enqueued again, and its attempt count is reset. Consumers that have already processed it will skip it.", message.Dead)
 	return list
 }
@@ -120,7 +120,7 @@ func (f frame) asksOfSchedule(s operator.Repeating) (list []ask) {
 	}
 	// A schedule from jetbox.yaml cannot be cancelled here, because the relay would recreate it.
 	if !s.FromFile {
-		list = append(list, ask{Do: "cancel", Label: "Cancel", Question: "Cancel " + s.Name + " permanently?", Text: "It will not run again. Messages that it has " +
+		list = append(list, ask{Do: "cancel", Label: "Cancel", Question: "Cancel " + s.Name + " permanently?", Text: "It will not run again. Jobs that it has " +
 			"already enqueued are not affected."})
 	}
 	for i, a := range list {
@@ -163,7 +163,7 @@ func (change changeLetters) ofOne(ctx context.Context, db database.DB, actor str
 	case err != nil:
 		return err
 	case len(out.Refused) > 0:
-		return &mistake{http.StatusConflict, "The message cannot be redriven: " + out.Refused[0].Rule + "."}
+		return &mistake{http.StatusConflict, "The job cannot be redriven: " + out.Refused[0].Rule + "."}
 	case out.Letters > 0:
 		return nil
 	}
@@ -171,7 +171,7 @@ func (change changeLetters) ofOne(ctx context.Context, db database.DB, actor str
 	if err != nil {
 		return err
 	}
-	text := "Nothing was changed: the message is not a dead letter."
+	text := "Nothing was changed: the job is not a dead letter."
 	if n := len(history); n > 0 {
 		did := map[string]string{audit.Discard: " discarded it ", audit.Redrive: " redrove it "}[history[n-1].Action]
 		if did != "" {

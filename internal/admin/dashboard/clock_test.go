@@ -42,7 +42,7 @@ func onTheVisitorsClock(t *testing.T, i *installation, b *browser) {
 	for _, tt := range []struct {
 		before time.Duration
 		want   string
-	}{{-time.Hour, "No matching messages"}, {time.Hour, "jobs.echo"}} {
+	}{{-time.Hour, "No matching jobs"}, {time.Hour, "jobs.echo"}} {
 		run(b, chromedp.SetValue(chromedp.CSS("#before"), time.Now().Add(tt.before).In(tokyo).Format("2006-01-02T15:04")))
 		b.click("Apply")
 		b.see(tt.want)

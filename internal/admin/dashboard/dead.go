@@ -93,7 +93,7 @@ func (b bulk) Warning() string {
 	if !b.Redrives() || b.Followed == 0 {
 		return ""
 	}
-	return "For " + words.Number(b.Followed) + " of them, the on_dead message was already sent. A redrive does not undo its effects, such as a refund."
+	return "For " + words.Number(b.Followed) + " of them, the on_dead job was already sent. A redrive does not undo its effects, such as a refund."
 }
 
 // ask returns the handler of the confirmation page, which shows the filter and the number of matching letters.

@@ -15,7 +15,7 @@ var deeds = map[string]string{
 	"try":     "Retrying now. This page will show the outcome.",
 	"redrive": "Redriven. This page will show the outcome.",
 	"discard": "Discarded.",
-	"retry":   "The messages are being retried. This page will show any that fail again.",
+	"retry":   "The jobs are being retried. This page will show any that fail again.",
 	"pause":   "Paused.",
 	"resume":  "Resumed.",
 }

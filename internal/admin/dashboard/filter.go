@@ -112,7 +112,7 @@ type bulkChange struct {
 func (d *Dashboard) cancelAll() bulkChange {
 	return bulkChange{
 		Action: "cancel", Verb: "Cancel", Past: "Cancelled",
-		Effect: "These messages will not run, and the cancellation cannot be undone. Effects that a handler has already had outside Postgres are not rolled back.",
+		Effect: "These jobs will not run, and the cancellation cannot be undone. Effects that a handler has already had outside Postgres are not rolled back.",
 		count: func(ctx context.Context, _ *visit, f jobfilter.Filter) (int64, error) {
 			return operator.CountCancellable(ctx, d.db, f)
 		},
@@ -125,7 +125,7 @@ func (d *Dashboard) cancelAll() bulkChange {
 func (d *Dashboard) retryAll() bulkChange {
 	return bulkChange{
 		Action: "retry", Verb: "Retry", Past: "Retried",
-		Effect: "These messages will be retried immediately. A message becomes a dead letter if its last attempt fails.",
+		Effect: "These jobs will be retried immediately. A job becomes a dead letter if its last attempt fails.",
 		count: func(ctx context.Context, _ *visit, f jobfilter.Filter) (int64, error) {
 			return operator.CountRetriable(ctx, d.db, f, nil)
 		},
@@ -168,6 +168,6 @@ func (d *Dashboard) changeAll(change bulkChange) func(*visit) (answer, error) {
 			defer d.found.forget()
 		}
 		p.Messages, err = do(ctx, v, f)
-		return answer{name: "selection", title: "Messages", data: p}, asMistake(err)
+		return answer{name: "selection", title: "Jobs", data: p}, asMistake(err)
 	}
 }

@@ -109,14 +109,14 @@ func (h holdup) Retry() *ask {
 	if h.Error == "" || h.Example == "" {
 		return nil
 	}
-	what := words.Count(h.Messages, "message", "messages") + " on " + h.Subject
+	what := words.Count(h.Messages, "job", "jobs") + " on " + h.Subject
 	a := ask{
 		ID: checksum(h.Key()), Of: what + ": " + h.What,
 		To: ".", Do: "retry", Label: "Retry now", Question: "Retry " + what + " now?", Confirm: "Retry now", Main: true,
-		Text: "This counts as an attempt for each message. A message that fails again is retried later, or becomes a dead letter if that was its last attempt.", Form: map[string]string{"subject": h.Subject},
+		Text: "This counts as an attempt for each job. A job that fails again is retried later, or becomes a dead letter if that was its last attempt.", Form: map[string]string{"subject": h.Subject},
 	}
 	if h.Check == holdups.HandlerWaits {
-		a.Text = "Messages keep waiting if the handler is still busy. This does not count as an attempt."
+		a.Text = "Jobs keep waiting if the handler is still busy. This does not count as an attempt."
 	}
 	return &a
 }
@@ -135,7 +135,7 @@ func (d *Dashboard) retry(v *visit) (answer, error) {
 		return answer{}, err
 	}
 	if n == 0 {
-		return answer{}, &mistake{http.StatusConflict, "Nothing was changed: these messages are not waiting for a retry, or are no longer in the outbox."}
+		return answer{}, &mistake{http.StatusConflict, "Nothing was changed: these jobs are not waiting for a retry, or are no longer in the outbox."}
 	}
 	return answer{to: "./"}, nil
 }

@@ -108,7 +108,7 @@ func (d *Dashboard) messages(v *visit, f holdups.Facts) (answer, error) {
 		}
 	}
 	l, err := d.list(v, f, pageRows)
-	return answer{name: "messages", title: "Messages", data: struct{ List list }{l}}, err
+	return answer{name: "messages", title: "Jobs", data: struct{ List list }{l}}, err
 }
 
 // list searches for the messages that match the request's filter. It returns an error only if the filter is wrong. If the search
@@ -134,7 +134,7 @@ func (d *Dashboard) list(v *visit, f holdups.Facts, limit int) (l list, err erro
 		return l, m
 	} else if err != nil {
 		d.log.WarnContext(v.ctx(), "listing messages failed", "error", err)
-		l.Trouble = "The search for messages timed out. The rest of this page is up to date."
+		l.Trouble = "The search for jobs timed out. The rest of this page is up to date."
 		return l, nil
 	}
 	l.Next, l.Back = found.Next, found.Back

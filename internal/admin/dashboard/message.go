@@ -57,7 +57,7 @@ func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
 	case err != nil:
 		return answer{}, err
 	case p.Status.Status == message.Unknown:
-		return answer{}, &mistake{http.StatusNotFound, "No message has this ID, or the message is so old that its records have been deleted."}
+		return answer{}, &mistake{http.StatusNotFound, "No job has this ID, or the job is so old that its records have been deleted."}
 	case p.ID != id: // RunNow has given the message a new ID
 		return answer{to: p.ID.String()}, nil
 	}
@@ -90,7 +90,7 @@ func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
 func messageID(r *http.Request) (uuid.UUID, error) {
 	id, err := uuid.Parse(r.PathValue("id"))
 	if err != nil {
-		return id, &mistake{http.StatusNotFound, "No message has this ID: message IDs are UUIDs."}
+		return id, &mistake{http.StatusNotFound, "No job has this ID: job IDs are UUIDs."}
 	}
 	return id, nil
 }
@@ -113,12 +113,12 @@ func (p *messagePage) tell(story []message.Moment) {
 	}
 	switch {
 	case p.Status.Status == message.Dead:
-		p.Now = "This message is a dead letter. It will not run again unless you redrive it."
+		p.Now = "This job is a dead letter. It will not run again unless you redrive it."
 		if p.Reason != nil {
 			p.Why = "Reason: " + *p.Reason
 		}
 	case p.Status.Status == message.Merged:
-		p.Now, p.Why = "Merged.", "It was merged into a waiting message with the same unique key."
+		p.Now, p.Why = "Merged.", "It was merged into a waiting job with the same unique key."
 	case p.Status.Status == message.Expired:
 		p.Now, p.Why = "Expired.", "It exceeded the stream's max_age before a worker processed it."
 	case p.State == jobfilter.Published:

@@ -81,7 +81,7 @@ func whyHidden(err error) string {
 	case database.IsForbidden(err), errors.Is(err, message.ErrPayloadsForbidden):
 		return "This process's Postgres role does not have permission to read payloads."
 	case errors.Is(err, pgx.ErrNoRows):
-		return "The payload is no longer available, because the message is older than the outbox retention."
+		return "The payload is no longer available, because the job is older than the outbox retention."
 	}
 	return ""
 }

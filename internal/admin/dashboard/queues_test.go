@@ -58,8 +58,8 @@ func pauseAndCancelByKeyboard(t *testing.T, i *installation, b *browser) {
 	testenv.Eventually(t, "the filtered list", func() bool { return eval[int](b, `document.querySelectorAll("#messages tbody tr").length`) == 3 })
 	b.activate("Cancel all matches…")
 	b.see("Cancel 3 messages?")
-	b.activate("Cancel 3 messages")
-	b.see("Cancelled 3 messages.")
+	b.activate("Cancel 3 jobs")
+	b.see("Cancelled 3 jobs.")
 
 	b.visit(i.url)
 	b.activate("Resume jobs.echo")

@@ -43,7 +43,7 @@ func pointAtAButton(t *testing.T, i *installation, b *browser) {
 		}
 	}
 	run(b, chromedp.MouseClickXY(x, y))
-	b.see("Cancel this message?")
+	b.see("Cancel this job?")
 	dialog := eval[string](b, `document.querySelector(":popover-open").innerText`)
 	for _, want := range []string{first.String(), "jobs.film", "ada"} {
 		if !strings.Contains(dialog, want) {
@@ -76,7 +76,7 @@ func chooseWhileTimesGoOn(t *testing.T, i *installation, b *browser) {
 	run(b, chromedp.Focus(chromedp.CSS(`[popovertarget^="try-"]`)))
 	goesOn(`document.querySelector("#now").innerText`)
 	run(b, chromedp.KeyEvent(kb.Enter))
-	b.see("Retry this message")
+	b.see("Retry this job")
 	run(b, chromedp.KeyEvent(kb.Enter))
 	b.see("Attempt 2 failed")
 }
@@ -89,7 +89,7 @@ func clickTwice(t *testing.T, i *installation, b *browser) {
 	x, y := b.centre(`[popovertarget^="redrive-"]`)
 	run(b, chromedp.MouseClickXY(x, y))
 	run(b, chromedp.MouseClickXY(x, y, chromedp.ClickCount(2)))
-	b.see("Redrive this message?")
+	b.see("Redrive this job?")
 	x, y = b.centre(`:popover-open .main`)
 	run(b, chromedp.MouseClickXY(x, y, chromedp.ClickCount(2)))
 	if n := query[int](i, `SELECT count(*) FROM jetbox.dead_letter`); n != 1 || !eval[bool](b, `document.querySelector(":popover-open") !== null`) {

@@ -99,9 +99,9 @@ type mistake struct {
 
 // mistakes maps known errors to their explanations.
 var mistakes = map[error]*mistake{
-	inbox.ErrForgotten:            {http.StatusConflict, "The message is older than the inbox retention, so no worker will run it."},
+	inbox.ErrForgotten:            {http.StatusConflict, "The job is older than the inbox retention, so no worker will run it."},
 	holdups.ErrStarting:           {http.StatusServiceUnavailable, "The first check of Postgres and NATS has not finished yet."},
-	operator.ErrGone:              {http.StatusConflict, "The message is no longer in the outbox, so it can only be retried at its original time."},
+	operator.ErrGone:              {http.StatusConflict, "The job is no longer in the outbox, so it can only be retried at its original time."},
 	operator.ErrNoRepeat:          {http.StatusNotFound, "This schedule does not exist, or has been removed."},
 	operator.ErrFromFile:          {http.StatusConflict, "The schedule is defined in jetbox.yaml: remove it there, or pause it."},
 	jetstream.ErrConsumerNotFound: {http.StatusNotFound, "There is no such consumer."},
@@ -126,7 +126,7 @@ func explain(err error) *mistake {
 		return &mistake{p.Status, sentence(p.Detail)}
 	}
 	if e, ok := errors.AsType[*operator.StateError](err); ok {
-		return &mistake{http.StatusConflict, "That is no longer possible: the message is " + e.Status.Status + "."}
+		return &mistake{http.StatusConflict, "That is no longer possible: the job is " + e.Status.Status + "."}
 	}
 	if e, ok := errors.AsType[*holdups.BlockedError](err); ok {
 		return &mistake{http.StatusServiceUnavailable, e.Error() + "."}

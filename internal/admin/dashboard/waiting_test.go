@@ -75,7 +75,7 @@ func TestDashboard_LeadsFromAMergedMessageToTheOther(t *testing.T) {
 	const enqueueSQL = `SELECT jetbox.enqueue('jobs.echo', $1, unique_key => 'ada', wait => '1 hour', longest_wait => '2 hours')`
 	first, second := query[uuid.UUID](i, enqueueSQL, "1"), query[uuid.UUID](i, enqueueSQL, "2")
 	i.until(second, "merged")
-	if got := i.request("GET", "/messages/"+second.String(), nil).body; !strings.Contains(got, `<a href="`+first.String()+`">Show that message</a>`) || !strings.Contains(got, "Merged") {
+	if got := i.request("GET", "/messages/"+second.String(), nil).body; !strings.Contains(got, `<a href="`+first.String()+`">Show that job</a>`) || !strings.Contains(got, "Merged") {
 		t.Errorf("page = %s, want a link to %s", got, first)
 	}
 	if got := i.request("GET", "/messages/"+first.String(), nil).body; !strings.Contains(got, "Waiting for its scheduled time, in ") {

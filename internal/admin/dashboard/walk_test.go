@@ -56,7 +56,7 @@ func TestDashboard_InABrowser(t *testing.T) {
 func seeAMessageComeLive(t *testing.T, i *installation, b *browser) {
 	b.visit(i.url)
 	b.see("No relay is running.")
-	b.see("No messages yet")
+	b.see("No jobs yet")
 	i.relay()
 	i.worker()
 	b.see("No problems found.")
@@ -84,7 +84,7 @@ func findAMessage(_ *testing.T, i *installation, b *browser) {
 	b.see("Published to NATS")
 	b.see(`"hello": "world"`)
 	search("jobs.echo")
-	b.see("Messages matching")
+	b.see("Jobs matching")
 	b.click("jobs.echo")
 	b.see(id.String())
 	search("ada")
@@ -144,13 +144,13 @@ func tryAllNow(t *testing.T, i *installation, b *browser) {
 	b.see("jobs.invoice is failing. 3 messages have been failing")
 	run(b, chromedp.Focus(chromedp.CSS(`#holdups [popovertarget^="retry-"]`)))
 	run(b, chromedp.KeyEvent(kb.Enter))
-	b.see("Retry 3 messages on jobs.invoice now?")
+	b.see("Retry 3 jobs on jobs.invoice now?")
 	if got := attempts(); got != 3 {
 		t.Errorf("%d attempts before the answer, want one of each message", got)
 	}
 	run(b, chromedp.KeyEvent(kb.Enter)) // the dialog has put the focus on its button
-	b.see("The messages are being retried.")
-	b.awaitFocusOnStatus("The messages are being retried.")
+	b.see("The jobs are being retried.")
+	b.awaitFocusOnStatus("The jobs are being retried.")
 	testenv.Eventually(t, "the second attempts", func() bool { return attempts() == 6 })
 }
 
@@ -253,11 +253,11 @@ func byKeyboard(t *testing.T, i *installation, b *browser) {
 	b.see("History")
 	tab("Cancel")
 	run(b, chromedp.KeyEvent(kb.Enter))
-	b.see("Cancel this message?")
+	b.see("Cancel this job?")
 	run(b, chromedp.KeyEvent(kb.Escape))
 	i.until(id, "sent")
 	run(b, chromedp.KeyEvent(kb.Enter)) // the focus is back on the button
-	b.see("Cancel this message?")
+	b.see("Cancel this job?")
 	run(b, chromedp.KeyEvent(kb.Enter))
 	i.until(id, "cancelled")
 }

@@ -44,7 +44,7 @@ func openInAnOutage(t *testing.T, i *installation, b *browser) {
 	if err := tx.Rollback(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	b.see("There are no schedules and no scheduled messages.")
+	b.see("There are no schedules and no scheduled jobs.")
 }
 
 // listen checks what a screen reader announces: the status, and the names of buttons and tables.
@@ -92,13 +92,13 @@ func comeTooLate(t *testing.T, i *installation, b *browser) {
 	id := query[string](i, `SELECT message_id::text FROM jetbox.dead_letter`)
 	b.visit(i.url + "/messages/" + id)
 	b.click("Redrive")
-	b.see("Redrive this message?")
+	b.see("Redrive this job?")
 	if got := i.request("POST", "/messages/"+id+"/discard", nil); got.code != http.StatusSeeOther {
 		t.Fatalf("discard = %d", got.code)
 	}
 	run(b, chromedp.Click(chromedp.CSS(":popover-open .main")))
 	b.see("Nothing was changed: anonymous discarded it ")
-	b.click("Back to the message")
+	b.click("Back to the job")
 	b.see("Discarded")
 }
 
