@@ -167,7 +167,8 @@ func timeOutInPgBouncer(t *testing.T, mode string, size int) {
 	e.exec(accountsSQL)
 	migration := e.holdLock(`LOCK account`)
 	e.publish("n", "1")
-	pool, err := pgxpool.ParseConfig(testenv.StartPgBouncer(t, e.db.Config().ConnConfig, mode, size, "query_timeout = 3").URL)
+	bouncer := testenv.StartPgBouncer(t, e.db.Config().ConnConfig, mode, size, "query_timeout = 3")
+	pool, err := pgxpool.ParseConfig(bouncer.URL + "&default_query_exec_mode=cache_describe") // as the manual requires behind a pooler
 	if err != nil {
 		t.Fatal(err)
 	}
