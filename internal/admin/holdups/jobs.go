@@ -228,7 +228,7 @@ func (f Facts) backlog(s subject) Holdup {
 	})
 	return Holdup{
 		Level: Slow, Check: choose(shared, SharedQueue, Growing), What: s.Subject + " is waiting behind the backlog of queue " + s.consumer.Queue + ".",
-		Next: "Add workers, or give urgent subjects a queue of their own. To see what is running", Command: "jetbox list --status running",
+		Next: "A worker runs the jobs of one key one at a time. For other jobs, add workers or give urgent subjects a queue of their own. To see what is running", Command: "jetbox list --status running",
 	}
 }
 
