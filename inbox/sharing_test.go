@@ -2,6 +2,7 @@ package inbox_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"sync"
@@ -254,6 +255,58 @@ func TestOnTx_IsNotRepeatedWhenItIsSlowOutsidePostgresAndLetsLaterMessagesRun(t 
 	e.eventuallySettled()
 	e.wantEffects(200)
 	seen.wantEachOnce(t)
+}
+
+func TestOnTx_DelaysNoOtherMessageWhenItIsSlowBeforeItsFirstStatement(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	for name, failure := range map[string]error{"and succeeds": nil, "and fails": errors.New("the first attempt fails")} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e := newEnv(t)
+			e.publishNumbers(200, func(i int) string { return strconv.Itoa(i % 150) }) // the key of message 100 is not used again
+			var seen attempts
+			gate := make(chan struct{})
+			e.start(e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[int]) (none, error) {
+				seen.add(m)
+				slow := m.Payload == 100 && m.Attempt == 1
+				if slow {
+					select {
+					case <-gate:
+					case <-t.Context().Done():
+					}
+				}
+				_, err := tx.Exec(ctx, effectSQL, m.ID, strconv.Itoa(m.Payload))
+				if slow && err == nil {
+					err = failure
+				}
+				return none{}, err
+			}).Limit(inbox.Limits{Timeout: time.Hour}))
+			e.eventuallyCount(199, `SELECT count(*) FROM effect`)
+			close(gate)
+			e.eventuallySettled()
+			e.wantEffects(200)
+			seen.wantEachOnce(t)
+		})
+	}
+}
+
+func TestOnTx_CommitsNothingOutsideATransactionIfTheCommitBesideItsSlowCallFails(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`CREATE TABLE once (n int UNIQUE DEFERRABLE INITIALLY DEFERRED); INSERT INTO once VALUES (99)`)
+	e.publishNumbers(200, noKey)
+	e.start(e.config(), inbox.HandleTx(e.subject("n"), func(ctx context.Context, tx pgx.Tx, m inbox.Message[int]) (none, error) {
+		if m.Payload == 100 {
+			time.Sleep(2 * time.Second) // long enough for the worker to try to commit message 99
+		}
+		_, err := tx.Exec(ctx, `WITH e AS (INSERT INTO effect (message_id) VALUES ($1)) INSERT INTO once VALUES ($2)`, m.ID, m.Payload)
+		return none{}, err
+	}).Limit(inbox.Limits{MaxAttempts: 1}))
+	e.eventuallySettled()
+	e.wantEffects(199)
+	e.wantCount(1, "dead letters", `SELECT count(*) FROM jetbox.dead_letter`)
 }
 
 func TestWorker_HoldsAMessageAndItsKeyWhileItsHandlerIgnoresTheTimeout(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 // run records what a transaction has done with its messages. The messages in neither list are unstarted.
 type run struct {
 	started  []*delivery.Delivery // settled if the transaction has committed, and otherwise rolled back
-	returned []*delivery.Delivery // returned to the queue while a slow call was running, so another processor may have them
+	returned []*delivery.Delivery // settled or returned to the queue while a slow call was running, so another processor may have them
 }
 
 // transact runs ds in one transaction, and settles them if it commits.
@@ -43,11 +43,8 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 	for _, d := range ds {
 		d.Next = nil
 	}
-	t.OnSlowCall = func() {
-		r.returned = append(r.returned, t.HandBack(p.Queue.Return)...)
-		p.giveBackIfClosed(ctx)
-	}
 	start := time.Now()
+	t.OnSlowCall = func() { r.returned = append(r.returned, p.freeOthers(ctx, t, start)...) }
 	var s *settlement
 	if err = p.runHandlers(ctx, t, ds); err == nil {
 		committing := time.Now()
@@ -58,8 +55,25 @@ func (p *Processor) transact(ctx context.Context, mode transact.Mode, ds []*deli
 	if err != nil {
 		return r, p.undo(ctx, t, &r, err)
 	}
+	t.Release()
 	p.settle(ctx, s, time.Since(start))
 	return r, nil
+}
+
+// freeOthers keeps a slow call from delaying the other messages of t. It commits the finished messages if that is possible, and returns
+// the unstarted ones to the queue. The result lists the messages that no longer belong to t.
+func (p *Processor) freeOthers(ctx context.Context, t *transact.Transaction, start time.Time) []*delivery.Delivery {
+	var s *settlement
+	committed := t.Split(ctx, p.Inbox, func() (err error) {
+		s, err = p.commit(ctx, t, false)
+		return err
+	})
+	if len(committed) > 0 {
+		p.settle(ctx, s, time.Since(start))
+		p.Queue.Settled(committed)
+	}
+	defer p.giveBackIfClosed(ctx)
+	return append(committed, t.HandBack(p.Queue.Return)...)
 }
 
 // runHandlers calls the handlers for ds and their prefetched successors. It skips messages that need not run or do not fit into t.

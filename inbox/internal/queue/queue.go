@@ -138,18 +138,36 @@ func (q *Queue) Finish(batch []*delivery.Delivery, unstarted ...*delivery.Delive
 	q.busy, q.unfinished = q.busy-1, q.unfinished-1
 	q.putBack(unstarted)
 	for _, d := range batch {
-		c := q.keys[keyOf(d)]
-		if c == nil || !c.isRunning() {
-			continue // d has no key, or its key has already been unblocked
-		}
-		c.running = nil
-		if len(c.ds) > 0 {
-			q.line, q.waiting = append(q.line, c), q.waiting+len(c.ds)
-		} else {
-			delete(q.keys, keyOf(d))
+		if c := q.keys[keyOf(d)]; c != nil && c.isRunning() { // otherwise d has no key, or its key has already been unblocked
+			q.unblock(keyOf(d))
 		}
 	}
 	q.begin()
+}
+
+// Settled removes ds from a batch that is still running, and unblocks the keys that have no other message in that batch.
+func (q *Queue) Settled(ds []*delivery.Delivery) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, d := range ds {
+		if c := q.keys[keyOf(d)]; c != nil && c.isRunning() {
+			if c.running = delivery.Without(c.running, ds); !c.isRunning() {
+				q.unblock(keyOf(d))
+			}
+		}
+	}
+	q.begin()
+}
+
+// unblock lets the waiting messages of a key run.
+func (q *Queue) unblock(key string) {
+	c := q.keys[key]
+	c.running = nil
+	if len(c.ds) > 0 {
+		q.line, q.waiting = append(q.line, c), q.waiting+len(c.ds)
+	} else {
+		delete(q.keys, key)
+	}
 }
 
 // Return takes back unstarted messages of a batch that is still running, except those whose key has other messages in that batch. It

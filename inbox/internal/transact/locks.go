@@ -200,8 +200,12 @@ func (t *Transaction) runHandler(ctx context.Context, tx pgx.Tx, ds []*delivery.
 		after = fireDeferred
 	}
 	watch := &lockWatch{shared: t.shared, timeout: h.Limits.Timeout}
-	if t.shared {
-		watch.onSlow = t.OnSlowCall
+	if t.shared && t.OnSlowCall != nil {
+		watch.onSlow = func() {
+			if t.OnSlowCall(); h.IsGoTx() && !t.hasEffects { // the call no longer delays any other message
+				watch.shared, watch.limit, watch.backend = false, 0, t.backend
+			}
+		}
 	}
 	if h.IsGoTx() { // onSlow frees the messages behind it, so the call delays only those before it
 		watch.shared, watch.patient = t.hasEffects, true

@@ -72,16 +72,19 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) error {
 		return nil
 	}
 	tx := &savepointTx{Tx: t.Tx, ctx: ctx, isSet: t.fresh}
-	if !h.IsGoTx() { // one round trip for many messages is cheap
-		if err := tx.set(ctx); err != nil {
-			return err
-		}
+	if t.goCall = nil; h.IsGoTx() {
+		t.goCall = &goCall{ds[0], tx}
+	} else if err := tx.set(ctx); err != nil { // one round trip for many messages is cheap
+		return err
 	}
 	t.called, t.mayDefer = true, t.mayDefer || h.Isolation.MayDefer()
 	began := time.Now()
 	results, err := t.runHandler(ctx, tx, ds)
 	if errors.Is(err, verdict.ErrAbandoned) { // the handler may still be using tx
 		return t.blame(ds, err)
+	}
+	if t.splitErr != nil {
+		return t.splitErr
 	}
 	t.fresh, t.savepoints = false, t.savepoints+tx.savepoints
 	if err == nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -18,11 +19,21 @@ type savepointTx struct {
 	ctx        context.Context // for the methods that take no context
 	isSet      bool
 	savepoints int // how many savepoints the call has added
+
+	mu   sync.Mutex // held while Transaction.Split uses the connection
+	used bool       // the call has used the transaction
+}
+
+// use must be called before the call uses the connection.
+func (t *savepointTx) use() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.used = true
 }
 
 // set sets the savepoint in a separate round trip, unless it is already set.
 func (t *savepointTx) set(ctx context.Context) error {
-	if t.isSet {
+	if t.use(); t.isSet {
 		return nil
 	}
 	if err := database.Exec(ctx, t.Tx, "set a savepoint", store.SavepointSQL); err != nil {
@@ -67,7 +78,7 @@ func (t *savepointTx) sendWith(ctx context.Context, queries ...*pgx.QueuedQuery)
 
 // first is like sendWith for one statement, but does nothing if the savepoint has been set.
 func (t *savepointTx) first(ctx context.Context, sql string, args []any) (pgx.BatchResults, error) {
-	if t.isSet {
+	if t.use(); t.isSet {
 		return nil, nil
 	}
 	return t.sendWith(ctx, &pgx.QueuedQuery{SQL: sql, Arguments: args})
@@ -109,7 +120,7 @@ func (t *savepointTx) QueryRow(ctx context.Context, sql string, args ...any) pgx
 }
 
 func (t *savepointTx) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
-	if t.isSet {
+	if t.use(); t.isSet {
 		return t.Tx.SendBatch(ctx, b)
 	}
 	results, err := t.sendWith(ctx, b.QueuedQueries...)

@@ -47,6 +47,8 @@ type Transaction struct {
 	// OnSlowCall, if set, is called when a call has been running for a second. Run does not use the transaction meanwhile.
 	OnSlowCall func()
 
+	goCall     *goCall                // nil unless the latest call is a Go handler's
+	splitErr   error                  // why Split has closed the connection
 	pending    [][]*delivery.Delivery // the calls that Run has yet to make
 	failed     []*delivery.Delivery
 	progressed bool            // at least one message that had to run has finished, or was found to need its own transaction
@@ -91,9 +93,17 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 	defer done()
 	i := slices.IndexFunc(ds, (*delivery.Delivery).MayRunInTransaction)
 	for {
-		t, err := p.begin(ctx, inbox, calls, mode, ds)
-		if err != nil || i < 0 {
-			return t, err
+		conn, err := pool.Acquire(ctx, p.Pool)
+		if err != nil {
+			return nil, fmt.Errorf("connect to Postgres: %w", err)
+		}
+		t := &Transaction{Mode: mode, postgres: p, conn: conn, calls: calls, shared: len(ds) > 1, fresh: true}
+		if err := t.begin(ctx, inbox, ds); err != nil {
+			conn.Release() // Release closes a connection that is still in a transaction
+			return nil, err
+		}
+		if i < 0 {
+			return t, nil
 		}
 		outdated, err := ds[i].Handler.Isolation.IsOutdated(ctx, t.Tx, t.backend)
 		if err == nil && !outdated {
@@ -106,19 +116,16 @@ func (p *Postgres) Begin(ctx context.Context, inbox store.Store, calls *call.Cal
 	}
 }
 
-func (p *Postgres) begin(ctx context.Context, inbox store.Store, calls *call.Calls, mode Mode, ds []*delivery.Delivery) (*Transaction, error) {
-	conn, err := pool.Acquire(ctx, p.Pool)
-	if err != nil {
-		return nil, fmt.Errorf("connect to Postgres: %w", err)
-	}
+// begin sends BEGIN and the queries for the inbox state of ds on t's connection.
+func (t *Transaction) begin(ctx context.Context, inbox store.Store, ds []*delivery.Delivery) error {
+	conn := t.conn
 	teachUUID(conn.Conn())
 	var b pgx.Batch
 	b.BeginTx(database.BeginShared)
 	rememberRole(&b, conn.Conn().PgConn())
-	var backend uint32
-	database.FindBackend(&b, conn.Conn().PgConn(), &backend)
+	database.FindBackend(&b, conn.Conn().PgConn(), &t.backend)
 	var seconds float64
-	b.Queue(guardSQL, strconv.FormatInt(min(p.LongestCall.Milliseconds()+idleMargin.Milliseconds(), math.MaxInt32), 10)).
+	b.Queue(guardSQL, strconv.FormatInt(min(t.postgres.LongestCall.Milliseconds()+idleMargin.Milliseconds(), math.MaxInt32), 10)).
 		QueryRow(func(row pgx.Row) error { return row.Scan(nil, nil, &seconds) })
 	if len(ds) == 1 && ds[0].Whole != nil {
 		b.Queue(allowIdleSQL)
@@ -142,14 +149,10 @@ func (p *Postgres) begin(ctx context.Context, inbox store.Store, calls *call.Cal
 	results := conn.SendBatch(ctx, &b)
 	tx, err := results.Tx(), results.Close()
 	if err != nil {
-		conn.Release() // Release closes a connection that is still in a transaction
-		return nil, fmt.Errorf("begin a transaction: %w", err)
+		return fmt.Errorf("begin a transaction: %w", err)
 	}
-	timeout := time.Duration(seconds * float64(time.Second))
-	return &Transaction{
-		Tx: tx, Mode: mode, postgres: p, conn: conn, calls: calls, backend: backend,
-		timeout: timeout, shared: len(ds) > 1, lockedRows: lockedRows, fresh: true,
-	}, nil
+	t.Tx, t.timeout, t.lockedRows = tx, time.Duration(seconds*float64(time.Second)), lockedRows
+	return nil
 }
 
 // BeginIn returns a Transaction that runs one message in tx. The caller must have just set a savepoint in tx, and is
@@ -285,9 +288,11 @@ func (t *Transaction) Commit(ctx context.Context, last *pgx.Batch) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", verdict.ErrRecord, store.Explain(err))
 	}
-	t.conn.Release()
 	return nil
 }
+
+// Release returns the connection to the pool after a successful Commit.
+func (t *Transaction) Release() { t.conn.Release() }
 
 // Undo rolls back the transaction after err. ds are the messages that it had started. It returns err, wrapped in a verdict.Outage if Postgres itself has
 // failed.
