@@ -218,6 +218,9 @@ func read(t *testing.T, suffix string) map[string]string {
 	t.Helper()
 	texts := map[string]string{}
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.Name() == "node_modules" {
+			return filepath.SkipDir
+		}
 		if err != nil || d.IsDir() || !strings.HasSuffix(path, suffix) {
 			return err
 		}
@@ -242,7 +245,7 @@ func TestDocs_NameOnlyTestsThatExist(t *testing.T) {
 	named := 0
 	for path, text := range read(t, ".md") {
 		for _, name := range namedTest.FindAllString(text, -1) {
-			if named++; !defined[name] {
+			if named++; !defined[name] && name != "TestCase" { // a class in Python
 				t.Errorf("%s names %s, which no file defines", path, name)
 			}
 		}

@@ -15,6 +15,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
+	"github.com/jetboxhq/jetbox/cmd/internal/handlers"
 	"github.com/jetboxhq/jetbox/cmd/internal/telemetry"
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/api"
@@ -59,9 +60,10 @@ type settings struct {
 	worker   inbox.WorkerConfig
 	wanted   []config.Handler // as jetbox.yaml has them
 	handlers []inbox.Handler
-	queues   []string // the queues that have handlers
-	subject  string   // of a job that names none
-	hide     bool     // payloads, from those who look
+	pipe     *handlers.Pipe // to the parent process; nil without --stdio
+	queues   []string       // the queues that have handlers
+	subject  string         // of a job that names none
+	hide     bool           // payloads, from those who look
 
 	// What a daemon opens:
 	port       *daemon.Port
@@ -82,6 +84,15 @@ func (f daemonFlags) settings(w console) *settings {
 
 // read returns jetbox.yaml too, and leaves to use what it says.
 func (f daemonFlags) read(w console) (*settings, config.File) {
+	s := f.readFlags(w)
+	file, err := s.env.file(f.Config)
+	s.note(err)
+	f.warn(s.log, s.env, file)
+	return s, file
+}
+
+// readFlags returns the settings that do not depend on jetbox.yaml.
+func (f daemonFlags) readFlags(w console) *settings {
 	s := &settings{env: newEnvironment(w.environ), environ: w.environ, metrics: telemetry.NewRegistry(version()), queried: prometheus.NewRegistry()}
 	s.httpAddr = httpAddr(s.env.or(f.HTTPAddr, "HTTP_ADDR"))
 	s.note(checkAddr(s.httpAddr))
@@ -97,10 +108,7 @@ func (f daemonFlags) read(w console) (*settings, config.File) {
 	s.note(err)
 	s.nats, err = f.natsFlags.config(s.env)
 	s.note(err)
-	file, err := s.env.file(f.Config)
-	s.note(err)
-	f.warn(s.log, s.env, file)
-	return s, file
+	return s
 }
 
 func (s *settings) use(f daemonFlags, file config.File) {

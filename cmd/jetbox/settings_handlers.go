@@ -74,7 +74,7 @@ func (s *settings) withholdBuiltins(ctx context.Context, db *pgxpool.Pool) {
 // worker's handler timeout.
 func (s *settings) limits(h config.Handler) inbox.Limits {
 	l := inbox.Limits{MaxAttempts: int(h.MaxAttempts), GiveUpAfter: time.Duration(h.GiveUpAfter), Timeout: time.Duration(h.Timeout), KeepLog: h.KeepLog}
-	if len(h.Exec) > 0 {
+	if len(h.Exec) > 0 || h.InParent {
 		l.Grace = s.grace()
 	}
 	if h.Answers != "" {
@@ -93,6 +93,8 @@ func (s *settings) grace() time.Duration {
 // mistake again.
 func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 	switch {
+	case h.InParent:
+		return inbox.Handle(h.Subject, s.pipe.Handler(h.Subject)), nil
 	case h.HTTP != "":
 		header, signWith, missing := s.proof(h)
 		cfg := handlers.HTTPConfig{

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,6 +23,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/datadir"
 	"github.com/jetboxhq/jetbox/internal/fleet"
 	"github.com/jetboxhq/jetbox/internal/localenv"
@@ -36,11 +38,19 @@ type upCommand struct {
 	apiFlags
 	queueFlags
 	DataDir   string `placeholder:"jetbox-data" help:"Directory in which the private Postgres and NATS servers store their data (JETBOX_DATA_DIR)."`
-	Advertise string `placeholder:"HOST:PORT" help:"Address at which processes on other machines with the same DATABASE_URL can reach the embedded NATS server (JETBOX_ADVERTISE). Without it, all processes must run on this machine."`
+	Advertise string `placeholder:"HOST:PORT" help:"Address at which processes on other machines with the same DATABASE_URL can reach the embedded NATS server (JETBOX_ADVERTISE). With auto, it is the address from which this process reaches Postgres. Without it, all processes must run on this machine."`
+	Stdio     bool   `help:"Exchange the configuration, jobs and results with the parent process as JSON lines. The packages for Node and Python use this flag."`
 }
 
 func (c upCommand) Run(ctx context.Context, w console) error {
-	s := c.settings(w)
+	if c.Stdio {
+		return c.runForParent(ctx, w)
+	}
+	return c.runWith(ctx, w, c.settings(w))
+}
+
+// runWith checks the settings, and runs until ctx is done.
+func (c upCommand) runWith(ctx context.Context, w console, s *settings) error {
 	own := servers{dir: dataDir(c.DataDir, s.env), nats: s.nats.Redacted(), member: fleet.Config{
 		Owner: s.relay.Owner, Logger: s.log, Advertise: s.env.or(c.Advertise, "JETBOX_ADVERTISE"),
 	}}
@@ -113,9 +123,13 @@ func (c upCommand) runAll(ctx context.Context, w console, s *settings, own *serv
 		Service: node.AfterRules{Worker: worker, Relay: relay, Config: s.relay}, Passes: mayCome,
 		Ended: "worker is waiting for a SQL function that a handler needs: create it with psql", Logger: s.log,
 	}
+	greet := func() { c.printNextSteps(w, s, own) }
+	if s.pipe != nil {
+		greet = func() { s.pipe.Ready("http://" + reachable(s.port.Addr.String())) }
+	}
 	services := []daemon.Service{
 		relay, work, d, s.relayBeat(own.db.ConnConfig, relay), s.workerBeats(own.db.ConnConfig, worker),
-		greeting{publishing(relay), func() { c.printNextSteps(w, s, own) }},
+		greeting{publishing(relay), greet},
 	}
 	if own.postgres != nil {
 		services = append(services, own.postgres)
@@ -155,18 +169,35 @@ func (s *settings) checkAdvertise(address string, natsNamed bool) {
 	if natsNamed {
 		s.note(errors.New("--advertise (or JETBOX_ADVERTISE) applies only to the embedded NATS server, but NATS_URL is set: remove one of them"))
 	}
-	if err := fleet.CheckAdvertise(address); err != nil {
+	if err := fleet.CheckAdvertise(address); err != nil && address != advertiseAuto {
 		s.note(fmt.Errorf("--advertise (or JETBOX_ADVERTISE): %w", err))
 	}
 }
 
+const advertiseAuto = "auto"
+
+// postgresTimeout is how long jetbox up waits for Postgres when it starts.
+const postgresTimeout = 15 * time.Second
+
+// ownAddress returns the IP address from which this process reaches Postgres. It is empty for a loopback address or a Unix socket,
+// which other machines cannot use.
+func ownAddress(ctx context.Context, db *pgx.ConnConfig) (ip string, err error) {
+	conn, err := database.Connect(ctx, db, postgresTimeout)
+	if err != nil {
+		return "", err
+	}
+	if local, ok := conn.PgConn().Conn().LocalAddr().(*net.TCPAddr); ok && !local.IP.IsLoopback() {
+		ip = local.IP.String()
+	}
+	return ip, conn.Close(ctx)
+}
+
 // prepare waits for the database, migrates it if necessary, and returns how many connections it allows.
 func prepare(ctx context.Context, w console, db *pgxpool.Config) (limit int, err error) {
-	const timeout = 15 * time.Second
 	_, err = node.Schema{
-		DB: db, Timeout: timeout, Limit: &limit,
+		DB: db, Timeout: postgresTimeout, Limit: &limit,
 		Waiting: func(error) {
-			_, _ = fmt.Fprintf(w.stderr, "waiting up to %s for Postgres at %s, port %d\n", words.Span(timeout), db.ConnConfig.Host, db.ConnConfig.Port)
+			_, _ = fmt.Fprintf(w.stderr, "waiting up to %s for Postgres at %s, port %d\n", words.Span(postgresTimeout), db.ConnConfig.Host, db.ConnConfig.Port)
 		},
 		Migrate: func(ctx context.Context, db *pgx.ConnConfig) error { return migrateUp(ctx, w, db, false) },
 	}.Prepare(ctx)
@@ -192,6 +223,11 @@ func (p *servers) open(ctx context.Context, w console, natsNamed bool) (err erro
 		}
 		p.stop = append(p.stop, p.postgres.Stop)
 		if p.db, err = postgres.Parse("DATABASE_URL", p.postgres.URL(), "up"); err != nil {
+			return err
+		}
+	}
+	if p.member.Advertise == advertiseAuto {
+		if p.member.Advertise, err = ownAddress(ctx, p.db.ConnConfig); err != nil {
 			return err
 		}
 	}

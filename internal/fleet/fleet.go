@@ -39,7 +39,7 @@ type Config struct {
 	// Dir is the directory for the server's streams, port and token.
 	Dir string
 	// Advertise is the host and port at which the members on other machines reach the server. Empty means that all members are
-	// on this machine, and the server listens only on the loopback interface.
+	// on this machine, and the server listens only on the loopback interface. An IP address without a port means any free port.
 	Advertise string
 	Logger    *slog.Logger
 	// Moved is called when the streams have moved to another server. It may be nil.

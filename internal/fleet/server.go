@@ -42,12 +42,14 @@ func startServer(cfg Config) (*natsserver.Disposable, address, error) {
 	}
 	own := address{Owner: cfg.Owner, Token: token}
 	port, tune := 0, []func(*server.Options){func(o *server.Options) { o.CustomClientAuthentication = logins{token} }}
-	if cfg.Advertise != "" {
-		var settings *tls.Config
-		var host string
+	host := cfg.Advertise
+	if host != "" && net.ParseIP(host) == nil {
 		if host, port, err = hostAndPort(cfg.Advertise); err != nil {
 			return nil, address{}, err
 		}
+	}
+	if host != "" {
+		var settings *tls.Config
 		if settings, own.Certificate, err = newCertificate(host); err != nil {
 			return nil, address{}, err
 		}
@@ -58,8 +60,8 @@ func startServer(cfg Config) (*natsserver.Disposable, address, error) {
 		return nil, address{}, err
 	}
 	own.URL = "nats://" + net.JoinHostPort("127.0.0.1", strconv.Itoa(s.Port()))
-	if cfg.Advertise != "" {
-		own.URL = "tls://" + cfg.Advertise
+	if host != "" {
+		own.URL = "tls://" + net.JoinHostPort(host, strconv.Itoa(s.Port()))
 	}
 	return s, own, nil
 }

@@ -39,6 +39,8 @@ type Handler struct {
 	Env           []string `yaml:"env"`
 	FinalCodes    []Status `yaml:"final_codes"` // nil: not given
 	DeclinedCodes []Status `yaml:"declined_codes"`
+
+	InParent bool `yaml:"-"` // the parent process of jetbox up --stdio runs the handler
 }
 
 // Status is the exit status of a program that has failed.
@@ -75,7 +77,7 @@ func (h Handler) check(m *mistakes) {
 		wrong(subject != "" && err != nil, "%s: %q: %w", key, subject, err)
 	}
 	var kinds []string
-	for kind, given := range map[string]bool{"sql": h.SQL != "", "http": h.HTTP != "", "exec": len(h.Exec) > 0} {
+	for kind, given := range map[string]bool{"sql": h.SQL != "", "http": h.HTTP != "", "exec": len(h.Exec) > 0, "--stdio": h.InParent} {
 		if given {
 			kinds = append(kinds, kind)
 		}
