@@ -1,0 +1,70 @@
+import { spawn } from 'node:child_process'
+import { createRequire } from 'node:module'
+import { createInterface } from 'node:readline'
+import { JetboxError } from './outcomes.js'
+
+/** `console` has these methods, and so do most logging libraries. */
+export interface Logger {
+  debug(message: string): void
+  info(message: string): void
+  warn(message: string): void
+  error(message: string): void
+}
+
+/** Returns the path of the jetbox binary. */
+export function binary(): string {
+  if (process.env.JETBOX_BINARY) return process.env.JETBOX_BINARY
+  const name = `jetbox-${process.platform}-${process.arch}`
+  try {
+    return createRequire(import.meta.url).resolve(`${name}/jetbox${process.platform === 'win32' ? '.exe' : ''}`)
+  } catch (cause) {
+    const fix = 'run `npm install --include=optional` on this platform, or set JETBOX_BINARY to the path of the binary'
+    throw new JetboxError(`the jetbox binary is missing, because ${name} is not installed: ${fix}`, { cause })
+  }
+}
+
+/** Explains why the binary could not be started. */
+export function cannotStart(cause: Error): JetboxError {
+  const fix = 'reinstall the package, or set JETBOX_BINARY to the path of the binary'
+  return new JetboxError(`cannot start the jetbox binary (${cause.message}): ${fix}`, { cause })
+}
+
+export interface Daemon {
+  /** Resolves when the process has exited, and rejects if it has failed. */
+  exited: Promise<void>
+  send(line: string): void
+}
+
+/** Starts the binary, and passes its log to logger and each line of its output to receive. */
+export function start(args: string[], env: NodeJS.ProcessEnv, logger: Logger, receive: (line: string) => void): Daemon {
+  const child = spawn(binary(), args, { env: { ...process.env, LOG_LEVEL: 'info', ...env, LOG_FORMAT: 'json' } })
+  const fatal: string[] = []
+  createInterface(child.stdout).on('line', receive)
+  createInterface(child.stderr).on('line', line => {
+    if (line.startsWith('jetbox: ') || (fatal.length > 0 && !line.startsWith('{'))) fatal.push(line)
+    else log(logger, line)
+  })
+  child.stdin.on('error', () => {}) // a write fails only if the process has exited, which rejects `exited`
+  const exited = new Promise<void>((resolve, reject) => {
+    child.on('error', error => reject(cannotStart(error)))
+    child.on('close', (code, signal) => {
+      const reason = fatal.join('\n').replace('jetbox: ', '') || `the jetbox process exited with ${signal ?? code}`
+      if (code === 0) resolve()
+      else reject(new JetboxError(reason))
+    })
+  })
+  return { exited, send: line => child.stdin.write(`${line}\n`) }
+}
+
+function log(logger: Logger, line: string): void {
+  let entry: Record<string, unknown>
+  try {
+    entry = JSON.parse(line)
+  } catch {
+    entry = { msg: line } // migrations print plain text
+  }
+  const { time: _, level, msg, ...fields } = entry
+  const method = (['debug', 'warn', 'error'] as const).find(name => name === String(level).toLowerCase()) ?? 'info'
+  const details = Object.entries(fields).map(([name, value]) => ` ${name}=${JSON.stringify(value)}`)
+  logger[method](`jetbox: ${msg}${details.join('')}`)
+}

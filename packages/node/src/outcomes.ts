@@ -1,0 +1,36 @@
+/** A problem with jetbox's setup or its daemon, as opposed to a failure of a job. */
+export class JetboxError extends Error {
+  override name = 'JetboxError'
+}
+
+/** Throw this if retrying cannot help. The job becomes a dead letter immediately. */
+export class Permanent extends Error {
+  override name = 'Permanent'
+}
+
+/** Throw this to fail the attempt and choose the delay before the next one. */
+export class RetryAfter extends Error {
+  override name = 'RetryAfter'
+  constructor(
+    readonly seconds: number,
+    message: string,
+    options?: ErrorOptions,
+  ) {
+    super(message, options)
+  }
+}
+
+/** Throw this to run the job again later. It uses no attempt, and the job's transaction is rolled back. */
+export class Snooze extends Error {
+  override name = 'Snooze'
+  constructor(readonly seconds: number) {
+    super(`the job was snoozed for ${seconds} seconds`)
+  }
+}
+
+/** Return this if the answer is no, as for a declined card. The job commits, and `onDeclined` runs instead of `next`. */
+export class Declined<Result = unknown> {
+  // A private member keeps plain objects with a field named result from matching this type.
+  declare private readonly brand: never
+  constructor(readonly result: Result) {}
+}
