@@ -1,0 +1,2 @@
+channels: [conda-forge]
+dependencies: [python=3.13, django>=6.0, sqlalchemy>=2.1, greenlet, psycopg>=3.2, psycopg-pool, mypy, ruff, pip]
