@@ -73,6 +73,11 @@ bench: ## run all Go benchmarks
 compare: ## benchmark jetbox against River (about five minutes)
 	cd compare && go run .
 
+.PHONY: compare-node
+compare-node: build ## benchmark the package for Node against pg-boss and graphile-worker (needs Node 22.18; about two minutes)
+	cd packages/node && npm ci && npm run build
+	cd compare/node && npm ci && JETBOX_BINARY=$(CURDIR)/bin/jetbox go run .
+
 picture: ## regenerate docs/dashboard.png from sample data
 	PICTURE=$(CURDIR)/docs/dashboard.png go test -count=1 -run TestPicture ./internal/admin/dashboard
 
@@ -84,6 +89,10 @@ record: build ## record the interface and schema of a release, for compatibility
 
 release: ## build archives for Linux, macOS and Windows, an SBOM and checksums in dist/
 	deploy/release
+
+.PHONY: packages
+packages: ## build the npm tarballs and the wheels in dist/ (VERSION=v0.1.0 PLATFORMS=linux/amd64; needs npm and Python 3.11)
+	python3 packages/pack.py $(if $(VERSION),--version $(VERSION)) $(if $(PLATFORMS),--platforms $(PLATFORMS))
 
 image: ## build the container image
 	docker build -t jetbox .

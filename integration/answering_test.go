@@ -1,12 +1,10 @@
 package integration_test
 
 import (
-	"cmp"
 	"encoding/base64"
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -18,71 +16,12 @@ import (
 	"github.com/jetboxhq/jetbox/internal/process"
 )
 
-// python has the packages in examples/python/environment.yml. .ci/run sets TEST_PYTHON if it can install them.
-var python = cmp.Or(os.Getenv("TEST_PYTHON"), "python3")
-
-func newPythonShop(t *testing.T) *shop {
-	t.Helper()
-	const imports = "import django.tasks, flask, psycopg; from sqlalchemy.orm import mapped_column" // old versions lack these
-	if os.Getenv("TEST_PYTHON") == "" && exec.CommandContext(t.Context(), python, "-c", imports).Run() != nil {
-		t.Skip("set TEST_PYTHON to an interpreter that has the packages in examples/python/environment.yml")
-	}
-	return newShop(t, "python", python, "--version")
-}
-
-func newDrizzleShop(t *testing.T) *shop {
-	t.Helper()
-	s := newShop(t, "drizzle", "npm", "ci", "--no-audit", "--no-fund")
-	s.command("npm", "run", "build")
-	return s
-}
-
-// command runs a program in the example's directory.
-func (s *shop) command(name string, args ...string) {
-	s.t.Helper()
-	cmd := exec.CommandContext(s.t.Context(), name, args...)
-	cmd.Dir, cmd.Env = s.dir, s.env
-	if out, err := cmd.CombinedOutput(); err != nil {
-		s.t.Fatalf("%s %v: %v\n%s", name, args, err, out)
-	}
-}
-
-func TestPython_PassesItsOwnTests(t *testing.T) {
+func TestHTTPExample_PaysAndShipsEachOrderOnceAndInOrderWhileEverythingIsKilled(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
-	s := newPythonShop(t)
-	s.command(python, "-m", "unittest")
-	s.command(python, "order_psycopg.py", "ada")
-	if n := s.count(`SELECT count(*) FROM jetbox.outbox WHERE subject = 'jobs.pay' AND key = 'ada'`); n != 1 {
-		t.Errorf("the outbox has %d jobs, want only that of order_psycopg.py", n)
-	}
-}
-
-func TestExamples_PayAndShipEachOrderOnceAndInOrderWhileEverythingIsKilled(t *testing.T) {
-	testenv.Slow(t)
-	t.Parallel()
-	for name, start := range map[string]func(t *testing.T, port string) (s *shop, command []string){
-		"drizzle": func(t *testing.T, _ string) (*shop, []string) {
-			s := newDrizzleShop(t)
-			s.command("npm", "test")
-			return s, []string{"node", filepath.Join(s.dir, "dist", "server.js")}
-		},
-		"django": func(t *testing.T, port string) (*shop, []string) {
-			s := newPythonShop(t)
-			return s, []string{python, filepath.Join(s.dir, "shop_django.py"), "runserver", "--noreload", "127.0.0.1:" + port}
-		},
-		"sqlalchemy": func(t *testing.T, port string) (*shop, []string) {
-			s := newPythonShop(t)
-			return s, []string{python, "-m", "flask", "--app", filepath.Join(s.dir, "shop_sqlalchemy.py"), "run", "--port", port}
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			port := strconv.Itoa(freePort(t))
-			s, command := start(t, port)
-			s.payAndShipWhileKilled(port, command)
-		})
-	}
+	needPython(t)
+	s := newShop(t, "http", python, "--version")
+	s.payAndShipWhileKilled(strconv.Itoa(freePort(t)), []string{python, filepath.Join(s.dir, "shop.py")})
 }
 
 // payAndShipWhileKilled places orders with the application that command starts, and kills the application, the worker and the

@@ -38,3 +38,33 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
           NOTES: "[What has changed](${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}/CHANGELOG.md)"
+
+  packages:
+    needs: publish
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          fetch-depth: 0 # the go command makes the version from the tags
+          persist-credentials: false
+      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+        with:
+          go-version-file: go.mod
+          cache: false
+      - run: make packages VERSION="$GITHUB_REF_NAME"
+      # Both uploads skip what is already published, so that the job can be run again. The main package follows its binaries.
+      - run: |
+          npm config set //registry.npmjs.org/:_authToken "$NPM_TOKEN"
+          version=${GITHUB_REF_NAME#v} tag=latest
+          if [[ $version == *-* ]]; then tag=next; fi
+          for file in dist/npm/jetbox-[a-z]*.tgz "dist/npm/jetbox-$version.tgz"; do
+            name=$(basename "$file" "-$version.tgz")
+            test -n "$(npm view "$name@$version" version 2>/dev/null)" || npm publish --tag "$tag" "./$file"
+          done
+        env:
+          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
+      - run: pipx run twine==6.1.0 upload --non-interactive --skip-existing dist/pypi/*.whl
+        env:
+          TWINE_USERNAME: __token__
+          TWINE_PASSWORD: ${{ secrets.PYPI_TOKEN }}

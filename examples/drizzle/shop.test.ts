@@ -1,22 +1,16 @@
-// This test needs a migrated database, but no running jetbox. It rolls its transaction back.
+// This test needs a migrated database, but no worker. It rolls its transaction back.
 import assert from 'node:assert/strict'
 import { after, test } from 'node:test'
-import { eq, sql, TransactionRollbackError } from 'drizzle-orm'
-import { drizzle } from 'drizzle-orm/node-postgres'
-import { type Order, pay, payments, placeOrder } from './shop.js'
+import { eq, TransactionRollbackError } from 'drizzle-orm'
+import { db, jobs, placeOrder, shipments } from './shop.js'
 
-const db = drizzle(process.env.DATABASE_URL ?? '')
 after(() => db.$client.end())
 
-test('an order is paid once, although its job is delivered twice', async () => {
+test('an order is paid and then shipped', async () => {
   const run = db.transaction(async tx => {
     const order = await placeOrder(tx, 'ada')
-    const { rows: jobs } = await tx.execute<{ message_id: string; subject: string; payload: Order }>(sql`SELECT * FROM jetbox.enqueued()`)
-    assert.deepEqual(jobs.map(job => [job.subject, job.payload]), [['jobs.pay', order]])
-
-    await pay(tx, jobs[0].message_id, order)
-    await assert.rejects(pay(tx, jobs[0].message_id, order), (error: Error) => (error.cause as { code: string }).code === 'JB002')
-    assert.equal(await tx.$count(payments, eq(payments.orderId, order.id)), 1)
+    assert.deepEqual((await jobs.runEnqueued(tx)).map(job => job.name), ['pay', 'ship'])
+    assert.equal(await tx.$count(shipments, eq(shipments.orderId, order.id)), 1)
     tx.rollback()
   })
   await assert.rejects(run, TransactionRollbackError)

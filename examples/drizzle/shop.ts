@@ -1,38 +1,30 @@
 // Orders that are paid and then shipped, in the order in which each customer placed them.
-import type { NodePgQueryResultHKT } from 'drizzle-orm/node-postgres'
-import { bigint, bigserial, type PgDatabase, pgSchema, text } from 'drizzle-orm/pg-core'
-import { answer, enqueue } from './jetbox.js'
+import { drizzle as connect } from 'drizzle-orm/node-postgres'
+import { integer, pgTable, serial, text } from 'drizzle-orm/pg-core'
+import { Jetbox } from 'jetbox'
+import { drizzle } from 'jetbox/drizzle'
 
-/** A database or a transaction. */
-export type Db = PgDatabase<NodePgQueryResultHKT>
-export type Order = { id: number }
+export const orders = pgTable('orders', { id: serial().primaryKey(), customer: text().notNull() })
+export const payments = pgTable('payment', { orderId: integer('order_id').notNull() })
+export const shipments = pgTable('shipment', { orderId: integer('order_id').notNull() })
+type Order = typeof orders.$inferSelect
 
-const shop = pgSchema('shop')
-const id = () => bigserial('id', { mode: 'number' }).primaryKey()
-const orderId = () => bigint('order_id', { mode: 'number' }).notNull()
+export const db = connect(process.env.DATABASE_URL ?? '')
+export const jobs = new Jetbox({ name: 'shop', db: drizzle(db) })
 
-export const orders = shop.table('orders', { id: id(), customer: text('customer').notNull() })
-export const payments = shop.table('payment', { id: id(), orderId: orderId() })
-export const shipments = shop.table('shipment', { id: id(), orderId: orderId() })
+const ship = jobs.transactional('ship', { ordered: true }, async (order: Order, { tx }) => {
+  await tx.insert(shipments).values({ orderId: order.id })
+})
 
-export function placeOrder(db: Db, customer: string): Promise<Order> {
-  return db.transaction(async tx => {
-    const [order] = await tx.insert(orders).values({ customer }).returning({ id: orders.id })
-    await enqueue(tx, 'jobs.pay', order, customer)
+const pay = jobs.transactional('pay', { ordered: true, next: ship }, async (order: Order, { tx }) => {
+  await tx.insert(payments).values({ orderId: order.id })
+  return order
+})
+
+export function placeOrder(on: Pick<typeof db, 'transaction'>, customer: string): Promise<Order> {
+  return on.transaction(async tx => {
+    const [order] = await tx.insert(orders).values({ customer }).returning()
+    await pay.enqueue(tx, order, { key: customer })
     return order
-  })
-}
-
-export function pay(db: Db, jobId: string, order: Order): Promise<void> {
-  return db.transaction(async tx => {
-    await answer(tx, jobId, order) // the result becomes the payload of jobs.ship
-    await tx.insert(payments).values({ orderId: order.id })
-  })
-}
-
-export function ship(db: Db, jobId: string, order: Order): Promise<void> {
-  return db.transaction(async tx => {
-    await answer(tx, jobId)
-    await tx.insert(shipments).values({ orderId: order.id })
   })
 }

@@ -1,0 +1,151 @@
+package integration_test
+
+import (
+	"archive/zip"
+	"encoding/json"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+)
+
+// pack builds the packages around binary, and returns the directory that has them.
+func pack(t *testing.T, binary string, args ...string) string {
+	t.Helper()
+	needPython(t)
+	if _, err := exec.LookPath("npm"); err != nil {
+		without(t, "this machine lacks what packages/node needs: %v", err)
+	}
+	dist := t.TempDir()
+	mustExecute(t, "..", nil, append([]string{python, "packages/pack.py", "--binary", binary, "--out", dist}, args...)...)
+	return dist
+}
+
+func TestPackages_RunTheirExamplesWhenInstalledIntoEmptyProjects(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	dist := pack(t, testenv.Jetbox(t), "--platforms", runtime.GOOS+"/"+runtime.GOARCH)
+	npmInstall := "npm install " + dist + "/npm/*.tgz"
+	t.Run("Node", func(t *testing.T) {
+		t.Parallel()
+		d := newProject(t)
+		d.follow("node", "Get started", func(script string) string { return strings.Replace(script, "npm install jetbox", npmInstall, 1) })
+		d.shell("npx tsc --noEmit --strict --module nodenext --skipLibCheck --types node *.ts")
+	})
+	for _, heading := range []string{"Django", "SQLAlchemy and psycopg"} {
+		t.Run(heading, func(t *testing.T) {
+			t.Parallel()
+			d, venv := newProject(t), t.TempDir()
+			mustExecute(t, d.dir, nil, python, "-m", "venv", "--without-pip", "--system-site-packages", venv) // which have pip and the frameworks
+			d.env = append(d.env, "PATH="+venv+"/bin:"+os.Getenv("PATH"))
+			d.follow("python", heading, func(script string) string {
+				return regexp.MustCompile(`pip install jetbox.*`).ReplaceAllLiteralString(script, "python -m pip install --no-index "+dist+"/pypi/*.whl")
+			})
+		})
+	}
+	t.Run("examples/drizzle", func(t *testing.T) {
+		t.Parallel()
+		d, port := newProject(t), freePort(t)
+		if err := os.CopyFS(d.dir, os.DirFS("../examples/drizzle")); err != nil {
+			t.Fatal(err)
+		}
+		d.shell(npmInstall + ` && npx jetbox migrate up && psql "$DATABASE_URL" -f schema.sql && npm run build && npm test`)
+		(&shop{lab: d.lab, dir: d.dir, env: append(append(os.Environ(), d.env...), fmt.Sprint("PORT=", port))}).run("server", "node", d.dir+"/dist/server.js")
+		d.replica("worker", "node", d.dir+"/dist/worker.js")
+		testenv.Eventually(t, "the server to accept an order", func() bool {
+			res, err := http.Post(fmt.Sprintf("http://127.0.0.1:%d/orders", port), "application/json", strings.NewReader(`{"customer": "ada"}`))
+			return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusCreated
+		})
+		http.DefaultClient.CloseIdleConnections()
+		d.await("1", `SELECT count(*) FROM payment JOIN shipment USING (order_id)`)
+	})
+}
+
+// newProject returns an empty directory with a database that has no schema.
+func newProject(t *testing.T) *deployment {
+	t.Helper()
+	d := &deployment{lab: newBareLab(t)}
+	mustExecute(t, d.dir, []string{"DATABASE_URL=" + d.url}, d.jetbox(), "migrate", "down", "--to", "0", "--yes")
+	db := d.db.Config().ConnConfig
+	d.dir, d.env = t.TempDir(), []string{
+		"DATABASE_URL=" + d.url, "PGHOST=" + db.Host, fmt.Sprint("PGPORT=", db.Port), "PGUSER=" + db.User, "PGPASSWORD=" + db.Password, "PGDATABASE=" + db.Database,
+		"JETBOX_BINARY=", "NATS_URL=", "npm_config_prefer_offline=true", "npm_config_audit=false",
+	}
+	return d
+}
+
+func (d *deployment) shell(script string) {
+	d.t.Helper()
+	mustExecute(d.t, d.dir, d.env, "sh", "-ec", script)
+}
+
+// codeBlock matches a block's language, the file that its first line may name, and the rest.
+var codeBlock = regexp.MustCompile("(?s)```(\\w+)\n(?:(?://|#) (\\S+)\n)?(.*?)```")
+
+// follow does what a section of a package's README says. The section's last block starts a worker, which must send a receipt.
+func (d *deployment) follow(pkg, heading string, installLocally func(script string) string) {
+	d.t.Helper()
+	readme, err := os.ReadFile("../packages/" + pkg + "/README.md")
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(readme), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	blocks := codeBlock.FindAllStringSubmatch(section, -1)
+	if len(blocks) < 2 {
+		d.t.Fatalf("the section %q has %d blocks of code", heading, len(blocks))
+	}
+	for _, block := range blocks[:len(blocks)-1] {
+		if language, file, code := block[1], block[2], block[3]; language == "sh" {
+			d.shell(installLocally(code))
+		} else {
+			mustExecute(d.t, d.dir, nil, "sh", "-c", `printf '\n%s' "$1" >>"$2"`, "-", code, file)
+		}
+	}
+	worker := (&shop{lab: d.lab, dir: d.dir, env: append(os.Environ(), d.env...)}).run("worker", "sh", "-c", `cd "$1" && exec `+blocks[len(blocks)-1][3], "-", d.dir)
+	testenv.Eventually(d.t, "the receipt", func() bool { return d.logged(worker, "sending a receipt to ada@example.com") == 1 })
+	d.await("2", `SELECT count(*) FROM jetbox.inbox WHERE subject <> ''`)
+}
+
+func TestPackages_HaveABinaryForEveryPlatform(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	const standIn = "LICENSE"
+	dist := pack(t, standIn, "--version", "v1.2.3-rc.4")
+	var main struct{ OptionalDependencies map[string]string }
+	if err := json.Unmarshal([]byte(mustExecute(t, dist, nil, "tar", "-xOzf", "npm/jetbox-1.2.3-rc.4.tgz", "package/package.json")), &main); err != nil {
+		t.Fatal(err)
+	}
+	for platform, tag := range map[string]string{
+		"linux-x64": "manylinux*_x86_64", "linux-arm64": "manylinux*_aarch64", "darwin-x64": "macosx*_x86_64", "darwin-arm64": "macosx*_arm64",
+		"win32-x64": "win_amd64", "win32-arm64": "win_arm64",
+	} {
+		binary := map[bool]string{true: "jetbox.exe", false: "jetbox"}[strings.HasPrefix(platform, "win32")]
+		listed := mustExecute(t, dist, nil, "tar", "-tvzf", "npm/jetbox-"+platform+"-1.2.3-rc.4.tgz", "package/"+binary)
+		if version := main.OptionalDependencies["jetbox-"+platform]; version != "1.2.3-rc.4" || !strings.HasPrefix(listed, "-rwxr-xr-x") {
+			t.Errorf("%s: the main package depends on version %q, and the binary is %s", platform, version, listed)
+		}
+		wheels, err := filepath.Glob(dist + "/pypi/jetbox-1.2.3rc4-py3-none-" + tag + ".whl")
+		if err != nil || len(wheels) != 1 {
+			t.Fatalf("%s has the wheels %q, %v", platform, wheels, err)
+		}
+		wheel, err := zip.OpenReader(wheels[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		if info, err := fs.Stat(wheel, "jetbox/bin/"+binary); err != nil || info.Mode() != 0o755 {
+			t.Errorf("%s: the wheel's binary is %v, %v", platform, info, err)
+		}
+		if err := wheel.Close(); err != nil {
+			t.Error(err)
+		}
+	}
+}

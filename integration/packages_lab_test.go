@@ -1,0 +1,205 @@
+package integration_test
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/jetboxhq/jetbox/internal/lab/testenv"
+	"github.com/jetboxhq/jetbox/internal/process"
+)
+
+// python has the packages in packages/python/environment.yml. .ci/run sets TEST_PYTHON if it can install them.
+var python = cmp.Or(os.Getenv("TEST_PYTHON"), "python3")
+
+func needPython(t *testing.T) {
+	t.Helper()
+	const imports = "import django.tasks, greenlet, psycopg_pool; from sqlalchemy.orm import mapped_column" // old versions lack these
+	if os.Getenv("TEST_PYTHON") == "" && exec.CommandContext(t.Context(), python, "-c", imports).Run() != nil {
+		t.Skip("set TEST_PYTHON to an interpreter that has the packages in packages/python/environment.yml")
+	}
+}
+
+// execute runs a program in dir, and returns its output.
+func execute(t *testing.T, dir string, env []string, command ...string) (string, error) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), env...)
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+func mustExecute(t *testing.T, dir string, env []string, command ...string) string {
+	t.Helper()
+	out, err := execute(t, dir, env, command...)
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", strings.Join(command, " "), err, out)
+	}
+	return out
+}
+
+// buildNodePackage compiles a copy of packages/node and its test application, and returns the copy's directory.
+func buildNodePackage(t *testing.T) string {
+	t.Helper()
+	if _, err := exec.LookPath("npm"); err != nil {
+		without(t, "this machine lacks what packages/node needs: %v", err)
+	}
+	dir := t.TempDir()
+	mustExecute(t, "../packages/node", nil, "cp", "-R", "package.json", "package-lock.json", "tsconfig.json", "src", "test", dir)
+	mustExecute(t, dir, nil, "npm", "ci", "--prefer-offline", "--no-audit", "--no-fund")
+	mustExecute(t, dir, nil, "npx", "tsc")
+	mustExecute(t, dir, nil, "npx", "tsc", "-p", "test")
+	return dir
+}
+
+// application is one of the test applications in packages/, which all define the same jobs.
+type application struct {
+	work, enqueue []string // commands; enqueue is nil for Django
+	env           []string
+	prefix        string // of the subjects
+}
+
+func nodeApplication(dir, adapter string) application {
+	shop := filepath.Join(dir, "test", "dist", "shop.js")
+	return application{work: []string{"node", shop, adapter, "work"}, enqueue: []string{"node", shop, adapter, "enqueue"}, prefix: "jobs."}
+}
+
+func pythonApplication(t *testing.T, adapter string) application {
+	t.Helper()
+	needPython(t)
+	dir, err := filepath.Abs("../packages/python")
+	if err != nil {
+		t.Fatal(err)
+	}
+	env := []string{fmt.Sprintf("PYTHONPATH=%s/src:%[1]s/tests", dir), "PYTHONDONTWRITEBYTECODE=1", "DJANGO_SETTINGS_MODULE=djangoshop.settings"}
+	if adapter == "django" {
+		return application{work: []string{python, "-m", "django", "jetbox"}, env: env, prefix: "jobs.djangoshop.tasks."}
+	}
+	shop := dir + "/tests/shop.py"
+	return application{work: []string{python, shop, adapter, "work"}, enqueue: []string{python, shop, adapter, "enqueue"}, env: env, prefix: "jobs."}
+}
+
+// deployment is an application with a database of its own.
+type deployment struct {
+	*lab
+	app application
+}
+
+func deploy(t *testing.T, app application) *deployment {
+	t.Helper()
+	d := &deployment{newBareLab(t), app}
+	// The tests count attempts, and a Python pool would use one on each connection that has timed out.
+	d.exec(`ALTER DATABASE ` + pgx.Identifier{d.db.Config().ConnConfig.Database}.Sanitize() + ` RESET idle_session_timeout`)
+	d.exec(`CREATE TABLE effect (id bigserial PRIMARY KEY, step text NOT NULL, key text, n int NOT NULL)`)
+	wrapper := filepath.Join(d.dir, "jetbox")
+	script := fmt.Sprintf("#!/bin/sh\necho $$ >%q/child-of-$PPID\nexec %q \"$@\"\n", d.dir, d.jetbox())
+	mustExecute(t, d.dir, nil, "sh", "-c", `printf %s "$1" >jetbox && chmod +x jetbox`, "-", script) // a file that this process has written may be busy
+	d.env = append([]string{
+		"DATABASE_URL=" + d.url, "JETBOX_BINARY=" + wrapper, "NATS_URL=", "TMPDIR=" + d.dir,
+		`CONFIG={"relay": {"lease": "1s"}, "worker": {"retry_delay": "100ms", "ack_wait": "2s"}}`,
+	}, app.env...)
+	return d
+}
+
+// replica starts a worker process, and waits until it is ready.
+func (d *deployment) replica(name string, command ...string) *process.Process {
+	d.t.Helper()
+	if command == nil {
+		command = d.app.work
+	}
+	p := &process.Process{
+		Name: name, Executable: command[0], Args: command[1:], Env: append(os.Environ(), d.env...), Log: filepath.Join(d.dir, name+".log"),
+	}
+	d.t.Cleanup(func() {
+		if err := p.Stop(); err != nil {
+			d.t.Error(err)
+		}
+		if d.t.Failed() {
+			d.t.Log(p.Tail())
+		}
+	})
+	d.launch(p)
+	return p
+}
+
+// launch starts p, and waits until it is ready or has exited.
+func (d *deployment) launch(p *process.Process) {
+	d.t.Helper()
+	const ready = "the dashboard is at http://127.0.0.1:"
+	before := d.logged(p, ready)
+	if err := p.Start(); err != nil {
+		d.t.Fatal(err)
+	}
+	testenv.Eventually(d.t, p.Name+" to be ready", func() bool { return d.logged(p, ready) > before || hasEnded(p) })
+}
+
+// logged returns how often text occurs in the output of all runs of p.
+func (d *deployment) logged(p *process.Process, text string) int {
+	d.t.Helper()
+	log, err := os.ReadFile(p.Log)
+	if err != nil && !os.IsNotExist(err) {
+		d.t.Fatal(err)
+	}
+	return strings.Count(string(log), text)
+}
+
+func hasEnded(p *process.Process) bool {
+	select {
+	case <-p.Ended():
+		return true
+	default:
+		return false
+	}
+}
+
+// child returns the jetbox process that p has started.
+func (d *deployment) child(p *process.Process) *os.Process {
+	d.t.Helper()
+	text, err := os.ReadFile(fmt.Sprintf("%s/child-of-%d", d.dir, p.PID()))
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	child, err := os.FindProcess(pid)
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	return child
+}
+
+// send enqueues a job, and returns its ID.
+func (d *deployment) send(job, payload string) string {
+	d.t.Helper()
+	return testenv.Value[string](d.t, d.db, `SELECT jetbox.enqueue($1::text, $2::json)::text`, d.app.prefix+job, payload)
+}
+
+// await waits until a query returns the text want.
+func (d *deployment) await(want, sql string, args ...any) {
+	d.t.Helper()
+	got := ""
+	defer func() {
+		if got != want {
+			d.t.Logf("the last result was %q", got)
+		}
+	}()
+	testenv.Eventually(d.t, fmt.Sprintf("%q from %.90s", want, sql), func() bool {
+		got = testenv.Value[string](d.t, d.db, `SELECT coalesce((`+sql+`)::text, '')`, args...)
+		return got == want
+	})
+}
+
+// cli runs a jetbox command on the deployment's database.
+func (d *deployment) cli(args ...string) string {
+	d.t.Helper()
+	return mustExecute(d.t, d.dir, d.env, append([]string{d.jetbox()}, args...)...)
+}
