@@ -42,18 +42,20 @@ type Attempt struct {
 	Attempt int       `json:"attempt"`
 	At      time.Time `json:"at"`
 	Error   string    `json:"error"`
+	Type    string    `json:"type,omitempty" doc:"The type of the error, if it has one, such as KeyError, SQLSTATE 23505 or HTTP 500"`
 }
 
 // insertSQL replaces a letter that exists: the newer one has the later reason.
 const insertSQL = `
 INSERT INTO jetbox.dead_letter (message_id, consumer, subject, key, headers, payload, payload_bytes,
-	content_type, reason, errors, attempts, outbox_id, stream, stream_seq)
+	content_type, reason, errors, attempts, outbox_id, stream, stream_seq, error_type, response)
 VALUES ($1, $2, $3, nullif($4, ''), $5::text::json, $6::text::json, $7,
-	nullif($8, ''), $9, $10::text::jsonb, $11, nullif($12::bigint, 0), nullif($13, ''), nullif($14::bigint, 0))
+	nullif($8, ''), $9, $10::text::jsonb, $11, nullif($12::bigint, 0), nullif($13, ''), nullif($14::bigint, 0),
+	coalesce($10::text::jsonb -> -1 ->> 'type', ''), ` + ResponseSQL + `CASE WHEN $9::text LIKE '%: answered %' THEN $10::text::jsonb -> -1 ->> 'error' END` + ResponseEnd + `)
 ON CONFLICT (message_id, consumer) DO UPDATE SET
 	subject = excluded.subject, key = excluded.key, headers = excluded.headers,
 	payload = excluded.payload, payload_bytes = excluded.payload_bytes, content_type = excluded.content_type,
-	reason = excluded.reason, errors = excluded.errors, attempts = excluded.attempts,
+	reason = excluded.reason, errors = excluded.errors, attempts = excluded.attempts, error_type = excluded.error_type, response = excluded.response,
 	outbox_id = coalesce(excluded.outbox_id, dead_letter.outbox_id),
 	stream = excluded.stream, stream_seq = excluded.stream_seq, died_at = excluded.died_at`
 

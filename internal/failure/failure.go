@@ -7,7 +7,9 @@ package failure
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
+	"unicode"
 
 	"github.com/jackc/pgx/v5/pgconn"
 )
@@ -22,14 +24,14 @@ type Error struct {
 func (e *Error) Error() string { return e.Err.Error() }
 func (e *Error) Unwrap() error { return e.Err }
 
-// Describe returns the type and the trace of err. Both are empty unless err wraps an [Error] or an error from Postgres.
+// Describe returns the type and the trace of err. Only an [Error] and an error from Postgres have a trace.
 func Describe(err error) (kind, trace string) {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Type, e.Trace
 	}
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
-		return "", ""
+		return goType(err), ""
 	}
 	var text strings.Builder
 	for _, field := range [][2]string{{"DETAIL", e.Detail}, {"HINT", e.Hint}, {"CONTEXT", e.Where}} {
@@ -38,4 +40,24 @@ func Describe(err error) (kind, trace string) {
 		}
 	}
 	return "SQLSTATE " + e.Code, text.String()
+}
+
+// goType returns the Go type of the outermost error in err's chain that has an exported type, such as net.OpError. It ignores jetbox's own
+// wrappers, and returns "" for an error that is only text.
+func goType(err error) string {
+	for ; err != nil; err = errors.Unwrap(err) {
+		name := strings.TrimPrefix(fmt.Sprintf("%T", err), "*")
+		if pkg, short, _ := strings.Cut(name, "."); pkg != "verdict" && short != "" && unicode.IsUpper(rune(short[0])) {
+			return name
+		}
+	}
+	return ""
+}
+
+// Attr returns the attribute for a log line about err. It has only the first line, because the other lines may quote a trace.
+func Attr(err error) slog.Attr {
+	if line, _, more := strings.Cut(err.Error(), "\n"); more {
+		return slog.String("error", line)
+	}
+	return slog.Any("error", err)
 }

@@ -41,7 +41,7 @@ BEGIN
 		LIMIT 1) w ON true
 	CROSS JOIN LATERAL (
 		SELECT max(f.attempt) AS attempts, max(f.failed_at) AS failed_at, max(f.retry_at) AS retry_at, (array_agg(f.consumer ORDER BY f.failed_at DESC))[1] AS consumer,
-			jsonb_agg(jsonb_build_object('attempt', f.attempt, 'at', f.failed_at, 'error', f.error) ORDER BY f.attempt) AS errors
+			jsonb_agg(jsonb_strip_nulls(jsonb_build_object('attempt', f.attempt, 'at', f.failed_at, 'error', f.error, 'type', f.error_type)) ORDER BY f.attempt) AS errors
 		FROM jetbox.failure f WHERE f.message_id = s.id) f
 	WHERE s.place IS NOT NULL
 	UNION ALL

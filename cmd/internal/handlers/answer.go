@@ -24,9 +24,14 @@ var (
 
 const maxPage = 200 // bytes of its text
 
-// answered is what an error keeps of an answer, from its second line on: dead letters with the same first line are one
-// group. The endpoint may repeat what it got, which not all who read errors may see: … stands for that.
+// answered is what an error keeps of an answer, from its second line on, which the daemon does not
+// log. The endpoint may repeat what it got, which not all who read errors may see: … stands for that.
 func answered(body []byte, sent http.Header, msg inbox.Message[[]byte]) string {
+	if bytes.HasPrefix(body, []byte("Traceback ")) { // Python names the exception in the last line
+		body = bytes.TrimSpace(body)
+		i := bytes.LastIndexByte(body, '\n') + 1
+		body = slices.Concat(body[i:], []byte("\n"), body[:i])
+	}
 	text := strings.TrimSpace(strings.ToValidUTF8(string(body[:min(len(body), maxLog)]), ""))
 	if page.MatchString(text) {
 		text = strings.Join(strings.Fields(html.UnescapeString(markup.ReplaceAllString(text, " "))), " ")
@@ -36,6 +41,14 @@ func answered(body []byte, sent http.Header, msg inbox.Message[[]byte]) string {
 		return ""
 	}
 	return "\n" + redact(text, slices.Concat(slices.Collect(maps.Values(sent))...), msg)
+}
+
+// traceOf returns the beginning of an error response, which leaves room in the log for redirects.
+func traceOf(res *http.Response, body []byte) string {
+	if body = body[:min(len(body), 4*maxLog)]; res.Header.Get("Jetbox-Snooze") != "" || bytes.ContainsRune(body, 0) {
+		return ""
+	}
+	return string(body)
 }
 
 // redact replaces the configured values, and the values in the message's headers and payload, with … wherever they appear

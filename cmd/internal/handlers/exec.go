@@ -17,6 +17,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/failure"
 	"github.com/jetboxhq/jetbox/internal/tracing"
 )
 
@@ -171,6 +172,9 @@ func (e *Exec) judge(ctx context.Context, err error, log string) error {
 		err, exited = context.Cause(ctx), false
 	}
 	final := exited && exit.Exited() && e.isFinal(exit.ExitCode())
+	if exited {
+		err = &failure.Error{Type: exit.String(), Err: err} // the trace is already in the log
+	}
 	err = fmt.Errorf("exec %s: %w", e.path, err)
 	first, rest, more := strings.Cut(log, "\n")
 	if more && (strings.HasPrefix(log, "Traceback ") || len(log) > maxLog-utf8.UTFMax) { // the first line is uninformative or has been truncated

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/failure"
 	"github.com/jetboxhq/jetbox/internal/tracing"
 )
 
@@ -92,7 +93,7 @@ func (h *HTTP) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	}
 	if res == nil {
 		if e, ok := errors.AsType[*url.Error](err); ok { // the URL may have a secret in its query
-			err = e.Err
+			err = fmt.Errorf("%w%s", e.Err, h.redirected(e.URL))
 		}
 		return nil, fmt.Errorf("http %s: %w", h.host, h.away(msg, err))
 	}
@@ -100,7 +101,8 @@ func (h *HTTP) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 		return declined(ctx, body)
 	}
 	if verdict := h.judge(res, msg); verdict != nil {
-		return nil, fmt.Errorf("http %s: %w%s", h.host, verdict, answered(body, p.header, msg))
+		err := fmt.Errorf("http %s: %w%s%s", h.host, verdict, h.redirected(res.Request.URL.String()), answered(body, p.header, msg))
+		return nil, &failure.Error{Type: "HTTP " + strconv.Itoa(res.StatusCode), Err: err, Trace: traceOf(res, body)}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("http %s: read the response: %w", h.host, err)
@@ -128,6 +130,14 @@ func (h *HTTP) send(ctx context.Context, msg inbox.Message[[]byte], p *proof) (*
 	return res, body, err
 }
 
+// redirected returns a remark for the error of a request to the given URL, if that is not the configured one.
+func (h *HTTP) redirected(to string) string {
+	if to == h.url {
+		return ""
+	}
+	return " (after a redirect)"
+}
+
 // post returns no answer, or one whose body is read, as far as that went well.
 func (h *HTTP) post(ctx context.Context, to string, msg inbox.Message[[]byte], p *proof) (*http.Response, []byte, error) {
 	req, err := http.NewRequestWithContext(countSends(ctx), http.MethodPost, to, bytes.NewReader(msg.Payload))
@@ -144,6 +154,9 @@ func (h *HTTP) post(ctx context.Context, to string, msg inbox.Message[[]byte], p
 		return nil, nil, err
 	}
 	defer res.Body.Close()
+	if u, err := res.Location(); err == nil && res.StatusCode/100 == 3 { // the query may have a secret
+		_, _ = fmt.Fprintf(inbox.Log(ctx), "Redirected with status %d to %s://%s%s\n", res.StatusCode, u.Scheme, u.Host, u.EscapedPath())
+	}
 	body := window{size: maxResult + 1}
 	_, err = io.Copy(&body, res.Body) // read to the end, because the endpoint may still be working while it writes the response
 	return res, body.kept, err

@@ -4,11 +4,11 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 )
 
-// maxLog is the number of bytes that are kept from the end of a log.
-const maxLog = 16 << 10
+const maxLog = delivery.MaxLog
 
 // log collects a handler's log output.
 type log struct {

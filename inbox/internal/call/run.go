@@ -13,6 +13,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/cause"
+	"github.com/jetboxhq/jetbox/internal/failure"
 )
 
 var (
@@ -157,6 +158,6 @@ func fitResults(ds []*delivery.Delivery, results []*string) (err error) {
 
 // PanicError returns the error for a recovered panic, with the top of its stack.
 func PanicError(v any) error {
-	stack := debug.Stack()
-	return fmt.Errorf("handler panicked: %v\n%s", v, stack[:min(len(stack), 4096)]) // the top of the stack shows where the panic occurred
+	stack := debug.Stack() // its top shows where the panic occurred, and it has no strings from the message
+	return &failure.Error{Type: "panic", Err: fmt.Errorf("handler panicked: %v\n%s", v, stack[:min(len(stack), 4096)])}
 }

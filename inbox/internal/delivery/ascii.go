@@ -4,18 +4,21 @@ import (
 	"fmt"
 	"unicode"
 	"unicode/utf16"
+
+	"github.com/jetboxhq/jetbox/internal/failure"
 )
 
 // EscapeText replaces the non-ASCII characters in r with JSON escapes, so that a database with any encoding can store it.
 // Escaping does not change the value of r.Result, which is JSON. It would change a cursor, so a cursor with such characters is
 // dropped.
 func (r *Run) EscapeText() (droppedCursor bool) {
-	r.Log = escape(r.Log)
+	r.Log, r.LateError = escape(r.Log), escape(r.LateError)
 	if r.Result != nil {
 		r.Result = new(escape(*r.Result))
 	}
 	if r.Failure != nil {
-		r.Failure = escapedError{r.Failure}
+		kind, trace := failure.Describe(r.Failure)
+		r.Failure = &failure.Error{Type: escape(kind), Err: escapedError{r.Failure}, Trace: escape(trace)}
 	}
 	if r.StoppedAt != nil && escape(*r.StoppedAt) != *r.StoppedAt {
 		r.StoppedAt = nil

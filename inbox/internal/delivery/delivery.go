@@ -14,11 +14,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/failure"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
@@ -66,11 +68,30 @@ type Run struct {
 	Failure   error
 	Log       string  // what the handler wrote to its log
 	StoppedAt *string // the cursor that the handler saved, or nil if it saved none
+	LateError string  // the error of a call whose answer had been committed, so that the answer counts instead
 }
 
 // Finish sets the final result of d's run.
-func (d *Delivery) Finish(result *string, failure error) {
-	d.Finished, d.Result, d.Failure = true, result, failure
+func (d *Delivery) Finish(result *string, err error) {
+	d.Finished, d.Result, d.Failure = true, result, err
+}
+
+// FinishWithAnswer finishes d with the result of a committed answer. If the call has failed, its error and trace are kept for the history.
+func (d *Delivery) FinishWithAnswer(result *string) {
+	if verdict.IsAttempt(d.Failure) && !d.IsRefused() {
+		d.Log, d.LateError = d.LogWithTrace(), deadletter.Text(verdict.Line(d.Failure.Error(), MaxReason))
+	}
+	d.Finish(result, nil)
+}
+
+// MaxLog is the number of bytes that are kept from the end of a log.
+const MaxLog = 16 << 10
+
+// LogWithTrace returns the handler's log followed by the trace of its failure, in a form that is valid in a Postgres text column.
+func (r *Run) LogWithTrace() string {
+	_, trace := failure.Describe(r.Failure)
+	text := r.Log + trace
+	return deadletter.Text(strings.ToValidUTF8(text[max(0, len(text)-MaxLog):], ""))
 }
 
 // Refuse makes d a dead letter without another attempt.
@@ -209,7 +230,7 @@ func (d *Delivery) Attrs(err error) []slog.Attr {
 		slog.Uint64("stream_seq", d.Meta.Sequence.Stream), slog.Uint64("delivery", d.Meta.NumDelivered), slog.Int("attempt", d.Attempt),
 	}
 	if err != nil {
-		attrs = append(attrs, slog.Any("error", err))
+		attrs = append(attrs, failure.Attr(err))
 	}
 	return attrs
 }

@@ -53,7 +53,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 			if failure != nil {
 				d.Failure = failure
 			} else if d.Handler.Outside || d.IsLastAttempt() {
-				d.Finish(nil, nil)
+				d.FinishWithAnswer(nil)
 			}
 		})
 	}

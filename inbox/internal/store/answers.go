@@ -71,7 +71,7 @@ func (s Store) EarlyResults(b *pgx.Batch, ds []*delivery.Delivery, mustLock bool
 	var result *string
 	var declined bool
 	Ask(b, ds, func(d *delivery.Delivery) {
-		d.Finish(result, nil)
+		d.FinishWithAnswer(result)
 		d.Declined, d.Answered = declined, true
 	}, []any{&result, &declined}, earlyResultsSQL, s.Consumer, delivery.IDs(ds), mustLock)
 }

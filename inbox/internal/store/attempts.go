@@ -11,17 +11,19 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/failure"
 )
 
 // attemptsSQL records attempts. It preserves the time of a message's first deferral, because GiveUpAfter is counted from
 // that time.
 const attemptsSQL = `
-INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key, job_subject, asleep)
-SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, ''), subject, asleep
-FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[], $6::text[], $7::text[], $8::bool[]) AS k (id, attempt, error, delay, key, subject, asleep) ORDER BY id
+INSERT INTO jetbox.failed_attempt AS f (message_id, consumer, attempt, error, retry_at, busy_key, job_subject, asleep, error_type)
+SELECT id, $1, attempt, error, clock_timestamp() + delay, nullif(key, ''), subject, asleep, nullif(kind, '')
+FROM unnest($2::uuid[], $3::int[], $4::text[], $5::interval[], $6::text[], $7::text[], $8::bool[], $9::text[])
+	AS k (id, attempt, error, delay, key, subject, asleep, kind) ORDER BY id
 ON CONFLICT (message_id, consumer, attempt) DO UPDATE
 SET error = excluded.error, failed_at = excluded.failed_at, retry_at = excluded.retry_at, busy_key = excluded.busy_key, asleep = excluded.asleep,
-	deferred_since = CASE f.attempt WHEN 0 THEN coalesce(f.deferred_since, f.failed_at) END`
+	error_type = excluded.error_type, deferred_since = CASE f.attempt WHEN 0 THEN coalesce(f.deferred_since, f.failed_at) END`
 
 // RecordStart records the attempt at d before it starts. If the worker dies during the attempt, the record stays. That record
 // counts as a failed attempt only if d was already suspected of causing a crash. Otherwise it marks d as a suspect.
@@ -31,7 +33,7 @@ func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Deli
 		text = deadletter.Unfinished
 	}
 	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{text}, []*time.Duration{nil},
-		[]string{""}, []string{deadletter.Text(d.Subject())}, []bool{false})
+		[]string{""}, []string{deadletter.Text(d.Subject())}, []bool{false}, []string{""})
 }
 
 // RecordFailures records the error of each of ds, and the time of its next attempt.
@@ -40,10 +42,11 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 		return
 	}
 	attempts, errs, delays := make([]int, len(ds)), make([]string, len(ds)), make([]time.Duration, len(ds))
-	keys, subjects := make([]string, len(ds)), make([]string, len(ds))
+	keys, subjects, kinds := make([]string, len(ds)), make([]string, len(ds)), make([]string, len(ds))
 	for i, d := range ds {
 		text := d.Failure.Error()
-		subjects[i] = deadletter.Text(d.Subject())
+		kind, _ := failure.Describe(d.Failure)
+		subjects[i], kinds[i] = deadletter.Text(d.Subject()), deadletter.Text(verdict.Line(kind, 200))
 		if busy, ok := errors.AsType[*verdict.BusyError](d.Failure); ok {
 			keys[i] = deadletter.Text(busy.Key)
 			if busy.NotCalled {
@@ -61,7 +64,7 @@ func (s Store) RecordFailures(b *pgx.Batch, ds []*delivery.Delivery) {
 		}
 	}
 	asleep := delivery.Column(ds, func(d *delivery.Delivery) bool { return d.Outcome.Asleep })
-	b.Queue(attemptsSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays, keys, subjects, asleep)
+	b.Queue(attemptsSQL, s.Consumer, delivery.IDs(ds), attempts, errs, delays, keys, subjects, asleep, kinds)
 }
 
 const removeAttemptSQL = `

@@ -12,7 +12,7 @@ import (
 )
 
 const failuresSQL = `
-SELECT DISTINCT ON (message_id, attempt) message_id, attempt, failed_at, error FROM jetbox.failed_attempt
+SELECT DISTINCT ON (message_id, attempt) message_id, attempt, failed_at, error, coalesce(error_type, '') FROM jetbox.failed_attempt
 WHERE message_id = ANY ($2::uuid[]) AND attempt >= 0 AND jetbox.shares_history($1, consumer) ORDER BY message_id, attempt, failed_at DESC`
 
 // AddDeadLetters inserts ds into jetbox.dead_letter together with their recorded attempts. It returns the number of
@@ -25,7 +25,7 @@ func (s Store) AddDeadLetters(ctx context.Context, tx pgx.Tx, ds []*delivery.Del
 	var a deadletter.Attempt
 	history := map[*delivery.Delivery][]deadletter.Attempt{}
 	remember := func(d *delivery.Delivery) { history[d] = append(history[d], a) }
-	Ask(&b, ds, remember, []any{&a.Attempt, &a.At, &a.Error}, failuresSQL, s.Consumer, delivery.IDs(ds))
+	Ask(&b, ds, remember, []any{&a.Attempt, &a.At, &a.Error, &a.Type}, failuresSQL, s.Consumer, delivery.IDs(ds))
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, fmt.Errorf("read the failed attempts: %w", err)
 	}

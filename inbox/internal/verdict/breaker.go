@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/failure"
 )
 
 // breaker is a circuit breaker that blocks the calls of a handler while the service that the handler calls is busy. It
@@ -121,7 +123,7 @@ func (b *breaker) trip(err error) {
 	} else if e.alike {
 		what = "the handler is failing with the same error for all messages, so they are being deferred: processing resumes automatically once the handler is fixed"
 	}
-	b.log.Log(context.Background(), level, what, slog.Duration("pause", b.pause), slog.Any("error", err))
+	b.log.Log(context.Background(), level, what, slog.Duration("pause", b.pause), failure.Attr(err))
 }
 
 // nextPause returns how long calls are blocked after the refusal e.

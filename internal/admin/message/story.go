@@ -26,6 +26,7 @@ const (
 	published = "published"
 	failed    = "failed"
 	busy      = "busy"
+	lateError = "error"
 )
 
 // badges has the labels of events. An event without an entry is displayed by its name.
@@ -34,6 +35,7 @@ var badges = map[string]Badge{
 	published:     {"Published to NATS", "good"},
 	Done:          {"Done", "good"},
 	Dead:          {"Became a dead letter", "bad"},
+	lateError:     {"Failed after answering", "warn"},
 	Scheduled:     {"Scheduled", "next"},
 	held:          {"Held back", "plain"},
 	turn:          {"Received its turn", "good"},
@@ -104,8 +106,7 @@ func ReadStory(ctx context.Context, db *pgx.Conn, id uuid.UUID) (story []Moment,
 	}
 	story = append(kin.moments(began), story...)
 	slices.SortStableFunc(story, byTime)
-	story = withoutIdleTurns(causal(story))
-	return story, addLogs(ctx, db, id, story)
+	return withLogs(ctx, db, id, withoutIdleTurns(causal(story)))
 }
 
 // withoutIdleTurns replaces each series of three or more turns with its last turn. A message that is waiting for a handler or a stream gets
@@ -144,19 +145,25 @@ func withOneCancellation(story []Moment) []Moment {
 	})
 }
 
-const logsSQL = `SELECT consumer, attempt, written_at, log FROM jetbox.run_log WHERE message_id = $1`
+const logsSQL = `SELECT consumer, attempt, written_at, log, late_error FROM jetbox.run_log WHERE message_id = $1`
 
-// addLogs attaches each log to the attempt that wrote it, which is the last matching attempt of its consumer before the next
-// redrive.
-func addLogs(ctx context.Context, db *pgx.Conn, id uuid.UUID, story []Moment) error {
+// withLogs attaches each log to the attempt that wrote it, which is the last matching attempt of its consumer before the next
+// redrive. An error that followed a committed answer becomes an event of its own.
+func withLogs(ctx context.Context, db *pgx.Conn, id uuid.UUID, story []Moment) ([]Moment, error) {
 	type run struct {
 		Consumer  string
 		Attempt   int
 		WrittenAt time.Time
 		Log       string
+		LateError string
 	}
 	logs, err := database.Collect[run](ctx, db, "message: read logs", logsSQL, id)
 	for _, l := range logs {
+		if l.LateError != "" {
+			text := "by " + l.Consumer + " after the job's answer was committed, so the answer counts: " + l.LateError
+			story = append(story, Moment{At: l.WrittenAt, What: lateError, Text: text, Log: l.Log})
+			continue
+		}
 		runs := story
 		if i := slices.IndexFunc(story, func(m Moment) bool { return m.What == audit.Redrive && m.At.After(l.WrittenAt) }); i >= 0 {
 			runs = story[:i]
@@ -168,7 +175,7 @@ func addLogs(ctx context.Context, db *pgx.Conn, id uuid.UUID, story []Moment) er
 			}
 		}
 	}
-	return err
+	return story, err
 }
 
 // causal moves each publish event before the attempts that it caused. Timestamps can be out of order, because a worker may finish
@@ -276,6 +283,8 @@ type past struct {
 	Reason string               `json:"reason"`
 	Errors []deadletter.Attempt `json:"errors"`
 	DiedAt time.Time            `json:"died_at"`
+
+	PayloadChanged bool `json:"payload_changed"`
 }
 
 func fromAudit(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, err error) {
@@ -285,7 +294,11 @@ func fromAudit(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, 
 		if json.Unmarshal(a.Details, &p) == nil && !p.DiedAt.IsZero() && a.Consumer != nil {
 			list = append(list, died(p, *a.Consumer)...)
 		}
-		list = append(list, Moment{At: a.At, What: a.Action, Text: "by " + a.Actor})
+		text := "by " + a.Actor
+		if p.PayloadChanged {
+			text += ", with a corrected payload"
+		}
+		list = append(list, Moment{At: a.At, What: a.Action, Text: text})
 	}
 	return list, err
 }
@@ -293,7 +306,7 @@ func fromAudit(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, 
 func fromLetters(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, err error) {
 	letters, err := deadletter.Show(ctx, db, id)
 	for _, l := range letters {
-		list = append(list, died(past{l.Reason, l.Errors, l.DiedAt}, l.Consumer)...)
+		list = append(list, died(past{Reason: l.Reason, Errors: l.Errors, DiedAt: l.DiedAt}, l.Consumer)...)
 	}
 	return list, err
 }
