@@ -68,7 +68,7 @@ func (o Operator) List(ctx context.Context, f Filter, cursor string, limit int) 
 	}
 	page, err := message.Find(ctx, o.DB, message.Search{Filter: jobfilter.Filter(f), Cursor: cursor, Limit: limit})
 	for _, j := range page.Jobs() {
-		jobs = append(jobs, Job(j))
+		jobs = append(jobs, Job{j.ID, j.Subject, j.Key, j.Status, j.EnqueuedAt, j.Attempts, j.Error, j.RunAt, j.State})
 	}
 	return jobs, page.Next, wrap(err)
 }

@@ -55,25 +55,27 @@ func (c deadListCommand) Run(ctx context.Context, w console) error {
 		if err != nil {
 			return err
 		}
-		if c.Each {
+		if f.Previews = true; c.Each {
 			list, err := deadletter.List(ctx, conn, f, nil, int(c.Limit))
 			if err != nil {
 				return err
 			}
-			return show(c.outputFlags, w, "ID\tCONSUMER\tSUBJECT\tFAILED\tATTEMPTS\tREASON\tRESPONSE", list, func(l deadletter.Summary) string {
-				return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%s\t%s", l.MessageID, l.Consumer, l.Subject, clock(&l.DiedAt), l.Attempts, harmless(l.Reason), harmless(l.Response))
+			return show(c.outputFlags, w, "ID\tCONSUMER\tSUBJECT\tFAILED\tATTEMPTS\tREASON\tRESPONSE\tPAYLOAD", list, func(l deadletter.Summary) string {
+				return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%s\t%s\t%s", l.MessageID, l.Consumer, l.Subject, clock(&l.DiedAt), l.Attempts, harmless(l.Reason), harmless(l.Response),
+					harmless(l.Preview))
 			})
 		}
 		groups, err := deadletter.Groups(ctx, conn, f, 0)
 		if err != nil {
 			return err
 		}
-		return show(c.outputFlags, w, "LETTERS\tCONSUMER\tSUBJECT\tLAST\tEXAMPLE\tREASON\tRESPONSE", groups, func(g deadletter.Group) string {
+		return show(c.outputFlags, w, "LETTERS\tCONSUMER\tSUBJECT\tFIRST\tLAST\tEXAMPLE\tTYPE\tREASON\tRESPONSE", groups, func(g deadletter.Group) string {
 			reason := g.Reason
 			if g.Alike { // --reason takes it for all of them
 				reason = g.Newest
 			}
-			return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s\t%s", g.Letters, g.Consumer, g.Subject, clock(&g.Last), g.Example, harmless(reason), harmless(g.Response))
+			return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s", g.Letters, g.Consumer, g.Subject, clock(&g.First), clock(&g.Last), g.Example,
+				harmless(g.Type), harmless(reason), harmless(g.Response))
 		})
 	})
 }
@@ -278,9 +280,20 @@ type deadRedriveCommand struct {
 	SkipFollowed bool `help:"Skip dead letters whose on_dead message was sent. A redrive does not undo that message's effects, such as a refund."`
 	Force        bool `help:"Also redrive messages that arrived with an ID older than the inbox retention. They may already have run."`
 	Yes          bool `help:"Do not ask for confirmation, even if an on_dead message has already been sent."`
+
+	NewPayload *string `placeholder:"JSON" help:"Replace the payload of the one job whose ID is given: JSON, @FILE to read a file, or - to read stdin."`
 }
 
-func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
+func (c deadRedriveCommand) Run(ctx context.Context, w console) (err error) {
+	var payload []byte
+	if c.NewPayload != nil {
+		if len(c.IDs) != 1 {
+			return mistakes{errors.New("--new-payload corrects a single job: specify exactly one ID")}
+		}
+		if payload, err = (sendCommand{Payload: *c.NewPayload}).payload(w.stdin); err != nil {
+			return mistakes{err}
+		}
+	}
 	var skips string
 	if c.SkipFollowed {
 		skips = "their on_dead message was sent, or they cannot be redriven"
@@ -294,7 +307,7 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) error {
 		},
 		func(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (operator.Outcome, error) {
 			f.Unfollowed, f.Force = c.SkipFollowed, c.Force
-			return operator.Redrive(ctx, db, actor, f, limit)
+			return operator.Correction(payload).Redrive(ctx, db, actor, f, limit)
 		},
 		func(n deadletter.Count) string {
 			if n.Followed == 0 {

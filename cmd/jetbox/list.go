@@ -10,6 +10,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/cmd/internal/config"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
@@ -37,7 +38,7 @@ func (c listCommand) Run(ctx context.Context, w console) error {
 			if !c.All {
 				size = min(size, int(c.Limit)-len(jobs))
 			}
-			if page, err = message.Find(ctx, conn, message.Search{Filter: f, Cursor: page.Next, Limit: size}); err != nil {
+			if page, err = message.Find(ctx, conn, message.Search{Filter: f, Cursor: page.Next, Limit: size, Previews: true}); err != nil {
 				return err
 			}
 			jobs = append(jobs, page.Jobs()...)
@@ -47,7 +48,7 @@ func (c listCommand) Run(ctx context.Context, w console) error {
 			}
 		}
 		if len(jobs) > 0 || page.Next == "" {
-			err = show(c.outputFlags, w, "ID\tSUBJECT\tKEY\tSTATUS\tENQUEUED\tATTEMPTS\tERROR", jobs, jobRow)
+			err = show(c.outputFlags, w, "ID\tSUBJECT\tKEY\tSTATUS\tENQUEUED\tATTEMPTS\tERROR\tPAYLOAD", jobs, jobRow)
 		}
 		if page.Next != "" {
 			_, _ = fmt.Fprintf(w.stderr, "found %s%s, and there may be more. To continue, repeat the command with --cursor %s or with --all\n",
@@ -69,5 +70,21 @@ func jobRow(j message.ListedJob) string {
 	if j.State == jobfilter.Done || j.State == jobfilter.Cancelled { // the attempt count is not kept once a job has succeeded or been cancelled
 		attempts = "-"
 	}
-	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.State, clock(&j.EnqueuedAt), attempts, harmless(j.Error))
+	return fmt.Sprintf("%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s", j.ID, harmless(j.Subject), harmless(j.Key), j.State, clock(&j.EnqueuedAt), attempts, harmless(j.Error),
+		harmless(j.Preview))
+}
+
+type errorsCommand struct{ operatorFlags }
+
+func (c errorsCommand) Run(ctx context.Context, w console) error {
+	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		groups, err := deadletter.ErrorGroups(ctx, conn)
+		if err != nil {
+			return err
+		}
+		return show(c.outputFlags, w, "JOBS\tSTATE\tCONSUMER\tSUBJECT\tFIRST\tLAST\tEXAMPLE\tTYPE\tMESSAGE", groups, func(g deadletter.ErrorGroup) string {
+			return fmt.Sprintf("%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s", g.Jobs, g.State, g.Consumer, harmless(g.Subject), clock(&g.First), clock(&g.Last), g.Example,
+				harmless(g.Type), harmless(g.Message))
+		})
+	})
 }

@@ -26,6 +26,7 @@ type Filter struct {
 	Subject    string      // or a pattern such as jobs.>; empty is any
 	Reason     string      // a part of the reason, as it is or as Groups shows it
 	Whole      bool        // Reason is all that Groups shows: the letters of one group
+	Type       string      // the type of that group's error; used only with Whole
 	Before     time.Time   // died before; zero is any time. Letters with a time to come are older: the clock was ahead
 	Except     []uuid.UUID // not these
 	From       uuid.UUID   // excludes lower UUIDv7s, except pinned IDs and the relay's letters; zero means no limit
@@ -33,6 +34,7 @@ type Filter struct {
 	Force      bool        // a redrive does not set From
 	Unfollowed bool        // on_dead has sent no message for them
 	Start      Place       // neither older nor before it: see Summary.Place; zero is any
+	Previews   bool        // List sets Summary.Preview, because the caller may read payloads
 
 	// Content adds the conditions on the message itself: its subject, key, payload, and the time at which it was enqueued.
 	Content jobfilter.Filter
@@ -45,9 +47,15 @@ const (
 	lineOfFilter = `regexp_replace(@reason` + toLine
 	// realReason is also without the number of attempts.
 	realReason = `regexp_replace(` + lineOfReason + `, '` + AttemptPrefix + `', '')`
-	// plainReason is also without other numbers and IDs, which differ in each letter. An SQLSTATE stays.
-	plainReason = `regexp_replace(jetbox.shorten(` + realReason + `, 200),
-		'[0-9a-f]{8}-[0-9a-f-]{27}|(?<!SQLSTATE [0-9A-Z]{0,4})[0-9]+', 'N', 'g')`
+	// plainLine is also without other numbers and IDs. An ID is a UUID, or a run of eight or more letters and digits that includes a digit.
+	// An SQLSTATE stays.
+	plainLine = `regexp_replace(jetbox.shorten(` + realReason + `, 200),
+		'[0-9a-f]{8}-[0-9a-f-]{27}|(?=[A-Za-z]*[0-9])[A-Za-z0-9]{8,}|(?<!SQLSTATE [0-9A-Z]{0,4})[0-9]+', 'N', 'g')`
+	// plainSQL and plainEnd do the same for an endpoint's response, with a faster expression. They drop its end, which varies with its numbers.
+	plainSQL    = `coalesce(': ' || nullif(jetbox.shorten(regexp_replace(`
+	plainEnd    = `, '[0-9a-f]{8}-[0-9a-f-]{27}|[A-Za-z]*[0-9][A-Za-z0-9]*', 'N', 'g'), 140), ''), '')`
+	plainReason = plainLine + ` || ` + plainSQL + LastResponseSQL + plainEnd
+	fullReason  = `reason || ': ' || ` + LastResponseSQL
 )
 
 const followed = `coalesce(followed, jetbox.has_followed(message_id, consumer))`
@@ -57,7 +65,7 @@ const AttemptPrefix = `^(attempt [0-9]+ (of [0-9]+ failed|failed, and the messag
 
 // ReasonSQL is true if the column reason contains a text, either literally or as Groups shows it, or if the last attempt's error
 // contains it. ReasonArgs returns its arguments.
-const ReasonSQL = `(strpos(reason, @word) > 0 AND (strpos(` + lineOfReason + `, ` + lineOfFilter + `) > 0 OR strpos(` + plainReason + `, ` + lineOfFilter + `) > 0)
+const ReasonSQL = `(strpos(` + fullReason + `, @word) > 0 AND (strpos(` + lineOfReason + `, ` + lineOfFilter + `) > 0 OR strpos(` + plainReason + `, ` + lineOfFilter + `) > 0)
 	OR (SELECT ` + ErrorSQL + ` FROM (SELECT errors -> -1 ->> 'error' AS error) e))`
 
 // ErrorSQL is true if the error column contains the argument @reason. Commands print a line break in an error as a colon and a space, so
@@ -72,7 +80,7 @@ func ReasonArgs(text string) map[string]any {
 const filterSQL = ` (coalesce(@ids::uuid[], '{}') = '{}' OR message_id = ANY (@ids))
 	AND (died_at, message_id) >= (@start_time::timestamptz, @start_id::uuid)
 	AND @consumer IN ('', consumer) AND subject ~ @subject
-	AND CASE WHEN @whole THEN strpos(reason, @word) > 0 AND ` + plainReason + ` = @reason WHEN @reason = '' THEN true ELSE ` + ReasonSQL + ` END
+	AND CASE WHEN @whole THEN error_type = @type AND strpos(` + fullReason + `, @word) > 0 AND ` + plainReason + ` = @reason WHEN @reason = '' THEN true ELSE ` + ReasonSQL + ` END
 	AND ` + jobfilter.RowSQL + ` AND ` + jobfilter.PayloadSQL + `
 	AND (@f_since::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) >= @f_since OR message_id IN (SELECT jetbox.enqueued_late(@f_since)))
 	AND (@f_until::timestamptz IS NULL OR jetbox.enqueued_at(message_id, died_at) < @f_until AND message_id NOT IN (SELECT jetbox.enqueued_late(@f_until)))
@@ -87,7 +95,7 @@ func (f Filter) args() pgx.StrictNamedArgs {
 		subject = streams.Pattern([]string{f.Subject})
 	}
 	args := pgx.StrictNamedArgs{
-		"ids": f.IDs, "consumer": f.Consumer, "subject": subject, "whole": f.Whole, "before": nil,
+		"ids": f.IDs, "consumer": f.Consumer, "subject": subject, "whole": f.Whole, "type": f.Type, "before": nil,
 		"unfollowed": f.Unfollowed, "except": append([]uuid.UUID{}, f.Except...), "from": f.From, "old": f.Old, // not NULL, which nothing differs from
 		"start_time": f.Start.DiedAt, "start_id": f.Start.MessageID,
 	}
@@ -121,7 +129,11 @@ type Summary struct {
 	DiedAt    time.Time `json:"died_at"`
 	Followed  bool      `json:"followed"`           // an on_dead message has been sent, and a redrive does not undo its effects
 	Response  string    `json:"response,omitempty"` // see ResponseSQL
+	Preview   string    `json:"preview,omitempty" doc:"The beginning of a JSON payload, in a list for a client that may read payloads"`
 }
+
+// PreviewSQL is the beginning of the column payload on one line, or empty if the payload is NULL.
+const PreviewSQL = `coalesce(jetbox.shorten(regexp_replace(jetbox.shorten(payload::text, 400), '\s+', ' ', 'g'), 80), '')`
 
 // Place is where a page of a list ended; the next one begins after it.
 type Place struct {
@@ -158,20 +170,19 @@ func ParsePlace(text string) (*Place, error) {
 }
 
 // ResponseSQL and ResponseEnd enclose an SQL expression for the error of an attempt. The result is the error response of an HTTP
-// endpoint, or empty for any other error. The handler has redacted that text and put it below the error's first line, so that errors
-// with the same cause form one group.
+// endpoint, or empty for any other error. The handler has redacted that text and put it below the error's first line.
 const (
-	ResponseSQL = `coalesce(jetbox.shorten(regexp_replace(substring(`
-	ResponseEnd = ` FROM '^http \S+: answered [^\n]*\n(.*)$'), '\s+', ' ', 'g'), 200), '')`
+	ResponseSQL = `coalesce(jetbox.shorten(regexp_replace(regexp_replace(substring(jetbox.shorten(`
+	ResponseEnd = `, 600) FROM '^http \S+: answered [^\n]*\n.*'), '^[^\n]*\n', ''), '[\s\u0001-\u001f]+', ' ', 'g'), 200), '')`
 )
 
-// LastResponseSQL is the endpoint's response to the last attempt of the dead letter d, unless d was dead-lettered for another reason.
-const LastResponseSQL = ResponseSQL + `CASE WHEN d.reason LIKE '%: answered %' THEN d.errors -> -1 ->> 'error' END` + ResponseEnd
+// LastResponseSQL is the endpoint's response to the last attempt of a dead letter, unless it was dead-lettered for another reason.
+const LastResponseSQL = `coalesce(response, ` + ResponseSQL + `CASE WHEN reason LIKE '%: answered %' THEN errors -> -1 ->> 'error' END` + ResponseEnd + `)`
 
 const summaryColumns = `d.message_id, d.consumer, d.subject, coalesce(d.key, '') AS key, d.reason, d.attempts, d.died_at,
 	coalesce(d.followed, jetbox.has_followed(d.message_id, d.consumer)) AS followed, ` + LastResponseSQL + ` AS response`
 
-const listSQL = `SELECT ` + summaryColumns + ` FROM jetbox.dead_letter d
+const listSQL = `SELECT ` + summaryColumns + `, CASE WHEN @previews THEN ` + PreviewSQL + ` ELSE '' END AS preview FROM jetbox.dead_letter d
 WHERE` + filterSQL + `
 	AND (@after_time::timestamptz IS NULL OR (died_at, message_id, consumer) < (@after_time, @after_id::uuid, @after_consumer))
 ORDER BY died_at DESC, message_id DESC, consumer DESC
@@ -180,14 +191,14 @@ LIMIT @limit`
 // List returns letters after a place, the latest first. Nil is the beginning.
 func List(ctx context.Context, db database.Querier, f Filter, after *Place, limit int) ([]Summary, error) {
 	args := f.args()
-	args["limit"], args["after_time"], args["after_id"], args["after_consumer"] = limit, nil, nil, ""
+	args["limit"], args["after_time"], args["after_id"], args["after_consumer"], args["previews"] = limit, nil, nil, "", f.Previews
 	if after != nil {
 		args["after_time"], args["after_id"], args["after_consumer"] = after.DiedAt, after.MessageID, after.Consumer
 	}
 	return database.Collect[Summary](ctx, db, "deadletter: list", listSQL, args)
 }
 
-const oldestSQL = `SELECT ` + summaryColumns + ` FROM jetbox.dead_letter d
+const oldestSQL = `SELECT ` + summaryColumns + `, '' AS preview FROM jetbox.dead_letter d
 WHERE` + filterSQL + `
 ORDER BY died_at, message_id, consumer
 LIMIT @limit`
@@ -197,43 +208,6 @@ func Oldest(ctx context.Context, db database.Querier, f Filter, limit int) ([]Su
 	args := f.args()
 	args["limit"] = limit
 	return database.Collect[Summary](ctx, db, "deadletter: find the oldest dead letters", oldestSQL, args)
-}
-
-// Group is the letters that one mistake has probably in common.
-type Group struct {
-	Consumer string    `json:"consumer"`
-	Subject  string    `json:"subject"`
-	Reason   string    `json:"reason"` // N stands for each number and ID
-	Letters  int64     `json:"letters"`
-	First    time.Time `json:"first"`
-	Last     time.Time `json:"last"`
-	Example  uuid.UUID `json:"example"`
-	Newest   string    `json:"newest"`             // the reason of the last letter, as it is
-	Response string    `json:"response,omitempty"` // the endpoint's response for the last letter; see ResponseSQL
-	Alike    bool      `json:"-"`                  // all letters have that one
-}
-
-// groupSQL first groups by the exact reason, so that the slow regular expressions run once per distinct reason.
-const groupSQL = `
-WITH exact AS MATERIALIZED (
-	SELECT consumer, subject, ` + plainReason + ` AS plain, ` + realReason + ` AS real,
-		count(*) AS letters, min(died_at) AS first, max(died_at) AS last, (array_agg(message_id ORDER BY died_at DESC))[1] AS example
-	FROM (SELECT * FROM jetbox.dead_letter ORDER BY died_at DESC LIMIT nullif(@among, 0)) d
-	WHERE` + filterSQL + `
-	GROUP BY consumer, subject, reason)
-SELECT g.*, (SELECT ` + LastResponseSQL + ` FROM jetbox.dead_letter d WHERE d.message_id = g.example AND d.consumer = g.consumer) AS response FROM (
-SELECT consumer, subject, plain AS reason, (array_agg(real ORDER BY last DESC))[1] AS newest, min(real) = max(real) AS alike,
-	sum(letters)::bigint AS letters, min(first) AS first, max(last) AS last, (array_agg(example ORDER BY last DESC))[1] AS example
-FROM exact
-GROUP BY 1, 2, 3
-ORDER BY letters DESC, last DESC
-LIMIT 1000) g ORDER BY letters DESC, last DESC`
-
-// Groups counts letters by consumer, subject and reason, the most first. Only the latest count, if among is not zero.
-func Groups(ctx context.Context, db database.Querier, f Filter, among int) ([]Group, error) {
-	args := f.args()
-	args["among"] = among
-	return database.Collect[Group](ctx, db, "deadletter: group", groupSQL, args)
 }
 
 // Full is a letter with everything in it.
@@ -249,7 +223,7 @@ type Full struct {
 	StreamSeq    *int64          `json:"stream_seq,omitempty"`
 }
 
-const fullColumns = summaryColumns + `,
+const fullColumns = summaryColumns + `, '' AS preview,
 	d.headers, d.payload, d.payload_bytes, coalesce(d.content_type, '') AS content_type, d.errors, d.outbox_id, d.stream, d.stream_seq`
 
 const showSQL = `SELECT ` + fullColumns + ` FROM jetbox.dead_letter d WHERE d.message_id = @id ORDER BY d.consumer`

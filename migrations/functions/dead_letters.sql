@@ -34,4 +34,13 @@ BEGIN
 	RETURN NULL;
 END $$;
 
-REVOKE EXECUTE ON FUNCTION jetbox.discard_deleted(), jetbox.discard_all() FROM PUBLIC;
+-- adopt_payload is called after this transaction has redriven a job with a corrected payload. A job that has been blocking its ordered
+-- key runs from its row in jetbox.waiting, so that row needs the new payload too.
+CREATE OR REPLACE FUNCTION jetbox.adopt_payload(wanted uuid) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off AS $$
+	UPDATE jetbox.waiting w SET payload = o.payload, payload_bytes = o.payload_bytes, content_type = o.content_type FROM jetbox.outbox o
+	WHERE w.message_id = wanted AND o.xid = pg_current_xact_id() AND o.resend AND uuid_cmp(o.message_id, wanted) = 0 -- = would use the BRIN index
+$$;
+
+REVOKE EXECUTE ON FUNCTION jetbox.discard_deleted(), jetbox.discard_all(), jetbox.adopt_payload(uuid) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION jetbox.adopt_payload(uuid) TO jetbox_api, jetbox_operator;

@@ -43,14 +43,6 @@ func answered(body []byte, sent http.Header, msg inbox.Message[[]byte]) string {
 	return "\n" + redact(text, slices.Concat(slices.Collect(maps.Values(sent))...), msg)
 }
 
-// traceOf returns the beginning of an error response, which leaves room in the log for redirects.
-func traceOf(res *http.Response, body []byte) string {
-	if body = body[:min(len(body), 4*maxLog)]; res.Header.Get("Jetbox-Snooze") != "" || bytes.ContainsRune(body, 0) {
-		return ""
-	}
-	return string(body)
-}
-
 // redact replaces the configured values, and the values in the message's headers and payload, with … wherever they appear
 // in text. Errors are logged, and are shown to users who may not read payloads.
 func redact(text string, configured []string, msg inbox.Message[[]byte]) string {

@@ -93,7 +93,7 @@ func (h *HTTP) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	}
 	if res == nil {
 		if e, ok := errors.AsType[*url.Error](err); ok { // the URL may have a secret in its query
-			err = fmt.Errorf("%w%s", e.Err, h.redirected(e.URL))
+			err = e.Err
 		}
 		return nil, fmt.Errorf("http %s: %w", h.host, h.away(msg, err))
 	}
@@ -101,8 +101,11 @@ func (h *HTTP) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 		return declined(ctx, body)
 	}
 	if verdict := h.judge(res, msg); verdict != nil {
-		err := fmt.Errorf("http %s: %w%s%s", h.host, verdict, h.redirected(res.Request.URL.String()), answered(body, p.header, msg))
-		return nil, &failure.Error{Type: "HTTP " + strconv.Itoa(res.StatusCode), Err: err, Trace: traceOf(res, body)}
+		if res.Request.URL.String() != h.url {
+			verdict = fmt.Errorf("%w (after a redirect)", verdict)
+		}
+		err := fmt.Errorf("http %s: %w%s", h.host, verdict, answered(body, p.header, msg))
+		return nil, &failure.Error{Type: "HTTP " + strconv.Itoa(res.StatusCode), Err: err, Trace: string(body[:min(len(body), 4*maxLog)])}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("http %s: read the response: %w", h.host, err)
@@ -128,14 +131,6 @@ func (h *HTTP) send(ctx context.Context, msg inbox.Message[[]byte], p *proof) (*
 		res, body, err = h.post(ctx, to, msg, p)
 	}
 	return res, body, err
-}
-
-// redirected returns a remark for the error of a request to the given URL, if that is not the configured one.
-func (h *HTTP) redirected(to string) string {
-	if to == h.url {
-		return ""
-	}
-	return " (after a redirect)"
 }
 
 // post returns no answer, or one whose body is read, as far as that went well.

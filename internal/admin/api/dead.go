@@ -76,7 +76,7 @@ func (a *API) listDead(ctx context.Context, in *listDeadInput) (*listDeadOutput,
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	f := deadletter.Filter{Consumer: in.Consumer, Subject: in.Subject, Reason: in.Reason}
+	f := deadletter.Filter{Consumer: in.Consumer, Subject: in.Subject, Reason: in.Reason, Previews: a.showsPayloads(ctx)}
 	out := &listDeadOutput{}
 	out.Body.Letters, err = deadletter.List(ctx, a.db, f, after, in.Limit)
 	if n := len(out.Body.Letters); n == in.Limit {
@@ -85,7 +85,21 @@ func (a *API) listDead(ctx context.Context, in *listDeadInput) (*listDeadOutput,
 	return out, err
 }
 
-// getDead is the only operation that returns payloads.
+type listErrorsOutput struct {
+	Body struct {
+		Groups []deadletter.ErrorGroup `json:"groups"`
+	}
+}
+
+func (a *API) listErrors(ctx context.Context, _ *struct{}) (*listErrorsOutput, error) {
+	out := &listErrorsOutput{}
+	return out, a.search(ctx, jobfilter.Filter{}, func() (err error) {
+		out.Body.Groups, err = deadletter.ErrorGroups(ctx, a.db)
+		return err
+	})
+}
+
+// getDead is the only operation that returns whole payloads.
 func (a *API) getDead(ctx context.Context, in *jobInput) (*getDeadOutput, error) {
 	letters, err := deadletter.Show(ctx, a.db, in.ID)
 	if err == nil && len(letters) == 0 {
@@ -103,14 +117,33 @@ func (a *API) getDead(ctx context.Context, in *jobInput) (*getDeadOutput, error)
 
 // redrive is idempotent: a repeated request returns the message's current status.
 func (a *API) redrive(ctx context.Context, in *jobInput) (*statusOutput, error) {
-	out, err := operator.Redrive(ctx, a.db, owner(ctx), deadletter.Filter{IDs: []uuid.UUID{in.ID}}, 100)
+	return a.redriveOne(ctx, in.ID, nil)
+}
+
+type correctInput struct {
+	ID      uuid.UUID `path:"id" doc:"The job's ID, a UUID"`
+	RawBody []byte    `contentType:"application/json"`
+}
+
+func (a *API) correct(ctx context.Context, in *correctInput) (*statusOutput, error) {
+	if err := checkJSON(in.RawBody); err != nil {
+		return nil, err
+	}
+	return a.redriveOne(ctx, in.ID, in.RawBody)
+}
+
+func (a *API) redriveOne(ctx context.Context, id uuid.UUID, payload operator.Correction) (*statusOutput, error) {
+	out, err := payload.Redrive(ctx, a.db, owner(ctx), deadletter.Filter{IDs: []uuid.UUID{id}}, 100)
 	if err != nil {
 		return nil, err
 	}
 	if len(out.Refused) > 0 {
 		return nil, problem(http.StatusUnprocessableEntity, "job_refused", "the message cannot be redriven: "+out.Refused[0].Rule)
 	}
-	s, err := a.status(ctx, in.ID)
+	if payload != nil && out.Letters == 0 {
+		return nil, problem(http.StatusNotFound, "not_found", "no dead letter has this ID, so no payload was changed")
+	}
+	s, err := a.status(ctx, id)
 	return &statusOutput{s}, err
 }
 

@@ -67,7 +67,7 @@ func (a *API) listJobs(ctx context.Context, in *listJobsInput) (*listJobsOutput,
 	}
 	out := &listJobsOutput{}
 	return out, a.search(ctx, f, func() error {
-		page, err := message.Find(ctx, a.db, message.Search{Filter: f, Cursor: in.Cursor, Limit: in.Limit})
+		page, err := message.Find(ctx, a.db, message.Search{Filter: f, Cursor: in.Cursor, Limit: in.Limit, Previews: a.showsPayloads(ctx)})
 		out.Body.Jobs, out.Body.Next, out.Body.SearchedBack = page.Jobs(), page.Next, database.Nullable(page.Back)
 		return err
 	})
@@ -131,9 +131,13 @@ func isZeroTime(value json.RawMessage) bool {
 	return t.UnmarshalJSON(value) == nil && t.IsZero()
 }
 
+func (a *API) showsPayloads(ctx context.Context) bool {
+	return !a.cfg.HidePayloads && visitor(ctx).May(ScopeOperate)
+}
+
 // checkFilter returns an error if f is invalid, or if the client is not authorized to use it.
 func (a *API) checkFilter(ctx context.Context, f jobfilter.Filter) error {
-	if len(f.Payload) > 0 && (a.cfg.HidePayloads || !visitor(ctx).May(ScopeOperate)) {
+	if len(f.Payload) > 0 && !a.showsPayloads(ctx) {
 		return problem(http.StatusForbidden, "forbidden", "filtering by payload requires the operate scope, and is disabled if the server is configured to hide payloads")
 	}
 	return f.Validate()

@@ -1,8 +1,10 @@
 package dashboard
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"net/http"
 	"slices"
 	"strings"
@@ -150,6 +152,15 @@ func (d *Dashboard) change(do func(ctx context.Context, db database.DB, actor st
 
 func (d *Dashboard) cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID) error {
 	return operator.Cancel(ctx, db, actor, id, d.cfg.Consumers...)
+}
+
+// correct redrives a dead letter with the payload in the form.
+func (d *Dashboard) correct(v *visit) (answer, error) {
+	var payload bytes.Buffer
+	if err := json.Compact(&payload, []byte(v.r.PostFormValue("payload"))); err != nil {
+		return answer{}, &mistake{http.StatusBadRequest, "Nothing was changed, because the payload is not valid JSON: " + err.Error() + "."}
+	}
+	return d.change(changeLetters(operator.Correction(payload.Bytes()).Redrive).ofOne)(v)
 }
 
 // changeLetters is the signature of operator.Redrive and operator.Discard.

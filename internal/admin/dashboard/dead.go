@@ -20,8 +20,9 @@ import (
 
 // deadPage is the data for the Dead letters page, which shows either all groups or the letters in one group.
 type deadPage struct {
-	Groups []deadletter.Group
-	Among  int64 // how many of the newest letters were grouped, or zero if all were
+	Groups   []deadletter.Group
+	Retrying []deadletter.Group // the groups of the jobs that are being retried
+	Among    int64              // how many of the newest letters were grouped, or zero if all were
 
 	Listed  bool // the page lists letters instead of groups
 	Filter  deadletter.Filter
@@ -32,7 +33,7 @@ type deadPage struct {
 // Heading returns the page's heading. For a group, it is the reason of the group's newest letter.
 func (p deadPage) Heading() string {
 	if p.Filter.Whole && len(p.Letters) > 0 {
-		return attempts.ReplaceAllString(p.Letters[0].Reason, "")
+		return deadletter.Group{Newest: attempts.ReplaceAllString(p.Letters[0].Reason, ""), Response: p.Letters[0].Response}.Message()
 	}
 	return cmp.Or(p.Filter.Reason, "Dead letters")
 }
@@ -41,9 +42,8 @@ func (p deadPage) Heading() string {
 var attempts = regexp.MustCompile(`^attempt \d+ of \d+ failed: `)
 
 const (
-	groupAmong = 50_000      // the maximum number of letters that are grouped
-	bulkBatch  = 100         // the number of letters changed per transaction
-	bulkFor    = time.Second // how long one request works before it reports its progress; the browser then sends another request
+	bulkBatch = 100         // the number of letters changed per transaction
+	bulkFor   = time.Second // how long one request works before it reports its progress; the browser then sends another request
 )
 
 func (d *Dashboard) deadLetters(v *visit) (answer, error) {
@@ -57,6 +57,7 @@ func (d *Dashboard) deadLetters(v *visit) (answer, error) {
 	}
 	p := deadPage{Filter: f, Listed: f.Consumer != "" || f.Subject != "" || f.Reason != "" || f.Whole || v.r.FormValue("all") != ""}
 	if p.Listed {
+		f.Previews = d.showsPayloads(v)
 		p.Letters, err = deadletter.List(v.ctx(), d.db, f, after, pageRows)
 		if len(p.Letters) == pageRows {
 			p.Older = p.Letters[pageRows-1].Place().String()
@@ -64,13 +65,16 @@ func (d *Dashboard) deadLetters(v *visit) (answer, error) {
 		return answer{name: "dead", title: "Dead letters", data: p}, err
 	}
 	p.Groups, err = d.letterGroups.get(v.ctx(), "all", func(ctx context.Context) ([]deadletter.Group, error) {
-		return deadletter.Groups(ctx, d.db, deadletter.Filter{}, groupAmong)
+		return deadletter.Groups(ctx, d.db, deadletter.Filter{}, deadletter.GroupAmong)
 	})
 	for _, g := range p.Groups {
 		p.Among += g.Letters
 	}
-	if p.Among < groupAmong {
+	if p.Among < deadletter.GroupAmong {
 		p.Among = 0
+	}
+	if err == nil {
+		p.Retrying, err = d.letterGroups.get(v.ctx(), "retrying", func(ctx context.Context) ([]deadletter.Group, error) { return deadletter.RetryGroups(ctx, d.db) })
 	}
 	return answer{name: "dead", title: "Dead letters", data: p}, err
 }
@@ -159,7 +163,8 @@ func readBulk(r *http.Request, action string) (bulk, error) {
 
 // letterFilter parses the dead letter filter of a request.
 func letterFilter(r *http.Request) (deadletter.Filter, error) {
-	f := deadletter.Filter{Consumer: r.FormValue("consumer"), Subject: r.FormValue("subject"), Reason: r.FormValue("reason"), Whole: r.FormValue("whole") != "", Unfollowed: r.FormValue("unfollowed") != ""}
+	f := deadletter.Filter{Consumer: r.FormValue("consumer"), Subject: r.FormValue("subject"), Type: r.FormValue("type"), Reason: r.FormValue("reason"),
+		Whole: r.FormValue("whole") != "", Unfollowed: r.FormValue("unfollowed") != ""}
 	for field, ids := range map[string]*[]uuid.UUID{"id": &f.IDs, "except": &f.Except} {
 		// A field may hold several comma-separated IDs, because a form is limited to 10,000 fields.
 		for text := range strings.SplitSeq(strings.Join(r.Form[field], ","), ",") {

@@ -14,6 +14,7 @@ var deeds = map[string]string{
 	"run":     "Enqueued.",
 	"try":     "Retrying now. This page will show the outcome.",
 	"redrive": "Redriven. This page will show the outcome.",
+	"correct": "Redriven with the new payload. This page will show the outcome.",
 	"discard": "Discarded.",
 	"retry":   "The jobs are being retried. This page will show any that fail again.",
 	"pause":   "Paused.",

@@ -72,7 +72,7 @@ func (d *Dashboard) filter(v *visit, form filterForm) (f jobfilter.Filter, err e
 		return f, errIncomplete
 	}
 	if form.Has("payload") {
-		if d.cfg.HidePayloads || !v.who.May(api.ScopeOperate) {
+		if !d.showsPayloads(v) {
 			return f, &mistake{http.StatusForbidden, "You are not allowed to see payloads, so you cannot filter by them."}
 		}
 		f.Payload, err = jobfilter.ParsePayload(form.Values["payload"])

@@ -10,7 +10,6 @@ import (
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
@@ -26,6 +25,7 @@ type messagePage struct {
 	Due     *time.Time
 	Why     string // the reason for that state
 	Error   string // the last attempt's full error, if it has more than one line
+	Type    string // the type of the last attempt's error
 	Log     string // the handler's log output from the last attempt
 	Steps   []step
 	Carries carries
@@ -74,7 +74,7 @@ func (d *Dashboard) message(v *visit, facts holdups.Facts) (answer, error) {
 		p.Followed = slices.ContainsFunc(letters, func(l deadletter.Summary) bool { return l.Followed })
 	}
 	p.tell(story)
-	if v.who.May(api.ScopeOperate) && !d.cfg.HidePayloads { // the log may quote the payload
+	if d.showsPayloads(v) { // the log may quote the payload
 		for _, m := range story {
 			p.Log = cmp.Or(m.Log, p.Log)
 		}
@@ -107,6 +107,7 @@ func (p *messagePage) tell(story []message.Moment) {
 	last := ""
 	if n := len(p.Errors); n > 0 {
 		var more bool
+		p.Type = p.Errors[n-1].Type
 		if last, _, more = strings.Cut(p.Errors[n-1].Error, "\n"); more {
 			p.Error = p.Errors[n-1].Error
 		}

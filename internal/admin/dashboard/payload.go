@@ -40,6 +40,10 @@ const maxShown = 64 << 10 // the maximum number of payload bytes on a page
 
 const hidden = "Payloads are hidden in this installation."
 
+func (d *Dashboard) showsPayloads(v *visit) bool {
+	return !d.cfg.HidePayloads && v.who.May(api.ScopeOperate)
+}
+
 // carries returns the content of a message. Payloads require the same scope as in the API.
 func (d *Dashboard) carries(v *visit, s message.Status) (c carries, err error) {
 	if d.cfg.HidePayloads {

@@ -176,7 +176,7 @@ func (f Facts) onlyGroup(h Holdup, g deadletter.Group, more bool) Holdup {
 		h.Next += " by ID, because other dead letters contain the same error text. To list the IDs"
 		h.Command = "jetbox dead list --each --subject " + words.Quoted(g.Subject)
 	case more || len(others) > 0:
-		h.Command += " --error " + words.Quoted(choose(g.Alike && len(g.Newest) <= 200, g.Newest, g.Reason))
+		h.Command += " --error " + words.Quoted(choose(g.Alike && g.Response == "" && len(g.Newest) <= 200, g.Newest, g.Reason))
 	}
 	return h
 }

@@ -3,6 +3,7 @@ package message
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -20,6 +21,23 @@ type Listed struct {
 	Status
 	Key        string
 	EnqueuedAt time.Time
+	Preview    string
+	outboxID   int64
+}
+
+const previewsSQL = `SELECT message_id, ` + deadletter.PreviewSQL + ` FROM jetbox.current_copy($1, $2)`
+
+// addPreviews sets the Preview of jobs, unless the database role may not read payloads.
+func addPreviews(ctx context.Context, tx pgx.Tx, jobs []Listed) error {
+	ids, fromID := make([]uuid.UUID, len(jobs)), int64(math.MaxInt64)
+	for i, l := range jobs {
+		ids[i], fromID = l.ID, min(fromID, l.outboxID)
+	}
+	var id uuid.UUID
+	var preview string
+	rows, _ := tx.Query(ctx, previewsSQL, ids, fromID) // ForEachRow returns the error
+	_, err := pgx.ForEachRow(rows, []any{&id, &preview}, func() error { jobs[slices.Index(ids, id)].Preview = preview; return nil })
+	return err
 }
 
 // Took returns the time from the message's INSERT to its effect, or zero if the message is not done.
@@ -41,6 +59,7 @@ type ListedJob struct {
 	Error      string     `json:"error,omitempty" doc:"The first line of the latest error"`
 	RunAt      *time.Time `json:"run_at,omitempty" doc:"When the job is due, if that is known"`
 	State      string     `json:"state" enum:"scheduled,waiting,running,retrying,done,dead,cancelled,merged,expired,published" doc:"The job's state, as used by the status filter"`
+	Preview    string     `json:"preview,omitempty" doc:"The beginning of a JSON payload, if the client may read payloads"`
 }
 
 // candidate is a job that may belong in a list.
@@ -85,7 +104,7 @@ func (q query) describe(ctx context.Context, tx pgx.Tx, candidates []candidate, 
 
 // Job converts l to the form that the CLI and the jobs API return.
 func (l Listed) Job() ListedJob {
-	j := ListedJob{ID: l.ID, Subject: value(l.Subject), Key: l.Key, Status: l.State, State: l.State, EnqueuedAt: l.EnqueuedAt, Attempts: value(l.Attempts), Error: l.latestError()}
+	j := ListedJob{ID: l.ID, Subject: value(l.Subject), Key: l.Key, Status: l.State, State: l.State, EnqueuedAt: l.EnqueuedAt, Attempts: value(l.Attempts), Error: l.latestError(), Preview: l.Preview}
 	if l.State == jobfilter.Published {
 		j.Status = jobfilter.Waiting
 	}

@@ -23,6 +23,7 @@ type Search struct {
 	Subjects []string // if not empty, the subject must also match one of these patterns
 	Cursor   string   // Found.Next of the previous page
 	Limit    int
+	Previews bool // set Listed.Preview, because the user may read payloads
 }
 
 // Found is one page of a list of messages.
@@ -81,7 +82,11 @@ func Find(ctx context.Context, db database.DB, req Search) (f Found, err error) 
 		if err := s.scanCandidates(ctx); err != nil {
 			return err
 		}
-		f.Messages = s.jobs
+		if f.Messages = s.jobs; req.Previews {
+			if err := addPreviews(ctx, tx, s.jobs); err != nil {
+				return err
+			}
+		}
 		f.Next, f.Back, err = s.position(ctx)
 		return err
 	})
@@ -175,7 +180,7 @@ func (s *search) add(ctx context.Context, candidates []candidate) (examined int,
 		// A job has several candidates if it was enqueued twice, or if its first row is gone.
 		if matches && !slices.ContainsFunc(s.jobs, func(l Listed) bool { return l.ID == c.ID }) {
 			status.Subject = &c.Subject
-			s.jobs = append(s.jobs, Listed{Status: status, Key: c.Key, EnqueuedAt: c.EnqueuedAt})
+			s.jobs = append(s.jobs, Listed{Status: status, Key: c.Key, EnqueuedAt: c.EnqueuedAt, outboxID: c.OutboxID})
 		}
 	}
 	return examined, err

@@ -38,13 +38,21 @@ type Refusal struct {
 // transaction. Consumers that have already processed a message skip it. Unless f.Force is set, letters that the inbox
 // has forgotten are left alone, because their messages may have been processed long ago.
 func Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
+	return Correction(nil).Redrive(ctx, db, actor, f, limit)
+}
+
+// Correction is a JSON payload that replaces the payload of a dead letter. If it is nil, the payload stays as it is.
+type Correction json.RawMessage
+
+// Redrive is like the function [Redrive], but sends c as the payload. The audit log records that the payload was changed.
+func (c Correction) Redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	var out Outcome
 	fit, err := Redrivable(ctx, db, f)
 	if err != nil {
 		return out, err
 	}
 	for batch := limit; len(out.Messages)+len(out.Refused) < limit; {
-		did, err := redrive(ctx, db, actor, fit, batch)
+		did, err := c.redrive(ctx, db, actor, fit, batch)
 		switch rule := outbox.BrokenRule(err); {
 		case rule != "" && batch > 1:
 			batch = 1 // retry one at a time to find the letters that violate an outbox constraint
@@ -94,8 +102,8 @@ const tooOld = "it arrived with an ID older than the inbox retention, so it may 
 
 const pinSQL = `SELECT jetbox.pin_ids($1)`
 
-func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
-	return change(ctx, db, actor, audit.Redrive, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
+func (c Correction) redrive(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
+	return change(ctx, db, actor, audit.Redrive, c != nil, f, limit, func(tx pgx.Tx, letters []deadletter.Full) error {
 		var keys, subjects []string
 		var ids []uuid.UUID
 		for _, l := range once(letters) {
@@ -107,6 +115,11 @@ func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 			if l.Payload != nil {
 				m.Payload = l.Payload
 			}
+			if c != nil {
+				if m.Payload, m.Bytes = json.RawMessage(c), nil; l.Payload == nil {
+					m.ContentType = "" // the old payload was binary, or a reference to a large payload
+				}
+			}
 			if l.Headers != nil {
 				if err := json.Unmarshal(l.Headers, &m.Headers); err != nil {
 					return fmt.Errorf("headers: %w", err)
@@ -114,6 +127,11 @@ func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 			}
 			if err := control.EnqueueAgain(ctx, tx, m); err != nil {
 				return err
+			}
+			if c != nil {
+				if err := database.Exec(ctx, tx, "correct the waiting job", `SELECT jetbox.adopt_payload($1)`, l.MessageID); err != nil {
+					return err
+				}
 			}
 		}
 		if err := database.Exec(ctx, tx, "pin the IDs", pinSQL, ids); err != nil {
@@ -126,7 +144,7 @@ func redrive(ctx context.Context, db database.DB, actor string, f deadletter.Fil
 // change removes the matching dead letters, calls do with them and writes the audit entries, all in one transaction. The outcome
 // lists the messages even if the transaction fails.
 func change(
-	ctx context.Context, db database.DB, actor, action string, f deadletter.Filter, limit int,
+	ctx context.Context, db database.DB, actor, action string, corrected bool, f deadletter.Filter, limit int,
 	do func(pgx.Tx, []deadletter.Full) error,
 ) (out Outcome, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
@@ -149,6 +167,7 @@ func change(
 			}
 			entries[i] = audit.Entry{Actor: actor, Action: action, MessageID: &l.MessageID, Consumer: &l.Consumer, Details: audit.Details(map[string]any{
 				"reason": l.Reason, "errors": l.Errors, "attempts": l.Attempts, "died_at": l.DiedAt, "subject": l.Subject, "outbox_id": l.OutboxID, "followed": l.Followed,
+				"payload_changed": corrected,
 			})}
 		}
 		return audit.Record(ctx, tx, entries...)
@@ -185,5 +204,5 @@ func once(letters []deadletter.Full) (list []deadletter.Full) {
 // audit log retains neither payloads nor errors.
 func Discard(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (Outcome, error) {
 	// A trigger records the cancellation: see migrations/functions/dead_letters.sql.
-	return change(ctx, db, actor, audit.Discard, f, limit, func(pgx.Tx, []deadletter.Full) error { return nil })
+	return change(ctx, db, actor, audit.Discard, false, f, limit, func(pgx.Tx, []deadletter.Full) error { return nil })
 }
