@@ -64,7 +64,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Handler serves the dashboard at / and the jobs API at /jobs, /batches, /dead and /rules. To serve it under a prefix, use
+// Handler serves the dashboard at / and the jobs API at /jobs, /batches, /dead, /rules and /stats. To serve it under a prefix, use
 // http.StripPrefix. It refuses cross-site browser requests that would change anything.
 type Handler struct {
 	cfg        Config
@@ -75,7 +75,7 @@ type Handler struct {
 }
 
 // New returns a Handler for the database of db. The Handler opens up to eight connections of its own with the configuration of db,
-// and collects data for its charts in the background until Close is called.
+// and works in the background until Close is called.
 func New(db *pgxpool.Pool, cfg Config) (*Handler, error) {
 	switch {
 	case db == nil:

@@ -134,6 +134,7 @@ func (w *queueWorker) run(ctx context.Context) error {
 	upkeep.Go(func() { w.wakeMessages(ctx) })
 	upkeep.Go(func() { w.list.Run(listing) })
 	upkeep.Go(func() { w.list.Count(ctx) })
+	upkeep.Go(func() { w.metrics.History.Run(listing, w.postgres.Pool, w.log) })
 	return w.persist(ctx, "the worker's NATS session ended, will reconnect", func() (over bool, err error) {
 		finish, err := w.serve(ctx, work)
 		over = errors.Is(err, ErrConsumer)

@@ -32,6 +32,7 @@ var upkeep = map[string][]string{
 		`DELETE FROM jetbox.running WHERE worker = 'w'`,
 		`SELECT jetbox.progress_key()`,
 		`SELECT * FROM jetbox.left_to_do()`,
+		`SELECT jetbox.record_history('[]')`,
 		beat,
 	},
 	"jetbox_consumer": {
@@ -199,7 +200,7 @@ func TestRoles_NeedNothingThatPublicMayBeDenied(t *testing.T) {
 			`SELECT jetbox.enqueue('jobs.a', '1')`, `SELECT jetbox.schedule('jobs.a', '1', run_at => now())`,
 			`INSERT INTO jetbox.outboxevent (aggregatetype, aggregateid, type, payload) VALUES ('order', '17', 'placed', '1')`,
 		},
-		"jetbox_relay":    append(upkeep["jetbox_relay"], `SELECT jetbox.next_scheduled()`, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.a', '1')`),
+		"jetbox_relay":    append(upkeep["jetbox_relay"], `SELECT jetbox.next_scheduled()`, `SELECT jetbox.record_history('[]'), jetbox.forget_history(), jetbox.backlog_in_postgres(1)`, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.a', '1')`),
 		"jetbox_worker":   append(upkeep["jetbox_worker"], `SELECT jetbox.inbox_state('c', '{}', '{}')`, `SELECT jetbox.progress(ROW(NULL, 's', NULL, NULL, NULL, NULL, NULL, 1)::jetbox.message, 40)`),
 		"jetbox_consumer": upkeep["jetbox_consumer"],
 		"jetbox_api":      append(upkeep["jetbox_api"], `SELECT jetbox.message_status(jetbox.uuidv7())`, `SELECT jetbox.ended('{}')`),

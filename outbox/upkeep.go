@@ -57,6 +57,7 @@ func (u *upkeep) duties() []*duty {
 		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
 		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.noteUnhandled, last: began},
 		{name: "release the limits of paused queues", every: lookEvery, atRest: time.Minute, do: (&turns.PausedQueues{Conn: u.conn}).Release, last: began},
+		{name: "record the backlog", every: lookEvery, do: (&backlogSampler{upkeep: u}).sample, last: began},
 		{name: "retry the messages without a stream", every: time.Hour, do: u.retryStreamless},
 		{name: "check whether streams have gained subjects", every: lookEvery, do: u.retryRefused, last: began},
 		{name: "look for subscribers", every: lookEvery, do: u.noteEvents, last: began},
@@ -254,7 +255,7 @@ func (u *upkeep) RemovePast(ctx context.Context) error {
 }
 
 // keepInboxSQL makes and drops partitions of the inbox: perhaps all consumers call jetbox.claim, and no worker does it.
-const keepInboxSQL = `SELECT jetbox.keep_inbox(), jetbox.forget_paces(), jetbox.forget_batches()`
+const keepInboxSQL = `SELECT jetbox.keep_inbox(), jetbox.forget_paces(), jetbox.forget_batches(), jetbox.forget_history()`
 
 func (u *upkeep) keepInbox(ctx context.Context) error {
 	return database.Exec(ctx, u.conn, "maintain the inbox", keepInboxSQL)

@@ -21,6 +21,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
+	"github.com/jetboxhq/jetbox/internal/history"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/migrations"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -111,7 +112,7 @@ func flagSummary(flag *kong.Flag) string {
 // outputs are the fields of what commands print with --json.
 func outputs(*testing.T) (lines []string) {
 	for command, types := range map[string][]any{
-		"status": {statusReport{}}, "send": {message.Status{}}, "show": {message.Moment{}}, "tail": {message.Passing{}},
+		"stats": {history.Figures{}}, "status": {statusReport{}}, "send": {message.Status{}}, "show": {message.Moment{}}, "tail": {message.Passing{}},
 		"dead list": {deadletter.Group{}, deadletter.Summary{}}, "dead show": {deadletter.Full{}}, "dead redrive": {deadChanged{}},
 		"schedule list": {operator.Repeating{}, outbox.Scheduled{}}, "replay": {outbox.Replay{}}, "retry": {retried{}}, "pause": {paused{}},
 		"stream recreate": {recreated{}}, "token list": {api.Token{}}, "doctor": {doctor.Finding{}}, "migrate status": {migrations.Migration{}}, "version": {build{}},

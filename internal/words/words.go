@@ -47,6 +47,17 @@ func Rate(perSecond float64) string {
 	return Number(int64(perSecond + 0.5))
 }
 
+// Seconds is like Span for a number of seconds. It returns "-" for nil.
+func Seconds(seconds *float64) string {
+	switch {
+	case seconds == nil:
+		return "-"
+	case *seconds < 0.001:
+		return "<1 ms"
+	}
+	return Span(time.Duration(*seconds * float64(time.Second)).Round(time.Microsecond))
+}
+
 // Span formats a duration with at most two units, such as "2 min 10 s".
 func Span(d time.Duration) string {
 	switch d = max(d, 0); {

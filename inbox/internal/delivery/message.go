@@ -19,6 +19,8 @@ type Message struct {
 	Env     wire.Envelope
 	Day     pgtype.Date // the day in the message's ID; see DayOf
 	Arrived time.Time
+	Began   time.Time     // when the handler was last called for this delivery; zero if it has not been called
+	Took    time.Duration // this message's share of the duration of that call
 
 	Head      *Delivery // the delivery that this one was prefetched with, or nil if it was not prefetched
 	Position  int64     // the outbox id of a prefetched message
@@ -34,6 +36,14 @@ func From(msg jetstream.Msg, meta *jetstream.MsgMetadata) *Delivery {
 
 func newDelivery(msg jetstream.Msg, meta *jetstream.MsgMetadata, env wire.Envelope) *Delivery {
 	return &Delivery{Message: Message{Msg: msg, Meta: meta, Env: env, Day: DayOf(env.ID), Arrived: time.Now()}, History: History{Attempt: 1}}
+}
+
+// NoteCall records that a call for ds, which began at the given time, has just ended.
+func NoteCall(ds []*Delivery, began time.Time) {
+	took := time.Since(began) / time.Duration(len(ds))
+	for _, d := range ds {
+		d.Began, d.Took = began, took
+	}
 }
 
 // PlaceOf returns an ID for a message that was published without one. The ID is derived from the message's position in

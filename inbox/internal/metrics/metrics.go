@@ -1,4 +1,4 @@
-// Package metrics defines the worker's Prometheus metrics.
+// Package metrics defines the worker's Prometheus metrics, and counts its jobs for the history.
 package metrics
 
 import (
@@ -16,6 +16,7 @@ import (
 type Metrics struct {
 	Pending, AckPending    prometheus.Gauge
 	Rollbacks, AckFailures prometheus.Counter
+	History                History
 
 	processed           *prometheus.CounterVec
 	endToEnd            *prometheus.HistogramVec

@@ -167,10 +167,12 @@ func (p *Processor) callOutside(ctx context.Context, d *delivery.Delivery) (unli
 		defer interrupt()
 		defer context.AfterFunc(p.Serving, func() { time.AfterFunc(p.Drain-grace, interrupt) })()
 	}
+	began := time.Now()
 	unlist = p.Calls.RunOutside(ctx, p.Open, d)
 	if !d.Finished {
 		return unlist, transact.ErrHalt
 	}
+	delivery.NoteCall([]*delivery.Delivery{d}, began)
 	if ctx.Err() != nil && d.Failure != nil {
 		p.keepCursor(ctx, d)
 		return unlist, fmt.Errorf("%w: %w: %w", transact.ErrHalt, errInterrupted, d.Failure)

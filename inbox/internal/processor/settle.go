@@ -169,6 +169,7 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 		p.Postgres.NoteOutage(nil)
 	}
 	p.Metrics.Committed(s.succeeded, took)
+	p.Metrics.History.Count(slices.Concat(s.succeeded, s.failed))
 	for _, d := range s.succeeded {
 		d.Handler.Judge.Done(d.Env.Key)
 		if d.HasFailedBefore() {

@@ -191,6 +191,7 @@ func (w *lockWatch) release() {
 // runHandler calls the handler of ds. If the call was cancelled because it delayed other messages, it fails with errInterrupted. It fails
 // with verdict.ErrLocked if it was cancelled while it waited for a lock on its own, or waited until it timed out.
 func (t *Transaction) runHandler(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) ([]*string, error) {
+	defer delivery.NoteCall(ds, time.Now())
 	h, conn := ds[0].Handler, t.Tx.Conn().PgConn()
 	if tx = h.Isolation.Watch(tx); t.backend == 0 {
 		return t.calls.Run(ctx, conn, tx, ds, nil)

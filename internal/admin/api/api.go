@@ -105,7 +105,7 @@ func (a *API) Ready(ctx context.Context) error {
 // Mount adds the API to mux.
 func (a *API) Mount(mux *http.ServeMux) {
 	h := a.Handler()
-	for _, prefix := range []string{"/jobs", "/jobs/", "/batches", "/dead", "/dead/", "/rules", "/openapi.json"} {
+	for _, prefix := range []string{"/jobs", "/jobs/", "/batches", "/dead", "/dead/", "/rules", "/stats", "/openapi.json"} {
 		mux.Handle(prefix, h)
 	}
 }
@@ -148,6 +148,7 @@ func (a *API) routes() {
 	register(a, ScopeOperate, "redrive-many", "POST /dead/redrive", ok,
 		"Redrive dead letters, one batch per request", a.redriveMany)
 	register(a, ScopeRead, "get-rules", "GET /rules", ok, "List the subject rules and the schedules", a.getRules)
+	register(a, ScopeRead, "get-stats", "GET /stats", ok, "Get the history of each handler", a.getStats)
 
 	paths := a.huma.OpenAPI().Paths
 	for path, body := range map[string]*huma.Schema{

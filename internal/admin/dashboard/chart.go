@@ -2,98 +2,83 @@ package dashboard
 
 import (
 	"fmt"
+	"math"
 	"strings"
-	"time"
 
-	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/history"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
 
-// chart is a line chart of a value over the last hour, or since the first sample if that is more recent.
+// chart plots one or two figures of a timeline. Its SVG view box is one unit wide for each step, and 100 units high.
 type chart struct {
-	What    string
-	Since   time.Time
-	until   time.Time
-	points  []point
-	highest float64
+	timeline
+	Kind  string    // the template chooses the title, the colors and the text of each step by this name
+	Paths []string  // the SVG path of each figure
+	Axis  [3]string // the labels of the vertical axis, from top to bottom
 }
 
-type point struct {
-	at    time.Time
-	value float64
-}
-
-func (c *chart) add(at time.Time, value float64) {
-	if !at.Before(c.Since) {
-		c.points, c.highest = append(c.points, point{at, value}), max(c.highest, value)
+// Chart returns the chart of the given kind. Counts are drawn as bars. Durations are drawn as lines, with gaps where no job ran.
+func (t timeline) Chart(kind string) chart {
+	top, isDuration := 0.0, kind == "wait" || kind == "run"
+	for _, step := range t.Steps {
+		for _, value := range plotted(kind, step) {
+			if value != nil {
+				top = max(top, *value)
+			}
+		}
 	}
-}
-
-// end adds the current value. If there is no earlier point, it draws that value as a short line, because a single point is invisible.
-func (c *chart) end(value float64) *chart {
-	if len(c.points) == 0 {
-		c.add(c.until.Add(-c.until.Sub(c.Since)/6), value)
+	label, least := func(n *float64) string { return words.Number(int64(*n)) }, 2.0
+	if isDuration {
+		label, least = words.Seconds, 0.002
 	}
-	c.add(c.until, value)
+	// Round up to an even digit, so that the middle of the axis is a round number too.
+	top = max(top, least)
+	unit := 2 * math.Pow(10, math.Floor(math.Log10(top)))
+	top = math.Ceil(top/unit) * unit
+
+	c := chart{timeline: t, Kind: kind, Axis: [3]string{label(&top), label(new(top / 2)), "0"}}
+	for figure := range plotted(kind, history.Figures{}) {
+		var path strings.Builder
+		for x, step := range t.Steps {
+			switch value := plotted(kind, step)[figure]; {
+			case value == nil || *value == 0:
+			case !isDuration:
+				fmt.Fprintf(&path, "M%d.1 100V%.1fh.8V100", x, min(99, 100-100**value/top))
+			case x > 0 && plotted(kind, t.Steps[x-1])[figure] != nil:
+				fmt.Fprintf(&path, "L%d.5 %.1f", x, 100-100**value/top)
+			default:
+				fmt.Fprintf(&path, "M%d.5 %.1fh0", x, 100-100**value/top)
+			}
+		}
+		c.Paths = append(c.Paths, path.String())
+	}
 	return c
 }
 
-func (p flowPage) newChart(what string) *chart {
-	span := time.Minute
-	if len(p.Minutes) > 0 {
-		span = min(max(span, p.At.Sub(p.Minutes[0].Minute)), time.Hour)
+// plotted returns the figures that a kind of chart shows. The second one is drawn in front of the first.
+func plotted(kind string, f history.Figures) []*float64 {
+	switch kind {
+	case "done":
+		return []*float64{new(float64(f.Done))}
+	case "failed":
+		return []*float64{new(float64(f.Failed)), new(float64(f.Dead))}
+	case "backlog":
+		return []*float64{new(float64(f.Backlog))}
+	case "wait":
+		return []*float64{f.WaitP95, f.WaitP50}
 	}
-	return &chart{What: what, Since: p.At.Add(-span), until: p.At}
+	return []*float64{f.RunP95, f.RunP50}
 }
 
-// Pending returns the chart of the outbox backlog.
-func (p flowPage) Pending() *chart {
-	c := p.newChart("waiting")
-	for _, m := range p.Minutes {
-		c.add(m.Minute, float64(m.Pending))
+// Ticks returns the steps that label the horizontal axis: the first, the middle and the last one.
+func (t timeline) Ticks() []history.Figures {
+	return []history.Figures{t.Steps[0], t.Steps[len(t.Steps)/2], t.Steps[len(t.Steps)-1]}
+}
+
+// Peak returns the highest number of jobs done per second, averaged over a step.
+func (t timeline) Peak() (peak float64) {
+	for _, step := range t.Steps {
+		peak = max(peak, float64(step.Done)/t.Step.Seconds())
 	}
-	return c.end(float64(p.Outbox.Pending))
-}
-
-// Waiting returns the chart of a stream's backlog.
-func (p flowPage) Waiting(s holdups.Stream) *chart {
-	c := p.newChart("waiting")
-	for _, m := range p.Minutes {
-		c.add(m.Minute, float64(m.Waiting[s.Name]))
-	}
-	return c.end(float64(s.Waiting()))
-}
-
-// Rate returns the chart of messages processed per second.
-func (p flowPage) Rate() *chart {
-	c := p.newChart("per second")
-	for i := 1; i < len(p.Minutes); i++ {
-		before, now := p.Minutes[i-1], p.Minutes[i]
-		c.add(now.Minute, max(0, float64(now.Done-before.Done)/now.Minute.Sub(before.Minute).Seconds()))
-	}
-	return c.end(p.Jobs().PerSecond)
-}
-
-// Most returns the highest value in the chart.
-func (c *chart) Most() string { return words.Rate(c.highest) }
-
-// The size of a chart's SVG view box. The page scales it to fit.
-const chartWidth, chartHeight = 300, 40
-
-// Line returns the points for an SVG polyline. The period before the first point is left empty.
-func (c *chart) Line() string {
-	var line []string
-	for _, p := range c.points {
-		line = append(line, fmt.Sprintf("%.1f,%.1f", c.x(p.at), chartHeight-1.5-(chartHeight-3)*p.value/max(1, c.highest)))
-	}
-	return strings.Join(line, " ")
-}
-
-// Start returns the x coordinate of the first point.
-func (c *chart) Start() string {
-	return fmt.Sprintf("%.1f", c.x(c.points[0].at))
-}
-
-func (c *chart) x(at time.Time) float64 {
-	return chartWidth * float64(at.Sub(c.Since)) / float64(c.until.Sub(c.Since))
+	return peak
 }

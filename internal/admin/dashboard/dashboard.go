@@ -47,6 +47,7 @@ type Dashboard struct {
 	log          *slog.Logger
 	found        shared[message.Found]
 	letterGroups shared[[]deadletter.Group]
+	timelines    shared[timeline]
 	large        shared[payload]
 	keys         keyring
 	mux          *http.ServeMux
@@ -92,6 +93,7 @@ func (d *Dashboard) routes() []route {
 		{"GET /messages/{id}", api.ScopeRead, d.withFacts(d.message)},
 		{"GET /messages/{id}/payload", api.ScopeOperate, d.download},
 		{"GET /dead-letters", api.ScopeRead, d.deadLetters},
+		{"GET /history", api.ScopeRead, d.withFacts(d.history)},
 		{"GET /schedules", api.ScopeRead, d.schedules},
 		{"GET /workers", api.ScopeRead, d.withFacts(d.workers)},
 		{"GET /state", api.ScopeRead, d.withFacts(state)},

@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -41,6 +42,7 @@ func (i *installation) populated() []string {
 	return []string{
 		"/", "/messages", "/messages?state=waiting&subject=jobs.>", "/messages/cancel?subject=jobs.>", "/messages/" + done.String(), "/messages/" + failed.String(), "/messages/" + dead.String(),
 		"/dead-letters", "/dead-letters?all=1", "/dead-letters/redrive?subject=jobs.report", "/schedules", "/workers", "/docs",
+		"/history?period=hour&at=" + time.Now().UTC().Truncate(time.Minute).Format(time.RFC3339),
 	}
 }
 
@@ -91,7 +93,7 @@ func TestDashboard_NeedsATokenOnceThereIsOne(t *testing.T) {
 	i := install(t)
 	id := i.enqueue("jobs.echo", `{}`)
 	producer := "Cookie: jetbox_token=" + i.token("producer", api.ScopeProduce)
-	for _, path := range []string{"/", "/messages", "/messages/" + id.String(), "/dead-letters", "/schedules", "/workers", "/nothing"} {
+	for _, path := range []string{"/", "/messages", "/messages/" + id.String(), "/dead-letters", "/history", "/schedules", "/workers", "/nothing"} {
 		if got := i.request("GET", path, nil); got.code != http.StatusUnauthorized || strings.Contains(got.body, "jobs.echo") {
 			t.Errorf("GET %s = %d, want 401 and the login page", path, got.code)
 		}

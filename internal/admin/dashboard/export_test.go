@@ -12,3 +12,6 @@ func (d *Dashboard) Patterns() (list []string) {
 	}
 	return list
 }
+
+// ForgetTimelines empties the cache of the charts.
+func (d *Dashboard) ForgetTimelines() { d.timelines.forget() }

@@ -37,7 +37,7 @@ func TestMain(m *testing.M) { testenv.Main(m) }
 type installation struct {
 	pageTimeout time.Duration // for the next call of serve; zero means no practical limit
 
-	t     *testing.T
+	t     testing.TB
 	db    *pgxpool.Pool
 	nats  string
 	url   string
@@ -46,7 +46,7 @@ type installation struct {
 }
 
 // install starts the API and the dashboard, but no relay or worker.
-func install(t *testing.T, change ...func(*dashboard.Config)) *installation {
+func install(t testing.TB, change ...func(*dashboard.Config)) *installation {
 	t.Helper()
 	i := &installation{t: t, db: testenv.Database(t), nats: testenv.OwnNATS(t).URL()}
 	i.serve(i.as("jetbox_api"), change...)

@@ -15,6 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/history"
 	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
@@ -25,6 +26,7 @@ type flowPage struct {
 	AtWork atWork
 	Queues queueTable
 	List   list
+	Hour   timeline
 }
 
 // The maximum numbers of rows in lists.
@@ -37,7 +39,11 @@ const (
 func (d *Dashboard) flow(v *visit, f holdups.Facts) (answer, error) {
 	working, err := d.atWork(v.ctx(), flowAtWork)
 	newest, wrongFilter := d.list(v, f, newestRows)
-	return answer{name: "flow", title: "Flow", data: flowPage{f, working, newQueueTable(f), newest}}, cmp.Or(wrongFilter, err)
+	hour, unread := d.timeline(v.ctx(), periods[0], history.All, f.At)
+	if unread != nil { // the page says so, and shows the rest
+		d.log.WarnContext(v.ctx(), "reading the history failed", "error", unread)
+	}
+	return answer{name: "flow", title: "Flow", data: flowPage{f, working, newQueueTable(f), newest, hour}}, cmp.Or(wrongFilter, err)
 }
 
 func (p flowPage) Workers() (n int64) {

@@ -11,7 +11,7 @@ import (
 	"github.com/google/uuid"
 )
 
-var older = regexp.MustCompile(`<a href="([^"]+)">Search older messages`)
+var older = regexp.MustCompile(`<a href="([^"]+)">Search older jobs`)
 
 // lists fetches the page at path. It returns the number of messages on that page, and the URL of the next page of older
 // messages.

@@ -4,7 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"hash/crc32"
+	"math"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/history"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -27,7 +31,7 @@ func TestPicture(t *testing.T) {
 	i.shop()
 	i.past()
 	b := open(t, startChromium(t))
-	run(b, chromedp.EmulateViewport(1240, 1010, chromedp.EmulateScale(2)))
+	run(b, chromedp.EmulateViewport(1240, 1130, chromedp.EmulateScale(2)))
 	b.visit(i.url)
 	b.see("jobs.invoice is failing.")
 	for n := range 12 * 40 { // simulates a steady flow of orders
@@ -38,6 +42,7 @@ func TestPicture(t *testing.T) {
 		('jobs.email', 'ada', '{}'), ('jobs.order.placed', '8482', '{}'), ('jobs.invoice', 'customer-8812', '{}'), ('jobs.order.placed', '8483', '{}')`)
 	b.see("8483\tdone")
 	b.see("attempt 2 of 5")
+	testenv.Eventually(t, "the rates", func() bool { return !strings.Contains(eval[string](b, `document.querySelector("#flow").innerText`), "\n0 enqueued") })
 	if err := os.WriteFile(file, run(b, chromedp.CaptureScreenshot()), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -69,12 +74,26 @@ func (i *installation) shop() {
 	i.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT s, '{}' FROM unnest('{jobs.email,jobs.invoice,jobs.report}'::text[], '{338,31,11}'::int[]) AS k (s, n), generate_series(1, n)`)
 }
 
-// past inserts chart samples for the last 15 minutes, and the heartbeats of two workers.
+// past inserts the history of the last hour, and the heartbeats of two workers.
 func (i *installation) past() {
 	i.t.Helper()
-	i.exec(`INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done)
-		SELECT date_trunc('minute', now()) - n * interval '1 minute', abs(hashint4(n)) % 9, json_build_object('JOBS', greatest(8, 330 - 34 * n)),
-			-2100 * n, -(2100 * n + abs(hashint4(n)) % 400) FROM generate_series(1, 15) n`)
+	var counts []history.Counts
+	for ago := range 61 {
+		noise := func(n int) int64 { return int64(crc32.ChecksumIEEE(fmt.Append(nil, ago, n))) % int64(n) }
+		at, wave := time.Now().Add(-time.Duration(ago)*time.Minute), 1+math.Sin(float64(ago)/7)/4
+		orders := history.Counts{At: at, Handler: "jobs.order.placed", Done: int64(2000*wave) + noise(300), Backlog: max(0, 380-34*int64(ago)) + noise(25)}
+		invoices := history.Counts{At: at, Handler: "jobs.invoice", Done: 90 + noise(40), Failed: noise(4)}
+		if ago < 4 || ago > 33 && ago < 39 { // the billing service is down
+			invoices.Done, invoices.Failed, invoices.Dead = 0, 25+noise(30), noise(9)
+		}
+		for n := 1; n < 50; n++ {
+			orders.Waited.Observe(time.Duration(noise(n)*(1+orders.Backlog/20)) * time.Millisecond)
+			orders.Ran.Observe(time.Duration(5+noise(n)) * time.Millisecond)
+		}
+		invoices.Ran.Observe(time.Duration(80+noise(100)) * time.Millisecond)
+		counts = append(counts, orders, invoices)
+	}
+	i.record(counts...)
 	i.exec(`INSERT INTO jetbox.daemon (name, kind, host, version, details) SELECT 'w' || n, 'worker', 'api-' || n, 'v1',
 		'{"stream": "JOBS", "consumer": "worker", "attempts": {"jobs.*": 5}}' FROM generate_series(1, 2) n`)
 }

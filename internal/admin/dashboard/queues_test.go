@@ -57,7 +57,7 @@ func pauseAndCancelByKeyboard(t *testing.T, i *installation, b *browser) {
 	run(b, chromedp.KeyEvent("k1"+kb.Enter))
 	testenv.Eventually(t, "the filtered list", func() bool { return eval[int](b, `document.querySelectorAll("#messages tbody tr").length`) == 3 })
 	b.activate("Cancel all matches…")
-	b.see("Cancel 3 messages?")
+	b.see("Cancel 3 jobs?")
 	b.activate("Cancel 3 jobs")
 	b.see("Cancelled 3 jobs.")
 
@@ -98,18 +98,20 @@ func TestQueues_LinkEachCountToAListOfThatLength(t *testing.T) {
 	}
 }
 
-func TestFlow_ShowsRatesAndChartsInTheFirstMinute(t *testing.T) {
+func TestFlow_ShowsRatesInTheFirstMinuteAndThePeakOnceTheWorkerHasReported(t *testing.T) {
 	t.Parallel()
 	i := install(t)
 	i.relay()
-	i.worker()
+	stop := i.worker()
 	i.exec(`INSERT INTO jetbox.outbox (subject, payload) SELECT 'jobs.echo', '{}' FROM generate_series(1, 600)`)
 	testenv.Eventually(t, "the jobs", func() bool { return query[int](i, `SELECT count(*) FROM jetbox.inbox`) == 600 })
 	page := i.request("GET", "/", nil).body
 	if strings.Contains(page, "<strong>0</strong> done") || strings.Contains(page, ">0 enqueued per second") {
 		t.Errorf("the first page shows a rate of zero: %s", page)
 	}
-	if n := strings.Count(page, `<polyline points="250.0,`); n != 3 {
-		t.Errorf("%d charts have a visible line, want 3", n)
-	}
+	stop()
+	testenv.Eventually(t, "the charts to show the jobs", func() bool {
+		page = i.request("GET", "/", nil).body
+		return strings.Contains(page, "Peak in the last hour: ") && !strings.Contains(page, "Peak in the last hour: 0 per second") && strings.Contains(page, `<path class="first" d="M`)
+	})
 }

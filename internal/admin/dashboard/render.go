@@ -49,10 +49,11 @@ var edition = func() string {
 }()
 
 var pages = template.Must(template.New("").Funcs(template.FuncMap{
-	"number": words.Number,
-	"span":   words.Span,
-	"count":  words.Count,
-	"rate":   words.Rate,
+	"number":  words.Number,
+	"span":    words.Span,
+	"seconds": words.Seconds,
+	"count":   words.Count,
+	"rate":    words.Rate,
 	// The counts of dead letters and of a subject's messages have the same cap.
 	"counted": func(n int64) string { return words.Capped(n, holdups.DeadCap) },
 	"states":  func() [][2]string { return listStates },

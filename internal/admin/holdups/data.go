@@ -18,11 +18,9 @@ import (
 
 // Each query in this file reads a bounded number of rows, regardless of the size of the tables.
 
-// countsSQL gets the number of inbox rows from the statistics, because counting them would scan the table.
 const countsSQL = `
 SELECT clock_timestamp(),
 	(SELECT last_value FROM jetbox.outbox_id_seq),
-	(SELECT coalesce(sum(pg_stat_get_tuples_inserted(inhrelid)), 0)::bigint FROM pg_inherits WHERE inhparent = 'jetbox.inbox'::regclass),
 	(SELECT count(*) FROM (SELECT FROM jetbox.dead_letter LIMIT 10001) d)`
 
 const busySQL = `
@@ -58,10 +56,6 @@ SELECT DISTINCT ON (s.end) s.owner, coalesce(clock_timestamp() - s.started, '0')
 FROM suspect s JOIN lock own ON own.transactionid = s.xid AND own.mode = 'ExclusiveLock'
 JOIN lock l ON l.virtualtransaction = own.virtualtransaction AND l.mode = 'RowExclusiveLock' AND l.relation = to_regclass('jetbox.' || s.name)
 ORDER BY s.end, s.rank LIMIT 5`
-
-const minutesSQL = `
-SELECT minute, pending, waiting, enqueued, done FROM jetbox.flow_minute
-WHERE minute > now() - interval '61 minutes' ORDER BY minute`
 
 // pausesSQL lists the pause commands for the relay and for consumers that have not been undone.
 const pausesSQL = `
@@ -102,7 +96,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 		return f, err
 	}
 	var b pgx.Batch
-	b.Queue(countsSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.At, &f.Enqueued, &f.Done, &f.Dead) })
+	b.Queue(countsSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.At, &f.Enqueued, &f.Dead) })
 	b.Queue(readOnlySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Standby, &f.ReadOnly) })
 	b.Queue(streamNamesSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.past, &f.current) })
 	b.Queue(busySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Busy) })
@@ -115,7 +109,6 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(handlersSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Handlers) })
 	b.Queue(originalSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Original) })
 	b.Queue(successesSQL, maxLabelled).Query(into(&f.Successes))
-	b.Queue(minutesSQL).Query(into(&f.Minutes))
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return f, fmt.Errorf("read tables: %w", err)
 	}
@@ -152,31 +145,6 @@ func readRefused(ctx context.Context, conn *pgx.Conn, list []Stream) error {
 		list[i].Refused = refused
 	}
 	return nil
-}
-
-const isMinuteKeptSQL = `SELECT EXISTS (SELECT FROM jetbox.flow_minute WHERE minute = date_trunc('minute', now()))`
-
-// isMinuteKept reports whether any process has called keepMinute in this minute. It returns false if the query fails, and the
-// following poll then reports the error.
-func isMinuteKept(ctx context.Context, db database.DB) (kept bool) {
-	ctx, cancel := context.WithTimeout(ctx, slowPostgres)
-	defer cancel()
-	err := db.QueryRow(ctx, isMinuteKeptSQL).Scan(&kept)
-	return err == nil && kept
-}
-
-// keepMinuteSQL stores this minute's sample unless another dashboard already has, and deletes samples older than an hour.
-const keepMinuteSQL = `
-WITH old AS (DELETE FROM jetbox.flow_minute WHERE minute < now() - interval '1 hour')
-INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done) VALUES (date_trunc('minute', $1::timestamptz), $2, $3, $4, $5)
-ON CONFLICT DO NOTHING`
-
-func keepMinute(ctx context.Context, conn *pgx.Conn, f Facts) error {
-	waiting := map[string]int64{}
-	for _, s := range f.Streams {
-		waiting[s.Name] = s.Waiting()
-	}
-	return database.Exec(ctx, conn, "store the sample for the charts", keepMinuteSQL, f.At, f.Outbox.Pending, waiting, f.Enqueued, f.Done)
 }
 
 // SubjectStatus is a row of jetbox.subject, with the number of messages that the rule currently applies to.

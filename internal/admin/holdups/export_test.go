@@ -27,9 +27,6 @@ func OldTransactions(ctx context.Context, conn *pgx.Conn, age time.Duration) (Fa
 	return f, into(&f.Transactions)(rows)
 }
 
-// IsMinuteKept reports whether jetbox.flow_minute has a row for this minute.
-var IsMinuteKept = isMinuteKept
-
 // Accepting returns s as a stream that accepts subject.
 func Accepting(subject string, s Stream) Stream {
 	s.Subjects, s.has = []string{subject}, []string{subject}

@@ -39,11 +39,9 @@ type Facts struct {
 	Original      string   // set if the database is a copy that is waiting for its original's streams
 	Successes     []Success
 	Daemons       []daemon.Alive
-	Minutes       []Minute // the samples of the last hour, oldest first
-	Standby       bool     // the database is a standby
-	ReadOnly      string   // the statement that makes the database writable, or "" if it already is
-	Enqueued      int64    // the rows ever inserted into the outbox, including those that were rolled back
-	Done          int64    // the rows inserted into the inbox since the statistics were reset
+	Standby       bool   // the database is a standby
+	ReadOnly      string // the statement that makes the database writable, or "" if it already is
+	Enqueued      int64  // the rows ever inserted into the outbox, including those that were rolled back
 
 	// These rates are set only by a Watcher.
 	EnqueuedPerSecond, PublishedPerSecond float64
@@ -89,15 +87,6 @@ type Transaction struct {
 	Owner string
 	Age   time.Duration // zero if the current role is not allowed to see it
 	End   string        // the statement that terminates it
-}
-
-// Minute is a sample of the backlog, for the dashboard's charts.
-type Minute struct {
-	Minute   time.Time
-	Pending  int64            // the messages in the outbox
-	Waiting  map[string]int64 // the messages waiting for a worker, by stream
-	Enqueued int64            // as in Facts
-	Done     int64            // as in Facts
 }
 
 // Stream is a stream that is declared, or that used to be declared and still has messages.
@@ -189,17 +178,6 @@ func (f Facts) Attempts(consumer, subject string) int {
 		}
 	}
 	return 0
-}
-
-// ago returns the newest sample that is at least d old. It returns nil if there is no such sample, or if the sample is too
-// old to be useful: older than d plus unseenEvery plus a minute.
-func (f Facts) ago(d time.Duration) *Minute {
-	for _, m := range slices.Backward(f.Minutes) {
-		if age := f.At.Sub(m.Minute); age >= d && age <= d+unseenEvery+time.Minute {
-			return &m
-		}
-	}
-	return nil
 }
 
 // Read queries Postgres and NATS about the declared streams. If NATS is unreachable, that is recorded in the facts and is not

@@ -335,15 +335,13 @@ func (f Facts) refused() (list []Holdup) {
 	return list
 }
 
-// behind reports a leader whose backlog is growing or old, although nothing visible blocks it.
+// behind reports a leader whose backlog is old, although nothing visible blocks it.
 func (f Facts) behind() []Holdup {
-	o, before := f.Outbox, f.ago(5*time.Minute)
+	o := f.Outbox
 	h := Holdup{Level: Slow, Check: Behind, What: "The relay is falling behind.", Why: f.pending(""), Next: "Check the relay's log and the write latency of NATS", Messages: o.Pending}
 	switch {
 	case !f.isPublishing() || slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
 		return nil
-	case before != nil && o.Pending >= 1000 && o.Pending > before.Pending+before.Pending/5: // a smaller difference may be a fluctuation
-		h.Check, h.What = Growing, "Messages are arriving faster than the relay can publish them."
 	case o.OldestPendingAge < time.Minute:
 		return nil
 	}

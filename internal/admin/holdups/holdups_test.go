@@ -372,14 +372,3 @@ func TestFind_NamesARelayThatIsBehindWithoutAnotherCause(t *testing.T) {
 		t.Errorf("found %+v, want nothing", got)
 	}
 }
-
-func TestFind_NamesARelayWhoseBacklogIsGrowing(t *testing.T) {
-	t.Parallel()
-	for before, want := range map[int64]int{100: 1, 4900: 0} {
-		f := holdups.Facts{At: time.Now(), Outbox: outbox.Status{Leader: "r", Pending: 5000}}
-		f.Minutes = []holdups.Minute{{Minute: f.At.Add(-6 * time.Minute), Pending: before}}
-		if got := about(f, holdups.Growing); len(got) != want {
-			t.Errorf("after a backlog of %d: found %+v, want %d problems", before, got, want)
-		}
-	}
-}

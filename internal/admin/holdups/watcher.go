@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -17,7 +16,7 @@ import (
 )
 
 // Watcher caches Facts. It polls Postgres and NATS at most every two seconds, regardless of the number of callers. Without callers,
-// it polls every five minutes for the charts, unless another process has already stored that minute's sample.
+// it does not poll.
 //
 // It is also a Prometheus collector, and each scrape counts as a caller.
 type Watcher struct {
@@ -31,7 +30,6 @@ type Watcher struct {
 	wanted chan struct{} // signals that a caller is waiting for facts
 	forgot chan struct{} // signals that Forget was called
 	took   time.Duration // the duration of the previous poll
-	kept   time.Time     // the last minute for which a sample was stored
 
 	mu      sync.Mutex
 	facts   Facts
@@ -39,7 +37,13 @@ type Watcher struct {
 	until   time.Time     // when the cached facts expire
 	changed time.Time     // when Forget was last called
 	read    chan struct{} // closed when the next poll completes
-	pace    []Minute      // recent samples, for computing rates
+	pace    []sample      // recent polls, for computing rates
+}
+
+// sample is the state of the outbox at one poll.
+type sample struct {
+	At                time.Time
+	Enqueued, Pending int64
 }
 
 func (w *Watcher) init() {
@@ -50,8 +54,6 @@ func (w *Watcher) init() {
 
 const (
 	lookEvery    = 2 * time.Second
-	unseenEvery  = 5 * time.Minute  // the interval between chart samples while Facts has no callers
-	unseenSpread = 5 * time.Second  // the maximum jitter, so that one process stores the sample before the other processes check for it
 	effort       = 20               // the delay after a poll, as a multiple of the poll's duration
 	longestPause = 40 * time.Second // the longest interval between polls while callers are waiting
 	paceOver     = 10 * time.Second // the period over which rates are averaged
@@ -104,10 +106,6 @@ func (w *Watcher) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-w.wanted:
-		case <-time.After(time.Until(time.Now().Truncate(unseenEvery).Add(unseenEvery)) + rand.N(unseenSpread)):
-			if isMinuteKept(ctx, w.DB) {
-				continue
-			}
 		}
 		nc, away := conn.get()
 		select {
@@ -124,7 +122,6 @@ func (w *Watcher) Run(ctx context.Context) error {
 func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause time.Duration) {
 	var f Facts
 	start := time.Now()
-	minute := start.Truncate(time.Minute)
 	err := w.DB.AcquireFunc(ctx, func(c *pgxpool.Conn) (err error) {
 		var js jetstream.JetStream
 		if away == nil {
@@ -136,14 +133,6 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 		if err := f.ReadActivity(ctx, c.Conn()); err != nil {
 			w.Logger.LogAttrs(ctx, slog.LevelWarn, "could not count the jobs of each subject", slog.Any("error", err))
 		}
-		if !minute.After(w.kept) {
-			return nil
-		}
-		if err := keepMinute(ctx, c.Conn(), f); err != nil {
-			w.Logger.LogAttrs(ctx, slog.LevelDebug, "storing the sample for the charts failed", slog.Any("error", err))
-			return nil
-		}
-		w.kept = minute
 		return nil
 	})
 	took := time.Since(start) - f.waited
@@ -167,7 +156,7 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 
 // hasBaseline reports whether there is a recent poll that f can be compared with.
 func (w *Watcher) hasBaseline(f Facts) bool {
-	return len(w.pace) > 0 && f.At.Sub(w.pace[len(w.pace)-1].Minute) <= time.Minute
+	return len(w.pace) > 0 && f.At.Sub(w.pace[len(w.pace)-1].At) <= time.Minute
 }
 
 // measure sets the rates in f to their averages over the last ten seconds. Without an earlier poll, it uses the relay's
@@ -177,21 +166,21 @@ func (w *Watcher) measure(f *Facts) {
 		w.pace = nil
 		f.EnqueuedPerSecond, f.PublishedPerSecond = f.Outbox.PublishedPerSecond, f.Outbox.PublishedPerSecond
 	}
-	for len(w.pace) > 1 && f.At.Sub(w.pace[1].Minute) >= paceOver {
+	for len(w.pace) > 1 && f.At.Sub(w.pace[1].At) >= paceOver {
 		w.pace = w.pace[1:]
 	}
-	var since Minute
+	var since sample
 	if len(w.pace) > 0 {
 		since = w.pace[0]
 	}
 	if len(w.pace) > 0 && since.Enqueued>>24 != f.Enqueued>>24 {
 		// The rate cannot be derived from IDs across a partition switch, because the relay may have skipped the remaining IDs
 		// of the old partition.
-		w.pace, since = nil, Minute{}
+		w.pace, since = nil, sample{}
 		f.EnqueuedPerSecond, f.PublishedPerSecond = w.facts.EnqueuedPerSecond, w.facts.PublishedPerSecond
 	}
-	w.pace = append(w.pace, Minute{Minute: f.At, Enqueued: f.Enqueued, Pending: f.Outbox.Pending})
-	if seconds := f.At.Sub(since.Minute).Seconds(); !since.Minute.IsZero() && seconds > 0 {
+	w.pace = append(w.pace, sample{At: f.At, Enqueued: f.Enqueued, Pending: f.Outbox.Pending})
+	if seconds := f.At.Sub(since.At).Seconds(); !since.At.IsZero() && seconds > 0 {
 		enqueued, pending := f.Enqueued-since.Enqueued, f.Outbox.Pending-since.Pending
 		f.EnqueuedPerSecond = max(0, float64(enqueued)/seconds)
 		f.PublishedPerSecond = max(0, float64(enqueued-pending)/seconds)

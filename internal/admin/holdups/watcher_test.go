@@ -65,27 +65,3 @@ func TestForget_HasTheNextFactsKnowOfTheChange(t *testing.T) {
 		t.Errorf("Facts = paused until %v, %v, want the pause", f.Outbox.PausedUntil, err)
 	}
 }
-
-func TestWatcher_LearnsThatAnotherOneHasLookedInThisMinute(t *testing.T) {
-	t.Parallel()
-	db := testenv.Database(t)
-	const earlier = `INSERT INTO jetbox.flow_minute (minute, pending, waiting, enqueued, done) VALUES (date_trunc('minute', now()) - interval '1 minute', 0, '{}', 0, 0)`
-	if _, err := db.Exec(t.Context(), earlier); err != nil {
-		t.Fatal(err)
-	}
-	if holdups.IsMinuteKept(t.Context(), db) {
-		t.Error("this minute counts as kept before any watcher has looked")
-	}
-	away := func() (*nats.Conn, error) { return nil, errors.New("no broker") }
-	other := &holdups.Watcher{DB: db, Dial: away, Logger: slog.New(slog.DiscardHandler)}
-	testenv.Start(t, other.Run)
-	testenv.Eventually(t, "the minute to be kept", func() bool {
-		_, err := other.Facts(t.Context())
-		if err == nil && holdups.IsMinuteKept(t.Context(), db) {
-			return true
-		}
-		// Trigger another poll immediately, because a new minute may have begun since the last one.
-		other.Forget()
-		return false
-	})
-}

@@ -7,14 +7,16 @@ const main = document.getElementById("main");
 
 // Times are shown in the browser's time zone, with UTC in the tooltip.
 const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
-const clock = (at) => at.toLocaleTimeString("en-GB");
+const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" }).format;
+const date = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" }).format;
 const setClocks = (page) => {
 	for (const time of page.querySelectorAll("time[data-clock]")) {
 		const at = new Date(time.dateTime);
 		const today = at.toDateString() === new Date().toDateString();
-		const day = today ? "" : at.toLocaleDateString("en-GB", { day: "numeric", month: "short" }) + " ";
+		const day = today && time.dataset.clock !== "step" ? "" : date(at) + " ";
 		const rest = time.dataset.clock === "ms" ? "." + String(at.getMilliseconds()).padStart(3, "0") : "";
-		time.textContent = time.dataset.clock === "min" ? clock(at).slice(0, 5) : day + clock(at) + rest;
+		const minute = clock(at).slice(0, 5);
+		time.textContent = { min: minute, step: day + minute }[time.dataset.clock] ?? day + clock(at) + rest;
 	}
 };
 
@@ -144,6 +146,17 @@ if (live) watch();
 
 // Ignore the second click of a double click, which was meant for the button that opened the dialog.
 addEventListener("click", (click) => { if (click.detail > 1 && click.target.closest(".ask")) click.preventDefault(); });
+
+// A chart is one tab stop, which is its last step. The arrow keys, Home and End move between its steps.
+addEventListener("keydown", (press) => {
+	const step = press.target, steps = step.closest?.(".points");
+	if (!steps || press.altKey || press.ctrlKey || press.metaKey) return;
+	if (press.key === "Tab") return steps.lastElementChild.focus(); // the browser continues from there
+	const to = { ArrowLeft: step.previousElementSibling, ArrowRight: step.nextElementSibling, Home: steps.firstElementChild, End: steps.lastElementChild }[press.key];
+	if (to === undefined) return;
+	press.preventDefault();
+	to?.focus();
+});
 
 // Continue a bulk redrive or discard automatically.
 document.querySelector("form[data-go-on]")?.requestSubmit();

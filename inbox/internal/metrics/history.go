@@ -1,0 +1,93 @@
+package metrics
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
+	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/history"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
+	"github.com/jetboxhq/jetbox/internal/wait"
+)
+
+const (
+	writeEvery = 15 * time.Second
+	lastWrite  = 2 * time.Second // how long a shutdown waits for the last write
+)
+
+// History counts outcomes in memory, and adds them to jetbox.history at intervals. The zero value is ready to use.
+type History struct {
+	mu     sync.Mutex
+	counts map[period]*history.Counts
+}
+
+type period struct {
+	minute  time.Time
+	handler string
+}
+
+// Count counts the committed outcomes of ds.
+func (h *History) Count(ds []*delivery.Delivery) {
+	minute := time.Now().Truncate(time.Minute)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.counts == nil {
+		h.counts = map[period]*history.Counts{}
+	}
+	for _, d := range ds {
+		for _, handler := range slices.Compact([]string{history.All, d.Handler.Label()}) {
+			p := period{minute, handler}
+			if h.counts[p] == nil {
+				h.counts[p] = &history.Counts{At: minute, Handler: handler}
+			}
+			count(h.counts[p], d)
+		}
+	}
+}
+
+func count(c *history.Counts, d *delivery.Delivery) {
+	switch d.Outcome.Kind {
+	case delivery.Succeeded, delivery.Declined:
+		c.Done++
+	case delivery.Dead:
+		c.Dead++
+	}
+	if d.Began.IsZero() { // the handler was not called, for example because its circuit breaker is open
+		return
+	}
+	if d.Failure != nil && d.Outcome.Kind != delivery.Snoozed {
+		c.Failed++
+	}
+	c.Ran.Observe(d.Took)
+	// The ID of a scheduled job contains the time at which it was due.
+	if due, ok := uuidv7.Time(d.Env.ID); ok && !d.HasFailedBefore() && !d.WasSnoozed {
+		c.Waited.Observe(d.Began.Sub(due))
+	}
+}
+
+// Run writes the counts until ctx is done, and then once more. It sends no statement if nothing has been counted.
+func (h *History) Run(ctx context.Context, db database.DB, log *slog.Logger) {
+	writing, cancel := wait.Drain(ctx, lastWrite) // interrupting a write would leave it unknown whether it has committed
+	defer cancel()
+	var unwritten []*history.Counts
+	for running := true; running; {
+		running = wait.Sleep(ctx, writeEvery)
+		h.mu.Lock()
+		unwritten, h.counts = slices.AppendSeq(unwritten, maps.Values(h.counts)), nil
+		h.mu.Unlock()
+		if len(unwritten) == 0 {
+			continue
+		}
+		if err := history.Record(writing, db, unwritten); err != nil {
+			log.LogAttrs(ctx, slog.LevelWarn, "could not write the counts for jetbox stats, and will retry for an hour unless the worker stops", slog.Any("error", err))
+			unwritten = slices.DeleteFunc(unwritten, func(c *history.Counts) bool { return time.Since(c.At) > time.Hour })
+			continue
+		}
+		unwritten = nil
+	}
+}
