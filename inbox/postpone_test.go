@@ -136,6 +136,24 @@ func TestWorker_TakesAPostponedMessageSoonThoughItsAckWaitIsLong(t *testing.T) {
 	testenv.Eventually(t, "the effect", func() bool { return query[int](e, `SELECT count(*) FROM effect`) == 1 })
 }
 
+func TestWorker_ReturnsThePostponedMessagesThatItHasNotStartedWhenItStops(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	e := newEnv(t)
+	e.exec(`INSERT INTO jetbox.postponed (message_id, consumer, due_at, stream, stream_seq, stored_at, subject, key, payload)
+		SELECT jetbox.uuidv7(), 'w', now(), $1, n, now(), $2, 'one key', '1' FROM generate_series(1, 3) n`, e.stream, e.subject("n"))
+	cfg := e.config()
+	cfg.DrainTimeout = time.Second
+	stop := e.start(cfg, inbox.Handle(e.subject("n"), func(ctx context.Context, _ inbox.Message[int]) (none, error) {
+		<-ctx.Done()
+		return none{}, ctx.Err()
+	}).Limit(inbox.Limits{Timeout: time.Hour}))
+	e.eventuallyCount(3, `SELECT count(*) FROM jetbox.postponed WHERE due_at > now() + interval '5 minutes'`)
+	stop()
+	e.start(cfg, e.effect("n"))
+	e.eventuallyCount(3, `SELECT count(*) FROM effect`)
+}
+
 // While jetbox.postponed is empty, a worker polls it only once a minute. A resumed message must not wait for that poll.
 func TestWorker_StartsAResumedMessageSoonOnAStreamThatIsNoWorkQueue(t *testing.T) {
 	testenv.Slow(t)

@@ -92,7 +92,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	})
 
 	accept := func(d *delivery.Delivery) { w.accept(ctx, c, s, d, batches.Queue, calls.Queue) }
-	keepers.Go(func() { c.ReadFrom(ctx, w.postponedSource(c), accept) })
+	watchers.Go(func() { c.ReadFrom(ctx, w.postponedSource(c), accept) })
 	err = c.Read(ctx, accept)
 	if cause := context.Cause(ctx); err == nil && slices.ContainsFunc(interruptions, func(e error) bool { return errors.Is(cause, e) }) {
 		err = cause
@@ -108,7 +108,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 		cancel()
 	}
 	halt()
-	c.GiveBack(work, append(batches.Queue.Empty(), calls.Queue.Empty()...), delivery.Handover)
+	batches.HandOver(work, append(batches.Queue.Empty(), calls.Queue.Empty()...))
 	awaitCommits(batches.Queue)
 	w.closeSession(work, s, c)
 	return func() error {

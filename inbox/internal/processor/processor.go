@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
@@ -102,7 +103,18 @@ func (p *Processor) finish(ctx context.Context, batch []*delivery.Delivery, err 
 // giveBackIfClosed is called after messages have returned to the queue, which the stopping worker may already have emptied.
 func (p *Processor) giveBackIfClosed(ctx context.Context) {
 	if p.Open.Err() != nil {
-		p.Broker.GiveBack(ctx, p.Queue.Empty(), delivery.Handover)
+		p.HandOver(ctx, p.Queue.Empty())
+	}
+}
+
+// HandOver returns messages that this worker will not run to NATS, or to jetbox.postponed if they came from there.
+func (p *Processor) HandOver(ctx context.Context, ds []*delivery.Delivery) {
+	p.Broker.GiveBack(ctx, ds, delivery.Handover)
+	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Postponed }); len(ds) == 0 {
+		return
+	}
+	if err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.ReturnPostponed(b, ds) }); err != nil {
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "could not return postponed messages, so they will be delayed by ten minutes", slog.Any("error", err))
 	}
 }
 
@@ -179,7 +191,7 @@ func (p *Processor) postpone(ctx context.Context, batch []*delivery.Delivery, er
 				"increase SHUTDOWN_TIMEOUT (in Go, DrainTimeout) to let it finish",
 				slog.String("subject", batch[0].Subject()), slog.Int("messages", len(batch)))
 		}
-		p.Broker.GiveBack(ctx, batch, delivery.Handover)
+		p.HandOver(ctx, batch)
 		return
 	}
 	if errors.Is(err, errOtherSuspect) {

@@ -54,6 +54,11 @@ func (s Store) Park(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.
 	}
 }
 
+// ReturnPostponed makes messages that TakePostponed has returned due again, unless they have been paused since.
+func (s Store) ReturnPostponed(b *pgx.Batch, ds []*delivery.Delivery) {
+	b.Queue(parkSQL, delivery.IDs(ds), s.Consumer)
+}
+
 // YieldTurns stops the turns of the messages in ids from counting toward their limits. These messages need new turns before they start.
 func (s Store) YieldTurns(b *pgx.Batch, ids []uuid.UUID) {
 	if len(ids) > 0 {
