@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/queue"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 const (
@@ -21,10 +23,11 @@ const (
 	// the meantime, recording it violates the inbox's primary key. Nothing detects that the message has become a dead
 	// letter in the meantime, which is why the time is limited.
 	historyValid = time.Second
-	// lockTimeoutSQL limits lock waits, so that one locked message does not delay the results of the other messages. A
-	// message can be locked, for example, by a transaction that is cancelling it.
-	lockTimeoutSQL = `SET LOCAL lock_timeout = '100ms'`
 )
+
+// recordSettingsSQL limits lock waits, so that one locked message does not delay the results of the other messages. A
+// message can be locked, for example, by a transaction that is cancelling it.
+var recordSettingsSQL = database.OursWith("lock_timeout", "100ms")
 
 // Caller runs the handlers that work outside of a transaction. A call needs Postgres twice: to check the inbox immediately before
 // it starts, and to record its result. Concurrent calls share both of these transactions. Anything unusual, such as a failure or a
@@ -142,14 +145,14 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
 	ctx, done := c.Postgres.Interruptible(ctx)
 	defer done()
-	if err := c.readResults(ctx, ds); err != nil {
-		return err
+	// If the database's first answer arrives during one of the calls, the transaction fails, and each result is recorded separately.
+	if slices.ContainsFunc(ds, func(d *delivery.Delivery) bool { return d.Lineage != nil }) {
+		if err := c.readResults(ctx, ds); err != nil {
+			return err
+		}
 	}
 	s, start := newSettlement(ds), time.Now()
-	err := transact.Pipeline(ctx, c.Postgres.Pool, func(b *pgx.Batch) {
-		b.Queue(lockTimeoutSQL)
-		c.queueWrites(b, s, nil)
-	})
+	err := transact.PipelineWith(ctx, c.Postgres.Pool, recordSettingsSQL, func(b *pgx.Batch) { c.queueWrites(b, s, nil) })
 	if err != nil {
 		c.Metrics.Rollbacks.Inc()
 		c.Log.LogAttrs(ctx, slog.LevelDebug, "could not record the results in one transaction, so each result is being recorded separately", slog.Any("error", err))

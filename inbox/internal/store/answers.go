@@ -101,20 +101,6 @@ func MissedAnswer(err error) bool { return database.Code(err) == "JB004" }
 // MayHaveLostAnswer reports whether [Store.ExcludeAnswers] has detected a failover or restore of Postgres.
 func MayHaveLostAnswer(err error) bool { return database.Code(err) == "JB005" }
 
-// readLineage sets the Lineage of the deliveries whose handler is about to be called.
-func (l *load) readLineage(b *pgx.Batch) {
-	if ds := delivery.Those(l.ds, (*delivery.Delivery).RunsOutside); len(ds) > 0 {
-		b.Queue(`SELECT jetbox.answer_lineage()`).QueryRow(func(row pgx.Row) error {
-			var lineage *string
-			err := row.Scan(&lineage)
-			for _, d := range ds {
-				d.Lineage = lineage
-			}
-			return err
-		})
-	}
-}
-
 const beingAnsweredSQL = `SELECT jetbox.is_being_answered($1)`
 
 // IsBeingAnswered reports whether a transaction that is still open has answered d.

@@ -6,15 +6,9 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 )
 
-const claimCallsSQL = `SELECT * FROM jetbox.open_answers($2) UNION SELECT * FROM jetbox.claim_retries($1, $2, $3)`
-
-// claimCalls delays an external call if another copy of its message is starting the same call, or if an uncommitted transaction has
-// answered the message.
-func (l *load) claimCalls(b *pgx.Batch) {
-	if ds := delivery.Those(l.ds, func(d *delivery.Delivery) bool { return d.MayBeEarly && d.RunsOutside() && !d.MustWait }); len(ds) > 0 {
-		Ask(b, ds, func(d *delivery.Delivery) { l.learn(d, delivery.Fact{Kind: "running"}) }, nil, claimCallsSQL, l.Consumer, delivery.IDs(ds), copies(ds))
-	}
-}
+// needsClaim reports whether d's external call must wait if another copy of its message is starting the same call, or if an
+// uncommitted transaction has answered the message.
+func needsClaim(d *delivery.Delivery) bool { return d.MayBeEarly && !d.MustWait }
 
 const releaseClaimsSQL = `
 UPDATE jetbox.failed_attempt SET claimed_by = NULL WHERE ctid = ANY (ARRAY (

@@ -23,8 +23,7 @@ func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.De
 	l.takeTurns(b)
 	l.dropEarlierTurns(b)
 	l.findHandlers(b)
-	l.claimCalls(b)
-	l.readLineage(b)
+	l.calling = delivery.Those(ds, (*delivery.Delivery).RunsOutside)
 	l.read(b, delivery.Those(ds, func(d *delivery.Delivery) bool { return d.MayBeEarly }), cause)
 }
 
@@ -40,7 +39,8 @@ func IsPlain(ds []*delivery.Delivery) bool {
 // load collects the results of the queries of one Load.
 type load struct {
 	Store
-	ds []*delivery.Delivery
+	ds      []*delivery.Delivery
+	calling []*delivery.Delivery // the deliveries whose external call is about to start, and which therefore get a Lineage
 	// waits holds the state of each delivery that must not start. A state that is recorded in the inbox takes precedence.
 	waits  map[*delivery.Delivery]delivery.State
 	checks []startCheck
@@ -104,6 +104,14 @@ func (l *load) dropEarlierTurns(b *pgx.Batch) {
 const loadSQL = `
 SELECT id, kind, attempt, error, cursor, failing_for, failure_span, pattern, key, version, work_queues FROM jetbox.load_messages($1, $2, NULL, $3, $4, $5, $6)`
 
+// loadCallsSQL is loadSQL for external calls that are about to start. It first claims the calls in $7, and also reads the database's
+// lineage. The condition on $7 is a subquery, because Postgres would otherwise plan the statement again for every execution.
+const loadCallsSQL = `
+SELECT id, 'running', 0, '', '', interval '0', interval '0', '', '', 0::bigint, NULL::text[]
+FROM (SELECT * FROM jetbox.open_answers($7) UNION SELECT * FROM jetbox.claim_retries($1, $7, $8)) AS taken (id) WHERE (SELECT $7 <> '{}')
+UNION ALL` + loadSQL + `
+UNION ALL SELECT NULL, 'lineage', 0, '', '', '0', '0', '', lineage, 0, NULL FROM jetbox.answer_lineage() AS lineage WHERE lineage IS NOT NULL`
+
 // read queues the last query of a Load, and then decides the state of each delivery. early lists the deliveries that may have arrived
 // too early, as they do after a NATS failover or when their consumer has been replaced.
 func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.Delivery) {
@@ -112,7 +120,12 @@ func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.De
 	if cause != nil {
 		causeID = cause.ID()
 	}
-	b.Queue(loadSQL, l.Consumer, delivery.IDs(l.ds), delivery.IDs(early), longRetry, deadletter.Unfinished, causeID).Query(func(rows pgx.Rows) error {
+	sql, args := loadSQL, []any{l.Consumer, delivery.IDs(l.ds), delivery.IDs(early), longRetry, deadletter.Unfinished, causeID}
+	if len(l.calling) > 0 {
+		claims := delivery.Those(l.calling, needsClaim)
+		sql, args = loadCallsSQL, append(args, delivery.IDs(claims), copies(claims))
+	}
+	b.Queue(sql, args...).Query(func(rows pgx.Rows) error {
 		byID := make(map[uuid.UUID]*delivery.Delivery, len(l.ds))
 		for _, d := range l.ds {
 			byID[d.Env.ID] = d
@@ -120,16 +133,23 @@ func (l *load) read(b *pgx.Batch, early []*delivery.Delivery, cause *delivery.De
 		var id pgtype.UUID
 		var f delivery.Fact
 		var c startCheck
+		var lineage *string
 		columns := []any{&id, &f.Kind, &f.Attempt, &f.Error, &f.Cursor, &f.FailingFor, &f.FailureSpan, &c.Pattern, &c.Key, &c.Version, &c.WorkQueues}
 		_, err := pgx.ForEachRow(rows, columns, func() error {
-			if id.Valid {
+			switch {
+			case id.Valid:
 				l.learn(byID[id.Bytes], f)
-			} else {
+			case f.Kind == "lineage":
+				lineage = new(c.Key)
+			default:
 				c.Kind = f.Kind
 				l.checks = append(l.checks, c)
 			}
 			return nil
 		})
+		for _, d := range l.calling {
+			d.Lineage = lineage
+		}
 		for _, d := range l.ds {
 			if d.State == delivery.New {
 				d.State = l.stateOf(d)

@@ -18,15 +18,20 @@ import (
 
 // Pipeline calls queue to fill a batch, and runs the batch in its own transaction, in a single round trip.
 func Pipeline(ctx context.Context, db *pgxpool.Pool, queue func(*pgx.Batch)) error {
-	return pipeline(ctx, db, true, queue)
+	return PipelineWith(ctx, db, database.OursForGoodSQL, queue)
 }
 
 // Load loads the History of each delivery, in a transaction of its own.
 func Load(ctx context.Context, db *pgxpool.Pool, inbox store.Store, ds []*delivery.Delivery) error {
-	return pipeline(ctx, db, !store.IsPlain(ds), func(b *pgx.Batch) { inbox.Load(b, ds) })
+	settingsSQL := database.OursForGoodSQL
+	if store.IsPlain(ds) {
+		settingsSQL = ""
+	}
+	return PipelineWith(ctx, db, settingsSQL, func(b *pgx.Batch) { inbox.Load(b, ds) })
 }
 
-func pipeline(ctx context.Context, db *pgxpool.Pool, needsSettings bool, queue func(*pgx.Batch)) error {
+// PipelineWith is like Pipeline, but the transaction gets its settings from settingsSQL, which may be empty.
+func PipelineWith(ctx context.Context, db *pgxpool.Pool, settingsSQL string, queue func(*pgx.Batch)) error {
 	conn, err := pool.Acquire(ctx, db)
 	if err != nil {
 		return fmt.Errorf("connect to Postgres: %w", err)
@@ -34,8 +39,8 @@ func pipeline(ctx context.Context, db *pgxpool.Pool, needsSettings bool, queue f
 	defer conn.Release()
 	var b pgx.Batch
 	b.Queue(`BEGIN ISOLATION LEVEL READ COMMITTED`)
-	if needsSettings {
-		b.Queue(database.OursSQL)
+	if settingsSQL != "" {
+		b.Queue(settingsSQL)
 	}
 	queue(&b)
 	queueCommit(&b)
