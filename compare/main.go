@@ -2,8 +2,9 @@
 //
 //	make compare
 //
-// Every job has a payload of 256 bytes, and its handler sleeps for 1 ms. Producer, workers and, for jetbox, the relay and the
-// NATS server run in this process. The systems alternate within each round, and each measurement gets a new database.
+// Every job has a payload of 256 bytes. Its handler either sleeps for 1 ms, which stands for an external call, or inserts a
+// row in the transaction that completes the job. Producer, workers and, for jetbox, the relay and the NATS server run in this
+// process. The systems alternate within each round, and each measurement gets a new database.
 package main
 
 import (
@@ -26,77 +27,86 @@ import (
 	"github.com/jetboxhq/jetbox/internal/localenv"
 )
 
-type options struct {
-	rounds   int
-	backlog  int
-	rates    []int
-	duration time.Duration
+// transactions is the number of transactional handlers that run concurrently.
+const transactions = 16
+
+// A comparison measures the same work on several systems. The first system is the baseline.
+type comparison struct {
+	title    string
 	systems  []system
+	workers  int
+	backlog  int   // the number of jobs in the throughput measurement
+	rates    []int // the jobs per second at which latency and cost are measured
+	duration time.Duration
 }
 
-func (o *options) setRates(list string) error {
-	o.rates = nil
+func (c *comparison) setRates(list string) error {
+	c.rates = nil
 	for text := range strings.SplitSeq(list, ",") {
 		rate, err := strconv.Atoi(text)
 		if err != nil {
 			return err
 		}
-		o.rates = append(o.rates, rate)
+		c.rates = append(c.rates, rate)
 	}
 	return nil
 }
 
 func main() {
-	o := options{rates: []int{5, 50, 500, 800}}
-	flag.IntVar(&o.rounds, "rounds", 3, "number of times to repeat each measurement")
-	flag.IntVar(&o.backlog, "backlog", 50_000, "number of jobs in the throughput measurement, or 0 to skip it")
-	flag.Func("rate", "jobs per second at which to measure latency and cost, separated by commas (default 5,50,500,800)", o.setRates)
-	flag.DurationVar(&o.duration, "duration", 10*time.Second, "how long to measure at each rate")
+	calls := comparison{title: "external calls", systems: []system{riverCalls, jetboxCalls}, workers: 128, rates: []int{5, 50, 500}}
+	rounds := flag.Int("rounds", 3, "number of times to repeat each measurement")
+	flag.IntVar(&calls.backlog, "backlog", 40_000, "number of jobs in the throughput measurement of external calls, or 0 to skip all throughput "+
+		"measurements; transactions use a third as many")
+	flag.Func("rate", "jobs per second at which to measure latency and cost, separated by commas (default 5,50,500)", calls.setRates)
+	flag.DurationVar(&calls.duration, "duration", 7*time.Second, "how long to measure at each rate")
 	flag.Parse()
-	if o.rounds < 1 || o.backlog < 0 || int(o.duration.Seconds()*float64(slices.Min(o.rates))) < 1 {
+	if *rounds < 1 || calls.backlog < 0 || int(calls.duration.Seconds()*float64(slices.Min(calls.rates))) < 1 {
 		log.Fatal("-rounds, -rate and -duration must be positive, and -backlog must not be negative")
 	}
-	o.systems = []system{riverSystem, handleSystem, handleTxSystem}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	results, err := run(ctx, o)
+	err := run(ctx, *rounds, calls, comparison{
+		title: "transactions", systems: []system{riverTransactions, jetboxTransactions, jetboxShared}, workers: transactions, backlog: calls.backlog / 3,
+	})
 	stop()
-	if err == nil {
-		err = report(o, results)
-	}
 	if err != nil {
 		log.Fatal(err)
 	}
 }
 
-// run returns the results of all rounds, by the name of the system.
-func run(ctx context.Context, o options) (_ map[string][]result, err error) {
+// run starts Postgres, and measures and reports each comparison.
+func run(ctx context.Context, rounds int, comparisons ...comparison) (err error) {
 	dir, err := os.MkdirTemp("", "jetbox-compare-")
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	postgres, err := localenv.StartPostgres(ctx, dir, "shared_buffers=512MB", "max_wal_size=4GB", "checkpoint_timeout=30min", usage.CountStatements)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer func() { err = errors.Join(err, postgres.Stop()) }()
 	server, err := pgxpool.ParseConfig(postgres.URL())
 	if err != nil {
-		return nil, err
+		return err
 	}
 	log.Print("using ", postgres.Origin())
-	results := map[string][]result{}
-	for round := range o.rounds {
-		for _, s := range o.systems {
-			r, err := measure(ctx, server, s, o)
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", s.name, err)
+	for _, c := range comparisons {
+		results := map[string][]result{}
+		for round := range rounds {
+			for _, s := range c.systems {
+				r, err := measure(ctx, server, s, c)
+				if err != nil {
+					return fmt.Errorf("%s: %w", s.name, err)
+				}
+				log.Printf("round %d of %d: %s: %+v", round+1, rounds, s.name, r)
+				results[s.name] = append(results[s.name], r)
 			}
-			log.Printf("round %d of %d: %s: %+v", round+1, o.rounds, s.name, r)
-			results[s.name] = append(results[s.name], r)
+		}
+		if err := report(c, results); err != nil {
+			return err
 		}
 	}
-	return results, nil
+	return nil
 }
 
 // row is a line of the report.
@@ -105,20 +115,17 @@ type row struct {
 	of           func(result) float64
 }
 
-func rows(o options) (all []row) {
-	if o.backlog > 0 {
-		all = []row{
-			{"jobs per second, 32 workers", "%.0f", func(r result) float64 { return r.Rate32 }},
-			{"jobs per second, 128 workers", "%.0f", func(r result) float64 { return r.Rate128 }},
-		}
+func rows(c comparison) (all []row) {
+	if c.backlog > 0 {
+		all = []row{{fmt.Sprintf("jobs per second, %d workers", c.workers), "%.0f", func(r result) float64 { return r.Throughput }}}
 	}
-	for i, rate := range o.rates {
+	for i, rate := range c.rates {
 		all = append(all, []row{
 			{fmt.Sprintf("at %d per second: INSERT to start, p50", rate), "%.2f ms", func(r result) float64 { return 1000 * r.Steady[i].P50.Seconds() }},
 			{"  p99", "%.2f ms", func(r result) float64 { return 1000 * r.Steady[i].P99.Seconds() }},
 			{"  statements per job", "%.1f", func(r result) float64 { return r.Steady[i].Statements }},
-			{"  CPU of Postgres per job", "%.2f ms", func(r result) float64 { return 1000 * r.Steady[i].PostgresCPU }},
-			{"  CPU of this process per job", "%.2f ms", func(r result) float64 { return 1000 * r.Steady[i].OwnCPU }},
+			{"  CPU time per job", "%.2f ms", func(r result) float64 { return 1000 * (r.Steady[i].PostgresCPU + r.Steady[i].OwnCPU) }},
+			{"    of that, in Postgres", "%.2f ms", func(r result) float64 { return 1000 * r.Steady[i].PostgresCPU }},
 			{"  WAL per job", "%.0f B", func(r result) float64 { return r.Steady[i].WAL }},
 		}...)
 	}
@@ -126,15 +133,16 @@ func rows(o options) (all []row) {
 }
 
 // report prints the median of each figure, and its ratio to the median of the first system.
-func report(o options, results map[string][]result) error {
+func report(c comparison, results map[string][]result) error {
 	var table strings.Builder
-	for _, s := range o.systems {
+	table.WriteString(c.title)
+	for _, s := range c.systems {
 		table.WriteString("\t" + s.name)
 	}
-	for _, row := range rows(o) {
+	for _, row := range rows(c) {
 		table.WriteString("\n" + row.name)
-		baseline := median(results[o.systems[0].name], row.of)
-		for _, s := range o.systems {
+		baseline := median(results[c.systems[0].name], row.of)
+		for _, s := range c.systems {
 			m := median(results[s.name], row.of)
 			fmt.Fprintf(&table, "\t"+row.format+" (%.2f)", m, m/baseline)
 		}

@@ -20,8 +20,8 @@ import (
 
 // result holds the measurements of one system in one round.
 type result struct {
-	Rate32, Rate128 float64        // jobs per second with 32 and 128 workers
-	Steady          []steadyResult // one for each rate
+	Throughput float64        // jobs per second
+	Steady     []steadyResult // one for each rate
 }
 
 // steadyResult holds the latency and the cost per job at a constant rate.
@@ -45,22 +45,19 @@ func readCost(ctx context.Context, db *pgxpool.Pool) (c cost, err error) {
 	return c, errors.Join(walErr, cpuErr, err)
 }
 
-func measure(ctx context.Context, server *pgxpool.Config, s system, o options) (r result, err error) {
-	for workers, rate := range map[int]*float64{32: &r.Rate32, 128: &r.Rate128} {
-		if o.backlog == 0 {
-			break
-		}
-		err = withTrial(ctx, server, s, workers, func(ctx context.Context, t *trial) (err error) {
-			*rate, err = t.throughput(ctx, o.backlog)
+func measure(ctx context.Context, server *pgxpool.Config, s system, c comparison) (r result, err error) {
+	if c.backlog > 0 {
+		err = withTrial(ctx, server, s, c.workers, func(ctx context.Context, t *trial) (err error) {
+			r.Throughput, err = t.throughput(ctx, c.backlog)
 			return err
 		})
-		if err != nil {
-			return r, err
-		}
+	}
+	if err != nil || len(c.rates) == 0 {
+		return r, err
 	}
 	err = withTrial(ctx, server, s, 32, func(ctx context.Context, t *trial) error {
-		for _, rate := range o.rates {
-			steady, err := t.steady(ctx, rate, o.duration)
+		for _, rate := range c.rates {
+			steady, err := t.steady(ctx, rate, c.duration)
 			if err != nil {
 				return fmt.Errorf("%d jobs per second: %w", rate, err)
 			}
@@ -90,13 +87,16 @@ func withTrial(ctx context.Context, server *pgxpool.Config, s system, workers in
 		return err
 	}
 	defer func() { err = errors.Join(err, database.Drop(context.WithoutCancel(ctx))) }()
-	database.Config.MaxConns = 16
+	database.Config.MaxConns = transactions + 8
 	t := &trial{doneSQL: s.doneSQL}
 	if t.db, err = pgxpool.NewWithConfig(ctx, database.Config); err != nil {
 		return err
 	}
 	defer t.db.Close()
-	if t.queue, err = s.open(ctx, t.db, workers, t.handle); err != nil {
+	if _, err := t.db.Exec(ctx, `CREATE TABLE effect (sent bigint)`); err != nil {
+		return err
+	}
+	if t.queue, err = s.open(ctx, t.db, workers, t.started); err != nil {
 		return err
 	}
 	ctx, stop := context.WithCancel(ctx)
@@ -112,12 +112,11 @@ func withTrial(ctx context.Context, server *pgxpool.Config, s system, workers in
 	return g.Wait()
 }
 
-func (t *trial) handle(j job) {
+func (t *trial) started(j job) {
 	latency := time.Since(time.Unix(0, j.Sent))
 	t.mu.Lock()
 	t.latencies = append(t.latencies, latency)
 	t.mu.Unlock()
-	time.Sleep(time.Millisecond) // simulates a call to an external service
 }
 
 var padding = strings.Repeat("x", 256-len(`{"sent":1000000000000000000,"padding":""}`))

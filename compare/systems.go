@@ -29,8 +29,8 @@ func (job) Kind() string { return "job" }
 // A system is a job queue under test.
 type system struct {
 	name string
-	// open prepares db, and returns a queue that calls handle from the given number of workers.
-	open func(ctx context.Context, db *pgxpool.Pool, workers int, handle func(job)) (queue, error)
+	// open prepares db, and returns a queue with the given number of workers, which call started at the beginning of each job.
+	open func(ctx context.Context, db *pgxpool.Pool, workers int, started func(job)) (queue, error)
 	// doneSQL counts the jobs whose completion is committed.
 	doneSQL string
 }
@@ -42,10 +42,39 @@ type queue struct {
 
 var logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 
-// riverSystem uses River's defaults, except for a FetchCooldown of 1 ms. The default of 100 ms would limit its throughput.
-var riverSystem = system{name: "River", open: openRiver, doneSQL: `SELECT count(*) FROM river_job WHERE state = 'completed'`}
+// externalCall is how long a handler that works outside Postgres sleeps.
+const externalCall = time.Millisecond
 
-func openRiver(ctx context.Context, db *pgxpool.Pool, workers int, handle func(job)) (queue, error) {
+// effectSQL is the statement that a transactional handler runs.
+const effectSQL = `INSERT INTO effect VALUES ($1)`
+
+var (
+	riverCalls = riverSystem("River", func(context.Context, *pgxpool.Pool, *river.Job[job]) error {
+		time.Sleep(externalCall)
+		return nil
+	})
+	riverTransactions = riverSystem("River, JobCompleteTx", func(ctx context.Context, db *pgxpool.Pool, j *river.Job[job]) error {
+		return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+			if _, err := tx.Exec(ctx, effectSQL, j.Args.Sent); err != nil {
+				return err
+			}
+			_, err := river.JobCompleteTx[*riverpgxv5.Driver](ctx, tx, j)
+			return err
+		})
+	})
+)
+
+type riverWork func(context.Context, *pgxpool.Pool, *river.Job[job]) error
+
+// riverSystem uses River's defaults, except for a FetchCooldown of 1 ms. The default of 100 ms would limit its throughput.
+func riverSystem(name string, work riverWork) system {
+	open := func(ctx context.Context, db *pgxpool.Pool, workers int, started func(job)) (queue, error) {
+		return openRiver(ctx, db, workers, started, work)
+	}
+	return system{name: name, open: open, doneSQL: `SELECT count(*) FROM river_job WHERE state = 'completed'`}
+}
+
+func openRiver(ctx context.Context, db *pgxpool.Pool, workers int, started func(job), work riverWork) (queue, error) {
 	driver := riverpgxv5.New(db)
 	migrator, err := rivermigrate.New(driver, &rivermigrate.Config{Logger: logger})
 	if err != nil {
@@ -55,9 +84,9 @@ func openRiver(ctx context.Context, db *pgxpool.Pool, workers int, handle func(j
 		return queue{}, err
 	}
 	all := river.NewWorkers()
-	river.AddWorker(all, river.WorkFunc(func(_ context.Context, j *river.Job[job]) error {
-		handle(j.Args)
-		return nil
+	river.AddWorker(all, river.WorkFunc(func(ctx context.Context, j *river.Job[job]) error {
+		started(j.Args)
+		return work(ctx, db, j)
 	}))
 	client, err := river.NewClient(driver, &river.Config{
 		Queues: map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workers}}, Workers: all, FetchCooldown: time.Millisecond, Logger: logger,
@@ -88,32 +117,36 @@ func openRiver(ctx context.Context, db *pgxpool.Pool, workers int, handle func(j
 const subject = "jobs.compare"
 
 var (
-	handleSystem = jetboxSystem("jetbox, Handle", func(handle func(job)) inbox.Handler {
-		return inbox.Handle(subject, func(_ context.Context, m inbox.Message[job]) (any, error) {
-			handle(m.Payload)
+	jetboxCalls = jetboxSystem("jetbox, On", func(started func(job)) inbox.Handler {
+		return inbox.On(subject, func(_ context.Context, m inbox.Message[job]) (any, error) {
+			started(m.Payload)
+			time.Sleep(externalCall)
 			return nil, nil
 		})
 	})
-	handleTxSystem = jetboxSystem("jetbox, HandleTx", func(handle func(job)) inbox.Handler {
-		return inbox.HandleTx(subject, func(_ context.Context, _ pgx.Tx, m inbox.Message[job]) (any, error) {
-			handle(m.Payload)
-			return nil, nil
-		})
-	})
+	jetboxTransactions = jetboxSystem("jetbox, OwnTransaction", func(started func(job)) inbox.Handler { return onTx(started).OwnTransaction() })
+	jetboxShared       = jetboxSystem("jetbox, OnTx", onTx)
 )
 
-// jetboxSystem runs jetbox through package embedded, with the default settings. A handler that runs in a transaction
-// needs a database connection, so at most 32 such handlers run concurrently.
-func jetboxSystem(name string, handler func(handle func(job)) inbox.Handler) system {
-	open := func(_ context.Context, db *pgxpool.Pool, workers int, handle func(job)) (queue, error) {
+func onTx(started func(job)) inbox.Handler {
+	return inbox.OnTx(subject, func(ctx context.Context, tx pgx.Tx, m inbox.Message[job]) (any, error) {
+		started(m.Payload)
+		_, err := tx.Exec(ctx, effectSQL, m.Payload.Sent)
+		return nil, err
+	})
+}
+
+// jetboxSystem runs jetbox through package embedded, with the default settings.
+func jetboxSystem(name string, handler func(started func(job)) inbox.Handler) system {
+	open := func(_ context.Context, db *pgxpool.Pool, workers int, started func(job)) (queue, error) {
 		return queue{
 			run: func(ctx context.Context) error {
 				dir, err := os.MkdirTemp("", "jetbox-compare-")
 				if err != nil {
 					return err
 				}
-				cfg := embedded.Config{Dir: dir, Logger: logger, Worker: inbox.WorkerConfig{Calls: workers, Concurrency: min(workers, 32)}}
-				return errors.Join(embedded.Run(ctx, db, cfg, handler(handle)), os.RemoveAll(dir))
+				cfg := embedded.Config{Dir: dir, Logger: logger, Worker: inbox.WorkerConfig{Calls: workers, Concurrency: min(workers, transactions)}}
+				return errors.Join(embedded.Run(ctx, db, cfg, handler(started)), os.RemoveAll(dir))
 			},
 			insert: func(ctx context.Context, jobs ...job) (err error) {
 				if len(jobs) == 1 {
