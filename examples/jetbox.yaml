@@ -124,7 +124,7 @@ worker:
   #     own_transaction: true # each message runs in a transaction of its own; by default many share one
   #     give_up_after: 3d # retry a failing message for this long, instead of up to max_attempts times
   #   - subject: jobs.invoice
-  #     http: https://billing.example.com/hook
+  #     http: https://billing.example.com/hook # or http_from_env: BILLING_URL, which reads the URL from that variable
   #     final_statuses: [410, 422] # statuses that are not retried; by default, most 3xx and 4xx
   #     headers: {X-Team: billing}
   #     headers_from_env: {Authorization: BILLING_AUTHORIZATION} # or BILLING_AUTHORIZATION_FILE

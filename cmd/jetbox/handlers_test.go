@@ -122,6 +122,19 @@ func TestWorker_RunsHandlersInSQLAndOverHTTPAndAsCommands(t *testing.T) {
 	}
 }
 
+func TestWorker_TakesAHandlersURLFromTheEnvironment(t *testing.T) {
+	t.Parallel()
+	endpoint := newHook(t, status)
+	i := install(t, "worker:\n  handlers: [{subject: PREFIX.mail, http_from_env: MAILER_URL}]\n")
+	launch(t, i.with(nil), "relay")
+	launch(t, i.with(vars{"MAILER_URL": endpoint.URL + "/mail"}), "worker")
+	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ($1 || '.mail', '"hello"')`, i.prefix)
+	testenv.Eventually(t, "the job to end", func() bool { return one[int](t, i.db, endedSQL) == 1 })
+	if got, want := one[string](t, i.db, endingsSQL), `mail="hello">"hello"`; got != want {
+		t.Errorf("endings = %s, want %s", got, want)
+	}
+}
+
 const mistakenYAML = `
 worker:
   handlers:
@@ -130,6 +143,7 @@ worker:
     - {subject: PREFIX.c, http: "https://a.example", headers: {Host: b.example}}
     - {subject: PREFIX.d, exec: [cat], timeout: 3d}
     - {subject: PREFIX.d, exec: [cat]}
+    - {subject: PREFIX.e, http_from_env: MAILER_URL}
 `
 
 func TestWorker_ReportsEveryMistakeInItsHandlersAtOnce(t *testing.T) {
@@ -147,6 +161,7 @@ func TestWorker_ReportsEveryMistakeInItsHandlersAtOnce(t *testing.T) {
 		":8:8: handler for " + i.prefix + ".c: header Host is set by jetbox",
 		":9:8: handler for " + i.prefix + ".d: timeout applies to a single call and must be at most one day",
 		":10:8: handler for " + i.prefix + ".d: this subject already has a handler at " + v["JETBOX_CONFIG"] + ":9:8: remove one",
+		":11:8: handler for " + i.prefix + ".e: http_from_env: MAILER_URL is not set",
 	} {
 		if code != exitUsage || !strings.Contains(stderr, want) {
 			t.Errorf("worker = %d, want %d and %q", code, exitUsage, want)

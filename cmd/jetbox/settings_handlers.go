@@ -95,10 +95,14 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 	switch {
 	case h.InParent:
 		return inbox.Handle(h.Subject, s.pipe.Handler(h.Subject)), nil
-	case h.HTTP != "":
+	case h.IsHTTP():
 		header, signWith, missing := s.proof(h)
+		url, err := s.endpointURL(h)
+		if err != nil {
+			return inbox.Handle(h.Subject, new(handlers.HTTP).Call), errors.Join(err, missing)
+		}
 		cfg := handlers.HTTPConfig{
-			URL: h.HTTP, Header: header, SignWith: signWith, AllowPrivate: h.AllowPrivate, RetryDelay: s.worker.RetryDelay, Patient: h.GiveUpAfter > 0,
+			URL: url, Header: header, SignWith: signWith, AllowPrivate: h.AllowPrivate, RetryDelay: s.worker.RetryDelay, Patient: h.GiveUpAfter > 0,
 			Final: numbers(h.FinalStatuses), Logger: s.log,
 		}
 		if s.fromFile(h) {
@@ -120,6 +124,18 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 		function = function.OwnTransaction()
 	}
 	return function, nil
+}
+
+// endpointURL returns the URL of an HTTP handler.
+func (s *settings) endpointURL(h config.Handler) (string, error) {
+	if h.HTTPFromEnv == "" {
+		return h.HTTP, nil
+	}
+	url, err := s.env.secret(h.HTTPFromEnv)
+	if err == nil && url == "" {
+		err = fmt.Errorf("http_from_env: %s is not set", h.HTTPFromEnv)
+	}
+	return url, err
 }
 
 // numbers converts a list of statuses. It keeps the difference between a missing list and an empty one.

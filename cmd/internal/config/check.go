@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -57,7 +58,12 @@ func (h Handler) checkVariables(wrong note) {
 		wrong(found != "", "headers: %s contains %s, but variables are not expanded: use headers_from_env: {%[1]s: VARIABLE}, and put the whole value in that variable", name, found)
 	}
 	found := variable.FindString(h.HTTP)
-	wrong(found != "", "http: the URL contains %s, but variables are not expanded: write the full URL", found)
+	wrong(found != "", "http: the URL contains %s, but variables are not expanded: use http_from_env: VARIABLE, and put the whole URL in that variable", found)
+	for key, names := range map[string][]string{
+		"http_from_env": {h.HTTPFromEnv}, "sign_with": {h.SignWith}, "headers_from_env": slices.Collect(maps.Values(h.HeadersFromEnv)), "env": h.Env,
+	} {
+		wrong(slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, "$") }), "%s takes the name of a variable: remove the $ and any braces", key)
+	}
 }
 
 // checkWorkerStream reports a worker.stream that differs from a declared stream only in case. Other names are allowed, because the

@@ -214,6 +214,8 @@ func TestLoad_SaysWhereAMistakeIs(t *testing.T) {
 		"half a key":          {"streams:\n  - name: A\n    subj", "the file ends before a bracket, a quote or a key"},
 		"variable of a shell": {handlers("subject: jobs.a", "http: https://a.example", "headers: {X-Token: $TOKEN}"), `headers: X-Token contains $TOKEN, but variables are not expanded`},
 		"variable in URL":     {handlers("subject: jobs.a", "http: 'https://a.example/${PATH}'"), `http: the URL contains ${PATH}, but variables are not expanded`},
+		"dollar before name":  {handlers("subject: jobs.a", "http: https://a.example", "sign_with: $SECRET"), `sign_with takes the name of a variable: remove the $`},
+		"two URLs":            {handlers("subject: jobs.a", "http: https://a.example", "http_from_env: URL"), `http and http_from_env are both set`},
 		"template in header":  {handlers("subject: jobs.a", "http: https://a.example", "headers: {Authorization: 'Bearer {{ token }}'}"), `Authorization contains {{ token }}, but variables are not expanded`},
 		"a space of the web":  {"subjects:\n  - {subject:\u00a0jobs.a, ordered: true}\n", `:2:6: "subject:\u00a0jobs.a" contains a non-breaking space`},
 		"merge of a word":     {"relay:\n  <<: fast\n", `:2:7: << requires an alias of a mapping`},

@@ -29,6 +29,7 @@ type Handler struct {
 	OwnTransaction bool   `yaml:"own_transaction"`
 
 	HTTP           string            `yaml:"http"`
+	HTTPFromEnv    string            `yaml:"http_from_env"` // the variable that contains the URL
 	Headers        map[string]string `yaml:"headers"`
 	HeadersFromEnv map[string]string `yaml:"headers_from_env"` // header: variable
 	SignWith       string            `yaml:"sign_with"`        // a variable
@@ -42,6 +43,9 @@ type Handler struct {
 
 	InParent bool `yaml:"-"` // the parent process of jetbox up --stdio runs the handler
 }
+
+// IsHTTP reports whether the handler calls an HTTP endpoint.
+func (h Handler) IsHTTP() bool { return h.HTTP != "" || h.HTTPFromEnv != "" }
 
 // Status is the exit status of a program that has failed.
 type Status int
@@ -77,7 +81,7 @@ func (h Handler) check(m *mistakes) {
 		wrong(subject != "" && err != nil, "%s: %q: %w", key, subject, err)
 	}
 	var kinds []string
-	for kind, given := range map[string]bool{"sql": h.SQL != "", "http": h.HTTP != "", "exec": len(h.Exec) > 0, "--stdio": h.InParent} {
+	for kind, given := range map[string]bool{"sql": h.SQL != "", "http": h.IsHTTP(), "exec": len(h.Exec) > 0, "--stdio": h.InParent} {
 		if given {
 			kinds = append(kinds, kind)
 		}
@@ -87,17 +91,18 @@ func (h Handler) check(m *mistakes) {
 		wrong(true, "exactly one of sql, http and exec is required, but found %s", cmp.Or(strings.Join(kinds, " and "), "none"))
 		return
 	}
+	wrong(h.HTTP != "" && h.HTTPFromEnv != "", "http and http_from_env are both set: remove one of them")
 	wrong(len(h.Exec) == 0 && len(h.Env) > 0, "env cannot be used with %s", kinds[0])
 	wrong(len(h.Exec) == 0 && h.FinalCodes != nil, "final_codes cannot be used with %s", kinds[0])
 	wrong(len(h.Exec) == 0 && h.DeclinedCodes != nil, "declined_codes cannot be used with %s", kinds[0])
 	for _, code := range h.DeclinedCodes {
 		wrong(slices.Contains(h.FinalCodes, code), "%d is in both final_codes and declined_codes: remove it from one of them", code)
 	}
-	wrong(h.HTTP == "" && len(h.Headers) > 0, "headers cannot be used with %s", kinds[0])
-	wrong(h.HTTP == "" && len(h.HeadersFromEnv) > 0, "headers_from_env cannot be used with %s", kinds[0])
-	wrong(h.HTTP == "" && h.SignWith != "", "sign_with cannot be used with %s", kinds[0])
-	wrong(h.HTTP == "" && h.AllowPrivate, "allow_private cannot be used with %s", kinds[0])
-	wrong(h.HTTP == "" && h.FinalStatuses != nil, "final_statuses cannot be used with %s", kinds[0])
+	wrong(!h.IsHTTP() && len(h.Headers) > 0, "headers cannot be used with %s", kinds[0])
+	wrong(!h.IsHTTP() && len(h.HeadersFromEnv) > 0, "headers_from_env cannot be used with %s", kinds[0])
+	wrong(!h.IsHTTP() && h.SignWith != "", "sign_with cannot be used with %s", kinds[0])
+	wrong(!h.IsHTTP() && h.AllowPrivate, "allow_private cannot be used with %s", kinds[0])
+	wrong(!h.IsHTTP() && h.FinalStatuses != nil, "final_statuses cannot be used with %s", kinds[0])
 	wrong(h.SQL == "" && h.Role != "", "role cannot be used with %s", kinds[0])
 	wrong(h.SQL == "" && h.OwnTransaction, "own_transaction cannot be used with %s", kinds[0])
 }

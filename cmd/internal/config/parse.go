@@ -38,7 +38,7 @@ func (d *decoder) parse() (File, error) {
 		d.decode(root, reflect.ValueOf(&f).Elem())
 	}
 	for i, h := range f.Worker.Handlers {
-		f.Worker.Handlers[i].InParent = d.fromParent && h.SQL == "" && h.HTTP == "" && len(h.Exec) == 0
+		f.Worker.Handlers[i].InParent = d.fromParent && h.SQL == "" && !h.IsHTTP() && len(h.Exec) == 0
 	}
 	if len(d.errs) == 0 {
 		d.errs = f.check(d.file)
