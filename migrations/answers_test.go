@@ -1,6 +1,7 @@
 package migrations_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -103,5 +104,13 @@ func TestAnswer_WaitsForAWorkersCommitEvenIfItIsTheFirstInTheDatabase(t *testing
 	}
 	if _, err := db.Exec(t.Context(), answer); database.Code(err) != "JB002" {
 		t.Errorf("the answer after the worker's commit returned %v, want JB002", err)
+	}
+}
+
+func TestAfter_SaysThatBatchesCannotBeNested(t *testing.T) {
+	t.Parallel()
+	_, err := testenv.Database(t).Exec(t.Context(), `SELECT jetbox.after(ARRAY[jetbox.after(ARRAY[jetbox.enqueue('jobs.a', '1')], 'jobs.b')], 'jobs.c')`)
+	if err == nil || !strings.Contains(err.Error(), "batches cannot be nested") {
+		t.Errorf("the error is %v, want it to name the nesting", err)
 	}
 }

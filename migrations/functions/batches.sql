@@ -40,7 +40,10 @@ BEGIN
 	INSERT INTO jetbox.batch (message_id, subject, key, headers, payload, total, came_from)
 	VALUES (last, after.subject, after.key, after.headers, coalesce(after.payload, '{}'), n,
 		coalesce(after.came_from, nullif(current_setting('jetbox.message', true), '')::uuid));
-	IF strange IS NOT NULL THEN
+	IF EXISTS (SELECT FROM jetbox.batch b WHERE b.message_id = strange) THEN
+		RAISE EXCEPTION 'message % is the final message of another batch, and batches cannot be nested', strange USING ERRCODE = 'invalid_parameter_value',
+			HINT = 'Put all members into one batch, or create the second batch in the handler of the first batch''s final message.';
+	ELSIF strange IS NOT NULL THEN
 		RAISE EXCEPTION 'message % was not enqueued by this transaction', strange USING ERRCODE = 'invalid_parameter_value',
 			HINT = 'Call jetbox.after in the transaction that enqueues the messages, with the IDs that INSERT ... RETURNING message_id returns.';
 	END IF;
