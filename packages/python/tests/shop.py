@@ -117,7 +117,7 @@ async def with_async_psycopg() -> None:
 
 
 async def with_async_sqlalchemy() -> None:
-    engine = create_async_engine(URL.replace("postgres:", "postgresql+psycopg:"))
+    engine = create_async_engine(URL.replace("postgres:", "postgresql+psycopg:", 1))
     await asynchronous(AsyncSQLAlchemy(engine))
     await engine.dispose()
 
@@ -138,7 +138,7 @@ match adapter:
         with ConnectionPool(URL, min_size=1, max_size=10) as pool:
             synchronous(Psycopg(pool))
     case "sqlalchemy":
-        synchronous(SQLAlchemy(create_engine(URL.replace("postgres:", "postgresql+psycopg:"))))
+        synchronous(SQLAlchemy(create_engine(URL.replace("postgres:", "postgresql+psycopg:", 1))))
     case "async-psycopg":
         asyncio.run(with_async_psycopg())
     case "async-sqlalchemy":
