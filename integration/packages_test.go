@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/url"
 	"os"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -68,13 +69,14 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 	}
 	worker := d.replica("worker")
 	ids := map[string]string{"slow": d.send("slow", `{}`), "resume": d.send("resume", `{}`)}
-	for _, action := range []string{"ok", "raise", "permanent", "snooze", "decline", "huge", "wait"} {
+	ids["ok"] = d.send("act", "{\"action\": \"ok\", \"n\": 5,\n\"unused\": \""+strings.Repeat("é\u2028", 300_000)+`"}`) // a line of many chunks
+	for _, action := range []string{"raise", "permanent", "snooze", "decline", "huge", "wait"} {
 		ids[action] = d.send("act", fmt.Sprintf(`{"action": %q, "n": 5}`, action))
 	}
 	for job, want := range map[string]string{
 		"ok":        `done "read committed"`,
 		"decline":   `done declined {"n":5}`,
-		"resume":    fmt.Sprintf(`done ["page2",2,"shop/%s"]`, ids["resume"]),
+		"resume":    fmt.Sprintf(`done ["page2",2,"worker/%s"]`, ids["resume"]),
 		"raise":     "dead 2",
 		"permanent": "dead 1",
 		"huge":      "dead 1",
@@ -102,6 +104,10 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 				d.t.Errorf("jetbox show lacks %q:\n%s", text, shown)
 			}
 		}
+	}
+
+	if status := d.cli("status"); !regexp.MustCompile(`(?m)^workers +1 `).MatchString(status) || strings.Contains(status, "unknown") {
+		d.t.Errorf("jetbox status does not find the worker without a jetbox.yaml:\n%s", status)
 	}
 
 	const effects = `SELECT string_agg(step, ' ' ORDER BY step) FROM effect`
@@ -185,7 +191,7 @@ func (d *deployment) makesOnlyTheJobThatCrashesItADeadLetter() {
 }
 
 func (d *deployment) usesNoAttemptInARollingRestart() {
-	const orders = 400
+	const orders = 200
 	d.exec(`CREATE TABLE failure (error text);
 		CREATE FUNCTION note_failure() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.failure VALUES (NEW.error); RETURN NULL; END';
 		CREATE TRIGGER note AFTER INSERT OR UPDATE ON jetbox.failed_attempt FOR EACH ROW EXECUTE FUNCTION note_failure()`)

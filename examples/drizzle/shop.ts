@@ -10,7 +10,7 @@ export const shipments = pgTable('shipment', { orderId: integer('order_id').notN
 type Order = typeof orders.$inferSelect
 
 export const db = connect(process.env.DATABASE_URL ?? '')
-export const jobs = new Jetbox({ name: 'shop', db: drizzle(db) })
+export const jobs = new Jetbox({ db: drizzle(db) })
 
 const ship = jobs.transactional('ship', { ordered: true }, async (order: Order, { tx }) => {
   await tx.insert(shipments).values({ orderId: order.id })

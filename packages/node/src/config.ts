@@ -10,13 +10,12 @@ export interface Config extends Section {
 }
 
 interface Settings {
-  name: string
   concurrency?: number | Record<string, number>
   config?: Config
 }
 
 /** Translates the jobs to the daemon's configuration, and adds them to the user's. The daemon validates it. */
-export function configure<Tx>(jobs: Definition<Tx>[], { name, concurrency, config }: Settings, pool: number): Config {
+export function configure<Tx>(jobs: Definition<Tx>[], { concurrency, config }: Settings, pool: number): Config {
   const queues = new Set(jobs.map(job => job.options.queue ?? 'default'))
   // Two connections stay free for handlers that also use the pool outside their transaction.
   const total = typeof concurrency === 'number' ? concurrency : pool - 2
@@ -54,7 +53,6 @@ export function configure<Tx>(jobs: Definition<Tx>[], { name, concurrency, confi
     subjects: [...subjects, ...(config?.subjects ?? [])],
     schedules: [...schedules, ...(config?.schedules ?? [])],
     worker: {
-      consumer: name,
       calls: calls('default'),
       queues: Object.fromEntries(named.map(queue => [queue, { calls: calls(queue) }])),
       ...config?.worker,

@@ -1,6 +1,6 @@
 import { spawn } from 'node:child_process'
 import { createRequire } from 'node:module'
-import { createInterface } from 'node:readline'
+import type { Readable } from 'node:stream'
 import { JetboxError } from './outcomes.js'
 
 /** `console` has these methods, and so do most logging libraries. */
@@ -39,8 +39,8 @@ export interface Daemon {
 export function start(args: string[], env: NodeJS.ProcessEnv, logger: Logger, receive: (line: string) => void): Daemon {
   const child = spawn(binary(), args, { env: { ...process.env, LOG_LEVEL: 'info', ...env, LOG_FORMAT: 'json' } })
   const fatal: string[] = []
-  createInterface(child.stdout).on('line', receive)
-  createInterface(child.stderr).on('line', line => {
+  readLines(child.stdout, receive)
+  readLines(child.stderr, line => {
     if (line.startsWith('jetbox: ') || (fatal.length > 0 && !line.startsWith('{'))) fatal.push(line)
     else log(logger, line)
   })
@@ -54,6 +54,17 @@ export function start(args: string[], env: NodeJS.ProcessEnv, logger: Logger, re
     })
   })
   return { exited, send: line => child.stdin.write(`${line}\n`) }
+}
+
+/** Unlike node:readline, this does not split at U+2028, and drops the unfinished line of a process that was killed. */
+function readLines(stream: Readable, receive: (line: string) => void): void {
+  let unfinished = ''
+  stream.setEncoding('utf8').on('data', (chunk: string) => {
+    const lines = chunk.split('\n')
+    lines[0] = unfinished + lines[0]
+    unfinished = lines.pop() ?? ''
+    for (const line of lines) receive(line)
+  })
 }
 
 function log(logger: Logger, line: string): void {

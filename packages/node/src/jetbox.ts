@@ -9,8 +9,6 @@ import { Worker } from './worker.js'
 export type { Logger }
 
 export interface JetboxOptions<Tx extends Db, Db> {
-  /** The application's name. All of its worker processes must use the same one. */
-  name: string
   /** An adapter from jetbox/pg, jetbox/drizzle or jetbox/kysely. */
   db: Database<Tx, Db>
   /** The daemon's connection to Postgres. The default is the pool's connection string, or else DATABASE_URL. */

@@ -80,7 +80,8 @@ export class Worker<Tx> {
       idempotencyKey: line.idempotency_key,
       signal: controller.signal,
       cursor: line.cursor,
-      progress: (percent, note) => this.send({ type: 'progress', call, percent: Number(percent), note }),
+      progress: (percent, note = '') =>
+        this.send({ type: 'progress', call, percent: Number(percent), note: String(note) }),
       saveCursor: cursor => this.send({ type: 'cursor', call, cursor: checkCursor(cursor) }),
     }
     this.running.set(call, controller)

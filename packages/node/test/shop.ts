@@ -16,7 +16,6 @@ class OutOfStock extends Error {}
 
 async function main<Tx extends Db, Db>(db: Database<Tx, Db>): Promise<void> {
   const jobs = new Jetbox({
-    name: 'shop',
     db,
     config: JSON.parse(process.env.CONFIG ?? '{}'),
     onError: (error, job) => console.log(`hook: ${job.id} ${(error as Error).message}`),
@@ -84,6 +83,7 @@ async function main<Tx extends Db, Db>(db: Database<Tx, Db>): Promise<void> {
     throw rollback
   })
   await test.catch(error => assert.ifError(error === rollback ? null : error))
+  await jobs.migrate()
 }
 
 if (adapter === 'pg') await main(postgres(pool))

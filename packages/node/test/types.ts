@@ -8,7 +8,7 @@ import type { Kysely } from 'kysely'
 
 const orders = pgTable('orders', { id: integer() })
 const db = connect('', { schema: { orders } })
-const jobs = new Jetbox({ name: 'shop', db: drizzle(db) })
+const jobs = new Jetbox({ db: drizzle(db) })
 
 const mail = jobs.job('mail', (order: { id: number }) => order.id)
 jobs.transactional('book', { next: mail }, async (id: number, { tx }) => {
@@ -29,7 +29,7 @@ jobs.job('silent', { next: mail }, async () => {})
 jobs.job('plain', (_: null, { tx }) => tx)
 
 declare const other: Kysely<{ orders: { id: number } }>
-new Jetbox({ name: 'shop', db: kysely(other) }).transactional('book', async (id: number, { tx }) => {
+new Jetbox({ db: kysely(other) }).transactional('book', async (id: number, { tx }) => {
   await tx.insertInto('orders').values({ id }).execute()
   // @ts-expect-error: there is no such table
   tx.insertInto('other')

@@ -24,7 +24,7 @@ class Rollback(Exception):
 
 
 def application(db: Database[Any] | AsyncDatabase[Any]) -> Jetbox[Any]:
-    jobs = Jetbox("shop", db, config=CONFIG, on_error=behavior.on_error)
+    jobs = Jetbox(db, config=CONFIG, on_error=behavior.on_error)
     jobs.job("resume", queue="bulk", at_once=3, cron="0 3 1 1 *")(behavior.resume)
     return jobs
 

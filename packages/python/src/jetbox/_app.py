@@ -22,7 +22,6 @@ class Jetbox(Generic[Tx]):
     """An application's jobs. Creating it and defining jobs does no I/O, so web processes can import it.
 
     Args:
-        name: The application's name. All of its worker processes must use the same one.
         db: An adapter from jetbox.psycopg or jetbox.sqlalchemy.
         url: The daemon's connection to Postgres. The default is that of db.
         concurrency: Concurrent jobs in this process, in total or by queue. The default is the pool's size minus two.
@@ -34,7 +33,6 @@ class Jetbox(Generic[Tx]):
 
     def __init__(
         self,
-        name: str,
         db: Database[Tx] | AsyncDatabase[Tx],
         *,
         url: str | None = None,
@@ -44,7 +42,7 @@ class Jetbox(Generic[Tx]):
         config: Mapping[str, Any] | None = None,
         env: Mapping[str, str] | None = None,
     ) -> None:
-        self._name, self._db, self._url, self._concurrency = name, db, url, concurrency
+        self._db, self._url, self._concurrency = db, url, concurrency
         self._on_error, self._config, self._env = on_error, config or {}, {"HTTP_ADDR": dashboard, **(env or {})}
         self._jobs: dict[str, Definition] = {}
         self._tests = TestRunner(self._jobs)
@@ -110,7 +108,7 @@ class Jetbox(Generic[Tx]):
         """Like run, on the current event loop. Cancelling it also shuts the worker down gracefully."""
         if self._worker:
             raise JetboxError("the worker is already running: to run more jobs at once, set concurrency")
-        config = configure(self._name, self._jobs.values(), self._concurrency, self._db.pool_size(), self._config)
+        config = configure(self._jobs.values(), self._concurrency, self._db.pool_size(), self._config)
         self._worker = Worker(self._jobs, self._db, config, self._environment(), self._on_error)
         loop = asyncio.get_running_loop()
         signals = (signal.SIGINT, signal.SIGTERM)

@@ -10,7 +10,7 @@ _RULE_KEYS = ("ordered", "at_once", "at_once_per_key", "per_second", "per_second
 
 
 def configure(
-    name: str, jobs: Collection[Definition], concurrency: int | Mapping[str, int] | None, pool: int, extra: Any
+    jobs: Collection[Definition], concurrency: int | Mapping[str, int] | None, pool: int, extra: Any
 ) -> dict[str, Any]:
     """Return the configuration for jobs, merged with extra, which has the format of jetbox.yaml."""
     queues = {job.options.get("queue", "default") for job in jobs}
@@ -35,7 +35,6 @@ def configure(
         "subjects": [*rules, *extra.get("subjects", ())],
         "schedules": [*schedules, *extra.get("schedules", ())],
         "worker": {
-            "consumer": name,
             "calls": calls.get("default", share),
             "queues": {queue: {"calls": calls.get(queue, share)} for queue in queues - {"default"}},
             **worker,

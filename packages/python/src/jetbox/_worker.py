@@ -118,6 +118,7 @@ class Worker:
         if task := asyncio.current_task():
             self._tasks[call] = task
         with self._attempt(call, job) as reply:
+            job.raise_if_cancelled()  # until now, there was no task to cancel
             if not definition.transactional:
                 return reply(await definition.call(job, None, payload))
             async with self._db.atransaction() as tx:

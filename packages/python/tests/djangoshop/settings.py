@@ -18,7 +18,6 @@ TASKS = {
         "BACKEND": "jetbox.django.Backend",
         "QUEUES": ["default", "bulk"],
         "OPTIONS": {
-            "name": "shop",
             "config": json.loads(os.environ.get("CONFIG", "{}")),
             "on_error": "behavior.on_error",
         },

@@ -118,12 +118,10 @@ class Backend(BaseTaskBackend):
 
     def empty_application(self) -> Jetbox[None]:
         """Return a Jetbox with the backend's settings, but without tasks."""
-        settings: dict[str, Any] = {"name": "django"} | {
-            key: value for key, value in self.options.items() if key != "database"
-        }
+        settings = {key: value for key, value in self.options.items() if key != "database"}
         if isinstance(settings.get("on_error"), str):
             settings["on_error"] = import_string(settings["on_error"])
-        return Jetbox(db=self.database, **settings)
+        return Jetbox(self.database, **settings)
 
     def _call(self, task: Task, connections: Any, job: Job, tx: None, payload: Any) -> Any:
         args, kwargs = to_arguments(_signature(task), payload)
