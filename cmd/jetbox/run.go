@@ -48,6 +48,7 @@ type cli struct {
 	Tail         tailCommand         `cmd:"" help:"Show messages in real time as they are published, processed or dead-lettered. Press Ctrl-C to stop." example:"jetbox tail 'jobs.>'"`
 	List         listCommand         `cmd:"" help:"List the jobs that match a filter, newest first." example:"jetbox list --subject jobs.email --status retrying"`
 	Show         showCommand         `cmd:"" help:"Show the status and history of one message." example:"jetbox show 01890a5d-ac96-774b-bcce-b302099a8057"`
+	Errors       errorsCommand       `cmd:"" help:"Group the jobs that are being retried, and the dead letters, by handler and error." example:"jetbox errors --json"`
 	Retry        retryCommand        `cmd:"" help:"Retry failed messages now instead of waiting for their next attempt." example:"jetbox retry --error billing.example"`
 	Dead         deadCommand         `cmd:"" help:"List, redrive or discard dead letters."`
 	Send         sendCommand         `cmd:"" help:"Enqueue one message." example:"jetbox send jobs.echo '{\"hello\": \"world\"}' --wait 5s"`

@@ -113,7 +113,7 @@ func flagSummary(flag *kong.Flag) string {
 func outputs(*testing.T) (lines []string) {
 	for command, types := range map[string][]any{
 		"stats": {history.Figures{}}, "status": {statusReport{}}, "send": {message.Status{}}, "show": {message.Moment{}}, "tail": {message.Passing{}},
-		"dead list": {deadletter.Group{}, deadletter.Summary{}}, "dead show": {deadletter.Full{}}, "dead redrive": {deadChanged{}},
+		"dead list": {deadletter.Group{}, deadletter.Summary{}}, "errors": {deadletter.ErrorGroup{}}, "dead show": {deadletter.Full{}}, "dead redrive": {deadChanged{}},
 		"schedule list": {operator.Repeating{}, outbox.Scheduled{}}, "replay": {outbox.Replay{}}, "retry": {retried{}}, "pause": {paused{}},
 		"stream recreate": {recreated{}}, "token list": {api.Token{}}, "doctor": {doctor.Finding{}}, "migrate status": {migrations.Migration{}}, "version": {build{}},
 	} {

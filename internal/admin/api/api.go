@@ -130,6 +130,7 @@ func (a *API) routes() {
 	register(a, ScopeRead, "list-jobs", "GET /jobs", ok, "List the jobs that match a filter, newest first", a.listJobs)
 	register(a, ScopeOperate, "cancel-jobs", "POST /jobs/cancel", ok, "Cancel all unfinished jobs that match a filter", a.cancelJobs)
 	register(a, ScopeOperate, "retry-jobs", "POST /jobs/retry", ok, "Immediately retry all failed jobs that match a filter", a.retryJobs)
+	register(a, ScopeRead, "list-errors", "GET /jobs/errors", ok, "Group the jobs that are being retried, and the dead letters, by error", a.listErrors)
 	register(a, ScopeRead, "get-job", "GET /jobs/{id}", ok, "Get a job's status, or wait until the job finishes", a.get)
 	register(a, ScopeRead, "follow-job", "GET /jobs/{id}/events", ok, "Stream a job's status as server-sent events", a.follow)
 	register(a, ScopeProduce, "cancel-job", "DELETE /jobs/{id}", ok, "Cancel an unfinished job", a.cancel)
@@ -145,6 +146,7 @@ func (a *API) routes() {
 	register(a, ScopeOperate, "get-dead", "GET /dead/{id}", ok,
 		"Get a message's dead letters, including the payload and all errors", a.getDead, a.sendLarge)
 	register(a, ScopeOperate, "redrive", "POST /dead/{id}/redrive", accepted, "Redrive a dead letter, which enqueues its message again", a.redrive)
+	register(a, ScopeOperate, "correct", "POST /dead/{id}/correct", accepted, "Redrive a dead letter with the request body as its new payload", a.correct)
 	register(a, ScopeOperate, "redrive-many", "POST /dead/redrive", ok,
 		"Redrive dead letters, one batch per request", a.redriveMany)
 	register(a, ScopeRead, "get-rules", "GET /rules", ok, "List the subject rules and the schedules", a.getRules)
@@ -155,7 +157,7 @@ func (a *API) routes() {
 		"/jobs": schemaOf[Job](a), "/batches": schemaOf[Batch](a), "/dead/redrive": schemaOf[Redrive](a),
 		"/jobs/cancel": schemaOf[Selection](a), "/jobs/retry": schemaOf[Selection](a),
 		"/jobs/{id}/progress": schemaOf[Progress](a), "/jobs/{id}/failure": schemaOf[Failure](a),
-		"/jobs/{id}/result": {Description: "Any JSON value"},
+		"/jobs/{id}/result": {Description: "Any JSON value"}, "/dead/{id}/correct": {Description: "Any JSON value"},
 	} {
 		paths[path].Post.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{"application/json": {Schema: body}}}
 	}

@@ -102,6 +102,7 @@ func (d *Dashboard) routes() []route {
 		{"POST /messages/{id}/run", api.ScopeOperate, d.change(operator.RunNow)},
 		{"POST /messages/{id}/try", api.ScopeOperate, d.change(operator.TryNow)},
 		{"POST /messages/{id}/redrive", api.ScopeOperate, d.change(changeLetters(operator.Redrive).ofOne)},
+		{"POST /messages/{id}/correct", api.ScopeOperate, d.correct},
 		{"POST /messages/{id}/discard", api.ScopeOperate, d.change(changeLetters(operator.Discard).ofOne)},
 		{"POST /schedules/{name}/run", api.ScopeOperate, d.changeSchedule(runSchedule)},
 		{"POST /schedules/{name}/pause", api.ScopeOperate, d.changeSchedule(operator.PauseSchedule)},

@@ -121,7 +121,7 @@ func (d *Dashboard) messages(v *visit, f holdups.Facts) (answer, error) {
 // fails, the list shows an error, and the rest of the page is still rendered.
 func (d *Dashboard) list(v *visit, f holdups.Facts, limit int) (l list, err error) {
 	l.Form = readFilterForm(v.r)
-	s := message.Search{Text: l.Form.Get("q"), Cursor: v.r.FormValue("upto"), Limit: limit}
+	s := message.Search{Text: l.Form.Get("q"), Cursor: v.r.FormValue("upto"), Limit: limit, Previews: d.showsPayloads(v)}
 	if s.Filter, err = d.filter(v, l.Form); err != nil {
 		return l, err
 	}
@@ -133,7 +133,7 @@ func (d *Dashboard) list(v *visit, f holdups.Facts, limit int) (l list, err erro
 		}
 		s.Subjects = f.SubjectsOf(consumers[i])
 	}
-	found, err := d.found.get(v.ctx(), fmt.Sprintf("%d %s", limit, l.Form.With("upto", s.Cursor)), func(ctx context.Context) (message.Found, error) {
+	found, err := d.found.get(v.ctx(), fmt.Sprintf("%d %t %s", limit, s.Previews, l.Form.With("upto", s.Cursor)), func(ctx context.Context) (message.Found, error) {
 		return message.Find(ctx, d.db, s)
 	})
 	if m, ok := errors.AsType[*mistake](asMistake(err)); ok {
