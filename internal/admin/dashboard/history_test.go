@@ -140,6 +140,7 @@ func exploreTheCharts(t *testing.T, i *installation, b *browser) {
 	press := func(key string) { run(b, chromedp.KeyEvent(key)) }
 
 	b.visit(i.url + "/history")
+	b.see("Handlers in the last day")
 	b.tabTo("Last month")
 	press(kb.Tab)
 	press(kb.Home)
@@ -160,6 +161,7 @@ func exploreTheCharts(t *testing.T, i *installation, b *browser) {
 	b.see("This job is a dead letter")
 
 	b.visit(i.url + "/history")
+	b.see("Handlers in the last day")
 	b.click("jobs.echo")
 	b.see("History of jobs.echo")
 	center := eval[[]float64](b, fmt.Sprintf(`((r) => [r.x + r.width / 2, r.y + r.height / 2])(document.querySelector('#chart-done [data-key="%d"]').getBoundingClientRect())`, at.Unix()))
