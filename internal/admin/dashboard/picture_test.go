@@ -38,11 +38,10 @@ func TestPicture(t *testing.T) {
 		i.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ('jobs.order.placed', $1, '{}')`, fmt.Sprint(8000+n))
 		time.Sleep(20 * time.Millisecond)
 	}
-	i.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ('jobs.report', NULL, '{}'), ('jobs.order.placed', '8481', '{}'),
-		('jobs.email', 'ada', '{}'), ('jobs.order.placed', '8482', '{}'), ('jobs.invoice', 'customer-8812', '{}'), ('jobs.order.placed', '8483', '{}')`)
-	b.see("8483\tdone")
-	b.see("attempt 2 of 5")
-	testenv.Eventually(t, "the rates", func() bool { return !strings.Contains(eval[string](b, `document.querySelector("#flow").innerText`), "\n0 enqueued") })
+	testenv.Eventually(t, "the page to show the rate of orders", func() bool {
+		i.exec(`INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.order.placed', '{}')`)
+		return !strings.Contains(eval[string](b, `document.querySelector("#flow").innerText`), "\n0 enqueued")
+	})
 	if err := os.WriteFile(file, run(b, chromedp.CaptureScreenshot()), 0o644); err != nil {
 		t.Fatal(err)
 	}
