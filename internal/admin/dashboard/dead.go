@@ -163,8 +163,10 @@ func readBulk(r *http.Request, action string) (bulk, error) {
 
 // letterFilter parses the dead letter filter of a request.
 func letterFilter(r *http.Request) (deadletter.Filter, error) {
-	f := deadletter.Filter{Consumer: r.FormValue("consumer"), Subject: r.FormValue("subject"), Type: r.FormValue("type"), Reason: r.FormValue("reason"),
-		Whole: r.FormValue("whole") != "", Unfollowed: r.FormValue("unfollowed") != ""}
+	f := deadletter.Filter{
+		Consumer: r.FormValue("consumer"), Subject: r.FormValue("subject"), Type: r.FormValue("type"), Reason: r.FormValue("reason"),
+		Whole: r.FormValue("whole") != "", Unfollowed: r.FormValue("unfollowed") != "",
+	}
 	for field, ids := range map[string]*[]uuid.UUID{"id": &f.IDs, "except": &f.Except} {
 		// A field may hold several comma-separated IDs, because a form is limited to 10,000 fields.
 		for text := range strings.SplitSeq(strings.Join(r.Form[field], ","), ",") {

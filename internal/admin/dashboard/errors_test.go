@@ -33,7 +33,7 @@ func TestDashboard_PreviewsPayloadsOnlyForOperators(t *testing.T) {
 	i := install(t)
 	id := query[string](i, `INSERT INTO jetbox.dead_letter (message_id, consumer, subject, payload, reason)
 		VALUES (jetbox.uuidv7(), 'worker', 'jobs.a', '"secret"', 'no') RETURNING message_id::text`)
-	i.exec(`GRANT SELECT ON jetbox.outbox TO jetbox_api`) // without this privilege, the list of jobs has no previews for anyone
+	i.exec(`GRANT SELECT ON jetbox.outbox TO jetbox_api`)             // without this privilege, the list of jobs has no previews for anyone
 	for _, scope := range []string{api.ScopeOperate, api.ScopeRead} { // the second visitor must not get the first one's cached list
 		token := "Cookie: jetbox_token=" + i.token(scope, api.ScopeRead, scope)
 		for _, path := range []string{"/messages", "/dead-letters?all=1"} {
