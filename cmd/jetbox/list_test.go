@@ -73,7 +73,7 @@ func TestCancel_ChangesNothingUntilItIsConfirmed(t *testing.T) {
 		t.Errorf("cancel --all --dry-run = %q, want the two other jobs", got)
 	}
 	id := strings.Fields(strings.Split(succeed(t, i.with(nil), "list", "--status", "cancelled"), "\n")[1])[0]
-	if got := succeed(t, i.with(nil), "show", id); strings.Count(got, "together with other messages") != 1 {
+	if got := succeed(t, i.with(nil), "show", id); strings.Count(got, "together with other jobs") != 1 {
 		t.Errorf("show = %q, want the cancellation once", got)
 	}
 }
@@ -284,7 +284,7 @@ func TestStatus_SaysThatAPausedRelayKeepsTheEmbeddedServerFromStarting(t *testin
 	execute(t, i.db, `UPDATE jetbox.relay_lease SET epoch = 2, paused_until = now() + '1 hour';
 		INSERT INTO jetbox.broker (epoch, owner, url, token) VALUES (1, 'stopped', 'nats://stopped', '');
 		SELECT jetbox.store_queue_pause('JOBS', 'w', 'queue', '{jobs.a}', now() + '1 hour', 'ada')`)
-	if _, got, _ := invoke(t, i.with(map[string]string{"NATS_URL": ""}), "status"); !strings.Contains(got, "Published messages are waiting too") ||
+	if _, got, _ := invoke(t, i.with(map[string]string{"NATS_URL": ""}), "status"); !strings.Contains(got, "Published jobs are waiting too") ||
 		!strings.Contains(got, "Consumer w is paused") || strings.Contains(got, "start jetbox up") {
 		t.Errorf("status = %q, want the two pauses as the only causes", got)
 	}

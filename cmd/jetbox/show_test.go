@@ -38,7 +38,7 @@ func TestStatusAndDoctor_SayWhatHoldsThingsUp(t *testing.T) {
 	t.Parallel()
 	i := install(t, "")
 	execute(t, i.db, `INSERT INTO jetbox.outbox (subject, payload) VALUES ('jobs.a', '1')`)
-	const want = "No relay is running. 1 message is waiting"
+	const want = "No relay is running. 1 job is waiting"
 	if got := succeed(t, i.with(nil), "status"); !strings.Contains(got, want) || !regexp.MustCompile(`Start one with: \S+ relay\n`).MatchString(got) {
 		t.Errorf("status = %s, want %q and what to do", got, want)
 	}

@@ -12,7 +12,8 @@ func TestStats_PrintsEachHandlerOfThePeriod(t *testing.T) {
 	t.Parallel()
 	i := install(t, "")
 	err := history.Record(t.Context(), i.db, []*history.Counts{
-		{At: time.Now(), Done: 7, Failed: 2, Dead: 1, Backlog: 5}, {At: time.Now(), Handler: "jobs.new", Done: 7, Ran: history.Histogram{0, 0, 7}},
+		{At: time.Now(), Done: 7, Failed: 2, Dead: 1, Backlog: 5},
+		{At: time.Now(), Handler: "jobs.new", Done: 7, Ran: history.Histogram{0, 0, 7}},
 		{At: time.Now().Add(-72 * time.Hour), Handler: "jobs.old", Done: 3},
 	})
 	if err != nil {

@@ -55,7 +55,7 @@ func pointAtAButton(t *testing.T, i *installation, b *browser) {
 func chooseWhileTimesGoOn(t *testing.T, i *installation, b *browser) {
 	i.enqueue("jobs.echo", `{}`)
 	b.visit(i.url)
-	b.see("1 message is waiting to be published (for ")
+	b.see("1 job is waiting to be published (for ")
 	const why = `document.querySelector("#holdups li p").innerText`
 	goesOn := func(text string) {
 		t.Helper()

@@ -142,7 +142,7 @@ func tryAllNow(t *testing.T, i *installation, b *browser) {
 	}
 	attempts := func() int { return query[int](i, `SELECT count(*) FROM jetbox.failed_attempt`) }
 	b.visit(i.url)
-	b.see("jobs.invoice is failing. 3 messages have been failing")
+	b.see("jobs.invoice is failing. 3 jobs have been failing")
 	run(b, chromedp.Focus(chromedp.CSS(`#holdups [popovertarget^="retry-"]`)))
 	run(b, chromedp.KeyEvent(kb.Enter))
 	b.see("Retry 3 jobs on jobs.invoice now?")
@@ -193,7 +193,7 @@ func withoutJavaScript(_ *testing.T, i *installation, b *browser) {
 	b.withoutScripts()
 	b.visit(i.url)
 	b.reload("No worker is processing jobs.")
-	b.reload("1 message is waiting to start")
+	b.reload("1 job is waiting to start")
 	b.click("Waiting")
 	b.click("jobs.echo")
 	b.see("a consumer (none matches jobs.echo)")

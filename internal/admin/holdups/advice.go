@@ -13,7 +13,7 @@ import (
 func (f Facts) unreachableLeader() []Holdup {
 	h := Holdup{
 		Level: Stopped, Check: NATSAway, Messages: f.Outbox.Pending,
-		Why: f.pending("New messages will stay in the outbox.") + " Error: " + f.NATS + ".",
+		Why: f.pending("New jobs will stay in the outbox.") + " Error: " + f.NATS + ".",
 	}
 	switch {
 	case errors.Is(f.away, locate.ErrOverridden):
@@ -38,7 +38,7 @@ func (f Facts) forEmbedded(h Holdup) Holdup {
 	h.Command = "jetbox up"
 	switch {
 	case h.Next == nextStartWorker:
-		h.Next, h.Command = "Start a process that has a handler for these messages, in jetbox.yaml or in your Go program", ""
+		h.Next, h.Command = "Start a process that has a handler for these jobs, in jetbox.yaml or in your Go program", ""
 	case h.Next == nextStartRelay || h.Check == StreamGone:
 		h.Next = "Start the Go program that embeds jetbox, or run"
 	}

@@ -69,14 +69,14 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			testenv.Eventually(l.t, "the declaration", func() bool { return testenv.Value[bool](l.t, l.db, `SELECT EXISTS (TABLE jetbox.worker_handlers)`) })
 			l.exec(`UPDATE jetbox.worker_handlers SET known = known || '{mail.send}'`)
 			l.enqueue("mail.send", 2)
-		}, holdups.NoConsumer, []string{"No stream accepts mail.send.", "2 messages"}},
+		}, holdups.NoConsumer, []string{"No stream accepts mail.send.", "2 jobs"}},
 		"an endpoint is away": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
 				return inbox.RetryAfter(time.Minute, errors.New("http billing.example: dial tcp 192.0.2.7:443: connect: connection refused"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.OneError, []string{"jobs.a is failing.", "1 message has been failing", "Restore the service on billing.example"}},
+		}, holdups.OneError, []string{"jobs.a is failing.", "1 job has been failing", "Restore the service on billing.example"}},
 		"one customer violates a constraint": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
@@ -88,7 +88,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.relay()
 			l.callingWorker(inbox.WorkerConfig{Calls: 2, HandlerTimeout: time.Hour}, func(ctx context.Context) { <-ctx.Done() })
 			l.enqueue("jobs.a", 3)
-		}, holdups.HandlerSlow, []string{"The handler of jobs.a is slow.", "1 message is waiting to start", "calls setting", "jetbox show "}},
+		}, holdups.HandlerSlow, []string{"The handler of jobs.a is slow.", "1 job is waiting to start", "calls setting", "jetbox show "}},
 		"a call ignores its timeout": {func(l *lab) {
 			l.relay()
 			l.callingWorker(inbox.WorkerConfig{HandlerTimeout: time.Hour}, func(ctx context.Context) { <-ctx.Done() })
@@ -105,12 +105,12 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.callingWorker(inbox.WorkerConfig{Calls: 1, HandlerTimeout: time.Hour}, func(ctx context.Context) { <-ctx.Done() })
 			l.enqueue("jobs.a", 1)
 			l.enqueue("jobs.b", 2)
-		}, holdups.SharedQueue, []string{"jobs.b is waiting behind the backlog of queue default.", "2 messages are waiting to start (the oldest for at least"}},
+		}, holdups.SharedQueue, []string{"jobs.b is waiting behind the backlog of queue default.", "2 jobs are waiting to start (the oldest for at least"}},
 		"another program has published to a work queue": {func(l *lab) {
 			l.relay()
 			js := l.jetStream()
 			testenv.Eventually(l.t, "the stream", func() bool { _, err := js.Publish(l.t.Context(), "jobs.a", []byte("1")); return err == nil })
-		}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "1 message is waiting"}},
+		}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "1 job is waiting"}},
 		"a certificate has expired": {func(l *lab) {
 			l.relay()
 			var calls atomic.Int64
@@ -120,17 +120,17 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 					now.UTC().Format(time.RFC3339)+" is after 2026-01-02T03:04:05Z"))
 			})
 			l.enqueue("jobs.a", 3)
-		}, holdups.OneError, []string{"3 messages have been failing", "Renew the certificate of billing.example"}},
+		}, holdups.OneError, []string{"3 jobs have been failing", "Renew the certificate of billing.example"}},
 		"the worker was never started": {func(l *lab) {
 			l.relay()
 			l.enqueue("jobs.a", 2)
 			l.enqueue("jobs.b", 1)
-		}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "2 messages are waiting", "Start a worker", "jetbox worker"}},
+		}, holdups.NoWorker, []string{"No worker is processing jobs.a.", "2 jobs are waiting", "Start a worker", "jetbox worker"}},
 		"the database is read-only": {func(l *lab) {
 			l.enqueue("jobs.a", 2)
 			l.exec(`DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_read_only = on', current_database()); END $$`)
 			l.db.Reset()
-		}, holdups.ReadOnly, []string{"The database is read-only.", "2 messages are waiting", "BEGIN READ WRITE; ALTER DATABASE "}},
+		}, holdups.ReadOnly, []string{"The database is read-only.", "2 jobs are waiting", "BEGIN READ WRITE; ALTER DATABASE "}},
 		"a handler's function is gone": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
@@ -144,12 +144,12 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 				return inbox.Busy(10*time.Minute, errors.New("http billing.example: answered 503 Service Unavailable"))
 			})
 			l.enqueue("jobs.a", 3)
-		}, holdups.HandlerWaits, []string{"billing.example", "3 messages"}},
+		}, holdups.HandlerWaits, []string{"billing.example", "3 jobs"}},
 		"a token has expired": {func(l *lab) {
 			l.relay()
 			l.worker(func() error { return inbox.Permanent(errors.New("http billing.example: answered 401 Unauthorized")) })
 			l.enqueue("jobs.a", 2)
-		}, holdups.DeadLetters, []string{"2 messages on jobs.a are dead letters.", "Renew the credentials that the worker sends to billing.example", "jetbox dead redrive --subject jobs.a"}},
+		}, holdups.DeadLetters, []string{"2 jobs on jobs.a are dead letters.", "Renew the credentials that the worker sends to billing.example", "jetbox dead redrive --subject jobs.a"}},
 		"a worker runs with an old file": {func(l *lab) {
 			l.relay()
 			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}},
@@ -157,13 +157,13 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.must(err)
 			l.start(w.Run)
 			l.enqueue("jobs.gift", 1)
-		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.gift.", "1 message is waiting", "Deploy a handler"}},
+		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.gift.", "1 job is waiting", "Deploy a handler"}},
 		"an ordered key has no handler": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.gift', true)`)
 			l.relay()
 			l.worker(free)
 			l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.gift', 'k', '1' FROM generate_series(1, 9)`)
-		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.gift.", "9 messages are waiting"}},
+		}, holdups.NoConsumer, []string{"No worker has a handler for jobs.gift.", "9 jobs are waiting"}},
 		"a session has a lock on the inbox": {func(l *lab) {
 			l.relay()
 			l.worker(free)
@@ -194,7 +194,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.exec(`ALTER ROLE ` + login + ` NOLOGIN`)
 			l.exec(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1`, login)
 			l.enqueue("jobs.a", 2)
-		}, holdups.WorkerStuck, []string{"A worker for jobs.a has received messages, but is not running any.", "2 messages are waiting", "rejected connection to Postgres", "Check the worker's log"}},
+		}, holdups.WorkerStuck, []string{"A worker for jobs.a has received messages, but is not running any.", "2 jobs are waiting", "rejected connection to Postgres", "Check the worker's log"}},
 		"an open transaction has answered a job that has not started": {func(l *lab) {
 			l.relay()
 			l.enqueue("jobs.a", 1)
@@ -261,7 +261,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.relay()
 			l.worker(free)
 			l.enqueue("jobs.a", 600)
-		}, holdups.Limited, []string{"The backlog of jobs.a is waiting for its limits: 1 per second.", "messages are waiting", "jobs.a"}},
+		}, holdups.Limited, []string{"The backlog of jobs.a is waiting for its limits: 1 per second.", "jobs are waiting", "jobs.a"}},
 		"unanswered messages use up a concurrency limit": {func(l *lab) {
 			l.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 2)`)
 			l.relay()
@@ -270,7 +270,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.must(err)
 			l.start(w.Run)
 			l.enqueue("jobs.a", 5)
-		}, holdups.Limited, []string{"waiting for its limits", "2 messages are waiting for an answer"}},
+		}, holdups.Limited, []string{"waiting for its limits", "2 jobs are waiting for an answer"}},
 		"somebody has paused the consumer": {func(l *lab) {
 			l.relay()
 			l.worker(free)

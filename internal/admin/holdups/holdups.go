@@ -107,7 +107,7 @@ func (f Facts) copyOfOriginal() Holdup {
 	name, _, _ := strings.Cut(f.Original, "@")
 	return Holdup{
 		Level: Stopped, Check: Copy, What: "This database is a copy of database " + name + ", and uses the same NATS.", Messages: f.Outbox.Pending,
-		Why:  f.pending("New messages will stay in the outbox.") + " Its daemons are waiting, so that they do not run the original's jobs.",
+		Why:  f.pending("New jobs will stay in the outbox.") + " Its daemons are waiting, so that they do not run the original's jobs.",
 		Next: "Give the copy a NATS server of its own. If the copy replaces the original, stop the original's daemons, and then run", Command: streams.TakeOverCommand,
 	}
 }
@@ -120,21 +120,21 @@ func (f Facts) relay(jobs []Holdup) []Holdup {
 	case o.PausedUntil != nil:
 		return []Holdup{{
 			Level: Stopped, Check: RelayPaused, What: "The relay is paused" + f.until(*o.PausedUntil) + ".",
-			Why: f.whoPaused("") + f.pending("New messages stay in the outbox.") + choose(len(f.Subjects) > 0, " Messages that are waiting for their turn are not released.", "") +
-				choose(errors.Is(f.away, locate.ErrPaused), " Published messages are waiting too, because the embedded NATS server was stopped during the pause.", ""),
+			Why: f.whoPaused("") + f.pending("New jobs stay in the outbox.") + choose(len(f.Subjects) > 0, " Jobs that are waiting for their turn are not released.", "") +
+				choose(errors.Is(f.away, locate.ErrPaused), " Published jobs are waiting too, because the embedded NATS server was stopped during the pause.", ""),
 			Next: "Resume it with", Command: "jetbox resume relay", Messages: o.Pending,
 		}}
 	case o.Leader != "" && (f.NATS == "" || f.relayLacksPostgres()) && f.trouble(o.Leader) != "" && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
 		return []Holdup{{
 			Level: Stopped, Check: RelayTrouble, What: "The relay cannot publish.",
-			Why: f.pending("New messages will stay in the outbox.") + " It reports: " + f.trouble(o.Leader) + ".", Next: remedy(f.trouble(o.Leader)) + ". The relay then recovers automatically", Messages: o.Pending,
+			Why: f.pending("New jobs will stay in the outbox.") + " It reports: " + f.trouble(o.Leader) + ".", Next: remedy(f.trouble(o.Leader)) + ". The relay then recovers automatically", Messages: o.Pending,
 		}}
 	case f.ReadOnly != "" && !f.Standby && slices.ContainsFunc(jobs, blamesWorker), o.Leader == "" && (f.Standby || f.ReadOnly != ""):
 		return []Holdup{f.readOnly()}
 	case o.Leader == "":
 		return []Holdup{f.orRelay(Holdup{
 			Level: Stopped, Check: NoRelay, What: "No relay is running.",
-			Why: f.pending("New messages will stay in the outbox."), Next: nextStartRelay, Command: startRelay, Messages: o.Pending,
+			Why: f.pending("New jobs will stay in the outbox."), Next: nextStartRelay, Command: startRelay, Messages: o.Pending,
 		})}
 	}
 	return nil
@@ -148,7 +148,7 @@ func (f Facts) isPublishing() bool {
 // readOnly returns the problem to report for a read-only database. It ignores the errors that processes have reported, because
 // processes cannot update their reports in such a database.
 func (f Facts) readOnly() Holdup {
-	h := Holdup{Level: Stopped, Check: ReadOnly, What: "The database is read-only.", Why: f.pending("Messages can be neither enqueued nor processed."), Messages: f.Outbox.Pending}
+	h := Holdup{Level: Stopped, Check: ReadOnly, What: "The database is read-only.", Why: f.pending("Jobs can be neither enqueued nor processed."), Messages: f.Outbox.Pending}
 	if f.Standby {
 		h.Why += " This server is a standby."
 		h.Next = "Point DATABASE_URL at the primary, or promote this server"
@@ -257,9 +257,9 @@ func (f Facts) pending(otherwise string) string {
 	return waits(f.Outbox.Pending, f.Outbox.OldestPendingAge, "to be published")
 }
 
-// waits returns a sentence such as "3 messages are waiting in stream JOBS (the oldest for at least 2 min)."
+// waits returns a sentence such as "3 jobs are waiting in stream JOBS (the oldest for at least 2 min)."
 func waits(n int64, oldest time.Duration, where string) string {
-	text := words.Count(n, "message is waiting", "messages are waiting") + " " + where
+	text := words.Count(n, "job is waiting", "jobs are waiting") + " " + where
 	if oldest >= time.Second {
 		text += " (" + choose(n == 1, "", "the oldest ") + "for at least " + words.Span(oldest) + ")"
 	}
@@ -269,7 +269,7 @@ func waits(n int64, oldest time.Duration, where string) string {
 func (f Facts) broker() (list []Holdup) {
 	if f.Off.Found != "" {
 		return []Holdup{{
-			Level: Stopped, Check: f.Off.Check, What: f.Off.Found + ".", Why: f.pending("New messages will stay in the outbox."),
+			Level: Stopped, Check: f.Off.Check, What: f.Off.Found + ".", Why: f.pending("New jobs will stay in the outbox."),
 			Next: strings.ToUpper(f.Off.Fix[:1]) + f.Off.Fix[1:], Messages: f.Outbox.Pending,
 		}}
 	}
@@ -282,7 +282,7 @@ func (f Facts) broker() (list []Holdup) {
 	if f.NATS != "" {
 		refused := strings.Contains(strings.ToLower(f.NATS), "authorization")
 		return []Holdup{{
-			Level: Stopped, Check: NATSAway, What: choose(refused, "NATS rejected the credentials.", "NATS is unreachable."), Why: f.pending("New messages will stay in the outbox.") + " Error: " + f.NATS + ".",
+			Level: Stopped, Check: NATSAway, What: choose(refused, "NATS rejected the credentials.", "NATS is unreachable."), Why: f.pending("New jobs will stay in the outbox.") + " Error: " + f.NATS + ".",
 			Next: choose(refused, remedy(f.NATS), "Check that the server is running and that NATS_URL is correct") +
 				choose(errors.Is(f.away, locate.ErrUnset), ". If you use jetbox up, check its log, because it has not announced its embedded server", ""), Messages: f.Outbox.Pending,
 		}}
@@ -305,14 +305,14 @@ func (f Facts) broker() (list []Holdup) {
 			})
 		case s.Gone:
 			list = append(list, f.orRefusal(Holdup{
-				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its messages will stay in the outbox."),
+				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its jobs will stay in the outbox."),
 				Next: "Start a relay, which creates the stream unless it runs with --streams verify", Command: startRelay, Messages: f.Outbox.Pending,
 			}))
 		case s.Full:
 			paused := slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return c.Paused && c.Waiting > 0 })
 			list = append(list, Holdup{
 				Level: Stopped, Check: StreamFull, Stream: s.Name, What: "Stream " + s.Name + " is full.",
-				Why: f.pending("It holds " + words.Count(s.Messages, "message", "messages") + ". New messages will stay in the outbox."),
+				Why: f.pending("It holds " + words.Count(s.Messages, "message", "messages") + ". New jobs will stay in the outbox."),
 				Next: choose(paused, "Resume its paused consumers", "Start more workers") + ", or raise max_msgs and max_bytes in jetbox.yaml" +
 					choose(paused || len(s.BySubject) == 0, "", ". If you pause or limit a subject, its backlog moves to Postgres"), Messages: f.Outbox.Pending,
 			})
@@ -355,7 +355,7 @@ func (f Facts) standIns() (list []Holdup) {
 			list = append(list, Holdup{
 				Level: Slow, Check: StreamFiles, Stream: s.Name, What: "Stream " + s.Name + " is kept in memory instead of on disk.",
 				Why: "NATS restarted without the stream. jetbox cannot tell whether the disk was lost or the encryption key is wrong, and " +
-					"creating the stream on disk would delete files that the right key can still read. Messages are still processed, and are " +
+					"creating the stream on disk would delete files that the right key can still read. Jobs are still processed, and are " +
 					"republished after each restart of NATS.",
 				Next: "If the key is wrong, restart NATS with the right one. If the server is new or has lost its disk, run", Command: streams.RecreateCommand,
 			})

@@ -33,7 +33,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 		holdups.NoRelay: {func(l *lab) func() {
 			l.enqueue("jobs.a", 3)
 			return func() { l.relay(); l.worker(free) }
-		}, "No relay is running. 3 messages are waiting"},
+		}, "No relay is running. 3 jobs are waiting"},
 		holdups.RelayPaused: {func(l *lab) func() {
 			l.relay()
 			l.worker(free)
@@ -56,7 +56,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 2)
 			return func() { l.broker = with }
-		}, "JetStream is not enabled for this NATS account. 2 messages are waiting"},
+		}, "JetStream is not enabled for this NATS account. 2 jobs are waiting"},
 		holdups.StreamGone: {func(l *lab) func() {
 			return func() { l.relay() }
 		}, "Stream JOBS does not exist."},
@@ -72,7 +72,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				l.must(err)
 				l.stream.Subjects = []string{"jobs.*"}
 			}
-		}, "Stream JOBS does not accept jobs.mail, because another program has set its subjects. 2 messages are waiting in Postgres"},
+		}, "Stream JOBS does not accept jobs.mail, because another program has set its subjects. 2 jobs are waiting in Postgres"},
 		holdups.StreamFull: {func(l *lab) func() {
 			l.stream.MaxMsgs = 2
 			l.relay()
@@ -89,7 +89,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			stop()
 			l.enqueue("jobs.a", 2)
 			return func() { l.worker(free) }
-		}, "No worker is processing jobs.a. 2 messages are waiting"},
+		}, "No worker is processing jobs.a. 2 jobs are waiting"},
 		holdups.ConsumerPaused: {func(l *lab) func() {
 			l.relay()
 			l.worker(free)
@@ -107,7 +107,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				_, err := l.jetStream().CreateConsumer(l.t.Context(), "JOBS", jetstream.ConsumerConfig{Durable: "other", FilterSubject: "jobs.b"})
 				l.must(err)
 			}
-		}, "4 messages are waiting"},
+		}, "4 jobs are waiting"},
 		holdups.OneError: {func(l *lab) func() {
 			l.relay()
 			broken := make(chan struct{})
@@ -121,7 +121,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 12)
 			return func() { close(broken) }
-		}, "jobs.a is failing. 12 messages have been failing"},
+		}, "jobs.a is failing. 12 jobs have been failing"},
 		holdups.HandlerWaits: {func(l *lab) func() {
 			l.relay()
 			var free atomic.Bool
@@ -133,7 +133,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.enqueue("jobs.a", 12)
 			return func() { free.Store(true) }
-		}, "jobs.a is failing. 12 messages have been failing"},
+		}, "jobs.a is failing. 12 jobs have been failing"},
 		holdups.HeldKey: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
@@ -148,7 +148,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 			})
 			l.exec(`INSERT INTO jetbox.outbox (subject, key, payload) SELECT 'jobs.a', '17', '1' FROM generate_series(1, 3)`)
 			return func() { close(fixed); l.exec(`DELETE FROM jetbox.dead_letter`) }
-		}, "A dead letter is blocking key 17 of jobs.a. 2 messages are waiting behind it."},
+		}, "A dead letter is blocking key 17 of jobs.a. 2 jobs are waiting behind it."},
 		holdups.Limited: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, at_once) VALUES ('jobs.a', 1)`)
 			l.relay()
@@ -160,7 +160,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				return tag.RowsAffected() == 2
 			})
 			return release
-		}, "The backlog of jobs.a is waiting for its limits: 1 concurrently. 2 messages are waiting to start (the oldest for at least 2 min"},
+		}, "The backlog of jobs.a is waiting for its limits: 1 concurrently. 2 jobs are waiting to start (the oldest for at least 2 min"},
 		holdups.Missed: {func(l *lab) func() {
 			l.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.a', true)`)
 			l.relay()
@@ -177,7 +177,7 @@ func TestFind_SaysWhatHoldsThingsUpForAsLongAsItDoes(t *testing.T) {
 				return tag.RowsAffected() == 2
 			})
 			return func() { l.must(change.Rollback(l.t.Context())) }
-		}, "The relay has not released the next message of a key on jobs.a. 2 messages are waiting to start (the oldest for at least 2 min"},
+		}, "The relay has not released the next job of a key on jobs.a. 2 jobs are waiting to start (the oldest for at least 2 min"},
 	} {
 		t.Run(check, func(t *testing.T) {
 			t.Parallel()
@@ -226,7 +226,7 @@ func TestFind_LeavesOutWhatIsCancelled(t *testing.T) {
 	l.enqueue("jobs.a", 12)
 	l.enqueue("jobs.b", 12)
 	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'worker', 1, 'billing is away', now() + interval '1 hour' FROM jetbox.outbox`)
-	says("jobs.b is failing. 12 messages")
+	says("jobs.b is failing. 12 jobs")
 	cancel(`SELECT message_id FROM jetbox.outbox WHERE subject = 'jobs.b'`)
 	if got := about(l.facts(), holdups.OneError); len(got) != 1 || got[0].Subject != "jobs.a" || got[0].Messages != 12 {
 		t.Errorf("found %+v, want only the 12 messages of jobs.a", got)
@@ -236,9 +236,9 @@ func TestFind_LeavesOutWhatIsCancelled(t *testing.T) {
 	l.enqueue("jobs.c", 3)
 	l.exec(`INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at)
 		SELECT id, message_id, subject, 'k', subject, payload, CASE WHEN id = min(id) OVER () THEN 'infinity' ELSE now() END::timestamptz FROM jetbox.outbox WHERE subject = 'jobs.c'`)
-	says("2 messages are waiting behind it.")
+	says("2 jobs are waiting behind it.")
 	cancel(`SELECT message_id FROM jetbox.outbox ORDER BY id DESC LIMIT 1`)
-	says("1 message is waiting behind it.")
+	says("1 job is waiting behind it.")
 }
 
 func TestFind_IgnoresTheAttemptsThatAMovedMessageLeftBehind(t *testing.T) {
@@ -276,7 +276,7 @@ func TestFind_NamesWhatFailsNowBesideManyThatWaitForLong(t *testing.T) {
 	l.enqueue("jobs.a", 12)
 	l.exec(`INSERT INTO jetbox.failed_attempt (message_id, consumer, attempt, error, retry_at) SELECT message_id, 'worker', 1, 'no paper', now() + interval '1 hour' FROM jetbox.outbox`)
 	got := l.holdups()
-	for _, want := range []string{"jobs.b is failing. At least 2,000 messages", "jobs.a is failing. 12 messages"} {
+	for _, want := range []string{"jobs.b is failing. At least 2,000 jobs", "jobs.a is failing. 12 jobs"} {
 		if !slices.ContainsFunc(got, func(h holdups.Holdup) bool { return strings.Contains(h.What+" "+h.Why, want) }) {
 			t.Errorf("found %+v, want %s", got, want)
 		}
@@ -360,7 +360,7 @@ func TestFind_SeesMessagesOfASubjectThatTheirStreamHasLost(t *testing.T) {
 func TestFind_NamesARelayThatIsBehindWithoutAnotherCause(t *testing.T) {
 	t.Parallel()
 	f := holdups.Facts{At: time.Now(), Outbox: outbox.Status{Leader: "r", Pending: 7, OldestPendingAge: time.Hour}}
-	if got := holdups.Find(f); len(got) != 1 || got[0].Check != holdups.Behind || got[0].Why != "7 messages are waiting to be published (the oldest for at least 1 h)." {
+	if got := holdups.Find(f); len(got) != 1 || got[0].Check != holdups.Behind || got[0].Why != "7 jobs are waiting to be published (the oldest for at least 1 h)." {
 		t.Errorf("found %+v, want the relay", got)
 	}
 	f.Streams = []holdups.Stream{{Name: "JOBS", Full: true}}

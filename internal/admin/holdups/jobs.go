@@ -99,14 +99,14 @@ func (f Facts) describe(s subject) string {
 		facts = append(facts, waits(n, f.overdueFor(s.DueSince), "to start"))
 	}
 	if g := s.Failing; g.Jobs > 0 {
-		facts = append(facts, choose(g.Capped, "At least ", "")+words.Count(g.Jobs, "message has", "messages have")+" been failing for up to "+words.Span(f.At.Sub(g.Since))+".",
+		facts = append(facts, choose(g.Capped, "At least ", "")+words.Count(g.Jobs, "job has", "jobs have")+" been failing for up to "+words.Span(f.At.Sub(g.Since))+".",
 			"The last error, "+words.Ago(f.At.Sub(g.Last))+", was “"+g.Error+"”."+responded(g.Response, g.Jobs))
 	}
 	if s.Awaiting > 0 {
-		facts = append(facts, words.Count(s.Awaiting, "message is", "messages are")+" waiting for an answer.")
+		facts = append(facts, words.Count(s.Awaiting, "job is", "jobs are")+" waiting for an answer.")
 	}
 	if s.TimedOut != "" {
-		facts = append(facts, "Message "+s.TimedOut+" is still running after its timeout, because its handler has not returned.")
+		facts = append(facts, "Job "+s.TimedOut+" is still running after its timeout, because its handler has not returned.")
 	}
 	return strings.Join(facts, " ")
 }
@@ -202,7 +202,7 @@ func (f Facts) limited(s subject) Holdup {
 		Next: "Change the rule for " + s.Rule + " if your systems can handle more, or check the jobs that are ahead", Command: "jetbox list --subject " + words.Quoted(s.Rule),
 	}
 	if f.Subjects[i].Missed {
-		h.Level, h.Check, h.What = Stopped, Missed, "The relay has not released the next message of a key on "+s.Subject+"."
+		h.Level, h.Check, h.What = Stopped, Missed, "The relay has not released the next job of a key on "+s.Subject+"."
 		h.Next, h.Command = "Check the relay's log for errors, such as a lock on jetbox.subject", ""
 	}
 	return h
@@ -215,7 +215,7 @@ func (Facts) slow(s subject) Holdup {
 	}
 	return Holdup{
 		Level: Slow, Check: HandlerSlow, What: "The handler of " + s.Subject + " is slow.", Messages: max(1, s.Due), Example: example,
-		Next: "Check whether the handler is hanging, and whether its calls setting is appropriate. Inspect a running message", Command: "jetbox show " + example,
+		Next: "Check whether the handler is hanging, and whether its calls setting is appropriate. Inspect a running job", Command: "jetbox show " + example,
 	}
 }
 

@@ -41,13 +41,13 @@ func TestFind_ReportsTheFirstCauseThatApplies(t *testing.T) {
 		{func() { a.Lingering, a.DueSince = true, new(f.At.Add(-time.Minute)) }, holdups.Growing, "behind the backlog of queue default"},
 		{func() { a.LongRunning = "id-1" }, holdups.HandlerSlow, "jetbox show id-1"},
 		{func() { a.Rule = "jobs.*" }, holdups.Limited, "1 concurrently"},
-		{func() { a.TimedOut = "id-2" }, holdups.Limited, "Message id-2 is still running after its timeout"},
+		{func() { a.TimedOut = "id-2" }, holdups.Limited, "Job id-2 is still running after its timeout"},
 		{func() { a.Failing = holdups.Failing{Jobs: 1, Error: "no paper", Since: f.At, Last: f.At} }, holdups.OneError, "no paper"},
 		{func() { a.Unhandled, f.Handlers = true, nil }, holdups.NoConsumer, "No worker has a handler"},
 		{func() { f.Handlers = []string{"jobs.>"} }, holdups.NoWorker, "no paper"},
 		{func() { a.Streamless = true }, holdups.NoConsumer, "No stream accepts"},
-		{func() { f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.>", Subjects: []string{"jobs.>"}}} }, holdups.SubjectPaused, "3 messages are waiting on jobs.a"},
-		{func() { f.SubjectPauses, c.Paused = nil, true }, holdups.ConsumerPaused, "3 messages are waiting on jobs.a"},
+		{func() { f.SubjectPauses = []holdups.SubjectPause{{Pattern: "jobs.>", Subjects: []string{"jobs.>"}}} }, holdups.SubjectPaused, "3 jobs are waiting on jobs.a"},
+		{func() { f.SubjectPauses, c.Paused = nil, true }, holdups.ConsumerPaused, "3 jobs are waiting on jobs.a"},
 	} {
 		step.add()
 		got := holdups.Find(f)

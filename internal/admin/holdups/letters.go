@@ -56,7 +56,7 @@ func (f Facts) keys() (list []Holdup) {
 	for _, k := range f.Held {
 		h := Holdup{
 			Level: Stopped, Check: HeldKey, Subject: k.Pattern, What: "A dead letter is blocking key " + k.Key + " of " + k.Pattern + ".",
-			Why: words.Count(k.Messages, "message is waiting", "messages are waiting") + " behind it.", Next: "Redrive or discard it",
+			Why: words.Count(k.Messages, "job is waiting", "jobs are waiting") + " behind it.", Next: "Redrive or discard it",
 			Command: "jetbox dead redrive " + k.Letter.String(), Messages: k.Messages,
 		}
 		if k.Reason != "" {
@@ -65,7 +65,7 @@ func (f Facts) keys() (list []Holdup) {
 		}
 		if k.Keys > 1 {
 			h.What = "Dead letters are blocking " + words.Capped(k.Keys, heldCap) + " keys of " + k.Pattern + "."
-			h.Why = words.Count(k.Messages, "message is waiting", "messages are waiting") + " behind them."
+			h.Why = words.Count(k.Messages, "job is waiting", "jobs are waiting") + " behind them."
 			h.Next = "Redrive or discard them, starting with key " + k.Key
 			if k.Reason != "" {
 				h.Why += " All failed with “" + k.Reason + "”."
@@ -94,8 +94,8 @@ func unlessHopeless(h Holdup, reason string, letter uuid.UUID) Holdup {
 	if strings.HasPrefix(reason, inbox.ErrForgotten.Error()) {
 		h.Next, h.Command = "The job may already have run. Discard the dead letter if it has, and otherwise force a redrive", "jetbox dead redrive --force "+letter.String()
 	} else if hopeless.MatchString(reason) {
-		h.Next, h.Command = "A redrive would fail again. Check jetbox dead list for similar dead letters. Send a new message for any work that is still needed. "+
-			"It will run after the messages that are already waiting. Then discard the dead letter", "jetbox dead discard "+letter.String()
+		h.Next, h.Command = "A redrive would fail again. Check jetbox dead list for similar dead letters. Send a new job for any work that is still needed. "+
+			"It will run after the jobs that are already waiting. Then discard the dead letter", "jetbox dead discard "+letter.String()
 	}
 	return h
 }
@@ -142,11 +142,11 @@ func (f Facts) died() (list []Holdup) {
 		}
 		h := Holdup{
 			Level: Stopped, Check: DeadLetters, Consumer: g.Consumer, Subject: g.Subject, Messages: g.Letters, Error: g.Reason,
-			What: "A message on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response, g.Letters),
+			What: "A job on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response, g.Letters),
 			Next: fix + ", then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
 		}
 		if g.Letters > 1 || read == amongDied && f.Dead > read {
-			h.What = choose(read == amongDied, "At least ", "") + words.Count(g.Letters, "message on "+g.Subject+" is a dead letter.", "messages on "+g.Subject+" are dead letters.")
+			h.What = choose(read == amongDied, "At least ", "") + words.Count(g.Letters, "job on "+g.Subject+" is a dead letter.", "jobs on "+g.Subject+" are dead letters.")
 			h.Why = "They failed with " + choose(g.Alike, "“", "errors that differ in their numbers, such as “") + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response, g.Letters)
 			h.Next, h.Command = fix+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
 			if !g.Alike {
@@ -159,7 +159,7 @@ func (f Facts) died() (list []Holdup) {
 	if omitted > 0 {
 		list = append(list, Holdup{
 			Level: Stopped, Check: DeadLetters, Messages: omitted, What: "There are more dead letters.", Next: "List them", Command: "jetbox dead list",
-			Why: choose(read == amongDied, "At least ", "") + words.Count(omitted, "message has", "messages have") + " failed on other subjects or with other errors.",
+			Why: choose(read == amongDied, "At least ", "") + words.Count(omitted, "job has", "jobs have") + " failed on other subjects or with other errors.",
 		})
 	} else if read == amongDied && f.Dead > read && len(list) > 0 {
 		list[len(list)-1].Why += " Only the newest " + words.Number(read) + " dead letters were examined. Older ones may have other subjects or errors: see jetbox dead list."

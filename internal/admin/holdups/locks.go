@@ -119,7 +119,7 @@ func (f Facts) locks() (list []Holdup) {
 	for _, l := range f.Locks {
 		ours := len(l.Subjects) == 0 && strings.HasPrefix(l.Table, "jetbox.")
 		h := Holdup{
-			Level: Stopped, Check: Locked, What: words.Subjects(l.Subjects, choose(ours, "Messages", "A handler")) + choose(ours || len(l.Subjects) > 1, " are waiting", " is waiting") + " for a lock" + choose(l.Table == "", "", " on "+l.Table) + ".",
+			Level: Stopped, Check: Locked, What: words.Subjects(l.Subjects, choose(ours, "Jobs", "A handler")) + choose(ours || len(l.Subjects) > 1, " are waiting", " is waiting") + " for a lock" + choose(l.Table == "", "", " on "+l.Table) + ".",
 			Why:  fmt.Sprintf("Another session has held it for at least %s: %s.", words.Span(l.Waits), l.Holder),
 			Next: "Wait for that session, or terminate it", Command: l.End, Messages: l.Messages,
 		}

@@ -119,5 +119,5 @@ func (f Facts) dueOn(patterns []string) (n int64, text string) {
 			n, subjects = n+a.Due, append(subjects, a.Subject)
 		}
 	}
-	return n, choose(n == 0, "New messages will wait.", waits(n, 0, "on "+strings.Join(subjects[:min(len(subjects), maxStuck)], ", ")))
+	return n, choose(n == 0, "New jobs will wait.", waits(n, 0, "on "+strings.Join(subjects[:min(len(subjects), maxStuck)], ", ")))
 }

@@ -43,8 +43,8 @@ LIMIT 5`
 func (f Facts) unconsumed() (list []Holdup) {
 	for _, u := range f.Unconsumed {
 		list = append(list, Holdup{
-			Level: Stopped, Check: RuleWithoutConsumer, Subject: u.Subject, What: "The rule for " + u.Pattern + " is blocking messages.",
-			Why:  "The rule releases a message only after earlier ones have been processed in this database, but no worker of this database consumes " + u.Subject + ".",
+			Level: Stopped, Check: RuleWithoutConsumer, Subject: u.Subject, What: "The rule for " + u.Pattern + " is blocking jobs.",
+			Why:  "The rule releases a job only after earlier ones have been processed in this database, but no worker of this database consumes " + u.Subject + ".",
 			Next: "Start a worker or a subscriber for that subject, or move the rule to the jetbox.yaml of the services that subscribe to it",
 		})
 	}

@@ -12,7 +12,7 @@ import (
 
 // uncommitted maps a table to the effect of an open transaction that has written to it.
 var uncommitted = map[string]string{
-	"outbox":    "The messages that it wrote to the outbox are not published until it commits.",
+	"outbox":    "The jobs that it wrote to the outbox are not published until it commits.",
 	"scheduled": "It has added or cancelled scheduled jobs, which cannot start until the transaction ends.",
 	"repeat":    "It has written to jetbox.repeat. If it has changed a schedule, that schedule does not run until the transaction ends.",
 	"awaited":   "It has called jetbox.answer, so the job cannot finish until the transaction ends. If the job has started, it occupies one of the worker's call slots meanwhile.",

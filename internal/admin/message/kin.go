@@ -122,7 +122,7 @@ func (k Kin) moments(began time.Time) (list []Moment) {
 		add(r.At, "member of", "the batch that precedes ", r)
 	}
 	if b := k.Batch; b != nil {
-		list = append(list, Moment{At: b.CreatedAt, What: "follows", Text: fmt.Sprintf("a batch of %d messages", b.Total)},
+		list = append(list, Moment{At: b.CreatedAt, What: "follows", Text: fmt.Sprintf("a batch of %d jobs", b.Total)},
 			Moment{At: b.CountedAt, What: "batch", Text: b.Progress()})
 	}
 	return list

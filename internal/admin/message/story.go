@@ -131,7 +131,7 @@ func withoutIdleTurns(story []Moment) (list []Moment) {
 }
 
 // inBulk is the history text for a bulk cancellation, which is recorded in the inbox but has no audit entry per message.
-const inBulk = "together with other messages"
+const inBulk = "together with other jobs"
 
 // withOneCancellation removes duplicate cancellations from the story. The inbox records a cancellation once per consumer.
 // All of those entries are dropped if the audit log also records the cancellation, and otherwise the first is kept.
