@@ -23,7 +23,7 @@ function count() {
 
 async function jetbox(transactional) {
   const logger = { ...console, info() {} }
-  const jobs = new Jetbox({ name: 'bench', db: postgres(pool), concurrency, logger })
+  const jobs = new Jetbox({ db: postgres(pool), concurrency, logger })
   if (transactional) jobs.transactional('insert', ({ n }, { tx }) => tx.query(insert, [n]).then(count))
   else jobs.job('insert', ({ n }) => pool.query(insert, [n]).then(count))
   await pool.query(`SELECT jetbox.enqueue('jobs.insert', json_build_object('n', n)) FROM generate_series(1, $1::int) n`, [backlog])
