@@ -62,8 +62,8 @@ type settings struct {
 	handlers []inbox.Handler
 	pipe     *handlers.Pipe // to the parent process; nil without --stdio
 	queues   []string       // the queues that have handlers
-	subject  string         // of a job that names none
-	hide     bool           // payloads, from those who look
+	subject  string         // the default for jobs without a subject
+	hide     bool           // hide payloads in the dashboard and the API
 
 	// What a daemon opens:
 	port       *daemon.Port

@@ -45,10 +45,10 @@ const (
 	toLine       = `, CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN '[\u0001-\u001f\u007f]' ELSE '[\u0001-\u001f\u007f-\u009f]' END, ' ', 'g')`
 	lineOfReason = `regexp_replace(reason` + toLine
 	lineOfFilter = `regexp_replace(@reason` + toLine
-	// realReason is also without the number of attempts.
+	// realReason also omits the number of attempts.
 	realReason = `regexp_replace(` + lineOfReason + `, '` + AttemptPrefix + `', '')`
-	// plainLine is also without other numbers and IDs. An ID is a UUID, or a run of eight or more letters and digits that includes a digit.
-	// An SQLSTATE stays.
+	// plainLine also replaces numbers and IDs with N. An ID is a UUID, or a run of eight or more letters and digits that includes a digit.
+	// A SQLSTATE is kept.
 	plainLine = `regexp_replace(jetbox.shorten(` + realReason + `, 200),
 		'[0-9a-f]{8}-[0-9a-f-]{27}|(?=[A-Za-z]*[0-9])[A-Za-z0-9]{8,}|(?<!SQLSTATE [0-9A-Z]{0,4})[0-9]+', 'N', 'g')`
 	// plainSQL and plainEnd do the same for an endpoint's response, with a faster expression. They drop its end, which varies with its numbers.

@@ -1,7 +1,7 @@
-// Package failure describes why an attempt has failed: by a type, a message and a trace.
+// Package failure describes a failed attempt with a type, a message and a trace.
 //
 // The message is the error's text, which everyone who may see jobs can read. The trace can contain user data. It is stored with the
-// handler's log, which only those who may read payloads can see.
+// handler's log, which only users who may read payloads can see.
 package failure
 
 import (

@@ -24,8 +24,8 @@ var (
 
 const maxPage = 200 // bytes of its text
 
-// answered is what an error keeps of an answer, from its second line on, which the daemon does not
-// log. The endpoint may repeat what it got, which not all who read errors may see: … stands for that.
+// answered returns the part of a response that goes below an error's first line, where it is not
+// logged. Values from the request are replaced with …, because not every reader of errors may see them.
 func answered(body []byte, sent http.Header, msg inbox.Message[[]byte]) string {
 	if bytes.HasPrefix(body, []byte("Traceback ")) { // Python names the exception in the last line
 		body = bytes.TrimSpace(body)

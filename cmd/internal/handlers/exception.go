@@ -15,8 +15,8 @@ type Exception struct {
 	Trace   string // the stack as the language prints it, including the type and the message
 }
 
-// Failure returns the error of the attempt at msg. Its text is "Type: Message", without the secrets and the values in msg. The trace is
-// stored as it is, and is shown only to those who may read payloads.
+// Failure returns the error for this attempt of msg. Its text is "Type: Message", without the secrets and the values in msg. The trace is
+// stored as it is, and is shown only to users who may read payloads.
 func (e Exception) Failure(secrets []string, msg inbox.Message[[]byte]) error {
 	text := strings.TrimSuffix(e.Type+": "+redact(e.Message, secrets, msg), ": ")
 	return &failure.Error{Type: e.Type, Err: errors.New(text), Trace: e.Trace}

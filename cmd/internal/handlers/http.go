@@ -149,7 +149,7 @@ func (h *HTTP) post(ctx context.Context, to string, msg inbox.Message[[]byte], p
 		return nil, nil, err
 	}
 	defer res.Body.Close()
-	if u, err := res.Location(); err == nil && res.StatusCode/100 == 3 { // the query may have a secret
+	if u, err := res.Location(); err == nil && res.StatusCode/100 == 3 { // the query may contain a secret
 		_, _ = fmt.Fprintf(inbox.Log(ctx), "Redirected with status %d to %s://%s%s\n", res.StatusCode, u.Scheme, u.Host, u.EscapedPath())
 	}
 	body := window{size: maxResult + 1}

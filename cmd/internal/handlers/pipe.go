@@ -115,7 +115,7 @@ func (p *Pipe) dispatch(r pipeReply) error {
 	if c == nil && r.Call > 0 && r.Call <= p.lastCall { // a handler may report progress from work that it has left running
 		return nil
 	} else if c == nil {
-		return fmt.Errorf("there is no call %d: copy the field call from the job", r.Call)
+		return fmt.Errorf("there is no call %d: copy the \"call\" field from the job", r.Call)
 	}
 	switch r.Type {
 	case "started":

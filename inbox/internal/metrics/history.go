@@ -84,7 +84,7 @@ func (h *History) Run(ctx context.Context, db database.DB, log *slog.Logger) {
 			continue
 		}
 		if err := history.Record(writing, db, unwritten); err != nil {
-			log.LogAttrs(ctx, slog.LevelWarn, "could not write the counts for jetbox stats, and will retry for an hour unless the worker stops", slog.Any("error", err))
+			log.LogAttrs(ctx, slog.LevelWarn, "could not write the counts for jetbox stats; retrying for an hour, or until the worker stops", slog.Any("error", err))
 			unwritten = slices.DeleteFunc(unwritten, func(c *history.Counts) bool { return time.Since(c.At) > time.Hour })
 			continue
 		}

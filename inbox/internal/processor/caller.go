@@ -145,7 +145,7 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 func (c *Caller) record(ctx context.Context, ds []*delivery.Delivery) error {
 	ctx, done := c.Postgres.Interruptible(ctx)
 	defer done()
-	// If the database's first answer arrives during one of the calls, the transaction fails, and each result is recorded separately.
+	// If the first answer ever sent to this database arrives during a call, the transaction fails, and each result is recorded separately.
 	if slices.ContainsFunc(ds, func(d *delivery.Delivery) bool { return d.Lineage != nil }) {
 		if err := c.readResults(ctx, ds); err != nil {
 			return err

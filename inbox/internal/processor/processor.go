@@ -107,7 +107,7 @@ func (p *Processor) giveBackIfClosed(ctx context.Context) {
 	}
 }
 
-// HandOver returns messages that this worker will not run to NATS, or to jetbox.postponed if they came from there.
+// HandOver gives up messages that this worker will not run. They return to their source: NATS or jetbox.postponed.
 func (p *Processor) HandOver(ctx context.Context, ds []*delivery.Delivery) {
 	p.Broker.GiveBack(ctx, ds, delivery.Handover)
 	if ds = delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Postponed }); len(ds) == 0 {

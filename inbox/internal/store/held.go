@@ -54,7 +54,7 @@ func (s Store) Park(b *pgx.Batch, ds []*delivery.Delivery, parked map[*delivery.
 	}
 }
 
-// ReturnPostponed makes messages that TakePostponed has returned due again, unless they have been paused since.
+// ReturnPostponed undoes TakePostponed: the messages become due again, unless they have been paused since.
 func (s Store) ReturnPostponed(b *pgx.Batch, ds []*delivery.Delivery) {
 	b.Queue(parkSQL, delivery.IDs(ds), s.Consumer)
 }

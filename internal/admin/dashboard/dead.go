@@ -22,7 +22,7 @@ import (
 type deadPage struct {
 	Groups   []deadletter.Group
 	Retrying []deadletter.Group // the groups of the jobs that are being retried
-	Among    int64              // how many of the newest letters were grouped, or zero if all were
+	Among    int64              // how many of the newest dead letters were grouped, or zero if all were
 
 	Listed  bool // the page lists letters instead of groups
 	Filter  deadletter.Filter

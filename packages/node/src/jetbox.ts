@@ -19,7 +19,7 @@ export interface JetboxOptions<Tx extends Db, Db> {
   dashboard?: string
   /** Receives the daemon's log. The default is `console`. */
   logger?: Logger
-  /** Is called with the error of each failed attempt. */
+  /** Called with the error of each failed attempt. */
   onError?(error: unknown, job: JobContext): unknown
   /** Further settings, in the format of jetbox.yaml. */
   config?: Config
@@ -114,7 +114,7 @@ export class Jetbox<Tx extends Db, Db = Tx> {
   }
 
   /**
-   * For tests: runs the jobs that tx has enqueued in tx, including the jobs that follow from them, and returns them.
+   * For tests: uses tx to run the jobs that it has enqueued, including their follow-up jobs, and returns them.
    * Scheduled jobs run if they are due by `until`. If a handler throws, so does this method.
    */
   runEnqueued(tx: Tx, { until }: { until?: Date } = {}): Promise<EnqueuedJob[]> {

@@ -9,9 +9,9 @@ export interface JobContext {
   headers: Record<string, string>
   /** Starts at 1, and increases with each failure. */
   attempt: number
-  /** Is the same for every attempt. Pass it to the services that you call. */
+  /** The same for every attempt. Pass it to the services that you call. */
   idempotencyKey: string
-  /** Is aborted when the job times out or is cancelled, and shortly before a shutdown stops waiting for it. */
+  /** Aborted when the job times out or is cancelled, and shortly before a shutdown stops waiting for it. */
   signal: AbortSignal
   /** The value that an earlier attempt passed to `saveCursor`. */
   cursor: string | undefined

@@ -28,7 +28,7 @@ export class Snooze extends Error {
   }
 }
 
-/** Return this if the answer is no, as for a declined card. The job commits, and `onDeclined` runs instead of `next`. */
+/** Return this for a refusal, such as a declined card. The job commits, and `onDeclined` runs instead of `next`. */
 export class Declined<Result = unknown> {
   // A private member keeps plain objects with a field named result from matching this type.
   declare private readonly brand: never

@@ -26,7 +26,7 @@ class Jetbox(Generic[Tx]):
         url: The daemon's connection to Postgres. The default is that of db.
         concurrency: Concurrent jobs in this process, in total or by queue. The default is the pool's size minus two.
         dashboard: The address of the dashboard, health checks and metrics. The default is a free port on 127.0.0.1.
-        on_error: Is called with the exception of each failed attempt.
+        on_error: Called with the exception of each failed attempt.
         config: Further settings, in the format of jetbox.yaml.
         env: Further environment variables for the daemon.
     """
@@ -143,7 +143,7 @@ class Jetbox(Generic[Tx]):
         return self._tests.pending(await aquery(self._db, tx, ENQUEUED_SQL))
 
     def run_enqueued(self, tx: Tx, *, until: datetime | None = None) -> list[EnqueuedJob]:
-        """For tests: run the jobs that tx has enqueued in tx, including those that follow from them, and return them.
+        """For tests: use tx to run the jobs that it has enqueued, including their follow-up jobs, and return them.
 
         Scheduled jobs run if they are due by until. An exception from a handler propagates.
         """

@@ -26,11 +26,11 @@ class Job:
     attempt: int = 1
     """Starts at 1, and increases with each failure."""
     idempotency_key: str
-    """Is the same for every attempt. Pass it to the services that you call."""
+    """The same for every attempt. Pass it to the services that you call."""
     cursor: str | None = None
     """The value that an earlier attempt passed to save_cursor."""
     cancelled: threading.Event = field(default_factory=threading.Event)
-    """Is set when the job times out or is cancelled, and shortly before a shutdown stops waiting for it."""
+    """Set when the job times out or is cancelled, and shortly before a shutdown stops waiting for it."""
     _send: Callable[[dict[str, Any]], None] = field(default=lambda line: None, repr=False)
 
     def raise_if_cancelled(self) -> None:
@@ -100,7 +100,7 @@ def to_payload(signature: inspect.Signature, args: Any, kwargs: Any) -> dict[str
 
 
 def to_arguments(signature: inspect.Signature, payload: Any) -> tuple[list[Any], dict[str, Any]]:
-    """Reverse to_payload. Any other value than an object or null is the only argument."""
+    """Reverse to_payload. A value other than an object or null becomes the only argument."""
     if not isinstance(payload, dict):
         return [] if payload is None else [payload], {}
     bound, rest = signature.bind_partial(), dict(payload)

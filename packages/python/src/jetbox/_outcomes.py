@@ -39,7 +39,7 @@ class AlreadyEnded(Exception):
 
 @dataclass(frozen=True)
 class Declined:
-    """Return this if the answer is no, as for a declined card. The job commits, and on_declined replaces next."""
+    """Return this for a refusal, such as a declined card. The job commits, and on_declined replaces next."""
 
     result: Any = None
 

@@ -1,4 +1,4 @@
-"""The options of a task that django.tasks has no place for."""
+"""The options of a task that django.tasks does not support."""
 
 import inspect
 from collections.abc import Callable
