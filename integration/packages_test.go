@@ -69,7 +69,7 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 	worker := d.replica("worker")
 	ids := map[string]string{"slow": d.send("slow", `{}`), "resume": d.send("resume", `{}`)}
 	ids["ok"] = d.send("act", "{\"action\": \"ok\", \"n\": 5,\n\"unused\": \""+strings.Repeat("é\u2028", 300_000)+`"}`) // a line of many chunks
-	for _, action := range []string{"raise", "permanent", "snooze", "decline", "huge"} {
+	for _, action := range []string{"raise", "permanent", "snooze", "decline", "huge", "odd"} {
 		ids[action] = d.send("act", fmt.Sprintf(`{"action": %q, "n": 5}`, action))
 	}
 	for job, want := range map[string]string{
@@ -79,6 +79,7 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 		"raise":     "dead 2",
 		"permanent": "dead 1",
 		"huge":      "dead 1",
+		"odd":       `done {"unencodable":true}`,
 		"slow":      "dead 1",
 	} {
 		d.await(strings.ReplaceAll(want, " ", ""), `SELECT replace(concat(state, CASE WHEN declined THEN 'declined' END, result, attempts), ' ', '')

@@ -36,6 +36,9 @@ func flags(pairs ...string) (text string) {
 
 // program returns the name by which this binary can be run from dir.
 func program(dir string) string {
+	if wrapper := os.Getenv("JETBOX_COMMAND"); wrapper != "" {
+		return wrapper
+	}
 	exe, err := os.Executable()
 	if err != nil {
 		return "jetbox"

@@ -65,7 +65,7 @@ export class TestRunner<Tx extends Db, Db> {
       saveCursor: checkCursor,
     }
     const result = await job.handler(payload, job.transactional ? { ...context, tx } : context)
-    const stored = JSON.parse(encode(result))
+    const stored = JSON.parse(encode(result, job))
     this.finished.add(id)
     const next = result instanceof Declined ? job.options.onDeclined : job.options.next
     if (next) await new Job<unknown, Db>(next.subject, this.database).enqueue(tx, stored, { key })

@@ -90,9 +90,8 @@ export class Worker<Tx> {
       if (!job) throw new JetboxError(`the handler for ${line.handler} in config needs sql, http or exec`)
       const payload = line.payload_base64 === undefined ? line.payload : Buffer.from(line.payload_base64, 'base64')
       const result = await (job.transactional ? this.transact(job, payload, context) : job.handler(payload, context))
-      this.daemon.send(
-        `{"type":"${result instanceof Declined ? 'declined' : 'done'}","call":${call},"result":${encode(result)}}`,
-      )
+      const type = result instanceof Declined ? 'declined' : 'done'
+      this.daemon.send(`{"type":"${type}","call":${call},"result":${encode(result, job)}}`)
     } catch (error) {
       this.send({ call, ...failure(error) })
       if (!(error instanceof Snooze || error instanceof AlreadyEnded)) await this.report(error, context)
@@ -108,7 +107,7 @@ export class Worker<Tx> {
       context.signal.throwIfAborted()
       const answer = result instanceof Declined ? 'jetbox.declined($2::text::json)' : '$2::text::json'
       try {
-        await query(database, tx, `SELECT jetbox.answer($1::uuid, ${answer})`, [context.id, encode(result)])
+        await query(database, tx, `SELECT jetbox.answer($1::uuid, ${answer})`, [context.id, encode(result, job)])
       } catch (cause) {
         if (sqlState(cause) === 'JB002') throw new AlreadyEnded('the job has already ended')
         if (sqlState(cause) !== '22023') throw cause
@@ -127,12 +126,14 @@ export class Worker<Tx> {
   }
 }
 
-/** Encodes a result. Running the handler again would repeat its effects and fail in the same way. */
-export function encode(result: unknown): string {
+/** Encodes a result. A result that is not JSON fails the job only if a next step needs it. A retry would not help. */
+export function encode(result: unknown, { options }: Pick<Definition<unknown>, 'options'>): string {
   try {
     return toJSON(result instanceof Declined ? result.result : result)
   } catch (cause) {
-    throw new Permanent('the result cannot be encoded: return a value that JSON.stringify accepts', { cause })
+    if (!(result instanceof Declined ? options.onDeclined : options.next)) return '{"unencodable":true}'
+    const fix = 'return a value that JSON.stringify accepts'
+    throw new Permanent(`the handler has finished, but its result cannot be passed to the next job: ${fix}`, { cause })
   }
 }
 

@@ -26,6 +26,8 @@ def act(job: Job, action: str, n: int, isolation: str) -> object:
             return Declined({"n": n})
         case "huge":
             return "x" * 1_000_000
+        case "odd":
+            return {n}
         case "crash":
             os.kill(os.getpid(), signal.SIGKILL)
         case "wait":

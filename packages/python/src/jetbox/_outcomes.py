@@ -1,6 +1,7 @@
 """The ways in which a job can end, other than with a result or an ordinary exception."""
 
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -44,9 +45,19 @@ class Declined:
     result: Any = None
 
 
-def encode(result: Any) -> str:
-    """Encode a handler's result. Running the handler again would repeat its effects and fail in the same way."""
+def next_step(result: Any, options: Mapping[str, Any]) -> str | None:
+    """Return the subject of the job that follows result."""
+    return options.get("on_declined" if isinstance(result, Declined) else "next")
+
+
+def encode(result: Any, options: Mapping[str, Any]) -> str:
+    """Encode a result. A result that is not JSON fails the job only if a next step needs it. A retry would not help."""
     try:
         return json.dumps(result.result if isinstance(result, Declined) else result, allow_nan=False)
     except (TypeError, ValueError) as error:
-        raise Permanent("the result cannot be encoded: return a value that json.dumps accepts") from error
+        if not next_step(result, options):
+            return '{"unencodable":true}'
+        raise Permanent(
+            "the handler has finished, but its result cannot be passed to the next job: "
+            "return a value that json.dumps accepts"
+        ) from error

@@ -8,7 +8,7 @@ from typing import Any
 
 from ._database import Params
 from ._job import Definition, Envelope, Job
-from ._outcomes import Declined, JetboxError, encode
+from ._outcomes import JetboxError, encode, next_step
 
 ENQUEUED_SQL = "SELECT row_to_json(j)::text FROM jetbox.enqueued() j"
 
@@ -59,7 +59,8 @@ class TestRunner:
 
     def finish(self, job: EnqueuedJob, result: Any) -> tuple[str, Params] | None:
         """Mark job as done, and return the statement that enqueues its next step, if it has one."""
-        stored = json.loads(encode(result))
+        options = self._jobs[f"jobs.{job.name}"].options
+        stored = json.loads(encode(result, options))
         self._finished.add(job.id)
-        step = self._jobs[f"jobs.{job.name}"].options.get("on_declined" if isinstance(result, Declined) else "next")
+        step = next_step(result, options)
         return Envelope(step, job.key).statement(stored) if step else None

@@ -105,35 +105,35 @@ class Worker:
             self._loop.call_soon_threadsafe(lambda: call in self._tasks and self._tasks[call].cancel())
 
     def _run(self, call: int, definition: Definition, job: Job, payload: Any) -> None:
-        with self._attempt(call, job) as reply:
+        with self._attempt(call, definition, job) as reply:
             if not definition.transactional:
                 return reply(definition.call(job, None, payload))
             with self._db.transaction() as tx:
                 result = definition.call(job, tx, payload)
-                with _answer(job, result) as statement:
+                with _answer(definition, job, result) as statement:
                     query(self._db, tx, *statement)
             reply(result)
 
     async def _arun(self, call: int, definition: Definition, job: Job, payload: Any) -> None:
         if task := asyncio.current_task():
             self._tasks[call] = task
-        with self._attempt(call, job) as reply:
+        with self._attempt(call, definition, job) as reply:
             job.raise_if_cancelled()  # until now, there was no task to cancel
             if not definition.transactional:
                 return reply(await definition.call(job, None, payload))
             async with self._db.atransaction() as tx:
                 result = await definition.call(job, tx, payload)
-                with _answer(job, result) as statement:
+                with _answer(definition, job, result) as statement:
                     await aquery(self._db, tx, *statement)
             reply(result)
 
     @contextmanager
-    def _attempt(self, call: int, job: Job) -> Iterator[Callable[[Any], None]]:
+    def _attempt(self, call: int, definition: Definition, job: Job) -> Iterator[Callable[[Any], None]]:
         """Yield the function that reports a result, and report a failure if the block raises."""
 
         def reply(result: Any) -> None:
             kind = "declined" if isinstance(result, Declined) else "done"
-            self._daemon.send(f'{{"type":"{kind}","call":{call},"result":{encode(result)}}}')
+            self._daemon.send(f'{{"type":"{kind}","call":{call},"result":{encode(result, definition.options)}}}')
 
         self._send({"type": "started", "call": call})
         try:
@@ -156,12 +156,12 @@ class Worker:
 
 
 @contextmanager
-def _answer(job: Job, result: Any) -> Iterator[tuple[str, Params]]:
+def _answer(definition: Definition, job: Job, result: Any) -> Iterator[tuple[str, Params]]:
     """Yield the statement that finishes job in its transaction, and translate that statement's errors."""
     job.raise_if_cancelled()
     value = "jetbox.declined(%s::text::json)" if isinstance(result, Declined) else "%s::text::json"
     try:
-        yield f"SELECT jetbox.answer(%s::text::uuid, {value})::text", [job.id, encode(result)]
+        yield f"SELECT jetbox.answer(%s::text::uuid, {value})::text", [job.id, encode(result, definition.options)]
     except Exception as error:
         if sqlstate(error) == "JB002":
             raise AlreadyEnded("the job has already ended") from None

@@ -1,6 +1,7 @@
 import argparse
 import logging
 import os
+import shlex
 import subprocess
 import sys
 from typing import Any
@@ -22,7 +23,9 @@ class Command(BaseCommand):
     def handle(self, *args: Any, backend: str, command: list[str], **options: Any) -> None:
         try:
             if command:
+                selection = [] if backend == "default" else ["--backend", backend]
                 env = os.environ | backend_for(backend).empty_application()._environment()
+                env["JETBOX_COMMAND"] = shlex.join(["python", sys.argv[0], "jetbox", *selection])
                 sys.exit(subprocess.call([binary(), *command], env=env))
             if not logger.hasHandlers():  # LOGGING says nothing about it
                 logger.addHandler(logging.StreamHandler())
