@@ -72,9 +72,11 @@ var jobExamples = []example{
 }
 
 var deadExamples = []example{
+	{"list-errors", `URL/jobs/errors`, `{"groups": [{"state": "dead", "consumer": "worker", "subject": "jobs.fail", "message": "jobs.fail always fails", "jobs": 3, "first": "2026-11-22T09:00:00Z", "last": "2026-11-22T10:00:00Z", "example": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77"}]}`},
 	{"list-dead", `'URL/dead?subject=jobs.fail&limit=10'`, `{"letters": [{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "consumer": "worker", "subject": "jobs.fail", "reason": "jobs.fail always fails", "attempts": 1, "died_at": "2026-11-22T10:00:00Z"}]}`},
 	{"get-dead", `URL/dead/ID`, `{"letters": [{"id": "019b2c1e-7a40-7c0e-b3a1-5f0d2a9c1e77", "consumer": "worker", "subject": "jobs.fail", "payload": {}, "errors": []}]}`},
 	{"redrive", `-X POST URL/dead/ID/redrive`, aJob + `"queued", "subject": "jobs.fail"}`},
+	{"correct", `URL/dead/ID/correct -H 'Content-Type: application/json' -d '{"to": "ada@example.com"}'`, aJob + `"queued", "subject": "jobs.fail"}`},
 	{"redrive-many", `URL/dead/redrive -H 'Content-Type: application/json' -d '{"subject": "jobs.fail", "limit": 100}'`, `{"ids": [], "letters": 0, "more": false, "before": "2026-11-22T10:00:00Z"}`},
 }
 
