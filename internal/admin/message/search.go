@@ -224,13 +224,15 @@ func (q query) candidatesSQL() string {
 	return ""
 }
 
+const correctedSQL = `SELECT message_id FROM jetbox.operator_action WHERE details @> '{"payload_changed": true}'`
+
 // unlistedSQL returns a query for the IDs of the jobs that the first phase cannot find. EXCEPT reads the outbox once, whereas a join
-// might search it for each job. The first phase also misses a debounced job whose current payload matches but whose original payload
-// does not.
+// might search it for each job. The first phase also misses a debounced or corrected job whose current payload matches but whose
+// original payload does not.
 func (q query) unlistedSQL() string {
 	listed := isListedRow + ` AND ` + jobfilter.RowSQL
 	if len(q.Payload) > 0 {
-		listed += ` AND (unique_key IS NULL OR ` + jobfilter.PayloadSQL + `)`
+		listed += ` AND (unique_key IS NULL AND message_id NOT IN (` + correctedSQL + `) OR ` + jobfilter.PayloadSQL + `)`
 	}
 	return `SELECT message_id FROM (` + q.copiesSQL(outboxCopies, "resend") + ` UNION ALL ` + q.copiesSQL(heldCopies, "true") + `) later
 		EXCEPT SELECT message_id FROM ` + outboxCopies + ` WHERE ` + listed
