@@ -101,6 +101,27 @@ func TestShow_HasTheTraceOfASQLErrorWhichErrorsAndLogsOmit(t *testing.T) {
 	}
 }
 
+func TestErrors_OmitTheValuesThatPostgresAndEndpointsQuote(t *testing.T) {
+	testenv.Slow(t)
+	t.Parallel()
+	endpoint := newHook(t, func(w http.ResponseWriter, r *http.Request, _ string, _ int) {
+		http.Error(w, "Cannot POST "+r.URL.RequestURI(), http.StatusUnprocessableEntity)
+	})
+	i := install(t, "worker: {handlers: [{subject: PREFIX.cast, sql: public.age, max_attempts: 1}, "+
+		"{subject: PREFIX.post, http: '"+endpoint.URL+"/mail/Private1?token=Private2'}]}")
+	execute(t, i.db, `CREATE FUNCTION public.age(m jetbox.message) RETURNS int LANGUAGE sql AS $$ SELECT (m.payload ->> 'age')::int $$`)
+	id := i.enqueueOn(t, "cast", `{"age": "Private3"}`)
+	i.enqueueOn(t, "post", "1")
+	worker := i.work(t)
+	i.awaitEnds(t, 2)
+	open := succeed(t, i.with(nil), "errors") + worker.stderr.String()
+	wantAll(t, "errors", open, "SQLSTATE 22P02", `invalid input syntax for type integer: "..."`, "Cannot POST /mail/…?token=…")
+	if strings.Contains(open, "Private") {
+		t.Errorf("the errors or the worker's log have a private value:\n%s", open)
+	}
+	wantAll(t, "show", succeed(t, i.with(nil), "show", id), `invalid input syntax for type integer: "Private3"`)
+}
+
 func TestShow_HasAnErrorAfterAnAnswerAndARedirectBeforeAFailure(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
@@ -119,10 +140,13 @@ func TestShow_HasAnErrorAfterAnAnswerAndARedirectBeforeAFailure(t *testing.T) {
 		}
 	})
 	i = install(t, "worker: {handlers: [{subject: PREFIX.moved, http: '"+endpoint.URL+"/moved'}, {subject: PREFIX.late, http: '"+endpoint.URL+"'}]}")
-	i.work(t)
+	worker := i.work(t)
 	moved, late := i.enqueueOn(t, "moved", "1"), i.enqueueOn(t, "late", "1")
 	i.awaitEnds(t, 2)
 	wantAll(t, "show", succeed(t, i.with(nil), "show", late), "is done", "result 7", "after the job's answer was committed", "answered 500", "boom")
+	testenv.Eventually(t, "a warning", func() bool {
+		return strings.Contains(worker.stderr.String(), "handler failed after its job was committed")
+	})
 	wantAll(t, "show", succeed(t, i.with(nil), "show", moved), "405 Method Not Allowed (after a redirect)", "Redirected with status 307 to "+endpoint.URL+"/login\n")
 }
 
@@ -151,6 +175,7 @@ worker: {handlers: [{subject: PREFIX.*, exec: [grep, fixed]}]}`)
 	if list := succeed(t, i.with(nil), "list"); strings.Count(list, `{"to": "fixed"}`) != 2 {
 		t.Errorf("list = %s, want the new payload of both jobs", list)
 	}
+	wantAll(t, "list --payload", succeed(t, i.with(nil), "list", "--all", "--payload", "to=fixed"), ids...)
 	if n := one[int](t, i.db, `SELECT count(*) FROM jetbox.operator_action WHERE details @> '{"payload_changed": true}' AND details::text !~ 'fixed|wrong'`); n != 2 {
 		t.Errorf("%d audit entries record the change without a payload, want 2", n)
 	}

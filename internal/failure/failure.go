@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -41,6 +43,31 @@ func Describe(err error) (kind, trace string) {
 	}
 	return "SQLSTATE " + e.Code, text.String()
 }
+
+// rejectsValue lists the SQLSTATEs of errors whose message quotes a value that Postgres could not convert.
+var rejectsValue = []string{"22P02", "22003", "22007", "22008"}
+
+var quoted = regexp.MustCompile(`(?s)".*"`)
+
+// WithoutValue moves a value that an error from Postgres quotes to the trace, because that value may come from a payload.
+func WithoutValue(err error) error {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok || !slices.Contains(rejectsValue, e.Code) {
+		return err
+	}
+	kind, trace := Describe(err)
+	text := strings.ReplaceAll(err.Error(), e.Message, quoted.ReplaceAllString(e.Message, `"..."`))
+	return &Error{Type: kind, Err: reworded{text, err}, Trace: "ERROR: " + e.Message + "\n" + trace}
+}
+
+// reworded is an error with another text.
+type reworded struct {
+	text string
+	err  error
+}
+
+func (e reworded) Error() string { return e.text }
+func (e reworded) Unwrap() error { return e.err }
 
 // goType returns the Go type of the outermost error in err's chain that has an exported type, such as net.OpError. It ignores jetbox's own
 // wrappers, and returns "" for an error that is only text.

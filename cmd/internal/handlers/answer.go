@@ -7,6 +7,7 @@ import (
 	"html"
 	"maps"
 	"net/http"
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -26,7 +27,7 @@ const maxPage = 200 // bytes of its text
 
 // answered returns the part of a response that goes below an error's first line, where it is not
 // logged. Values from the request are replaced with …, because not every reader of errors may see them.
-func answered(body []byte, sent http.Header, msg inbox.Message[[]byte]) string {
+func answered(body []byte, to *url.URL, sent http.Header, msg inbox.Message[[]byte]) string {
 	if bytes.HasPrefix(body, []byte("Traceback ")) { // Python names the exception in the last line
 		body = bytes.TrimSpace(body)
 		i := bytes.LastIndexByte(body, '\n') + 1
@@ -40,7 +41,11 @@ func answered(body []byte, sent http.Header, msg inbox.Message[[]byte]) string {
 	if text == "" || strings.ContainsRune(text, 0) { // it is no text
 		return ""
 	}
-	return "\n" + redact(text, slices.Concat(slices.Collect(maps.Values(sent))...), msg)
+	secrets := slices.Concat(slices.Collect(maps.Values(sent))...)
+	for _, part := range strings.FieldsFunc(to.RequestURI(), func(r rune) bool { return strings.ContainsRune("/?&=", r) }) {
+		secrets = appendTexts(secrets, part) // the URL of a webhook often contains a token
+	}
+	return "\n" + redact(text, secrets, msg)
 }
 
 // redact replaces the configured values, and the values in the message's headers and payload, with … wherever they appear

@@ -104,7 +104,7 @@ func (h *HTTP) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 		if res.Request.URL.String() != h.url {
 			verdict = fmt.Errorf("%w (after a redirect)", verdict)
 		}
-		err := fmt.Errorf("http %s: %w%s", h.host, verdict, answered(body, p.header, msg))
+		err := fmt.Errorf("http %s: %w%s", h.host, verdict, answered(body, res.Request.URL, p.header, msg))
 		return nil, &failure.Error{Type: "HTTP " + strconv.Itoa(res.StatusCode), Err: err, Trace: string(body[:min(len(body), 4*maxLog)])}
 	}
 	if err != nil {

@@ -206,9 +206,10 @@ func (d *Delivery) OnRecord() bool {
 // IsRefused reports whether d becomes a dead letter without an attempt.
 func (d *Delivery) IsRefused() bool { return verdict.Is[verdict.Refusal](d.Failure) }
 
-// Blame returns err, the error that d failed with. It wraps err in a BusyError if the handler is failing for all
+// Blame returns the error that is recorded for a call of d that failed with err. It wraps err in a BusyError if the handler is failing for all
 // messages, unless d has already been failing for as long as the handler's GiveUpAfter allows.
 func (d *Delivery) Blame(err error) error {
+	err = failure.WithoutValue(err)
 	if d.Handler.Limits.expired(d.FailingFor) {
 		return err
 	}

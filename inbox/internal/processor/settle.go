@@ -3,6 +3,7 @@ package processor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -172,6 +173,9 @@ func (p *Processor) settle(ctx context.Context, s *settlement, took time.Duratio
 	p.Metrics.History.Count(slices.Concat(s.succeeded, s.failed))
 	for _, d := range s.succeeded {
 		d.Handler.Judge.Done(d.Env.Key)
+		if d.LateError != "" {
+			p.Log.LogAttrs(ctx, slog.LevelWarn, "handler failed after its job was committed, so the job is done and will not be retried", d.Attrs(errors.New(d.LateError))...)
+		}
 		if d.HasFailedBefore() {
 			d.Handler.Judge.Overcame(cmp.Or(d.Deferral.Error, d.LastError))
 		}
