@@ -46,7 +46,8 @@ type pipeline struct {
 	uncovered chan<- struct{} // signals that the BRIN index needs to be extended
 	waiting   chan<- struct{} // signals that new messages are waiting for their turn
 
-	recorded atomic.Int64 // the number of messages from the reader that have been recorded in the ledger
+	recorded atomic.Int64  // the number of messages from the reader that have been recorded in the ledger
+	appended chan struct{} // tells the reader that a batch has been recorded, so the stream may have caught up
 }
 
 // Run stops reading when ctx is done. It returns once everything that was read is recorded, or at the first error.
@@ -59,7 +60,7 @@ func (p *pipeline) Run(ctx, work context.Context) error {
 	reading, stopReading := context.WithCancel(stages)
 	defer context.AfterFunc(ctx, stopReading)()
 	read, encoded, published := make(chan *records.Batch, 1), make(chan *records.Batch), make(chan *records.Batch, 2)
-	p.reader.Out = read
+	p.reader.Out, p.appended = read, make(chan struct{}, 1)
 	g.Go(func() error {
 		defer close(read)
 		if err := p.read(reading); err != nil || stages.Err() != nil {
@@ -102,11 +103,14 @@ func (p *pipeline) read(ctx context.Context) error {
 		if err != nil || ctx.Err() != nil {
 			return wait.UnlessDone(ctx, fmt.Errorf("read the outbox: %w", err))
 		}
-		if n == 0 && p.recorded.Load() == p.reader.Sent {
-			p.stream.CatchUp()
-			p.health.recover(p.stream.Config.Name)
+		// No rows are left to read if the poll was empty, or if no writer has rung since.
+		for poll := false; !poll; n = 0 {
+			if n == 0 && p.recorded.Load() == p.reader.Sent {
+				p.stream.CatchUp()
+				p.health.recover(p.stream.Config.Name)
+			}
+			poll = p.bell.Wait(ctx, rung, p.appended, n)
 		}
-		p.bell.Wait(ctx, rung, n)
 	}
 }
 
@@ -180,7 +184,7 @@ func (p *pipeline) record(ctx context.Context, in <-chan *records.Batch) error {
 			}
 			last = time.Now()
 			p.recorded.Add(int64(len(b.Rows) + b.Over))
-			p.bell.Ring() // make the reader poll once more, so that it notices when the stream has caught up
+			wait.Signal(p.appended)
 			p.m.Published.Add(float64(len(b.Rows) - len(b.Dead) - len(b.Held) - len(b.PutOff) - len(b.Returned)))
 			p.reportDead(ctx, b.Dead)
 			p.health.recover(p.stream.Config.Name)

@@ -96,8 +96,9 @@ func (d *Doorbell) NextRing() <-chan struct{} { return *d.rung.Load() }
 // Ring has all readers poll.
 func (d *Doorbell) Ring() { close(*d.rung.Swap(new(make(chan struct{})))) }
 
-// Wait returns when it is time for a reader's next poll. Its last one found n rows.
-func (d *Doorbell) Wait(ctx context.Context, rung <-chan struct{}, n int) {
+// Wait returns true when it is time for a reader's next poll. Its last poll found n rows. If the reader is waiting for a ring,
+// a signal on interrupt makes Wait return false.
+func (d *Doorbell) Wait(ctx context.Context, rung, interrupt <-chan struct{}, n int) (poll bool) {
 	if n > 0 {
 		d.rows.Add(int64(n))
 		d.found()
@@ -110,8 +111,11 @@ func (d *Doorbell) Wait(ctx context.Context, rung <-chan struct{}, n int) {
 		select {
 		case <-rung:
 		case <-ctx.Done():
+		case <-interrupt:
+			return rung != d.NextRing()
 		}
 	}
+	return true
 }
 
 // found keeps the readers awake after one of them has found rows. If they are asleep, it wakes them only if the rows were not announced

@@ -229,6 +229,7 @@ type entry struct {
 	Moved                                bool   // the row completes a move of messages from other streams
 	MovedLater                           string // the oldest moved_xid of the later rows, or empty if there is none
 	Age                                  time.Duration
+	joined                               int64 // how many preceding rows joinPolls has merged into this entry
 }
 
 // confirmedSQL records the checkpoint of a consumer, or of a removed work queue if the consumer name is empty.
@@ -254,7 +255,7 @@ func (c *Comparison) compare(ctx context.Context, of confirmed, entries []entry,
 		if _, err := tx.Exec(ctx, database.ByIndexSQL+`; SET LOCAL lock_timeout = '500ms'`); err != nil {
 			return err
 		}
-		for _, e := range entries {
+		for _, e := range joinPolls(entries, s) {
 			n, err := resend(ctx, tx, of, e, s)
 			if err != nil {
 				return err

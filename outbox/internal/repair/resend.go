@@ -22,7 +22,7 @@ import (
 const (
 	resendSQL = `
 WITH before AS (
-	SELECT coalesce(prev_snap, snap) AS snap FROM jetbox.relay_batch WHERE stream = @stream AND seq = @seq - 1
+	SELECT coalesce(prev_snap, snap) AS snap FROM jetbox.relay_batch WHERE stream = @stream AND seq = @before
 ), open AS MATERIALIZED (
 	SELECT o.*
 	FROM jetbox.outbox o, jetbox.relay_batch b
@@ -53,9 +53,32 @@ WITH before AS (
 				AND NOT jetbox.covers(m.snap, m.prev_snap, m.pos_id, r.id, r.xid))`
 )
 
+// maxJoinedIDs limits the range of outbox ids in a joined entry.
+const maxJoinedIDs = 1000
+
+// joinPolls merges the entries of consecutive small polls, as the ledger does for polls in quick succession. At low rates, each
+// message would otherwise need a query of its own.
+func joinPolls(entries []entry, s settled) (joined []entry) {
+	isPoll := func(e entry) bool { return e.First > 0 && !e.InWindow && !e.AfterGap && !s.hasExpired(e) }
+	for _, e := range entries {
+		if n := len(joined) - 1; n >= 0 {
+			if last := joined[n]; isPoll(last) && isPoll(e) && e.Seq == last.Seq+1 && e.First > last.Last && e.Last-last.First < maxJoinedIDs {
+				e.First, e.joined, joined = last.First, last.joined+1, joined[:n]
+			}
+		}
+		joined = append(joined, e)
+	}
+	return joined
+}
+
+// hasExpired reports whether the stream may have dropped the messages of e because of max_age. Such messages are not lost.
+func (s settled) hasExpired(e entry) bool {
+	return s.stream.Config.MaxAge > 0 && e.Age > s.stream.Config.MaxAge-time.Second
+}
+
 // resend enqueues the lost messages of e again. They are then published like any other row.
 func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n int, err error) {
-	maxAge, queue := s.stream.Config.MaxAge, s.stream.Config.Retention == jetstream.WorkQueuePolicy
+	queue := s.stream.Config.Retention == jetstream.WorkQueuePolicy
 	rows := ofPollSQL
 	if !queue { // moves are compared only on work queues
 		e.MovedLater = ""
@@ -68,7 +91,7 @@ func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n
 	case e.InWindow:
 		rows = ofWindowSQL
 	}
-	if e.First == 0 || maxAge > 0 && e.Age > maxAge-time.Second { // messages that the stream dropped because of max_age are not lost
+	if e.First == 0 || s.hasExpired(e) {
 		return 0, nil
 	}
 	takes := s.filters
@@ -80,7 +103,7 @@ func resend(ctx context.Context, tx pgx.Tx, of confirmed, e entry, s settled) (n
 		has = *s.had
 	}
 	tag, err := tx.Exec(ctx, fmt.Sprintf(resendSQL, rows), pgx.StrictNamedArgs{
-		"stream": of.Stream, "seq": e.Seq, "first": e.First, "last": e.Last, "consumer": of.Name,
+		"stream": of.Stream, "seq": e.Seq, "before": e.Seq - e.joined - 1, "first": e.First, "last": e.Last, "consumer": of.Name,
 		"moved_later": e.MovedLater, "any": queue, "has": has, "takes": cmp.Or(s.takes, streams.Pattern(takes)),
 	})
 	if err != nil {
