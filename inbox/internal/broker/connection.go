@@ -1,12 +1,14 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -196,12 +198,14 @@ func (c *Connection) poll(ctx context.Context, n int, accept func(*delivery.Deli
 // arrives after the messages that the server has already assigned to this worker.
 func (c *Connection) awaitLull() {
 	const lull = 20 * time.Millisecond
+	// Consumer.FetchBytes would send the same request, but allocates 24 MB for the replies.
+	prefix := strings.TrimSuffix(cmp.Or(c.cfg.APIPrefix, jetstream.DefaultAPIPrefix), ".")
+	subject := fmt.Sprintf("%s.CONSUMER.MSG.NEXT.%s.%s", prefix, c.cfg.Stream, c.cfg.Consumer)
+	request := fmt.Appendf(nil, `{"batch":1,"max_bytes":1,"expires":%d}`, lull)
 	for until, before := time.Now().Add(time.Second), int64(-1); time.Now().Before(until) && c.arrived.Load() != before; {
 		before = c.arrived.Load()
 		pause := time.After(lull)
-		if reply, err := c.consumer.FetchBytes(1, jetstream.FetchMaxWait(lull)); err == nil { // if the request fails, rely on the pause alone
-			<-reply.Messages()
-		}
+		_, _ = c.conn.Request(subject, request, time.Second) // if the request fails, rely on the pause alone
 		<-pause
 	}
 }
