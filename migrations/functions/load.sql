@@ -31,7 +31,7 @@ BEGIN
 	END IF;
 	SELECT f.ended <> '{}' OR f.attempts OR f.answers OR f.cursors OR f.other_consumers
 			OR EXISTS (SELECT FROM jetbox.running r WHERE r.message_id = ANY (early)) AS history,
-		EXISTS (SELECT FROM jetbox.start_check) AS checks
+		EXISTS (SELECT FROM jetbox.subject) OR EXISTS (SELECT FROM jetbox.subject_pause p WHERE p.until > clock_timestamp()) AS checks
 	INTO exist FROM jetbox.inbox_facts(consumer_name, ids, days) f;
 	IF exist.history AND early <> '{}' THEN
 		RETURN QUERY SELECT e.id, e.kind, 0, '', '', e.remaining, interval '0', '', '', 0::bigint, NULL::text[]
@@ -76,9 +76,9 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_s
 DECLARE
 	latest record;
 BEGIN
-	FOR latest IN SELECT k.id, k.copy, f.ctid FROM unnest(ids, copies) AS k (id, copy) CROSS JOIN LATERAL (
-		SELECT f.ctid FROM jetbox.failed_attempt f WHERE f.message_id = k.id AND f.retry_at IS NOT NULL AND jetbox.shares_history(consumer_name, f.consumer)
-		ORDER BY f.failed_at DESC, f.attempt LIMIT 1) f
+	FOR latest IN SELECT DISTINCT ON (f.message_id) f.message_id AS id, copies[array_position(ids, f.message_id)] AS copy, f.ctid
+		FROM jetbox.failed_attempt f WHERE f.message_id = ANY (ids) AND f.retry_at IS NOT NULL AND jetbox.shares_history(consumer_name, f.consumer)
+		ORDER BY f.message_id, f.failed_at DESC, f.attempt
 	LOOP
 		UPDATE jetbox.failed_attempt SET claimed_by = latest.copy, claimed_at = clock_timestamp() WHERE ctid = (
 			SELECT f.ctid FROM jetbox.failed_attempt f WHERE f.ctid = latest.ctid

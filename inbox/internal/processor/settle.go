@@ -133,10 +133,9 @@ func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction,
 // other transaction has finished a message that is about to become a dead letter. Together, these ensure that a message
 // gets only one final outcome.
 func (p *Processor) recordEnds(b *pgx.Batch, s *settlement) {
-	p.Inbox.ExcludeAnswers(b, delivery.Those(slices.Concat(s.done, s.failed), mayMissAnswer))
+	p.Inbox.Record(b, s.done, delivery.Those(slices.Concat(s.done, s.failed), mayMissAnswer)...)
 	// Refused messages are not checked, because the inbox may have no partition for them.
 	p.Inbox.Check(b, delivery.Those(s.dead, wasAttempted))
-	p.Inbox.Record(b, s.done)
 	p.Inbox.Await(b, s.awaiting)
 }
 

@@ -66,7 +66,7 @@ func (q *Queue) UseWindows() { q.windowed = true }
 func keyOf(d *delivery.Delivery) string {
 	if d.Handler != nil && d.Handler.Outside && (d.HasTurn() && !d.WithoutRule || d.Env.Key == "") {
 		// The prefix prevents collisions with message keys, which never contain control characters.
-		return "\x00" + d.Env.ID.String()
+		return "\x00" + string(d.Env.ID[:])
 	}
 	return d.Env.Key
 }

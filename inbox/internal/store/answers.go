@@ -91,8 +91,12 @@ const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
 // answers are blocked until the transaction has ended.
 func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	if len(ds) > 0 {
-		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Lineage }))
+		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), lineages(ds))
 	}
+}
+
+func lineages(ds []*delivery.Delivery) []*string {
+	return delivery.Column(ds, func(d *delivery.Delivery) *string { return d.Lineage })
 }
 
 // MissedAnswer reports whether a transaction has failed because of an answer that the worker had not seen.

@@ -36,11 +36,12 @@ type Worker struct {
 // INSERT must fail, so that the effects are rolled back.
 //
 // The statement runs even if there are no messages to record, because it fires the trigger commit_durably, which makes
-// the COMMIT durable.
+// the COMMIT durable. The condition is always true. It makes Postgres call exclude_answers once, before it inserts any row.
 const recordSQL = `
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, ended_as)
 SELECT id, $1, jetbox.inbox_day(id), subject, result::json, ended_as
-FROM unnest($2::uuid[], $3::text[], $4::text[], $5::text[]) AS k (id, subject, result, ended_as) ORDER BY id`
+FROM unnest($2::uuid[], $3::text[], $4::text[], $5::text[]) AS k (id, subject, result, ended_as)
+WHERE (SELECT count(jetbox.exclude_answers($1, $6, $7)) WHERE $6 <> '{}') >= 0 ORDER BY id`
 
 var declined = "declined"
 
@@ -50,8 +51,8 @@ var declined = "declined"
 const sharedSQL = `SELECT jetbox.record_for_others($1, $2, NULL, $3)`
 
 // Record inserts the IDs and results of processed messages. It fails if another transaction has already recorded one of
-// them.
-func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery) {
+// them. The same statement first applies [Store.ExcludeAnswers] to unanswered.
+func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery, unanswered ...*delivery.Delivery) {
 	if shared := delivery.Those(ds, func(d *delivery.Delivery) bool { return d.Shared }); len(shared) > 0 {
 		b.Queue(sharedSQL, s.Consumer, delivery.IDs(shared), delivery.Column(shared, (*delivery.Delivery).Subject))
 	}
@@ -62,7 +63,7 @@ func (s Store) Record(b *pgx.Batch, ds []*delivery.Delivery) {
 		}
 		return nil
 	})
-	b.Queue(recordSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, (*delivery.Delivery).Subject), results, ends)
+	b.Queue(recordSQL, s.Consumer, delivery.IDs(ds), delivery.Column(ds, (*delivery.Delivery).Subject), results, ends, delivery.IDs(unanswered), lineages(unanswered))
 }
 
 // Statements for the savepoint in the worker's transactions. Only the latest savepoint is ever used.
