@@ -92,15 +92,15 @@ func newRoute(t *testing.T, name string) way {
 
 func routeOn(t testing.TB, nc *nats.Conn, js jetstream.JetStream, name string) way {
 	t.Helper()
-	switch name {
-	case "plain":
-		return &plainRoute{js: js}
-	case "atomic":
-		return &atomicRoute{js: js, most: atomicRows}
-	}
-	fast, err := newFastRoute(nc, Home{})
+	in, err := newInbox(nc, Home{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return fast
+	switch name {
+	case "plain":
+		return &plainRoute{inbox: in}
+	case "atomic":
+		return &atomicRoute{js: js, most: atomicRows}
+	}
+	return &fastRoute{in}
 }

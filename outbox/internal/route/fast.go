@@ -2,28 +2,19 @@ package route
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 // fastRoute is a client of fast-ingest batches (ADR-50, server 2.14 and newer). It does not wait for each ack. The
 // server stops at the first gap or error, so it always stores the first part, in order.
 //
 // The protocol lives in reply subjects: <inbox>.<batch>.<flow>.fail.<i>.<op>.$FI.
-type fastRoute struct {
-	nc      *nats.Conn
-	home    Home
-	inbox   string
-	replies chan *nats.Msg
-	acks    *nats.Subscription
-}
+type fastRoute struct{ *inbox }
 
 const (
 	// fastFlow is how many messages the server may store before it acks, and fastWindow how many may be
@@ -32,22 +23,13 @@ const (
 	fastWindow = 2000
 )
 
-// newFastRoute subscribes to the replies until acks are unsubscribed.
-func newFastRoute(nc *nats.Conn, home Home) (f *fastRoute, err error) {
-	f = &fastRoute{nc: nc, home: home, inbox: nc.NewInbox(), replies: make(chan *nats.Msg, 1024)}
-	if f.acks, err = nc.ChanSubscribe(f.inbox+".>", f.replies); err != nil {
-		return nil, fmt.Errorf("subscribe to acknowledgements: %w", err)
-	}
-	return f, nil
-}
-
 func (*fastRoute) String() string { return "fast" }
 
 func (f *fastRoute) publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq uint64, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, 2*ackTimeout, errors.New("timed out waiting for an acknowledgement"))
+	ctx, cancel := context.WithTimeoutCause(ctx, 2*ackTimeout, errNoAck)
 	defer cancel()
 	// The server knows a batch by this token alone. With an old one, the open batch of another session would go on.
-	b := &fastBatch{route: f, prefix: f.inbox + "." + rand.Text() + "."}
+	b := &fastBatch{route: f, prefix: f.newPrefix()}
 	if err := b.send(ctx, msgs); err != nil {
 		return min(max(b.acked, b.count), len(msgs)), b.seq, fmt.Errorf("fast batch: %w", err)
 	}
@@ -114,22 +96,9 @@ func (b *fastBatch) receive(ctx context.Context) error {
 
 // reply reads an ack, a gap, an error about one message, or the terminal ack, which has no type.
 func (b *fastBatch) reply(data []byte) {
-	var r struct {
-		Type  string              `json:"type"`
-		Error *jetstream.APIError `json:"error"`
-		Seq   uint64              `json:"seq"`
-		Count int                 `json:"count"`
-		Batch string              `json:"batch"`
-
-		Stream string `json:"stream"`
-		Domain string `json:"domain"`
-	}
-	if len(data) == 0 {
-		b.err, b.ended = nats.ErrNoResponders, true // no stream listens: a 503 without a body
-		return
-	}
-	if err := json.Unmarshal(data, &r); err != nil {
-		b.err, b.ended = fmt.Errorf("unexpected reply: %w", err), true
+	r, err := parseReply(data)
+	if err != nil {
+		b.err, b.ended = err, true
 		return
 	}
 	switch {

@@ -1,20 +1,23 @@
 package route
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"strconv"
+	"strings"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // plainRoute publishes to any server, with many messages in flight, but never two of one key: so it keeps their order.
+// It is the only way that works if other streams acknowledge the messages too.
 type plainRoute struct {
-	js    jetstream.JetStream
-	home  Home
-	fresh int // messages that the stream did not have before
+	*inbox
+	fresh    int   // messages that the stream did not have before
+	stranger error // set once another stream has acknowledged a message
 }
 
 // plainWindow is how many messages may be in flight.
@@ -35,32 +38,61 @@ func independent(msgs []*nats.Msg) int {
 	return len(msgs)
 }
 
-// publish waits for every ack, and reports how many messages were stored before the first that was not.
+// publish reports how many messages were stored before the first that was not.
 func (p *plainRoute) publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq uint64, err error) {
-	futures := make([]jetstream.PubAckFuture, 0, plainWindow)
-	for _, m := range msgs[:independent(msgs)] {
-		f, refused := p.js.PublishMsgAsync(m, jetstream.WithRetryAttempts(0), jetstream.WithStallWait(ackTimeout))
-		if refused != nil {
-			err = fmt.Errorf("publish: %w", refused)
+	prefix := p.newPrefix()
+	var sent []string // the reply subjects
+	for i, m := range msgs[:independent(msgs)] {
+		to := prefix + strconv.Itoa(i)
+		if err = p.nc.PublishMsg(&nats.Msg{Subject: m.Subject, Reply: to, Header: m.Header, Data: m.Data}); err != nil {
 			break
 		}
-		futures = append(futures, f)
+		sent = append(sent, to)
 	}
-	for i, f := range futures {
-		select { // New has set a time limit for each ack
-		case ack := <-f.Ok():
-			if err := p.home.check(ack.Stream, ack.Domain); err != nil {
-				return i, seq, err
+	ctx, cancel := context.WithTimeoutCause(ctx, ackTimeout, errNoAck)
+	defer cancel()
+	results := make(map[string]*result, len(sent)) // by reply subject, because replies can arrive in any order
+	for i, to := range sent {
+		for results[to] == nil {
+			select {
+			case m := <-p.replies:
+				if strings.HasPrefix(m.Subject, prefix) && results[m.Subject] == nil {
+					results[m.Subject] = p.read(m.Data)
+				}
+			case <-ctx.Done():
+				results[to] = &result{err: context.Cause(ctx)}
 			}
-			seq = max(seq, ack.Sequence)
-			if !ack.Duplicate {
-				p.fresh++
-			}
-		case err := <-f.Err():
-			return i, seq, fmt.Errorf("publish: %w", err)
-		case <-ctx.Done():
-			return i, seq, fmt.Errorf("publish: %w", context.Cause(ctx))
+		}
+		r := results[to]
+		if r.err != nil {
+			return i, seq, fmt.Errorf("publish: %w", r.err)
+		}
+		seq = max(seq, r.Seq)
+		if !r.Duplicate {
+			p.fresh++
 		}
 	}
-	return len(futures), seq, err
+	return len(sent), seq, err
+}
+
+// result is the outcome of publishing one message.
+type result struct {
+	reply
+	err error
+}
+
+// read returns nil if the reply is from another stream.
+func (p *plainRoute) read(data []byte) *result {
+	r, err := parseReply(data)
+	if r.Error != nil {
+		err = r.Error
+	}
+	if err != nil { // an error reply has no domain, and does not always name the stream
+		r.Stream, r.Domain = cmp.Or(r.Stream, p.home.Stream), p.home.Domain
+	}
+	if stranger := p.home.check(r.Stream, r.Domain); stranger != nil {
+		p.stranger = stranger
+		return nil
+	}
+	return &result{r, err}
 }

@@ -44,10 +44,6 @@ type Route struct {
 	// limits is refused as a whole, also by an empty stream, and what a full stream refuses is sent in vain.
 	room int
 
-	nc   *nats.Conn
-	home Home
-	only *homeRoute // the only way, as other streams acknowledge the messages too; else nil
-
 	// Dropped is called when the server refuses a way that the stream's configuration allows.
 	Dropped func(way string, err error)
 }
@@ -69,19 +65,18 @@ const (
 
 // New returns the route to a stream that exists, as its configuration says. Domain is that of its JetStream.
 func New(nc *nats.Conn, cfg jetstream.StreamConfig, domain string) (*Route, error) {
-	js, err := jetstream.New(nc,
-		jetstream.WithPublishAsyncMaxPending(plainWindow),
-		jetstream.WithPublishAsyncTimeout(ackTimeout))
+	js, err := jetstream.New(nc)
 	if err != nil {
 		return nil, fmt.Errorf("open JetStream: %w", err)
 	}
 	home := Home{Stream: cfg.Name, Domain: domain}
-	r := &Route{plain: &plainRoute{js: js, home: home}, nc: nc, home: home}
+	in, err := newInbox(nc, home)
+	if err != nil {
+		return nil, err
+	}
+	r := &Route{plain: &plainRoute{inbox: in}, Dropped: func(string, error) {}}
 	if cfg.AllowBatchPublish {
-		fast, err := newFastRoute(nc, home)
-		if err != nil {
-			return nil, err
-		}
+		fast := &fastRoute{in}
 		r.bulk, r.fast = append(r.bulk, &measured{way: fast}), fast
 		if cfg.Replicas > 1 {
 			r.doubt = fastWindow + plainWindow
@@ -93,22 +88,13 @@ func New(nc *nats.Conn, cfg jetstream.StreamConfig, domain string) (*Route, erro
 	return r, nil
 }
 
-// Close ends the subscriptions to the server's acks.
+// Close ends the subscription to the server's acks.
 func (r *Route) Close() {
-	r.plain.js.CleanupPublisher()
-	if fast, ok := r.fast.(*fastRoute); ok {
-		_ = fast.acks.Unsubscribe() // or the connection is closed, which is as good
-	}
-	if r.only != nil {
-		_ = r.only.acks.Unsubscribe()
-	}
+	_ = r.plain.acks.Unsubscribe() // or the connection is closed, which is as good
 }
 
 // String names the batches in use, or plain.
 func (r *Route) String() string {
-	if r.only != nil {
-		return r.only.String()
-	}
 	if len(r.bulk) == 0 {
 		return r.plain.String()
 	}
@@ -126,14 +112,8 @@ func (r *Route) Publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq 
 	if r.room > 0 {
 		msgs = msgs[:min(len(msgs), r.room)]
 	}
-	if r.only != nil {
-		stored, seq, err = r.only.publish(ctx, msgs)
-	} else {
-		stored, seq, err = r.publish(ctx, msgs)
-	}
+	stored, seq, err = r.publish(ctx, msgs)
 	switch {
-	case errors.Is(err, errStranger):
-		return stored, seq, r.keepHome(msgs[stored:], err)
 	case Classify(err) == BackPressure:
 		withoutBatch(msgs[stored:])
 		r.room = max(stored, leastRoom)
@@ -145,17 +125,11 @@ func (r *Route) Publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq 
 	return stored, seq, err
 }
 
-// keepHome has the messages that follow published until the right stream acknowledges them. It may have stored these, and knows
-// their IDs.
-func (r *Route) keepHome(msgs []*nats.Msg, why error) (err error) {
-	withoutBatch(msgs)
-	if r.only, err = newHomeRoute(r.nc, r.home); err == nil && r.Dropped != nil {
-		r.Dropped("all batches", why)
-	}
-	return err
-}
-
 func (r *Route) publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq uint64, err error) {
+	if r.plain.stranger != nil && len(r.bulk) > 0 { // the acks of batches are unreliable if another stream sends them too
+		r.bulk = nil
+		r.Dropped("all batches", r.plain.stranger)
+	}
 	ways := r.bulk
 	if r.doubt > 0 {
 		ways = slices.DeleteFunc(slices.Clone(ways), func(m *measured) bool { return m.way == r.fast })
@@ -176,9 +150,10 @@ func (r *Route) publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq 
 	dropped := takesNoBatches(err)
 	if dropped { // go on without this way
 		r.bulk, r.used = slices.DeleteFunc(r.bulk, func(m *measured) bool { return m == best }), nil
-		if r.Dropped != nil {
-			r.Dropped(best.String(), err)
-		}
+		r.Dropped(best.String(), err)
+	}
+	if errors.Is(err, errStranger) { // the right stream may have stored these messages, and then knows their IDs
+		r.plain.stranger, dropped = err, true
 	}
 	if class := Classify(err); dropped || class == BadMessage || class == WholeBatch {
 		withoutBatch(msgs[stored:])

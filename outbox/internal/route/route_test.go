@@ -108,7 +108,7 @@ func TestRoute_SendsNothingInDoubtByAFastBatch(t *testing.T) {
 				}
 				rest = rest[n:]
 			}
-			fast, atomic := &timed{name: "fast"}, &counting{way: &atomicRoute{js: plain.js, most: atomicRows}}
+			fast, atomic := &timed{name: "fast"}, &counting{way: newRoute(t, "atomic")}
 			r := &Route{plain: plain, bulk: []*measured{{way: fast}}, fast: fast, doubt: doubt}
 			if batches {
 				r.bulk = append(r.bulk, &measured{way: atomic, cost: atomicStart / bulkSize})
