@@ -30,20 +30,16 @@ func newSubscriptions() subscriptions {
 
 // Subscription holds the metrics of one subscription.
 type Subscription struct {
-	relay  *Relay
+	Imported prometheus.Counter
+	Rejected prometheus.Counter // the events that have become dead letters
+	subscriptions
 	stream string
 }
 
 // Subscription returns the metrics of the subscription to stream.
-func (m *Relay) Subscription(stream string) Subscription { return Subscription{m, stream} }
-
-// Imported adds events to the counter.
-func (s Subscription) Imported(events int) {
-	s.relay.subscriptions.imported.WithLabelValues(s.stream).Add(float64(events))
+func (m *Relay) Subscription(stream string) Subscription {
+	return Subscription{m.subscriptions.imported.WithLabelValues(stream), m.Dead, m.subscriptions, stream}
 }
-
-// Rejected counts an event that has become a dead letter.
-func (s Subscription) Rejected() { s.relay.Dead.Inc() }
 
 // Progress is the measured state of a subscription.
 type Progress struct {
@@ -54,20 +50,19 @@ type Progress struct {
 
 // Measure updates the gauges.
 func (s Subscription) Measure(p Progress) {
-	m, number := s.relay.subscriptions, map[bool]float64{true: 1}
-	m.lag.WithLabelValues(s.stream).Set(float64(p.Lag))
-	m.lagAge.WithLabelValues(s.stream).Set(p.Behind.Seconds())
-	m.stalled.WithLabelValues(s.stream).Set(number[p.Stalled])
+	number := map[bool]float64{true: 1}
+	s.lag.WithLabelValues(s.stream).Set(float64(p.Lag))
+	s.lagAge.WithLabelValues(s.stream).Set(p.Behind.Seconds())
+	s.stalled.WithLabelValues(s.stream).Set(number[p.Stalled])
 	// A gap that was found earlier must still be reported when the subscription stops for a different reason.
-	if hasGap := m.hasGap.WithLabelValues(s.stream); p.Gap || p.Reading {
+	if hasGap := s.hasGap.WithLabelValues(s.stream); p.Gap || p.Reading {
 		hasGap.Set(number[p.Gap])
 	}
 }
 
 // Remove removes the gauges when the relay is no longer the leader.
 func (s Subscription) Remove() {
-	m := s.relay.subscriptions
-	for _, gauge := range []*prometheus.GaugeVec{m.lag, m.lagAge, m.hasGap, m.stalled} {
+	for _, gauge := range []*prometheus.GaugeVec{s.lag, s.lagAge, s.hasGap, s.stalled} {
 		gauge.DeleteLabelValues(s.stream)
 	}
 }

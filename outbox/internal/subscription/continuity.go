@@ -54,7 +54,7 @@ func (im *Importer) locate(ctx context.Context, stream jetstream.Stream) error {
 		// If the stream has messages, leave the gap marked as accepted, because more of them may expire before the subscription
 		// reads the first one.
 		next.GapAccepted = info.State.Msgs > 0
-		if !im.at.gapUntil.IsZero() {
+		if im.at.hasGap {
 			log.LogAttrs(ctx, slog.LevelWarn, "the subscription is skipping the missing events, because an operator has accepted the gap")
 		}
 	case b.replaced && info.TimeStamp.Sub(info.Created) < replayGrace:

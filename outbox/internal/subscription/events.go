@@ -144,7 +144,7 @@ func isRefusal(err error) bool {
 
 func (im *Importer) insert(ctx context.Context, next position, events []event) error {
 	var b pgx.Batch // the statements of a batch run in one implicit transaction
-	next.GapAccepted, next.gapUntil = false, time.Time{}
+	next.GapAccepted, next.hasGap = false, false
 	if len(events) > 0 {
 		var columns enqueue.Columns
 		sql := insertSQL
@@ -164,8 +164,8 @@ func (im *Importer) insert(ctx context.Context, next position, events []event) e
 		return fmt.Errorf("import events: %w", explain(err))
 	}
 	im.at = next
-	im.Metrics.Imported(len(events))
-	im.Reading(next)
+	im.Metrics.Imported.Add(float64(len(events)))
+	im.noteProgress(ctx, next)
 	return nil
 }
 
@@ -180,7 +180,7 @@ func (im *Importer) reject(ctx context.Context, e event, refusal error) error {
 		// The error's text is not stored, because it may quote the event.
 		reason += ", because its subject, key or headers are not valid text"
 	}
-	e.at.GapAccepted, e.at.gapUntil = false, time.Time{}
+	e.at.GapAccepted, e.at.hasGap = false, false
 	err := pgx.BeginFunc(ctx, im.Conn, func(tx pgx.Tx) error {
 		var b pgx.Batch
 		im.queueMove(&b, e.at)
@@ -196,8 +196,8 @@ func (im *Importer) reject(ctx context.Context, e event, refusal error) error {
 		return fmt.Errorf("reject an event: %w", err)
 	}
 	im.at = e.at
-	im.Metrics.Rejected()
-	im.Reading(im.at)
+	im.Metrics.Rejected.Inc()
+	im.noteProgress(ctx, im.at)
 	im.Log.LogAttrs(ctx, slog.LevelError, "an event became a dead letter", slog.String("message_id", e.ID.String()), slog.String("reason", reason))
 	return nil
 }

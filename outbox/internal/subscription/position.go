@@ -24,7 +24,8 @@ type position struct {
 	Subjects                  []string
 	Cutoffs                   []cutoff
 
-	createdAt, gapUntil time.Time
+	createdAt time.Time
+	hasGap    bool
 }
 
 // advance moves p to the message that meta describes. CompleteUntil advances only if that message is the last one in
@@ -61,23 +62,19 @@ func Declare(ctx context.Context, db database.DB, streams []string) error {
 }
 
 const loadSQL = `
-SELECT incarnation, sequence, stored_at, complete_until, newest_id_at, lag, gap_accepted, created_at, gap_until, subjects, cutoffs, holes_until, expected
+SELECT incarnation, sequence, stored_at, complete_until, newest_id_at, lag, gap_accepted, created_at, gap_until IS NOT NULL, subjects, cutoffs, holes_until, expected
 FROM jetbox.subscription WHERE stream = $1`
 
 func (im *Importer) load(ctx context.Context) error {
 	p := &im.at
-	var gapUntil *time.Time
 	err := im.Conn.QueryRow(ctx, loadSQL, im.Stream).
-		Scan(&p.Incarnation, &p.Sequence, &p.StoredAt, &p.CompleteUntil, &p.NewestIDAt, &p.Lag, &p.GapAccepted, &p.createdAt, &gapUntil, &p.Subjects, &p.Cutoffs,
+		Scan(&p.Incarnation, &p.Sequence, &p.StoredAt, &p.CompleteUntil, &p.NewestIDAt, &p.Lag, &p.GapAccepted, &p.createdAt, &p.hasGap, &p.Subjects, &p.Cutoffs,
 			&p.HolesUntil, &p.Expected)
 	if errors.Is(err, pgx.ErrNoRows) { // the tables were emptied
 		return errors.Join(database.Exec(ctx, im.Conn, "declare the subscription", `INSERT INTO jetbox.subscription (stream) VALUES ($1)`, im.Stream), errMoved)
 	}
 	if err != nil {
 		return fmt.Errorf("load the position: %w", err)
-	}
-	if gapUntil != nil {
-		p.gapUntil = *gapUntil
 	}
 	return nil
 }

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -41,48 +40,7 @@ type Runner struct {
 	problem    error // the problem that has been reported since the subscription made progress
 }
 
-// Run imports events until ctx is done.
-func (r *Runner) Run(ctx context.Context) {
-	r.progressed, r.readUntil = time.Now(), time.Now()
-	r.Metrics.Measure(metrics.Progress{})
-	defer r.Metrics.Remove()
-	var watching sync.WaitGroup
-	defer watching.Wait()
-	watching.Go(func() { r.watch(ctx) })
-	pause := backoff.NewExponentialBackOff()
-	pause.InitialInterval, pause.MaxInterval = 50*time.Millisecond, 5*time.Second
-	for ; ctx.Err() == nil; wait.Sleep(ctx, pause.NextBackOff()) {
-		if r.runOnce(ctx) {
-			pause.Reset()
-		}
-	}
-}
-
-// runOnce runs an importer until it fails, and records why. It reports whether the importer made any progress.
-func (r *Runner) runOnce(ctx context.Context) (progressed bool) {
-	im := &Importer{Config: r.Config, Log: r.Log, Metrics: r.Metrics, Behind: r.noteLag, Troubled: r.hasProblem}
-	im.Reading = func(at position) {
-		progressed = true
-		r.noteProgress(ctx, at)
-	}
-	conn, err := r.Connect(ctx)
-	if err == nil {
-		defer closeSoon(ctx, conn)
-		im.Conn = conn
-		err = im.Run(ctx)
-	}
-	if ctx.Err() == nil && r.noteError(ctx, err) && conn != nil && !conn.IsClosed() {
-		r.record(ctx, conn)
-	}
-	return progressed
-}
-
-func closeSoon(ctx context.Context, conn *pgx.Conn) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-	defer cancel()
-	_ = conn.Close(ctx) // the server notices a closed socket too
-}
-
+// hasProblem reports whether a problem has been recorded, which only saving the position clears.
 func (r *Runner) hasProblem() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -96,6 +54,7 @@ func (r *Runner) noteLag(at position) {
 	r.lag, r.readUntil = at.Lag, at.readUntil()
 }
 
+// noteProgress records that the importer has advanced, or has found itself at the end of the stream.
 func (r *Runner) noteProgress(ctx context.Context, at position) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -164,7 +123,7 @@ func (r *Runner) watch(ctx context.Context) {
 			limited, cancel := context.WithTimeout(ctx, checkEvery)
 			if conn, err := r.Connect(limited); err == nil { // the importer reports an unreachable database
 				r.record(limited, conn)
-				closeSoon(ctx, conn)
+				_ = database.Close(ctx, conn) // the server notices a closed socket too
 			}
 			cancel()
 		}

@@ -6,21 +6,56 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
+	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 )
 
-// Run imports events until ctx is done or an error occurs.
-func (im *Importer) Run(ctx context.Context) (err error) {
+// Run imports events until ctx is done.
+func (r *Runner) Run(ctx context.Context) {
+	r.progressed, r.readUntil = time.Now(), time.Now()
+	r.Metrics.Measure(metrics.Progress{})
+	defer r.Metrics.Remove()
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { r.watch(ctx) })
+	pause := backoff.NewExponentialBackOff()
+	pause.InitialInterval, pause.MaxInterval = 50*time.Millisecond, 5*time.Second
+	for ; ctx.Err() == nil; wait.Sleep(ctx, pause.NextBackOff()) {
+		if r.runOnce(ctx) {
+			pause.Reset()
+		}
+	}
+}
+
+// runOnce runs an importer until it fails, and records why. It reports whether the importer made any progress.
+func (r *Runner) runOnce(ctx context.Context) (progressed bool) {
+	before := r.progressed // only this goroutine changes it
+	conn, err := r.Connect(ctx)
+	if err == nil {
+		defer func() { _ = database.Close(ctx, conn) }() // the server notices a closed socket too
+		err = (&Importer{Runner: r, Conn: conn}).run(ctx)
+	}
+	if ctx.Err() == nil && r.noteError(ctx, err) && conn != nil && !conn.IsClosed() {
+		r.record(ctx, conn)
+	}
+	return r.progressed.After(before)
+}
+
+// run imports events until ctx is done or an error occurs.
+func (im *Importer) run(ctx context.Context) (err error) {
 	if err := im.load(ctx); err != nil {
 		return err
 	}
-	im.Behind(im.at)
+	im.noteLag(im.at)
 	if im.imports, err = im.wanted(ctx); err != nil {
 		return err
 	}
@@ -38,9 +73,9 @@ func (im *Importer) Run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	im.measure(stream.CachedInfo())
+	im.measureLag(stream.CachedInfo())
 	if err := im.locate(ctx, stream); err != nil {
-		im.Behind(im.at)
+		im.noteLag(im.at)
 		return err
 	}
 	return im.read(ctx, js, stream)
@@ -55,10 +90,10 @@ func Explain(nc *nats.Conn, err error) error {
 	return err
 }
 
-// measure reports how many messages the stream has beyond the position.
-func (im *Importer) measure(info *jetstream.StreamInfo) {
+// measureLag reports how many messages the stream has beyond the position.
+func (im *Importer) measureLag(info *jetstream.StreamInfo) {
 	im.at.Lag = min(info.State.Msgs, info.State.LastSeq-min(info.State.LastSeq, im.at.Sequence))
-	im.Behind(im.at)
+	im.noteLag(im.at)
 }
 
 // Open returns the stream if it is suitable for a subscription.
@@ -165,7 +200,7 @@ func (im *Importer) check(ctx context.Context, js jetstream.JetStream, starting 
 	if err != nil {
 		return err
 	}
-	im.measure(info)
+	im.measureLag(info)
 	justArrived := info.State.LastSeq > im.at.Sequence && (starting || info.TimeStamp.Sub(info.State.LastTime) < checkEvery)
 	if streams.Incarnation(info).UnixNano() != im.at.Incarnation || (info.State.LastSeq != im.at.Sequence || im.at.Expected > 0) && !justArrived {
 		return ErrInterrupted
@@ -173,8 +208,8 @@ func (im *Importer) check(ctx context.Context, js jetstream.JetStream, starting 
 	if justArrived {
 		return nil
 	}
-	if !starting && !im.Troubled() && info.TimeStamp.Sub(im.at.CompleteUntil) < saveEvery {
-		im.Reading(im.at)
+	if !starting && !im.hasProblem() && info.TimeStamp.Sub(im.at.CompleteUntil) < saveEvery {
+		im.noteProgress(ctx, im.at)
 		return nil
 	}
 	next := im.at

@@ -10,13 +10,10 @@ package subscription
 
 import (
 	"errors"
-	"log/slog"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
-
-	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 )
 
 // Config describes a subscription. Its fields are those of outbox.Subscription.
@@ -31,14 +28,8 @@ type Config struct {
 
 // Importer imports the events of one subscription until an error occurs.
 type Importer struct {
-	Config
-	Conn    *pgx.Conn
-	Log     *slog.Logger
-	Metrics metrics.Subscription
-	Reading func(position) // called when the importer has advanced, or has found itself at the end of the stream
-	Behind  func(position) // called when the importer has measured its lag without advancing
-	// Troubled reports whether a problem has been recorded, which only saving the position clears.
-	Troubled func() bool
+	*Runner
+	Conn *pgx.Conn
 
 	at      position
 	imports []string // the configured Subjects, plus the subjects that standbys have requested
