@@ -2,6 +2,7 @@ package repair
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/google/uuid"
 
@@ -14,20 +15,14 @@ import (
 // that was rejected.
 type Discarded map[uuid.UUID]int64
 
-const discardedSQL = `SELECT message_id, outbox_id FROM jetbox.discarded_rows()`
+const discardedSQL = `SELECT coalesce(json_object_agg(message_id, outbox_id), '{}') FROM jetbox.discarded_rows()`
 
 // ReadDiscarded returns all discarded messages that the relay had rejected.
-func ReadDiscarded(ctx context.Context, db database.Querier) (Discarded, error) {
-	type row struct {
-		MessageID uuid.UUID
-		OutboxID  int64
+func ReadDiscarded(ctx context.Context, db database.DB) (d Discarded, err error) {
+	if err := db.QueryRow(ctx, discardedSQL).Scan(&d); err != nil {
+		return nil, fmt.Errorf("read the discarded messages: %w", err)
 	}
-	rows, err := database.Collect[row](ctx, db, "read the discarded messages", discardedSQL)
-	discarded := make(Discarded, len(rows))
-	for _, r := range rows {
-		discarded[r.MessageID] = r.OutboxID
-	}
-	return discarded, err
+	return d, nil
 }
 
 // LeaveOut removes the discarded rows from b. A message that was enqueued again under the same ID is kept.

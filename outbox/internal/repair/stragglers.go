@@ -33,8 +33,8 @@ type Stragglers struct {
 const stragglersSQL = `
 WITH inbox AS MATERIALIZED (
 	SELECT min(w) AS first_day FROM jetbox.inbox_weeks() w
-), mark AS MATERIALIZED (
-	SELECT * FROM unnest(@subjects::text[], @except::text[], @snapshots::text[]::pg_snapshot[], @forgotten::boolean[]) AS m (subjects, but, snap, forgotten)
+), mark (subjects, but, snap, forgotten) AS MATERIALIZED (
+	SELECT * FROM jsonb_to_recordset(@marks) AS m ("Subjects" text, "Except" text, "Snapshot" pg_snapshot, "OnlyForgotten" boolean)
 ), open AS MATERIALIZED (
 	SELECT o.*, coalesce(nullif(jetbox.inbox_day(o.message_id), '-infinity') < inbox.first_day, false) AS forgotten
 	FROM jetbox.outbox_%d o CROSS JOIN inbox
@@ -62,8 +62,7 @@ func (s Stragglers) Find(ctx context.Context, child int64, from, to uint32) ([]p
 	if err != nil || len(queues) == 0 {
 		return nil, err
 	}
-	args := marks.args()
-	args["queues"], args["consumer"], args["any"] = queues, "", true
+	args := pgx.StrictNamedArgs{"marks": marks, "queues": queues, "consumer": "", "any": true}
 	args["from"], args["to"] = pgtype.TID{BlockNumber: from, Valid: true}, pgtype.TID{BlockNumber: to, Valid: true}
 	type found struct {
 		partitions.Straggler

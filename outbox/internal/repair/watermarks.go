@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
@@ -20,22 +19,10 @@ import (
 // lookup in the inbox for each row, and they also cover two kinds of messages that the inbox has no record of: messages
 // for consumers without an inbox in this database, and messages that are older than the inbox's retention.
 type watermark struct {
-	subjects, except string // regular expressions; an empty except excludes nothing
-	onlyForgotten    bool   // the watermark applies only to messages that are older than the inbox's retention
+	Subjects, Except string // regular expressions; an empty Except excludes nothing
+	OnlyForgotten    bool   // the watermark applies only to messages that are older than the inbox's retention
 	batch            int64
-	snapshot         string // the rows that are visible in this snapshot were published in the watermark's batch or an earlier one
-}
-
-type watermarks []watermark
-
-func (ms watermarks) args() pgx.StrictNamedArgs {
-	var subjects, except, snapshots []string
-	var forgotten []bool
-	for _, m := range ms {
-		subjects, except, snapshots = append(subjects, m.subjects), append(except, m.except), append(snapshots, m.snapshot)
-		forgotten = append(forgotten, m.onlyForgotten)
-	}
-	return pgx.StrictNamedArgs{"subjects": subjects, "except": except, "snapshots": snapshots, "forgotten": forgotten}
+	Snapshot         string // the rows that are visible in this snapshot were published in the watermark's batch or an earlier one
 }
 
 // queue describes a work queue as it is recorded in Postgres.
@@ -52,7 +39,7 @@ UNION ALL
 SELECT name, takes, true, false, confirmed FROM jetbox.former_stream WHERE queue IS NOT FALSE`
 
 // watermarks returns the subjects of each work queue, as a regular expression, and the watermarks of all work queues.
-func (s Stragglers) watermarks(ctx context.Context) (subjects []string, all watermarks, err error) {
+func (s Stragglers) watermarks(ctx context.Context) (subjects []string, all []watermark, err error) {
 	queues, err := database.Collect[queue](ctx, s.Conn, "list work queues", queuesSQL)
 	if err != nil {
 		return nil, nil, err
@@ -80,22 +67,22 @@ type localConsumer struct {
 const localConsumersSQL = `
 SELECT name, coalesce(nullif(filters, '{}'), '{>}') AS filters, coalesce(confirmed, 0) AS confirmed FROM jetbox.consumer WHERE stream = $1`
 
-func (s Stragglers) watermarksOf(ctx context.Context, q queue) (watermarks, error) {
+func (s Stragglers) watermarksOf(ctx context.Context, q queue) ([]watermark, error) {
 	locals, err := database.Collect[localConsumer](ctx, s.Conn, "list consumers", localConsumersSQL, q.Name)
 	if err != nil {
 		return nil, err
 	}
 	// A message that has left the stream may have been purged rather than processed. If a local consumer takes its subject,
 	// the message counts as finished only once the relay has also compared it with the inbox.
-	var marks watermarks
+	var marks []watermark
 	var filters []string
 	for _, c := range locals {
 		filters = append(filters, c.Filters...)
 		marks = append(marks,
-			watermark{subjects: both(q.Takes, c.Filters), batch: min(q.Settled, c.Confirmed)},
-			watermark{subjects: both(q.Takes, c.Filters), batch: c.Confirmed, onlyForgotten: true})
+			watermark{Subjects: both(q.Takes, c.Filters), batch: min(q.Settled, c.Confirmed)},
+			watermark{Subjects: both(q.Takes, c.Filters), batch: c.Confirmed, OnlyForgotten: true})
 	}
-	marks = append(marks, watermark{subjects: q.Takes, except: streams.Pattern(filters), batch: q.Settled})
+	marks = append(marks, watermark{Subjects: q.Takes, Except: streams.Pattern(filters), batch: q.Settled})
 	if !q.Former {
 		foreign, err := s.foreignWatermarks(ctx, q, locals)
 		if err != nil {
@@ -104,7 +91,7 @@ func (s Stragglers) watermarksOf(ctx context.Context, q queue) (watermarks, erro
 		marks = append(marks, foreign...)
 	}
 	for i, m := range marks {
-		if marks[i].snapshot, err = ledger.Snapshot(ctx, s.Conn, q.Name, m.batch); err != nil {
+		if marks[i].Snapshot, err = ledger.Snapshot(ctx, s.Conn, q.Name, m.batch); err != nil {
 			return nil, err
 		}
 	}
@@ -124,7 +111,7 @@ const deliveredSQL = `SELECT coalesce(max(seq), 0) FROM jetbox.relay_batch WHERE
 
 // foreignWatermarks returns the progress of the consumers that have no inbox in this database. Postgres never learns when
 // such a consumer finishes a message, so a message counts as finished once it has been delivered.
-func (s Stragglers) foreignWatermarks(ctx context.Context, q queue, locals []localConsumer) (marks watermarks, err error) {
+func (s Stragglers) foreignWatermarks(ctx context.Context, q queue, locals []localConsumer) (marks []watermark, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	stream, err := s.JS.Stream(ctx, q.Name)
@@ -150,9 +137,9 @@ func (s Stragglers) foreignWatermarks(ctx context.Context, q queue, locals []loc
 	}
 	created := []int64{streams.Incarnation(info).UnixNano(), info.Created.UnixNano()}
 	for _, c := range consumers {
-		m, delivered := watermark{subjects: q.Takes}, c.Delivered.Stream
+		m, delivered := watermark{Subjects: q.Takes}, c.Delivered.Stream
 		if filters := streams.Filters(c.Config); len(filters) > 0 {
-			m.subjects = both(q.Takes, filters)
+			m.Subjects = both(q.Takes, filters)
 		}
 		if c.NumPending == 0 && delivered > 0 {
 			delivered = info.State.LastSeq
