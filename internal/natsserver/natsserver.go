@@ -35,7 +35,7 @@ type Server struct {
 
 	mu      sync.Mutex
 	running *server.Server // nil while the server is stopped
-	stop    func() error
+	unlock  func() error   // releases the data directory
 }
 
 // Start starts a server on the loopback interface that stores its data in dir. If port is 0, it reuses the previous
@@ -63,16 +63,6 @@ func (s *Server) URL() string {
 // Port returns the port that the server listens on.
 func (s *Server) Port() int { return s.options.Port }
 
-// Clients returns how many connections the server has.
-func (s *Server) Clients() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.running == nil {
-		return 0
-	}
-	return s.running.NumClients()
-}
-
 // Origin returns a human-readable description of the server.
 func (s *Server) Origin() string { return "NATS " + server.VERSION + ", embedded" }
 
@@ -87,9 +77,14 @@ func (s *Server) Start() error {
 	if s.running != nil {
 		return nil
 	}
-	if err := s.start(); err != nil {
+	unlock, err := datadir.Lock(filepath.Join(s.dir, lockFile))
+	if err != nil {
 		return fmt.Errorf("nats server: start: %w", err)
 	}
+	if s.running, err = run(s.options, func(slog.Level, string) {}); err != nil {
+		return errors.Join(fmt.Errorf("nats server: start: %w", err), unlock())
+	}
+	s.options.Port, s.unlock = s.running.Addr().(*net.TCPAddr).Port, unlock
 	return nil
 }
 
@@ -100,27 +95,10 @@ func (s *Server) Stop() error {
 	if s.running == nil {
 		return nil
 	}
+	shutdown(s.running)
 	s.running = nil
-	if err := s.stop(); err != nil {
+	if err := s.unlock(); err != nil {
 		return fmt.Errorf("nats server: stop: %w", err)
-	}
-	return nil
-}
-
-func (s *Server) start() error {
-	unlock, err := datadir.Lock(filepath.Join(s.dir, lockFile))
-	if err != nil {
-		return err
-	}
-	running, err := run(s.options, func(slog.Level, string) {})
-	if err != nil {
-		return errors.Join(err, unlock())
-	}
-	s.options.Port = running.Addr().(*net.TCPAddr).Port
-	s.running = running
-	s.stop = func() error {
-		shutdown(running)
-		return unlock()
 	}
 	return nil
 }
