@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"time"
 
@@ -99,11 +100,7 @@ func (m *Member) dial(here context.Context, at address, name, inboxPrefix string
 		conn.Close()
 		return nil, errMoved
 	}
-	for c := range m.conns {
-		if c.IsClosed() {
-			delete(m.conns, c)
-		}
-	}
+	maps.DeleteFunc(m.conns, func(c *nats.Conn, _ bool) bool { return c.IsClosed() })
 	m.conns[conn] = true
 	if m.unreachable != nil {
 		m.unreachable = nil
