@@ -51,20 +51,20 @@ func (u *upkeep) duties() []*duty {
 		{name: "write the configuration", every: lookEvery, do: u.settings.writeRest, last: began},
 		{name: "remove the rules of stopped processes", every: lookEvery, do: u.dropStandbyRules, last: began},
 		{name: "undo the changes of stopped programs", every: lookEvery, atRest: time.Minute, do: u.settings.reclaim, last: began},
-		{name: "check the streams", every: time.Minute, do: u.checkStreams, last: began},
-		{name: "enable batch publishing", every: time.Minute, do: u.allowBatches, last: began.Add(lookEvery - time.Minute)},
+		{name: "check the streams", every: time.Minute, do: u.eachStream(u.checkStream), last: began},
+		{name: "enable batch publishing", every: time.Minute, do: u.eachStream(u.allowBatches), last: began.Add(lookEvery - time.Minute)},
 		{name: "check for lost messages", every: lookEvery, atRest: time.Minute, do: u.lookForLosses, last: began},
-		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.endDropped, last: began},
-		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.noteUnhandled, last: began},
+		{name: "record expired messages", every: lookEvery, atRest: time.Minute, do: u.eachStream(u.endDropped), last: began},
+		{name: "look for subjects without a handler", every: lookEvery, atRest: time.Minute, do: u.eachStream(u.noteUnhandled), last: began},
 		{name: "release the limits of paused queues", every: lookEvery, atRest: time.Minute, do: (&turns.PausedQueues{Conn: u.conn}).Release, last: began},
 		{name: "record the backlog", every: lookEvery, do: (&backlogSampler{upkeep: u}).sample, last: began},
 		{name: "retry the messages without a stream", every: time.Hour, do: u.retryStreamless},
-		{name: "check whether streams have gained subjects", every: lookEvery, do: u.retryRefused, last: began},
-		{name: "look for subscribers", every: lookEvery, do: u.noteEvents, last: began},
-		{name: "delete undeclared streams", every: time.Minute, do: u.RemovePast, last: began},
-		{name: "delete unused payloads", every: time.Minute, do: u.sweepPayloads, last: began},
+		{name: "check whether streams have gained subjects", every: lookEvery, do: u.eachStream(u.retryRefused), last: began},
+		{name: "look for subscribers", every: lookEvery, do: u.eachStream(u.noteEvents), last: began},
+		{name: "delete undeclared streams", every: time.Minute, do: u.removePast, last: began},
+		{name: "delete unused payloads", every: time.Minute, do: u.exec(sweepPayloadsSQL), last: began},
 		{name: "clean up the outbox", every: time.Minute, atRest: hourly, do: u.tidy},
-		{name: "maintain the inbox", every: hourly, do: u.keepInbox},
+		{name: "maintain the inbox", every: hourly, do: u.exec(keepInboxSQL)},
 	}
 }
 
@@ -77,7 +77,7 @@ func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 		{name: "remove the schedules of stopped processes", do: u.settings.dropObsoleteSchedules}, // their handlers may be gone
 		{name: "enqueue scheduled messages", do: u.enqueueDue},
 		{name: "check batches", do: u.countBatches},
-		{name: "expire overdue answers", do: u.endWaits},
+		{name: "expire overdue answers", do: u.exec(endWaitsSQL)},
 		{name: "release waiting messages", do: u.giveTurns},
 	}
 	whenUncovered := []*duty{{name: "extend the outbox's index", do: u.cover}}
@@ -113,6 +113,21 @@ func (u *upkeep) Run(ctx context.Context, due <-chan struct{}) error {
 	}
 }
 
+// eachStream returns a task that calls do for every stream, even if it fails for one of them.
+func (u *upkeep) eachStream(do func(context.Context, *declared.Stream) error) func(context.Context) error {
+	return func(ctx context.Context) (err error) {
+		for _, s := range u.streams {
+			err = errors.Join(err, do(ctx, s))
+		}
+		return err
+	}
+}
+
+// exec returns a task that runs one statement.
+func (u *upkeep) exec(sql string) func(context.Context) error {
+	return func(ctx context.Context) error { return database.Exec(ctx, u.conn, sql, sql) }
+}
+
 func (u *upkeep) dropStandbyRules(ctx context.Context) error {
 	return u.settings.dropStandbyRules(ctx, *u.rules())
 }
@@ -138,25 +153,23 @@ func (u *upkeep) tidy(ctx context.Context) error {
 	return err
 }
 
-// checkStreams ends the pipeline of each stream that is not as it is to be: somebody may have changed it. The next
+// checkStream ends the pipeline of a stream that is not as it is to be: somebody may have changed it. The next
 // pipeline mends it, or says what is wrong. It also tries again to get the messages that other streams still hold.
-func (u *upkeep) checkStreams(ctx context.Context) error {
-	for _, s := range u.streams {
-		if s.Incomplete.Load() {
-			s.Interrupt(ledger.ErrRewound)
-		}
-		if !u.cfg.VerifyStreams {
-			ended, err := streams.EndStandIn(ctx, u.js, s.Config.Name)
-			if err != nil {
-				return err
-			}
-			if ended {
-				s.Interrupt(ledger.ErrRewound)
-				continue
-			}
-		}
-		s.Interrupt(streams.Ensure(ctx, u.js, []jetstream.StreamConfig{s.Config}, true))
+func (u *upkeep) checkStream(ctx context.Context, s *declared.Stream) error {
+	if s.Incomplete.Load() {
+		s.Interrupt(ledger.ErrRewound)
 	}
+	if !u.cfg.VerifyStreams {
+		ended, err := streams.EndStandIn(ctx, u.js, s.Config.Name)
+		if err != nil {
+			return err
+		}
+		if ended {
+			s.Interrupt(ledger.ErrRewound)
+			return nil
+		}
+	}
+	s.Interrupt(streams.Ensure(ctx, u.js, []jetstream.StreamConfig{s.Config}, true))
 	return nil
 }
 
@@ -178,22 +191,20 @@ func (u *upkeep) lookForLosses(ctx context.Context) error {
 	return nil
 }
 
-// endDropped notes what each stream has dropped for its age.
-func (u *upkeep) endDropped(ctx context.Context) error {
-	var errs []error
-	for _, s := range u.streams {
-		errs = append(errs, repair.EndDropped(ctx, u.conn, u.js, s.Config.Name))
-	}
-	return errors.Join(errs...)
+// endDropped notes what a stream has dropped for its age.
+func (u *upkeep) endDropped(ctx context.Context, s *declared.Stream) error {
+	return repair.EndDropped(ctx, u.conn, u.js, s.Config.Name)
 }
 
-func (u *upkeep) noteUnhandled(ctx context.Context) error {
-	var errs []error
-	for _, s := range u.streams {
-		errs = append(errs, repair.NoteUnhandled(ctx, u.conn, u.js, s.Config.Name, u.cfg.Logger))
-	}
-	return errors.Join(errs...)
+func (u *upkeep) noteUnhandled(ctx context.Context, s *declared.Stream) error {
+	return repair.NoteUnhandled(ctx, u.conn, u.js, s.Config.Name, u.cfg.Logger)
 }
+
+func (u *upkeep) noteEvents(ctx context.Context, s *declared.Stream) error {
+	return u.owner.NoteEvents(ctx, u.conn, s)
+}
+
+func (u *upkeep) removePast(ctx context.Context) error { return u.owner.RemovePast(ctx, u.conn) }
 
 func (u *upkeep) retryStreamless(ctx context.Context) error {
 	defer wait.Signal(u.waiting)
@@ -201,72 +212,39 @@ func (u *upkeep) retryStreamless(ctx context.Context) error {
 }
 
 // retryRefused makes the messages that a stream did not accept due immediately, once the stream's subjects have changed.
-func (u *upkeep) retryRefused(ctx context.Context) error {
-	for _, s := range u.streams {
-		refusal := s.Refusal.Load()
-		if refusal == nil || time.Since(refusal.At) < time.Second { // the pipeline may not have recorded the delay yet
-			continue
-		}
-		info, err := streams.Info(ctx, u.js, s.Config.Name)
-		if err != nil {
-			return err
-		}
-		if slices.Equal(info.Config.Subjects, refusal.Subjects) {
-			continue
-		}
-		if err := u.retryStreamless(ctx); err != nil {
-			return err
-		}
-		s.Refusal.CompareAndSwap(refusal, nil)
+func (u *upkeep) retryRefused(ctx context.Context, s *declared.Stream) error {
+	refusal := s.Refusal.Load()
+	if refusal == nil || time.Since(refusal.At) < time.Second { // the pipeline may not have recorded the delay yet
+		return nil
 	}
+	info, err := streams.Info(ctx, u.js, s.Config.Name)
+	if err != nil || slices.Equal(info.Config.Subjects, refusal.Subjects) {
+		return err
+	}
+	if err := u.retryStreamless(ctx); err != nil {
+		return err
+	}
+	s.Refusal.CompareAndSwap(refusal, nil)
 	return nil
 }
 
-func (u *upkeep) noteEvents(ctx context.Context) error {
-	var errs []error
-	for _, s := range u.streams {
-		errs = append(errs, u.owner.NoteEvents(ctx, u.conn, s))
-	}
-	return errors.Join(errs...)
-}
-
-// allowBatches ends the pipeline of each stream that gets its batches. The next pipeline publishes by them.
-func (u *upkeep) allowBatches(ctx context.Context) error {
+// allowBatches ends the pipeline of a stream that gets its batches. The next pipeline publishes by them.
+func (u *upkeep) allowBatches(ctx context.Context, s *declared.Stream) error {
 	if u.cfg.VerifyStreams {
 		return nil
 	}
-	for _, s := range u.streams {
-		changed, err := streams.AllowBatches(ctx, u.js, s.Config)
-		if err != nil {
-			return err
-		}
-		if changed {
-			s.Interrupt(ledger.ErrRewound)
-		}
+	changed, err := streams.AllowBatches(ctx, u.js, s.Config)
+	if changed {
+		s.Interrupt(ledger.ErrRewound)
 	}
-	return nil
-}
-
-func (u *upkeep) RemovePast(ctx context.Context) error {
-	if u.cfg.VerifyStreams {
-		return nil
-	}
-	return u.owner.RemovePast(ctx, u.conn)
+	return err
 }
 
 // keepInboxSQL makes and drops partitions of the inbox: perhaps all consumers call jetbox.claim, and no worker does it.
 const keepInboxSQL = `SELECT jetbox.keep_inbox(), jetbox.forget_paces(), jetbox.forget_batches(), jetbox.forget_history()`
 
-func (u *upkeep) keepInbox(ctx context.Context) error {
-	return database.Exec(ctx, u.conn, "maintain the inbox", keepInboxSQL)
-}
-
+// sweepPayloadsSQL removes large payloads of messages that ended without a worker.
 const sweepPayloadsSQL = `SELECT jetbox.sweep_payloads()`
-
-// sweepPayloads removes large payloads of messages that ended without a worker.
-func (u *upkeep) sweepPayloads(ctx context.Context) error {
-	return database.Exec(ctx, u.conn, "delete unused payloads", sweepPayloadsSQL)
-}
 
 const countBatchesSQL = `SELECT jetbox.count_batches()`
 
@@ -286,16 +264,5 @@ func (u *upkeep) giveTurns(context.Context) error {
 	return nil
 }
 
+// endWaitsSQL retries the messages whose answer did not come in time. giveTurns must run after it.
 const endWaitsSQL = `SELECT jetbox.end_waits()`
-
-// endWaits has messages tried again whose answer did not come in time.
-func (u *upkeep) endWaits(ctx context.Context) error {
-	var n int
-	if err := u.conn.QueryRow(ctx, endWaitsSQL).Scan(&n); err != nil {
-		return fmt.Errorf("expire overdue answers: %w", err)
-	}
-	if n > 0 {
-		wait.Signal(u.waiting)
-	}
-	return nil
-}
