@@ -235,7 +235,7 @@ func (s *settings) writeAsStandby(ctx context.Context, leader string) (done bool
 		s.log.LogAttrs(ctx, slog.LevelWarn, "this process has streams, subscriptions, schedules or rules that differ from the leader's, and they will apply only when this process becomes "+
 			"the leader, except for a subject's first schedules, new rule patterns and new subjects of a subscription. This is normal during a deployment. If the two processes run different programs, give each its own consumer name", slog.String("program", name))
 		if !superseded {
-			err = cmp.Or(s.write(ctx, "announce the new subjects", expectSubjectsSQL, s.subjects, streams), s.addSchedules(ctx), s.addRules(ctx))
+			err = cmp.Or(s.write(ctx, "announce the new subjects", expectSubjectsSQL, s.subjects, streams), s.writeEach(ctx, addRepeatSQL, s.schedules), s.addRules(ctx))
 		}
 		return err == nil && !s.incomplete, err
 	case name == s.name || superseded || s.name == fallbackProgram:

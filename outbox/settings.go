@@ -72,11 +72,11 @@ WITH kept AS (SELECT unnest($1::text[]) UNION SELECT jsonb_object_keys(rules) FR
 	WHERE old.from_file AND old.by_hand IS NOT NULL AND old.pattern NOT IN (TABLE kept) AND s.pattern = old.pattern)
 UPDATE jetbox.subject SET standby_lock = hashtext(pattern) WHERE from_file AND by_hand IS NULL AND standby_lock IS NULL AND pattern NOT IN (TABLE kept)`
 
-// writeSubjectSQL writes a configured rule. If @standby is true, it replaces only a rule that another standby has added.
+// writeSubjectSQL writes the configured rule $1. If $2 is true, it replaces only a rule that another standby has added.
 const writeSubjectSQL = `
 INSERT INTO jetbox.subject AS s (pattern, ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, from_file, standby_lock)
-VALUES (@pattern, @ordered, @skip_dead, @fair, nullif(@at_once::int, 0), nullif(@at_once_per_key::int, 0),
-	nullif(@per_second::float8, 0), nullif(@per_second_per_key::float8, 0), true, CASE WHEN @standby::boolean THEN hashtext(@pattern) END)
+SELECT $1::jsonb ->> 'subject', ordered, skip_dead, fair, at_once, at_once_per_key, per_second, per_second_per_key, true, CASE WHEN $2 THEN hashtext($1 ->> 'subject') END
+FROM jsonb_populate_record(NULL::jetbox.subject, $1)
 ON CONFLICT (pattern) DO UPDATE SET
 	ordered = excluded.ordered, skip_dead = excluded.skip_dead, fair = excluded.fair, at_once = excluded.at_once, at_once_per_key = excluded.at_once_per_key,
 	per_second = excluded.per_second, per_second_per_key = excluded.per_second_per_key, from_file = true, standby_lock = excluded.standby_lock,
@@ -145,7 +145,7 @@ func (s *settings) writeRules(ctx context.Context) error {
 	for _, r := range slices.Concat(s.releasedRules, s.rules) {
 		patterns = append(patterns, r.Pattern)
 		if !slices.Contains(edited, r.Pattern) {
-			errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, false)))
+			errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, r, false))
 		}
 	}
 	const what = "remove the rules that are no longer configured"
@@ -190,7 +190,7 @@ func (s *settings) addRules(ctx context.Context) error {
 	var patterns []string
 	for _, r := range s.rules {
 		patterns = append(patterns, r.Pattern)
-		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, ruleArgs(r, true)))
+		errs = append(errs, s.write(ctx, "write subject "+r.Pattern, writeSubjectSQL, r, true))
 	}
 	errs = append(errs, s.write(ctx, "remove the rules that have been replaced", dropCoveredRulesSQL, patterns))
 	return cmp.Or(append(errs, s.write(ctx, "wake the leader", `SELECT jetbox.announce()`))...)
@@ -225,13 +225,6 @@ func (s *settings) dropStandbyRules(ctx context.Context, patterns []string) erro
 	}
 	s.checkedPatterns = patterns
 	return nil
-}
-
-func ruleArgs(r Rule, standby bool) pgx.StrictNamedArgs {
-	return pgx.StrictNamedArgs{
-		"pattern": r.Pattern, "ordered": r.Ordered, "skip_dead": r.SkipDead, "fair": r.Fair, "at_once": r.AtOnce, "at_once_per_key": r.AtOncePerKey,
-		"per_second": r.PerSecond, "per_second_per_key": r.PerSecondPerKey, "standby": standby,
-	}
 }
 
 // remove runs a statement that deletes what is not in kept, unless the relay has no configuration of its own.

@@ -28,7 +28,7 @@ SELECT r.name FROM jetbox.repeat r WHERE CASE WHEN r.from_file AND NOT EXISTS (S
 	writeRepeatSQL  = `
 SELECT jetbox.write_repeat(@name, @cron, @subject, @payload::text::json, @time_zone, @key, @headers::json,
 	CASE WHEN @queue::boolean THEN 'queue' ELSE 'skip' END, from_file => true)`
-	// addRepeatSQL replaces an existing schedule only if another standby has added it.
+	// addRepeatSQL writes a schedule that a standby declares and the leader does not. It replaces an existing schedule only if another standby has added it.
 	addRepeatSQL = writeRepeatSQL + `
 WHERE coalesce((SELECT r.from_file AND NOT EXISTS (SELECT FROM jetbox.program p WHERE p.schedules ? r.name) FROM jetbox.repeat r WHERE r.name = @name),
 	@subject NOT IN (` + scheduledSubjectsSQL + `))`
@@ -38,11 +38,6 @@ WHERE coalesce((SELECT r.from_file AND NOT EXISTS (SELECT FROM jetbox.program p 
 func (s *settings) writeSchedules(ctx context.Context) error {
 	return cmp.Or(s.writeEach(ctx, writeRepeatSQL, slices.Concat(s.releasedSchedules, s.schedules)), s.dropSchedules(ctx),
 		s.write(ctx, "restart stopped schedules", retryRepeatsSQL))
-}
-
-// addSchedules writes the schedules that this standby declares and the leader does not.
-func (s *settings) addSchedules(ctx context.Context) error {
-	return s.writeEach(ctx, addRepeatSQL, s.schedules)
 }
 
 func (s *settings) writeEach(ctx context.Context, sql string, schedules []Repeat) (err error) {
