@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -21,7 +20,6 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/declared"
 	"github.com/jetboxhq/jetbox/outbox/internal/doorbell"
 	"github.com/jetboxhq/jetbox/outbox/internal/lease"
-	"github.com/jetboxhq/jetbox/outbox/internal/metrics"
 	"github.com/jetboxhq/jetbox/outbox/internal/ownership"
 	"github.com/jetboxhq/jetbox/outbox/internal/partitions"
 	"github.com/jetboxhq/jetbox/outbox/internal/postgres"
@@ -33,14 +31,8 @@ import (
 // leader is a relay from its connections on: it waits for the lease, and while it has the lease it runs a pipeline for
 // each declared stream. A stream that is in trouble holds up no other.
 type leader struct {
-	cfg       RelayConfig
-	program   program
-	db        *pgx.ConnConfig
-	dial      Dialer
-	m         *metrics.Relay
-	health    *health
-	startup   *sync.Once
-	connected bool // the relay was at least once, to streams as they are declared
+	*Relay
+	cfg RelayConfig // a copy, whose streams get the database's marks and the formerly imported subjects
 
 	nc         *nats.Conn
 	js         jetstream.JetStream
@@ -133,7 +125,7 @@ func (l *leader) connectNATS(ctx context.Context) (err error) {
 		return err
 	}
 	if l.cfg.OwnBroker && !l.cfg.VerifyStreams {
-		if err := ownership.DeleteOutdated(ctx, l.lease.Conn, l.js, l.cfg.Streams); err != nil {
+		if err := ownership.DeleteOutdated(ctx, l.js, l.cfg.Streams); err != nil {
 			return err
 		}
 		if err := streams.Probe(ctx, l.js, l.cfg.Streams); err != nil { // fail while still a standby, before a deployment stops the current leader

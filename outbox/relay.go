@@ -55,9 +55,8 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 	defer func() { r.health.fail("", cmp.Or(end, errors.New("outbox: relay has stopped"))) }()
 	for pause := newPause(); ; {
 		began := time.Now()
-		l := newLeader(r)
+		l := &leader{Relay: r, cfg: r.cfg, uncovered: make(chan struct{}, 1), waiting: make(chan struct{}, 1)}
 		err := l.lead(ctx)
-		r.connected, r.program = l.connected, l.program
 		healthy := r.Ready(ctx) == nil
 		// A configuration error is fatal only at startup. If it appears later, an operator is probably in the middle of a change.
 		fatal := (errors.Is(err, streams.ErrConfig) || errors.Is(err, database.ErrPooler)) && !r.connected
@@ -74,11 +73,4 @@ func (r *Relay) Run(ctx context.Context) (end error) {
 // also returns an error, which wraps [ErrSubscription], while a subscription is not reading.
 func (r *Relay) Ready(context.Context) error {
 	return cmp.Or(r.health.err(), joinErrors(&r.health.subscriptions))
-}
-
-func newLeader(r *Relay) *leader {
-	return &leader{
-		cfg: r.cfg, program: r.program, db: r.db, dial: r.dial, m: r.m, health: r.health, startup: &r.startup, connected: r.connected,
-		uncovered: make(chan struct{}, 1), waiting: make(chan struct{}, 1),
-	}
 }

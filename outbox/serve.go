@@ -126,7 +126,7 @@ func (l *leader) newPipeline(ctx context.Context, s *declared.Stream, readConn, 
 	if err != nil {
 		return nil, err
 	}
-	if err := (repair.Losses{JS: l.js, OwnBroker: l.cfg.OwnBroker, Log: l.cfg.Logger, Metrics: l.m}).Check(ctx, ledgerConn, s.Config.Name, led.Generation); err != nil {
+	if err := l.upkeep.losses.Check(ctx, ledgerConn, s.Config.Name, led.Generation); err != nil {
 		return nil, err
 	}
 	to, err := l.js.Stream(ctx, s.Config.Name)

@@ -30,12 +30,8 @@ func GivenByRelay(have jetstream.StreamConfig) bool {
 	return have.Metadata[given] == subjects(have) || HasNoSubjects(have)
 }
 
-// Empty removes all subjects from a stream, so that the declared streams can have them.
-func Empty(ctx context.Context, js jetstream.JetStream, cfg jetstream.StreamConfig) error {
-	return giveOnly(ctx, js, cfg, nil)
-}
-
-func giveOnly(ctx context.Context, js jetstream.JetStream, cfg jetstream.StreamConfig, keep []string) error {
+// KeepSubjects removes all other subjects from a stream, so that the declared streams can have them.
+func KeepSubjects(ctx context.Context, js jetstream.JetStream, cfg jetstream.StreamConfig, keep []string) error {
 	if len(keep) == 0 {
 		keep = []string{Nowhere(cfg.Name)}
 	}
@@ -49,14 +45,12 @@ func giveOnly(ctx context.Context, js jetstream.JetStream, cfg jetstream.StreamC
 	return nil
 }
 
-// swap updates the subjects of the streams in want. It needs two steps, because two streams cannot exchange a subject
-// atomically: it first removes the subjects that each stream is losing, and then assigns the new subjects. If a stream has
-// a problem other than overlapping subjects, swap changes nothing and returns the error that was passed as refusal.
-func swap(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig, refusal error) error {
+// releaseSubjects removes the subjects that each stream in want is losing, because two streams cannot exchange a subject
+// atomically. It changes nothing if a stream has a problem other than overlapping subjects.
+func releaseSubjects(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig) error {
 	if _, wrong := Plan(ctx, js, want); wrong != nil {
-		return refusal
+		return nil
 	}
-	freed := false
 	for _, w := range want {
 		info, err := lookUp(ctx, js, w.Name)
 		if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -69,15 +63,11 @@ func swap(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamCo
 		if slices.Equal(keep, info.Config.Subjects) {
 			continue
 		}
-		if err := giveOnly(ctx, js, info.Config, keep); err != nil {
+		if err := KeepSubjects(ctx, js, info.Config, keep); err != nil {
 			return err
 		}
-		freed = true
 	}
-	if !freed {
-		return refusal
-	}
-	return ensureAll(ctx, js, want, false)
+	return nil
 }
 
 // common returns the intersection of two lists of subject patterns: the subjects in each list that the other list covers.

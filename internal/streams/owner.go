@@ -29,10 +29,8 @@ const (
 
 // Mark returns a copy of metadata with the owner added.
 func (o Owner) Mark(metadata map[string]string) map[string]string {
-	marked := maps.Clone(metadata)
-	if marked == nil {
-		marked = map[string]string{}
-	}
+	marked := map[string]string{}
+	maps.Copy(marked, metadata)
 	for key, value := range map[string]string{madeFor: o.Installation, madeAt: o.Place} {
 		if value != "" {
 			marked[key] = value
@@ -81,11 +79,11 @@ func For(o Owner, before int64, c jetstream.StreamConfig) jetstream.StreamConfig
 	return noted(c, publishedTo, strconv.FormatInt(before, 10))
 }
 
-// WasPublishedTo reports whether the database has already published to a stream with the name of c.
-func WasPublishedTo(c jetstream.StreamConfig) bool { return c.Metadata[publishedTo] != "" }
-
-// SameOwner reports whether an existing stream belongs to the database that declares it.
-func SameOwner(have, want jetstream.StreamConfig) bool { return OwnerOf(want).Has(have.Metadata) }
+// PublishedTo returns the incarnation that For has recorded in c, or 0 if the database has not published to such a stream.
+func PublishedTo(c jetstream.StreamConfig) int64 {
+	before, _ := strconv.ParseInt(c.Metadata[publishedTo], 10, 64) // zero if the key is missing
+	return before
+}
 
 // OwnerOf returns the database that a stream belongs to.
 func OwnerOf(c jetstream.StreamConfig) Owner { return Owner{c.Metadata[madeFor], c.Metadata[madeAt]} }
@@ -94,7 +92,7 @@ func OwnerOf(c jetstream.StreamConfig) Owner { return Owner{c.Metadata[madeFor],
 // before owners were recorded may continue to use it.
 func strange(info *jetstream.StreamInfo, want jetstream.StreamConfig) error {
 	other := OwnerOf(want).Other(info.Config.Metadata)
-	if before, _ := strconv.ParseInt(want.Metadata[publishedTo], 10, 64); other == "" || before != 0 && IsOf(info, before) {
+	if before := PublishedTo(want); other == "" || before != 0 && IsOf(info, before) {
 		return nil
 	}
 	return misconfigured(info.Config.Name, fmt.Sprintf("belongs to the outbox of %s. If the stream were shared, that database's workers would run this database's "+

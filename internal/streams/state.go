@@ -1,6 +1,7 @@
 package streams
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -30,10 +31,7 @@ func Info(ctx context.Context, js jetstream.JetStream, name string) (*jetstream.
 
 // Domain returns the JetStream domain of a stream, or "" if it has none.
 func Domain(ctx context.Context, js jetstream.JetStream, name string) (string, error) {
-	prefix := "$JS.API"
-	if own := js.Options().APIPrefix; own != "" {
-		prefix = strings.TrimSuffix(own, ".")
-	}
+	prefix := strings.TrimSuffix(cmp.Or(js.Options().APIPrefix, jetstream.DefaultAPIPrefix), ".")
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	reply, err := js.Conn().RequestWithContext(ctx, prefix+".STREAM.INFO."+name, nil)

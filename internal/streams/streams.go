@@ -60,14 +60,14 @@ func Open(nc *nats.Conn, prefix string) (jetstream.JetStream, error) {
 // what corrects it, and wraps ErrConfig. ErrNotReady comes if nothing else is wrong. Else NATS is out of reach.
 func Ensure(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig, verifyOnly bool) error {
 	err := ensureAll(ctx, js, want, verifyOnly)
-	if errors.Is(err, ErrConfig) && !verifyOnly {
-		// A subject may have been another's until that one was changed.
-		err = ensureAll(ctx, js, want, verifyOnly)
+	if !errors.Is(err, ErrConfig) || verifyOnly {
+		return err
 	}
-	if errors.Is(err, ErrConfig) && !verifyOnly {
-		return swap(ctx, js, want, err)
+	// A subject may have belonged to another of these streams.
+	if err := releaseSubjects(ctx, js, want); err != nil {
+		return err
 	}
-	return err
+	return ensureAll(ctx, js, want, false)
 }
 
 func ensureAll(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig, verifyOnly bool) error {

@@ -22,13 +22,16 @@ func (o *Owner) standIn(ctx context.Context, db database.DB, want []jetstream.St
 	if o.OwnBroker || o.NC.ConnectedClusterName() != "" {
 		return nil
 	}
-	last, err := readLastSeen(ctx, db)
+	var last lastSeen
+	if err := db.QueryRow(ctx, lastSeenSQL).Scan(&last.id, &last.name, &last.address, &last.restored); err != nil {
+		return fmt.Errorf("look up the server that last hosted the streams: %w", err)
+	}
 	now := o.server()
-	if err != nil || last.id == "" || last.id == now.id {
-		return err
+	if last.id == "" || last.id == now.id {
+		return nil
 	}
 	for _, s := range want {
-		if !streams.WasPublishedTo(s) || s.Storage == jetstream.MemoryStorage {
+		if streams.PublishedTo(s) == 0 || s.Storage == jetstream.MemoryStorage {
 			continue
 		}
 		_, err := o.JS.Stream(ctx, s.Name)
@@ -89,13 +92,6 @@ const lastSeenSQL = `
 SELECT coalesce(l.nats_server, ''), coalesce(i.server_name, ''), coalesce(i.address, ''),
 	coalesce(i.lineage <> jetbox.lineage() OR i.table_oid <> 'jetbox.nats_identity'::regclass::oid, false)
 FROM jetbox.relay_lease l LEFT JOIN jetbox.nats_identity i ON i.server_id = l.nats_server`
-
-func readLastSeen(ctx context.Context, db database.DB) (last lastSeen, err error) {
-	if err := db.QueryRow(ctx, lastSeenSQL).Scan(&last.id, &last.name, &last.address, &last.restored); err != nil {
-		return last, fmt.Errorf("look up the server that last hosted the streams: %w", err)
-	}
-	return last, nil
-}
 
 // changeTo describes what has changed since l was recorded, such as the server's name or address, to explain why the
 // current server lacks the streams. It returns "" if this may be the same server after a restart. Configured names take

@@ -15,8 +15,12 @@ import (
 	"github.com/jetboxhq/jetbox/outbox/internal/ledger"
 )
 
+// streamsSQL reports whether the declared streams are unchanged. It also reads what must survive a new declaration: the streams that
+// are known not to be work queues, and the time up to which the outbox has been truncated. Subjects can move between streams, so the
+// latest such time applies to all of them.
 const streamsSQL = `SELECT coalesce(array_agg(name || ' ' || takes ORDER BY name), '{}') = (
-	SELECT array_agg(name || ' ' || takes ORDER BY name) FROM unnest($1::text[], $2::text[]) AS d (name, takes))
+	SELECT array_agg(name || ' ' || takes ORDER BY name) FROM unnest($1::text[], $2::text[]) AS d (name, takes)),
+	array_agg(name) FILTER (WHERE NOT queue), coalesce(max(truncated_until), 'epoch')
 FROM jetbox.relay_stream`
 
 // declareSQL finds the streams whose subjects have changed, and rewinds each of them to the oldest position that any
@@ -81,9 +85,6 @@ ON CONFLICT DO NOTHING`
 	nameStreamsSQL = `
 INSERT INTO jetbox.relay_stream (name, takes, queue, truncated_until)
 SELECT name, takes, nullif(name <> ALL (coalesce($3::text[], '{}')), false), $4 FROM unnest($1::text[], $2::text[]) AS d (name, takes)`
-	// carryOverSQL reads what must survive a new declaration: the streams that are known not to be work queues, and the time up to
-	// which the outbox has been truncated. Subjects can move between streams, so the latest such time applies to all of them.
-	carryOverSQL = `SELECT array_agg(name) FILTER (WHERE NOT queue), coalesce(max(truncated_until), 'epoch') FROM jetbox.relay_stream`
 )
 
 // Declare records which subjects belong to which stream. epoch is the epoch of the relay's lease.
@@ -96,16 +97,13 @@ func Declare(ctx context.Context, tx pgx.Tx, list []*declared.Stream, epoch int6
 		}
 	}
 	var same bool
-	if err := tx.QueryRow(ctx, streamsSQL, names, takes).Scan(&same); err != nil {
+	var knownLogs []string
+	var truncatedUntil time.Time
+	if err := tx.QueryRow(ctx, streamsSQL, names, takes).Scan(&same, &knownLogs, &truncatedUntil); err != nil {
 		return fmt.Errorf("read the declared streams: %w", err)
 	}
 	if same {
 		return nil
-	}
-	var knownLogs []string
-	var truncatedUntil time.Time
-	if err := tx.QueryRow(ctx, carryOverSQL).Scan(&knownLogs, &truncatedUntil); err != nil {
-		return fmt.Errorf("read the state of the declared streams: %w", err)
 	}
 	queues, finished, err := changedQueues(ctx, tx, names, takes)
 	if err != nil {

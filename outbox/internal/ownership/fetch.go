@@ -84,7 +84,7 @@ func (o *Owner) fetchFrom(ctx context.Context, db database.DB, name string, to j
 		if err := allHaveCome(ctx, from, to, subject); err != nil {
 			return total, err
 		}
-		n, err := o.move(ctx, db, left, to.CachedInfo().Config, subject)
+		n, err := o.move(ctx, db, from, to.CachedInfo().Config, subject)
 		if total += n; err != nil {
 			return total, err
 		}

@@ -37,7 +37,7 @@ LIMIT 1`
 func (o *Owner) recall(ctx context.Context, db database.DB, want []jetstream.StreamConfig) error {
 	for _, s := range want {
 		info := o.look(ctx, s.Name)
-		if info == nil || info.State.LastSeq == 0 || !streams.SameOwner(info.Config, s) {
+		if info == nil || info.State.LastSeq == 0 || !streams.OwnerOf(s).Has(info.Config.Metadata) {
 			continue
 		}
 		has := records.State{Created: streams.Incarnation(info), LastSeq: info.State.LastSeq}
@@ -82,9 +82,6 @@ func (o *Owner) noteKnown(ctx context.Context, db database.DB, want []jetstream.
 func (o *Owner) look(ctx context.Context, name string) *jetstream.StreamInfo {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	info, err := streams.Info(ctx, o.JS, name)
-	if err != nil {
-		return nil
-	}
+	info, _ := streams.Info(ctx, o.JS, name)
 	return info
 }

@@ -6,15 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/wire"
 	"github.com/jetboxhq/jetbox/outbox/internal/route"
 )
@@ -25,27 +26,40 @@ const movedAtOnce = 500
 // move republishes the messages of a subject that now belongs to another stream. If a relay dies halfway, NATS
 // recognizes the duplicates by their IDs.
 type move struct {
+	db      database.DB
 	js      jetstream.JetStream
 	from    jetstream.Stream
 	old     *jetstream.StreamInfo // the info of the stream that the messages are moved from
 	to      jetstream.StreamConfig
 	subject string
-	kept    *kept
+	kept    []kept
 	refused []error // the errors of messages that the new stream has permanently rejected; these messages stay in the old stream
 }
 
+// kept records that the messages of a subject pattern have been moved up to a sequence number, but remain in their old
+// stream, because that stream is sealed or denies deletion.
+type kept struct {
+	Subject string
+	Seq     uint64
+}
+
+const (
+	keptSQL     = `SELECT subject, seq FROM jetbox.kept_message WHERE stream = $1 AND created = $2`
+	noteKeptSQL = `
+INSERT INTO jetbox.kept_message (stream, created, subject, seq) VALUES ($1, $2, $3, $4)
+ON CONFLICT (stream, created, subject) DO UPDATE SET seq = excluded.seq`
+)
+
 // move moves the messages of subject from the old stream to the subject's new stream, and returns how many it moved.
-func (o *Owner) move(ctx context.Context, db database.DB, old *jetstream.StreamInfo, to jetstream.StreamConfig, subject string) (int, error) {
-	from, err := o.JS.Stream(ctx, old.Config.Name)
+func (o *Owner) move(ctx context.Context, db database.DB, from jetstream.Stream, to jetstream.StreamConfig, subject string) (int, error) {
+	old := from.CachedInfo()
+	// Ask the stream's leader, because mirrors also answer direct requests and may lack messages.
+	old.Config.AllowDirect = false
+	left, err := database.Collect[kept](ctx, db, "look up the messages that were moved from stream "+old.Config.Name, keptSQL, old.Config.Name, streams.Incarnation(old).UnixNano())
 	if err != nil {
 		return 0, err
 	}
-	// Ask the stream's leader, because mirrors also answer direct requests and may lack messages.
-	from.CachedInfo().Config.AllowDirect = false
-	m := &move{js: o.JS, from: from, old: old, to: to, subject: subject}
-	if m.kept, err = readKept(ctx, db, old); err != nil {
-		return 0, err
-	}
+	m := &move{db: db, js: o.JS, from: from, old: old, to: to, subject: subject, kept: left}
 	o.Busy(to.Name, fmt.Errorf("the messages of %s are being moved from stream %s", subject, old.Config.Name))
 	total, err := m.all(ctx)
 	if total > 0 {
@@ -61,7 +75,9 @@ func (m *move) all(ctx context.Context) (total int, err error) {
 		if err != nil || len(list) == 0 {
 			return total, err
 		}
-		moved, err := m.publish(ctx, list)
+		// Retry while the stream has no leader. That is safe even if an acknowledgement was lost, because NATS deduplicates the messages.
+		moved, err := backoff.Retry(ctx, func() ([]*jetstream.RawStreamMsg, error) { return m.publish(ctx, list) },
+			backoff.WithBackOff(backoff.NewConstantBackOff(250*time.Millisecond)), backoff.WithMaxElapsedTime(30*time.Second))
 		if err != nil {
 			return total, err
 		}
@@ -84,36 +100,22 @@ func (m *move) read(ctx context.Context, next uint64) (list []*jetstream.RawStre
 			return nil, err
 		}
 		next = one.Sequence + 1
-		if !m.kept.has(one) {
+		if !slices.ContainsFunc(m.kept, func(k kept) bool { return one.Sequence <= k.Seq && streams.Covers(k.Subject, one.Subject) }) {
 			list = append(list, one)
 		}
 	}
 	return list, nil
 }
 
-// publish stores list in the new stream, and returns the messages that it accepted. It retries while the stream has no
-// leader. That is safe even if an acknowledgement was lost, because NATS deduplicates the messages.
+// publish stores list in the new stream, and returns the messages that it accepted.
 func (m *move) publish(ctx context.Context, list []*jetstream.RawStreamMsg) (taken []*jetstream.RawStreamMsg, err error) {
-	for began := time.Now(); ; {
-		var refused []error
-		taken, refused, err = m.tryPublish(ctx, list)
-		if err == nil {
-			m.refused = append(m.refused, refused...)
-			return taken, nil
-		}
-		if time.Since(began) > 30*time.Second || !wait.Sleep(ctx, 250*time.Millisecond) {
-			return nil, err
-		}
-	}
-}
-
-func (m *move) tryPublish(ctx context.Context, list []*jetstream.RawStreamMsg) (taken []*jetstream.RawStreamMsg, refused []error, err error) {
+	var refused []error
 	acks := make([]jetstream.PubAckFuture, len(list))
 	for i, one := range list {
 		again := moved(one, m.old)
 		again.Subject = streams.Address(m.to, one.Subject)
 		if acks[i], err = m.js.PublishMsgAsync(again, jetstream.WithExpectStream(m.to.Name)); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 	}
 	for i, ack := range acks {
@@ -122,14 +124,15 @@ func (m *move) tryPublish(ctx context.Context, list []*jetstream.RawStreamMsg) (
 			taken = append(taken, list[i])
 		case err := <-ack.Err():
 			if route.Classify(err) != route.BadMessage {
-				return nil, nil, err
+				return nil, err
 			}
 			refused = append(refused, fmt.Errorf("message %d: %w", list[i].Sequence, err))
 		case <-ctx.Done():
-			return nil, nil, ctx.Err()
+			return nil, ctx.Err()
 		}
 	}
-	return taken, refused, nil
+	m.refused = append(m.refused, refused...)
+	return taken, nil
 }
 
 // letGo deletes the moved messages from the old stream. If they cannot be deleted, it records in the database that they
@@ -150,7 +153,8 @@ func (m *move) letGo(ctx context.Context, moved []*jetstream.RawStreamMsg, next 
 	if err == nil {
 		return nil
 	}
-	return cmp.Or(ctx.Err(), m.kept.note(ctx, m.subject, next-1))
+	return cmp.Or(ctx.Err(), database.Exec(ctx, m.db, "record which messages were moved from stream "+m.old.Config.Name, noteKeptSQL,
+		m.old.Config.Name, streams.Incarnation(m.old).UnixNano(), m.subject, int64(next-1)))
 }
 
 var errKeeps = errors.New("the old stream does not allow deleting messages")

@@ -52,12 +52,10 @@ func (o *Owner) DeleteStale(ctx context.Context, db database.DB, want []jetstrea
 	return nil
 }
 
-const incarnationSQL = `
-SELECT coalesce((SELECT stream_created FROM jetbox.relay_batch WHERE stream = $1 AND stream_created IS NOT NULL ORDER BY seq DESC LIMIT 1), 0)`
-
 // DeleteOutdated deletes a work queue from an embedded server if NATS cannot change it to the declared storage or retention, and the
 // stream has since moved to another server. Its messages would be discarded anyway the next time this process becomes the leader.
-func DeleteOutdated(ctx context.Context, db database.DB, js jetstream.JetStream, want []jetstream.StreamConfig) error {
+// The streams in want must have been marked by streamplan.Mark.
+func DeleteOutdated(ctx context.Context, js jetstream.JetStream, want []jetstream.StreamConfig) error {
 	for _, cfg := range want {
 		info, err := streams.Info(ctx, js, cfg.Name)
 		if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -69,8 +67,7 @@ func DeleteOutdated(ctx context.Context, db database.DB, js jetstream.JetStream,
 			streams.OwnerOf(cfg).Other(has.Metadata) != "" {
 			continue
 		}
-		var current int64
-		if err = db.QueryRow(ctx, incarnationSQL, cfg.Name).Scan(&current); err == nil && current != 0 && !streams.IsOf(info, current) {
+		if current := streams.PublishedTo(cfg); current != 0 && !streams.IsOf(info, current) {
 			err = js.DeleteStream(ctx, cfg.Name)
 		}
 		if err != nil {
