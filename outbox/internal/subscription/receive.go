@@ -18,7 +18,9 @@ import (
 )
 
 const (
-	pullFor = 4 * time.Second // how long a request waits for messages
+	batchMessages = 2000
+	batchBytes    = 4 << 20
+	pullFor       = 4 * time.Second // how long a request waits for messages
 	// silenceLimit is how long NATS may send nothing at all. It answers every request by the time that the request expires.
 	silenceLimit = pullFor + 3*time.Second
 	// noTier is the error that NATS returns if the account has no resource tier for the requested number of replicas.
@@ -55,7 +57,7 @@ func fromSequence(sequence uint64) jetstream.ConsumerConfig {
 //
 // It sends its own requests, because the consumers of nats.go hide refusals, mistake an empty event with a Status header
 // for a control message, and silently continue in a stream that was replaced.
-func (im *Importer) receive(ctx context.Context, fail func(error), nc *nats.Conn, stream jetstream.Stream, from uint64) (_ <-chan *nats.Msg, release func(), _ error) {
+func receive(ctx context.Context, fail func(error), nc *nats.Conn, apiPrefix string, stream jetstream.Stream, from uint64) (_ <-chan *nats.Msg, release func(), _ error) {
 	lost := nc.StatusChanged(nats.RECONNECTING, nats.CLOSED)
 	consumer, err := temporary(ctx, stream, fromSequence(from))
 	if err != nil {
@@ -64,7 +66,7 @@ func (im *Importer) receive(ctx context.Context, fail func(error), nc *nats.Conn
 	if nc.Stats().Reconnects > 0 { // the stream may have been replaced since the position was checked against it
 		return nil, nil, errDisconnected
 	}
-	info, prefix := consumer.CachedInfo(), strings.TrimSuffix(cmp.Or(im.APIPrefix, jetstream.DefaultAPIPrefix), ".")
+	info, prefix := consumer.CachedInfo(), strings.TrimSuffix(cmp.Or(apiPrefix, jetstream.DefaultAPIPrefix), ".")
 	r := &receiver{
 		nc: nc, lost: lost, knownErr: nc.LastError(), next: prefix + ".CONSUMER.MSG.NEXT." + info.Stream + "." + info.Name, inbox: nc.NewInbox(),
 		pull: streams.PullWithin(info.Config, nc.MaxPayload(), 2*batchMessages, pullFor),

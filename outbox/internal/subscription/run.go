@@ -126,7 +126,7 @@ func Open(ctx context.Context, js jetstream.JetStream, name string, subjects []s
 func (im *Importer) read(ctx context.Context, js jetstream.JetStream, stream jetstream.Stream) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	messages, release, err := im.receive(ctx, stop, js.Conn(), stream, im.at.Sequence+1)
+	messages, release, err := receive(ctx, stop, js.Conn(), im.APIPrefix, stream, im.at.Sequence+1)
 	if err != nil {
 		return err
 	}

@@ -36,8 +36,6 @@ type Importer struct {
 }
 
 const (
-	batchMessages = 2000
-	batchBytes    = 4 << 20
 	// importEvery is the minimum time between two small batches, because a transaction costs much the same for one event as for ten.
 	importEvery = 4 * time.Millisecond
 	// checkEvery is how often an idle importer asks NATS whether messages were removed before it could read them.
