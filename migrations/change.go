@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/jetboxhq/jetbox/internal/database"
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // A step takes its table locks in advance (see lockTablesSQL). If it has to wait for any other lock, it fails immediately, and
@@ -20,11 +22,14 @@ const (
 
 const deadlockDetected = "40P01"
 
+// step changes the schema, and returns how many files it has applied or undone.
+type step func(context.Context, *pgx.Conn) (int, error)
+
 // change calls try, and calls it again if it fails because of a lock. It returns how many files were applied.
-func change(ctx context.Context, try func() (int, error)) (int, error) {
+func change(ctx context.Context, db *pgx.ConnConfig, try step) (int, error) {
 	began, changed := time.Now(), 0
 	for {
-		n, err := try()
+		n, err := exclusively(ctx, db, try)
 		changed += n
 		switch {
 		case err == nil:
@@ -35,11 +40,27 @@ func change(ctx context.Context, try func() (int, error)) (int, error) {
 			return changed, fmt.Errorf("migrations: timed out because other transactions are holding a table lock: end the transactions that jetbox doctor "+
 				"lists, or stop the workers, and migrate again: %w", err)
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done(): // the next try says so
-		}
+		wait.Sleep(ctx, pause) // if ctx is done, the next attempt reports it
 	}
+}
+
+var sessionSettings = map[string]string{
+	"lock_timeout":          "5min", // how long a migrator waits for another migrator
+	"check_function_bodies": "off",  // a function may use objects that a later file creates
+}
+
+// exclusively calls try in a session of its own, while no other migrator is running.
+func exclusively(ctx context.Context, db *pgx.ConnConfig, try step) (int, error) {
+	conn, err := database.OpenSession(ctx, db, sessionSettings)
+	if err != nil {
+		return 0, fmt.Errorf("connect to Postgres: %w", err)
+	}
+	defer func() { _ = conn.Close(ctx) }() // every transaction has ended by then
+	if err := database.Exec(ctx, conn, "wait for other migrations", "SELECT pg_advisory_lock("+migratorLock+")"); err != nil {
+		return 0, err
+	}
+	defer func() { _, _ = conn.Exec(context.WithoutCancel(ctx), "SELECT pg_advisory_unlock_all()") }() // a pooler may keep the session open
+	return try(ctx, conn)
 }
 
 func withHint(err error) error {

@@ -12,41 +12,26 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// removeSQL drops what the schema holds, and the roles that nobody else needs. foreign has found nothing there that is of the
+// removeSQL drops what the schema holds, and the roles that nobody else needs. Foreign has found nothing there that is of the
 // application. If a view or a handler of the application depends on the schema, Postgres names it and nothing is changed.
 const removeSQL = `
 DO $$
 DECLARE
-	list text;
+	statement text;
 	role text;
 BEGIN
-	-- Functions that take or return rows of a view depend on it.
-	SELECT string_agg(p.oid::regprocedure::text, ', ') INTO list FROM pg_proc p
-	WHERE p.pronamespace = 'jetbox'::regnamespace AND EXISTS (
-		SELECT FROM pg_type t JOIN pg_class c ON c.oid = t.typrelid AND c.relkind = 'v' WHERE t.oid = ANY (p.proargtypes || p.prorettype));
-	IF list IS NOT NULL THEN
-		EXECUTE 'DROP FUNCTION ' || list;
-	END IF;
-	SELECT string_agg(oid::regclass::text, ', ') INTO list FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND relkind = 'v';
-	IF list IS NOT NULL THEN
-		EXECUTE 'DROP VIEW ' || list;
-	END IF;
-	-- Functions that take or return rows of a table depend on it. Tables depend on other functions, which their defaults and triggers call.
-	SELECT string_agg(p.oid::regprocedure::text, ', ') INTO list FROM pg_proc p
-	WHERE p.pronamespace = 'jetbox'::regnamespace AND EXISTS (
-		SELECT FROM pg_type t JOIN pg_class c ON c.oid = t.typrelid AND c.relkind IN ('r', 'p') WHERE t.oid = ANY (p.proargtypes || p.prorettype));
-	IF list IS NOT NULL THEN
-		EXECUTE 'DROP FUNCTION ' || list;
-	END IF;
-	SELECT string_agg(oid::regclass::text, ', ') INTO list FROM pg_class
-	WHERE relnamespace = 'jetbox'::regnamespace AND relkind IN ('r', 'p') AND NOT relispartition;
-	IF list IS NOT NULL THEN
-		EXECUTE 'DROP TABLE ' || list;
-	END IF;
-	SELECT string_agg(oid::regprocedure::text, ', ') INTO list FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace;
-	IF list IS NOT NULL THEN
-		EXECUTE 'DROP FUNCTION ' || list;
-	END IF;
+	-- Functions that take or return rows of a view or a table depend on it, so they are dropped just before the views or the tables.
+	-- The other functions are dropped last, because the defaults and triggers of the tables call them.
+	FOR statement IN
+		WITH kinds (relkind, kind, stage) AS (VALUES ('v'::"char", 'VIEW', 2), ('r', 'TABLE', 4), ('p', 'TABLE', 4)), objects AS (
+			SELECT stage, kind, oid::regclass::text AS name FROM pg_class JOIN kinds USING (relkind) WHERE relnamespace = 'jetbox'::regnamespace AND NOT relispartition
+			UNION ALL
+			SELECT (SELECT min(stage) - 1 FROM pg_class JOIN kinds USING (relkind) WHERE reltype = ANY (p.proargtypes || p.prorettype)), 'FUNCTION', p.oid::regprocedure::text
+			FROM pg_proc p WHERE pronamespace = 'jetbox'::regnamespace)
+		SELECT format('DROP %s %s', kind, string_agg(name, ', ')) FROM objects GROUP BY stage, kind ORDER BY stage NULLS LAST
+	LOOP
+		EXECUTE statement;
+	END LOOP;
 	DROP TYPE IF EXISTS jetbox.message;
 	DROP DOMAIN IF EXISTS jetbox.other_text;
 	DROP SCHEMA jetbox;
@@ -91,8 +76,8 @@ func Down(ctx context.Context, db *pgx.ConnConfig, to int64) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return change(ctx, func() (int, error) {
-		if err := remove(ctx, db); err != nil {
+	return change(ctx, db, func(ctx context.Context, conn *pgx.Conn) (int, error) {
+		if err := remove(ctx, conn); err != nil {
 			return 0, err
 		}
 		return len(slices.DeleteFunc(list, func(m Migration) bool { return !m.Applied })), nil
@@ -102,36 +87,31 @@ func Down(ctx context.Context, db *pgx.ConnConfig, to int64) (int, error) {
 // secondRelease is the version of its schema. It could undo its last migration.
 const secondRelease = 25
 
-func remove(ctx context.Context, db *pgx.ConnConfig) error {
-	return withConn(ctx, db, func(conn *pgx.Conn) error {
-		var have int64
-		if err := conn.QueryRow(ctx, versionSQL).Scan(&have); err != nil {
-			return fmt.Errorf("read the schema version: %w", err)
-		}
-		if have > Latest() {
-			return newer(have)
-		}
-		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-			if err := run(ctx, tx, defineSQL); err != nil {
-				return err
-			}
-			list, err := foreign(ctx, tx)
-			switch {
-			case err != nil:
-				return err
-			case len(list) > 0:
-				return fmt.Errorf("nothing was removed: %s", leadOut(list))
-			}
-			var dependents string
-			if err := tx.QueryRow(ctx, dependentsSQL).Scan(&dependents); err != nil {
-				return fmt.Errorf("find the objects that depend on jetbox: %w", err)
-			}
-			err = run(ctx, tx, lockAllSQL+";"+removeSQL)
-			if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "2BP01" { // dependent_objects_still_exist
-				return fmt.Errorf("nothing was removed, because some of the application's objects depend on jetbox: %s. Drop them, and try again",
-					cmp.Or(dependents, strings.ReplaceAll(e.Detail, "\n", ", ")))
-			}
+func remove(ctx context.Context, conn *pgx.Conn) error {
+	var have int64
+	if err := conn.QueryRow(ctx, versionSQL).Scan(&have); err != nil {
+		return fmt.Errorf("read the schema version: %w", err)
+	}
+	if have > Latest() {
+		return newer(have)
+	}
+	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		list, err := Foreign(ctx, tx.Conn())
+		switch {
+		case err != nil:
 			return err
-		})
+		case len(list) > 0:
+			return fmt.Errorf("nothing was removed: %s", leadOut(list))
+		}
+		var dependents string
+		if err := tx.QueryRow(ctx, dependentsSQL).Scan(&dependents); err != nil {
+			return fmt.Errorf("find the objects that depend on jetbox: %w", err)
+		}
+		err = run(ctx, tx, lockAllSQL, removeSQL)
+		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "2BP01" { // dependent_objects_still_exist
+			return fmt.Errorf("nothing was removed, because some of the application's objects depend on jetbox: %s. Drop them, and try again",
+				cmp.Or(dependents, strings.ReplaceAll(e.Detail, "\n", ", ")))
+		}
+		return err
 	})
 }

@@ -2,10 +2,8 @@ package migrations
 
 import (
 	"context"
-	"embed"
 	"errors"
 	"fmt"
-	"io/fs"
 	"regexp"
 	"strings"
 	"time"
@@ -19,18 +17,6 @@ import (
 // The first release (integration/released/releases) had other tables. Its databases are carried over here. Those
 // of the second one have the tables that 00018 to 00025 make.
 
-//go:embed first/*.sql
-var first embed.FS
-
-// origin says which release has made a schema.
-type origin int
-
-const (
-	ofToday   origin = iota // or no schema yet
-	ofFirst                 // 3e2a3dc
-	ofNothing               // a state between two releases
-)
-
 // originSQL returns the version of a schema from before functions/, or 0, and a checksum of its functions.
 const originSQL = `
 SELECT (SELECT coalesce(max(version_id), 0) FROM jetbox.migration
@@ -38,22 +24,23 @@ SELECT (SELECT coalesce(max(version_id), 0) FROM jetbox.migration
 	(SELECT coalesce(md5(string_agg(proname || pg_get_function_arguments(oid) || prosrc, '' ORDER BY proname COLLATE "C", pg_get_function_arguments(oid) COLLATE "C")), '')
 	FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace)`
 
-func findOrigin(ctx context.Context, db database.DB) (origin, error) {
+// isFirst reports whether the first release has created the schema. It returns errNoRelease for a state between two releases.
+func isFirst(ctx context.Context, db database.DB) (bool, error) {
 	var version *int64
 	var sum string
 	err := db.QueryRow(ctx, originSQL).Scan(&version, &sum)
 	if code := database.Code(err); code == "42P01" || code == "3F000" { // no such table or schema
-		return ofToday, nil
+		return false, nil
 	}
 	switch {
 	case err != nil:
-		return ofToday, fmt.Errorf("determine which release created the schema: %w", err)
+		return false, fmt.Errorf("determine which release created the schema: %w", err)
 	case version == nil || *version >= 25 && sum == "be2c76b61ae58dda7a9a75e487565cd6": // the second release
-		return ofToday, nil
+		return false, nil
 	case *version == 20 && sum == "a0db5f04719a1e460a89c5ea16a62c05":
-		return ofFirst, nil
+		return true, nil
 	}
-	return ofNothing, nil
+	return false, errNoRelease
 }
 
 var errNoRelease = fmt.Errorf("%w: this schema was not created by any release of jetbox, so nothing was changed. To keep its data, "+
@@ -63,11 +50,11 @@ var errNoRelease = fmt.Errorf("%w: this schema was not created by any release of
 // It is empty if there is nothing.
 func Notice(ctx context.Context, cfg *pgx.ConnConfig) (text string, err error) {
 	err = reading(ctx, cfg, func(conn *pgx.Conn) error {
-		from, err := findOrigin(ctx, conn)
-		if err != nil {
+		first, err := isFirst(ctx, conn)
+		if err != nil && !errors.Is(err, errNoRelease) { // Up reports errNoRelease
 			return err
 		}
-		if from != ofFirst {
+		if !first {
 			text, err = ownerOnlyNotice(ctx, conn)
 			return err
 		}
@@ -90,25 +77,13 @@ func carryTime(batches int64) time.Duration {
 
 // carryOver brings a database of the first release to the schema of today, in one transaction. It
 // returns the number of files, and 0 for any other database.
-func carryOver(ctx context.Context, cfg *pgx.ConnConfig) (n int, err error) {
-	err = withConn(ctx, cfg, func(conn *pgx.Conn) error {
-		from, err := findOrigin(ctx, conn)
-		switch {
-		case err != nil || from == ofToday:
-			return err
-		case from == ofNothing:
-			return errNoRelease
-		}
-		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-			if err := run(ctx, tx, defineSQL); err != nil {
-				return err
-			}
-			if from, err := findOrigin(ctx, tx); err != nil || from != ofFirst { // another one has just done it
-				return err
-			}
-			n, err = carryFirst(ctx, tx)
-			return err
-		})
+func carryOver(ctx context.Context, conn *pgx.Conn) (n int, err error) {
+	if first, err := isFirst(ctx, conn); !first {
+		return 0, err
+	}
+	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		n, err = carryFirst(ctx, tx)
+		return inTheWay(err)
 	})
 	return n, err
 }
@@ -119,41 +94,26 @@ func carryFirst(ctx context.Context, tx pgx.Tx) (int, error) {
 	if err := refuseOldDaemons(ctx, tx); err != nil {
 		return 0, err
 	}
-	names, err := fs.Glob(files, "*.sql")
-	if err != nil {
-		return 0, err
-	}
 	var tables, later string // those of the second release, and what has changed since
-	for _, name := range names {
-		up, _, _ := strings.Cut(text(name), "-- +goose Down")
-		if name < "00026" {
-			tables += up
+	for _, m := range numbered(0) {
+		if m.Version <= secondRelease {
+			tables += text(m.File)
 		} else {
-			later += up
+			later += text(m.File)
 		}
 	}
 	steps := []string{
-		lockAllSQL, firstText("aside.sql"), tables, firstText("back.sql"), strings.Join(grants.FindAllString(tables, -1), "\n"), later,
+		lockAllSQL, text("first/aside.sql"), tables, text("first/back.sql"), strings.Join(grants.FindAllString(tables, -1), "\n"), later,
 		fmt.Sprintf(`DELETE FROM jetbox.migration; INSERT INTO jetbox.migration (version_id, is_applied) SELECT v, true FROM generate_series(0, %d) v`, Latest()),
 	}
-	for _, sql := range steps {
-		if err := run(ctx, tx, sql); err != nil {
-			return 0, inTheWay(err)
-		}
+	if err := run(ctx, tx, steps...); err != nil {
+		return 0, err
 	}
 	n, err := redefine(ctx, tx)
 	if err == nil {
 		err = run(ctx, tx, `DROP TABLE jetbox_first.relay_batch, jetbox_first.relay_lease; DROP SCHEMA jetbox_first`)
 	}
-	return len(names) + n, inTheWay(err)
-}
-
-func firstText(name string) string {
-	b, err := first.ReadFile("first/" + name)
-	if err != nil {
-		panic(err) // embedded: cannot happen
-	}
-	return string(b)
+	return len(numbered(0)) + n, err
 }
 
 // inTheWay names what of the application's the schema cannot be changed under.
@@ -163,16 +123,6 @@ func inTheWay(err error) error {
 			"must be changed: %s. Drop them, migrate, and create them again: %w", ErrVersion, strings.NewReplacer("\n", ", ", "jetbox_first.", "jetbox.").Replace(e.Detail), err)
 	}
 	return err
-}
-
-// withConn calls fn with a connection that may change the schema.
-func withConn(ctx context.Context, cfg *pgx.ConnConfig, fn func(*pgx.Conn) error) error {
-	conn, err := database.OpenSession(ctx, cfg, sessionSettings)
-	if err != nil {
-		return fmt.Errorf("connect to Postgres: %w", err)
-	}
-	defer func() { _ = conn.Close(ctx) }() // committed or not, that is settled by then
-	return fn(conn)
 }
 
 // reading calls fn with a connection that may go through any pooler.

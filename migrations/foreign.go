@@ -1,10 +1,11 @@
 package migrations
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"regexp"
 	"strings"
 
@@ -19,28 +20,18 @@ import (
 
 var made = regexp.MustCompile(`(?m)^\s*CREATE (?:OR REPLACE )?(TABLE|VIEW|SEQUENCE|TYPE|DOMAIN|FUNCTION) jetbox\.([a-z0-9_]+)(\([^)]*)?`)
 
-// ours returns how many objects of each name the migration files create. Overloaded functions share a name.
-func ours() map[string]int {
+// ours returns how many objects of each name the migration files create, as a JSON object. Overloaded functions share a name.
+func ours() string {
 	count, seen := map[string]int{"relation migration": 1, "function schema_state": 1}, map[string]bool{}
-	names, err := fs.Glob(files, "*.sql")
-	if err != nil {
-		panic(err) // the pattern is a constant
-	}
-	functions, _ := definitions()
-	for _, name := range append(names, functions...) {
-		for _, m := range made.FindAllStringSubmatch(text(name), -1) {
-			if m[1] == "FUNCTION" && seen[m[0]] { // the function has a second definition for another version of Postgres
-				continue
-			}
-			seen[m[0]] = true
-			kind := map[string]string{"TYPE": "type", "DOMAIN": "type", "FUNCTION": "function"}[m[1]]
-			if kind == "" {
-				kind = "relation"
-			}
-			count[kind+" "+m[2]]++
+	for _, m := range made.FindAllStringSubmatch(allSQL(), -1) {
+		if m[1] == "FUNCTION" && seen[m[0]] { // the function has a second definition for another version of Postgres
+			continue
 		}
+		seen[m[0]] = true
+		kind := cmp.Or(map[string]string{"TYPE": "type", "DOMAIN": "type", "FUNCTION": "function"}[m[1]], "relation")
+		count[kind+" "+m[2]]++
 	}
-	return count
+	return string(must(json.Marshal(count)))
 }
 
 // foreignSQL ignores objects that belong to another object: partitions, row types, sequences of columns, and members of
@@ -58,7 +49,7 @@ WITH found AS (
 	UNION ALL
 	SELECT 'extension ' || extname, 'extension ' || quote_ident(extname), 'pg_extension'::regclass, oid FROM pg_extension WHERE extnamespace = 'jetbox'::regnamespace
 ), ours AS (
-	SELECT * FROM unnest($1::text[], $2::int[]) AS o (name, n)
+	SELECT key AS name, value::int AS n FROM json_each_text($1::text::json)
 )
 SELECT f.shown FROM found f LEFT JOIN ours o ON o.name = f.name OR f.name LIKE 'relation %' AND o.name = replace(f.name, 'relation', 'type')
 WHERE (o.name IS NULL OR (SELECT count(*) FROM found s WHERE s.name = f.name) > o.n)
@@ -66,15 +57,8 @@ WHERE (o.name IS NULL OR (SELECT count(*) FROM found s WHERE s.name = f.name) > 
 ORDER BY f.shown`
 
 // Foreign lists the objects in the schema jetbox that jetbox did not create.
-func Foreign(ctx context.Context, conn *pgx.Conn) ([]string, error) { return foreign(ctx, conn) }
-
-func foreign(ctx context.Context, db database.DB) ([]string, error) {
-	var names []string
-	var counts []int32
-	for name, n := range ours() {
-		names, counts = append(names, name), append(counts, int32(n))
-	}
-	rows, _ := db.Query(ctx, foreignSQL, names, counts) // CollectRows returns the query's error
+func Foreign(ctx context.Context, conn *pgx.Conn) ([]string, error) {
+	rows, _ := conn.Query(ctx, foreignSQL, ours()) // CollectRows returns the query's error
 	list, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil {
 		return nil, fmt.Errorf("check the schema for objects that jetbox did not create: %w", err)
@@ -103,14 +87,12 @@ END $$`
 
 // setPath runs pathSQL unless the application already has tables in the schema jetbox. If the path were changed then,
 // the application's migration tool would look for these tables in public, and create empty copies there.
-func setPath(ctx context.Context, cfg *pgx.ConnConfig) error {
-	return withConn(ctx, cfg, func(conn *pgx.Conn) error {
-		list, err := foreign(ctx, conn)
-		if err != nil || len(list) > 0 {
-			return err
-		}
-		return database.Exec(ctx, conn, "keep the application's tables out of the schema jetbox", pathSQL)
-	})
+func setPath(ctx context.Context, conn *pgx.Conn) error {
+	list, err := Foreign(ctx, conn)
+	if err != nil || len(list) > 0 {
+		return err
+	}
+	return database.Exec(ctx, conn, "keep the application's tables out of the schema jetbox", pathSQL)
 }
 
 // isTaken adds advice to an error about an object that already exists.

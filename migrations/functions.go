@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -37,10 +38,7 @@ func readState(ctx context.Context, db database.DB) (s state, err error) {
 
 // definitions returns the files under functions/ by name, each with its checksum.
 func definitions() (names []string, sums map[string]string) {
-	names, err := fs.Glob(files, "functions/*.sql")
-	if err != nil {
-		panic(err) // the pattern is a constant
-	}
+	names = must(fs.Glob(files, "functions/*.sql"))
 	sums = make(map[string]string, len(names))
 	for _, name := range names {
 		sums[name] = fmt.Sprintf("%x", sha256.Sum256([]byte(text(name))))[:16]
@@ -48,12 +46,15 @@ func definitions() (names []string, sums map[string]string) {
 	return names, sums
 }
 
-func text(name string) string {
-	b, err := files.ReadFile(name)
-	if err != nil {
-		panic(err) // embedded: cannot happen
+func text(name string) string { return string(must(files.ReadFile(name))) }
+
+// allSQL returns the SQL of all files, in the order in which they are applied.
+func allSQL() (sql string) {
+	functions, _ := definitions()
+	for _, name := range append(must(fs.Glob(files, "*.sql")), functions...) {
+		sql += text(name)
 	}
-	return string(b)
+	return sql
 }
 
 // lacking returns the files that a database in state s has not, or has otherwise, in their order. A newer
@@ -68,12 +69,6 @@ func lacking(s state) (list []string) {
 	return list
 }
 
-// defineSQL comes first. A function may use what a later file makes.
-const defineSQL = `
-SELECT pg_advisory_xact_lock(` + migratorLock + `);
-SET LOCAL check_function_bodies = off;
-SET LOCAL standard_conforming_strings = on`
-
 // saveStateSQL takes the state as JSON.
 const saveStateSQL = `
 CREATE OR REPLACE FUNCTION jetbox.schema_state() RETURNS json LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $state$ SELECT '%s'::json $state$;
@@ -81,20 +76,15 @@ GRANT EXECUTE ON FUNCTION jetbox.schema_state() TO jetbox_relay, jetbox_worker, 
 
 // define replaces the functions, views, triggers and defaults whose file has changed, all at once. It returns
 // the number of files.
-func define(ctx context.Context, cfg *pgx.ConnConfig) (n int, err error) {
-	err = withConn(ctx, cfg, func(conn *pgx.Conn) error {
-		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-			if err := run(ctx, tx, defineSQL); err != nil {
-				return err
-			}
-			if n, err = redefine(ctx, tx); err != nil {
-				return err
-			}
-			if err := grantRoles(ctx, tx); err != nil {
-				return err
-			}
-			return run(ctx, tx, database.RenewInboxSQL)
-		})
+func define(ctx context.Context, conn *pgx.Conn) (n int, err error) {
+	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		if n, err = redefine(ctx, tx); err != nil {
+			return err
+		}
+		if err := grantRoles(ctx, tx); err != nil {
+			return err
+		}
+		return run(ctx, tx, database.RenewInboxSQL)
 	})
 	return n, err
 }
@@ -125,25 +115,16 @@ func redefine(ctx context.Context, tx pgx.Tx) (int, error) {
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	save, err := saveState(ownerOnly)
-	if err != nil {
-		return 0, err
-	}
-	return len(list), run(ctx, tx, save)
+	return len(list), run(ctx, tx, saveState(ownerOnly))
 }
 
 // saveState returns the SQL that records the version and the checksums of this binary.
-func saveState(ownerOnly bool) (string, error) {
+func saveState(ownerOnly bool) string {
 	_, sums := definitions()
-	now, err := json.Marshal(state{Latest(), sums})
-	if err != nil {
-		return "", err
-	}
-	return adapt(fmt.Sprintf(saveStateSQL, now), ownerOnly), nil
+	return adapt(fmt.Sprintf(saveStateSQL, must(json.Marshal(state{Latest(), sums}))), ownerOnly)
 }
 
-// run runs several statements.
-func run(ctx context.Context, tx pgx.Tx, sql string) error {
-	_, err := tx.Conn().PgConn().Exec(ctx, sql).ReadAll()
-	return err
+// run runs scripts, each of which may have several statements.
+func run(ctx context.Context, tx pgx.Tx, scripts ...string) error {
+	return tx.Conn().PgConn().Exec(ctx, strings.Join(scripts, "\n;")).Close()
 }

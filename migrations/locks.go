@@ -1,8 +1,6 @@
 package migrations
 
 import (
-	"context"
-	"database/sql"
 	"fmt"
 	"regexp"
 	"strings"
@@ -96,16 +94,3 @@ var lockAllSQL = "DO $locks$ " + fmt.Sprintf(lockTablesSQL,
 
 // migratorLock is the ID of the advisory lock that serializes migrators.
 const migratorLock = `hashtext('jetbox.migrations')`
-
-// sessionLocker is the lock that goose holds while it applies numbered files.
-type sessionLocker struct{}
-
-func (sessionLocker) SessionLock(ctx context.Context, conn *sql.Conn) error {
-	_, err := conn.ExecContext(ctx, "SELECT pg_advisory_lock("+migratorLock+")")
-	return err
-}
-
-func (sessionLocker) SessionUnlock(ctx context.Context, conn *sql.Conn) error {
-	_, err := conn.ExecContext(ctx, "SELECT pg_advisory_unlock_all()")
-	return err
-}

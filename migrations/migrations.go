@@ -1,7 +1,7 @@
 // Package migrations holds the schema jetbox, embedded, and brings a database to the version
 // this binary needs.
 //
-// Tables change by numbered files, which goose applies once. What can be replaced, such as functions and
+// Tables change by numbered files, which are applied once. What can be replaced, such as functions and
 // views, stands in functions/, each once and as it is today: see functions.go.
 //
 // Callers that migrate at the same time take turns. Migrations only add, so that the
@@ -11,7 +11,6 @@ package migrations
 
 import (
 	"context"
-	"database/sql"
 	"embed"
 	"errors"
 	"fmt"
@@ -20,13 +19,12 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-//go:embed *.sql functions/*.sql
+//go:embed *.sql functions/*.sql first/*.sql
 var files embed.FS
 
 // ErrVersion reports a database whose schema is not the one this binary needs.
@@ -39,78 +37,71 @@ type Migration struct {
 	Applied bool   `json:"applied"`
 }
 
-// sessionSettings limit how long a migrator waits for another migrator.
-var sessionSettings = map[string]string{"lock_timeout": "5min"}
-
 // Up applies the missing migrations and returns the number of files applied. If none of jetbox's roles exists and the user may not
 // create roles, Up installs the schema without them, and only its owner can use it. A later call grants the roles their privileges
 // if they exist or can be created by then.
 //
 // Migrating needs a session of its own. Through a pooler in transaction mode, Up fails unless the schema is up to date.
 func Up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
-	n, err := change(ctx, func() (int, error) {
-		db, err := asOwner(ctx, db)
-		if err != nil {
-			return 0, err
-		}
-		if n, err := carryOver(ctx, db); n > 0 || err != nil {
-			return n, err
-		}
-		n, have, err := upTables(ctx, db)
-		if err != nil || have > Latest() {
-			return n, err
-		}
-		defined, err := define(ctx, db)
-		if err == nil {
-			err = setPath(ctx, db)
-		}
-		return n + defined, err
-	})
+	n, err := change(ctx, db, up)
 	if errors.Is(err, database.ErrPooler) && reading(ctx, db, func(conn *pgx.Conn) error { return Check(ctx, conn) }) == nil {
 		return n, nil
 	}
 	return n, err
 }
 
-// upTables applies the numbered files. It returns how many, and the version that the database had before.
-func upTables(ctx context.Context, db *pgx.ConnConfig) (n int, have int64, err error) {
-	var r roles
-	err = withConn(ctx, db, func(conn *pgx.Conn) error {
-		// The version is read first: once it is above zero, a concurrent installation has committed the roles.
-		if have, err = readVersion(ctx, conn); err != nil {
-			return err
-		}
-		r, err = readRoles(ctx, conn)
-		return err
-	})
-	if err != nil {
-		return 0, 0, err
+func up(ctx context.Context, conn *pgx.Conn) (int, error) {
+	if err := becomeOwner(ctx, conn); err != nil {
+		return 0, err
 	}
-	p, done, err := open(ctx, db, gooseFS{r.ownerOnly(have)})
-	if err != nil {
-		return 0, 0, err
+	if n, err := carryOver(ctx, conn); n > 0 || err != nil {
+		return n, err
 	}
-	defer done()
-	have, err = p.GetDBVersion(ctx)
+	if err := createSchema(ctx, conn); err != nil {
+		return 0, err
+	}
+	have, err := readVersion(ctx, conn)
+	if err != nil {
+		return 0, err
+	}
+	n, err := upTables(ctx, conn, have)
+	if err != nil || have > Latest() {
+		return n, err
+	}
+	defined, err := define(ctx, conn)
+	if err != nil {
+		return n, err
+	}
+	return n + defined, setPath(ctx, conn)
+}
+
+// upTables applies the numbered files after version have, each in its own transaction. It returns how many it has applied.
+func upTables(ctx context.Context, conn *pgx.Conn, have int64) (n int, err error) {
+	r, err := readRoles(ctx, conn)
 	switch {
 	case err != nil:
-		return 0, 0, fmt.Errorf("read the schema version: %w", err)
 	case !fits(have):
-		return 0, have, newer(have)
+		err = newer(have)
 	case have == 0:
-		if err := r.checkInstall(); err != nil {
-			return 0, 0, err
-		}
+		err = r.checkInstall()
 	case have < latestRelease:
-		if err := withConn(ctx, db, func(conn *pgx.Conn) error { return refuseOldDaemons(ctx, conn) }); err != nil {
-			return 0, have, err
+		err = refuseOldDaemons(ctx, conn)
+	}
+	if err != nil {
+		return 0, err
+	}
+	for _, m := range numbered(have) {
+		sql := source(m.File, r.ownerOnly(have))
+		if err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error { return run(ctx, tx, lockFor(sql), sql, m.recordSQL()) }); err != nil {
+			return n, fmt.Errorf("%s: %w", m.File, err)
 		}
+		n++
 	}
-	results, err := p.Up(ctx)
-	if part, ok := errors.AsType[*goose.PartialError](err); ok {
-		results = part.Applied
-	}
-	return len(results), have, err
+	return n, nil
+}
+
+func (m Migration) recordSQL() string {
+	return fmt.Sprintf("INSERT INTO jetbox.migration (version_id, is_applied) VALUES (%d, true);\n", m.Version)
 }
 
 // Status lists the files, in the order in which they are applied. It changes nothing.
@@ -126,7 +117,7 @@ func Status(ctx context.Context, db *pgx.ConnConfig) (list []Migration, err erro
 	if err != nil {
 		return nil, fmt.Errorf("migrations: %w", err)
 	}
-	for _, m := range numbered() {
+	for _, m := range numbered(0) {
 		m.Applied = m.Version <= max(version, have.Version)
 		list = append(list, m)
 	}
@@ -138,25 +129,27 @@ func Status(ctx context.Context, db *pgx.ConnConfig) (list []Migration, err erro
 	return list, nil
 }
 
-// numbered returns the numbered files in order.
-func numbered() (list []Migration) {
-	names, err := fs.Glob(files, "*.sql")
-	if err != nil {
-		panic(err) // the pattern is a constant
-	}
-	for _, name := range names {
-		version, err := goose.NumericComponent(name)
-		if err != nil {
-			panic(err) // a file name in this folder is wrong: every test fails
+// numbered returns the numbered files after the given version, in order.
+func numbered(after int64) (list []Migration) {
+	for _, name := range must(fs.Glob(files, "*.sql")) {
+		if version := must(goose.NumericComponent(name)); version > after {
+			list = append(list, Migration{Version: version, File: name})
 		}
-		list = append(list, Migration{Version: version, File: name})
 	}
 	return list
 }
 
+// must panics on an error that depends only on the embedded files, and that would therefore fail every test.
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
 // Latest is the version this binary needs.
 func Latest() int64 {
-	all := numbered()
+	all := numbered(0)
 	return all[len(all)-1].Version
 }
 
@@ -206,7 +199,7 @@ func newer(have int64) error {
 	return fmt.Errorf("%w: the database is at version %d, but this binary supports only versions up to %d: use the newer jetbox that migrated it", ErrVersion, have, Latest())
 }
 
-// schemaSQL makes the schema that also holds goose's own table. IF NOT EXISTS
+// schemaSQL creates the schema and the table of applied versions, which has the layout that goose uses. IF NOT EXISTS
 // alone fails when two sessions create at the same moment, and for a role that
 // may not create although it need not. If that table has been emptied, it gets its rows back.
 const schemaSQL = `
@@ -214,7 +207,16 @@ DO $$ BEGIN
 	PERFORM pg_advisory_xact_lock(` + migratorLock + `);
 	IF to_regnamespace('jetbox') IS NULL THEN
 		CREATE SCHEMA jetbox;
-	ELSIF to_regclass('jetbox.migration') IS NOT NULL AND to_regprocedure('jetbox.schema_state()') IS NOT NULL THEN
+	END IF;
+	IF to_regclass('jetbox.migration') IS NULL THEN
+		CREATE TABLE jetbox.migration (
+			id integer PRIMARY KEY GENERATED BY DEFAULT AS IDENTITY,
+			version_id bigint NOT NULL,
+			is_applied boolean NOT NULL,
+			tstamp timestamp NOT NULL DEFAULT now()
+		);
+		INSERT INTO jetbox.migration (version_id, is_applied) VALUES (0, true);
+	ELSIF to_regprocedure('jetbox.schema_state()') IS NOT NULL THEN
 		INSERT INTO jetbox.migration (version_id, is_applied)
 		SELECT v, true FROM generate_series(0, (jetbox.schema_state() ->> 'version')::int) v
 		WHERE NOT EXISTS (SELECT FROM jetbox.migration);
@@ -224,49 +226,10 @@ DO $$ BEGIN
 	END IF;
 END $$`
 
-// open returns a goose provider for sources, and the function that closes it.
-func open(ctx context.Context, cfg *pgx.ConnConfig, sources fs.FS) (*goose.Provider, func(), error) {
-	cfg = cfg.Copy()
-	database.LastingDriver(cfg)
-	database.LastingSessions(&cfg.Config, sessionSettings)
-	db := stdlib.OpenDB(*cfg)
-	p, err := provider(ctx, db, sources)
-	if database.IsForbidden(err) && strings.Contains(err.Error(), "for database") {
-		err = fmt.Errorf("%w: ask an administrator to run GRANT CREATE ON DATABASE %s TO %s", err, pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize())
+func createSchema(ctx context.Context, conn *pgx.Conn) error {
+	err := database.Exec(ctx, conn, "create schema", schemaSQL)
+	if cfg := conn.Config(); database.IsForbidden(err) && strings.Contains(err.Error(), "for database") {
+		return fmt.Errorf("%w: ask an administrator to run GRANT CREATE ON DATABASE %s TO %s", err, pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize())
 	}
-	if err != nil {
-		return nil, nil, errors.Join(err, db.Close())
-	}
-	return p, func() { _ = db.Close() }, nil // committed or not, that is settled by then
+	return err
 }
-
-func provider(ctx context.Context, db *sql.DB, sources fs.FS) (*goose.Provider, error) {
-	if _, err := db.ExecContext(ctx, schemaSQL); err != nil {
-		return nil, fmt.Errorf("create schema: %w", err)
-	}
-	return goose.NewProvider(goose.DialectPostgres, db, sources,
-		goose.WithTableName("jetbox.migration"),
-		goose.WithSessionLocker(sessionLocker{}),
-		goose.WithDisableGlobalRegistry(true))
-}
-
-// gooseFS serves the numbered files to goose. Each file begins by taking its locks.
-type gooseFS struct{ ownerOnly bool }
-
-func (g gooseFS) Open(name string) (fs.File, error) {
-	file, err := files.Open(name)
-	if err != nil || !strings.HasSuffix(name, ".sql") {
-		return file, err
-	}
-	const up = "-- +goose Up\n"
-	sql := source(name, g.ownerOnly)
-	sql = strings.Replace(sql, up, up+"-- +goose StatementBegin\n"+lockFor(sql)+"-- +goose StatementEnd\n", 1)
-	return adaptedFile{file, strings.NewReader(sql)}, nil
-}
-
-type adaptedFile struct {
-	fs.File
-	content *strings.Reader
-}
-
-func (f adaptedFile) Read(p []byte) (int, error) { return f.content.Read(p) }

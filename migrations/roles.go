@@ -97,10 +97,9 @@ func adapt(sql string, ownerOnly bool) string {
 // source returns the SQL that an embedded file applies in one kind of installation.
 func source(name string, ownerOnly bool) string {
 	if ownerOnly && name == rolesFile {
-		return "-- +goose Up\n"
+		return ""
 	}
-	up, _, _ := strings.Cut(text(name), "-- +goose Down")
-	return adapt(up, ownerOnly)
+	return adapt(text(name), ownerOnly)
 }
 
 // grantRoles gives an up-to-date owner-only installation its roles, if they all exist or the user may create them. This also
@@ -119,19 +118,11 @@ func grantRoles(ctx context.Context, tx pgx.Tx) error {
 // grantRolesSQL creates the roles, and repeats the GRANT and REVOKE statements of all files in order. It skips the statements for objects
 // that a later file has dropped.
 func grantRolesSQL() string {
-	all := ""
-	for _, m := range numbered() {
-		all += source(m.File, false)
-	}
-	functions, _ := definitions()
-	for _, name := range functions {
-		all += source(name, false)
-	}
 	return source(rolesFile, false) + `DO $$
 DECLARE
 	statement text;
 BEGIN
-	FOREACH statement IN ARRAY string_to_array($grants$` + strings.Join(anyGrant.FindAllString(all+saveStateSQL, -1), "\n") + `$grants$, ';') LOOP
+	FOREACH statement IN ARRAY string_to_array($grants$` + strings.Join(anyGrant.FindAllString(allSQL()+saveStateSQL, -1), "\n") + `$grants$, ';') LOOP
 		BEGIN
 			EXECUTE statement;
 		EXCEPTION WHEN undefined_table OR undefined_column OR undefined_function THEN
