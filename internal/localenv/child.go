@@ -6,49 +6,24 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"os/user"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/process"
 )
 
-type child struct {
-	process *os.Process
-	ended   chan struct{}
-}
-
-func startChild(cmd *exec.Cmd) (*child, error) {
-	c := &child{ended: make(chan struct{})}
-	started := make(chan error)
-	go c.keep(cmd, started)
-	return c, <-started
-}
-
-// keep stays on one thread until the child has ended: Linux ties a child's life to the thread that started it.
-func (c *child) keep(cmd *exec.Cmd, started chan<- error) {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	defer close(c.ended)
-	err := cmd.Start()
-	c.process = cmd.Process
-	started <- err
-	if err == nil {
-		_ = cmd.Wait() // how it ended is in the server's log
-	}
-}
-
-// stop asks for a fast shutdown, and then less kindly. No signal loses what was committed.
-func (c *child) stop() error {
+// stopServer asks for a fast shutdown, and then less kindly. No signal loses what was committed.
+func stopServer(p *process.Process) error {
 	for _, s := range []struct {
 		signal os.Signal
 		wait   time.Duration
 	}{{syscall.SIGINT, 20 * time.Second}, {syscall.SIGQUIT, 5 * time.Second}, {syscall.SIGKILL, 5 * time.Second}} {
-		_ = c.process.Signal(s.signal) // ended already: the channel says so
+		_ = p.Signal(s.signal) // ended already: the channel says so
 		select {
-		case <-c.ended:
+		case <-p.Ended():
 			return nil
 		case <-time.After(s.wait):
 		}

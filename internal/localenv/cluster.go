@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -21,6 +20,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/datadir"
+	"github.com/jetboxhq/jetbox/internal/process"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -95,9 +95,9 @@ func (c cluster) run(ctx context.Context, bin string, user *syscall.Credential) 
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(filepath.Join(bin, "postgres"), c.arguments(port)...)
-	cmd.Dir, cmd.Env, cmd.SysProcAttr = c.data(), append(serverEnv(), c.env...), childAttr(user)
-	p, err := c.launch(ctx, cmd, port)
+	p, err := c.launch(ctx, port, &process.Process{
+		Executable: filepath.Join(bin, "postgres"), Args: c.arguments(port), Dir: c.data(), Env: append(serverEnv(), c.env...), Attr: childAttr(user),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -108,29 +108,25 @@ func (c cluster) run(ctx context.Context, bin string, user *syscall.Credential) 
 	return p, nil
 }
 
-func (c cluster) launch(ctx context.Context, cmd *exec.Cmd, port int) (*Postgres, error) {
-	log, err := os.OpenFile(c.logFile(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("open the log file: %w", err)
+// launch starts server with the settings of c, and waits until it accepts connections on port.
+func (c cluster) launch(ctx context.Context, port int, server *process.Process) (*Postgres, error) {
+	server.Name, server.Log = "the server", c.logFile()
+	for _, s := range c.settings {
+		server.Args = append(server.Args, "-c", s)
 	}
-	defer func() { _ = log.Close() }() // the child has its own
-	from, err := log.Seek(0, io.SeekEnd)
-	if err != nil {
-		return nil, fmt.Errorf("seek in the log file: %w", err)
+	var from int64
+	if log, err := os.Stat(server.Log); err == nil {
+		from = log.Size()
 	}
-	cmd.Stdout, cmd.Stderr = log, log
-	child, err := startChild(cmd)
-	if err != nil {
-		return nil, fmt.Errorf("start the server: %w", err)
+	if err := server.Start(); err != nil {
+		return nil, err
 	}
 	host := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
-	version, err := c.prepare(ctx, host, child.ended)
+	version, err := c.prepare(ctx, host, server.Ended())
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("%w: %s (%s)", err, c.lastWords(from), c.logFile()), child.stop())
+		return nil, errors.Join(fmt.Errorf("%w: %s (%s)", err, c.lastWords(from), c.logFile()), stopServer(server))
 	}
-	return &Postgres{
-		url: c.url(host, "jetbox"), origin: "PostgreSQL " + version, signal: child.process.Signal, stop: child.stop, ended: child.ended, log: c.logFile(),
-	}, nil
+	return &Postgres{url: c.url(host, "jetbox"), origin: "PostgreSQL " + version, server: server, stop: func() error { return stopServer(server) }}, nil
 }
 
 func (c cluster) port(ctx context.Context) (port int, err error) {
@@ -144,17 +140,14 @@ func (c cluster) port(ctx context.Context) (port int, err error) {
 }
 
 func (c cluster) arguments(port int) []string {
-	args := []string{"-D", c.data()}
-	for _, s := range append([]string{
-		"listen_addresses=127.0.0.1",
-		"port=" + strconv.Itoa(port),
-		"unix_socket_directories=",
-		"max_connections=100",
-		"shared_buffers=128MB",
-	}, c.settings...) {
-		args = append(args, "-c", s)
+	return []string{
+		"-D", c.data(),
+		"--listen_addresses=127.0.0.1",
+		"--port=" + strconv.Itoa(port),
+		"--unix_socket_directories=",
+		"--max_connections=100",
+		"--shared_buffers=128MB",
 	}
-	return args
 }
 
 // serverEnv has neither our PG* variables nor our locale: they would change what the server does.

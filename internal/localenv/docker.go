@@ -11,6 +11,8 @@ import (
 	"os/exec"
 	"strings"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/process"
 )
 
 const image = "postgres:17-alpine"
@@ -34,10 +36,10 @@ func (f finder) startDocker(ctx context.Context, c cluster) (*Postgres, error) {
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(docker, c.containerArguments(name, port)...)
-	// Other users of this machine can read arguments.
-	cmd.Env, cmd.SysProcAttr = append(os.Environ(), "POSTGRES_PASSWORD="+c.password), childAttr(nil)
-	p, err := c.launch(ctx, cmd, port) // the client passes our signals on
+	p, err := c.launch(ctx, port, &process.Process{ // the client passes our signals on
+		Executable: docker, Args: c.containerArguments(name, port), Attr: childAttr(nil),
+		Env: append(os.Environ(), "POSTGRES_PASSWORD="+c.password), // other users of this machine can read arguments
+	})
 	if err != nil {
 		return nil, errors.Join(err, removeContainer(docker, name))
 	}
@@ -57,11 +59,7 @@ func (c cluster) containerArguments(name string, port int) []string {
 	if uid := os.Getuid(); uid != 0 {
 		args = append(args, "--user", fmt.Sprintf("%d:%d", uid, os.Getgid()))
 	}
-	args = append(args, image)
-	for _, s := range c.settings {
-		args = append(args, "-c", s)
-	}
-	return args
+	return append(args, image)
 }
 
 func (f finder) engine(ctx context.Context) (string, error) {

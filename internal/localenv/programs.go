@@ -165,18 +165,22 @@ func (b build) install(ctx context.Context, out *os.File) error {
 		return fmt.Errorf("create a directory in the cache: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(aside) }() // what stays is never used
-	archive, source := b.copied(), b.copied()
-	if !exists(archive) {
-		archive, source = filepath.Join(aside, "archive"), "the download"
-		if err := b.download(ctx, archive, out); err != nil {
-			return fmt.Errorf("%w\n%s\n%w", ErrNoPostgres, b.help(), err)
-		}
+	source := b.copied()
+	archive, err := os.ReadFile(source)
+	if errors.Is(err, os.ErrNotExist) {
+		source = "the download"
+		archive, err = b.download(ctx, out)
 	}
-	if err := b.verify(archive); err != nil {
-		return fmt.Errorf("%s failed verification: %w", source, err)
+	if err != nil {
+		return fmt.Errorf("%w\n%s\n%w", ErrNoPostgres, b.help(), err)
+	}
+	if sum := fmt.Sprintf("%x", sha256.Sum256(archive)); sum != b.sha256 {
+		return fmt.Errorf("%s failed verification: its SHA-256 checksum is %s, but the expected checksum of %s.tar.gz is %s", source, sum, b.name, b.sha256)
 	}
 	// The files are ours, and have the archive's modes whatever the umask: the server may run as another user.
-	if said, err := exec.CommandContext(ctx, "tar", "-xzpof", archive, "-C", aside).CombinedOutput(); err != nil {
+	tar := exec.CommandContext(ctx, "tar", "-xzpof", "-", "-C", aside)
+	tar.Stdin = bytes.NewReader(archive)
+	if said, err := tar.CombinedOutput(); err != nil {
 		return fmt.Errorf("unpack %s: tar: %w: %s", source, err, bytes.TrimSpace(said))
 	}
 	whole := filepath.Join(b.cache, b.name)
@@ -192,53 +196,30 @@ func (b build) help() string {
                    into %s`, b.path(), publisher+b.path(), b.cache)
 }
 
-func (b build) download(ctx context.Context, path string, out *os.File) error {
+func (b build) download(ctx context.Context, out *os.File) ([]byte, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, b.from+b.path(), nil)
 	if err != nil {
-		return errors.New("JETBOX_POSTGRES_MIRROR is not a valid URL") // which part of it is a password, nobody can tell
+		return nil, errors.New("JETBOX_POSTGRES_MIRROR is not a valid URL") // which part of it is a password, nobody can tell
 	}
 	from := request.URL.Redacted()
 	_, _ = fmt.Fprintf(out, "neither PostgreSQL nor Docker was found: downloading PostgreSQL %s (only once)\n  from %s\n", b.version, from)
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
-		return fmt.Errorf("download PostgreSQL: %w", err)
+		return nil, fmt.Errorf("download PostgreSQL: %w", err)
 	}
 	defer func() { _ = response.Body.Close() }() // read to its end, or of no use
 	if response.StatusCode != http.StatusOK {
-		return fmt.Errorf("download %s: %s", from, response.Status)
+		return nil, fmt.Errorf("download %s: %s", from, response.Status)
 	}
 	_, _ = fmt.Fprintf(out, "  to    %s\n  %d MB, one dot per MB  ", b.cache, response.ContentLength/1e6)
-	file, err := os.Create(path)
-	if err != nil {
-		return fmt.Errorf("download PostgreSQL: %w", err)
+	var archive bytes.Buffer
+	for err == nil {
+		_, err = io.CopyN(&archive, response.Body, 1e6)
+		_, _ = fmt.Fprint(out, ".")
 	}
-	_, err = io.Copy(io.MultiWriter(file, &dots{out: out}), response.Body)
 	_, _ = fmt.Fprintln(out)
-	if err = errors.Join(err, file.Close()); err != nil {
-		return fmt.Errorf("download %s: %w", from, err)
+	if !errors.Is(err, io.EOF) {
+		return nil, fmt.Errorf("download %s: %w", from, err)
 	}
-	return nil
-}
-
-type dots struct {
-	out  io.Writer
-	done int
-}
-
-func (d *dots) Write(p []byte) (int, error) {
-	before := d.done / 1e6
-	d.done += len(p)
-	_, _ = fmt.Fprint(d.out, strings.Repeat(".", d.done/1e6-before)) // nobody to tell
-	return len(p), nil
-}
-
-func (b build) verify(path string) error {
-	archive, err := os.ReadFile(path)
-	if err != nil {
-		return fmt.Errorf("compute the checksum: %w", err)
-	}
-	if sum := fmt.Sprintf("%x", sha256.Sum256(archive)); sum != b.sha256 {
-		return fmt.Errorf("its SHA-256 checksum is %s, but the expected checksum of %s.tar.gz is %s", sum, b.name, b.sha256)
-	}
-	return nil
+	return archive.Bytes(), nil
 }

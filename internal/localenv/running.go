@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/jetboxhq/jetbox/internal/process"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -16,17 +17,15 @@ type Postgres struct {
 	url    string
 	origin string
 	psql   string
-	signal func(os.Signal) error
+	server *process.Process
 	stop   func() error
-	ended  <-chan struct{} // closed when the server has exited
-	log    string          // the path of the log file
 }
 
 // Run watches the server. It returns an error as soon as the server exits, or nil when ctx is done.
 func (p *Postgres) Run(ctx context.Context) error {
 	select {
-	case <-p.ended:
-		return wait.UnlessDone(ctx, fmt.Errorf("the private Postgres has exited: find the cause in %s, and start jetbox again", p.log))
+	case <-p.server.Ended():
+		return wait.UnlessDone(ctx, fmt.Errorf("the private Postgres has exited: find the cause in %s, and start jetbox again", p.server.Log))
 	case <-ctx.Done():
 		return nil
 	}
@@ -42,7 +41,7 @@ func (p *Postgres) Origin() string { return p.origin }
 func (p *Postgres) Psql() string { return p.psql }
 
 // Signal sends sig to the server's main process.
-func (p *Postgres) Signal(sig os.Signal) error { return p.signal(sig) }
+func (p *Postgres) Signal(sig os.Signal) error { return p.server.Signal(sig) }
 
 // Stop stops the server and keeps its data. A second call does nothing.
 func (p *Postgres) Stop() error {

@@ -1,11 +1,13 @@
-// Package process runs programs that can be killed, frozen and started again, for the demo, benchmarks and tests.
+// Package process runs programs that can be killed, frozen and started again, for the private Postgres, the demo, benchmarks and tests.
 package process
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
@@ -17,7 +19,9 @@ type Process struct {
 	Executable string
 	Args       []string
 	Env        []string
-	Log        string // file that takes stdout and stderr of every start
+	Log        string               // file that takes stdout and stderr of every start
+	Dir        string               // the working directory; empty means the current one
+	Attr       *syscall.SysProcAttr // nil means Apart
 
 	cmd   *exec.Cmd
 	ended chan struct{} // closed when the process has ended
@@ -34,16 +38,21 @@ func (p *Process) Start() error {
 	defer log.Close()
 	cmd := exec.Command(p.Executable, p.Args...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = p.Env, log, log
-	cmd.SysProcAttr = Apart()
-	if err := cmd.Start(); err != nil {
+	cmd.Dir, cmd.SysProcAttr = p.Dir, cmp.Or(p.Attr, Apart())
+	started, ended := make(chan error), make(chan struct{})
+	go func() { // waited for by Kill or Stop
+		runtime.LockOSThread() // Linux sends Pdeathsig when the thread that started the process exits
+		defer runtime.UnlockOSThread()
+		defer close(ended)
+		err := cmd.Start()
+		if started <- err; err == nil {
+			p.err = cmd.Wait()
+		}
+	}()
+	if err := <-started; err != nil {
 		return fmt.Errorf("%s: start: %w", p.Name, err)
 	}
-	ended := make(chan struct{})
-	p.cmd, p.ended, p.err = cmd, ended, nil
-	go func() { // waited for by Kill or Stop
-		p.err = cmd.Wait()
-		close(ended)
-	}()
+	p.cmd, p.ended = cmd, ended
 	return nil
 }
 
