@@ -14,8 +14,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // Direction is the direction of traffic through a proxy.
@@ -60,20 +58,18 @@ func (p *Proxy) Addr() string { return p.listener.Addr().String() }
 
 // Run forwards until ctx is done, then closes every connection.
 func (p *Proxy) Run(ctx context.Context) error {
-	g, ctx := errgroup.WithContext(ctx)
+	var links sync.WaitGroup
+	defer links.Wait()
 	defer context.AfterFunc(ctx, func() { p.listener.Close() })()
 	for {
 		client, err := p.listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
-			return g.Wait()
+			return nil
 		}
 		if err != nil {
-			return errors.Join(fmt.Errorf("proxy: accept: %w", err), g.Wait())
+			return fmt.Errorf("proxy: accept: %w", err)
 		}
-		g.Go(func() error {
-			p.carry(ctx, client)
-			return nil
-		})
+		links.Go(func() { p.carry(ctx, client) })
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -89,7 +90,7 @@ func createOn(ctx context.Context, server *pgxpool.Config, name string) (*Databa
 		_, err = admin.Exec(ctx, unlockSQL)
 	}
 	if err != nil {
-		return nil, errors.Join(err, d.Drop(context.WithoutCancel(ctx)))
+		return nil, errors.Join(err, d.Drop(ctx))
 	}
 	return d, nil
 }
@@ -107,17 +108,14 @@ func (d *Database) create(ctx context.Context) error {
 	return err
 }
 
-// Drop drops the database and the roles that were created with it. If the server is private, Drop also stops it.
+// Drop drops the database and the roles that were created with it. If the server is private, Drop also stops it. It works
+// even if ctx is done.
 func (d *Database) Drop(ctx context.Context) error {
-	_, err := d.admin.Exec(ctx, `DROP DATABASE `+d.name+` WITH (FORCE)`)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
+	defer cancel()
+	err := database.Exec(ctx, d.admin, "drop database "+d.name, `DROP DATABASE `+d.name+` WITH (FORCE)`)
 	if err == nil {
-		_, err = d.admin.Exec(ctx, lockSQL)
-	}
-	if err == nil {
-		_, err = d.admin.Exec(ctx, fmt.Sprintf(dropRolesSQL, d.roles))
-	}
-	if err != nil {
-		err = fmt.Errorf("drop database %s: %w", d.name, err)
+		err = database.Exec(ctx, d.admin, "drop the roles of database "+d.name, lockSQL+";"+fmt.Sprintf(dropRolesSQL, d.roles))
 	}
 	err = errors.Join(err, d.admin.Close(ctx))
 	if d.own != nil {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -85,14 +84,14 @@ func Stream(t testing.TB, cfg jetstream.StreamConfig) jetstream.StreamConfig {
 	return cfg
 }
 
-func startNATS(ctx context.Context) (url string, stop closer, err error) {
-	url, stop, err = shared{"NATS", "TEST_NATS_URL", runNATS, func(dir string) (local, error) {
+func startNATS(ctx context.Context) (string, error) {
+	url, err := sharedServer(ctx, "NATS", "TEST_NATS_URL", runNATS, func(dir string) (local, error) {
 		return natsserver.Start(dir, 0)
-	}}.find(ctx)
+	})
 	if err != nil {
-		return "", stop, err
+		return "", err
 	}
-	return url, stop, withJetStream(url, func(js jetstream.JetStream) error {
+	return url, withJetStream(url, func(js jetstream.JetStream) error {
 		// This placeholder stream is never deleted, which works around a race in nats-server 2.15.2. When its last stream is
 		// deleted, that server also removes the directory of a stream that is being created.
 		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "TESTENV"})
@@ -118,10 +117,6 @@ func withJetStream(url string, do func(jetstream.JetStream) error) error {
 func Cluster(t testing.TB) []*server.Server {
 	t.Helper()
 	ports := freePorts(t, 3)
-	routes := make([]*url.URL, len(ports))
-	for i, port := range ports {
-		routes[i] = &url.URL{Scheme: "nats", Host: fmt.Sprintf("127.0.0.1:%d", port)}
-	}
 	servers := make([]*server.Server, len(ports))
 	name := fmt.Sprintf("test%x", rand.Uint64()) // unique, so that other tests' servers do not join
 	for i, port := range ports {
@@ -129,7 +124,7 @@ func Cluster(t testing.TB) []*server.Server {
 			ServerName: fmt.Sprintf("n%d", i), Host: "127.0.0.1", Port: server.RANDOM_PORT,
 			JetStream: true, StoreDir: t.TempDir(), NoSigs: true, NoLog: true,
 			Cluster: server.ClusterOpts{Name: name, Host: "127.0.0.1", Port: port},
-			Routes:  routes,
+			Routes:  server.RoutesFromStr(strings.Join(natsURLs(ports), ",")),
 		})
 		require(t, "cluster", err)
 		s.Start()
@@ -145,6 +140,13 @@ func Cluster(t testing.TB) []*server.Server {
 		return false
 	})
 	return servers
+}
+
+func natsURLs(ports []int) (urls []string) {
+	for _, port := range ports {
+		urls = append(urls, fmt.Sprintf("nats://127.0.0.1:%d", port))
+	}
+	return urls
 }
 
 // FreePort returns a port of 127.0.0.1 that nobody is listening on, for a server that cannot choose its own.
@@ -197,10 +199,7 @@ func OldNATS(t testing.TB, version string) *NATSServer {
 func OldCluster(t testing.TB, version string) []*NATSServer {
 	t.Helper()
 	ports, name := freePorts(t, 6), "old"+unique()
-	routes := make([]string, 3)
-	for i, port := range ports[3:] {
-		routes[i] = fmt.Sprintf("nats://127.0.0.1:%d", port)
-	}
+	routes := natsURLs(ports[3:])
 	var servers []*NATSServer
 	for i := range 3 {
 		s := &NATSServer{t: t, dir: t.TempDir(), port: ports[i]}

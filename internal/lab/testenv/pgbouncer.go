@@ -3,7 +3,6 @@ package testenv
 import (
 	"context"
 	"fmt"
-	"net"
 	"net/url"
 	"os"
 	"os/exec"
@@ -35,11 +34,7 @@ func StartPgBouncer(t testing.TB, db *pgx.ConnConfig, mode string, size int, set
 		t.Skip("PgBouncer is not installed")
 	}
 	require(t, "find PgBouncer", err)
-	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require(t, "find a free port", err)
-	address := listener.Addr().String()
-	require(t, "free the port", listener.Close())
-
+	port := strconv.Itoa(FreePort(t))
 	server := fmt.Sprintf("host=%s port=%d user=%s", db.Host, db.Port, db.User)
 	if db.Password != "" {
 		server += " password=" + db.Password
@@ -47,7 +42,7 @@ func StartPgBouncer(t testing.TB, db *pgx.ConnConfig, mode string, size int, set
 	file := filepath.Join(t.TempDir(), "pgbouncer.ini")
 	lines := append([]string{
 		"[databases]", db.Database + " = " + server, "[pgbouncer]", "listen_addr = 127.0.0.1",
-		"listen_port = " + strings.TrimPrefix(address, "127.0.0.1:"), "unix_socket_dir =", "auth_type = any", "pool_mode = " + mode,
+		"listen_port = " + port, "unix_socket_dir =", "auth_type = any", "pool_mode = " + mode,
 		"default_pool_size = " + strconv.Itoa(size), "log_connections = 0", "log_disconnections = 0",
 	}, settings...)
 	require(t, "configure PgBouncer", os.WriteFile(file, []byte(strings.Join(lines, "\n")+"\n"), 0o600))
@@ -62,7 +57,7 @@ func StartPgBouncer(t testing.TB, db *pgx.ConnConfig, mode string, size int, set
 		_ = cmd.Process.Kill() // fails only if it has already exited
 		_ = cmd.Wait()         // always reports the signal
 	})
-	u := url.URL{Scheme: "postgres", User: url.User(db.User), Host: address, Path: db.Database, RawQuery: "sslmode=disable"}
+	u := url.URL{Scheme: "postgres", User: url.User(db.User), Host: "127.0.0.1:" + port, Path: db.Database, RawQuery: "sslmode=disable"}
 	Eventually(t, "PgBouncer to accept connections", func() bool {
 		conn, err := pgconn.Connect(t.Context(), u.String())
 		return err == nil && conn.Close(t.Context()) == nil

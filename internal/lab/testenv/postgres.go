@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -28,10 +27,8 @@ var settings = []string{"fsync=off", "max_connections=300", "max_prepared_transa
 func Database(t testing.TB) *pgxpool.Pool {
 	t.Helper()
 	db := postgres.get(t)
-	template, err := db.template()
-	require(t, "template", err)
 	cfg := db.admin.Config()
-	cfg.ConnConfig = db.create(t, template)
+	cfg.ConnConfig = db.create(t, db.template.get(t))
 	cfg.MaxConns = 10
 	cfg.AfterConnect = patient
 	return open(t, cfg)
@@ -118,9 +115,7 @@ const blank = "template0 ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE 'C'"
 // OwnPostgres returns a server that only this test has, with its data in dir. With -short the test is skipped.
 func OwnPostgres(t testing.TB, dir string) *localenv.Postgres {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("starts its own Postgres server")
-	}
+	Slow(t)
 	p, err := localenv.StartPostgres(t.Context(), dir)
 	require(t, "no Postgres", err)
 	atEnd(t, p.Stop)
@@ -129,58 +124,51 @@ func OwnPostgres(t testing.TB, dir string) *localenv.Postgres {
 
 // database is a Postgres server, together with the template database that this test binary has created on it.
 type database struct {
-	admin *pgxpool.Pool
-	house []string // the settings that each test database gets
-
-	once     sync.Once
-	migrated string // the name of the template database; empty until a test needs it
-	err      error
+	admin    *pgxpool.Pool
+	house    []string     // the settings that each test database gets
+	template lazy[string] // the name of the migrated database from which test databases are copied
 }
 
-func startPostgres(ctx context.Context) (*database, closer, error) {
-	url, stop, err := shared{"Postgres", "TEST_DATABASE_URL", runPostgres, func(dir string) (local, error) {
+func startPostgres(ctx context.Context) (*database, error) {
+	url, err := sharedServer(ctx, "Postgres", "TEST_DATABASE_URL", runPostgres, func(dir string) (local, error) {
 		return localenv.StartPostgres(ctx, dir, settings...)
-	}}.find(ctx)
+	})
 	if err != nil {
-		return nil, stop, err
+		return nil, err
 	}
 	cfg, err := pgxpool.ParseConfig(url)
 	if err != nil {
-		return nil, stop, err
+		return nil, err
 	}
 	cfg.MaxConns = 4
 	admin, err := pgxpool.NewWithConfig(ctx, cfg)
 	if err != nil {
-		return nil, stop, err
+		return nil, err
 	}
 	db := &database{admin: admin, house: house}
-	stop = inOrder(db.close, stop)
+	db.template = lazy[string]{name: "template database", start: db.createTemplate}
+	atExit(func() error { admin.Close(); return nil })
 	if err := admin.Ping(ctx); err != nil {
-		return nil, stop, err
+		return nil, err
 	}
 	const german = "lc_messages = 'de_DE.UTF-8'"
 	if _, err := admin.Exec(ctx, "BEGIN; SET LOCAL "+german+"; COMMIT"); err == nil { // succeeds only if the locale is installed on the server
 		db.house = append(db.house, german)
 	}
-	return db, stop, nil
+	return db, nil
 }
 
-// template returns the name of the migrated database from which test databases are copied. It creates that database on
-// first use.
-func (db *database) template() (string, error) {
-	db.once.Do(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
-		defer cancel()
-		name := "jetbox_template_" + unique()
-		if db.err = db.make(ctx, name, blank); db.err != nil {
-			return
-		}
-		db.migrated = name
-		if db.err = execute(ctx, db.config(name), neighboursSQL); db.err == nil {
-			_, db.err = migrations.Up(ctx, db.config(name))
-		}
-	})
-	return db.migrated, db.err
+func (db *database) createTemplate(ctx context.Context) (string, error) {
+	name := "jetbox_template_" + unique()
+	if err := db.make(ctx, name, blank); err != nil {
+		return "", err
+	}
+	atExit(func() error { return db.drop(name) })
+	if err := execute(ctx, db.config(name), neighboursSQL); err != nil {
+		return "", err
+	}
+	_, err := migrations.Up(ctx, db.config(name))
+	return name, err
 }
 
 func (db *database) make(ctx context.Context, name, template string) error {
@@ -225,21 +213,11 @@ func (db *database) config(name string) *pgx.ConnConfig {
 	return cfg
 }
 
-func (db *database) close() error {
-	defer db.admin.Close()
-	if db.migrated == "" {
-		return nil
-	}
-	return db.drop(db.migrated)
-}
-
 // MovingPostgres starts a Postgres for this test alone, whose primary can be replaced. It also returns a pool for the
 // migrated database, which always connects to the current primary.
 func MovingPostgres(t testing.TB, with ...string) (*failover.Postgres, *pgxpool.Pool) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("starts several Postgres servers")
-	}
+	Slow(t)
 	p, err := failover.Start(t.Context(), t.TempDir(), nil, append(with, settings...)...)
 	if errors.Is(err, localenv.ErrNoPostgres) {
 		t.Skip(err)

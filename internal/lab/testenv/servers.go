@@ -20,18 +20,27 @@ import (
 
 const startTimeout = 3 * time.Minute
 
-// lazy is a server that is shared by this test binary, and started by the first test that needs it.
+// lazy is a server or another resource that is shared by this test binary, and started by the first test that needs it.
 type lazy[S any] struct {
 	name  string
-	start func(ctx context.Context) (S, closer, error)
+	start func(ctx context.Context) (S, error)
 
 	once   sync.Once
 	server S
-	stop   closer
 	err    error
 }
 
-type closer func() error
+// cleanups holds the functions that release the shared resources. Main calls them in reverse order.
+var cleanups struct {
+	sync.Mutex
+	list []func() error
+}
+
+func atExit(cleanup func() error) {
+	cleanups.Lock()
+	defer cleanups.Unlock()
+	cleanups.list = append(cleanups.list, cleanup)
+}
 
 var (
 	postgres = lazy[*database]{name: "Postgres", start: startPostgres}
@@ -44,7 +53,7 @@ func (l *lazy[S]) get(t testing.TB) S {
 	l.once.Do(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 		defer cancel()
-		l.server, l.stop, l.err = l.start(ctx)
+		l.server, l.err = l.start(ctx)
 	})
 	if l.err != nil { // fail instead of skipping, because a skipped test is reported as ok
 		t.Fatalf("no %s: %v", l.name, l.err)
@@ -58,72 +67,52 @@ type local interface {
 	Stop() error
 }
 
-// shared is the server that all tests use. It is the server in the environment variable if that is set, and otherwise a
+// sharedServer returns the URL of a server for all tests. It is the server in the environment variable if that is set, and otherwise a
 // container or, failing that, a local server.
-type shared struct {
-	kind, variable string
-	contain        container
-	start          func(dir string) (local, error)
-}
-
-func (s shared) find(ctx context.Context) (url string, stop closer, err error) {
-	say := func(origin string) { fmt.Fprintf(os.Stderr, "testenv: %s: %s\n", s.kind, origin) }
-	if url := os.Getenv(s.variable); url != "" {
-		say(s.variable)
-		return url, nil, nil
+func sharedServer(ctx context.Context, kind, variable string, contain container, start func(dir string) (local, error)) (string, error) {
+	say := func(origin string) { fmt.Fprintf(os.Stderr, "testenv: %s: %s\n", kind, origin) }
+	if url := os.Getenv(variable); url != "" {
+		say(variable)
+		return url, nil
 	}
-	url, stop, noContainer := s.contain.find(ctx)
+	url, noContainer := contain.find(ctx)
 	if noContainer == nil {
 		say("a container")
-		return url, stop, nil
+		return url, nil
 	}
-	dir, remove, err := tempDir()
+	dir, err := tempDir()
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
-	own, err := s.start(dir)
+	own, err := start(dir)
 	if err != nil {
-		return "", remove, err
+		return "", err
 	}
+	atExit(own.Stop)
 	say(fmt.Sprintf("%s (no container: %v)", own.Origin(), noContainer))
-	return own.URL(), inOrder(own.Stop, remove), nil
+	return own.URL(), nil
 }
 
-func tempDir() (string, closer, error) {
+func tempDir() (string, error) {
 	dir, err := os.MkdirTemp("", "jetbox-testenv-")
-	return dir, func() error { return os.RemoveAll(dir) }, err
-}
-
-// inOrder combines closers into one, skipping any that are nil.
-func inOrder(closers ...closer) closer {
-	return func() error {
-		var errs []error
-		for _, c := range closers {
-			if c != nil {
-				errs = append(errs, c())
-			}
-		}
-		return errors.Join(errs...)
-	}
+	atExit(func() error { return os.RemoveAll(dir) })
+	return dir, err
 }
 
 // container starts a container and returns its URL.
 type container func(context.Context) (testcontainers.Container, string, error)
 
-func (run container) find(ctx context.Context) (string, closer, error) {
+func (run container) find(ctx context.Context) (string, error) {
 	asked, answered := context.WithTimeout(ctx, 5*time.Second)
 	defer answered()
 	if engine, err := testcontainers.NewDockerProvider(); err != nil || engine.Health(asked) != nil { // Health also closes the provider
-		return "", nil, errors.New("no container engine")
+		return "", errors.New("no container engine")
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute) // includes downloading the image
 	defer cancel()
 	c, url, err := run(ctx)
-	stop := func() error { return testcontainers.TerminateContainer(c) }
-	if err != nil {
-		return "", nil, errors.Join(err, stop())
-	}
-	return url, stop, nil
+	atExit(func() error { return testcontainers.TerminateContainer(c) })
+	return url, err
 }
 
 func runPostgres(ctx context.Context) (testcontainers.Container, string, error) {
@@ -157,26 +146,26 @@ func Jetbox(t testing.TB) string {
 	return jetbox.get(t)
 }
 
-func buildJetbox(ctx context.Context) (path string, remove closer, err error) {
+func buildJetbox(ctx context.Context) (path string, err error) {
 	root, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}").Output()
 	if err != nil {
-		return "", nil, fmt.Errorf("find the module: %w", err)
+		return "", fmt.Errorf("find the module: %w", err)
 	}
 	source := strings.TrimSpace(string(root))
 	if err := lookAt(source); err != nil {
-		return "", nil, err
+		return "", err
 	}
-	dir, remove, err := tempDir()
+	dir, err := tempDir()
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
 	path = filepath.Join(dir, "jetbox")
 	build := exec.CommandContext(ctx, "go", "build", "-o", path, "./cmd/jetbox")
 	build.Dir = source
 	if out, err := build.CombinedOutput(); err != nil {
-		return "", remove, fmt.Errorf("go build: %w\n%s", err, out)
+		return "", fmt.Errorf("go build: %w\n%s", err, out)
 	}
-	return path, remove, nil
+	return path, nil
 }
 
 // lookAt reads the directories that jetbox is built from, so that a change there invalidates the cached result of go

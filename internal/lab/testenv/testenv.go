@@ -12,6 +12,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -27,9 +28,11 @@ import (
 func Main(m *testing.M) {
 	log.SetDefault(log.NewNoopLogger()) // silences testcontainers
 	code := m.Run()
-	if err := inOrder(broker.stop, postgres.stop, jetbox.stop)(); err != nil {
-		fmt.Fprintln(os.Stderr, "testenv:", err)
-		code = max(code, 1)
+	for _, cleanup := range slices.Backward(cleanups.list) {
+		if err := cleanup(); err != nil {
+			fmt.Fprintln(os.Stderr, "testenv:", err)
+			code = max(code, 1)
+		}
 	}
 	if code == 0 {
 		err := goleak.Find(

@@ -122,7 +122,7 @@ func TestOwnNATS_StopsForItsTestAlone(t *testing.T) {
 
 func TestServers_MissingOnesFailTheTest(t *testing.T) {
 	t.Parallel()
-	l := lazy[int]{start: func(context.Context) (int, closer, error) { return 0, nil, localenv.ErrNoPostgres }}
+	l := lazy[int]{start: func(context.Context) (int, error) { return 0, localenv.ErrNoPostgres }}
 	if got := verdict(func(t testing.TB) { l.get(t) }); got != "fatal" {
 		t.Errorf("verdict = %q, want fatal: a test that is skipped is called ok", got)
 	}
