@@ -68,6 +68,15 @@ func (e environment) secret(name string) (string, error) {
 	return text, nil
 }
 
+// required is like secret, but a blank value is an error. key is the setting in jetbox.yaml that names the variable.
+func (e environment) required(key, name string) (string, error) {
+	value, err := e.secret(name)
+	if err == nil && strings.TrimSpace(value) == "" {
+		err = fmt.Errorf("%s: %s is not set", key, name)
+	}
+	return value, err
+}
+
 var (
 	secrets  = []string{"DATABASE_URL", "NATS_URL", "NATS_PASSWORD", "NATS_TOKEN"}
 	settable = []string{

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -103,7 +102,7 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 		}
 		cfg := handlers.HTTPConfig{
 			URL: url, Header: header, SignWith: signWith, AllowPrivate: h.AllowPrivate, RetryDelay: s.worker.RetryDelay, Patient: h.GiveUpAfter > 0,
-			Final: numbers(h.FinalStatuses), Logger: s.log,
+			Final: h.FinalStatuses, Logger: s.log,
 		}
 		if s.fromFile(h) {
 			cfg.Again = func() (http.Header, []string, error) { return s.proof(h) }
@@ -115,7 +114,7 @@ func (s *settings) makeHandler(h config.Handler) (inbox.Handler, error) {
 		return inbox.Handle(h.Subject, endpoint.Call), errors.Join(err, missing)
 	case len(h.Exec) > 0:
 		command, err := handlers.NewExec(handlers.ExecConfig{
-			Command: h.Exec, Environ: s.environ, Pass: h.Env, Final: numbers(h.FinalCodes), Declined: numbers(h.DeclinedCodes), Grace: s.grace(),
+			Command: h.Exec, Environ: s.environ, Pass: h.Env, Final: h.FinalCodes, Declined: h.DeclinedCodes, Grace: s.grace(),
 		})
 		return inbox.Handle(h.Subject, command.Call), err
 	}
@@ -131,23 +130,7 @@ func (s *settings) endpointURL(h config.Handler) (string, error) {
 	if h.HTTPFromEnv == "" {
 		return h.HTTP, nil
 	}
-	url, err := s.env.secret(h.HTTPFromEnv)
-	if err == nil && url == "" {
-		err = fmt.Errorf("http_from_env: %s is not set", h.HTTPFromEnv)
-	}
-	return url, err
-}
-
-// numbers converts a list of statuses. It keeps the difference between a missing list and an empty one.
-func numbers[T ~int](statuses []T) []int {
-	if statuses == nil {
-		return nil
-	}
-	list := make([]int, len(statuses))
-	for i, status := range statuses {
-		list[i] = int(status)
-	}
-	return list
+	return s.env.required("http_from_env", h.HTTPFromEnv)
 }
 
 // fromFile reports whether any of h's secrets is read from a file, and may therefore be rotated while the worker is running.
@@ -163,22 +146,15 @@ func (s *settings) proof(h config.Handler) (header http.Header, signWith []strin
 		header.Set(name, value)
 	}
 	for name, variable := range h.HeadersFromEnv {
-		value, err := s.env.secret(variable)
-		switch {
-		case err != nil:
-			errs = append(errs, err)
-		case value == "":
-			errs = append(errs, fmt.Errorf("headers_from_env: %s is not set", variable))
-		case header.Get(name) != "":
-			errs = append(errs, fmt.Errorf("header %s is in both headers and headers_from_env: remove one of them", name))
+		value, err := s.env.required("headers_from_env", variable)
+		if err == nil && header.Get(name) != "" {
+			err = fmt.Errorf("header %s is in both headers and headers_from_env: remove one of them", name)
 		}
+		errs = append(errs, err)
 		header.Set(name, value)
 	}
 	if h.SignWith != "" {
-		secrets, err := s.env.secret(h.SignWith)
-		if err == nil && strings.TrimSpace(secrets) == "" {
-			err = fmt.Errorf("sign_with: %s is not set", h.SignWith)
-		}
+		secrets, err := s.env.required("sign_with", h.SignWith)
 		signWith, errs = handlers.SplitSecrets(secrets), append(errs, err)
 	}
 	return header, signWith, errors.Join(errs...)

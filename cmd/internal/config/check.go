@@ -44,7 +44,6 @@ func (f File) check(file string) mistakes {
 	f.checkWorkerStream(m.of(file, "worker.stream"))
 	f.checkWorkerSubjects(&m, file)
 	f.checkSteps(&m)
-	f.checkQueues(&m)
 	f.checkDatabases(&m)
 	return m
 }
@@ -79,7 +78,7 @@ func (f File) checkWorkerStream(wrong note) {
 
 // checkWorkerSubjects reports subjects that the worker's stream can never contain, because every message on such a subject
 // would become a dead letter. This check applies only if the file declares the stream. It also reports handlers whose subject
-// is not in worker.subjects.
+// is not in worker.subjects, and named queues on a stream that is not a work queue. Package inbox validates the rest of the queues.
 func (f File) checkWorkerSubjects(m *mistakes, file string) {
 	declared := f.StreamConfigs()
 	i := slices.IndexFunc(declared, func(s jetstream.StreamConfig) bool { return f.Worker.Stream == "" || s.Name == f.Worker.Stream })
@@ -94,6 +93,10 @@ func (f File) checkWorkerSubjects(m *mistakes, file string) {
 		held(h.at, "handler for "+h.Subject, h.Subject)
 		m.of(h.at, "handler for "+h.Subject)(!streams.Overlap(f.Worker.Subjects, []string{h.Subject}),
 			"worker.subjects does not include this subject: add it there, or remove the handler")
+		if i >= 0 && declared[i].Retention != jetstream.WorkQueuePolicy {
+			m.of(h.at, "handler for "+h.Subject)(h.QueueName() != streams.DefaultQueue,
+				"named queues need a stream with retention workqueue, but stream %s has a different retention policy: remove the handler's queue setting", declared[i].Name)
+		}
 	}
 	for _, subject := range f.Worker.Subjects {
 		held(file, "worker.subjects: "+subject, subject)

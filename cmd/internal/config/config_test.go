@@ -11,7 +11,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/internal/streams"
-
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -178,6 +177,7 @@ func TestLoad_TakesTheDefaultStreamWhenNoneIsNamed(t *testing.T) {
 
 func TestLoad_SaysWhereAMistakeIs(t *testing.T) {
 	t.Parallel()
+	const layout = "this line does not fit the lines above it: start the entries of a section in the same column, and put a colon and a space after each key"
 	for name, tt := range map[string]struct{ text, want string }{
 		"unknown section":     {"stream:\n  - name: A\n", `:1:1: unknown key "stream", did you mean "streams"?`},
 		"unknown key":         {"worker:\n  batchs: 5\n", `:2:3: unknown key "batchs", did you mean "batch"?`},
@@ -194,11 +194,11 @@ func TestLoad_SaysWhereAMistakeIs(t *testing.T) {
 		"mapping expected":    {"relay: fast\n", `:1:8: expected a mapping with these keys: retention`},
 		"plain expected":      {"worker:\n  stream: [A]\n", `expected a single value`},
 		"tab":                 {"relay:\n\tlease: 5s\n", `:2:1: found a tab: indent with spaces`},
-		"a space too few":     {"relay:\n    lease: 1s\n   retention: 7d\n", `:3:4: line 3 is indented by 3 spaces, but line 2 by 4`},
-		"a space too many":    {handlers("subject: jobs.a", "sql: app.a", " timeout: 3s"), `line 5 is indented by 7 spaces, but line 4 by 6`},
-		"an item too far":     {handlers("subject: jobs.a", "sql: app.a") + "     - subject: jobs.b\n", `line 5 is indented by 5 spaces, but line 3 by 4`},
-		"a colon too few":     {"relay:\n  lease 3s\n  retention: 3d\n", `line 2 needs a colon and a space after its key`},
-		"a first space":       {" relay:\n  lease: 1s\nworker:\n  batch: 5\n", `line 3 is indented by 0 spaces, but line 1 by 1`},
+		"a space too few":     {"relay:\n    lease: 1s\n   retention: 7d\n", `:3:4: ` + layout},
+		"a space too many":    {handlers("subject: jobs.a", "sql: app.a", " timeout: 3s"), `:5:15: ` + layout},
+		"an item too far":     {handlers("subject: jobs.a", "sql: app.a") + "     - subject: jobs.b\n", `:5:6: ` + layout},
+		"a colon too few":     {"relay:\n  lease 3s\n  retention: 3d\n", `:3:12: ` + layout},
+		"a first space":       {" relay:\n  lease: 1s\nworker:\n  batch: 5\n", `:3:1: ` + layout},
 		"cron with a step":    {schedule("cron: */5 * * * *"), `a value that begins with * must be in quotes`},
 		"cron with a word":    {schedule("cron: @daily"), `a value that begins with @ must be in quotes`},
 		"subject of a star":   {handlers("subject: *.email", "exec: [cat]"), `:3:16: a value that begins with * must be in quotes`},
@@ -237,6 +237,8 @@ func TestLoad_SaysWhereAMistakeIs(t *testing.T) {
 		"another's keys":      {handlers("subject: jobs.a", "sql: app.a", "env: [A]", "headers: {A: b}"), "env cannot be used with sql\n"},
 		"another's role":      {handlers("subject: jobs.a", "http: https://a.example", "role: a"), "role cannot be used with http"},
 		"another's private":   {handlers("subject: jobs.a", "exec: [a]", "allow_private: true"), "allow_private cannot be used with exec"},
+		"exit status of zero": {handlers("subject: jobs.a", "exec: [a]", "declined_codes: [0]"), `:3:7: handler for jobs.a: 0 is not an exit status from 1 to 255`},
+		"a final success":     {handlers("subject: jobs.a", "http: https://a.example", "final_statuses: [200]"), `200 is not an HTTP status from 300 to 599`},
 		"former key":          {handlers("subject: jobs.a", "function: app.a"), `:4:7: unknown key "function"`},
 		"attempts below one":  {handlers("subject: jobs.a", "sql: app.a", "max_attempts: -1"), `"-1" is not a positive integer`},
 		"attempts of zero":    {handlers("subject: jobs.a", "sql: app.a", "max_attempts: 0"), `"0" is not a positive integer: omit the key`},

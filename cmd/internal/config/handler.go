@@ -2,9 +2,7 @@ package config
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/jetboxhq/jetbox/internal/wire"
@@ -34,44 +32,18 @@ type Handler struct {
 	HeadersFromEnv map[string]string `yaml:"headers_from_env"` // header: variable
 	SignWith       string            `yaml:"sign_with"`        // a variable
 	AllowPrivate   bool              `yaml:"allow_private"`
-	FinalStatuses  []HTTPStatus      `yaml:"final_statuses"` // nil if the key is missing
+	FinalStatuses  []int             `yaml:"final_statuses"` // nil if the key is missing
 
 	Exec          []string `yaml:"exec"`
 	Env           []string `yaml:"env"`
-	FinalCodes    []Status `yaml:"final_codes"` // nil: not given
-	DeclinedCodes []Status `yaml:"declined_codes"`
+	FinalCodes    []int    `yaml:"final_codes"` // nil: not given
+	DeclinedCodes []int    `yaml:"declined_codes"`
 
 	InParent bool `yaml:"-"` // the parent process of jetbox up --stdio runs the handler
 }
 
 // IsHTTP reports whether the handler calls an HTTP endpoint.
 func (h Handler) IsHTTP() bool { return h.HTTP != "" || h.HTTPFromEnv != "" }
-
-// Status is the exit status of a program that has failed.
-type Status int
-
-// UnmarshalText reads a number such as 65.
-func (s *Status) UnmarshalText(text []byte) error {
-	n, err := strconv.Atoi(string(text))
-	if err != nil || n < 1 || n > 255 {
-		return fmt.Errorf("%q is not an exit status from 1 to 255", text)
-	}
-	*s = Status(n)
-	return nil
-}
-
-// HTTPStatus is the status of an HTTP response that reports a failure.
-type HTTPStatus int
-
-// UnmarshalText reads a number such as 422.
-func (s *HTTPStatus) UnmarshalText(text []byte) error {
-	n, err := strconv.Atoi(string(text))
-	if err != nil || n < 300 || n > 599 {
-		return fmt.Errorf("%q is not an HTTP status from 300 to 599", text)
-	}
-	*s = HTTPStatus(n)
-	return nil
-}
 
 func (h Handler) check(m *mistakes) {
 	m.of(h.at, "handler")(!streamSubject.MatchString(h.Subject), "subject %q is not a valid subject, such as jobs.email", h.Subject)
@@ -95,6 +67,12 @@ func (h Handler) check(m *mistakes) {
 	wrong(len(h.Exec) == 0 && len(h.Env) > 0, "env cannot be used with %s", kinds[0])
 	wrong(len(h.Exec) == 0 && h.FinalCodes != nil, "final_codes cannot be used with %s", kinds[0])
 	wrong(len(h.Exec) == 0 && h.DeclinedCodes != nil, "declined_codes cannot be used with %s", kinds[0])
+	for _, code := range slices.Concat(h.FinalCodes, h.DeclinedCodes) {
+		wrong(code < 1 || code > 255, "%d is not an exit status from 1 to 255", code)
+	}
+	for _, status := range h.FinalStatuses {
+		wrong(status < 300 || status > 599, "%d is not an HTTP status from 300 to 599", status)
+	}
 	for _, code := range h.DeclinedCodes {
 		wrong(slices.Contains(h.FinalCodes, code), "%d is in both final_codes and declined_codes: remove it from one of them", code)
 	}

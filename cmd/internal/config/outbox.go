@@ -61,20 +61,19 @@ func (f File) StreamConfigs() []jetstream.StreamConfig {
 	for _, s := range f.Streams {
 		list = append(list, s.config())
 	}
+	i := max(0, slices.IndexFunc(list, func(c jetstream.StreamConfig) bool { return c.Name == f.Worker.Stream }))
 	for _, s := range f.Subscriptions {
-		i := max(0, slices.IndexFunc(list, func(c jetstream.StreamConfig) bool { return c.Name == f.Worker.Stream }))
 		list[i] = streams.Importing(list[i], s.Subjects)
 	}
 	if slices.ContainsFunc(f.Subscriptions, func(s Subscription) bool { return s.Subjects != nil && len(s.Subjects) == 0 }) {
-		f.keepHandled(list)
+		f.keepHandled(list, i)
 	}
 	return list
 }
 
-// keepHandled adds a handler's subject to the worker's stream if no stream accepts it, so that the handler can finish the events of a
+// keepHandled adds a handler's subject to the worker's stream, list[i], if no stream accepts it, so that the handler can finish the events of a
 // stopped subscription.
-func (f File) keepHandled(list []jetstream.StreamConfig) {
-	i := max(0, slices.IndexFunc(list, func(c jetstream.StreamConfig) bool { return c.Name == f.Worker.Stream }))
+func (f File) keepHandled(list []jetstream.StreamConfig, i int) {
 	for _, h := range f.Worker.Handlers {
 		subject := []string{h.Subject}
 		if !slices.ContainsFunc(list, func(c jetstream.StreamConfig) bool { return streams.Overlap(streams.Carried(c), subject) }) {

@@ -2,7 +2,6 @@ package config
 
 import (
 	"bytes"
-	"cmp"
 	"encoding"
 	"errors"
 	"fmt"
@@ -103,7 +102,7 @@ func (d *decoder) cause(e *yaml.LoadError) string {
 	case m != nil:
 		return fmt.Sprintf(`a value that begins with %s must be in quotes, such as "*/5 * * * *", "@daily" or "*.email"`, m[1])
 	case !strings.Contains(strings.TrimLeft(until[:max(0, len(until)-1)], " "), " "): // it is about where the line begins
-		return cmp.Or(misaligned(lines[:e.Mark.Line]), e.Message)
+		return "this line does not fit the lines above it: start the entries of a section in the same column, and put a colon and a space after each key (" + e.Message + ")"
 	case strings.Contains(e.Message, "mapping values"):
 		return "a value that contains a colon followed by a space must be in quotes"
 	}
@@ -276,30 +275,23 @@ func (d *decoder) scalar(n *yaml.Node, dst reflect.Value) {
 		d.fail(n, "%s", why)
 		return
 	}
-	if u, ok := dst.Addr().Interface().(encoding.TextUnmarshaler); ok {
-		if err := u.UnmarshalText([]byte(text)); err != nil {
-			d.fail(n, "%s", err)
-		}
-		return
-	}
-	switch dst.Kind() {
-	case reflect.String:
-		dst.SetString(text)
-	case reflect.Bool:
-		v, err := typed.Bool(text)
-		if err != nil {
-			d.fail(n, "%s", err)
-		}
-		dst.SetBool(v)
+	var err error
+	switch v := dst.Addr().Interface().(type) {
+	case encoding.TextUnmarshaler:
+		err = v.UnmarshalText([]byte(text))
+	case *string:
+		*v = text
+	case *bool:
+		*v, err = typed.Bool(text)
 	default:
-		v, err := typed.Int(text)
-		if err == nil && dst.OverflowInt(v) {
+		var number int64
+		if number, err = typed.Int(text); dst.OverflowInt(number) {
 			err = fmt.Errorf("%q is too large", text)
 		}
-		if err != nil {
-			d.fail(n, "%s", err)
-		}
-		dst.SetInt(v)
+		dst.SetInt(number)
+	}
+	if err != nil {
+		d.fail(n, "%s", err)
 	}
 }
 

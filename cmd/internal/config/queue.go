@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -34,18 +32,4 @@ func (f File) QueueNames() (names []string) {
 		names = slices.Insert(names, 0, streams.DefaultQueue)
 	}
 	return names
-}
-
-// checkQueues reports an error if named queues are used on a stream that is not a work queue. Package inbox validates the
-// rest of the queue configuration.
-func (f File) checkQueues(m *mistakes) {
-	declared := f.StreamConfigs()
-	i := slices.IndexFunc(declared, func(s jetstream.StreamConfig) bool { return f.Worker.Stream == "" || s.Name == f.Worker.Stream })
-	if i < 0 || declared[i].Retention == jetstream.WorkQueuePolicy {
-		return
-	}
-	for _, h := range f.Worker.Handlers {
-		m.of(h.at, "handler for "+h.Subject)(h.QueueName() != streams.DefaultQueue,
-			"named queues need a stream with retention workqueue, but stream %s has a different retention policy: remove the handler's queue setting", declared[i].Name)
-	}
 }
