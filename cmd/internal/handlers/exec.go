@@ -34,13 +34,10 @@ type ExecConfig struct {
 
 // Exec handles messages by running a command for each.
 type Exec struct {
-	path     string
-	args     []string
-	env      []string
-	secrets  []string // the values of the environment variables that the configuration passes to the command
-	final    []int
-	declined []int
-	grace    time.Duration
+	cfg     ExecConfig
+	path    string
+	env     []string
+	secrets []string // the values of the environment variables that the configuration passes to the command
 }
 
 // NewExec returns a handler, or every mistake in cfg.
@@ -49,36 +46,27 @@ func NewExec(cfg ExecConfig) (*Exec, error) {
 		return nil, errors.New("the command is empty")
 	}
 	path, err := exec.LookPath(cfg.Command[0])
-	env, missing := choose(cfg.Environ, cfg.Pass)
-	if err := errors.Join(err, missing); err != nil {
-		return nil, err
-	}
-	e := &Exec{path: path, args: cfg.Command[1:], env: env, final: cfg.Final, declined: cfg.Declined, grace: cfg.Grace}
-	for _, line := range env {
-		if name, value, _ := strings.Cut(line, "="); slices.Contains(cfg.Pass, name) {
-			e.secrets = append(e.secrets, value)
+	e, missing := &Exec{cfg: cfg, path: path}, slices.Clone(cfg.Pass)
+	for _, line := range cfg.Environ {
+		name, value, _ := strings.Cut(line, "=")
+		if slices.Contains(cfg.Pass, name) {
+			e.env, e.secrets = append(e.env, line), append(e.secrets, value)
+		} else if slices.Contains(harmless, name) || strings.HasPrefix(name, "LC_") {
+			e.env = append(e.env, line)
 		}
+		missing = slices.DeleteFunc(missing, func(m string) bool { return m == name })
+	}
+	if len(missing) > 0 {
+		err = errors.Join(err, fmt.Errorf("env: %s is not set", strings.Join(missing, ", ")))
+	}
+	if err != nil {
+		return nil, err
 	}
 	return e, nil
 }
 
 // harmless are the variables that every command gets, if they are set.
 var harmless = []string{"PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "TZ", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR"}
-
-func choose(environ, pass []string) (env []string, err error) {
-	missing := slices.Clone(pass)
-	for _, line := range environ {
-		name, _, _ := strings.Cut(line, "=")
-		if slices.Contains(harmless, name) || strings.HasPrefix(name, "LC_") || slices.Contains(pass, name) {
-			env = append(env, line)
-		}
-		missing = slices.DeleteFunc(missing, func(m string) bool { return m == name })
-	}
-	if len(missing) > 0 {
-		err = fmt.Errorf("env: %s is not set", strings.Join(missing, ", "))
-	}
-	return env, err
-}
 
 // Call runs the command for msg and returns what it wrote to stdout. Then the command's process group has ended.
 func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMessage, error) {
@@ -87,7 +75,7 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	defer runtime.UnlockOSThread()
 	out, log := window{size: maxResult + 1}, window{size: stderrWindow, slide: true}
 	tracing.Inject(ctx, msg.Headers)
-	cmd := exec.Command(e.path, e.args...)
+	cmd := exec.Command(e.path, e.cfg.Command[1:]...)
 	cmd.Env = slices.Concat(e.env, metadataOf(msg))
 	token := inbox.ResultToken(ctx)
 	if token != "" {
@@ -102,7 +90,7 @@ func (e *Exec) Call(ctx context.Context, msg inbox.Message[[]byte]) (json.RawMes
 	}
 	err = e.run(ctx, cmd)
 	quiet()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && ctx.Err() == nil && slices.Contains(e.declined, exit.ExitCode()) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && ctx.Err() == nil && slices.Contains(e.cfg.Declined, exit.ExitCode()) {
 		return declined(ctx, out.kept)
 	}
 	stderr := ""
@@ -130,7 +118,7 @@ func (e *Exec) run(ctx context.Context, cmd *exec.Cmd) error {
 	stopped := make(chan struct{})
 	undo := context.AfterFunc(ctx, func() {
 		defer close(stopped)
-		stopGroup(cmd, e.grace)
+		stopGroup(cmd, e.cfg.Grace)
 	})
 	err = cmd.Wait()
 	finishOutput()
@@ -184,7 +172,7 @@ func (e *Exec) judge(ctx context.Context, err error, log string) error {
 	if log != "" {
 		err = fmt.Errorf("%w: %s", err, first)
 	}
-	if final && e.final == nil { // a dead letter's reason is the first line of the error
+	if final && e.cfg.Final == nil { // a dead letter's reason is the first line of the error
 		err = fmt.Errorf("%w (to retry such failures, exit with 75 or set final_codes: [])", err)
 	}
 	if more {
@@ -199,8 +187,8 @@ func (e *Exec) judge(ctx context.Context, err error, log string) error {
 // isFinal says whether another attempt would end with the same exit status. By convention it may not after 75, EX_TEMPFAIL
 // of sysexits.h, and after 128 + n: then the signal n has ended a program that a shell was running.
 func (e *Exec) isFinal(status int) bool {
-	if e.final != nil {
-		return slices.Contains(e.final, status)
+	if e.cfg.Final != nil {
+		return slices.Contains(e.cfg.Final, status)
 	}
 	return status != 75 && (status <= 128 || status > 128+31)
 }

@@ -14,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/failure"
 	"github.com/jetboxhq/jetbox/internal/progress"
 	"github.com/jetboxhq/jetbox/internal/tracing"
 )
@@ -61,12 +62,19 @@ type pipeReply struct {
 	Type      string          `json:"type"`
 	Call      int64           `json:"call"`
 	Result    json.RawMessage `json:"result"`
-	Error     Exception       `json:"error"`
+	Error     exception       `json:"error"`
 	Permanent bool            `json:"permanent"`
 	Seconds   float64         `json:"seconds"`
 	Percent   *float64        `json:"percent"`
 	Note      string          `json:"note"`
 	Cursor    string          `json:"cursor"`
+}
+
+// exception is an error that a handler in another language has raised.
+type exception struct {
+	Type    string // such as KeyError
+	Message string
+	Trace   string // the stack as the language prints it, including the type and the message
 }
 
 // OpenPipe reads the parent's first line, and returns the configuration in it.
@@ -216,7 +224,9 @@ func (r pipeReply) outcome(ctx context.Context, msg inbox.Message[[]byte]) (json
 	case "snooze":
 		return nil, inbox.Snooze(delay)
 	}
-	err := r.Error.Failure(nil, msg)
+	// The trace is not redacted, because it is shown only to users who may read payloads.
+	text := strings.TrimSuffix(r.Error.Type+": "+redact(r.Error.Message, nil, msg), ": ")
+	err := &failure.Error{Type: r.Error.Type, Err: errors.New(text), Trace: r.Error.Trace}
 	switch {
 	case r.Permanent:
 		return nil, inbox.Permanent(err)

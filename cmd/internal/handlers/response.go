@@ -79,10 +79,7 @@ func (h *HTTP) away(msg inbox.Message[[]byte], err error) error {
 
 // patience returns the delay after an attempt at an unavailable endpoint. Each delay is four times the previous one.
 func patience(first time.Duration, attempt int) time.Duration {
-	d := min(first, maxPause)
-	for ; attempt > 1 && d < maxPause; attempt-- {
-		d = min(4*d, maxPause)
-	}
+	d := time.Duration(min(float64(first)*math.Pow(4, float64(max(attempt-1, 0))), float64(maxPause)))
 	return d/2 + rand.N(d/2+1)
 }
 
