@@ -11,8 +11,6 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/jetboxhq/jetbox/cmd/internal/bench"
-	"github.com/jetboxhq/jetbox/cmd/internal/handlers"
-	"github.com/jetboxhq/jetbox/inbox"
 )
 
 type benchCommand struct {
@@ -108,10 +106,6 @@ func (c benchNATS) Run(w console) error {
 
 func (f benchFlags) run(ctx context.Context, w console, name string, cfg bench.Config) error {
 	cfg.Rounds, cfg.SyncAlways = f.Rounds, f.SyncAlways
-	cfg.HTTPHandler = func(subject, url string) (inbox.Handler, error) {
-		endpoint, err := handlers.NewHTTP(handlers.HTTPConfig{URL: url})
-		return inbox.Handle(subject, endpoint.Call), err
-	}
 	if err := f.place(w, &cfg); err != nil {
 		return err
 	}

@@ -26,12 +26,17 @@ func (l *lab) answers(ctx context.Context, r *Report) error {
 	}
 	defer db.Close()
 	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		if err := commitOnce(req, db); err != nil {
+		body, err := io.ReadAll(req.Body)
+		if err == nil {
+			guard := guards[path.Ext(req.Header.Get("Jetbox-Subject"))[1:]]
+			err = commitOnce(req.Context(), db, guard, req.Header.Get("Jetbox-Message-Id"), string(body))
+		}
+		if err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 		}
 	}))
 	defer endpoint.Close()
-	handler, err := l.HTTPHandler(subject(l.jobs, "call.*"), endpoint.URL)
+	handler, err := httpHandler(subject(l.jobs, "call.*"), endpoint.URL)
 	if err != nil {
 		return err
 	}
@@ -49,11 +54,13 @@ func (l *lab) answers(ctx context.Context, r *Report) error {
 		if err != nil {
 			return err
 		}
-		inBacklog, err := l.answerBacklog(ctx, r)
+		inBacklog, err := l.cpuPerJob(ctx, r.Messages, func() error {
+			return l.runBacklog(ctx, r, enqueueSQL, subject(l.jobs, "call."+r.Kind), l.payload(), r.Messages)
+		})
 		steady[r], backlog[r] = append(steady[r], inSteady), append(backlog[r], inBacklog)
 		return err
 	}
-	if err := l.atWork(ctx, func(ctx context.Context) error { return l.compare(ctx, kinds, measure) }, handler); err != nil {
+	if err := l.atWork(ctx, func(ctx context.Context) error { return l.compare(ctx, r, kinds, measure) }, handler); err != nil {
 		return err
 	}
 	table := kinds[0]
@@ -63,7 +70,6 @@ func (l *lab) answers(ctx context.Context, r *Report) error {
 			k.PostgresCPU, k.PostgresCPURatio = median(backlog[k]), median(ratios(backlog[k], backlog[table]))
 			k.SteadyCPU, k.SteadyCPURatio = median(steady[k]), median(ratios(steady[k], steady[table]))
 		}
-		r.Results = append(r.Results, k)
 	}
 	return nil
 }
@@ -82,17 +88,6 @@ func (l *lab) answerSteadily(ctx context.Context, r *WorkerResult) (float64, err
 	err = effects.add(ctx, l, n)
 	r.Doubled += effects.Doubled
 	return ms, err
-}
-
-// answerBacklog inserts all jobs of a round in one transaction, and returns the CPU time per job.
-func (l *lab) answerBacklog(ctx context.Context, r *WorkerResult) (float64, error) {
-	return l.cpuPerJob(ctx, r.Messages, func() (err error) {
-		r.came, err = l.atOnce(ctx, r.Messages, func(tx pgx.Tx) error {
-			_, err := tx.Exec(ctx, enqueueSQL, subject(l.jobs, "call."+r.Kind), l.payload(), r.Messages)
-			return err
-		}, effectsSQL, r.Messages)
-		return err
-	})
 }
 
 // cpuPerJob calls enqueue, which inserts n jobs. It returns the milliseconds of CPU time per job that Postgres uses until they are all
@@ -116,20 +111,14 @@ func (l *lab) cpuPerJob(ctx context.Context, n int, enqueue func() error) (float
 	return 1000 * (after - before).Seconds() / float64(n), err
 }
 
-// commitOnce handles a request in one transaction.
-func commitOnce(req *http.Request, db *pgxpool.Pool) error {
-	body, err := io.ReadAll(req.Body)
-	if err != nil {
-		return err
-	}
-	ctx, id := req.Context(), req.Header.Get("Jetbox-Message-Id")
-	guard := guards[path.Ext(req.Header.Get("Jetbox-Subject"))[1:]]
+// commitOnce writes the effect of a message in one transaction with the statement guard, unless that statement finds a duplicate.
+func commitOnce(ctx context.Context, db *pgxpool.Pool, guard, id, text string) error {
 	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		first, err := tx.Exec(ctx, guard, id)
 		if err != nil || first.RowsAffected() == 0 {
 			return err
 		}
-		_, err = tx.Exec(ctx, insertSQL, id, string(body))
+		_, err = tx.Exec(ctx, insertSQL, id, text)
 		return err
 	})
 }

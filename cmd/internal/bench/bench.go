@@ -17,7 +17,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/usage"
 	"github.com/jetboxhq/jetbox/internal/natsconn"
 )
@@ -36,9 +35,6 @@ type Config struct {
 	Rate       int                              // messages a second that the open loop inserts; zero is 1,000
 	History    []int                            // published rows in the outbox; nil is 0, 1 and 10 million
 	Say        func(format string, args ...any) // receives what is happening, a line at a time; nil is nobody
-
-	// HTTPHandler returns the handler that "http:" configures in jetbox.yaml. The benchmark worker requires it.
-	HTTPHandler func(subject, url string) (inbox.Handler, error)
 }
 
 func (c Config) withDefaults() Config {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jetboxhq/jetbox/cmd/internal/handlers"
 	"github.com/jetboxhq/jetbox/inbox"
 )
 
@@ -22,10 +23,9 @@ func (l *lab) calls(ctx context.Context, r *Report) error {
 		{Kind: "handle", name: "inbox.On, 1 ms per call", Messages: l.Messages / 5},
 		{Kind: "http", name: "http, 1 ms per call", Messages: l.Messages / 5},
 	}
-	err := l.compare(ctx, kinds, l.call)
+	err := l.compare(ctx, r, kinds, l.call)
 	for _, k := range kinds {
 		k.HandleRate = kinds[0].Rate
-		r.Results = append(r.Results, k)
 	}
 	return err
 }
@@ -56,7 +56,7 @@ func (l *lab) call(ctx context.Context, r *WorkerResult) error {
 		return nil, nil
 	})
 	if r.Kind == "http" {
-		if handler, err = l.HTTPHandler(work, endpoint.URL); err != nil {
+		if handler, err = httpHandler(work, endpoint.URL); err != nil {
 			return err
 		}
 	}
@@ -70,4 +70,10 @@ func (l *lab) call(ctx context.Context, r *WorkerResult) error {
 		return err
 	}
 	return l.remove(ctx, s.CachedInfo().Config.Name)
+}
+
+// httpHandler returns the handler that "http:" configures in jetbox.yaml.
+func httpHandler(subject, url string) (inbox.Handler, error) {
+	endpoint, err := handlers.NewHTTP(handlers.HTTPConfig{URL: url})
+	return inbox.Handle(subject, endpoint.Call), err
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/lab/usage"
 	"github.com/jetboxhq/jetbox/internal/process"
-	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // CostResult is what one job costs at a steady rate, from its INSERT to its effect, with jetbox up and a SQL handler. All values are
@@ -42,17 +41,13 @@ func (l *lab) cost(ctx context.Context, report *Report) (err error) {
 	}
 	defer func() { err = errors.Join(err, stop(up)) }()
 	for _, rate := range []int{5, 50, 500} {
-		r := CostResult{Bench: "cost", Rate: rate}
-		var statements, postgres, own []float64
+		r, m := CostResult{Bench: "cost", Rate: rate}, medians{}
 		for i := range l.Rounds {
-			got, err := l.costRound(ctx, up, &r)
-			if err != nil {
+			if err := l.costRound(ctx, up, &r, m); err != nil {
 				return fmt.Errorf("%d jobs per second: %w", rate, err)
 			}
-			statements, postgres, own = append(statements, got.statements), append(postgres, got.postgres), append(own, got.own)
-			l.Say("cost at %d/s %d/%d: %.1f statements per job", rate, i+1, l.Rounds, got.statements)
+			l.Say("cost at %d/s %d/%d: %.1f statements per job", rate, i+1, l.Rounds, m[&r.Statements][i])
 		}
-		r.Statements, r.PostgresCPU, r.OwnCPU = median(statements), median(postgres), median(own)
 		report.Results = append(report.Results, r)
 	}
 	return nil
@@ -67,45 +62,38 @@ func (l *lab) spent(ctx context.Context, up *process.Process) (spent, error) {
 	return spent{statements, 1000 * postgres.Seconds(), 1000 * usage.CPU(up.PID()).Seconds()}, errors.Join(countErr, cpuErr)
 }
 
-// costRound returns what a job costs at r.Rate. It begins with some jobs that are not measured, so that the relay can adapt to the
+// costRound records in m what a job costs at r.Rate. It begins with some jobs that are not measured, so that the relay can adapt to the
 // rate, and so that the jobs in flight at the start compensate for the jobs in flight at the end.
-func (l *lab) costRound(ctx context.Context, up *process.Process, r *CostResult) (spent, error) {
+func (l *lab) costRound(ctx context.Context, up *process.Process, r *CostResult, m medians) error {
 	n := max(int(l.Duration.Seconds()*float64(r.Rate)), 1)
 	warmUp := n/10 + 1
 	if err := l.insertSteadily(ctx, "work.steady", r.Rate, warmUp); err != nil {
-		return spent{}, err
+		return err
 	}
 	before, err := l.spent(ctx, up)
 	if err == nil {
 		err = l.insertSteadily(ctx, "work.steady", r.Rate, n)
 	}
 	if err != nil {
-		return spent{}, err
+		return err
 	}
 	after, err := l.spent(ctx, up)
 	if err == nil {
 		_, err = l.until(ctx, warmUp+n, effectsSQL, warmUp+n)
 	}
 	if err != nil {
-		return spent{}, err
+		return err
 	}
-	jobs := float64(n)
-	return spent{(after.statements - before.statements) / jobs, (after.postgres - before.postgres) / jobs, (after.own - before.own) / jobs}, r.add(ctx, l, warmUp+n)
+	m.add(&r.Statements, (after.statements-before.statements)/float64(n))
+	m.add(&r.PostgresCPU, (after.postgres-before.postgres)/float64(n))
+	m.add(&r.OwnCPU, (after.own-before.own)/float64(n))
+	return r.add(ctx, l, warmUp+n)
 }
 
 // insertSteadily inserts n jobs at even intervals, which gives jetbox the least opportunity to batch them.
 func (l *lab) insertSteadily(ctx context.Context, name string, rate, n int) error {
-	start, conns := time.Now(), int(l.db.Config().MaxConns)
-	to, payload := subject(l.jobs, name), l.payload()
-	return together(ctx, conns, func(ctx context.Context, i int) error {
-		for ; i < n; i += conns {
-			if !wait.Sleep(ctx, time.Until(start.Add(time.Duration(i+1)*time.Second/time.Duration(rate)))) {
-				return context.Cause(ctx)
-			}
-			if _, err := l.db.Exec(ctx, dueSQL, to, nil, payload); err != nil {
-				return fmt.Errorf("insert: %w", err)
-			}
-		}
-		return nil
+	to, payload, each := subject(l.jobs, name), l.payload(), time.Second/time.Duration(rate)
+	return paced(ctx, int(l.db.Config().MaxConns), n, time.Now().Add(each), each, func(ctx context.Context, _ int) error {
+		return l.exec(ctx, "insert", dueSQL, to, nil, payload)
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/wire"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -38,13 +39,18 @@ func (r SaturationResult) String() string {
 		r.PerTransaction, r.Connections, count(r.Rate), r.Ratio, count(float64(r.Effects)), r.Doubled)
 }
 
+// bulkLoad returns a load of about n messages, with 100 in each transaction.
+func bulkLoad(n int) SaturationResult {
+	return SaturationResult{PerTransaction: 100, Connections: 4, Messages: max(n-n%100, 100)}
+}
+
 func (l *lab) endToEnd(ctx context.Context, r *Report) error {
 	if err := l.exec(ctx, "create tables", classicSQL); err != nil {
 		return err
 	}
 	return l.atWork(ctx, func(ctx context.Context) error {
 		for _, load := range []SaturationResult{
-			{PerTransaction: 100, Connections: 4, Messages: max(l.Messages-l.Messages%100, 100)},
+			bulkLoad(l.Messages),
 			{PerTransaction: 1, Connections: 32, Messages: l.Messages / 5}, // that much slower
 		} {
 			if err := l.saturate(ctx, r, load); err != nil {
@@ -74,11 +80,7 @@ func (l *lab) saturate(ctx context.Context, report *Report, r SaturationResult) 
 			return err
 		}
 		plain = append(plain, float64(r.Messages)/time.Since(start).Seconds())
-		came, err = l.during(ctx, func(ctx context.Context) error { return l.produce(ctx, db, r) }, r.Messages, effectsSQL, r.Messages)
-		if err == nil {
-			err = r.addRound(ctx, l, "e2e, "+name, r.Messages, came)
-		}
-		if err != nil {
+		if came, err = l.produce(ctx, db, r, "e2e, "+name, &r.tally); err != nil {
 			return err
 		}
 	}
@@ -88,15 +90,22 @@ func (l *lab) saturate(ctx context.Context, report *Report, r SaturationResult) 
 	return nil
 }
 
-func (l *lab) produce(ctx context.Context, db *pgxpool.Pool, load SaturationResult) error {
+// produce enqueues one round of load, waits for its effects, and adds them to t.
+func (l *lab) produce(ctx context.Context, db *pgxpool.Pool, load SaturationResult, name string, t *tally) ([]Point, error) {
 	msgs := make([]outbox.Message, load.PerTransaction)
 	for i := range msgs {
 		msgs[i] = outbox.Message{Subject: l.origin.prefix + "work.fast", Payload: json.RawMessage(l.payload())}
 	}
-	return load.run(ctx, db, func(tx pgx.Tx) error { return outbox.Enqueue(ctx, tx, msgs...) })
+	came, err := l.during(ctx, func(ctx context.Context) error {
+		return load.run(ctx, db, func(tx pgx.Tx) error { return outbox.Enqueue(ctx, tx, msgs...) })
+	}, load.Messages, effectsSQL, load.Messages)
+	if err != nil {
+		return nil, err
+	}
+	return came, t.addRound(ctx, l, name, load.Messages, came)
 }
 
-// producePlain is like produce, but inserts the rows into a plain table.
+// producePlain inserts the rows of load into a plain table.
 func (l *lab) producePlain(ctx context.Context, db *pgxpool.Pool, load SaturationResult) error {
 	sql := `INSERT INTO public.classic_outbox (subject, payload) VALUES ($1, $2)` + strings.Repeat(`, ($1, $2)`, load.PerTransaction-1)
 	payload := l.payload()
@@ -156,10 +165,7 @@ func (r LatencyResult) String() string {
 func (l *lab) latency(ctx context.Context, report *Report) error {
 	r := LatencyResult{Bench: "e2e", Phase: "latency"}
 	var came []Point
-	var floors, commits, publishes, achieved, colds []float64
-	parts := [...]float64{0.5, 0.9, 0.99, 0.999, 1}
-	var at [len(parts)][]float64 // the latency of each part, in each round
-	var middle, late [3][]float64
+	m := medians{}
 	for i := range l.Rounds {
 		commit, publish, err := l.floor(ctx)
 		if err != nil {
@@ -175,27 +181,20 @@ func (l *lab) latency(ctx context.Context, report *Report) error {
 			return err
 		}
 		cold := min(producers, len(came)-1)
-		colds = append(colds, median(values(came[:cold])))
+		m.add(&r.Cold, median(values(came[:cold])))
 		came = came[cold:]
-		for leg := range legs {
-			legs[leg] = legs[leg][cold:]
-		}
 		ms := values(came)
-		for i, part := range parts {
-			at[i] = append(at[i], quantile(ms, part))
+		for field, value := range map[*float64]float64{
+			&r.P50: median(ms), &r.P90: quantile(ms, 0.9), &r.P99: quantile(ms, 0.99), &r.P999: quantile(ms, 0.999), &r.Max: quantile(ms, 1),
+			&r.CommitP50: median(legs[0][cold:]), &r.CommitP99: quantile(legs[0][cold:], 0.99),
+			&r.PublishP50: median(legs[1][cold:]), &r.PublishP99: quantile(legs[1][cold:], 0.99),
+			&r.EffectP50: median(legs[2][cold:]), &r.EffectP99: quantile(legs[2][cold:], 0.99),
+			&r.Floor: floor, &r.FloorCommit: commit, &r.FloorPublish: publish, &r.Rate: rate, &r.Ratio: median(ms) / floor,
+		} {
+			m.add(field, value)
 		}
-		for i, leg := range legs {
-			middle[i], late[i] = append(middle[i], quantile(leg, 0.5)), append(late[i], quantile(leg, 0.99))
-		}
-		floors, commits, publishes, achieved = append(floors, floor), append(commits, commit), append(publishes, publish), append(achieved, rate)
 		l.Say("latency %d/%d: p50 %.2f ms, p99 %.2f ms, minimum %.2f ms", i+1, l.Rounds, median(ms), quantile(ms, 0.99), floor)
 	}
-	r.P50, r.P90, r.P99, r.P999, r.Max = median(at[0]), median(at[1]), median(at[2]), median(at[3]), median(at[4])
-	r.Cold = median(colds)
-	r.CommitP50, r.PublishP50, r.EffectP50 = median(middle[0]), median(middle[1]), median(middle[2])
-	r.CommitP99, r.PublishP99, r.EffectP99 = median(late[0]), median(late[1]), median(late[2])
-	r.Floor, r.FloorCommit, r.FloorPublish = median(floors), median(commits), median(publishes)
-	r.Rate, r.Ratio = median(achieved), median(ratios(at[0], floors))
 	report.Results = append(report.Results, r)
 	over := [2]Series{{Name: "p50", Unit: "ms"}, {Name: "p99", Unit: "ms"}}
 	for part := range slices.Chunk(came, max(len(came)/50, 1)) {
@@ -276,8 +275,7 @@ const dueSQL = `INSERT INTO jetbox.outbox (subject, key, payload) VALUES ($1, $2
 // producers is the number of connections that insert on time.
 const producers = 16
 
-// insertOnTime inserts messages with their number as the key, and notes how many ms after it was due each was committed. One slow commit
-// does not hold up the next message.
+// insertOnTime inserts messages with their number as the key, and notes how many ms after it was due each was committed.
 func (l *lab) insertOnTime(ctx context.Context, start time.Time, each time.Duration, committed []float64) error {
 	db, err := openPool(ctx, l.origin.database, producers)
 	if err != nil {
@@ -285,18 +283,10 @@ func (l *lab) insertOnTime(ctx context.Context, start time.Time, each time.Durat
 	}
 	defer db.Close()
 	to, payload := l.origin.prefix+"tell", l.payload()
-	return together(ctx, producers, func(ctx context.Context, i int) error {
-		for ; i < len(committed); i += producers {
-			due := start.Add(time.Duration(i) * each)
-			if !wait.Sleep(ctx, time.Until(due)) {
-				return context.Cause(ctx)
-			}
-			if _, err := db.Exec(ctx, dueSQL, to, strconv.Itoa(i), payload); err != nil {
-				return fmt.Errorf("insert: %w", err)
-			}
-			committed[i] = msSince(due)
-		}
-		return nil
+	return paced(ctx, producers, len(committed), start, each, func(ctx context.Context, i int) error {
+		err := database.Exec(ctx, db, "insert", dueSQL, to, strconv.Itoa(i), payload)
+		committed[i] = msSince(start.Add(time.Duration(i) * each))
+		return err
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"strings"
 	"time"
@@ -79,18 +80,9 @@ INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, processed_
 SELECT message_id, 'worker', (created_at AT TIME ZONE 'UTC')::date, $1, '{}', created_at + interval '3 ms' FROM sent`
 
 func (l *lab) pass(ctx context.Context) error {
-	turn := time.NewTicker(10 * time.Second / time.Duration(l.Rate))
-	defer turn.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-turn.C:
-		}
-		if err := l.exec(ctx, "enqueue", enqueueSQL, subject(l.jobs, "work.pass"), l.payload(), 10); err != nil {
-			return err
-		}
-	}
+	return paced(ctx, 1, math.MaxInt, time.Now(), 10*time.Second/time.Duration(l.Rate), func(ctx context.Context, _ int) error {
+		return l.exec(ctx, "enqueue", enqueueSQL, subject(l.jobs, "work.pass"), l.payload(), 10)
+	})
 }
 
 // serve runs the API while f does, and returns the processors' seconds of its process and its sessions in Postgres.

@@ -35,6 +35,8 @@ type RelayResult struct {
 	Route      string    `json:"route"`
 	Rates      []float64 `json:"rates"` // of each round
 	Ratios     []float64 `json:"ratios"`
+
+	published []Point // the progress of the last round
 }
 
 func (r RelayResult) String() string {
@@ -47,12 +49,12 @@ func (r RelayResult) String() string {
 // relay measures from a commit, while the relay sleeps, until the ledger says that the stream has all messages. The
 // ratio can exceed 1: the relay's batches need fewer acknowledgements than a bare publisher's messages.
 func (l *lab) relay(ctx context.Context, r *Report) error {
-	result, published, err := l.drains(ctx, "relay")
+	result, err := l.drains(ctx, "relay")
 	if err != nil {
 		return err
 	}
 	r.Results = append(r.Results, result)
-	r.Series = append(r.Series, rates("published", published))
+	r.Series = append(r.Series, rates("published", result.published))
 	return nil
 }
 
@@ -61,52 +63,30 @@ const (
 	deadTuplesSQL = `SELECT coalesce(sum(n_dead_tup), 0)::bigint FROM pg_stat_user_tables WHERE schemaname = 'jetbox' AND relname LIKE 'outbox\_%'`
 )
 
-// drains takes turns with the bare publisher, and at going first. published is how the last round went.
-func (l *lab) drains(ctx context.Context, name string) (r RelayResult, published []Point, err error) {
+// drains takes turns with the bare publisher, and at going first.
+func (l *lab) drains(ctx context.Context, name string) (r RelayResult, err error) {
 	r = RelayResult{Bench: name, Messages: l.Messages, Size: l.Size}
-	var limits, copies, wal, cpu []float64
-	steps := []func() error{
-		func() error {
-			rate, err := l.publishBare(ctx)
-			limits = append(limits, rate)
-			return err
-		},
-		func() error {
-			d, err := l.drain(ctx)
-			if err != nil {
-				return err
-			}
-			n := float64(l.Messages)
-			r.Rates, published = append(r.Rates, round(n/end(d.published), 0)), d.published
-			wal, cpu = append(wal, float64(d.wal)/n), append(cpu, float64(d.cpu.Microseconds())/n)
-			return nil
-		},
-	}
+	m := medians{}
+	steps := []func(context.Context, *RelayResult, medians) error{l.publishBare, l.drain, l.copyBare}
 	for i := range l.Rounds {
 		for _, step := range steps {
-			if err := step(); err != nil {
-				return r, nil, err
+			if err := step(ctx, &r, m); err != nil {
+				return r, err
 			}
 		}
-		rate, err := l.copyBare(ctx)
-		if err != nil {
-			return r, nil, err
-		}
-		copies = append(copies, rate)
-		slices.Reverse(steps)
-		l.Say("%s %d/%d: %s messages/s, bare publisher %s", name, i+1, l.Rounds, count(r.Rates[i]), count(limits[i]))
+		slices.Reverse(steps[:2])
+		l.Say("%s %d/%d: %s messages/s, bare publisher %s", name, i+1, l.Rounds, count(m[&r.Rate][i]), count(m[&r.LimitRate][i]))
 	}
-	r.Rate, r.LimitRate, r.CopyRate, r.WALBytes, r.CPU = median(r.Rates), median(limits), median(copies), median(wal), median(cpu)
-	r.Ratios = ratios(r.Rates, limits)
+	r.Rates, r.Ratios = m[&r.Rate], ratios(m[&r.Rate], m[&r.LimitRate])
 	r.Ratio, r.Seconds = median(r.Ratios), round(float64(l.Messages)/r.Rate, 3)
 	if r.Route, err = l.logged("relay", "route"); err != nil {
-		return r, nil, err
+		return r, err
 	}
 	if !wait.Sleep(ctx, time.Second) { // sessions report late what they have left
-		return r, nil, context.Cause(ctx)
+		return r, context.Cause(ctx)
 	}
 	r.DeadTuples, err = l.number(ctx, deadTuplesSQL)
-	return r, published, err
+	return r, err
 }
 
 const purgerSQL = `INSERT INTO jetbox.outside_consumer (stream, name, takes, digest) VALUES ($1, 'bench', '', sha256('')) ON CONFLICT DO NOTHING`
@@ -123,42 +103,36 @@ func (l *lab) purge(ctx context.Context) error {
 	return nil
 }
 
-type drained struct {
-	published []Point
-	wal       int           // bytes
-	cpu       time.Duration // of the relay's whole life
-}
-
-func (l *lab) drain(ctx context.Context) (d drained, err error) {
+func (l *lab) drain(ctx context.Context, r *RelayResult, m medians) error {
 	if err := l.purge(ctx); err != nil {
-		return d, err
+		return err
 	}
 	relay, err := l.startRelay(ctx)
 	if err != nil {
-		return d, err
+		return err
 	}
-	err = l.publishAll(ctx, &d)
+	err = l.publishAll(ctx, r, m)
 	if err = errors.Join(err, stop(relay)); err != nil {
-		return d, fmt.Errorf("drain: %w", err)
+		return fmt.Errorf("drain: %w", err)
 	}
-	d.cpu = relay.CPU()
+	m.add(&r.CPU, float64(relay.CPU().Microseconds())/float64(l.Messages)) // includes the relay's startup
 	info, err := l.jobs.Info(ctx)
 	if err != nil {
-		return d, fmt.Errorf("stream info: %w", err)
+		return fmt.Errorf("stream info: %w", err)
 	}
 	if want := uint64(l.Messages) + 1; info.State.Msgs != want { // with the relay's first message
-		return d, fmt.Errorf("the stream holds %d messages, want %d", info.State.Msgs, want)
+		return fmt.Errorf("the stream holds %d messages, want %d", info.State.Msgs, want)
 	}
-	return d, nil
+	return nil
 }
 
-func (l *lab) publishAll(ctx context.Context, d *drained) error {
+func (l *lab) publishAll(ctx context.Context, r *RelayResult, m medians) error {
 	recorded, err := l.number(ctx, recordedSQL, 0)
 	if err != nil {
 		return err
 	}
 	before := 0
-	d.published, err = l.atOnce(ctx, l.Messages, func(tx pgx.Tx) error {
+	r.published, err = l.atOnce(ctx, l.Messages, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, enqueueSQL, subject(l.jobs, "work"), l.payload(), l.Messages); err != nil {
 			return err
 		}
@@ -168,45 +142,46 @@ func (l *lab) publishAll(ctx context.Context, d *drained) error {
 		return err
 	}
 	after, err := l.number(ctx, lsnSQL)
-	d.wal = after - before
+	m.add(&r.Rate, round(float64(l.Messages)/end(r.published), 0))
+	m.add(&r.WALBytes, float64(after-before)/float64(l.Messages))
 	return err
 }
 
-func (l *lab) publishBare(ctx context.Context) (float64, error) {
+func (l *lab) publishBare(ctx context.Context, r *RelayResult, m medians) error {
 	s, err := l.stream(ctx, "_limit")
 	if err != nil {
-		return 0, err
+		return err
 	}
 	if err := s.Purge(ctx); err != nil {
-		return 0, fmt.Errorf("purge: %w", err)
+		return fmt.Errorf("purge: %w", err)
 	}
 	msgs := l.messages(subject(s, "work"), l.Messages)
 	runtime.GC() // what was made before is not the publisher's to clear away
 	start := time.Now()
-	if err := l.publish(ctx, msgs); err != nil {
-		return 0, err
-	}
-	return float64(l.Messages) / time.Since(start).Seconds(), nil
+	err = l.publish(ctx, msgs)
+	m.add(&r.LimitRate, float64(l.Messages)/time.Since(start).Seconds())
+	return err
 }
 
 // copyBare has Postgres hand out the newest rows of the outbox, as fast as it can.
-func (l *lab) copyBare(ctx context.Context) (float64, error) {
+func (l *lab) copyBare(ctx context.Context, r *RelayResult, m medians) error {
 	newest, err := l.number(ctx, `SELECT max(id) FROM jetbox.outbox`)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	conn, err := l.db.Acquire(ctx)
 	if err != nil {
-		return 0, fmt.Errorf("copy: %w", err)
+		return fmt.Errorf("copy: %w", err)
 	}
 	defer conn.Release()
 	start := time.Now()
 	tag, err := conn.Conn().PgConn().CopyTo(ctx, io.Discard, fmt.Sprintf(
 		`COPY (SELECT id, message_id, subject, key, headers, payload FROM jetbox.outbox WHERE id > %d) TO STDOUT`, newest-l.Messages))
 	if err != nil {
-		return 0, fmt.Errorf("copy: %w", err)
+		return fmt.Errorf("copy: %w", err)
 	}
-	return round(float64(tag.RowsAffected())/time.Since(start).Seconds(), 0), nil
+	m.add(&r.CopyRate, round(float64(tag.RowsAffected())/time.Since(start).Seconds(), 0))
+	return nil
 }
 
 func (l *lab) messages(subject string, n int) []*nats.Msg {
@@ -268,7 +243,7 @@ func (l *lab) grow(ctx context.Context, r *Report) error {
 	}
 	var first GrowResult
 	measure := func(history int, held bool) error {
-		drains, _, err := l.drains(ctx, "grow")
+		drains, err := l.drains(ctx, "grow")
 		result := GrowResult{RelayResult: drains, History: history, Held: held}
 		if len(r.Results) == 0 {
 			first = result

@@ -25,6 +25,15 @@ func msSince(t time.Time) float64 { return time.Since(t).Seconds() * 1000 }
 
 func median(values []float64) float64 { return quantile(values, 0.5) }
 
+// medians collects a value per round for each field of a result.
+type medians map[*float64][]float64
+
+// add records one round's value, and sets field to the median of all rounds so far.
+func (m medians) add(field *float64, value float64) {
+	m[field] = append(m[field], value)
+	*field = median(m[field])
+}
+
 func ratios(values, yardstick []float64) []float64 {
 	all := make([]float64, len(values))
 	for i, v := range values {

@@ -87,8 +87,7 @@ func (l *lab) compareOrigins(ctx context.Context, report *Report, origins [2]ori
 		}
 		return nil
 	}
-	load := SaturationResult{PerTransaction: 100, Connections: 4, Messages: 100}
-	if err := alternate(1, func(int) error { return l.saturateOnce(ctx, load, "warm-up", &tally{}) }); err != nil {
+	if err := alternate(1, func(int) error { return l.saturateOnce(ctx, bulkLoad(100), "warm-up", &tally{}) }); err != nil {
 		return err
 	}
 	// Latency is measured before throughput, because Postgres stays busy for a while after it has been saturated.
@@ -105,7 +104,7 @@ func (l *lab) compareOrigins(ctx context.Context, report *Report, origins [2]ori
 	if err != nil {
 		return err
 	}
-	load.Messages = max(l.Messages-l.Messages%100, 100)
+	load := bulkLoad(l.Messages)
 	err = alternate(l.Rounds, func(i int) error { return l.saturateOnce(ctx, load, []string{"local", "subscription"}[i], &tallies[i]) })
 	if err != nil {
 		return err
@@ -123,9 +122,6 @@ func (l *lab) saturateOnce(ctx context.Context, load SaturationResult, name stri
 		return err
 	}
 	defer db.Close()
-	came, err := l.during(ctx, func(ctx context.Context) error { return l.produce(ctx, db, load) }, load.Messages, effectsSQL, load.Messages)
-	if err != nil {
-		return err
-	}
-	return t.addRound(ctx, l, name, load.Messages, came)
+	_, err = l.produce(ctx, db, load, name, t)
+	return err
 }

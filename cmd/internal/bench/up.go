@@ -34,27 +34,25 @@ func (r UpResult) String() string {
 type setup struct {
 	name, storage string
 	environ       []string
-	rates         []float64
+	tally
 }
 
 // up measures each setup in turn on the same database, once per round.
 func (l *lab) up(ctx context.Context, report *Report) error {
-	r := UpResult{Bench: "up", Messages: max(l.Messages-l.Messages%100, 100)}
+	r := UpResult{Bench: "up", Messages: bulkLoad(l.Messages).Messages}
 	inside := &setup{name: "embedded NATS", storage: "file"}
 	apart := &setup{name: "external NATS", storage: "file", environ: l.natsVariables()}
 	memory := &setup{name: "embedded NATS, in memory", storage: "memory"}
 	for range l.Rounds {
 		for _, s := range []*setup{apart, inside, memory} {
-			rate, err := l.runUp(ctx, &r, s)
-			if err != nil {
+			if err := l.runUp(ctx, s); err != nil {
 				return fmt.Errorf("%s: %w", s.name, err)
 			}
-			s.rates = append(s.rates, rate)
-			l.Say("up, %s %d/%d: %s effects/s", s.name, len(s.rates), l.Rounds, count(rate))
 		}
 	}
-	r.Rate, r.ApartRate, r.MemoryRate = median(inside.rates), median(apart.rates), median(memory.rates)
-	r.Ratios, r.MemoryRatios = ratios(inside.rates, apart.rates), ratios(memory.rates, inside.rates)
+	r.Effects, r.Doubled = inside.Effects+apart.Effects+memory.Effects, inside.Doubled+apart.Doubled+memory.Doubled
+	r.Rate, r.ApartRate, r.MemoryRate = median(inside.Rates), median(apart.Rates), median(memory.Rates)
+	r.Ratios, r.MemoryRatios = ratios(inside.Rates, apart.Rates), ratios(memory.Rates, inside.Rates)
 	r.Ratio, r.MemoryRatio = median(r.Ratios), median(r.MemoryRatios)
 	report.Results = append(report.Results, r)
 	return nil
@@ -70,33 +68,17 @@ func (l *lab) startUp(ctx context.Context, storage string, environ ...string) (*
 	if err != nil {
 		return nil, err
 	}
-	if _, err = l.until(ctx, 1, effectsSQL, 1); err != nil {
-		err = fmt.Errorf("the first message was not processed: %w\n%s", err, up.Tail())
-	} else {
-		err = l.exec(ctx, "clear", clearSQL)
-	}
-	if err != nil {
+	if err := l.awaitFirst(ctx, up); err != nil {
 		return nil, errors.Join(err, stop(up))
 	}
 	return up, nil
 }
 
 // runUp measures the throughput of a new jetbox up process.
-func (l *lab) runUp(ctx context.Context, r *UpResult, s *setup) (rate float64, err error) {
+func (l *lab) runUp(ctx context.Context, s *setup) error {
 	up, err := l.startUp(ctx, s.storage, s.environ...)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	defer func() { err = errors.Join(err, stop(up)) }()
-	db, err := l.pool(ctx, 4)
-	if err != nil {
-		return 0, err
-	}
-	defer db.Close()
-	load := SaturationResult{PerTransaction: 100, Connections: 4, Messages: r.Messages}
-	came, err := l.during(ctx, func(ctx context.Context) error { return l.produce(ctx, db, load) }, r.Messages, effectsSQL, r.Messages)
-	if err != nil {
-		return 0, err
-	}
-	return round(float64(r.Messages)/end(came), 0), r.add(ctx, l, r.Messages)
+	return errors.Join(l.saturateOnce(ctx, bulkLoad(l.Messages), "up, "+s.name, &s.tally), stop(up))
 }

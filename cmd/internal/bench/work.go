@@ -24,10 +24,7 @@ func while(ctx context.Context, aside, f func(context.Context) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	working, stop := context.WithCancel(ctx)
 	g.Go(func() error {
-		if err := aside(working); working.Err() == nil {
-			return err
-		}
-		return nil
+		return wait.UnlessDone(working, aside(working))
 	})
 	g.Go(func() error {
 		defer stop()
@@ -42,6 +39,20 @@ func together(ctx context.Context, n int, f func(ctx context.Context, i int) err
 		g.Go(func() error { return f(ctx, i) })
 	}
 	return g.Wait()
+}
+
+// paced calls f n times at even intervals from start. It spreads the calls over several goroutines, so that a slow call does not delay
+// the next one.
+func paced(ctx context.Context, goroutines, n int, start time.Time, each time.Duration, f func(ctx context.Context, i int) error) error {
+	return together(ctx, goroutines, func(ctx context.Context, i int) (err error) {
+		for ; i < n && err == nil; i += goroutines {
+			if !wait.Sleep(ctx, time.Until(start.Add(time.Duration(i)*each))) {
+				return context.Cause(ctx)
+			}
+			err = f(ctx, i)
+		}
+		return err
+	})
 }
 
 // until polls the count query sql until its result reaches n. It returns how many new messages each poll found.
@@ -150,16 +161,20 @@ func (l *lab) atWork(ctx context.Context, f func(context.Context) error, more ..
 	tell := inbox.SQLFunction(subject(l.jobs, "tell"), "public.tell")
 	worker := func(ctx context.Context) error { return l.runWorker(ctx, l.jobs, append(more, work, tell)...) }
 	err = while(ctx, worker, func(ctx context.Context) error {
-		// Wait until the first message has passed through the relay.
-		if _, err := l.until(ctx, 1, effectsSQL, 1); err != nil {
-			return err
-		}
-		if err := l.exec(ctx, "clear", clearSQL); err != nil {
+		if err := l.awaitFirst(ctx, relay); err != nil {
 			return err
 		}
 		return f(ctx)
 	})
 	return errors.Join(err, stop(relay))
+}
+
+// awaitFirst waits until the message that was enqueued before p started has been processed, and deletes its effect.
+func (l *lab) awaitFirst(ctx context.Context, p *process.Process) error {
+	if _, err := l.until(ctx, 1, effectsSQL, 1); err != nil {
+		return fmt.Errorf("the first message was not processed: %w\n%s", err, p.Tail())
+	}
+	return l.exec(ctx, "clear", clearSQL)
 }
 
 const (

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // WorkerResult compares a kind of handler with one transaction a message, or a subject's rule with none.
@@ -68,12 +69,11 @@ func (l *lab) worker(ctx context.Context, r *Report) error {
 		kinds = append(kinds, &WorkerResult{Kind: kind, name: kind, Messages: l.Messages})
 	}
 	kinds[0].Messages /= 5 // it is that much slower
-	if err := l.compare(ctx, kinds, l.handle); err != nil {
+	if err := l.compare(ctx, r, kinds, l.handle); err != nil {
 		return err
 	}
 	for _, k := range kinds {
 		k.SingleRate = kinds[0].Rate
-		r.Results = append(r.Results, k)
 		r.Series = append(r.Series, rates(k.Kind, k.came))
 	}
 	if err := l.calls(ctx, r); err != nil {
@@ -85,7 +85,7 @@ func (l *lab) worker(ctx context.Context, r *Report) error {
 	return l.rules(ctx, r)
 }
 
-func (l *lab) compare(ctx context.Context, all []*WorkerResult, measure func(context.Context, *WorkerResult) error) error {
+func (l *lab) compare(ctx context.Context, report *Report, all []*WorkerResult, measure func(context.Context, *WorkerResult) error) error {
 	for range l.Rounds {
 		for _, r := range all {
 			if err := measure(ctx, r); err != nil {
@@ -99,6 +99,7 @@ func (l *lab) compare(ctx context.Context, all []*WorkerResult, measure func(con
 	for _, r := range all {
 		r.Bench, r.Rate, r.Ratios = "worker", median(r.Rates), ratios(r.Rates, all[0].Rates)
 		r.Ratio = median(r.Ratios)
+		report.Results = append(report.Results, r)
 	}
 	return nil
 }
@@ -194,16 +195,7 @@ func processSingly(ctx context.Context, db *pgxpool.Pool, msg jetstream.Msg) err
 	if err := json.Unmarshal(msg.Data(), &b); err != nil {
 		return err
 	}
-	id := msg.Headers().Get(jetstream.MsgIDHeader)
-	err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-		tag, err := tx.Exec(ctx, claimSQL, id)
-		if err != nil || tag.RowsAffected() == 0 {
-			return err
-		}
-		_, err = tx.Exec(ctx, insertSQL, id, b.Text)
-		return err
-	})
-	if err != nil {
+	if err := commitOnce(ctx, db, claimSQL, msg.Headers().Get(jetstream.MsgIDHeader), b.Text); err != nil {
 		return err
 	}
 	return msg.Ack()
@@ -237,17 +229,18 @@ func (l *lab) rules(ctx context.Context, r *Report) error {
 	for _, rule := range rules {
 		rule.name, rule.Messages = fmt.Sprintf("%s, %d keys", rule.name, rule.Keys), l.Messages/5
 	}
-	measure := func(ctx context.Context, r *WorkerResult) (err error) {
-		r.came, err = l.atOnce(ctx, r.Messages, func(tx pgx.Tx) error {
-			_, err := tx.Exec(ctx, enqueueKeysSQL, prefix, r.Kind, r.Keys, l.payload(), r.Messages)
-			return err
-		}, effectsSQL, r.Messages)
-		return err
+	measure := func(ctx context.Context, r *WorkerResult) error {
+		return l.runBacklog(ctx, r, enqueueKeysSQL, prefix, r.Kind, r.Keys, l.payload(), r.Messages)
 	}
-	err := l.atWork(ctx, func(ctx context.Context) error { return l.compare(ctx, rules, measure) })
+	err := l.atWork(ctx, func(ctx context.Context) error { return l.compare(ctx, r, rules, measure) })
 	for _, rule := range rules {
 		rule.FreeRate = rules[0].Rate
-		r.Results = append(r.Results, rule)
 	}
+	return err
+}
+
+// runBacklog inserts all jobs of a round with one statement, and records in r when their effects are committed.
+func (l *lab) runBacklog(ctx context.Context, r *WorkerResult, sql string, args ...any) (err error) {
+	r.came, err = l.atOnce(ctx, r.Messages, func(tx pgx.Tx) error { return database.Exec(ctx, tx, "insert", sql, args...) }, effectsSQL, r.Messages)
 	return err
 }
