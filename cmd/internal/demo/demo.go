@@ -88,26 +88,16 @@ func (r Result) Pass() bool {
 }
 
 // Run shows the demo in a database and a directory that it removes.
-func Run(ctx context.Context, cfg Config) (result Result, err error) {
+func Run(ctx context.Context, cfg Config) (Result, error) {
 	if err := cfg.Validate(); err != nil {
 		return Result{}, fmt.Errorf("demo: %w", err)
 	}
-	start := time.Now()
-	s, err := open(ctx, cfg.withDefaults())
-	if err == nil {
-		err = s.play(ctx)
-	}
-	if err == nil {
-		result, err = s.count(ctx)
-	}
-	if ctx.Err() != nil {
-		err = context.Cause(ctx) // what broke off is noise
-	}
-	result.ElapsedMSec = time.Since(start).Milliseconds()
-	if err = errors.Join(err, s.close()); err != nil {
+	start, s := time.Now(), &stage{Config: cfg.withDefaults()}
+	if err := s.run(ctx); err != nil {
 		return Result{}, fmt.Errorf("demo: %w", err)
 	}
-	return result, nil
+	s.result.ElapsedMSec = time.Since(start).Milliseconds()
+	return s.result, nil
 }
 
 type stage struct {
@@ -118,34 +108,46 @@ type stage struct {
 	db       *pgxpool.Pool
 	nc       *nats.Conn
 	stream   jetstream.Stream
-	jobs     [3]*job      // the relay and two workers
+	jobs     []*job       // the relay and two workers
 	shop     sync.RWMutex // held by each order, and by whoever closes the shop
 
 	result Result
 }
 
-// open starts the servers. The stage has what was started even if there is an error.
-func open(ctx context.Context, cfg Config) (s *stage, err error) {
-	s = &stage{Config: cfg}
+// run starts the servers, plays the demo, and removes everything that it has created.
+func (s *stage) run(ctx context.Context) (err error) {
+	var cleanup error
+	defer func() { err = errors.Join(cmp.Or(context.Cause(ctx), err), cleanup) }() // after an interrupt, err only says what was interrupted
 	if s.dir, err = os.MkdirTemp("", "jetbox-demo-"); err != nil {
-		return s, fmt.Errorf("temporary directory: %w", err)
+		return fmt.Errorf("temporary directory: %w", err)
 	}
+	defer func() { cleanup = errors.Join(cleanup, os.RemoveAll(s.dir)) }()
 	name := "jetbox_demo_" + strings.ToLower(rand.Text()[:8])
 	if s.database, err = tempdb.Create(ctx, s.Database, s.dir, name); err != nil {
-		return s, err
+		return err
 	}
+	defer func() { cleanup = errors.Join(cleanup, s.database.Drop(ctx)) }()
 	s.Say("postgres  %s", s.database.Server)
 	if s.db, err = pgxpool.NewWithConfig(ctx, s.database.Config); err != nil {
-		return s, fmt.Errorf("open database: %w", err)
+		return fmt.Errorf("open database: %w", err)
 	}
+	defer s.db.Close()
 	if s.broker, err = natsserver.Start(s.dir, 0); err != nil {
-		return s, err
+		return err
 	}
+	defer func() { cleanup = errors.Join(cleanup, s.broker.Stop()) }()
 	s.Say("nats      embedded, JetStream on disk")
 	if s.nc, err = nats.Connect(s.broker.URL(), nats.MaxReconnects(-1)); err != nil {
-		return s, fmt.Errorf("connect to nats: %w", err)
+		return fmt.Errorf("connect to nats: %w", err)
 	}
-	return s, s.openShop(ctx)
+	defer s.nc.Close()
+	if err := s.openShop(ctx); err != nil {
+		return err
+	}
+	if err := s.play(ctx); err != nil {
+		return err
+	}
+	return s.count(ctx)
 }
 
 func (s *stage) play(ctx context.Context) error {
@@ -159,9 +161,6 @@ func (s *stage) play(ctx context.Context) error {
 	}
 	failed := err != nil
 	for _, j := range s.jobs {
-		if j == nil {
-			continue
-		}
 		if failed { // how a process ends is noise then
 			err = fmt.Errorf("%w\n%s", err, j.Tail())
 		}
@@ -171,25 +170,6 @@ func (s *stage) play(ctx context.Context) error {
 	}
 	done()
 	return errors.Join(err, g.Wait())
-}
-
-func (s *stage) close() error {
-	var errs []error
-	if s.nc != nil {
-		s.nc.Close()
-	}
-	if s.db != nil {
-		s.db.Close()
-	}
-	if s.broker != nil {
-		errs = append(errs, s.broker.Stop())
-	}
-	if s.database != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-		defer cancel()
-		errs = append(errs, s.database.Drop(ctx))
-	}
-	return errors.Join(append(errs, os.RemoveAll(s.dir))...)
 }
 
 func (s *stage) path(name string) string { return filepath.Join(s.dir, name) }
@@ -254,17 +234,17 @@ SELECT (SELECT count(*) FROM shop.orders), (SELECT count(*) FROM shop.effect),
 	(SELECT count(*) - count(DISTINCT order_id) FROM shop.effect),
 	(SELECT count(*) FROM shop.effect e WHERE NOT EXISTS (SELECT FROM shop.orders o WHERE o.id = e.order_id))`
 
-func (s *stage) count(ctx context.Context) (Result, error) {
-	r := s.result
+func (s *stage) count(ctx context.Context) error {
+	r := &s.result
 	if err := s.db.QueryRow(ctx, countSQL).Scan(&r.Committed, &r.Effects, &r.Lost, &r.Doubled, &r.Phantom); err != nil {
-		return r, fmt.Errorf("count: %w", err)
+		return fmt.Errorf("count: %w", err)
 	}
 	info, err := s.stream.Info(ctx)
 	if err != nil {
-		return r, fmt.Errorf("stream info: %w", err)
+		return fmt.Errorf("stream info: %w", err)
 	}
 	r.Published = int64(info.State.LastSeq)
-	return r, nil
+	return nil
 }
 
 func (s *stage) number(ctx context.Context, sql string, args ...any) (n int64, err error) {

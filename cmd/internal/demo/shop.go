@@ -79,12 +79,12 @@ func (s *stage) hire(ctx context.Context, g *errgroup.Group) error {
 		} else {
 			broker = "nats://" + link.Addr()
 		}
-		s.jobs[i] = &job{link: link, Process: &process.Process{
+		s.jobs = append(s.jobs, &job{link: link, Process: &process.Process{
 			Name: j.name, Executable: s.Executable, Args: []string{j.command}, Log: s.path(j.name + ".log"),
 			Env: append(slices.Clone(s.Environ),
 				"DATABASE_URL="+s.database.DSN(settings...), "NATS_URL="+broker, "HTTP_ADDR=127.0.0.1:0",
 				"LOG_FORMAT=json", "JETBOX_CONFIG="+s.path("jetbox.yaml")),
-		}}
+		}})
 		if err := s.jobs[i].Start(); err != nil {
 			return err
 		}
