@@ -137,15 +137,14 @@ type deadChoice struct {
 	DryRun bool        `help:"Only print how many messages would be affected."`
 }
 
-// deadChange is what becomes of letters: step changes some of those that fits leaves of a choice.
+// deadChange is what becomes of the selected dead letters.
 type deadChange struct {
-	verb         string
-	wouldDo, did string // what is said at the end, with a number of messages
-	fits         func(context.Context, database.DB, deadletter.Filter) (deadletter.Filter, error)
-	step         func(context.Context, database.DB, string, deadletter.Filter, int) (operator.Outcome, error)
-	warn         func(deadletter.Count) string // before anything changes; empty is nothing to say
-	asks         bool                          // ask for confirmation if the on_dead message of a selected dead letter has been sent
-	skips        string                        // if not empty, replaces the usual explanation of why dead letters remain
+	verb string
+	did  string // follows the number of messages in the result
+	// plan is called before anything changes, and counts the letters that step would change.
+	plan  func(context.Context, *pgx.Conn, deadletter.Filter) (deadletter.Count, error)
+	step  func(context.Context, database.DB, string, deadletter.Filter, int) (operator.Outcome, error)
+	skips string // if not empty, replaces the usual explanation of why dead letters remain
 }
 
 // change runs d until it has met every letter that has died so far.
@@ -170,48 +169,28 @@ func (c deadChoice) change(ctx context.Context, w console, d deadChange) error {
 		if err != nil || len(f.IDs) > 0 && len(strangers) == len(f.IDs) {
 			return errors.Join(append(strangers, err)...)
 		}
-		fits, err := d.foresee(ctx, w, conn, f)
+		fits, err := d.plan(ctx, conn, f)
 		if err != nil {
 			return err
 		}
-		if d.asks && fits.Followed > 0 && !c.DryRun {
-			if err := confirm(ctx, w, d.verb, fits.Messages); err != nil {
-				return err
-			}
-		}
 		var out deadChanged
 		const tooOld = "they arrived with IDs older than the inbox retention and may already have run: add --force to run them anyway"
-		line, why := d.did, "the outbox rejected them, or "+tooOld
+		line, why := "", "the outbox rejected them, or "+tooOld
 		if c.DryRun {
-			line, why = d.wouldDo, tooOld
 			out, err = d.pretend(ctx, conn, f, fits)
+			line, why = "would "+d.verb+" "+messages(out.Messages), tooOld
 		} else {
 			out, err = d.repeat(ctx, w, conn, f)
+			line = messages(out.Messages) + " " + d.did
 		}
 		if err == nil {
-			err = c.say(w, out, fmt.Sprintf(line, messages(out.Messages)))
+			err = c.say(w, out, line)
 		}
 		if err == nil && out.StayDead > 0 {
 			_, err = fmt.Fprintf(w.stderr, "%d of the dead letters remain: %s\n", out.StayDead, cmp.Or(d.skips, why))
 		}
 		return errors.Join(append(strangers, err)...)
 	})
-}
-
-// foresee counts the letters of f that d can change, and writes d's warning about them.
-func (d deadChange) foresee(ctx context.Context, w console, conn *pgx.Conn, f deadletter.Filter) (deadletter.Count, error) {
-	f, err := d.fits(ctx, conn, f)
-	if err != nil {
-		return deadletter.Count{}, err
-	}
-	n, err := deadletter.CountMatching(ctx, conn, f)
-	if err != nil || d.warn == nil {
-		return n, err
-	}
-	if text := d.warn(n); text != "" {
-		_, err = fmt.Fprintln(w.stderr, text)
-	}
-	return n, err
 }
 
 // strangers is an error for each named message that f does not find: a misspelt ID must not look like a done one.
@@ -294,31 +273,30 @@ func (c deadRedriveCommand) Run(ctx context.Context, w console) (err error) {
 			return mistakes{err}
 		}
 	}
-	var skips string
+	d := deadChange{verb: "redrive", did: "redriven; to see any that fail again: " + c.command("dead list")}
 	if c.SkipFollowed {
-		skips = "their on_dead message was sent, or they cannot be redriven"
+		d.skips = "their on_dead message was sent, or they cannot be redriven"
 	}
-	return c.change(ctx, w, deadChange{
-		"redrive", "would redrive %s",
-		"%s redriven; to see any that fail again: " + c.command("dead list"),
-		func(ctx context.Context, db database.DB, f deadletter.Filter) (deadletter.Filter, error) {
-			f.Unfollowed, f.Force = c.SkipFollowed, c.Force
-			return operator.Redrivable(ctx, db, f)
-		},
-		func(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (operator.Outcome, error) {
-			f.Unfollowed, f.Force = c.SkipFollowed, c.Force
-			return operator.Correction(payload).Redrive(ctx, db, actor, f, limit)
-		},
-		func(n deadletter.Count) string {
-			if n.Followed == 0 {
-				return ""
-			}
-			return fmt.Sprintf("for %d of %s, the on_dead message was already sent, and a redrive does not undo its effects, such as a refund. To skip these dead letters, add --skip-followed",
-				n.Followed, words.Count(n.Letters, "dead letter", "dead letters"))
-		},
-		w.terminal && !c.Yes, // never prompt in a script
-		skips,
-	})
+	d.plan = func(ctx context.Context, db *pgx.Conn, f deadletter.Filter) (n deadletter.Count, err error) {
+		f.Unfollowed, f.Force = c.SkipFollowed, c.Force
+		if f, err = operator.Redrivable(ctx, db, f); err != nil {
+			return n, err
+		}
+		if n, err = deadletter.CountMatching(ctx, db, f); err != nil || n.Followed == 0 {
+			return n, err
+		}
+		_, _ = fmt.Fprintf(w.stderr, "for %d of %s, the on_dead message was already sent, and a redrive does not undo its effects, such as a refund. To skip these dead letters, add --skip-followed\n",
+			n.Followed, words.Count(n.Letters, "dead letter", "dead letters"))
+		if !w.terminal || c.Yes || c.DryRun { // never prompt in a script
+			return n, nil
+		}
+		return n, confirm(ctx, w, "redrive", n.Messages)
+	}
+	d.step = func(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (operator.Outcome, error) {
+		f.Unfollowed, f.Force = c.SkipFollowed, c.Force
+		return operator.Correction(payload).Redrive(ctx, db, actor, f, limit)
+	}
+	return c.change(ctx, w, d)
 }
 
 type deadDiscardCommand struct {
@@ -330,6 +308,8 @@ func (c deadDiscardCommand) Run(ctx context.Context, w console) error {
 	if !c.Yes && !c.DryRun {
 		return mistakes{errors.New("dead discard deletes payloads permanently: add --yes to confirm, or --dry-run to preview")}
 	}
-	every := func(_ context.Context, _ database.DB, f deadletter.Filter) (deadletter.Filter, error) { return f, nil }
-	return c.change(ctx, w, deadChange{"discard", "would discard %s", "%s discarded", every, operator.Discard, nil, false, ""})
+	count := func(ctx context.Context, db *pgx.Conn, f deadletter.Filter) (deadletter.Count, error) {
+		return deadletter.CountMatching(ctx, db, f)
+	}
+	return c.change(ctx, w, deadChange{verb: "discard", did: "discarded", plan: count, step: operator.Discard})
 }

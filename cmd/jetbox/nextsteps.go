@@ -51,13 +51,7 @@ func (c upCommand) printNextSteps(w console, s *settings, own *servers) {
 		_, _ = fmt.Fprintf(table, "  data\t%s\n", own.dir)
 	}
 	if !s.builtin() {
-		var subjects []string
-		for _, h := range s.wanted {
-			if s.runsQueue(h.QueueName()) {
-				subjects = append(subjects, h.Subject)
-			}
-		}
-		_, _ = fmt.Fprintf(table, "  handlers\t%s\n", strings.Join(subjects, ", "))
+		_, _ = fmt.Fprintf(table, "  handlers\t%s\n", strings.Join(s.handledSubjects(), ", "))
 	}
 	_ = table.Flush() // a strings.Builder takes all
 	where := "In another terminal"

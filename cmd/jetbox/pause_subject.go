@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,18 +36,47 @@ type pausedSubject struct {
 }
 
 func (c pauseSubjectCommand) Run(ctx context.Context, w console) error {
-	return c.set(ctx, w, c.duration(), func(p holdups.SubjectPause, _ []holdups.SubjectPause) error {
+	if err := refuseEmpty(map[string]*string{"key": c.Key}); err != nil {
+		return err
+	}
+	p := holdups.SubjectPause{Pattern: c.Pattern, Key: text(c.Key)}
+	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		if err := warnIfShortened(ctx, w, conn, p, c.duration()); err != nil {
+			return err
+		}
+		if err := operator.PauseSubject(ctx, conn, actor(), p.Pattern, p.Key, c.duration()); err != nil {
+			return err
+		}
 		line := p.Name() + " is paused"
 		if c.For > 0 {
 			line += " for " + words.Span(c.duration())
 		}
 		line += "; to resume it, run: " + c.command(p.ResumeArguments())
-		return c.say(w, pausedSubject{audit.Pause, "subject", p.Pattern, p.Key}, line)
+		err := c.say(w, pausedSubject{audit.Pause, "subject", p.Pattern, p.Key}, line)
+		return errors.Join(err, warnIfUnaccepted(ctx, w, conn, p.Pattern), warnAboutSubscribers(ctx, w, conn, p.Pattern, "pause"))
 	})
 }
 
 func (c resumeSubjectCommand) Run(ctx context.Context, w console) error {
-	return c.set(ctx, w, 0, func(p holdups.SubjectPause, remaining []holdups.SubjectPause) error {
+	if err := refuseEmpty(map[string]*string{"key": c.Key}); err != nil {
+		return err
+	}
+	p := holdups.SubjectPause{Pattern: c.Pattern, Key: text(c.Key)}
+	return c.with(ctx, w, func(conn *pgx.Conn) error {
+		failure := operator.PauseSubject(ctx, conn, actor(), p.Pattern, p.Key, 0)
+		remaining, err := holdups.ReadSubjectPauses(ctx, conn)
+		if errors.Is(failure, operator.ErrNotPaused) {
+			errs := []error{fmt.Errorf("cannot resume %s: %w", p.Name(), failure), err}
+			for _, other := range remaining {
+				if !other.Cancelling {
+					errs = append(errs, fmt.Errorf("to resume %s, run: %s", other.Name(), c.command(other.ResumeArguments())))
+				}
+			}
+			return found(errs...)
+		}
+		if err := cmp.Or(failure, err); err != nil {
+			return err
+		}
 		for _, other := range remaining {
 			if streams.Overlap(other.Subjects, []string{p.Pattern}) && (other.Key == "" || p.Key == "" || other.Key == p.Key) {
 				why := ""
@@ -60,44 +90,8 @@ func (c resumeSubjectCommand) Run(ctx context.Context, w console) error {
 	})
 }
 
-// set pauses the subject for the duration d, or resumes it if d is zero. It then calls report with all current pauses.
-func (c resumeSubjectCommand) set(ctx context.Context, w console, d time.Duration, report func(holdups.SubjectPause, []holdups.SubjectPause) error) error {
-	if err := refuseEmpty(map[string]*string{"key": c.Key}); err != nil {
-		return err
-	}
-	p := holdups.SubjectPause{Pattern: c.Pattern, Key: text(c.Key)}
-	return c.with(ctx, w, func(conn *pgx.Conn) error {
-		if err := warnIfShortened(ctx, w, conn, p, d); err != nil {
-			return err
-		}
-		failure := operator.PauseSubject(ctx, conn, actor(), p.Pattern, p.Key, d)
-		if failure != nil && !errors.Is(failure, operator.ErrNotPaused) {
-			return failure
-		}
-		current, err := holdups.ReadSubjectPauses(ctx, conn)
-		switch {
-		case err != nil:
-			return err
-		case failure == nil && d > 0:
-			return errors.Join(report(p, current), warnIfUnaccepted(ctx, w, conn, p.Pattern), warnAboutSubscribers(ctx, w, conn, p.Pattern, "pause"))
-		case failure == nil:
-			return report(p, current)
-		}
-		errs := []error{fmt.Errorf("cannot resume %s: %w", p.Name(), failure)}
-		for _, other := range current {
-			if !other.Cancelling {
-				errs = append(errs, fmt.Errorf("to resume %s, run: %s", other.Name(), c.command(other.ResumeArguments())))
-			}
-		}
-		return found(errs...)
-	})
-}
-
 // warnIfShortened prints a warning if pausing p for the duration d replaces a longer pause.
 func warnIfShortened(ctx context.Context, w console, conn *pgx.Conn, p holdups.SubjectPause, d time.Duration) error {
-	if d <= 0 {
-		return nil
-	}
 	current, err := holdups.ReadSubjectPauses(ctx, conn)
 	for _, old := range current {
 		if old.Name() == p.Name() && !old.Cancelling && time.Until(old.Until) > d+time.Second {

@@ -9,7 +9,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/admin/audit"
-	"github.com/jetboxhq/jetbox/internal/admin/typed"
 	"github.com/jetboxhq/jetbox/internal/control"
 	"github.com/jetboxhq/jetbox/internal/database"
 )
@@ -48,19 +47,8 @@ func (c replayCommand) Run(ctx context.Context, w console) error {
 }
 
 func (c replayCommand) from(now time.Time) (control.ReplayFrom, error) {
-	from := control.ReplayFrom{FromID: c.FromID, Batch: c.Batch}
-	if c.Since == "" {
-		return from, nil
-	}
-	if ago, err := typed.Duration(c.Since); err == nil && ago > 0 {
-		from.Since = now.Add(-ago)
-		return from, nil
-	}
-	var err error
-	if from.Since, err = typed.Time(c.Since, time.Local); err != nil { // as the commands print times
-		return from, fmt.Errorf("--since must be a time, or a duration such as 90m: %w", err)
-	}
-	return from, nil
+	since, err := pointInTime("--since", c.Since, now)
+	return control.ReplayFrom{Since: since, FromID: c.FromID, Batch: c.Batch}, err
 }
 
 func (c replayCommand) replay(ctx context.Context, conn *pgx.Conn, from control.ReplayFrom) (r control.Replay, err error) {

@@ -111,7 +111,9 @@ func (s *settings) foreignStream() []doctor.Finding {
 
 func (s *settings) handledSubjects() (subjects []string) {
 	for _, h := range s.wanted {
-		subjects = append(subjects, h.Subject)
+		if s.runsQueue(h.QueueName()) {
+			subjects = append(subjects, h.Subject)
+		}
 	}
 	return subjects
 }

@@ -244,7 +244,7 @@ func (p *servers) open(ctx context.Context, w console, natsNamed bool) (err erro
 	if p.postgres == nil && p.fleet == nil {
 		return nil
 	}
-	p.stop = append(p.stop, p.removeEnvFile)
+	p.stop = append(p.stop, func() error { return os.RemoveAll(envFile(p.dir)) })
 	if p.postgres == nil { // commands can also find the NATS server through the database, so a full disk need not prevent startup
 		p.moved(p.fleet.Login())
 		return nil
@@ -299,23 +299,14 @@ func (p *servers) moved(login fleet.Login) {
 	}
 }
 
-func (p *servers) removeEnvFile() error {
-	if err := os.Remove(envFile(p.dir)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
 // fromEnvFile returns a variable of the jetbox up that runs in dir.
 func fromEnvFile(name, dir string) (string, error) {
 	text, err := os.ReadFile(envFile(dir))
 	if err != nil {
 		return "", fmt.Errorf("missing --database-url (or DATABASE_URL), and no jetbox up is running in %s; example: %s", dir, postgres.Example)
 	}
-	for line := range strings.Lines(string(text)) {
-		if url, ok := strings.CutPrefix(strings.TrimSpace(line), name+"="); ok {
-			return url, nil
-		}
+	if url := newEnvironment(strings.Split(string(text), "\n"))[name]; url != "" {
+		return url, nil
 	}
 	return "", fmt.Errorf("the jetbox up process with the data directory %s uses an external server: set %s for this command too", dir, name)
 }

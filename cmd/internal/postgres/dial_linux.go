@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"errors"
 	"strings"
 	"syscall"
 
@@ -15,8 +16,5 @@ func boundSilence(network, _ string, conn syscall.RawConn) (err error) {
 	refused := conn.Control(func(fd uintptr) {
 		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(gone.Milliseconds()))
 	})
-	if refused != nil {
-		return refused
-	}
-	return err
+	return errors.Join(refused, err)
 }

@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/jetboxhq/jetbox/internal/admin/typed"
 )
 
 // People paste URLs of psql, of other libraries and of their provider, and passwords with any character. What follows
@@ -23,10 +25,7 @@ var (
 
 // connectionString returns what pgx understands of text, which is a URL or has keywords already.
 func connectionString(text string) (string, error) {
-	text = strings.TrimSpace(text)
-	if n := len(text); n > 1 && text[0] == text[n-1] && strings.Contains(`"'`, text[:1]) { // docker --env-file keeps them
-		text = text[1 : n-1]
-	}
+	text = typed.Unquote(text)
 	scheme, rest, isURL := strings.Cut(text, "://")
 	if !isURL {
 		if text != "" && !keyword.MatchString(text) {
