@@ -22,14 +22,11 @@ const (
 
 const deadlockDetected = "40P01"
 
-// step changes the schema, and returns how many files it has applied or undone.
-type step func(context.Context, *pgx.Conn) (int, error)
-
 // change calls try, and calls it again if it fails because of a lock. It returns how many files were applied.
-func change(ctx context.Context, db *pgx.ConnConfig, try step) (int, error) {
+func change(ctx context.Context, try func() (int, error)) (int, error) {
 	began, changed := time.Now(), 0
 	for {
-		n, err := exclusively(ctx, db, try)
+		n, err := try()
 		changed += n
 		switch {
 		case err == nil:
@@ -50,7 +47,7 @@ var sessionSettings = map[string]string{
 }
 
 // exclusively calls try in a session of its own, while no other migrator is running.
-func exclusively(ctx context.Context, db *pgx.ConnConfig, try step) (int, error) {
+func exclusively(ctx context.Context, db *pgx.ConnConfig, try func(*pgx.Conn) (int, error)) (int, error) {
 	conn, err := database.OpenSession(ctx, db, sessionSettings)
 	if err != nil {
 		return 0, fmt.Errorf("connect to Postgres: %w", err)
@@ -60,7 +57,7 @@ func exclusively(ctx context.Context, db *pgx.ConnConfig, try step) (int, error)
 		return 0, err
 	}
 	defer func() { _, _ = conn.Exec(context.WithoutCancel(ctx), "SELECT pg_advisory_unlock_all()") }() // a pooler may keep the session open
-	return try(ctx, conn)
+	return try(conn)
 }
 
 func withHint(err error) error {

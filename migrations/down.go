@@ -76,8 +76,8 @@ func Down(ctx context.Context, db *pgx.ConnConfig, to int64) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return change(ctx, db, func(ctx context.Context, conn *pgx.Conn) (int, error) {
-		if err := remove(ctx, conn); err != nil {
+	return change(ctx, func() (int, error) {
+		if _, err := exclusively(ctx, db, func(conn *pgx.Conn) (int, error) { return 0, remove(ctx, conn) }); err != nil {
 			return 0, err
 		}
 		return len(slices.DeleteFunc(list, func(m Migration) bool { return !m.Applied })), nil

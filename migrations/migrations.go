@@ -1,7 +1,7 @@
 // Package migrations holds the schema jetbox, embedded, and brings a database to the version
 // this binary needs.
 //
-// Tables change by numbered files, which are applied once. What can be replaced, such as functions and
+// Tables change by numbered files, which goose applies once. What can be replaced, such as functions and
 // views, stands in functions/, each once and as it is today: see functions.go.
 //
 // Callers that migrate at the same time take turns. Migrations only add, so that the
@@ -43,40 +43,51 @@ type Migration struct {
 //
 // Migrating needs a session of its own. Through a pooler in transaction mode, Up fails unless the schema is up to date.
 func Up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
-	n, err := change(ctx, db, up)
+	n, err := change(ctx, func() (int, error) { return up(ctx, db) })
 	if errors.Is(err, database.ErrPooler) && reading(ctx, db, func(conn *pgx.Conn) error { return Check(ctx, conn) }) == nil {
 		return n, nil
 	}
 	return n, err
 }
 
-func up(ctx context.Context, conn *pgx.Conn) (int, error) {
-	if err := becomeOwner(ctx, conn); err != nil {
-		return 0, err
-	}
-	if n, err := carryOver(ctx, conn); n > 0 || err != nil {
+func up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
+	var have int64
+	var ownerOnly bool
+	n, err := exclusively(ctx, db, func(conn *pgx.Conn) (n int, err error) {
+		if err := becomeOwner(ctx, conn); err != nil {
+			return 0, err
+		}
+		if n, err = carryOver(ctx, conn); n == 0 && err == nil {
+			have, ownerOnly, err = prepare(ctx, conn)
+		}
+		return n, err
+	})
+	if n > 0 || err != nil || have > Latest() {
 		return n, err
 	}
-	if err := createSchema(ctx, conn); err != nil {
-		return 0, err
-	}
-	have, err := readVersion(ctx, conn)
-	if err != nil {
-		return 0, err
-	}
-	n, err := upTables(ctx, conn, have)
-	if err != nil || have > Latest() {
+	if n, err = upTables(ctx, db, ownerOnly); err != nil {
 		return n, err
 	}
-	defined, err := define(ctx, conn)
-	if err != nil {
-		return n, err
-	}
-	return n + defined, setPath(ctx, conn)
+	defined, err := exclusively(ctx, db, func(conn *pgx.Conn) (n int, err error) {
+		if err := becomeOwner(ctx, conn); err != nil {
+			return 0, err
+		}
+		if n, err = define(ctx, conn); err != nil {
+			return 0, err
+		}
+		return n, setPath(ctx, conn)
+	})
+	return n + defined, err
 }
 
-// upTables applies the numbered files after version have, each in its own transaction. It returns how many it has applied.
-func upTables(ctx context.Context, conn *pgx.Conn, have int64) (n int, err error) {
+// prepare creates the schema, and checks that it may be migrated. It returns the schema's version, and whether it goes without roles.
+func prepare(ctx context.Context, conn *pgx.Conn) (have int64, ownerOnly bool, err error) {
+	if err := createSchema(ctx, conn); err != nil {
+		return 0, false, err
+	}
+	if have, err = readVersion(ctx, conn); err != nil {
+		return 0, false, err
+	}
 	r, err := readRoles(ctx, conn)
 	switch {
 	case err != nil:
@@ -87,21 +98,7 @@ func upTables(ctx context.Context, conn *pgx.Conn, have int64) (n int, err error
 	case have < latestRelease:
 		err = refuseOldDaemons(ctx, conn)
 	}
-	if err != nil {
-		return 0, err
-	}
-	for _, m := range numbered(have) {
-		sql := source(m.File, r.ownerOnly(have))
-		if err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error { return run(ctx, tx, lockFor(sql), sql, m.recordSQL()) }); err != nil {
-			return n, fmt.Errorf("%s: %w", m.File, err)
-		}
-		n++
-	}
-	return n, nil
-}
-
-func (m Migration) recordSQL() string {
-	return fmt.Sprintf("INSERT INTO jetbox.migration (version_id, is_applied) VALUES (%d, true);\n", m.Version)
+	return have, r.ownerOnly(have), err
 }
 
 // Status lists the files, in the order in which they are applied. It changes nothing.

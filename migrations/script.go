@@ -131,7 +131,7 @@ func scriptSteps(opts ScriptOptions) string {
 		fmt.Fprintf(&b, "\n-- %s\nIF %s THEN\n%s;\n%sEND IF;\n", name, needed, executeSQL(sql), after)
 	}
 	for _, m := range numbered(opts.From) {
-		step(m.File, fmt.Sprint("installed < ", m.Version), m.recordSQL())
+		step(m.File, fmt.Sprint("installed < ", m.Version), fmt.Sprintf("INSERT INTO jetbox.migration (version_id, is_applied) VALUES (%d, true);\n", m.Version))
 	}
 	names, sums := definitions()
 	for _, name := range names {
