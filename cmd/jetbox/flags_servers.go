@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/url"
 	"strings"
 	"syscall"
 	"time"
@@ -142,7 +143,7 @@ func (f natsFlags) config(env environment) (natsconn.Config, error) {
 	c.Again = func() (natsconn.Secrets, error) { return f.secrets(env) }
 	now, err := c.Again()
 	c.URL, c.Password, c.Token = cmp.Or(c.URL, now.URL), now.Password, now.Token
-	if strings.Contains(f.NATSURL, "@") {
+	if holdsLogin(f.NATSURL) {
 		err = errors.Join(err, errors.New("--nats-url contains a password or token, which every user of this machine can see with ps: put "+
 			"the URL in NATS_URL instead, or use --nats-creds FILE"))
 	}
@@ -157,4 +158,15 @@ func (f natsFlags) secrets(env environment) (s natsconn.Secrets, err error) {
 	s.Password, errs[1] = env.secret("NATS_PASSWORD")
 	s.Token, errs[2] = env.secret("NATS_TOKEN")
 	return s, errors.Join(errs[:]...)
+}
+
+// holdsLogin reports whether any of the URLs contains credentials. If a URL cannot be parsed, any @ counts as credentials.
+func holdsLogin(servers string) bool {
+	for server := range strings.SplitSeq(servers, ",") {
+		u, err := url.Parse(server)
+		if strings.Contains(server, "@") && (err != nil || u.User != nil || u.Host == "") {
+			return true
+		}
+	}
+	return false
 }

@@ -68,10 +68,10 @@ func (e environment) secret(name string) (string, error) {
 	return text, nil
 }
 
-// required is like secret, but a blank value is an error. key is the setting in jetbox.yaml that names the variable.
+// required is like secret, but an empty value is an error. key is the setting in jetbox.yaml that names the variable.
 func (e environment) required(key, name string) (string, error) {
 	value, err := e.secret(name)
-	if err == nil && strings.TrimSpace(value) == "" {
+	if err == nil && value == "" {
 		err = fmt.Errorf("%s: %s is not set", key, name)
 	}
 	return value, err

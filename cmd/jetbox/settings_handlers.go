@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -154,7 +155,10 @@ func (s *settings) proof(h config.Handler) (header http.Header, signWith []strin
 		header.Set(name, value)
 	}
 	if h.SignWith != "" {
-		secrets, err := s.env.required("sign_with", h.SignWith)
+		secrets, err := s.env.secret(h.SignWith)
+		if err == nil && strings.TrimSpace(secrets) == "" {
+			err = fmt.Errorf("sign_with: %s is not set", h.SignWith)
+		}
 		signWith, errs = handlers.SplitSecrets(secrets), append(errs, err)
 	}
 	return header, signWith, errors.Join(errs...)
