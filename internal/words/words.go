@@ -122,17 +122,3 @@ func Clock(t time.Time) string {
 
 // Moment is like Clock, but includes milliseconds.
 func Moment(t time.Time) string { return Clock(t) + t.Format(".000") }
-
-// Subjects formats a list of subjects for use in a sentence, and abbreviates a list of more than three. If the list is
-// empty, it returns the fallback text in its second argument.
-func Subjects(list []string, otherwise string) string {
-	switch n := len(list); {
-	case n == 0:
-		return otherwise
-	case n > 3:
-		return strings.Join(list[:2], ", ") + " and " + strconv.Itoa(n-2) + " other subjects"
-	case n > 1:
-		return strings.Join(list[:n-1], ", ") + " and " + list[n-1]
-	}
-	return list[0]
-}

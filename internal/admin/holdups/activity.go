@@ -240,7 +240,8 @@ func (f Facts) countInStreams(counts map[string]*subjectCounts) map[string]int64
 		for subject, n := range s.BySubject {
 			c, sampled := counts[subject]
 			// NATS also counts cancelled jobs and obsolete copies, so the samples are preferred if they are complete or the workers are idle.
-			idle := s.Waiting() == 0 && len(f.Busy) == 0 && slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return c.Takes(subject) })
+			idle := !slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return c.Waiting > 0 }) &&
+				len(f.Busy) == 0 && slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return c.Takes(subject) })
 			if samples.Sampled == 0 && sampled || idle && !(sampled && c.Lingering) {
 				continue
 			}

@@ -70,7 +70,7 @@ func readStream(ctx context.Context, js jetstream.JetStream, want jetstream.Stre
 		found.Consumers = append(found.Consumers, Consumer{
 			Stream: c.Stream, Name: c.Name, Queue: streams.QueueOf(c), Subjects: streams.Filters(c.Config),
 			Waiting: int64(c.NumPending), InHand: int64(c.NumAckPending), Floor: int64(c.AckFloor.Stream),
-			Asks: c.NumWaiting > 0, Quiet: quiet(c), Stands: stands(c), Paused: c.Paused, Resumes: c.PauseRemaining,
+			Asks: c.NumWaiting > 0, Quiet: sinceLast(c, c.Delivered.Last, c.AckFloor.Last), Stands: sinceLast(c, c.AckFloor.Last), Paused: c.Paused, Resumes: c.PauseRemaining,
 		})
 	}
 	return found, consumers.Err()
@@ -84,19 +84,6 @@ func full(info *jetstream.StreamInfo) bool {
 	c, s := info.Config, info.State
 	return c.Discard == jetstream.DiscardNew &&
 		(c.MaxMsgs > 0 && s.Msgs >= uint64(c.MaxMsgs) || c.MaxBytes > 0 && s.Bytes >= uint64(c.MaxBytes)/100*99)
-}
-
-// quiet returns the time since the consumer last delivered a message or received an acknowledgement.
-func quiet(info *jetstream.ConsumerInfo) time.Duration {
-	return sinceLast(info, info.Delivered.Last, info.AckFloor.Last)
-}
-
-// stands returns the time since the consumer's ack floor last advanced, or zero if no message is unacknowledged.
-func stands(info *jetstream.ConsumerInfo) time.Duration {
-	if info.NumAckPending == 0 {
-		return 0
-	}
-	return sinceLast(info, info.AckFloor.Last)
 }
 
 // sinceLast returns the time since the latest of the given times, ignoring nil values. If all are nil, it returns the time

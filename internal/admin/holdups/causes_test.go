@@ -76,7 +76,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 				return inbox.RetryAfter(time.Minute, errors.New("http billing.example: dial tcp 192.0.2.7:443: connect: connection refused"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.OneError, []string{"jobs.a is failing.", "1 job has been failing", "Restore the service on billing.example"}},
+		}, holdups.OneError, []string{"jobs.a is failing.", "1 job has been failing", "http billing.example: dial tcp 192.0.2.7:443: connect: connection refused"}},
 		"one customer violates a constraint": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
@@ -120,7 +120,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 					now.UTC().Format(time.RFC3339)+" is after 2026-01-02T03:04:05Z"))
 			})
 			l.enqueue("jobs.a", 3)
-		}, holdups.OneError, []string{"3 jobs have been failing", "Renew the certificate of billing.example"}},
+		}, holdups.OneError, []string{"3 jobs have been failing", "http billing.example: tls: failed to verify certificate: x509: certificate has expired"}},
 		"the worker was never started": {func(l *lab) {
 			l.relay()
 			l.enqueue("jobs.a", 2)
@@ -137,7 +137,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 				return inbox.Busy(time.Second, errors.New("function shop.ship(jetbox.message) does not exist (SQLSTATE 42883)"))
 			})
 			l.enqueue("jobs.a", 1)
-		}, holdups.HandlerWaits, []string{"jobs.a is failing.", "do not count as attempts", "Create the function shop.ship(jetbox.message)"}},
+		}, holdups.HandlerWaits, []string{"jobs.a is failing.", "do not count as attempts", "function shop.ship(jetbox.message) does not exist"}},
 		"an endpoint takes nothing for ten minutes": {func(l *lab) {
 			l.relay()
 			l.worker(func() error {
@@ -149,7 +149,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			l.relay()
 			l.worker(func() error { return inbox.Permanent(errors.New("http billing.example: answered 401 Unauthorized")) })
 			l.enqueue("jobs.a", 2)
-		}, holdups.DeadLetters, []string{"2 jobs on jobs.a are dead letters.", "Renew the credentials that the worker sends to billing.example", "jetbox dead redrive --subject jobs.a"}},
+		}, holdups.DeadLetters, []string{"2 jobs on jobs.a are dead letters.", "http billing.example: answered 401 Unauthorized", "jetbox dead redrive --subject jobs.a"}},
 		"a worker runs with an old file": {func(l *lab) {
 			l.relay()
 			w, err := inbox.NewWorker(l.db, l.dial, inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}},
@@ -225,7 +225,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 				return errors.New("standby berlin is not connected: messages wait for it")
 			}
 			l.start(h.Run)
-		}, holdups.RelayTrouble, []string{"The relay cannot publish.", "standby berlin is not connected", "Start standby berlin, or "}},
+		}, holdups.RelayTrouble, []string{"The relay cannot publish.", "standby berlin is not connected", "Fix the error."}},
 		"another program's stream has the subjects": {func(l *lab) {
 			r, err := outbox.NewRelay(l.db.Config().ConnConfig, l.dial, outbox.RelayConfig{Owner: "r", Streams: []jetstream.StreamConfig{l.stream}})
 			l.must(err)
@@ -246,7 +246,7 @@ func TestFind_NamesTheCauseOfAnIncident(t *testing.T) {
 			h.Trouble = func() error { return errors.New("connect to nats: connection refused") }
 			l.start(h.Run)
 			l.enqueue("jobs.a", 2)
-		}, holdups.NoRelay, []string{"No relay is the leader.", "It reports: connect to nats: connection refused.", "The relay then recovers automatically"}},
+		}, holdups.NoRelay, []string{"No relay is the leader.", "reports an error: connect to nats: connection refused.", "The relay then recovers automatically"}},
 		"the last relay has ended": {func(l *lab) {
 			h := l.beat("r", "relay", daemon.Details{})
 			_ = daemon.Run(l.t.Context(), h, service(func(context.Context) error { return errors.New("stream JOBS has no subjects") }))

@@ -12,7 +12,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/inspect"
-	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
 )
 
@@ -57,14 +56,6 @@ FROM suspect s JOIN lock own ON own.transactionid = s.xid AND own.mode = 'Exclus
 JOIN lock l ON l.virtualtransaction = own.virtualtransaction AND l.mode = 'RowExclusiveLock' AND l.relation = to_regclass('jetbox.' || s.name)
 ORDER BY s.end, s.rank LIMIT 5`
 
-// pausesSQL lists the pause commands for the relay and for consumers that have not been undone.
-const pausesSQL = `
-SELECT coalesce(consumer, '') AS consumer, actor, at FROM (
-	SELECT DISTINCT ON (a.consumer) a.* FROM (SELECT * FROM jetbox.operator_action ORDER BY id DESC LIMIT 1000) a
-	WHERE a.action IN ('pause', 'resume') AND (a.consumer IS NOT NULL OR a.details ->> 'what' = 'relay')
-	ORDER BY a.consumer, a.id DESC) latest
-WHERE action = 'pause'`
-
 // readOnlySQL detects a database that is read-only for everyone. It ignores the settings of a single role or session.
 const readOnlySQL = `
 SELECT pg_is_in_recovery(), CASE WHEN setting = 'off' THEN '' WHEN source = 'database' THEN 'BEGIN READ WRITE; ALTER DATABASE ' || quote_ident(current_database()) || ' RESET default_transaction_read_only; COMMIT'
@@ -101,10 +92,10 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 	b.Queue(streamNamesSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.past, &f.current) })
 	b.Queue(busySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Busy) })
 	b.Queue(transactionsSQL, oldTransaction).Query(into(&f.Transactions))
+	b.Queue(imminentSQL).Query(into(&f.imminent))
 	b.Queue(locksSQL).Query(into(&f.Locks))
 	b.Queue(heldKeysSQL).Query(into(&f.Held))
 	b.Queue(unconsumedSQL, lasting).Query(into(&f.Unconsumed))
-	b.Queue(pausesSQL).Query(into(&f.Pauses))
 	b.Queue(subjectPausesSQL, SubjectCap+1).Query(into(&f.SubjectPauses))
 	b.Queue(handlersSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Handlers) })
 	b.Queue(originalSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Original) })
@@ -123,29 +114,12 @@ func into[T any](list *[]T) func(pgx.Rows) error {
 	}
 }
 
-// refusedSQL counts the messages that a stream does not accept. The relay retries these messages every minute. The count may
-// include messages that are scheduled within the next minute, but the stream will reject those too.
-const refusedSQL = `
+// imminentSQL counts the messages that are scheduled within the next minute. They include the messages that a stream has refused, because
+// the relay retries those every minute.
+const imminentSQL = `
 SELECT subject, count(*) AS messages FROM (
 	SELECT subject FROM jetbox.scheduled WHERE run_at < now() + interval '1 minute' ORDER BY run_at LIMIT 10000) s
-WHERE subject ~ $1 AND subject !~ $2
-GROUP BY subject ORDER BY subject LIMIT 5`
-
-// readRefused sets Refused for the streams that lack some of their declared subjects.
-func readRefused(ctx context.Context, conn *pgx.Conn, list []Stream) error {
-	for i, s := range list {
-		if len(s.lacks) == 0 {
-			continue
-		}
-		refused, err := database.Collect[Untaken](ctx, conn, "count the messages that stream "+s.Name+" does not accept",
-			refusedSQL, streams.Pattern(s.lacks), streams.Pattern(s.has))
-		if err != nil {
-			return err
-		}
-		list[i].Refused = refused
-	}
-	return nil
-}
+GROUP BY subject ORDER BY subject`
 
 // SubjectStatus is a row of jetbox.subject, with the number of messages that the rule currently applies to.
 type SubjectStatus struct {

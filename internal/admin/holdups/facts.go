@@ -33,7 +33,6 @@ type Facts struct {
 	Unconsumed    []Unconsumed
 	Died          []deadletter.Group // the dead letters of the last 24 hours
 	Busy          []string           // consumers with messages that are running or have just failed
-	Pauses        []Pause
 	SubjectPauses []SubjectPause
 	Handlers      []string // the subjects of the handlers of all running programs, and of the last process of each stopped program
 	Original      string   // set if the database is a copy that is waiting for its original's streams
@@ -53,13 +52,14 @@ type Facts struct {
 	// Embedded is set if the database is served by jetbox up or package embedded.
 	Embedded bool
 
-	away    error          // the error behind the text in the NATS field
-	waited  time.Duration  // how long Read waited for NATS before the read failed
-	NATS    string         // why the streams could not be read, or "" if they could
-	Off     doctor.Finding // set if NATS is reachable but JetStream is unavailable
-	Streams []Stream
-	past    []string // the names of streams that are no longer declared
-	current []string // the names of the streams that the latest leader has declared
+	away     error          // the error behind the text in the NATS field
+	waited   time.Duration  // how long Read waited for NATS before the read failed
+	NATS     string         // why the streams could not be read, or "" if they could
+	Off      doctor.Finding // set if NATS is reachable but JetStream is unavailable
+	Streams  []Stream
+	imminent []Untaken // the rows of imminentSQL
+	past     []string  // the names of streams that are no longer declared
+	current  []string  // the names of the streams that the latest leader has declared
 }
 
 // Limits for counting, and thresholds for reporting a problem.
@@ -74,12 +74,6 @@ const (
 	patience       = 2 * time.Second  // the timeout for NATS, and how long Read runs before it checks for a blocking lock
 	slowPostgres   = 30 * time.Second // the timeout for Postgres when it is slow but not blocked
 )
-
-// Pause records the most recent pause of a consumer, or of the relay if Consumer is empty.
-type Pause struct {
-	Consumer, Actor string
-	At              time.Time
-}
 
 // Transaction is a long-running transaction that has written to one of jetbox's tables.
 type Transaction struct {
@@ -124,7 +118,7 @@ type Consumer struct {
 	InHand       int64         // unacknowledged messages, including those waiting for a retry
 	Asks         bool          // a worker is waiting for messages
 	Quiet        time.Duration // the time since the last delivery or acknowledgement
-	Stands       time.Duration // the time since the ack floor last advanced, or zero if nothing is unacknowledged
+	Stands       time.Duration // the time since the ack floor last advanced
 	Floor        int64         // the stream sequence number up to which the consumer has finished all messages
 	Paused       bool
 	Resumes      time.Duration // the remaining duration of the pause
@@ -133,14 +127,6 @@ type Consumer struct {
 // Takes reports whether the consumer receives messages on subject.
 func (c Consumer) Takes(subject string) bool {
 	return streams.FiltersTake(c.Subjects, subject)
-}
-
-// Waiting returns the number of messages that have not been delivered to a worker yet.
-func (s Stream) Waiting() (n int64) {
-	for _, c := range s.Consumers {
-		n += c.Waiting
-	}
-	return n
 }
 
 // Consumers returns the consumers of all streams.
@@ -202,14 +188,8 @@ func Read(ctx context.Context, conn *pgx.Conn, js jetstream.JetStream, away erro
 		f.Embedded = f.Embedded || errors.Is(away, locate.ErrNoLeader)
 		return f, nil
 	}
-	err = unlessBlocked(ctx, conn.Config(), func(ctx context.Context) error {
-		return errors.Join(readRefused(ctx, conn, f.Streams), f.readAnswering(ctx, conn))
-	})
-	if err != nil {
-		return f, fmt.Errorf("check for problems: %w", err)
-	}
 	f.Streams = append(f.Streams, readPast(ctx, js, f.past)...)
-	return f, nil
+	return f, unlessBlocked(ctx, conn.Config(), func(ctx context.Context) error { return f.readAnswering(ctx, conn) })
 }
 
 func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared []jetstream.StreamConfig) (err error) {
@@ -220,9 +200,14 @@ func (f *Facts) readNATS(ctx context.Context, js jetstream.JetStream, declared [
 		f.waited = time.Since(start)
 	}
 	// A stream still counts as full while the relay reports that it is, even if workers have freed some space since the last rejection.
-	trouble := f.trouble(f.Outbox.Leader)
+	trouble := f.lastRelay().Details.Trouble
 	for i, s := range f.Streams {
 		f.Streams[i].Full = s.Full || s.Messages > 0 && fullError.MatchString(trouble) && strings.Contains(trouble, "stream "+s.Name+":")
+		for _, u := range f.imminent {
+			if streams.AnyCovers(s.lacks, u.Subject) && !streams.AnyCovers(s.has, u.Subject) && len(f.Streams[i].Refused) < 5 {
+				f.Streams[i].Refused = append(f.Streams[i].Refused, u)
+			}
+		}
 		for j, c := range s.Consumers {
 			if p := f.pauseOfConsumer(c.Stream, c.Name); p != nil {
 				s.Consumers[j].Paused, s.Consumers[j].Resumes = true, p.Until.Sub(f.At)

@@ -3,7 +3,6 @@
 package holdups
 
 import (
-	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -73,12 +72,10 @@ const (
 	SharedQueue         = "shared_queue"
 )
 
-// These texts are the advice that forEmbedded replaces for the embedded setup.
+// The commands that start a separate relay or worker.
 const (
-	startRelay      = "jetbox relay"
-	startWorker     = "jetbox worker"
-	nextStartRelay  = "Start one with"
-	nextStartWorker = "Start a worker with"
+	startRelay  = "jetbox relay"
+	startWorker = "jetbox worker"
 )
 
 // Find returns the problems that f reveals, most severe first.
@@ -87,14 +84,19 @@ func Find(f Facts) []Holdup {
 		return []Holdup{f.copyOfOriginal()}
 	}
 	jobs := f.jobs()
-	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(jobs), f.broker(), f.refused(), f.subscriptions(), f.unconsumed(), f.pauses(), jobs, f.eventConsumers(jobs),
+	list := slices.Concat(f.locks(), f.embeddedServers(), f.relay(jobs), f.broker(), f.unusableStreams(), f.refused(), f.subscriptions(), f.unconsumed(), f.pauses(), jobs, f.eventConsumers(jobs),
 		f.keys(), f.died(), f.transactions(), f.behind(), f.standIns())
 	if slices.ContainsFunc(list, func(h Holdup) bool { return h.Check == ReadOnly }) { // workers cannot process messages in a read-only database
 		list = slices.DeleteFunc(list, blamesWorker)
 	}
-	if f.Embedded || f.hasNeverRun() {
+	if f.Embedded || f.hasNeverRun() { // there is no separate relay or worker to start
 		for i, h := range list {
-			list[i] = f.forEmbedded(h)
+			switch h.Command {
+			case startRelay:
+				list[i].Next, list[i].Command = "Start the Go program that embeds jetbox, or run", "jetbox up"
+			case startWorker:
+				list[i].Next, list[i].Command = "Start a process that has a handler for these jobs, in jetbox.yaml or in your Go program", ""
+			}
 		}
 	}
 	// Sort problems of level Stopped before those of level Slow.
@@ -116,28 +118,36 @@ func blamesWorker(h Holdup) bool { return h.Check == NoWorker || h.Check == Work
 
 // relay reports why no relay is publishing. jobs are the problems of the subjects.
 func (f Facts) relay(jobs []Holdup) []Holdup {
+	h, d := f.outage(NoRelay, "No relay is running.", "Start one with", startRelay), f.lastRelay()
 	switch o := f.Outbox; {
 	case o.PausedUntil != nil:
-		return []Holdup{{
-			Level: Stopped, Check: RelayPaused, What: "The relay is paused" + f.until(*o.PausedUntil) + ".",
-			Why: f.whoPaused("") + f.pending("New jobs stay in the outbox.") + choose(len(f.Subjects) > 0, " Jobs that are waiting for their turn are not released.", "") +
-				choose(errors.Is(f.away, locate.ErrPaused), " Published jobs are waiting too, because the embedded NATS server was stopped during the pause.", ""),
-			Next: "Resume it with", Command: "jetbox resume relay", Messages: o.Pending,
-		}}
-	case o.Leader != "" && (f.NATS == "" || f.relayLacksPostgres()) && f.trouble(o.Leader) != "" && !slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
-		return []Holdup{{
-			Level: Stopped, Check: RelayTrouble, What: "The relay cannot publish.",
-			Why: f.pending("New jobs will stay in the outbox.") + " It reports: " + f.trouble(o.Leader) + ".", Next: remedy(f.trouble(o.Leader)) + ". The relay then recovers automatically", Messages: o.Pending,
-		}}
+		h = f.outage(RelayPaused, "The relay is paused"+f.until(*o.PausedUntil)+".", "Resume it with", "jetbox resume relay")
+		h.Why += choose(len(f.Subjects) > 0, " Jobs that are waiting for their turn are not released.", "") +
+			choose(errors.Is(f.away, locate.ErrPaused), " Published jobs are waiting too, because the embedded NATS server was stopped during the pause.", "")
+		return []Holdup{h}
+	case o.Leader != "" && (f.NATS == "" || f.relayLacksPostgres()) && d.Details.Trouble != "" && !f.hasUnusableStream():
+		h.Check, h.What = RelayTrouble, "The relay cannot publish."
 	case f.ReadOnly != "" && !f.Standby && slices.ContainsFunc(jobs, blamesWorker), o.Leader == "" && (f.Standby || f.ReadOnly != ""):
 		return []Holdup{f.readOnly()}
-	case o.Leader == "":
-		return []Holdup{f.orRelay(Holdup{
-			Level: Stopped, Check: NoRelay, What: "No relay is running.",
-			Why: f.pending("New jobs will stay in the outbox."), Next: nextStartRelay, Command: startRelay, Messages: o.Pending,
-		})}
+	case o.Leader != "":
+		return nil
+	case d.Kind != "" && !d.Details.Ended:
+		h.What, h.Next = "No relay is the leader.", "Check its log, or start another relay"
+		h.Why += " A relay on " + d.Host + " sent its last heartbeat " + words.Ago(d.Silent) + ". Heartbeats are a minute apart."
+		if f.NATS != "" && !f.Embedded {
+			h.Next, h.Command = "Check NATS first, because a relay cannot become the leader without it", ""
+		}
 	}
-	return nil
+	return []Holdup{withReport(h, d)}
+}
+
+// outage returns a problem that keeps jobs in the outbox.
+func (f Facts) outage(check, what, next, command string) Holdup {
+	return Holdup{Level: Stopped, Check: check, What: what, Why: f.pending("New jobs will stay in the outbox."), Next: next, Command: command, Messages: f.Outbox.Pending}
+}
+
+func (f Facts) hasUnusableStream() bool {
+	return slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full })
 }
 
 // isPublishing reports whether a relay is the leader and can reach NATS.
@@ -159,39 +169,24 @@ func (f Facts) readOnly() Holdup {
 	return h
 }
 
-// orRelay returns a more specific version of h if a relay has exited with an error, or was seen recently but is not the leader.
-func (f Facts) orRelay(h Holdup) Holdup {
-	d := f.lastRelay()
-	if d == nil {
-		return h
-	}
-	if d.Details.Ended {
-		h.Why += " The last relay exited " + words.Ago(d.Silent) + ": " + strings.ReplaceAll(d.Details.Trouble, "\n", "; ") + "."
-		h.Next = "Fix the error, and restart the relay"
-		return h
-	}
-	h.What = "No relay is the leader."
-	h.Why += " A relay on " + d.Host + " sent its last heartbeat " + words.Ago(d.Silent) + "." +
-		choose(d.Silent > lasting, " Heartbeats are a minute apart, so it may have kept running after that.", "")
-	h.Next = "Check its log, or start another relay"
-	if says := f.trouble(d.Name); says != "" {
-		// Report this relay's error instead of advising to start a relay, because a new relay would have the same problem.
-		h.Why += " It reports: " + says + "."
-		h.Next, h.Command = remedy(says)+". The relay then recovers automatically", ""
-	} else if f.NATS != "" && !f.Embedded {
-		h.Next, h.Command = "Check NATS first, because a relay cannot become the leader without it", ""
+// withReport adds the error that d has reported, if any, to h. It replaces the advice, because a new process would have the same problem.
+func withReport(h Holdup, d daemon.Alive) Holdup {
+	if d.Details.Trouble != "" {
+		h.Why += choose(d.Details.Ended, " The last "+d.Kind+" exited "+words.Ago(d.Silent), " A "+d.Kind+" is running, but reports an error") + ": " + strings.ReplaceAll(d.Details.Trouble, "\n", "; ") + "."
+		h.Next, h.Command = choose(d.Details.Ended, "Fix the error, and restart the "+d.Kind, "Fix the error. The "+d.Kind+" then recovers automatically, but needs a restart if you change its settings"), ""
 	}
 	return h
 }
 
-// lastRelay returns a relay that was seen recently or has exited with an error, or nil if there is none.
-func (f Facts) lastRelay() *daemon.Alive {
+// lastRelay returns the leader's heartbeat or, without a leader, that of a relay that was seen recently or has exited with an error. It
+// returns the zero value if there is none, as with a relay in a Go program.
+func (f Facts) lastRelay() daemon.Alive {
 	for _, d := range f.Daemons {
-		if d.Kind == "relay" && !d.Dead() {
-			return &d
+		if d.Kind == "relay" && !d.Dead() && (f.Outbox.Leader == "" || d.Name == f.Outbox.Leader && !d.Details.Ended) {
+			return d
 		}
 	}
-	return nil
+	return daemon.Alive{}
 }
 
 // hasNeverRun reports whether no relay has published from this database, and no NATS server is configured or was found.
@@ -201,43 +196,7 @@ func (f Facts) hasNeverRun() bool {
 
 // relayLacksPostgres reports whether Postgres is refusing connections from the leader, or from another relay if there is no leader.
 func (f Facts) relayLacksPostgres() bool {
-	d := f.lastRelay()
-	return d != nil && strings.Contains(f.trouble(cmp.Or(f.Outbox.Leader, d.Name)), "connect to Postgres")
-}
-
-// orRefusal refines h with the reason why the leader has not created the stream. Starting another relay would not help in that case.
-func (f Facts) orRefusal(h Holdup) Holdup {
-	if f.Outbox.Leader == "" {
-		return h
-	}
-	h.What = strings.TrimSuffix(h.What, ".") + ", and the relay has not created it."
-	h.Next, h.Command = "Check the relay's log", "" // a relay in a Go program does not report its errors to the database
-	if says := f.trouble(f.Outbox.Leader); says != "" {
-		h.Why += " The relay reports: " + says + "."
-		h.Next = "Fix the error. If you change jetbox.yaml, restart the relay"
-	}
-	return h
-}
-
-// trouble returns the error that a running process reports, on one line.
-func (f Facts) trouble(name string) string {
-	for _, d := range f.Daemons {
-		if d.Name == name && !d.Dead() && !d.Details.Ended {
-			return strings.ReplaceAll(d.Details.Trouble, "\n", "; ")
-		}
-	}
-	return ""
-}
-
-// whoPaused returns a sentence that says who paused the consumer and when. An empty name means the relay. It returns "" if the pause
-// was not made through jetbox.
-func (f Facts) whoPaused(consumer string) string {
-	for _, p := range f.Pauses {
-		if p.Consumer == consumer {
-			return p.Actor + " paused it " + words.Ago(f.At.Sub(p.At)) + ". "
-		}
-	}
-	return ""
+	return strings.Contains(f.lastRelay().Details.Trouble, "connect to Postgres")
 }
 
 // until describes the remaining duration of a pause. It returns "" for an indefinite pause.
@@ -266,57 +225,49 @@ func waits(n int64, oldest time.Duration, where string) string {
 	return text + "."
 }
 
-func (f Facts) broker() (list []Holdup) {
-	if f.Off.Found != "" {
-		return []Holdup{{
-			Level: Stopped, Check: f.Off.Check, What: f.Off.Found + ".", Why: f.pending("New jobs will stay in the outbox."),
-			Next: strings.ToUpper(f.Off.Fix[:1]) + f.Off.Fix[1:], Messages: f.Outbox.Pending,
-		}}
+// broker reports why NATS could not be read.
+func (f Facts) broker() []Holdup {
+	h := f.outage(NATSAway, "NATS is unreachable.", "Check that the server is running and that NATS_URL is correct", "")
+	h.Why += " Error: " + f.NATS + "."
+	switch {
+	case f.Off.Found != "":
+		h = f.outage(f.Off.Check, f.Off.Found+".", strings.ToUpper(f.Off.Fix[:1])+f.Off.Fix[1:], "")
+	case f.NATS == "":
+		return nil
+	case errors.Is(f.away, locate.ErrOverridden):
+		h.What, h.Next = "The server in NATS_URL is unreachable, and this database does not use it.", "Unset NATS_URL"
+	case f.relayLacksPostgres() || f.hasNeverRun() || f.Embedded && f.Outbox.Leader == "":
+		return nil // the relay's problem is reported instead, because an embedded server needs a working relay
+	case f.Embedded:
+		h.What = "The embedded NATS server of the leader, " + f.Outbox.Leader + ", is unreachable."
+		h.Next = "Make sure that another jetbox up is running to take over. If the leader is on another machine, start it with --advertise"
+	case strings.Contains(strings.ToLower(f.NATS), "authorization"):
+		h.What, h.Next = "NATS rejected the credentials.", "Set valid NATS credentials with NATS_USER, NATS_CREDS or NATS_NKEY"
 	}
-	if f.NATS != "" && f.relayLacksPostgres() || f.hasNeverRun() {
-		return nil // the relay's problem is reported instead, because the relay may be meant to run an embedded server
-	}
-	if f.NATS != "" && f.Embedded {
-		return f.unreachableLeader()
-	}
-	if f.NATS != "" {
-		refused := strings.Contains(strings.ToLower(f.NATS), "authorization")
-		return []Holdup{{
-			Level: Stopped, Check: NATSAway, What: choose(refused, "NATS rejected the credentials.", "NATS is unreachable."), Why: f.pending("New jobs will stay in the outbox.") + " Error: " + f.NATS + ".",
-			Next: choose(refused, remedy(f.NATS), "Check that the server is running and that NATS_URL is correct") +
-				choose(errors.Is(f.away, locate.ErrUnset), ". If you use jetbox up, check its log, because it has not announced its embedded server", ""), Messages: f.Outbox.Pending,
-		}}
-	}
+	return []Holdup{h}
+}
+
+// unusableStreams reports the declared streams that are full or do not exist.
+func (f Facts) unusableStreams() (list []Holdup) {
+	relay := f.lastRelay()
 	for _, s := range f.Streams {
+		h := f.outage(StreamGone, "Stream "+s.Name+" does not exist.", "Start a relay, which creates the stream unless it runs with --streams verify", startRelay)
 		switch {
-		case s.Gone && f.Outbox.Leader == "" && f.lastRelay() != nil:
-			// The relay's own problem is reported separately, and explains why the stream is missing.
-		case s.Gone && f.Outbox.Leader != "" && f.trouble(f.Outbox.Leader) == "" && len(f.current) > 0 && !slices.Contains(f.current, s.Name):
-			list = append(list, Holdup{
-				Level: Slow, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist yet.",
-				Why:  "The leader is using a different jetbox.yaml, which declares " + strings.Join(f.current, ", ") + ".",
-				Next: "Finish the deployment, so that a relay with your jetbox.yaml becomes the leader",
-			})
-		case s.Gone && f.Embedded && f.Outbox.Leader != "" && f.trouble(f.Outbox.Leader) == "" && f.Outbox.OldestPendingAge < lasting:
-			list = append(list, Holdup{
-				Level: Slow, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist yet.",
-				Why:  "The leader is using its embedded NATS server, and NATS_URL may point to another server.",
-				Next: "If you are switching to an external NATS, finish the deployment. Otherwise run this command without NATS_URL",
-			})
-		case s.Gone:
-			list = append(list, f.orRefusal(Holdup{
-				Level: Stopped, Check: StreamGone, Stream: s.Name, What: "Stream " + s.Name + " does not exist.", Why: f.pending("Its jobs will stay in the outbox."),
-				Next: "Start a relay, which creates the stream unless it runs with --streams verify", Command: startRelay, Messages: f.Outbox.Pending,
-			}))
 		case s.Full:
-			paused := slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return c.Paused && c.Waiting > 0 })
-			list = append(list, Holdup{
-				Level: Stopped, Check: StreamFull, Stream: s.Name, What: "Stream " + s.Name + " is full.",
-				Why: f.pending("It holds " + words.Count(s.Messages, "message", "messages") + ". New jobs will stay in the outbox."),
-				Next: choose(paused, "Resume its paused consumers", "Start more workers") + ", or raise max_msgs and max_bytes in jetbox.yaml" +
-					choose(paused || len(s.BySubject) == 0, "", ". If you pause or limit a subject, its backlog moves to Postgres"), Messages: f.Outbox.Pending,
-			})
+			h = f.outage(StreamFull, "Stream "+s.Name+" is full.", "Start more workers, resume any paused consumers, or raise max_msgs and max_bytes in jetbox.yaml", "")
+		case !s.Gone, f.Outbox.Leader == "" && relay.Kind != "": // that relay's own problem explains why the stream is missing
+			continue
+		case f.Outbox.Leader == "":
+		case relay.Details.Trouble == "" && (len(f.current) > 0 && !slices.Contains(f.current, s.Name) || f.Embedded && f.Outbox.OldestPendingAge < lasting):
+			h = Holdup{
+				Level: Slow, Check: StreamGone, What: "Stream " + s.Name + " does not exist yet.", Why: "The leader is using another jetbox.yaml or another NATS server.",
+				Next: "Run this command with the leader's jetbox.yaml and NATS_URL, or finish the deployment",
+			}
+		default:
+			h = withReport(f.outage(StreamGone, "Stream "+s.Name+" does not exist, and the relay has not created it.", "Check the relay's log", ""), relay)
 		}
+		h.Stream = s.Name
+		list = append(list, h)
 	}
 	return list
 }
@@ -337,15 +288,10 @@ func (f Facts) refused() (list []Holdup) {
 
 // behind reports a leader whose backlog is old, although nothing visible blocks it.
 func (f Facts) behind() []Holdup {
-	o := f.Outbox
-	h := Holdup{Level: Slow, Check: Behind, What: "The relay is falling behind.", Why: f.pending(""), Next: "Check the relay's log and the write latency of NATS", Messages: o.Pending}
-	switch {
-	case !f.isPublishing() || slices.ContainsFunc(f.Streams, func(s Stream) bool { return s.Gone || s.Full }):
-		return nil
-	case o.OldestPendingAge < time.Minute:
+	if !f.isPublishing() || f.hasUnusableStream() || f.Outbox.OldestPendingAge < time.Minute {
 		return nil
 	}
-	return []Holdup{h}
+	return []Holdup{{Level: Slow, Check: Behind, What: "The relay is falling behind.", Why: f.pending(""), Next: "Check the relay's log and the write latency of NATS", Messages: f.Outbox.Pending}}
 }
 
 // standIns reports the streams that have been replaced by an in-memory stand-in. Their messages are processed as usual.

@@ -79,7 +79,7 @@ func (f Facts) diagnose(s subject) []Holdup {
 			continue
 		}
 		h.Subject, h.Messages = s.Subject, cmp.Or(h.Messages, max(s.Due, s.Failing.Jobs))
-		h.Why = strings.TrimSpace(f.describe(s) + " " + h.Why)
+		h.Why = strings.TrimSpace(f.describe(s) + " " + strings.TrimSpace(h.Why))
 		if s.stream != nil {
 			h.Stream = s.stream.Name
 		}
@@ -123,7 +123,7 @@ func (f Facts) noStream(s subject) Holdup {
 }
 
 func (f Facts) noWorker(s subject) Holdup {
-	h := Holdup{Level: Stopped, Check: NoWorker, What: "No worker is processing " + s.Subject + ".", Next: nextStartWorker, Command: startWorker}
+	h := Holdup{Level: Stopped, Check: NoWorker, What: "No worker is processing " + s.Subject + ".", Next: "Start a worker with", Command: startWorker}
 	switch {
 	case s.stream == nil || s.Due == 0 || f.lacksHandler(s):
 		return Holdup{}
@@ -156,9 +156,7 @@ func (f Facts) withWorkerReports(h Holdup, s subject) Holdup {
 	for _, d := range f.Daemons {
 		w := d.Details
 		if w.Stream == s.stream.Name && (s.consumer == nil || w.Consumer == s.consumer.Name) && (w.Ended || d.IsReportingTrouble()) {
-			h.Why = choose(w.Ended, "The last worker exited "+words.Ago(d.Silent), "A worker is running, but reports an error") + ": " + strings.ReplaceAll(w.Trouble, "\n", "; ") + "."
-			h.Next, h.Command = choose(w.Ended, "Fix the error, and restart the worker", "Fix the error. The worker then recovers automatically"), ""
-			return h
+			return withReport(h, d)
 		}
 		for pattern, queue := range w.Unselected {
 			if !d.Dead() && streams.Covers(pattern, s.Subject) {
@@ -187,7 +185,7 @@ func (Facts) failing(s subject) Holdup {
 	}
 	return Holdup{
 		Level: Slow, Check: choose(g.Deferred, HandlerWaits, OneError), What: s.Subject + " is failing.", Messages: g.Jobs, Error: g.Filter, Example: g.Example,
-		Why: choose(g.Deferred, "These failures do not count as attempts.", ""), Next: remedy(g.Error) + ". Inspect an example", Command: "jetbox show " + g.Example,
+		Why: choose(g.Deferred, "These failures do not count as attempts.", ""), Next: "Fix the cause. Inspect an example", Command: "jetbox show " + g.Example,
 	}
 }
 
@@ -241,7 +239,7 @@ func (f Facts) eventConsumers(reported []Holdup) (list []Holdup) {
 			if n := c.Waiting + c.InHand; !s.Queue && n > 0 && !c.Paused && !f.Works(c) && !named {
 				list = append(list, Holdup{
 					Level: Stopped, Check: NoWorker, Stream: s.Name, Consumer: c.Name, What: "No worker is connected to consumer " + c.Name + ".",
-					Why: waits(n, 0, "in stream "+s.Name), Next: nextStartWorker, Command: startWorker, Messages: n,
+					Why: waits(n, 0, "in stream "+s.Name), Next: "Start a worker with", Command: startWorker, Messages: n,
 				})
 			}
 		}

@@ -2,7 +2,6 @@ package holdups
 
 import (
 	"context"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -56,23 +55,17 @@ func (f Facts) keys() (list []Holdup) {
 	for _, k := range f.Held {
 		h := Holdup{
 			Level: Stopped, Check: HeldKey, Subject: k.Pattern, What: "A dead letter is blocking key " + k.Key + " of " + k.Pattern + ".",
-			Why: words.Count(k.Messages, "job is waiting", "jobs are waiting") + " behind it.", Next: "Redrive or discard it",
+			Why: waits(k.Messages, 0, choose(k.Keys > 1, "behind them", "behind it")), Next: "Fix the cause, then redrive or discard it",
 			Command: "jetbox dead redrive " + k.Letter.String(), Messages: k.Messages,
-		}
-		if k.Reason != "" {
-			h.Why += " It failed with “" + k.Reason + "”."
-			h.Next = remedy(k.Reason) + ", then redrive or discard it"
 		}
 		if k.Keys > 1 {
 			h.What = "Dead letters are blocking " + words.Capped(k.Keys, heldCap) + " keys of " + k.Pattern + "."
-			h.Why = words.Count(k.Messages, "job is waiting", "jobs are waiting") + " behind them."
-			h.Next = "Redrive or discard them, starting with key " + k.Key
-			if k.Reason != "" {
-				h.Why += " All failed with “" + k.Reason + "”."
-				h.Next, h.Command = remedy(k.Reason)+", then redrive them", "jetbox dead redrive --all --subject "+words.Quoted(k.Pattern)
-				if f.Dead > k.Keys {
-					h.Command += " --error " + words.Quoted(k.Reason)
-				}
+			h.Next = "Fix the cause, then redrive or discard them"
+		}
+		if k.Reason != "" {
+			h.Why += choose(k.Keys > 1, " All", " It") + " failed with “" + k.Reason + "”."
+			if k.Keys > 1 {
+				h.Command = "jetbox dead redrive --all --subject " + words.Quoted(k.Pattern) + choose(f.Dead > k.Keys, " --error "+words.Quoted(k.Reason), "")
 			}
 		}
 		if k.Followed {
@@ -80,22 +73,15 @@ func (f Facts) keys() (list []Holdup) {
 			h.Command = "jetbox dead show " + k.Letter.String()
 		}
 		h.Why += responded(k.Response, k.Keys)
-		list = append(list, unlessHopeless(h, k.Reason, k.Letter))
+		list = append(list, unlessForgotten(h, k.Reason, k.Letter))
 	}
 	return list
 }
 
-// hopeless matches the reasons of dead letters that would fail again after a redrive, whatever has been fixed.
-var hopeless = regexp.MustCompile(`^(its large payload is not in this database|the outbox refuses this event)`)
-
-// unlessHopeless returns h unchanged, unless reason shows that a redrive would fail again. In that case, it replaces the
-// advice to redrive with advice to discard the dead letter.
-func unlessHopeless(h Holdup, reason string, letter uuid.UUID) Holdup {
+// unlessForgotten replaces the advice in h if reason shows that the job is too old for an ordinary redrive.
+func unlessForgotten(h Holdup, reason string, letter uuid.UUID) Holdup {
 	if strings.HasPrefix(reason, inbox.ErrForgotten.Error()) {
 		h.Next, h.Command = "The job may already have run. Discard the dead letter if it has, and otherwise force a redrive", "jetbox dead redrive --force "+letter.String()
-	} else if hopeless.MatchString(reason) {
-		h.Next, h.Command = "A redrive would fail again. Check jetbox dead list for similar dead letters. Send a new job for any work that is still needed. "+
-			"It will run after the jobs that are already waiting. Then discard the dead letter", "jetbox dead discard "+letter.String()
 	}
 	return h
 }
@@ -133,28 +119,16 @@ func (f Facts) died() (list []Holdup) {
 			omitted += g.Letters
 			continue
 		}
-		fix := remedy(g.Newest)
-		accepts := func(s Stream) bool {
-			return !slices.Contains(f.past, s.Name) && streams.AnyCovers(s.carried(), g.Subject)
-		}
-		if strings.HasPrefix(g.Newest, "no declared stream") && slices.ContainsFunc(f.Streams, accepts) {
-			fix = "A stream accepts the subject now. Check that the work is still needed"
-		}
 		h := Holdup{
 			Level: Stopped, Check: DeadLetters, Consumer: g.Consumer, Subject: g.Subject, Messages: g.Letters, Error: g.Reason,
-			What: "A job on " + g.Subject + " is a dead letter.", Why: "It failed with “" + g.Newest + "” " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response, g.Letters),
-			Next: fix + ", then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
+			What: choose(read == amongDied, "At least ", "") + words.Count(g.Letters, "job on "+g.Subject+" is a dead letter.", "jobs on "+g.Subject+" are dead letters."),
+			Why:  "The last error, " + words.Ago(f.At.Sub(g.Last)) + ", was “" + g.Newest + "”." + responded(g.Response, g.Letters),
+			Next: "Fix the cause, then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
 		}
 		if g.Letters > 1 || read == amongDied && f.Dead > read {
-			h.What = choose(read == amongDied, "At least ", "") + words.Count(g.Letters, "job on "+g.Subject+" is a dead letter.", "jobs on "+g.Subject+" are dead letters.")
-			h.Why = "They failed with " + choose(g.Alike, "“", "errors that differ in their numbers, such as “") + g.Newest + "”, most recently " + words.Ago(f.At.Sub(g.Last)) + "." + responded(g.Response, g.Letters)
-			h.Next, h.Command = fix+", then redrive them", "jetbox dead redrive --subject "+words.Quoted(g.Subject)
-			if !g.Alike {
-				h.Next = "Compare the errors with jetbox dead list --each. " + h.Next
-			}
-			h = f.onlyGroup(h, g, f.Dead > read)
+			h.Next, h.Command = f.redriveGroup(g, f.Dead > read)
 		}
-		list = append(list, unlessHopeless(h, g.Newest, g.Example))
+		list = append(list, unlessForgotten(h, g.Newest, g.Example))
 	}
 	if omitted > 0 {
 		list = append(list, Holdup{
@@ -167,18 +141,15 @@ func (f Facts) died() (list []Holdup) {
 	return list
 }
 
-// onlyGroup narrows the command in h, which redrives a whole subject, to the dead letters of g. The argument "more" means that f.Died
-// does not cover all dead letters.
-func (f Facts) onlyGroup(h Holdup, g deadletter.Group, more bool) Holdup {
+// redriveGroup returns the advice for redriving only the dead letters of g. The argument "more" means that f.Died does not cover all dead
+// letters.
+func (f Facts) redriveGroup(g deadletter.Group, more bool) (next, command string) {
 	others := slices.DeleteFunc(slices.Clone(f.Died), func(o deadletter.Group) bool { return o.Subject != g.Subject || o.Reason == g.Reason })
-	switch {
-	case slices.ContainsFunc(others, func(o deadletter.Group) bool { return strings.Contains(o.Reason, g.Reason) }):
-		h.Next += " by ID, because other dead letters contain the same error text. To list the IDs"
-		h.Command = "jetbox dead list --each --subject " + words.Quoted(g.Subject)
-	case more || len(others) > 0:
-		h.Command += " --error " + words.Quoted(choose(g.Alike && g.Response == "" && len(g.Newest) <= 200, g.Newest, g.Reason))
+	if slices.ContainsFunc(others, func(o deadletter.Group) bool { return strings.Contains(o.Reason, g.Reason) }) {
+		return "Fix the cause, then redrive them by ID, because other dead letters contain the same error text. To list the IDs", "jetbox dead list --each --subject " + words.Quoted(g.Subject)
 	}
-	return h
+	filter := " --error " + words.Quoted(choose(g.Alike && g.Response == "" && len(g.Newest) <= 200, g.Newest, g.Reason))
+	return "Fix the cause, then redrive them", "jetbox dead redrive --subject " + words.Quoted(g.Subject) + choose(more || len(others) > 0, filter, "")
 }
 
 // responded returns a sentence that quotes an endpoint's error response to one of n messages, or "" if the response was empty.

@@ -1,10 +1,10 @@
 package holdups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
@@ -20,10 +20,9 @@ type Lock struct {
 	Holder   string // the session that holds the lock
 	Table    string // empty for a row lock
 	Waits    time.Duration
-	Subjects []string // the subjects of the blocked handlers, inferred from the handlers' start times
+	Subject  string // the subject of the handlers that started when the wait began, or "" if there are several
 	Messages int64
 	End      string // the statement that terminates the session
-	MayEnd   bool   // the current role has the privilege to run End
 }
 
 // locksSQL finds the sessions that block jetbox. It reads pg_locks only if a message has been running for a while or a session is
@@ -48,11 +47,10 @@ WITH RECURSIVE lock AS MATERIALIZED (
 	FROM ahead a WHERE a.pid NOT IN (SELECT pid FROM lock WHERE NOT granted AND pid IS NOT NULL) GROUP BY a.pid
 )
 SELECT concat_ws(', ', nullif(a.application_name, ''), 'role ' || a.usename, 'process ' || h.pid) AS holder, coalesce(h.relation, '') AS table,
-	clock_timestamp() - h.since AS waits, t.subjects, t.messages, 'SELECT pg_terminate_backend(' || h.pid || ')' AS end,
-	coalesce(pg_has_role(a.usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE') AND NOT r.rolsuper, false) AS may_end
-FROM held h JOIN pg_stat_activity a ON a.pid = h.pid JOIN pg_roles r ON r.oid = a.usesysid
+	clock_timestamp() - h.since AS waits, t.subject, t.messages, 'SELECT pg_terminate_backend(' || h.pid || ')' AS end
+FROM held h JOIN pg_stat_activity a ON a.pid = h.pid AND a.usesysid IS NOT NULL
 CROSS JOIN LATERAL (SELECT count(*) AS messages, -- if these messages have several subjects, it is unclear which of them are blocked
-		CASE WHEN count(DISTINCT subject) = 1 THEN array_agg(DISTINCT subject) ELSE '{}' END AS subjects
+		CASE WHEN count(DISTINCT subject) = 1 THEN min(subject) ELSE '' END AS subject
 	FROM jetbox.at_work WHERE started_at BETWEEN h.since - interval '2 seconds' AND h.since + interval '2 seconds') t
 ORDER BY h.since LIMIT 3`
 
@@ -67,9 +65,8 @@ func (e *BlockedError) Error() string {
 // for, such as the relay's brief lock on a partition that it truncates.
 const exclusiveSQL = `
 SELECT concat_ws(', ', nullif(a.application_name, ''), 'role ' || a.usename, 'process ' || a.pid) AS holder, l.relation::regclass::text AS table,
-	coalesce(clock_timestamp() - a.xact_start, '0') AS waits, '{}'::text[] AS subjects, 0::bigint AS messages, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end,
-	coalesce(pg_has_role(a.usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE') AND NOT r.rolsuper, false) AS may_end
-FROM pg_locks l JOIN pg_stat_activity a ON a.pid = l.pid JOIN pg_roles r ON r.oid = a.usesysid
+	coalesce(clock_timestamp() - a.xact_start, '0') AS waits, '' AS subject, 0::bigint AS messages, 'SELECT pg_terminate_backend(' || a.pid || ')' AS end
+FROM pg_locks l JOIN pg_stat_activity a ON a.pid = l.pid AND a.usesysid IS NOT NULL
 WHERE l.granted AND l.mode = 'AccessExclusiveLock' AND a.datname = current_database() AND l.database = a.datid
 	AND l.relation IN (SELECT oid FROM pg_class WHERE relnamespace = 'jetbox'::regnamespace AND relkind IN ('r', 'p'))
 	AND EXISTS (SELECT FROM pg_locks w WHERE NOT w.granted AND w.database = l.database AND w.relation = l.relation
@@ -117,19 +114,11 @@ func findBlocker(ctx context.Context, db *pgx.ConnConfig) *BlockedError {
 
 func (f Facts) locks() (list []Holdup) {
 	for _, l := range f.Locks {
-		ours := len(l.Subjects) == 0 && strings.HasPrefix(l.Table, "jetbox.")
-		h := Holdup{
-			Level: Stopped, Check: Locked, What: words.Subjects(l.Subjects, choose(ours, "Jobs", "A handler")) + choose(ours || len(l.Subjects) > 1, " are waiting", " is waiting") + " for a lock" + choose(l.Table == "", "", " on "+l.Table) + ".",
+		list = append(list, Holdup{
+			Level: Stopped, Check: Locked, Subject: l.Subject, What: cmp.Or(l.Subject, "jetbox") + " is waiting for a lock" + choose(l.Table == "", "", " on "+l.Table) + ".",
 			Why:  fmt.Sprintf("Another session has held it for at least %s: %s.", words.Span(l.Waits), l.Holder),
-			Next: "Wait for that session, or terminate it", Command: l.End, Messages: l.Messages,
-		}
-		if !l.MayEnd {
-			h.Next = "Wait for that session, or ask a superuser to terminate it"
-		}
-		if len(l.Subjects) == 1 {
-			h.Subject = l.Subjects[0]
-		}
-		list = append(list, h)
+			Next: "Wait for that session, or terminate it as its role or as a superuser", Command: l.End, Messages: l.Messages,
+		})
 	}
 	return list
 }

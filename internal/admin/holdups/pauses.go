@@ -90,7 +90,7 @@ func (f Facts) pauses() (list []Holdup) {
 		n, waiting := f.dueOn(f.SubjectsOf(c))
 		list = append(list, Holdup{
 			Level: Stopped, Check: ConsumerPaused, Stream: c.Stream, Consumer: c.Name, What: "Consumer " + c.Name + " is paused" + f.until(f.At.Add(c.Resumes)) + ".",
-			Why: f.whoPaused(c.Name) + waiting, Next: "Resume it with", Command: "jetbox resume consumer --stream " + c.Stream + " --consumer " + c.Name, Messages: n,
+			Why: waiting, Next: "Resume it with", Command: "jetbox resume consumer --stream " + c.Stream + " --consumer " + c.Name, Messages: n,
 		})
 	}
 	for _, p := range f.SubjectPauses {
@@ -102,10 +102,8 @@ func (f Facts) pauses() (list []Holdup) {
 			Level: Stopped, Check: choose(p.Consumer == "", SubjectPaused, ConsumerPaused), Stream: p.Stream, Consumer: p.Consumer, Subject: p.Pattern, MessageKey: p.Key,
 			What: choose(p.Consumer == "", "The "+p.Name(), "Consumer "+p.Consumer) + " is paused" + f.until(p.Until) + ".",
 			Why: "It was paused by " + p.Actor + " " + words.Ago(f.At.Sub(p.PausedAt)) + ". " +
-				choose(p.Cancelling, "The pause belongs to a cancellation that is still running or was killed. ", "") + waiting,
-			Next: choose(p.Cancelling, "The pause will end automatically. "+
-				"If the cancelling process was killed more than ten seconds ago, you can end the pause with", "Resume it with"),
-			Command: "jetbox " + p.ResumeArguments(), Messages: n,
+				choose(p.Cancelling, "The pause belongs to a cancellation that is still running or was killed, and will end automatically. ", "") + waiting,
+			Next: "Resume it with", Command: "jetbox " + p.ResumeArguments(), Messages: n,
 		})
 	}
 	return list

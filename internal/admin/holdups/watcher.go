@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
@@ -31,19 +32,15 @@ type Watcher struct {
 	forgot chan struct{} // signals that Forget was called
 	took   time.Duration // the duration of the previous poll
 
+	dialing singleflight.Group // guards nc
+	nc      *nats.Conn
+
 	mu      sync.Mutex
 	facts   Facts
 	err     error
 	until   time.Time     // when the cached facts expire
 	changed time.Time     // when Forget was last called
 	read    chan struct{} // closed when the next poll completes
-	pace    []sample      // recent polls, for computing rates
-}
-
-// sample is the state of the outbox at one poll.
-type sample struct {
-	At                time.Time
-	Enqueued, Pending int64
 }
 
 func (w *Watcher) init() {
@@ -56,7 +53,7 @@ const (
 	lookEvery    = 2 * time.Second
 	effort       = 20               // the delay after a poll, as a multiple of the poll's duration
 	longestPause = 40 * time.Second // the longest interval between polls while callers are waiting
-	paceOver     = 10 * time.Second // the period over which rates are averaged
+	paceOver     = 10 * time.Second // the period over which a subject's throughput is averaged
 )
 
 // ErrStarting reports that the Watcher has no facts yet. It does not say which server is slow.
@@ -99,34 +96,52 @@ func (w *Watcher) Forget() {
 // Run polls until ctx is done.
 func (w *Watcher) Run(ctx context.Context) error {
 	w.init()
-	conn := connection{dial: w.Dial}
-	defer conn.close()
+	defer func() {
+		<-w.dialing.DoChan("", func() (any, error) { return nil, nil }) // wait for a dial in flight
+		w.nc.Close()                                                    // Close is safe to call on a nil connection
+	}()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-w.wanted:
 		}
-		nc, away := conn.get()
+		js, away := w.connect()
 		select {
-		case <-time.After(w.look(ctx, nc, away)):
+		case <-time.After(w.look(ctx, js, away)):
 		case <-w.forgot: // the cached facts are out of date
 		case <-ctx.Done():
 		}
 	}
 }
 
+// connect dials unless the connection to NATS is open. A dial to a frozen server takes longer than a dashboard page can wait, so it
+// continues in the background, and a later call uses its connection.
+func (w *Watcher) connect() (jetstream.JetStream, error) {
+	dialed := w.dialing.DoChan("", func() (_ any, err error) {
+		if w.nc == nil || w.nc.IsClosed() {
+			w.nc, err = w.Dial()
+		}
+		return nil, err
+	})
+	select {
+	case d := <-dialed:
+		if d.Err != nil {
+			return nil, d.Err
+		}
+		return streams.Open(w.nc, w.APIPrefix)
+	case <-time.After(patience):
+		return nil, errors.New("connect to NATS: timed out")
+	}
+}
+
 // look reads the facts, and returns how long to wait before the next poll. The wait grows with the load that the poll
 // has caused. Time spent waiting for an unreachable NATS does not count as load, so that a recovery of NATS is noticed
 // soon. A single slow poll does not count either, such as the first one on a new connection.
-func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause time.Duration) {
+func (w *Watcher) look(ctx context.Context, js jetstream.JetStream, away error) (pause time.Duration) {
 	var f Facts
 	start := time.Now()
 	err := w.DB.AcquireFunc(ctx, func(c *pgxpool.Conn) (err error) {
-		var js jetstream.JetStream
-		if away == nil {
-			js, away = streams.Open(nc, w.APIPrefix)
-		}
 		if f, err = Read(ctx, c.Conn(), js, away, w.Streams); err != nil {
 			return err
 		}
@@ -154,35 +169,17 @@ func (w *Watcher) look(ctx context.Context, nc *nats.Conn, away error) (pause ti
 	return pause
 }
 
-// hasBaseline reports whether there is a recent poll that f can be compared with.
-func (w *Watcher) hasBaseline(f Facts) bool {
-	return len(w.pace) > 0 && f.At.Sub(w.pace[len(w.pace)-1].At) <= time.Minute
-}
-
-// measure sets the rates in f to their averages over the last ten seconds. Without an earlier poll, it uses the relay's
-// average over the last minute.
+// measure sets the rates in f to their averages since the previous poll. Without a recent poll, it uses the relay's average over the
+// last minute.
 func (w *Watcher) measure(f *Facts) {
-	if !w.hasBaseline(*f) {
-		w.pace = nil
+	switch elapsed := f.At.Sub(w.facts.At); {
+	case elapsed > time.Minute:
 		f.EnqueuedPerSecond, f.PublishedPerSecond = f.Outbox.PublishedPerSecond, f.Outbox.PublishedPerSecond
-	}
-	for len(w.pace) > 1 && f.At.Sub(w.pace[1].At) >= paceOver {
-		w.pace = w.pace[1:]
-	}
-	var since sample
-	if len(w.pace) > 0 {
-		since = w.pace[0]
-	}
-	if len(w.pace) > 0 && since.Enqueued>>24 != f.Enqueued>>24 {
-		// The rate cannot be derived from IDs across a partition switch, because the relay may have skipped the remaining IDs
-		// of the old partition.
-		w.pace, since = nil, sample{}
+	case elapsed < time.Second, f.Enqueued>>24 != w.facts.Enqueued>>24: // at a partition switch, the relay skips the remaining IDs of the old partition
 		f.EnqueuedPerSecond, f.PublishedPerSecond = w.facts.EnqueuedPerSecond, w.facts.PublishedPerSecond
-	}
-	w.pace = append(w.pace, sample{At: f.At, Enqueued: f.Enqueued, Pending: f.Outbox.Pending})
-	if seconds := f.At.Sub(since.At).Seconds(); !since.At.IsZero() && seconds > 0 {
-		enqueued, pending := f.Enqueued-since.Enqueued, f.Outbox.Pending-since.Pending
-		f.EnqueuedPerSecond = max(0, float64(enqueued)/seconds)
-		f.PublishedPerSecond = max(0, float64(enqueued-pending)/seconds)
+	default:
+		enqueued, pending := f.Enqueued-w.facts.Enqueued, f.Outbox.Pending-w.facts.Outbox.Pending
+		f.EnqueuedPerSecond = max(0, float64(enqueued)/elapsed.Seconds())
+		f.PublishedPerSecond = max(0, float64(enqueued-pending)/elapsed.Seconds())
 	}
 }
