@@ -167,14 +167,14 @@ func TestFilter_StartsAtAPlace(t *testing.T) {
 	if _, err := db.Exec(t.Context(), `UPDATE jetbox.dead_letter SET died_at = now() WHERE message_id = ANY ($1)`, []uuid.UUID{letters[0].MessageID, letters[1].MessageID}); err != nil {
 		t.Fatal(err)
 	}
-	all, err := deadletter.Oldest(t.Context(), db, deadletter.Filter{}, 4)
+	all, err := deadletter.List(t.Context(), db, deadletter.Filter{}, nil, 4)
 	if err != nil || len(all) != 4 {
-		t.Fatalf("Oldest = %+v, %v, want four", all, err)
+		t.Fatalf("List = %+v, %v, want four", all, err)
 	}
 	for i, l := range all {
-		rest, err := deadletter.Oldest(t.Context(), db, deadletter.Filter{Reason: "route", Start: l.Place()}, 4)
-		if err != nil || !slices.Equal(rest, all[i:]) {
-			t.Errorf("from letter %d: %+v, %v, want %+v", i, rest, err, all[i:])
+		rest, err := deadletter.List(t.Context(), db, deadletter.Filter{Reason: "route", Start: l.Place()}, nil, 4)
+		if err != nil || !slices.Equal(rest, all[:i+1]) {
+			t.Errorf("from letter %d: %+v, %v, want %+v", i, rest, err, all[:i+1])
 		}
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"maps"
-	"strings"
 	"time"
 	"unicode"
 
@@ -16,7 +15,6 @@ import (
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
-	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // Filter chooses letters. Its zero value chooses all.
@@ -74,7 +72,10 @@ const ErrorSQL = `coalesce(strpos(error, @reason) > 0 OR strpos(replace(error, E
 
 // ReasonArgs returns the arguments with which ReasonSQL searches for text.
 func ReasonArgs(text string) map[string]any {
-	return map[string]any{"reason": text, "word": longestWord(text)}
+	// Every matching reason contains this word, because no part of it stands for a number, an ID or a control character. Searching for it
+	// takes a twentieth of the time of the full comparison.
+	word := jobfilter.LongestWord(text, func(r rune) bool { return r == 'N' || r == ' ' || unicode.IsControl(r) })
+	return map[string]any{"reason": text, "word": word}
 }
 
 const filterSQL = ` (coalesce(@ids::uuid[], '{}') = '{}' OR message_id = ANY (@ids))
@@ -90,32 +91,14 @@ const filterSQL = ` (coalesce(@ids::uuid[], '{}') = '{}' OR message_id = ANY (@i
 	AND (message_id >= @from::uuid OR consumer = '$relay' OR jetbox.inbox_day(message_id) = '-infinity') <> @old`
 
 func (f Filter) args() pgx.StrictNamedArgs {
-	subject := ""
-	if f.Subject != "" {
-		subject = streams.Pattern([]string{f.Subject})
-	}
 	args := pgx.StrictNamedArgs{
-		"ids": f.IDs, "consumer": f.Consumer, "subject": subject, "whole": f.Whole, "type": f.Type, "before": nil,
+		"ids": f.IDs, "consumer": f.Consumer, "subject": jobfilter.SubjectPattern(f.Subject), "whole": f.Whole, "type": f.Type, "before": database.Nullable(f.Before),
 		"unfollowed": f.Unfollowed, "except": append([]uuid.UUID{}, f.Except...), "from": f.From, "old": f.Old, // not NULL, which nothing differs from
 		"start_time": f.Start.DiedAt, "start_id": f.Start.MessageID,
 	}
 	maps.Copy(args, ReasonArgs(f.Reason))
 	maps.Copy(args, f.Content.Args())
-	if !f.Before.IsZero() {
-		args["before"] = f.Before
-	}
 	return args
-}
-
-// longestWord returns a part of reason that is in each reason that filterSQL compares with it: nothing in it stands for a
-// number, an ID or a control character. To look for it takes a twentieth of the time of the comparison.
-func longestWord(reason string) (longest string) {
-	for _, word := range strings.FieldsFunc(reason, func(r rune) bool { return r == 'N' || r == ' ' || unicode.IsControl(r) }) {
-		if len(word) > len(longest) {
-			longest = word
-		}
-	}
-	return longest
 }
 
 // Summary is a letter without its payload.
@@ -196,18 +179,6 @@ func List(ctx context.Context, db database.Querier, f Filter, after *Place, limi
 		args["after_time"], args["after_id"], args["after_consumer"] = after.DiedAt, after.MessageID, after.Consumer
 	}
 	return database.Collect[Summary](ctx, db, "deadletter: list", listSQL, args)
-}
-
-const oldestSQL = `SELECT ` + summaryColumns + `, '' AS preview FROM jetbox.dead_letter d
-WHERE` + filterSQL + `
-ORDER BY died_at, message_id, consumer
-LIMIT @limit`
-
-// Oldest returns the letters that Take would remove.
-func Oldest(ctx context.Context, db database.Querier, f Filter, limit int) ([]Summary, error) {
-	args := f.args()
-	args["limit"] = limit
-	return database.Collect[Summary](ctx, db, "deadletter: find the oldest dead letters", oldestSQL, args)
 }
 
 // Full is a letter with everything in it.

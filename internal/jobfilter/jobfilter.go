@@ -128,23 +128,29 @@ func TimeSQL(enqueuedAt string) string {
 
 // Args returns the arguments of RowSQL, PayloadSQL and TimeSQL.
 func (f Filter) Args() map[string]any {
-	subject, paths, values := "", []string{}, []string{}
-	if f.Subject != "" {
-		subject = streams.Pattern([]string{f.Subject})
-	}
+	paths, values := []string{}, []string{}
 	for path, value := range f.Payload {
 		paths, values = append(paths, path), append(values, value)
 	}
+	// JSON encoders do not escape ASCII letters and digits.
+	word := LongestWord(strings.Join(values, " "), func(r rune) bool { return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) })
 	return map[string]any{
-		"f_subject": subject, "f_key": f.Key, "f_since": database.Nullable(f.Since), "f_until": database.Nullable(f.Until),
-		"f_paths": paths, "f_values": values, "f_word": longestWord(values),
+		"f_subject": SubjectPattern(f.Subject), "f_key": f.Key, "f_since": database.Nullable(f.Since), "f_until": database.Nullable(f.Until),
+		"f_paths": paths, "f_values": values, "f_word": word,
 	}
 }
 
-// longestWord returns the longest run of ASCII letters and digits in values. JSON encoders do not escape those characters.
-func longestWord(values []string) (longest string) {
-	separates := func(r rune) bool { return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) }
-	for _, word := range strings.FieldsFunc(strings.Join(values, " "), separates) {
+// SubjectPattern returns a regular expression for a subject with wildcards. An empty subject matches every subject.
+func SubjectPattern(subject string) string {
+	if subject == "" {
+		return ""
+	}
+	return streams.Pattern([]string{subject})
+}
+
+// LongestWord returns the longest part of text that contains no separator.
+func LongestWord(text string, separates func(rune) bool) (longest string) {
+	for _, word := range strings.FieldsFunc(text, separates) {
 		if len(word) > len(longest) {
 			longest = word
 		}

@@ -37,27 +37,45 @@ const (
 	listingDelay = 1500 * time.Millisecond
 )
 
+// Bulk changes all jobs that match a filter, or only counts them if DryRun is set.
+type Bulk struct {
+	DB        *pgxpool.Pool
+	Actor     string
+	Consumers []string // as for Cancel
+	DryRun    bool
+}
+
+// Cancel calls CancelAll or CountCancellable.
+func (b Bulk) Cancel(ctx context.Context, f jobfilter.Filter) (int64, error) {
+	if b.DryRun {
+		return CountCancellable(ctx, b.DB, f)
+	}
+	return CancelAll(ctx, b.DB, b.Actor, f, b.Consumers, nil)
+}
+
+// Retry calls RetryAll or CountRetriable.
+func (b Bulk) Retry(ctx context.Context, f jobfilter.Filter) (int64, error) {
+	if b.DryRun {
+		return CountRetriable(ctx, b.DB, f, nil)
+	}
+	did, err := RetryAll(ctx, b.DB, b.Actor, f, nil)
+	return int64(did.Messages), err
+}
+
 // CountCancellable returns the number of jobs that CancelAll would cancel.
-func CountCancellable(ctx context.Context, db database.DB, f jobfilter.Filter) (int64, error) {
+func CountCancellable(ctx context.Context, db database.DB, f jobfilter.Filter) (n int64, err error) {
 	if err := checkCancellable(f); err != nil {
 		return 0, err
 	}
 	matches, err := message.Unfinished(ctx, db, f)
-	if err != nil {
-		return 0, err
+	if ids, _ := columnsOf(matches); err == nil {
+		err = db.QueryRow(ctx, unansweredSQL, ids).Scan(&n)
 	}
-	return countUnanswered(ctx, db, matches)
+	return n, err
 }
 
-// countUnanswered counts the matches that have no answer. An answered job cannot be cancelled, even if no worker has recorded its answer yet.
-func countUnanswered(ctx context.Context, db database.DB, matches []message.Match) (int64, error) {
-	jobs, err := database.Collect[struct{ ID uuid.UUID }](ctx, db, "find the answered jobs", `SELECT message_id AS id FROM jetbox.awaited WHERE early AND error IS NULL`)
-	answered := make(map[uuid.UUID]bool, len(jobs))
-	for _, job := range jobs {
-		answered[job.ID] = true
-	}
-	return int64(len(slices.DeleteFunc(matches, func(m message.Match) bool { return answered[m.ID] }))), err
-}
+// unansweredSQL counts the jobs that have no answer. An answered job cannot be cancelled, even if no worker has recorded its answer yet.
+const unansweredSQL = `SELECT count(*) FROM unnest($1::uuid[]) id WHERE id NOT IN (SELECT message_id FROM jetbox.awaited WHERE early AND error IS NULL)`
 
 // CountMerged returns the number of jobs that have been merged into the unfinished jobs that match f. Cancelling the matching jobs also
 // drops the work of the merged jobs, even if the merged jobs do not match f.
@@ -149,12 +167,7 @@ func cancelOneByOne(ctx context.Context, db database.DB, actor string, ids []uui
 	return n, err
 }
 
-const (
-	stopManySQL = `
-UPDATE jetbox.running SET stop = true WHERE (message_id, consumer) IN (
-	SELECT message_id, consumer FROM jetbox.running WHERE message_id IN (SELECT unnest($1::uuid[])) FOR UPDATE SKIP LOCKED)`
-	cancelManySQL = `SELECT id, in_inbox FROM jetbox.cancel_many($1, $2, $3)`
-)
+const cancelManySQL = `SELECT id, in_inbox FROM jetbox.cancel_many($1, $2, $3)`
 
 // cancelMatches cancels matches. A job that was already running may finish first, and create further jobs. In that case
 // cancelMatches selects the jobs again, until it has cancelled every job that it has selected. It also returns the jobs that it could
@@ -162,68 +175,61 @@ UPDATE jetbox.running SET stop = true WHERE (message_id, consumer) IN (
 func cancelMatches(ctx context.Context, db database.DB, actor string, f jobfilter.Filter, matches []message.Match, consumers []string) (int64, []uuid.UUID, error) {
 	// Stop the running handlers first, as Cancel does.
 	ids, _ := columnsOf(matches)
-	if err := database.Exec(ctx, db, "stop the running jobs", stopManySQL, ids); err != nil {
+	if err := database.Exec(ctx, db, "stop the running jobs", stopSQL, ids); err != nil {
 		return 0, nil, err
 	}
-	var c cancellation
+	var total int64
+	bySubject, left := map[string]int{}, map[uuid.UUID]bool{}
 	err := database.Transact(ctx, db, func(tx pgx.Tx) error {
-		c = cancellation{actor: actor, consumers: consumers, bySubject: map[string]int{}, escaped: map[uuid.UUID]bool{}}
-		escaped, err := c.cancel(ctx, tx, matches)
-		for round := 1; err == nil && len(escaped) > 0 && round < maxCancelRounds; round++ {
-			var more []message.Match
-			if more, err = message.Unfinished(ctx, tx, f, escaped...); err == nil {
-				// A job that has been answered looks unfinished until its worker has recorded the answer.
-				more = slices.DeleteFunc(more, func(m message.Match) bool { return c.escaped[m.ID] })
-				escaped, err = c.cancel(ctx, tx, more)
+		for round := 1; ; round++ {
+			cancelled, err := cancelMany(ctx, tx, actor, matches, consumers)
+			if err != nil {
+				return err
 			}
+			var escaped []uuid.UUID
+			for _, m := range matches {
+				if cancelled[m.ID] {
+					total++
+					bySubject[m.Subject]++
+				} else {
+					escaped, left[m.ID] = append(escaped, m.ID), true
+				}
+			}
+			if len(escaped) == 0 || round == maxCancelRounds {
+				details := audit.Details(map[string]any{"filter": f.ForAudit(), "messages": total, "subjects": bySubject})
+				return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, Details: details})
+			}
+			if matches, err = message.Unfinished(ctx, tx, f, escaped...); err != nil {
+				return err
+			}
+			// A job that has been answered looks unfinished until its worker has recorded the answer.
+			matches = slices.DeleteFunc(matches, func(m message.Match) bool { return left[m.ID] })
 		}
-		if err != nil {
-			return err
-		}
-		details := audit.Details(map[string]any{"filter": f.ForAudit(), "messages": c.total, "subjects": c.bySubject})
-		return audit.Record(ctx, tx, audit.Entry{Actor: actor, Action: audit.Cancel, Details: details})
 	})
 	if err != nil {
 		return 0, nil, err
 	}
-	return c.total, slices.Collect(maps.Keys(c.escaped)), nil
+	return total, slices.Collect(maps.Keys(left)), nil
 }
 
-// cancellation counts the jobs that a bulk cancellation has cancelled so far.
-type cancellation struct {
-	actor     string
-	consumers []string
-	total     int64
-	bySubject map[string]int
-	escaped   map[uuid.UUID]bool // the jobs that were selected but could not be cancelled
-}
-
-// cancel cancels matches, and returns the IDs of the jobs that have finished or received a new ID since they were selected.
-func (c *cancellation) cancel(ctx context.Context, tx pgx.Tx, matches []message.Match) (escaped []uuid.UUID, err error) {
+// cancelMany cancels matches, and returns their IDs. It omits the jobs that have finished or received a new ID since they were selected.
+func cancelMany(ctx context.Context, tx pgx.Tx, actor string, matches []message.Match, consumers []string) (map[uuid.UUID]bool, error) {
 	type result struct {
 		ID      uuid.UUID
 		InInbox bool
 	}
 	ids, subjects := columnsOf(matches)
-	results, err := database.Collect[result](ctx, tx, "cancel jobs", cancelManySQL, ids, subjects, c.consumers)
+	results, err := database.Collect[result](ctx, tx, "cancel jobs", cancelManySQL, ids, subjects, consumers)
 	if err != nil {
 		return nil, err
 	}
 	cancelled, entries := make(map[uuid.UUID]bool, len(results)), []audit.Entry{} // non-nil, so that it is not encoded as JSON null
 	for _, r := range results {
 		if cancelled[r.ID] = true; !r.InInbox {
-			entries = append(entries, scheduledCancellation(c.actor, r.ID))
+			entries = append(entries, scheduledCancellation(actor, r.ID))
 		}
 	}
-	for _, m := range matches {
-		if cancelled[m.ID] {
-			c.total++
-			c.bySubject[m.Subject]++
-		} else {
-			escaped, c.escaped[m.ID] = append(escaped, m.ID), true
-		}
-	}
-	return escaped, audit.Record(ctx, tx, entries...)
+	return cancelled, audit.Record(ctx, tx, entries...)
 }
 
 func columnsOf(matches []message.Match) (ids []uuid.UUID, subjects []string) {
@@ -250,16 +256,11 @@ func selectRetrying(ctx context.Context, db database.DB, f jobfilter.Filter, ids
 	}
 	f.Status = jobfilter.Retrying
 	matches, err := message.Unfinished(ctx, db, f)
+	matches = slices.DeleteFunc(matches, func(m message.Match) bool { return len(ids) > 0 && !slices.Contains(ids, m.ID) })
 	var selections []Retrying
 	for chunk := range slices.Chunk(matches, retryBatch) {
-		part := all
-		part.IDs = []uuid.UUID{}
-		for _, m := range chunk {
-			if len(ids) == 0 || slices.Contains(ids, m.ID) {
-				part.IDs = append(part.IDs, m.ID)
-			}
-		}
-		selections = append(selections, part)
+		all.IDs, _ = columnsOf(chunk)
+		selections = append(selections, all)
 	}
 	return selections, err
 }

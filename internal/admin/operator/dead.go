@@ -77,8 +77,8 @@ func (c Correction) Redrive(ctx context.Context, db database.DB, actor string, f
 		return out, nil
 	}
 	fit.Old, fit.Start = true, f.Start
-	old, err := deadletter.Oldest(ctx, db, fit, math.MaxInt32)
-	for _, l := range old {
+	old, err := deadletter.List(ctx, db, fit, nil, math.MaxInt32)
+	for _, l := range slices.Backward(old) {
 		out.Refused = append(out.Refused, Refusal{l.MessageID, tooOld})
 	}
 	return out, err

@@ -50,11 +50,11 @@ func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, con
 	}
 	// Use the current ID, because an earlier release may have given the message a new one.
 	id = s.ID
-	if err := database.Exec(ctx, db, "operator: ask running handlers to stop", stopSQL, id); err != nil {
+	if err := database.Exec(ctx, db, "operator: ask running handlers to stop", stopSQL, []uuid.UUID{id}); err != nil {
 		return err
 	}
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
-		if err := cancelScheduled(ctx, tx, actor, id); !errors.Is(err, outbox.ErrNotScheduled) {
+		if err := CancelScheduled(ctx, tx, actor, id); !errors.Is(err, outbox.ErrNotScheduled) {
 			return err
 		}
 		cancelled, err := cancelUnscheduled(ctx, tx, id, consumers)
@@ -79,20 +79,12 @@ func Cancel(ctx context.Context, db database.DB, actor string, id uuid.UUID, con
 // skips rows that are locked, because the transaction that holds the lock checks the inbox afterwards.
 const stopSQL = `
 UPDATE jetbox.running SET stop = true WHERE (message_id, consumer) IN (
-	SELECT message_id, consumer FROM jetbox.running WHERE message_id = $1 FOR UPDATE SKIP LOCKED)`
+	SELECT message_id, consumer FROM jetbox.running WHERE message_id IN (SELECT unnest($1::uuid[])) FOR UPDATE SKIP LOCKED)`
 
-// CancelScheduled cancels a message only if it is still scheduled.
+// CancelScheduled deletes a message only if it is still scheduled. The audit entry records that the message was only scheduled, and so
+// has no inbox row. If the same ID is enqueued again, its status is therefore that of the new message.
 func CancelScheduled(ctx context.Context, db database.DB, actor string, id uuid.UUID) error {
-	return database.Transact(ctx, db, func(tx pgx.Tx) error { return cancelScheduled(ctx, tx, actor, id) })
-}
-
-// cancelScheduled deletes a scheduled message. The audit entry records that the message was only scheduled, and so has no inbox
-// row. If the same ID is enqueued again, its status is therefore that of the new message.
-func cancelScheduled(ctx context.Context, tx pgx.Tx, actor string, id uuid.UUID) error {
-	if err := outbox.CancelScheduled(ctx, tx, id); err != nil {
-		return err
-	}
-	return audit.Record(ctx, tx, scheduledCancellation(actor, id))
+	return audit.Do(ctx, db, scheduledCancellation(actor, id), func(tx pgx.Tx) error { return outbox.CancelScheduled(ctx, tx, id) })
 }
 
 func scheduledCancellation(actor string, id uuid.UUID) audit.Entry {
