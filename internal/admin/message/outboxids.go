@@ -3,7 +3,6 @@ package message
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -18,13 +17,6 @@ const (
 )
 
 const lastIDSQL = `SELECT CASE WHEN is_called THEN last_value ELSE last_value - 1 END FROM jetbox.outbox_id_seq`
-
-func lastOutboxID(ctx context.Context, tx pgx.Tx) (last int64, err error) {
-	if err := tx.QueryRow(ctx, lastIDSQL).Scan(&last); err != nil {
-		return 0, fmt.Errorf("read the last outbox id: %w", err)
-	}
-	return last, nil
-}
 
 const createdAfterSQL = `SELECT created_at FROM jetbox.outbox WHERE id > $1 AND id <= $1 + $2 ORDER BY id LIMIT 1`
 

@@ -1,6 +1,7 @@
 package message
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -128,7 +129,8 @@ const isListedRow = `(NOT resend OR message_id < (SELECT jetbox.uuidv7_at(@oldes
 
 // scanOutbox is the first phase. It reads windows of growing size until the page is full or the time is up.
 func (s *search) scanOutbox(ctx context.Context, fromStart bool) error {
-	last, err := lastOutboxID(ctx, s.tx)
+	var last int64
+	err := s.tx.QueryRow(ctx, lastIDSQL).Scan(&last)
 	if err != nil {
 		return err
 	}
@@ -241,10 +243,7 @@ func (q query) unlistedSQL() string {
 // scanCandidates is the second phase. It examines at least one chunk, so that a search of a small outbox is complete even if the
 // database is slow.
 func (s *search) scanCandidates(ctx context.Context) error {
-	candidates := s.candidatesSQL()
-	if candidates == "" {
-		candidates = s.unlistedSQL()
-	}
+	candidates := cmp.Or(s.candidatesSQL(), s.unlistedSQL())
 	idsSQL := `SELECT message_id FROM (SELECT DISTINCT message_id FROM (` + candidates + `) c WHERE message_id < @below ORDER BY 1 DESC OFFSET 0) o
 		WHERE ` + s.historySQL() + ` LIMIT @limit`
 	for chunk := max(idChunk, s.limit); s.outboxID == 0 && s.below != uuid.Nil && len(s.jobs) < s.limit; {

@@ -22,7 +22,6 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
@@ -153,15 +152,11 @@ func ReadStatus(ctx context.Context, db database.DB, id uuid.UUID) (Status, erro
 	return s, err
 }
 
-const endedSQL = `SELECT jetbox.ended($1::uuid[])`
+const endedSQL = `SELECT coalesce(json_object_agg(id, true), '{}') FROM jetbox.ended($1::uuid[]) AS e (id)`
 
 // Ended returns which of the given messages have finished. It uses a single query, so it is efficient for many IDs.
-func Ended(ctx context.Context, db database.DB, ids []uuid.UUID) (map[uuid.UUID]bool, error) {
-	ended := map[uuid.UUID]bool{}
-	var id uuid.UUID
-	rows, _ := db.Query(ctx, endedSQL, ids) // ForEachRow returns the error
-	_, err := pgx.ForEachRow(rows, []any{&id}, func() error { ended[id] = true; return nil })
-	if err != nil {
+func Ended(ctx context.Context, db database.DB, ids []uuid.UUID) (ended map[uuid.UUID]bool, err error) {
+	if err := db.QueryRow(ctx, endedSQL, ids).Scan(&ended); err != nil {
 		return nil, fmt.Errorf("message: check for finished messages: %w", err)
 	}
 	return ended, nil

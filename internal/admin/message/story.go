@@ -15,7 +15,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/inspect"
-	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
 // The events in a message's history, in addition to its final states and the actions in the audit log.
@@ -210,29 +209,16 @@ func fromSchedule(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]Moment, er
 	return database.Collect[Moment](ctx, db, "message: read the scheduled time", scheduledSQL, id)
 }
 
-const subscriptionsSQL = `SELECT stream, subjects FROM jetbox.subscription WHERE declared ORDER BY stream`
-
-// sourceStream returns the stream from which a subscription imports subject, or "" if there is no such subscription.
-func sourceStream(ctx context.Context, db *pgx.Conn, subject string) (string, error) {
-	type subscription struct {
-		Stream   string
-		Subjects []string
-	}
-	subscriptions, err := database.Collect[subscription](ctx, db, "message: read the subscriptions", subscriptionsSQL)
-	for _, s := range subscriptions {
-		if streams.AnyCovers(s.Subjects, subject) {
-			return s.Stream, nil
-		}
-	}
-	return "", err
-}
+// sourceSQL returns the stream from which a subscription imports a subject, or "" if there is no such subscription.
+const sourceSQL = `SELECT coalesce(min(stream), '') FROM jetbox.subscription WHERE declared AND jetbox.matches($1, subjects)`
 
 func fromOutbox(ctx context.Context, db *pgx.Conn, id uuid.UUID) (list []Moment, err error) {
 	rows, err := inspect.ReadOutboxRows(ctx, db, id)
 	if err != nil || len(rows) == 0 {
 		return nil, err
 	}
-	source, err := sourceStream(ctx, db, rows[0].Subject)
+	var source string
+	err = db.QueryRow(ctx, sourceSQL, rows[0].Subject).Scan(&source)
 	for i, r := range rows {
 		first := Moment{At: r.CreatedAt, What: inserted, Text: fmt.Sprintf("on %s as outbox row %d", r.Subject, r.OutboxID)}
 		if r.Key != nil {
