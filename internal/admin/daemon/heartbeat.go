@@ -56,21 +56,15 @@ type Details struct {
 	Unselected map[string]string `json:"unselected,omitempty"`
 }
 
-// beatSQL writes a heartbeat, and deletes the rows of daemons that have not been seen for a day.
+// beatSQL writes a heartbeat, and deletes the rows of daemons that have not been seen for a day. The last heartbeat of a daemon
+// that exits with an error also replaces the rows of earlier failed daemons of the same kind and consumer.
 const beatSQL = `
-WITH forgotten AS (DELETE FROM jetbox.daemon WHERE seen_at < now() - interval '1 day' AND name <> $1)
+WITH forgotten AS (DELETE FROM jetbox.daemon WHERE name <> $1 AND (seen_at < now() - interval '1 day'
+	OR $5::jsonb ->> 'ended' = 'true' AND details ->> 'ended' = 'true' AND kind = $2 AND details ->> 'consumer' IS NOT DISTINCT FROM $5::jsonb ->> 'consumer'))
 INSERT INTO jetbox.daemon (name, kind, host, version, details) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp(), details = excluded.details`
 
 const endSQL = `DELETE FROM jetbox.daemon WHERE name = $1`
-
-// failSQL records the error with which a daemon exited. It deletes the rows of earlier failed daemons of the same kind and
-// consumer.
-const failSQL = `
-WITH replaced AS (DELETE FROM jetbox.daemon WHERE name <> $1 AND kind = $2 AND details ->> 'ended' = 'true'
-	AND details ->> 'consumer' IS NOT DISTINCT FROM $5::jsonb ->> 'consumer')
-INSERT INTO jetbox.daemon (name, kind, host, version, details) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (name) DO UPDATE SET seen_at = clock_timestamp(), details = excluded.details`
 
 // Run writes heartbeats until ctx is done. It then deletes the row, or records the error if a service has failed. It does not
 // report an unreachable database, because the daemon's other services do.
@@ -102,7 +96,7 @@ func (h Heartbeat) Run(ctx context.Context) error {
 	if isFailure {
 		details := h.Details()
 		details.Trouble, details.Ended = failed.Error(), true
-		_, _ = h.exec(ctx, conn, failSQL, h.Name, h.Kind, h.Host, h.Version, details) // exec logs the error
+		_, _ = h.exec(ctx, conn, beatSQL, h.Name, h.Kind, h.Host, h.Version, details) // exec logs the error
 	} else {
 		_, _ = h.exec(ctx, conn, endSQL, h.Name)
 	}

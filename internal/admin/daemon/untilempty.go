@@ -75,17 +75,7 @@ func (u *UntilEmpty) say(ctx context.Context, l rest) {
 		u.Logger.LogAttrs(ctx, slog.LevelInfo, "no messages are left")
 		return
 	}
-	text := "the only messages left are awaiting an external answer"
-	switch {
-	case l.paused > 0:
-		text = "the only messages left are paused: see jetbox resume"
-	case l.forHandler > 0:
-		text = "the only messages left have no handler: add one for their subject, or cancel them (see jetbox status)"
-	case l.behindDead > 0:
-		text = "the only messages left are blocked by a dead letter with the same key: redrive or discard it (see jetbox dead list)"
-	case l.forAttempt > 0:
-		text = "the only messages left have failed, and their next attempt is more than five minutes away"
-	}
+	const text = "the only messages left cannot run soon: see jetbox status"
 	u.Logger.LogAttrs(ctx, slog.LevelWarn, text, slog.Int64("behind_dead_letters", l.behindDead), slog.Int64("for_an_answer", l.forAnswer),
 		slog.Int64("for_their_next_attempt", l.forAttempt), slog.Int64("paused", l.paused), slog.Int64("without_a_handler", l.forHandler))
 }
