@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/jetboxhq/jetbox/internal/admin/api"
+	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/admin/locate"
@@ -84,6 +85,7 @@ func New(db *pgxpool.Pool, cfg Config) (*Handler, error) {
 		return nil, errors.New("admin: Config.User is nil: set it to a function that returns the user who is logged in")
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
+	cfg.Consumers = orDefault(cfg.Consumers)
 	if len(cfg.Streams) == 0 {
 		cfg.Streams = []jetstream.StreamConfig{streams.Default()}
 	}
@@ -129,13 +131,11 @@ func (h *Handler) start(ctx context.Context, db *pgxpool.Pool) error {
 	}
 	jobs.Mount(h.mux)
 	h.mux.Handle("/", pages)
-	for _, run := range []func(context.Context) error{jobs.Run, facts.Run} {
-		h.background.Go(func() {
-			if err := run(ctx); err != nil {
-				cfg.Logger.LogAttrs(ctx, slog.LevelError, "a dashboard background task has stopped", slog.Any("error", err))
-			}
-		})
-	}
+	h.background.Go(func() {
+		if err := daemon.Run(ctx, jobs, facts); err != nil {
+			cfg.Logger.LogAttrs(ctx, slog.LevelError, "a dashboard background task has stopped", slog.Any("error", err))
+		}
+	})
 	return nil
 }
 

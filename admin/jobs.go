@@ -85,11 +85,7 @@ func (o Operator) Cancel(ctx context.Context, f Filter) (int64, error) {
 	if jobfilter.Filter(f).IsZero() {
 		return 0, errors.New("admin: the filter is empty: to cancel every job, set Subject to \">\"")
 	}
-	consumers := o.Consumers
-	if len(consumers) == 0 {
-		consumers = []string{"worker"}
-	}
-	n, err := operator.CancelAll(ctx, o.DB, o.actor(), jobfilter.Filter(f), consumers, nil)
+	n, err := operator.CancelAll(ctx, o.DB, o.actor(), jobfilter.Filter(f), orDefault(o.Consumers), nil)
 	return n, wrap(err)
 }
 
@@ -114,6 +110,13 @@ func (o Operator) Resume(ctx context.Context, pattern, key string) error {
 		return wrap(err)
 	}
 	return nil
+}
+
+func orDefault(consumers []string) []string {
+	if len(consumers) == 0 {
+		return []string{"worker"}
+	}
+	return consumers
 }
 
 func wrap(err error) error {

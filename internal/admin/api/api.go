@@ -25,16 +25,17 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
+	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
 )
 
 // Config configures an API. The zero value is suitable for production.
 type Config struct {
 	DefaultSubject string           // used for jobs without a subject; if empty, the subject is required
-	Consumers      []string         // the consumers that must skip a cancelled job; the default is "worker"
+	Consumers      []string         // the consumers that must skip a cancelled job, as for operator.Cancel
 	Open           bool             // requires no token until the first token is created; intended for loopback addresses only
 	AnyHost        bool             // with Open, accepts any Host header, not only localhost and IP addresses
 	Mounted        bool             // the API is served under an unknown path prefix, so it uses relative URLs
@@ -69,18 +70,16 @@ func New(db *pgxpool.Pool, cfg Config) (*API, error) {
 	if db == nil {
 		return nil, errors.New("api: the Postgres pool is nil")
 	}
-	if len(cfg.Consumers) == 0 {
-		cfg.Consumers = []string{"worker"}
-	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	a := &API{
 		db: db, cfg: cfg, log: cfg.Logger,
-		watcher:  &watcher{db: db, log: cfg.Logger, waiters: map[chan struct{}]uuid.UUID{}, arrived: make(chan struct{}, 1), stopped: make(chan struct{})},
+		watcher:  &watcher{db: db, log: cfg.Logger, waiters: map[chan struct{}]uuid.UUID{}, arrived: make(chan struct{}, 1)},
 		throttle: &throttle{failures: map[netip.Prefix]*rate.Limiter{}, known: map[[32]byte]bool{}},
 		uploads:  newUploads(), searches: make(chan struct{}, MaxConns/2),
 		reads: newReadQueue(MaxConns-1, dbTimeout),
 		mux:   http.NewServeMux(), crossOrigin: http.NewCrossOriginProtection(),
 	}
+	a.watcher.running, a.watcher.stop = context.WithCancel(context.Background())
 	a.routes()
 	return a, nil
 }
@@ -88,10 +87,7 @@ func New(db *pgxpool.Pool, cfg Config) (*API, error) {
 // Run does the API's background work until ctx is done: it notifies clients that are waiting for jobs, and deletes expired
 // rows. When Run returns, all waiting clients get a response immediately. Run must be called only once.
 func (a *API) Run(ctx context.Context) error {
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return a.watcher.run(ctx) })
-	g.Go(func() error { return a.upkeep(ctx) })
-	return g.Wait()
+	return daemon.Run(ctx, daemon.Func(a.watcher.run), daemon.Func(a.upkeep))
 }
 
 // Ready returns an error if the database is unreachable.
@@ -128,8 +124,8 @@ func (a *API) routes() {
 	register(a, ScopeProduce, "create-batch", "POST /batches", accepted,
 		"Create a batch of jobs, and a final job that runs when they have all finished", a.createBatch)
 	register(a, ScopeRead, "list-jobs", "GET /jobs", ok, "List the jobs that match a filter, newest first", a.listJobs)
-	register(a, ScopeOperate, "cancel-jobs", "POST /jobs/cancel", ok, "Cancel all unfinished jobs that match a filter", a.cancelJobs)
-	register(a, ScopeOperate, "retry-jobs", "POST /jobs/retry", ok, "Immediately retry all failed jobs that match a filter", a.retryJobs)
+	register(a, ScopeOperate, "cancel-jobs", "POST /jobs/cancel", ok, "Cancel all unfinished jobs that match a filter", a.changeJobs(operator.Bulk.Cancel))
+	register(a, ScopeOperate, "retry-jobs", "POST /jobs/retry", ok, "Immediately retry all failed jobs that match a filter", a.changeJobs(operator.Bulk.Retry))
 	register(a, ScopeRead, "list-errors", "GET /jobs/errors", ok, "Group the jobs that are being retried, and the dead letters, by error", a.listErrors)
 	register(a, ScopeRead, "get-job", "GET /jobs/{id}", ok, "Get a job's status, or wait until the job finishes", a.get)
 	register(a, ScopeRead, "follow-job", "GET /jobs/{id}/events", ok, "Stream a job's status as server-sent events", a.follow)

@@ -20,8 +20,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
-type ownerKey struct{}
-
 // owner returns the name of the token that authenticated the request.
 func owner(ctx context.Context) string {
 	return visitor(ctx).Name
@@ -29,7 +27,7 @@ func owner(ctx context.Context) string {
 
 // visitor returns the client of a request that has passed authorize.
 func visitor(ctx context.Context) Visitor {
-	v, _ := ctx.Value(ownerKey{}).(Visitor)
+	v, _ := ctx.Value(visitorKey{}).(Visitor)
 	return v
 }
 
@@ -51,7 +49,7 @@ func (a *API) authorize(c huma.Context, next func(huma.Context)) {
 		write(c, a.fail(c.Context(), err))
 		return
 	}
-	next(huma.WithValue(c, ownerKey{}, v))
+	next(huma.WithValue(c, visitorKey{}, v))
 }
 
 // bearer returns the bearer token in an Authorization header, or "" if there is none.
@@ -250,12 +248,8 @@ VALUES ($1, $2, $3, clock_timestamp() + $4::interval)`
 // expires.
 func CreateToken(ctx context.Context, tx pgx.Tx, name string, scopes []string, lifetime time.Duration) (string, error) {
 	secret := tokenPrefix + strings.ToLower(rand.Text()+rand.Text())
-	var expires *time.Duration
-	if lifetime > 0 {
-		expires = &lifetime
-	}
 	hash := hashToken(secret)
-	_, err := tx.Exec(ctx, createTokenSQL, name, hash[:], scopes, expires)
+	_, err := tx.Exec(ctx, createTokenSQL, name, hash[:], scopes, database.Nullable(max(0, lifetime)))
 	switch code := database.Code(err); {
 	case code == "23505":
 		return "", ErrTokenExists

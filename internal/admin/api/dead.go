@@ -70,15 +70,12 @@ func (a *API) listDead(ctx context.Context, in *listDeadInput) (*listDeadOutput,
 	if err != nil {
 		return nil, problem(http.StatusBadRequest, "invalid_request", "the cursor is invalid: use the value of \"next\" from an earlier response").at("cursor", "is not a valid cursor")
 	}
-	select {
-	case a.searches <- struct{}{}:
-		defer func() { <-a.searches }()
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
-	}
 	f := deadletter.Filter{Consumer: in.Consumer, Subject: in.Subject, Reason: in.Reason, Previews: a.showsPayloads(ctx)}
 	out := &listDeadOutput{}
-	out.Body.Letters, err = deadletter.List(ctx, a.db, f, after, in.Limit)
+	err = a.search(ctx, jobfilter.Filter{}, func() (err error) {
+		out.Body.Letters, err = deadletter.List(ctx, a.db, f, after, in.Limit)
+		return err
+	})
 	if n := len(out.Body.Letters); n == in.Limit {
 		out.Body.Next = out.Body.Letters[n-1].Place().String()
 	}

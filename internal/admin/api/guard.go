@@ -91,14 +91,14 @@ func isLocal(host string) bool {
 
 // route dispatches the request. If no route matches, it responds with a JSON Problem instead of the plain text of net/http.
 func (a *API) route(w http.ResponseWriter, r *http.Request) {
-	h, pattern := a.mux.Handler(r)
-	if pattern != "" {
+	if _, pattern := a.mux.Handler(r); pattern != "" {
 		a.mux.ServeHTTP(w, r)
 		return
 	}
-	refused := &headOnly{header: http.Header{}}
-	h.ServeHTTP(refused, r)
-	allow := refused.header.Get("Allow")
+	allow := strings.Join(slices.DeleteFunc([]string{http.MethodDelete, http.MethodGet, http.MethodHead, http.MethodPost}, func(method string) bool {
+		_, pattern := a.mux.Handler(&http.Request{Method: method, Host: r.Host, URL: r.URL})
+		return pattern == ""
+	}), ", ")
 	if allow == "" {
 		problem(http.StatusNotFound, "not_found", "this path does not exist: see /docs").write(w)
 		return
@@ -106,13 +106,6 @@ func (a *API) route(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Allow", allow)
 	problem(http.StatusMethodNotAllowed, "method_not_allowed", "this path supports only these methods: "+allow).write(w)
 }
-
-// headOnly is a ResponseWriter that records the response headers, and discards the status and the body.
-type headOnly struct{ header http.Header }
-
-func (h *headOnly) Header() http.Header         { return h.header }
-func (h *headOnly) Write(b []byte) (int, error) { return len(b), nil }
-func (h *headOnly) WriteHeader(int)             {}
 
 // listener is a ResponseWriter that drains the request body before it sends an error. Most clients do not read the response
 // until they have sent the whole body. If the server closed the connection earlier, they would see a connection reset instead

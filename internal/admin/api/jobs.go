@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"net/http"
 	"time"
 
@@ -73,42 +72,26 @@ func (a *API) listJobs(ctx context.Context, in *listJobsInput) (*listJobsOutput,
 	})
 }
 
-func (a *API) cancelJobs(ctx context.Context, in *changeJobsInput) (*changeJobsOutput, error) {
-	return a.changeJobs(ctx, in, func(s Selection) (int64, error) {
-		if s.DryRun {
-			return operator.CountCancellable(ctx, a.db, s.Filter)
+// changeJobs returns the operation that applies change to the jobs in a Selection.
+func (a *API) changeJobs(change func(operator.Bulk, context.Context, jobfilter.Filter) (int64, error)) func(context.Context, *changeJobsInput) (*changeJobsOutput, error) {
+	return func(ctx context.Context, in *changeJobsInput) (*changeJobsOutput, error) {
+		s, err := decode[Selection](in.RawBody)
+		if err == nil {
+			_, err = nonEmptyMembers(in.RawBody)
 		}
-		return operator.CancelAll(ctx, a.db, owner(ctx), s.Filter, a.cfg.Consumers, nil)
-	})
-}
-
-func (a *API) retryJobs(ctx context.Context, in *changeJobsInput) (*changeJobsOutput, error) {
-	return a.changeJobs(ctx, in, func(s Selection) (int64, error) {
-		if s.DryRun {
-			return operator.CountRetriable(ctx, a.db, s.Filter, nil)
+		if err != nil {
+			return nil, err
 		}
-		did, err := operator.RetryAll(ctx, a.db, owner(ctx), s.Filter, nil)
-		return int64(did.Messages), err
-	})
-}
-
-func (a *API) changeJobs(ctx context.Context, in *changeJobsInput, change func(Selection) (int64, error)) (*changeJobsOutput, error) {
-	s, err := decode[Selection](in.RawBody)
-	if err == nil {
-		_, err = nonEmptyMembers(in.RawBody)
+		if s.IsZero() && !s.All {
+			return nil, badJSON("/all", "must be true if there is no other condition")
+		}
+		out := &changeJobsOutput{}
+		out.Body.DryRun = s.DryRun
+		return out, a.search(ctx, s.Filter, func() (err error) {
+			out.Body.Messages, err = change(operator.Bulk{DB: a.db, Actor: owner(ctx), Consumers: a.cfg.Consumers, DryRun: s.DryRun}, ctx, s.Filter)
+			return err
+		})
 	}
-	if err != nil {
-		return nil, err
-	}
-	if s.IsZero() && !s.All {
-		return nil, badJSON("/all", "must be true if there is no other condition")
-	}
-	out := &changeJobsOutput{}
-	out.Body.DryRun = s.DryRun
-	return out, a.search(ctx, s.Filter, func() (err error) {
-		out.Body.Messages, err = change(s)
-		return err
-	})
 }
 
 // nonEmptyMembers returns the members of a JSON object, or an error if a member is empty. An empty value usually comes
@@ -155,15 +138,4 @@ func (a *API) search(ctx context.Context, f jobfilter.Filter, do func() error) e
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-}
-
-// filterProblem returns the Problem for an error that a filter has caused, or nil for any other error.
-func filterProblem(err error) *Problem {
-	switch {
-	case errors.Is(err, jobfilter.ErrInvalid):
-		return problem(http.StatusUnprocessableEntity, "invalid_request", err.Error())
-	case errors.Is(err, message.ErrPayloadsForbidden):
-		return problem(http.StatusForbidden, "forbidden", err.Error())
-	}
-	return nil
 }

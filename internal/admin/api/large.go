@@ -39,24 +39,18 @@ func (a *API) sendLarge(c huma.Context, next func(huma.Context)) {
 	}
 	_, w := humago.Unwrap(c)
 	w.Header().Set("Content-Type", "application/json")
-	_, err = io.WriteString(w, `{"letters":[`)
-	for i, l := range letters {
-		if i > 0 && err == nil {
-			_, err = io.WriteString(w, ",")
-		}
-		if err == nil && isLarge(l) {
+	before := `{"letters":[`
+	for _, l := range letters {
+		if _, err = io.WriteString(w, before); err == nil {
 			err = a.sendLetter(c.Context(), w, l)
-		} else if err == nil {
-			err = json.NewEncoder(w).Encode(l)
 		}
+		if err != nil {
+			a.log.LogAttrs(ctx, slog.LevelWarn, "sending a dead letter to the client failed partway through", slog.Any("error", err))
+			panic(http.ErrAbortHandler) // aborts the connection, so that the client knows that the response is incomplete
+		}
+		before = ","
 	}
-	if err == nil {
-		_, err = io.WriteString(w, "]}")
-	}
-	if err != nil {
-		a.log.LogAttrs(ctx, slog.LevelWarn, "sending a dead letter to the client failed partway through", slog.Any("error", err))
-		panic(http.ErrAbortHandler) // aborts the connection, so that the client knows that the response is incomplete
-	}
+	_, _ = io.WriteString(w, "]}") // a write fails only if the client has disconnected
 }
 
 // pieceSQL reads one chunk of a payload that is too large for NATS.
@@ -69,8 +63,11 @@ const (
 	pieceTime = 30 * time.Second
 )
 
-// sendLetter writes l as JSON, with its payload as the last field.
+// sendLetter writes l as JSON, with a large payload as the last field.
 func (a *API) sendLetter(ctx context.Context, w http.ResponseWriter, l deadletter.Full) error {
+	if l.ContentType != wire.LargeType {
+		return json.NewEncoder(w).Encode(l)
+	}
 	reference, isJSON := l.PayloadBytes, false
 	read := func(after int) (piece []byte, err error) {
 		ctx, cancel := withTimeout(ctx)

@@ -12,6 +12,9 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/jetboxhq/jetbox/internal/admin/message"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
 const problemType = "application/problem+json"
@@ -108,8 +111,11 @@ func (a *API) fail(ctx context.Context, err error) *Problem {
 	if p, ok := errors.AsType[*Problem](err); ok {
 		return p
 	}
-	if p := filterProblem(err); p != nil {
-		return p
+	switch {
+	case errors.Is(err, jobfilter.ErrInvalid):
+		return problem(http.StatusUnprocessableEntity, "invalid_request", err.Error())
+	case errors.Is(err, message.ErrPayloadsForbidden):
+		return problem(http.StatusForbidden, "forbidden", err.Error())
 	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		if p := refusal(e); p != nil {

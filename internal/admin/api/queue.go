@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
+
+	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
 // readQueue limits how many requests read a job's status concurrently, and queues the remaining requests in order of arrival.
@@ -39,20 +41,14 @@ func (q *readQueue) do(ctx context.Context, read func(context.Context) error) er
 func (q *readQueue) acquire(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	// The progress check runs in a timer callback, because leaving the select below to check would cost the request its
+	// The progress check runs in its own goroutine, because leaving the select below to check would cost the request its
 	// position in the queue.
-	var check func(before int64)
-	check = func(before int64) {
-		timer := time.AfterFunc(q.timeout, func() {
-			if now := q.succeeded.Load(); now > before {
-				check(now)
-			} else {
-				cancel(errTooLong)
-			}
-		})
-		context.AfterFunc(ctx, func() { timer.Stop() })
-	}
-	check(q.succeeded.Load())
+	go func(before int64) {
+		for wait.Sleep(ctx, q.timeout) && q.succeeded.Load() > before {
+			before = q.succeeded.Load()
+		}
+		cancel(errTooLong)
+	}(q.succeeded.Load())
 	select {
 	case q.slots <- struct{}{}:
 		return nil

@@ -175,7 +175,7 @@ func (a *API) stream(ctx context.Context, w http.ResponseWriter, id uuid.UUID, s
 			event, last = fmt.Sprintf("id: %s\nevent: status\ndata: %s\n\n", s.Status, text), now
 		}
 		_ = out.SetWriteDeadline(time.Now().Add(10 * time.Second)) // not every ResponseWriter supports deadlines
-		if _, err := w.Write([]byte(event)); err != nil || out.Flush() != nil || s.Ended() || a.watcher.hasStopped() {
+		if _, err := w.Write([]byte(event)); err != nil || out.Flush() != nil || s.Ended() || a.watcher.running.Err() != nil {
 			return
 		}
 		next := time.Now().Add(followEvery)
@@ -185,7 +185,7 @@ func (a *API) stream(ctx context.Context, w http.ResponseWriter, id uuid.UUID, s
 		if !s.Ended() {
 			// Sleep to avoid a busy loop. If a job was cancelled and then enqueued again, the watcher keeps reporting it as
 			// finished.
-			a.watcher.sleep(ctx, time.Until(next))
+			wait.Sleep(a.watcher.running, time.Until(next))
 		}
 	}
 }
@@ -216,25 +216,8 @@ type watcher struct {
 	mu      sync.Mutex
 	waiters map[chan struct{}]uuid.UUID // each channel is closed when its job finishes
 	arrived chan struct{}               // signals that a client has started to wait
-	stopped chan struct{}               // closed when the API stops, which releases all waiting clients
-}
-
-func (w *watcher) hasStopped() bool {
-	select {
-	case <-w.stopped:
-		return true
-	default:
-		return false
-	}
-}
-
-func (w *watcher) sleep(ctx context.Context, d time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, d)
-	defer cancel()
-	select {
-	case <-w.stopped:
-	case <-ctx.Done():
-	}
+	running context.Context             // done when the API stops, which releases all waiting clients
+	stop    context.CancelFunc
 }
 
 // wait returns when the job has ended, ctx is done or the API stops.
@@ -247,7 +230,7 @@ func (w *watcher) wait(ctx context.Context, id uuid.UUID) {
 	select {
 	case <-ended:
 		return
-	case <-w.stopped:
+	case <-w.running.Done():
 	case <-ctx.Done():
 	}
 	w.mu.Lock()
@@ -255,23 +238,19 @@ func (w *watcher) wait(ctx context.Context, id uuid.UUID) {
 	delete(w.waiters, ended)
 }
 
-// jobs returns the IDs of the jobs that clients are waiting for.
-func (w *watcher) jobs() map[uuid.UUID]bool {
+// jobs returns the ID of the job that each client is waiting for.
+func (w *watcher) jobs() []uuid.UUID {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	jobs := map[uuid.UUID]bool{}
-	for _, id := range w.waiters {
-		jobs[id] = true
-	}
-	return jobs
+	return slices.Collect(maps.Values(w.waiters))
 }
 
 // run polls while any client is waiting. Between polls it sleeps four times as long as the query took, up to maxPause.
 func (w *watcher) run(ctx context.Context) error {
-	defer close(w.stopped)
+	defer w.stop()
 	away := false
 	for {
-		ids := slices.Collect(maps.Keys(w.jobs()))
+		ids := w.jobs()
 		if len(ids) == 0 {
 			select {
 			case <-ctx.Done():

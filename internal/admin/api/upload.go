@@ -103,7 +103,7 @@ func (u *upload) read(ctx context.Context, length int64) (err error) {
 	for due := 0; ; {
 		if len(body) >= due {
 			due = len(body) + maxBody
-			_ = u.conn.SetReadDeadline(earlier(time.Now().Add(bodyTimeout), u.begin.Add(largeTimeout)))
+			_ = u.conn.SetReadDeadline(time.Now().Add(min(bodyTimeout, largeTimeout-time.Since(u.begin))))
 		}
 		n, err := u.from.Read(body[len(body):cap(body)])
 		body = body[:len(body)+n]
@@ -192,11 +192,4 @@ func (u *upload) end() {
 	if u.storing {
 		<-u.uploads.storing
 	}
-}
-
-func earlier(a, b time.Time) time.Time {
-	if b.Before(a) {
-		return b
-	}
-	return a
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/jetboxhq/jetbox/internal/admin/api"
-	"github.com/jetboxhq/jetbox/internal/admin/audit"
 	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/admin/typed"
@@ -22,31 +21,27 @@ import (
 	"github.com/jetboxhq/jetbox/internal/inspect"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/streams"
-	"github.com/jetboxhq/jetbox/internal/words"
 )
 
 // ask is an action on a message or a schedule, together with its confirmation dialog.
 type ask struct {
-	ID, To                             string // the message's ID or the schedule's name, and the URL to post to
-	Of                                 string // a description of the target, because an ID alone means nothing to the user
-	Subject, Key                       string // set only if the target is a message
-	Do, Label, Question, Text, Confirm string
-	Main                               bool              // whether this is the primary action
-	Ends                               bool              // the action cannot be undone
-	Form                               map[string]string // additional form fields
+	ID, To                    string // the message's ID or the schedule's name, and the URL to post to
+	What                      string // describes the target, so that screen readers can distinguish buttons with the same label
+	Subject, Key              string // set only if the target is a message
+	Do, Label, Question, Text string
+	Main                      bool              // whether this is the primary action
+	Form                      map[string]string // additional form fields
 }
 
-// What describes the action's target, so that screen readers can distinguish buttons with the same label.
-func (a ask) What() string {
-	switch {
-	case a.Of != "":
-		return a.Of
-	case a.Subject == "":
-		return a.ID
-	case a.Key != "":
-		return a.Subject + ", key " + a.Key
+// Ends reports whether the action cannot be undone.
+func (a ask) Ends() bool { return a.Do == "cancel" || a.Do == "discard" }
+
+// Confirm returns the label of the dialog's button. A plain "Cancel" could be mistaken for closing the dialog.
+func (a ask) Confirm() string {
+	if a.Ends() {
+		return strings.TrimSuffix(a.Question, "?")
 	}
-	return a.Subject + ", ID " + a.ID
+	return a.Label
 }
 
 // Asks returns the actions that the visitor may perform on the given list item, or on the message that the page shows.
@@ -61,11 +56,7 @@ func (f frame) Asks(of any) []ask {
 	case working:
 		return f.asks(message.Status{ID: of.ID, Subject: &of.Subject, Status: message.Sent}, of.Key, "messages/")
 	case inspect.Scheduled:
-		key := ""
-		if of.Key != nil {
-			key = *of.Key
-		}
-		return f.asks(message.Status{ID: of.ID, Subject: &of.Subject, Status: message.Scheduled}, key, "messages/")
+		return f.asks(message.Status{ID: of.ID, Subject: &of.Subject, Status: message.Scheduled}, *cmp.Or(of.Key, new("")), "messages/")
 	case operator.Repeating:
 		return f.asksOfSchedule(of)
 	}
@@ -76,18 +67,16 @@ func (f frame) Asks(of any) []ask {
 // pages.
 func (f frame) asks(s message.Status, key, to string) (list []ask) {
 	about := ask{ID: s.ID.String(), To: to + s.ID.String(), Key: key}
-	if s.Subject != nil {
-		about.Subject = *s.Subject
+	about.Subject = *cmp.Or(s.Subject, new(""))
+	about.What = about.Subject + ", ID " + about.ID
+	if key != "" {
+		about.What = about.Subject + ", key " + key
 	}
 	add := func(scope, do, label, question, text string, states ...string) {
 		if f.Who.May(scope) && slices.Contains(states, s.Status) && s.State != jobfilter.Published {
 			a := about
-			a.Do, a.Label, a.Question, a.Text, a.Confirm = do, label, question, text, label
-			if a.Ends = do == "cancel" || do == "discard"; a.Ends {
-				// Label the button with the whole question, because a plain "Cancel" could be mistaken for closing the dialog.
-				a.Confirm = strings.TrimSuffix(question, "?")
-			}
-			a.Main = !a.Ends
+			a.Do, a.Label, a.Question, a.Text = do, label, question, text
+			a.Main = !a.Ends()
 			list = append(list, a)
 		}
 	}
@@ -125,12 +114,8 @@ func (f frame) asksOfSchedule(s operator.Repeating) (list []ask) {
 		list = append(list, ask{Do: "cancel", Label: "Cancel", Question: "Cancel " + s.Name + " permanently?", Text: "It will not run again. Jobs that it has " +
 			"already enqueued are not affected."})
 	}
-	for i, a := range list {
-		list[i].ID, list[i].To = s.Name, "schedules/"+s.Name
-		list[i].Ends, list[i].Confirm = a.Do == "cancel", a.Label
-		if list[i].Ends {
-			list[i].Confirm = "Cancel the schedule"
-		}
+	for i := range list {
+		list[i].ID, list[i].What, list[i].To = s.Name, s.Name, "schedules/"+s.Name
 	}
 	return list
 }
@@ -142,11 +127,7 @@ func (d *Dashboard) change(do func(ctx context.Context, db database.DB, actor st
 		if err == nil {
 			err = do(v.ctx(), d.db, v.who.Name, id)
 		}
-		if err != nil {
-			return answer{}, err
-		}
-		s, err := message.ReadStatus(v.ctx(), d.db, id) // RunNow may have given the message a new ID
-		return answer{to: "../" + s.ID.String()}, err
+		return answer{to: "../" + id.String()}, err
 	}
 }
 
@@ -166,8 +147,7 @@ func (d *Dashboard) correct(v *visit) (answer, error) {
 // changeLetters is the signature of operator.Redrive and operator.Discard.
 type changeLetters func(ctx context.Context, db database.DB, actor string, f deadletter.Filter, limit int) (operator.Outcome, error)
 
-// ofOne applies change to the dead letters of one message. If another operator has already done so, the error names that
-// operator.
+// ofOne applies change to the dead letters of one message.
 func (change changeLetters) ofOne(ctx context.Context, db database.DB, actor string, id uuid.UUID) error {
 	out, err := change(ctx, db, actor, deadletter.Filter{IDs: []uuid.UUID{id}}, 100)
 	switch {
@@ -175,21 +155,10 @@ func (change changeLetters) ofOne(ctx context.Context, db database.DB, actor str
 		return err
 	case len(out.Refused) > 0:
 		return &mistake{http.StatusConflict, "The job cannot be redriven: " + out.Refused[0].Rule + "."}
-	case out.Letters > 0:
-		return nil
+	case out.Letters == 0:
+		return &mistake{http.StatusConflict, "Nothing was changed: the job is not a dead letter. Its history shows who has redriven or discarded it."}
 	}
-	history, err := audit.History(ctx, db, id)
-	if err != nil {
-		return err
-	}
-	text := "Nothing was changed: the job is not a dead letter."
-	if n := len(history); n > 0 {
-		did := map[string]string{audit.Discard: " discarded it ", audit.Redrive: " redrove it "}[history[n-1].Action]
-		if did != "" {
-			text = "Nothing was changed: " + history[n-1].Actor + did + words.Ago(time.Since(history[n-1].At)) + "."
-		}
-	}
-	return &mistake{http.StatusConflict, text}
+	return nil
 }
 
 // changeSchedule returns a handler that applies do to the schedule in the URL, and then redirects to the list of schedules.
@@ -220,7 +189,7 @@ func (d *Dashboard) hold(v *visit, length time.Duration) (answer, error) {
 	defer d.cfg.Facts.Forget()
 	a := answer{to: "./" + local(v.r.PostFormValue("to"))}
 	if v.r.PostForm.Has("subject") {
-		return a, d.pauseSubject(v, length)
+		return a, operator.PauseSubject(v.ctx(), d.db, v.who.Name, strings.TrimSpace(v.r.PostFormValue("subject")), v.r.PostFormValue("key"), length)
 	}
 	consumer := v.r.PostFormValue("consumer")
 	if consumer == "" {

@@ -3,8 +3,6 @@ package dashboard
 import (
 	"context"
 	"fmt"
-	"maps"
-	"sync"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
@@ -29,7 +27,7 @@ const mostAtWork = 100 // the maximum number of running messages on a page
 
 func (d *Dashboard) atWork(ctx context.Context, show int) (a atWork, err error) {
 	list, err := message.ListAtWork(ctx, d.db, mostAtWork+1)
-	if err != nil {
+	if err != nil || len(list) == 0 {
 		return a, err
 	}
 	shown := list[:min(len(list), show)]
@@ -45,54 +43,12 @@ func (d *Dashboard) atWork(ctx context.Context, show int) (a atWork, err error) 
 	return a, err
 }
 
-// keyring caches the keys of messages, which never change. The zero value is ready to use.
-type keyring struct {
-	mu    sync.Mutex
-	known map[uuid.UUID]string
-}
-
-const mostKeys = 10_000 // the capacity of a keyring
-
-// recall returns the cached keys, and reports whether all ids were in the cache.
-func (k *keyring) recall(ids []uuid.UUID) (keys map[uuid.UUID]string, all bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	keys = map[uuid.UUID]string{}
-	for _, id := range ids {
-		if key, ok := k.known[id]; ok {
-			keys[id] = key
-		}
-	}
-	return keys, len(keys) == len(ids)
-}
-
-func (k *keyring) remember(keys map[uuid.UUID]string) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.known == nil || len(k.known)+len(keys) > mostKeys {
-		k.known = map[uuid.UUID]string{}
-	}
-	maps.Copy(k.known, keys)
-}
-
-const keysSQL = `SELECT message_id, coalesce(key, '') FROM jetbox.current_copy($1)`
+const keysSQL = `SELECT coalesce(json_object_agg(message_id, coalesce(key, '')), '{}') FROM jetbox.current_copy($1)`
 
 // keysOf returns the keys of the given messages. A message without a key maps to "".
 func (d *Dashboard) keysOf(ctx context.Context, ids ...uuid.UUID) (map[uuid.UUID]string, error) {
-	keys, all := d.keys.recall(ids)
-	if all {
-		return keys, nil
-	}
-	err := database.ReadByIndex(ctx, d.db, func(tx pgx.Tx) error {
-		var id uuid.UUID
-		var key string
-		rows, _ := tx.Query(ctx, keysSQL, ids) // ForEachRow returns the error
-		_, err := pgx.ForEachRow(rows, []any{&id, &key}, func() error { keys[id] = key; return nil })
-		return err
+	return d.keys.get(ctx, fmt.Sprint(ids), func(ctx context.Context) (keys map[uuid.UUID]string, err error) {
+		err = database.ReadByIndex(ctx, d.db, func(tx pgx.Tx) error { return tx.QueryRow(ctx, keysSQL, ids).Scan(&keys) })
+		return keys, err
 	})
-	if err != nil {
-		return nil, fmt.Errorf("read keys: %w", err)
-	}
-	d.keys.remember(keys)
-	return keys, nil
 }

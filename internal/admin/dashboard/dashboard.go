@@ -18,6 +18,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 
@@ -33,7 +34,7 @@ type Config struct {
 	API          *api.API                   // authenticates visitors
 	Facts        *holdups.Watcher           // must watch the same database as the dashboard
 	Dial         func() (*nats.Conn, error) // connects to NATS, to pause or resume a consumer
-	Consumers    []string                   // the consumers that must skip a cancelled message; the default is "worker"
+	Consumers    []string                   // the consumers that must skip a cancelled message, as for operator.Cancel
 	HidePayloads bool                       // hides payloads, headers and results from all visitors
 	TraceURL     string                     // the URL of a trace, with {id} in place of the trace ID; if empty, traces are not linked
 	Version      string                     // shown in the footer of each page
@@ -49,7 +50,7 @@ type Dashboard struct {
 	letterGroups shared[[]deadletter.Group]
 	timelines    shared[timeline]
 	large        shared[payload]
-	keys         keyring
+	keys         shared[map[uuid.UUID]string]
 	mux          *http.ServeMux
 	timeout      time.Duration // the time limit for serving one page
 }
@@ -61,9 +62,6 @@ const MaxConns = 4
 func New(db *pgxpool.Pool, cfg Config) (*Dashboard, error) {
 	if db == nil || cfg.API == nil || cfg.Facts == nil || cfg.Dial == nil {
 		return nil, errors.New("dashboard: the Postgres pool, Config.API, Config.Facts and Config.Dial are required")
-	}
-	if len(cfg.Consumers) == 0 {
-		cfg.Consumers = []string{"worker"}
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	d := &Dashboard{db: db, cfg: cfg, log: cfg.Logger, mux: http.NewServeMux(), timeout: pageTimeout}
@@ -112,10 +110,10 @@ func (d *Dashboard) routes() []route {
 		{"GET /dead-letters/discard", api.ScopeOperate, d.ask("discard")},
 		{"POST /dead-letters/redrive", api.ScopeOperate, d.do("redrive", operator.Redrive)},
 		{"POST /dead-letters/discard", api.ScopeOperate, d.do("discard", operator.Discard)},
-		{"GET /messages/cancel", api.ScopeOperate, d.changeAll(d.cancelAll())},
-		{"GET /messages/retry", api.ScopeOperate, d.changeAll(d.retryAll())},
-		{"POST /messages/cancel", api.ScopeOperate, d.changeAll(d.cancelAll())},
-		{"POST /messages/retry", api.ScopeOperate, d.changeAll(d.retryAll())},
+		{"GET /messages/cancel", api.ScopeOperate, d.changeAll(cancelAll)},
+		{"GET /messages/retry", api.ScopeOperate, d.changeAll(retryAll)},
+		{"POST /messages/cancel", api.ScopeOperate, d.changeAll(cancelAll)},
+		{"POST /messages/retry", api.ScopeOperate, d.changeAll(retryAll)},
 		{"POST /retry", api.ScopeOperate, d.retry},
 		{"POST /pause", api.ScopeOperate, d.pause},
 		{"POST /resume", api.ScopeOperate, d.resume},

@@ -35,17 +35,6 @@ type field struct {
 	Required             bool
 }
 
-// rank returns the sort key of a field, so that the most important fields come first.
-func (f field) rank() int {
-	switch {
-	case f.Name == "subject" || f.Name == "id":
-		return 0
-	case f.Required:
-		return 1
-	}
-	return 2
-}
-
 // example is a sample request and response for an operation. In args, ID is a placeholder for a job's ID.
 type example struct{ id, args, answer string }
 
@@ -143,14 +132,13 @@ func lookUp(doc *huma.OpenAPI, id string) *huma.Operation {
 	panic("docs: no operation " + id) // a programming error, which any test would reveal
 }
 
-// fields returns the fields of the named schema.
+// fields returns the fields of the named schema, in alphabetical order.
 func fields(doc *huma.OpenAPI, schema, in string) (list []field) {
 	s := doc.Components.Schemas.Map()[schema]
 	for _, name := range slices.Sorted(maps.Keys(s.Properties)) {
 		p := s.Properties[name]
 		list = append(list, field{name, in, typeOf(doc, p), p.Description, slices.Contains(s.Required, name)})
 	}
-	slices.SortStableFunc(list, func(a, b field) int { return a.rank() - b.rank() })
 	return list
 }
 

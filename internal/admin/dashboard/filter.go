@@ -3,8 +3,8 @@ package dashboard
 import (
 	"cmp"
 	"context"
-	"errors"
 	"html/template"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/jetboxhq/jetbox/internal/admin/api"
-	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
@@ -40,12 +39,9 @@ func readFilterForm(r *http.Request) filterForm {
 
 // With returns the form as a query string, with one field replaced.
 func (f filterForm) With(name, value string) template.URL {
-	changed := url.Values{name: {value}}
-	for other, values := range f.Values {
-		if other != name {
-			changed[other] = values
-		}
-	}
+	changed := url.Values{}
+	maps.Copy(changed, f.Values)
+	changed.Set(name, value)
 	return template.URL(changed.Encode()) // safe, because Encode has escaped the values
 }
 
@@ -77,7 +73,7 @@ func (d *Dashboard) filter(v *visit, form filterForm) (f jobfilter.Filter, err e
 		}
 		f.Payload, err = jobfilter.ParsePayload(form.Values["payload"])
 	}
-	return f, asMistake(cmp.Or(err, f.Validate()))
+	return f, cmp.Or(err, f.Validate())
 }
 
 // parseTime parses the value of a datetime-local input. zone is empty if JavaScript is disabled in the browser.
@@ -92,48 +88,20 @@ func parseTime(text, zone string) (time.Time, error) {
 	return time.ParseInLocation("2006-01-02T15:04", text, at)
 }
 
-// asMistake converts an error that a filter has caused to a message for the visitor. It returns other errors unchanged.
-func asMistake(err error) error {
-	switch {
-	case errors.Is(err, jobfilter.ErrInvalid):
-		return &mistake{http.StatusBadRequest, "The search could not be run: " + err.Error() + "."}
-	case errors.Is(err, message.ErrPayloadsForbidden):
-		return &mistake{http.StatusForbidden, "The search could not be run: " + err.Error()}
-	}
-	return err
-}
-
 // bulkChange is an operation on all jobs that match a filter.
 type bulkChange struct {
 	Action, Verb, Past, Effect string
-	count, apply               func(context.Context, *visit, jobfilter.Filter) (int64, error)
+	apply                      func(operator.Bulk, context.Context, jobfilter.Filter) (int64, error)
 }
 
-func (d *Dashboard) cancelAll() bulkChange {
-	return bulkChange{
-		Action: "cancel", Verb: "Cancel", Past: "Cancelled",
-		Effect: "These jobs will not run, and the cancellation cannot be undone. Effects that a handler has already had outside Postgres are not rolled back.",
-		count: func(ctx context.Context, _ *visit, f jobfilter.Filter) (int64, error) {
-			return operator.CountCancellable(ctx, d.db, f)
-		},
-		apply: func(ctx context.Context, v *visit, f jobfilter.Filter) (int64, error) {
-			return operator.CancelAll(ctx, d.db, v.who.Name, f, d.cfg.Consumers, nil)
-		},
-	}
+var cancelAll = bulkChange{
+	Action: "cancel", Verb: "Cancel", Past: "Cancelled", apply: operator.Bulk.Cancel,
+	Effect: "These jobs will not run, and the cancellation cannot be undone. Effects that a handler has already had outside Postgres are not rolled back.",
 }
 
-func (d *Dashboard) retryAll() bulkChange {
-	return bulkChange{
-		Action: "retry", Verb: "Retry", Past: "Retried",
-		Effect: "These jobs will be retried immediately. A job becomes a dead letter if its last attempt fails.",
-		count: func(ctx context.Context, _ *visit, f jobfilter.Filter) (int64, error) {
-			return operator.CountRetriable(ctx, d.db, f, nil)
-		},
-		apply: func(ctx context.Context, v *visit, f jobfilter.Filter) (int64, error) {
-			did, err := operator.RetryAll(ctx, d.db, v.who.Name, f, nil)
-			return int64(did.Messages), err
-		},
-	}
+var retryAll = bulkChange{
+	Action: "retry", Verb: "Retry", Past: "Retried", apply: operator.Bulk.Retry,
+	Effect: "These jobs will be retried immediately. A job becomes a dead letter if its last attempt fails.",
 }
 
 // bulkContext returns the context for a bulkChange, which may take longer than the time limit of a page.
@@ -162,12 +130,10 @@ func (d *Dashboard) changeAll(change bulkChange) func(*visit) (answer, error) {
 		}
 		ctx, cancel := v.bulkContext()
 		defer cancel()
-		do := change.count
 		if p.Done {
-			do = change.apply
 			defer d.found.forget()
 		}
-		p.Messages, err = do(ctx, v, f)
-		return answer{name: "selection", title: "Jobs", data: p}, asMistake(err)
+		p.Messages, err = change.apply(operator.Bulk{DB: d.db, Actor: v.who.Name, Consumers: d.cfg.Consumers, DryRun: !p.Done}, ctx, f)
+		return answer{name: "selection", title: "Jobs", data: p}, err
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/history"
-	"github.com/jetboxhq/jetbox/internal/streams"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
 // period is one of the ranges that the History page offers.
@@ -84,12 +84,8 @@ func (d *Dashboard) history(v *visit, f holdups.Facts) (_ answer, err error) {
 		if step.At.UTC().Format(time.RFC3339) != v.r.FormValue("at") {
 			continue
 		}
-		subjects := ""
-		if handler != history.All {
-			subjects = streams.Pattern([]string{handler})
-		}
 		p.Selected = &step
-		p.Failed, err = database.Collect[failedJob](v.ctx(), d.db, "list the failed jobs", failedSQL, step.At, step.At.Add(p.Timeline.Step), subjects, pageRows)
+		p.Failed, err = database.Collect[failedJob](v.ctx(), d.db, "list the failed jobs", failedSQL, step.At, step.At.Add(p.Timeline.Step), jobfilter.SubjectPattern(handler), pageRows)
 	}
 	return answer{name: "history", title: "History", data: p}, err
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/jobfilter"
 	"github.com/jetboxhq/jetbox/internal/words"
 )
@@ -37,10 +38,7 @@ func (h holdup) errorKey() string {
 	return ""
 }
 
-// Word returns the problem's severity level as a label, and Tone returns the style in which the label is displayed.
-
-func (h holdup) Word() string { return strings.ToUpper(h.Level[:1]) + h.Level[1:] }
-
+// Tone returns the style in which the problem's severity level is displayed.
 func (h holdup) Tone() string {
 	if h.Level == holdups.Stopped {
 		return "bad"
@@ -60,10 +58,7 @@ func (h holdup) Shows() string {
 	if h.Check == holdups.DeadLetters {
 		return "dead-letters?" + h.letters()
 	}
-	if h.IsSubjectPause() {
-		return "messages?" + url.Values{"state": {state}, "subject": {h.Subject}, "key": {h.MessageKey}}.Encode()
-	}
-	return "messages?" + url.Values{"state": {state}, "q": {h.Subject}}.Encode()
+	return "messages?" + url.Values{"state": {state}, "subject": {h.Subject}, "key": {h.MessageKey}}.Encode()
 }
 
 // Resumes reports whether resuming the relay, a consumer or a subject would solve the problem.
@@ -83,8 +78,6 @@ func (h holdup) Redrives() string {
 		return ""
 	case strings.HasPrefix(h.What, "A "):
 		return "dead-letters/redrive?id=" + anID.FindString(h.Command)
-	case strings.ContainsAny(h.Subject, "*>"):
-		return "dead-letters"
 	}
 	return "dead-letters/redrive?subject=" + url.QueryEscape(h.Subject)
 }
@@ -92,15 +85,6 @@ func (h holdup) Redrives() string {
 // letters returns the query string that selects the problem's group of dead letters on the Dead letters page.
 func (h holdup) letters() string {
 	return url.Values{"consumer": {h.Consumer}, "subject": {h.Subject}, "reason": {h.Error}, "whole": {"1"}}.Encode()
-}
-
-// Next returns the advice. If its last sentence refers to an example message, that sentence becomes the link text.
-func (h holdup) Next() (parts struct{ Text, Link string }) {
-	parts.Text = h.Holdup.Next
-	if i := strings.LastIndex(parts.Text, ". "); i > 0 && h.Example != "" {
-		parts.Text, parts.Link = parts.Text[:i+1], parts.Text[i+2:]
-	}
-	return parts
 }
 
 // Retry returns the action that immediately retries the subject's failing messages, or nil if the problem is not about failing
@@ -111,8 +95,8 @@ func (h holdup) Retry() *ask {
 	}
 	what := words.Count(h.Messages, "job", "jobs") + " on " + h.Subject
 	a := ask{
-		ID: checksum(h.Key()), Of: what + ": " + h.What,
-		To: ".", Do: "retry", Label: "Retry now", Question: "Retry " + what + " now?", Confirm: "Retry now", Main: true,
+		ID: checksum(h.Key()), What: what + ": " + h.What,
+		To: ".", Do: "retry", Label: "Retry now", Question: "Retry " + what + " now?", Main: true,
 		Text: "This counts as an attempt for each job. A job that fails again is retried later, or becomes a dead letter if that was its last attempt.", Form: map[string]string{"subject": h.Subject},
 	}
 	if h.Check == holdups.HandlerWaits {
@@ -130,7 +114,7 @@ func (d *Dashboard) retry(v *visit) (answer, error) {
 	defer d.cfg.Facts.Forget()
 	ctx, cancel := v.bulkContext()
 	defer cancel()
-	n, err := d.retryAll().apply(ctx, v, f)
+	n, err := operator.Bulk{DB: d.db, Actor: v.who.Name}.Retry(ctx, f)
 	if err != nil {
 		return answer{}, err
 	}

@@ -3,7 +3,6 @@ package dashboard
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -93,17 +92,8 @@ type list struct {
 	Trouble string // an error message that is shown instead of the list
 }
 
-// listStates holds the value and label of each status by which a list can be filtered.
-var listStates = [][2]string{
-	{"", "All"},
-	{jobfilter.Waiting, "Waiting"},
-	{jobfilter.Running, "Running"},
-	{jobfilter.Retrying, "Retrying"},
-	{jobfilter.Scheduled, "Scheduled"},
-	{jobfilter.Done, "Done"},
-	{jobfilter.Dead, "Dead"},
-	{jobfilter.Cancelled, "Cancelled"},
-}
+// listStates holds the states by which a list can be filtered. The empty one selects all jobs.
+var listStates = []string{"", jobfilter.Waiting, jobfilter.Running, jobfilter.Retrying, jobfilter.Scheduled, jobfilter.Done, jobfilter.Dead, jobfilter.Cancelled}
 
 func (d *Dashboard) messages(v *visit, f holdups.Facts) (answer, error) {
 	if id, err := uuid.Parse(strings.TrimSpace(v.r.FormValue("q"))); err == nil {
@@ -136,7 +126,7 @@ func (d *Dashboard) list(v *visit, f holdups.Facts, limit int) (l list, err erro
 	found, err := d.found.get(v.ctx(), fmt.Sprintf("%d %t %s", limit, s.Previews, l.Form.With("upto", s.Cursor)), func(ctx context.Context) (message.Found, error) {
 		return message.Find(ctx, d.db, s)
 	})
-	if m, ok := errors.AsType[*mistake](asMistake(err)); ok {
+	if m := explain(err); m != nil {
 		return l, m
 	} else if err != nil {
 		d.log.WarnContext(v.ctx(), "listing messages failed", "error", err)

@@ -2,15 +2,11 @@ package dashboard
 
 import (
 	"cmp"
-	"errors"
-	"net/http"
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
-	"github.com/jetboxhq/jetbox/internal/admin/operator"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -94,12 +90,3 @@ func newQueue(f holdups.Facts, total activityRow, has func(string) bool) queue {
 // HasTotals reports whether the queue's row shows totals. Each total links to a list of jobs, so a queue without a filter
 // shows none.
 func (q queue) HasTotals() bool { return q.filter != nil }
-
-// pauseSubject pauses the subject in the request's form for the given length of time. If length is zero, it resumes the subject.
-func (d *Dashboard) pauseSubject(v *visit, length time.Duration) error {
-	err := operator.PauseSubject(v.ctx(), d.db, v.who.Name, strings.TrimSpace(v.r.PostFormValue("subject")), v.r.PostFormValue("key"), length)
-	if errors.Is(err, operator.ErrNotPaused) {
-		return &mistake{http.StatusConflict, "Nothing was changed, because this pause has already ended."}
-	}
-	return asMistake(err)
-}

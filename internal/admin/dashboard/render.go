@@ -56,7 +56,8 @@ var pages = template.Must(template.New("").Funcs(template.FuncMap{
 	"rate":    words.Rate,
 	// The counts of dead letters and of a subject's messages have the same cap.
 	"counted": func(n int64) string { return words.Capped(n, holdups.DeadCap) },
-	"states":  func() [][2]string { return listStates },
+	"states":  func() []string { return listStates },
+	"title":   title,
 	"keys":    func(m map[string]int) []string { return slices.Sorted(maps.Keys(m)) },
 	"age":     words.Age,
 	"ago":     words.Ago,

@@ -14,7 +14,9 @@ import (
 	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/admin/api"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/admin/message"
 	"github.com/jetboxhq/jetbox/internal/admin/operator"
+	"github.com/jetboxhq/jetbox/internal/jobfilter"
 )
 
 // visit is one request from a browser.
@@ -102,6 +104,8 @@ var mistakes = map[error]*mistake{
 	inbox.ErrForgotten:            {http.StatusConflict, "The job is older than the inbox retention, so no worker will run it."},
 	holdups.ErrStarting:           {http.StatusServiceUnavailable, "The first check of Postgres and NATS has not finished yet."},
 	operator.ErrGone:              {http.StatusConflict, "The job is no longer in the outbox, so it can only be retried at its original time."},
+	operator.ErrNotPaused:         {http.StatusConflict, "Nothing was changed, because this pause has already ended."},
+	message.ErrPayloadsForbidden:  {http.StatusForbidden, sentence(message.ErrPayloadsForbidden.Error())},
 	operator.ErrNoRepeat:          {http.StatusNotFound, "This schedule does not exist, or has been removed."},
 	operator.ErrFromFile:          {http.StatusConflict, "The schedule is defined in jetbox.yaml: remove it there, or pause it."},
 	jetstream.ErrConsumerNotFound: {http.StatusNotFound, "There is no such consumer."},
@@ -131,6 +135,9 @@ func explain(err error) *mistake {
 	if e, ok := errors.AsType[*holdups.BlockedError](err); ok {
 		return &mistake{http.StatusServiceUnavailable, e.Error() + "."}
 	}
+	if errors.Is(err, jobfilter.ErrInvalid) {
+		return &mistake{http.StatusBadRequest, sentence(err.Error())}
+	}
 	if errors.Is(err, operator.ErrForeign) {
 		return &mistake{http.StatusConflict, sentence(err.Error())}
 	}
@@ -144,7 +151,8 @@ func (m *mistake) Error() string { return m.text }
 
 var errIncomplete = &mistake{http.StatusBadRequest, "The URL of this page is incomplete or invalid."}
 
-func sentence(text string) string { return strings.ToUpper(text[:1]) + text[1:] + "." }
+func title(text string) string    { return strings.ToUpper(text[:1]) + text[1:] }
+func sentence(text string) string { return title(text) + "." }
 
 func missing(*visit) (answer, error) {
 	return answer{}, &mistake{http.StatusNotFound, "There is no such page."}

@@ -97,7 +97,7 @@ func comeTooLate(t *testing.T, i *installation, b *browser) {
 		t.Fatalf("discard = %d", got.code)
 	}
 	run(b, chromedp.Click(chromedp.CSS(":popover-open .main")))
-	b.see("Nothing was changed: anonymous discarded it ")
+	b.see("Nothing was changed: the job is not a dead letter.")
 	b.click("Back to the job")
 	b.see("Discarded")
 }
