@@ -118,13 +118,8 @@ func (c doctorCommand) servers(ctx context.Context, w console, s *settings) (fou
 // unreachableNATS is the finding about a NATS server that could not be examined.
 func unreachableNATS(err error) doctor.Finding {
 	switch {
-	case errors.Is(err, locate.ErrPaused):
-		return doctor.Finding{Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was stopped while the relay was paused", Fix: "run jetbox resume relay"}
 	case errors.Is(err, locate.ErrNoLeader):
-		return doctor.Finding{
-			Level: doctor.Warning, Check: "nats", Found: "the embedded NATS server was not checked, because no jetbox process is currently the leader",
-			Fix: "start jetbox up, or the Go program that embeds jetbox",
-		}
+		return doctor.Finding{Level: doctor.Warning, Check: "nats", Found: "NATS was not checked, because " + err.Error(), Fix: "follow the advice in the finding"}
 	case errors.Is(err, locate.ErrLeader):
 		return mistake("nats", err, "start jetbox up if it has stopped; if it runs on another machine, start it with --advertise")
 	case errors.Is(err, locate.ErrOverridden):

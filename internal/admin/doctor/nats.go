@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox"
+	"github.com/jetboxhq/jetbox/internal/streamplan"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -131,7 +132,7 @@ func (f *findings) consumer(ctx context.Context, js jetstream.JetStream, cfg Con
 	case errors.Is(err, inbox.ErrConsumer):
 		f.note(true, Error, "consumer", err.Error(), remove)
 	case errors.Is(err, jetstream.ErrStreamNotFound):
-		makes := names(cfg.Streams)
+		makes := streamplan.Names(cfg.Streams)
 		f.note(!slices.Contains(makes, cfg.Stream), Error, "worker_stream", "there is no stream "+cfg.Stream+", so the worker will wait indefinitely: the relay creates only "+strings.Join(makes, ", "),
 			"fix worker.stream in jetbox.yaml, or declare the stream for the relay")
 	case err != nil:
@@ -142,13 +143,6 @@ func (f *findings) consumer(ctx context.Context, js jetstream.JetStream, cfg Con
 			"raise the server's limits or the stream's consumer_limits, then run "+remove)
 	}
 	return nil
-}
-
-func names(list []jetstream.StreamConfig) (names []string) {
-	for _, s := range list {
-		names = append(names, s.Name)
-	}
-	return names
 }
 
 // limits reports limits of the NATS account that are lower than the configuration needs.

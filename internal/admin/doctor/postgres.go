@@ -50,14 +50,9 @@ func Postgres(ctx context.Context, conn *pgx.Conn, cfg Config, schema bool) ([]F
 	looks := serverLooks
 	if schema {
 		looks = slices.Concat(looks, schemaLooks)
-	}
-	if schema && len(cfg.Steps) > 0 {
-		looks = append(looks, stepsLook)
-	}
-	if schema && len(cfg.Functions) > 0 {
-		looks = append(looks, functionsLook)
-	}
-	if schema {
+		if len(cfg.Functions)+len(cfg.Steps) > 0 {
+			looks = append(looks, stepsLook, functionsLook)
+		}
 		if err := found.foreign(ctx, conn); err != nil {
 			return found, err
 		}
