@@ -160,14 +160,11 @@ const rescheduleSQL = `SELECT jetbox.reschedule($1, $2)`
 // Reschedule moves a scheduled message to runAt as part of tx. The message keeps its ID. Like [CancelScheduled],
 // Reschedule returns [ErrNotScheduled] if the message is not scheduled, or has already been enqueued.
 func Reschedule(ctx context.Context, tx pgx.Tx, id uuid.UUID, runAt time.Time) error {
-	var moved bool
-	if err := tx.QueryRow(ctx, rescheduleSQL, id, runAt).Scan(&moved); err != nil {
-		return fmt.Errorf("jetbox: reschedule a message: %w", err)
-	}
-	if !moved {
+	moved, err := database.Value[bool](ctx, tx, "jetbox: reschedule a message", rescheduleSQL, id, runAt)
+	if err == nil && !moved {
 		return ErrNotScheduled
 	}
-	return nil
+	return err
 }
 
 const afterSQL = `SELECT jetbox.after($1, $2, $3::text::json, $4, $5::text::json, $6)`
@@ -201,9 +198,5 @@ func EnqueueBatch(ctx context.Context, tx pgx.Tx, last Message, members ...Messa
 	}
 	from, values := cause.Of(ctx), c.First()
 	subject, key, headers, payload := values[1], values[2], values[3], values[4]
-	err = tx.QueryRow(ctx, afterSQL, ids, subject, payload, key, headers, pgtype.UUID{Bytes: from, Valid: from != uuid.Nil}).Scan(&id)
-	if err != nil {
-		return id, fmt.Errorf("jetbox: enqueue batch: last message: %w", err)
-	}
-	return id, nil
+	return database.Value[uuid.UUID](ctx, tx, "jetbox: enqueue batch: last message", afterSQL, ids, subject, payload, key, headers, pgtype.UUID{Bytes: from, Valid: from != uuid.Nil})
 }

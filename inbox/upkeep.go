@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
+	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/progress"
 	"github.com/jetboxhq/jetbox/internal/wait"
@@ -45,11 +46,8 @@ func (w *queueWorker) lookUp(ctx context.Context) error {
 		return err
 	}
 	db := w.postgres.Pool
-	err := database.Transact(ctx, db, func(tx pgx.Tx) error {
-		var b pgx.Batch
-		store.Store{Consumer: w.cfg.Consumer}.Load(&b, nil) // checks that the function exists and that this role may call it
-		return tx.SendBatch(ctx, &b).Close()
-	})
+	// Loading no messages checks that the function exists and that this role may call it.
+	err := transact.Pipeline(ctx, db, func(b *pgx.Batch) { store.Store{Consumer: w.cfg.Consumer}.Load(b, nil) })
 	if err != nil {
 		return fmt.Errorf("check access to the inbox: %w", err)
 	}

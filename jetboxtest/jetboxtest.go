@@ -108,9 +108,7 @@ func Run(t testing.TB, db DB, opts Options, handlers ...inbox.Handler) []Result 
 	}
 	db = native(t, db)
 	ctx, consumers := t.Context(), []string{cmp.Or(opts.Worker.Consumer, "worker"), deadletter.Relay}
-	check(t, pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "create inbox partitions", database.RenewInboxSQL)
-	}))
+	check(t, exec(ctx, db, "create inbox partitions", database.RenewInboxSQL))
 	var results []Result
 	advanced := map[string]bool{} // the subjects whose scheduled messages have run
 	for len(results) < maxMessages {

@@ -160,8 +160,5 @@ FROM pg_catalog.pg_roles r, pg_catalog.pg_database d WHERE r.rolname = session_u
 
 // ConnectionLimit returns how many connections Postgres allows the user of db.
 func ConnectionLimit(ctx context.Context, db DB) (limit int, err error) {
-	if err := db.QueryRow(ctx, connectionLimitSQL).Scan(&limit); err != nil {
-		return 0, fmt.Errorf("read the connection limit: %w", err)
-	}
-	return limit, nil
+	return Value[int](ctx, db, "read the connection limit", connectionLimitSQL)
 }

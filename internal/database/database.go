@@ -46,6 +46,14 @@ func Exec(ctx context.Context, db DB, step, sql string, args ...any) error {
 	return nil
 }
 
+// Value returns the single value that a query selects. Its error begins with step.
+func Value[T any](ctx context.Context, db DB, step, sql string, args ...any) (v T, err error) {
+	if err := db.QueryRow(ctx, sql, args...).Scan(&v); err != nil {
+		return v, fmt.Errorf("%s: %w", step, err)
+	}
+	return v, nil
+}
+
 // Collect returns the rows of a query. T has a field for each column. Its error begins with step.
 func Collect[T any](ctx context.Context, db Querier, step, sql string, args ...any) ([]T, error) {
 	rows, _ := db.Query(ctx, sql, args...) // its error comes from the rows again
@@ -92,10 +100,7 @@ const clockSQL = `SELECT clock_timestamp()`
 
 // Clock is the database's time, by which rows are written.
 func Clock(ctx context.Context, db DB) (now time.Time, err error) {
-	if err := db.QueryRow(ctx, clockSQL).Scan(&now); err != nil {
-		return now, fmt.Errorf("database: read the clock: %w", err)
-	}
-	return now, nil
+	return Value[time.Time](ctx, db, "database: read the clock", clockSQL)
 }
 
 // Ping checks that the server answers. Unlike conn.Ping, it runs no statement and starts no transaction.

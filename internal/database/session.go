@@ -135,6 +135,11 @@ func Transact(ctx context.Context, db DB, do func(pgx.Tx) error) error {
 	return err
 }
 
+// ExecTx is like Exec, but runs the statement with Transact.
+func ExecTx(ctx context.Context, db DB, step, sql string, args ...any) error {
+	return Transact(ctx, db, func(tx pgx.Tx) error { return Exec(ctx, tx, step, sql, args...) })
+}
+
 // beginSQL is one round trip: pgx sends statements without arguments together. It also overrides the application's timeouts for
 // transactions if they are shorter than five seconds.
 var beginSQL = `BEGIN ISOLATION LEVEL READ COMMITTED; ` + OursSQL + `;

@@ -7,8 +7,6 @@ import (
 	"math/bits"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
@@ -45,7 +43,5 @@ func Record(ctx context.Context, db database.DB, counts []*Counts) error {
 	if err != nil {
 		return err
 	}
-	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "record the history", `SELECT jetbox.record_history($1::text::jsonb)`, string(text))
-	})
+	return database.ExecTx(ctx, db, "record the history", `SELECT jetbox.record_history($1::text::jsonb)`, string(text))
 }

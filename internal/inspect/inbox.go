@@ -148,12 +148,9 @@ const oldestSQL = `SELECT min(w) FROM jetbox.inbox_weeks() AS w`
 // Oldest returns the lowest UUIDv7 that the inbox's partitions cover, or uuid.Nil if there are no weekly partitions. Workers
 // reject messages with lower IDs, because they cannot tell whether those messages have already been processed.
 func Oldest(ctx context.Context, db database.DB) (uuid.UUID, error) {
-	var week *time.Time
-	if err := db.QueryRow(ctx, oldestSQL).Scan(&week); err != nil {
-		return uuid.Nil, fmt.Errorf("inbox: find the oldest partition: %w", err)
-	}
-	if week == nil {
-		return uuid.Nil, nil
+	week, err := database.Value[*time.Time](ctx, db, "inbox: find the oldest partition", oldestSQL)
+	if err != nil || week == nil {
+		return uuid.Nil, err
 	}
 	return uuidv7.At(*week, uuid.Nil), nil
 }

@@ -30,10 +30,7 @@ const lastBatchesSQL = `SELECT coalesce(json_object_agg(stream, coalesce(seq, 0)
 
 // LastBatches returns the number of the newest batch of each stream. Pass the result to ReadSent to read only later batches.
 func LastBatches(ctx context.Context, db database.DB) (place Place, err error) {
-	if err := db.QueryRow(ctx, lastBatchesSQL).Scan(&place); err != nil {
-		return nil, fmt.Errorf("outbox: read the latest batches: %w", err)
-	}
-	return place, nil
+	return database.Value[Place](ctx, db, "outbox: read the latest batches", lastBatchesSQL)
 }
 
 // sentAtMost limits the messages that ReadSent returns for one stream. One ledger row covers fewer messages than that.

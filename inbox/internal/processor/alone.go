@@ -105,9 +105,7 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 // noteAttempt records an attempt before it starts.
 func (p *Processor) noteAttempt(ctx context.Context, d *delivery.Delivery) error {
 	err := p.Postgres.Insist(p.Open, func() error {
-		err := database.Transact(ctx, p.Postgres.Pool, func(tx pgx.Tx) error {
-			return p.Inbox.RecordStart(ctx, tx, d)
-		})
+		err := p.Inbox.RecordStart(ctx, p.Postgres.Pool, d)
 		if err == nil && d.HasTurn() && d.Head == nil {
 			err = successors.Part(ctx, p.Postgres.Pool, d)
 		}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/jackc/pgx/v5"
 
 	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/deadletter"
@@ -42,9 +41,7 @@ func (l *List) Count(ctx context.Context) {
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, countedFor)
-		err := database.Transact(limited, l.Pool, func(tx pgx.Tx) error {
-			return database.Exec(limited, tx, "record the number of running messages", countSQL, worker, bySubject, countedFor)
-		})
+		err := database.ExecTx(limited, l.Pool, "record the number of running messages", countSQL, worker, bySubject, countedFor)
 		cancel()
 		if err != nil && ctx.Err() == nil {
 			l.Log.LogAttrs(ctx, slog.LevelDebug, "could not count the running messages, will retry", slog.Any("error", err))

@@ -32,7 +32,7 @@ func (s Store) RecordStart(ctx context.Context, db database.DB, d *delivery.Deli
 	if d.IsSuspect() {
 		text = deadletter.Unfinished
 	}
-	return database.Exec(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{text}, []*time.Duration{nil},
+	return database.ExecTx(ctx, db, "record the attempt", attemptsSQL, s.Consumer, ids, []int{d.Attempt}, []string{text}, []*time.Duration{nil},
 		[]string{""}, []string{deadletter.Text(d.Subject())}, []bool{false}, []string{""})
 }
 

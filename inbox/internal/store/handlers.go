@@ -74,7 +74,5 @@ const withdrawSQL = `SELECT jetbox.withdraw_queue($1::text::uuid)`
 
 // Withdraw records that the worker has stopped taking messages.
 func (d *Declaration) Withdraw(ctx context.Context, db database.DB) error {
-	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "withdraw the worker's handlers", withdrawSQL, d.Worker.String())
-	})
+	return database.ExecTx(ctx, db, "withdraw the worker's handlers", withdrawSQL, d.Worker.String())
 }

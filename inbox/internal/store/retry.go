@@ -139,7 +139,5 @@ func (s Store) Wake(ctx context.Context, db database.DB, subject string, most in
 
 // Probe makes a random sample of a subject's deferred messages due. Judge.Probes explains the last two arguments.
 func (s Store) Probe(ctx context.Context, db database.DB, subject string, n int, requested bool) error {
-	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "retry deferred messages of "+subject, `SELECT jetbox.probe($1, $2, $3, $4)`, s.Consumer, streams.Pattern([]string{subject}), n, requested)
-	})
+	return database.ExecTx(ctx, db, "retry deferred messages of "+subject, `SELECT jetbox.probe($1, $2, $3, $4)`, s.Consumer, streams.Pattern([]string{subject}), n, requested)
 }

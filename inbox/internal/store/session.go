@@ -82,16 +82,12 @@ const noteSuspectsSQL = `SELECT jetbox.note_suspects($1::text::uuid, $2, $3)`
 // NoteSuspects records which messages become suspects if this worker crashes: the unfinished messages that were
 // enqueued before the given time.
 func (s *Session) NoteSuspects(ctx context.Context, until time.Time) error {
-	return database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "record the progress of crash recovery", noteSuspectsSQL, s.Worker.String(), s.Server, until)
-	})
+	return database.ExecTx(ctx, s.DB, "record the progress of crash recovery", noteSuspectsSQL, s.Worker.String(), s.Server, until)
 }
 
 const closeSessionSQL = `SELECT jetbox.close_session($1::text::uuid, $2, $3)`
 
 // Close removes the session. If lost is true, the worker has lost its connection to the server.
 func (s *Session) Close(ctx context.Context, lost bool) error {
-	return database.Transact(ctx, s.DB, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "close the worker's session", closeSessionSQL, s.Worker.String(), s.Server, lost)
-	})
+	return database.ExecTx(ctx, s.DB, "close the worker's session", closeSessionSQL, s.Worker.String(), s.Server, lost)
 }

@@ -76,11 +76,9 @@ func (s *Successors) TakeAlong(ctx context.Context, tx pgx.Tx, ds []*delivery.De
 	if len(asked) == 0 || most <= 0 {
 		return nil, nil, nil
 	}
-	// CollectRows returns the query's error.
-	rows, _ := tx.Query(ctx, takeAlongSQL, delivery.IDs(asked), singly, s.Stream, streams.Pattern(s.FilterSubjects), most, quick, s.Inbox.Consumer)
-	found, err := pgx.CollectRows(rows, pgx.RowToStructByName[successor])
+	found, err := database.Collect[successor](ctx, tx, "prefetch successors", takeAlongSQL, delivery.IDs(asked), singly, s.Stream, streams.Pattern(s.FilterSubjects), most, quick, s.Inbox.Consumer)
 	if err != nil {
-		return nil, nil, fmt.Errorf("prefetch successors: %w", err)
+		return nil, nil, err
 	}
 	s.leaders.learn(s.BatchSize, len(asked), len(found), most)
 	if len(found) == 0 {
@@ -179,7 +177,5 @@ const partRunSQL = `SELECT jetbox.part_run($1, 100)`
 // Part disables prefetching for the messages that are waiting behind d, so that each gets its own turn. It is used when
 // one of d's successors may have crashed a worker.
 func Part(ctx context.Context, db database.DB, d *delivery.Delivery) error {
-	return database.Transact(ctx, db, func(tx pgx.Tx) error {
-		return database.Exec(ctx, tx, "disable prefetching for the message's successors", partRunSQL, delivery.IDs([]*delivery.Delivery{d}))
-	})
+	return database.ExecTx(ctx, db, "disable prefetching for the message's successors", partRunSQL, delivery.IDs([]*delivery.Delivery{d}))
 }
