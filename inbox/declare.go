@@ -9,7 +9,6 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/jetboxhq/jetbox/inbox/internal/broker"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
@@ -49,17 +48,12 @@ func (p queuePlan) declaration(d store.Declaration) *store.Declaration {
 	return &d
 }
 
-// declare stores or renews the queue's declaration.
-func (w *queueWorker) declare(ctx context.Context) (broker.Declared, error) {
-	return w.declaration.Declare(ctx, w.postgres.Pool)
-}
-
 // declareWithoutStream stores the declaration of a queue whose stream does not exist yet. The leader then defers the queue's messages
 // until a relay that declares the stream takes over.
 func (w *queueWorker) declareWithoutStream(ctx context.Context) error {
 	w.declaration.Streamless = true
 	defer func() { w.declaration.Streamless = false }()
-	_, err := w.declare(ctx)
+	_, err := w.declaration.Declare(ctx, w.postgres.Pool)
 	return err
 }
 

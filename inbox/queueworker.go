@@ -81,7 +81,7 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 	w.broker = broker.New(broker.Config{
 		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, DefaultConsumer: declaration.Program, FilterSubjects: cfg.FilterSubjects,
 		AckWait: cfg.AckWait, Capacity: capacity, MaxCapacity: maxCapacity, OwnStream: cfg.OwnStream, Metrics: m, Log: log,
-		Handled: declaration.Handled, Declare: w.declare, Registry: store.Consumers{DB: db, Stream: cfg.Stream},
+		DB: db, Declare: func(ctx context.Context) (broker.Declared, error) { return declaration.Declare(ctx, db) },
 		Crowd: func(crowded bool) {
 			for _, h := range w.admission.Handlers {
 				h.Judge.SetSaturated(crowded)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jetboxhq/jetbox/inbox/internal/layout"
 	"github.com/jetboxhq/jetbox/inbox/internal/metrics"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -34,7 +35,6 @@ type Config struct {
 	Stream         string
 	Consumer       string
 	FilterSubjects []string // the subjects that this worker asks for; the consumer's subjects also depend on the other workers
-	Handled        []string // the subjects of this queue's handlers
 	AckWait        time.Duration
 	Capacity       int // the normal limit on messages in flight
 	MaxCapacity    int // a higher limit on messages in flight, which applies while the worker is processing them quickly
@@ -48,9 +48,9 @@ type Config struct {
 	// Declare stores this worker's declaration, and returns the declarations of all workers.
 	Declare func(context.Context) (Declared, error)
 
-	Registry Registry
-	Metrics  *metrics.Metrics
-	Log      *slog.Logger
+	DB      database.DB
+	Metrics *metrics.Metrics
+	Log     *slog.Logger
 	// Crowd is called with true while the number of messages that are waiting for a retry is so high that NATS may soon
 	// stop delivering new messages.
 	Crowd func(bool)
@@ -66,26 +66,3 @@ type Declared struct {
 
 // DefaultAckWait is the AckWait of a worker that does not configure one.
 const DefaultAckWait = 30 * time.Second
-
-// Registry records in the database which durable consumers have workers.
-type Registry interface {
-	// Owner returns the identity of the database.
-	Owner(ctx context.Context) (streams.Owner, error)
-	// ReadCopy finds out whether the database is a copy of another one.
-	ReadCopy(ctx context.Context, o streams.Owner, nc *nats.Conn) (streams.Copy, error)
-	// Former returns the consumers of each stream that has been removed from jetbox.yaml.
-	Former(ctx context.Context) (map[string][]string, error)
-	// Unseen returns how long ago a worker last registered for a consumer, or nil if none ever has.
-	Unseen(ctx context.Context, consumer string) (*time.Duration, error)
-	// TakeOver records that a consumer is new, and that it receives the messages whose stream sequence is greater than
-	// the argument floor. Other workers may still be processing some of these messages.
-	TakeOver(ctx context.Context, consumer string, floor uint64) error
-	// Lock tries to take the lock on the stream's consumers, and reports whether it has succeeded.
-	Lock(ctx context.Context, holder uuid.UUID) (bool, error)
-	// Unlock releases that lock.
-	Unlock(ctx context.Context, holder uuid.UUID) error
-	// IsEmbedded reports whether the database is served by an embedded NATS server.
-	IsEmbedded(ctx context.Context) (bool, error)
-	// IsPaused reports whether all subjects of a consumer are covered by pauses of queues.
-	IsPaused(ctx context.Context, consumer string) (bool, error)
-}

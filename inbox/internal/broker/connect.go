@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/layout"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
@@ -64,7 +65,8 @@ func (b *Broker) join(ctx context.Context, js jetstream.JetStream) (consumer jet
 		return nil, p, err
 	}
 	if info := consumer.CachedInfo(); info.TimeStamp.Sub(info.Created) <= time.Minute {
-		err = b.cfg.Registry.TakeOver(ctx, b.cfg.Consumer, info.AckFloor.Stream)
+		// Other workers may still be processing some of the messages that follow the ack floor.
+		err = database.ExecTx(ctx, b.cfg.DB, "record the new consumer", `SELECT jetbox.take_over($1, $2, $3)`, b.cfg.Stream, b.cfg.Consumer, int64(info.AckFloor.Stream))
 	}
 	return consumer, p, err
 }

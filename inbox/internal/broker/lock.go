@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -22,7 +23,15 @@ func (b *Broker) tryLock(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	holder := uuid.New()
-	err := wait.Until(ctx, time.Second/2, func() (bool, error) { return b.cfg.Registry.Lock(ctx, holder) })
+	err := wait.Until(ctx, time.Second/2, func() (bool, error) {
+		// The statement commits without another round trip, so a frozen worker cannot block the others. The ID is sent as text,
+		// because pgx would cache a slow encoding for uuid.UUID.
+		locked, err := database.Value[bool](ctx, b.cfg.DB, "lock the stream's consumers", `SELECT jetbox.lock_consumers($1, $2)`, b.cfg.Stream, holder.String())
+		if database.Code(err) == "40001" { // under a stricter isolation level, a conflict is a serialization failure
+			return false, nil
+		}
+		return locked, err
+	})
 	if errors.Is(err, wait.ErrLate) {
 		return nil
 	}
@@ -39,7 +48,7 @@ func (b *Broker) unlock(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	if err := b.cfg.Registry.Unlock(ctx, b.lock); err != nil {
+	if err := database.Exec(ctx, b.cfg.DB, "unlock the stream's consumers", `SELECT jetbox.unlock_consumers($1)`, b.lock.String()); err != nil {
 		b.cfg.Log.LogAttrs(ctx, slog.LevelDebug, "could not release the lock on the stream's consumers, so it will expire instead", slog.Any("error", err))
 	}
 	b.lock = uuid.Nil

@@ -52,12 +52,12 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 
 // mayReplace returns the error in refusal unless the other consumer was created by a worker of this database.
 func (b *Broker) mayReplace(ctx context.Context, other *jetstream.ConsumerInfo, refusal error) error {
-	unseen, err := b.cfg.Registry.Unseen(ctx, other.Name)
+	registered, err := b.isRegistered(ctx, other.Name)
 	switch {
 	case err != nil:
 		return fmt.Errorf("consumer: %w", err)
 	case other.Config.Metadata[streams.MadeBy] == "worker" && b.owner.Marked(other.Config.Metadata): // a restore may have undone its registration
-	case unseen == nil || !madeByJetbox(other.Config) || b.owner.Other(other.Config.Metadata) != "": // a custom program can register as a worker too, so check who created the consumer
+	case !registered || !madeByJetbox(other.Config) || b.owner.Other(other.Config.Metadata) != "": // a custom program can register as a worker too, so check who created the consumer
 		return refusal
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -17,9 +18,8 @@ import (
 func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	var err error
-	if b.owner, err = b.cfg.Registry.Owner(ctx); err != nil {
-		return fmt.Errorf("consumer: %w", err)
+	if err := b.cfg.DB.QueryRow(ctx, `SELECT installation, place FROM jetbox.owner()`).Scan(&b.owner.Installation, &b.owner.Place); err != nil {
+		return fmt.Errorf("consumer: read the database's identity: %w", err)
 	}
 	info, err := streams.CheckConsumer(ctx, js, b.cfg.Stream, b.cfg.Consumer)
 	if err != nil {
@@ -42,7 +42,7 @@ func (b *Broker) claim(ctx context.Context, js jetstream.JetStream) error {
 // checkCopy returns an error if this database is a copy and the worker may be connected to the NATS of its original. info is nil if
 // the consumer does not exist. The worker keeps retrying, as the copy's relay does.
 func (b *Broker) checkCopy(ctx context.Context, js jetstream.JetStream, info *jetstream.ConsumerInfo) error {
-	c, err := b.cfg.Registry.ReadCopy(ctx, b.owner, js.Conn())
+	c, err := b.owner.ReadCopy(ctx, b.cfg.DB, js.Conn())
 	if err != nil || c.Original == "" {
 		return err
 	}
@@ -83,7 +83,7 @@ func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error 
 	if !b.cfg.OwnStream {
 		return nil
 	}
-	if unseen, err := b.cfg.Registry.Unseen(ctx, b.cfg.Consumer); err != nil || unseen != nil {
+	if registered, err := b.isRegistered(ctx, b.cfg.Consumer); err != nil || registered {
 		return err
 	}
 	asking, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -103,4 +103,9 @@ func (b *Broker) checkStream(ctx context.Context, js jetstream.JetStream) error 
 		"Configure the stream of this worker's own database. If you do want the other database's messages, set worker.stream to %s "+
 		"and do not list it under streams",
 		streams.ErrConsumer, b.cfg.Stream, other, b.cfg.Stream)
+}
+
+// isRegistered reports whether a worker of this database has ever registered for consumer.
+func (b *Broker) isRegistered(ctx context.Context, consumer string) (bool, error) {
+	return database.Value[bool](ctx, b.cfg.DB, "check when consumer "+consumer+" last had a worker", `SELECT jetbox.unseen($1, $2) IS NOT NULL`, b.cfg.Stream, consumer)
 }

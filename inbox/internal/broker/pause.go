@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
@@ -20,11 +21,11 @@ import (
 func (b *Broker) readPause(ctx context.Context, js jetstream.JetStream, info *jetstream.ConsumerInfo) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	paused, err := b.cfg.Registry.IsPaused(ctx, b.cfg.Consumer)
+	paused, err := b.cfg.isPaused(ctx)
 	if err != nil || paused || !info.Paused {
 		return paused, err
 	}
-	if embedded, err := b.cfg.Registry.IsEmbedded(ctx); err != nil || !embedded {
+	if embedded, err := database.Value[bool](ctx, b.cfg.DB, "check whether NATS is embedded", `SELECT jetbox.nats_is_embedded()`); err != nil || !embedded {
 		return false, err
 	}
 	if _, err := js.ResumeConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil {
@@ -40,10 +41,15 @@ func (c *Connection) followPause(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	paused, err := c.cfg.Registry.IsPaused(ctx, c.cfg.Consumer)
+	paused, err := c.cfg.isPaused(ctx)
 	if err != nil {
 		c.cfg.Log.LogAttrs(ctx, slog.LevelDebug, "could not check whether the queue is paused, will retry", slog.Any("error", err))
 	} else if was := c.paused.Swap(paused); paused && !was {
 		wait.Signal(c.enough)
 	}
+}
+
+// isPaused reports whether all subjects of the consumer are covered by pauses of queues.
+func (c Config) isPaused(ctx context.Context) (bool, error) {
+	return database.Value[bool](ctx, c.DB, "check whether the queue is paused", `SELECT jetbox.queue_paused_until($1, $2) IS NOT NULL`, c.Stream, c.Consumer)
 }

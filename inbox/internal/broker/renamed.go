@@ -6,6 +6,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/streams"
 )
 
@@ -18,7 +19,8 @@ import (
 func (c Config) renamedStream(ctx context.Context, js jetstream.JetStream) *jetstream.StreamInfo {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	if former, err := c.Registry.Former(ctx); err != nil || former[c.Stream] == nil {
+	removed, err := database.Value[bool](ctx, c.DB, "check whether the stream was removed", `SELECT $1 IN (SELECT stream FROM jetbox.former_consumers())`, c.Stream)
+	if err != nil || !removed {
 		return nil
 	}
 	s, err := js.Stream(ctx, c.Stream)
