@@ -7,7 +7,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/processor"
@@ -30,7 +29,7 @@ func (c WorkerConfig) Process(ctx context.Context, db interface {
 	}
 	var waited time.Duration // the sum of the delays that a worker would have waited
 	for runs := 1; ; runs++ {
-		d := delivery.From(local{m: m}, &jetstream.MsgMetadata{Consumer: c.Consumer, NumDelivered: 1, Timestamp: time.Now()})
+		d := delivery.Local(m, c.Consumer)
 		(&delivery.Admission{Handlers: c.ready(handlers, c.Logger)}).Admit(d) // with new circuit breakers, which are closed
 		err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 			return processor.RunIn(ctx, tx, store.Store{Consumer: c.Consumer}, d, waited)

@@ -9,9 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/jetboxhq/jetbox/inbox/internal/call"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
@@ -47,43 +45,28 @@ type Outcome struct {
 func Try(ctx context.Context, tx pgx.Tx, consumer string, h Handler, m *nats.Msg, attempt int) (Outcome, error) {
 	cfg := WorkerConfig{}.withDefaults(nil)
 	spec := cfg.ready([]Handler{h}, cfg.Logger)[0]
-	if spec.LookUp != nil {
-		var err error
-		if spec.Call, err = spec.LookUp(ctx, tx); err != nil {
-			return Outcome{}, fmt.Errorf("inbox: try: %w", err)
-		}
-	}
-	d := delivery.From(local{m: m}, &jetstream.MsgMetadata{Consumer: consumer, NumDelivered: 1, Timestamp: time.Now()})
-	(&delivery.Admission{Handlers: []*delivery.Handler{spec}}).Admit(d)
-	d.Attempt, d.Noted = attempt, true // the test decides, not the database
-	o, err := try(ctx, tx, d, store.Store{Consumer: consumer})
-	if err != nil {
+	if err := spec.Resolve(ctx, tx); err != nil {
 		return Outcome{}, fmt.Errorf("inbox: try: %w", err)
 	}
-	return o, nil
-}
-
-func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store) (Outcome, error) {
+	d := delivery.Local(m, consumer)
+	(&delivery.Admission{Handlers: []*delivery.Handler{spec}}).Admit(d)
+	d.Attempt, d.Noted = attempt, true // the test decides, not the database
+	inbox, ds := store.Store{Consumer: consumer}, []*delivery.Delivery{d}
 	var b pgx.Batch
-	inbox.Load(&b, []*delivery.Delivery{d})
+	inbox.Load(&b, ds)
 	b.Queue(store.SavepointSQL)
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
-		return Outcome{}, fmt.Errorf("check the inbox: %w", err)
+		return Outcome{}, fmt.Errorf("inbox: try: check the inbox: %w", err)
 	}
-	var calls call.Calls
-	t := transact.BeginIn(tx, &calls)
-	if d.RunsOutside() {
-		calls.RunOutside(ctx, context.Background(), d)
-	}
-	if err := t.Run(ctx, t.Triage([]*delivery.Delivery{d}), nil); err != nil {
-		return Outcome{}, err
+	if err := transact.RunIn(ctx, tx, d); err != nil {
+		return Outcome{}, fmt.Errorf("inbox: try: %w", err)
 	}
 	var done, awaited []*delivery.Delivery
 	switch d.Conclude(); d.Outcome.Kind {
 	case delivery.Succeeded, delivery.Declined:
-		done = t.Finished
+		done = ds
 	case delivery.Awaiting:
-		awaited = t.Finished
+		awaited = ds
 	default: // there is nothing to record
 	}
 	var last pgx.Batch
@@ -91,7 +74,7 @@ func try(ctx context.Context, tx pgx.Tx, d *delivery.Delivery, inbox store.Store
 	inbox.Await(&last, awaited)
 	inbox.TakeSteps(&last, done, nil, nil)
 	if err := tx.SendBatch(ctx, &last).Close(); err != nil {
-		return Outcome{}, fmt.Errorf("record the outcome: %w", err)
+		return Outcome{}, fmt.Errorf("inbox: try: record the outcome: %w", err)
 	}
 	return outcomeOf(d), nil
 }
@@ -122,13 +105,3 @@ func outcomeOf(d *delivery.Delivery) Outcome {
 	}
 	return o
 }
-
-// local is a message that no broker has delivered.
-type local struct {
-	jetstream.Msg
-	m *nats.Msg
-}
-
-func (l local) Subject() string      { return l.m.Subject }
-func (l local) Data() []byte         { return l.m.Data }
-func (l local) Headers() nats.Header { return l.m.Header }

@@ -56,11 +56,7 @@ func (w *queueWorker) lookUp(ctx context.Context) error {
 	}
 	errs := []error{store.Store{Consumer: w.cfg.Consumer}.RestoreBreakers(ctx, db, w.admission.Handlers)}
 	for _, h := range w.admission.Handlers {
-		if h.LookUp != nil {
-			var err error
-			h.Call, err = h.LookUp(ctx, db)
-			errs = append(errs, err)
-		}
+		errs = append(errs, h.Resolve(ctx, db))
 	}
 	return errors.Join(errs...)
 }

@@ -76,6 +76,14 @@ func (h Handler) Ready(worker Limits, retryDelay verdict.RetryDelay, log *slog.L
 	return &h
 }
 
+// Resolve sets Call if h is a SQL handler. h may be nil.
+func (h *Handler) Resolve(ctx context.Context, db database.DB) (err error) {
+	if h != nil && h.LookUp != nil {
+		h.Call, err = h.LookUp(ctx, db)
+	}
+	return err
+}
+
 // expired reports whether a message that has been failing for the duration d has reached GiveUpAfter.
 func (l Limits) expired(d time.Duration) bool { return l.GiveUpAfter > 0 && d >= l.GiveUpAfter }
 

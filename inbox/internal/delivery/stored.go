@@ -43,16 +43,23 @@ func (s *Stored) Delivery(meta *jetstream.MsgMetadata, turn string) (*Delivery, 
 	return d, nil
 }
 
-// kept is a jetstream.Msg that was read from Postgres. Acknowledging it does nothing, because its transaction records
+// Local returns the first Delivery of a message that a test runs without NATS.
+func Local(m *nats.Msg, consumer string) *Delivery {
+	return From(&kept{subject: m.Subject, data: m.Data, headers: m.Header}, &jetstream.MsgMetadata{Consumer: consumer, NumDelivered: 1, Timestamp: time.Now()})
+}
+
+// kept is a jetstream.Msg that NATS has not delivered. Acknowledging it does nothing, because its transaction records
 // the outcome.
 type kept struct {
 	jetstream.Msg
 	subject string
 	data    []byte
+	headers nats.Header
 }
 
-func (k *kept) Subject() string { return k.subject }
-func (k *kept) Data() []byte    { return k.data }
+func (k *kept) Subject() string      { return k.subject }
+func (k *kept) Data() []byte         { return k.data }
+func (k *kept) Headers() nats.Header { return k.headers }
 
 func (k *kept) Ack() error                       { return nil }
 func (k *kept) NakWithDelay(time.Duration) error { return nil }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/jetboxhq/jetbox/inbox/internal/call"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
@@ -18,10 +17,8 @@ import (
 // message had already been failing for the duration failingFor. The caller commits or rolls back tx, and decides when
 // to retry.
 func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delivery, failingFor time.Duration) (err error) {
-	if h := d.Handler; h != nil && h.LookUp != nil {
-		if h.Call, err = h.LookUp(ctx, tx); err != nil {
-			return err
-		}
+	if err := d.Handler.Resolve(ctx, tx); err != nil {
+		return err
 	}
 	var first pgx.Batch
 	var role string
@@ -36,12 +33,8 @@ func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delive
 	}
 	d.FailingFor = failingFor
 
-	var calls call.Calls
-	t := transact.BeginIn(tx, &calls)
-	if d.Screen(); d.RunsOutside() {
-		calls.RunOutside(ctx, context.Background(), d)
-	}
-	if err := t.Run(ctx, t.Triage(ds), nil); err != nil {
+	d.Screen()
+	if err := transact.RunIn(ctx, tx, d); err != nil {
 		return err
 	}
 	if err := checkDeferredConstraints(ctx, tx, d); err != nil {
@@ -52,7 +45,7 @@ func RunIn(ctx context.Context, tx pgx.Tx, inbox store.Store, d *delivery.Delive
 	}
 
 	p, s := &Processor{Inbox: inbox}, newSettlement(ds)
-	attempts, err := p.recordFailures(ctx, t, s)
+	attempts, err := p.recordFailures(ctx, tx, s)
 	if err != nil {
 		return err
 	}

@@ -85,7 +85,7 @@ func (p *Processor) commit(ctx context.Context, t *transact.Transaction, single 
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
 	s := newSettlement(t.Finished)
-	attempts, err := p.recordFailures(ctx, t, s)
+	attempts, err := p.recordFailures(ctx, t.Tx, s)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", verdict.ErrRecord, err)
 	}
@@ -115,7 +115,7 @@ func (p *Processor) queueWrites(b *pgx.Batch, s *settlement, attempts map[*deliv
 
 // recordFailures writes the failed attempts and then the dead letters, which contain copies of these attempts. It
 // returns the number of attempts in each dead letter.
-func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction, s *settlement) (map[*delivery.Delivery]int, error) {
+func (p *Processor) recordFailures(ctx context.Context, tx pgx.Tx, s *settlement) (map[*delivery.Delivery]int, error) {
 	if len(s.failed) == 0 {
 		return nil, nil
 	}
@@ -123,10 +123,10 @@ func (p *Processor) recordFailures(ctx context.Context, t *transact.Transaction,
 	b.Queue(database.OursSQL)
 	p.Inbox.RecordFailures(&b, delivery.Those(s.failed, wasAttempted))
 	p.Inbox.RefundTokens(&b, s.dead)
-	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
+	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
 		return nil, fmt.Errorf("record attempts: %w", err)
 	}
-	return p.Inbox.AddDeadLetters(ctx, t.Tx, s.dead)
+	return p.Inbox.AddDeadLetters(ctx, tx, s.dead)
 }
 
 // recordEnds queues the writes that record which messages are done or are waiting for an answer. It also checks that no

@@ -60,7 +60,7 @@ type Transaction struct {
 	postgres   *Postgres
 	conn       *pgxpool.Conn
 	calls      *call.Calls
-	backend    uint32        // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of BeginIn
+	backend    uint32        // the process ID of the Postgres backend, or zero if the transaction belongs to the caller of RunIn
 	timeout    time.Duration // the session's statement_timeout, or zero
 	shared     bool          // the transaction has several messages
 	lockedRows bool          // taking the messages' turns has locked rows, so no other transaction can take these turns
@@ -155,10 +155,14 @@ func (t *Transaction) begin(ctx context.Context, inbox store.Store, ds []*delive
 	return nil
 }
 
-// BeginIn returns a Transaction that runs one message in tx. The caller must have just set a savepoint in tx, and is
-// responsible for committing or rolling back tx.
-func BeginIn(tx pgx.Tx, calls *call.Calls) *Transaction {
-	return &Transaction{Tx: tx, Mode: Alone, calls: calls, fresh: true}
+// RunIn calls the handler of d if d has to run. The caller must have just set a savepoint in tx, and is responsible for
+// committing or rolling back tx.
+func RunIn(ctx context.Context, tx pgx.Tx, d *delivery.Delivery) error {
+	t := &Transaction{Tx: tx, Mode: Alone, calls: &call.Calls{}, fresh: true}
+	if d.RunsOutside() {
+		t.calls.RunOutside(ctx, context.Background(), d)
+	}
+	return t.Run(ctx, t.Triage([]*delivery.Delivery{d}), nil)
 }
 
 // teachUUID configures conn to send a uuid.UUID, such as Message.ID, as 16 bytes. Otherwise pgx converts it to a string
