@@ -46,6 +46,7 @@ type queueWorker struct {
 
 	connection atomic.Pointer[broker.Connection] // nil while the worker is not connected
 	trouble    atomic.Pointer[error]             // why there is no connection
+	inboxEnd   atomic.Pointer[time.Time]         // the end of the range that the inbox's partitions cover; set by prepare
 	hasParked  atomic.Bool                       // messages have been parked or woken since the last poll for postponed messages
 }
 

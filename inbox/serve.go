@@ -19,6 +19,7 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/successors"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
 	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
+	"github.com/jetboxhq/jetbox/internal/uuidv7"
 	"github.com/jetboxhq/jetbox/internal/wait"
 	"github.com/jetboxhq/jetbox/internal/wire"
 )
@@ -187,7 +188,8 @@ func (w *queueWorker) postponedSource(c *broker.Connection) broker.Source {
 // accept adds a received message to its handler's queue, or returns it to NATS.
 func (w *queueWorker) accept(ctx context.Context, c *broker.Connection, s *session, d *delivery.Delivery, batches, calls *queue.Queue) {
 	d.WasReturned = d.Redelivered() && c.HasReturned(d)
-	if w.admission.Days.Load().Lack(d.Day) {
+	// The partitions for today and tomorrow should have been created by now.
+	if at, ok := uuidv7.Time(d.Env.ID); ok && !at.Before(*w.inboxEnd.Load()) && time.Until(at.Truncate(day)) < day {
 		w.postgres.NoteOutage(fmt.Errorf("%w: run jetbox doctor to find the cause", store.ErrNoWeek))
 		c.Redeliver(ctx, d, delivery.OutcomeReturned, 10*time.Second)
 		return

@@ -66,22 +66,22 @@ func (w *queueWorker) refreshDays(ctx context.Context) error {
 	if err := database.CheckRestored(ctx, w.postgres.Pool); err != nil {
 		return err
 	}
-	days, refused, err := store.Maintain(ctx, w.postgres.Pool, w.declaration, w.cfg.Retention)
+	end, refused, err := store.Maintain(ctx, w.postgres.Pool, w.declaration, w.cfg.Retention)
 	if err != nil {
 		return err
 	}
 	if refused != nil {
 		w.log.LogAttrs(ctx, slog.LevelWarn, "could not create a new inbox partition, will retry",
-			slog.String("has_room_until", days.End.Format(time.DateOnly)), slog.Any("error", refused))
+			slog.String("has_room_until", end.Format(time.DateOnly)), slog.Any("error", refused))
 	}
-	w.admission.Days.Store(&days)
+	w.inboxEnd.Store(&end)
 	return nil
 }
 
 // keepInbox maintains the inbox partitions every hour, and every minute while the one for today is missing.
 func (w *queueWorker) keepInbox(ctx context.Context) {
 	for minute := 1; wait.Sleep(ctx, time.Minute); minute++ {
-		if minute%60 != 0 && time.Now().Before(w.admission.Days.Load().End) {
+		if minute%60 != 0 && time.Now().Before(*w.inboxEnd.Load()) {
 			continue
 		}
 		if err := w.refreshDays(ctx); err != nil && ctx.Err() == nil {

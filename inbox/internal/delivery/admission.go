@@ -4,10 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"sync/atomic"
-	"time"
-
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/streams"
@@ -18,9 +14,8 @@ import (
 // Admission assigns a handler to each message, and rejects messages that cannot be handled.
 type Admission struct {
 	Handlers []*Handler
-	Filters  []string             // the subjects that the worker may run, or nil for all
-	Known    []string             // the subjects of the handlers in all queues, for suggestions
-	Days     atomic.Pointer[Days] // the date range that the inbox covers, or nil if unknown
+	Filters  []string // the subjects that the worker may run, or nil for all
+	Known    []string // the subjects of the handlers in all queues, for suggestions
 }
 
 // Admit assigns d to the first handler whose subject matches, and rejects d if it cannot be handled. Invalid messages
@@ -72,14 +67,6 @@ func (a *Admission) Suggest(subject string) string {
 // IsUnhandled reports whether this worker has no handler for d, and d is allowed to wait for one.
 func (d *Delivery) IsUnhandled() bool {
 	return d.Handler == nil && wire.CheckSubject(d.Subject()) == nil
-}
-
-// Days is the date range that the inbox has partitions for, from First (inclusive) to End (exclusive).
-type Days struct{ First, End time.Time }
-
-// Lack reports whether the inbox is missing a partition for the given day that should have been created by now.
-func (d *Days) Lack(day pgtype.Date) bool {
-	return d != nil && day.InfinityModifier == pgtype.Finite && !day.Time.Before(d.End) && day.Time.Before(time.Now().Add(24*time.Hour))
 }
 
 // CheckText returns an error if Postgres would reject s as a text value.

@@ -3,7 +3,6 @@ package delivery
 import (
 	"time"
 
-	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -17,7 +16,6 @@ type Message struct {
 	Msg     jetstream.Msg
 	Meta    *jetstream.MsgMetadata
 	Env     wire.Envelope
-	Day     pgtype.Date // the day in the message's ID; see DayOf
 	Arrived time.Time
 	Began   time.Time     // when the handler was last called for this delivery; zero if it has not been called
 	Took    time.Duration // this message's share of the duration of that call
@@ -35,7 +33,7 @@ func From(msg jetstream.Msg, meta *jetstream.MsgMetadata) *Delivery {
 }
 
 func newDelivery(msg jetstream.Msg, meta *jetstream.MsgMetadata, env wire.Envelope) *Delivery {
-	return &Delivery{Message: Message{Msg: msg, Meta: meta, Env: env, Day: DayOf(env.ID), Arrived: time.Now()}, History: History{Attempt: 1}}
+	return &Delivery{Message: Message{Msg: msg, Meta: meta, Env: env, Arrived: time.Now()}, History: History{Attempt: 1}}
 }
 
 // NoteCall records that a call for ds, which began at the given time, has just ended.
@@ -50,15 +48,6 @@ func NoteCall(ds []*Delivery, began time.Time) {
 // the stream.
 func PlaceOf(meta *jetstream.MsgMetadata) string {
 	return wire.PlaceID(meta.Stream, meta.Sequence.Stream, meta.Timestamp)
-}
-
-// DayOf returns the UTC day of a UUIDv7, or -infinity for any other ID.
-func DayOf(id uuid.UUID) pgtype.Date {
-	at, ok := uuidv7.Time(id)
-	if !ok {
-		return pgtype.Date{InfinityModifier: pgtype.NegativeInfinity, Valid: true}
-	}
-	return pgtype.Date{Time: at.Truncate(24 * time.Hour), Valid: true}
 }
 
 // ID returns the message's ID as a query argument.

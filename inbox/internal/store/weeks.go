@@ -9,57 +9,55 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/internal/database"
 )
 
 // ErrNoWeek means that the inbox has no partition for today.
 var ErrNoWeek = errors.New("the inbox has no partition for today")
 
-// maintainSQL creates and drops partitions. It returns the date range that the inbox then covers, from first_day
-// (inclusive) to end_day (exclusive).
-const maintainSQL = `SELECT first_day, end_day FROM jetbox.maintain_inbox(NULL, '14 days')`
+// maintainSQL creates and drops partitions. It returns the first day that the partitions do not cover.
+const maintainSQL = `SELECT end_day FROM jetbox.maintain_inbox(NULL, '14 days')`
 
 const requestRetentionSQL = `SELECT jetbox.request_retention($1, $2, $3)`
 
-// Maintain requests a retention for a worker, creates and drops inbox partitions, and returns their date range. If Postgres refuses to
+// Maintain requests a retention for a worker, creates and drops inbox partitions, and returns the end of their range. If Postgres refuses to
 // create a partition but the partition for today exists, the worker can continue. In that case, the result "refused" is
 // the error from Postgres, and err is nil.
-func Maintain(ctx context.Context, db database.DB, of *Declaration, retention time.Duration) (days delivery.Days, refused, err error) {
+func Maintain(ctx context.Context, db database.DB, of *Declaration, retention time.Duration) (end time.Time, refused, err error) {
 	err = database.Transact(ctx, db, func(tx pgx.Tx) error {
 		if err := database.Exec(ctx, tx, "request the retention", requestRetentionSQL, of.Program, of.Known, retention); err != nil {
 			return err
 		}
-		return tx.QueryRow(ctx, maintainSQL).Scan(&days.First, &days.End)
+		return tx.QueryRow(ctx, maintainSQL).Scan(&end)
 	})
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Where != "" {
-		days, refused, err = makeDo(ctx, db, err)
+		end, refused, err = makeDo(ctx, db, err)
 	}
 	if err != nil {
-		return days, nil, fmt.Errorf("maintain the inbox partitions: %w", err)
+		return end, nil, fmt.Errorf("maintain the inbox partitions: %w", err)
 	}
-	return days, refused, nil
+	return end, refused, nil
 }
 
-// weeksSQL returns the date range of the inbox's partitions. It also lists the event triggers, because one of them may
+// weeksSQL returns the end of the range of the inbox's partitions. It also lists the event triggers, because one of them may
 // be rejecting the CREATE TABLE for a new partition.
 const weeksSQL = `
-SELECT coalesce(min(w), 'epoch'), coalesce(max(w) + 7, 'epoch'),
+SELECT coalesce(max(w) + 7, 'epoch'),
 	(SELECT coalesce(string_agg(evtname, ', '), '') FROM pg_event_trigger WHERE evtenabled <> 'D')
 FROM jetbox.inbox_weeks() w`
 
 // makeDo is the fallback for when new partitions could not be created. The argument "why" is the error from creating
-// them. makeDo returns the date range of the existing partitions, and fails if there is no partition for today.
-func makeDo(ctx context.Context, db database.DB, why error) (days delivery.Days, refused, err error) {
+// them. makeDo returns the end of the range of the existing partitions, and fails if there is no partition for today.
+func makeDo(ctx context.Context, db database.DB, why error) (end time.Time, refused, err error) {
 	var triggers string
-	if err := db.QueryRow(ctx, weeksSQL).Scan(&days.First, &days.End, &triggers); err != nil {
-		return days, nil, errors.Join(why, err)
+	if err := db.QueryRow(ctx, weeksSQL).Scan(&end, &triggers); err != nil {
+		return end, nil, errors.Join(why, err)
 	}
 	if triggers != "" {
 		why = fmt.Errorf("%w: check the event triggers of this database (%s), which fire when an inbox partition is created", why, triggers)
 	}
-	if !time.Now().Before(days.End) {
-		return days, nil, fmt.Errorf("%w, and creating it failed: %w", ErrNoWeek, why)
+	if !time.Now().Before(end) {
+		return end, nil, fmt.Errorf("%w, and creating it failed: %w", ErrNoWeek, why)
 	}
-	return days, why, nil
+	return end, why, nil
 }
