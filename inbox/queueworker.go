@@ -11,6 +11,7 @@ import (
 
 	"github.com/cenkalti/backoff/v5"
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/broker"
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
@@ -34,15 +35,15 @@ type queueWorker struct {
 	metrics   *metrics.Metrics
 	admission *delivery.Admission
 	calls     *call.Calls
-	bounds    *processor.Bounds
+	suspect   *processor.SuspectLock
+	memory    *semaphore.Weighted
 	postgres  *transact.Postgres
 	detector  *isolation.Detector // nil if no handler runs in a transaction
 	list      *running.List
 	slots     slots
 	broker    *broker.Broker
 
-	declaration  *store.Declaration
-	pingPostgres func(context.Context) error
+	declaration *store.Declaration
 
 	connection atomic.Pointer[broker.Connection] // nil while the worker is not connected
 	trouble    atomic.Pointer[error]             // why there is no connection
@@ -60,11 +61,11 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 	log := cfg.Logger.With(slog.String("consumer", cfg.Consumer))
 	capacity, maxCapacity := cfg.capacity(handlers)
 	w := &queueWorker{
-		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, bounds: processor.NewBounds(parent.suspect),
-		calls:        &call.Calls{Hold: time.Hour, Log: log},
-		pingPostgres: parent.pingPostgres,
-		admission:    &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
-		postgres:     &transact.Postgres{Pool: db, LongWaits: make(chan struct{}, max(1, cfg.Concurrency/2)), Patience: cfg.AckWait, Log: log},
+		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, suspect: parent.suspect,
+		memory:    semaphore.NewWeighted(processor.LargestPayload),
+		calls:     &call.Calls{Hold: time.Hour, Log: log},
+		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
+		postgres:  &transact.Postgres{Pool: db, LongWaits: make(chan struct{}, max(1, cfg.Concurrency/2)), Patience: cfg.AckWait, Log: log},
 	}
 	lockDebt := &verdict.LockDebt{}
 	for _, h := range w.admission.Handlers {
@@ -74,9 +75,12 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 		} else {
 			h.Judge.LockWaits.LockDebt = lockDebt
 			w.postgres.LongestCall = max(w.postgres.LongestCall, h.Limits.Timeout)
+			w.detector, h.Isolation = parent.detector, &isolation.Watcher{Detector: parent.detector, Log: log.With(slog.String("handler", h.Subject))}
+			if h.Function != "" {
+				h.Isolation.Call = h.Function + "()"
+			}
 		}
 	}
-	w.watchHandlers(parent.detector)
 	w.list = &running.List{Connection: parent.listing, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
 	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
 	w.broker = broker.New(broker.Config{
@@ -90,27 +94,6 @@ func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *st
 		},
 	})
 	return w, nil
-}
-
-// watchHandlers sets up the detection of handlers that change their session.
-func (w *queueWorker) watchHandlers(detector *isolation.Detector) {
-	for _, h := range w.admission.Handlers {
-		if h.Outside {
-			continue
-		}
-		w.detector, h.Isolation = detector, &isolation.Watcher{Detector: detector, Log: w.log.With(slog.String("handler", h.Subject))}
-		if h.Function != "" {
-			h.Isolation.Call = h.Function + "()"
-		}
-	}
-}
-
-// prepare implements [Worker.Prepare] for this queue.
-func (w *queueWorker) prepare(ctx context.Context) error {
-	if err := w.waitForPostgres(ctx); err != nil {
-		return fmt.Errorf("inbox: %w", err)
-	}
-	return nil
 }
 
 // run implements [Worker.Run] for this queue.

@@ -58,7 +58,6 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	}
 	s, err := w.openSession(ctx, c)
 	if err != nil {
-		w.closeSession(ctx, s, c)
 		c.Close()
 		return nil, err
 	}
@@ -85,7 +84,12 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 		halt()
 	}
 	watchers.Go(func() { c.WatchServer(ctx, stepAside) })
-	watchers.Go(func() { w.watchPostgres(ctx, stepAside) })
+	watchers.Go(func() {
+		if err := wait.Silence(ctx, "Postgres", w.list.Ping); err != nil {
+			stepAside(err)
+			w.postgres.CutOff()
+		}
+	})
 	keepers.Go(func() {
 		if err := c.AwaitClose(open); err != nil { // the messages that are still queued will be redelivered
 			stepAside(err)
@@ -110,7 +114,9 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	}
 	halt()
 	batches.HandOver(work, append(batches.Queue.Empty(), calls.Queue.Empty()...))
-	awaitCommits(batches.Queue)
+	// Give the running transactions a moment to commit. Until then, their finished messages are neither in the inbox nor listed as
+	// running, so another worker would run them again.
+	_ = wait.Until(context.WithoutCancel(work), 2*successors.SlowBatch, func() (bool, error) { return batches.Queue.IsIdle(), nil })
 	w.closeSession(work, s, c)
 	return func() error {
 		defer c.Close()
@@ -121,14 +127,6 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	}, err
 }
 
-// awaitCommits gives the running transactions a moment to commit. Until then, their finished messages are neither in the inbox nor
-// listed as running, so another worker would run them again.
-func awaitCommits(batches *queue.Queue) {
-	for until := time.Now().Add(2 * successors.SlowBatch); !batches.IsIdle() && time.Now().Before(until); {
-		time.Sleep(5 * time.Millisecond)
-	}
-}
-
 // newProcessor returns a processor that runs n concurrent batches, each with at most size messages. It starts no more
 // batches once the context "open" is done.
 func (w *queueWorker) newProcessor(serving, open context.Context, c *broker.Connection, s *session, n, size int) *processor.Processor {
@@ -136,7 +134,7 @@ func (w *queueWorker) newProcessor(serving, open context.Context, c *broker.Conn
 		Stream: w.cfg.Stream, UnhandledTimeout: w.cfg.UnhandledTimeout, Suggest: w.admission.Suggest, Log: w.log,
 	}}
 	return &processor.Processor{
-		Queue: queue.New(n, size), Broker: c, Postgres: w.postgres, Inbox: inbox, Calls: w.calls, Bounds: w.bounds,
+		Queue: queue.New(n, size), Broker: c, Postgres: w.postgres, Inbox: inbox, Calls: w.calls, Suspect: w.suspect, Memory: w.memory,
 		Successors: &successors.Successors{
 			Inbox: inbox, Admission: w.admission, Stream: w.cfg.Stream, FilterSubjects: w.declaration.Handled,
 			AckWait: w.cfg.AckWait, BatchSize: w.cfg.BatchSize,

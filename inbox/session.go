@@ -25,7 +25,6 @@ const (
 // migrations/functions/sessions.sql.
 type session struct {
 	store.Session
-	opened bool
 	others store.OtherSessions
 
 	mu       sync.Mutex
@@ -44,7 +43,11 @@ func (w *queueWorker) openSession(ctx context.Context, c *broker.Connection) (_ 
 	if err := s.Open(ctx); err != nil {
 		return s, err
 	}
-	s.opened = true
+	defer func() {
+		if err != nil {
+			w.closeSession(ctx, s, c)
+		}
+	}()
 	for began := time.Now(); ; wait.Sleep(ctx, handoverPoll) {
 		if c.Check() != nil {
 			return s, broker.ErrClosed // the other workers may already be on a newer server
@@ -87,9 +90,6 @@ func (s *session) receive(d *delivery.Delivery, connected time.Time) (suspect bo
 // noteSuspects records the watched messages in Postgres, so that they become suspects if this worker crashes too. It
 // must be called before these messages run. It writes only if more watched messages have arrived since the last call.
 func (s *session) noteSuspects(ctx context.Context) error {
-	if !s.others.Crashed {
-		return nil
-	}
 	s.mu.Lock()
 	received, noted := s.received, s.noted
 	s.mu.Unlock()
@@ -120,9 +120,6 @@ func (s *session) haltWhenSuperseded(ctx context.Context, halt func()) {
 // closeSession unblocks the workers that are waiting to receive messages from the next server or consumer. The caller has already stopped
 // starting calls.
 func (w *queueWorker) closeSession(ctx context.Context, s *session, c *broker.Connection) {
-	if !s.opened {
-		return
-	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handoverTimeout)
 	defer cancel()
 	err := w.list.ListAll(ctx)

@@ -18,16 +18,16 @@ import (
 	"github.com/jetboxhq/jetbox/internal/wait"
 )
 
-// waitForPostgres waits until Postgres is reachable, and then loads what the worker needs. It returns an error if an
+// prepare waits until Postgres is reachable, and then loads what the worker needs. It returns an error if an
 // operator has to intervene.
-func (w *queueWorker) waitForPostgres(ctx context.Context) error {
+func (w *queueWorker) prepare(ctx context.Context) error {
 	return w.persist(ctx, "the worker is waiting for Postgres", func() (over bool, err error) {
 		err = database.Explain(w.lookUp(ctx))
 		switch {
 		case denied(err):
-			return true, fmt.Errorf("prepare the worker: %w (check that the schema is migrated and that this role has privileges on it)", err)
+			return true, fmt.Errorf("inbox: prepare the worker: %w (check that the schema is migrated and that this role has privileges on it)", err)
 		case errors.Is(err, ErrFunction):
-			return true, fmt.Errorf("prepare the worker: %w", err)
+			return true, fmt.Errorf("inbox: prepare the worker: %w", err)
 		}
 		return err == nil, err
 	})

@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sync/singleflight"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
 	"github.com/jetboxhq/jetbox/inbox/internal/processor"
@@ -29,7 +28,6 @@ type Worker struct {
 	detector *isolation.Detector
 	listing  *running.Connection
 	suspect  *processor.SuspectLock
-	pings    singleflight.Group
 }
 
 // NewWorker returns a worker that runs handlers. If several handlers match a subject, the first one is used.

@@ -72,13 +72,13 @@ func (p *Processor) cleanUp(ctx context.Context, queue func(*pgx.Batch)) error {
 // it starts.
 func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 	if d.IsSuspect() {
-		if err := p.Bounds.suspect.acquire(p.Open); errors.Is(err, errOtherSuspect) && d.HasTurn() && d.Head == nil && !d.Finished {
+		if err := p.Suspect.acquire(p.Open); errors.Is(err, errOtherSuspect) && d.HasTurn() && d.Head == nil && !d.Finished {
 			d.MustWait, d.BehindSuspect = true, true // return the turn, so that other messages can use it
 			return p.settleAlone(ctx, d)
 		} else if err != nil {
 			return err
 		}
-		defer p.Bounds.suspect.release()
+		defer p.Suspect.release()
 		p.Log.LogAttrs(ctx, slog.LevelWarn, "this message may have caused a crash, so other suspected messages will wait while it runs", d.Attrs(nil)...)
 	}
 	// After a Postgres error, record the attempt before making an external call, to check that the call's result can be written too.
@@ -251,23 +251,23 @@ func (p *Processor) transactAlone(ctx context.Context, d *delivery.Delivery) err
 	}
 }
 
-// largestPayload is the outbox's limit for one payload. It also limits the total size of the large payloads that a
+// LargestPayload is the outbox's limit for one payload. It also limits the total size of the large payloads that a
 // worker holds in memory.
-const largestPayload = 64 << 20
+const LargestPayload = 64 << 20
 
 // attemptLarge is like attempt for a payload that is too large for NATS. It waits until enough memory is available, and
 // then reads the payload from Postgres.
 func (p *Processor) attemptLarge(ctx context.Context, d *delivery.Delivery) (unlist func(), err error) {
 	_, length, _ := strings.Cut(string(d.Msg.Data()), " ")
 	size, err := strconv.ParseInt(length, 10, 64)
-	if err != nil || size < 0 || size > largestPayload {
+	if err != nil || size < 0 || size > LargestPayload {
 		d.Refuse(store.ErrNoPayload)
 		return p.attempt(ctx, d)
 	}
-	if err := p.Bounds.memory.Acquire(p.Open, size); err != nil {
+	if err := p.Memory.Acquire(p.Open, size); err != nil {
 		return func() {}, transact.ErrHalt
 	}
-	defer p.Bounds.memory.Release(size)
+	defer p.Memory.Release(size)
 	defer func() { d.Whole = nil }()
 	err = p.Postgres.Insist(p.Open, func() error {
 		d.Whole, err = store.ReadPayload(ctx, p.Postgres.Pool, d.Msg.Data())

@@ -34,8 +34,9 @@ type Processor struct {
 	Inbox      store.Store
 	Calls      *call.Calls
 	Successors *successors.Successors
-	Bounds     *Bounds       // shared by all of the queue's processors
-	Postpone   time.Duration // the minimum redelivery delay for messages that cannot be settled now
+	Suspect    *SuspectLock
+	Memory     *semaphore.Weighted // limits the total bytes of the queue's payloads that are too large for NATS
+	Postpone   time.Duration       // the minimum redelivery delay for messages that cannot be settled now
 	Metrics    *metrics.Metrics
 	Log        *slog.Logger
 	Open       context.Context // no new work starts once this context is done
@@ -55,17 +56,6 @@ type Broker interface {
 	Terminate(ctx context.Context, d *delivery.Delivery, outcome, reason string)
 	Redeliver(ctx context.Context, d *delivery.Delivery, outcome string, delay time.Duration)
 	GiveBack(ctx context.Context, ds []*delivery.Delivery, delay time.Duration)
-}
-
-// Bounds protects the worker's process from messages that could crash it or exhaust its memory.
-type Bounds struct {
-	suspect *SuspectLock
-	memory  *semaphore.Weighted // limits the total bytes of payloads that are too large for NATS
-}
-
-// NewBounds returns the Bounds of one queue.
-func NewBounds(suspect *SuspectLock) *Bounds {
-	return &Bounds{suspect: suspect, memory: semaphore.NewWeighted(largestPayload)}
 }
 
 // Run processes batches until the context Open is done.

@@ -9,7 +9,13 @@ import (
 )
 
 // Ping returns nil if Postgres answers. It uses the pool, or c if the handlers are occupying all of the pool's connections.
+// The queues share their pings, so that an idle worker needs only one connection.
 func (c *Connection) Ping(ctx context.Context) error {
+	_, err, _ := c.pings.Do("", func() (any, error) { return nil, c.ping(ctx) })
+	return err
+}
+
+func (c *Connection) ping(ctx context.Context) error {
 	brief, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	conn, err := pool.Acquire(brief, c.Pool)

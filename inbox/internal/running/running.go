@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/jetboxhq/jetbox/inbox/internal/call"
 	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
@@ -35,6 +36,7 @@ const (
 type Connection struct {
 	Pool *pgxpool.Pool // only its configuration is used
 
+	pings  singleflight.Group
 	mu     sync.Mutex // guards the fields below, and the state of every List
 	conn   *pgx.Conn
 	needed time.Time // when conn was last needed, either to list a long-running call or to delete its row
