@@ -4,7 +4,6 @@ package call
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -124,13 +123,6 @@ func (c *Call) duration() time.Duration {
 		return ended.Sub(c.Began)
 	}
 	return time.Since(c.Began)
-}
-
-func (c *Call) end(err error) error {
-	if c.cancelled.Load() {
-		return errors.Join(verdict.ErrCancelled, err)
-	}
-	return err
 }
 
 // Cancel stops the call because its message was cancelled. The call fails with verdict.ErrCancelled.

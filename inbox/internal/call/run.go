@@ -84,53 +84,52 @@ func (c *Calls) run(work, open context.Context, conn *pgconn.PgConn, tx pgx.Tx, 
 		return call, nil, errNotStarted
 	}
 	defer func() {
-		err = call.end(err)
+		if call.cancelled.Load() {
+			err = errors.Join(verdict.ErrCancelled, err)
+		}
 		if len(ds) == 1 { // with several messages, the log and cursor cannot be attributed to one of them
 			ds[0].Log, ds[0].StoppedAt = call.Log.text(), call.Cursor()
 		}
 	}()
-	var o outcome
+	var results []*string
+	failed := errGoexit // remains if invoke does not return
 	returned := make(chan struct{})
 	go func() {
 		defer close(returned)
-		call.invoke(ctx, tx, after, &o)
+		results, failed = call.invoke(ctx, tx, after)
 	}()
 	if err := call.await(work, ctx, ds[0], returned); err != nil {
 		return call, nil, err
 	}
 	for i, d := range ds {
-		d.Declined = o.err == nil && copies[i].Declined
+		d.Declined = failed == nil && copies[i].Declined
 	}
-	if o.err != nil && errors.Is(context.Cause(ctx), verdict.ErrTimeout) {
+	if failed != nil && errors.Is(context.Cause(ctx), verdict.ErrTimeout) {
 		which := ""
 		if limits.AnswerWithin > limits.Timeout {
 			which = " (the call itself is limited by the worker's handler_timeout; the handler's timeout limits only the wait for its answer)"
 		}
-		o.err = fmt.Errorf("%w after %v%s: %w", verdict.ErrTimeout, limits.Timeout, which, o.err)
+		failed = fmt.Errorf("%w after %v%s: %w", verdict.ErrTimeout, limits.Timeout, which, failed)
 	}
-	return call, o.results, o.err
+	return call, results, failed
 }
 
-type outcome struct {
-	results []*string
-	err     error
-}
-
-// invoke runs the handler, and stores the outcome in o.
-func (c *Call) invoke(ctx context.Context, tx pgx.Tx, after After, o *outcome) {
-	o.err = errGoexit
+// invoke runs the handler and the hook, and returns the results in the form in which they are stored.
+func (c *Call) invoke(ctx context.Context, tx pgx.Tx, after After) (results []*string, err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			*o = outcome{err: PanicError(v)}
+			results, err = nil, PanicError(v)
 		}
 	}()
 	ctx = context.WithValue(ctx, key{}, c)
 	if len(c.Messages) == 1 {
 		ctx = cause.With(ctx, c.Messages[0].Env.ID)
 	}
-	results, err := c.Messages[0].Handler.Call(ctx, tx, c.Messages)
-	if err == nil {
-		err = fitResults(c.Messages, results)
+	results, err = c.Messages[0].Handler.Call(ctx, tx, c.Messages)
+	for i := 0; err == nil && i < len(results); i++ {
+		if results[i], err = c.Messages[i].FitResult(results[i]); err != nil {
+			err = verdict.BlameOne(i, err)
+		}
 	}
 	if err == nil && after != nil {
 		if errors.Is(context.Cause(ctx), verdict.ErrTimeout) { // a late success counts, so the hook needs time of its own
@@ -143,17 +142,7 @@ func (c *Call) invoke(ctx context.Context, tx pgx.Tx, after After, o *outcome) {
 	if err != nil {
 		_ = err.Error() // if the Error method panics, recover from it in this goroutine
 	}
-	*o = outcome{results, err}
-}
-
-// fitResults replaces each result with the form in which it is stored.
-func fitResults(ds []*delivery.Delivery, results []*string) (err error) {
-	for i := range results {
-		if results[i], err = ds[i].FitResult(results[i]); err != nil {
-			return verdict.BlameOne(i, err)
-		}
-	}
-	return nil
+	return results, err
 }
 
 // PanicError returns the error for a recovered panic, with the top of its stack.
