@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/propagation"
 	semconv "go.opentelemetry.io/otel/semconv/v1.43.0"
@@ -26,12 +27,12 @@ func Tracer(p trace.TracerProvider, half string) trace.Tracer {
 
 // Of returns the context in a message's header traceparent. It is not valid if there is none.
 func Of(headers map[string][]string) trace.SpanContext {
-	return trace.SpanContextFromContext(propagation.TraceContext{}.Extract(context.Background(), carrier(headers)))
+	return trace.SpanContextFromContext(propagation.TraceContext{}.Extract(context.Background(), carrier{headers}))
 }
 
 // Inject makes the span in ctx, if there is one, the parent of what gets headers.
 func Inject(ctx context.Context, headers map[string][]string) {
-	propagation.TraceContext{}.Inject(ctx, carrier(headers))
+	propagation.TraceContext{}.Inject(ctx, carrier{headers})
 }
 
 // A message that is enqueued continues the trace of its context.
@@ -50,20 +51,14 @@ func continued(ctx context.Context, headers map[string]string) map[string]string
 
 // Start begins the span of a step at a time that may have passed.
 func (s Step) Start(ctx context.Context, t trace.Tracer, destination string, at time.Time, more ...trace.SpanStartOption) (context.Context, trace.Span) {
-	return t.Start(ctx, s.name+" "+destination, append(more, s.attributes(destination), trace.WithSpanKind(s.kind), trace.WithTimestamp(at))...)
+	about := trace.WithAttributes(semconv.MessagingSystemKey.String("nats"),
+		semconv.MessagingOperationName(s.name), s.kin, semconv.MessagingDestinationName(destination))
+	return t.Start(ctx, s.name+" "+destination, append(more, about, trace.WithSpanKind(s.kind), trace.WithTimestamp(at))...)
 }
 
-type carrier map[string][]string
+type carrier struct{ nats.Header }
 
-func (c carrier) Get(name string) string {
-	if values := c[name]; len(values) > 0 {
-		return values[0]
-	}
-	return ""
-}
-
-func (c carrier) Set(name, value string) { c[name] = []string{value} }
-func (c carrier) Keys() []string         { return slices.Collect(maps.Keys(c)) }
+func (c carrier) Keys() []string { return slices.Collect(maps.Keys(c.Header)) }
 
 // The names of all spans and attributes follow OpenTelemetry's conventions for messaging; our own begin with jetbox.
 
@@ -84,11 +79,6 @@ var (
 	// Process is one delivery, from the call of the handler until its effects are committed.
 	Process = Step{"process", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess}
 )
-
-func (s Step) attributes(destination string) trace.SpanStartEventOption {
-	return trace.WithAttributes(semconv.MessagingSystemKey.String("nats"),
-		semconv.MessagingOperationName(s.name), s.kin, semconv.MessagingDestinationName(destination))
-}
 
 // MessageID is the ID that the inbox, the logs and the dashboard show.
 func MessageID(id uuid.UUID) attribute.KeyValue { return semconv.MessagingMessageID(id.String()) }

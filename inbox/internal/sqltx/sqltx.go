@@ -45,10 +45,7 @@ func (c *conn) Connect(context.Context) (driver.Conn, error) { return c, nil }
 func (c *conn) Driver() driver.Driver                        { return nil }
 func (c *conn) Close() error                                 { return nil }
 
-// Begin is required by driver.Conn, but database/sql calls BeginTx instead.
 func (c *conn) Begin() (driver.Tx, error) { return c, nil }
-
-func (c *conn) BeginTx(context.Context, driver.TxOptions) (driver.Tx, error) { return c, nil }
 
 func (c *conn) Commit() error   { return c.owned }
 func (c *conn) Rollback() error { return c.owned }
