@@ -72,8 +72,8 @@ func (t *Transaction) call(ctx context.Context, ds []*delivery.Delivery) error {
 		return nil
 	}
 	tx := &savepointTx{Tx: t.Tx, ctx: ctx, isSet: t.fresh}
-	if t.goCall = nil; h.IsGoTx() {
-		t.goCall = &goCall{ds[0], tx}
+	if t.latest = tx; h.IsGoTx() {
+		tx.goMessage = ds[0]
 	} else if err := tx.set(ctx); err != nil { // one round trip for many messages is cheap
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/internal/database"
 )
@@ -16,7 +17,8 @@ import (
 // savepointTx is the transaction of one call. It sets a savepoint before the call's first statement, if possible in the same round trip.
 type savepointTx struct {
 	pgx.Tx
-	ctx        context.Context // for the methods that take no context
+	ctx        context.Context    // for the methods that take no context
+	goMessage  *delivery.Delivery // the call's message if its handler is in Go and takes one at a time, and otherwise nil
 	isSet      bool
 	savepoints int // how many savepoints the call has added
 
@@ -59,8 +61,12 @@ func (t *savepointTx) undo(ctx context.Context) error {
 	return database.Exec(ctx, t.Tx, "undo", store.UndoSQL)
 }
 
-// sendWith sets the savepoint, and sends queries in the same round trip if that is safe. The result is nil if they have not been sent.
+// sendWith sets the savepoint, and sends queries in the same round trip if that is safe. The result is nil if they have not been sent,
+// which includes the case that the savepoint was already set.
 func (t *savepointTx) sendWith(ctx context.Context, queries ...*pgx.QueuedQuery) (pgx.BatchResults, error) {
+	if t.use(); t.isSet {
+		return nil, nil
+	}
 	known := statementsOf(t.Tx.Conn())
 	if slices.ContainsFunc(queries, func(q *pgx.QueuedQuery) bool { return !known.isSafe(q) }) {
 		if err := t.set(ctx); err != nil {
@@ -76,16 +82,8 @@ func (t *savepointTx) sendWith(ctx context.Context, queries ...*pgx.QueuedQuery)
 	return results, nil
 }
 
-// first is like sendWith for one statement, but does nothing if the savepoint has been set.
-func (t *savepointTx) first(ctx context.Context, sql string, args []any) (pgx.BatchResults, error) {
-	if t.use(); t.isSet {
-		return nil, nil
-	}
-	return t.sendWith(ctx, &pgx.QueuedQuery{SQL: sql, Arguments: args})
-}
-
 func (t *savepointTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	results, err := t.first(ctx, sql, args)
+	results, err := t.sendWith(ctx, &pgx.QueuedQuery{SQL: sql, Arguments: args})
 	if err != nil {
 		return pgconn.CommandTag{}, err
 	} else if results == nil {
@@ -96,7 +94,7 @@ func (t *savepointTx) Exec(ctx context.Context, sql string, args ...any) (pgconn
 }
 
 func (t *savepointTx) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	results, err := t.first(ctx, sql, args)
+	results, err := t.sendWith(ctx, &pgx.QueuedQuery{SQL: sql, Arguments: args})
 	if err != nil {
 		return t.Tx.Query(ctx, store.SavepointSQL, failure{err})
 	} else if results == nil {
@@ -110,7 +108,7 @@ func (t *savepointTx) Query(ctx context.Context, sql string, args ...any) (pgx.R
 }
 
 func (t *savepointTx) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	results, err := t.first(ctx, sql, args)
+	results, err := t.sendWith(ctx, &pgx.QueuedQuery{SQL: sql, Arguments: args})
 	if err != nil {
 		return t.Tx.QueryRow(ctx, store.SavepointSQL, failure{err})
 	} else if results == nil {
@@ -120,9 +118,6 @@ func (t *savepointTx) QueryRow(ctx context.Context, sql string, args ...any) pgx
 }
 
 func (t *savepointTx) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
-	if t.use(); t.isSet {
-		return t.Tx.SendBatch(ctx, b)
-	}
 	results, err := t.sendWith(ctx, b.QueuedQueries...)
 	if err != nil {
 		b = &pgx.Batch{QueuedQueries: []*pgx.QueuedQuery{{SQL: store.SavepointSQL, Arguments: []any{failure{err}}}}}

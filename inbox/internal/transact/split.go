@@ -7,26 +7,20 @@ import (
 	"github.com/jetboxhq/jetbox/inbox/internal/store"
 )
 
-// goCall is the running call of a Go handler.
-type goCall struct {
-	message *delivery.Delivery
-	tx      *savepointTx
-}
-
 // Split commits the finished messages by calling commit, and begins a new transaction on the same connection for the running call. It
 // returns the messages that have been committed. It may only be called from OnSlowCall.
 //
 // Split does nothing unless the call is a Go handler's and has not used the transaction yet, because the call's statements can be
 // neither committed nor moved. The handler cannot tell the difference: if it sends a statement meanwhile, that statement waits.
 func (t *Transaction) Split(ctx context.Context, inbox store.Store, commit func() error) (committed []*delivery.Delivery) {
-	c := t.goCall
+	c := t.latest
 	// A prefetched successor must commit with the message whose turn it uses. A handler that answers its own job relies on a lock in t.
-	if c == nil || len(t.Finished) == 0 || c.message.Head != nil || c.message.SelfAnswers {
+	if c.goMessage == nil || len(t.Finished) == 0 || c.goMessage.Head != nil || c.goMessage.SelfAnswers {
 		return nil
 	}
-	c.tx.mu.Lock()
-	defer c.tx.mu.Unlock()
-	if c.tx.used {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.used {
 		return nil
 	}
 	ctx, done := t.postgres.Interruptible(ctx)
@@ -40,7 +34,7 @@ func (t *Transaction) Split(ctx context.Context, inbox store.Store, commit func(
 	}
 	if err == nil {
 		committed, t.Finished, t.failed, t.hasEffects = t.Finished, nil, nil, false
-		err = t.begin(ctx, inbox, []*delivery.Delivery{new(*c.message)}) // only to lock its turn again, so the copy's state is not needed
+		err = t.begin(ctx, inbox, []*delivery.Delivery{new(*c.goMessage)}) // only to lock its turn again, so the copy's state is not needed
 	}
 	if err != nil {
 		t.splitErr = err

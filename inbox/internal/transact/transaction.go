@@ -47,7 +47,7 @@ type Transaction struct {
 	// OnSlowCall, if set, is called when a call has been running for a second. Run does not use the transaction meanwhile.
 	OnSlowCall func()
 
-	goCall     *goCall                // nil unless the latest call is a Go handler's
+	latest     *savepointTx           // the transaction of the latest call
 	splitErr   error                  // why Split has closed the connection
 	pending    [][]*delivery.Delivery // the calls that Run has yet to make
 	failed     []*delivery.Delivery
