@@ -49,13 +49,7 @@ func (p *Processor) applyEarlyAnswers(ctx context.Context, t *transact.Transacti
 		p.Inbox.OwnResults(&b, selfAnswered)
 	}
 	if len(failedToStart) > 0 {
-		p.Inbox.EarlyAnswers(&b, failedToStart, func(d *delivery.Delivery, failure error) {
-			if failure != nil {
-				d.Failure = failure
-			} else if d.Handler.Outside || d.IsLastAttempt() {
-				d.FinishWithAnswer(nil)
-			}
-		})
+		p.Inbox.EarlyAnswers(&b, failedToStart)
 	}
 	if err := t.Tx.SendBatch(ctx, &b).Close(); err != nil {
 		return fmt.Errorf("check for early answers: %w", err)

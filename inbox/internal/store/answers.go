@@ -46,19 +46,18 @@ func (s Store) Await(b *pgx.Batch, ds []*delivery.Delivery) {
 
 const answeredEarlySQL = `SELECT id, error FROM jetbox.answered_early($1, $2)`
 
-// EarlyAnswers queues a query for the deliveries in ds whose external answer has already arrived, and calls the
-// function "answered" for each of them. That function's argument failure is nil if the work succeeded, and a permanent
-// error otherwise. Once the query has run, a session that submits an answer is blocked until this transaction has
-// ended.
-func (s Store) EarlyAnswers(b *pgx.Batch, ds []*delivery.Delivery, answered func(d *delivery.Delivery, failure error)) {
+// EarlyAnswers queues a query for the deliveries in ds whose external answer has already arrived. A final failure
+// replaces the error of the call. A success finishes the delivery, unless its handler is transactional and has an attempt left. Once
+// the query has run, a session that submits an answer is blocked until this transaction has ended.
+func (s Store) EarlyAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
 	b.Queue(tryLockAnswersSQL, delivery.IDs(ds))
 	var text string
 	Ask(b, ds, func(d *delivery.Delivery) {
-		var failure error
 		if text != "" {
-			failure = verdict.Permanent(errors.New(verdict.Line(text, delivery.MaxReason)))
+			d.Failure = verdict.Permanent(errors.New(verdict.Line(text, delivery.MaxReason)))
+		} else if d.Handler.Outside || d.IsLastAttempt() {
+			d.FinishWithAnswer(nil)
 		}
-		answered(d, failure)
 	}, []any{&text}, answeredEarlySQL, s.Consumer, delivery.IDs(ds))
 }
 
@@ -90,9 +89,7 @@ const excludeAnswersSQL = `SELECT jetbox.exclude_answers($1, $2, $3)`
 // ExcludeAnswers makes the transaction fail if any delivery in ds has an answer, or if Postgres may have lost its answer. Later
 // answers are blocked until the transaction has ended.
 func (s Store) ExcludeAnswers(b *pgx.Batch, ds []*delivery.Delivery) {
-	if len(ds) > 0 {
-		b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), lineages(ds))
-	}
+	b.Queue(excludeAnswersSQL, s.Consumer, delivery.IDs(ds), lineages(ds))
 }
 
 func lineages(ds []*delivery.Delivery) []*string {

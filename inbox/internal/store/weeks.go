@@ -30,8 +30,17 @@ func Maintain(ctx context.Context, db database.DB, of *Declaration, retention ti
 		}
 		return tx.QueryRow(ctx, maintainSQL).Scan(&end)
 	})
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Where != "" {
-		end, refused, err = makeDo(ctx, db, err)
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Where != "" { // fall back to the existing partitions
+		var triggers string
+		refused, err = err, db.QueryRow(ctx, weeksSQL).Scan(&end, &triggers)
+		if triggers != "" {
+			refused = fmt.Errorf("%w: check the event triggers of this database (%s), which fire when an inbox partition is created", refused, triggers)
+		}
+		if err != nil {
+			err = errors.Join(refused, err)
+		} else if !time.Now().Before(end) {
+			err = fmt.Errorf("%w, and creating it failed: %w", ErrNoWeek, refused)
+		}
 	}
 	if err != nil {
 		return end, nil, fmt.Errorf("maintain the inbox partitions: %w", err)
@@ -45,19 +54,3 @@ const weeksSQL = `
 SELECT coalesce(max(w) + 7, 'epoch'),
 	(SELECT coalesce(string_agg(evtname, ', '), '') FROM pg_event_trigger WHERE evtenabled <> 'D')
 FROM jetbox.inbox_weeks() w`
-
-// makeDo is the fallback for when new partitions could not be created. The argument "why" is the error from creating
-// them. makeDo returns the end of the range of the existing partitions, and fails if there is no partition for today.
-func makeDo(ctx context.Context, db database.DB, why error) (end time.Time, refused, err error) {
-	var triggers string
-	if err := db.QueryRow(ctx, weeksSQL).Scan(&end, &triggers); err != nil {
-		return end, nil, errors.Join(why, err)
-	}
-	if triggers != "" {
-		why = fmt.Errorf("%w: check the event triggers of this database (%s), which fire when an inbox partition is created", why, triggers)
-	}
-	if !time.Now().Before(end) {
-		return end, nil, fmt.Errorf("%w, and creating it failed: %w", ErrNoWeek, why)
-	}
-	return end, why, nil
-}
