@@ -112,11 +112,11 @@ func Run(t testing.TB, db DB, opts Options, handlers ...inbox.Handler) []Result 
 	var results []Result
 	advanced := map[string]bool{} // the subjects whose scheduled messages have run
 	for len(results) < maxMessages {
-		check(t, endWaits(ctx, db))
+		check(t, exec(ctx, db, "check answers and batches", endWaitsSQL))
 		rows, err := readPending(ctx, db, consumers)
 		check(t, err)
 		rows = slices.DeleteFunc(rows, func(r row) bool { return !opts.Worker.Consumes(r.Subject, handlers...) })
-		due := dueNow(rows)
+		due := slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.Later })
 		if len(due) == 0 && opts.Scheduled {
 			due = advance(rows, advanced)
 		}
@@ -125,7 +125,6 @@ func Run(t testing.TB, db DB, opts Options, handlers ...inbox.Handler) []Result 
 		}
 		for _, group := range byUniqueKey(due) {
 			check(t, release(ctx, db, group))
-			check(t, recordMerged(ctx, db, group))
 			r := group.target()
 			o, err := opts.Worker.Process(ctx, db, r.message(), handlers...)
 			check(t, err)

@@ -58,10 +58,6 @@ func exec(ctx context.Context, db DB, step, sql string, args ...any) error {
 	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return database.Exec(ctx, tx, step, sql, args...) })
 }
 
-func dueNow(rows []row) []row {
-	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.Later })
-}
-
 // advance returns the rows whose subject is not yet in the set "advanced", and adds their subjects to that set.
 func advance(rows []row, advanced map[string]bool) []row {
 	rows = slices.DeleteFunc(rows, func(r row) bool { return advanced[r.Subject] })
@@ -112,42 +108,34 @@ const mergedSQL = `
 INSERT INTO jetbox.inbox (message_id, consumer, day, subject, result, ended_as)
 VALUES ($1, '$relay', jetbox.inbox_day($1), $2, json_build_object('merged_into', $3::uuid), 'merged')`
 
-func recordMerged(ctx context.Context, db DB, g group) error {
-	for _, r := range g[1:] {
-		if err := exec(ctx, db, "merge a message", mergedSQL, r.ID, r.Subject, g[0].ID); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // releaseSQL moves a scheduled message to the outbox.
 const releaseSQL = `
 WITH due AS (DELETE FROM jetbox.scheduled WHERE message_id = $1 RETURNING *)
 INSERT INTO jetbox.outbox (message_id, subject, key, headers, payload, payload_bytes, content_type)
 SELECT message_id, subject, key, headers, payload, payload_bytes, content_type FROM due`
 
+// release moves the scheduled messages of g to the outbox, and records all messages but the first as merged.
 func release(ctx context.Context, db DB, g group) error {
-	for i := range g {
-		if g[i].RunAt == nil {
-			continue
+	for i, r := range g {
+		if r.RunAt != nil {
+			if err := exec(ctx, db, "enqueue a scheduled message", releaseSQL, r.ID); err != nil {
+				return err
+			}
 		}
-		if err := exec(ctx, db, "enqueue a scheduled message", releaseSQL, g[i].ID); err != nil {
-			return err
+		if i > 0 {
+			if err := exec(ctx, db, "merge a message", mergedSQL, r.ID, r.Subject, g[0].ID); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
+// endWaitsSQL releases the messages whose external answer was a failure, and enqueues the final message of each batch whose
+// members have all finished.
 const endWaitsSQL = `
 DO $$ BEGIN
 	PERFORM jetbox.end_waits();
 	UPDATE jetbox.batch SET look_at = now() WHERE ended_at IS NULL;
 	WHILE jetbox.count_batches() LOOP END LOOP;
 END $$`
-
-// endWaits releases the messages whose external answer was a failure, and enqueues the final message of each batch whose
-// members have all finished.
-func endWaits(ctx context.Context, db DB) error {
-	return exec(ctx, db, "check answers and batches", endWaitsSQL)
-}
