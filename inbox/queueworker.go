@@ -1,6 +1,7 @@
 package inbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -192,10 +193,7 @@ func (w *queueWorker) problem() error {
 	case connection == nil:
 		return errors.New("inbox: not connected to NATS yet")
 	}
-	if err := connection.Check(); err != nil {
-		return fmt.Errorf("inbox: %w", err)
-	}
-	if err := w.postgres.Outage(); err != nil {
+	if err := cmp.Or(connection.Check(), w.postgres.Outage()); err != nil {
 		return fmt.Errorf("inbox: %w", err)
 	}
 	return nil

@@ -7,6 +7,7 @@
 package inboxtest
 
 import (
+	"cmp"
 	"encoding/json"
 	"testing"
 
@@ -43,13 +44,10 @@ func Run(t testing.TB, tx pgx.Tx, handler inbox.Handler, m Message) inbox.Outcom
 	if m.ID == uuid.Nil {
 		m.ID = uuid.Must(uuid.NewV7())
 	}
-	if m.Consumer == "" {
-		m.Consumer = "worker"
-	}
 	if _, err := tx.Exec(t.Context(), database.RenewInboxSQL); err != nil {
 		t.Fatalf("inboxtest: create inbox partitions: %v", err)
 	}
-	o, err := inbox.Try(t.Context(), native(t, tx), m.Consumer, handler, m.wire(t), max(m.Attempt, 1))
+	o, err := inbox.Try(t.Context(), native(t, tx), cmp.Or(m.Consumer, "worker"), handler, m.wire(t), max(m.Attempt, 1))
 	if err != nil {
 		t.Fatalf("inboxtest: %v", err)
 	}

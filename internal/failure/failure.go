@@ -57,10 +57,12 @@ func WithoutValue(err error) error {
 	}
 	kind, trace := Describe(err)
 	text := strings.ReplaceAll(err.Error(), e.Message, quoted.ReplaceAllString(e.Message, `"..."`))
-	return &Error{Type: kind, Err: reworded{text, err}, Trace: "ERROR: " + e.Message + "\n" + trace}
+	return &Error{Type: kind, Err: Reword(err, text), Trace: "ERROR: " + e.Message + "\n" + trace}
 }
 
-// reworded is an error with another text.
+// Reword wraps err in an error that has another text.
+func Reword(err error, text string) error { return reworded{text, err} }
+
 type reworded struct {
 	text string
 	err  error

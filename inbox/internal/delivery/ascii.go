@@ -18,7 +18,7 @@ func (r *Run) EscapeText() (droppedCursor bool) {
 	}
 	if r.Failure != nil {
 		kind, trace := failure.Describe(r.Failure)
-		r.Failure = &failure.Error{Type: escape(kind), Err: escapedError{r.Failure}, Trace: escape(trace)}
+		r.Failure = &failure.Error{Type: escape(kind), Err: failure.Reword(r.Failure, escape(r.Failure.Error())), Trace: escape(trace)}
 	}
 	if r.StoppedAt != nil && escape(*r.StoppedAt) != *r.StoppedAt {
 		r.StoppedAt = nil
@@ -26,11 +26,6 @@ func (r *Run) EscapeText() (droppedCursor bool) {
 	}
 	return false
 }
-
-type escapedError struct{ error }
-
-func (e escapedError) Error() string { return escape(e.error.Error()) }
-func (e escapedError) Unwrap() error { return e.error }
 
 func escape(text string) string {
 	ascii := make([]byte, 0, len(text))

@@ -3,6 +3,7 @@
 package running
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -129,11 +130,8 @@ func (l *List) look(ctx context.Context) (err error) {
 }
 
 var workerName = sync.OnceValue(func() string {
-	host, err := os.Hostname()
-	if err != nil {
-		host = "localhost"
-	}
-	return fmt.Sprintf("%s/%d", host, os.Getpid())
+	host, _ := os.Hostname() // empty after an error
+	return fmt.Sprintf("%s/%d", cmp.Or(host, "localhost"), os.Getpid())
 })
 
 // connectAs opens a connection outside of the pool, using the pool's configuration.

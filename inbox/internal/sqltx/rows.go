@@ -1,6 +1,7 @@
 package sqltx
 
 import (
+	"cmp"
 	"database/sql/driver"
 	"fmt"
 	"io"
@@ -50,10 +51,7 @@ func (r *rows) Next(dest []driver.Value) error {
 	}
 	r.ahead = false
 	if !r.more {
-		if err := r.Err(); err != nil {
-			return err
-		}
-		return io.EOF
+		return cmp.Or(r.Err(), io.EOF)
 	}
 	for i, raw := range r.RawValues() {
 		var err error
