@@ -3,22 +3,17 @@ package delivery
 import (
 	"context"
 	"regexp"
-	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/jetboxhq/jetbox/internal/deadletter"
 	"github.com/jetboxhq/jetbox/internal/tracing"
+	"github.com/jetboxhq/jetbox/internal/wire"
 )
 
 // notInherited matches the headers that describe one message or its body, and those that the outbox reserves.
 var notInherited = regexp.MustCompile(`(?i)^(content-.*|(repr-)?digest|etag|ce-.*|scheduled-at|trace(parent|state)|status|description)$`)
-
-// These are the outbox's rules for a header.
-var (
-	validName    = regexp.MustCompile("^[A-Za-z0-9!#$%&'*+.^_`|~-]+$")
-	invalidValue = regexp.MustCompile(`[\x00-\x08\x0a-\x1f\x7f]`)
-)
 
 // maxHeaders is the outbox's limit for the JSON text of a message's headers.
 const maxHeaders = 8192
@@ -29,7 +24,7 @@ const maxHeaders = 8192
 func (d *Delivery) StepHeaders() *string {
 	headers := nats.Header{}
 	for name, values := range d.Env.Headers {
-		if !notInherited.MatchString(name) && validName.MatchString(name) && !slices.ContainsFunc(values, invalidValue.MatchString) {
+		if !notInherited.MatchString(name) && wire.CheckHeader(name, strings.Join(values, ",")) == nil {
 			headers[name] = values
 		}
 	}
