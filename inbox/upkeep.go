@@ -21,16 +21,20 @@ import (
 // prepare waits until Postgres is reachable, and then loads what the worker needs. It returns an error if an
 // operator has to intervene.
 func (w *queueWorker) prepare(ctx context.Context) error {
-	return w.persist(ctx, "the worker is waiting for Postgres", func() (over bool, err error) {
+	err := w.persist(ctx, "the worker is waiting for Postgres", func() (over bool, err error) {
 		err = database.Explain(w.lookUp(ctx))
 		switch {
 		case denied(err):
-			return true, fmt.Errorf("inbox: prepare the worker: %w (check that the schema is migrated and that this role has privileges on it)", err)
+			return true, fmt.Errorf("prepare the worker: %w (check that the schema is migrated and that this role has privileges on it)", err)
 		case errors.Is(err, ErrFunction):
-			return true, fmt.Errorf("inbox: prepare the worker: %w", err)
+			return true, fmt.Errorf("prepare the worker: %w", err)
 		}
 		return err == nil, err
 	})
+	if err != nil {
+		return fmt.Errorf("inbox: %w", err)
+	}
+	return nil
 }
 
 // denied reports whether err is about a missing object or privilege. A missing partition for today and row level
