@@ -199,21 +199,16 @@ func (c sqlCall) run(ctx context.Context, tx pgx.Tx, ds []*delivery.Delivery) (r
 		})
 	}
 	if err := tx.SendBatch(ctx, &b).Close(); err != nil {
-		return nil, explainSet(err)
+		// The function may have been replaced by a set-returning function since the worker started.
+		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "0A000" && e.Where == "" && e.Routine == "transformCoalesceExpr" {
+			err = fmt.Errorf("the function returns a set of rows, but a handler must return a single value: %w", err)
+		}
+		return nil, err
 	}
 	for i, r := range results {
 		results[i], ds[i].Declined = readDeclined(r)
 	}
 	return results, nil
-}
-
-// explainSet wraps err with an explanation if it was caused by replacing the handler's function with a set-returning function.
-func explainSet(err error) error {
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	if ok && e.Code == "0A000" && e.Where == "" && e.Routine == "transformCoalesceExpr" {
-		return fmt.Errorf("the function returns a set of rows, but a handler must return a single value: %w", err)
-	}
-	return err
 }
 
 // setRoleSQL sets the role, for the session or the transaction, and returns the old one.
