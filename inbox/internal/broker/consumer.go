@@ -89,13 +89,18 @@ func (b *Broker) update(ctx context.Context, js jetstream.JetStream, have jetstr
 		b.cfg.Log.LogAttrs(ctx, slog.LevelInfo, "changing the consumer's subjects", slog.String("stream", b.cfg.Stream), slog.Any("from", took), slog.Any("to", want.FilterSubjects))
 	}
 	if (err == nil && renew || hasLostDirectory(err)) && b.isWorkQueue(ctx, js, p) {
-		delete(want.Metadata, recreateKey)
-		if err := js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
-			return nil, fmt.Errorf("delete the consumer in order to recreate it: %w", err)
-		}
-		return b.put(ctx, js, want, js.CreateOrUpdateConsumer)
+		return b.recreate(ctx, js, want)
 	}
 	return c, err
+}
+
+// recreate deletes the consumer, and creates it again with the configuration want.
+func (b *Broker) recreate(ctx context.Context, js jetstream.JetStream, want jetstream.ConsumerConfig) (jetstream.Consumer, error) {
+	delete(want.Metadata, recreateKey)
+	if err := js.DeleteConsumer(ctx, b.cfg.Stream, b.cfg.Consumer); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
+		return nil, fmt.Errorf("delete the consumer in order to recreate it: %w", err)
+	}
+	return b.put(ctx, js, want, js.CreateOrUpdateConsumer)
 }
 
 // hasLostDirectory reports whether an update failed because the consumer's directory is missing on the server.

@@ -76,7 +76,7 @@ func (f *inflight) waitForRoom(ctx context.Context, backlogged func() bool) (roo
 		var plenty bool
 		limited, cancel := context.WithTimeout(ctx, maxRefillWait)
 		f.wait(limited, func() bool {
-			limit := max(min(f.limit+int(f.settled.decayed(time.Now())), f.maxLimit), f.skipped/4) // skipped deliveries need no call slot
+			limit := max(min(f.limit+f.settled.at(time.Now()), f.maxLimit), f.skipped/4) // skipped deliveries need no call slot
 			room = limit - len(f.all)
 			plenty = room > 0 && room >= limit/2
 			return plenty
@@ -109,6 +109,12 @@ func (f *inflight) wait(ctx context.Context, cond func() bool) {
 	}
 }
 
+func (f *inflight) len() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.all)
+}
+
 func (f *inflight) list() []*delivery.Delivery {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -138,6 +144,8 @@ type recentCount struct {
 }
 
 func (c *recentCount) add(now time.Time) { c.weight, c.last = c.decayed(now)+1, now }
+
+func (c *recentCount) at(now time.Time) int { return int(c.decayed(now)) }
 
 func (c *recentCount) decayed(now time.Time) float64 {
 	const window = 50 * time.Millisecond

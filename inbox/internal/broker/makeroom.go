@@ -36,13 +36,8 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 		if other.Name == b.cfg.Consumer || !streams.Overlap(takes, p.Filters) {
 			continue
 		}
-		registered, err := b.isRegistered(ctx, other.Name)
-		switch metadata := other.Config.Metadata; {
-		case err != nil:
+		if err := b.mayReplace(ctx, other, refusal); err != nil {
 			return fmt.Errorf("consumer: replace an overlapping consumer: %w", err)
-		case metadata[streams.MadeBy] == "worker" && b.owner.Marked(metadata): // a restore may have undone its registration
-		case !registered || !madeByJetbox(other.Config) || b.owner.Other(metadata) != "": // a custom program can register as a worker too, so check who created the consumer
-			return fmt.Errorf("consumer: replace an overlapping consumer: %w", refusal)
 		}
 		replaced = append(replaced, other.Name)
 	}
@@ -51,6 +46,19 @@ func (b *Broker) makeRoom(ctx context.Context, js jetstream.JetStream, p plan, r
 		if err := js.DeleteConsumer(ctx, b.cfg.Stream, name); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 			return fmt.Errorf("consumer: replace %s: %w", name, err)
 		}
+	}
+	return nil
+}
+
+// mayReplace returns the error in refusal unless the other consumer was created by a worker of this database.
+func (b *Broker) mayReplace(ctx context.Context, other *jetstream.ConsumerInfo, refusal error) error {
+	registered, err := b.isRegistered(ctx, other.Name)
+	switch {
+	case err != nil:
+		return fmt.Errorf("consumer: %w", err)
+	case other.Config.Metadata[streams.MadeBy] == "worker" && b.owner.Marked(other.Config.Metadata): // a restore may have undone its registration
+	case !registered || !madeByJetbox(other.Config) || b.owner.Other(other.Config.Metadata) != "": // a custom program can register as a worker too, so check who created the consumer
+		return refusal
 	}
 	return nil
 }

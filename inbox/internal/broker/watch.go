@@ -37,7 +37,7 @@ func (c *Connection) Watch(ctx context.Context, backlogs ...Backlog) error {
 	every := c.allows.AckWait / 3
 	checked, silent := time.Now(), 0
 	for wait.Sleep(ctx, min(every, watchBusy)) {
-		busy := c.arrived.Swap(0) > 0 || len(c.inflight.list()) > 0
+		busy := c.arrived.Swap(0) > 0 || c.inflight.len() > 0
 		wasPaused := c.paused.Load()
 		c.followPause(ctx)
 		if !busy && !wasPaused && !c.backlogged.Load() && time.Since(checked) < every {

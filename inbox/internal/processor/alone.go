@@ -37,10 +37,7 @@ func (p *Processor) followChain(ctx context.Context, first *delivery.Delivery) e
 	for d := first.Next; d != nil; d = d.Next {
 		d.Lineage = first.Lineage
 		if err := p.runAlone(ctx, d); err != nil {
-			// Redelivering the first message would also release the turn, but the NATS server may no longer exist.
-			if err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.EndTurns(b, []*delivery.Delivery{first}) }); err != nil {
-				p.Log.LogAttrs(ctx, slog.LevelDebug, "could not release the message's turn, so the next message in line will be delayed", first.Attrs(err)...)
-			}
+			p.releaseTurn(ctx, first)
 			return err
 		}
 		last = d
@@ -53,6 +50,15 @@ func (p *Processor) followChain(ctx context.Context, first *delivery.Delivery) e
 	}
 	p.Broker.Ack(ctx, first, delivery.OutcomeCommitted)
 	return nil
+}
+
+// releaseTurn releases the turn that was passed along a chain of messages, given the chain's first message. Redelivering
+// that message would also release the turn, but the NATS server may no longer exist.
+func (p *Processor) releaseTurn(ctx context.Context, first *delivery.Delivery) {
+	err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.EndTurns(b, []*delivery.Delivery{first}) })
+	if err != nil {
+		p.Log.LogAttrs(ctx, slog.LevelDebug, "could not release the message's turn, so the next message in line will be delayed", first.Attrs(err)...)
+	}
 }
 
 // cleanUp calls queue to fill a batch, and commits the batch even if the worker is stopping.
@@ -91,9 +97,7 @@ func (p *Processor) runAlone(ctx context.Context, d *delivery.Delivery) error {
 		// The attempt was recorded before it started, but it must not count, so remove the record. In the cases that
 		// this condition excludes, the transaction has already deleted the record, or has stored the attempt's failure
 		// in it.
-		if err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.RemoveAttempt(b, d) }); err != nil {
-			p.Log.LogAttrs(ctx, slog.LevelWarn, "could not delete the record of an interrupted attempt, so it counts as a failed attempt", d.Attrs(err)...)
-		}
+		p.removeAttempt(ctx, d)
 	}
 	return err
 }
@@ -112,6 +116,14 @@ func (p *Processor) noteAttempt(ctx context.Context, d *delivery.Delivery) error
 		p.Postgres.NoteOutage(nil)
 	}
 	return err
+}
+
+// removeAttempt deletes the attempt that noteAttempt recorded, after its transaction has failed. If the deletion fails
+// too, the attempt counts.
+func (p *Processor) removeAttempt(ctx context.Context, d *delivery.Delivery) {
+	if err := p.cleanUp(ctx, func(b *pgx.Batch) { p.Inbox.RemoveAttempt(b, d) }); err != nil {
+		p.Log.LogAttrs(ctx, slog.LevelWarn, "could not delete the record of an interrupted attempt, so it counts as a failed attempt", d.Attrs(err)...)
+	}
 }
 
 // keepCursor saves the cursor of an attempt that was interrupted by shutdown and is therefore not recorded as a
