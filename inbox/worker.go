@@ -4,15 +4,24 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
+	"github.com/jetboxhq/jetbox/inbox/internal/broker"
+	"github.com/jetboxhq/jetbox/inbox/internal/call"
+	"github.com/jetboxhq/jetbox/inbox/internal/delivery"
 	"github.com/jetboxhq/jetbox/inbox/internal/isolation"
+	"github.com/jetboxhq/jetbox/inbox/internal/metrics"
 	"github.com/jetboxhq/jetbox/inbox/internal/processor"
 	"github.com/jetboxhq/jetbox/inbox/internal/running"
+	"github.com/jetboxhq/jetbox/inbox/internal/store"
 	"github.com/jetboxhq/jetbox/inbox/internal/transact"
+	"github.com/jetboxhq/jetbox/inbox/internal/verdict"
 )
 
 // Dialer connects to NATS. The worker closes the connection, and calls the Dialer again if the connection has been closed permanently.
@@ -56,6 +65,51 @@ func NewWorker(db *pgxpool.Pool, dial Dialer, cfg WorkerConfig, handlers ...Hand
 		}
 		w.queues = append(w.queues, q)
 	}
+	return w, nil
+}
+
+// newQueueWorker returns the worker for one queue.
+func newQueueWorker(parent *Worker, dial Dialer, plan queuePlan, declaration *store.Declaration) (*queueWorker, error) {
+	db, cfg, handlers := parent.db, plan.cfg, plan.handlers
+	m, err := metrics.New(cfg.Metrics, cfg.Stream, cfg.Consumer)
+	if err != nil {
+		return nil, fmt.Errorf("inbox: register metrics: %w", err)
+	}
+	log := cfg.Logger.With(slog.String("consumer", cfg.Consumer))
+	capacity, maxCapacity := cfg.capacity(handlers)
+	w := &queueWorker{
+		name: plan.name, declaration: declaration, cfg: cfg, capacity: maxCapacity, log: log, metrics: m, suspect: parent.suspect,
+		memory:    semaphore.NewWeighted(processor.LargestPayload),
+		calls:     &call.Calls{Hold: time.Hour, Log: log},
+		admission: &delivery.Admission{Handlers: cfg.ready(handlers, log), Filters: cfg.FilterSubjects, Known: declaration.Known},
+		postgres:  &transact.Postgres{Pool: db, LongWaits: make(chan struct{}, max(1, cfg.Concurrency/2)), Patience: cfg.AckWait, Log: log},
+	}
+	lockDebt := &verdict.LockDebt{}
+	for _, h := range w.admission.Handlers {
+		h.Worker = declaration.Program
+		if h.Outside {
+			h.Window = delivery.NewWindow(cfg.Calls, plan.callsSet || h.Limits.Timeout > defaultTimeout, h.Limits.Timeout)
+		} else {
+			h.Judge.LockWaits.LockDebt = lockDebt
+			w.postgres.LongestCall = max(w.postgres.LongestCall, h.Limits.Timeout)
+			w.detector, h.Isolation = parent.detector, &isolation.Watcher{Detector: parent.detector, Log: log.With(slog.String("handler", h.Subject))}
+			if h.Function != "" {
+				h.Isolation.Call = h.Function + "()"
+			}
+		}
+	}
+	w.list = &running.List{Connection: parent.listing, Calls: w.calls, Consumer: cfg.Consumer, Log: log}
+	w.slots = slots{make(chan struct{}, cfg.Concurrency), make(chan struct{}, cfg.Calls)}
+	w.broker = broker.New(broker.Config{
+		Dial: dial, APIPrefix: cfg.APIPrefix, Stream: cfg.Stream, Consumer: cfg.Consumer, DefaultConsumer: declaration.Program, FilterSubjects: cfg.FilterSubjects,
+		AckWait: cfg.AckWait, Capacity: capacity, MaxCapacity: maxCapacity, OwnStream: cfg.OwnStream, Metrics: m, Log: log,
+		DB: db, Declare: func(ctx context.Context) (broker.Declared, error) { return declaration.Declare(ctx, db) },
+		Crowd: func(crowded bool) {
+			for _, h := range w.admission.Handlers {
+				h.Judge.SetSaturated(crowded)
+			}
+		},
+	})
 	return w, nil
 }
 

@@ -39,13 +39,3 @@ func (r *returned) pace(now time.Time) time.Duration {
 	r.lastDue = now.Add(delay)
 	return delay
 }
-
-// HasReturned reports whether this worker has returned all earlier deliveries of d to NATS. It forgets d, so it must be called
-// exactly once per redelivery.
-func (c *Connection) HasReturned(d *delivery.Delivery) bool {
-	c.returned.mu.Lock()
-	defer c.returned.mu.Unlock()
-	previous := c.returned.deliveries[d.Meta.Sequence.Stream]
-	delete(c.returned.deliveries, d.Meta.Sequence.Stream)
-	return previous+1 == d.Meta.NumDelivered
-}

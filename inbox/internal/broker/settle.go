@@ -39,6 +39,16 @@ func (c *Connection) GiveBack(ctx context.Context, ds []*delivery.Delivery, dela
 	}
 }
 
+// HasReturned reports whether this worker has returned all earlier deliveries of d to NATS. It forgets d, so it must be called
+// exactly once per redelivery.
+func (c *Connection) HasReturned(d *delivery.Delivery) bool {
+	c.returned.mu.Lock()
+	defer c.returned.mu.Unlock()
+	previous := c.returned.deliveries[d.Meta.Sequence.Stream]
+	delete(c.returned.deliveries, d.Meta.Sequence.Stream)
+	return previous+1 == d.Meta.NumDelivered
+}
+
 // settle sends the acknowledgement for d at most once. If sending fails, NATS redelivers d, and the inbox detects the
 // duplicate.
 func (c *Connection) settle(ctx context.Context, d *delivery.Delivery, outcome string, tell func() error) {

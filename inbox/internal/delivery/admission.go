@@ -64,11 +64,6 @@ func (a *Admission) Suggest(subject string) string {
 	return words.Nearest(subject, slices.DeleteFunc(known, func(s string) bool { return s == subject }))
 }
 
-// IsUnhandled reports whether this worker has no handler for d, and d is allowed to wait for one.
-func (d *Delivery) IsUnhandled() bool {
-	return d.Handler == nil && wire.CheckSubject(d.Subject()) == nil
-}
-
 // CheckText returns an error if Postgres would reject s as a text value.
 func CheckText(what, s string) error {
 	if deadletter.Text(s) == s {

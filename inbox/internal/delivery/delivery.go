@@ -248,15 +248,3 @@ func (d *Delivery) DeferIfLocked() bool {
 	d.Finish(nil, why)
 	return true
 }
-
-// Without returns the deliveries in ds that are not in others.
-func Without(ds, others []*Delivery) []*Delivery {
-	if len(others) == 0 {
-		return ds
-	}
-	excluded := make(map[*Delivery]bool, len(others))
-	for _, d := range others {
-		excluded[d] = true
-	}
-	return Those(ds, func(d *Delivery) bool { return !excluded[d] })
-}

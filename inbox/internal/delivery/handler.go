@@ -96,7 +96,11 @@ func (h *Handler) Blocks(ds ...*Delivery) error {
 		c.ResumedAt = time.Now() // make the call a probe, so that its success closes the breaker
 	}
 	why := h.Judge.Blocks(c, func() []string {
-		return Column(ds, func(d *Delivery) string { return cmp.Or(d.Deferral.Error, d.LastError) })
+		lastErrors := make([]string, len(ds))
+		for i, d := range ds {
+			lastErrors[i] = cmp.Or(d.Deferral.Error, d.LastError)
+		}
+		return lastErrors
 	})
 	if isLast {
 		return nil

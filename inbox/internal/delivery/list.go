@@ -16,6 +16,18 @@ func Those(ds []*Delivery, is func(*Delivery) bool) (list []*Delivery) {
 	return list
 }
 
+// Without returns the deliveries in ds that are not in others.
+func Without(ds, others []*Delivery) []*Delivery {
+	if len(others) == 0 {
+		return ds
+	}
+	excluded := make(map[*Delivery]bool, len(others))
+	for _, d := range others {
+		excluded[d] = true
+	}
+	return Those(ds, func(d *Delivery) bool { return !excluded[d] })
+}
+
 // Column maps each delivery in ds to a value, for use as an array argument of a query.
 func Column[T any](ds []*Delivery, of func(*Delivery) T) []T {
 	list := make([]T, len(ds)) // a nil slice would be sent as NULL

@@ -25,6 +25,12 @@ type Message struct {
 	Postponed bool      // the message was read from jetbox.postponed, and NATS no longer has it
 }
 
+// Payload is the payload of a message as the application wrote it.
+type Payload struct {
+	Body        []byte
+	ContentType string
+}
+
 // From returns a Delivery for a message that was received from a stream.
 func From(msg jetstream.Msg, meta *jetstream.MsgMetadata) *Delivery {
 	env := wire.Decode(msg.Headers(), PlaceOf(meta))
@@ -68,3 +74,20 @@ func (d *Delivery) MayPredate(t time.Time) bool {
 
 // HasTurn reports whether the message has waited in Postgres for its turn.
 func (d *Delivery) HasTurn() bool { return d.Env.Turn != "" }
+
+// IsUnhandled reports whether this worker has no handler for d, and d is allowed to wait for one.
+func (d *Delivery) IsUnhandled() bool {
+	return d.Handler == nil && wire.CheckSubject(d.Subject()) == nil
+}
+
+// IsLarge reports whether the payload is too large for NATS. A large payload stays in Postgres, and the message carries
+// only a reference to it.
+func (d *Delivery) IsLarge() bool { return d.Env.ContentType == wire.LargeType }
+
+// Payload returns the message's payload. A large payload is available only while the handler is running.
+func (d *Delivery) Payload() Payload {
+	if d.Whole != nil {
+		return *d.Whole
+	}
+	return Payload{d.Msg.Data(), d.Env.ContentType}
+}

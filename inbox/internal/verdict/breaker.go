@@ -145,6 +145,13 @@ func (b *breaker) nextPause(e *BusyError, successes int64) time.Duration {
 	return backoff
 }
 
+// Candidate describes a call that is about to start.
+type Candidate struct {
+	Key       string    // the message's key; see Interpret
+	RetriedAt time.Time // when an immediate retry was requested, or zero
+	ResumedAt time.Time // when a retry was requested for any message with the same subject and key, or zero
+}
+
 // admit returns nil if the handler may be called for the message of c, and otherwise the reason for deferring it.
 // A retry that was requested after the last trip ends the pause.
 func (b *breaker) admit(c Candidate) *BusyError {

@@ -1,8 +1,10 @@
 package verdict
 
 import (
+	"cmp"
 	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -90,13 +92,6 @@ func (j *Judge) accept(key string) {
 	}
 }
 
-// isLockWait reports whether a call was stopped while it was waiting for a lock. Each message may be waiting for a different row, so
-// a circuit breaker's probe would say nothing about the other messages.
-func isLockWait(err error) bool {
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	return errors.Is(err, ErrLocked) || ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts" // lock_timeout, as opposed to NOWAIT
-}
-
 // missing lists the SQLSTATEs for a function, table, column, type, role or schema that does not exist. A missing
 // privilege is not included, because the access may be forbidden on purpose.
 var missing = []string{"42883", "42P01", "42703", "42704", "3F000"}
@@ -132,6 +127,43 @@ func (j *Judge) noteBusy(err error) {
 	}
 }
 
+// RetryDelay returns the delay after attempt has failed with err: the delay that the handler requested, or else the
+// worker's backoff. The retries of a busy handler's messages are spread out over time.
+func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
+	var asked time.Duration
+	later, ok := errors.AsType[*RetryError](err)
+	if ok {
+		asked = max(later.After, 0)
+	}
+	busy, isBusy := errors.AsType[*BusyError](err)
+	switch {
+	case isBusy && isLockWait(err) && busy.NotCalled:
+		j.asleep.Store(true)
+		return j.LockWaits.retryDelay()
+	case isBusy && isLockWait(err):
+		return 2*FirstPause + rand.N(2*FirstPause)
+	case isBusy && busy.alike:
+		return max(j.await(&j.streak.breaker, busy), asked)
+	case isBusy && busy.closed:
+		return max(j.await(&j.breaker, busy), asked)
+	case isBusy:
+		return j.await(cmp.Or(busy.by, &j.breaker), busy)
+	case ok:
+		return asked
+	}
+	return max(j.retryDelay(attempt, err), 0)
+}
+
+// await returns the delay that the breaker g assigns to a deferred message. If the handler is down, await also arranges
+// for Wake to resume deferred messages once the handler has recovered. Every worker does this, because the worker that
+// gave a message a long delay may have exited by then.
+func (j *Judge) await(g *breaker, busy *BusyError) time.Duration {
+	if g.isDown() && !g.scope.isKeyed() {
+		j.asleep.Store(true)
+	}
+	return g.wait(busy)
+}
+
 // Done records that the handler has processed a message with the given key successfully.
 func (j *Judge) Done(key string) {
 	j.LockWaits.succeeded()
@@ -150,6 +182,17 @@ func (j *Judge) Done(key string) {
 	defer j.ending.RUnlock()
 	j.streak.done()
 	j.works.Store(true)
+}
+
+// Overcame records that a message has succeeded after failing with lastError, which shows that the error was not caused by
+// the message itself.
+func (j *Judge) Overcame(lastError string) {
+	s := &j.streak
+	s.breaker.mu.Lock()
+	defer s.breaker.mu.Unlock()
+	if s.recoveries > 0 && kindOf(lastError) == s.kind {
+		s.recoveries, s.limit = 0, manyAlike
+	}
 }
 
 // Waker makes a limited number of deferred messages due, and returns how many it found. If keys is nil, it selects the
@@ -234,13 +277,6 @@ func (j *Judge) SetSaturated(saturated bool) { j.streak.saturated.Store(saturate
 func (j *Judge) IsBlocked(key string) bool {
 	own, shared := j.keys.of(key)
 	return own != nil && own.cause() != nil || shared.cause() != nil || j.breaker.cause() != nil || j.streak.breaker.cause() != nil
-}
-
-// Candidate describes a call that is about to start.
-type Candidate struct {
-	Key       string    // the message's key; see Interpret
-	RetriedAt time.Time // when an immediate retry was requested, or zero
-	ResumedAt time.Time // when a retry was requested for any message with the same subject and key, or zero
 }
 
 // Blocks returns the error of the circuit breaker that blocks a call, or nil. The callback lastErrors returns the last

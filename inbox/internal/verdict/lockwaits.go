@@ -1,10 +1,13 @@
 package verdict
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // ErrLockWaitStopped is the error of a call that was not allowed to keep waiting for a lock.
@@ -123,4 +126,11 @@ func (l *LockWaits) state() (congested, lacksProbe bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return time.Since(l.lastSleep) < 2*lockProbe, l.lastWait.After(l.lastSuccess) && time.Since(l.lastSleep) < 3*MaxRetryDelay && time.Since(l.lastWait) > probeTimeout
+}
+
+// isLockWait reports whether a call was stopped while it was waiting for a lock. Each message may be waiting for a different row, so
+// a circuit breaker's probe would say nothing about the other messages.
+func isLockWait(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return errors.Is(err, ErrLocked) || ok && e.Code == "55P03" && e.Routine == "ProcessInterrupts" // lock_timeout, as opposed to NOWAIT
 }

@@ -1,8 +1,6 @@
 package verdict
 
 import (
-	"cmp"
-	"errors"
 	"math/rand/v2"
 	"time"
 )
@@ -42,41 +40,4 @@ func DoublingRetryDelay(first, longest time.Duration) RetryDelay {
 		d = min(d, longest)
 		return d/2 + rand.N(d/2+1)
 	}
-}
-
-// RetryDelay returns the delay after attempt has failed with err: the delay that the handler requested, or else the
-// worker's backoff. The retries of a busy handler's messages are spread out over time.
-func (j *Judge) RetryDelay(attempt int, err error) time.Duration {
-	var asked time.Duration
-	later, ok := errors.AsType[*RetryError](err)
-	if ok {
-		asked = max(later.After, 0)
-	}
-	busy, isBusy := errors.AsType[*BusyError](err)
-	switch {
-	case isBusy && isLockWait(err) && busy.NotCalled:
-		j.asleep.Store(true)
-		return j.LockWaits.retryDelay()
-	case isBusy && isLockWait(err):
-		return 2*FirstPause + rand.N(2*FirstPause)
-	case isBusy && busy.alike:
-		return max(j.await(&j.streak.breaker, busy), asked)
-	case isBusy && busy.closed:
-		return max(j.await(&j.breaker, busy), asked)
-	case isBusy:
-		return j.await(cmp.Or(busy.by, &j.breaker), busy)
-	case ok:
-		return asked
-	}
-	return max(j.retryDelay(attempt, err), 0)
-}
-
-// await returns the delay that the breaker g assigns to a deferred message. If the handler is down, await also arranges
-// for Wake to resume deferred messages once the handler has recovered. Every worker does this, because the worker that
-// gave a message a long delay may have exited by then.
-func (j *Judge) await(g *breaker, busy *BusyError) time.Duration {
-	if g.isDown() && !g.scope.isKeyed() {
-		j.asleep.Store(true)
-	}
-	return g.wait(busy)
 }

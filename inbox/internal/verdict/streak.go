@@ -131,14 +131,3 @@ func (s *streak) done() {
 		s.breaker.log.Info("the handler has recovered")
 	}
 }
-
-// Overcame records that a message has succeeded after failing with lastError, which shows that the error was not caused by
-// the message itself.
-func (j *Judge) Overcame(lastError string) {
-	s := &j.streak
-	s.breaker.mu.Lock()
-	defer s.breaker.mu.Unlock()
-	if s.recoveries > 0 && kindOf(lastError) == s.kind {
-		s.recoveries, s.limit = 0, manyAlike
-	}
-}
