@@ -19,6 +19,17 @@ func TestFind_TellsARefusedLoginFromANATSThatIsAway(t *testing.T) {
 	}
 }
 
+func TestFind_NamesTheCallsSettingOnlyAfterATimeout(t *testing.T) {
+	t.Parallel()
+	for err, want := range map[string]bool{"handler timeout after 30s: exec convert: signal: terminated": true, "no such customer": false} {
+		f := holdups.Facts{Activity: []holdups.Activity{{Subject: "jobs.a", Delays: holdups.Delays{Failing: holdups.Failing{Jobs: 3, Error: err}}}}}
+		f.Outbox.Leader = "relay-1" // otherwise a missing relay would be reported too
+		if got := holdups.Find(f); len(got) != 1 || strings.Contains(got[0].Why, "calls setting") != want {
+			t.Errorf("%s: got %+v, want the calls setting named: %v", err, got, want)
+		}
+	}
+}
+
 func TestPlainError_KeepsThePortAlthoughAFilterMayOmitIt(t *testing.T) {
 	t.Parallel()
 	var got string

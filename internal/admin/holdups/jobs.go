@@ -100,7 +100,7 @@ func (f Facts) describe(s subject) string {
 	}
 	if g := s.Failing; g.Jobs > 0 {
 		facts = append(facts, choose(g.Capped, "At least ", "")+words.Count(g.Jobs, "job has", "jobs have")+" been failing for up to "+words.Span(f.At.Sub(g.Since))+".",
-			"The last error, "+words.Ago(f.At.Sub(g.Last))+", was “"+g.Error+"”."+responded(g.Response, g.Jobs))
+			"The last error, "+words.Ago(f.At.Sub(g.Last))+", was “"+g.Error+"”."+responded(g.Response, g.Jobs)+timeoutAdvice(g.Error))
 	}
 	if s.Awaiting > 0 {
 		facts = append(facts, words.Count(s.Awaiting, "job is", "jobs are")+" waiting for an answer.")
@@ -109,6 +109,11 @@ func (f Facts) describe(s subject) string {
 		facts = append(facts, "Job "+s.TimedOut+" is still running after its timeout, because its handler has not returned.")
 	}
 	return strings.Join(facts, " ")
+}
+
+// timeoutAdvice names the relevant settings if err is the worker's error for a handler that has timed out.
+func timeoutAdvice(err string) string {
+	return choose(strings.Contains(err, "handler timeout"), " Lower the queue's calls setting if its calls overload a service, or raise the handler's timeout.", "")
 }
 
 func (f Facts) noStream(s subject) Holdup {

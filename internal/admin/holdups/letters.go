@@ -122,7 +122,7 @@ func (f Facts) died() (list []Holdup) {
 		h := Holdup{
 			Level: Stopped, Check: DeadLetters, Consumer: g.Consumer, Subject: g.Subject, Messages: g.Letters, Error: g.Reason,
 			What: choose(read == amongDied, "At least ", "") + words.Count(g.Letters, "job on "+g.Subject+" is a dead letter.", "jobs on "+g.Subject+" are dead letters."),
-			Why:  "The last error, " + words.Ago(f.At.Sub(g.Last)) + ", was “" + g.Newest + "”." + responded(g.Response, g.Letters),
+			Why:  "The last error, " + words.Ago(f.At.Sub(g.Last)) + ", was “" + g.Newest + "”." + responded(g.Response, g.Letters) + timeoutAdvice(g.Newest),
 			Next: "Fix the cause, then redrive it", Command: "jetbox dead redrive " + g.Example.String(),
 		}
 		if g.Letters > 1 || read == amongDied && f.Dead > read {
