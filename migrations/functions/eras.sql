@@ -10,7 +10,8 @@
 
 CREATE OR REPLACE VIEW jetbox.live_waiting AS
 SELECT w.ctid, w.id, w.message_id, w.pattern, w.line, w.subject, w.key, w.headers, w.payload, w.payload_bytes, w.content_type, w.unique_key,
-	w.due_at, w.turn_at, w.alone, w.unstarted, w.rule_version = -2 AS exempt -- see exempt_paused
+	w.due_at, w.turn_at, w.alone, w.unstarted, w.rule_version = -2 AS exempt, -- see exempt_paused
+	CASE WHEN w.promoted THEN greatest(w.due_at, w.arrived_at) ELSE w.due_at END AS due_since -- queue_turns.sql backdates due_at
 FROM jetbox.waiting w WHERE w.era = (SELECT e.era FROM jetbox.waiting_era e ORDER BY e.era DESC LIMIT 1);
 
 CREATE OR REPLACE VIEW jetbox.live_waiting_line AS
@@ -60,4 +61,4 @@ $$;
 REVOKE EXECUTE ON FUNCTION jetbox.current_era(), jetbox.begin_era(bigint), jetbox.has_few_waiting(bigint) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.current_era() TO jetbox_relay;
 GRANT SELECT ON jetbox.live_waiting TO jetbox_relay;
-GRANT SELECT (id, message_id, pattern, line, subject, key, unique_key, due_at, turn_at) ON jetbox.live_waiting TO jetbox_api, jetbox_operator;
+GRANT SELECT (id, message_id, pattern, line, subject, key, unique_key, due_at, turn_at, due_since) ON jetbox.live_waiting TO jetbox_api, jetbox_operator;

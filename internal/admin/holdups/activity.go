@@ -127,7 +127,7 @@ WITH start AS MATERIALIZED (
 			place = 'stream', '' FROM sample WHERE state = 'waiting'
 		UNION ALL SELECT subject, until + interval '5 seconds', true, '' FROM held WHERE place = 'postponed' -- workers poll that table every five seconds
 		UNION ALL SELECT subject, since, false, '' FROM held WHERE waits_for IN ('handler', 'stream')
-		UNION ALL (SELECT subject, due_at, false, pattern COLLATE "default" FROM jetbox.live_waiting WHERE turn_at IS NULL AND due_at <= now() LIMIT @most)
+		UNION ALL (SELECT subject, due_since, false, pattern COLLATE "default" FROM jetbox.live_waiting WHERE turn_at IS NULL AND due_at <= now() LIMIT @most)
 	) AS o (subject, since, for_worker, rule) WHERE since < now() - @lasting::interval GROUP BY subject
 ), counts AS (
 	SELECT subject, sum(sampled)::bigint AS sampled, sum(held)::bigint AS held, sum(running)::bigint AS running, sum(retrying)::bigint AS retrying,

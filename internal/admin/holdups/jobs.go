@@ -202,7 +202,7 @@ func (f Facts) limited(s subject) Holdup {
 	}
 	h := Holdup{
 		Level: Slow, Check: Limited, What: "The backlog of " + s.Subject + " is waiting for its limits: " + f.Subjects[i].Rules() + ".",
-		Next: "Change the rule for " + s.Rule + " if your systems can handle more, or check the jobs that are ahead", Command: "jetbox list --subject " + words.Quoted(s.Rule),
+		Next: "Check the jobs that are ahead of it under the rule for " + s.Rule, Command: "jetbox list --subject " + words.Quoted(s.Rule),
 	}
 	if f.Subjects[i].Missed {
 		h.Level, h.Check, h.What = Stopped, Missed, "The relay has not released the next job of a key on "+s.Subject+"."
@@ -231,7 +231,7 @@ func (f Facts) backlog(s subject) Holdup {
 	})
 	return Holdup{
 		Level: Slow, Check: choose(shared, SharedQueue, Growing), What: s.Subject + " is waiting behind the backlog of queue " + s.consumer.Queue + ".",
-		Next: "A worker runs the jobs of one key one at a time. For other jobs, add workers or give urgent subjects a queue of their own. To see what is running", Command: "jetbox list --status running",
+		Next: "Add workers, raise the queue's calls setting, or give urgent subjects a queue of their own. Jobs that share a key still run one at a time. To see what is running", Command: "jetbox list --status running",
 	}
 }
 

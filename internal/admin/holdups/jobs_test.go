@@ -123,3 +123,13 @@ func TestFind_ReportsASnoozedJobOnlyAfterItsSnooze(t *testing.T) {
 		t.Errorf("activity = %+v, want a job to be overdue since the end of its snooze", a)
 	}
 }
+
+func TestFind_GivesAJobThatHasOvertakenABacklogItsOwnAge(t *testing.T) {
+	t.Parallel()
+	l := &lab{t: t, db: testenv.Database(t), broker: testenv.OwnNATS(t), stream: streams.Default()}
+	l.exec(`INSERT INTO jetbox.waiting (id, message_id, pattern, line, subject, payload, due_at, arrived_at, promoted)
+		VALUES (1, jetbox.uuidv7(), 'jobs.>', '', 'jobs.reset', '1', now() - interval '1 hour', now() - interval '1 minute', true)`)
+	if a := l.facts().Activity; len(a) != 1 || a[0].DueSince == nil || time.Since(*a[0].DueSince) > 30*time.Minute {
+		t.Errorf("activity = %+v, want a job to be overdue since its arrival", a)
+	}
+}

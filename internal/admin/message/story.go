@@ -200,10 +200,13 @@ func causal(story []Moment) []Moment {
 	return story
 }
 
-// scheduledSQL returns the time at which a scheduled message will be enqueued.
+// scheduledSQL returns the time at which a scheduled message will be enqueued, and a message's latest snooze.
 const scheduledSQL = `
 SELECT run_at AS at, 'scheduled' AS what, 'to run at this time on ' || subject AS text, 0 AS attempt, NULL::json AS result, NULL::uuid AS other
-FROM jetbox.scheduled WHERE message_id = $1`
+FROM jetbox.scheduled WHERE message_id = $1
+UNION ALL
+SELECT failed_at, 'snoozed', 'by ' || consumer || '; to end the snooze early: jetbox retry ' || message_id, 0, NULL, NULL
+FROM jetbox.failed_attempt WHERE message_id = $1 AND attempt < 0`
 
 func fromSchedule(ctx context.Context, db *pgx.Conn, id uuid.UUID) ([]Moment, error) {
 	return database.Collect[Moment](ctx, db, "message: read the scheduled time", scheduledSQL, id)
