@@ -172,6 +172,7 @@ func (s *settings) serve(ctx context.Context, parts []daemon.Part, services ...d
 	s.log.LogAttrs(ctx, slog.LevelInfo, "started",
 		slog.String("version", version()), slog.String("http_addr", s.port.Addr.String()), slog.String("nats", nats))
 	s.port.Handler = mux
+	services = append(services, shutdownNotice{s.log})
 	err := daemon.Run(ctx, append(services, s.port)...)
 	s.port.Close() // only now, because the endpoints of running calls report to the API until the worker has drained
 	s.lastTraces()
@@ -179,6 +180,15 @@ func (s *settings) serve(ctx context.Context, parts []daemon.Part, services ...d
 		s.log.LogAttrs(context.WithoutCancel(ctx), slog.LevelInfo, "stopped")
 	}
 	return err
+}
+
+// shutdownNotice is a service that logs the start of a shutdown, which would otherwise look like a hang while a long job finishes.
+type shutdownNotice struct{ log *slog.Logger }
+
+func (n shutdownNotice) Run(ctx context.Context) error {
+	<-ctx.Done()
+	n.log.LogAttrs(ctx, slog.LevelInfo, "shutting down: running work has until SHUTDOWN_TIMEOUT to finish")
+	return nil
 }
 
 // processName returns a unique name for a component of this process. The host name and process ID are not enough, because two

@@ -179,10 +179,18 @@ const advertiseAuto = "auto"
 // postgresTimeout is how long jetbox up waits for Postgres when it starts.
 const postgresTimeout = 15 * time.Second
 
+func announceWait(w console, db *pgx.ConnConfig) {
+	_, _ = fmt.Fprintf(w.stderr, "waiting up to %s for Postgres at %s, port %d\n", words.Span(postgresTimeout), db.Host, db.Port)
+}
+
 // ownAddress returns the IP address from which this process reaches Postgres. It is empty for a loopback address or a Unix socket,
 // which other machines cannot use.
-func ownAddress(ctx context.Context, db *pgx.ConnConfig) (ip string, err error) {
-	conn, err := database.Connect(ctx, db, postgresTimeout)
+func ownAddress(ctx context.Context, w console, db *pgx.ConnConfig) (ip string, err error) {
+	conn, err := database.Connect(ctx, db, time.Second)
+	if errors.Is(err, database.ErrUnreachable) {
+		announceWait(w, db)
+		conn, err = database.Connect(ctx, db, postgresTimeout)
+	}
 	if err != nil {
 		return "", err
 	}
@@ -196,9 +204,7 @@ func ownAddress(ctx context.Context, db *pgx.ConnConfig) (ip string, err error) 
 func prepare(ctx context.Context, w console, db *pgxpool.Config) (limit int, err error) {
 	_, err = node.Schema{
 		DB: db, Timeout: postgresTimeout, Limit: &limit,
-		Waiting: func(error) {
-			_, _ = fmt.Fprintf(w.stderr, "waiting up to %s for Postgres at %s, port %d\n", words.Span(postgresTimeout), db.ConnConfig.Host, db.ConnConfig.Port)
-		},
+		Waiting: func(error) { announceWait(w, db.ConnConfig) },
 		Migrate: func(ctx context.Context, db *pgx.ConnConfig) error { return migrateUp(ctx, w, db, false) },
 	}.Prepare(ctx)
 	return limit, err
@@ -227,7 +233,7 @@ func (p *servers) open(ctx context.Context, w console, natsNamed bool) (err erro
 		}
 	}
 	if p.member.Advertise == advertiseAuto {
-		if p.member.Advertise, err = ownAddress(ctx, p.db.ConnConfig); err != nil {
+		if p.member.Advertise, err = ownAddress(ctx, w, p.db.ConnConfig); err != nil {
 			return err
 		}
 	}
