@@ -1,4 +1,4 @@
-import { db, jobs } from './shop.js'
+import { jobs } from './shop.js'
 
 await jobs.run()
-await db.$client.end()
+process.exit()
