@@ -59,14 +59,22 @@ func main() {
 		"measurements; transactions use a third as many")
 	flag.Func("rate", "jobs per second at which to measure latency and cost, separated by commas (default 5,50,500)", calls.setRates)
 	flag.DurationVar(&calls.duration, "duration", 7*time.Second, "how long to measure at each rate")
+	ordered := flag.Bool("ordered", false, "measure OnTx with ordered keys instead of comparing jetbox with River")
 	flag.Parse()
 	if *rounds < 1 || calls.backlog < 0 || int(calls.duration.Seconds()*float64(slices.Min(calls.rates))) < 1 {
 		log.Fatal("-rounds, -rate and -duration must be positive, and -backlog must not be negative")
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	err := run(ctx, *rounds, calls, comparison{
+	comparisons := []comparison{calls, {
 		title: "transactions", systems: []system{riverTransactions, jetboxTransactions, jetboxShared}, workers: transactions, backlog: calls.backlog / 3,
-	})
+	}}
+	if *ordered {
+		comparisons = []comparison{
+			{title: "ordered", systems: []system{jetboxShared, jetboxOrdered("1,000 keys", 1000)}, workers: transactions, backlog: calls.backlog / 4},
+			{title: "ordered", systems: []system{jetboxOrdered("one key", 1)}, workers: transactions, backlog: calls.backlog / 40},
+		}
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	err := run(ctx, *rounds, comparisons...)
 	stop()
 	if err != nil {
 		log.Fatal(err)

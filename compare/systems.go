@@ -136,6 +136,24 @@ func onTx(started func(job)) inbox.Handler {
 	})
 }
 
+// jetboxOrdered is like jetboxShared, but its subject is ordered, and its jobs are spread over the given number of keys.
+func jetboxOrdered(name string, keys int) system {
+	const insertSQL = `
+INSERT INTO jetbox.outbox (subject, key, payload) SELECT $1, n % $2, payload FROM unnest($3::json[]) WITH ORDINALITY AS job (payload, n)`
+	open := func(ctx context.Context, db *pgxpool.Pool, workers int, started func(job)) (queue, error) {
+		q, err := jetboxShared.open(ctx, db, workers, started)
+		q.insert = func(ctx context.Context, jobs ...job) error {
+			_, err := db.Exec(ctx, insertSQL, subject, keys, jobs)
+			return err
+		}
+		if err == nil {
+			_, err = db.Exec(ctx, `INSERT INTO jetbox.subject (pattern, ordered) VALUES ($1, true)`, subject)
+		}
+		return q, err
+	}
+	return system{name: name, open: open, doneSQL: jetboxShared.doneSQL}
+}
+
 // jetboxSystem runs jetbox through package embedded, with the default settings.
 func jetboxSystem(name string, handler func(started func(job)) inbox.Handler) system {
 	open := func(_ context.Context, db *pgxpool.Pool, workers int, started func(job)) (queue, error) {
