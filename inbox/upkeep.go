@@ -50,7 +50,7 @@ func (w *queueWorker) lookUp(ctx context.Context) error {
 		return err
 	}
 	db := w.postgres.Pool
-	// Loading no messages checks that the function exists and that this role may call it.
+	// Load an empty list to check that the SQL function exists and that this role may call it.
 	err := transact.Pipeline(ctx, db, func(b *pgx.Batch) { store.Store{Consumer: w.cfg.Consumer}.Load(b, nil) })
 	if err != nil {
 		return fmt.Errorf("check access to the inbox: %w", err)

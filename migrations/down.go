@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// removeSQL drops what the schema holds, and the roles that nobody else needs. Foreign has found nothing there that is of the
+// removeSQL drops the schema's objects, and the roles that are no longer needed. Foreign has already checked that no object belongs to the
 // application. If a view or a handler of the application depends on the schema, Postgres names it and nothing is changed.
 const removeSQL = `
 DO $$

@@ -24,7 +24,7 @@ SELECT (SELECT coalesce(max(version_id), 0) FROM jetbox.migration
 	(SELECT coalesce(md5(string_agg(proname || pg_get_function_arguments(oid) || prosrc, '' ORDER BY proname COLLATE "C", pg_get_function_arguments(oid) COLLATE "C")), '')
 	FROM pg_proc WHERE pronamespace = 'jetbox'::regnamespace)`
 
-// isFirst reports whether the first release has created the schema. It returns errNoRelease for a state between two releases.
+// isFirst reports whether the schema was created by the first release. It returns errNoRelease if the schema matches no release.
 func isFirst(ctx context.Context, db database.DB) (bool, error) {
 	var version *int64
 	var sum string

@@ -80,7 +80,7 @@ func up(ctx context.Context, db *pgx.ConnConfig) (int, error) {
 	return n + defined, err
 }
 
-// prepare creates the schema, and checks that it may be migrated. It returns the schema's version, and whether it goes without roles.
+// prepare creates the schema, and checks that it may be migrated. It returns the schema's version, and whether it is installed without roles.
 func prepare(ctx context.Context, conn *pgx.Conn) (have int64, ownerOnly bool, err error) {
 	if err := createSchema(ctx, conn); err != nil {
 		return 0, false, err
@@ -197,8 +197,8 @@ func newer(have int64) error {
 }
 
 // schemaSQL creates the schema and the table of applied versions, which has the layout that goose uses. IF NOT EXISTS
-// alone fails when two sessions create at the same moment, and for a role that
-// may not create although it need not. If that table has been emptied, it gets its rows back.
+// alone fails when two sessions run it concurrently, or when the role lacks the CREATE privilege, even if the object
+// already exists. If the table has been emptied, its rows are restored.
 const schemaSQL = `
 DO $$ BEGIN
 	PERFORM pg_advisory_xact_lock(` + migratorLock + `);

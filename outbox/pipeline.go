@@ -103,7 +103,7 @@ func (p *pipeline) read(ctx context.Context) error {
 		if err != nil || ctx.Err() != nil {
 			return wait.UnlessDone(ctx, fmt.Errorf("read the outbox: %w", err))
 		}
-		// No rows are left to read if the poll was empty, or if no writer has rung since.
+		// No rows are left to read if the poll was empty, or if no writer has rung the doorbell since the poll.
 		for poll := false; !poll; n = 0 {
 			if n == 0 && p.recorded.Load() == p.reader.Sent {
 				p.stream.CatchUp()

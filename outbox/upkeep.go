@@ -153,8 +153,8 @@ func (u *upkeep) tidy(ctx context.Context) error {
 	return err
 }
 
-// checkStream ends the pipeline of a stream that is not as it is to be: somebody may have changed it. The next
-// pipeline mends it, or says what is wrong. It also tries again to get the messages that other streams still hold.
+// checkStream stops the pipeline of a stream that no longer matches its declared configuration. The next pipeline
+// fixes the stream or reports the problem. It also retries moving the messages that other streams still hold.
 func (u *upkeep) checkStream(ctx context.Context, s *declared.Stream) error {
 	if s.Incomplete.Load() {
 		s.Interrupt(ledger.ErrRewound)
@@ -191,7 +191,7 @@ func (u *upkeep) lookForLosses(ctx context.Context) error {
 	return nil
 }
 
-// endDropped notes what a stream has dropped for its age.
+// endDropped marks unprocessed messages as expired if the stream has dropped them because of max_age.
 func (u *upkeep) endDropped(ctx context.Context, s *declared.Stream) error {
 	return repair.EndDropped(ctx, u.conn, u.js, s.Config.Name)
 }
@@ -228,7 +228,7 @@ func (u *upkeep) retryRefused(ctx context.Context, s *declared.Stream) error {
 	return nil
 }
 
-// allowBatches ends the pipeline of a stream that gets its batches. The next pipeline publishes by them.
+// allowBatches enables batch publishing on a stream if possible, and then stops its pipeline so that the next pipeline uses batches.
 func (u *upkeep) allowBatches(ctx context.Context, s *declared.Stream) error {
 	if u.cfg.VerifyStreams {
 		return nil
@@ -243,7 +243,7 @@ func (u *upkeep) allowBatches(ctx context.Context, s *declared.Stream) error {
 // keepInboxSQL makes and drops partitions of the inbox: perhaps all consumers call jetbox.claim, and no worker does it.
 const keepInboxSQL = `SELECT jetbox.keep_inbox(), jetbox.forget_paces(), jetbox.forget_batches(), jetbox.forget_history()`
 
-// sweepPayloadsSQL removes large payloads of messages that ended without a worker.
+// sweepPayloadsSQL removes the large payloads of messages that finished without being processed by a worker.
 const sweepPayloadsSQL = `SELECT jetbox.sweep_payloads()`
 
 const countBatchesSQL = `SELECT jetbox.count_batches()`
@@ -264,5 +264,5 @@ func (u *upkeep) giveTurns(context.Context) error {
 	return nil
 }
 
-// endWaitsSQL retries the messages whose answer did not come in time. giveTurns must run after it.
+// endWaitsSQL retries the messages that timed out waiting for an external answer. giveTurns must run after it.
 const endWaitsSQL = `SELECT jetbox.end_waits()`

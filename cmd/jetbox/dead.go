@@ -137,10 +137,10 @@ type deadChoice struct {
 	DryRun bool        `help:"Only print how many messages would be affected."`
 }
 
-// deadChange is what becomes of the selected dead letters.
+// deadChange describes an operation on the selected dead letters.
 type deadChange struct {
 	verb string
-	did  string // follows the number of messages in the result
+	did  string // the text printed after the number of changed messages
 	// plan is called before anything changes, and counts the letters that step would change.
 	plan  func(context.Context, *pgx.Conn, deadletter.Filter) (deadletter.Count, error)
 	step  func(context.Context, database.DB, string, deadletter.Filter, int) (operator.Outcome, error)

@@ -60,7 +60,7 @@ func WithoutValue(err error) error {
 	return &Error{Type: kind, Err: Reword(err, text), Trace: "ERROR: " + e.Message + "\n" + trace}
 }
 
-// Reword wraps err in an error that has another text.
+// Reword wraps err in an error whose message is text.
 func Reword(err error, text string) error { return reworded{text, err} }
 
 type reworded struct {

@@ -15,7 +15,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/process"
 )
 
-// stopServer asks for a fast shutdown, and then less kindly. No signal loses what was committed.
+// stopServer requests a fast shutdown, and escalates to SIGQUIT and SIGKILL if that times out. Committed data survives all three.
 func stopServer(p *process.Process) error {
 	for _, s := range []struct {
 		signal os.Signal

@@ -38,7 +38,7 @@ func (f finder) startDocker(ctx context.Context, c cluster) (*Postgres, error) {
 	}
 	p, err := c.launch(ctx, port, &process.Process{ // the client passes our signals on
 		Executable: docker, Args: c.containerArguments(name, port), Attr: childAttr(nil),
-		Env: append(os.Environ(), "POSTGRES_PASSWORD="+c.password), // other users of this machine can read arguments
+		Env: append(os.Environ(), "POSTGRES_PASSWORD="+c.password), // not an argument, which other users of this machine could read
 	})
 	if err != nil {
 		return nil, errors.Join(err, removeContainer(docker, name))

@@ -30,7 +30,7 @@ func GivenByRelay(have jetstream.StreamConfig) bool {
 	return have.Metadata[given] == subjects(have) || HasNoSubjects(have)
 }
 
-// KeepSubjects removes all other subjects from a stream, so that the declared streams can have them.
+// KeepSubjects restricts a stream to the subjects in keep, so that the declared streams can take over its other subjects.
 func KeepSubjects(ctx context.Context, js jetstream.JetStream, cfg jetstream.StreamConfig, keep []string) error {
 	if len(keep) == 0 {
 		keep = []string{Nowhere(cfg.Name)}

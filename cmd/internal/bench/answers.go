@@ -111,7 +111,7 @@ func (l *lab) cpuPerJob(ctx context.Context, n int, enqueue func() error) (float
 	return 1000 * (after - before).Seconds() / float64(n), err
 }
 
-// commitOnce writes the effect of a message in one transaction with the statement guard, unless that statement finds a duplicate.
+// commitOnce runs the guard statement and, unless it finds a duplicate, writes the message's effect in the same transaction.
 func commitOnce(ctx context.Context, db *pgxpool.Pool, guard, id, text string) error {
 	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		first, err := tx.Exec(ctx, guard, id)

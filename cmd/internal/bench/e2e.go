@@ -275,7 +275,7 @@ const dueSQL = `INSERT INTO jetbox.outbox (subject, key, payload) VALUES ($1, $2
 // producers is the number of connections that insert on time.
 const producers = 16
 
-// insertOnTime inserts messages with their number as the key, and notes how many ms after it was due each was committed.
+// insertOnTime inserts messages with their number as the key, and records the milliseconds from each message's due time to its commit.
 func (l *lab) insertOnTime(ctx context.Context, start time.Time, each time.Duration, committed []float64) error {
 	db, err := openPool(ctx, l.origin.database, producers)
 	if err != nil {

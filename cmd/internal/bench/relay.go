@@ -63,7 +63,7 @@ const (
 	deadTuplesSQL = `SELECT coalesce(sum(n_dead_tup), 0)::bigint FROM pg_stat_user_tables WHERE schemaname = 'jetbox' AND relname LIKE 'outbox\_%'`
 )
 
-// drains takes turns with the bare publisher, and at going first.
+// drains measures the relay and the bare publisher in each round, alternating which of them runs first.
 func (l *lab) drains(ctx context.Context, name string) (r RelayResult, err error) {
 	r = RelayResult{Bench: name, Messages: l.Messages, Size: l.Size}
 	m := medians{}

@@ -92,7 +92,7 @@ func (c *Calls) run(work, open context.Context, conn *pgconn.PgConn, tx pgx.Tx, 
 		}
 	}()
 	var results []*string
-	failed := errGoexit // remains if invoke does not return
+	failed := errGoexit // keeps this value if invoke never returns
 	returned := make(chan struct{})
 	go func() {
 		defer close(returned)

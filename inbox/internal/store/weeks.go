@@ -20,7 +20,7 @@ const maintainSQL = `SELECT end_day FROM jetbox.maintain_inbox(NULL, '14 days')`
 
 const requestRetentionSQL = `SELECT jetbox.request_retention($1, $2, $3)`
 
-// Maintain requests a retention for a worker, creates and drops inbox partitions, and returns the end of their range. If Postgres refuses to
+// Maintain requests a worker's retention period, creates and drops inbox partitions, and returns the end of their range. If Postgres refuses to
 // create a partition but the partition for today exists, the worker can continue. In that case, the result "refused" is
 // the error from Postgres, and err is nil.
 func Maintain(ctx context.Context, db database.DB, of *Declaration, retention time.Duration) (end time.Time, refused, err error) {

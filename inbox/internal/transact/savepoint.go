@@ -61,8 +61,8 @@ func (t *savepointTx) undo(ctx context.Context) error {
 	return database.Exec(ctx, t.Tx, "undo", store.UndoSQL)
 }
 
-// sendWith sets the savepoint, and sends queries in the same round trip if that is safe. The result is nil if they have not been sent,
-// which includes the case that the savepoint was already set.
+// sendWith sets the savepoint, and sends queries in the same round trip if that is safe. The result is nil if the queries were not sent,
+// for example because the savepoint was already set.
 func (t *savepointTx) sendWith(ctx context.Context, queries ...*pgx.QueuedQuery) (pgx.BatchResults, error) {
 	if t.use(); t.isSet {
 		return nil, nil

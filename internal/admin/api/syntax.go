@@ -6,7 +6,7 @@ import (
 	"regexp"
 )
 
-// malformed locates a JSON syntax error in body, without quoting it. The offset is that of the first byte that the decoder rejected.
+// malformed describes where a JSON syntax error is, without quoting the body. offset points to the first byte that the decoder rejected.
 func malformed(body []byte, offset int64) string {
 	before := body[:max(0, min(int(offset), len(body)))]
 	line := 1 + bytes.Count(before, []byte("\n"))

@@ -75,7 +75,7 @@ func (u *UntilEmpty) say(ctx context.Context, l rest) {
 		u.Logger.LogAttrs(ctx, slog.LevelInfo, "no messages are left")
 		return
 	}
-	const text = "the only messages left cannot run soon: see jetbox status"
+	const text = "none of the remaining messages can run soon: see jetbox status"
 	u.Logger.LogAttrs(ctx, slog.LevelWarn, text, slog.Int64("behind_dead_letters", l.behindDead), slog.Int64("for_an_answer", l.forAnswer),
 		slog.Int64("for_their_next_attempt", l.forAttempt), slog.Int64("paused", l.paused), slog.Int64("without_a_handler", l.forHandler))
 }

@@ -92,7 +92,7 @@ type list struct {
 	Trouble string // an error message that is shown instead of the list
 }
 
-// listStates holds the states by which a list can be filtered. The empty one selects all jobs.
+// listStates holds the states by which a list can be filtered. The empty string selects all jobs.
 var listStates = []string{"", jobfilter.Waiting, jobfilter.Running, jobfilter.Retrying, jobfilter.Scheduled, jobfilter.Done, jobfilter.Dead, jobfilter.Cancelled}
 
 func (d *Dashboard) messages(v *visit, f holdups.Facts) (answer, error) {

@@ -260,7 +260,7 @@ func (f Facts) unusableStreams() (list []Holdup) {
 		case f.Outbox.Leader == "":
 		case relay.Details.Trouble == "" && (len(f.current) > 0 && !slices.Contains(f.current, s.Name) || f.Embedded && f.Outbox.OldestPendingAge < lasting):
 			h = Holdup{
-				Level: Slow, Check: StreamGone, What: "Stream " + s.Name + " does not exist yet.", Why: "The leader is using another jetbox.yaml or another NATS server.",
+				Level: Slow, Check: StreamGone, What: "Stream " + s.Name + " does not exist yet.", Why: "The leader is using a different jetbox.yaml or NATS server.",
 				Next: "Run this command with the leader's jetbox.yaml and NATS_URL, or finish the deployment",
 			}
 		default:

@@ -102,7 +102,7 @@ func (f Facts) pauses() (list []Holdup) {
 			Level: Stopped, Check: choose(p.Consumer == "", SubjectPaused, ConsumerPaused), Stream: p.Stream, Consumer: p.Consumer, Subject: p.Pattern, MessageKey: p.Key,
 			What: choose(p.Consumer == "", "The "+p.Name(), "Consumer "+p.Consumer) + " is paused" + f.until(p.Until) + ".",
 			Why: "It was paused by " + p.Actor + " " + words.Ago(f.At.Sub(p.PausedAt)) + ". " +
-				choose(p.Cancelling, "The pause belongs to a cancellation that is still running or was killed, and will end automatically. ", "") + waiting,
+				choose(p.Cancelling, "A cancellation created this pause, and is either still running or was killed. The pause will end automatically. ", "") + waiting,
 			Next: "Resume it with", Command: "jetbox " + p.ResumeArguments(), Messages: n,
 		})
 	}

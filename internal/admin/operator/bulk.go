@@ -41,11 +41,11 @@ const (
 type Bulk struct {
 	DB        *pgxpool.Pool
 	Actor     string
-	Consumers []string // as for Cancel
+	Consumers []string // the consumers that must skip a cancelled job
 	DryRun    bool
 }
 
-// Cancel calls CancelAll or CountCancellable.
+// Cancel cancels the jobs that match f, and returns their count. A dry run only counts them.
 func (b Bulk) Cancel(ctx context.Context, f jobfilter.Filter) (int64, error) {
 	if b.DryRun {
 		return CountCancellable(ctx, b.DB, f)
@@ -53,7 +53,7 @@ func (b Bulk) Cancel(ctx context.Context, f jobfilter.Filter) (int64, error) {
 	return CancelAll(ctx, b.DB, b.Actor, f, b.Consumers, nil)
 }
 
-// Retry calls RetryAll or CountRetriable.
+// Retry retries the jobs that match f, and returns their count. A dry run only counts them.
 func (b Bulk) Retry(ctx context.Context, f jobfilter.Filter) (int64, error) {
 	if b.DryRun {
 		return CountRetriable(ctx, b.DB, f, nil)

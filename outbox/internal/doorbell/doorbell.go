@@ -96,8 +96,8 @@ func (d *Doorbell) NextRing() <-chan struct{} { return *d.rung.Load() }
 // Ring has all readers poll.
 func (d *Doorbell) Ring() { close(*d.rung.Swap(new(make(chan struct{})))) }
 
-// Wait returns true when it is time for a reader's next poll. Its last poll found n rows. If the reader is waiting for a ring,
-// a signal on interrupt makes Wait return false.
+// Wait blocks until a reader should poll again, and returns true. n is the number of rows that the last poll found. If the reader is
+// waiting for the doorbell and a signal arrives on interrupt before it rings, Wait returns false.
 func (d *Doorbell) Wait(ctx context.Context, rung, interrupt <-chan struct{}, n int) (poll bool) {
 	if n > 0 {
 		d.rows.Add(int64(n))

@@ -13,7 +13,7 @@ import (
 )
 
 // plainRoute publishes to any server, with many messages in flight, but never two of one key: so it keeps their order.
-// It is the only way that works if other streams acknowledge the messages too.
+// It is the only publishing method that works if other streams acknowledge the messages too.
 type plainRoute struct {
 	*inbox
 	fresh    int   // messages that the stream did not have before
@@ -38,7 +38,7 @@ func independent(msgs []*nats.Msg) int {
 	return len(msgs)
 }
 
-// publish reports how many messages were stored before the first that was not.
+// publish sends the leading messages that can be in flight together, and returns how many were stored before the first failure.
 func (p *plainRoute) publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq uint64, err error) {
 	prefix := p.newPrefix()
 	var sent []string // the reply subjects
@@ -81,7 +81,7 @@ type result struct {
 	err error
 }
 
-// read returns nil if the reply is from another stream.
+// read parses a reply. It returns nil if the reply is from another stream.
 func (p *plainRoute) read(data []byte) *result {
 	r, err := parseReply(data)
 	if r.Error != nil {

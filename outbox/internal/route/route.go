@@ -152,7 +152,7 @@ func (r *Route) publish(ctx context.Context, msgs []*nats.Msg) (stored int, seq 
 		r.bulk, r.used = slices.DeleteFunc(r.bulk, func(m *measured) bool { return m == best }), nil
 		r.Dropped(best.String(), err)
 	}
-	if errors.Is(err, errStranger) { // the right stream may have stored these messages, and then knows their IDs
+	if errors.Is(err, errStranger) { // the intended stream may have stored these messages, in which case it treats a resend as a duplicate
 		r.plain.stranger, dropped = err, true
 	}
 	if class := Classify(err); dropped || class == BadMessage || class == WholeBatch {

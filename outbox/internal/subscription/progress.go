@@ -40,7 +40,7 @@ type Runner struct {
 	problem    error // the problem that has been reported since the subscription made progress
 }
 
-// hasProblem reports whether a problem has been recorded, which only saving the position clears.
+// hasProblem reports whether a problem has been recorded. The problem is cleared only when the position is saved.
 func (r *Runner) hasProblem() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -54,7 +54,7 @@ func (r *Runner) noteLag(at position) {
 	r.lag, r.readUntil = at.Lag, at.readUntil()
 }
 
-// noteProgress records that the importer has advanced, or has found itself at the end of the stream.
+// noteProgress records that the importer has advanced, or is already at the end of the stream.
 func (r *Runner) noteProgress(ctx context.Context, at position) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
