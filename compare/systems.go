@@ -108,8 +108,12 @@ func openRiver(ctx context.Context, db *pgxpool.Pool, workers int, started func(
 			for i, j := range jobs {
 				params[i].Args = j
 			}
-			_, err = client.InsertManyFast(ctx, params)
-			return err
+			return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) (err error) {
+				if _, err = client.InsertManyFastTx(ctx, tx, params); err == nil {
+					_, err = tx.Exec(ctx, `ANALYZE river_job`) // otherwise River keeps the plans for an almost empty table
+				}
+				return err
+			})
 		},
 	}, err
 }
