@@ -125,7 +125,7 @@ func (u *upkeep) eachStream(do func(context.Context, *declared.Stream) error) fu
 
 // exec returns a task that runs one statement.
 func (u *upkeep) exec(sql string) func(context.Context) error {
-	return func(ctx context.Context) error { return database.Exec(ctx, u.conn, sql, sql) }
+	return func(ctx context.Context) error { return database.Exec(ctx, u.conn, "run a periodic task", sql) }
 }
 
 func (u *upkeep) dropStandbyRules(ctx context.Context) error {
