@@ -7,7 +7,7 @@
 -- lock_answers waits for the open transactions that have answered one of ids, and makes later answers wait for the
 -- caller's transaction. Every early answer inserts a row without a consumer, and so conflicts with the rows that are
 -- inserted and deleted here. Advisory locks are not suitable, because a cancellation may need millions of them.
-CREATE OR REPLACE FUNCTION jetbox.lock_answers(ids uuid[]) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
+CREATE OR REPLACE FUNCTION jetbox.lock_answers(ids uuid[]) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
 	locks tid[];
 BEGIN
