@@ -17,7 +17,7 @@ import (
 
 const (
 	// recordEvery is the longest that a result waits for other results to share its transaction. A crash during this time repeats the call.
-	recordEvery = 5 * time.Millisecond
+	recordEvery = 20 * time.Millisecond
 	// historyValid is how long a message's history remains valid after it was loaded. A call that succeeds within this
 	// time is recorded without loading the history again. If the message was cancelled or finished by another worker in
 	// the meantime, recording it violates the inbox's primary key. Nothing detects that the message has become a dead
