@@ -203,7 +203,7 @@ func TestArchitecture_OnlyPackageDatabaseOpensConnections(t *testing.T) {
 	t.Parallel()
 	exempt := []string{
 		"internal/database", "internal/lab", "internal/localenv", "cmd/internal/bench", "cmd/internal/demo", "integration", "examples", "compare",
-		"migrations/migrations.go", "cmd/jetbox/cancel.go",
+		"migrations/tables.go", "cmd/jetbox/cancel.go",
 	}
 	connects := []string{"pgx.Connect", "pgconn.Connect", "pgxpool.New", "stdlib.OpenDB"}
 	err := filepath.WalkDir("../..", func(path string, _ fs.DirEntry, err error) error {
