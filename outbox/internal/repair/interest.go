@@ -38,7 +38,7 @@ func (c *Comparison) resendDropped(ctx context.Context, of confirmed, s settled)
 		takes += streams.Pattern(s.filters)
 	}
 	tag, err := c.Conn.Exec(ctx, fmt.Sprintf(resendSQL, ofDroppedSQL), pgx.StrictNamedArgs{
-		"stream": of.Stream, "seq": of.UpTo, "first": 1, "last": int64(math.MaxInt64), "consumer": of.Name,
+		"stream": of.Stream, "seq": of.UpTo, "before": nil, "first": 1, "last": int64(math.MaxInt64), "consumer": of.Name,
 		"moved_later": "", "any": true, "has": streams.Pattern(streams.Carried(s.stream.Config)), "takes": takes,
 	})
 	if err != nil {
