@@ -123,6 +123,9 @@ func TestWorker_AcksNoDuplicateThatTheStandbyLacks(t *testing.T) {
 				time.Sleep(10 * time.Millisecond) // for a redelivery, which a worker that trusts the inbox acks
 			}
 			l.failOver()
+			// The jobs behind a slow commit may have moved to jetbox.waiting, from which only a relay releases them.
+			l.eventually(n, `SELECT count(*) FROM (SELECT message_id FROM jetbox.inbox UNION SELECT message_id FROM jetbox.waiting) kept`)
+			l.must(relay.Start())
 			l.handled(n)
 		})
 	}

@@ -184,7 +184,8 @@ func TestNode_TellsTheStoryOfAFailureAsAWorkerDoes(t *testing.T) {
 var (
 	step = regexp.MustCompile(`(?m)^\d{4}-\S+ \S+ +(\w+)`)
 	// Times, IDs and places differ, and a worker quotes Postgres.
-	ownPart = regexp.MustCompile(`\d{4}-\S+ \S+|[0-9a-f-]{36}|shipping|worker|jobs\.\S+|(row|batch|was then) \d+|ERROR:|\(SQLSTATE P0001\)`)
+	ownPart = regexp.MustCompile(`\d{4}-\S+ \S+|[0-9a-f-]{36}|shipping|worker|jobs\.\S+|(row|batch|was then) \d+|ERROR:|\(SQLSTATE P0001\)|` +
+		`Log of the attempt .*\s+CONTEXT: .*`)
 )
 
 // same compares what jetbox show says about the two messages.

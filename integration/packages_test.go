@@ -112,7 +112,7 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 	}
 
 	const effects = `SELECT string_agg(step, ' ' ORDER BY step) FROM effect`
-	want := map[bool]string{true: "decline ok ship", false: "decline ok ship unique"}[d.app.enqueue == nil]
+	want := map[bool]string{true: "decline odd ok ship", false: "decline odd ok ship unique"}[d.app.enqueue == nil]
 	d.await(want, effects)
 	for _, signal := range []func(os.Signal) error{d.child(worker).Signal, worker.Signal} { // as Ctrl-C does
 		if err := signal(os.Interrupt); err != nil {

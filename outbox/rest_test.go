@@ -81,6 +81,7 @@ func TestRelay_HardlyAsksPostgresWhenThereIsNothingToDo(t *testing.T) {
 				testenv.Eventually(t, "the other relay to wait for the doorbell", func() bool {
 					return ask[bool](l, `SELECT EXISTS (SELECT FROM pg_locks JOIN pg_database d ON d.oid = database WHERE datname = current_database() AND locktype = 'advisory' AND NOT granted)`)
 				})
+				time.Sleep(6 * time.Second) // the periodic tasks slow down only after one more run has found nothing to compare
 			}
 			before := q.n.Load()
 			time.Sleep(20 * time.Second)

@@ -186,10 +186,13 @@ func TestAPI_CancelledJobIsNotRun(t *testing.T) {
 	execute(t, i.db, countSQL)
 	urls := map[string]string{}
 	for _, daemon := range []string{"relay", "worker", "api"} {
-		urls[daemon] = launch(t, i.with(nil), daemon).address(t)
+		p := launch(t, i.with(nil), daemon)
+		urls[daemon] = p.address(t)
 		testenv.Eventually(t, "readiness", func() bool { code, _ := get(t, urls[daemon]+"/readyz"); return code == http.StatusOK })
+		if daemon == "worker" {
+			p.stop() // the jobs stay in the stream
+		}
 	}
-	succeed(t, i.with(nil), "pause", "consumer")
 	var places []string
 	for range 2 {
 		_, header, body, err := request("POST", urls["api"]+"/jobs", `{"subject": "`+i.prefix+`.shout", "payload": 1}`)
@@ -205,7 +208,7 @@ func TestAPI_CancelledJobIsNotRun(t *testing.T) {
 	if code, _, body, err := request("DELETE", places[0], ""); err != nil || code != http.StatusOK || !strings.Contains(body, `"status":"cancelled"`) {
 		t.Fatalf("DELETE = %d %s %v, want cancelled", code, body, err)
 	}
-	succeed(t, i.with(nil), "resume", "consumer")
+	launch(t, i.with(nil), "worker")
 	if _, body := get(t, places[1]+"?wait=20s"); !strings.Contains(body, `"status":"done"`) {
 		t.Errorf("the other job = %s, want done", body)
 	}

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -70,6 +71,7 @@ func TestUp_HealsAPurgeByItself(t *testing.T) {
 	testenv.Eventually(t, "readiness", func() bool { code, _ := get(t, url+"/readyz"); return code == http.StatusOK })
 	v := vars{"DATABASE_URL": dsn(db), "NATS_URL": broker}
 	succeed(t, v, "pause", "consumer", "--for", "1m")
+	time.Sleep(3 * time.Second) // until the worker notices the pause, it would move the jobs from the stream to Postgres
 	for range 3 {
 		succeed(t, v, "send", "jobs.echo", "1")
 	}

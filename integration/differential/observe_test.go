@@ -117,9 +117,6 @@ type problem struct {
 func withoutReasons(problems []problem) []problem {
 	const check = "dead_letters"
 	others := slices.DeleteFunc(slices.Clone(problems), func(p problem) bool { return p.Check == check })
-	for i := range others {
-		others[i].Why = "" // it contains ages
-	}
 	if len(others) < len(problems) {
 		others = append(others, problem{Check: check})
 	}
@@ -156,6 +153,9 @@ func observeStatus(ctx context.Context, in *installation) ([]string, error) {
 	}
 	if s.Broker.Waiting > 0 {
 		lines = append(lines, fmt.Sprintf("%s%d messages are waiting for the worker", unsettled, s.Broker.Waiting))
+	}
+	for i := range s.Problems {
+		s.Problems[i].Why = "" // it contains ages
 	}
 	if len(in.roundsWithCrashes()) > 0 {
 		s.Problems = withoutReasons(s.Problems)

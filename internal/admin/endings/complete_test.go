@@ -103,6 +103,8 @@ var places = map[string]string{
 	"cmd/jetbox/nextsteps.go":                "",
 	"internal/inspect/inbox.go":              "",
 	"internal/deadletter/filter.go":          "",
+	"internal/deadletter/groups.go":          "",
+	"internal/admin/dashboard/history.go":    "",
 	"internal/deadletter/unreported.go":      "",
 	"outbox/internal/subscription/events.go": "", // only an optimization: the worker would skip these duplicates
 	"internal/inspect/history.go":            "",
