@@ -25,11 +25,11 @@ CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
 SLOW = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '$$1 ~ "/internal/" && /testenv/ { print $$1 }')
 
-test: ## run the quick tests against real servers (about three minutes on two cores)
+test: ## run the quick tests against real servers (about four minutes on two cores)
 	@$(GOTEST) --hide-summary=skipped --packages="$(filter-out $(SLOW),$(ALL))" -- -short -count=1 -timeout 15m -p 3 -parallel 4
 
 .PHONY: test-slow
-test-slow: ## run all tests, with the race detector for the relay and the worker (about 35 minutes)
+test-slow: ## run all tests, with the race detector for the relay and the worker (about an hour on two cores)
 	@$(GOTEST) --packages="$(filter-out $(CORE),$(ALL))" -- -count=1 -timeout 35m -p 4
 	@$(GOTEST) --packages="$(CORE)" -- -count=1 -timeout 35m -p 3 -race
 	$(GOTEST) --packages="./integration ./integration/differential" -- -count=1 -timeout 45m -p 1
@@ -74,7 +74,7 @@ compare: ## benchmark jetbox against River (about five minutes)
 	cd compare && go run .
 
 .PHONY: compare-node
-compare-node: build ## benchmark the package for Node against pg-boss and graphile-worker (needs Node 22.18; about two minutes)
+compare-node: build ## benchmark the package for Node against pg-boss and graphile-worker (needs Node 22.18; about three minutes)
 	cd packages/node && npm ci && npm run build
 	cd compare/node && npm ci && JETBOX_BINARY=$(CURDIR)/bin/jetbox go run .
 

@@ -58,7 +58,7 @@ func main() {
 	flag.IntVar(&calls.backlog, "backlog", 40_000, "number of jobs in the throughput measurement of external calls, or 0 to skip all throughput "+
 		"measurements; transactions use a third as many")
 	flag.Func("rate", "jobs per second at which to measure latency and cost, separated by commas (default 5,50,500)", calls.setRates)
-	flag.DurationVar(&calls.duration, "duration", 7*time.Second, "how long to measure at each rate")
+	flag.DurationVar(&calls.duration, "duration", 5*time.Second, "how long to measure at each rate")
 	ordered := flag.Bool("ordered", false, "measure OnTx with ordered keys instead of comparing jetbox with River")
 	flag.Parse()
 	if *rounds < 1 || calls.backlog < 0 || int(calls.duration.Seconds()*float64(slices.Min(calls.rates))) < 1 {
