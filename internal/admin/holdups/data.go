@@ -87,6 +87,7 @@ func readDatabase(ctx context.Context, conn *pgx.Conn) (f Facts, err error) {
 		return f, err
 	}
 	var b pgx.Batch
+	b.Queue(`SELECT set_config('jit', 'off', true)`) // JIT can be on behind a pooler, and compiling locksSQL takes far longer than running it
 	b.Queue(countsSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.At, &f.Enqueued, &f.Dead) })
 	b.Queue(readOnlySQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.Standby, &f.ReadOnly) })
 	b.Queue(streamNamesSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&f.past, &f.current) })
