@@ -26,6 +26,7 @@ import (
 	"github.com/jetboxhq/jetbox/internal/admin/daemon"
 	"github.com/jetboxhq/jetbox/internal/admin/dashboard"
 	"github.com/jetboxhq/jetbox/internal/admin/holdups"
+	"github.com/jetboxhq/jetbox/internal/database"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/streams"
 	"github.com/jetboxhq/jetbox/outbox"
@@ -53,12 +54,13 @@ func install(t testing.TB, change ...func(*dashboard.Config)) *installation {
 	return i
 }
 
-// as returns a pool that has only the privileges of role.
+// as returns a pool that has only the privileges of role, and the same session settings as a real dashboard's pool.
 func (i *installation) as(role string) *pgxpool.Pool {
 	i.t.Helper()
 	cfg := i.db.Config().Copy()
+	database.OwnSessions(&cfg.ConnConfig.Config)
 	cfg.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
-		_, err := conn.Exec(ctx, "SET statement_timeout = 0; SET ROLE "+role)
+		_, err := conn.Exec(ctx, "SET ROLE "+role)
 		return err
 	}
 	db, err := pgxpool.NewWithConfig(i.t.Context(), cfg)
@@ -121,10 +123,10 @@ func (i *installation) relay() (stop func()) {
 var errBilling = errors.New("billing.example answered 429 Too Many Requests")
 
 // worker starts a worker with three handlers. The first returns its payload, the second always fails with a retry delay of
-// one minute, and the third fails permanently.
-func (i *installation) worker() (stop func()) {
+// one minute, and the third fails permanently. It also gets the handlers in more.
+func (i *installation) worker(more ...inbox.Handler) (stop func()) {
 	i.t.Helper()
-	w, err := inbox.NewWorker(i.db, i.dial, inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}},
+	w, err := inbox.NewWorker(i.db, i.dial, inbox.WorkerConfig{FilterSubjects: []string{"jobs.>"}}, append(more,
 		inbox.HandleTx("jobs.echo", func(_ context.Context, _ pgx.Tx, m inbox.Message[json.RawMessage]) (json.RawMessage, error) {
 			return m.Payload, nil
 		}),
@@ -133,7 +135,7 @@ func (i *installation) worker() (stop func()) {
 		}),
 		inbox.HandleTx("jobs.report", func(_ context.Context, _ pgx.Tx, m inbox.Message[string]) (any, error) {
 			return nil, inbox.Permanent(errors.New("no template " + m.Payload))
-		}))
+		}))...)
 	if err != nil {
 		i.t.Fatal(err)
 	}

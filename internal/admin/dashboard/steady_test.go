@@ -86,6 +86,7 @@ func clickTwice(t *testing.T, i *installation, b *browser) {
 	i.bury(1, "jobs.report", "no template")
 	id := query[string](i, `SELECT message_id::text FROM jetbox.dead_letter`)
 	b.visit(i.url + "/messages/" + id)
+	b.see("no template")
 	x, y := b.centre(`[popovertarget^="redrive-"]`)
 	run(b, chromedp.MouseClickXY(x, y))
 	run(b, chromedp.MouseClickXY(x, y, chromedp.ClickCount(2)))

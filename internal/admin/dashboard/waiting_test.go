@@ -1,12 +1,14 @@
 package dashboard_test
 
 import (
+	"context"
 	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/google/uuid"
 
+	"github.com/jetboxhq/jetbox/inbox"
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 )
 
@@ -38,15 +40,15 @@ func TestDashboard_ShowsWhatWaitsForItsTurn(t *testing.T) {
 }
 
 // The worker prefetches the second message from Postgres and runs it after the first, so the second message is never in
-// the stream.
+// the stream. The handler is not transactional, because then the worker would prefetch only if the first message finished quickly.
 func TestDashboard_DoesNotCallPublishedWhatWasNeverInTheStream(t *testing.T) {
 	t.Parallel()
 	i := install(t)
-	i.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.echo', true)`)
-	i.enqueue("jobs.echo", `{}`)
-	second := i.enqueue("jobs.echo", `{}`)
+	i.exec(`INSERT INTO jetbox.subject (pattern, ordered) VALUES ('jobs.call', true)`)
+	i.enqueue("jobs.call", `{}`)
+	second := i.enqueue("jobs.call", `{}`)
 	i.relay()
-	i.worker()
+	i.worker(inbox.Handle("jobs.call", func(context.Context, inbox.Message[any]) (any, error) { return nil, nil }))
 	i.until(second, "done")
 	if n := query[int](i, `SELECT count(*) FROM jetbox.outbox WHERE turn IS NOT NULL`); n != 1 {
 		t.Fatalf("%d messages went through the stream, want the first one", n)
