@@ -2,7 +2,6 @@ package repair
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/google/uuid"
 
@@ -18,11 +17,8 @@ type Discarded map[uuid.UUID]int64
 const discardedSQL = `SELECT coalesce(json_object_agg(message_id, outbox_id), '{}') FROM jetbox.discarded_rows()`
 
 // ReadDiscarded returns all discarded messages that the relay had rejected.
-func ReadDiscarded(ctx context.Context, db database.DB) (d Discarded, err error) {
-	if err := db.QueryRow(ctx, discardedSQL).Scan(&d); err != nil {
-		return nil, fmt.Errorf("read the discarded messages: %w", err)
-	}
-	return d, nil
+func ReadDiscarded(ctx context.Context, db database.DB) (Discarded, error) {
+	return database.Value[Discarded](ctx, db, "read the discarded messages", discardedSQL)
 }
 
 // LeaveOut removes the discarded rows from b. A message that was enqueued again under the same ID is kept.
