@@ -19,7 +19,9 @@ services: build ## run three example services, two of which subscribe to the eve
 GOTEST := go tool gotestsum --format pkgname-and-test-fails
 
 # The tests spend most of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
-ALL = $(shell go list ./cmd/jetbox ./outbox ./inbox ./... | grep -v /integration)
+# The tests of whole systems run one package at a time, because they would starve the other tests of CPU time.
+SYSTEMS = ./internal/admin/endings ./integration ./integration/differential
+ALL = $(shell go list ./cmd/jetbox ./outbox ./inbox ./... | grep -v -e /integration -e /endings)
 # Packages with long property tests are not run with the race detector, because it would slow them down tenfold.
 CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -E '/internal/(lab/|admin/|localenv|cron|streams|verdict|partitions)')
 # The quick tests leave out the internal packages that need servers, because the tests of the public packages cover their features.
@@ -32,7 +34,7 @@ test: ## run the quick tests against real servers (about four minutes on two cor
 test-slow: ## run all tests, with the race detector for the relay and the worker (about an hour on two cores)
 	@$(GOTEST) --packages="$(filter-out $(CORE),$(ALL))" -- -count=1 -timeout 35m -p 4
 	@$(GOTEST) --packages="$(CORE)" -- -count=1 -timeout 35m -p 3 -race
-	$(GOTEST) --packages="./integration ./integration/differential" -- -count=1 -timeout 45m -p 1
+	$(GOTEST) --packages="$(SYSTEMS)" -- -count=1 -timeout 45m -p 1
 	cd deploy/check && go test -count=1 .
 	cd examples && go test -count=1 ./...
 
