@@ -76,7 +76,7 @@ compare: ## benchmark jetbox against River (about five minutes)
 	cd compare && go run .
 
 .PHONY: compare-node
-compare-node: build ## benchmark the package for Node against pg-boss and graphile-worker (needs Node 22.18; about three minutes)
+compare-node: build ## benchmark the package for Node against pg-boss and graphile-worker (needs Node 22.18; about four minutes)
 	cd packages/node && npm ci && npm run build
 	cd compare/node && npm ci && JETBOX_BINARY=$(CURDIR)/bin/jetbox go run .
 

@@ -15,6 +15,7 @@ import (
 	"log"
 	"os"
 	"os/signal"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -62,14 +63,14 @@ func main() {
 	ordered := flag.Bool("ordered", false, "measure OnTx with ordered keys instead of comparing jetbox with River")
 	flag.Parse()
 	if *rounds < 1 || calls.backlog < 0 || int(calls.duration.Seconds()*float64(slices.Min(calls.rates))) < 1 {
-		log.Fatal("-rounds, -rate and -duration must be positive, and -backlog must not be negative")
+		log.Fatal("-rounds must be positive, -backlog must not be negative, and -duration must be long enough for one job at each -rate")
 	}
 	comparisons := []comparison{calls, {
 		title: "transactions", systems: []system{riverTransactions, jetboxTransactions, jetboxShared}, workers: transactions, backlog: calls.backlog / 3,
 	}}
 	if *ordered {
 		comparisons = []comparison{
-			{title: "ordered", systems: []system{jetboxShared, jetboxOrdered("1,000 keys", 1000)}, workers: transactions, backlog: calls.backlog / 4},
+			{title: "unordered and ordered", systems: []system{jetboxShared, jetboxOrdered("1,000 keys", 1000)}, workers: transactions, backlog: calls.backlog / 4},
 			{title: "ordered", systems: []system{jetboxOrdered("one key", 1)}, workers: transactions, backlog: calls.backlog / 40},
 		}
 	}
@@ -97,16 +98,17 @@ func run(ctx context.Context, rounds int, comparisons ...comparison) (err error)
 	if err != nil {
 		return err
 	}
-	log.Print("using ", postgres.Origin())
+	log.Printf("using %d cores and %s", runtime.NumCPU(), postgres.Origin())
+	fmt.Println("Figures are medians, followed by their ratio to the first column. Higher is better only for jobs per second.")
 	for _, c := range comparisons {
 		results := map[string][]result{}
 		for round := range rounds {
 			for _, s := range c.systems {
+				log.Printf("%s, round %d of %d: %s", c.title, round+1, rounds, s.name)
 				r, err := measure(ctx, server, s, c)
 				if err != nil {
 					return fmt.Errorf("%s: %w", s.name, err)
 				}
-				log.Printf("round %d of %d: %s: %+v", round+1, rounds, s.name, r)
 				results[s.name] = append(results[s.name], r)
 			}
 		}
