@@ -2,6 +2,7 @@ package embedded_test
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"strings"
 	"sync/atomic"
@@ -44,7 +45,16 @@ func TestRollback_OfARenamedStreamRepeatsNoCall(t *testing.T) {
 	d.exec(backlogSQL, jobs)
 	stop := d.start(withStream(url, "JOBS"), call)
 	d.await("the first calls", `SELECT count(*) > 0 FROM jetbox.inbox`)
+	js, err := jetstream.New(testenv.Dial(t, url))
+	if err != nil {
+		t.Fatal(err)
+	}
 	for i, stream := range []string{"SHOP", "JOBS"} {
+		// A worker that joins a stream while its messages are being moved away may repeat calls, as docs/streams.md says.
+		testenv.Eventually(t, "the previous rename to finish", func() bool {
+			s, err := js.Stream(t.Context(), stream)
+			return errors.Is(err, jetstream.ErrStreamNotFound) || err == nil && s.CachedInfo().State.Msgs == 0
+		})
 		stopNext := d.start(withStream(url, stream), call)
 		d.await("both processes to run side by side for a few seconds", `SELECT count(*) >= $1 FROM jetbox.inbox`, 25*(i+1))
 		stop()
