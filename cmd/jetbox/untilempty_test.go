@@ -112,7 +112,8 @@ worker:
 	}
 	id := one[string](t, i.db, `SELECT message_id::text FROM jetbox.waiting WHERE subject = $1`, i.prefix+".free")
 	_, stdout, _ := invoke(t, i.with(nil), "show", id)
-	if !regexp.MustCompile(`It is waiting for attempt 2, in 1\d min( \d+ s)?, at 20`).MatchString(stdout) {
+	// The delay is a random time between 10 and 20 minutes, and a few seconds of it have passed.
+	if !regexp.MustCompile(`It is waiting for attempt 2, in (9|1\d) min( \d+ s)?, at 20`).MatchString(stdout) {
 		t.Errorf("show says %s, want when the next attempt is", stdout)
 	}
 	_, stdout, _ = invoke(t, i.with(nil), "status")
