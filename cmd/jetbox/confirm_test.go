@@ -70,12 +70,19 @@ func TestUp_HealsAPurgeByItself(t *testing.T) {
 	url := launch(t, vars{"DATABASE_URL": dsn(db), "NATS_URL": broker}, "up").address(t)
 	testenv.Eventually(t, "readiness", func() bool { code, _ := get(t, url+"/readyz"); return code == http.StatusOK })
 	v := vars{"DATABASE_URL": dsn(db), "NATS_URL": broker}
-	succeed(t, v, "pause", "consumer", "--for", "1m")
-	time.Sleep(3 * time.Second) // until the worker notices the pause, it would move the jobs from the stream to Postgres
+	succeed(t, v, "pause", "consumer")
+	// Without a pause in NATS too, the worker would move the first jobs from the stream to Postgres.
+	js, err := jetstream.New(testenv.Dial(t, broker))
+	if err == nil {
+		_, err = js.PauseConsumer(t.Context(), "JOBS", "worker", time.Now().Add(time.Hour))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 	for range 3 {
 		succeed(t, v, "send", "jobs.echo", "1")
 	}
-	purge(t, testenv.Dial(t, broker), "JOBS", 3)
+	purge(t, js.Conn(), "JOBS", 3)
 	succeed(t, v, "resume", "consumer")
 	testenv.Eventually(t, "three results", func() bool {
 		return strings.Contains(succeed(t, v, "status", "--json"), `"processed":3`)
