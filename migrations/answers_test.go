@@ -59,6 +59,30 @@ func TestAnswer_FinishesAWaitingJobOnce(t *testing.T) {
 	}
 }
 
+func TestAnswerJob_BehavesLikeAnswer(t *testing.T) {
+	t.Parallel()
+	db := testenv.Database(t)
+	must(t, db, `INSERT INTO jetbox.relay_stream (name, takes, queue) VALUES ('JOBS', '', true);
+		SELECT jetbox.see_consumer('JOBS', 'worker');
+		CREATE TABLE job (id uuid PRIMARY KEY, result json)`)
+	const answer = `SELECT setval('jetbox.answer_hint', 8); SELECT jetbox.answer_job(id, 'jobs.a', result) FROM job` // the fast path needs a hint
+	for before, want := range map[string]string{
+		`SET LOCAL synchronous_commit = on`:                    "",
+		`SET LOCAL synchronous_commit = off`:                   "",
+		`UPDATE job SET result = to_json(repeat('x', 900000))`: "22023",
+		answer: "JB002",
+		`INSERT INTO jetbox.inbox (message_id, consumer, day, subject) SELECT id, 'worker', jetbox.inbox_day(id), 'jobs.a' FROM job`: "JB002",
+		`INSERT INTO jetbox.dead_letter (message_id, consumer, subject, reason) SELECT id, 'worker', 'jobs.a', '' FROM job`:          "JB002",
+	} {
+		must(t, db, `DELETE FROM job; INSERT INTO job VALUES (jetbox.enqueue('jobs.a', '1'), '7')`)
+		_, err := db.Exec(t.Context(), before+`; `+answer+`; UPDATE job SET result = to_json(current_setting('synchronous_commit'))`)
+		durable := count(t, db, `SELECT FROM jetbox.awaited a JOIN job ON id = message_id WHERE a.result::text = '7' AND job.result::text = '"on"'`)
+		if database.Code(err) != want || (durable == 1) != (want == "") {
+			t.Errorf("after %s: %v and %d durable answers, want the code %q", before, err, durable, want)
+		}
+	}
+}
+
 func TestEnqueued_ListsTheFinalJobOfABatch(t *testing.T) {
 	t.Parallel()
 	db := testenv.Database(t)

@@ -141,6 +141,20 @@ BEGIN
 	END LOOP;
 END $$;
 
+-- answer_job is like answer, but is for a handler that has received the message, and so knows its subject. That saves the search in
+-- the outbox. Every unusual case is left to answer.
+CREATE OR REPLACE FUNCTION jetbox.answer_job(message_id uuid, subject text, result json) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+	IF jetbox.id_day(message_id) = current_date AND octet_length(result::text) <= 900000 AND current_setting('synchronous_commit') NOT IN ('off', 'local')
+		AND pg_sequence_last_value('jetbox.answer_hint') > 0 THEN -- see start_using_answers
+		IF jetbox.store_first_answer(message_id, current_date, subject, result) THEN
+			RETURN false;
+		END IF;
+	END IF;
+	RETURN jetbox.answer(message_id, result);
+END $$;
+
 -- answerable_id returns the current ID of a message, which differs from id if the message has received a new ID. It raises an
 -- error if the inbox could not record an answer under that ID.
 CREATE OR REPLACE FUNCTION jetbox.answerable_id(INOUT id uuid) LANGUAGE plpgsql AS $$
@@ -201,7 +215,13 @@ BEGIN
 	END IF;
 	SELECT o.subject INTO subject FROM jetbox.outbox o
 	WHERE ((o.id >> 24) & 7) = (hint & 7) AND o.ctid > first_row AND o.ctid < last_row AND uuid_cmp(o.message_id, id) = 0;
-	subject := coalesce(subject, jetbox.answered_subject(id));
+	RETURN jetbox.store_first_answer(id, day, coalesce(subject, jetbox.answered_subject(id)), result);
+END $$;
+
+-- store_first_answer is the part of answer_first_attempt that follows the search for the subject.
+CREATE OR REPLACE FUNCTION jetbox.store_first_answer(id uuid, day date, subject text, result json) RETURNS boolean LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+BEGIN
 	INSERT INTO jetbox.awaited (message_id, consumer, subject, attempt, until, early, result)
 	SELECT id, '', '', 0, now() + interval '7 days', true, result FROM jetbox.relay_stream s WHERE s.queue AND subject ~ s.takes
 	ON CONFLICT DO NOTHING;
@@ -214,13 +234,13 @@ BEGIN
 	UNION ALL SELECT FROM jetbox.waiting w WHERE w.message_id = id AND coalesce(w.due_at > now(), false)
 	UNION ALL SELECT FROM jetbox.operator_action a WHERE a.message_id = id
 	UNION ALL SELECT FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer > '';
-	IF FOUND OR jetbox.failed_since_snapshot(id) THEN
+	IF NOT FOUND AND current_setting('transaction_isolation') = 'read committed' THEN
+		RETURN true;
+	ELSIF FOUND OR jetbox.failed_since_snapshot(id) THEN
 		DELETE FROM jetbox.awaited a WHERE a.message_id = id AND a.consumer = '';
 		RETURN false;
 	END IF;
-	IF current_setting('transaction_isolation') <> 'read committed' THEN
-		PERFORM jetbox.check_snapshot(id, jetbox.consumer_names());
-	END IF;
+	PERFORM jetbox.check_snapshot(id, jetbox.consumer_names());
 	RETURN true;
 END $$;
 
@@ -447,12 +467,12 @@ REVOKE EXECUTE ON FUNCTION jetbox.adopt_answers(text, uuid[], text[]), jetbox.aw
 	jetbox.end_wait(uuid, text, json), jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text),
 	jetbox.answer_early(uuid, text, json, text), jetbox.open_for(uuid, text[]), jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]), jetbox.end_waits() FROM PUBLIC;
 REVOKE EXECUTE ON FUNCTION jetbox.is_answered(uuid), jetbox.answerable_id(uuid), jetbox.answered_subject(uuid), jetbox.answer_first_attempt(uuid, date, json), jetbox.check_snapshot(uuid, text[]),
-	jetbox.failed_since_snapshot(uuid), jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
+	jetbox.answer_job(uuid, text, json), jetbox.store_first_answer(uuid, date, text, json), jetbox.failed_since_snapshot(uuid), jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION jetbox.early_results(text, uuid[], boolean), jetbox.forget_answers(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.open_for(uuid, text[]) TO jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.known_answers(text, uuid[]), jetbox.answered_early(text, uuid[]) TO jetbox_worker;
 GRANT EXECUTE ON FUNCTION jetbox.await_answers(text, uuid[], text[], text[], text[], text[], bytea[], text[], int[], interval[], interval[], text[], text[], text[]) TO jetbox_worker;
-GRANT EXECUTE ON FUNCTION jetbox.answer(uuid, json, text), jetbox.answer_failed(uuid, text, boolean, text)
+GRANT EXECUTE ON FUNCTION jetbox.answer(uuid, json, text), jetbox.answer_job(uuid, text, json), jetbox.answer_failed(uuid, text, boolean, text)
 	TO jetbox_producer, jetbox_consumer, jetbox_worker, jetbox_api, jetbox_operator;
 GRANT EXECUTE ON FUNCTION jetbox.end_waits() TO jetbox_relay;
 GRANT SELECT (early) ON jetbox.awaited TO jetbox_relay;
