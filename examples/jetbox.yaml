@@ -144,5 +144,5 @@ worker:
   #     on_dead: jobs.refund # the subject of a message that reports a dead letter
   #   - subject: jobs.card
   #     http: https://pay.example.com/charges
-  #     answers: later # the message is done only when an external service sends its answer
+  #     answers: later # the message is done only when an external service sends its answer; for in_transaction, see docs/exactly-once.md
   #     timeout: 24h # how long to wait for the answer; this is the default

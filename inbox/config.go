@@ -231,9 +231,12 @@ func (c WorkerConfig) retryDelay(l delivery.Limits) verdict.RetryDelay {
 // more messages to stay busy while NATS answers the next request. The second result is the limit for that case.
 func (c WorkerConfig) capacity(handlers []Handler) (normal, most int) {
 	for _, h := range handlers {
-		if h.spec.Outside {
+		switch {
+		case h.spec.AnswersInTransaction: // enough messages must be waiting to be checked ahead
+			normal, most = max(normal, 2*c.Calls), max(most, 32*c.Calls)
+		case h.spec.Outside:
 			normal, most = max(normal, 2*c.Calls), max(most, 8*c.Calls)
-		} else {
+		default:
 			normal = max(normal, 2*c.BatchSize*c.Concurrency)
 		}
 	}

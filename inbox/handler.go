@@ -122,6 +122,14 @@ func (h Handler) OwnTransaction() Handler {
 	return h
 }
 
+// AnswersInTransaction declares that h, which was created with [On], commits all of its changes in a transaction that calls the SQL
+// function jetbox.answer. The worker then checks waiting messages in batches, which is faster. As a result, h may still be called
+// up to 100 ms after its message was paused or cancelled. The answer of a cancelled message fails, so its changes are rolled back.
+func (h Handler) AnswersInTransaction() Handler {
+	h.spec.AnswersInTransaction = h.spec.Outside
+	return h
+}
+
 // Then returns h with a next step: each message that h has processed leads to one on subject, with its result as the
 // payload, and its key and trace. The transaction that records the result also enqueues it, exactly once.
 func (h Handler) Then(subject string) Handler {

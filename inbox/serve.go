@@ -74,6 +74,7 @@ func (w *queueWorker) serve(ctx, work context.Context) (finish func() error, err
 	runInSlots(open, &processors, w.slots.calls, func() { calls.Run(work) })
 	processors.Go(func() { batches.Sweep(work) })
 	processors.Go(func() { calls.Sweep(work) })
+	processors.Go(func() { calls.LookAhead(work) })
 	keep, done := context.WithCancel(context.WithoutCancel(work)) // a message is not redelivered until its handler has really stopped
 	keepers.Go(func() { c.KeepAll(keep) })
 	var watchers sync.WaitGroup

@@ -37,7 +37,10 @@ func (s *settings) makeHandlers() {
 		}
 		first[h.Subject] = h.At()
 		made, err := s.makeHandler(h)
-		if h.Answers == "" && h.Timeout > config.Duration(24*time.Hour) {
+		if h.Answers == "in_transaction" {
+			made = made.AnswersInTransaction()
+		}
+		if h.Answers != "later" && h.Timeout > config.Duration(24*time.Hour) {
 			err = errors.Join(err, fmt.Errorf("timeout applies to a single call and must be at most one day: use give_up_after to set how long a message is retried"))
 			h.Timeout = 0
 		}
@@ -77,7 +80,7 @@ func (s *settings) limits(h config.Handler) inbox.Limits {
 	if len(h.Exec) > 0 || h.InParent {
 		l.Grace = s.grace()
 	}
-	if h.Answers != "" {
+	if h.Answers == "later" {
 		l.AnswerWithin = cmp.Or(l.Timeout, 24*time.Hour)
 		l.Timeout = min(l.AnswerWithin, cmp.Or(s.worker.HandlerTimeout, 30*time.Second))
 	}

@@ -235,6 +235,7 @@ func TestLoad_SaysWhereAMistakeIs(t *testing.T) {
 		"two in one":          {handlers("subject: jobs.a", "sql: app.a", "exec: [a]"), `:3:7: handler for jobs.a: exactly one of sql, http and exec is required, but found exec and sql`},
 		"no subject":          {handlers("sql: app.a"), `:3:7: handler: subject "" is not a valid subject, such as jobs.email`},
 		"another's keys":      {handlers("subject: jobs.a", "sql: app.a", "env: [A]", "headers: {A: b}"), "env cannot be used with sql\n"},
+		"another's answers":   {handlers("subject: jobs.a", "sql: app.a", "answers: in_transaction"), "answers: in_transaction cannot be used with sql"},
 		"another's role":      {handlers("subject: jobs.a", "http: https://a.example", "role: a"), "role cannot be used with http"},
 		"another's private":   {handlers("subject: jobs.a", "exec: [a]", "allow_private: true"), "allow_private cannot be used with exec"},
 		"exit status of zero": {handlers("subject: jobs.a", "exec: [a]", "declined_codes: [0]"), `:3:7: handler for jobs.a: 0 is not an exit status from 1 to 255`},

@@ -20,7 +20,7 @@ type Handler struct {
 	Then        string   `yaml:"then"`
 	OnDeclined  string   `yaml:"on_declined"`
 	OnDead      string   `yaml:"on_dead"`
-	Answers     string   `yaml:"answers" words:"later"`
+	Answers     string   `yaml:"answers" words:"later in_transaction"`
 
 	SQL            string `yaml:"sql"`
 	Role           string `yaml:"role"`
@@ -81,6 +81,7 @@ func (h Handler) check(m *mistakes) {
 	wrong(!h.IsHTTP() && h.SignWith != "", "sign_with cannot be used with %s", kinds[0])
 	wrong(!h.IsHTTP() && h.AllowPrivate, "allow_private cannot be used with %s", kinds[0])
 	wrong(!h.IsHTTP() && h.FinalStatuses != nil, "final_statuses cannot be used with %s", kinds[0])
+	wrong(h.SQL != "" && h.Answers == "in_transaction", "answers: in_transaction cannot be used with sql")
 	wrong(h.SQL == "" && h.Role != "", "role cannot be used with %s", kinds[0])
 	wrong(h.SQL == "" && h.OwnTransaction, "own_transaction cannot be used with %s", kinds[0])
 }

@@ -56,6 +56,9 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 		delete(f.all, d.Msg)
 		f.bytes -= len(d.Msg.Data())
 		f.settled.add(time.Now())
+		if d.Handler != nil && d.MayBeCheckedAhead() {
+			f.settled.weight += 5 // to be checked ahead, messages must arrive about 300 ms before they start instead of 50 ms
+		}
 		if d.State == delivery.New || d.State == delivery.NotNow {
 			f.skipped = f.skipped * 3 / 4
 		} else {

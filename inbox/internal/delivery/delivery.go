@@ -154,6 +154,12 @@ func (d *Delivery) MayPrefetch() bool {
 	return d.Head == nil && d.Handler != nil && !d.Handler.Single && !d.Handler.NeedsOwnTransaction()
 }
 
+// MayBeCheckedAhead reports whether d's history may be loaded while d is still waiting for a free slot. If the message ends in the
+// meantime, jetbox.answer fails, which rolls back the handler's changes. A turn can only be taken when its message starts.
+func (d *Delivery) MayBeCheckedAhead() bool {
+	return d.Handler.AnswersInTransaction && !d.HasTurn() && !d.Redelivered() && !d.MustWait
+}
+
 // RunsOutside reports whether d's handler still has to be called, outside of a transaction.
 func (d *Delivery) RunsOutside() bool { return !d.Finished && d.State == New && d.Handler.Outside }
 

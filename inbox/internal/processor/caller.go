@@ -37,6 +37,8 @@ type Caller struct {
 	batches *queue.Queue // the queue of the processor that runs many messages in one transaction
 
 	checks, records group
+	answered        group // like records, for calls that have committed their own result
+	ahead           lookahead
 	unrecorded      chan struct{} // holds one token for each result that is waiting for its COMMIT
 	active          sync.Map      // the IDs of the messages that are between their check and their COMMIT
 }
@@ -44,7 +46,10 @@ type Caller struct {
 // NewCaller returns a Caller for n concurrent calls. The batches of p's queue must contain a single message.
 func NewCaller(p *Processor, batches *queue.Queue, n int) *Caller {
 	p.Queue.UseWindows()
-	return &Caller{Processor: p, batches: batches, records: group{interval: recordEvery}, unrecorded: make(chan struct{}, 2*n)}
+	return &Caller{
+		Processor: p, batches: batches, records: group{interval: recordEvery}, answered: group{interval: aheadEvery},
+		ahead: lookahead{needed: make(chan struct{}, 1)}, unrecorded: make(chan struct{}, 2*n),
+	}
 }
 
 // Run runs one call at a time until the context Open is done. It returns once the results of all these calls have been recorded.
@@ -99,11 +104,14 @@ func (c *Caller) mayStart(ctx context.Context, d *delivery.Delivery) bool {
 	if !d.RunsOutside() || c.BeforeBatch(ctx) != nil {
 		return false
 	}
-	err := c.checks.do(d, true, func(ds []*delivery.Delivery) error {
-		ctx, done := c.Postgres.Interruptible(ctx)
-		defer done()
-		return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
-	})
+	var err error
+	if !c.ahead.apply(d) {
+		err = c.checks.do(d, true, func(ds []*delivery.Delivery) error {
+			ctx, done := c.Postgres.Interruptible(ctx)
+			defer done()
+			return transact.Load(ctx, c.Postgres.Pool, c.Inbox, ds)
+		})
+	}
 	if err != nil || c.finishIfAnswered(ctx, d) != nil {
 		return false
 	}
@@ -120,11 +128,20 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 		unlist()
 		c.finish(ctx, batch, err)
 	}
+	recordIn := func(g *group) {
+		err := g.do(d, d.Env.Key != "", func(ds []*delivery.Delivery) error { return c.record(ctx, ds) })
+		if err != nil {
+			err = c.settleAlone(ctx, d)
+		}
+		finish(err)
+	}
 	switch {
 	case err != nil:
 		finish(err)
 	case d.Failure != nil, d.AnswersLater(), time.Since(checked) > historyValid:
 		finish(c.settleAlone(ctx, d))
+	case d.Handler.AnswersInTransaction: // the result is already committed, so a crash would not repeat the call
+		recording.Go(func() { recordIn(&c.answered) })
 	default:
 		if len(c.unrecorded) >= cap(c.unrecorded)/2 {
 			c.records.hurry()
@@ -132,11 +149,7 @@ func (c *Caller) callAndRecord(ctx context.Context, batch []*delivery.Delivery, 
 		c.unrecorded <- struct{}{}
 		recording.Go(func() {
 			defer func() { <-c.unrecorded }()
-			err := c.records.do(d, d.Env.Key != "", func(ds []*delivery.Delivery) error { return c.record(ctx, ds) })
-			if err != nil {
-				err = c.settleAlone(ctx, d)
-			}
-			finish(err)
+			recordIn(&c.records)
 		})
 	}
 }

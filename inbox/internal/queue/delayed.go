@@ -43,6 +43,19 @@ func (q *Queue) Delayed(atLeast time.Duration) (copies []*delivery.Delivery) {
 	return copies
 }
 
+// Upcoming looks at the next n deliveries in line, and returns a copy of each one that may be checked ahead.
+func (q *Queue) Upcoming(n int) map[*delivery.Delivery]*delivery.Delivery {
+	copies := map[*delivery.Delivery]*delivery.Delivery{}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, c := range q.line[:min(n, len(q.line))] {
+		if d := c.ds[0]; d.MayBeCheckedAhead() {
+			copies[d] = &delivery.Delivery{Message: d.Message, Handler: d.Handler}
+		}
+	}
+	return copies
+}
+
 // Remove removes and returns the deliveries with the given IDs that are still waiting, and marks them with MustWait.
 func (q *Queue) Remove(ids map[uuid.UUID]bool) (removed []*delivery.Delivery) {
 	q.mu.Lock()

@@ -31,6 +31,13 @@ func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.De
 // and for messages that are not about to start.
 func (s Store) Peek(b *pgx.Batch, ds []*delivery.Delivery) { s.newLoad(ds).read(b, nil, nil) }
 
+// LoadAhead is like Load, but is for copies of external calls that have no turn and will start soon.
+func (s Store) LoadAhead(b *pgx.Batch, copies []*delivery.Delivery) {
+	l := s.newLoad(copies)
+	l.calling = copies
+	l.read(b, copies, nil)
+}
+
 // IsPlain reports whether the statements that Load needs for ds are independent of the transaction's settings.
 func IsPlain(ds []*delivery.Delivery) bool {
 	return !slices.ContainsFunc(ds, func(d *delivery.Delivery) bool { return d.HasTurn() || d.Handler == nil })
