@@ -46,7 +46,7 @@ func TestNodePackage(t *testing.T) {
 	t.Parallel()
 	dir := buildNodePackage(t)
 	check(t, "drizzle", nodeApplication(dir, "drizzle"), adapterClaims, packageClaims)
-	check(t, "pg", nodeApplication(dir, "pg"), adapterClaims)
+	check(t, "pg", nodeApplication(dir, "pg"), adapterClaims, claims{"CommitsABacklogOnceUnlessItIsCancelled": (*deployment).commitsABacklogOnceUnlessItIsCancelled})
 	check(t, "kysely", nodeApplication(dir, "kysely"), adapterClaims)
 }
 
@@ -171,6 +171,24 @@ func (d *deployment) takesEffectOnceAndInOrderAcrossKills() {
 	d.exec(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 		WHERE datname = current_database() AND pid <> pg_backend_pid() AND query LIKE 'INSERT INTO effect%'`)
 	d.wantOrders(orders)
+}
+
+// These jobs have no rule and no result, so they are checked ahead, and answered in the same round trip as their COMMIT.
+func (d *deployment) commitsABacklogOnceUnlessItIsCancelled() {
+	const jobs = 3000
+	worker := d.replica("worker")
+	d.exec(`SELECT jetbox.enqueue('jobs.act', json_build_object('action', 'quiet', 'n', n)) FROM generate_series(1, $1::int) n`, jobs)
+	d.awaitEffects(500)
+	if err := worker.Kill(); err != nil {
+		d.t.Fatal(err)
+	}
+	<-worker.Ended()
+	d.launch(worker)
+	d.awaitEffects(1000)
+	d.cli("cancel", "--subject", "jobs.act", "--yes")
+	d.eventually(jobs, `SELECT count(DISTINCT message_id) FROM jetbox.inbox`)
+	d.await("true", `SELECT ARRAY (SELECT n FROM effect ORDER BY 1) = ARRAY (
+		SELECT DISTINCT (payload->>'n')::int FROM jetbox.outbox JOIN jetbox.inbox USING (message_id) WHERE cancelled IS NOT TRUE ORDER BY 1)`)
 }
 
 func (d *deployment) makesOnlyTheJobThatCrashesItADeadLetter() {

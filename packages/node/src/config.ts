@@ -22,8 +22,9 @@ export function configure<Tx>(jobs: Definition<Tx>[], { concurrency, config }: S
   const calls = (queue: string): number =>
     (typeof concurrency === 'object' ? concurrency[queue] : undefined) ?? Math.max(1, Math.floor(total / queues.size))
 
-  const handlers = jobs.map(({ subject, options }) => ({
+  const handlers = jobs.map(({ subject, options, transactional }) => ({
     subject,
+    answers: transactional ? 'in_transaction' : undefined,
     queue: options.queue,
     timeout: options.timeout,
     give_up_after: options.giveUpAfter ?? '1d',

@@ -105,12 +105,16 @@ export class Worker<Tx> {
     return database.transaction(async tx => {
       const result = await job.handler(payload, { ...context, tx })
       context.signal.throwIfAborted()
-      const answer = result instanceof Declined ? 'jetbox.declined($2::text::json)' : '$2::text::json'
+      const answer = result instanceof Declined ? 'jetbox.declined($3::text::json)' : '$3::text::json'
       try {
-        await query(database, tx, `SELECT jetbox.answer($1::uuid, ${answer})`, [context.id, encode(result, job)])
+        const params = [context.id, job.subject, encode(result, job)]
+        const sql = `SELECT FROM jetbox.answer_job($1::uuid, $2::text, ${answer})`
+        // A result may be private, so it must not become part of a statement's text.
+        if (result === undefined && database.commitWith) await database.commitWith(tx, sql, params)
+        else await query(database, tx, sql, params)
       } catch (cause) {
         if (sqlState(cause) === 'JB002') throw new AlreadyEnded('the job has already ended')
-        if (sqlState(cause) !== '22023') throw cause
+        if (sqlState(cause) !== '22023' || result === undefined) throw cause
         throw new Permanent('the result is larger than 900000 bytes: store it elsewhere and return a reference to it')
       }
       return result

@@ -39,6 +39,7 @@ async function main<Tx extends Db, Db>(db: Database<Tx, Db>): Promise<void> {
     if (action === 'snooze') throw new Snooze(3600)
     if (action === 'decline') return new Declined({ n })
     if (action === 'huge') return 'x'.repeat(1_000_000)
+    if (action === 'quiet') return undefined
     if (action === 'odd') return 1n
     if (action === 'crash') process.kill(process.pid, 'SIGKILL')
     if (action === 'wait') {

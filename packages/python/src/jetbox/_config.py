@@ -21,6 +21,8 @@ def configure(
     handlers, rules, schedules = [], [], []
     for job in jobs:
         handler = {"subject": job.subject, "give_up_after": "1d", "then": job.options.get("next")}
+        if job.transactional:
+            handler["answers"] = "in_transaction"
         handlers.append(handler | _pick(job, _HANDLER_KEYS))
         if any((rule := _pick(job, _RULE_KEYS)).values()):
             rules.append({"subject": job.subject} | rule)

@@ -161,7 +161,8 @@ def _answer(definition: Definition, job: Job, result: Any) -> Iterator[tuple[str
     job.raise_if_cancelled()
     value = "jetbox.declined(%s::text::json)" if isinstance(result, Declined) else "%s::text::json"
     try:
-        yield f"SELECT jetbox.answer(%s::text::uuid, {value})::text", [job.id, encode(result, definition.options)]
+        params = [job.id, definition.subject, encode(result, definition.options)]
+        yield f"SELECT jetbox.answer_job(%s::text::uuid, %s::text, {value})::text", params
     except Exception as error:
         if sqlstate(error) == "JB002":
             raise AlreadyEnded("the job has already ended") from None
