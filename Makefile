@@ -18,9 +18,9 @@ services: build ## run three example services, two of which subscribe to the eve
 # test: an occasional duplicate or loss is exactly the kind of bug that these tests exist to catch.
 GOTEST := go tool gotestsum --format pkgname-and-test-fails
 
-# The tests spend most of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
 # The tests of whole systems run one package at a time, because they would starve the other tests of CPU time.
 SYSTEMS = ./internal/admin/endings ./integration ./integration/differential
+# The tests spend most of their time waiting, so several packages and tests run concurrently, starting with the slowest packages.
 ALL = $(shell go list ./cmd/jetbox ./outbox ./inbox ./... | grep -v -e /integration -e /endings)
 # Packages with long property tests are not run with the race detector, because it would slow them down tenfold.
 CORE = $(shell go list ./outbox ./inbox/... ./outbox/... ./internal/... | grep -v -E '/internal/(lab/|admin/|localenv|cron|streams|verdict|partitions)')
@@ -76,7 +76,7 @@ compare: ## benchmark jetbox against River (about five minutes)
 	cd compare && go run .
 
 .PHONY: compare-node
-compare-node: build ## benchmark the package for Node against pg-boss and graphile-worker (needs Node 22.18; about four minutes)
+compare-node: build ## benchmark the package for Node against pg-boss and graphile-worker (needs Node 22.18; about six minutes)
 	cd packages/node && npm ci && npm run build
 	cd compare/node && npm ci && JETBOX_BINARY=$(CURDIR)/bin/jetbox go run .
 
