@@ -42,7 +42,7 @@ func (e *env) answerBacklog(interrupt func(context.Context) error) (calls *atomi
 func TestAnswersInTransaction_CommitsNothingForJobsThatAreCancelledAfterTheirCheck(t *testing.T) {
 	t.Parallel()
 	e := newEnv(t)
-	const cancelled = 3 // few enough that their check is still valid afterwards
+	const cancelled = 3 // small enough that the jobs are cancelled before their lookahead check expires
 	e.answerBacklog(func(ctx context.Context) error {
 		return pgx.BeginFunc(ctx, e.db, func(tx pgx.Tx) error {
 			var next []uuid.UUID

@@ -232,7 +232,7 @@ func (c WorkerConfig) retryDelay(l delivery.Limits) verdict.RetryDelay {
 func (c WorkerConfig) capacity(handlers []Handler) (normal, most int) {
 	for _, h := range handlers {
 		switch {
-		case h.spec.AnswersInTransaction: // enough messages must be waiting to be checked ahead
+		case h.spec.AnswersInTransaction: // the lookahead needs enough waiting messages to fill its batches
 			normal, most = max(normal, 2*c.Calls), max(most, 32*c.Calls)
 		case h.spec.Outside:
 			normal, most = max(normal, 2*c.Calls), max(most, 8*c.Calls)

@@ -173,7 +173,8 @@ func (d *deployment) takesEffectOnceAndInOrderAcrossKills() {
 	d.wantOrders(orders)
 }
 
-// These jobs have no rule and no result, so they are checked ahead, and answered in the same round trip as their COMMIT.
+// These jobs have no rule and no result, so the worker checks them in advance, and each answer is sent in the same round trip
+// as its COMMIT.
 func (d *deployment) commitsABacklogOnceUnlessItIsCancelled() {
 	const jobs = 3000
 	worker := d.replica("worker")

@@ -78,7 +78,7 @@ func TestAnswerJob_BehavesLikeAnswer(t *testing.T) {
 		_, err := db.Exec(t.Context(), before+`; `+answer+`; UPDATE job SET result = to_json(current_setting('synchronous_commit'))`)
 		durable := count(t, db, `SELECT FROM jetbox.awaited a JOIN job ON id = message_id WHERE a.result::text = '7' AND job.result::text = '"on"'`)
 		if database.Code(err) != want || (durable == 1) != (want == "") {
-			t.Errorf("after %s: %v and %d durable answers, want the code %q", before, err, durable, want)
+			t.Errorf("after %s: got error %v and %d durable answers, want error code %q", before, err, durable, want)
 		}
 	}
 }

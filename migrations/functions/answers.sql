@@ -141,8 +141,8 @@ BEGIN
 	END LOOP;
 END $$;
 
--- answer_job is like answer, but is for a handler that has received the message, and so knows its subject. That saves the search in
--- the outbox. Every unusual case is left to answer.
+-- answer_job is like answer, but is for a handler that has received the message, and so knows its subject. This avoids searching
+-- the outbox. In all unusual cases, it falls back to jetbox.answer.
 CREATE OR REPLACE FUNCTION jetbox.answer_job(message_id uuid, subject text, result json) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = jetbox, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
@@ -218,7 +218,7 @@ BEGIN
 	RETURN jetbox.store_first_answer(id, day, coalesce(subject, jetbox.answered_subject(id)), result);
 END $$;
 
--- store_first_answer is the part of answer_first_attempt that follows the search for the subject.
+-- store_first_answer stores an answer once the subject is known. It is the fast path that answer_first_attempt and answer_job share.
 CREATE OR REPLACE FUNCTION jetbox.store_first_answer(id uuid, day date, subject text, result json) RETURNS boolean LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 BEGIN

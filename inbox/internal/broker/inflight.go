@@ -57,7 +57,8 @@ func (f *inflight) remove(d *delivery.Delivery) bool {
 		f.bytes -= len(d.Msg.Data())
 		f.settled.add(time.Now())
 		if d.Handler != nil && d.MayBeCheckedAhead() {
-			f.settled.weight += 5 // to be checked ahead, messages must arrive about 300 ms before they start instead of 50 ms
+			// The lookahead needs messages to arrive about 300 ms before they start, instead of the usual 50 ms.
+			f.settled.weight += 5
 		}
 		if d.State == delivery.New || d.State == delivery.NotNow {
 			f.skipped = f.skipped * 3 / 4

@@ -155,7 +155,8 @@ func (d *Delivery) MayPrefetch() bool {
 }
 
 // MayBeCheckedAhead reports whether d's history may be loaded while d is still waiting for a free slot. If the message ends in the
-// meantime, jetbox.answer fails, which rolls back the handler's changes. A turn can only be taken when its message starts.
+// meantime, jetbox.answer fails, which rolls back the handler's changes. Messages with a turn are excluded, because a turn can only
+// be taken when its message starts.
 func (d *Delivery) MayBeCheckedAhead() bool {
 	return d.Handler.AnswersInTransaction && !d.HasTurn() && !d.Redelivered() && !d.MustWait
 }

@@ -30,7 +30,7 @@ type Handler struct {
 	OnDead     string                                               // the subject of the step that follows if the message becomes a dead letter
 	Function   string                                               // the name of the SQL function, if the handler is one
 
-	AnswersInTransaction bool // each successful external call has committed its changes together with jetbox.answer
+	AnswersInTransaction bool // every successful external call commits its changes in a transaction that calls jetbox.answer
 
 	OwnTransaction bool               // each message runs in a transaction of its own
 	Worker         string             // set by the worker: its consumer name, which is the same for all of its queues

@@ -29,7 +29,7 @@ const (
 // message can be locked, for example, by a transaction that is cancelling it.
 var recordSettingsSQL = database.OursWith("lock_timeout", "100ms")
 
-// Caller runs the handlers that work outside of a transaction. A call needs Postgres twice: to check the inbox immediately before
+// Caller runs the handlers that work outside of a transaction. A call needs Postgres twice: to check the inbox shortly before
 // it starts, and to record its result. Concurrent calls share both of these transactions. Anything unusual, such as a failure or a
 // duplicate, is left to the Processor, which gives the message a transaction of its own.
 type Caller struct {
@@ -37,7 +37,7 @@ type Caller struct {
 	batches *queue.Queue // the queue of the processor that runs many messages in one transaction
 
 	checks, records group
-	answered        group // like records, for calls that have committed their own result
+	answered        group // like records, but for calls that have already committed their own result
 	ahead           lookahead
 	unrecorded      chan struct{} // holds one token for each result that is waiting for its COMMIT
 	active          sync.Map      // the IDs of the messages that are between their check and their COMMIT

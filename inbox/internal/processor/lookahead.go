@@ -23,10 +23,10 @@ const (
 
 // lookahead holds the histories that have been loaded for waiting messages.
 type lookahead struct {
-	needed chan struct{} // signaled when a message that could have been checked ahead starts
+	needed chan struct{} // signaled at the start of each message that is eligible for the lookahead
 
 	mu       sync.Mutex
-	starts   int                                       // the number of such messages since the last load
+	starts   int                                       // the number of eligible messages that have started since the last load
 	copies   map[*delivery.Delivery]*delivery.Delivery // for each waiting delivery, a copy with its history
 	loadedAt time.Time
 }
@@ -50,7 +50,7 @@ func (c *Caller) LookAhead(ctx context.Context) {
 		if len(copies) < minAhead {
 			copies = nil
 		} else if err := transact.PipelineWith(c.Open, c.Postgres.Pool, "", load); err != nil {
-			c.Log.LogAttrs(ctx, slog.LevelDebug, "could not check the waiting messages, so each is checked when it starts", slog.Any("error", err))
+			c.Log.LogAttrs(ctx, slog.LevelDebug, "could not check the waiting messages in advance, so each will be checked when it starts", slog.Any("error", err))
 			copies = nil
 		}
 		l.mu.Lock()
@@ -59,7 +59,7 @@ func (c *Caller) LookAhead(ctx context.Context) {
 	}
 }
 
-// apply gives d its history and returns true, if a recent check has found d ready for its first attempt.
+// apply copies the preloaded history to d if a recent check found d ready for its first attempt. It reports whether it did so.
 func (l *lookahead) apply(d *delivery.Delivery) bool {
 	if !d.MayBeCheckedAhead() {
 		return false

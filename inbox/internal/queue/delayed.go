@@ -43,7 +43,7 @@ func (q *Queue) Delayed(atLeast time.Duration) (copies []*delivery.Delivery) {
 	return copies
 }
 
-// Upcoming looks at the next n deliveries in line, and returns a copy of each one that may be checked ahead.
+// Upcoming returns copies of the next n deliveries in the queue, omitting any that are not eligible for the lookahead.
 func (q *Queue) Upcoming(n int) map[*delivery.Delivery]*delivery.Delivery {
 	copies := map[*delivery.Delivery]*delivery.Delivery{}
 	q.mu.Lock()

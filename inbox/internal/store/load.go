@@ -31,7 +31,7 @@ func (s Store) LoadFor(b *pgx.Batch, ds []*delivery.Delivery, cause *delivery.De
 // and for messages that are not about to start.
 func (s Store) Peek(b *pgx.Batch, ds []*delivery.Delivery) { s.newLoad(ds).read(b, nil, nil) }
 
-// LoadAhead is like Load, but is for copies of external calls that have no turn and will start soon.
+// LoadAhead is like Load, but takes copies of deliveries that have no turn and whose external calls will start soon.
 func (s Store) LoadAhead(b *pgx.Batch, copies []*delivery.Delivery) {
 	l := s.newLoad(copies)
 	l.calling = copies

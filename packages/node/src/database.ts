@@ -18,7 +18,7 @@ export interface Database<Tx extends Db, Db = Tx> {
   query(db: Db, sql: string, params: (string | null)[]): Promise<Row[]>
   /** Runs work in a READ COMMITTED transaction, which is committed unless work throws. */
   transaction<Result>(work: (tx: Tx) => Promise<Result>): Promise<Result>
-  /** Runs the last statement of work and commits, in one round trip. The parameters may appear in Postgres's log. */
+  /** Runs a transaction's last statement and commits in one round trip. The parameters may appear in Postgres's log. */
   commitWith?(tx: Tx, sql: string, params: string[]): Promise<void>
 }
 

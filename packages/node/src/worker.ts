@@ -109,7 +109,7 @@ export class Worker<Tx> {
       try {
         const params = [context.id, job.subject, encode(result, job)]
         const sql = `SELECT FROM jetbox.answer_job($1::uuid, $2::text, ${answer})`
-        // A result may be private, so it must not become part of a statement's text.
+        // A result may contain sensitive data, so it must not be inlined in the SQL text.
         if (result === undefined && database.commitWith) await database.commitWith(tx, sql, params)
         else await query(database, tx, sql, params)
       } catch (cause) {
