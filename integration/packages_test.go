@@ -46,7 +46,13 @@ func TestNodePackage(t *testing.T) {
 	t.Parallel()
 	dir := buildNodePackage(t)
 	check(t, "drizzle", nodeApplication(dir, "drizzle"), adapterClaims, packageClaims)
-	check(t, "pg", nodeApplication(dir, "pg"), adapterClaims, claims{"CommitsABacklogOnceUnlessItIsCancelled": (*deployment).commitsABacklogOnceUnlessItIsCancelled})
+	check(t, "pg", nodeApplication(dir, "pg"), adapterClaims, claims{
+		"CommitsABacklogOnceUnlessItIsCancelled": (*deployment).commitsABacklogOnceUnlessItIsCancelled,
+		"FailsAJobThatEndsItsOwnTransaction": func(d *deployment) {
+			d.failsJobs(map[string]string{"COMMIT": "ran COMMIT or ROLLBACK", "ROLLBACK": "ran COMMIT or ROLLBACK", "swallow": "caught a SQL error"})
+			d.await("COMMIT", `SELECT string_agg(step, ' ') FROM effect`)
+		},
+	})
 	check(t, "kysely", nodeApplication(dir, "kysely"), adapterClaims)
 }
 
@@ -57,6 +63,10 @@ func TestPythonPackage(t *testing.T) {
 	for _, adapter := range []string{"async-psycopg", "sqlalchemy", "async-sqlalchemy"} {
 		check(t, adapter, pythonApplication(t, adapter), adapterClaims)
 	}
+	check(t, "sqlalchemy", pythonApplication(t, "sqlalchemy"), claims{"FailsAJobThatEndsItsOwnTransaction": func(d *deployment) {
+		d.failsJobs(map[string]string{"rollback": "closed transaction", "swallow": "caught a SQL error"})
+		d.await("0", `SELECT count(*) FROM effect`)
+	}})
 	check(t, "django", pythonApplication(t, "django"), adapterClaims, claims{"ImplementsDjangoTasks": (*deployment).implementsDjangoTasks})
 }
 
@@ -190,6 +200,15 @@ func (d *deployment) commitsABacklogOnceUnlessItIsCancelled() {
 	d.eventually(jobs, `SELECT count(DISTINCT message_id) FROM jetbox.inbox`)
 	d.await("true", `SELECT ARRAY (SELECT n FROM effect ORDER BY 1) = ARRAY (
 		SELECT DISTINCT (payload->>'n')::int FROM jetbox.outbox JOIN jetbox.inbox USING (message_id) WHERE cancelled IS NOT TRUE ORDER BY 1)`)
+}
+
+// failsJobs checks that the job for each action becomes a dead letter with a matching reason.
+func (d *deployment) failsJobs(reasons map[string]string) {
+	d.replica("worker")
+	for action, reason := range reasons {
+		id := d.send("act", fmt.Sprintf(`{"action": %q, "n": 5}`, action))
+		d.eventually(1, `SELECT count(*) FROM jetbox.dead_letter WHERE message_id = $1 AND reason ~ $2`, id, reason)
+	}
 }
 
 func (d *deployment) makesOnlyTheJobThatCrashesItADeadLetter() {

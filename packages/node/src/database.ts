@@ -20,6 +20,8 @@ export interface Database<Tx extends Db, Db = Tx> {
   transaction<Result>(work: (tx: Tx) => Promise<Result>): Promise<Result>
   /** Runs a transaction's last statement and commits in one round trip. The parameters may appear in Postgres's log. */
   commitWith?(tx: Tx, sql: string, params: string[]): Promise<void>
+  /** Reports whether work has ended the transaction with a COMMIT or ROLLBACK of its own. */
+  hasEnded?(tx: Tx): boolean
 }
 
 /** Returns the SQLSTATE of an error from Postgres, which an ORM may have wrapped. */

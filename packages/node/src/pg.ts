@@ -9,6 +9,7 @@ export function postgres(pool: Pool): Database<PoolClient, ClientBase | Pool> {
   return {
     pool,
     query: async (db, sql, params) => (await db.query(sql, params)).rows,
+    hasEnded: client => client.getTransactionStatus?.() === 'I', // older versions of pg lack this method
     async commitWith(client, sql, params) {
       await client.query(`${sql.replace(/\$(\d+)/g, (_, n) => quote(params[n - 1] ?? ''))}; COMMIT`)
       committed.add(client)

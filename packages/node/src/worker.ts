@@ -34,6 +34,12 @@ export interface Setup<Tx> {
 /** The job has already ended, for example because it was cancelled, so the daemon ignores the reply. */
 class AlreadyEnded extends Error {}
 
+const endedTransaction =
+  'the handler ran COMMIT or ROLLBACK on tx, which only jetbox may end: use a savepoint instead, ' +
+  'and check which changes were committed before you redrive the job'
+const abortedTransaction =
+  'the handler caught a SQL error, which has aborted its transaction: rethrow the error, or use a savepoint'
+
 /** One run of the daemon, and the handlers that it has started. */
 export class Worker<Tx> {
   readonly exited: Promise<void>
@@ -103,7 +109,9 @@ export class Worker<Tx> {
   private transact(job: Definition<Tx>, payload: unknown, context: JobContext): Promise<unknown> {
     const { database } = this.setup
     return database.transaction(async tx => {
-      const result = await job.handler(payload, { ...context, tx })
+      const result = await Promise.resolve(job.handler(payload, { ...context, tx })).finally(() => {
+        if (database.hasEnded?.(tx)) throw new Permanent(endedTransaction) // a retry could repeat committed changes
+      })
       context.signal.throwIfAborted()
       const answer = result instanceof Declined ? 'jetbox.declined($3::text::json)' : '$3::text::json'
       try {
@@ -114,6 +122,7 @@ export class Worker<Tx> {
         else await query(database, tx, sql, params)
       } catch (cause) {
         if (sqlState(cause) === 'JB002') throw new AlreadyEnded('the job has already ended')
+        if (sqlState(cause) === '25P02') throw new JetboxError(abortedTransaction, { cause })
         if (sqlState(cause) !== '22023' || result === undefined) throw cause
         throw new Permanent('the result is larger than 900000 bytes: store it elsewhere and return a reference to it')
       }

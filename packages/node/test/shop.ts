@@ -39,6 +39,8 @@ async function main<Tx extends Db, Db>(db: Database<Tx, Db>): Promise<void> {
     if (action === 'snooze') throw new Snooze(3600)
     if (action === 'decline') return new Declined({ n })
     if (action === 'huge') return 'x'.repeat(1_000_000)
+    if (action === 'COMMIT' || action === 'ROLLBACK') await db.query(job.tx, action, [])
+    if (action === 'swallow') return db.query(job.tx, 'SELECT 1/0', []).catch(() => {})
     if (action === 'quiet') return undefined
     if (action === 'odd') return 1n
     if (action === 'crash') process.kill(process.pid, 'SIGKILL')

@@ -44,8 +44,13 @@ def synchronous(db: Database[Any]) -> None:
     @jobs.transactional("act", max_attempts=2, on_declined=ship)
     def act(job: Job, tx: Any, action: str, n: int) -> object:
         [isolation] = db.query(tx, RECORD, [action, job.key, str(n)])
+        if action == "rollback":
+            tx.rollback()
         if adapter == "sqlalchemy":
             tx.commit()  # must not commit the effect without the job
+        if action == "swallow":
+            with suppress(Exception):
+                db.query(tx, "SELECT 1/0", [])
         return behavior.act(job, action, n, isolation)
 
     @jobs.transactional("slow", timeout="1s", max_attempts=1)

@@ -166,6 +166,10 @@ def _answer(definition: Definition, job: Job, result: Any) -> Iterator[tuple[str
     except Exception as error:
         if sqlstate(error) == "JB002":
             raise AlreadyEnded("the job has already ended") from None
+        if sqlstate(error) == "25P02":
+            raise JetboxError(
+                "the handler caught a SQL error, which has aborted its transaction: re-raise it, or use a savepoint"
+            ) from error
         if sqlstate(error) == "22023":
             raise Permanent(
                 "the result is larger than 900000 bytes: store it elsewhere and return a reference"
