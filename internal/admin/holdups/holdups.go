@@ -93,7 +93,7 @@ func Find(f Facts) []Holdup {
 		for i, h := range list {
 			switch h.Command {
 			case startRelay:
-				list[i].Next, list[i].Command = "Start the Go program that embeds jetbox, or run", "jetbox up"
+				list[i].Next, list[i].Command = "Start your application's worker, or run", "jetbox up"
 			case startWorker:
 				list[i].Next, list[i].Command = "Start a process that has a handler for these jobs, in jetbox.yaml or in your Go program", ""
 			}

@@ -21,7 +21,7 @@ import (
 
 var (
 	// ErrNoLeader reports that the database uses the embedded NATS server, and that no process is providing it.
-	ErrNoLeader = errors.New("no process is running the embedded NATS server: start jetbox up, or the Go program that embeds jetbox")
+	ErrNoLeader = errors.New("no process is running the embedded NATS server: start jetbox up, or your application's worker")
 	// ErrPaused wraps ErrNoLeader, and reports that the relay is paused. No process can become the leader during the pause.
 	ErrPaused error = paused{}
 	// ErrLeader wraps the error of a connection to the leader's embedded server.
