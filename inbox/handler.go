@@ -125,6 +125,7 @@ func (h Handler) OwnTransaction() Handler {
 // AnswersInTransaction declares that h, which was created with [On], commits all of its changes in a transaction that calls the SQL
 // function jetbox.answer. The worker then checks waiting messages in batches, which is faster. As a result, h may still be called
 // up to 100 ms after its message was paused or cancelled. Answering a cancelled message fails, so h's changes are rolled back.
+// The method has no effect on other kinds of handler.
 func (h Handler) AnswersInTransaction() Handler {
 	h.spec.AnswersInTransaction = h.spec.Outside
 	return h

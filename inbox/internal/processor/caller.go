@@ -39,7 +39,7 @@ type Caller struct {
 	checks, records group
 	answered        group // like records, but for calls that have already committed their own result
 	ahead           lookahead
-	unrecorded      chan struct{} // holds one token for each result that is waiting for its COMMIT
+	unrecorded      chan struct{} // holds one token for each result that is waiting in records
 	active          sync.Map      // the IDs of the messages that are between their check and their COMMIT
 }
 

@@ -18,7 +18,7 @@ import (
 const (
 	aheadEvery = 50 * time.Millisecond
 	aheadValid = 2 * aheadEvery // how long after its check a message may start without another check
-	minAhead   = 4              // with fewer starts per aheadEvery, checking ahead would not save queries
+	minAhead   = 4              // a smaller batch would not save queries
 )
 
 // lookahead holds the histories that have been loaded for waiting messages.
@@ -32,7 +32,7 @@ type lookahead struct {
 }
 
 // LookAhead checks waiting messages in batches until c.Open is done, so that they can start without a query of their own. The size of
-// a batch is 1.5 times the number of messages that have started since the previous batch.
+// a batch is at most 1.5 times the number of messages that have started since the previous batch.
 func (c *Caller) LookAhead(ctx context.Context) {
 	for l := &c.ahead; ; {
 		select {
