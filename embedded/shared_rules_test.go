@@ -34,8 +34,13 @@ func TestOnDead_RunsAheadOfTheDeadLetterThatBlocksItsKey(t *testing.T) {
 	d.exec(`INSERT INTO jetbox.outbox (subject, key, payload) VALUES ('jobs.order.pay', 'k', '0'), ('jobs.order.ship', 'k', '2')`)
 	d.awaitHandled("1")
 	await(t, d.db, "jobs.order.pay jobs.order.ship", `SELECT string_agg(subject, ' ' ORDER BY id) FROM jetbox.waiting WHERE turn_at IS NULL`)
+
+	// A step can finish before the relay reads its row in the outbox. It must not join the line again.
+	d.exec(`INSERT INTO jetbox.outbox (message_id, subject, key, payload) SELECT message_id, subject, 'k', '1' FROM jetbox.inbox;
+		INSERT INTO jetbox.outbox (subject, key, payload) VALUES ('jobs.order.ship', 'k', '3')`)
+	await(t, d.db, "0 2 3", `SELECT string_agg(payload::text, ' ' ORDER BY id) FROM jetbox.waiting`)
 	d.exec(`DELETE FROM jetbox.dead_letter`)
-	d.awaitHandled("1 2")
+	d.awaitHandled("1 2 3")
 }
 
 func TestLimit_IsSharedByQueuesThatTakeTurns(t *testing.T) {

@@ -35,6 +35,9 @@ func RuleFor(rules []string, subject string) string {
 // relay reads an outbox row for the second time. It does not use ON CONFLICT, which would block on a worker that is
 // running the message, and costs a third more.
 //
+// It also skips a finished job whose key is blocked by a dead letter, because that job would stay in the line. The steps that
+// jetbox.pass_dead_letters lets through can finish before the relay has read them.
+//
 // A message whose unique_key is not shared with another message gets its due time immediately. All other messages with
 // a unique_key, including replays that may already have been merged, get a NULL due_at and are handled by
 // jetbox.merge_waiting.
@@ -56,6 +59,9 @@ WITH held AS (
 		AS w (message_id, subject, key, headers, payload, bytes, content_type, unique_key, wait, longest_wait, id, pattern, line, single)
 	CROSS JOIN (SELECT coalesce('epoch'::timestamptz + nullif($14::bigint, 0) * interval '1 microsecond', clock_timestamp()) AS arrived_at) a
 	WHERE NOT EXISTS (SELECT FROM jetbox.waiting have WHERE have.message_id = w.message_id OFFSET 0)
+		AND NOT CASE WHEN EXISTS (SELECT FROM jetbox.waiting dead WHERE dead.pattern = w.pattern AND dead.line = w.line AND dead.due_at = 'infinity' OFFSET 0)
+			THEN EXISTS (SELECT FROM jetbox.inbox i, jetbox.relay_stream s
+				WHERE i.message_id = w.message_id AND i.day = jetbox.inbox_day(w.message_id) AND s.queue AND w.subject ~ s.takes OFFSET 0) ELSE false END
 	ORDER BY id
 	RETURNING pattern, line, due_at, era
 )
