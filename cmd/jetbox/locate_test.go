@@ -81,7 +81,7 @@ func TestCommands_AdviseJetboxUpWhenItHasStopped(t *testing.T) {
 	})
 	for _, command := range []string{"status", "doctor"} {
 		_, out, stderr := invoke(t, i.vars, command)
-		if out += stderr; !strings.Contains(out, "embeds jetbox, or run: ") || !strings.Contains(out, " up\n") {
+		if out += stderr; !strings.Contains(out, "your application's worker, or run: ") || !strings.Contains(out, " up\n") {
 			t.Errorf("%s does not advise jetbox up:\n%s", command, out)
 		}
 		for _, wrong := range []string{"NATS_URL", ":4222", " relay\n"} {
