@@ -37,7 +37,7 @@ var places = map[string]string{
 	"internal/deadletter/deadletter.go": "dead",
 
 	// The following entries wait for messages to finish.
-	"answer_first_attempt":                 "answer",
+	"store_first_answer":                   "answer",
 	"check_snapshot":                       "answer",
 	"end_waits":                            "answer",
 	"await_answers":                        "answer",
