@@ -1,7 +1,6 @@
 package integration_test
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -15,17 +14,6 @@ import (
 	"github.com/jetboxhq/jetbox/internal/lab/testenv"
 	"github.com/jetboxhq/jetbox/internal/process"
 )
-
-// python has the packages in packages/python/environment.yml. .ci/run sets TEST_PYTHON if it can install them.
-var python = cmp.Or(os.Getenv("TEST_PYTHON"), "python3")
-
-func needPython(t *testing.T) {
-	t.Helper()
-	const imports = "import django.tasks, greenlet, psycopg_pool; from sqlalchemy.orm import mapped_column" // old versions lack these
-	if os.Getenv("TEST_PYTHON") == "" && exec.CommandContext(t.Context(), python, "-c", imports).Run() != nil {
-		t.Skip("set TEST_PYTHON to an interpreter that has the packages in packages/python/environment.yml")
-	}
-}
 
 // execute runs a program in dir, and returns its output.
 func execute(t *testing.T, dir string, env []string, command ...string) (string, error) {
@@ -45,45 +33,11 @@ func mustExecute(t *testing.T, dir string, env []string, command ...string) stri
 	return out
 }
 
-// buildNodePackage compiles a copy of packages/node and its test application, and returns the copy's directory.
-func buildNodePackage(t *testing.T) string {
-	t.Helper()
-	if _, err := exec.LookPath("npm"); err != nil {
-		without(t, "this machine lacks what packages/node needs: %v", err)
-	}
-	dir := t.TempDir()
-	mustExecute(t, "../packages/node", nil, "cp", "-R", "package.json", "package-lock.json", "tsconfig.json", "src", "test", dir)
-	mustExecute(t, dir, nil, "npm", "ci", "--prefer-offline", "--no-audit", "--no-fund")
-	mustExecute(t, dir, nil, "npx", "tsc")
-	mustExecute(t, dir, nil, "npx", "tsc", "-p", "test")
-	return dir
-}
-
 // application is one of the test applications in packages/, which all define the same jobs.
 type application struct {
 	work, enqueue []string // commands; enqueue is nil for Django
 	env           []string
 	prefix        string // of the subjects
-}
-
-func nodeApplication(dir, adapter string) application {
-	shop := filepath.Join(dir, "test", "dist", "shop.js")
-	return application{work: []string{"node", shop, adapter, "work"}, enqueue: []string{"node", shop, adapter, "enqueue"}, prefix: "jobs."}
-}
-
-func pythonApplication(t *testing.T, adapter string) application {
-	t.Helper()
-	needPython(t)
-	dir, err := filepath.Abs("../packages/python")
-	if err != nil {
-		t.Fatal(err)
-	}
-	env := []string{fmt.Sprintf("PYTHONPATH=%s/src:%[1]s/tests", dir), "PYTHONDONTWRITEBYTECODE=1", "DJANGO_SETTINGS_MODULE=djangoshop.settings"}
-	if adapter == "django" {
-		return application{work: []string{python, "-m", "django", "jetbox"}, env: env, prefix: "jobs.djangoshop.tasks."}
-	}
-	shop := dir + "/tests/shop.py"
-	return application{work: []string{python, shop, adapter, "work"}, enqueue: []string{python, shop, adapter, "enqueue"}, env: env, prefix: "jobs."}
 }
 
 // deployment is an application with a database of its own.

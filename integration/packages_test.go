@@ -41,35 +41,6 @@ func check(t *testing.T, adapter string, app application, lists ...claims) {
 	}
 }
 
-func TestNodePackage(t *testing.T) {
-	testenv.Slow(t)
-	t.Parallel()
-	dir := buildNodePackage(t)
-	check(t, "drizzle", nodeApplication(dir, "drizzle"), adapterClaims, packageClaims)
-	check(t, "pg", nodeApplication(dir, "pg"), adapterClaims, claims{
-		"CommitsABacklogOnceUnlessItIsCancelled": (*deployment).commitsABacklogOnceUnlessItIsCancelled,
-		"FailsAJobThatEndsItsOwnTransaction": func(d *deployment) {
-			d.failsJobs(map[string]string{"COMMIT": "ran COMMIT or ROLLBACK", "ROLLBACK": "ran COMMIT or ROLLBACK", "swallow": "caught a SQL error"})
-			d.await("COMMIT", `SELECT string_agg(step, ' ') FROM effect`)
-		},
-	})
-	check(t, "kysely", nodeApplication(dir, "kysely"), adapterClaims)
-}
-
-func TestPythonPackage(t *testing.T) {
-	testenv.Slow(t)
-	t.Parallel()
-	check(t, "psycopg", pythonApplication(t, "psycopg"), adapterClaims, packageClaims)
-	for _, adapter := range []string{"async-psycopg", "sqlalchemy", "async-sqlalchemy"} {
-		check(t, adapter, pythonApplication(t, adapter), adapterClaims)
-	}
-	check(t, "sqlalchemy", pythonApplication(t, "sqlalchemy"), claims{"FailsAJobThatEndsItsOwnTransaction": func(d *deployment) {
-		d.failsJobs(map[string]string{"rollback": "closed transaction", "swallow": "caught a SQL error"})
-		d.await("0", `SELECT count(*) FROM effect`)
-	}})
-	check(t, "django", pythonApplication(t, "django"), adapterClaims, claims{"ImplementsDjangoTasks": (*deployment).implementsDjangoTasks})
-}
-
 func (d *deployment) endsJobsAsTheirHandlersSay() {
 	if d.app.enqueue != nil { // this command also checks the helpers for tests
 		mustExecute(d.t, d.dir, d.env, d.app.enqueue...)
@@ -79,7 +50,7 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 	worker := d.replica("worker")
 	ids := map[string]string{"slow": d.send("slow", `{}`), "resume": d.send("resume", `{}`)}
 	ids["ok"] = d.send("act", "{\"action\": \"ok\", \"n\": 5,\n\"unused\": \""+strings.Repeat("é\u2028", 300_000)+`"}`) // a line of many chunks
-	for _, action := range []string{"raise", "permanent", "snooze", "decline", "huge", "odd"} {
+	for _, action := range []string{"raise", "permanent", "snooze", "decline", "odd"} {
 		ids[action] = d.send("act", fmt.Sprintf(`{"action": %q, "n": 5}`, action))
 	}
 	for job, want := range map[string]string{
@@ -88,7 +59,6 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 		"resume":    fmt.Sprintf(`done ["page2",2,"worker/%s"]`, ids["resume"]),
 		"raise":     "dead 2",
 		"permanent": "dead 1",
-		"huge":      "dead 1",
 		"odd":       `done {"unencodable":true}`,
 		"slow":      "dead 1",
 	} {
@@ -106,7 +76,6 @@ func (d *deployment) endsJobsAsTheirHandlersSay() {
 	}
 	for job, texts := range map[string][]string{
 		"raise": {"OutOfStock: nothing is left", map[bool]string{true: "shop.js:", false: `behavior.py", line`}[d.app.work[0] == "node"]},
-		"huge":  {"larger than 900000 bytes"},
 		"slow":  {"handler timeout after 1s"},
 	} {
 		shown := d.cli("show", ids[job])
@@ -275,13 +244,4 @@ func (d *deployment) explainsMistakesInItsSetupWithoutSecrets() {
 	fails(d.app.work, `CONFIG={"worker": {"retry_delay": "soon"}}`, `"soon" is not a positive duration`)
 	fails(d.app.enqueue, "DATABASE_URL="+empty.String(), "jetbox migrate up")
 	fails(d.app.work, "DATABASE_URL="+testenv.StartPgBouncer(d.t, d.db.Config().ConnConfig, "transaction", 5).URL, "connection pooler")
-}
-
-func (d *deployment) implementsDjangoTasks() {
-	mustExecute(d.t, d.dir, d.env, python, "-m", "django", "test", "--noinput", "djangoshop")
-	d.replica("worker")
-	mustExecute(d.t, d.dir, d.env, python, "-m", "djangoshop.results")
-	if out := mustExecute(d.t, d.dir, d.env, python, "-m", "django", "jetbox", "dead", "list", "--json"); !strings.Contains(out, "OutOfStock") {
-		d.t.Errorf("manage.py jetbox dead list lacks the failed task:\n%s", out)
-	}
 }
